@@ -17,6 +17,7 @@ use crate::{AdminError, ClusterClient};
 pub use details::{BigKeySummary, HotKeySummary, ShownKey, SlowCommandSummary};
 pub(crate) use inspection::Inspection;
 pub use rates::Rates;
+use rates::{by_name, databases_to_cover};
 
 /// The load is the average of this many seconds.
 const LOAD_SECONDS: u32 = 5;
@@ -55,7 +56,7 @@ pub struct Activity {
     pub points: Vec<ActivityPoint>,
     /// `false` if the caller may not see keys: they are null, and a command has only its name.
     pub shows_keys: bool,
-    /// The slow commands of all processes, newest first.
+    /// The slow commands of all processes: the longest execution first, then the newest.
     pub slow_log: Vec<SlowCommandSummary>,
     /// The most called keys of the last 15 to 30 seconds.
     pub hot_keys: Vec<HotKeySummary>,
@@ -70,6 +71,10 @@ pub struct Activity {
 pub struct ActivityPoint {
     /// The start of the step, in milliseconds since 1970.
     pub time_ms: u64,
+    /// The most frequent commands, per second. All others are under `other`.
+    pub commands: BTreeMap<String, f64>,
+    /// The most frequent error codes, in the same way.
+    pub errors: BTreeMap<String, f64>,
     /// The averages.
     #[serde(flatten)]
     pub rates: Rates,
@@ -105,16 +110,17 @@ pub struct NodeLoad {
     pub node: u64,
     /// Its region.
     pub region: String,
-    /// The node has answered. Otherwise it is down or runs an earlier version, and the databases' figures lack its share.
+    /// The node has answered. Otherwise it is down or runs an earlier version: its figures are null, and those of the
+    /// databases lack its clients.
     pub up: bool,
     /// The commands of the clients of its process.
-    pub commands_per_second: f64,
+    pub commands_per_second: Option<f64>,
     /// The connections of these clients.
-    pub clients: f64,
+    pub clients: Option<f64>,
     /// The data of all its replicas.
-    pub data_bytes: u64,
+    pub data_bytes: Option<u64>,
     /// `maxmemory`, or else the machine's memory.
-    pub memory_limit_bytes: u64,
+    pub memory_limit_bytes: Option<u64>,
     /// The stages of the writes of the shards that it leads; null if there were none.
     pub write_ms: Option<WriteStages>,
 }
@@ -182,7 +188,12 @@ impl ClusterClient {
             let parts = samples()
                 .flat_map(|sample| sample.databases.iter().map(|one| (one, sample.span_ms.max(least_ms))));
             // Not all processes have delivered a sample for a step that has just begun.
-            (time_ms + 3000 <= inspection.now_ms).then(|| ActivityPoint { time_ms, rates: Rates::of(parts) })
+            (time_ms + 3000 <= inspection.now_ms).then(|| ActivityPoint {
+                time_ms,
+                commands: by_name(parts.clone(), |sample| &sample.by_command),
+                errors: by_name(parts.clone(), |sample| &sample.by_error),
+                rates: Rates::of(parts, databases_to_cover(samples(), name.is_some())),
+            })
         };
         let shows_keys = shows_keys && inspection.answers.values().all(|answer| !answer.is_redacted);
         Ok(Activity {
@@ -212,29 +223,32 @@ impl ClusterClient {
                 .iter()
                 .for_each(|one| parts.entry(one.database).or_default().push((one, sample.span_ms)));
         }
+        let to_cover = databases_to_cover(totals.iter().map(|(_, sample)| sample), true);
         let existing = inspection.map.databases.iter().filter(|(_, database)| !database.dropped);
         let mut databases: Vec<DatabaseRates> = existing
             .map(|(id, database)| DatabaseRates {
                 name: database.name.clone(),
                 project: database.limits.project.clone(),
-                rates: Rates::of(parts.remove(&id.0).unwrap_or_default()),
+                rates: Rates::of(parts.remove(&id.0).unwrap_or_default(), to_cover),
             })
             .collect();
         databases
             .sort_by(|one, other| other.rates.commands_per_second.total_cmp(&one.rates.commands_per_second));
         let of_node = |node: NodeId, region: String| {
             let own = || totals.iter().filter(|(source, _)| source.node == node.0).map(|(_, sample)| sample);
-            let rates =
-                Rates::of(own().flat_map(|sample| sample.databases.iter().map(|one| (one, sample.span_ms))));
+            let rates = Rates::of(
+                own().flat_map(|sample| sample.databases.iter().map(|one| (one, sample.span_ms))),
+                0.0,
+            );
             let answer = inspection.answers.get(&node);
             NodeLoad {
                 node: node.0,
                 region,
                 up: answer.is_some(),
-                commands_per_second: rates.commands_per_second,
-                clients: rates.clients,
-                data_bytes: answer.map_or(0, |answer| answer.data_bytes),
-                memory_limit_bytes: answer.map_or(0, |answer| answer.memory_limit_bytes),
+                commands_per_second: answer.map(|_| rates.commands_per_second),
+                clients: answer.map(|_| rates.clients),
+                data_bytes: answer.map(|answer| answer.data_bytes),
+                memory_limit_bytes: answer.map(|answer| answer.memory_limit_bytes),
                 write_ms: own().find_map(|sample| WriteStages::of(sample.node.as_ref()?)),
             }
         };

@@ -34,6 +34,9 @@ const NEEDS_JOBS_FORMAT: &str = "jobs need all nodes to run this version: `merid
 /// The error for a token that ends with its creator, in a cluster with an older format.
 const NEEDS_AUTHORS_FORMAT: &str = "a token can end with its creator only when all nodes run this version: `meridian status` names the others";
 
+/// The error for a change of format 6, in a cluster with an older format.
+pub(crate) const NEEDS_JOURNAL_FORMAT: &str = "events, mutes, the cluster's name and total memory limits need all nodes to run this version: `meridian status` names the others";
+
 /// The result of [`ClusterClient::alter_database`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AlterOutcome {
@@ -232,6 +235,12 @@ fn commands(change: DatabaseChange, format: Format) -> Result<Vec<DatabaseChange
     }
     if matches!(change, DatabaseChange::DependentUsers { .. }) && !format.has(Feature::Authors) {
         return Err(AdminError::invalid(NEEDS_AUTHORS_FORMAT));
+    }
+    if matches!(change, DatabaseChange::ClusterName(_) | DatabaseChange::Mute(_))
+        && !format.has(Feature::Journal)
+        || change.sets_total_memory() && !format.has(Feature::TotalMemory)
+    {
+        return Err(AdminError::invalid(NEEDS_JOURNAL_FORMAT));
     }
     Ok(change.for_format(format))
 }

@@ -1,28 +1,38 @@
 //! Diagnoses a cluster: gathers evidence from all nodes, and runs the checks on it. It needs no meta leader.
 //!
-//! `meridian doctor`, `LATENCY DOCTOR`, the HTTP API and the webhook all show a [`Diagnosis`].
+//! These checks are the only judgement of health. `status`, `doctor`, `LATENCY DOCTOR`, the HTTP API, the log, the events, the
+//! metrics and the webhook all show a [`Diagnosis`].
 
+pub(crate) mod checks;
 mod cluster;
 mod databases;
+mod diagnosis;
+mod faults;
 mod finding;
 mod logins;
 mod machines;
 mod placement;
+mod production;
+mod service;
+mod tracker;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{fmt::Display, sync::Arc, time::Duration};
 
-use meridian_proto::admin::InspectRequest;
+use meridian_proto::{activity::DatabaseSample, admin::InspectRequest};
 use meridian_rt::{Backoff, Retry};
-use meridian_topology::{ClusterMap, Feature, Money, NodeId};
+use meridian_topology::{ClusterMap, Database, DatabaseId, Feature, Money, NodeId, ShardId};
 
 use crate::{
     AdminError, ClusterClient,
     activity::Inspection,
     regions::RoundTrips,
-    status::{ClusterStatus, ShardHealth, StatusPoll},
+    status::{ClusterStatus, ShardHealth, ShardSummary, StatusPoll},
     usage::{UsageQuery, UsageReport},
 };
-pub use finding::{Finding, FindingReport, Severity};
+pub use checks::check_names;
+pub use diagnosis::{Diagnosis, HealthCheck};
+pub use finding::{DatabaseHealth, DatabaseVerdict, Finding, FindingReport, Severity};
+pub use tracker::FindingTracker;
 
 /// The checks look at the last minute, in steps of this length.
 const STEP_MS: u64 = 5000;
@@ -32,61 +42,64 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// While all nodes answer, a shard without a leader may only be changing it. The status is then polled again.
 const LEADER_RETRIES: u32 = 5;
 const LEADER_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(200));
+/// A sentence names at most this many nodes, shards or databases.
+const NAMED_MAX: usize = 8;
 
-/// The result of all checks.
-#[derive(Debug)]
-pub struct Diagnosis {
-    findings: Vec<Finding>,
-    /// The names of the databases that have slots on a shard without a leader.
-    unavailable: BTreeSet<String>,
-    /// The node that should call the webhook: of those that have one, the one that has been up for longest.
-    pub notifier: Option<NodeId>,
-}
-
-impl Diagnosis {
-    /// The findings, worst first; with `database`, only those about it. They name keys only with `shows_keys`.
-    pub fn report(&self, database: Option<&str>, shows_keys: bool) -> FindingReport {
-        let wanted =
-            self.findings.iter().filter(|one| database.is_none() || one.database.as_deref() == database);
-        let wanted = wanted.map(|finding| finding.shown(shows_keys));
-        FindingReport::new(
-            wanted.chain(database.into_iter().flat_map(|name| self.effects_on(name))).collect(),
-        )
-    }
-
-    /// The findings about the cluster that affect a database, without the details that its tenants may not see.
-    fn effects_on(&self, name: &str) -> Vec<Finding> {
-        const REMEDY: &str = "an administrator of the cluster finds the cause with `meridian doctor`";
-        let mut effects = Vec::new();
-        if self.unavailable.contains(name) {
-            let text = "its keys, or some of them, are unavailable: their shard has no leader";
-            effects.push(Finding::of_database("shard_down", Severity::Critical, name, text, REMEDY));
-        }
-        if self.findings.iter().any(|finding| finding.check == "unchecked" && finding.database.is_none()) {
-            let text = "some checks could not run";
-            effects.push(Finding::of_database("unchecked", Severity::Warning, name, text, REMEDY));
-        }
-        effects
-    }
+/// Which checks run. Each scope includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CheckScope {
+    /// All that can find a problem.
+    Health,
+    /// Also the advice on placements, which calls the planner.
+    Advice,
+    /// Also the production checklist.
+    Production,
 }
 
 /// The facts that the checks examine.
-struct Evidence {
-    map: Arc<ClusterMap>,
+struct Evidence<'p> {
+    poll: &'p StatusPoll,
     status: ClusterStatus,
     distances: RoundTrips,
-    /// The activity of the last minute.
+    /// The activity of the last minute, and its sum for each database.
     recent: Inspection,
+    minute: Vec<DatabaseSample>,
+}
+
+impl Evidence<'_> {
+    /// The existing databases that were active in the last minute.
+    fn databases(&self) -> impl Iterator<Item = (&Database, &DatabaseSample)> {
+        self.minute.iter().filter_map(|sample| {
+            let database = self.poll.map.databases.get(&DatabaseId(sample.database))?;
+            (!database.dropped).then_some((&**database, sample))
+        })
+    }
+
+    /// The shards in use that have a replica on one of these nodes.
+    fn shards_on(&self, nodes: &[u64]) -> Vec<&ShardSummary> {
+        let used = faults::in_use(&self.status, &self.poll.map);
+        used.filter(|shard| nodes.iter().any(|node| shard.hosted_by(NodeId(*node)))).collect()
+    }
 }
 
 impl ClusterClient {
-    /// Runs all checks.
+    /// Polls the nodes, and runs the checks.
     ///
     /// # Errors
     /// If no seed answers.
     #[meridian_rt::boxed]
-    pub async fn diagnose(&self) -> Result<Diagnosis, AdminError> {
+    pub async fn diagnose(&self, scope: CheckScope) -> Result<Diagnosis, AdminError> {
         let map = self.any_map().await?;
+        Ok(self.diagnose_poll(&self.poll_past_leader_changes(&map).await, scope).await)
+    }
+
+    /// Runs the checks on a poll, and on the recent activity of the nodes that have answered it.
+    #[meridian_rt::boxed]
+    pub async fn diagnose_poll(&self, poll: &StatusPoll, scope: CheckScope) -> Diagnosis {
+        let map = Arc::new(poll.map.clone());
+        let status = poll.status();
+        let up: Vec<NodeId> =
+            status.nodes.iter().filter(|node| node.up).map(|node| NodeId(node.id)).collect();
         let recent = InspectRequest {
             step_ms: STEP_MS,
             steps: STEPS,
@@ -94,34 +107,32 @@ impl ClusterClient {
             ..InspectRequest::default()
         };
         let hour = InspectRequest { step_ms: 600_000, steps: 6, ..InspectRequest::default() };
-        let has_regions = map.regions().len() > 1;
-        let (poll, recent, hour, usage) = tokio::join!(
-            self.poll_past_leader_changes(&map),
-            self.inspect(Arc::clone(&map), recent),
-            async { if has_regions { Some(self.inspect(Arc::clone(&map), hour).await) } else { None } },
-            self.budgeted_usage(&map),
-        );
-        let evidence =
-            Evidence { map, status: poll.status(), distances: RoundTrips::of(&poll.statuses), recent };
-        let mut findings = cluster::check(&evidence);
         // Advice that takes a failure for the normal state would mislead.
-        let is_whole = evidence.status.fault(u64::MAX).is_none();
+        let advises =
+            scope >= CheckScope::Advice && map.regions().len() > 1 && status.fault(u64::MAX).is_none();
+        let (recent, hour, usage) = tokio::join!(
+            self.inspect_nodes(Arc::clone(&map), &up, recent),
+            async { if advises { Some(self.inspect(Arc::clone(&map), hour).await) } else { None } },
+            async {
+                if status.leader(ShardId::META).is_some() { self.budgeted_usage(&map).await } else { None }
+            },
+        );
+        let minute = recent.by_database();
+        let evidence = Evidence { poll, status, distances: RoundTrips::of(&poll.statuses), recent, minute };
+        let mut findings = faults::check(&evidence);
+        findings.extend(cluster::check(&evidence));
         findings.extend(machines::check(&evidence));
         findings.extend(logins::check(&evidence));
         findings.extend(databases::check(&evidence, usage));
-        if let Some(hour) = hour.filter(|_| is_whole) {
+        if let Some(hour) = hour {
             let advice = tokio::time::timeout(QUERY_TIMEOUT, placement::advise(self, &evidence, &hour)).await;
             findings.extend(advice.unwrap_or_default());
         }
-        let with_webhook = evidence.status.nodes.iter().filter(|node| {
-            evidence.recent.answers.get(&NodeId(node.id)).is_some_and(|answer| answer.has_webhook)
-        });
-        // Uptimes are read at slightly different moments, so the nodes compare their announced start times.
-        let start = |node: &NodeId| (evidence.map.nodes.get(node).map(|info| info.generation), *node);
-        let notifier = with_webhook.map(|node| NodeId(node.id)).min_by_key(start);
-        let down = evidence.status.shards.iter().filter(|shard| shard.state == ShardHealth::Down);
-        let unavailable = down.flat_map(|shard| shard.databases.iter().cloned()).collect();
-        Ok(Diagnosis { findings, unavailable, notifier })
+        if scope == CheckScope::Production {
+            let allows_drills = !self.complete_status(poll).await.breakable.is_empty();
+            findings.extend(production::check(&evidence, allows_drills));
+        }
+        Diagnosis::new(&evidence, findings)
     }
 
     async fn poll_past_leader_changes(&self, map: &ClusterMap) -> StatusPoll {
@@ -129,7 +140,7 @@ impl ClusterClient {
         loop {
             let poll = StatusPoll::of(map.clone(), &self.pool).await;
             let status = poll.status();
-            let lacks_leader = cluster::in_use(&status, map).any(|shard| shard.state == ShardHealth::Down);
+            let lacks_leader = faults::in_use(&status, map).any(|shard| shard.state == ShardHealth::Down);
             if !lacks_leader || status.nodes.iter().any(|node| !node.up) || retry.wait().await.is_err() {
                 return poll;
             }
@@ -154,4 +165,14 @@ fn size(bytes: u64) -> String {
         1_048_576..1_073_741_824 => format!("{:.1} MB", bytes as f64 / f64::from(1 << 20)),
         _ => format!("{:.1} GB", bytes as f64 / f64::from(1 << 30)),
     }
+}
+
+/// Things of one kind for a sentence: `node 2`, `nodes 1, 2, 3`.
+pub(crate) fn named(kind: &str, names: &[impl Display]) -> String {
+    let shown: Vec<String> = names.iter().take(NAMED_MAX).map(ToString::to_string).collect();
+    let more = match names.len() - shown.len() {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    format!("{kind}{} {}{more}", if names.len() == 1 { "" } else { "s" }, shown.join(", "))
 }

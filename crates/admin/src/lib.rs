@@ -5,6 +5,8 @@
 //! need the planner take it as a [`Reviewer`].
 
 pub mod activity;
+pub mod administrators;
+pub mod audit;
 mod client;
 pub mod consistency;
 pub mod convergence;
@@ -13,6 +15,7 @@ mod databases;
 pub mod doctor;
 mod error;
 mod error_kind;
+pub mod events;
 pub mod explain;
 mod fence;
 pub mod jobs;
@@ -21,12 +24,16 @@ pub mod keys;
 pub mod leader;
 mod leader_view;
 mod live_migration;
+pub mod mutes;
 mod node_client;
+mod nodes;
 mod propagation;
 pub mod recovery;
 pub mod regions;
+pub mod schedule;
 pub mod spec;
 pub mod status;
+pub mod stored;
 pub mod time;
 pub mod usage;
 mod users;

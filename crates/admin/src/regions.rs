@@ -9,11 +9,14 @@ use std::{
 
 use meridian_proto::admin::StatusResponse;
 use meridian_rt::net::Pool;
-use meridian_topology::{ClusterMap, Endpoint, NodeId, NodeInfo, Region, RegionEndpoints};
+use meridian_topology::{ClusterMap, Endpoint, EndpointProtocol, NodeId, NodeInfo, Region, RegionEndpoints};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::{AdminError, ClusterClient, NodeClient};
+use crate::{
+    AdminError, ClusterClient, NodeClient,
+    json_fields::{JsonFields, invalid},
+};
 
 /// How long a node may take to report its status. A dead node delays a listing by this much.
 const NODE_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -116,6 +119,39 @@ impl EndpointsDescription {
             redis: redis.as_ref().map(Into::into),
             http: http.as_ref().map(Into::into),
         }
+    }
+}
+
+/// The public endpoints of a region. One that is left out is removed.
+#[derive(Debug, JsonSchema)]
+#[schemars(deny_unknown_fields)]
+pub struct NewEndpoints {
+    /// A `redis://` or `rediss://` URL.
+    redis: Option<String>,
+    /// An `http://` or `https://` URL.
+    http: Option<String>,
+}
+
+impl NewEndpoints {
+    /// Parses the body of a request.
+    ///
+    /// # Errors
+    /// [`AdminError::Invalid`] if a field is unknown, or its URL is malformed or for the other protocol.
+    pub fn parse(body: &[u8]) -> Result<RegionEndpoints, AdminError> {
+        let mut fields = JsonFields::parse(body)?;
+        let urls = NewEndpoints { redis: fields.take("redis")?, http: fields.take("http")? };
+        fields.finish()?;
+        let parse = |field: &str, url: Option<String>, protocol| match url.map(|url| url.parse::<Endpoint>())
+        {
+            Some(Ok(endpoint)) if endpoint.protocol != protocol => {
+                Err(invalid(format!("`{field}`: the URL is for other clients")))
+            }
+            parsed => parsed.transpose().map_err(|error| invalid(format!("`{field}`: {error}"))),
+        };
+        Ok(RegionEndpoints {
+            redis: parse("redis", urls.redis, EndpointProtocol::Redis)?,
+            http: parse("http", urls.http, EndpointProtocol::Http)?,
+        })
     }
 }
 

@@ -96,6 +96,7 @@ fn apply_limits(before: &Limits, patch: &LimitsPatch) -> Result<Limits, AdminErr
     Ok(Limits {
         allowed: allowed.unwrap_or_else(|| before.allowed.clone()),
         memory_bytes: patch.memory_bytes.unwrap_or(before.memory_bytes),
+        total_memory_bytes: patch.total_memory_bytes.unwrap_or(before.total_memory_bytes),
         eviction: eviction.unwrap_or_else(|| before.eviction.clone()),
         connections: patch.connections.unwrap_or(before.connections),
         commands_per_second: patch.commands_per_second.unwrap_or(before.commands_per_second),

@@ -22,7 +22,11 @@ use meridian_topology::{ClusterMap, NodeId, ShardId};
 
 use meridian_rt::net::Pool;
 
-use crate::{AdminError, ClusterClient, NodeClient, Reviewer, client::Discovery};
+use crate::{
+    AdminError, ClusterClient, NodeClient, Reviewer,
+    client::Discovery,
+    json_fields::{JsonFields, invalid},
+};
 
 /// How long a node may take to report its status.
 const NODE_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -71,6 +75,11 @@ impl StatusPoll {
     /// The status model. Only [`gather`] adds the blocker of a meta group without a quorum, and the breakable nodes.
     pub fn status(&self) -> ClusterStatus {
         ClusterStatus::new(&self.map, &self.statuses)
+    }
+
+    /// The status of a node, if it has answered.
+    pub(crate) fn of_node(&self, node: u64) -> Option<&StatusResponse> {
+        self.statuses.get(&NodeId(node))?.as_ref()
     }
 
     /// The blocker of a meta group without a quorum, which has no leader that could report it.
@@ -146,7 +155,7 @@ impl ClusterClient {
     }
 }
 
-/// The complete status of the cluster.
+/// The complete status of the cluster, and the poll that it comes from.
 ///
 /// # Errors
 /// As [`StatusPoll::run`].
@@ -155,14 +164,14 @@ pub async fn gather(
     seed: &NodeClient,
     fallbacks: &[String],
     reviewer: Reviewer,
-) -> Result<ClusterStatus, AdminError> {
+) -> Result<(ClusterStatus, StatusPoll), AdminError> {
     let poll = StatusPoll::run(seed, fallbacks).await?;
     let mut status = poll.status();
     if status.blockers.is_none() {
         status.blockers = poll.meta_blocker(reviewer).map(|blocker| vec![BlockerSummary::from(&blocker)]);
     }
     status.breakable = poll.breakable_nodes(seed.pool()).await;
-    Ok(status)
+    Ok((status, poll))
 }
 
 /// Explains an [`AdminError::NoLeader`] of `seed`: returns the blocker of the meta group if no quorum of it answers.
@@ -179,4 +188,24 @@ async fn fetch_map(node: &NodeClient) -> Result<ClusterMap, AdminError> {
         ))
     })?;
     ClusterMap::try_from(map).map_err(AdminError::malformed)
+}
+
+/// The settings of the cluster itself.
+#[derive(Debug, schemars::JsonSchema)]
+#[schemars(deny_unknown_fields)]
+pub struct ClusterPatch {
+    /// Its name, of at most 63 characters. An empty one removes it.
+    pub name: String,
+}
+
+impl ClusterPatch {
+    /// Parses the body of a request.
+    ///
+    /// # Errors
+    /// [`AdminError::Invalid`] if the name is missing, or a field is unknown.
+    pub fn parse(body: &[u8]) -> Result<ClusterPatch, AdminError> {
+        let mut fields = JsonFields::parse(body)?;
+        let name: String = fields.take("name")?.ok_or_else(|| invalid("missing field `name`"))?;
+        fields.finish().map(|()| ClusterPatch { name: name.trim().to_owned() })
+    }
 }

@@ -4,7 +4,7 @@
 //! `encrypted`, in base64. These files outlive their node, so they carry their keys: each file, and each run of a process
 //! within it, begins with a record whose `key` is wrapped by the master key. A file has one master key, or none.
 
-use std::io;
+use std::{io, sync::Arc};
 
 use data_encoding::BASE64;
 use meridian_cipher::{DataKey, FileKey, KeyId, MasterKeys, Salt, WrappedKey};
@@ -65,13 +65,17 @@ pub enum DecryptError {
 
 /// Decrypts the lines of a log, in order.
 pub struct Decryptor {
-    masters: Option<MasterKeys>,
+    masters: Option<Arc<MasterKeys>>,
     key: Option<FileKey>,
 }
 
 impl Decryptor {
     /// Without master keys, only plain lines can be read.
     pub fn new(masters: Option<MasterKeys>) -> Decryptor {
+        Decryptor::sharing(masters.map(Arc::new))
+    }
+
+    pub(crate) fn sharing(masters: Option<Arc<MasterKeys>>) -> Decryptor {
         Decryptor { masters, key: None }
     }
 
@@ -84,7 +88,7 @@ impl Decryptor {
         if let Some(key) = &fields.key {
             let wrapped = wrapped(key).ok_or(DecryptError::Damaged)?;
             let masters =
-                self.masters.as_ref().filter(|masters| masters.ids().any(|id| id == wrapped.master()));
+                self.masters.as_deref().filter(|masters| masters.ids().any(|id| id == wrapped.master()));
             let masters = masters.ok_or(DecryptError::MissingKey(wrapped.master()))?;
             self.key = Some(file_key(
                 &wrapped.open(masters, PURPOSE.as_bytes()).map_err(|_| DecryptError::Damaged)?,

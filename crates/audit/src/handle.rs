@@ -137,6 +137,17 @@ impl Audit {
         file::files(disk, shared.path.get().ok_or_else(|| io::Error::other("the audit log is not open yet"))?)
     }
 
+    /// The latest records of commands as plain JSON, newest first. Files whose master key the process no longer has are
+    /// left out. Blocks on the disk.
+    ///
+    /// # Errors
+    /// As [`Audit::files`], and if a record is damaged.
+    pub fn recent(&self, disk: &dyn Disk, filter: &crate::RecordFilter) -> io::Result<Vec<String>> {
+        let files: Vec<PathBuf> = self.files(disk)?.into_iter().map(|(path, _)| path).collect();
+        let masters = self.shared.as_ref().and_then(|shared| shared.keys.masters());
+        crate::recent::read(&files, masters, filter)
+    }
+
     /// Charges the records of allowed commands, and of their outcomes, to the rate of their database. Returns the time from
     /// which they may be recorded; `None` if that is after `deadline`, so that the commands must be refused.
     pub fn reserve(&self, events: &mut [Event], deadline: Instant) -> Option<Instant> {

@@ -13,6 +13,7 @@ mod encryption;
 mod file;
 mod handle;
 mod rate;
+mod recent;
 mod retention;
 mod verify;
 mod writer;
@@ -20,6 +21,7 @@ mod writer;
 pub use encryption::{DecryptError, Decryptor};
 pub use file::AuditOpenError;
 pub use handle::{Audit, AuditLimits, Scope, Unwritten};
+pub use recent::RecordFilter;
 pub use verify::{ChainError, VerifiedChain, verify, verify_each};
 
 use serde::Serialize;

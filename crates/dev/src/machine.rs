@@ -145,6 +145,7 @@ impl DevMachine {
     pub(super) async fn serve(&mut self) -> Result<(), DevError> {
         let member = self.node().member().await;
         backup_worker::attach(&member, self.dialer.clone(), PathBuf::new());
+        member.attach_monitor();
         let Some(clients) = &mut self.clients else { return Ok(()) };
         let shards: Arc<dyn Replicas> = Arc::<meridian_node::Shards>::clone(&member.shards);
         let proxy = Proxy::start(ProxyOptions {

@@ -148,7 +148,8 @@ impl WayCheck<'_> {
                 return self.fail(
                     "connection",
                     reason,
-                    "check that the URL's scheme fits the port: Redis or HTTP, with or without TLS",
+                    if self.url.tls.is_some() { "check that the URL's scheme fits the port: Redis or HTTP" } else {
+"check that the URL's scheme fits the port: Redis or HTTP, and rediss:// or https:// if it has TLS" },
                 );
             }
         };
@@ -191,7 +192,7 @@ impl WayCheck<'_> {
                 "limits",
                 Severity::Warning,
                 text,
-                "raise the limit with `meridian db alter NAME --memory SIZE`, or delete data",
+                "raise the limit with `meridian db alter NAME --total-memory SIZE`, or delete data",
             );
         } else {
             self.pass("limits", text);

@@ -6,20 +6,21 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    time::Duration,
+    sync::Arc,
 };
 
-use meridian_admin::{ClusterClient, doctor::Finding};
+use meridian_admin::doctor::{Finding, HealthCheck};
 use meridian_client::ServerTls;
 use meridian_rt::clock::{rfc3339, wall_micros};
 use meridian_topology::{ClusterId, NodeId};
 use reqwest::{Client, Url, header::CONTENT_TYPE};
 use serde_json::json;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{ClientError, http_client};
 
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+type HealthChecks = watch::Receiver<Option<Arc<HealthCheck>>>;
 
 /// The receiver of notifications.
 #[derive(Clone)]
@@ -36,29 +37,27 @@ fn key_of(finding: &Finding) -> FindingKey {
     (finding.check, finding.subject.clone())
 }
 
+struct DeliveryFailure {
+    reason: String,
+    has_answered: bool,
+}
+
 /// One node's knowledge of the notifications.
 #[derive(Default)]
 struct Notifications {
     firing: Findings,
     /// The firing findings that this node has delivered itself.
     delivered: BTreeSet<FindingKey>,
-    /// The result of the previous check.
-    before: Findings,
 }
 
 impl Notifications {
-    /// The findings that are to be sent as firing (`true`) or as resolved. Two checks in a row must agree, so that an
-    /// election or a quick restart sends nothing.
+    /// The findings that are to be sent as firing (`true`) or as resolved.
     fn changes(&self, now: &Findings, is_sender: bool) -> Vec<(Finding, bool)> {
         let appeared = now.iter().filter(|(key, finding)| {
             let is_news = self.firing.get(*key).is_none_or(|known| finding.severity < known.severity);
-            self.before.contains_key(*key) && (is_news || is_sender && !self.delivered.contains(*key))
+            is_news || is_sender && !self.delivered.contains(*key)
         });
-        // Nothing is known about the disk or the clock of a node that does not answer.
-        let is_hidden = |subject: &String| now.contains_key(&("node_down", subject.clone()));
-        let resolved = self.firing.iter().filter(|(key, _)| {
-            !self.before.contains_key(*key) && !now.contains_key(*key) && !is_hidden(&key.1)
-        });
+        let resolved = self.firing.iter().filter(|(key, _)| !now.contains_key(*key));
         let appeared = appeared.map(|(_, finding)| (finding.clone(), true));
         appeared.chain(resolved.map(|(_, finding)| (finding.clone(), false))).collect()
     }
@@ -96,40 +95,37 @@ impl Webhook {
         Ok(Some(Webhook { url, client }))
     }
 
-    /// Follows the findings of `cluster`, as `node` sees them, until `stop`.
-    pub fn attach(&self, admin: ClusterClient, cluster: ClusterId, node: NodeId, stop: CancellationToken) {
-        let follow = Box::pin(self.clone().follow(admin, cluster, node));
+    /// Follows the health checks that `node` runs, until `stop`.
+    pub fn attach(&self, checks: HealthChecks, cluster: ClusterId, node: NodeId, stop: CancellationToken) {
+        let follow = Box::pin(self.clone().follow(checks, cluster, node));
         tokio::spawn(stop.run_until_cancelled_owned(follow));
     }
 
-    async fn follow(self, admin: ClusterClient, cluster: ClusterId, node: NodeId) {
+    async fn follow(self, mut checks: HealthChecks, cluster: ClusterId, node: NodeId) {
         let mut known = Notifications::default();
         let mut is_heard = true;
-        loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-            let diagnosis = match admin.diagnose().await {
-                Ok(diagnosis) => diagnosis,
-                Err(error) => {
-                    tracing::warn!(%error, "cannot check the cluster for the webhook");
-                    continue;
-                }
-            };
-            let findings = diagnosis.report(None, false).findings.into_iter();
-            let now: Findings = findings.map(|finding| (key_of(&finding), finding)).collect();
-            let is_sender = diagnosis.notifier.is_none_or(|notifier| notifier == node);
+        while checks.changed().await.is_ok() {
+            let Some(check) = checks.borrow_and_update().clone() else { continue };
+            let now: Findings =
+                check.firing.iter().map(|finding| (key_of(finding), finding.clone())).collect();
+            let is_sender = check.diagnosis.notifier.is_none_or(|notifier| notifier == node);
             for (finding, is_firing) in known.changes(&now, is_sender) {
                 if known.sends(&finding, is_firing, is_sender) {
                     let sent = self.send((cluster, node), &finding, is_firing).await;
-                    if let (Err(reason), true) = (&sent, std::mem::replace(&mut is_heard, sent.is_ok())) {
+                    if let (Err(DeliveryFailure { reason, .. }), true) =
+                        (&sent, std::mem::replace(&mut is_heard, sent.is_ok()))
+                    {
                         tracing::warn!(reason, "cannot call the webhook; retrying every few seconds");
                     }
-                    if sent.is_err() {
-                        break;
+                    match sent {
+                        Ok(()) => {}
+                        // One notification that the receiver rejects must not hold up the others.
+                        Err(DeliveryFailure { has_answered: true, .. }) => continue,
+                        Err(_) => break,
                     }
                 }
                 known.note(finding, is_firing, is_sender);
             }
-            known.before = now;
         }
     }
 
@@ -138,7 +134,7 @@ impl Webhook {
         (cluster, node): (ClusterId, NodeId),
         finding: &Finding,
         is_firing: bool,
-    ) -> Result<(), String> {
+    ) -> Result<(), DeliveryFailure> {
         let Finding { check, severity, subject, evidence, remedy, .. } = finding;
         let text = match is_firing {
             true => format!(
@@ -159,8 +155,13 @@ impl Webhook {
             .post(self.url.clone())
             .header(CONTENT_TYPE, "application/json")
             .body(body.to_string());
-        let status = request.send().await.map_err(http_client::cause)?.status();
-        if status.is_success() { Ok(()) } else { Err(format!("it responded with {status}")) }
+        let unanswered = |error| DeliveryFailure { reason: http_client::cause(error), has_answered: false };
+        match request.send().await.map_err(unanswered)?.status() {
+            status if status.is_success() => Ok(()),
+            status => {
+                Err(DeliveryFailure { reason: format!("it responded with {status}"), has_answered: true })
+            }
+        }
     }
 }
 
@@ -183,23 +184,19 @@ mod tests {
             sent.extend(known.sends(&finding, is_firing, is_sender).then_some((finding.check, is_firing)));
             known.note(finding, is_firing, is_sender);
         }
-        known.before = now;
+
         sent
     }
 
     #[test]
     fn a_substitute_repeats_what_holds_and_resolves_what_it_has_sent() {
         let known = &mut Notifications::default();
-        for _ in 0..2 {
-            assert_eq!(check(known, &["slow_disk", "wrong_clock"], false), []);
-        }
-        assert_eq!(check(known, &["node_down", "wrong_clock"], true), [("wrong_clock", true)]);
+        assert_eq!(check(known, &["slow_disk", "wrong_clock"], false), []);
         assert_eq!(
             check(known, &["node_down", "wrong_clock"], true),
-            [("node_down", true)],
-            "the disk is not known"
+            [("node_down", true), ("wrong_clock", true), ("slow_disk", false)]
         );
-        assert_eq!(check(known, &["slow_disk", "wrong_clock"], false), []);
+        assert_eq!(check(known, &["node_down", "wrong_clock"], true), []);
         assert_eq!(check(known, &["slow_disk", "wrong_clock"], false), [("node_down", false)]);
     }
 }

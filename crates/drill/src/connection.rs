@@ -6,6 +6,8 @@ use meridian_client::{ClientError, RespClient};
 use meridian_resp::{Value, write_command};
 use tokio::time::timeout;
 
+use crate::traffic::ProxyAddress;
+
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer than the default `command_timeout`, so that a proxy's own error arrives first.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
@@ -65,24 +67,25 @@ pub struct DrillLogin {
     pub password: String,
 }
 
-/// Whether `host:port` accepts connections.
-pub(crate) async fn is_listening(address: &str) -> bool {
-    connect(address).await.is_ok()
-}
-
-async fn connect(address: &str) -> Result<RespClient, CommandFailure> {
+/// Opens a connection to a proxy, with its TLS handshake.
+pub(crate) async fn connect(proxy: &ProxyAddress) -> Result<RespClient, ClientError> {
     // The outer timeout also covers the name lookup, and all addresses together.
-    let connected = timeout(CONNECT_TIMEOUT, RespClient::connect(address, None, CONNECT_TIMEOUT)).await;
-    Ok(connected.map_err(|_| CommandFailure::UNREACHABLE)??)
+    let connected =
+        timeout(CONNECT_TIMEOUT, RespClient::connect(&*proxy.address, proxy.tls.clone(), CONNECT_TIMEOUT))
+            .await;
+    connected.map_err(|_| ClientError::NotSent(io::ErrorKind::TimedOut.into()))?
 }
 
 /// An authenticated connection with linearizable reads.
 pub(crate) struct ProxyConnection(RespClient);
 
 impl ProxyConnection {
-    /// Connects to `host:port` and logs in.
-    pub(crate) async fn open(address: &str, login: &DrillLogin) -> Result<ProxyConnection, CommandFailure> {
-        let mut connection = ProxyConnection(connect(address).await?);
+    /// Connects and logs in.
+    pub(crate) async fn open(
+        proxy: &ProxyAddress,
+        login: &DrillLogin,
+    ) -> Result<ProxyConnection, CommandFailure> {
+        let mut connection = ProxyConnection(connect(proxy).await?);
         connection.0.set_idle_timeout(REPLY_TIMEOUT);
         match connection.log_in(login).await {
             Ok(()) => Ok(connection),
@@ -145,6 +148,7 @@ mod tests {
     async fn open_to(replies: &[u8]) -> (Result<ProxyConnection, CommandFailure>, tokio::net::TcpStream) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
+        let proxy = ProxyAddress { node: meridian_topology::NodeId(1), address, tls: None };
         let login = DrillLogin { user: "default".to_owned(), password: String::new() };
         let server = async {
             let (mut socket, _) = listener.accept().await.unwrap();
@@ -152,7 +156,7 @@ mod tests {
             socket.shutdown().await.unwrap();
             socket
         };
-        tokio::join!(ProxyConnection::open(&address, &login), server)
+        tokio::join!(ProxyConnection::open(&proxy, &login), server)
     }
 
     #[tokio::test]

@@ -1,19 +1,22 @@
 //! Runs a drill: the safety checks, the traffic, each fault in turn, and the evaluation.
 
-use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
+use std::{collections::BTreeSet, fmt::Display, net::SocketAddr, time::Duration};
 
 use futures_util::future::join_all;
 use meridian_admin::NodeClient;
+use meridian_client::{ClientTls, ServerTls};
+use meridian_proto::admin::ClientPorts;
 use meridian_rt::{Backoff, Retry, clock::Instant};
-use meridian_topology::{ClusterMap, NodeId};
+use meridian_topology::{ClusterMap, NodeId, NodeInfo};
 use tokio::time::{sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
     DrillError, DrillEvent, DrillKind, DrillLogin, DrillReport,
-    connection::is_listening,
+    connection::connect,
     faults::FaultInjector,
     health::ClusterHealth,
+    outages::OutageMeter,
     progress::StepReporter,
     report::millis,
     target::{self, DrillTarget},
@@ -40,6 +43,8 @@ pub struct DrillOptions {
     pub duration: Option<Duration>,
     /// Runs the drill even if the cluster is degraded or would lose a quorum.
     pub force: bool,
+    /// For proxies that serve Redis clients only with TLS.
+    pub tls: ServerTls,
 }
 
 /// A drill that has passed its checks.
@@ -51,6 +56,7 @@ pub struct Drill {
     proxies: Vec<ProxyAddress>,
     seed: NodeClient,
     faults: FaultInjector,
+    outages: OutageMeter,
 }
 
 #[derive(Default)]
@@ -85,8 +91,17 @@ impl Drill {
         faults.check(kind, &target.nodes()).await?;
         let default = if kind == DrillKind::RollingRestart { Duration::ZERO } else { DEFAULT_FAULT_DURATION };
         let duration = options.duration.unwrap_or(default);
-        let proxies = find_proxies(&health).await;
-        let drill = Drill { kind, target, duration, map: health.map, proxies, seed, faults };
+        let proxies = find_proxies(&health, &options.tls).await?;
+        let drill = Drill {
+            kind,
+            target,
+            duration,
+            map: health.map,
+            proxies,
+            seed,
+            faults,
+            outages: OutageMeter::default(),
+        };
         let leaves_proxy =
             |step: &BTreeSet<NodeId>| drill.proxies.iter().any(|proxy| !drill.takes_down(step, proxy));
         if !drill.target.steps.iter().all(leaves_proxy) {
@@ -107,7 +122,10 @@ impl Drill {
         stop: &CancellationToken,
     ) -> Result<DrillReport, DrillError> {
         let mut traffic = DrillTraffic::start(&self.map, self.proxies.clone(), login).await?;
-        let injected = stop.run_until_cancelled(Box::pin(self.inject_all(&traffic, report))).await;
+        let injected = tokio::select! {
+        injected = stop.run_until_cancelled(Box::pin(self.inject_all(&traffic, report))) => injected,
+        never = Box::pin(self.outages.watch(&self.map, self.seed.pool().dialer())) => match never {},
+        };
         match injected.unwrap_or(Err(DrillError::Interrupted)) {
             Ok(times) => self.evaluate(&mut traffic, &times).await,
             Err(error) => {
@@ -169,7 +187,11 @@ impl Drill {
         let ends = Instant::now() + self.duration;
         self.faults.inject(self.kind, nodes, self.duration).await?;
         times.starts.push(traffic.now());
+        if !matches!(self.kind, DrillKind::SlowDisk | DrillKind::RollingRestart) {
+            self.outages.lost.lock().clone_from(nodes);
+        }
         sleep_until(ends).await;
+        self.outages.lost.lock().clear();
         if !self.kind.restarts_nodes() {
             self.faults.heal().await;
         }
@@ -220,6 +242,7 @@ impl Drill {
             read_gap_ms: millis(history.longest_gap(true, from)),
             recovery_ms: millis(history.recovery(&times.starts)),
             whole_ms: millis(times.catch_up),
+            database_outages_ms: self.outages.outages_ms(),
             writes: history.count(false),
             reads: history.count(true),
             errors: history.errors(),
@@ -245,21 +268,56 @@ impl Drill {
 }
 
 /// The proxies that are reachable from here: on the host of a node's `listen`, or else at its advertised client address.
-async fn find_proxies(health: &ClusterHealth) -> Vec<ProxyAddress> {
-    let ClusterHealth { map, statuses, .. } = health;
-    // From another machine, an advertised loopback address leads to the wrong node or to none.
-    let is_loopback =
-        |address: &str| address.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback());
-    let proxies = join_all(map.nodes.values().map(|node| async {
-        let port = statuses.get(&node.id)?.as_ref()?.client_ports?.redis;
-        let (host, _) = node.address.rsplit_once(':').filter(|_| port != 0)?;
-        let advertised = Some(node.client_address.clone()).filter(|address| !is_loopback(address));
-        for address in [Some(format!("{host}:{port}")), advertised].into_iter().flatten() {
-            if is_listening(&address).await {
-                return Some(ProxyAddress { node: node.id, address });
+/// A port without TLS is preferred.
+async fn find_proxies(health: &ClusterHealth, tls: &ServerTls) -> Result<Vec<ProxyAddress>, DrillError> {
+    let found = join_all(health.map.nodes.values().map(|node| async {
+        let ports = health.statuses.get(&node.id)?.as_ref()?.client_ports?;
+        let mut found = None;
+        for (address, has_tls) in candidates(node, ports) {
+            found = Some(reach(node.id, address, has_tls.then_some(tls)).await);
+            if matches!(found, Some(Ok(_))) {
+                break;
             }
         }
-        None
+        found
     }));
-    proxies.await.into_iter().flatten().collect()
+    let found: Vec<_> = found.await.into_iter().flatten().collect();
+    match found.first() {
+        Some(Err(reason)) if found.iter().all(Result::is_err) => Err(DrillError::Unavailable(reason.clone())),
+        _ => Ok(found.into_iter().flatten().collect()),
+    }
+}
+
+/// The addresses at which a node may serve Redis clients, and whether with TLS.
+fn candidates(node: &NodeInfo, ports: ClientPorts) -> Vec<(String, bool)> {
+    // From another machine, an advertised loopback address leads to the wrong node or to none.
+    let is_loopback = node.client_address.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback());
+    let host = host_of(&node.address);
+    let mut all = Vec::new();
+    for (port, has_tls) in
+        [(ports.redis, false), (ports.redis_tls, true)].into_iter().filter(|(port, _)| *port != 0)
+    {
+        all.push((format!("{host}:{port}"), has_tls));
+        let is_advertised = !is_loopback && !node.client_address.is_empty() && (!has_tls || ports.redis == 0);
+        all.extend(is_advertised.then(|| (node.client_address.clone(), has_tls)));
+    }
+    all
+}
+
+fn host_of(address: &str) -> &str {
+    address.rsplit_once(':').map_or(address, |(host, _)| host)
+}
+
+/// Connects once. The error is the message for the user.
+async fn reach(node: NodeId, address: String, tls: Option<&ServerTls>) -> Result<ProxyAddress, String> {
+    let host = host_of(&address).trim_matches(['[', ']']);
+    let hint = if tls.is_some() { "; --ca, --cert and --key set up TLS for clients" } else { "" };
+    let failed = |error: &dyn Display| format!("the proxy at {address} is unreachable: {error}{hint}");
+    let settings = |tls: &ServerTls| -> Result<ClientTls, String> {
+        let server_name = host.to_owned().try_into().map_err(|_| failed(&"its host name is invalid"))?;
+        Ok(ClientTls { config: tls.config(host).map_err(|error| failed(&error))?, server_name })
+    };
+    let proxy = ProxyAddress { node, address: address.clone(), tls: tls.map(settings).transpose()? };
+    connect(&proxy).await.map_err(|error| failed(&error))?;
+    Ok(proxy)
 }

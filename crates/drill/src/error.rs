@@ -13,7 +13,7 @@ pub enum DrillError {
     Unsafe(String),
     /// The fault would take down every proxy that the traffic can use.
     #[error(
-        "no proxy for Redis clients without TLS is left without {target}, so the effect on clients cannot be measured"
+        "no proxy for Redis clients is left without {target}, so the effect on clients cannot be measured"
     )]
     NoProxyLeft { target: String },
     /// A node, a proxy or a leader that the drill needs is unavailable.

@@ -9,6 +9,7 @@ mod error;
 mod faults;
 mod health;
 mod history;
+mod outages;
 mod progress;
 mod report;
 mod target;

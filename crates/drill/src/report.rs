@@ -21,6 +21,8 @@ pub struct DrillReport {
     pub recovery_ms: u64,
     /// The time from the end of the fault until all replicas had caught up.
     pub whole_ms: u64,
+    /// The longest time for which a shard of each database had no leader, for all databases that were affected.
+    pub database_outages_ms: BTreeMap<String, u64>,
     /// The number of writes.
     pub writes: u64,
     /// The number of reads.
@@ -45,9 +47,10 @@ pub(crate) fn millis(time: Duration) -> u64 {
 }
 
 impl DrillReport {
-    /// The longest time for which a client or a shard was not served.
+    /// The longest time for which a client or a database was not served.
     pub fn longest_outage(&self) -> Duration {
-        Duration::from_millis(self.write_gap_ms.max(self.read_gap_ms).max(self.recovery_ms))
+        let of_traffic = self.write_gap_ms.max(self.read_gap_ms).max(self.recovery_ms);
+        Duration::from_millis(self.database_outages_ms.values().copied().fold(of_traffic, u64::max))
     }
 
     /// How far back writes are lost.

@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use meridian_client::ClientTls;
 use meridian_resp::Value;
 use meridian_rt::{clock::Instant, random};
 use meridian_topology::{ClusterMap, DatabaseId, NodeId, ShardId, slot_of};
@@ -20,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     DrillError, DrillLogin,
-    connection::{CommandFailure, ProxyConnection, is_listening},
+    connection::{CommandFailure, ProxyConnection, connect},
     history::{DrillHistory, TrafficOperation},
 };
 use worker::TrafficWorker;
@@ -41,6 +42,7 @@ const PIPELINE_LENGTH: usize = 256;
 pub(crate) struct ProxyAddress {
     pub(crate) node: NodeId,
     pub(crate) address: String,
+    pub(crate) tls: Option<ClientTls>,
 }
 
 /// Running traffic.
@@ -142,7 +144,7 @@ impl DrillTraffic {
     /// Returns once the proxies of these nodes accept connections.
     pub(crate) async fn wait_listening(&self, nodes: &BTreeSet<NodeId>) {
         for proxy in self.context.proxies.iter().filter(|proxy| nodes.contains(&proxy.node)) {
-            while !is_listening(&proxy.address).await {
+            while connect(proxy).await.is_err() {
                 tokio::time::sleep(COMMAND_INTERVAL).await;
             }
         }
@@ -224,10 +226,10 @@ impl TrafficContext {
 
     /// Connects to the first usable proxy.
     async fn connect(&self) -> Result<ProxyConnection, DrillError> {
-        let mut error = DrillError::Unavailable("no node serves Redis clients without TLS".to_owned());
+        let mut error = DrillError::Unavailable("no node serves Redis clients".to_owned());
         let avoided = self.state.borrow().avoided.clone();
         for proxy in self.proxies.iter().filter(|proxy| !avoided.contains(&proxy.node)) {
-            match ProxyConnection::open(&proxy.address, &self.login).await {
+            match ProxyConnection::open(proxy, &self.login).await {
                 Ok(connection) => return Ok(connection),
                 Err(CommandFailure::NotSent(_)) => {
                     error = DrillError::Unavailable(format!("the proxy at {} is unreachable", proxy.address));

@@ -44,7 +44,7 @@ impl From<DatabaseExportError> for FeedFailure {
 }
 
 fn retained_bytes_max(router: &Router, database: DatabaseId) -> u64 {
-    let quota = router.map().databases.get(&database).map(|database| database.limits.memory_bytes);
+    let quota = router.map().databases.get(&database).map(|database| database.limits.nominal_memory_bytes());
     quota.filter(|bytes| *bytes > 0).unwrap_or(u64::MAX).clamp(RETAINED_BYTES_MIN, RETAINED_BYTES_MAX)
 }
 

@@ -2,11 +2,14 @@
 
 mod access;
 mod acting;
+mod cluster;
+mod databases;
 mod jobs;
 mod openapi;
 mod operations;
 mod reports;
 mod routes;
+mod schedule;
 
 use std::sync::Arc;
 
@@ -111,11 +114,13 @@ async fn execute_audited(request: ManageRequest, event: Event) -> Result<ManageO
         return work.await;
     }
     let (database, ids) = parameters.split_at(usize::from(route.path.contains("{name}")));
-    let database = database.first().cloned().or_else(|| requested_name(body));
+    let database =
+        database.first().cloned().or_else(|| requested_name(body).filter(|_| route.path == "/v1/databases"));
+    let names = ids.iter().cloned().chain(request.is_dry_run().then(|| "dry run".to_owned())).collect();
     let event = Event {
         command: format!("{} {}", route.method, route.path),
         database: database.unwrap_or_default(),
-        names: ids.to_vec(),
+        names,
         ..event
     };
     let recorded = process.audit().record(vec![event.clone()]).await;

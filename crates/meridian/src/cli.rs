@@ -7,7 +7,7 @@ use meridian_security::key_source::KeySource;
 
 use crate::{
     backup,
-    cluster::{check, endpoint, init, node, recover, status},
+    cluster::{check, endpoint, events, init, mute, name, node, recover, status},
     complaint,
     config::{self, Config, StartupSettings},
     db, doctor, drill, export,
@@ -41,6 +41,10 @@ enum Verb {
     Status(status::StatusArguments),
     /// Find problems in the cluster or on the way from an application, each with its evidence and remedy
     Doctor(doctor::DoctorArguments),
+    /// Silence a check of `doctor` for a time, or list the muted checks
+    Mute(mute::MuteArguments),
+    /// Show the history of the cluster: nodes, leaders, moves, settings, backups and findings
+    Events(events::EventsArguments),
     /// Show the live load of databases and nodes, and where writes spend their time
     Top(top::TopArguments),
     /// Show the slow commands of all processes
@@ -59,6 +63,8 @@ enum Verb {
     Node(node::NodeArguments),
     /// Set and list the public endpoints at which applications reach each region
     Endpoint(endpoint::EndpointArguments),
+    /// Show or set the name of the cluster
+    Name(name::NameArguments),
     /// Inject a fault into a cluster and measure the impact on clients
     Drill(drill::DrillArguments),
     /// Restore service after the permanent loss of a majority of the nodes
@@ -138,6 +144,9 @@ pub(crate) fn run() -> Result<(), Failure> {
         Verb::Init(arguments) => init::run(&arguments),
         Verb::Status(arguments) => status::run(&arguments),
         Verb::Doctor(arguments) => doctor::run(&arguments),
+        Verb::Mute(arguments) => mute::run(&arguments),
+        Verb::Events(arguments) => events::run(&arguments),
+        Verb::Name(arguments) => name::run(&arguments),
         Verb::Top(arguments) => top::run(&arguments),
         Verb::Slowlog(arguments) => slow_log::run(&arguments),
         Verb::Usage(arguments) => usage::run(&arguments),

@@ -3,7 +3,10 @@
 
 pub(crate) mod check;
 pub(crate) mod endpoint;
+pub(crate) mod events;
 pub(crate) mod init;
+pub(crate) mod mute;
+pub(crate) mod name;
 pub(crate) mod node;
 pub(crate) mod recover;
 pub(crate) mod status;

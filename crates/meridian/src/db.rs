@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 
 use meridian_admin::{
     AlterOutcome, ClusterClient, NodeClient,
+    doctor::CheckScope,
     spec::{DatabasePatch, DatabaseSpec, LimitsPatch, parse_eviction},
 };
 use meridian_topology::{AllowList, Database, DatabaseChange, DatabaseMode, ListedDatabase, ReadLevel};
@@ -98,7 +99,10 @@ impl ChangeArguments {
 /// The flags that set a database's quotas. 0 means no limit.
 #[derive(Debug, clap::Args)]
 struct LimitFlags {
-    /// Maximum memory for the data, such as 512mb. For this and all other limits, 0 means unlimited
+    /// Maximum memory for the data of the whole database, such as 512mb. For this and all other limits, 0 means unlimited
+    #[arg(long, value_name = "SIZE")]
+    total_memory: Option<ByteSize>,
+    /// Maximum memory for the data on each of the database's shards
     #[arg(long, value_name = "SIZE")]
     memory: Option<ByteSize>,
     /// Eviction policy at the memory limit, as in `maxmemory-policy`, such as allkeys-lru
@@ -160,6 +164,7 @@ impl LimitFlags {
         Ok(LimitsPatch {
             allowed_ips,
             memory_bytes: self.memory.map(|size| size.0),
+            total_memory_bytes: self.total_memory.map(|size| size.0),
             eviction: self.eviction.clone(),
             connections: self.connections,
             commands_per_second: self.commands_per_second,
@@ -248,17 +253,20 @@ pub(crate) fn run(DbArguments { verb }: &DbArguments) -> Result<(), Failure> {
 }
 
 async fn list(seed: &NodeClient, arguments: &DatabaseListArguments) -> Result<(), Failure> {
-    let listed = ClusterClient::from(seed.clone()).list_databases(None).await?;
-    output::print(&show::all(&listed, arguments.json)?)?;
-    show::warn_of_stale_usage(&listed, &seed.leader_view(RPC_TIMEOUT).await?);
+    let cluster = ClusterClient::from(seed.clone());
+    let (listed, diagnosis) =
+        tokio::try_join!(cluster.list_databases(None), cluster.diagnose(CheckScope::Health))?;
+    output::print(&show::all(&listed, &diagnosis, arguments.json)?)?;
+    show::warn_of_stale_usage(&listed, &diagnosis);
     Ok(())
 }
 
 async fn show_one(seed: &NodeClient, arguments: &ShowArguments) -> Result<(), Failure> {
     let found = find(seed, &arguments.name).await?;
     let leader_view = seed.leader_view(RPC_TIMEOUT).await?;
-    output::print(&show::one(&found, &leader_view, arguments.json)?)?;
-    show::warn_of_stale_usage(&[found], &leader_view);
+    let diagnosis = ClusterClient::from(seed.clone()).diagnose(CheckScope::Health).await?;
+    output::print(&show::one(&found, &leader_view, &diagnosis, arguments.json)?)?;
+    show::warn_of_stale_usage(&[found], &diagnosis);
     Ok(())
 }
 
@@ -330,8 +338,8 @@ async fn delete(seed: &NodeClient, arguments: &DropArguments) -> Result<(), Fail
     let found = find(seed, name).await?;
     if !arguments.yes {
         return Err(Failure::usage(format!(
-            "this deletes the database \"{name}\" with its {} keys permanently: repeat it with --yes",
-            found.keys
+            "this deletes the database \"{name}\" with its {}keys permanently: repeat it with --yes",
+            found.size.value().map(|size| format!("{} ", size.keys)).unwrap_or_default()
         )));
     }
     apply_change(seed, DatabaseChange::Drop { name: name.clone() }).await?;

@@ -2,7 +2,7 @@
 
 use meridian_admin::{
     ClusterClient,
-    doctor::{Finding, FindingReport, Severity},
+    doctor::{CheckScope, Finding, FindingReport, Severity},
 };
 use meridian_doctor::{
     ApplicationUrl, ClientError,
@@ -24,6 +24,9 @@ pub(crate) struct DoctorArguments {
     token: Option<String>,
     #[command(flatten)]
     tls: TlsArguments,
+    /// Also check that the cluster is set up for production: redundancy, secrets, TLS, backups and alerts
+    #[arg(long)]
+    production: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -62,11 +65,17 @@ pub(crate) fn run(arguments: &DoctorArguments) -> Result<(), Failure> {
             Some(url) => way::check(url).await,
             None => (Vec::new(), Vec::new()),
         };
-        let diagnosis = Box::pin(ClusterClient::from(arguments.target.connect()?).diagnose()).await;
+        let scope = if arguments.production { CheckScope::Production } else { CheckScope::Advice };
+        let diagnosis = ClusterClient::from(arguments.target.connect()?).diagnose(scope).await;
+        let mut report = FindingReport::new(Vec::new());
         let cluster_checked = diagnosis.is_ok();
         match diagnosis {
-            Ok(diagnosis) => findings.extend(diagnosis.report(None, true).findings),
-            Err(error) if url.is_some() && arguments.target.address == process::DEFAULT_ADDRESS => {
+            Ok(diagnosis) => report = diagnosis.report(None, true),
+            Err(error)
+                if url.is_some()
+                    && !arguments.production
+                    && arguments.target.address == process::DEFAULT_ADDRESS =>
+            {
                 output::note(&format!("only the URL was checked, not the cluster: {error}"));
             }
             Err(error) => {
@@ -81,10 +90,10 @@ pub(crate) fn run(arguments: &DoctorArguments) -> Result<(), Failure> {
                 ));
             }
         }
-        let report = DoctorReport { report: FindingReport::new(findings), cluster_checked, steps };
+        let report = DoctorReport { report: report.with(findings), cluster_checked, steps };
         if arguments.json { output::print_json(&report) } else { output::print(&text(&report)) }?;
         match report.report.findings.first().filter(|_| !report.report.healthy) {
-            Some(worst) => Err(Failure::running(format!("{}: {}", worst.subject, worst.evidence))),
+            Some(worst) => Err(Failure::running(format!("{}: {}", worst.title, worst.evidence))),
             None => Ok(()),
         }
     })

@@ -5,8 +5,8 @@ mod expect;
 use meridian_drill::{Drill, DrillError, DrillEvent, DrillKind, DrillLogin, DrillOptions, DrillReport};
 
 use crate::{
-    cluster::target::connect, config::DurationSetting, failure::Failure, output, process,
-    progress::ProgressDisplay, security::tls::AdminAccess, signals,
+    cluster::target::connect, config::DurationSetting, failure::Failure, import::TlsArguments, output,
+    process, progress::ProgressDisplay, security::tls::AdminAccess, signals,
 };
 use expect::DrillObjectives;
 
@@ -39,6 +39,8 @@ pub(crate) struct DrillArguments {
     /// Redis user whose database receives the test traffic. The password is read from REDISCLI_AUTH
     #[arg(long, value_name = "NAME", default_value = "default")]
     user: String,
+    #[command(flatten)]
+    tls: TlsArguments,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -84,11 +86,15 @@ pub(crate) fn run(arguments: &DrillArguments) -> Result<(), Failure> {
 async fn run_drill(arguments: &DrillArguments) -> Result<DrillReport, Failure> {
     let stop = signals::watch().map_err(Failure::running)?;
     let seed = connect(&arguments.address, &arguments.access)?;
+    let mut tls = arguments.tls.settings();
+    // The same authority often signs the certificates for nodes and for clients.
+    tls.ca.extend(arguments.access.authority());
     let options = DrillOptions {
         kind: arguments.kind.into(),
         target: arguments.target.clone(),
         duration: arguments.duration.map(|span| span.0),
         force: arguments.force,
+        tls,
     };
     let drill = Drill::prepare(&options, seed).await?;
     let password = std::env::var("REDISCLI_AUTH").unwrap_or_default();
@@ -116,10 +122,18 @@ fn table(report: &DrillReport) -> String {
         0 => String::new(),
         count => format!(", {count} took effect that should not have"),
     };
+    let mut outages: Vec<_> = report.database_outages_ms.iter().collect();
+    outages.sort_by_key(|(_, millis)| std::cmp::Reverse(**millis));
+    let outages: Vec<String> =
+        outages.into_iter().map(|(name, millis)| format!("{name} {}", seconds(*millis))).collect();
     let rows = [
         ("longest write gap", seconds(report.write_gap_ms)),
         ("longest read gap", seconds(report.read_gap_ms)),
         ("recovery time", seconds(report.recovery_ms)),
+        (
+            "without a leader",
+            if outages.is_empty() { "no database".to_owned() } else { output::abbreviate_list(&outages) },
+        ),
         ("all copies again", format!("{} after the end of the fault", seconds(report.whole_ms))),
         ("writes", format!("{}, {} lost{unwanted}", report.writes, report.lost_writes)),
         ("reads", format!("{}, {} stale", report.reads, report.stale_reads)),

@@ -108,6 +108,11 @@ pub(crate) fn age(age: Duration) -> String {
     }
 }
 
+/// A figure for a table, or a dash if it is unknown.
+pub(crate) fn or_unknown<T>(value: Option<T>, show: impl FnOnce(T) -> String) -> String {
+    value.map_or_else(|| "-".to_owned(), show)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -14,7 +14,7 @@ pub(crate) struct SlowLogArguments {
     /// Show only this database
     #[arg(long, value_name = "NAME")]
     db: Option<String>,
-    /// Number of entries, newest first
+    /// Number of entries: the longest executions first, then the newest
     #[arg(long, value_name = "COUNT", default_value = "50", value_parser = count::<usize>)]
     count: usize,
     /// Print JSON
@@ -38,14 +38,17 @@ pub(crate) fn run(arguments: &SlowLogArguments) -> Result<(), Failure> {
             return output::print_json(&activity.slow_log);
         }
         let mut table = Builder::default();
-        table.push_record(["TIME", "DURATION", "DATABASE", "PROCESS", "CLIENT", "COMMAND"]);
+        table.push_record(["TIME", "WAITED", "EXECUTED", "DATABASE", "PROCESS", "CLIENT", "COMMAND"]);
         for entry in activity.slow_log {
             table.push_record([
                 rfc3339(entry.time_ms / 1000 * 1_000_000).replace(".000000", ""),
                 format!("{:.1} ms", entry.duration_us as f64 / 1e3),
+                entry
+                    .execution_us
+                    .map_or_else(|| "-".to_owned(), |micros| format!("{:.1} ms", micros as f64 / 1e3)),
                 entry.database,
                 entry.process,
-                entry.client,
+                if entry.client.is_empty() { "-".to_owned() } else { entry.client },
                 entry.command.join(" ").chars().take(COMMAND_CHARS_MAX).collect(),
             ]);
         }

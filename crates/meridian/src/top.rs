@@ -8,7 +8,7 @@ use tabled::builder::Builder;
 use crate::{
     cluster::target::ClusterTarget,
     failure::Failure,
-    output::{self, columns, size},
+    output::{self, columns, or_unknown, size},
     process, signals,
 };
 
@@ -69,7 +69,7 @@ fn whole(value: f64) -> String {
 }
 
 fn millis(value: Option<f64>) -> String {
-    value.map_or_else(|| "-".to_owned(), |value| format!("{value:.2} ms"))
+    or_unknown(value, |value| format!("{value:.2} ms"))
 }
 
 fn database_table(load: &Load, databases_max: usize) -> String {
@@ -97,10 +97,10 @@ fn database_table(load: &Load, databases_max: usize) -> String {
             whole(rates.errors_per_second),
             millis(rates.p50_ms),
             millis(rates.p99_ms),
-            rates.hit_rate.map_or_else(|| "-".to_owned(), |share| format!("{:.0} %", share * 100.0)),
+            or_unknown(rates.hit_rate, |share| format!("{:.0} %", share * 100.0)),
             whole(rates.clients),
-            whole(rates.keys),
-            size(rates.memory_bytes as u64),
+            or_unknown(rates.keys, whole),
+            or_unknown(rates.memory_bytes, |bytes| size(bytes as u64)),
         ]);
     }
     columns(databases)
@@ -126,7 +126,11 @@ fn node_table(load: &Load) -> String {
             .map(|stages| [stages.queue, stages.sync, stages.replication, stages.apply]);
         let mut row = vec![node.node.to_string(), node.region.clone()];
         if node.up {
-            row.extend([whole(node.commands_per_second), whole(node.clients), size(node.data_bytes)]);
+            row.extend([
+                or_unknown(node.commands_per_second, whole),
+                or_unknown(node.clients, whole),
+                or_unknown(node.data_bytes, size),
+            ]);
             row.extend((0..4).map(|at| millis(stages.map(|stages| stages[at]))));
         } else {
             row.push("no answer".to_owned());

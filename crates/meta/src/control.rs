@@ -2,6 +2,7 @@
 //! node is the meta leader.
 
 mod accounting;
+mod journal;
 
 use std::{collections::BTreeMap, pin::Pin, sync::Arc, time::Duration};
 
@@ -86,6 +87,7 @@ fn needed_feature(kind: &Kind) -> Feature {
         Kind::SetPrices(_) => Feature::UsageHistory,
         Kind::ChangeBackups(change) => crate::backups::needed_feature(change),
         Kind::ChangeJob(_) => Feature::Jobs,
+        Kind::SetClusterName(_) | Kind::SetMute(_) => Feature::Journal,
         Kind::AlterDatabase(_) => Feature::AtomicAlter,
         Kind::AbandonShards(_) | Kind::AcceptLoss(_) => Feature::LossRecovery,
         Kind::SetFence(_) => Feature::Modes,
@@ -210,6 +212,7 @@ impl Control {
             format: Format::from(report.format),
             stopping: report.draining && !report.disk_full && !verdict.wrong,
             disk_full: report.disk_full,
+            disk_stalled: report.disk_stalled,
             wrong_clock: verdict.wrong,
             epoch: Epoch(report.epoch),
             open: report.open,
@@ -475,8 +478,11 @@ impl ControlContext {
         authors: &[meta::Author],
     ) -> Result<AppliedMetaCommand, ControlError> {
         let format = self.machine.map().borrow().format;
-        let time_ms =
-            self.time_ms().filter(|_| !authors.is_empty() || crate::backups::takes_cluster_time(&kind));
+        let time_ms = self.time_ms().filter(|_| {
+            !authors.is_empty()
+                || matches!(kind, Kind::SetMute(_))
+                || crate::backups::takes_cluster_time(&kind)
+        });
         let mut command = Command {
             time_ms: time_ms.unwrap_or_else(clock::wall_ms),
             kind: Some(kind),

@@ -4,6 +4,7 @@
 mod authors;
 mod backups;
 mod jobs;
+mod journal;
 mod live;
 mod usage;
 
@@ -55,6 +56,7 @@ enum ClusterEvent {
     Backup(backups::BackupEvent),
     Job((usize, jobs::JobEvent, bool)),
     Usage(usage::UsageEvent),
+    Journal(journal::JournalEvent),
     Author((usize, authors::AuthorEvent)),
     /// Closes or opens a database. The change is based on its current fence, or on the one before.
     Fence {
@@ -87,6 +89,7 @@ fn event() -> impl Strategy<Value = ClusterEvent> {
         NodeTrouble::WrongClock,
         NodeTrouble::DiskFull,
         NodeTrouble::DiskFullForLong,
+        NodeTrouble::DiskStalled,
         NodeTrouble::Unreachable,
     ];
     let faults =
@@ -104,6 +107,7 @@ fn event() -> impl Strategy<Value = ClusterEvent> {
         1 => any::<bool>().prop_map(ClusterEvent::Refuse),
         10 => authors::event().prop_map(ClusterEvent::Author),
         4 => usage::event().prop_map(ClusterEvent::Usage),
+        4 => journal::event().prop_map(ClusterEvent::Journal),
         1 => (0_usize..3, any::<Option<u16>>()).prop_map(|(region, port)| ClusterEvent::Endpoint(region, port)),
         2 => (0_usize..3, any::<bool>(), any::<bool>()).prop_map(|(name, closes, is_stale)| ClusterEvent::Fence { name, closes, is_stale }),
         2 => (0_usize..3, 1_u32..1000).prop_map(|(name, seconds)| ClusterEvent::Record(name, seconds)),
@@ -164,6 +168,7 @@ impl ClusterModel {
             self.state.apply(meta::Command { kind: Some(kind), time_ms: self.time_ms, ..Default::default() });
         assert!(applied.is_ok() || self.state == before, "a refused command has changed the state");
         live::check(self.map());
+        journal::check(&before, &self.state);
         applied.is_ok()
     }
 
@@ -197,7 +202,8 @@ impl ClusterModel {
             if self.is_up(node) {
                 present.nodes.insert(node);
                 let held = self.map().shards.iter().filter(|(_, info)| info.replicas.contains_key(&node));
-                present.open.extend(held.map(|(shard, _)| (node, *shard)));
+                let can_write = present.troubles.get(&node) != Some(&NodeTrouble::DiskStalled);
+                present.open.extend(held.filter(|_| can_write).map(|(shard, _)| (node, *shard)));
             }
         }
         present
@@ -380,6 +386,7 @@ impl ClusterModel {
             ClusterEvent::Job(event) => self.happen_to_job(event),
             ClusterEvent::Author(event) => self.happen_to_author(event),
             ClusterEvent::Usage(event) => self.happen_to_usage(event),
+            ClusterEvent::Journal(event) => self.happen_to_journal(event),
             ClusterEvent::Endpoint(region, port) => {
                 let http =
                     port.map(|port| meta::Endpoint { tls: true, host: "kv".to_owned(), port: port.into() });

@@ -60,6 +60,7 @@ pub(crate) struct NodeHeartbeat {
     pub(crate) format: Format,
     pub(crate) stopping: bool,
     pub(crate) disk_full: bool,
+    pub(crate) disk_stalled: bool,
     pub(crate) wrong_clock: bool,
     /// The epoch of the map that the node has put into effect.
     pub(crate) epoch: Epoch,
@@ -276,6 +277,10 @@ impl Liveness {
             }
             present.stalled_slot_moves.extend(heartbeat.stalled_slot_moves.clone());
             present.nodes.insert(*node);
+            // A replica that cannot write acknowledges nothing, so no change of voters may rely on it.
+            if heartbeat.disk_stalled {
+                continue;
+            }
             // If a replica was removed from a node and placed there again, the node may have seen neither map and
             // still delete it, losing the entries that it acknowledged. A voter saw its placement before it was
             // promoted, so it counts even if a full disk keeps it from saving later maps.
@@ -350,6 +355,7 @@ impl NodeContact {
     fn trouble(&self, is_overdue: bool) -> Option<NodeTrouble> {
         match self.heartbeat {
             _ if self.reached == Some(false) => Some(NodeTrouble::Unreachable),
+            NodeHeartbeat { disk_stalled: true, .. } => Some(NodeTrouble::DiskStalled),
             NodeHeartbeat { disk_full: true, .. } if is_overdue => Some(NodeTrouble::DiskFullForLong),
             NodeHeartbeat { disk_full: true, .. } => Some(NodeTrouble::DiskFull),
             NodeHeartbeat { wrong_clock, .. } => wrong_clock.then_some(NodeTrouble::WrongClock),

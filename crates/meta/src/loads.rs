@@ -17,6 +17,7 @@ use meridian_topology::{
 };
 
 use crate::{
+    liveness::LIVENESS_TIMEOUT,
     overload::{OverloadCause, OverloadTracker, ShardLoadReport, choose_database_to_move},
     state::{UsageByProcess, UsageLedger, UserLastUse, hour_of},
 };
@@ -42,6 +43,8 @@ pub(crate) struct DatabaseLoads {
     costs_from: Option<(Epoch, u64, Month)>,
     /// Key counts and sizes, by database and shard.
     held: BTreeMap<(u32, u32), HeldDatabase>,
+    /// When each shard last reported as a leader with a lease.
+    led_at: BTreeMap<u32, Instant>,
     recorded_at: Option<Instant>,
     uses_recorded_at: Option<Instant>,
     pub(crate) overload: OverloadTracker,
@@ -96,6 +99,8 @@ impl DatabaseLoads {
         for held in &report.held {
             self.held.insert((held.database, held.shard), *held);
         }
+        let led = report.held.iter().map(|held| held.shard).chain(report.loads.iter().map(|load| load.shard));
+        self.led_at.extend(led.map(|shard| (shard, now)));
         let mut bytes: BTreeMap<u32, u64> = BTreeMap::new();
         for ((_, shard), held) in &self.held {
             *bytes.entry(*shard).or_default() += held.memory_bytes;
@@ -251,6 +256,7 @@ impl DatabaseLoads {
     /// Dropped databases whose data all of their shards have freed.
     pub(crate) fn gone(&mut self, map: &ClusterMap) -> BTreeSet<DatabaseId> {
         self.held.retain(|(database, _), _| map.databases.contains_key(&DatabaseId(*database)));
+        self.led_at.retain(|shard, _| map.shards.contains_key(&ShardId(*shard)));
         let is_gone = |id: DatabaseId, shard: u32| {
             map.is_abandoned(ShardId(shard)) || self.held.get(&(id.0, shard)).is_some_and(|held| held.gone)
         };
@@ -260,6 +266,28 @@ impl DatabaseLoads {
         let gone = dropped
             .filter(|(id, database)| database.slots.shards().into_iter().all(|shard| is_gone(**id, shard.0)));
         gone.map(|(id, _)| *id).collect()
+    }
+
+    /// The age of the oldest part of a database's size: zero while all its shards report, and `None` if a part is missing.
+    fn size_age(&self, map: &ClusterMap, id: DatabaseId, now: Instant) -> Option<Duration> {
+        let database = map.databases.get(&id)?;
+        let mut oldest = Duration::ZERO;
+        for shard in database.slots.shards() {
+            let info = map.shards.get(&shard).filter(|info| !info.abandoned)?;
+            let age = self.led_at.get(&shard.0).map(|at| now.saturating_duration_since(*at));
+            let is_reporting = age.is_some_and(|age| age < LIVENESS_TIMEOUT);
+            if self.held.contains_key(&(id.0, shard.0)) {
+                oldest = oldest.max(if is_reporting { Duration::ZERO } else { age? });
+                continue;
+            }
+            // A new database is empty until the next report of its shard.
+            let is_new =
+                info.leader_term == 0 || is_reporting && self.held.keys().any(|(_, other)| *other == shard.0);
+            if !is_new || database.version > 1 {
+                return None;
+            }
+        }
+        Some(oldest)
     }
 
     /// The usage of each database. With `served`, only of these databases and of those that have limits.
@@ -287,7 +315,10 @@ impl DatabaseLoads {
             let held = || {
                 held.clone().filter(|((_, shard), _)| shards.contains(&ShardId(*shard))).map(|(_, held)| held)
             };
+            let age = self.size_age(map, id, Instant::now());
             DatabaseLoad {
+                lacks_size: age.is_none(),
+                size_age_ms: age.map_or(0, |age| age.as_millis() as u64),
                 database: id.0,
                 connections: connections.get(&id.0).copied().unwrap_or_default(),
                 total: Some(usage.total(id, &self.counters).of(id)),

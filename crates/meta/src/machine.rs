@@ -69,6 +69,11 @@ impl MetaStateMachine {
         look(self.state.lock().usage())
     }
 
+    /// Calls `look` with the events and the recorded findings.
+    pub(crate) fn with_journal<R>(&self, look: impl FnOnce(&crate::state::Journal) -> R) -> R {
+        look(self.state.lock().journal())
+    }
+
     fn publish(&self, state: &MetaState) {
         let map = Arc::new(state.map().clone());
         self.map.send_replace(map);

@@ -18,6 +18,7 @@
 mod balance;
 mod blockers;
 mod bootstrap;
+mod drain;
 mod predict;
 mod review;
 mod slot_move;
@@ -29,6 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_topology::{ClusterMap, NodeId, Placement, ReplicaRole, ShardId};
 
 pub use blockers::{Blocker, Cause, Problem, Subject, data_loss_remedy};
+pub use drain::loss_by_drain;
 pub use predict::predict;
 pub use review::{Review, Stalls, review};
 pub use slot_move::next_slot_move_step;
@@ -71,6 +73,8 @@ pub enum NodeTrouble {
     DiskFull,
     /// The disk has been full for `replace_after`: other nodes take over the replicas.
     DiskFullForLong,
+    /// The disk completes no writes. The node keeps its replicas, which do not count as open, and gets no new ones.
+    DiskStalled,
     /// The node does not answer at its advertised address, and does not count as present.
     Unreachable,
 }
@@ -99,6 +103,7 @@ impl View<'_> {
             Some(NodeTrouble::Unreachable) => Some(Cause::Unreachable(node)),
             _ if !self.present.contains(&node) => Some(Cause::Silent(node)),
             Some(NodeTrouble::DiskFull | NodeTrouble::DiskFullForLong) => Some(Cause::DiskFull(node)),
+            Some(NodeTrouble::DiskStalled) => Some(Cause::DiskStalled(node)),
             Some(NodeTrouble::WrongClock) | None => None,
         }
     }

@@ -6,7 +6,9 @@
 mod access;
 mod authors;
 mod databases;
+mod events;
 mod history;
+mod journal;
 mod losses;
 mod nodes;
 mod reconcile;
@@ -23,13 +25,14 @@ use meridian_proto::{
 use meridian_topology::{
     AdministratorError, Author, AuthorError, BackupChangeError, ChangeDatabaseError, ChangeUsersError,
     ClusterId, ClusterMap, Database, DatabaseId, EndpointError, Epoch, Feature, Format, JobAttempt, JobError,
-    NodeId, NodeInfo, NodeState, ReplicaRole, SLOT_COUNT, ShardId, ShardInfo, SlotMap, SlotMoveError,
-    SlotRange,
+    MuteChange, MuteError, NodeId, NodeInfo, NodeState, ReplicaRole, SLOT_COUNT, ShardId, ShardInfo, SlotMap,
+    SlotMoveError, SlotRange,
 };
 use prost::Message;
 
 pub(crate) use databases::shard_limit;
 pub(crate) use history::hour_of;
+pub use journal::Journal;
 pub use recovery::adoption;
 use requests::RecentRequests;
 pub(crate) use usage::{UsageByProcess, UserLastUse};
@@ -59,6 +62,7 @@ pub struct MetaState {
     time_ms: u64,
     usage: UsageLedger,
     requests: RecentRequests,
+    journal: Journal,
 }
 
 /// The result of an accepted command.
@@ -153,6 +157,9 @@ pub enum CommandRejection {
     /// The change of endpoints is invalid.
     #[error(transparent)]
     Endpoints(#[from] EndpointError),
+    /// The change of a mute is invalid.
+    #[error(transparent)]
+    Mute(#[from] MuteError),
     /// The slot move is invalid.
     #[error(transparent)]
     SlotMove(#[from] SlotMoveError),
@@ -172,6 +179,7 @@ impl Default for MetaState {
             time_ms: 0,
             usage: UsageLedger::default(),
             requests: RecentRequests::default(),
+            journal: Journal::default(),
         }
     }
 }
@@ -185,6 +193,11 @@ impl MetaState {
     /// The recorded usage of databases.
     pub fn usage(&self) -> &UsageLedger {
         &self.usage
+    }
+
+    /// The events and the recorded findings.
+    pub fn journal(&self) -> &Journal {
+        &self.journal
     }
 
     /// The answer to an earlier command with this request id.
@@ -254,7 +267,7 @@ impl MetaState {
                 None
             }
             kind => {
-                self.change_map(kind, time_ms)?;
+                self.change_map(kind, time_ms, command.time_ms)?;
                 None
             }
         };
@@ -274,6 +287,7 @@ impl MetaState {
             self.map.epoch = self.next_epoch(&before);
             self.map.update_backup_records(command.time_ms);
             self.note_new_replicas(&before);
+            self.journal.note_changes(&before, &self.map, command.time_ms);
         }
         if let Some(request) =
             u128_of_bytes(&command.request).filter(|_| self.map.format.has(Feature::RequestIds))
@@ -283,8 +297,8 @@ impl MetaState {
         Ok(AppliedMetaCommand { epoch: self.map.epoch, changed, node })
     }
 
-    /// Applies a command that returns no node id.
-    fn change_map(&mut self, kind: Kind, time_ms: u64) -> Result<(), CommandRejection> {
+    /// Applies a command that returns no node id. `time_ms` never decreases, while `proposed_ms` is the command's own time.
+    fn change_map(&mut self, kind: Kind, time_ms: u64, proposed_ms: u64) -> Result<(), CommandRejection> {
         match kind {
             Kind::Initialise(_)
             | Kind::AddNode(_)
@@ -336,6 +350,11 @@ impl MetaState {
             Kind::AcceptLoss(command) => self.accept_loss(&command.name, time_ms)?,
             Kind::RecordUsage(command) => self.usage.record(command, &self.map, time_ms),
             Kind::SetPrices(command) => self.map.prices = command.prices.map(Into::into),
+            Kind::SetClusterName(command) => self.set_name(command.name)?,
+            Kind::SetMute(meta::SetMute { check, database, seconds, reason }) => {
+                self.map.change_mute(MuteChange { check, database, seconds, reason }, proposed_ms)?;
+            }
+            Kind::RecordFindings(command) => self.journal.record_findings(command),
             Kind::SetEndpoints(command) => {
                 let (region, endpoints) =
                     command.parsed().map_err(|_| CommandRejection::Invalid("an endpoint is invalid"))?;
@@ -347,6 +366,16 @@ impl MetaState {
                 self.map.administrators.change(change.into())?;
             }
         }
+        Ok(())
+    }
+
+    fn set_name(&mut self, name: String) -> Result<(), CommandRejection> {
+        if !meridian_topology::is_label(&name) {
+            return Err(CommandRejection::Invalid(
+                "a cluster's name has at most 63 characters, and no control characters",
+            ));
+        }
+        self.map.name = name;
         Ok(())
     }
 
@@ -542,6 +571,7 @@ impl MetaState {
             next_database: self.next_database,
             usage: Some((&self.usage).into()),
             requests: self.requests.encode(),
+            journal: self.journal.encode(),
         };
         snapshot.encode_to_vec()
     }
@@ -569,6 +599,7 @@ impl MetaState {
             time_ms: snapshot.time_ms,
             usage: snapshot.usage.map(UsageLedger::from).unwrap_or_default(),
             requests: RecentRequests::decode(&snapshot.requests).ok_or(DecodeError::Token)?,
+            journal: snapshot.journal.map(Journal::from).unwrap_or_default(),
         })
     }
 }

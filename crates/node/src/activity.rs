@@ -28,6 +28,8 @@ use slow_log::ClusterSlowLog;
 pub(crate) struct NodeActivity {
     history: Mutex<ActivityHistory>,
     slow_log: Mutex<ClusterSlowLog>,
+    /// The commands that have executed for long on this node.
+    executions: Mutex<ClusterSlowLog>,
     big_keys: Mutex<BigKeys>,
     has_webhook: AtomicBool,
 }
@@ -59,6 +61,10 @@ impl Shards {
         self.activity().has_webhook.store(true, Ordering::Relaxed);
     }
 
+    pub(crate) fn has_webhook(&self) -> bool {
+        self.activity().has_webhook.load(Ordering::Relaxed)
+    }
+
     /// Answers a query. Without `shows_keys`, keys and arguments are left out. Blocks for up to some 100 ms.
     pub(crate) fn inspect(
         &self,
@@ -70,6 +76,7 @@ impl Shards {
         let activity = self.activity();
         let now_ms = self.clock().now_ms();
         let stored = activity.history.lock().select(request, now_ms);
+        let evicts_any_key = self.evicts_any_key();
         let mut response = InspectResponse {
             node: node.0,
             now_ms,
@@ -77,17 +84,24 @@ impl Shards {
             is_redacted: !shows_keys,
             data_bytes: self.data_bytes(),
             memory_limit_bytes: self.memory_limit(),
-            has_webhook: activity.has_webhook.load(Ordering::Relaxed),
+            has_webhook: self.has_webhook(),
+            has_maxmemory: evicts_any_key.is_some(),
+            evicts_any_key: evicts_any_key == Some(true),
             ..InspectResponse::default()
         };
         if request.with_details {
             let is_wanted = |database: u32| request.database.is_none_or(|wanted| wanted == database);
             response.slow_log = activity.slow_log.lock().list(is_wanted);
+            response.executions = activity.executions.lock().list(is_wanted);
             response.big_keys = activity.big_keys.lock().list(is_wanted);
             (response.hot_keys, response.all_keys) = self.hot_keys().sampler.hottest(is_wanted);
         }
         if !shows_keys {
-            response.slow_log.iter_mut().for_each(|entry| entry.words.truncate(1));
+            response
+                .slow_log
+                .iter_mut()
+                .chain(&mut response.executions)
+                .for_each(|entry| entry.words.truncate(1));
             response.big_keys.iter_mut().for_each(|big| big.key.clear());
             response.hot_keys.iter_mut().for_each(|hot| hot.key.clear());
         }

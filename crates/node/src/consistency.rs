@@ -87,6 +87,8 @@ struct ShardChecks {
     /// Cancels a routine check when an urgent step waits for `turn`.
     preempt: Notify,
     progress: Mutex<CheckProgress>,
+    /// When its status was first asked for.
+    watched: std::sync::OnceLock<Instant>,
 }
 
 #[derive(Default)]
@@ -324,8 +326,9 @@ impl Checker {
     pub fn status(&self, id: ShardId) -> Option<ConsistencyStatus> {
         let tracked = self.tracked(id);
         let progress = tracked.progress.lock();
+        let watched_ms = tracked.watched.get_or_init(Instant::now).elapsed().as_millis() as u64;
         if id == ShardId::META {
-            return Some(progress.meta.status(progress.mismatches));
+            return Some(progress.meta.status(progress.mismatches, watched_ms));
         }
         let shard = self.shards.get(id).filter(|shard| shard.is_checked())?;
         let verdict = shard.verdict();
@@ -340,6 +343,7 @@ impl Checker {
             passed_age_ms: (verdict.passed_ms > 0).then(|| shard.now_ms().saturating_sub(verdict.passed_ms)),
             compared_index: others.map(|node| equal(node).unwrap_or(0)).min().unwrap_or(0),
             mismatches: progress.mismatches,
+            watched_ms,
         })
     }
 

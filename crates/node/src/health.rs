@@ -5,4 +5,6 @@ pub(crate) mod clock;
 pub(crate) mod conditions;
 pub(crate) mod disk;
 pub(crate) mod heartbeat;
+mod monitor;
+pub(crate) mod stall;
 pub(crate) mod status;

@@ -5,13 +5,14 @@
 //! `HOTKEYS START`. While a database is not tracked, the [`sampler`] estimates its hot keys.
 
 mod call;
+mod executions;
 mod sampler;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::{
         Arc,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -19,8 +20,9 @@ use std::{
 use bytes::Bytes;
 use meridian_command::wire::Record;
 use meridian_engine::{Observed, Observer};
-use meridian_proto::exec::{
-    HotKey, HotKeysOrder, HotKeysReport, HotKeysRequest, HotKeysResponse, HotKeysUse, HotKeysWanted,
+use meridian_proto::{
+    activity::SlowCommand,
+    exec::{HotKey, HotKeysOrder, HotKeysReport, HotKeysRequest, HotKeysResponse, HotKeysUse, HotKeysWanted},
 };
 use meridian_raft::Leadership;
 use meridian_rt::{
@@ -32,16 +34,22 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use call::CommandUsage;
+use executions::TimedBatch;
 
 /// Beyond this many keys, or bytes of keys, the least used keys are evicted. The most used ones are kept.
 const KEYS_MAX: usize = 16 << 10;
 const KEY_BYTES_MAX: usize = 16 << 20;
+/// The bit of `HotKeys::interest` which says that a database is being tracked.
+const TRACKED: usize = 1;
+/// Added to it for each execution whose commands are to be timed.
+const TIMED: usize = 2;
 
 /// A node's hot key counters, by database.
 #[derive(Debug, Default)]
 pub(crate) struct HotKeys {
-    /// Whether any database is being tracked. Checked without a lock for every batch of commands.
-    counts: AtomicBool,
+    /// The reasons to observe all batches of commands. One word, because it is read for every batch.
+    interest: AtomicUsize,
+    executions: Mutex<Vec<SlowCommand>>,
     databases: Mutex<BTreeMap<DatabaseId, HotKeyCounts>>,
     pub(crate) sampler: sampler::KeySampler,
 }
@@ -116,14 +124,17 @@ impl HotKeys {
             (HotKeysOrder::Reset, _) if !is_active => drop(databases.remove(&database)),
             _ => {}
         }
-        let counts = databases.values().any(|counted| counted.ended.is_none());
-        self.counts.store(counts, Ordering::Relaxed);
+        if databases.values().any(|counted| counted.ended.is_none()) {
+            self.interest.fetch_or(TRACKED, Ordering::Relaxed);
+        } else {
+            self.interest.fetch_and(!TRACKED, Ordering::Relaxed);
+        }
         HotKeysResponse { report }
     }
 
     /// The sampling settings of a database, if it is being tracked now.
     fn wanted(&self, database: DatabaseId) -> Option<Arc<HotKeysSampling>> {
-        if !self.counts.load(Ordering::Relaxed) {
+        if self.interest.load(Ordering::Relaxed) & TRACKED == 0 {
             return None;
         }
         let databases = self.databases.lock();
@@ -239,15 +250,28 @@ impl std::fmt::Debug for HotKeysObserver {
 
 impl Observer for HotKeysObserver {
     fn begin(&self, database: DatabaseId, logged: bool) -> Option<Box<dyn Observed + '_>> {
-        let hot_keys = &self.hot_keys;
-        let wanted = self.hot_keys.wanted(database);
-        if wanted.is_none() && !hot_keys.sampler.is_due()
-            || logged && self.leadership.borrow().leader != Some(self.node)
-        {
+        let is_due = self.hot_keys.sampler.is_due();
+        let interest = self.hot_keys.interest.load(Ordering::Relaxed);
+        if !is_due && interest == 0 || logged && self.leadership.borrow().leader != Some(self.node) {
             return None;
         }
-        let Some(wanted) = wanted else { return Some(Box::new(hot_keys.sampler.begin(database))) };
-        Some(Box::new(ObservedBatch { hot_keys, database, wanted, last: Instant::now(), used: Vec::new() }))
+        let hot_keys = &*self.hot_keys;
+        let keys: Option<Box<dyn Observed + '_>> = match hot_keys.wanted(database) {
+            Some(wanted) => Some(Box::new(ObservedBatch {
+                hot_keys,
+                database,
+                wanted,
+                last: Instant::now(),
+                used: Vec::new(),
+            })),
+            None if is_due => Some(Box::new(hot_keys.sampler.begin(database))),
+            None => None,
+        };
+        if interest < TIMED {
+            keys
+        } else {
+            Some(Box::new(TimedBatch { hot_keys, database, last: Instant::now(), keys }))
+        }
     }
 }
 

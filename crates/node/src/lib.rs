@@ -29,7 +29,7 @@ pub use grpc::access::Secrets;
 pub use grpc::exec;
 pub use health::clock::{ClockStanding, NodeClock};
 pub use health::status::NodeObserver;
-pub use member::{BackupProbe, BackupRunner, ClientListeners, JobRunner, Member, SpoolUsage};
+pub use member::{BackupBrowser, BackupProbe, BackupRunner, ClientListeners, JobRunner, Member, SpoolUsage};
 pub use meridian_storage::{Keyring, Latency};
 pub use node::{
     InitError, LogLimits, Node, NodeOptions, PreparedNode, REBALANCE_AFTER, REPLACE_AFTER, StartError,

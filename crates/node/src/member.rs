@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use meridian_admin::ClusterClient;
+use meridian_admin::{ClusterClient, doctor::HealthCheck};
 use meridian_meta::{Control, control};
 use meridian_proto::admin::Review;
 use meridian_raft::{Applying, HostOptions, RaftHost};
@@ -53,7 +53,7 @@ use crate::{
     tasks::MemberTasks,
 };
 pub use announce::ClientListeners;
-pub use backups::{BackupProbe, BackupRunner, SpoolUsage};
+pub use backups::{BackupBrowser, BackupProbe, BackupRunner, SpoolUsage};
 pub use jobs::JobRunner;
 
 /// How often a node that is unfit to lead transfers its leaderships. If no node is fit, this limits how fast they
@@ -101,6 +101,9 @@ pub struct Member {
     client_listeners: watch::Sender<Option<ClientListeners>>,
     /// Set by [`Member::attach_backups`].
     pub(crate) backup_probe: OnceLock<BackupProbe>,
+    pub(crate) backup_browser: OnceLock<BackupBrowser>,
+    /// The latest health check, while this node runs them.
+    pub(crate) health: watch::Sender<Option<Arc<HealthCheck>>>,
     pub(crate) dialer: Dialer,
     /// The number of gaps in the archive that this process has reported.
     pub(crate) archive_gaps: AtomicU64,
@@ -140,7 +143,6 @@ impl Member {
         let raft = start_raft(options, cluster, id, &current_map, &log, &snapshots);
         let leader_client = Arc::new(ShardLeaderClient::new(cluster, id, Arc::clone(&peers)));
         let shards = Arc::new(Shards::new(options.limits.backlog_bytes, options.limits.spool_bytes));
-        let tasks = MemberTasks::new();
         let local_replicas = Arc::new(LocalReplicas {
             node: id,
             current_map: Arc::clone(&current_map),
@@ -150,7 +152,7 @@ impl Member {
             cache,
             control: watch::Sender::new(None),
             driver: Mutex::default(),
-            tasks: tasks.clone(),
+            tasks: MemberTasks::new(),
             groups: RwLock::default(),
             opened: watch::Sender::new(Epoch(0)),
             restarts: Arc::default(),
@@ -179,9 +181,9 @@ impl Member {
             map_lease: Default::default(),
             shards,
             current_map,
+            tasks: local_replicas.tasks.clone(),
             local_replicas,
             peers,
-            tasks,
             raft,
             log,
             keys: options.keys.clone(),
@@ -195,6 +197,8 @@ impl Member {
             proxies: ProxyRegistry::default(),
             client_listeners: watch::Sender::new(None),
             backup_probe: OnceLock::new(),
+            backup_browser: OnceLock::new(),
+            health: watch::Sender::new(None),
             dialer: options.dialer.clone(),
             archive_gaps: AtomicU64::new(0),
         });

@@ -18,8 +18,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(files, [root])?;
     for package in BOXED {
         let name = format!("meridian.{package}.v1");
-        let file = descriptors.file.iter().find(|file| file.package() == name);
-        let service = file.and_then(|file| file.service.first()).ok_or(format!("{name} has no service"))?;
+        let mut files = descriptors.file.iter().filter(|file| file.package() == name);
+        let service = files.find_map(|file| file.service.first()).ok_or(format!("{name} has no service"))?;
         let path = Path::new(&env::var("OUT_DIR")?).join(format!("{name}.boxed.rs"));
         fs::write(path, boxed::generate(service))?;
     }

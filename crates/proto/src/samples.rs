@@ -1,6 +1,6 @@
 //! Adds up samples of activity.
 
-use crate::activity::{DatabaseSample, FailedLogins, LinkSample, NodeSample, Sample, Timing};
+use crate::activity::{DatabaseSample, FailedLogins, LinkSample, NamedCount, NodeSample, Sample, Timing};
 
 /// Upper bounds of the latency buckets, in microseconds. One more bucket counts longer commands.
 pub const LATENCY_LIMITS: [u64; 17] = [
@@ -10,6 +10,24 @@ pub const LATENCY_LIMITS: [u64; 17] = [
 
 /// The most addresses that a sample names for its failed logins.
 pub const FAILED_ADDRESSES_MAX: usize = 8;
+/// The most commands, and the most error codes, that a sample names.
+const NAMED_COUNTS_MAX: usize = 8;
+
+impl NamedCount {
+    /// Adds `more` to `sum`. Only the most frequent names keep their own entries.
+    pub fn add_to(sum: &mut Vec<NamedCount>, more: &[NamedCount]) {
+        for more in more {
+            match sum.iter_mut().find(|known| known.name == more.name) {
+                Some(known) => known.count = known.count.saturating_add(more.count),
+                None => sum.push(more.clone()),
+            }
+        }
+        sum.sort_by_key(|one| (one.name.is_empty(), std::cmp::Reverse(one.count)));
+        let rest = sum.split_off(sum.len().min(NAMED_COUNTS_MAX));
+        let count = rest.iter().fold(0_u64, |count, one| count.saturating_add(one.count));
+        sum.extend((count > 0).then(|| NamedCount { name: String::new(), count }));
+    }
+}
 
 impl Timing {
     /// The mean duration in milliseconds; `None` without events.
@@ -41,7 +59,9 @@ impl DatabaseSample {
             ($($field:ident)+) => { $(self.$field = self.$field.saturating_add(more.$field);)+ };
         }
         add!(commands reads writes errors out_of_memory throttled connections client_ms input_bytes output_bytes);
-        add!(hits misses evictions memory_byte_ms key_ms);
+        add!(hits misses evictions memory_byte_ms key_ms slot_ms unavailable routine_errors);
+        NamedCount::add_to(&mut self.by_command, &more.by_command);
+        NamedCount::add_to(&mut self.by_error, &more.by_error);
         self.latency.resize(self.latency.len().max(more.latency.len()), 0);
         self.latency.iter_mut().zip(&more.latency).for_each(|(sum, count)| *sum = sum.saturating_add(*count));
         Timing::add_to(&mut self.long_commands, more.long_commands);
@@ -71,6 +91,7 @@ impl NodeSample {
         Timing::add_to(&mut self.apply, more.apply);
         Timing::add_to(&mut self.sync, more.sync);
         self.pauses = self.pauses.saturating_add(more.pauses);
+        self.database_ms = self.database_ms.saturating_add(more.database_ms);
         for more in &more.links {
             let at = self.links.iter().position(|link| link.node == more.node).unwrap_or_else(|| {
                 self.links.push(LinkSample { node: more.node, ..LinkSample::default() });
@@ -123,6 +144,16 @@ impl Sample {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn rare_names_are_counted_together() {
+        let more: Vec<_> = (1..=10).map(|count| NamedCount { name: count.to_string(), count }).collect();
+        let mut sum = Vec::new();
+        NamedCount::add_to(&mut sum, &more);
+        NamedCount::add_to(&mut sum, &more);
+        assert_eq!((sum.len(), &*sum[0].name, sum[0].count), (9, "10", 20));
+        assert_eq!(sum[8], NamedCount { name: String::new(), count: 6 });
+    }
 
     #[test]
     fn samples_add_up_per_database() {

@@ -50,7 +50,7 @@ use crate::{
     clients::{BufferSizes, ClientFlags, Registration},
     cluster::sentinel::role,
     session::{DatabaseSwitch, Session},
-    stats::diagnostics::Diagnostics,
+    stats::{counters::Latency, diagnostics::Diagnostics},
     transaction::{PreparedTransaction, unwatch},
 };
 use arrival::Arrivals;
@@ -524,7 +524,7 @@ impl Connection {
     fn note_slow<'a>(
         &self,
         command: Command,
-        took: Duration,
+        took: impl Into<Latency> + Copy,
         words: impl ExactSizeIterator<Item = &'a [u8]>,
     ) {
         let settings = self.db.process.config.load();

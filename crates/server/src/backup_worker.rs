@@ -4,10 +4,12 @@
 //! Each job and probe gets its own thread and runtime, and a job its own router, as `meridian backup create` has. Hashing,
 //! encryption and a destination that hangs therefore never occupy a thread that serves clients.
 
+mod browse;
+
 use std::{error::Error, path::PathBuf, sync::Arc, thread, time::Duration};
 
 use futures_util::FutureExt;
-use meridian_admin::ClusterClient;
+use meridian_admin::{ClusterClient, schedule::PROBE_TIMEOUT};
 use meridian_backup::{
     ArchiveWriter, BackupCluster, BackupError, BackupEvent, BackupReporter, BackupStore, run_attempt,
     run_job, watch_destination,
@@ -33,8 +35,7 @@ type JobError = Box<dyn Error + Send + Sync>;
 
 /// How long the router retries a command across failovers.
 pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long one step of a probe may take.
-pub const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// How long a request to S3 is retried in a probe, and in a job. A job that fails is repeated as a whole.
 const PROBE_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 const JOB_RETRY_TIMEOUT: Duration = Duration::from_secs(120);
@@ -63,6 +64,7 @@ pub fn attach(member: &Arc<Member>, dialer: Dialer, key_file: PathBuf) {
     };
     let run = move |map, job, stop| worker.clone().run(map, job, stop).boxed();
     member.attach_backups(Box::new(probe), Box::new(run));
+    member.attach_backup_browser(browse::browser());
 }
 
 async fn probe(

@@ -173,6 +173,20 @@ impl Log {
         Mark(self.0.counters.durable.load(Acquire))
     }
 
+    /// The durable position, if a batch is being written behind it. While it stays the same, that batch is waiting for
+    /// the disk.
+    pub fn writing_after(&self) -> Option<Mark> {
+        self.0.counters.is_writing.load(Relaxed).then(|| self.durable())
+    }
+
+    /// The size and the free space of the log's volume.
+    ///
+    /// # Errors
+    /// If the operating system does not tell them.
+    pub fn space(&self) -> io::Result<meridian_rt::disk::Space> {
+        self.0.spares.space()
+    }
+
     /// Whether the disk has room for another segment besides the reserve for snapshots. If not, the caller should
     /// reject writes and free space. Each call also lets the log retry a failed preallocation.
     pub fn has_room(&self) -> bool {

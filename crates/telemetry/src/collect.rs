@@ -3,7 +3,10 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use meridian_admin::status::{BackupProblem, BackupStatus, MigrationSummary};
+use meridian_admin::{
+    doctor::HealthCheck,
+    status::{BackupProblem, BackupStatus, MigrationSummary},
+};
 use meridian_node::{Latency, Member, NodeObserver};
 use meridian_proto::admin::{Blocker, ReplicaStatus, StatusResponse, blocker::Subject};
 use meridian_proxy::{DatabaseMetrics, DatabaseState, LATENCY_LIMITS, ProcessMetrics, REPLICA_TIMEOUT};
@@ -38,11 +41,25 @@ pub(super) fn cluster(samples: &mut Samples, map: &ClusterMap) {
     for shard in others.chain([&ShardId::META]) {
         samples.add(Metric::Shard, &[&shard_label(shard.0)], 1);
     }
-    for database in map.databases.values().filter(|one| !one.dropped && one.limits.memory_bytes > 0) {
+    for database in map.databases.values().filter(|one| !one.dropped && one.memory_limit() > 0) {
         let limits = &database.limits;
         let eviction = if limits.eviction.is_empty() { "noeviction" } else { &limits.eviction };
-        samples.add(Metric::MemoryLimit, &[&database.name, &eviction], limits.memory_bytes);
+        samples.add(Metric::MemoryLimit, &[&database.name, &eviction], database.memory_limit());
     }
+}
+
+/// Adds the findings of the latest of these health checks.
+pub(super) fn health(samples: &mut Samples, checks: impl Iterator<Item = Arc<HealthCheck>>) {
+    let Some(check) = checks.max_by_key(|check| check.diagnosis.time_ms) else { return };
+    for finding in check.firing.iter().filter(|finding| finding.is_problem()) {
+        let database = finding.database.as_deref().unwrap_or_default();
+        samples.add(Metric::Finding, &[&finding.check, &finding.severity, &finding.subject, &database], true);
+    }
+    let report = check.diagnosis.report(None, false);
+    for database in &report.databases {
+        samples.add(Metric::DatabaseState, &[&database.name, &database.state.as_str()], true);
+    }
+    samples.add(Metric::HealthAge, &[], report.age_ms as f64 / 1e3);
 }
 
 /// Adds the metrics of this process's clients.
@@ -144,7 +161,7 @@ pub(super) fn node(samples: &mut Samples, observer: &NodeObserver) {
         let value = SeriesValue::Histogram { sum: took.as_secs_f64(), buckets };
         samples.add(Metric::WriteParts, &[&node, &part], value);
     }
-    samples.add(Metric::DiskFull, &[&node], status.disk_full);
+    disk(samples, &status);
     status.review.iter().flat_map(|review| &review.blockers).for_each(|one| blocker(samples, one));
     samples.add(Metric::Draining, &[&node], status.draining);
     if let Some(expires) = status.certificate_expires_s {
@@ -190,6 +207,14 @@ pub(super) fn node(samples: &mut Samples, observer: &NodeObserver) {
         let labels: [&dyn std::fmt::Display; 2] = [&name, &held.shard];
         samples.add(Metric::Memory, &labels, held.memory_bytes);
         samples.add(Metric::Storage, &labels, held.storage_bytes);
+    }
+}
+
+fn disk(samples: &mut Samples, status: &StatusResponse) {
+    samples.add(Metric::DiskFull, &[&status.node], status.disk_full);
+    if let Some((free, size)) = status.disk_free_bytes.zip(status.disk_total_bytes) {
+        samples.add(Metric::DiskFree, &[&status.node], free);
+        samples.add(Metric::DiskSize, &[&status.node], size);
     }
 }
 

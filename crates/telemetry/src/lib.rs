@@ -116,6 +116,10 @@ impl Telemetry {
             collect::clients(&mut samples, &db);
         }
         self.nodes().iter().for_each(|node| collect::node(&mut samples, node));
+        collect::health(
+            &mut samples,
+            self.nodes().iter().filter_map(|node| node.member()?.health().borrow().clone()),
+        );
         samples
     }
 }

@@ -102,8 +102,9 @@ metrics! {
     FailedCommands: Counter "meridian_failed_commands_total" ["database", "command"];
     /// Commands rejected before execution.
     RejectedCommands: Counter "meridian_rejected_commands_total" ["database", "command"];
-    /// Command latency over all databases, excluding the time blocked in `BLPOP`, `WAIT` and similar commands. Buckets
-    /// are accurate to a sixteenth of their bound.
+    /// Time that a command has waited for its reply, over all databases. In a pipeline, that includes the commands that are
+    /// answered with it. It excludes the time blocked in `BLPOP`, `WAIT` and similar commands. The buckets and the sum are
+    /// accurate to a sixteenth.
     Latency: Histogram "meridian_command_duration_seconds" ["command"];
     /// Follower reads by level (`session`, `bounded` or `eventual`). `answered_by` is `near` for a replica near this
     /// process, or `leader` for a fallback to the leader because no replica was fresh enough.
@@ -162,6 +163,17 @@ metrics! {
     LiveLagBytes: Gauge "meridian_live_migration_lag_bytes" ["database"];
     /// Age of the oldest write that the following side lacks, as of the migration's last report.
     LiveLag: Gauge "meridian_live_migration_lag_seconds" ["database"];
+    /// 1 for each finding of `meridian doctor` that is critical or a warning, and not muted. `database` is set if it is about
+    /// one. The leader of the meta group reports the findings; so do nodes that have a webhook or see no such leader.
+    Finding: Gauge "meridian_finding" ["check", "severity", "subject", "database"];
+    /// 1 for the state of each database: `ok`, `degraded`, `partly_down`, `down` or `unknown`. Reported with the findings.
+    DatabaseState: Gauge "meridian_database_state" ["database", "state"];
+    /// Age of the health check that the findings come from.
+    HealthAge: Gauge "meridian_health_check_age_seconds" [];
+    /// Free space on the volume of the node's data directory.
+    DiskFree: Gauge "meridian_node_disk_free_bytes" ["node"];
+    /// Size of that volume.
+    DiskSize: Gauge "meridian_node_disk_size_bytes" ["node"];
     /// 1 while the node's disk is full.
     DiskFull: Gauge "meridian_node_disk_full" ["node"];
     /// 1 while the node transfers its leaderships away, because it is stopping or should not lead.

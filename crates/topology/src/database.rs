@@ -92,8 +92,10 @@ impl Database {
 /// The quotas of a database, shared by all its users across all processes. 0 means unlimited.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
-    /// Bytes of data, counted for one replica.
+    /// Bytes of data on each shard, counted for one replica. Reports use [`Database::memory_limit`].
     pub memory_bytes: u64,
+    /// Bytes of data on all shards together. Since format 6.
+    pub total_memory_bytes: u64,
     /// The eviction policy at the memory limit, a value of `maxmemory-policy`. Empty: no eviction, and writes are
     /// rejected.
     pub eviction: String,

@@ -18,7 +18,10 @@ mod jobs;
 mod live_migration;
 mod manage;
 mod map;
+mod measured;
+mod memory_limit;
 mod month;
+mod mutes;
 mod placement;
 mod reads;
 mod recording;
@@ -49,9 +52,11 @@ pub use jobs::{
 pub use live_migration::{
     LiveChange, LiveMethod, LiveMigration, LiveMigrationError, LiveProgress, LiveRunner, LiveStep, LiveStream,
 };
-pub use manage::{DatabaseChange, ListedDatabase, Traffic};
+pub use manage::{DataSize, DatabaseChange, ListedDatabase, Traffic};
 pub use map::{ClusterMap, NodeInfo, NodeState, ReplicaRole, ShardInfo};
+pub use measured::Measured;
 pub use month::{HOUR_MS, InvalidMonth, Month};
+pub use mutes::{Mute, MuteChange, MuteError};
 pub use placement::{Placement, PlacementError, Survive};
 pub use reads::{ParseReadLevelError, ReadLevel};
 pub use recording::Recording;

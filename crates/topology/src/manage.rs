@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     AdministratorChange, BackupChange, Database, DatabaseId, Feature, Fence, Format, Limits, LiveChange,
-    Placement, ReadLevel, Region, RegionEndpoints, UserChange,
+    Measured, MuteChange, Placement, ReadLevel, Region, RegionEndpoints, UserChange,
 };
 
 /// A change that the meta group applies or rejects atomically.
@@ -118,6 +118,10 @@ pub enum DatabaseChange {
     Backups(BackupChange),
     /// Requests a backup or a restore, or changes its state.
     Job(crate::JobChange),
+    /// Names the cluster; an empty name removes it.
+    ClusterName(String),
+    /// Mutes a check, or ends that.
+    Mute(MuteChange),
     /// Replaces or removes the price list.
     Prices(Option<crate::Prices>),
     /// Replaces the public endpoints of a region.
@@ -151,6 +155,8 @@ impl DatabaseChange {
             | DatabaseChange::Backups(_)
             | DatabaseChange::Job(_)
             | DatabaseChange::Prices(_)
+            | DatabaseChange::ClusterName(_)
+            | DatabaseChange::Mute(_)
             | DatabaseChange::Endpoints { .. } => true,
             DatabaseChange::SetPlacement { .. }
             | DatabaseChange::SetReads { .. }
@@ -160,6 +166,16 @@ impl DatabaseChange {
             | DatabaseChange::SetFence { .. }
             | DatabaseChange::Live { .. }
             | DatabaseChange::Drop { .. } => false,
+        }
+    }
+
+    /// Whether the change sets a limit that a node without [`Feature::TotalMemory`] would silently drop.
+    pub fn sets_total_memory(&self) -> bool {
+        match self {
+            DatabaseChange::Create { limits, .. }
+            | DatabaseChange::SetLimits { limits, .. }
+            | DatabaseChange::Alter { limits: Some(limits), .. } => limits.total_memory_bytes > 0,
+            _ => false,
         }
     }
 
@@ -203,6 +219,17 @@ pub struct Traffic {
     pub output_bytes: u64,
 }
 
+/// The size of one replica of a database.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DataSize {
+    /// The number of keys.
+    pub keys: u64,
+    /// Bytes of data in memory.
+    pub memory_bytes: u64,
+    /// Bytes on disk: the database's keys in the latest snapshots, and its commands in the logs after them.
+    pub storage_bytes: u64,
+}
+
 /// A database with its usage, summed over all processes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedDatabase {
@@ -214,17 +241,19 @@ pub struct ListedDatabase {
     pub connections: u64,
     /// Commands in the last second.
     pub rate: u64,
-    /// Bytes of data in memory, counted for one replica.
-    pub memory_bytes: u64,
-    /// Bytes on disk for one replica: the database's keys in the latest snapshots, and its commands in the logs after
-    /// them.
-    pub storage_bytes: u64,
-    /// The number of keys.
-    pub keys: u64,
+    /// Its size, as the leaders of its shards have reported it.
+    pub size: Measured<DataSize>,
     /// Traffic since the database was created.
     pub total: Traffic,
     /// Traffic since midnight UTC.
     pub today: Traffic,
     /// When each user was last active, in Unix milliseconds, accurate to a minute.
     pub last_used_ms: BTreeMap<Vec<u8>, u64>,
+}
+
+impl ListedDatabase {
+    /// A size for buffers and progress displays, to which 0 means that there is no estimate. Not for reports.
+    pub fn estimated_size(&self) -> DataSize {
+        self.size.value().unwrap_or_default()
+    }
 }

@@ -47,6 +47,10 @@ pub struct ClusterMap {
     pub prices: Option<crate::Prices>,
     /// The tokens and jobs that end when one of their authors is revoked. Since format 6.
     pub dependents: BTreeMap<crate::Dependent, Vec<crate::Author>>,
+    /// The name that an administrator has given the cluster; empty for none. Since format 6, like `mutes`.
+    pub name: String,
+    /// The muted checks. Some may have ended: see [`ClusterMap::mutes_at`].
+    pub mutes: Vec<crate::Mute>,
 }
 
 impl ClusterMap {

@@ -41,9 +41,9 @@ const LONG_SPANS: [UnitNames; 3] = [
 ];
 const SIZES: [UnitNames; 4] = [
     (&["B", "byte", "bytes"], 1),
-    (&["KB", "KiB"], 1 << 10),
-    (&["MB", "MiB"], 1 << 20),
-    (&["GB", "GiB"], 1 << 30),
+    (&["KB", "KiB", "Ki"], 1 << 10),
+    (&["MB", "MiB", "Mi"], 1 << 20),
+    (&["GB", "GiB", "Gi"], 1 << 30),
 ];
 /// Decimal units, which are accepted as input but never printed.
 const DECIMAL_SIZES: [UnitNames; 3] = [(&["k"], 1000), (&["m"], 1_000_000), (&["g"], 1_000_000_000)];
@@ -110,9 +110,9 @@ impl FromStr for DurationSetting {
         let text = text.trim();
         match parse(text, &[&SPANS[..], &LONG_SPANS].concat()) {
             Some(millis) => Ok(DurationSetting(Duration::from_millis(millis))),
-            None if lacks_unit(text) => {
-                Err(format!("the unit is missing, write \"{text}s\" or \"{text}ms\""))
-            }
+            None if lacks_unit(text) => Err(format!(
+                "the unit is missing, write \"{text}s\" or \"{text}ms\", or \"{text}h\" or \"{text}d\""
+            )),
             None => Err("write a duration like \"250ms\", \"5s\", \"10m\" or \"2h\"".to_owned()),
         }
     }
@@ -237,6 +237,7 @@ mod tests {
         for (text, bytes) in [
             ("64mb", 64 << 20),
             ("64MiB", 64 << 20),
+            ("512Mi", 512 << 20),
             ("512M", 512_000_000),
             ("1g", 1_000_000_000),
             ("1 GB", 1 << 30),

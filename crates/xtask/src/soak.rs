@@ -18,6 +18,7 @@ const SEEDED: &[(&str, u32)] = &[
     ("replicas_move_to_nodes_that_join_while_others_break", 15),
     ("nineteen_databases_are_unharmed_by_the_twentieth", 10),
     ("a_cluster_outlives_its_machines", 20),
+    ("ordinary_workloads_give_no_warning", 5),
 ];
 /// Seeds of the simulation for every hour.
 const SIMULATED: u32 = 500;

@@ -6,6 +6,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use meridian_command::quotes::printable;
+use meridian_proto::activity::SlowCommand;
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -14,6 +15,21 @@ use super::Inspection;
 /// The most hot keys and big keys in a listing.
 pub(super) const LISTED_MAX: usize = 50;
 const SLOW_COMMANDS_MAX: usize = 1000;
+/// An execution and a client's wait can be the same command if their samples are at most this far apart.
+const SAME_COMMAND_MS: u64 = 3000;
+
+/// Whether a leader's `execution` is the command for which a client has `waited`.
+fn is_same_command(execution: &SlowCommand, waited: &SlowCommand) -> bool {
+    let mut words = execution.words.iter().zip(&waited.words).take(4).enumerate();
+    execution.database == waited.database
+        && execution.time_ms.abs_diff(waited.time_ms) <= SAME_COMMAND_MS
+        && execution.micros <= waited.micros.max(waited.waited_micros)
+        && words.all(
+            |(at, (one, other))| {
+                if at == 0 { one.eq_ignore_ascii_case(other) } else { other.starts_with(one) }
+            },
+        )
+}
 
 /// An entry of the slow log.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -21,20 +37,23 @@ const SLOW_COMMANDS_MAX: usize = 1000;
 pub struct SlowCommandSummary {
     /// When it ended, to a second, in milliseconds since 1970.
     pub time_ms: u64,
-    /// Its duration, including the wait for replication.
+    /// How long its client has waited, including replication and the other commands of a pipeline. The same as
+    /// `execution_us` if only that is known.
     pub duration_us: u64,
+    /// How long it has occupied its shard; null if that was less than 10 ms.
+    pub execution_us: Option<u64>,
     /// The name of its database.
     pub database: String,
     /// Its words, shortened as in SLOWLOG. Control characters and invalid UTF-8 are escaped.
     pub command: Vec<String>,
-    /// The address of its client; empty if the caller may not see keys.
+    /// The address of its client; empty if it is unknown, or the caller may not see keys.
     pub client: String,
     /// The process that served the client.
     pub process: String,
 }
 
 /// A key, unless the caller may not see keys.
-#[derive(Debug, Serialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct ShownKey {
     /// The key as text. Control characters and invalid UTF-8 are escaped.
     pub key: Option<String>,
@@ -84,20 +103,27 @@ pub struct BigKeySummary {
 }
 
 impl Inspection {
-    /// Newest first.
+    /// The longest execution first, then the newest.
     pub(crate) fn slow_log(&self, shows_keys: bool) -> Vec<SlowCommandSummary> {
         // A proxy without a node reports to all nodes.
         let entries = self.answers.values().flat_map(|answer| &answer.slow_log);
         let distinct: BTreeMap<_, _> = entries
             .filter_map(|entry| Some(((entry.source.as_ref()?.id, entry.database, Reverse(entry.id)), entry)))
             .collect();
-        let mut entries: Vec<_> = distinct.into_values().collect();
-        entries.sort_by_key(|entry| Reverse(entry.time_ms));
+        let mut waits: Vec<&SlowCommand> = distinct.into_values().collect();
+        let mut entries = Vec::new();
+        for execution in self.answers.values().flat_map(|answer| &answer.executions) {
+            let waited = waits.iter().position(|waited| is_same_command(execution, waited));
+            entries.push((waited.map_or(execution, |at| waits.remove(at)), Some(execution.micros)));
+        }
+        entries.extend(waits.into_iter().map(|waited| (waited, None)));
+        entries.sort_by_key(|(entry, execution_us)| Reverse((*execution_us, entry.time_ms)));
         let words = if shows_keys { usize::MAX } else { 1 };
-        let summaries = entries.into_iter().filter_map(|entry| {
+        let summaries = entries.into_iter().filter_map(|(entry, execution_us)| {
             Some(SlowCommandSummary {
                 time_ms: entry.time_ms,
-                duration_us: entry.micros,
+                duration_us: entry.micros.max(entry.waited_micros),
+                execution_us,
                 database: self.name(entry.database)?.to_owned(),
                 command: entry.words.iter().take(words).map(|word| printable(word)).collect(),
                 // The logins of all tenants are in the slow log of the default database.

@@ -30,8 +30,19 @@ pub(crate) struct Inspection {
 
 impl ClusterClient {
     pub(crate) async fn inspect(&self, map: Arc<ClusterMap>, request: InspectRequest) -> Inspection {
+        let nodes: Vec<NodeId> = map.nodes.keys().copied().collect();
+        self.inspect_nodes(map, &nodes, request).await
+    }
+
+    /// Asks only these nodes, so that those which are known to be down cause no delay.
+    pub(crate) async fn inspect_nodes(
+        &self,
+        map: Arc<ClusterMap>,
+        nodes: &[NodeId],
+        request: InspectRequest,
+    ) -> Inspection {
         let request = InspectRequest { cluster: bytes_of_u128(map.cluster.0), ..request };
-        let calls = map.nodes.values().map(|node| {
+        let calls = map.nodes.values().filter(|node| nodes.contains(&node.id)).map(|node| {
             let request = request.clone();
             let inspect = |mut stub: AdminStub| async move { stub.inspect(request).await };
             let answer =

@@ -2,9 +2,15 @@
 //!
 //! The doc comments of the type and its fields become descriptions in the OpenAPI document.
 
-use meridian_proto::activity::DatabaseSample;
+use std::collections::BTreeMap;
+
+use meridian_proto::activity::{DatabaseSample, NamedCount, Sample};
+use meridian_topology::SLOT_COUNT;
 use schemars::JsonSchema;
 use serde::Serialize;
+
+/// Sizes are known if they cover this share of the slots, for this share of the time.
+const COVERED_MIN: f64 = 0.98;
 
 /// Averages over all processes.
 #[derive(Clone, Copy, Debug, Serialize, JsonSchema)]
@@ -29,21 +35,25 @@ pub struct Rates {
     pub output_bytes_per_second: f64,
     /// Open connections.
     pub clients: f64,
-    /// The median latency of commands; null without any.
+    /// The median time that a command has waited for its reply; null without any.
     pub p50_ms: Option<f64>,
     /// Its 99th percentile.
     pub p99_ms: Option<f64>,
     /// The share of lookups on leaders that found their key, from 0 to 1; null without any.
     pub hit_rate: Option<f64>,
-    /// The memory of one copy.
-    pub memory_bytes: f64,
-    /// The number of keys.
-    pub keys: f64,
+    /// The memory of one copy; null if a shard has not reported it.
+    pub memory_bytes: Option<f64>,
+    /// The number of keys; null like the memory.
+    pub keys: Option<f64>,
 }
 
 impl Rates {
-    /// Adds up concurrent sources, each given with the milliseconds that its sample covers.
-    pub(super) fn of<'s>(parts: impl IntoIterator<Item = (&'s DatabaseSample, u64)>) -> Rates {
+    /// Adds up concurrent sources, each given with the milliseconds that its sample covers. The sizes are
+    /// known if they cover all slots of so many `databases`.
+    pub(super) fn of<'s>(
+        parts: impl IntoIterator<Item = (&'s DatabaseSample, u64)>,
+        databases: f64,
+    ) -> Rates {
         let parts: Vec<_> = parts.into_iter().filter(|(_, span_ms)| *span_ms > 0).collect();
         let per_ms = |field: fn(&DatabaseSample) -> u64| {
             parts.iter().fold(0.0, |sum, (sample, span_ms)| sum + field(sample) as f64 / *span_ms as f64)
@@ -52,6 +62,7 @@ impl Rates {
         let mut sum = DatabaseSample::default();
         parts.iter().for_each(|(sample, _)| sum.add(sample));
         let lookups = sum.hits as f64 + sum.misses as f64;
+        let is_covered = per_ms(|sample| sample.slot_ms) >= databases * f64::from(SLOT_COUNT) * COVERED_MIN;
         Rates {
             commands_per_second: per_second(|sample| sample.commands),
             reads_per_second: per_second(|sample| sample.reads),
@@ -66,8 +77,35 @@ impl Rates {
             p50_ms: sum.latency_ms(0.5),
             p99_ms: sum.latency_ms(0.99),
             hit_rate: (lookups > 0.0).then(|| sum.hits as f64 / lookups),
-            memory_bytes: per_ms(|sample| sample.memory_byte_ms),
-            keys: per_ms(|sample| sample.key_ms),
+            memory_bytes: is_covered.then(|| per_ms(|sample| sample.memory_byte_ms)),
+            keys: is_covered.then(|| per_ms(|sample| sample.key_ms)),
         }
     }
+}
+
+/// The number of databases whose slots the sizes in concurrent samples must cover: one, or all that existed then. It is 0
+/// if a node of an earlier version, which does not count slots, has contributed.
+pub(super) fn databases_to_cover<'s>(samples: impl Iterator<Item = &'s Sample>, is_one: bool) -> f64 {
+    let counts = samples
+        .filter_map(|sample| Some(sample.node.as_ref()?.database_ms as f64 / sample.span_ms.max(1) as f64));
+    let count = counts.reduce(f64::min).unwrap_or(1.0);
+    if is_one { count.min(1.0) } else { count }
+}
+
+/// The rate per second of each name, over concurrent sources.
+pub(super) fn by_name<'s>(
+    parts: impl Iterator<Item = (&'s DatabaseSample, u64)>,
+    counts: fn(&DatabaseSample) -> &[NamedCount],
+) -> BTreeMap<String, f64> {
+    let mut sum = Vec::new();
+    for (sample, span_ms) in parts {
+        // Thousandths per second keep the precision of small rates.
+        let rate = |one: &NamedCount| NamedCount {
+            name: one.name.clone(),
+            count: one.count.saturating_mul(1_000_000) / span_ms.max(1),
+        };
+        NamedCount::add_to(&mut sum, &counts(sample).iter().map(rate).collect::<Vec<_>>());
+    }
+    let name = |name: String| if name.is_empty() { "other".to_owned() } else { name };
+    sum.into_iter().map(|one| (name(one.name), one.count as f64 / 1e3)).collect()
 }

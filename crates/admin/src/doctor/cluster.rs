@@ -1,28 +1,53 @@
-//! The checks of the cluster's state: availability, redundancy, backups, certificates and access.
+//! The checks of the cluster's state: replicas, migrations, backups, certificates and access.
 
-use meridian_topology::{ClusterMap, NodeId, ShardId};
+use meridian_topology::NodeId;
 
 use super::{
     Evidence, Finding,
     Severity::{Critical, Warning},
+    named,
 };
-use crate::status::{
-    BackupProblem, BackupStatus, ClusterStatus, DatabaseBackups, NodeSummary, ShardHealth, ShardSummary,
-};
+use crate::status::{BackupProblem, BackupStatus, DatabaseBackups, NodeSummary, ShardSummary};
 
 /// A certificate that expires within this many days is critical.
 const URGENT_DAYS: i64 = 3;
+/// A voter is behind if it lacks more log entries than this.
+const LAG_ENTRIES_MAX: u64 = 10_000;
+/// Replicas are compared daily. A leader has this long for a comparison that is overdue.
+const COMPARED_AGE_MS_MAX: u64 = 48 * 3_600_000;
+const COMPARISON_GRACE_MS: u64 = 2 * 3_600_000;
 
-pub(super) fn check(evidence: &Evidence) -> Vec<Finding> {
+pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     let status = &evidence.status;
-    let mut findings = shards(status, &evidence.map);
+    let mut findings = Vec::new();
     for node in &status.nodes {
-        findings.extend(of_node(node));
-        if let Some(error) = evidence.recent.missing.get(&NodeId(node.id)).filter(|_| node.up) {
-            let text = format!("its disk, links and clients were not checked: {error}");
-            let remedy = "upgrade the node if it runs an earlier version; otherwise run the check again";
-            findings.push(Finding::new("unchecked", Warning, format!("node {}", node.id), text, remedy));
-        }
+        findings.extend(certificate(node));
+        findings.extend(behind(evidence, node));
+    }
+    if let Some(error) = evidence.recent.missing.values().next() {
+        let nodes: Vec<u64> = evidence.recent.missing.keys().map(|NodeId(id)| *id).collect();
+        let text = format!("disks, links and clients were not checked: {error}");
+        let remedy = "upgrade the nodes that run an earlier version; otherwise run the check again";
+        findings.push(Finding::of_nodes("unchecked", Warning, &nodes, text, remedy));
+    }
+    findings.extend(access(evidence));
+    findings.extend(not_compared(evidence));
+    findings.extend(modes(evidence));
+    findings.extend(backups(&status.backups));
+    findings
+}
+
+fn access(Evidence { status, .. }: &Evidence<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    let open: Vec<&NodeSummary> = status.nodes.iter().filter(|node| node.unprotected).collect();
+    if let Some(first) = open.first() {
+        let nodes: Vec<u64> = open.iter().map(|node| node.id).collect();
+        let text = format!(
+            "any machine that reaches {} can administer the cluster and read all data",
+            first.address
+        );
+        let remedy = "give all nodes a cluster_secret, or certificates (node_cert)";
+        findings.push(Finding::of_nodes("open_admin_port", Critical, &nodes, text, remedy));
     }
     if status.open_processes > 0 {
         let text = format!(
@@ -32,114 +57,74 @@ pub(super) fn check(evidence: &Evidence) -> Vec<Finding> {
         let remedy = "set a password with CONFIG SET requirepass, or set protected_mode if this is intended";
         findings.push(Finding::new("open_client_port", Critical, "cluster", text, remedy));
     }
-    findings.extend(backups(&status.backups));
     findings
 }
 
-/// The shards that hold data. A reshard also has empty ones, which are being set up or removed: if that is stuck, a
-/// blocker says so.
-pub(super) fn in_use<'s>(
-    status: &'s ClusterStatus,
-    map: &'s ClusterMap,
-) -> impl Iterator<Item = &'s ShardSummary> {
-    let is_target = |shard: ShardId| {
-        map.databases
-            .values()
-            .any(|database| database.moving.as_ref().is_some_and(|moving| moving.to == shard))
-    };
-    let shards = status.shards.iter();
-    shards.filter(move |shard| {
-        shard.id == ShardId::META.0 || !shard.slots.is_empty() || is_target(ShardId(shard.id))
-    })
+fn certificate(node: &NodeSummary) -> Option<Finding> {
+    let first = node.expiring_certificates.iter().min_by_key(|certificate| certificate.days)?;
+    let when =
+        if first.days < 0 { "has expired".to_owned() } else { format!("expires in {} days", first.days) };
+    let file = if first.file.is_empty() { String::new() } else { format!(" in {}", first.file) };
+    let text = format!("the certificate \"{}\" ({}){file} {when}", first.subject, first.role);
+    let severity = if first.days < URGENT_DAYS { Critical } else { Warning };
+    let remedy =
+        "issue a new one (`meridian cert --help`) and replace the file; it is reloaded without a restart";
+    Some(Finding::of_nodes("expiring_certificate", severity, &[node.id], text, remedy))
 }
 
-fn shards(status: &ClusterStatus, map: &ClusterMap) -> Vec<Finding> {
-    let blockers = || status.blockers.iter().flatten();
-    let mut findings = Vec::new();
-    for shard in in_use(status, map) {
-        let (check, severity, remedy) = match shard.state {
-            ShardHealth::Ok => continue,
-            ShardHealth::Down => (
-                "shard_down",
-                Critical,
-                "start the nodes that are down; if they are lost for good, run `meridian recover`",
-            ),
-            ShardHealth::Diverged => {
-                ("diverged_replicas", Critical, "run `meridian check` to see the differences and repair them")
-            }
-            ShardHealth::FewCopies | ShardHealth::FewRegions => (
-                "reduced_redundancy",
-                Warning,
-                "start the nodes that are down, or add nodes; `meridian status` shows the replicas",
-            ),
-        };
-        let blocker = blockers().find(|blocker| blocker.shard == Some(shard.id));
-        let remedy = blocker.map_or(remedy, |blocker| &blocker.remedy);
-        findings.push(Finding::new(
-            check,
-            severity,
-            format!("shard {}", shard.name),
-            shard.shortfall().unwrap_or_default(),
-            remedy,
-        ));
-    }
-    let is_reported =
-        |id: u32| in_use(status, map).any(|shard| shard.id == id && shard.state != ShardHealth::Ok);
-    for blocker in blockers().filter(|blocker| !blocker.shard.is_some_and(is_reported)) {
-        let check = if blocker.only_redundancy { "reduced_redundancy" } else { "blocked" };
-        let shard = status.shards.iter().find(|shard| Some(shard.id) == blocker.shard);
-        let subject = shard.map(|shard| format!("shard {}", shard.name));
-        let subject = subject
-            .unwrap_or_else(|| format!("database {}", blocker.database.as_deref().unwrap_or(&blocker.why)));
-        findings.push(Finding::new(check, Warning, subject, &blocker.text, &blocker.remedy));
-    }
-    findings
+/// A learner is not judged: it may be receiving its first copy.
+fn behind(evidence: &Evidence<'_>, node: &NodeSummary) -> Option<Finding> {
+    let lag = |shard: &ShardSummary| shard.replicas.iter().find(|one| one.node == node.id && one.voter)?.lag;
+    let shards: Vec<&ShardSummary> =
+        evidence.status.shards.iter().filter(|shard| lag(shard) > Some(LAG_ENTRIES_MAX)).collect();
+    let (entries, worst) = shards.iter().filter_map(|shard| Some((lag(shard)?, &shard.name))).max()?;
+    let text = format!("its replica of shard {worst} lacks {entries} log entries");
+    let remedy = "compare its disk, network and CPU with those of the others, or run `meridian node drain`";
+    Some(
+        Finding::of_nodes("replica_behind", Warning, &[node.id], text, remedy)
+            .affecting(shards.iter().copied()),
+    )
 }
 
-fn of_node(node: &NodeSummary) -> Vec<Finding> {
-    let mut findings = Vec::new();
-    let mut add = |check, severity, text: String, remedy: &str| {
-        findings.push(Finding::new(check, severity, format!("node {}", node.id), text, remedy));
+fn not_compared(evidence: &Evidence<'_>) -> Option<Finding> {
+    let is_overdue = |shard: &&ShardSummary| {
+        let leader = shard.leader.and_then(|leader| evidence.poll.of_node(leader));
+        let own = leader.and_then(|leader| leader.replicas.iter().find(|replica| replica.shard == shard.id));
+        let watched_ms = own.and_then(|replica| replica.consistency.as_ref()).map(|checks| checks.watched_ms);
+        shard.replicas.len() > 1
+            && watched_ms > Some(COMPARISON_GRACE_MS)
+            && shard.checked_age_ms.is_none_or(|age_ms| age_ms > COMPARED_AGE_MS_MAX)
     };
-    if !node.up {
-        let text = format!("it does not answer at {} (region {})", node.address, node.region);
-        add(
-            "node_down",
-            Warning,
-            text,
-            "start it, or check the network; if it is lost for good, see `meridian node remove --help`",
-        );
+    let shards: Vec<&ShardSummary> = evidence.status.shards.iter().filter(is_overdue).collect();
+    let subject = named("shard", &shards.iter().map(|shard| &shard.name).collect::<Vec<_>>());
+    let text = "no full check has found all replicas equal in the last two days";
+    let remedy = "`meridian check` compares them now, and names a replica that does not answer";
+    (!shards.is_empty())
+        .then(|| Finding::new("replicas_not_compared", Warning, subject, text, remedy).affecting(shards))
+}
+
+fn modes(Evidence { status, .. }: &Evidence<'_>) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for migration in &status.migrations {
+        let Some(problem) = &migration.problem else { continue };
+        let name = &migration.database;
+        let text = format!("in the step {}: {problem}", migration.step);
+        let remedy = "`meridian migrate status` has the details; remove the cause, or run `meridian migrate start` again";
+        findings.push(Finding::of_database("migration_stalled", Warning, name, text, remedy));
     }
-    if node.disk_full {
-        add(
-            "disk_full",
-            Critical,
-            "its disk has no room for more log".to_owned(),
-            "free disk space or enlarge the volume",
-        );
-    }
-    if node.unprotected {
-        let text =
-            format!("any machine that reaches {} can administer the cluster and read all data", node.address);
-        add(
-            "open_admin_port",
-            Critical,
-            text,
-            "give all nodes a cluster_secret, or certificates (node_cert)",
-        );
-    }
-    if let Some(first) = node.expiring_certificates.iter().min_by_key(|certificate| certificate.days) {
-        let when =
-            if first.days < 0 { "has expired".to_owned() } else { format!("expires in {} days", first.days) };
-        let file = if first.file.is_empty() { String::new() } else { format!(" in {}", first.file) };
-        let text = format!("the certificate \"{}\" ({}){file} {when}", first.subject, first.role);
-        let severity = if first.days < URGENT_DAYS { Critical } else { Warning };
-        add(
-            "expiring_certificate",
-            severity,
-            text,
-            "issue a new one (`meridian cert --help`) and replace the file; it is reloaded without a restart",
-        );
+    let closed = [
+        (
+            &status.loading,
+            "a restore has closed it, so clients get LOADING",
+            "wait for the restore, or repeat it if it has failed; ",
+        ),
+        (&status.read_only, "it is read-only since a migration has ended, so writes get READONLY", ""),
+    ];
+    for (names, text, first) in closed {
+        for name in names {
+            let remedy = format!("{first}`meridian db open {name}` opens it as it is");
+            findings.push(Finding::of_database("database_closed", Warning, name, text, remedy));
+        }
     }
     findings
 }
@@ -150,7 +135,10 @@ fn backups(status: &BackupStatus) -> Vec<Finding> {
     // All other findings would follow from this one.
     if let Some(error) = &status.destination_error {
         let remedy = "mount or repair the destination; if its contents are gone, begin anew with `meridian backup schedule DESTINATION`";
-        return vec![Finding::new("backup_failed", Critical, "backups", error, remedy)];
+        let finding = Finding::new("backup_failed", Critical, "backups", error, remedy);
+        return vec![
+            status.databases.iter().fold(finding, |finding, one| finding.affecting_database(&one.name)),
+        ];
     }
     let errors = [("backups", &status.error), ("archive", &status.archive_error)];
     let errors = errors.into_iter().filter_map(|(subject, error)| {
@@ -168,8 +156,13 @@ fn backups(status: &BackupStatus) -> Vec<Finding> {
         } else {
             "schedule backups with `meridian backup schedule`"
         };
+        let is_at_risk = database
+            .problems
+            .iter()
+            .any(|problem| matches!(problem, BackupProblem::TooOld | BackupProblem::TestFailed));
+        let severity = if is_at_risk { Critical } else { Warning };
         (!texts.is_empty())
-            .then(|| Finding::of_database(check, Warning, &database.name, texts.join("; "), remedy))
+            .then(|| Finding::of_database(check, severity, &database.name, texts.join("; "), remedy))
     };
     errors.chain(status.databases.iter().filter_map(of_database)).collect()
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use meridian_proto::activity::DatabaseSample;
-use meridian_topology::{Database, DatabaseId, Limits};
+use meridian_topology::{Database, Limits};
 
 use super::{
     Evidence, Finding, STEP_MS, STEPS,
@@ -27,20 +27,22 @@ const BIG_BYTES: u64 = 8 << 20;
 const BIG_ELEMENTS: u64 = 100_000;
 
 /// `usage` is `None` if no database has a budget.
-pub(super) fn check(evidence: &Evidence, usage: Option<Result<UsageReport, AdminError>>) -> Vec<Finding> {
+pub(super) fn check(evidence: &Evidence<'_>, usage: Option<Result<UsageReport, AdminError>>) -> Vec<Finding> {
     let mut findings = Vec::new();
     let slow_log = evidence.recent.slow_log(false);
-    for sample in evidence.recent.by_database() {
-        let known =
-            evidence.map.databases.get(&DatabaseId(sample.database)).filter(|database| !database.dropped);
-        let Some(database) = known else { continue };
+    for (database, sample) in evidence.databases() {
         let now = Latest::of(evidence, sample.database);
-        findings.extend(memory(database, &sample, now.memory_bytes));
-        findings.extend(clients(database, &sample, now.clients));
+        findings.extend(memory(evidence, database, sample, now.memory_bytes));
+        findings.extend(clients(database, sample, now.clients));
+        findings.extend(super::service::check(evidence, database, sample));
         let since_ms = evidence.recent.now_ms.saturating_sub(STEP_MS * u64::from(STEPS));
         let recent =
             slow_log.iter().filter(|entry| entry.database == database.name && entry.time_ms >= since_ms);
-        findings.extend(long_commands(database, &sample, recent.max_by_key(|entry| entry.duration_us)));
+        findings.extend(long_commands(
+            database,
+            sample,
+            recent.max_by_key(|entry| (entry.execution_us, entry.duration_us)),
+        ));
     }
     findings.extend(keys(evidence));
     match usage {
@@ -64,7 +66,7 @@ struct Latest {
 }
 
 impl Latest {
-    fn of(evidence: &Evidence, database: u32) -> Latest {
+    fn of(evidence: &Evidence<'_>, database: u32) -> Latest {
         let last = evidence.recent.sources.values().filter_map(|(_, steps)| steps.last_key_value());
         let mut latest = Latest::default();
         for (_, step) in last.filter(|(start_ms, _)| **start_ms + 2 * STEP_MS > evidence.recent.now_ms) {
@@ -77,26 +79,47 @@ impl Latest {
     }
 }
 
-fn memory(Database { name, limits, .. }: &Database, sample: &DatabaseSample, used: u64) -> Option<Finding> {
-    let (limit, remedy) = match limits.memory_bytes {
-        0 => ("the node's maxmemory".to_owned(), "raise maxmemory, add nodes, or delete data".to_owned()),
-        bytes => (
-            format!("its limit of {}", size(bytes)),
-            format!("raise the limit with `meridian db alter {name} --memory SIZE`, or delete data"),
+fn memory(
+    evidence: &Evidence<'_>,
+    database: &Database,
+    sample: &DatabaseSample,
+    used: u64,
+) -> Option<Finding> {
+    let Database { name, limits, .. } = database;
+    let bytes = database.memory_limit();
+    let flag = if limits.total_memory_bytes > 0 { "--total-memory" } else { "--memory" };
+    let raise = format!("raise the limit with `meridian db alter {name} {flag} SIZE`, or delete data");
+    let (limit, remedy) = match database.slots.shards().len() {
+        _ if bytes == 0 => {
+            ("the node's maxmemory".to_owned(), "raise maxmemory, add nodes, or delete data".to_owned())
+        }
+        1 => (format!("its limit of {}", size(bytes)), raise),
+        count => (
+            format!(
+                "its limit of {} ({} on each of its {count} shards)",
+                size(bytes),
+                size(database.shard_memory_limit())
+            ),
+            raise,
         ),
     };
-    let is_nearly_full =
-        limits.memory_bytes > 0 && limits.eviction.is_empty() && used >= limits.memory_bytes / 10 * 9;
+    let is_cache = match bytes {
+        0 => evidence.recent.answers.values().any(|answer| answer.evicts_any_key),
+        _ => limits.eviction.starts_with("allkeys-"),
+    };
+    let is_nearly_full = bytes > 0 && limits.eviction.is_empty() && used >= bytes / 10 * 9;
     let (check, severity, text) = match (sample.out_of_memory, sample.evictions) {
-        (0, 0) if is_nearly_full => {
+        (0, _) if is_nearly_full => {
             ("memory_pressure", Warning, format!("it takes {} of {limit}", size(used)))
         }
-        (0, 0) => return None,
+        (0, keys) if keys == 0 || is_cache => return None,
         (0, keys) => (
             "evictions",
-            Warning,
-            format!("{keys} keys were evicted in the last minute to stay within {limit}"),
+            Advice,
+            format!("{keys} keys were evicted before their expiry in the last minute to stay within {limit}"),
         ),
+        // The finding about the nodes has these writes.
+        (_, _) if bytes == 0 && super::machines::memory(evidence).is_some() => return None,
         (writes, _) => (
             "memory_pressure",
             Critical,
@@ -158,7 +181,7 @@ fn long_commands(
         text += &format!(
             "; the slowest was {} with {} ms",
             entry.command.concat().to_uppercase(),
-            entry.duration_us / 1000
+            entry.execution_us.unwrap_or(entry.duration_us) / 1000
         );
     }
     let remedy = format!(
@@ -169,28 +192,28 @@ fn long_commands(
 }
 
 /// The hottest and the largest key of each database, if they stand out.
-fn keys(evidence: &Evidence) -> Vec<Finding> {
+fn keys(evidence: &Evidence<'_>) -> Vec<Finding> {
     let hot = evidence.recent.hot_keys(true).into_iter();
     let hot = hot.filter(|hot| hot.calls_per_second >= HOT_CALLS_PER_SECOND && hot.share >= HOT_SHARE).map(|hot| {
         let text = format!("one key gets {:.0} calls per second, {:.0} % of all", hot.calls_per_second, hot.share * 100.0);
         let remedy = "one leader serves a key: cache it in the clients, use follower reads, or split it into several keys";
-        Finding::of_database("hot_key", Advice, &hot.database, text, remedy).with_key(hot.key.key)
+        Finding::of_database("hot_key", Advice, &hot.database, text, remedy).with_key(hot.key)
     });
     let big = evidence.recent.big_keys(true).into_iter();
     let big = big.filter(|big| big.bytes >= BIG_BYTES || big.elements >= BIG_ELEMENTS).map(|big| {
         let elements = if big.elements > 1 { format!(" with {} elements", big.elements) } else { String::new() };
         let text = format!("a {} takes {}{elements}", big.type_name, size(big.bytes));
         let remedy = "commands on the whole value delay other clients: read it in ranges, or split it into several keys";
-        Finding::of_database("big_key", Advice, &big.database, text, remedy).with_key(big.key.key)
+        Finding::of_database("big_key", Advice, &big.database, text, remedy).with_key(big.key)
     });
     let mut seen = BTreeSet::new();
     hot.chain(big).filter(|finding| seen.insert((finding.check, finding.subject.clone()))).collect()
 }
 
-fn budget(evidence: &Evidence, used: &DatabaseUsage) -> Option<Finding> {
+fn budget(evidence: &Evidence<'_>, used: &DatabaseUsage) -> Option<Finding> {
     let name = &used.name;
     let budget = used.budget.filter(|_| !used.dropped)?.0;
-    let Some(currency) = evidence.map.prices.as_ref().map(|prices| &prices.currency) else {
+    let Some(currency) = evidence.poll.map.prices.as_ref().map(|prices| &prices.currency) else {
         let text = "it has a budget, which has no effect without a price list";
         return Some(Finding::of_database(
             "budget",

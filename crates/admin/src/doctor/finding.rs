@@ -8,6 +8,9 @@ use meridian_command::quotes::printable;
 use schemars::JsonSchema;
 use serde::Serialize;
 
+use super::checks;
+use crate::activity::ShownKey;
+
 /// How urgent a finding is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
@@ -33,21 +36,37 @@ impl fmt::Display for Severity {
 /// A problem, with its evidence and its remedy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, JsonSchema)]
 pub struct Finding {
-    /// The name of the check, such as `slow_disk`. Together with the subject, it identifies the finding.
+    /// The check and the subject, which together identify the finding.
+    pub id: String,
+    /// The name of the check, such as `slow_disk`.
     pub check: &'static str,
     /// How urgent it is.
     pub severity: Severity,
+    /// The finding in a few words, such as `region fra is down`.
+    pub title: String,
     /// The thing that is affected, such as `node 2`.
     pub subject: String,
     /// The name of the database, if the finding is about one.
     pub database: Option<String>,
+    /// The names of the databases that it affects.
+    pub databases: Vec<String>,
+    /// The nodes that it concerns.
+    pub nodes: Vec<u64>,
+    /// The shards that it affects. 0 is the meta group.
+    pub shards: Vec<u32>,
     /// The observation.
     pub evidence: String,
     /// The advice to the operator.
     pub remedy: String,
-    /// The key that the evidence is about, which not every reader may see.
+    /// When the cluster has recorded it, in milliseconds since 1970; null until then, and for advice.
+    pub since_ms: Option<u64>,
+    /// The end of its mute, if it is muted.
+    pub muted_until_ms: Option<u64>,
+    /// The key that the evidence is about, if the caller may see keys.
+    pub key_base64: Option<String>,
+    /// The same key, before it is known who reads the finding.
     #[serde(skip)]
-    key: Option<String>,
+    key: ShownKey,
 }
 
 impl Finding {
@@ -59,10 +78,68 @@ impl Finding {
         evidence: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Finding {
-        let subject = subject.into();
-        let evidence = evidence.into();
-        let remedy = remedy.into();
-        Finding { check, severity, subject, database: None, evidence, remedy, key: None }
+        let subject: String = subject.into();
+        Finding {
+            id: format!("{check}:{subject}"),
+            check,
+            severity,
+            title: checks::title(check, &subject),
+            subject,
+            database: None,
+            databases: Vec::new(),
+            nodes: Vec::new(),
+            shards: Vec::new(),
+            evidence: evidence.into(),
+            remedy: remedy.into(),
+            since_ms: None,
+            muted_until_ms: None,
+            key_base64: None,
+            key: ShownKey::default(),
+        }
+    }
+
+    /// A finding about one node, or about several that have the same problem.
+    pub(super) fn of_nodes(
+        check: &'static str,
+        severity: Severity,
+        nodes: &[u64],
+        evidence: impl Into<String>,
+        remedy: impl Into<String>,
+    ) -> Finding {
+        Finding::new(check, severity, super::named("node", nodes), evidence, remedy).on(nodes)
+    }
+
+    /// Adds shards, and their databases, to those that the finding affects.
+    pub(super) fn affecting<'s>(
+        mut self,
+        shards: impl IntoIterator<Item = &'s crate::status::ShardSummary>,
+    ) -> Finding {
+        for shard in shards {
+            self.shards.push(shard.id);
+            self.databases.extend(shard.databases.iter().cloned());
+        }
+        self.databases.sort();
+        self.databases.dedup();
+        self
+    }
+
+    pub(super) fn affecting_database(mut self, name: &str) -> Finding {
+        self.databases.push(name.to_owned());
+        self
+    }
+
+    /// Names the nodes that the finding concerns.
+    pub(super) fn on(self, nodes: &[u64]) -> Finding {
+        Finding { nodes: nodes.to_vec(), ..self }
+    }
+
+    pub(super) fn affects(&self, database: &str) -> bool {
+        self.databases.iter().any(|name| name == database)
+    }
+
+    /// Whether it makes the cluster unhealthy.
+    pub fn is_problem(&self) -> bool {
+        self.severity != Severity::Advice && self.muted_until_ms.is_none()
     }
 
     /// A finding that the database's tenants may see.
@@ -75,21 +152,68 @@ impl Finding {
     ) -> Finding {
         Finding {
             database: Some(name.to_owned()),
+            databases: vec![name.to_owned()],
             ..Finding::new(check, severity, format!("database {name}"), evidence, remedy)
         }
     }
 
-    pub(super) fn with_key(self, key: Option<String>) -> Finding {
+    pub(super) fn with_key(self, key: ShownKey) -> Finding {
         Finding { key, ..self }
     }
 
     pub(super) fn shown(&self, shows_keys: bool) -> Finding {
         let mut shown = self.clone();
-        if let Some(key) = shown.key.take().filter(|_| shows_keys) {
+        let ShownKey { key, key_base64 } = std::mem::take(&mut shown.key);
+        if let Some(key) = key.filter(|_| shows_keys) {
             shown.evidence += &format!(": \"{key}\"");
+            shown.key_base64 = key_base64;
         }
         shown
     }
+}
+
+/// Whether a database serves its clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+#[schemars(rename = "DatabaseState")]
+pub enum DatabaseHealth {
+    /// No finding affects it, except for advice and muted ones.
+    Ok,
+    /// All its shards have a leader, and a finding affects it.
+    Degraded,
+    /// Some of its shards have no leader.
+    PartlyDown,
+    /// None of its shards has a leader.
+    Down,
+    /// It could not be checked.
+    Unknown,
+}
+
+impl DatabaseHealth {
+    /// Its name in JSON, tables and metrics.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            DatabaseHealth::Ok => "ok",
+            DatabaseHealth::Degraded => "degraded",
+            DatabaseHealth::PartlyDown => "partly_down",
+            DatabaseHealth::Down => "down",
+            DatabaseHealth::Unknown => "unknown",
+        }
+    }
+
+    /// Whether some of its keys are known to be unavailable.
+    pub fn is_unavailable(self) -> bool {
+        matches!(self, DatabaseHealth::PartlyDown | DatabaseHealth::Down)
+    }
+}
+
+/// The state of one database.
+#[derive(Clone, Debug, Serialize, JsonSchema)]
+pub struct DatabaseVerdict {
+    /// Its name.
+    pub name: String,
+    /// Its state.
+    pub state: DatabaseHealth,
 }
 
 /// The findings of all checks.
@@ -98,27 +222,48 @@ impl Finding {
 pub struct FindingReport {
     /// There is no finding but advice.
     pub healthy: bool,
-    /// Worst first.
+    /// The worst first, and a cause before its effects.
     pub findings: Vec<Finding>,
+    /// The findings of muted checks.
+    pub muted: Vec<Finding>,
+    /// The state of each database.
+    pub databases: Vec<DatabaseVerdict>,
+    /// The time since the checks have run.
+    pub age_ms: u64,
 }
 
 impl FindingReport {
-    /// Orders the findings.
+    /// Orders the findings, and sets the muted ones apart.
     pub fn new(mut findings: Vec<Finding>) -> FindingReport {
-        findings.sort_by_key(|finding| finding.severity);
-        FindingReport {
-            healthy: findings.iter().all(|finding| finding.severity == Severity::Advice),
-            findings,
-        }
+        findings.sort_by_key(|finding| (finding.severity, checks::rank(finding.check)));
+        let healthy = !findings.iter().any(Finding::is_problem);
+        let (muted, findings) = findings.into_iter().partition(|finding| finding.muted_until_ms.is_some());
+        FindingReport { healthy, findings, muted, databases: Vec::new(), age_ms: 0 }
+    }
+
+    /// Adds findings from another source.
+    #[must_use]
+    pub fn with(self, more: Vec<Finding>) -> FindingReport {
+        let all = more.into_iter().chain(self.findings).chain(self.muted).collect();
+        FindingReport { databases: self.databases, age_ms: self.age_ms, ..FindingReport::new(all) }
     }
 }
 
 impl fmt::Display for FindingReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for Finding { check, severity, subject, evidence, remedy, .. } in &self.findings {
+        for Finding { check, severity, subject, database, databases, evidence, remedy, .. } in &self.findings
+        {
             let [subject, evidence, remedy] =
                 [subject, evidence, remedy].map(|text| printable(text.as_bytes()));
-            writeln!(f, "{severity}: {check}, {subject}\n  evidence: {evidence}\n  remedy:   {remedy}\n")?;
+            writeln!(f, "{severity}: {check}, {subject}\n  evidence: {evidence}")?;
+            if database.is_none() && !databases.is_empty() {
+                writeln!(f, "  affects:  {}", super::named("database", databases))?;
+            }
+            writeln!(f, "  remedy:   {remedy}\n")?;
+        }
+        for Finding { check, subject, muted_until_ms, .. } in &self.muted {
+            let until = muted_until_ms.map(crate::credentials::format_time).unwrap_or_default();
+            writeln!(f, "muted until {until}: {check}, {}\n", printable(subject.as_bytes()))?;
         }
         let count = |severity| self.findings.iter().filter(|finding| finding.severity == severity).count();
         match [Severity::Critical, Severity::Warning, Severity::Advice].map(count) {

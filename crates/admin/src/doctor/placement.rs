@@ -21,6 +21,8 @@ const SAVING_MIN: f64 = 0.25;
 const SAVED_MS_MIN: f64 = 5.0;
 const SAVED_PER_MONTH_MIN: f64 = 1.0;
 const MONTH_MS: f64 = 730.0 * 3_600_000.0;
+/// Less traffic than that of about an hour is not projected to a month.
+const PROJECTED_SPAN_MS_MIN: u64 = 50 * 60_000;
 
 /// The commands of one database by the region of their clients.
 struct ClientMix {
@@ -34,8 +36,8 @@ struct ClientMix {
 #[derive(Clone, Copy)]
 struct Estimate {
     mean_ms: f64,
-    /// The traffic between regions per month.
-    region_gb: f64,
+    /// The traffic between regions per month, once it can be projected.
+    region_gb: Option<f64>,
     /// The cost of that traffic and of the copies per month; `None` without a price list.
     cost: Option<f64>,
 }
@@ -69,7 +71,12 @@ impl ClientMix {
             .as_ref()
             .zip(stored)
             .map(|(prices, stored)| stored + prices.region_gb.units() * region_gb);
-        Some(Estimate { mean_ms: total_ms / self.commands() as f64, region_gb, cost })
+        let can_project = self.span_ms >= PROJECTED_SPAN_MS_MIN;
+        Some(Estimate {
+            mean_ms: total_ms / self.commands() as f64,
+            region_gb: can_project.then_some(region_gb),
+            cost: cost.filter(|_| can_project),
+        })
     }
 }
 
@@ -82,12 +89,16 @@ impl Estimate {
         saves(now.mean_ms, self.mean_ms, SAVED_MS_MIN) || is_cheaper && self.mean_ms <= now.mean_ms + 1.0
     }
 
-    fn compared_with(self, now: Estimate, evidence: &Evidence) -> String {
-        let mut text = format!(
-            "the mean latency would go from {:.0} to {:.0} ms, and the traffic between regions from {:.1} to {:.1} GB per month",
-            now.mean_ms, self.mean_ms, now.region_gb, self.region_gb
-        );
-        if let (Some(before), Some(after), Some(prices)) = (now.cost, self.cost, &evidence.map.prices) {
+    fn compared_with(self, now: Estimate, evidence: &Evidence<'_>) -> String {
+        let mut text = format!("the mean latency would go from {:.0} to {:.0} ms", now.mean_ms, self.mean_ms);
+        if let Some((before, after)) =
+            now.region_gb.zip(self.region_gb).filter(|(before, after)| (before - after).abs() >= 0.1)
+        {
+            text += &format!(", and the traffic between regions from {before:.1} to {after:.1} GB per month");
+        }
+        if let (Some(before), Some(after), Some(prices)) = (now.cost, self.cost, &evidence.poll.map.prices)
+            && (before - after).abs() >= 0.01
+        {
             text += &format!(
                 "; traffic and copies would cost {after:.2} instead of {before:.2} {} per month",
                 prices.currency
@@ -97,7 +108,11 @@ impl Estimate {
     }
 }
 
-pub(super) async fn advise(cluster: &ClusterClient, evidence: &Evidence, hour: &Inspection) -> Vec<Finding> {
+pub(super) async fn advise(
+    cluster: &ClusterClient,
+    evidence: &Evidence<'_>,
+    hour: &Inspection,
+) -> Vec<Finding> {
     let totals = hour.totals();
     let span_ms = totals.iter().map(|(_, sample)| sample.span_ms).max().unwrap_or(0).max(1);
     let mut mixes: BTreeMap<u32, ClientMix> = BTreeMap::new();
@@ -115,8 +130,12 @@ pub(super) async fn advise(cluster: &ClusterClient, evidence: &Evidence, hour: &
     mixes.sort_by_key(|(_, mix)| std::cmp::Reverse(mix.commands()));
     let mut findings = Vec::new();
     for (id, mix) in mixes.iter().take(DATABASES_MAX) {
-        if let Some(database) =
-            evidence.map.databases.get(&DatabaseId(*id)).filter(|one| !one.dropped && one.moving.is_none())
+        if let Some(database) = evidence
+            .poll
+            .map
+            .databases
+            .get(&DatabaseId(*id))
+            .filter(|one| !one.dropped && one.moving.is_none())
         {
             findings.extend(advise_one(cluster, evidence, database, mix).await);
         }
@@ -127,20 +146,20 @@ pub(super) async fn advise(cluster: &ClusterClient, evidence: &Evidence, hour: &
 /// The best alternative that is as fault tolerant as the current placement.
 async fn advise_one(
     cluster: &ClusterClient,
-    evidence: &Evidence,
+    evidence: &Evidence<'_>,
     database: &Database,
     mix: &ClientMix,
 ) -> Option<Finding> {
     let name = &database.name;
-    let shards = current_layout(&evidence.map, database);
-    let current = PlacementModel { map: &evidence.map, distances: &evidence.distances, shards: &shards };
+    let shards = current_layout(&evidence.poll.map, database);
+    let current = PlacementModel { map: &evidence.poll.map, distances: &evidence.distances, shards: &shards };
     let follower_reads = database.reads != ReadLevel::Linearizable;
     let now = mix.estimate(&current, follower_reads)?;
     let survived = |model: &PlacementModel<'_>| {
-        let losses = [None].into_iter().chain(evidence.map.regions().into_iter().map(Some));
+        let losses = [None].into_iter().chain(evidence.poll.map.regions().into_iter().map(Some));
         losses.filter(|lost| model.failure(*lost).available).count()
     };
-    let survive = if survived(&current) > evidence.map.regions().len() {
+    let survive = if survived(&current) > evidence.poll.map.regions().len() {
         Survive::Region
     } else {
         database.placement.survive

@@ -71,6 +71,11 @@ pub struct NewRestore {
 
 fn destination(fields: &mut JsonFields, map: &ClusterMap) -> Result<Option<String>, AdminError> {
     let scheduled = || map.backups.schedule.as_ref().map(|schedule| schedule.destination.clone());
+    Ok(named_destination(fields)?.or_else(scheduled))
+}
+
+/// The field `destination`, if it is given.
+pub(crate) fn named_destination(fields: &mut JsonFields) -> Result<Option<String>, AdminError> {
     let named: Option<String> = fields.take("destination")?;
     // The destination is stored in the map and shown in reports. A secret key may contain slashes.
     let has_credentials = |rest: &str| rest.split_once('@').is_some_and(|(before, _)| before.contains(':'));
@@ -79,7 +84,7 @@ fn destination(fields: &mut JsonFields, map: &ClusterMap) -> Result<Option<Strin
             "`destination` must not contain credentials: nodes take them from their environment",
         ));
     }
-    Ok(named.or_else(scheduled))
+    Ok(named)
 }
 
 fn no_destination() -> AdminError {

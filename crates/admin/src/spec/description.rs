@@ -2,7 +2,7 @@
 //!
 //! The doc comments of the types and their fields become descriptions in the OpenAPI document.
 
-use meridian_topology::{AllowList, DatabaseChange, ListedDatabase, Traffic, slot_count};
+use meridian_topology::{AllowList, Database, DatabaseChange, ListedDatabase, Traffic, slot_count};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -23,6 +23,8 @@ pub struct DatabaseDescription {
     #[serde(skip_serializing_if = "Option::is_none")]
     migration: Option<MigrationSummary>,
     limits: LimitsPatch,
+    /// The memory that all its shards may hold together, to compare `usage.memory_bytes` with; null without a limit.
+    memory_limit_bytes: Option<u64>,
     reads: String,
     placement: PlacementPatch,
     slots: SlotsDescription,
@@ -38,17 +40,20 @@ struct SlotsDescription {
     moving: u32,
 }
 
-#[derive(Debug, Serialize, JsonSchema)]
+/// A figure that is unknown is null.
+#[derive(Debug, Default, Serialize, JsonSchema)]
 #[schemars(inline)]
 struct UsageDescription {
-    memory_bytes: u64,
+    memory_bytes: Option<u64>,
     /// The size of one replica on disk: the keys in the last snapshot, and the commands in the log since then.
-    storage_bytes: u64,
-    keys: u64,
-    connections: u64,
-    commands_per_second: u64,
-    today: TrafficDescription,
-    total: TrafficDescription,
+    storage_bytes: Option<u64>,
+    keys: Option<u64>,
+    /// The age of the sizes and of `keys`, if a shard has stopped reporting them.
+    age_ms: Option<u64>,
+    connections: Option<u64>,
+    commands_per_second: Option<u64>,
+    today: Option<TrafficDescription>,
+    total: Option<TrafficDescription>,
 }
 
 #[derive(Debug, Serialize, JsonSchema)]
@@ -68,7 +73,22 @@ impl From<Traffic> for TrafficDescription {
 impl DatabaseDescription {
     /// Describes a database. Its settings have the form of a patch, so a client can send them back unchanged.
     pub fn of(listed: &ListedDatabase) -> DatabaseDescription {
-        let database = &listed.database;
+        let size = listed.size.value();
+        let usage = UsageDescription {
+            memory_bytes: size.map(|size| size.memory_bytes),
+            storage_bytes: size.map(|size| size.storage_bytes),
+            keys: size.map(|size| size.keys),
+            age_ms: listed.size.age_ms(),
+            connections: Some(listed.connections),
+            commands_per_second: Some(listed.rate),
+            today: Some(listed.today.into()),
+            total: Some(listed.total.into()),
+        };
+        DatabaseDescription { usage, ..DatabaseDescription::without_usage(&listed.database) }
+    }
+
+    /// Describes a database while no meta leader tells its usage.
+    pub fn without_usage(database: &Database) -> DatabaseDescription {
         let limits = &database.limits;
         let placement = &database.placement;
         DatabaseDescription {
@@ -78,6 +98,7 @@ impl DatabaseDescription {
             migration: MigrationSummary::of(database, meridian_rt::clock::wall_ms()),
             limits: LimitsPatch {
                 memory_bytes: Some(limits.memory_bytes),
+                total_memory_bytes: Some(limits.total_memory_bytes).filter(|bytes| *bytes > 0),
                 eviction: Some(eviction_name(limits).to_owned()),
                 connections: Some(limits.connections),
                 commands_per_second: Some(limits.commands_per_second),
@@ -91,6 +112,7 @@ impl DatabaseDescription {
                 budget: (limits.budget.0 > 0).then_some(crate::usage::Amount(limits.budget)),
                 budget_throttle: Some(limits.budget_throttle).filter(|rate| *rate > 0),
             },
+            memory_limit_bytes: Some(database.memory_limit()).filter(|bytes| *bytes > 0),
             reads: database.reads.to_string(),
             placement: PlacementPatch {
                 home: Some(placement.home.as_ref().map(ToString::to_string)),
@@ -103,15 +125,7 @@ impl DatabaseDescription {
                 shards: database.slots.shards().len(),
                 moving: database.moving.as_ref().map_or(0, |slot_move| slot_count(&slot_move.runs).into()),
             },
-            usage: UsageDescription {
-                memory_bytes: listed.memory_bytes,
-                storage_bytes: listed.storage_bytes,
-                keys: listed.keys,
-                connections: listed.connections,
-                commands_per_second: listed.rate,
-                today: listed.today.into(),
-                total: listed.total.into(),
-            },
+            usage: UsageDescription::default(),
         }
     }
 
@@ -137,7 +151,7 @@ pub fn creation_from_description(name: &str, description: &Value) -> Result<Data
 
 #[cfg(test)]
 mod tests {
-    use meridian_topology::{Database, DatabaseId, Limits, ReadLevel, Region, ShardId, SlotMap};
+    use meridian_topology::{DatabaseId, Limits, ReadLevel, Region, ShardId, SlotMap};
 
     use super::*;
 
@@ -153,14 +167,13 @@ mod tests {
             database: database.clone(),
             connections: 1,
             rate: 2,
-            memory_bytes: 3,
-            storage_bytes: 4,
-            keys: 5,
+            size: meridian_topology::Measured::Unknown,
             total: Traffic::default(),
             today: Traffic::default(),
         };
         let description = DatabaseDescription::json(&listed);
         assert!(description["limits"].get("allowed_ips").is_none());
+        assert!(description["usage"]["keys"].is_null() && description["usage"]["connections"] == 1);
         let create = DatabaseSpec::of(&database).creation("copy", Vec::new());
         assert_eq!(creation_from_description("copy", &description), Ok(create));
         let unknown = json!({ "name": "shop", "limits": { "wishes": 3 } });

@@ -17,8 +17,9 @@ use crate::{
 };
 
 /// The fields of `limits`, which may stand at the top level too.
-const LIMIT_FIELDS: [&str; 13] = [
+const LIMIT_FIELDS: [&str; 14] = [
     "memory_bytes",
+    "total_memory_bytes",
     "eviction",
     "connections",
     "commands_per_second",
@@ -37,9 +38,13 @@ const LIMIT_FIELDS: [&str; 13] = [
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
 #[schemars(rename = "Limits", default, deny_unknown_fields)]
 pub struct LimitsPatch {
-    /// Bytes of data, counted for one replica.
+    /// Bytes of data on each shard, counted for one replica.
     #[schemars(with = "u64")]
     pub memory_bytes: Option<u64>,
+    /// Bytes of data on all shards together, counted for one replica.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u64")]
+    pub total_memory_bytes: Option<u64>,
     /// The eviction policy, a value of `maxmemory-policy`.
     #[schemars(with = "String")]
     pub eviction: Option<String>,
@@ -88,6 +93,7 @@ impl LimitsPatch {
     fn read(mut fields: JsonFields) -> Result<LimitsPatch, AdminError> {
         let patch = LimitsPatch {
             memory_bytes: fields.count("memory_bytes")?,
+            total_memory_bytes: fields.count("total_memory_bytes")?,
             eviction: fields.take("eviction")?,
             connections: fields.count("connections")?,
             commands_per_second: fields.count("commands_per_second")?,
@@ -197,6 +203,11 @@ impl DatabasePatch {
     ) -> Result<Option<DatabaseChange>, AdminError> {
         if self.name.as_ref().is_some_and(|name| *name != before.name) {
             return Err(invalid("`name`: a database cannot be renamed"));
+        }
+        if id == DatabaseId::DEFAULT && self.limits.total_memory_bytes > Some(0) {
+            return Err(AdminError::invalid(
+                "the database \"default\" has no total memory limit: `CONFIG SET maxmemory` limits it",
+            ));
         }
         Ok(DatabaseSpec::of(before).apply(self)?.alteration(id, before))
     }

@@ -20,6 +20,8 @@ use super::{BackupStatus, NodeStatuses};
 pub struct ClusterStatus {
     /// The id of the cluster.
     pub cluster: String,
+    /// Its name, if an administrator has given it one.
+    pub name: Option<String>,
     /// The epoch of the map.
     pub epoch: u64,
     /// The format that all nodes read, and therefore write.
@@ -106,6 +108,14 @@ pub struct NodeSummary {
     pub drained: bool,
     /// Its disk has no room for more log.
     pub disk_full: bool,
+    /// An administrator is removing the node.
+    pub removing: bool,
+    /// Its disk has not completed a write for seconds.
+    pub disk_stalled: bool,
+    /// The free space on the volume of its data directory; `None` if that is unknown.
+    pub disk_free_bytes: Option<u64>,
+    /// The size of that volume.
+    pub disk_total_bytes: Option<u64>,
     /// Other machines can call the node without a secret or a certificate.
     pub unprotected: bool,
     /// Its files with stray keys, and with keys in which replicas differed.
@@ -170,6 +180,8 @@ pub struct ShardSummary {
     pub state: ShardHealth,
     /// The result of its consistency checks.
     pub consistency: ShardConsistency,
+    /// The time since the last full check in which all replicas were equal.
+    pub checked_age_ms: Option<u64>,
     /// The nodes whose replicas have diverged.
     pub diverged: Vec<u64>,
     /// The diverged replicas are being rebuilt.
@@ -274,6 +286,10 @@ impl ClusterStatus {
                 draining: status.is_some_and(|status| status.draining),
                 drained: matches!(node.state, NodeState::Drained | NodeState::Leaving),
                 disk_full: status.is_some_and(|status| status.disk_full),
+                removing: node.state == NodeState::Leaving,
+                disk_stalled: status.is_some_and(|status| status.disk_stalled_ms.is_some()),
+                disk_free_bytes: status.and_then(|status| status.disk_free_bytes),
+                disk_total_bytes: status.and_then(|status| status.disk_total_bytes),
                 unprotected: status.is_some_and(|status| status.unprotected),
                 salvage: status.map(|status| status.salvage.clone()).unwrap_or_default(),
                 uptime_ms: status.map(|status| status.uptime_ms),
@@ -284,9 +300,6 @@ impl ClusterStatus {
                 replicas: data(node.id).count() as u64,
             }
         });
-        let cluster = map.cluster.to_string();
-        let epoch = map.epoch.0;
-        let format = map.format.number();
         let nodes = nodes.collect();
         let crossslot = cross_slot_counts(statuses);
         let open_processes = count_open_processes(statuses);
@@ -300,9 +313,10 @@ impl ClusterStatus {
             found.map(|database| database.name.clone()).collect()
         };
         ClusterStatus {
-            cluster,
-            epoch,
-            format,
+            cluster: map.cluster.to_string(),
+            name: Some(map.name.clone()).filter(|name| !name.is_empty()),
+            epoch: map.epoch.0,
+            format: map.format.number(),
             nodes,
             shards,
             blockers,
@@ -418,7 +432,7 @@ impl ShardSummary {
         })
     }
 
-    fn hosted_by(&self, node: NodeId) -> bool {
+    pub(crate) fn hosted_by(&self, node: NodeId) -> bool {
         self.replicas.iter().any(|replica| replica.node == node.0)
     }
 }
@@ -436,6 +450,13 @@ fn replica_state(status: Option<&StatusResponse>, replica: Option<&ReplicaStatus
 fn replica_of(statuses: &NodeStatuses, node: NodeId, shard: ShardId) -> Option<&ReplicaStatus> {
     let status = statuses.get(&node)?.as_ref()?;
     status.replicas.iter().find(|replica| replica.shard == shard.0)
+}
+
+/// Whether a replica has all that it has acknowledged, and a disk that takes more.
+fn can_acknowledge(statuses: &NodeStatuses, node: NodeId, shard: ShardId) -> bool {
+    let status = statuses.get(&node).and_then(Option::as_ref);
+    status.is_some_and(|status| status.disk_stalled_ms.is_none())
+        && replica_of(statuses, node, shard).is_some_and(|replica| !replica.forgetful)
 }
 
 fn databases_on(map: &ClusterMap, shard: ShardId) -> Vec<String> {
@@ -465,8 +486,7 @@ fn shard(map: &ClusterMap, id: ShardId, info: &ShardInfo, statuses: &NodeStatuse
         }
     });
     let replicas: Vec<ReplicaSummary> = replicas.collect();
-    let is_whole =
-        |node: u64| replica_of(statuses, NodeId(node), id).is_some_and(|replica| !replica.forgetful);
+    let is_whole = |node: u64| can_acknowledge(statuses, NodeId(node), id);
     let works = |replica: &&ReplicaSummary| {
         replica.voter && replica.state == ReplicaHealth::Open && is_whole(replica.node)
     };
@@ -501,6 +521,7 @@ fn shard(map: &ClusterMap, id: ShardId, info: &ShardInfo, statuses: &NodeStatuse
         databases: databases_on(map, id),
         state,
         consistency,
+        checked_age_ms: checked.passed_age_ms,
         diverged: checked.diverged,
         repairing: checked.repairing,
         copies: copies as u64,

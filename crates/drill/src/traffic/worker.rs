@@ -116,7 +116,7 @@ impl TrafficWorker {
             None => {
                 let proxy = proxies[self.next % proxies.len()].clone();
                 self.use_node(Some(proxy.node));
-                match ProxyConnection::open(&proxy.address, &context.login).await {
+                match ProxyConnection::open(&proxy, &context.login).await {
                     Ok(connection) => self.connection.insert(connection),
                     Err(failure) => {
                         self.use_node(None);

@@ -3,7 +3,7 @@
 use http::{HeaderMap, Response, StatusCode, header::AUTHORIZATION};
 use meridian_audit::Event;
 use meridian_proxy::Rejection;
-use meridian_topology::{AdminRole, Author, DatabaseId};
+use meridian_topology::{AdminRole, Author, ClusterMap, DatabaseId};
 use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
 
@@ -23,6 +23,8 @@ pub(super) enum RouteAccess {
     Tenant,
     /// Every administrator.
     View,
+    /// The role `admin`, for a route that changes nothing.
+    AdminRead,
     /// The role `admin`.
     Admin,
 }
@@ -45,6 +47,8 @@ pub(super) struct Principal {
     may_write: bool,
     /// The token may list keys.
     may_scan: bool,
+    /// The name of the cluster; null if it has none.
+    cluster_name: Option<String>,
     #[serde(skip)]
     pub(super) database_id: Option<DatabaseId>,
     /// The slow log, hot keys and big keys may name keys.
@@ -56,6 +60,10 @@ pub(super) struct Principal {
 
 fn role_name<S: Serializer>(role: &Option<AdminRole>, serializer: S) -> Result<S::Ok, S::Error> {
     role.map(|role| role.to_string()).serialize(serializer)
+}
+
+fn cluster_name(map: &ClusterMap) -> Option<String> {
+    Some(map.name.clone()).filter(|name| !name.is_empty())
 }
 
 impl Principal {
@@ -82,6 +90,7 @@ impl Principal {
             may_inspect: role.is_some() || caller.may_call(&[b"INFO"]),
             may_write: caller.may_call(&[b"SET", b"key", b"value"]),
             may_scan: caller.may_call(&[b"SCAN", b"0"]),
+            cluster_name: cluster_name(&peer.db.process().map()),
             database_id: Some(id),
             sees_keys: role.is_some() || caller.may_call(&[b"SLOWLOG", b"GET"]),
             author: caller.author(),
@@ -120,6 +129,7 @@ impl Principal {
             may_inspect: true,
             may_write: false,
             may_scan: false,
+            cluster_name: cluster_name(&map),
             database_id: None,
             sees_keys: role >= AdminRole::Backup,
             author,
@@ -143,7 +153,7 @@ impl Principal {
                 self.may_inspect && parameters.first() == self.database.as_ref()
             }
             RouteAccess::Tenant | RouteAccess::View => self.role.is_some(),
-            RouteAccess::Admin => self.role == Some(AdminRole::Admin),
+            RouteAccess::AdminRead | RouteAccess::Admin => self.role == Some(AdminRole::Admin),
         }
     }
 }

@@ -123,7 +123,7 @@ mod tests {
             ("/Placement/properties/survive/enum", Some(json!(["zone", "region"]))),
             ("/Token/properties/access/enum", Some(json!(["full", "read-only"]))),
             ("/Token/properties/expires/format", Some(json!("date-time"))),
-            ("/CreatedDatabase/properties/usage/properties/today/type", Some(json!("object"))),
+            ("/CreatedDatabase/properties/usage/properties/today/type", Some(json!(["object", "null"]))),
             ("/Databases/items/$ref", Some(json!("#/components/schemas/Database"))),
         ] {
             assert_eq!(schemas.pointer(pointer), expected.as_ref(), "{pointer}");

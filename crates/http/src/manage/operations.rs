@@ -9,11 +9,12 @@ use meridian_admin::{
     credentials::{
         ClientAddresses, ClientEnvironment, CreatedToken, Credential, NewToken, TokenAccess, TokenDescription,
     },
-    regions::{EndpointsDescription, RegionDescription},
-    spec::{DatabaseDescription, DatabasePatch, NewDatabase},
+    mutes::{NewMute, unmute},
+    regions::RegionDescription,
+    spec::{DatabasePatch, NewDatabase},
     usage::PriceList,
 };
-use meridian_topology::{ClusterMap, DatabaseChange, ListedDatabase, UserChange};
+use meridian_topology::{Database, DatabaseChange, NodeState, RegionEndpoints, UserChange};
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -21,8 +22,11 @@ use serde_json::{Value, json};
 use super::{
     access::Principal,
     acting::ActingProcess,
+    cluster,
+    databases::{self, ReachableDatabase},
     jobs, openapi, reports,
     routes::{ManageOperation, RouteMatch},
+    schedule,
 };
 
 /// An authorized request.
@@ -70,37 +74,10 @@ impl From<AdminError> for ManageFailure {
     }
 }
 
-/// A database with its settings and its usage.
-#[derive(Serialize, JsonSchema)]
-#[schemars(rename = "Database")]
-pub(super) struct ReachableDatabase {
-    #[serde(flatten)]
-    database: DatabaseDescription,
-    /// The public endpoints of its home region. Without a home, those of the first region that has any.
-    endpoints: EndpointsDescription,
-}
-
-impl ReachableDatabase {
-    fn of(map: &ClusterMap, listed: &ListedDatabase) -> ReachableDatabase {
-        let endpoints = EndpointsDescription::of(map, map.client_region(&listed.database));
-        ReachableDatabase { database: DatabaseDescription::of(listed), endpoints }
-    }
-
-    async fn named(admin: &ClusterClient, name: &str) -> Result<ReachableDatabase, AdminError> {
-        let listed = admin.database(name).await?;
-        Ok(ReachableDatabase::of(&*admin.map().await?, &listed))
-    }
-}
-
 /// All regions.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Regions")]
 pub(super) struct RegionList(Vec<RegionDescription>);
-
-/// All databases.
-#[derive(Serialize, JsonSchema)]
-#[schemars(rename = "Databases")]
-pub(super) struct DatabaseList(Vec<ReachableDatabase>);
 
 /// All credentials of a database.
 #[derive(Serialize, JsonSchema)]
@@ -113,6 +90,8 @@ pub(super) struct CreatedDatabase {
     #[serde(flatten)]
     database: ReachableDatabase,
     tokens: Vec<CreatedToken>,
+    /// The lines of a `.env` file with these credentials; null if no address for clients is known.
+    dotenv: Option<String>,
 }
 
 /// The connection settings for an application.
@@ -150,46 +129,55 @@ pub(super) async fn execute(
         ManageOperation::ExplainChange => json!(reports::explain_change(admin, body).await?),
         ManageOperation::CreateEnvironment => json!(create_environment(request, name, expires_ms).await?),
         ManageOperation::ShowPrices => json!(reports::prices(admin).await?),
-        ManageOperation::SetPrices => {
-            let prices = PriceList::parse(body)?;
-            admin.change_database(DatabaseChange::Prices(Some(prices.clone()))).await?;
-            json!(PriceList::from(&prices))
-        }
-        ManageOperation::RemovePrices => {
-            admin.change_database(DatabaseChange::Prices(None)).await?;
-            Value::Null
-        }
-        ManageOperation::List => {
-            let listed = admin.list_databases(None).await?;
-            let map = admin.map().await?;
-            json!(DatabaseList(listed.iter().map(|listed| ReachableDatabase::of(&map, listed)).collect()))
-        }
-        ManageOperation::Create => {
-            json!(create_database(admin, NewDatabase::parse(body)?, expires_ms).await?)
-        }
-        ManageOperation::Show => json!(ReachableDatabase::named(admin, name).await?),
+        ManageOperation::SetPrices => json!(set_prices(admin, body).await?),
+        ManageOperation::RemovePrices => change(admin, DatabaseChange::Prices(None)).await?,
+        ManageOperation::List => json!(databases::list(&request.process).await?),
+        ManageOperation::Create => json!(create_database(request, expires_ms).await?),
+        ManageOperation::Show => json!(databases::show(&request.process, name).await?),
         ManageOperation::Alter => {
             admin.alter_database(name, &DatabasePatch::parse(body)?).await?;
-            json!(ReachableDatabase::named(admin, name).await?)
+            json!(databases::show(&request.process, name).await?)
         }
-        ManageOperation::Drop => {
-            admin.change_database(DatabaseChange::Drop { name: name.to_owned() }).await?;
-            Value::Null
-        }
+        ManageOperation::Drop => change(admin, DatabaseChange::Drop { name: name.to_owned() }).await?,
         ManageOperation::ListTokens => json!(TokenList(TokenDescription::all(&admin.database(name).await?))),
         ManageOperation::CreateToken => json!(create_token(admin, name, body, expires_ms).await?),
-        ManageOperation::RevokeToken => {
-            revoke_token(admin, name, parameter(1)).await?;
-            Value::Null
-        }
+        ManageOperation::RevokeToken => json!(revoke_token(admin, name, parameter(1)).await?),
         ManageOperation::BackUp => json!(jobs::back_up(request).await?),
         ManageOperation::Restore => json!(jobs::restore(request, name).await?),
         ManageOperation::ListJobs => json!(jobs::list(request)),
         ManageOperation::ShowJob => json!(jobs::show(admin, parameter(0)).await?),
         ManageOperation::CancelJob => json!(jobs::cancel(admin, parameter(0)).await?),
         ManageOperation::ListRegions => json!(RegionList(admin.regions().await?)),
+        ManageOperation::NameCluster => change(admin, cluster::naming(body)?).await?,
+        ManageOperation::DrainNode => json!(cluster::retire(request, name, NodeState::Drained).await?),
+        ManageOperation::RemoveNode => json!(cluster::retire(request, name, NodeState::Leaving).await?),
+        ManageOperation::RestoreNode => json!(cluster::reactivate(request, name).await?),
+        ManageOperation::SetEndpoints => change(admin, cluster::endpoints(name, body)?).await?,
+        ManageOperation::ListAdministrators => json!(cluster::administrators(request)),
+        ManageOperation::CreateAdministrator => json!(cluster::create_administrator(admin, body).await?),
+        ManageOperation::RevokeAdministrator => change(admin, cluster::revocation(request, name)?).await?,
+        ManageOperation::ListMutes => json!(cluster::mutes(request)),
+        ManageOperation::Mute => change(admin, NewMute::parse(body)?.change()?).await?,
+        ManageOperation::Unmute => change(admin, unmute(name, request.option("database")?)).await?,
+        ManageOperation::Events => json!(cluster::events(request).await?),
+        ManageOperation::Audit => json!(cluster::audit(request).await?),
+        ManageOperation::SetSchedule => json!(schedule::set(admin, body).await?),
+        ManageOperation::RemoveSchedule => change(admin, schedule::removal()).await?,
+        ManageOperation::ListBackups => json!(schedule::backups(request).await?),
+        ManageOperation::ListFlushes => json!(schedule::flushes(request).await?),
         ManageOperation::Document => openapi::document(),
     }))
+}
+
+/// Makes a change whose response has no body.
+async fn change(admin: &ClusterClient, change: DatabaseChange) -> Result<Value, AdminError> {
+    admin.change_database(change).await.map(|_| Value::Null)
+}
+
+async fn set_prices(admin: &ClusterClient, body: &[u8]) -> Result<PriceList, AdminError> {
+    let prices = PriceList::parse(body)?;
+    admin.change_database(DatabaseChange::Prices(Some(prices.clone()))).await?;
+    Ok(PriceList::from(&prices))
 }
 
 async fn create_token(
@@ -226,14 +214,7 @@ async fn create_environment(
 ) -> Result<Environment, ManageFailure> {
     let admin = request.process.admin();
     let listed = admin.database(name).await?;
-    let map = admin.map().await?;
-    let seed = admin.node_client(request.process.node())?;
-    let mut endpoints =
-        ClientAddresses::of(&seed, &map, map.client_region(&listed.database)).await?.endpoints;
-    if endpoints.iter().next().is_none() {
-        // The nodes of the home region may serve no clients.
-        endpoints = ClientAddresses::of(&seed, &map, None).await?.endpoints;
-    }
+    let endpoints = client_endpoints(request, &listed.database).await?;
     if endpoints.iter().next().is_none() {
         let reason = "no address for clients is known: name one with `meridian endpoint set`";
         return Err(ManageFailure::new(StatusCode::CONFLICT, reason));
@@ -242,6 +223,25 @@ async fn create_environment(
         .map(|access| Credential::generate(name, access).expiring_by(expires_ms));
     let changes = vec![new_user(&full)?, new_user(&read_only)?];
     admin.change_database(DatabaseChange::Users { database: listed.id, changes }).await?;
+    Ok(Environment { dotenv: dotenv(endpoints, &[full, read_only]) })
+}
+
+/// The addresses at which an application reaches a database.
+async fn client_endpoints(
+    request: &ManageRequest,
+    database: &Database,
+) -> Result<RegionEndpoints, AdminError> {
+    let map = request.process.map();
+    let seed = request.process.admin().node_client(request.process.node())?;
+    let endpoints = ClientAddresses::of(&seed, &map, map.client_region(database)).await?.endpoints;
+    if endpoints.iter().next().is_some() {
+        return Ok(endpoints);
+    }
+    // The nodes of the home region may serve no clients.
+    Ok(ClientAddresses::of(&seed, &map, None).await?.endpoints)
+}
+
+fn dotenv(endpoints: RegionEndpoints, [full, read_only]: &[Credential; 2]) -> String {
     let redis_url = endpoints.redis.map(|redis| redis.url(&full.userinfo()));
     let rest_url = endpoints.http.map(|http| http.to_string());
     let tokens = [full.token(), read_only.token()];
@@ -251,20 +251,29 @@ async fn create_environment(
         token: Some(&tokens[0]),
         read_only_token: Some(&tokens[1]),
     };
-    Ok(Environment { dotenv: environment.to_dotenv() })
+    environment.to_dotenv()
 }
 
 async fn create_database(
-    admin: &ClusterClient,
-    new: NewDatabase,
+    request: &ManageRequest,
     expires_ms: Option<u64>,
 ) -> Result<CreatedDatabase, ManageFailure> {
+    let new = NewDatabase::parse(&request.body)?;
+    let admin = request.process.admin();
     let credentials = [TokenAccess::Full, TokenAccess::ReadOnly]
         .map(|access| Credential::generate(&new.name, access).expiring_by(expires_ms));
     let users = credentials.iter().map(new_user).collect::<Result<_, _>>()?;
     admin.create_database(&new.name, &new.patch, users).await?;
-    let database = ReachableDatabase::named(admin, &new.name).await?;
-    Ok(CreatedDatabase { database, tokens: credentials.iter().map(CreatedToken::from).collect() })
+    let database = databases::show(&request.process, &new.name).await?;
+    // The credentials are shown only once, so an unknown address must not fail the request.
+    let endpoints = match request.process.map().database_named(&new.name) {
+        Some((_, created)) => client_endpoints(request, created).await.ok(),
+        None => None,
+    };
+    let dotenv = endpoints
+        .filter(|endpoints| endpoints.iter().next().is_some())
+        .map(|endpoints| dotenv(endpoints, &credentials));
+    Ok(CreatedDatabase { database, tokens: credentials.iter().map(CreatedToken::from).collect(), dotenv })
 }
 
 fn new_user(credential: &Credential) -> Result<UserChange, ManageFailure> {

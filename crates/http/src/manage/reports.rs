@@ -10,6 +10,7 @@ use meridian_admin::{
     doctor::FindingReport,
     explain::Explanation,
     regions::RoundTrips,
+    schedule::SchedulePatch,
     spec::{DatabaseSpec, NewDatabase},
     status::{ClusterStatus, DatabaseBackups},
     usage::{PriceList, UsageQuery},
@@ -18,7 +19,10 @@ use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::json;
 
-use super::operations::{ManageFailure, ManageOutput, ManageRequest};
+use super::{
+    operations::{ManageFailure, ManageOutput, ManageRequest},
+    routes::ManageOperation,
+};
 use crate::request::parameters;
 
 /// The status of the cluster, as in `meridian status --json`.
@@ -44,8 +48,21 @@ impl ManageRequest {
         self.matched.parameters.first().map(String::as_str)
     }
 
+    /// Whether the request only asks for the consequences of a change, on a route that offers that.
+    pub(super) fn is_dry_run(&self) -> bool {
+        match self.matched.route.operation {
+            ManageOperation::DrainNode | ManageOperation::RemoveNode => {
+                matches!(self.option("dry_run"), Ok(Some(true)))
+            }
+            ManageOperation::SetSchedule => {
+                SchedulePatch::parse(&self.body).is_ok_and(|patch| patch.dry_run == Some(true))
+            }
+            _ => false,
+        }
+    }
+
     /// Parses a query parameter.
-    fn option<T: FromStr<Err: Display>>(&self, name: &str) -> Result<Option<T>, AdminError> {
+    pub(super) fn option<T: FromStr<Err: Display>>(&self, name: &str) -> Result<Option<T>, AdminError> {
         let value =
             parameters(&self.query).find(|(given, _)| given == name.as_bytes()).and_then(|(_, value)| value);
         let parsed = value.map(|value| String::from_utf8_lossy(&value).parse()).transpose();
@@ -69,7 +86,13 @@ pub(super) async fn findings(request: &ManageRequest) -> Result<FindingReport, A
     {
         return Err(AdminError::no_database(name));
     }
-    Ok(request.process.diagnosis().await?.report(request.database(), request.principal.sees_keys))
+    let diagnosis = request.process.diagnosis().await?;
+    Ok(match request.database() {
+        Some(name) if request.principal.role.is_none() => {
+            diagnosis.tenant_report(name, request.principal.sees_keys)
+        }
+        database => diagnosis.report(database, request.principal.sees_keys),
+    })
 }
 
 pub(super) async fn activity(request: &ManageRequest) -> Result<Activity, AdminError> {

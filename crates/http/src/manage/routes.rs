@@ -3,22 +3,30 @@
 use http::{Method, StatusCode};
 use meridian_admin::{
     activity::{Activity, Load},
+    administrators::{CreatedAdministrator, NewAdministrator},
+    audit::AuditRecords,
     credentials::{CreatedToken, NewToken},
     doctor::FindingReport,
     explain::Explanation,
     jobs::{JobDescription, NewBackup, NewRestore},
+    mutes::NewMute,
+    regions::NewEndpoints,
+    schedule::SchedulePatch,
     spec::{DatabasePatch, NewDatabase},
-    status::{BackupStatus, DatabaseBackups},
+    status::{BackupStatus, ClusterPatch, DatabaseBackups},
     usage::{PriceList, UsageReport},
 };
 use schemars::{Schema, SchemaGenerator};
 
 use super::{
     access::{Principal, RouteAccess},
+    cluster::{AdministratorList, DrainWarnings, EventList, MuteList},
+    databases::{DatabaseList, ReachableDatabase},
     jobs::JobList,
     openapi::OpenApiDocument,
-    operations::{CreatedDatabase, DatabaseList, Environment, ReachableDatabase, RegionList, TokenList},
+    operations::{CreatedDatabase, Environment, RegionList, TokenList},
     reports::ClusterReport,
+    schedule::{BackupList, ChangedSchedule, FlushList},
 };
 
 /// The operation of a route. The name of a variant is its `operationId`.
@@ -55,6 +63,23 @@ pub(super) enum ManageOperation {
     SetPrices,
     RemovePrices,
     ListRegions,
+    NameCluster,
+    DrainNode,
+    RemoveNode,
+    RestoreNode,
+    SetEndpoints,
+    ListAdministrators,
+    CreateAdministrator,
+    RevokeAdministrator,
+    ListMutes,
+    Mute,
+    Unmute,
+    Events,
+    Audit,
+    SetSchedule,
+    RemoveSchedule,
+    ListBackups,
+    ListFlushes,
     Document,
 }
 
@@ -145,10 +170,15 @@ const USAGE_QUERY: &[(&str, &str)] = &[
     ("format", "json (the default) or csv"),
 ];
 
+const DRY_RUN_QUERY: &[(&str, &str)] = &[("dry_run", "true: only return the warnings")];
+const LIMIT: (&str, &str) = ("limit", "The most entries: 100 by default, at most 1000");
+const DATABASE: (&str, &str) = ("database", "Only those of this database");
+const NODE: (&str, &str) = ("node", "Only those of this node");
+
 pub(super) const ROUTES: &[ManageRoute] = {
     use ManageOperation as Op;
     use ManageRoute as Route;
-    use RouteAccess::{Anyone, Tenant, View};
+    use RouteAccess::{AdminRead, Anyone, Tenant, View};
     &[
         Route::read::<DatabaseList>("/v1/databases", Op::List, View, "List all databases"),
         Route::change(
@@ -307,6 +337,104 @@ pub(super) const ROUTES: &[ManageRoute] = {
             View,
             "List the regions with their public endpoints and round-trip times",
         ),
+        Route::change(
+            Method::PUT,
+            "/v1/regions/{id}/endpoints",
+            Op::SetEndpoints,
+            "Replace the public endpoints of a region",
+        )
+        .takes::<NewEndpoints>(),
+        Route::change(Method::PATCH, "/v1/cluster", Op::NameCluster, "Name the cluster")
+            .takes::<ClusterPatch>(),
+        Route::change(
+            Method::POST,
+            "/v1/nodes/{id}/drain",
+            Op::DrainNode,
+            "Begin to move all replicas off a node",
+        )
+        .returns::<DrainWarnings>(StatusCode::OK)
+        .with_query(DRY_RUN_QUERY),
+        Route::change(
+            Method::DELETE,
+            "/v1/nodes/{id}/drain",
+            Op::RestoreNode,
+            "Undo the drain of a node, or a removal that has not ended",
+        ),
+        Route::change(
+            Method::DELETE,
+            "/v1/nodes/{id}",
+            Op::RemoveNode,
+            "Begin to drain a node, which is then removed permanently",
+        )
+        .returns::<DrainWarnings>(StatusCode::OK)
+        .with_query(DRY_RUN_QUERY),
+        Route::read::<AdministratorList>(
+            "/v1/administrators",
+            Op::ListAdministrators,
+            View,
+            "List the tokens of administrators, without their secrets",
+        ),
+        Route::change(
+            Method::POST,
+            "/v1/administrators",
+            Op::CreateAdministrator,
+            "Create the token of an administrator, which is shown only once",
+        )
+        .takes::<NewAdministrator>()
+        .returns::<CreatedAdministrator>(StatusCode::CREATED),
+        Route::change(
+            Method::DELETE,
+            "/v1/administrators/{id}",
+            Op::RevokeAdministrator,
+            "Revoke the token of an administrator",
+        ),
+        Route::read::<MuteList>("/v1/mutes", Op::ListMutes, View, "List the muted checks"),
+        Route::change(Method::POST, "/v1/mutes", Op::Mute, "Mute a check for a time").takes::<NewMute>(),
+        Route::change(Method::DELETE, "/v1/mutes/{id}", Op::Unmute, "End the mute of a check")
+            .with_query(&[("database", "The database that the mute is for")]),
+        Route::read::<EventList>("/v1/events", Op::Events, View, "List the events of the cluster")
+            .with_query(&[LIMIT, ("before", "Only those with a lower id"), DATABASE, NODE]),
+        Route::read::<AuditRecords>(
+            "/v1/audit",
+            Op::Audit,
+            AdminRead,
+            "List the latest records of the nodes' audit logs",
+        )
+        .with_query(&[
+            LIMIT,
+            ("before", "Only those before the `time` of a record"),
+            DATABASE,
+            NODE,
+            ("user", "Only those of this user"),
+        ]),
+        Route::change(
+            Method::PATCH,
+            "/v1/backups/schedule",
+            Op::SetSchedule,
+            "Set or change the backup schedule. Omitted fields keep their values",
+        )
+        .takes::<SchedulePatch>()
+        .returns::<ChangedSchedule>(StatusCode::OK),
+        Route::change(
+            Method::DELETE,
+            "/v1/backups/schedule",
+            Op::RemoveSchedule,
+            "End the scheduled backups and the archive",
+        ),
+        Route::read::<BackupList>(
+            "/v1/backups/list",
+            Op::ListBackups,
+            View,
+            "List the backups at the schedule's destination",
+        )
+        .with_query(&[DATABASE]),
+        Route::read::<FlushList>(
+            "/v1/backups/flushes",
+            Op::ListFlushes,
+            View,
+            "List the flushes, swaps and drops in the archive",
+        )
+        .with_query(&[DATABASE, ("since_seconds", "The period, 7 days by default")]),
         Route::read::<OpenApiDocument>("/v1/openapi.json", Op::Document, View, "This document"),
     ]
 };
@@ -315,7 +443,7 @@ pub(super) const ROUTES: &[ManageRoute] = {
 #[derive(Debug)]
 pub(super) struct RouteMatch {
     pub(super) route: &'static ManageRoute,
-    /// The decoded path parameters: the name of the database if the path has one, then the id of a token or a job.
+    /// The decoded path parameters: the name of the database if the path has one, then any other id.
     pub(super) parameters: Vec<String>,
 }
 

@@ -1,6 +1,6 @@
 //! `meridian backup events`: prints the flushes, swaps and drops in an archive.
 
-use meridian_backup::{BackupReporter, DatabaseEvent, EventKind, format_time, list_events};
+use meridian_backup::{BackupReporter, DatabaseEvent, format_time, list_events};
 use meridian_rt::clock::wall_ms;
 use serde_json::{Value, json};
 use tabled::builder::Builder;
@@ -37,7 +37,7 @@ pub(super) async fn run(arguments: &EventsArguments, reporter: BackupReporter) -
     let mut table = Builder::default();
     table.push_record(["EVENT", "TIME", "DATABASE", "WHAT", "KEYS BEFORE"]);
     for event in events {
-        let (name, db_indexes) = words(event.kind);
+        let (name, db_indexes) = event.kind.words();
         let what = db_indexes.iter().fold(name.to_uppercase(), |what, db_index| format!("{what} {db_index}"));
         let keys = event.keys.map_or_else(|| "-".to_owned(), |keys| keys.to_string());
         table.push_record([event.id().to_string(), format_time(event.time_ms), event.database, what, keys]);
@@ -45,18 +45,8 @@ pub(super) async fn run(arguments: &EventsArguments, reporter: BackupReporter) -
     output::print(&output::columns(table))
 }
 
-/// The name of a kind of event, and its numbered databases.
-fn words(kind: EventKind) -> (&'static str, Vec<u8>) {
-    match kind {
-        EventKind::FlushAll => ("flushall", Vec::new()),
-        EventKind::FlushDb(db_index) => ("flushdb", vec![db_index]),
-        EventKind::SwapDb(db_indexes) => ("swapdb", db_indexes.to_vec()),
-        EventKind::Drop => ("drop", Vec::new()),
-    }
-}
-
 fn event_json(event: &DatabaseEvent) -> Value {
-    let (what, db_indexes) = words(event.kind);
+    let (what, db_indexes) = event.kind.words();
     json!({
         "event": event.id().to_string(),
         "time": format_time(event.time_ms),

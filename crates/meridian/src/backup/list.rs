@@ -53,7 +53,7 @@ pub(super) async fn run(arguments: &BackupListArguments, reporter: BackupReporte
                 if !diverged.is_empty() {
                     names += &format!("; diverged: {}", diverged.join(" "));
                 }
-                [state_name(&manifest).to_owned(), keys.to_string(), size(bytes), names]
+                [manifest.state_name().to_owned(), keys.to_string(), size(bytes), names]
             }
             BackupState::Damaged(_, reason) => {
                 ["damaged".to_owned(), unknown(), unknown(), reason.to_string()]
@@ -82,14 +82,6 @@ fn listed_json(listed: &ListedBackup) -> Value {
     }
 }
 
-fn state_name(manifest: &Manifest) -> &'static str {
-    match (manifest.extra, manifest.missing.is_empty()) {
-        (true, _) => "extra",
-        (false, true) => "complete",
-        (false, false) => "partial",
-    }
-}
-
 /// Renders a complete backup as JSON. Omits settings, and omits users because they include password hashes.
 pub(super) fn manifest_json(backup: &str, manifest: &Manifest) -> Value {
     let databases = manifest.databases.iter().map(|saved| {
@@ -101,7 +93,7 @@ pub(super) fn manifest_json(backup: &str, manifest: &Manifest) -> Value {
     });
     json!({
         "backup": backup,
-        "state": state_name(manifest),
+        "state": manifest.state_name(),
         "scheduled": manifest.scheduled_ms.is_some(),
         "missing": manifest.missing,
         "begun": manifest.begun,

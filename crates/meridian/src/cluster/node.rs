@@ -1,11 +1,9 @@
 //! `meridian node`: lists, drains and decommissions nodes.
 
-use std::collections::BTreeSet;
-
 use meridian_admin::{LeaderView, NodeClient, NodeLiveness, convergence::ChangeScope, recovery::group_name};
 use meridian_meta::plan;
 use meridian_proto::{admin::SetNodeStateRequest, meta};
-use meridian_topology::{ClusterMap, NodeId, NodeState, ShardId, Survive};
+use meridian_topology::{ClusterMap, NodeId, NodeState, ShardId};
 use serde::Serialize;
 use tabled::builder::Builder;
 
@@ -175,56 +173,12 @@ async fn change(seed: &NodeClient, arguments: &NodesArguments, wanted: NodeState
 /// on a terminal, unless `--yes` is given.
 fn confirm(arguments: &NodesArguments, wanted: NodeState, map: &ClusterMap) -> Result<(), Failure> {
     let verb = if wanted == NodeState::Leaving { "removing" } else { "draining" };
-    let mut after = map.clone();
-    for node in after.nodes.values_mut().filter(|node| arguments.nodes.contains(&node.id.0)) {
+    for node in map.nodes.values().filter(|node| arguments.nodes.contains(&node.id.0)) {
         output::note(&format!("{verb} node {} at {}", node.id, node.address));
-        node.state = wanted;
     }
-    // The cluster rejects a change that leaves no active node, so that case needs no warning.
-    let Some(loss) = loss(map, &after).filter(|_| !after.regions().is_empty()) else { return Ok(()) };
+    let Some(loss) = plan::loss_by_drain(map, &arguments.nodes) else { return Ok(()) };
     output::note(&format!("warning: {loss}"));
     if arguments.yes { Ok(()) } else { output::confirm() }
-}
-
-/// Describes the first shard that would have less redundancy under the map `after` than under `before`, and counts the
-/// others. Assumes that all active nodes are up.
-fn loss(before: &ClusterMap, after: &ClusterMap) -> Option<String> {
-    let planned = |map: &ClusterMap| {
-        let active: BTreeSet<NodeId> =
-            map.nodes.keys().copied().filter(|node| map.is_active(*node)).collect();
-        plan::with_view(map, &active, plan::wanted)
-    };
-    let old = planned(before);
-    let new = planned(after);
-    // Reverse order puts data shards before the meta group, as they matter more to the user.
-    let mut losses = new.iter().rev().filter_map(|(shard, new)| {
-        let old = &old.get(shard)?.voters;
-        let placement = &before.shards.get(shard)?.placement;
-        let critical = after.critical_region(new.voters.iter().copied());
-        let was_safe =
-            placement.survive == Survive::Region && before.critical_region(old.iter().copied()).is_none();
-        let is_at_home =
-            |node: &NodeId| before.nodes.get(node).map(|node| &node.region) == placement.home.as_ref();
-        let loss = match (critical, &placement.home) {
-            (Some((region, _)), _) if was_safe => {
-                format!("will not survive the loss of region {region} any more")
-            }
-            _ if new.voters.len() < old.len() => {
-                format!("will have {} of its {} copies", new.voters.len(), old.len())
-            }
-            (_, Some(home)) if old.iter().any(is_at_home) && !new.voters.iter().any(is_at_home) => {
-                format!("will have no copy in its home region {home}")
-            }
-            _ => return None,
-        };
-        Some(format!("{} {loss}", group_name(*shard)))
-    });
-    let first = losses.next()?;
-    Some(match losses.count() {
-        0 => first,
-        1 => format!("{first}; one more shard is affected"),
-        more => format!("{first}; {more} more shards are affected"),
-    })
 }
 
 /// Returns the shards that still have replicas on these nodes, or `None` once the drain or removal is complete.

@@ -6,8 +6,9 @@ mod table;
 use std::time::Duration;
 
 use meridian_admin::{
-    NodeClient,
-    status::{ClusterStatus, gather},
+    ClusterClient, NodeClient,
+    doctor::{CheckScope, Finding},
+    status::{ClusterStatus, StatusPoll, gather},
 };
 use meridian_rt::{Backoff, Retry};
 
@@ -45,28 +46,36 @@ pub(crate) struct StatusArguments {
     strict: bool,
 }
 
+/// A status, and the poll that it comes from.
+type PolledStatus = (ClusterStatus, StatusPoll);
+
+/// The output of `--json`.
+#[derive(serde::Serialize)]
+struct StatusReport<'s> {
+    #[serde(flatten)]
+    status: &'s ClusterStatus,
+    /// The problems that `meridian doctor` finds.
+    findings: Vec<Finding>,
+}
+
 /// Prints the status once or, with `--watch`, repeatedly until a signal arrives.
 pub(crate) fn run(arguments: &StatusArguments) -> Result<(), Failure> {
     process::run_client(async {
         let stop = signals::watch().map_err(Failure::running)?;
         let seed = target::connect(&arguments.address, &arguments.access)?;
-        let mut status = gather(&seed, &[], local_review).await?;
+        let polled = gather(&seed, &[], local_review).await?;
         if !arguments.watch {
-            let status = after_failover(&seed, status).await;
-            show(arguments, &status)?;
+            let status = show(arguments, &seed, after_failover(&seed, polled).await).await?;
             judge(&status)?;
             let shortfall = status.shortfall().filter(|_| arguments.strict);
             return shortfall.map_or(Ok(()), |line| Err(Failure::blocked(line)));
         }
-        show(arguments, &status)?;
+        let mut status = show(arguments, &seed, polled).await?;
         while stop.run_until_cancelled(tokio::time::sleep(WATCH_INTERVAL)).await.is_some() {
             let addresses = status.nodes.iter().map(|node| node.address.clone());
             let fallbacks: Vec<String> = addresses.filter(|address| *address != arguments.address).collect();
             match gather(&seed, &fallbacks, local_review).await {
-                Ok(next) => {
-                    status = next;
-                    show(arguments, &status)?;
-                }
+                Ok(next) => status = show(arguments, &seed, next).await?,
                 // Nodes may stop and start during a watch, so only the first poll has to succeed.
                 Err(error) => output::complain(&error.into()),
             }
@@ -76,14 +85,14 @@ pub(crate) fn run(arguments: &StatusArguments) -> Result<(), Failure> {
 }
 
 /// Polls again while a shard is down, for at most the usual duration of a failover.
-async fn after_failover(seed: &NodeClient, mut status: ClusterStatus) -> ClusterStatus {
+async fn after_failover(seed: &NodeClient, mut polled: PolledStatus) -> PolledStatus {
     let mut retry = Retry::within(FAILOVER_POLL_BACKOFF, FAILOVER_TIMEOUT);
-    while !status.down().is_empty() && retry.next_poll().await.is_ok() {
+    while !polled.0.down().is_empty() && retry.next_poll().await.is_ok() {
         // If the seed has failed since, its last answer is the best available.
         let Ok(next) = gather(seed, &[], local_review).await else { break };
-        status = next;
+        polled = next;
     }
-    status
+    polled
 }
 
 /// Fails if a shard is down or has diverged replicas, so that the exit code reflects the cluster's health in every
@@ -97,10 +106,19 @@ fn judge(status: &ClusterStatus) -> Result<(), Failure> {
     }
 }
 
-fn show(arguments: &StatusArguments, status: &ClusterStatus) -> Result<(), Failure> {
+/// Prints a status with its findings, and returns it.
+async fn show(
+    arguments: &StatusArguments,
+    seed: &NodeClient,
+    (status, poll): PolledStatus,
+) -> Result<ClusterStatus, Failure> {
+    let diagnosis = ClusterClient::from(seed.clone()).diagnose_poll(&poll, CheckScope::Health).await;
+    let mut findings = diagnosis.report(None, false).findings;
+    findings.retain(Finding::is_problem);
     match (arguments.json, arguments.watch) {
-        (true, _) => output::print_json(status),
-        (false, true) => output::print_screen(&table::render(status)),
-        (false, false) => output::print(&table::render(status)),
-    }
+        (true, _) => output::print_json(&StatusReport { status: &status, findings }),
+        (false, true) => output::print_screen(&table::render(&status, &findings)),
+        (false, false) => output::print(&table::render(&status, &findings)),
+    }?;
+    Ok(status)
 }

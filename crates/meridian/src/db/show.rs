@@ -5,6 +5,7 @@ use std::time::Duration;
 use meridian_admin::{
     LeaderView,
     convergence::{ChangeScope, describe_blocker},
+    doctor::Diagnosis,
     spec::{DatabaseDescription, eviction_name},
     status::MigrationSummary,
 };
@@ -17,30 +18,46 @@ use tabled::builder::Builder;
 use crate::{
     config::DurationSetting,
     failure::Failure,
-    output::{self, columns, size},
+    output::{self, columns, or_unknown, size},
 };
 
+fn json_of(listed: &ListedDatabase, diagnosis: &Diagnosis) -> serde_json::Value {
+    let mut shown = DatabaseDescription::json(listed);
+    shown["state"] = diagnosis.state_of(&listed.database).as_str().into();
+    shown
+}
+
+/// The state of a database, with the age of its sizes if they are old.
+fn state(listed: &ListedDatabase, diagnosis: &Diagnosis) -> String {
+    let age = listed
+        .size
+        .age_ms()
+        .map(|age_ms| format!(", sizes {} old", output::age(Duration::from_millis(age_ms))));
+    diagnosis.state_of(&listed.database).as_str().replace('_', " ") + &age.unwrap_or_default()
+}
+
 /// Renders all databases as a table or a JSON array.
-pub(super) fn all(listed: &[ListedDatabase], json: bool) -> Result<String, Failure> {
+pub(super) fn all(listed: &[ListedDatabase], diagnosis: &Diagnosis, json: bool) -> Result<String, Failure> {
     if json {
-        let shown: Vec<_> = listed.iter().map(DatabaseDescription::json).collect();
+        let shown: Vec<_> = listed.iter().map(|one| json_of(one, diagnosis)).collect();
         return Ok(serde_json::to_string(&shown).map_err(Failure::running)? + "\n");
     }
     let mut table = Builder::default();
     let has_projects = listed.iter().any(|one| !one.database.limits.project.is_empty());
-    let head = ["DATABASE", "KEYS", "MEMORY", "LIMIT", "CONNECTIONS", "COMMANDS/S", "TODAY"];
+    let head = ["DATABASE", "KEYS", "MEMORY", "LIMIT", "CONNECTIONS", "COMMANDS/S", "TODAY", "STATE"];
     table.push_record(head.into_iter().chain(has_projects.then_some("PROJECT")));
     let mut grouped: Vec<&ListedDatabase> = listed.iter().collect();
     grouped.sort_by_key(|one| &one.database.limits.project);
     for one in grouped {
         let cells = [
             one.database.name.clone(),
-            one.keys.to_string(),
-            size(one.memory_bytes),
-            limit(one.database.limits.memory_bytes, size),
+            or_unknown(one.size.value(), |known| known.keys.to_string()),
+            or_unknown(one.size.value(), |known| size(known.memory_bytes)),
+            limit(one.database.memory_limit(), size),
             one.connections.to_string(),
             one.rate.to_string(),
             one.today.commands.to_string(),
+            state(one, diagnosis),
         ];
         table.push_record(cells.into_iter().chain(has_projects.then(|| one.database.limits.project.clone())));
     }
@@ -97,41 +114,60 @@ pub(crate) fn mode_notes(
 
 /// Warns about the databases that have a shard without a quorum, because their usage figures are only the last
 /// reported ones.
-pub(super) fn warn_of_stale_usage(listed: &[ListedDatabase], leader_view: &LeaderView) {
-    let present = leader_view.present();
-    let is_down = |shard| {
-        let Some(info) = leader_view.map.shards.get(&shard) else { return false };
-        info.voters().filter(|voter| present.contains(voter)).count() * 2 <= info.voters().count()
-    };
-    let affected = listed.iter().filter(|one| one.database.slots.shards().into_iter().any(is_down));
+pub(super) fn warn_of_stale_usage(listed: &[ListedDatabase], diagnosis: &Diagnosis) {
+    let affected = listed.iter().filter(|one| diagnosis.state_of(&one.database).is_unavailable());
     let names: Vec<&str> = affected.map(|one| one.database.name.as_str()).collect();
     if !names.is_empty() {
         output::note(&format!(
-            "warning: a shard is down, so the figures of these databases are old or incomplete: {}. See `meridian status`",
+            "warning: a shard is down, so the figures of these databases are old or unknown: {}. See `meridian doctor`",
             output::abbreviate_list(&names)
         ));
     }
 }
 
 /// Renders one database with its usage, limits and blockers.
-pub(super) fn one(listed: &ListedDatabase, leader_view: &LeaderView, json: bool) -> Result<String, Failure> {
+pub(super) fn one(
+    listed: &ListedDatabase,
+    leader_view: &LeaderView,
+    diagnosis: &Diagnosis,
+    json: bool,
+) -> Result<String, Failure> {
     let review = leader_view.review.clone().unwrap_or_default();
     let blockers: Vec<String> =
         ChangeScope::of_database(&listed.database).blockers(&review).map(describe_blocker).collect();
     if json {
-        let mut shown = DatabaseDescription::json(listed);
+        let mut shown = json_of(listed, diagnosis);
         shown["blockers"] = blockers.into();
         return Ok(shown.to_string() + "\n");
     }
+    let database = &listed.database;
+    let blockers: String =
+        blockers.iter().map(|line| format!("\n{}\n", printable(line.as_bytes()))).collect();
+    Ok(format!(
+        "database {}: {}\nstate: {}\n\n{}{}{blockers}",
+        database.name,
+        place(&leader_view.map, database),
+        state(listed, diagnosis),
+        columns(usage_table(listed)),
+        notes(std::slice::from_ref(listed))
+    ))
+}
+
+fn usage_table(listed: &ListedDatabase) -> Builder {
+    let known = listed.size.value();
     let limits = &listed.database.limits;
     let number = |number: u64| number.to_string();
     let policy = eviction_name(limits);
     let mut table = Builder::default();
     table.push_record(["", "USED", "LIMIT"]);
     let rows = [
-        ("memory", size(listed.memory_bytes), limit(limits.memory_bytes, size)),
-        ("storage", size(listed.storage_bytes), String::new()),
-        ("keys", number(listed.keys), String::new()),
+        (
+            "memory",
+            or_unknown(known, |known| size(known.memory_bytes)),
+            limit(listed.database.memory_limit(), size),
+        ),
+        ("storage", or_unknown(known, |known| size(known.storage_bytes)), String::new()),
+        ("keys", or_unknown(known, |known| number(known.keys)), String::new()),
         ("eviction", String::new(), policy.to_owned()),
         ("reads", String::new(), listed.database.reads.to_string()),
         ("connections", number(listed.connections), limit(limits.connections, number)),
@@ -146,6 +182,9 @@ pub(super) fn one(listed: &ListedDatabase, leader_view: &LeaderView, json: bool)
     ];
     for (name, used, limit) in rows {
         table.push_record([name.to_owned(), used, limit]);
+    }
+    if limits.memory_bytes > 0 && limits.memory_bytes != listed.database.memory_limit() {
+        table.push_record(["memory on each shard", "", &size(limits.memory_bytes)]);
     }
     let objectives = [("recovery point", limits.rpo_seconds), ("recovery time", limits.rto_seconds)];
     for (name, seconds) in objectives.into_iter().filter(|(_, seconds)| *seconds > 0) {
@@ -165,16 +204,7 @@ pub(super) fn one(listed: &ListedDatabase, leader_view: &LeaderView, json: bool)
     if !limits.project.is_empty() {
         table.push_record(["project", &limits.project, ""]);
     }
-    let database = &listed.database;
-    let blockers: String =
-        blockers.iter().map(|line| format!("\n{}\n", printable(line.as_bytes()))).collect();
-    Ok(format!(
-        "database {}: {}\n\n{}{}{blockers}",
-        database.name,
-        place(&leader_view.map, database),
-        columns(table),
-        notes(std::slice::from_ref(listed))
-    ))
+    table
 }
 
 /// Describes a database's placement. Claims that it survives the loss of a region only if its current voters do.

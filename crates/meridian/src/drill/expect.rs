@@ -4,12 +4,12 @@ use std::{str::FromStr, time::Duration};
 
 use meridian_drill::DrillReport;
 
-use crate::config::DurationSetting;
+use crate::{config::DurationSetting, output};
 
 /// The limits that a drill must meet. Those that are `None` are not checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct DrillObjectives {
-    /// Recovery time objective: the longest allowed outage of a client or a shard.
+    /// Recovery time objective: the longest allowed outage of a client or of any database.
     rto: Option<Duration>,
     /// Recovery point objective: how far back acknowledged writes may be lost.
     rpo: Option<Duration>,
@@ -51,8 +51,16 @@ impl DrillObjectives {
         let mut missed = Vec::new();
         let [outage, lost] = [report.longest_outage(), report.lost_period()];
         if let Some(rto) = self.rto.filter(|rto| outage > *rto) {
+            let late =
+                report.database_outages_ms.iter().filter(|(_, millis)| Duration::from_millis(**millis) > rto);
+            let late: Vec<&str> = late.map(|(name, _)| name.as_str()).collect();
+            let of = if late.is_empty() {
+                String::new()
+            } else {
+                format!(" (databases: {})", output::abbreviate_list(&late))
+            };
             missed.push(format!(
-                "clients were not served for {} ms, expected rto={}",
+                "clients were not served for {} ms, expected rto={}{of}",
                 outage.as_millis(),
                 DurationSetting(rto)
             ));

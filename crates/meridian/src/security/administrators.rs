@@ -1,10 +1,8 @@
 //! `meridian admin token`: manages the named tokens that authenticate administrators to a cluster with a cluster
 //! secret.
 
-use meridian_admin::credentials::{format_time, generate_password, token_details};
-use meridian_rt::net::sha256;
-use meridian_topology::{AdminRole, Administrator, AdministratorChange, DatabaseChange};
-use serde_json::json;
+use meridian_admin::administrators::{AdministratorDescription, NewAdministrator};
+use meridian_topology::{AdminRole, AdministratorChange, DatabaseChange};
 use tabled::builder::Builder;
 
 use crate::{
@@ -65,12 +63,14 @@ pub(crate) fn run(
     process::run_client(async {
         match verb {
             AdminVerb::Create { name, role, expires, target } => {
-                let token = token_details("", expires.map(|span| span.0)).map_err(Failure::usage)?;
-                let secret = generate_password();
-                let made = Administrator { role: *role, hash: sha256(secret.as_bytes()), token };
-                let change = AdministratorChange::Create(name.clone(), made);
-                target.change(DatabaseChange::Administrators(change)).await?;
-                output::print(&format!("{name}.{secret}\n"))
+                let new = NewAdministrator {
+                    name: name.clone(),
+                    role: *role,
+                    lifetime: expires.map(|span| span.0),
+                };
+                let (created, change) = new.generate().map_err(Failure::usage)?;
+                target.change(change).await?;
+                output::print(&format!("{}\n", created.token))
             }
             AdminVerb::List { json, target } => list(target, *json).await,
             AdminVerb::Revoke { name, target } => {
@@ -83,18 +83,13 @@ pub(crate) fn run(
 
 async fn list(target: &ClusterTarget, json: bool) -> Result<(), Failure> {
     let map = target.run(async |seed| Ok(seed.leader_view(RPC_TIMEOUT).await?.map)).await?;
-    let tokens = map.administrators.tokens.iter().map(|(name, Administrator { role, token, .. })| {
-        (name.clone(), role.to_string(), token.created_ms.map(format_time), token.expires_ms.map(format_time))
-    });
+    let tokens = AdministratorDescription::all(&map);
     if json {
-        let shown = tokens.map(|(name, role, created, expires)| {
-            json!({ "name": name, "role": role, "created": created, "expires": expires })
-        });
-        return output::print(&format!("{}\n", shown.collect::<serde_json::Value>()));
+        return output::print_json(&tokens);
     }
     let mut table = Builder::default();
     table.push_record(["NAME", "ROLE", "CREATED", "EXPIRES"]);
-    for (name, role, created, expires) in tokens {
+    for AdministratorDescription { name, role, created, expires } in tokens {
         table.push_record([
             name,
             role,

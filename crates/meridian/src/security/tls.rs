@@ -217,6 +217,11 @@ pub(crate) struct AdminAccess {
 }
 
 impl AdminAccess {
+    /// The file of `--node-ca`, if it is given.
+    pub(crate) fn authority(&self) -> Option<PathBuf> {
+        Some(self.node_ca.clone()).filter(|file| !file.as_os_str().is_empty())
+    }
+
     /// Creates a dialer that authenticates with these credentials. An admin token takes precedence over the cluster
     /// secret.
     ///

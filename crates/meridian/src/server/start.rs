@@ -246,9 +246,10 @@ async fn serve(
     };
     telemetry.node.get_or_init(|| member.id);
     backup_worker::attach(&member, context.tls.dialer.clone(), config.backup_key_file.clone());
+    member.attach_monitor();
     if let Some(webhook) = &context.webhook {
         member.shards.announce_webhook();
-        webhook.attach(member.admin(), member.cluster, member.id, stop.clone());
+        webhook.attach(member.health(), member.cluster, member.id, stop.clone());
     }
     if let Some(places) = places {
         places.follow(member.map());

@@ -62,6 +62,8 @@ pub enum Cause {
     Unreachable(NodeId),
     /// The node's disk is full.
     DiskFull(NodeId),
+    /// The node's disk completes no writes.
+    DiskStalled(NodeId),
     /// The node's replica has stopped, or has to be rebuilt.
     Stopped(NodeId),
     /// The cluster needs this many more nodes.
@@ -72,9 +74,11 @@ impl Cause {
     /// The faulty node, if there is one.
     pub fn node(self) -> Option<NodeId> {
         match self {
-            Cause::Silent(node) | Cause::Unreachable(node) | Cause::DiskFull(node) | Cause::Stopped(node) => {
-                Some(node)
-            }
+            Cause::Silent(node)
+            | Cause::Unreachable(node)
+            | Cause::DiskFull(node)
+            | Cause::DiskStalled(node)
+            | Cause::Stopped(node) => Some(node),
             Cause::TooFewNodes(_) => None,
         }
     }
@@ -84,6 +88,7 @@ impl Cause {
             Cause::Silent(_) => "node_silent",
             Cause::Unreachable(_) => "node_unreachable",
             Cause::DiskFull(_) => "disk_full",
+            Cause::DiskStalled(_) => "disk_stalled",
             Cause::Stopped(_) => "replica_stopped",
             Cause::TooFewNodes(_) => "too_few_nodes",
         }
@@ -99,6 +104,7 @@ impl Cause {
             Cause::Silent(node) => format!("{} does not answer", named(node)),
             Cause::Unreachable(node) => format!("{} cannot be called at its address", named(node)),
             Cause::DiskFull(node) => format!("the disk of {} is full", named(node)),
+            Cause::DiskStalled(node) => format!("the disk of {} completes no writes", named(node)),
             Cause::Stopped(node) => format!("its replica on {} has stopped", named(node)),
             Cause::TooFewNodes(_) if map.expected_nodes > 0 => {
                 "nodes that `join` names have not joined".to_owned()
@@ -113,6 +119,7 @@ impl Cause {
             Cause::Silent(node) => format!("Start node {node}"),
             Cause::Unreachable(node) => format!("Correct the firewall or the `advertise` of node {node}"),
             Cause::DiskFull(node) => format!("Free disk space on node {node}"),
+            Cause::DiskStalled(node) => format!("Repair the disk of node {node}"),
             Cause::Stopped(node) => format!("See the log of node {node}"),
             Cause::TooFewNodes(_) => return None,
         })
@@ -125,7 +132,7 @@ impl Cause {
             .unwrap_or_default();
         let with_other_nodes = match self {
             Cause::Silent(node) => format!(", or add a node and run `meridian node remove {node}`"),
-            Cause::DiskFull(_) => ", or add a node".to_owned(),
+            Cause::DiskFull(_) | Cause::DiskStalled(_) => ", or add a node".to_owned(),
             Cause::Unreachable(_) | Cause::Stopped(_) => String::new(),
             Cause::TooFewNodes(1) => format!("Start another node with `--join`{or_undo}"),
             Cause::TooFewNodes(count) => format!("Start {count} more nodes with `--join`{or_undo}"),

@@ -10,6 +10,7 @@ impl MetaState {
     /// Stamps new tokens with their creation time. Before format 5, drops the new fields instead, as replicas of
     /// earlier versions do.
     pub(super) fn fit_to_format(&self, kind: &mut Kind, time_ms: u64) {
+        self.fit_total_memory(kind);
         let is_known = self.map.format.has(Feature::AccessRules);
         let stamp = |token: &mut Option<meta::Token>| match is_known {
             true => _ = token.get_or_insert_default().created_ms.get_or_insert(time_ms),
@@ -47,6 +48,20 @@ impl MetaState {
             limits.is_unarchived = false;
             (limits.project, limits.budget, limits.budget_throttle) = (String::new(), 0, 0);
         }
+    }
+
+    /// Drops the total memory limit before format 6. From then on, fills in the current one for a sender that does not know it.
+    fn fit_total_memory(&self, kind: &mut Kind) {
+        let (name, limits) = match kind {
+            Kind::CreateDatabase(command) => (&command.name, &mut command.limits),
+            Kind::SetDatabaseLimits(command) => (&command.name, &mut command.limits),
+            Kind::AlterDatabase(command) => (&command.name, &mut command.limits),
+            _ => return,
+        };
+        let Some(limits) = limits else { return };
+        let current = self.map.database_named(name).map(|(_, database)| database.limits.total_memory_bytes);
+        limits.total_memory_bytes =
+            limits.total_memory_bytes.or(current).filter(|_| self.map.format.has(Feature::TotalMemory));
     }
 
     /// Sets a database's limits. A command without an allow-list keeps the current one and the other fields of

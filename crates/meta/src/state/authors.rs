@@ -54,6 +54,7 @@ impl MetaState {
             tokens: self.tokens.clone(),
             usage: UsageLedger::default(),
             requests: RecentRequests::default(),
+            journal: super::Journal::default(),
             ..*self
         };
         trial.apply_authorized(command.clone(), &[]).is_ok() && trial.map.grants_beyond(&self.map, limit_ms)

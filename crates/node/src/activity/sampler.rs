@@ -6,7 +6,7 @@ use meridian_engine::Stats;
 use meridian_proto::activity::{NodeSample, Sample, Source, Timing};
 use meridian_router::local::Replica;
 use meridian_rt::{clock::Instant, random};
-use meridian_topology::{DatabaseId, ShardId};
+use meridian_topology::{DatabaseId, ShardId, slot_count};
 
 use crate::{Member, Shard};
 
@@ -55,10 +55,10 @@ pub(crate) async fn run(member: Arc<Member>) {
             history.expire(now_ms);
         }
         let map = member.current_map.map();
-        activity
-            .slow_log
-            .lock()
-            .retain(|id| map.databases.get(&DatabaseId(id)).is_some_and(|one| !one.dropped));
+        activity.executions.lock().add(&source, now_ms, shards.hot_keys().take_executions());
+        for log in [&activity.slow_log, &activity.executions] {
+            log.lock().retain(|id| map.databases.get(&DatabaseId(id)).is_some_and(|one| !one.dropped));
+        }
         shards.hot_keys().sampler.adapt();
         let mut big_keys = activity.big_keys.lock().clone();
         big_keys.advance(&led).await;
@@ -69,7 +69,7 @@ pub(crate) async fn run(member: Arc<Member>) {
 impl NodeSampler {
     fn sample(&mut self, member: &Member, led: &[Arc<Shard>], span: Duration) -> Sample {
         let span_ms = span.as_millis() as u64;
-        let mut sample = Sample { span_ms, node: Some(self.of_node(member)), ..Sample::default() };
+        let mut sample = Sample { span_ms, node: Some(self.of_node(member, span_ms)), ..Sample::default() };
         sample.add_failed_logins(member.logins.take_recent());
         let map = member.current_map.map();
         let held = member.shards.held(&map);
@@ -83,10 +83,15 @@ impl NodeSampler {
                 && database.is_some_and(|database| database.slots.shards().contains(&shard))
         });
         self.held.extend(held);
-        for held in self.held.iter().filter(|held| held.keys > 0) {
+        for held in &self.held {
+            let Some(known) = map.databases.get(&DatabaseId(held.database)).filter(|known| !known.dropped)
+            else {
+                continue;
+            };
             let database = sample.database(held.database);
-            database.memory_byte_ms += held.memory_bytes * span_ms;
+            database.memory_byte_ms += if held.keys > 0 { held.memory_bytes * span_ms } else { 0 };
             database.key_ms += held.keys * span_ms;
+            database.slot_ms += slot_count(&known.slots.runs_of(ShardId(held.shard))) as u64 * span_ms;
         }
         for shard in member.shards.all() {
             // Followers apply the same writes, so only the leader counts them.
@@ -113,7 +118,7 @@ impl NodeSampler {
         sample
     }
 
-    fn of_node(&mut self, member: &Member) -> NodeSample {
+    fn of_node(&mut self, member: &Member, span_ms: u64) -> NodeSample {
         let stages = member.write_parts().into_iter().map(|(name, latency, took)| {
             (name, Timing { count: latency.0.iter().sum(), micros: took.as_micros() as u64 })
         });
@@ -130,6 +135,9 @@ impl NodeSampler {
             sync: stage("sync").map(|sync| Timing { micros: sync.micros + write_micros, ..sync }),
             links: member.raft.take_link_trouble(),
             pauses: std::mem::take(&mut self.pauses),
+            database_ms: member.current_map.map().databases.values().filter(|one| !one.dropped).count()
+                as u64
+                * span_ms,
         }
     }
 }

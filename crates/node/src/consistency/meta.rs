@@ -39,7 +39,7 @@ pub(super) struct MetaComparison {
 }
 
 impl MetaComparison {
-    pub(super) fn status(&self, mismatches: u64) -> ConsistencyStatus {
+    pub(super) fn status(&self, mismatches: u64, watched_ms: u64) -> ConsistencyStatus {
         ConsistencyStatus {
             diverged: numbers(&self.differing),
             repairing: false,
@@ -49,6 +49,7 @@ impl MetaComparison {
                 .map(|(_, at)| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX)),
             compared_index: self.passed.map_or(0, |(index, _)| index),
             mismatches,
+            watched_ms,
         }
     }
 }

@@ -5,6 +5,7 @@ mod inspections;
 mod keys;
 mod nodes;
 mod recovery;
+mod reports;
 mod usage;
 
 use std::{collections::BTreeSet, pin::Pin, sync::Arc, time::Duration};
@@ -16,13 +17,15 @@ use meridian_meta::{control, plan::Members, state::CommandRejection};
 use meridian_proto::{
     admin::{
         AnnounceRequest, AnnounceResponse, AwaitEpochRequest, AwaitEpochResponse, BreakRequest,
-        BreakResponse, ChangeDatabaseRequest, ChangeDatabaseResponse, ChangeReplicasRequest,
-        ChangeReplicasResponse, ChangeUsersRequest, ChangeUsersResponse, GoOnAloneRequest, GoOnAloneResponse,
-        HealRequest, HealResponse, InitRequest, InitResponse, InspectRequest, InspectResponse, JoinRequest,
-        JoinResponse, KeyStatusRequest, KeyStatusResponse, ListDatabasesRequest, ListDatabasesResponse,
-        ListNodesRequest, ListNodesResponse, ListReplicasRequest, ListReplicasResponse, ListUsageRequest,
-        ListUsageResponse, MoveDatabaseRequest, MoveDatabaseResponse, PredictPlacementRequest,
-        PredictPlacementResponse, ProbeBackupsRequest, ProbeBackupsResponse, RecordRestoreRequest,
+        BreakResponse, BrowseBackupsRequest, BrowseBackupsResponse, ChangeDatabaseRequest,
+        ChangeDatabaseResponse, ChangeReplicasRequest, ChangeReplicasResponse, ChangeUsersRequest,
+        ChangeUsersResponse, GoOnAloneRequest, GoOnAloneResponse, HealRequest, HealResponse, InitRequest,
+        InitResponse, InspectRequest, InspectResponse, JoinRequest, JoinResponse, KeyStatusRequest,
+        KeyStatusResponse, ListDatabasesRequest, ListDatabasesResponse, ListEventsRequest,
+        ListEventsResponse, ListNodesRequest, ListNodesResponse, ListReplicasRequest, ListReplicasResponse,
+        ListUsageRequest, ListUsageResponse, MoveDatabaseRequest, MoveDatabaseResponse, PredictDrainRequest,
+        PredictDrainResponse, PredictPlacementRequest, PredictPlacementResponse, ProbeBackupsRequest,
+        ProbeBackupsResponse, ReadAuditRequest, ReadAuditResponse, RecordRestoreRequest,
         RecordRestoreResponse, ReportRequest, ReportResponse, ReportUsageRequest, ReportUsageResponse,
         RotateKeyRequest, RotateKeyResponse, SetNodeStateRequest, SetNodeStateResponse, ShardFenceRequest,
         ShardFenceResponse, StatusRequest, StatusResponse, TransferLeaderRequest, TransferLeaderResponse,
@@ -33,7 +36,7 @@ use meridian_proto::{
 };
 use meridian_rt::{blocking, clock};
 use meridian_topology::{
-    AuthorError, ChangeDatabaseError, ChangeUsersError, Epoch, JobError, NodeId, NodeInfo, ShardId,
+    AuthorError, ChangeDatabaseError, ChangeUsersError, Epoch, JobError, MuteError, NodeId, NodeInfo, ShardId,
 };
 use tonic::{Code, Request, Response, Status};
 
@@ -112,7 +115,10 @@ fn refused(error: control::ControlError) -> Status {
         control::ControlError::Refused(CommandRejection::Databases(ChangeDatabaseError::Exists(_))) => {
             ErrorKind::Exists
         }
-        control::ControlError::Refused(CommandRejection::Job(JobError::Unknown)) => ErrorKind::NotFound,
+        control::ControlError::Refused(
+            CommandRejection::Job(JobError::Unknown)
+            | CommandRejection::Mute(MuteError::Database(_) | MuteError::NotMuted),
+        ) => ErrorKind::NotFound,
         control::ControlError::Refused(CommandRejection::Job(
             JobError::Busy(_) | JobError::TooMany | JobError::Ended,
         )) => ErrorKind::Exists,
@@ -249,6 +255,7 @@ impl AdminService for AdminHandler {
         // Blocks on the replicas, each of which may be applying a long entry.
         let process = Arc::clone(&self.0);
         let mut status = blocking::offload(move || status::of(&process)).await;
+        status.has_example_secret &= GrpcCaller::of(&request).may_change();
         GrpcCaller::of(&request).redact(status.map.iter_mut().flat_map(|map| &mut map.databases));
         Ok(Response::new(status))
     }
@@ -386,7 +393,11 @@ impl AdminService for AdminHandler {
         let inspect = move || {
             // The work goes on if the caller gives up, so it holds the turn.
             let _turn = turn;
-            member.shards.inspect(member.id, request.get_ref(), shows_keys)
+            let findings = member
+                .control()
+                .filter(|_| request.get_ref().with_details && request.get_ref().database.is_none());
+            let findings = findings.map(|control| control.findings()).unwrap_or_default();
+            InspectResponse { findings, ..member.shards.inspect(member.id, request.get_ref(), shows_keys) }
         };
         Ok(Response::new(blocking::offload(inspect).await))
     }
@@ -412,6 +423,34 @@ impl AdminService for AdminHandler {
         request: Request<PredictPlacementRequest>,
     ) -> Result<Response<PredictPlacementResponse>, Status> {
         usage::predict(&*self.member()?, request.into_inner()).map(Response::new)
+    }
+
+    async fn predict_drain(
+        &self,
+        request: Request<PredictDrainRequest>,
+    ) -> Result<Response<PredictDrainResponse>, Status> {
+        reports::predict_drain(&*self.member()?, request.get_ref()).map(Response::new)
+    }
+
+    async fn list_events(
+        &self,
+        request: Request<ListEventsRequest>,
+    ) -> Result<Response<ListEventsResponse>, Status> {
+        reports::events(&*self.member()?, request.get_ref()).map(Response::new)
+    }
+
+    async fn read_audit(
+        &self,
+        request: Request<ReadAuditRequest>,
+    ) -> Result<Response<ReadAuditResponse>, Status> {
+        reports::audit(Arc::clone(&self.0), &*self.member()?, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn browse_backups(
+        &self,
+        request: Request<BrowseBackupsRequest>,
+    ) -> Result<Response<BrowseBackupsResponse>, Status> {
+        reports::backups(&*self.member()?, request.into_inner()).await.map(Response::new)
     }
 
     async fn shard_fence(

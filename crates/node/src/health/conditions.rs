@@ -15,6 +15,8 @@ use meridian_topology::{ClusterMap, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::stall::StallDetector;
+
 /// A node that has not been heard from for this long is silent. Heartbeats are sent every second, so this spans three
 /// missed ones.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(3500);
@@ -32,6 +34,7 @@ pub(crate) struct ConditionTracker {
     node: NodeId,
     known: watch::Sender<ClusterCondition>,
     disk_full_here: AtomicBool,
+    pub(crate) stall: StallDetector,
     /// The heartbeats that this node has received as meta leader.
     reports: Mutex<ConditionReports>,
     /// When each node was last known to be alive.
@@ -72,6 +75,7 @@ impl ConditionTracker {
             node,
             known: watch::Sender::default(),
             disk_full_here: AtomicBool::new(false),
+            stall: StallDetector::default(),
             reports: Mutex::new(ConditionReports {
                 term: 0,
                 heard: LastHeartbeats::since(now),

@@ -226,6 +226,12 @@ impl HeartbeatSender {
             epoch,
             format: Format::NEWEST.number(),
             disk_full: self.local_replicas.conditions.is_disk_full_here(),
+            disk_stalled: self
+                .local_replicas
+                .conditions
+                .stall
+                .observe(self.local_replicas.log.writing_after(), Instant::now())
+                .is_some(),
             clocks: None,
             served: self.local_replicas.shards.served().all(),
             relayed: self.local_replicas.shards.served().relayed().live(),

@@ -12,10 +12,13 @@ use meridian_proto::{
 };
 use meridian_raft::{Group, Role as RaftRole};
 use meridian_router::local::Replicas;
-use meridian_rt::net::tls::{self, Expiry, PeerTls};
+use meridian_rt::{
+    clock::Instant,
+    net::tls::{self, Expiry, PeerTls},
+};
 use meridian_topology::{Format, NodeId, ShardId};
 
-use crate::{VERSION, member::Member, node::NodeProcess};
+use crate::{VERSION, lifecycle::reconcile::LocalReplicas, member::Member, node::NodeProcess};
 
 /// A weak handle for inspecting a node; it does not keep the node alive.
 #[derive(Clone)]
@@ -40,6 +43,8 @@ impl NodeObserver {
 
 /// The maximum number of expiring certificates listed in a status.
 const CERTIFICATES_MAX: usize = 10;
+/// The cluster secret in the examples of the manual.
+const EXAMPLE_SECRET: &str = "change-this-secret";
 
 fn expiring_certificates(process: &NodeProcess) -> Vec<ExpiringCertificate> {
     let for_peers = process.options.dialer.tls().and_then(PeerTls::credentials);
@@ -63,6 +68,7 @@ pub(crate) fn of(process: &NodeProcess) -> StatusResponse {
         format: Format::NEWEST.number(),
         uptime_ms: u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX),
         unprotected: process.is_unprotected(),
+        has_example_secret: process.options.secrets.includes(EXAMPLE_SECRET),
         founding: process.bootstrap_guard.lock().map(bytes_of_u128).unwrap_or_default(),
         certificate_expires_s: for_peers.map(|own| own.expires()),
         expiring_certificates: expiring_certificates(process),
@@ -75,7 +81,15 @@ pub(crate) fn of(process: &NodeProcess) -> StatusResponse {
         status.cluster = bytes_of_u128(member.cluster.0);
         status.node = member.id.0;
         status.draining = member.is_draining();
-        status.disk_full = member.local_replicas.conditions.is_disk_full_here();
+        let LocalReplicas { conditions, log, .. } = &*member.local_replicas;
+        status.disk_full = conditions.is_disk_full_here();
+        let stalled = conditions.stall.observe(log.writing_after(), Instant::now());
+        status.disk_stalled_ms = stalled.map(|stalled| stalled.as_millis() as u64);
+        // A stalled disk may not answer this either.
+        let space = stalled.is_none().then(|| log.space().ok()).flatten();
+        (status.disk_free_bytes, status.disk_total_bytes) =
+            space.map(|space| (space.free, space.total)).unzip();
+        status.silent = conditions.watch().borrow().silent.iter().map(|node| node.0).collect();
         status.clock_offset_ms = member.shards.clock().standing().borrow().offset_ms;
         status.refused = member.shards.cross_slot().all();
         status.client_ports = Some(member.shards.served().ports());

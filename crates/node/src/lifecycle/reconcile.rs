@@ -131,7 +131,7 @@ impl LocalReplicas {
             saved.next = Instant::now() + SAVE_DELAY_MAX;
             let cache = self.cache.clone();
             let next = Arc::clone(map);
-            match blocking::offload(move || cache.save(&next)).await {
+            match self.conditions.stall.saving(blocking::offload(move || cache.save(&next))).await {
                 Ok(()) => saved.map = Arc::clone(map),
                 Err(error) => {
                     tracing::error!(%error, "the cluster map cannot be saved");
@@ -244,7 +244,7 @@ impl LocalReplicas {
             let group = self.host.open(shard, Arc::<ShardState>::clone(&state)).await?;
             let hot_keys = Arc::clone(self.shards.hot_keys());
             let leadership = group.leadership();
-            state.observe(Arc::new(HotKeysObserver { hot_keys, node: self.node, leadership }));
+            state.observe(HotKeysObserver { hot_keys, node: self.node, leadership });
             let hub = self.shards.hub();
             let format = self.shards.format().clone();
             let started = Shard::start(shard, self.node, state, group.clone(), hub, format);

@@ -8,7 +8,9 @@ use std::{
 use futures_util::future::BoxFuture;
 use meridian_admin::ClusterClient;
 use meridian_engine::ArchiveSink;
-use meridian_proto::admin::{ProbeBackupsRequest, ProbeBackupsResponse};
+use meridian_proto::admin::{
+    BrowseBackupsRequest, BrowseBackupsResponse, ProbeBackupsRequest, ProbeBackupsResponse,
+};
 use meridian_rt::{Backoff, Retry, net::Pool};
 use meridian_topology::{
     BackupChange, BackupJob, BackupOutcome, BackupSchedule, ClusterMap, DatabaseChange, Feature, ShardId,
@@ -28,6 +30,13 @@ pub type BackupRunner = Box<
 /// Serves the call `ProbeBackups`. The error is the message for the administrator.
 pub type BackupProbe = Box<
     dyn Fn(ProbeBackupsRequest) -> BoxFuture<'static, Result<ProbeBackupsResponse, String>> + Send + Sync,
+>;
+
+/// Serves the call `BrowseBackups` from the destination of a schedule. The error is the message for the administrator.
+pub type BackupBrowser = Box<
+    dyn Fn(BackupSchedule, BrowseBackupsRequest) -> BoxFuture<'static, Result<BrowseBackupsResponse, String>>
+        + Send
+        + Sync,
 >;
 
 /// A node's counters for the archive, since the process started.
@@ -61,6 +70,11 @@ impl Member {
         if self.backup_probe.set(probe).is_ok() {
             self.tasks.spawn("backups", Arc::clone(self).run_backup_jobs(runner));
         }
+    }
+
+    /// Serves the lists of backups and flushes with `browser`. Only the first call has an effect.
+    pub fn attach_backup_browser(&self, browser: BackupBrowser) {
+        self.backup_browser.get_or_init(|| browser);
     }
 
     /// Runs `watch` while this node leads the meta group, anew for every schedule. To end it, its token is cancelled and

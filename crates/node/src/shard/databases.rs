@@ -16,7 +16,7 @@ use meridian_engine::{Engine, MemoryLimit, encode_fence, entry::SectionHead};
 use meridian_proto::admin::HeldDatabase;
 use meridian_raft::{ProposalReply, ProposeError};
 use meridian_rt::{Backoff, Retry};
-use meridian_topology::{ClusterMap, Database, DatabaseId, DatabaseMode, Feature, Fence, SlotRange};
+use meridian_topology::{ClusterMap, Database, DatabaseId, DatabaseMode, Feature, Fence, ShardId, SlotRange};
 use tokio::sync::watch;
 
 use super::{Shard, Shards, state::AppliedEntry};
@@ -105,13 +105,16 @@ impl Shard {
             return !self.group.leadership().borrow().ready;
         }
         let missing: Vec<(DatabaseId, Vec<InternalCommand>)> = self.state.with_engine(|engine| {
-            let missing = self.all_databases(map).map(|(id, database)| (id, missing(engine, id, database)));
+            let missing =
+                self.all_databases(map).map(|(id, database)| (id, missing(engine, self.id, id, database)));
             missing.filter(|(_, calls)| !calls.is_empty()).take(DATABASES_PER_ENTRY).collect()
         });
         if missing.is_empty() {
             // Keep polling while a database is dropped: an in-flight write may still reach it and require another
-            // flush.
-            return !self.databases(map).any(|(_, database)| database.dropped);
+            // flush. Also while slots are leaving, after which a memory limit may be lowered.
+            let has_total = self.databases(map).any(|(_, database)| database.limits.total_memory_bytes > 0);
+            return !(self.databases(map).any(|(_, database)| database.dropped)
+                || has_total && self.state.with_engine(|engine| leaving(engine).next().is_some()));
         }
         let mut builder = super::proposer::own_entry(self.format.get(), &self.state);
         for (database, calls) in missing {
@@ -188,7 +191,12 @@ impl Shards {
 /// A command issued by the cluster rather than by a client.
 struct InternalCommand(EngineCommand, Vec<Vec<u8>>);
 
-fn missing(engine: &Engine, id: DatabaseId, database: &Database) -> Vec<InternalCommand> {
+/// The databases that still have keys in slots which they have handed over.
+fn leaving(engine: &Engine) -> impl Iterator<Item = DatabaseId> {
+    engine.closed().map(|(id, _, _)| id).chain(engine.freeing())
+}
+
+fn missing(engine: &Engine, shard: ShardId, id: DatabaseId, database: &Database) -> Vec<InternalCommand> {
     let enforced = engine.fence(id);
     let desired = match database.dropped {
         // The flush must pass, and no restore may write after it.
@@ -197,10 +205,15 @@ fn missing(engine: &Engine, id: DatabaseId, database: &Database) -> Vec<Internal
         false => Some(database.fence).filter(|desired| desired.token > enforced.token),
     };
     let fence = desired.map(|fence| InternalCommand(EngineCommand::SetFence, vec![encode_fence(fence)]));
-    fence.into_iter().chain(missing_settings(engine, id, database)).collect()
+    fence.into_iter().chain(missing_settings(engine, shard, id, database)).collect()
 }
 
-fn missing_settings(engine: &Engine, id: DatabaseId, database: &Database) -> Vec<InternalCommand> {
+fn missing_settings(
+    engine: &Engine,
+    shard: ShardId,
+    id: DatabaseId,
+    database: &Database,
+) -> Vec<InternalCommand> {
     if id == DatabaseId::DEFAULT {
         return Vec::new();
     }
@@ -221,15 +234,20 @@ fn missing_settings(engine: &Engine, id: DatabaseId, database: &Database) -> Vec
         ];
     }
     let limits = &database.limits;
+    let mut bytes = database.memory_limit_on(shard);
+    // The keys of slots that have left count until they are freed. A lower limit would evict others or refuse writes.
+    if limits.total_memory_bytes > 0 && leaving(engine).any(|leaving| leaving == id) {
+        bytes = bytes.max(engine.memory_limit_of(id).bytes.unwrap_or(0) as u64);
+    }
     let wanted = MemoryLimit {
-        bytes: usize::try_from(limits.memory_bytes).ok().filter(|bytes| *bytes != 0),
+        bytes: usize::try_from(bytes).ok().filter(|bytes| *bytes != 0),
         policy: eviction(&limits.eviction).eviction(),
     };
     if engine.memory_limit_of(id) == wanted {
         return Vec::new();
     }
     let policy = eviction(&limits.eviction).eviction_name().to_owned();
-    vec![set("maxmemory", limits.memory_bytes.to_string()), set("maxmemory-policy", policy)]
+    vec![set("maxmemory", bytes.to_string()), set("maxmemory-policy", policy)]
 }
 
 /// Default settings with the given eviction policy. A policy unknown to this version evicts nothing.
@@ -250,7 +268,7 @@ fn eviction(policy: &str) -> Settings {
 
 #[cfg(test)]
 mod tests {
-    use meridian_topology::{Limits, ShardId, SlotMap};
+    use meridian_topology::{Limits, SlotMap};
 
     use super::*;
 
@@ -274,20 +292,22 @@ mod tests {
         };
         let slots = SlotMap::spread(&[ShardId(1)]);
         let mut database = Database::new("shop", slots);
-        assert!(missing(&engine, SHOP, &database).is_empty());
+        assert!(missing(&engine, ShardId(1), SHOP, &database).is_empty());
         database.limits = Limits { memory_bytes: 5000, eviction: "allkeys-lru".into(), ..Limits::default() };
-        let calls = missing(&engine, SHOP, &database);
+        let calls = missing(&engine, ShardId(1), SHOP, &database);
         apply(&mut engine, &calls);
-        assert!(missing(&engine, SHOP, &database).is_empty());
+        assert!(missing(&engine, ShardId(1), SHOP, &database).is_empty());
         apply(&mut engine, &[InternalCommand(EngineCommand::Set, vec!["key".into(), "value".into()])]);
         assert!(engine.holds(SHOP));
         database.fence = Fence::new(DatabaseMode::Loading, 4);
-        let calls = missing(&engine, SHOP, &database);
+        let calls = missing(&engine, ShardId(1), SHOP, &database);
         apply(&mut engine, &calls);
-        assert!(engine.fence(SHOP) == database.fence && missing(&engine, SHOP, &database).is_empty());
+        assert!(
+            engine.fence(SHOP) == database.fence && missing(&engine, ShardId(1), SHOP, &database).is_empty()
+        );
         database.dropped = true;
-        let calls = missing(&engine, SHOP, &database);
+        let calls = missing(&engine, ShardId(1), SHOP, &database);
         apply(&mut engine, &calls);
-        assert!(!engine.holds(SHOP) && missing(&engine, SHOP, &database).is_empty());
+        assert!(!engine.holds(SHOP) && missing(&engine, ShardId(1), SHOP, &database).is_empty());
     }
 }

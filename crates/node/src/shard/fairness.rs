@@ -154,7 +154,7 @@ impl Fairness {
     ) -> Result<R, ReadError> {
         let mut read = |allowance| {
             let begun = Instant::now();
-            let result = read(ReadMode { allowance, may_defer });
+            let result = self.long_commands.timed(|| read(ReadMode { allowance, may_defer }));
             self.long_commands.note(database, false, begun.elapsed());
             result
         };

@@ -49,6 +49,11 @@ impl Shards {
         limit.map_or_else(machine::memory_bytes, |limit| limit as u64)
     }
 
+    /// Whether the policy at `maxmemory` may evict any key; `None` without a `maxmemory`.
+    pub(crate) fn evicts_any_key(&self) -> Option<bool> {
+        self.all().iter().find_map(|shard| shard.state.memory_limit().map(|_| shard.state.evicts_any_key()))
+    }
+
     /// The load of the shards that this node leads since the sample `before`, which it replaces. Empty if there is no
     /// such sample, or it is too recent.
     pub(crate) fn loads(&self, before: &mut Option<LoadSample>) -> Vec<ShardLoad> {

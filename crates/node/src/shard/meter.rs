@@ -14,6 +14,8 @@ use meridian_router::ServedUsage;
 use meridian_topology::{ClusterMap, DatabaseId, NodeId, ShardId};
 use parking_lot::Mutex;
 
+use crate::hot_keys::HotKeys;
+
 /// A command that runs this long delays the other clients of its shard noticeably.
 const LONG_COMMAND: Duration = Duration::from_millis(50);
 
@@ -49,12 +51,25 @@ impl ReplicationMeter {
 
 /// The long executions since they were last taken, by database and by whether they were in the log.
 #[derive(Debug, Default)]
-pub(super) struct LongCommands(Mutex<BTreeMap<(DatabaseId, bool), Timing>>);
+pub(super) struct LongCommands {
+    counted: Mutex<BTreeMap<(DatabaseId, bool), Timing>>,
+    observer: OnceLock<Arc<HotKeys>>,
+}
 
 impl LongCommands {
+    pub(super) fn attach(&self, observer: Arc<HotKeys>) {
+        self.observer.get_or_init(|| observer);
+    }
+
+    /// Runs commands that may be long, and has each of them timed for the slow log.
+    pub(super) fn timed<R>(&self, work: impl FnOnce() -> R) -> R {
+        let _timing = self.observer.get().map(|observer| observer.time_commands());
+        work()
+    }
+
     pub(super) fn note(&self, database: DatabaseId, logged: bool, took: Duration) {
         if took >= LONG_COMMAND {
-            let mut all = self.0.lock();
+            let mut all = self.counted.lock();
             let timing = all.entry((database, logged)).or_default();
             timing.count += 1;
             timing.micros += took.as_micros() as u64;
@@ -63,7 +78,7 @@ impl LongCommands {
 
     /// Those of the log are discarded unless `with_logged`.
     pub(super) fn take(&self, with_logged: bool) -> Vec<(DatabaseId, Timing)> {
-        let all = std::mem::take(&mut *self.0.lock()).into_iter();
+        let all = std::mem::take(&mut *self.counted.lock()).into_iter();
         all.filter(|((_, logged), _)| with_logged || !logged)
             .map(|((database, _), timing)| (database, timing))
             .collect()

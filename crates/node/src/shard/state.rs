@@ -14,8 +14,7 @@ use bytes::Bytes;
 use meridian_command::settings::eviction::Policy;
 use meridian_engine::{
     Allowance, Effect, Engine, Evictor, ExpectedCost, ExportChunk, ExportHandle, ExportLost, LateReply,
-    MemoryLimit, Moment, Observer, ReadError, ReadMode, ReadOutcome, Restorer, SectionResult, Stats, Victim,
-    entry,
+    MemoryLimit, Moment, ReadError, ReadMode, ReadOutcome, Restorer, SectionResult, Stats, Victim, entry,
 };
 use meridian_raft::{ProposalReply, SnapshotSource, StateMachine};
 use meridian_router::local::{BatchOutcome, BatchTicket};
@@ -38,7 +37,7 @@ use super::{
     spooler::{SpoolMemory, Spooler},
     tracking::Trackers,
 };
-use crate::health::clock::NodeClock;
+use crate::{health::clock::NodeClock, hot_keys::HotKeysObserver};
 
 /// How many bytes of a snapshot are produced per acquisition of the lock.
 const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
@@ -235,8 +234,9 @@ impl ShardState {
     }
 
     /// See [`Engine::observe`].
-    pub(crate) fn observe(&self, observer: Arc<dyn Observer>) {
-        self.engine.write().engine.observe(Some(observer));
+    pub(crate) fn observe(&self, observer: HotKeysObserver) {
+        self.fairness.long_commands.attach(Arc::clone(&observer.hot_keys));
+        self.engine.write().engine.observe(Some(Arc::new(observer)));
     }
 
     /// A read guard on the current state for use on another thread, if the lock is available right now.
@@ -375,6 +375,10 @@ impl ShardState {
         Some(self.memory_limit.load(Ordering::Relaxed)).filter(|limit| *limit > 0)
     }
 
+    pub(super) fn evicts_any_key(&self) -> bool {
+        self.evictable.load(Ordering::Relaxed) == Evictable::All as u8
+    }
+
     /// Whether the node exceeds `maxmemory` and this replica has no evictable keys. Takes no lock.
     pub(super) fn is_memory_full(&self) -> bool {
         let evictable = self.evictable.load(Ordering::Relaxed);
@@ -490,14 +494,14 @@ impl StateMachine for ShardState {
             // A tracker added after this point needs no invalidations for this entry: its reads already see the
             // effects.
             engine.collect_effects(self.trackers.any());
-            let effort = engine.effort_of_entry(payload);
             let mut long = None;
-            let applied = match effort {
+            let applied = match engine.effort_of_entry(payload) {
                 ExpectedCost::Short => engine.apply(index, payload),
                 ExpectedCost::Script | ExpectedCost::Long => {
                     // Timed from here: the wait for the lock is the cost of another command.
                     long = engine.costliest_database(payload).map(|database| (database, Instant::now()));
-                    self.engine.take_long(|| engine.apply(index, payload))
+                    self.engine
+                        .take_long(|| self.fairness.long_commands.timed(|| engine.apply(index, payload)))
                 }
             };
             let applied = match applied {

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use meridian_topology::{
-    Backups, ClusterId, ClusterMap, Database, DatabaseId, Epoch, Format, NodeId, ShardId,
+    Backups, ClusterId, ClusterMap, Database, DatabaseId, Epoch, Format, Mute, NodeId, ShardId,
 };
 
 use super::InvalidField;
@@ -32,6 +32,8 @@ impl From<&ClusterMap> for meta::ClusterMap {
             removed: map.removed.iter().map(|node| node.0).collect(),
             protected: map.protected,
             prices: map.prices.clone().map(Into::into),
+            name: map.name.clone(),
+            mutes: map.mutes.iter().cloned().map(Into::into).collect(),
             jobs: map.jobs.iter().cloned().map(Into::into).collect(),
             backups: (*map.backups != Backups::default()).then(|| Backups::clone(&map.backups).into()),
             dependents: map
@@ -78,6 +80,8 @@ impl TryFrom<meta::ClusterMap> for ClusterMap {
                 .collect::<Result<_, _>>()?,
             dependents: map.dependents.into_iter().map(meta::Dependent::parsed).collect::<Result<_, _>>()?,
             prices: map.prices.map(Into::into),
+            name: map.name,
+            mutes: map.mutes.into_iter().map(Into::into).collect(),
             jobs: map.jobs.into_iter().map(TryInto::try_into).collect::<Result<Vec<_>, _>>()?.into(),
             backups: Backups::try_from(map.backups.unwrap_or_default())?.into(),
             ..ClusterMap::default()
@@ -95,6 +99,18 @@ impl TryFrom<meta::ClusterMap> for ClusterMap {
             known.databases.insert(DatabaseId(database.id), Database::try_from(database)?.into());
         }
         Ok(known)
+    }
+}
+
+impl From<Mute> for meta::Mute {
+    fn from(Mute { check, database, until_ms, reason }: Mute) -> Self {
+        meta::Mute { check, database: database.map(|id| id.0), until_ms, reason }
+    }
+}
+
+impl From<meta::Mute> for Mute {
+    fn from(meta::Mute { check, database, until_ms, reason }: meta::Mute) -> Self {
+        Mute { check, database: database.map(DatabaseId), until_ms, reason }
     }
 }
 
@@ -156,6 +172,7 @@ mod tests {
         let limits = Limits {
             allowed: AllowList::parse(["10.0.0.0/8"]).unwrap(),
             memory_bytes: 1,
+            total_memory_bytes: 9,
             eviction: "allkeys-lru".into(),
             connections: 2,
             commands_per_second: 3,
@@ -185,6 +202,13 @@ mod tests {
             cluster: ClusterId(u128::MAX - 5),
             epoch: Epoch(12),
             hash_seed: 77,
+            name: "staging".to_owned(),
+            mutes: vec![Mute {
+                check: "big_key".to_owned(),
+                database: Some(DatabaseId(0)),
+                until_ms: 5,
+                reason: "known".to_owned(),
+            }],
             dependents: [(
                 Dependent::User(DatabaseId(7), b"web".to_vec()),
                 vec![Author::Certificate("key".into())],

@@ -20,7 +20,11 @@ impl meta::Database {
             uid: database.uid,
             slots: database.slots.ranges().iter().map(|(run, shard)| run_of(run, *shard)).collect(),
             users: database.users.iter().map(|(name, user)| meta::User::of(name, user)).collect(),
-            limits: (database.limits != Limits::default()).then(|| database.limits.clone().into()),
+            limits: (database.limits != Limits::default()).then(|| meta::DatabaseLimits {
+                // Left out unless it is set, so that the map has the same bytes as on replicas of earlier versions.
+                total_memory_bytes: Some(database.limits.total_memory_bytes).filter(|bytes| *bytes > 0),
+                ..database.limits.clone().into()
+            }),
             dropped: database.dropped,
             recording: database.recording.map(|one| meta::Recording { id: one.id, until_ms: one.until_ms }),
             r#move: database.moving.as_ref().map(meta::Move::from),
@@ -148,6 +152,7 @@ impl From<Limits> for meta::DatabaseLimits {
     fn from(limits: Limits) -> Self {
         meta::DatabaseLimits {
             memory_bytes: limits.memory_bytes,
+            total_memory_bytes: Some(limits.total_memory_bytes),
             eviction: limits.eviction,
             connections: limits.connections,
             commands_per_second: limits.commands_per_second,
@@ -184,6 +189,7 @@ impl TryFrom<meta::DatabaseLimits> for Limits {
             is_unarchived: limits.is_unarchived,
             project: limits.project,
             budget: meridian_topology::Money(limits.budget),
+            total_memory_bytes: limits.total_memory_bytes.unwrap_or(0),
             budget_throttle: limits.budget_throttle,
         })
     }

@@ -1,6 +1,8 @@
 //! Converts the database changes and listings of the administration API to and from their messages.
 
-use meridian_topology::{Database, DatabaseChange, DatabaseId, ListedDatabase, ReadLevel, Traffic};
+use meridian_topology::{
+    DataSize, Database, DatabaseChange, DatabaseId, ListedDatabase, Measured, MuteChange, ReadLevel, Traffic,
+};
 
 use super::{InvalidField, placement::unless_default};
 use crate::{
@@ -56,6 +58,10 @@ impl From<DatabaseChange> for Change {
             }
             DatabaseChange::Backups(change) => Change::Backups(change.into()),
             DatabaseChange::Job(change) => Change::Job(change.into()),
+            DatabaseChange::ClusterName(name) => Change::ClusterName(meta::SetClusterName { name }),
+            DatabaseChange::Mute(MuteChange { check, database, seconds, reason }) => {
+                Change::Mute(meta::SetMute { check, database, seconds, reason })
+            }
             DatabaseChange::Prices(prices) => {
                 Change::Prices(meta::SetPrices { prices: prices.map(Into::into) })
             }
@@ -93,6 +99,16 @@ impl From<meta::DatabaseUsage> for Traffic {
     }
 }
 
+fn size_of_load(load: &meta::DatabaseLoad) -> Measured<DataSize> {
+    let meta::DatabaseLoad { keys, memory_bytes, storage_bytes, .. } = *load;
+    let value = DataSize { keys, memory_bytes, storage_bytes };
+    match load.size_age_ms {
+        _ if load.lacks_size => Measured::Unknown,
+        0 => Measured::Current(value),
+        age_ms => Measured::Old { value, age_ms },
+    }
+}
+
 impl TryFrom<ListDatabasesResponse> for Vec<ListedDatabase> {
     type Error = InvalidField;
 
@@ -107,9 +123,7 @@ impl TryFrom<ListDatabasesResponse> for Vec<ListedDatabase> {
                 database: Database::try_from(database)?,
                 connections: load.connections,
                 rate: load.rate,
-                memory_bytes: load.memory_bytes,
-                storage_bytes: load.storage_bytes,
-                keys: load.keys,
+                size: size_of_load(&load),
                 total: load.total.unwrap_or_default().into(),
                 last_used_ms: uses
                     .iter()

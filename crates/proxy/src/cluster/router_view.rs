@@ -125,7 +125,7 @@ fn seen_from(database: DatabaseId, router: &Router, shard: ShardStatistics) -> O
         memory_bytes: own.data_bytes,
         node_data_bytes: own.data_bytes,
         node_data_bytes_peak: own.data_bytes,
-        maxmemory: known.limits.memory_bytes,
+        maxmemory: known.memory_limit(),
         maxmemory_policy: if policy.is_empty() { "noeviction".to_owned() } else { policy.clone() },
         expired_keys: own.expired_keys,
         expired_fields: own.expired_fields,
@@ -264,6 +264,11 @@ impl ClusterView for RouterView {
                 {
                     add(&mut sums, &keyspace);
                 }
+            }
+            if database != DatabaseId::DEFAULT {
+                // Its `maxmemory` is that of all its shards, while the default database has that of one node.
+                memory.used = memory.shards;
+                memory.peak = memory.shards;
             }
             let overhead: u64 = sums.values().map(|sum| sum.table_bytes + sum.expiry_bytes).sum();
             let part = overhead as f64 / memory.shards.max(1) as f64;

@@ -112,7 +112,10 @@ pub(super) fn doctor(context: &HandlerContext<'_>, reply: &ReplyWriter<'_>) -> H
     let shows_keys = context.session.may_call(&[b"SLOWLOG", b"GET"]);
     HandlerOutcome::Async(Box::pin(async move {
         let findings = match db.process.diagnosis().await {
-            Ok(diagnosis) => diagnosis.report(only.as_deref(), shows_keys).to_string(),
+            Ok(diagnosis) => match &only {
+                Some(name) => diagnosis.tenant_report(name, shows_keys).to_string(),
+                None => diagnosis.report(None, shows_keys).to_string(),
+            },
             Err(error) => format!("The cluster cannot be checked: {error}\n"),
         };
         let mut bytes = Vec::new();

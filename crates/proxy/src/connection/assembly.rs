@@ -1,6 +1,6 @@
 //! Puts the replies of a batch into command order and updates the command statistics.
 
-use std::{borrow::Cow, collections::BTreeMap, time::Duration};
+use std::{borrow::Cow, collections::BTreeMap};
 
 use meridian_command::{
     Args, Command, ReplyError, Route,
@@ -20,7 +20,7 @@ use crate::{
     admission::audit,
     clients::ConnectedClient,
     stats::{
-        counters::{BatchTally, DatabaseCounters},
+        counters::{BatchTally, DatabaseCounters, Latency},
         diagnostics::Diagnostics,
     },
 };
@@ -61,9 +61,9 @@ fn append(out: &mut Vec<u8>, reply: &[u8]) {
     out.extend_from_slice(reply);
 }
 
-/// The latency that is counted for each command of a batch: its duration so far, divided evenly.
-pub(super) fn share_of(started: Instant, commands: usize) -> Duration {
-    started.elapsed() / u32::try_from(commands.max(1)).unwrap_or(u32::MAX)
+/// The latency of each command of a batch that ends now.
+pub(super) fn latency_of(started: Instant, commands: usize) -> Latency {
+    Latency::of_batch(started.elapsed(), commands)
 }
 
 /// Appends the replies of a complete batch in command order. `took` is the latency of each command.
@@ -73,7 +73,7 @@ pub(super) fn assemble(
     results: &mut [Option<PartResult>],
     db: &DatabaseState,
     client: &ConnectedClient,
-    took: Duration,
+    took: Latency,
     out: &mut Vec<u8>,
 ) {
     let taken_over = take_over(slots, results, out);
@@ -89,7 +89,7 @@ pub(super) struct CompletedCommands<'a> {
     /// The replies produced by this process itself.
     pub(super) here: &'a [u8],
     /// The latency that is counted for each command.
-    pub(super) took: Duration,
+    pub(super) took: Latency,
     /// The only reply is in the output buffer already.
     pub(super) taken_over: bool,
 }
@@ -105,7 +105,7 @@ pub(super) fn write(
 ) {
     let CompletedCommands { slots, here, took, taken_over } = commands;
     let stats = &db.stats;
-    let mut tally = BatchTally::default();
+    let mut tally = BatchTally::new(took);
     for slot in slots {
         let start = if taken_over { 0 } else { out.len() };
         match &slot.source {
@@ -122,7 +122,7 @@ pub(super) fn write(
                 script_report::extract(out, start, db, client);
                 let replies = elements(&out[start..]).into_iter().flatten();
                 for ((command, _), reply) in exec.commands.iter().zip(replies) {
-                    tally.add(stats, *command, took, stats.reply(reply));
+                    tally.add(stats, *command, stats.reply(reply));
                     audit::outcome(db, client, *command, reply);
                 }
             }
@@ -134,7 +134,7 @@ pub(super) fn write(
             if failed && DatabaseCounters::is_rejection(&out[start..]) {
                 stats.rejected(Some(command));
             } else {
-                tally.add(stats, command, took, failed);
+                tally.add(stats, command, failed);
             }
         }
         if slot.silent {
@@ -150,7 +150,7 @@ pub(super) fn note_slow<'a>(
     texts: &dyn Fn(usize) -> &'a [u8],
     db: &DatabaseState,
     client: &ConnectedClient,
-    took: Duration,
+    took: Latency,
 ) {
     let settings = db.process.config.load();
     if !Diagnostics::is_slow(&settings, took) {
@@ -164,7 +164,7 @@ pub(super) fn note_slow<'a>(
                 let whole = records.entry(exec.part).or_insert_with(|| Records::new(texts(exec.part))).next();
                 if let Some(Ok(whole)) = whole.map(|whole| whole.map(without_key)) {
                     let inner = whole.args().iter().nth(1).unwrap_or_default();
-                    let share = took / u32::try_from(exec.commands.len().max(1)).unwrap_or(u32::MAX);
+                    let share = took.divided(exec.commands.len());
                     for ((command, capitals), record) in exec.commands.iter().zip(Records::new(inner)) {
                         let Ok(record) = record else { break };
                         note(db, &settings, client, share, *command, *capitals, &record.args());
@@ -192,7 +192,7 @@ fn note(
     db: &DatabaseState,
     settings: &ProcessSettings,
     client: &ConnectedClient,
-    took: Duration,
+    took: Latency,
     command: Command,
     capitals: u64,
     args: &Args<'_>,

@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use smallvec::SmallVec;
 
 use super::{
-    assembly::{self, CompletedCommands, PartReader, assemble, note_slow, share_of},
+    assembly::{self, CompletedCommands, PartReader, assemble, latency_of, note_slow},
     backlog::{Backlog, BacklogVerdict},
     output::{NOTABLE_BYTES, Output},
 };
@@ -327,7 +327,7 @@ impl ReadBatch {
 
     /// Appends the replies that are not written yet, in the order of the commands.
     pub(super) fn assemble(&self, out: &mut Vec<u8>) {
-        let took = share_of(self.started, self.slots.len());
+        let took = latency_of(self.started, self.slots.len());
         if self.streams.load(Ordering::Acquire) {
             self.stream_to(out);
         } else {
@@ -362,7 +362,7 @@ impl ReadBatch {
             missing.is_none()
         });
         let slots = &slots[..ready.count()];
-        let took = share_of(self.started, self.slots.len());
+        let took = latency_of(self.started, self.slots.len());
         let completed = CompletedCommands { slots, here: &self.here, took, taken_over: false };
         assembly::write(completed, &mut readers, &self.db, &self.client, out);
         let left = readers

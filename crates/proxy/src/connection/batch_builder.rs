@@ -18,7 +18,7 @@ use meridian_topology::{DatabaseId, Feature, ReadLevel};
 use smallvec::SmallVec;
 
 use super::{
-    assembly::{assemble, note_slow, share_of},
+    assembly::{assemble, latency_of, note_slow},
     batch::{
         BatchOwner, EncodedPart, ExecReply, InFlight, MergedReply, PartResult, PartResults, PartRoute,
         PendingReply, ReadBatch, ReplySource, capitals,
@@ -486,7 +486,7 @@ impl BatchBuilder {
         let mut results: PartResults = results.collect();
         if output.unfinished() == 0 && results.iter().all(Option::is_some) {
             let client = session.client();
-            let took = share_of(started, slots.len());
+            let took = latency_of(started, slots.len());
             output.write(flight, |out| assemble(&slots, &here, &mut results, db, client, took, out));
             db.diagnostics.monitors.show_scripts();
             note_slow(&slots, &|part| &parts[part].commands[..], db, client, took);

@@ -27,7 +27,7 @@ use crate::{
     commands::{self, HandlerOutcome},
     script_sync::ScriptCall,
     session::Session,
-    stats::diagnostics::note_refused,
+    stats::{counters::Latency, diagnostics::note_refused},
     transaction::{
         PreparedTransaction, QueuedCommand, TransactionContext, aborted_by, hold_watched, unwatch, watch,
     },
@@ -352,7 +352,7 @@ impl Connection {
         let engine =
             |queued: &&QueuedCommand| matches!((queued.command, queued.denied), (Command::Engine(_), None));
         let by_engine = prepared.queued.iter().filter(engine).count();
-        let share = took / u32::try_from(by_engine.max(1)).unwrap_or(u32::MAX);
+        let share = Latency::of_batch(took, by_engine);
         let mut out = Vec::new();
         ReplyWriter::new(&mut out, self.session.protocol()).array(prepared.queued.len());
         let mut open = true;
@@ -387,7 +387,7 @@ impl Connection {
             // Only the total time of the shard's commands is known, so it is divided evenly.
             let took = match queued.command {
                 Command::Engine(_) => share,
-                Command::Proxy(_) => started.elapsed(),
+                Command::Proxy(_) => started.elapsed().into(),
             };
             self.db.stats.executed(queued.command, 1, took, u64::from(failed));
             self.note_slow(queued.command, took, queued.words.iter().map(Vec::as_slice));

@@ -189,7 +189,7 @@ impl DatabaseState {
         let load = self.process.router.served().load(self.id);
         self.limiter.set(&database.limits, load.as_ref(), self.clients.count() as u64);
         if !self.is_first() {
-            self.stats.pools.bound_by(database.limits.memory_bytes, database.limits.request_bytes);
+            self.stats.pools.bound_by(database.limits.nominal_memory_bytes(), database.limits.request_bytes);
         }
     }
 

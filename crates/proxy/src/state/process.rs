@@ -8,7 +8,10 @@ use std::{
     },
 };
 
-use meridian_admin::{AdminError, doctor::Diagnosis};
+use meridian_admin::{
+    AdminError,
+    doctor::{CheckScope, Diagnosis},
+};
 use meridian_audit::Audit;
 use meridian_router::Router;
 use meridian_rt::clock::Instant;
@@ -165,7 +168,7 @@ impl ProcessState {
         if let Some((_, diagnosis)) = last.as_ref().filter(|(at, _)| at.elapsed() < DIAGNOSIS_TTL) {
             return Ok(Arc::clone(diagnosis));
         }
-        let diagnosis = Arc::new(Box::pin(self.admin().diagnose()).await?);
+        let diagnosis = Arc::new(Box::pin(self.admin().diagnose(CheckScope::Advice)).await?);
         *last = Some((Instant::now(), Arc::clone(&diagnosis)));
         Ok(diagnosis)
     }

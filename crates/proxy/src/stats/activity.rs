@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::atomic::Ordering};
 
 use bytes::Bytes;
 use meridian_command::Command;
-use meridian_proto::activity::{DatabaseSample, Sample, SlowCommand, Source};
+use meridian_proto::activity::{DatabaseSample, NamedCount, Sample, SlowCommand, Source};
 use meridian_rt::clock::Instant;
 use meridian_topology::DatabaseId;
 
@@ -13,6 +13,12 @@ use crate::{DatabaseState, LATENCY_LIMITS, ProcessState};
 /// The most slow commands that a sample takes from one database, and from all.
 const SLOW_PER_DATABASE: usize = 16;
 const SLOW_MAX: usize = 128;
+/// The error codes which say that the cluster could not serve a command.
+const UNAVAILABLE_CODES: [&str; 3] = ["CLUSTERDOWN", "MISCONF", "TIMEOUT"];
+/// The error codes that clients expect in normal operation.
+const ROUTINE_CODES: [&str; 6] = ["ASK", "BUSYGROUP", "MOVED", "NOAUTH", "NOSCRIPT", "WRONGPASS"];
+/// Longer error codes, which only scripts produce, are not named.
+const CODE_BYTES_MAX: usize = 32;
 
 /// The counters at the time of the last sample.
 #[derive(Debug)]
@@ -54,6 +60,7 @@ impl ActivitySampler {
                 database: db.id.0,
                 id: entry.id,
                 micros: entry.micros.unsigned_abs(),
+                waited_micros: entry.waited_micros,
                 words: entry.words.into_iter().map(Bytes::from).collect(),
                 client: entry.address,
                 ..SlowCommand::default()
@@ -79,12 +86,18 @@ impl ActivitySampler {
 fn totals(db: &DatabaseState, before: &DatabaseSample) -> DatabaseSample {
     let usage = db.stats.load();
     let counters = &db.stats.totals;
+    let errors = db.stats.errors();
+    let count = |codes: &[&str]| codes.iter().filter_map(|code| errors.get(*code)).sum();
+    let named = errors.iter().filter(|(code, _)| code.len() <= CODE_BYTES_MAX);
     let mut totals = DatabaseSample {
         commands: usage.commands,
         input_bytes: usage.input_bytes,
         output_bytes: usage.output_bytes,
         errors: counters.error_replies.load(Ordering::Relaxed),
-        out_of_memory: db.stats.errors().get("OOM").copied().unwrap_or(0),
+        out_of_memory: count(&["OOM"]),
+        unavailable: count(&UNAVAILABLE_CODES),
+        routine_errors: count(&ROUTINE_CODES),
+        by_error: named.map(|(code, count)| NamedCount { name: code.clone(), count: *count }).collect(),
         throttled: db.limiter.rejections(),
         connections: counters.arrivals.load(Ordering::Relaxed),
         ..DatabaseSample::default()
@@ -94,10 +107,13 @@ fn totals(db: &DatabaseState, before: &DatabaseSample) -> DatabaseSample {
             reads: before.reads,
             writes: before.writes,
             latency: before.latency.clone(),
+            by_command: before.by_command.clone(),
             ..totals
         };
     }
+    let mut by_command = Vec::new();
     for (command, count) in db.stats.commands() {
+        by_command.push(NamedCount { name: command.spec().name.to_ascii_uppercase(), count: count.calls });
         match command {
             Command::Engine(_) if command.spec().is_write() => totals.writes += count.calls,
             Command::Engine(_) => totals.reads += count.calls,
@@ -110,7 +126,18 @@ fn totals(db: &DatabaseState, before: &DatabaseSample) -> DatabaseSample {
             ..DatabaseSample::default()
         });
     }
-    totals
+    DatabaseSample { by_command, ..totals }
+}
+
+/// The largest increases of the counts in `now`.
+fn increase_by_name(now: &[NamedCount], before: &[NamedCount]) -> Vec<NamedCount> {
+    let increases = now.iter().filter_map(|now| {
+        let before = before.iter().find(|before| before.name == now.name).map_or(0, |before| before.count);
+        (now.count > before).then(|| NamedCount { name: now.name.clone(), count: now.count - before })
+    });
+    let mut largest = Vec::new();
+    NamedCount::add_to(&mut largest, &increases.collect::<Vec<_>>());
+    largest
 }
 
 /// A counter that `CONFIG RESETSTAT` has lowered counts as unchanged.
@@ -127,6 +154,10 @@ fn increase(now: &DatabaseSample, before: &DatabaseSample) -> DatabaseSample {
         errors: since(|sample| sample.errors),
         out_of_memory: since(|sample| sample.out_of_memory),
         throttled: since(|sample| sample.throttled),
+        unavailable: since(|sample| sample.unavailable),
+        routine_errors: since(|sample| sample.routine_errors),
+        by_command: increase_by_name(&now.by_command, &before.by_command),
+        by_error: increase_by_name(&now.by_error, &before.by_error),
         connections: since(|sample| sample.connections),
         input_bytes: since(|sample| sample.input_bytes),
         output_bytes: since(|sample| sample.output_bytes),

@@ -30,6 +30,45 @@ const ERROR_CODE_BYTES_MAX: usize = 128;
 /// codes.
 pub(crate) const ALERTED_CODES: [&str; 4] = ["CLUSTERDOWN", "MISCONF", "OOM", "TIMEOUT"];
 
+/// How long a command took. The commands of a batch are answered together, so each of them waits for all.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Latency {
+    waited_micros: u64,
+    /// The number of commands that have shared this time, at least 1.
+    together: u64,
+}
+
+impl Latency {
+    /// The latency of each of so many `commands` that were answered after `waited`.
+    pub(crate) fn of_batch(waited: Duration, commands: usize) -> Latency {
+        Latency {
+            waited_micros: u64::try_from(waited.as_micros()).unwrap_or(u64::MAX),
+            together: commands.max(1) as u64,
+        }
+    }
+
+    /// The latency of each of so many `commands` inside this one.
+    pub(crate) fn divided(self, commands: usize) -> Latency {
+        Latency { together: self.together.saturating_mul(commands.max(1) as u64), ..self }
+    }
+
+    /// How long the client has waited.
+    pub(crate) fn waited_micros(self) -> u64 {
+        self.waited_micros
+    }
+
+    /// An even share of the wait, which stands for the execution time that Redis reports.
+    pub(crate) fn share_micros(self) -> u64 {
+        self.waited_micros / self.together
+    }
+}
+
+impl From<Duration> for Latency {
+    fn from(waited: Duration) -> Latency {
+        Latency::of_batch(waited, 1)
+    }
+}
+
 /// Counters of one command.
 #[derive(Debug, Default)]
 pub(crate) struct CommandCounter {
@@ -206,18 +245,18 @@ impl DatabaseCounters {
         }
     }
 
-    /// Counts executed calls, of which `failed` returned an error. `took` is their total duration.
-    pub(crate) fn executed(&self, command: Command, calls: u64, took: Duration, failed: u64) {
+    /// Counts executed calls, of which `failed` returned an error. `took` is the latency of each.
+    pub(crate) fn executed(&self, command: Command, calls: u64, took: impl Into<Latency>, failed: u64) {
+        let Latency { waited_micros, together } = took.into();
         if matches!(command, Command::Proxy(ProxyCommand::Auth | ProxyCommand::Hello)) {
             self.logins.commands.fetch_add(calls, Ordering::Relaxed);
         }
         self.totals.commands.fetch_add(calls, Ordering::Relaxed);
         let Some(counter) = self.counter(command) else { return };
         counter.calls.fetch_add(calls, Ordering::Relaxed);
-        counter.micros.fetch_add(u64::try_from(took.as_micros()).unwrap_or(u64::MAX), Ordering::Relaxed);
+        counter.micros.fetch_add(waited_micros.saturating_mul(calls) / together, Ordering::Relaxed);
         if calls > 0 && self.tracks_latency.load(Ordering::Relaxed) {
-            let each = u64::try_from(took.as_micros()).unwrap_or(u64::MAX) / calls;
-            counter.histogram.get_or_init(Histogram::default).add(each, calls);
+            counter.histogram.get_or_init(Histogram::default).add(waited_micros, calls);
         }
         if failed > 0 {
             counter.failed.fetch_add(failed, Ordering::Relaxed);
@@ -395,29 +434,33 @@ impl DatabaseCounters {
 }
 
 /// Counts of a batch, handed to [`DatabaseCounters`] when the command changes or the batch ends.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct BatchTally {
     command: Option<Command>,
     calls: u64,
     failed: u64,
-    took: Duration,
+    took: Latency,
 }
 
 impl BatchTally {
+    /// An empty tally of commands that have this latency.
+    pub(crate) fn new(took: Latency) -> BatchTally {
+        BatchTally { command: None, calls: 0, failed: 0, took }
+    }
+
     /// Counts one executed call.
-    pub(crate) fn add(&mut self, stats: &DatabaseCounters, command: Command, took: Duration, failed: bool) {
+    pub(crate) fn add(&mut self, stats: &DatabaseCounters, command: Command, failed: bool) {
         if self.command != Some(command) {
             self.flush(stats);
             self.command = Some(command);
         }
         self.calls += 1;
         self.failed += u64::from(failed);
-        self.took += took;
     }
 
     /// Adds the tally to `stats` and clears it.
     pub(crate) fn flush(&mut self, stats: &DatabaseCounters) {
-        let BatchTally { command, calls, failed, took } = std::mem::take(self);
+        let BatchTally { command, calls, failed, took } = std::mem::replace(self, BatchTally::new(self.took));
         if let Some(command) = command {
             stats.executed(command, calls, took, failed);
         }
@@ -433,9 +476,9 @@ mod tests {
         let stats = DatabaseCounters::new();
         let get = Command::Engine(EngineCommand::Get);
         let ping = Command::Proxy(ProxyCommand::Ping);
-        let mut tally = BatchTally::default();
+        let mut tally = BatchTally::new(Latency::of_batch(Duration::from_micros(8), 4));
         for (command, failed) in [(get, false), (get, true), (ping, false), (get, false)] {
-            tally.add(&stats, command, Duration::from_micros(2), failed);
+            tally.add(&stats, command, failed);
         }
         tally.flush(&stats);
         tally.flush(&stats);
@@ -449,6 +492,7 @@ mod tests {
             ]
         );
         assert_eq!(stats.totals.commands.load(Ordering::Relaxed), 4);
+        assert!(stats.histograms().iter().all(|(_, histogram)| histogram.percentile(0.0) == 8));
     }
 
     #[test]

@@ -1,10 +1,10 @@
 //! Feeds the slow log and the latency monitor, and redacts secret arguments for `SLOWLOG` and `MONITOR`.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use meridian_command::{Command, Flags, ProxyCommand, ReplyError};
 
-use super::{latency::LatencyMonitor, monitor::Monitors, slow_log::SlowLog};
+use super::{counters::Latency, latency::LatencyMonitor, monitor::Monitors, slow_log::SlowLog};
 use crate::{DatabaseState, ProcessSettings, clients::ConnectedClient, state::buffer_pool::BufferPool};
 
 /// The slow log, the latency monitor and the `MONITOR` clients of one database.
@@ -34,11 +34,11 @@ impl Diagnostics {
 
     /// Whether a command of this duration goes into the slow log or the latency monitor, so that its arguments are
     /// needed.
-    pub(crate) fn is_slow(settings: &ProcessSettings, took: Duration) -> bool {
-        let micros = i64::try_from(took.as_micros()).unwrap_or(i64::MAX);
-        let slow = settings.slow_log_slower_than >= 0 && micros >= settings.slow_log_slower_than;
+    pub(crate) fn is_slow(settings: &ProcessSettings, took: impl Into<Latency>) -> bool {
+        let micros = took.into().share_micros();
         let threshold = settings.latency_threshold_ms;
-        slow || threshold > 0 && took.as_millis() >= u128::from(threshold)
+        u64::try_from(settings.slow_log_slower_than).is_ok_and(|least| micros >= least)
+            || threshold > 0 && micros / 1000 >= threshold
     }
 
     /// Records a slow command in the slow log and the latency monitor, according to their thresholds.
@@ -47,16 +47,16 @@ impl Diagnostics {
         settings: &ProcessSettings,
         client: &ConnectedClient,
         command: Command,
-        took: Duration,
+        took: impl Into<Latency>,
         words: impl ExactSizeIterator<Item = &'a [u8]>,
     ) {
-        let micros = i64::try_from(took.as_micros()).unwrap_or(i64::MAX);
-        if settings.slow_log_slower_than >= 0 && micros >= settings.slow_log_slower_than {
+        let took = took.into();
+        if u64::try_from(settings.slow_log_slower_than).is_ok_and(|least| took.share_micros() >= least) {
             let hidden = Redaction::of(command);
-            self.slow_log.add(client, micros, words, hidden, settings.slow_log_length);
+            self.slow_log.add(client, took, words, hidden, settings.slow_log_length);
         }
         let threshold = settings.latency_threshold_ms;
-        let millis = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
+        let millis = took.share_micros() / 1000;
         if threshold > 0 && millis >= threshold {
             let fast = command.spec().flags.contains(Flags::FAST);
             self.latency.add(if fast { "fast-command" } else { "command" }, millis);

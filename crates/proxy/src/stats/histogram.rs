@@ -56,6 +56,16 @@ impl Histogram {
         self.counts().iter().sum()
     }
 
+    /// The sum of all durations, each taken as the middle of its bucket, which is within 3 %.
+    pub(crate) fn sum_micros(&self) -> u64 {
+        let middle = |class: usize| {
+            class.checked_sub(1).map_or(0, |below| (end_of(below) + 1).midpoint(end_of(class)))
+        };
+        let sums =
+            self.counts().into_iter().enumerate().map(|(class, count)| middle(class).saturating_mul(count));
+        sums.fold(0, u64::saturating_add)
+    }
+
     /// Cumulative counts for the bounds 1, 2, 4, … microseconds, up to the longest call. Bounds that add no calls are
     /// omitted.
     pub(crate) fn cumulative(&self) -> Vec<(u64, u64)> {
@@ -140,6 +150,7 @@ mod tests {
         assert!((50..=53).contains(&histogram.percentile(50.0)));
         assert_eq!(histogram.percentile(0.0), 1);
         assert_eq!(histogram.calls(), 100);
+        assert!((4950..=5150).contains(&histogram.sum_micros()));
         assert_eq!(histogram.cumulative().first(), Some(&(1, 1)));
         assert_eq!(histogram.cumulative().last(), Some(&(128, 100)));
         assert_eq!(histogram.between(&[1, 15, 63]), [1, 14, 48, 37]);

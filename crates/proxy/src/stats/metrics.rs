@@ -56,7 +56,7 @@ pub struct CommandMetrics {
     pub failed: u64,
     /// Calls that were rejected before execution.
     pub rejected: u64,
-    /// Total duration of all calls, in microseconds.
+    /// The sum of the latencies of the timed calls, in microseconds.
     pub micros: u64,
     /// Non-cumulative call counts per bucket of [`LATENCY_LIMITS`], plus an overflow bucket. Empty if no call was
     /// timed (`latency-tracking`).
@@ -150,7 +150,7 @@ impl DatabaseState {
                 calls: count.calls,
                 failed: count.failed,
                 rejected: count.rejected,
-                micros: count.micros,
+                micros: latency.map_or(0, |(_, found)| found.sum_micros()),
                 latency: latency.map(|(_, found)| found.between(&LATENCY_LIMITS)).unwrap_or_default(),
             }
         });

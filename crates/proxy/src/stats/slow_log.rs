@@ -5,7 +5,7 @@ use std::sync::Arc;
 use meridian_rt::clock::wall_micros;
 use parking_lot::Mutex;
 
-use super::diagnostics::Redaction;
+use super::{counters::Latency, diagnostics::Redaction};
 use crate::{
     clients::ConnectedClient,
     state::{bounded_log::BoundedLog, buffer_pool::BufferPool},
@@ -22,6 +22,8 @@ pub(crate) struct SlowLogEntry {
     /// Unix time in seconds.
     pub(crate) at: u64,
     pub(crate) micros: i64,
+    /// How long the client has waited, which includes the other commands of a pipeline.
+    pub(crate) waited_micros: u64,
     pub(crate) words: Vec<Vec<u8>>,
     pub(crate) address: String,
     pub(crate) name: Vec<u8>,
@@ -48,7 +50,7 @@ impl SlowLog {
     pub(crate) fn add<'a>(
         &self,
         client: &ConnectedClient,
-        micros: i64,
+        took: Latency,
         words: impl ExactSizeIterator<Item = &'a [u8]>,
         hidden: Redaction,
         length: u64,
@@ -62,7 +64,15 @@ impl SlowLog {
         let bytes = words.iter().map(|word| word.len() + size_of::<Vec<u8>>()).sum::<usize>()
             + address.len()
             + name.len();
-        let entry = SlowLogEntry { id, at: wall_micros() / 1_000_000, micros, words, address, name };
+        let entry = SlowLogEntry {
+            id,
+            at: wall_micros() / 1_000_000,
+            micros: i64::try_from(took.share_micros()).unwrap_or(i64::MAX),
+            waited_micros: took.waited_micros(),
+            words,
+            address,
+            name,
+        };
         log.entries.push(entry, bytes, usize::try_from(length).unwrap_or(usize::MAX));
     }
 

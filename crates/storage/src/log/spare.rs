@@ -150,6 +150,10 @@ impl Spares {
         self.shared.disk.space(&self.shared.directory).map_or(0, |space| space.free)
     }
 
+    pub(super) fn space(&self) -> io::Result<meridian_rt::disk::Space> {
+        self.shared.disk.space(&self.shared.directory)
+    }
+
     pub(super) fn first_bytes(&self) -> u64 {
         self.shared.first_bytes
     }

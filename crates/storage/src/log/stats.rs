@@ -86,6 +86,8 @@ impl Times {
 pub(super) struct Counters {
     /// Whether a write or sync has failed, after which the log rejects all operations.
     pub(super) failed: AtomicBool,
+    /// Whether a batch is being written or synced.
+    pub(super) is_writing: AtomicBool,
     /// The [`Mark`](super::Mark) of the last batch that is durable.
     pub(super) durable: AtomicU64,
     pub(super) segments: AtomicU64,

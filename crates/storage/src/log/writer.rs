@@ -202,6 +202,7 @@ impl Work for LogWriter {
         self.flight.bytes = bytes;
         self.flight.written = false;
         if self.flight.failure.is_none() && bytes > 0 {
+            self.counters.is_writing.store(true, Relaxed);
             let begun = Instant::now();
             match self.write(bytes) {
                 Ok(()) => {
@@ -355,6 +356,7 @@ impl LogWriter {
     }
 
     fn publish(&self) {
+        self.counters.is_writing.store(false, Relaxed);
         self.counters.segments.store(self.usage.segments.len() as u64, Relaxed);
         self.counters.used_bytes.store(self.usage.used_bytes(), Relaxed);
         self.counters.live_bytes.store(self.usage.live_bytes(), Relaxed);

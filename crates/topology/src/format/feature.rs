@@ -194,6 +194,11 @@ features! {
     /// The data structures charge for their work, a section says whether its changes are recorded, and a database's
     /// blocked commands have a bound; older formats price commands by a list.
     MeteredData = 6,
+    /// The meta group keeps events, findings, muted checks and the cluster's name; older formats reject these changes
+    /// and record no events.
+    Journal = 6,
+    /// A database has a memory limit for all its shards together; older formats drop it.
+    TotalMemory = 6,
 }
 
 #[cfg(test)]
@@ -288,6 +293,8 @@ mod tests {
                 SavedConfig,
                 Jobs,
                 MeteredData,
+                Journal,
+                TotalMemory,
             ],
         ),
     ];

@@ -1,19 +1,16 @@
-//! The options of `backup schedule`: how they change the current schedule, and what a change gives up.
+//! The options of `backup schedule`.
 
-use std::time::Duration;
+use meridian_admin::schedule::{ScheduleChange, parse_time_of_day};
+use meridian_topology::Retention;
 
-use meridian_topology::{BackupSchedule, Retention};
-
-use crate::{config::DurationSetting, failure::Failure};
-
-const DAY_MS: u64 = 86_400_000;
+use crate::config::DurationSetting;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ScheduleOptions {
     /// Backup location: the absolute path of a directory that all nodes share, or s3://BUCKET/PREFIX. Each node takes the
     /// AWS_ variables from its own environment. With DESTINATION, --every and --keep, the command replaces the whole
     /// schedule. Otherwise it changes only the options that are given
-    pub(super) destination: Option<String>,
+    destination: Option<String>,
     /// Interval between backups [first schedule: 24h]
     #[arg(long, value_name = "DURATION")]
     every: Option<DurationSetting>,
@@ -44,107 +41,37 @@ fn millis(DurationSetting(time): DurationSetting) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn in_words(ms: u64) -> String {
-    DurationSetting(Duration::from_millis(ms)).in_words()
-}
-
 fn window(text: &str) -> Result<MillisOrOff, String> {
     Ok(MillisOrOff(if text == "off" { None } else { Some(millis(text.parse()?)) }))
 }
 
 fn time_of_day(text: &str) -> Result<MillisOrOff, String> {
-    let below = |digits: &str, limit: u64| digits.parse::<u64>().ok().filter(|number| *number < limit);
-    let minutes =
-        text.split_once(':').and_then(|(hour, minute)| Some(below(hour, 24)? * 60 + below(minute, 60)?));
-    match minutes {
+    match parse_time_of_day(text) {
         None if text != "off" => Err("write a time of day in UTC, like 02:30, or off".to_owned()),
-        minutes => Ok(MillisOrOff(minutes.map(|minutes| minutes * 60_000))),
+        at_ms => Ok(MillisOrOff(at_ms)),
     }
 }
 
 impl ScheduleOptions {
-    /// Whether the options replace the whole schedule, so that one that is left out is off.
-    pub(super) fn is_whole(&self) -> bool {
-        self.destination.is_some() && self.every.is_some() && self.keep.is_some()
-    }
-
-    /// The new schedule without its key and marker, and whether it encrypts.
-    ///
-    /// # Errors
-    /// If it has no destination, or a value is out of range.
-    pub(super) fn applied_to(
-        &self,
-        current: Option<&BackupSchedule>,
-    ) -> Result<(BackupSchedule, bool), Failure> {
-        let first = BackupSchedule {
-            destination: String::new(),
-            every_ms: DAY_MS,
-            at_ms: None,
-            keep: Retention([0, 7, 4, 12]),
-            key: None,
-            archive_ms: (!self.is_whole()).then_some(7 * DAY_MS),
-            marker: None,
-        };
-        let before = current.filter(|_| !self.is_whole()).unwrap_or(&first);
-        let destination = self.destination.as_ref().or(current.map(|current| &current.destination));
-        let destination =
-            destination.ok_or_else(|| Failure::usage("no backups are scheduled yet: name a DESTINATION"))?;
-        let schedule = BackupSchedule {
-            destination: destination.trim_end_matches('/').to_owned(),
-            every_ms: self.every.map_or(before.every_ms, millis),
-            at_ms: self.at.map_or(before.at_ms, |at| at.0),
-            keep: self.keep.unwrap_or(before.keep),
-            key: None,
-            archive_ms: self.archive.map_or(before.archive_ms, |window| window.0),
-            marker: None,
-        };
-        schedule.check().map_err(Failure::usage)?;
-        Ok((schedule, self.encrypt || before.key.is_some() && !self.no_encrypt))
-    }
-}
-
-/// Describes each protection that the schedule `after` gives up.
-pub(super) fn losses(before: Option<&BackupSchedule>, after: &BackupSchedule, encrypts: bool) -> Vec<String> {
-    let mut losses = Vec::new();
-    let is_short = |one: &BackupSchedule| one.archive_ms.is_some_and(|window_ms| window_ms < one.every_ms);
-    if is_short(after) && !before.is_some_and(is_short) {
-        let [window, every] = [after.archive_ms.unwrap_or(0), after.every_ms].map(in_words);
-        losses.push(format!("the archive's window of {window} is shorter than the interval of {every}"));
-    }
-    let Some(before) = before else { return losses };
-    match (before.archive_ms, after.archive_ms) {
-        (Some(_), None) => losses.push("without --archive, changes are no longer archived".to_owned()),
-        (Some(old_ms), Some(new_ms)) if new_ms < old_ms => {
-            let [old, new] = [old_ms, new_ms].map(in_words);
-            losses.push(format!(
-                "the archive's window shrinks from {old} to {new}, and older changes are deleted"
-            ));
+    /// The change that the options ask for. With a destination, an interval and a retention, they replace the whole schedule.
+    pub(super) fn change(&self) -> ScheduleChange {
+        ScheduleChange {
+            destination: self.destination.clone(),
+            every_ms: self.every.map(millis),
+            at_ms: self.at.map(|at| at.0),
+            keep: self.keep,
+            archive_ms: self.archive.map(|window| window.0),
+            encrypt: (self.encrypt || self.no_encrypt).then_some(self.encrypt),
+            is_whole: self.destination.is_some() && self.every.is_some() && self.keep.is_some(),
         }
-        _ => {}
     }
-    if before.keep.0.into_iter().zip(after.keep.0).any(|(old, new)| new < old) {
-        let [old, new] = [before.keep, after.keep].map(Retention::in_words);
-        losses.push(format!("the schedule keeps {new} instead of {old}, and the others are deleted"));
-    }
-    if after.keep.finest_span_ms() < before.keep.finest_span_ms() {
-        let [old, new] = [before.keep, after.keep].map(|keep| in_words(keep.finest_span_ms()));
-        losses.push(format!("the last backup of a dropped database is deleted after {new} instead of {old}"));
-    }
-    if before.destination != after.destination && before.archive_ms.is_some() {
-        let old = &before.destination;
-        losses.push(format!(
-            "the archive in {old} ends, and the changes that are not uploaded yet are discarded"
-        ));
-    }
-    if before.key.is_some() && !encrypts {
-        losses.push("without --encrypt, new backups are no longer encrypted".to_owned());
-    }
-    losses
 }
 
 #[cfg(test)]
 mod tests {
     use clap::Parser;
+    use meridian_admin::schedule::losses;
+    use meridian_topology::BackupSchedule;
 
     use super::*;
 
@@ -157,7 +84,7 @@ mod tests {
     /// The schedule after a command, and its losses.
     fn after(current: Option<&BackupSchedule>, line: &str) -> (BackupSchedule, String) {
         let Line { options } = Line::parse_from(["schedule"].into_iter().chain(line.split(' ')));
-        let (schedule, encrypts) = options.applied_to(current).expect(line);
+        let (schedule, encrypts) = options.change().applied_to(current).expect(line);
         let losses = losses(current, &schedule, encrypts).join("; ");
         (BackupSchedule { key: encrypts.then(|| "key".to_owned()), ..schedule }, losses)
     }

@@ -5,8 +5,12 @@ use std::{
     time::Duration,
 };
 
-use meridian_admin::status::{
-    ClusterStatus, NodeSummary, ReplicaHealth, ReplicaSummary, ShardConsistency, ShardHealth, ShardSummary,
+use meridian_admin::{
+    doctor::Finding,
+    status::{
+        ClusterStatus, NodeSummary, ReplicaHealth, ReplicaSummary, ShardConsistency, ShardHealth,
+        ShardSummary,
+    },
 };
 use meridian_command::quotes::printable;
 use meridian_topology::ShardId;
@@ -25,8 +29,11 @@ const CLOCK_OFF_MS: u64 = 1000;
 /// The maximum number of blockers shown per remedy.
 const BLOCKERS_SHOWN: usize = 4;
 
-pub(super) fn render(view: &ClusterStatus) -> String {
+pub(super) fn render(view: &ClusterStatus, findings: &[Finding]) -> String {
     let mut text = format!("cluster {}  epoch {}  format {}", view.cluster, view.epoch, view.format);
+    if let Some(name) = &view.name {
+        text += &format!("  name {name}");
+    }
     let older = view.held_back_by();
     if !older.is_empty() {
         let older: Vec<String> = older.iter().map(u64::to_string).collect();
@@ -39,6 +46,7 @@ pub(super) fn render(view: &ClusterStatus) -> String {
     let shards = view.shards.iter().map(shard);
     text +=
         &table(["SHARD", "SLOTS", "LEADER", "TERM", "COMMITTED", "KEYS", "REPLICAS (LAG)", "STATE"], shards);
+    text += &problems(findings);
     text += &databases(view);
     text += &db::mode_notes(&view.loading, &view.read_only, &view.migrations);
     text += &blockers(view);
@@ -71,6 +79,17 @@ pub(super) fn render(view: &ClusterStatus) -> String {
         );
     }
     text
+}
+
+/// One line for each finding.
+fn problems(findings: &[Finding]) -> String {
+    if findings.is_empty() {
+        return String::new();
+    }
+    let lines = findings
+        .iter()
+        .map(|finding| format!("{}: {}\n", finding.severity, printable(finding.title.as_bytes())));
+    format!("\n{}  `meridian doctor` has the evidence and the remedies\n", lines.collect::<String>())
 }
 
 /// Lists the databases on each shard. Empty if the cluster has only one database.
@@ -155,6 +174,7 @@ fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; 
 
 fn node(node: &NodeSummary) -> [String; 8] {
     let state = match (node.up, node.draining, node.uptime_ms) {
+        (true, _, _) if node.disk_stalled => "disk stalled".to_owned(),
         (true, _, _) if node.disk_full => "disk full".to_owned(),
         (true, true, _) => "draining".to_owned(),
         (true, false, _) if node.drained => "drained".to_owned(),
@@ -243,6 +263,7 @@ mod tests {
             consistency: ShardConsistency::Equal,
             diverged: Vec::new(),
             repairing: false,
+            checked_age_ms: None,
             id: 1,
             name: "1".into(),
             slots: vec![(0, 8191)],
@@ -264,6 +285,7 @@ mod tests {
         let breakable = Vec::new();
         let mut view = ClusterStatus {
             cluster,
+            name: None,
             epoch: 3,
             format: 1,
             nodes,
@@ -277,13 +299,13 @@ mod tests {
             migrations: Vec::new(),
             backups: BackupStatus::default(),
         };
-        let text = render(&view);
+        let text = render(&view, &[]);
         assert!(text.ends_with("several shards: SUNION 7\n"), "{text}");
         assert!(text.contains("\ndatabases on shard 1: default, shop\n"), "{text}");
         view.open_processes = 1;
-        assert!(render(&view).contains("need no password"));
+        assert!(render(&view, &[]).contains("need no password"));
         view.breakable = vec![2, 3];
-        assert!(render(&view).ends_with("stop them: 2 3\n"));
+        assert!(render(&view, &[]).ends_with("stop them: 2 3\n"));
         assert!(["0-8191", "none", "2(?) 2(4)", "DOWN"].iter().all(|known| text.contains(known)), "{text}");
     }
 }

@@ -45,6 +45,18 @@ fn describe_job(caller: &GrpcCaller, change: &meta::ChangeJob) -> Event {
     }
 }
 
+fn describe_backups(caller: &GrpcCaller, change: &BackupChange) -> Event {
+    let (command, names) = match change {
+        BackupChange::Schedule(schedule) => ("backup schedule", vec![schedule.destination.clone()]),
+        BackupChange::Unschedule(_) => ("backup unschedule", Vec::new()),
+        BackupChange::Gap(_) => ("backup gap", Vec::new()),
+        BackupChange::Check(_) | BackupChange::Survey(_) => ("backup check", Vec::new()),
+        BackupChange::Begin(meta::BackupJob { number: job, .. })
+        | BackupChange::End(meta::BackupOutcome { job, .. }) => ("backup job", vec![job.to_string()]),
+    };
+    caller.event(command, "", names)
+}
+
 /// The audit record of a request.
 pub(super) fn describe(map: &ClusterMap, caller: &GrpcCaller, request: &ChangeDatabaseRequest) -> Event {
     let about = |command: &str, name: &String| caller.event(command, name, vec![name.clone()]);
@@ -100,21 +112,18 @@ pub(super) fn describe(map: &ClusterMap, caller: &GrpcCaller, request: &ChangeDa
             caller.event(command, "", names.collect())
         }
         Some(Change::Backups(meta::ChangeBackups { change: Some(change) })) => {
-            let (command, names) = match change {
-                BackupChange::Schedule(schedule) => ("backup schedule", vec![schedule.destination.clone()]),
-                BackupChange::Unschedule(_) => ("backup unschedule", Vec::new()),
-                BackupChange::Gap(_) => ("backup gap", Vec::new()),
-                BackupChange::Check(_) | BackupChange::Survey(_) => ("backup check", Vec::new()),
-                BackupChange::Begin(meta::BackupJob { number: job, .. })
-                | BackupChange::End(meta::BackupOutcome { job, .. }) => ("backup job", vec![job.to_string()]),
-            };
-            caller.event(command, "", names)
+            describe_backups(caller, change)
         }
         Some(Change::Job(change)) => describe_job(caller, change),
         Some(Change::Prices(meta::SetPrices { prices: Some(_) })) => {
             caller.event("prices set", "", Vec::new())
         }
         Some(Change::Prices(_)) => caller.event("prices remove", "", Vec::new()),
+        Some(Change::ClusterName(set)) => caller.event("name", "", vec![set.name.clone()]),
+        Some(Change::Mute(mute)) => {
+            let command = if mute.seconds == 0 { "unmute" } else { "mute" };
+            caller.event(command, mute.database(), vec![mute.check.clone()])
+        }
         Some(Change::Administrators(_) | Change::Backups(_)) | None => caller.event("db", "", Vec::new()),
     }
 }
@@ -143,6 +152,8 @@ pub(super) async fn change(
         Some(Change::Backups(change)) => Kind::ChangeBackups(change),
         Some(Change::Job(change)) => Kind::ChangeJob(change),
         Some(Change::Prices(change)) => Kind::SetPrices(change),
+        Some(Change::ClusterName(name)) => Kind::SetClusterName(name),
+        Some(Change::Mute(mute)) => Kind::SetMute(mute),
         None => return Err(Status::invalid_argument("the request changes nothing")),
     };
     let result = match member.control_for(&request.authors) {

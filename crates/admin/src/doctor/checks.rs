@@ -1,0 +1,67 @@
+//! Lists the checks, with the title of their findings. Causes come before their effects, and findings follow this order.
+
+/// The name of each check, and its title, in which `{}` stands for the subject.
+const CHECKS: &[(&str, &str)] = &[
+    ("unreachable", "the {} cannot be reached"),
+    ("region_down", "{} is down"),
+    ("region_cut_off", "{} is cut off from the others"),
+    ("node_down", "{} is down"),
+    ("node_cut_off", "{} is cut off from the others"),
+    ("disk_stalled", "the disk of {} completes no writes"),
+    ("disk_full", "the disk of {} is full"),
+    ("replica_stopped", "a replica on {} has stopped"),
+    ("shard_down", "no leader serves {}"),
+    ("diverged_replicas", "the replicas of {} differ"),
+    ("slow_disk", "the disk of {} is slow"),
+    ("slow_link", "the {} is slow"),
+    ("lossy_link", "the {} loses packets"),
+    ("wrong_clock", "the clock of {} is wrong"),
+    ("memory_pressure", "memory is short in {}"),
+    ("slow_commands", "{} runs slow commands"),
+    ("throttled", "{} is at a quota"),
+    ("migration_stalled", "the migration of {} does not advance"),
+    ("database_closed", "{} refuses commands"),
+    ("high_latency", "{} answers slowly"),
+    ("error_rate", "commands of {} fail"),
+    ("degraded", "a problem of the cluster affects {}"),
+    ("reduced_redundancy", "redundancy is reduced in {}"),
+    ("blocked", "a change of {} is blocked"),
+    ("replica_behind", "{} is behind its leaders"),
+    ("replicas_not_compared", "the replicas of {} are not being compared"),
+    ("disk_low", "the disk of {} is filling up"),
+    ("backup_failed", "backups fail: {}"),
+    ("old_backup", "{} has no recent backup"),
+    ("open_admin_port", "other machines can administer {} without a credential"),
+    ("open_client_port", "clients of the {} need no password"),
+    ("expiring_certificate", "a certificate of {} expires"),
+    ("failed_logins", "logins to the {} fail"),
+    ("connection_churn", "clients of {} do not reuse connections"),
+    ("over_budget", "{} has spent its budget"),
+    ("unchecked", "some checks could not run: {}"),
+    ("not_for_production", "the cluster is not ready for production: {}"),
+    ("evictions", "{} evicts keys that expire"),
+    ("hot_key", "{} has a hot key"),
+    ("big_key", "{} has a big key"),
+    ("budget", "the budget of {} needs attention"),
+    ("home_region", "{} would do better in another region"),
+    ("read_replica", "{} would do better with a read replica"),
+];
+
+/// The names of all checks of the cluster.
+pub fn check_names() -> impl Iterator<Item = &'static str> {
+    CHECKS.iter().map(|(name, _)| *name)
+}
+
+/// The place of a check among findings of the same severity. Those that are not listed, such as the steps on the way from
+/// an application, come first.
+pub(super) fn rank(check: &str) -> Option<usize> {
+    CHECKS.iter().position(|(name, _)| *name == check)
+}
+
+/// A finding in a few words.
+pub(crate) fn title(check: &str, subject: &str) -> String {
+    match rank(check) {
+        Some(at) => CHECKS[at].1.replacen("{}", subject, 1),
+        None => format!("{subject}: {check}"),
+    }
+}

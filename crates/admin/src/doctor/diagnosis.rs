@@ -1,0 +1,171 @@
+//! The result of the checks: one finding per cause, the mutes applied, and the state of each database.
+
+use std::collections::BTreeMap;
+
+use meridian_rt::clock::{Instant, wall_ms};
+use meridian_topology::{Database, NodeId, ShardId};
+
+use super::{DatabaseHealth, DatabaseVerdict, Evidence, Finding, FindingReport, Severity, checks};
+use crate::status::ShardHealth;
+
+const NODE_FAULTS: [&str; 6] =
+    ["region_down", "region_cut_off", "node_down", "node_cut_off", "disk_stalled", "disk_full"];
+
+/// The result of all checks.
+#[derive(Debug)]
+pub struct Diagnosis {
+    findings: Vec<Finding>,
+    /// Whether each shard has a leader.
+    is_led: BTreeMap<ShardId, bool>,
+    databases: Vec<DatabaseVerdict>,
+    at: Instant,
+    /// The cluster time of the checks, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// The node that should call the webhook: of those that have one, the one that has been up for longest.
+    pub notifier: Option<NodeId>,
+}
+
+/// One of the regular checks that a node runs.
+#[derive(Debug)]
+pub struct HealthCheck {
+    /// Its result.
+    pub diagnosis: Diagnosis,
+    /// The findings on which it agrees with the check before it, without the muted ones.
+    pub firing: Vec<Finding>,
+}
+
+/// Whether `effect` would not be there without `cause`.
+fn follows_from(effect: &Finding, cause: &Finding) -> bool {
+    let is_node_fault = NODE_FAULTS.contains(&cause.check);
+    let shares_node = effect.nodes.iter().any(|node| cause.nodes.contains(node));
+    let shares_database = effect.databases.iter().any(|name| cause.affects(name));
+    match effect.check {
+        "slow_disk" | "slow_link" | "lossy_link" => is_node_fault && shares_node,
+        "disk_low" => cause.check == "disk_full" && shares_node,
+        "replica_behind" => {
+            (is_node_fault || matches!(cause.check, "slow_disk" | "slow_link" | "lossy_link")) && shares_node
+        }
+        "replicas_not_compared" => {
+            is_node_fault && effect.shards.iter().all(|shard| cause.shards.contains(shard))
+        }
+        "high_latency" => {
+            (is_node_fault
+                || matches!(
+                    cause.check,
+                    "shard_down" | "slow_disk" | "slow_link" | "lossy_link" | "slow_commands"
+                ))
+                && shares_database
+        }
+        "error_rate" => {
+            (is_node_fault || matches!(cause.check, "shard_down" | "replica_stopped" | "database_closed"))
+                && shares_database
+        }
+        _ => false,
+    }
+}
+
+impl Diagnosis {
+    pub(super) fn new(evidence: &Evidence<'_>, all: Vec<Finding>) -> Diagnosis {
+        let Evidence { poll, status, recent, .. } = evidence;
+        debug_assert!(all.iter().all(|finding| checks::rank(finding.check).is_some()), "{all:?}");
+        let time_ms = if recent.now_ms > 0 { recent.now_ms } else { wall_ms() };
+        let leader = status.leader(ShardId::META).and_then(|leader| recent.answers.get(&leader));
+        let recorded = leader.or_else(|| recent.answers.values().find(|answer| !answer.findings.is_empty()));
+        let causes = all.iter().filter(|effect| !all.iter().any(|cause| follows_from(effect, cause)));
+        let mut findings: Vec<Finding> = causes.cloned().collect();
+        for finding in &mut findings {
+            let mut recorded = recorded.iter().flat_map(|answer| &answer.findings);
+            finding.since_ms = recorded
+                .find(|one| one.check == finding.check && one.subject == finding.subject)
+                .map(|one| one.since_ms);
+            let database =
+                finding.database.as_ref().and_then(|name| poll.map.database_named(name)).map(|(id, _)| id);
+            let mutes = poll.map.mutes_at(time_ms).filter(|mute| {
+                mute.check == finding.check && (mute.database.is_none() || mute.database == database)
+            });
+            finding.muted_until_ms = mutes.map(|mute| mute.until_ms).max();
+        }
+        let with_webhook =
+            recent.answers.iter().filter(|(_, answer)| answer.has_webhook).map(|(node, _)| *node);
+        // Uptimes are read at slightly different moments, so the nodes compare their announced start times.
+        let notifier =
+            with_webhook.min_by_key(|node| (poll.map.nodes.get(node).map(|info| info.generation), *node));
+        let is_led =
+            status.shards.iter().map(|shard| (ShardId(shard.id), shard.state != ShardHealth::Down)).collect();
+        let mut diagnosis =
+            Diagnosis { findings, is_led, databases: Vec::new(), at: Instant::now(), time_ms, notifier };
+        let existing = poll.map.databases.values().filter(|database| !database.dropped);
+        diagnosis.databases = existing
+            .map(|database| DatabaseVerdict {
+                name: database.name.clone(),
+                state: diagnosis.state_of(database),
+            })
+            .collect();
+        diagnosis
+    }
+
+    /// The state of a database, which may be from a later map.
+    pub fn state_of(&self, database: &Database) -> DatabaseHealth {
+        let shards: Vec<Option<bool>> =
+            database.slots.shards().iter().map(|shard| self.is_led.get(shard).copied()).collect();
+        match shards.iter().filter(|is_led| **is_led == Some(false)).count() {
+            0 if shards.contains(&None) => DatabaseHealth::Unknown,
+            0 if self
+                .findings
+                .iter()
+                .any(|finding| finding.is_problem() && finding.affects(&database.name)) =>
+            {
+                DatabaseHealth::Degraded
+            }
+            0 => DatabaseHealth::Ok,
+            down if down < shards.len() => DatabaseHealth::PartlyDown,
+            _ => DatabaseHealth::Down,
+        }
+    }
+
+    /// Whether the meta group has a leader.
+    pub fn has_meta_leader(&self) -> bool {
+        self.is_led.get(&ShardId::META) == Some(&true)
+    }
+
+    /// The findings for an administrator; with `database`, only those that affect it. They name keys only with `shows_keys`.
+    pub fn report(&self, database: Option<&str>, shows_keys: bool) -> FindingReport {
+        let wanted = self.findings.iter().filter(|finding| database.is_none_or(|name| finding.affects(name)));
+        self.report_of(wanted.map(|finding| finding.shown(shows_keys)).collect(), database)
+    }
+
+    /// The findings about a database for its tenants. Those about the cluster are only hinted at.
+    pub fn tenant_report(&self, name: &str, shows_keys: bool) -> FindingReport {
+        const REMEDY: &str = "an administrator of the cluster finds the cause with `meridian doctor`";
+        let own = self.findings.iter().filter(|finding| finding.database.as_deref() == Some(name));
+        let mut findings: Vec<Finding> = own.map(|finding| finding.shown(shows_keys)).collect();
+        let of_cluster =
+            || self.findings.iter().filter(|finding| finding.database.is_none() && finding.is_problem());
+        if self.databases.iter().any(|one| one.name == name && one.state.is_unavailable()) {
+            let text = "its keys, or some of them, are unavailable: their shard has no leader";
+            findings.push(Finding::of_database("shard_down", Severity::Critical, name, text, REMEDY));
+        } else if of_cluster().any(|finding| finding.affects(name)) {
+            let text = "it is available, but its commands may be slow or fail, or its data is less protected";
+            findings.push(Finding::of_database("degraded", Severity::Warning, name, text, REMEDY));
+        }
+        if of_cluster().any(|finding| finding.check == "unchecked") {
+            findings.push(Finding::of_database(
+                "unchecked",
+                Severity::Warning,
+                name,
+                "some checks could not run",
+                REMEDY,
+            ));
+        }
+        self.report_of(findings, Some(name))
+    }
+
+    fn report_of(&self, findings: Vec<Finding>, database: Option<&str>) -> FindingReport {
+        let databases = self.databases.iter().filter(|one| database.is_none_or(|name| one.name == name));
+        FindingReport {
+            databases: databases.cloned().collect(),
+            age_ms: self.at.elapsed().as_millis() as u64,
+            ..FindingReport::new(findings)
+        }
+    }
+}

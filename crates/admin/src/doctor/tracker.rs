@@ -1,0 +1,73 @@
+//! Follows the findings from one check to the next, for the log, the events and the webhook.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Finding;
+
+/// The findings on which two checks in a row have agreed, so that an election or a quick restart raises none.
+#[derive(Debug, Default)]
+pub struct FindingTracker {
+    firing: BTreeMap<String, Finding>,
+    /// The ids in the previous check.
+    before: BTreeSet<String>,
+}
+
+impl FindingTracker {
+    /// Takes the findings of the next check. Returns those that have appeared or changed their severity, with `true`, and
+    /// those that have resolved.
+    pub fn update(&mut self, now: &[Finding]) -> Vec<(Finding, bool)> {
+        let ids: BTreeSet<String> = now.iter().map(|finding| finding.id.clone()).collect();
+        let down = now.iter().filter(|finding| matches!(finding.check, "node_down" | "region_down"));
+        let down: BTreeSet<u64> = down.flat_map(|finding| finding.nodes.iter().copied()).collect();
+        // Nothing is known about the disk or the clock of a node that does not answer.
+        let is_hidden = |finding: &Finding| {
+            !finding.nodes.is_empty() && finding.nodes.iter().all(|node| down.contains(node))
+        };
+        let mut changes = Vec::new();
+        let mut hidden = Vec::new();
+        self.firing.retain(|id, finding| {
+            if is_hidden(finding) {
+                hidden.push(id.clone());
+            }
+            let stays = ids.contains(id) || self.before.contains(id) || is_hidden(finding);
+            changes.extend((!stays).then(|| (finding.clone(), false)));
+            stays
+        });
+        for finding in now.iter().filter(|finding| self.before.contains(&finding.id)) {
+            let known = self.firing.insert(finding.id.clone(), finding.clone());
+            if known.is_none_or(|known| known.severity != finding.severity) {
+                changes.push((finding.clone(), true));
+            }
+        }
+        self.before = ids.into_iter().chain(hidden).collect();
+        changes
+    }
+
+    /// The findings that hold: the worst first, and a cause before its effects.
+    pub fn firing(&self) -> Vec<Finding> {
+        super::FindingReport::new(self.firing.values().cloned().collect()).findings
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::Severity, *};
+
+    #[test]
+    fn two_checks_must_agree_and_a_node_that_is_down_resolves_nothing() {
+        let mut tracker = FindingTracker::default();
+        let mut check = |checks: &[&'static str]| -> Vec<(&'static str, bool)> {
+            let now: Vec<_> = checks
+                .iter()
+                .map(|check| Finding::of_nodes(check, Severity::Warning, &[2], "", ""))
+                .collect();
+            tracker.update(&now).into_iter().map(|(finding, is_firing)| (finding.check, is_firing)).collect()
+        };
+        assert_eq!(check(&["slow_disk", "wrong_clock"]), []);
+        assert_eq!(check(&["slow_disk"]), [("slow_disk", true)]);
+        assert_eq!(check(&["node_down"]), []);
+        assert_eq!(check(&["node_down"]), [("node_down", true)]);
+        assert_eq!(check(&[]), []);
+        assert_eq!(check(&[]), [("node_down", false), ("slow_disk", false)]);
+    }
+}

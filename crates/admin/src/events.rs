@@ -1,0 +1,151 @@
+//! Fetches the cluster's events from the replicas of the meta group, and words them. It needs no meta leader.
+//!
+//! The doc comments of the JSON types become descriptions in the OpenAPI document.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use meridian_proto::{
+    admin::ListEventsRequest,
+    convert::bytes_of_u128,
+    meta::{Event, EventKind},
+};
+use meridian_topology::{Feature, ShardId};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::{
+    AdminError, AdminStub, ClusterClient, NodeClient,
+    credentials::format_time,
+    databases::NEEDS_JOURNAL_FORMAT,
+    doctor::{Severity, checks, named},
+};
+
+/// How long a replica may take to answer. A dead node delays the result by this much.
+const LIST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The events that a reader wants.
+#[derive(Clone, Debug)]
+pub struct EventQuery {
+    /// The most events.
+    pub limit: u32,
+    /// Only those with a lower id.
+    pub before: Option<u64>,
+    /// Only those about this database.
+    pub database: Option<String>,
+    /// Only those about this node.
+    pub node: Option<u64>,
+}
+
+/// Something that has happened in the cluster.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Event")]
+pub struct EventDescription {
+    /// Counts from 1.
+    pub id: u64,
+    /// Milliseconds since 1970.
+    pub time_ms: u64,
+    /// Such as `leader_changed`, `database_changed`, `backup_ended` or `finding_raised`.
+    pub kind: String,
+    /// The event as a sentence.
+    pub text: String,
+    /// The severity of a finding; null for other events.
+    pub severity: Option<Severity>,
+    /// The nodes that it concerns.
+    pub nodes: Vec<u64>,
+    /// The shards that it concerns. 0 is the meta group.
+    pub shards: Vec<u32>,
+    /// The first 32 databases that it concerns.
+    pub databases: Vec<String>,
+}
+
+impl From<Event> for EventDescription {
+    fn from(event: Event) -> EventDescription {
+        let is_finding = matches!(event.kind(), EventKind::FindingRaised | EventKind::FindingResolved);
+        let is_critical = event.details.get(2).is_some_and(|severity| severity == "critical");
+        EventDescription {
+            id: event.id,
+            time_ms: event.time_ms,
+            kind: match event.kind() {
+                EventKind::Unspecified => "unknown".to_owned(),
+                kind => kind.as_str_name().trim_start_matches("EVENT_KIND_").to_ascii_lowercase(),
+            },
+            text: text(&event),
+            severity: is_finding.then_some(if is_critical { Severity::Critical } else { Severity::Warning }),
+            nodes: event.nodes,
+            shards: event.shards,
+            databases: event.databases,
+        }
+    }
+}
+
+fn text(event: &Event) -> String {
+    let detail = |at: usize| event.details.get(at).map_or("", String::as_str);
+    let node = |at: usize| event.nodes.get(at).copied().unwrap_or_default();
+    let name = |shard: &u32| if *shard == ShardId::META.0 { "meta".to_owned() } else { shard.to_string() };
+    let names: Vec<String> = event.shards.iter().map(name).collect();
+    let shards = named("shard", &names);
+    let route = format!("from shard {}", names.join(" to shard "));
+    let databases = named("database", &event.databases);
+    let of = if event.databases.is_empty() { String::new() } else { format!(" of {databases}") };
+    let first = detail(0);
+    match event.kind() {
+        EventKind::Unspecified => "an event of a later version".to_owned(),
+        EventKind::NodeJoined => format!("node {} has joined in region {first}", node(0)),
+        EventKind::NodeStarted => format!("node {} has started with version {first}", node(0)),
+        EventKind::NodeState => format!("node {} is now {first}", node(0)),
+        EventKind::NodeRemoved => format!("node {} was removed", node(0)),
+        EventKind::LeaderChanged => format!("node {} leads {shards} instead of node {}", node(0), node(1)),
+        EventKind::ReplicasChanged => {
+            format!("the voters of {shards} are now on {}", named("node", &event.nodes))
+        }
+        EventKind::DatabaseCreated => format!("{databases} was created"),
+        EventKind::DatabaseChanged => format!("{databases} was changed: {}", event.details.join(", ")),
+        EventKind::DatabaseDropped => format!("{databases} was dropped"),
+        EventKind::DatabaseMode => format!("{databases} is now {first}"),
+        EventKind::MoveStarted => format!("{first} slots{of} are moving {route}"),
+        EventKind::MoveEnded => format!("the move{of} {route} is {first}"),
+        EventKind::MigrationStep => format!("the migration{of}: {first}"),
+        EventKind::SettingChanged => format!("the cluster was changed: {}", event.details.join(", ")),
+        EventKind::BackupEnded if first == "done" => "a scheduled backup is done".to_owned(),
+        EventKind::BackupEnded => format!("a scheduled backup{of} has failed: {}", detail(1)),
+        EventKind::JobStarted => format!("a {first}{of} was requested as job {}", detail(1)),
+        EventKind::JobEnded => format!("the {first}{of}, job {}, has ended: {}", detail(1), detail(2)),
+        EventKind::FindingRaised => {
+            format!("{}: {}: {}", detail(2), checks::title(first, detail(1)), detail(3))
+        }
+        EventKind::FindingResolved => format!("resolved: {}", checks::title(first, detail(1))),
+        EventKind::Muted => {
+            let until = detail(1).parse().map(format_time).unwrap_or_default();
+            format!("the check {first}{of} is muted until {until}. {}", detail(2)).trim_end().to_owned()
+        }
+        EventKind::Unmuted => format!("the check {first}{of} is no longer muted"),
+    }
+}
+
+impl ClusterClient {
+    /// The events, newest first, from the replica of the meta group that has the most.
+    ///
+    /// # Errors
+    /// If the cluster's format keeps none, or no replica answers.
+    #[meridian_rt::boxed]
+    pub async fn events(&self, query: EventQuery) -> Result<Vec<EventDescription>, AdminError> {
+        let map = self.any_map().await?;
+        if !map.format.has(Feature::Journal) {
+            return Err(AdminError::invalid(NEEDS_JOURNAL_FORMAT));
+        }
+        let EventQuery { limit, before, database, node } = query;
+        let request =
+            ListEventsRequest { cluster: bytes_of_u128(map.cluster.0), limit, before, database, node };
+        let replicas = map.shards.get(&ShardId::META).into_iter().flat_map(|info| info.replicas.keys());
+        let calls = replicas.filter_map(|node| map.nodes.get(node)).map(|node| {
+            let request = request.clone();
+            let list = |mut stub: AdminStub| async move { stub.list_events(request).await };
+            async { NodeClient::new(&node.address, &self.pool)?.call(LIST_TIMEOUT, list).await }
+        });
+        let answers = join_all(calls.collect::<Vec<_>>()).await.into_iter();
+        let newest = answers.max_by_key(|answer| answer.as_ref().ok().map(|answer| answer.last_id));
+        let newest = newest.ok_or_else(|| AdminError::NotApplied("no node is known".to_owned()))??;
+        Ok(newest.events.into_iter().map(EventDescription::from).collect())
+    }
+}

@@ -1,0 +1,34 @@
+//! Reads the events and findings of this replica, and records findings.
+
+use meridian_proto::{
+    admin::{ListEventsRequest, ListEventsResponse},
+    meta::{RecordFindings, RecordedFinding, command::Kind},
+};
+use meridian_topology::Feature;
+
+use super::{Control, ControlError};
+
+impl Control {
+    /// The events that this replica has applied. It needs no leader.
+    pub fn events(&self, request: &ListEventsRequest) -> ListEventsResponse {
+        self.shared.machine.with_journal(|journal| journal.list(request))
+    }
+
+    /// The findings that this replica has applied.
+    pub fn findings(&self) -> Vec<RecordedFinding> {
+        self.shared.machine.with_journal(|journal| journal.findings().to_vec())
+    }
+
+    /// Records the findings that hold, unless they are recorded already or the cluster's format keeps none.
+    ///
+    /// # Errors
+    /// As [`Control::propose`].
+    pub async fn record_findings(&self, record: RecordFindings) -> Result<(), ControlError> {
+        self.check_leads()?;
+        let is_kept = self.shared.machine.map().borrow().format.has(Feature::Journal);
+        if is_kept && self.shared.machine.with_journal(|journal| journal.differs_from(&record.findings)) {
+            self.propose(Kind::RecordFindings(record)).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,102 @@
+//! Names, mutes, findings and total memory limits among the other events, and the events that all of them leave.
+
+use meridian_proto::{
+    admin::ListEventsRequest,
+    meta::{self, EventKind, command::Kind},
+};
+use proptest::prelude::*;
+
+use super::{ClusterModel, NAMES};
+use crate::state::MetaState;
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum JournalEvent {
+    Name(u8),
+    /// Mutes a check for a database, or for all, for some seconds.
+    Mute(usize, u64),
+    /// The subjects of the findings, as bits.
+    Findings(u8),
+    /// The limits of a database, from a sender that may not know the total.
+    TotalMemory(usize, Option<u64>),
+}
+
+pub(super) fn event() -> impl Strategy<Value = JournalEvent> {
+    prop_oneof![
+        (0_u8..3).prop_map(JournalEvent::Name),
+        (0_usize..4, 0_u64..3).prop_map(|(name, seconds)| JournalEvent::Mute(name, seconds)),
+        (0_u8..8).prop_map(JournalEvent::Findings),
+        (1_usize..3, prop::option::of(0_u64..3))
+            .prop_map(|(name, bytes)| JournalEvent::TotalMemory(name, bytes)),
+    ]
+}
+
+/// Asserts that a command which creates or drops a database, or replaces a leader, has left its event.
+pub(super) fn check(before: &MetaState, after: &MetaState) {
+    let last_id = before.journal().list(&ListEventsRequest::default()).last_id;
+    let listed = after.journal().list(&ListEventsRequest { limit: 64, ..ListEventsRequest::default() });
+    let has = |kind| listed.events.iter().any(|event| event.id > last_id && event.kind() == kind);
+    let existing = |state: &MetaState| state.map().databases.values().filter(|one| !one.dropped).count();
+    assert_eq!(has(EventKind::DatabaseCreated), existing(after) > existing(before));
+    assert_eq!(has(EventKind::DatabaseDropped), existing(after) < existing(before));
+    let has_new_leader = after.map().shards.iter().any(|(id, new)| {
+        let old = before.map().shards.get(id).and_then(|old| old.leader_hint);
+        old.is_some() && new.leader_hint.is_some() && old != new.leader_hint
+    });
+    assert_eq!(has(EventKind::LeaderChanged), has_new_leader);
+}
+
+impl ClusterModel {
+    pub(super) fn happen_to_journal(&mut self, event: JournalEvent) {
+        match event {
+            JournalEvent::Name(length) => {
+                assert!(
+                    self.apply(Kind::SetClusterName(meta::SetClusterName {
+                        name: "n".repeat(length.into())
+                    }))
+                );
+            }
+            JournalEvent::Mute(name, seconds) => {
+                let database = NAMES.get(name).map(|name| (*name).to_owned());
+                let id = database.as_ref().and_then(|name| self.map().database_named(name)).map(|(id, _)| id);
+                let mute =
+                    meta::SetMute { check: "big_key".to_owned(), database, seconds, reason: String::new() };
+                if self.apply(Kind::SetMute(mute)) {
+                    let count = |at_ms| self.map().mutes_at(at_ms).filter(|mute| mute.database == id).count();
+                    assert_eq!(
+                        [count(self.time_ms), count(self.time_ms + seconds * 1000)],
+                        [usize::from(seconds > 0), 0]
+                    );
+                }
+            }
+            JournalEvent::Findings(bits) => {
+                let epoch = self.map().epoch;
+                let finding =
+                    |bit: u8| meta::RecordedFinding { subject: bit.to_string(), ..Default::default() };
+                let findings = (0..3).filter(|bit| (bits >> bit) & 1 == 1).map(finding).collect();
+                assert!(
+                    self.apply(Kind::RecordFindings(meta::RecordFindings { at_ms: self.time_ms, findings }))
+                );
+                assert_eq!(
+                    (self.state.journal().findings().len(), self.map().epoch),
+                    (bits.count_ones() as usize, epoch)
+                );
+            }
+            JournalEvent::TotalMemory(name, total_memory_bytes) => {
+                let total = |world: &ClusterModel| {
+                    world
+                        .map()
+                        .database_named(NAMES[name])
+                        .map(|(_, database)| database.limits.total_memory_bytes)
+                };
+                let expected = total_memory_bytes.or(total(self));
+                let limits = Some(meta::DatabaseLimits { total_memory_bytes, ..Default::default() });
+                if self.apply(Kind::SetDatabaseLimits(meta::SetDatabaseLimits {
+                    name: NAMES[name].to_owned(),
+                    limits,
+                })) {
+                    assert_eq!(total(self), expected);
+                }
+            }
+        }
+    }
+}

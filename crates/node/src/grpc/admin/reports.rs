@@ -1,0 +1,63 @@
+//! Handles the admin calls that report on a drain, the events, the audit log and the stored backups.
+
+use std::sync::Arc;
+
+use meridian_admin::ErrorKind;
+use meridian_audit::RecordFilter;
+use meridian_meta::plan;
+use meridian_proto::admin::{
+    BrowseBackupsRequest, BrowseBackupsResponse, ListEventsRequest, ListEventsResponse, PredictDrainRequest,
+    PredictDrainResponse, ReadAuditRequest, ReadAuditResponse,
+};
+use meridian_rt::blocking;
+use tonic::Status;
+
+use super::nodes::check_cluster;
+use crate::{member::Member, node::NodeProcess};
+
+/// The most audit records in a response.
+const RECORDS_MAX: u32 = 1000;
+
+pub(super) fn predict_drain(
+    member: &Member,
+    request: &PredictDrainRequest,
+) -> Result<PredictDrainResponse, Status> {
+    check_cluster(member, &request.cluster)?;
+    let warnings = Vec::from_iter(plan::loss_by_drain(&member.current_map.map(), &request.nodes));
+    Ok(PredictDrainResponse { warnings })
+}
+
+pub(super) fn events(member: &Member, request: &ListEventsRequest) -> Result<ListEventsResponse, Status> {
+    check_cluster(member, &request.cluster)?;
+    let control = member.control().ok_or_else(|| Status::unavailable("this node has no meta replica"))?;
+    Ok(control.events(request))
+}
+
+pub(super) async fn audit(
+    process: Arc<NodeProcess>,
+    member: &Member,
+    request: ReadAuditRequest,
+) -> Result<ReadAuditResponse, Status> {
+    check_cluster(member, &request.cluster)?;
+    let ReadAuditRequest { limit, before, database, user, .. } = request;
+    let filter = RecordFilter { limit: limit.min(RECORDS_MAX) as usize, before, database, user };
+    let records =
+        blocking::offload(move || process.options.audit.recent(&*process.options.disk, &filter)).await;
+    let records = records
+        .map_err(|error| Status::failed_precondition(format!("the audit log cannot be read: {error}")))?;
+    Ok(ReadAuditResponse { records })
+}
+
+pub(super) async fn backups(
+    member: &Member,
+    request: BrowseBackupsRequest,
+) -> Result<BrowseBackupsResponse, Status> {
+    check_cluster(member, &request.cluster)?;
+    let schedule = member.current_map.map().backups.schedule.clone();
+    let schedule = schedule
+        .ok_or_else(|| ErrorKind::NotFound.attach(Status::failed_precondition("no backups are scheduled")))?;
+    let browse = member.backup_browser.get().ok_or_else(|| Status::unavailable("this node is starting"))?;
+    browse(schedule, request)
+        .await
+        .map_err(|error| ErrorKind::NotApplied.attach(Status::failed_precondition(error)))
+}
