@@ -1,6 +1,8 @@
 //! `meridian doctor` finds each fault that is injected, and none in a healthy cluster.
 
+mod agreement;
 mod databases;
+mod healthy;
 mod machines;
 mod placement;
 mod way;
@@ -33,7 +35,7 @@ fn findings(report: &Json) -> &[Json] {
 }
 
 /// Runs `provoke` until a check has a finding about `subject`, and returns it.
-fn finds(
+pub(crate) fn finds(
     cluster: &Cluster,
     check: &str,
     subject: &str,

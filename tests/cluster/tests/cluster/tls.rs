@@ -329,6 +329,35 @@ fn tls_and_plaintext_clients_are_distinguished() {
 }
 
 #[test]
+fn a_drill_needs_no_port_without_tls() {
+    Setup::new(1).setting("drills = true").run(|cluster| {
+        let ours = Certificates::new(cluster, "ours")?;
+        let [_, tls, _] = addresses(cluster);
+        let own = tls.ip().to_string();
+        ours.make(cluster, &["node", &own])?;
+        cluster.node(0).stop(WITHIN)?;
+        cluster.node(0).set_environment(vec![
+            ("MERIDIAN_CLIENT_LISTEN", String::new()),
+            ("MERIDIAN_CLIENT_TLS_LISTEN", tls.to_string()),
+            ("MERIDIAN_TLS_CERT", ours.file(&format!("{own}/node.crt"))),
+            ("MERIDIAN_TLS_KEY", ours.file(&format!("{own}/node.key"))),
+        ]);
+        cluster.start_node(0)?;
+        let authority = ours.file("ca.crt");
+        meridian_testkit::until(WITHIN, "the port with TLS", || {
+            Client::connect_with_tls(tls, Path::new(&authority), WITHIN)
+                .is_ok_and(|mut client| client.call(&["GET", "key"]).is_ok())
+        })?;
+        let address = cluster.nodes()[0].listen().to_string();
+        let drill =
+            ["drill", "slow-disk", "--for", "500ms", "--expect", "rpo=0,errors=0", "--address", &address];
+        let said = complaint(cluster, &drill, &[])?;
+        ensure!(said.contains("--ca"), "{said}");
+        succeeds(&cluster.command(&[&drill[..], &["--ca", &authority]].concat())?).map(drop)
+    });
+}
+
+#[test]
 fn clients_may_have_to_show_a_certificate() {
     Setup::new(1).run(|cluster| {
         let ours = with_listeners(cluster, true)?;

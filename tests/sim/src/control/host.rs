@@ -64,6 +64,7 @@ async fn serve(world: &World, host: NodeId, node: &Node) -> Action {
     let member = node.member().await;
     world.note(format!("host {host} is node {}", member.id));
     comparisons::note_start(world, &member);
+    member.attach_monitor();
     world.members.lock().insert(host, Arc::clone(&member));
     if let Some(restores) = &world.restores {
         restores.attach(&member);

@@ -15,7 +15,8 @@ use meridian_proto::{
 use meridian_router::{Router, RouterOptions};
 use meridian_rt::net::Dialer;
 use meridian_topology::{
-    ClusterMap, DatabaseChange, Limits, Money, NodeId, NodeState, Placement, Prices, RegionEndpoints,
+    ClusterMap, DatabaseChange, Limits, Money, MuteChange, NodeId, NodeState, Placement, Prices,
+    RegionEndpoints,
 };
 use parking_lot::Mutex;
 use tokio::{
@@ -164,6 +165,7 @@ impl Operator {
                         self.router.admin().change_database(DatabaseChange::Prices(Some(prices))).await;
                     self.world.note(format!("the price is to be {number}: {outcome:?}"));
                 }
+                self.name_and_mute(&map, number).await;
             }
             Command::Drop(database) => {
                 if let Some(name) = self.names.remove(&database) {
@@ -176,6 +178,24 @@ impl Operator {
                 }
             }
         }
+    }
+
+    /// The consistency check also compares the replicas' names, mutes and events.
+    async fn name_and_mute(&self, map: &ClusterMap, number: usize) {
+        let database = map.databases.values().filter(|one| !one.dropped).last().map(|one| one.name.clone());
+        let mute = MuteChange {
+            check: "node_down".to_owned(),
+            database,
+            seconds: number as u64 + 1,
+            reason: String::new(),
+        };
+        let change = if number.is_multiple_of(2) {
+            DatabaseChange::Mute(mute)
+        } else {
+            DatabaseChange::ClusterName(format!("c{number}"))
+        };
+        let outcome = self.router.admin().change_database(change).await;
+        self.world.note(format!("the name or the mute {number}: {outcome:?}"));
     }
 
     async fn change(&mut self, name: String, change: DatabaseChange, state: Option<(Placement, u32)>) {

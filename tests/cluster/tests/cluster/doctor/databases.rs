@@ -34,13 +34,18 @@ fn memory_quotas_and_churn_are_found() {
         for _ in 0..320 {
             churn.client(cluster, 0)?.call(&["GET", "key"])?;
         }
-        finds(cluster, "evictions", "database cache", || fill(&mut cache))?;
+        fill(&mut cache)?;
         finds(cluster, "memory_pressure", "database full", || fill(&mut full))?;
         let burst = vec![vec!["GET", "key"]; 20];
         let throttled =
             finds(cluster, "throttled", "database eager", || Ok(eager.pipeline(&burst).map(drop)?))?;
         ensure!(evidence(&throttled).contains("5 commands per second"), "{throttled}");
         finds(cluster, "connection_churn", "database churn", || Ok(()))?;
+        let all = report(cluster, &[])?;
+        ensure!(
+            findings(&all).iter().all(|one| one["database"] != "cache"),
+            "a cache is meant to evict: {all}"
+        );
         cluster.client(0)?.call(&["CONFIG", "SET", "maxmemory", "1mb"])?;
         finds(cluster, "memory_pressure", "node 1", || Ok(()))?;
 
@@ -76,12 +81,14 @@ fn hot_keys_big_keys_and_slow_commands_are_found() {
         let script = "redis.call('SET', KEYS[1], 1) local n = 0 for i = 1, 2e7 do n = n + i end return 1";
         finds(cluster, "slow_commands", "database shop", || {
             // A script that exhausts its budget has occupied the shard as well.
-            Ok(client.pipeline(&[vec!["EVAL", script, "1", "key"]]).map(drop)?)
+            Ok(client.pipeline(&[vec!["EVAL", script, "1", "key"], vec!["SET", "victim", "1"]]).map(drop)?)
         })?;
-        meridian_testkit::until(crate::WITHIN, "the script in the slow log", || {
+        meridian_testkit::until(crate::WITHIN, "the script at the top of the slow log", || {
             let log = meridian(cluster, 0, &["slowlog", "--db", "shop"]);
             log.is_ok_and(|log| {
-                log.lines().any(|line| line.contains("node 1") && line.contains("EVAL redis.call"))
+                log.lines()
+                    .nth(1)
+                    .is_some_and(|first| first.contains("node 1") && first.contains("EVAL redis.call"))
             })
         })?;
         meridian_testkit::until(crate::WITHIN, "the end of the deleted key's finding", || {

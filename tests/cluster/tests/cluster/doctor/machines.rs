@@ -2,8 +2,8 @@
 
 use std::{path::Path, process::Command, sync::Arc, time::Duration};
 
-use anyhow::{Result, ensure};
-use meridian_testkit::{Load, LoadOptions, Network, Setup, SlowSync, WallClock, within};
+use anyhow::{Context, Result, ensure};
+use meridian_testkit::{Cluster, Load, LoadOptions, Network, Setup, SlowSync, WallClock, within};
 use serde_json::Value as Json;
 
 use super::{evidence, finds};
@@ -48,11 +48,14 @@ fn a_slow_disk_a_wrong_clock_and_a_lost_node_are_found() -> Result<()> {
         db(cluster, &["create", "shop"])?;
         let mut tenant = Application::new(cluster, "shop")?.client(cluster, 0)?;
         cluster.node(2).kill();
-        finds(cluster, "node_down", "node", || Ok(()))?;
-        finds(cluster, "reduced_redundancy", "shard 1", || Ok(()))?;
+        let lost = finds(cluster, "node_down", "node", || Ok(()))?;
+        ensure!(evidence(&lost).contains("shard"), "{lost}");
         cluster.node(1).kill();
-        let down = finds(cluster, "shard_down", "shard meta", || Ok(()))?;
-        ensure!(down["severity"] == "critical", "{down}");
+        within(WITHIN, "the lost quorum", || {
+            let down = finds(cluster, "node_down", "node", || Ok(())).ok()?;
+            (down["severity"] == "critical" && evidence(&down).contains("no leader in shards meta"))
+                .then_some(())
+        })?;
         within(WITHIN, "the tenant's finding", || {
             let said = format!("{:?}", tenant.call(&["LATENCY", "DOCTOR"]));
             (said.contains("critical: shard_down, database shop") && !said.contains("node ")).then_some(())
@@ -80,7 +83,7 @@ fn a_lossy_link_and_an_open_administration_port_are_found() -> Result<()> {
         return crate::clients::missing("nft");
     }
     Setup::new(3).network(&network).run(|cluster| {
-        let open = finds(cluster, "open_admin_port", "node 2", || Ok(()))?;
+        let open = finds(cluster, "open_admin_port", "nodes 1, 2, 3", || Ok(()))?;
         ensure!(open["severity"] == "critical", "{open}");
         let leader = cluster.leaders()?[1];
         let follower = (leader + 1) % 3;
@@ -96,4 +99,49 @@ fn a_lossy_link_and_an_open_administration_port_are_found() -> Result<()> {
         load.stop().map(drop)
     });
     Ok(())
+}
+
+/// Runs `test` on three nodes and a fourth, whose disk it can make hang.
+fn with_a_fourth_node(test: impl FnOnce(&mut Cluster, &SlowSync) -> Result<()>) -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let slow = SlowSync::new(folder.path())?;
+    Setup::new(3).shards(1).run(|cluster| {
+        let fourth = cluster.add_stopped_node("local");
+        cluster.node(fourth).set_environment(slow.environment());
+        cluster.start_node(fourth)?;
+        cluster.wait_ready()?;
+        test(cluster, &slow)
+    });
+    Ok(())
+}
+
+#[test]
+fn a_hung_disk_of_a_follower_is_the_first_finding() -> Result<()> {
+    with_a_fourth_node(|cluster, slow| {
+        meridian(cluster, 0, &["node", "drain", "3"])?;
+        slow.set(10 * WITHIN)?;
+        let mut client = cluster.client(0)?;
+        let stalled = finds(cluster, "disk_stalled", "node 4", || {
+            drop(client.call(&["INCR", "n"]));
+            Ok(())
+        })?;
+        let all = super::report(cluster, &[])?;
+        ensure!(all["findings"][0]["id"] == stalled["id"] && stalled["databases"][0] == "default", "{all}");
+        ensure!(meridian(cluster, 0, &["status"])?.contains("disk stalled"));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_drain_gives_up_a_node_whose_disk_hangs() -> Result<()> {
+    with_a_fourth_node(|cluster, slow| {
+        slow.set(10 * WITHIN)?;
+        let blocked =
+            meridian(cluster, 0, &["node", "drain", "3"]).err().context("a drain onto a hung disk")?;
+        ensure!(blocked.to_string().contains("disk"), "{blocked}");
+        finds(cluster, "disk_stalled", "node 4", || Ok(()))?;
+        cluster.add_node("local")?;
+        within(WITHIN, "the drain", || meridian(cluster, 0, &["node", "drain", "3"]).ok())?;
+        write(&mut cluster.client(0)?, "key", 1)
+    })
 }

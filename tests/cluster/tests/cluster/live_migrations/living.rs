@@ -50,6 +50,7 @@ fn a_source_that_restarts_empty_does_not_empty_its_copy_unasked() -> Result<()> 
             migration.await_failure("may have lost its data")?;
             migration.start()?;
             migration.await_failure("may have lost its data")?;
+            crate::doctor::finds(cluster, "migration_stalled", "database", || Ok(()))?;
             ensure!(migration.client()?.call(&["DBSIZE"])?.as_integer() >= Some(100));
             migration.more.push("--resync".to_owned());
             migration.restart()?;
