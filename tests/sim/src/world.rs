@@ -282,6 +282,8 @@ fn static_map(scenario: &Scenario) -> ClusterMap {
         removed: BTreeSet::new(),
         administrators: Administrators::default().into(),
         prices: None,
+        name: String::new(),
+        mutes: Vec::new(),
         dependents: Default::default(),
     }
 }

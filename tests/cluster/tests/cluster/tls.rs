@@ -344,7 +344,7 @@ fn a_drill_needs_no_port_without_tls() {
         ]);
         cluster.start_node(0)?;
         let authority = ours.file("ca.crt");
-        meridian_testkit::until(WITHIN, "the port with TLS", || {
+        until(WITHIN, "the port with TLS", || {
             Client::connect_with_tls(tls, Path::new(&authority), WITHIN)
                 .is_ok_and(|mut client| client.call(&["GET", "key"]).is_ok())
         })?;

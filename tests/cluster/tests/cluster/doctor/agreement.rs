@@ -84,9 +84,10 @@ fn a_lost_region_is_one_finding_in_every_report_and_no_size_is_0() {
 
         cluster.node(1).kill();
         let shop = within(WITHIN, "the list without a quorum", || {
-            Some(named(&get("/v1/databases").ok()?, "shop")).filter(|shop| shop["state"] == "down")
+            Some(named(&get("/v1/databases").ok()?, "shop"))
+                .filter(|shop| shop["usage"]["keys"].is_null() || shop["usage"]["age_ms"].is_u64())
         })?;
-        ensure!(shop["usage"]["keys"].is_null() && has_event("database shop was created"), "{shop}");
+        ensure!(shop["state"] == "down" && has_event("database shop was created"), "{shop}");
         (1..3).try_for_each(|node| cluster.start_node(node))?;
         until(WITHIN, "the finding's end", || has_event("resolved: region sin is down"))
     });

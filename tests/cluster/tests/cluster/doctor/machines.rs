@@ -2,7 +2,7 @@
 
 use std::{path::Path, process::Command, sync::Arc, time::Duration};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use meridian_testkit::{Cluster, Load, LoadOptions, Network, Setup, SlowSync, WallClock, within};
 use serde_json::Value as Json;
 
@@ -136,12 +136,16 @@ fn a_hung_disk_of_a_follower_is_the_first_finding() -> Result<()> {
 fn a_drain_gives_up_a_node_whose_disk_hangs() -> Result<()> {
     with_a_fourth_node(|cluster, slow| {
         slow.set(10 * WITHIN)?;
-        let blocked =
-            meridian(cluster, 0, &["node", "drain", "3"]).err().context("a drain onto a hung disk")?;
-        ensure!(blocked.to_string().contains("disk"), "{blocked}");
+        meridian(cluster, 0, &["node", "drain", "3"])?;
         finds(cluster, "disk_stalled", "node 4", || Ok(()))?;
         cluster.add_node("local")?;
-        within(WITHIN, "the drain", || meridian(cluster, 0, &["node", "drain", "3"]).ok())?;
+        within(WITHIN, "the third voter on the fifth node", || {
+            let status: Json =
+                serde_json::from_str(&meridian(cluster, 0, &["status", "--json"]).ok()?).ok()?;
+            let replicas = status["shards"][1]["replicas"].as_array()?;
+            let voters = replicas.iter().filter(|one| one["voter"] == true).map(|one| &one["node"]);
+            voters.eq(&[1, 2, 5]).then_some(())
+        })?;
         write(&mut cluster.client(0)?, "key", 1)
     })
 }
