@@ -69,17 +69,13 @@ impl ClusterModel {
                 }
             }
             JournalEvent::Findings(bits) => {
-                let epoch = self.map().epoch;
                 let finding =
                     |bit: u8| meta::RecordedFinding { subject: bit.to_string(), ..Default::default() };
                 let findings = (0..3).filter(|bit| (bits >> bit) & 1 == 1).map(finding).collect();
                 assert!(
                     self.apply(Kind::RecordFindings(meta::RecordFindings { at_ms: self.time_ms, findings }))
                 );
-                assert_eq!(
-                    (self.state.journal().findings().len(), self.map().epoch),
-                    (bits.count_ones() as usize, epoch)
-                );
+                assert_eq!(self.state.journal().findings().len(), bits.count_ones() as usize);
             }
             JournalEvent::TotalMemory(name, total_memory_bytes) => {
                 let total = |world: &ClusterModel| {

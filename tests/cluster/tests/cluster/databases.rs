@@ -458,8 +458,9 @@ fn databases_are_managed_over_http_as_the_document_says() {
             for method in methods.as_object().context("no methods")?.keys().filter(|method| *method == "get")
             {
                 let (status, answer) = ask(&method.to_uppercase(), &path, "")?;
-                let is_unset =
-                    ["/v1/prices", "/v1/databases/one/backups", "/v1/jobs/nobody"].contains(&&*path);
+                let is_unset = ["/v1/prices", "/v1/databases/one/backups", "/v1/jobs/nobody"]
+                    .contains(&&*path)
+                    || path.starts_with("/v1/backups/");
                 ensure!(status == if is_unset { 404 } else { 200 }, "{path}: {status} {answer}");
             }
         }

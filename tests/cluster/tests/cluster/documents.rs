@@ -35,6 +35,7 @@ const LOCAL_WALK: &[&str] = &[
     "docs/operate/export.md",
     "docs/operate/consistency-checks.md",
     "docs/operate/doctor.md",
+    "docs/operate/events.md",
     "docs/operate/usage.md",
     // Leaves a backup schedule behind.
     "docs/troubleshoot/deleted-data.md",

@@ -186,6 +186,9 @@ fn boards_and_alerts_ask_for_series_that_a_cluster_has() {
                     "1mb",
                     "--budget",
                     "5",
+                    // Without backups, this is a finding.
+                    "--rpo",
+                    "1s",
                     "--address",
                     &cluster.nodes()[0].listen().to_string()
                 ])?

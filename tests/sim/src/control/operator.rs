@@ -182,8 +182,7 @@ impl Operator {
 
     /// The consistency check also compares the replicas' names, mutes and events.
     async fn name_and_mute(&self, map: &ClusterMap, number: usize) {
-        let database =
-            map.databases.values().filter(|one| !one.dropped).next_back().map(|one| one.name.clone());
+        let database = map.databases.values().rfind(|one| !one.dropped).map(|one| one.name.clone());
         let mute = MuteChange {
             check: "node_down".to_owned(),
             database,
