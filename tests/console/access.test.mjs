@@ -8,6 +8,10 @@ const tenant = await createDatabase("tenant");
 await createDatabase("neighbour");
 await tenant.run("SET", "greeting", "hello");
 
+/** The buttons that do more than show or copy something. */
+const changes = (page) =>
+  page.locator("main button:not([aria-pressed])").filter({ hasNotText: /Copy|Refresh|Show|more$/ });
+
 test("the URL of `meridian dev` opens the cluster, and its token leaves the address bar", async (t) => {
   const page = await openUrl(t, devUrl.href);
   await sees(page, "3 of 3");
@@ -20,12 +24,6 @@ test("the URL of `meridian dev` opens the cluster, and its token leaves the addr
   ]);
   await page.getByLabel("meta: leader").waitFor();
   await sees(page.getByLabel("Round trips"), /\d ms/);
-
-  await page.route("**/v1/cluster", (route) => route.fulfill({ status: 503, json: { error: "ERR no leader" } }));
-  await sees(page, "This data is stale");
-  await sees(page, "3 of 3");
-  await page.unrouteAll();
-  await sees(page, /^Live$/);
 });
 
 test("the page comes with a strict Content-Security-Policy", async () => {
@@ -47,14 +45,15 @@ test("a tenant signs in by keyboard, and sees only its own database", async (t) 
 
   const refused = [];
   page.on("response", (response) => response.status() === 403 && refused.push(response.url()));
-  for (const name of ["activity", "findings", "backups", "usage", "databases"]) {
+  for (const name of ["activity", "backups", "usage", "databases"]) {
     const answered = page.waitForResponse(name === "databases" ? /databases\/tenant$/ : new RegExp(`tenant/${name}`));
     await page.goto(consoleUrl(`#/${name}/neighbour`));
     await answered;
   }
   await sees(page, "Read consistency");
   assert.deepEqual(refused, []);
-  assert.equal(await page.getByRole("main").getByRole("button").count(), 0);
+  await button(page, "ioredis").waitFor();
+  assert.equal(await changes(page).count(), 0);
 
   // A link with another token must not replace the login.
   await page.goto("about:blank");
@@ -71,7 +70,7 @@ test("a read-only token opens keys by name, and is signed out when it is revoked
   assert.deepEqual(await pagesOf(page), ["Data browser"]);
   await field(page, "Key name").fill("greeting");
   await page.keyboard.press("Enter");
-  await field(page, "Keys").getByRole("button").click();
+  await field(page, "Keys").getByRole("link").click();
   assert.equal(await field(page, "Value").inputValue(), "hello");
   assert.equal(await field(page, "Value").isEditable(), false);
   assert.equal(await page.getByRole("button", { name: /Save|Delete|Create|Rename/ }).count(), 0);
@@ -86,7 +85,13 @@ test("the role view can change nothing, and has no data browser", async (t) => {
   const page = await open(t, token, "databases/tenant");
   await row(page, "read-only").first().waitFor();
   assert.ok(!(await pagesOf(page)).includes("Data browser"));
-  assert.equal(await page.getByRole("main").getByRole("button").count(), 0);
+  assert.ok(!(await pagesOf(page)).includes("Audit log"));
+  for (const route of ["databases/tenant", "nodes/1", "backups/tenant", "findings", "settings"]) {
+    await page.goto(consoleUrl(`#/${route}`));
+    await page.locator("main .card").first().waitFor();
+    await page.locator(".loading").first().waitFor({ state: "detached" });
+    assert.deepEqual(await changes(page).allInnerTexts(), [], route);
+  }
   assert.equal((await send(token, "DELETE", "/v1/databases/tenant")).status, 403);
 });
 

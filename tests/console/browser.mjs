@@ -18,7 +18,7 @@ export async function openUrl(test, url) {
   const faults = [];
   page.on("pageerror", (error) => faults.push(error.message));
   page.on("dialog", (dialog) => faults.push(`dialog: ${dialog.message()}`) && dialog.dismiss());
-  page.on("request", (request) => new URL(request.url()).origin === devUrl.origin || faults.push(request.url()));
+  page.on("request", (request) => new URL(request.url()).origin === new URL(url).origin || faults.push(request.url()));
   await page.exposeFunction("reportViolation", (directive) => faults.push(`violates ${directive}`));
   await page.addInitScript(() =>
     addEventListener("securitypolicyviolation", (event) => reportViolation(event.violatedDirective)),
@@ -44,14 +44,17 @@ export const button = (scope, name) => scope.getByRole("button", { name, exact: 
 export const field = (scope, label) => scope.getByLabel(label, { exact: true });
 export const row = (scope, text) => scope.getByRole("row").filter({ hasText: text });
 export const sees = (scope, text) => scope.getByText(text).first().waitFor();
-export const pagesOf = (page) => page.getByRole("navigation").getByRole("link").allInnerTexts();
+export const follow = (scope, name) => scope.getByRole("link", { name, exact: true }).first().click();
+export const tile = (page, name) => page.getByRole("group", { name, exact: true });
+export const status = (page) => page.getByRole("region", { name: "Status" });
+export const pagesOf = (page) => page.getByRole("navigation").locator("a > span:first-of-type").allInnerTexts();
 
 /** Fills in the open dialog, submits it, and waits until it has closed. */
 export async function submit(page, action, values = {}) {
   const dialog = page.getByRole("dialog").filter({ has: button(page, action) });
   for (const [label, value] of Object.entries(values)) await field(dialog, label).fill(value);
-  await button(dialog, action).press("Enter");
-  await dialog.waitFor({ state: "detached" });
+  await button(dialog, action).and(page.locator(":enabled")).press("Enter");
+  await dialog.waitFor({ state: "detached" }).catch(async () => assert.fail(`still open: ${await dialog.innerText()}`));
 }
 
 export const confirm = (page, action, database) => submit(page, action, { "Name of the database": database });

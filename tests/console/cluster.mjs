@@ -1,10 +1,17 @@
 // The cluster under test, reached without the console: to prepare data, and to see what the console has really done.
 import assert from "node:assert/strict";
-import { execFile } from "node:child_process";
+import { execFile, spawn } from "node:child_process";
+import { once } from "node:events";
+import { realpathSync } from "node:fs";
+import { resolve } from "node:path";
+import { createInterface } from "node:readline";
 import { setTimeout } from "node:timers/promises";
 import { promisify } from "node:util";
 
 const { CONSOLE_URL, NODE_ADDRESS, BINARY } = process.env;
+
+/** scripts/setup installs the clients for Python beside those for Node.js. */
+export const python = resolve(realpathSync("node_modules"), "../../python/bin/python");
 
 export const devUrl = new URL(CONSOLE_URL);
 export const devToken = decodeURIComponent(devUrl.hash.replace("#token=", ""));
@@ -51,6 +58,19 @@ export async function meridian(...words) {
   // The caller's MERIDIAN_ variables must not reach the command.
   const { stdout } = await promisify(execFile)(BINARY, [...words, "--address", NODE_ADDRESS], { env: {} });
   return stdout.trim();
+}
+
+/** Starts another cluster for the length of a test, and returns the URL of its console. */
+export async function startDev(test, ...options) {
+  const words = ["dev", "--port", "0", "--http-port", "0", "--cluster-port", "0", ...options];
+  const dev = spawn(BINARY, words, { env: {}, stdio: ["ignore", "pipe", "inherit"] });
+  const exited = once(dev, "exit");
+  test.after(() => dev.kill() && exited);
+  for await (const line of createInterface(dev.stdout)) {
+    const [, url] = /^ +console +(\S+)/.exec(line) ?? [];
+    if (url) return new URL(url);
+  }
+  assert.fail("`meridian dev` has printed no URL");
 }
 
 export const roleToken = (name, role) => meridian("admin", "token", "create", name, "--role", role);

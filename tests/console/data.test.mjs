@@ -18,7 +18,7 @@ const listed = (page) => field(page, "Keys").locator(".code").allTextContents();
 async function openKey(page, name) {
   await search(page, name);
   await eventually(async () => assert.deepEqual(await listed(page), [name]));
-  await field(page, "Keys").getByRole("button").press("Enter");
+  await field(page, "Keys").getByRole("link").press("Enter");
   await page.getByRole("heading", { name }).waitFor();
 }
 
@@ -81,7 +81,7 @@ test("every type of collection is created and edited", async (t) => {
       await row(page, Object.values(edit)[0]).waitFor();
     }
     await button(row(page, "one"), "Delete").press("Enter");
-    await confirm(page, "Delete", "collections");
+    await submit(page, "Delete");
     await row(page, "one").waitFor({ state: "detached" });
     assert.deepEqual(await run(...read), expected, kind);
     assert.ok((await run("TTL", "k")) > 900, kind);
@@ -211,4 +211,55 @@ test("the command line quotes as redis-cli does, and asks before it flushes", as
   assert.equal(await run("DBSIZE"), 1);
   await confirm(page, "Run", "commands");
   assert.equal(await run("DBSIZE"), 0);
+});
+
+test("JSON in a string is formatted, and saved without the indentation", async (t) => {
+  const { page, run } = await browse(t, "formatted");
+  await run("SET", "user", '{"id":9007199254740993,"name":"A, {b}"}', "EX", 7200);
+  await openKey(page, "user");
+  await sees(field(page, "Keys"), /^(2 h|1 h 59 min)$/);
+  const text = await field(page, "Value").inputValue();
+  assert.equal(text, '{\n  "id": 9007199254740993,\n  "name": "A, {b}"\n}');
+  await field(page, "Value").fill("{");
+  await button(page, "Save").click();
+  await sees(page, "This is not a JSON object");
+  await saveValue(page, text.replace("A,", "C ,"));
+  assert.equal(await run("GET", "user"), '{"id":9007199254740993,"name":"C , {b}"}');
+  assert.ok((await run("TTL", "user")) > 7000);
+  await button(page, "Raw").click();
+  await saveValue(page, "plain");
+  assert.equal(await run("GET", "user"), "plain");
+});
+
+test("the tree groups keys by prefix, and a key has a URL", async (t) => {
+  const { page, run } = await browse(t, "tree");
+  const odd = "a b&c=d#?%+/é";
+  await run("EVAL", "for i = 1, 60 do redis.call('SET', 'job[1]:' .. i, i) end", 0);
+  await run("MSET", `user:1:${odd}`, "found", "user:1:name", "x", "user:2:name", "x", "top", "x");
+  await button(page, "Tree").click();
+  const tree = field(page, "Prefixes");
+  await button(tree, "user: 3 keys").click();
+  await tree.getByRole("link", { name: "2:name" }).waitFor();
+  await button(tree, "1: 2 keys").click();
+  await tree.getByRole("link", { name: odd }).click();
+  assert.equal(await field(page, "Value").inputValue(), "found");
+  await button(tree, "job[1]: 60 keys").click();
+  await button(tree, "10 more: show as a list").click();
+  await sees(field(page, "Keys"), /^job\[1\]:\d+$/);
+  await page.reload();
+  assert.equal(await field(page, "Value").inputValue(), "found");
+});
+
+test("deleting by pattern removes the keys of the preview, and no others", async (t) => {
+  const { page, run } = await browse(t, "pattern");
+  await run("EVAL", "for i = 1, 450 do redis.call('SET', 'old:' .. i, i) end", 0);
+  await run("SET", Buffer.from("old:\xff", "latin1"), "binary");
+  await run("SET", "kept", "x");
+  await button(page, "Delete by pattern").click();
+  await field(page, "Pattern").fill("old:*");
+  await sees(field(page, "Preview"), /^451 keys match$/);
+  assert.ok(await button(page, "Delete 451 keys").isDisabled());
+  await run("SET", "old:later", "x");
+  await confirm(page, "Delete 451 keys", "pattern");
+  assert.deepEqual((await run("KEYS", "*")).sort(), ["kept", "old:later"]);
 });

@@ -1,7 +1,9 @@
 import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
 import { test } from "node:test";
-import { button, confirm, field, open, row, sees, submit } from "./browser.mjs";
-import { api, client, createDatabase, devToken, send } from "./cluster.mjs";
+import { promisify } from "node:util";
+import { button, confirm, field, open, row, sees, submit, tile } from "./browser.mjs";
+import { api, client, createDatabase, devToken, python, send } from "./cluster.mjs";
 
 test("a database is created, altered and dropped", async (t) => {
   const project = "<b>web</b>";
@@ -18,7 +20,7 @@ test("a database is created, altered and dropped", async (t) => {
   await button(page, "Create").click();
   await page.getByRole("dialog").locator("footer").getByRole("alert").waitFor();
   await submit(page, "Create", { Name: "shop", Project: project });
-  const [, token] = /^full: (\S+)/m.exec(await field(page, "Credentials").inputValue());
+  const [, token] = /^KV_REST_API_TOKEN="(.+)"$/m.exec(await field(page, "Code").inputValue());
   assert.equal(await client(token).run("SET", "a", "1"), "OK");
   await button(page, "Done").click();
 
@@ -32,7 +34,7 @@ test("a database is created, altered and dropped", async (t) => {
   await submit(page, "Save", { Memory: "64 MB", "Monthly budget": "12.5" });
   const { limits } = await api("GET", "databases/shop");
   assert.deepEqual(
-    [limits.memory_bytes, limits.eviction, limits.budget, limits.connections],
+    [limits.total_memory_bytes, limits.eviction, limits.budget, limits.connections],
     [64 << 20, "allkeys-lru", 12.5, 77],
   );
 
@@ -57,7 +59,7 @@ test("tokens are created and revoked, and the .env block is copied", async (t) =
   await page.keyboard.press("Escape");
 
   await button(page, "Create .env").click();
-  await button(page, "Copy").click();
+  await button(page.getByRole("dialog"), "Copy").click();
   await sees(page, "Copied");
   const [, token] = /^KV_REST_API_TOKEN="(.+)"$/m.exec(await page.evaluate(() => navigator.clipboard.readText()));
   await client(token).run("SET", "a", "1");
@@ -68,4 +70,30 @@ test("tokens are created and revoked, and the .env block is copied", async (t) =
   await confirm(page, "Revoke", "blog");
   await row(page, "reports").waitFor({ state: "detached" });
   await assert.rejects(reader.run("GET", "a"));
+});
+
+test("a new database comes with code that runs as it is", async (t) => {
+  const page = await open(t, devToken, "databases");
+  await button(page, "Create database").click();
+  await submit(page, "Create", { Name: "first" });
+  const node = ["node", "--input-type=module", "--eval"];
+  const programs = { "@vercel/kv": node, Upstash: node, ioredis: node, "redis-cli": ["sh", "-c"] };
+  const [, token] = /^KV_REST_API_TOKEN="(.+)"$/m.exec(await field(page, "Code").inputValue());
+  for (const [title, [program, ...words]] of Object.entries({ ...programs, "redis-py": [python, "-c"] })) {
+    await button(page, title).click();
+    const { stdout } = await promisify(execFile)(program, [...words, await field(page, "Code").inputValue()]);
+    assert.match(stdout, /hello\n$/, title);
+    assert.equal(await client(token).run("DEL", "greeting"), 1, title);
+  }
+  assert.equal((await api("GET", "databases/first/tokens")).length, 2);
+});
+
+test("the memory of a spread database is compared with the limit of all its shards", async (t) => {
+  await createDatabase("wide", { limits: { memory_bytes: 1 << 20 }, placement: { spread: 2 } });
+  const page = await open(t, devToken, "databases/wide");
+  await sees(tile(page, "Memory"), "Limit 2 MB");
+  await button(page, "Alter").click();
+  await submit(page, "Save", { Memory: "3M", "Memory per shard": "" });
+  await sees(tile(page, "Memory"), "Limit 2.86 MB");
+  assert.equal((await api("GET", "databases/wide")).memory_limit_bytes, 3_000_000);
 });

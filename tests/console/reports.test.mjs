@@ -1,10 +1,9 @@
-// The pages that report on the cluster: activity, findings, usage and backups.
+// The pages that report on the cluster: activity, findings and usage.
 import assert from "node:assert/strict";
-import { mkdtemp, readFile } from "node:fs/promises";
-import { resolve } from "node:path";
+import { readFile } from "node:fs/promises";
 import { test } from "node:test";
-import { button, field, open, row, sees, submit } from "./browser.mjs";
-import { api, createDatabase, devToken, eventually, meridian } from "./cluster.mjs";
+import { button, field, follow, open, row, sees, status, submit } from "./browser.mjs";
+import { api, createDatabase, devToken, eventually } from "./cluster.mjs";
 
 // Measurements take some seconds to arrive, so the load runs before the first test of the suite.
 const busy = await createDatabase("busy", { project: "metered" });
@@ -25,16 +24,41 @@ test("activity has charts, the slow log and big keys", async (t) => {
   await button(page, "Dark theme").click();
   assert.notEqual(await background(), light);
   await button(page, "Light theme").click();
+
+  await follow(field(page, "Big keys"), "<i>big</i>");
+  await button(page, "Create a token and browse").click();
+  await page.getByRole("heading", { name: "<i>big</i>" }).waitFor();
 });
 
-test("the findings are those of the API", async (t) => {
-  const page = await open(t, devToken);
-  const answered = page.waitForResponse(/v1\/findings/);
-  await page.getByRole("link", { name: "Findings" }).click();
-  const { findings } = await (await answered).json();
-  if (findings.length === 0) await sees(page, "No findings");
-  for (const { subject, severity } of findings)
-    await sees(page.getByRole("article").filter({ hasText: subject }), severity);
+test("a full database has a finding, which is muted, and charts with its limit and its errors", async (t) => {
+  const full = await createDatabase("full", { limits: { total_memory_bytes: 100_000 } });
+  await full.run("SET", "filler", "x".repeat(150_000));
+  const page = await open(t, devToken, "findings/full");
+  const finding = await eventually(async () => {
+    await assert.rejects(full.run("SET", "more", "x"), /OOM/);
+    const { findings } = await api("GET", "findings");
+    const found = findings.find(({ database, severity }) => database === "full" && severity === "critical");
+    assert.ok(found);
+    return found;
+  });
+  const article = page.getByRole("article").filter({ has: page.getByText(finding.check, { exact: true }) });
+  await sees(article, "Critical");
+  await sees(status(page), "Critical");
+  await button(article, "Mute").click();
+  await field(page, "For").selectOption("An hour");
+  await submit(page, "Mute", { Reason: "<b>known</b>" });
+  await sees(article, "Muted until");
+  const [{ check, database }] = await api("GET", "mutes");
+  assert.deepEqual([check, database], [finding.check, "full"]);
+  await button(row(page, "<b>known</b>"), "Unmute").click();
+  await button(article, "Mute").waitFor();
+  assert.deepEqual(await api("GET", "mutes"), []);
+
+  await follow(page, "Activity");
+  await sees(page.getByRole("region", { name: "Memory" }), /Limit 97\.7 KB/);
+  await sees(page.getByRole("region", { name: "Commands by name" }), "SET");
+  await sees(page.getByRole("region", { name: "Errors by code" }), "OOM");
+  await api("DELETE", "databases/full");
 });
 
 test("usage is grouped by project, gets a cost from the price list, and is downloaded", async (t) => {
@@ -47,15 +71,4 @@ test("usage is grouped by project, gets a cost from the price list, and is downl
   const download = page.waitForEvent("download");
   await button(page, "Download CSV").click();
   assert.match(await readFile(await (await download).path(), "utf8"), /busy/);
-});
-
-test("backups show the range of times that can be restored", async (t) => {
-  const page = await open(t, devToken, "backups");
-  await sees(page, "No backups are scheduled");
-  const folder = resolve(await mkdtemp("backups-"));
-  await meridian("backup", "schedule", folder, "--every", "24h", "--keep", "7d", "--archive", "1d");
-  await eventually(async () => assert.ok((await api("GET", "databases/busy/backups")).restorable_ms));
-  await page.reload();
-  await sees(page, folder);
-  await sees(row(page, "busy"), /UTC to .* UTC/);
 });

@@ -4,9 +4,11 @@ import { readdir } from "node:fs/promises";
 import { after, describe } from "node:test";
 import { browser } from "./browser.mjs";
 
-/** It disturbs the cluster, so nothing runs beside it. */
-const FAILOVER = "failover.test.mjs";
-const files = (await readdir(import.meta.dirname)).filter((file) => file.endsWith(".test.mjs") && file !== FAILOVER);
+/** These change or disturb the whole cluster, so they run alone, in this order. */
+const ALONE = ["settings.test.mjs", "faults.test.mjs"];
+const files = (await readdir(import.meta.dirname)).filter(
+  (file) => file.endsWith(".test.mjs") && !ALONE.includes(file),
+);
 
 describe("the console", () => {
   after(() => browser.close());
@@ -14,5 +16,7 @@ describe("the console", () => {
   describe("of a healthy cluster", { concurrency: 4 }, async () => {
     for (const file of files.sort().reverse()) await import(`./${file}`);
   });
-  describe("during a drill", () => import(`./${FAILOVER}`));
+  describe("of a cluster that changes", async () => {
+    for (const file of ALONE) await import(`./${file}`);
+  });
 });

@@ -1,7 +1,7 @@
 import { AccountContext } from "./api/account";
 import { login } from "./login";
 import { LoginPage, UnreachablePage } from "./pages/login";
-import { Shell } from "./shell";
+import { Shell } from "./shell/shell";
 import { useStore } from "./store";
 import { Loading } from "./ui/states";
 

@@ -1,7 +1,9 @@
 // Who is signed in. The token is in sessionStorage and never in a cookie, so no other site can make use of it.
 import { revokeGrants } from "./api/grants";
-import { ApiError, messageOf, request, rejectedToken } from "./api/http";
+import { ApiError, messageOf, rejectedToken } from "./api/http";
+import { request } from "./api/routes";
 import type { Session } from "./api/types";
+import { chosenDatabase } from "./route";
 import { Store } from "./store";
 
 export type Login =
@@ -18,7 +20,7 @@ export const login = new Store<Login>({ state: "checking" });
 let offered: string | null = null;
 
 export async function signIn(token: string) {
-  const session = await request<Session>(token, "GET", "v1/session");
+  const session = await request(token, "GET /v1/session", {});
   sessionStorage.setItem(STORAGE_KEY, token);
   login.set({ state: "in", token, session });
 }
@@ -29,6 +31,7 @@ export async function signOut() {
 }
 
 function forget(reason?: string) {
+  chosenDatabase.set(null);
   sessionStorage.clear();
   login.set({ state: "out", reason });
 }

@@ -2,7 +2,7 @@
 import { createContext } from "preact";
 import { useContext } from "preact/hooks";
 import { usePoll } from "../ui/hooks";
-import { request } from "./http";
+import { type Inputs, request, type Route } from "./routes";
 import type { Session } from "./types";
 
 export interface Account {
@@ -18,13 +18,13 @@ export function useAccount() {
     token,
     session,
     isAdmin: session.role === "admin",
-    isTenant: session.role === null,
-    call: <T = void>(method: string, path: string, body?: unknown) => request<T>(token, method, path, body),
+    isTenant: session.role == null,
+    call: <R extends Route>(route: R, inputs: Inputs<R>) => request(token, route, inputs),
   };
 }
 
 /** Reads a resource, and again after each `intervalMs`. */
-export function useResource<T>(path: string, intervalMs?: number) {
+export function useResource<R extends Route & `GET ${string}`>(route: R, inputs: Inputs<R>, intervalMs?: number) {
   const { call } = useAccount();
-  return usePoll(() => call<T>("GET", path), [path], intervalMs);
+  return usePoll(() => call(route, inputs), [route, JSON.stringify(inputs)], intervalMs);
 }

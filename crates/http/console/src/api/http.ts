@@ -46,21 +46,8 @@ async function errorText(response: Response): Promise<string> {
   return body?.error?.replace(/^ERR /, "") ?? `The server answered with status ${response.status}.`;
 }
 
-export async function request<T>(token: string, method: string, path: string, body?: unknown): Promise<T> {
-  const response = await send(token, method, path, body);
-  return (response.status === 204 ? undefined : await response.json()) as T;
-}
-
 /** For `catch`: turns a 404 into null. */
 export function absent(error: unknown): null {
   if (error instanceof ApiError && error.status === 404) return null;
   throw error;
 }
-
-/** The path of a resource of one database, or of the whole cluster. */
-export function scoped(database: string | null, resource: string): string {
-  return database === null ? `v1/${resource}` : `${databasePath(database)}/${resource}`;
-}
-
-export const databasePath = (name: string) => `v1/databases/${encodeURIComponent(name)}`;
-export const tokenPath = (database: string, id: string) => scoped(database, `tokens/${encodeURIComponent(id)}`);

@@ -10,7 +10,7 @@ const threeDigits = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 })
 const short = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 
 export const count = (value: Maybe) => (value == null ? DASH : whole.format(value));
-export const plural = (value: number, one: string, many = `${one}s`) => `${count(value)} ${value === 1 ? one : many}`;
+export const plural = (value: Maybe, one: string, many = `${one}s`) => `${count(value)} ${value === 1 ? one : many}`;
 export const percent = (share: Maybe) => (share == null ? DASH : `${decimal(share * 100)}%`);
 
 export function decimal(value: Maybe): string {
@@ -34,9 +34,12 @@ export function exactBytes(value: number): string {
   return `${value / 1024 ** unit} ${UNITS[unit]}`;
 }
 
+/** As in redis.conf and on the command line, "MB" is 1024² bytes and "M" a million. */
 export function parseBytes(text: string): number | null {
-  const match = /^(\d+(?:\.\d+)?)\s*(?:([KMGTP])I?)?B?$/.exec(text.trim().toUpperCase());
-  return match ? Math.round(Number(match[1]) * 1024 ** UNITS.indexOf(`${match[2] ?? ""}B`)) : null;
+  const match = /^(\d+(?:\.\d+)?)\s*(?:B|([KMGTP])(I?B?))?$/.exec(text.trim().toUpperCase());
+  if (!match) return null;
+  const [, amount, prefix = "", binary] = match;
+  return Math.round(Number(amount) * (binary ? 1024 : 1000) ** UNITS.indexOf(`${prefix}B`));
 }
 
 export function milliseconds(value: Maybe): string {
@@ -60,8 +63,26 @@ export function duration(ms: Maybe): string {
   return shown.map(([amount, unit]) => `${count(amount)} ${unit}`).join(" ");
 }
 
+const SECONDS = { d: 86_400, h: 3600, min: 60, s: 1 };
+
+/** A duration that `parseSeconds` reads back exactly. */
+export function exactSeconds(seconds: number): string {
+  const [unit, size] = Object.entries(SECONDS).find(([, size]) => seconds % size === 0) ?? ["s", 1];
+  return `${seconds / size} ${unit}`;
+}
+
+/** A bare "m" is refused, because it could mean minutes or months. */
+export function parseSeconds(text: string): number | null {
+  const match = /^(\d{1,9})\s*(d|h|min|s)$/.exec(text.trim());
+  return match ? Number(match[1]) * SECONDS[match[2] as keyof typeof SECONDS] : null;
+}
+
+/** The sum is unknown if one of its terms is. */
+export const sum = (values: Maybe[]) =>
+  values.reduce<number | null>((total, value) => (total === null || value == null ? null : total + value), 0);
+
 /** The currency is the operator's own word, and need not be an ISO code. */
-export function money(value: Maybe, currency: string | null): string {
+export function money(value: Maybe, currency: string | null | undefined): string {
   if (value == null) return DASH;
   const digits = value > 0 && value < 0.1 ? 4 : 2;
   const amount = value.toLocaleString("en", { minimumFractionDigits: 2, maximumFractionDigits: digits });

@@ -2,14 +2,27 @@
 import { HIDDEN } from "./bytes";
 
 const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|\{\}|\[\]|[{}[\],:]/g;
+/** Without a limit, the indentation of nested brackets would grow with the square of their number. */
+const INDENTS_MAX = 16;
 
 const toEscapes = (text: string) =>
   text.replace(/[^]/g, (unit) => `\\u${unit.charCodeAt(0).toString(16).padStart(4, "0")}`);
 
+/** An object or an array without the spaces between its tokens, or null for any other text. */
+export function compactJson(text: string): string | null {
+  if (!/^\s*[{[]/.test(text)) return null;
+  try {
+    JSON.parse(text);
+  } catch {
+    return null;
+  }
+  return text.replace(/("[^"\\]*(?:\\.[^"\\]*)*")|\s+/g, "$1");
+}
+
 /** Indents compact JSON, and escapes its hidden characters. */
 export function indentJson(compact: string): string {
   let depth = 0;
-  const lineBreak = () => `\n${"  ".repeat(depth)}`;
+  const lineBreak = () => `\n${"  ".repeat(Math.min(depth, INDENTS_MAX))}`;
   return compact.replace(TOKEN, (token) => {
     if (token === "{" || token === "[") {
       depth++;

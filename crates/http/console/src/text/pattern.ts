@@ -11,6 +11,9 @@ export function toPattern(text: string): Bytes {
   return concat(parts);
 }
 
+/** The pattern for all names that begin with an escaped text. */
+export const prefixPattern = (prefix: string) => `${prefix.replace(/[*?[]/g, "\\$&")}*`;
+
 export const hasWildcard = (text: string) => splitEscapes(text).some((part, at) => at % 2 === 0 && /[*?[]/.test(part));
 
 /** The key whose name is `text`, if that can be a name. */

@@ -9,6 +9,8 @@ export interface Series {
   label: string;
   /** A null is a gap. */
   values: (number | null)[];
+  /** Draws it dashed. */
+  isLimit?: boolean;
 }
 
 interface Props {
@@ -72,7 +74,9 @@ function options(element: HTMLElement, latest: () => Props, onCursor: (at: numbe
     ],
     series: [
       {},
-      ...series.map((_, at): uPlot.Series => {
+      ...series.map(({ isLimit }, at): uPlot.Series => {
+        if (isLimit)
+          return { stroke: color("--bad"), width: 1.25, dash: [6, 4], spanGaps: true, points: { show: false } };
         const stroke = color(`--series-${at}`);
         if (daily)
           return { fill: stroke, width: 0, points: { show: false }, paths: uPlot.paths.bars!({ size: [0.7] }) };
@@ -105,7 +109,7 @@ export function Chart(props: Props) {
       observer.disconnect();
       created.destroy();
     };
-  }, [useStore(theme), label]);
+  }, [useStore(theme), label, series.map(({ label }) => label).join("\n")]);
   useLayoutEffect(() => plot.current?.setData(data()), [times, series]);
 
   const at = cursor ?? times.length - 1;
@@ -113,9 +117,10 @@ export function Chart(props: Props) {
   return (
     <figure class="chart">
       <figcaption class="legend">
-        {series.map(({ label, values }, index) => (
+        {series.map(({ label, values, isLimit }, index) => (
           <span>
-            <i class={`swatch series-${index}`} /> {label} <strong>{format(values[at] ?? null)}</strong>
+            <i class={isLimit ? "swatch limit" : `swatch series-${index}`} /> {label}{" "}
+            <strong>{format(values[at] ?? null)}</strong>
           </span>
         ))}
         {time !== undefined && <span class="time">{daily ? day(time) : `${clock(time * 1000)} UTC`}</span>}

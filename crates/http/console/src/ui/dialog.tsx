@@ -32,13 +32,13 @@ interface FormProps extends Props {
   action: string;
   danger?: boolean;
   disabled?: boolean;
-  /** The dialog closes if this succeeds, and shows the error if it fails. */
+  /** The dialog closes if this succeeds, unless it returns "stay", and shows the error if it fails. */
   onSubmit: () => Promise<unknown>;
 }
 
 export function FormDialog({ action, danger, disabled, onSubmit, children, ...dialog }: FormProps) {
   const { run, isBusy, error } = useAction();
-  const submit = () => run(async () => disabled || onSubmit().then(dialog.onClose));
+  const submit = () => run(async () => disabled || (await onSubmit()) === "stay" || dialog.onClose());
   return (
     <Dialog {...dialog}>
       <Form onSubmit={submit}>

@@ -98,12 +98,13 @@ export function Checkbox(props: { label: string; checked: boolean; onChange: (ch
   );
 }
 
-export function Segments({
-  label,
-  value,
-  onChange,
-  options,
-}: Control & { options: readonly (readonly [string, string])[] }) {
+export function Segments<Value extends string>(props: {
+  label: string;
+  value: Value;
+  onChange: (value: Value) => void;
+  options: readonly (readonly [Value, string])[];
+}) {
+  const { label, value, onChange, options } = props;
   return (
     <div class="segments" role="group" aria-label={label}>
       {options.map(([option, title]) => (
@@ -133,4 +134,11 @@ export function readNumber(label: string, text: string, kind: "whole" | "decimal
   const form = kind === "whole" ? /^\d{0,15}$/ : /^(\d*|\d*\.\d+)(e-\d+)?$/;
   if (!form.test(text.trim())) throw new Error(`${label} must be a ${kind} number, without separators.`);
   return Number(text);
+}
+
+/** The fields that were edited. Sending only these does not undo another administrator's change. */
+export function changed<T extends object>(before: T, after: T): Partial<T> {
+  const differs = ([field, value]: [string, unknown]) =>
+    JSON.stringify(value) !== JSON.stringify(before[field as keyof T]);
+  return Object.fromEntries(Object.entries(after).filter(differs)) as Partial<T>;
 }

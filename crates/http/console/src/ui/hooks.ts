@@ -6,6 +6,8 @@ export interface Poll<T> {
   /** The last result. It stays when a later attempt fails. */
   data: T | undefined;
   error: string | undefined;
+  /** When `data` arrived, by `Date.now()`. Only polls that repeat have it. */
+  received: { atMs: number; intervalMs: number } | undefined;
   reload: () => void;
 }
 
@@ -13,10 +15,11 @@ export interface Poll<T> {
  * Loads whenever `inputs` change, and again `intervalMs` after each attempt began, while the tab is visible.
  * A new `version` also loads, but keeps the old data on screen meanwhile.
  */
-export function usePoll<T>(load: () => Promise<T>, inputs: unknown[], intervalMs?: number, version?: number): Poll<T> {
+export function usePoll<T>(load: () => Promise<T>, inputs: unknown[], intervalMs?: number, version?: unknown): Poll<T> {
   const subject = useMemo(() => ({}), inputs);
-  const [state, setState] = useState<{ subject?: object; data?: T; error?: string }>({});
+  const [state, setState] = useState<{ subject?: object; data?: T; atMs?: number; error?: string }>({});
   const [reloads, setReloads] = useState(0);
+  const reload = () => setReloads((old) => old + 1);
 
   useEffect(() => {
     let isCurrent = true;
@@ -26,11 +29,11 @@ export function usePoll<T>(load: () => Promise<T>, inputs: unknown[], intervalMs
       try {
         if (isFirst || !document.hidden) {
           const data = await load();
-          if (isCurrent) setState({ subject, data });
+          if (isCurrent) setState({ subject, data, atMs: Date.now() });
         }
       } catch (failure) {
         const error = messageOf(failure);
-        if (isCurrent) setState((old) => ({ subject, data: old.subject === subject ? old.data : undefined, error }));
+        if (isCurrent) setState((old) => ({ ...(old.subject === subject && old), subject, error }));
       }
       if (!isCurrent || intervalMs === undefined) return;
       const pause = Math.max(intervalMs / 4, began + intervalMs - performance.now());
@@ -43,8 +46,31 @@ export function usePoll<T>(load: () => Promise<T>, inputs: unknown[], intervalMs
     };
   }, [subject, reloads, intervalMs, version]);
 
-  const { data, error } = state.subject === subject ? state : {};
-  return { data, error, reload: () => setReloads((old) => old + 1) };
+  useEffect(() => {
+    if (intervalMs === undefined) return;
+    const resume = () => document.hidden || reload();
+    document.addEventListener("visibilitychange", resume);
+    return () => document.removeEventListener("visibilitychange", resume);
+  }, [intervalMs]);
+
+  const { data, atMs, error } = state.subject === subject ? state : {};
+  return { data, error, reload, received: atMs && intervalMs ? { atMs, intervalMs } : undefined };
+}
+
+/** How long an answer may be overdue. A server that hangs gives no error until the request times out. */
+const OVERDUE_MS = 6000;
+
+/** The age of a poll's data in milliseconds, while its last attempt has failed or the next one is overdue. */
+export function useStaleness({ error, received }: Poll<unknown>): number | undefined {
+  const [, setTick] = useState(0);
+  const ageMs = received ? Date.now() - received.atMs : 0;
+  const dueInMs = received && (error === undefined ? received.intervalMs + OVERDUE_MS - ageMs : 0);
+  useEffect(() => {
+    if (dueInMs === undefined) return;
+    const timer = setTimeout(() => setTick((old) => old + 1), Math.max(1000, dueInMs));
+    return () => clearTimeout(timer);
+  });
+  return dueInMs !== undefined && dueInMs <= 0 ? Math.max(1000, ageMs) : undefined;
 }
 
 /** Runs what a user has asked for, one request at a time. */

@@ -6,6 +6,11 @@ const PATHS = {
   activity: "M2 12h4l3-8 6 16 3-8h4",
   backups: "M3 4h18v5H3zM5 9v11h14V9M10 13h4",
   usage: "M5 20v-8M12 20V4M19 20V9",
+  events: "M3 12a9 9 0 1 0 18 0a9 9 0 1 0-18 0M12 7v5l3 2",
+  audit: "M5 3h14v18H5zM9 8h6M9 12h6M9 16h3",
+  settings: "M4 7h9M17 7h3M4 17h3M11 17h9M13 7a2 2 0 1 0 4 0a2 2 0 1 0-4 0M7 17a2 2 0 1 0 4 0a2 2 0 1 0-4 0",
+  menu: "M4 6h16M4 12h16M4 18h16",
+  next: "M9 6l6 6-6 6",
   light:
     "M8 12a4 4 0 1 0 8 0a4 4 0 1 0-8 0M12 2v2M12 20v2M2 12h2M20 12h2M5 5l1.5 1.5M17.5 17.5L19 19M5 19l1.5-1.5M17.5 6.5L19 5",
   dark: "M20 14.5A8.5 8.5 0 1 1 9.5 4 7 7 0 0 0 20 14.5z",

@@ -11,12 +11,15 @@ interface Section {
   children?: ComponentChildren;
 }
 
-export function Page({ title, note, actions, children }: Section) {
+export function Page({ title, state, note, actions, children }: Section & { state?: ComponentChildren }) {
   return (
     <>
       <header class="page-header">
         <div>
-          <h1>{title}</h1>
+          <div class="actions">
+            <h1>{title}</h1>
+            {state}
+          </div>
           {note && <p class="muted">{note}</p>}
         </div>
         <div class="actions">{actions}</div>
@@ -42,7 +45,17 @@ export function Card({ title, note, actions, children }: Section) {
   );
 }
 
-export function Tile({ label, value, note, tone }: { label: string; value: string; note?: string; tone?: Tone }) {
+export function Tile({
+  label,
+  value,
+  note,
+  tone,
+}: {
+  label: string;
+  value: string;
+  note?: ComponentChildren;
+  tone?: Tone;
+}) {
   return (
     <div class="tile" role="group" aria-label={label}>
       <span class="muted">{label}</span>
@@ -56,9 +69,9 @@ export function Badge({ tone = "neutral", children }: { tone?: Tone; children: C
   return <span class={`badge ${tone}`}>{children}</span>;
 }
 
-export function Facts({ facts }: { facts: Record<string, ComponentChildren> }) {
+export function Facts({ facts, wide }: { facts: Record<string, ComponentChildren>; wide?: boolean }) {
   return (
-    <dl class="facts">
+    <dl class={wide ? "facts wide" : "facts"}>
       {Object.entries(facts).map(([name, value]) => (
         <div key={name}>
           <dt>{name}</dt>
@@ -69,12 +82,11 @@ export function Facts({ facts }: { facts: Record<string, ComponentChildren> }) {
   );
 }
 
-/** How much of a limit is used. */
+/** How much of a limit is used. It has one colour: a full cache is healthy, and only findings say otherwise. */
 export function Meter({ share, label }: { share: number; label: string }) {
-  const tone = share >= 1 ? "bad" : share >= 0.8 ? "warning" : "info";
   const percent = Math.min(100, Math.round(share * 100));
   return (
-    <span class={`meter ${tone}`} role="meter" aria-label={label} aria-valuenow={percent}>
+    <span class="meter info" role="meter" aria-label={label} aria-valuenow={percent}>
       <span style={{ width: `${percent}%` }} />
     </span>
   );

@@ -1,7 +1,6 @@
 // Which database a page is about. A tenant has no choice.
 import { useAccount, useResource } from "../api/account";
-import type { Database } from "../api/types";
-import { navigate } from "../route";
+import { chosenDatabase, navigate } from "../route";
 import { type Option, SelectField } from "./fields";
 
 interface Props {
@@ -12,14 +11,18 @@ interface Props {
 }
 
 function Picker({ page, database, single }: Props) {
-  const names = useResource<Database[]>("v1/databases").data?.map(({ name }) => name) ?? [];
+  const names = useResource("GET /v1/databases", {}).data?.map(({ name }) => name) ?? [];
   const options: Option[] = database === null || names.includes(database) ? names : [database, ...names];
+  function choose(name: string) {
+    chosenDatabase.set(name || null);
+    navigate(page, name);
+  }
   return (
     <SelectField
       label="Database"
       value={database ?? ""}
       options={single ? options : [["", "All databases"], ...options]}
-      onChange={(name) => navigate(page, name)}
+      onChange={choose}
     />
   );
 }

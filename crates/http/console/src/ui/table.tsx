@@ -3,8 +3,8 @@ import type { ComponentChildren } from "preact";
 export interface Column<Row> {
   title: string;
   cell: (row: Row) => ComponentChildren;
-  /** `number` is right-aligned, `code` holds keys and values, and `buttons` hides the title. */
-  kind?: "number" | "code" | "buttons";
+  /** `number` is right-aligned, `code` holds keys and values, `text` needs room, and `buttons` hides the title. */
+  kind?: "number" | "code" | "text" | "buttons";
 }
 
 export interface Group<Row> {
@@ -20,12 +20,17 @@ interface Props<Row> {
   groups?: Group<Row>[];
   /** Identifies a row with buttons, so that the focus stays with it when other rows come or go. */
   rowKey?: (row: Row) => string;
+  /** Its columns fit side by side on any screen. */
+  isCompact?: boolean;
 }
 
-export function Table<Row>({ label, columns, rows = [], groups = [{ rows }], rowKey }: Props<Row>) {
+/** On a narrow screen, a table with more columns shows each row as a block. */
+const COLUMNS_SIDE_BY_SIDE = 3;
+
+export function Table<Row>({ label, columns, rows = [], groups = [{ rows }], rowKey, isCompact }: Props<Row>) {
   const shown = columns.filter((column) => column !== false);
   return (
-    <div class="table">
+    <div class={shown.length > COLUMNS_SIDE_BY_SIDE && !isCompact ? "table stacks" : "table"}>
       <table aria-label={label}>
         <thead>
           <tr>
@@ -47,8 +52,10 @@ export function Table<Row>({ label, columns, rows = [], groups = [{ rows }], row
             )}
             {group.rows.map((row) => (
               <tr key={rowKey?.(row)}>
-                {shown.map(({ cell, kind }) => (
-                  <td class={kind}>{cell(row)}</td>
+                {shown.map(({ title, cell, kind }) => (
+                  <td class={kind} data-title={title}>
+                    <div>{cell(row)}</div>
+                  </td>
                 ))}
               </tr>
             ))}

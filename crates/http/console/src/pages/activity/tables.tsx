@@ -1,20 +1,27 @@
 import { useState } from "preact/hooks";
 import type { Activity, KeyReference } from "../../api/types";
 import { fromBase64, preview, visible } from "../../text/bytes";
-import { bytes, compact, count, dateTime, milliseconds, percent } from "../../text/format";
+import { bytes, compact, count, DASH, dateTime, milliseconds, percent } from "../../text/format";
 import { Card } from "../../ui/layout";
+import { DatabaseLink, KeyLink } from "../../ui/links";
 import { Empty } from "../../ui/states";
 import { type Column, Table } from "../../ui/table";
 
 const SLOW_ROWS_FIRST = 10;
 const KEYS_HIDDEN = "This token may not see keys or arguments.";
 
-const KEY: Column<KeyReference> = {
-  title: "Key",
-  kind: "code",
-  cell: ({ key_base64 }) => (key_base64 === null ? <span class="muted">hidden</span> : preview(fromBase64(key_base64))),
+function keyCell({ database, key_base64, number }: KeyReference & { number?: number }) {
+  if (key_base64 == null) return <span class="muted">hidden</span>;
+  const name = fromBase64(key_base64);
+  // The data browser opens only the numbered database 0.
+  return number ? <>{preview(name)}</> : <KeyLink database={database} name={name} />;
+}
+
+const KEY: Column<KeyReference> = { title: "Key", kind: "code", cell: keyCell };
+const DATABASE: Column<{ database: string }> = {
+  title: "Database",
+  cell: ({ database }) => <DatabaseLink name={database} />,
 };
-const DATABASE: Column<{ database: string }> = { title: "Database", cell: ({ database }) => database };
 
 export function SlowLog({ activity: { slow_log, shows_keys } }: { activity: Activity }) {
   const [showsAll, setShowsAll] = useState(false);
@@ -24,7 +31,7 @@ export function SlowLog({ activity: { slow_log, shows_keys } }: { activity: Acti
     </button>
   );
   return (
-    <Card title="Slow log" note={!shows_keys && KEYS_HIDDEN} actions={toggle}>
+    <Card title="Slow log" note={`Longest execution first. ${shows_keys ? "" : KEYS_HIDDEN}`} actions={toggle}>
       {slow_log.length === 0 ? (
         <Empty title="No slow commands" />
       ) : (
@@ -33,7 +40,12 @@ export function SlowLog({ activity: { slow_log, shows_keys } }: { activity: Acti
           rows={showsAll ? slow_log : slow_log.slice(0, SLOW_ROWS_FIRST)}
           columns={[
             { title: "Time", cell: ({ time_ms }) => <span class="nowrap">{dateTime(time_ms)}</span> },
-            { title: "Duration", kind: "number", cell: ({ duration_us }) => milliseconds(duration_us / 1000) },
+            {
+              title: "Executed",
+              kind: "number",
+              cell: ({ execution_us }) => (execution_us == null ? DASH : milliseconds(execution_us / 1000)),
+            },
+            { title: "Waited", kind: "number", cell: ({ duration_us }) => milliseconds(duration_us / 1000) },
             DATABASE,
             {
               title: "Command",
@@ -81,7 +93,14 @@ export function BigKeys({ activity: { big_keys } }: { activity: Activity }) {
           rows={big_keys}
           columns={[
             KEY,
-            { title: "Database", cell: ({ database, number }) => (number ? `${database} (${number})` : database) },
+            {
+              title: "Database",
+              cell: ({ database, number }) => (
+                <>
+                  <DatabaseLink name={database} /> {number > 0 && `(${number})`}
+                </>
+              ),
+            },
             { title: "Type", cell: (key) => key.type },
             { title: "Elements", kind: "number", cell: (key) => count(key.elements) },
             { title: "Size", kind: "number", cell: (key) => bytes(key.bytes) },

@@ -2,6 +2,7 @@
 import type { NodeLoad } from "../../api/types";
 import { visible } from "../../text/bytes";
 import { bytes, compact, count, DASH, milliseconds } from "../../text/format";
+import { NodeLink } from "../../ui/links";
 import { Table } from "../../ui/table";
 
 const PHASES = ["queue", "sync", "replication", "apply"] as const;
@@ -10,7 +11,7 @@ const total = ({ write_ms }: NodeLoad) => (write_ms ? PHASES.reduce((sum, phase)
 
 function WriteSplit({ node, longest }: { node: NodeLoad; longest: number }) {
   const split = node.write_ms;
-  if (!split) return <span class="muted">{node.up ? "Leads no writes" : "Does not answer"}</span>;
+  if (!split) return <span class="muted">{node.up ? "No recent writes as a leader" : "Does not answer"}</span>;
   return (
     <div class="split">
       <div class="bar" aria-hidden="true">
@@ -44,7 +45,7 @@ export function NodeLoads({ nodes }: { nodes: NodeLoad[] }) {
           title: "Node",
           cell: ({ node, region }) => (
             <span class="nowrap">
-              <strong>{node}</strong> <span class="muted">{visible(region)}</span>
+              <NodeLink id={node} /> <span class="muted">{visible(region)}</span>
             </span>
           ),
         },
@@ -52,7 +53,11 @@ export function NodeLoads({ nodes }: { nodes: NodeLoad[] }) {
         { title: "Clients", kind: "number", cell: ifUp((node) => count(node.clients)) },
         { title: "Data", kind: "number", cell: ifUp(memory) },
         { title: "Write latency", kind: "number", cell: (node) => (node.write_ms ? milliseconds(total(node)) : DASH) },
-        { title: "Where a write spends its time", cell: (node) => <WriteSplit node={node} longest={longest} /> },
+        {
+          title: "Where a write spends its time",
+          kind: "text",
+          cell: (node) => <WriteSplit node={node} longest={longest} />,
+        },
       ]}
     />
   );

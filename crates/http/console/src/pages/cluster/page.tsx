@@ -1,37 +1,40 @@
 import { useResource } from "../../api/account";
+import { problems, useHealth } from "../../api/health";
 import type { Cluster, Load } from "../../api/types";
+import { link } from "../../route";
 import { visible } from "../../text/bytes";
-import { bytes, compact, count, plural } from "../../text/format";
-import { Badge, Card, Page, Tile, type Tone } from "../../ui/layout";
+import { bytes, compact, count, plural, sum } from "../../text/format";
+import { Card, Page, Tile } from "../../ui/layout";
+import { DatabaseLink } from "../../ui/links";
 import { Prose } from "../../ui/prose";
 import { Loaded, Notice } from "../../ui/states";
-import { Changes } from "./changes";
+import { useVerdict } from "../../ui/status";
+import { FindingNotices } from "../findings/summary";
+import { RecentEvents } from "../history/events";
 import { NodeLoads } from "./load";
 import { Shards } from "./shards";
 import { Topology } from "./topology";
 
 const INTERVAL_MS = 1000;
 
-function health({ nodes, shards, blockers }: Cluster): { value: string; note: string; tone: Tone } {
-  const down = shards.filter(({ state }) => state === "down").length;
-  const short = shards.filter(({ state }) => state !== "ok").length;
-  const degraded = (note: string) => ({ value: "Degraded", note, tone: "warning" as const });
-  if (down > 0) return { value: "Unavailable", note: `${plural(down, "shard")} without a leader`, tone: "bad" };
-  if (shards.some(({ state }) => state === "diverged"))
-    return { value: "Diverged", note: "Replicas differ", tone: "bad" };
-  if (short > 0) return degraded(`${plural(short, "shard")} with reduced redundancy`);
-  if (nodes.some(({ up }) => !up)) return degraded("A node does not answer");
-  if (blockers?.length) return degraded(plural(blockers.length, "blocker"));
-  return { value: "Healthy", note: "Every shard has all its copies", tone: "good" };
+function State() {
+  const { title, tone } = useVerdict();
+  const report = useHealth().data;
+  const note = report && title !== "Unknown" && (
+    <a href={link("findings")}>
+      {report.healthy ? "No action is needed" : plural(problems(report.findings).length, "finding")}
+    </a>
+  );
+  return <Tile label="State" value={title} tone={tone} note={note} />;
 }
 
-function Summary({ cluster, load }: { cluster: Cluster; load?: Load }) {
-  const { nodes } = cluster;
-  const sum = (field: "commands_per_second" | "clients" | "memory_bytes" | "keys") =>
-    load?.databases.reduce((total, database) => total + database[field], 0);
+function Summary({ cluster: { nodes }, load }: { cluster: Cluster; load?: Load }) {
+  const total = (field: "commands_per_second" | "clients" | "memory_bytes" | "keys") =>
+    load?.databases.length ? sum(load.databases.map((database) => database[field])) : null;
+  const [clients, keys] = [total("clients"), total("keys")];
   return (
     <div class="tiles">
-      <Tile label="State" {...health(cluster)} />
+      <State />
       <Tile
         label="Nodes up"
         value={`${nodes.filter(({ up }) => up).length} of ${nodes.length}`}
@@ -39,33 +42,26 @@ function Summary({ cluster, load }: { cluster: Cluster; load?: Load }) {
       />
       <Tile
         label="Commands per second"
-        value={compact(sum("commands_per_second"))}
-        note={plural(Math.round(sum("clients") ?? 0), "client")}
+        value={compact(total("commands_per_second"))}
+        note={clients === null ? "Unknown" : plural(Math.round(clients), "client")}
       />
-      <Tile label="Data" value={bytes(sum("memory_bytes"))} note={plural(Math.round(sum("keys") ?? 0), "key")} />
+      <Tile
+        label="Data"
+        value={bytes(total("memory_bytes"))}
+        note={keys === null ? "Unknown" : plural(Math.round(keys), "key")}
+      />
     </div>
   );
 }
 
-function Notices({ cluster: { blockers, migrations } }: { cluster: Cluster }) {
+function Migrations({ cluster: { migrations } }: { cluster: Cluster }) {
   return (
     <>
-      {blockers?.map(({ text, remedy }) => (
-        <Notice tone="warning">
-          <span>
-            <strong>Blocker: </strong>
-            <Prose text={text} />
-            <small>
-              <Prose text={remedy} />
-            </small>
-          </span>
-        </Notice>
-      ))}
       {migrations.map(({ database, source, step, copied_keys, source_keys, problem }) => (
-        <Notice tone={problem ? "warning" : "info"}>
+        <Notice tone="info">
           <span>
-            <strong>Migration of {database}: </strong>
-            {step}, {count(copied_keys)} of {plural(source_keys, "key")} from {visible(source)}
+            Migration of <DatabaseLink name={database} />: {step}, {count(copied_keys)} of {plural(source_keys, "key")}{" "}
+            from {visible(source)}
             {problem && (
               <small>
                 <Prose text={problem} />
@@ -79,24 +75,22 @@ function Notices({ cluster: { blockers, migrations } }: { cluster: Cluster }) {
 }
 
 export function ClusterPage() {
-  const poll = useResource<Cluster>("v1/cluster", INTERVAL_MS);
-  const load = useResource<Load>("v1/load", INTERVAL_MS);
-  const live = poll.error ? <Badge tone="warning">Reconnecting</Badge> : poll.data && <Badge tone="good">Live</Badge>;
+  const poll = useResource("GET /v1/cluster", {}, INTERVAL_MS);
+  const load = useResource("GET /v1/load", {}, INTERVAL_MS);
   return (
-    <Page title="Cluster" actions={live}>
+    <Page title="Cluster">
       <Loaded poll={poll}>
         {(cluster) => (
           <>
-            <Summary cluster={cluster} load={load.data} />
+            <Summary cluster={cluster} load={load.error === undefined ? load.data : undefined} />
+            <FindingNotices />
+            <Migrations cluster={cluster} />
             <Topology cluster={cluster} />
-            <Notices cluster={cluster} />
             <Card title="Load" note={load.data && `Averages over ${load.data.seconds} seconds`}>
               <Loaded poll={load}>{({ nodes }) => <NodeLoads nodes={nodes} />}</Loaded>
             </Card>
-            <div class="columns wide-first">
-              <Shards shards={cluster.shards} />
-              <Changes cluster={cluster} />
-            </div>
+            <Shards shards={cluster.shards} />
+            <RecentEvents />
           </>
         )}
       </Loaded>

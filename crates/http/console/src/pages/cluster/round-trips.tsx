@@ -1,5 +1,6 @@
 // Brackets above the row of regions, one for each pair, with its round-trip time.
 import type { Cluster } from "../../api/types";
+import { visible } from "../../text/bytes";
 import { milliseconds } from "../../text/format";
 
 const LANE_HEIGHT = 24;
@@ -51,8 +52,8 @@ export function RoundTrips({ cluster, regions }: { cluster: Cluster; regions: st
         return (
           <li class={ms === undefined ? "unknown" : undefined} style={style}>
             <span>
-              <span class="unseen">
-                {regions[from]} to {regions[to]}:{" "}
+              <span class="pair">
+                {visible(regions[from]!)} to {visible(regions[to]!)}:{" "}
               </span>
               {ms === undefined ? "not measured" : milliseconds(ms)}
             </span>

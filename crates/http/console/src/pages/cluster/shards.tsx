@@ -1,21 +1,9 @@
 import type { Shard } from "../../api/types";
-import { count, DASH } from "../../text/format";
-import { Badge, Card, type Tone } from "../../ui/layout";
+import { count } from "../../text/format";
+import { Card } from "../../ui/layout";
+import { Links, NodeLink, ShardLink } from "../../ui/links";
+import { ShardState } from "../../ui/status";
 import { Table } from "../../ui/table";
-
-const STATES: Record<Shard["state"], [Tone, string]> = {
-  ok: ["good", "OK"],
-  few_copies: ["warning", "Too few copies"],
-  few_regions: ["warning", "Too few regions"],
-  down: ["bad", "No leader"],
-  diverged: ["bad", "Diverged"],
-};
-const NAMES_MAX = 4;
-
-function databases({ databases }: Shard): string {
-  const more = databases.length > NAMES_MAX ? ` and ${count(databases.length - NAMES_MAX)} more` : "";
-  return databases.slice(0, NAMES_MAX).join(", ") + more || DASH;
-}
 
 function largestLag({ replicas }: Shard): number | null {
   const lags = replicas.flatMap(({ lag }) => lag ?? []);
@@ -28,11 +16,12 @@ export function Shards({ shards }: { shards: Shard[] }) {
       <Table
         label="Shards"
         rows={shards}
+        rowKey={({ name }) => name}
         columns={[
-          { title: "Shard", cell: ({ name }) => <strong>{name}</strong> },
-          { title: "State", cell: ({ state }) => <Badge tone={STATES[state][0]}>{STATES[state][1]}</Badge> },
-          { title: "Leader", cell: ({ leader }) => (leader === null ? DASH : `node\u00a0${leader}`) },
-          { title: "Databases", cell: databases },
+          { title: "Shard", cell: ({ id }) => <ShardLink id={id} /> },
+          { title: "State", cell: (shard) => <ShardState of={shard} /> },
+          { title: "Leader", cell: ({ leader }) => <NodeLink id={leader} /> },
+          { title: "Databases", cell: ({ databases }) => <Links databases={databases} /> },
           { title: "Copies", kind: "number", cell: (shard) => `${shard.copies} of ${shard.copies_wanted}` },
           { title: "Lag", kind: "number", cell: (shard) => count(largestLag(shard)) },
           { title: "Keys", kind: "number", cell: ({ keys }) => count(keys) },

@@ -1,34 +1,35 @@
 // The picture of the cluster: regions side by side, their nodes, and the replicas on each node.
 import type { Cluster, ClusterNode, Replica, Shard } from "../../api/types";
+import { link } from "../../route";
 import { visible } from "../../text/bytes";
-import { compact, duration, plural } from "../../text/format";
+import { compact, plural } from "../../text/format";
 import { Icon } from "../../ui/icon";
-import { Badge, Card } from "../../ui/layout";
+import { Card } from "../../ui/layout";
+import { NodeLink } from "../../ui/links";
+import { NodeState } from "../../ui/status";
+import { roleOf } from "./replicas";
 import { RoundTrips } from "./round-trips";
 
-const REGION_WIDTH_MIN = 220;
-
 function ReplicaChip({ shard, replica }: { shard: Shard; replica: Replica }) {
-  const role = replica.leader ? "leader" : replica.voter ? "follower" : "learner";
+  const role = roleOf(replica);
   const isOpen = replica.state === "open";
   const name = shard.name === "meta" ? "meta" : `shard ${shard.name}`;
   const lag = replica.lag ? `, ${plural(replica.lag, "entry", "entries")} behind` : "";
   const description = `${name}: ${isOpen ? role : replica.state}${lag}`;
   return (
-    <li class={`chip ${isOpen ? role : "absent"}`} title={description} aria-label={description}>
-      {replica.leader && <Icon name="leader" />}
-      {name}
-      {!!replica.lag && <small>−{compact(replica.lag)}</small>}
+    <li>
+      <a
+        class={`chip ${isOpen ? role : "absent"}`}
+        href={link("shards", shard.id)}
+        title={description}
+        aria-label={description}
+      >
+        {replica.leader && <Icon name="leader" />}
+        {name}
+        {!!replica.lag && <small>−{compact(replica.lag)}</small>}
+      </a>
     </li>
   );
-}
-
-function NodeState({ node }: { node: ClusterNode }) {
-  if (!node.up) return <Badge tone="bad">Down</Badge>;
-  if (node.disk_full) return <Badge tone="bad">Disk full</Badge>;
-  if (node.draining) return <Badge tone="warning">Shutting down</Badge>;
-  if (node.drained) return <Badge tone="warning">Drained</Badge>;
-  return <Badge tone="good">Up {duration(Math.max(1000, node.uptime_ms ?? 0))}</Badge>;
 }
 
 function NodeBox({ node, shards }: { node: ClusterNode; shards: Shard[] }) {
@@ -40,8 +41,8 @@ function NodeBox({ node, shards }: { node: ClusterNode; shards: Shard[] }) {
   return (
     <div class={node.up ? "node" : "node down"} role="group" aria-label={`Node ${node.id}`}>
       <header>
-        <strong>Node {node.id}</strong>
-        <NodeState node={node} />
+        <NodeLink id={node.id} />
+        <NodeState of={node} />
       </header>
       <small class="muted">
         {visible([node.zone && `zone ${node.zone}`, node.address, node.version].filter(Boolean).join(" · "))}
@@ -68,7 +69,7 @@ export function Topology({ cluster }: { cluster: Cluster }) {
   return (
     <Card title="Regions, nodes and replicas" actions={<Legend />}>
       <div class="topology">
-        <div style={{ minWidth: `${regions.length * REGION_WIDTH_MIN}px` }}>
+        <div style={{ "--regions": regions.length }}>
           <RoundTrips cluster={cluster} regions={regions} />
           <div class="regions">
             {regions.map((region) => (

@@ -2,7 +2,7 @@
 import { useState } from "preact/hooks";
 import { equal, preview } from "../../text/bytes";
 import { bytes } from "../../text/format";
-import { ConfirmDialog, Dialog, FormDialog } from "../../ui/dialog";
+import { Dialog, FormDialog } from "../../ui/dialog";
 import { Form, TextField } from "../../ui/fields";
 import { Icon } from "../../ui/icon";
 import { Empty, Loaded, Notice } from "../../ui/states";
@@ -10,7 +10,7 @@ import { type Column, Table } from "../../ui/table";
 import type { Collection, Row } from "./collections";
 import { useConnection, type ValueProps } from "./context";
 import { ElementFields, toRow, toTexts } from "./element-fields";
-import { Pager, usePages } from "./pager";
+import { Pager, usePages } from "../../ui/pager";
 import { fitting } from "./paging";
 import { EDITABLE_BYTES_MAX } from "./string-value";
 import { type Write, write } from "./writes";
@@ -89,7 +89,7 @@ function valueColumns({ parts, repeats }: Collection): Column<Row>[] {
 }
 
 export function CollectionValue({ collection, name: key, version, onChange }: ValueProps & { collection: Collection }) {
-  const { commands, database, mayWrite } = useConnection();
+  const { commands, mayWrite } = useConnection();
   const { noun, update } = collection;
   const [typed, setTyped] = useState("");
   const [filter, setFilter] = useState("");
@@ -156,15 +156,17 @@ export function CollectionValue({ collection, name: key, version, onChange }: Va
       )}
       {dialog?.kind === "view" && <ElementView collection={collection} row={dialog.row} onClose={close} />}
       {dialog?.kind === "delete" && (
-        <ConfirmDialog
+        <FormDialog
           title={`Delete ${noun}`}
           action="Delete"
-          database={database}
+          danger
           onSubmit={() => apply(collection.remove(key, dialog.row))}
           onClose={close}
         >
-          This deletes the {noun} <code>{preview(dialog.row[0])}</code> of <code>{preview(key)}</code>.
-        </ConfirmDialog>
+          <p>
+            This deletes the {noun} <code>{preview(dialog.row[0])}</code> of <code>{preview(key)}</code>.
+          </p>
+        </FormDialog>
       )}
     </>
   );

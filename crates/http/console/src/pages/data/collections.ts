@@ -4,7 +4,8 @@ import { asBytes, asList, asPairs, asText, type Reply } from "../../api/resp";
 import { type Bytes, decode, encode } from "../../text/bytes";
 import { toPattern } from "../../text/pattern";
 import { readNumber } from "../../ui/fields";
-import { scan, type Slice } from "./paging";
+import type { Slice } from "../../ui/pager";
+import { scan } from "./paging";
 import type { Write } from "./writes";
 
 export type Row = [Bytes, ...Bytes[]];

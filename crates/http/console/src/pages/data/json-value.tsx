@@ -10,8 +10,8 @@ import { usePoll } from "../../ui/hooks";
 import { Empty, Loaded, Notice } from "../../ui/states";
 import { Table } from "../../ui/table";
 import { useConnection, type ValueProps } from "./context";
-import { Pager, usePages } from "./pager";
-import { PAGE_ROWS, type Slice } from "./paging";
+import { Pager, type Slice, usePages } from "../../ui/pager";
+import { PAGE_ROWS } from "./paging";
 import { SaveForm } from "./save-form";
 import { write } from "./writes";
 

@@ -1,29 +1,20 @@
 // Finds keys by pattern and type. A name without a wildcard is looked up, which needs no scan.
-import { useState } from "preact/hooks";
+import { useMemo, useState } from "preact/hooks";
 import type { Commands } from "../../api/commands";
-import { asBytes, asList, asText, type Reply, ReplyError } from "../../api/resp";
-import { type Bytes, equal, preview } from "../../text/bytes";
+import { asBytes, asList } from "../../api/resp";
+import { type Bytes, equal } from "../../text/bytes";
 import { plural } from "../../text/format";
 import { hasWildcard, toName, toPattern } from "../../text/pattern";
-import { Form, SelectField, TextField } from "../../ui/fields";
+import { Form, Segments, SelectField, TextField } from "../../ui/fields";
 import { usePoll } from "../../ui/hooks";
+import { Pager, type Slice, usePages } from "../../ui/pager";
 import { Empty, Loaded } from "../../ui/states";
 import { useConnection } from "./context";
-import { Pager, usePages } from "./pager";
-import { fitting, scan, type Slice } from "./paging";
-import { TYPE_OPTIONS, typeTitle } from "./types";
-
-interface Search {
-  text: string;
-  type: string;
-}
-
-interface Key {
-  name: Bytes;
-  type: string;
-}
-
-const collator = new Intl.Collator("en", { numeric: true });
+import { describeKeys, type Key, KeyItem } from "./key-item";
+import { KeyTree } from "./key-tree";
+import type { Search } from "./matches";
+import { fitting, scan } from "./paging";
+import { TYPE_OPTIONS } from "./types";
 
 async function findNames(
   commands: Commands,
@@ -37,67 +28,53 @@ async function findNames(
   return fitting((rows) => scan(commands, command, (reply) => asList(reply).map(asBytes), from, rows));
 }
 
-async function withTypes(commands: Commands, found: Slice<Bytes>, wanted: string): Promise<Slice<Key>> {
-  const types = await commands.pipeline(found.rows.map((name) => ["TYPE", name]));
-  // SCAN also lists keys that the user may not read. Opening one shows the error.
-  const typeOf = (reply?: Reply) => (reply instanceof ReplyError ? "?" : asText(reply));
-  const rows = found.rows
-    .map((name, at) => ({ name, type: typeOf(types[at]) }))
-    .filter(({ type }) => (wanted ? type === wanted : type !== "none"))
-    .sort((a, b) => collator.compare(preview(a.name), preview(b.name)));
-  return { ...found, rows };
-}
-
 /** The list is one stop for Tab, and the arrow keys move inside it. */
 function moveFocus(event: KeyboardEvent) {
   const item = (event.target as Element).closest("li");
   const other = { ArrowDown: item?.nextElementSibling, ArrowUp: item?.previousElementSibling }[event.key];
   if (!other) return;
   event.preventDefault();
-  other.querySelector("button")?.focus();
+  other.querySelector("a")?.focus();
 }
 
-interface Props {
-  selected: Bytes | null;
-  version: number;
-  onSelect: (name: Bytes) => void;
-}
-
-function Keys({ keys, selected, onSelect }: Omit<Props, "version"> & { keys: Key[] }) {
+function Keys({ keys, selected }: { keys: Key[]; selected: Bytes | null }) {
   const current = keys.findIndex(({ name }) => selected && equal(name, selected));
   return (
     <ul class="keys" aria-label="Keys" onKeyDown={moveFocus}>
-      {keys.map(({ name, type }, at) => (
-        <li>
-          <button
-            type="button"
-            aria-current={at === current}
-            tabIndex={at === Math.max(0, current) ? 0 : -1}
-            onClick={() => onSelect(name)}
-          >
-            <span class="code">{preview(name) || "(empty name)"}</span> <small class="muted">{typeTitle(type)}</small>
-          </button>
-        </li>
+      {keys.map((key, at) => (
+        <KeyItem item={key} selected={selected} tabIndex={at === Math.max(0, current) ? 0 : -1} />
       ))}
     </ul>
   );
 }
 
-export function KeyList({ version, ...list }: Props) {
+const VIEWS = [
+  ["list", "List"],
+  ["tree", "Tree"],
+] as const;
+
+export function KeyList({ version, selected }: { version: number; selected: Bytes | null }) {
   const { commands, mayScan } = useConnection();
   const [text, setText] = useState("");
   const [search, setSearch] = useState<Search>({ text, type: "" });
   const size = usePoll(() => commands.run("DBSIZE"), [], undefined, version).data;
+  const [view, setView] = useState<"list" | "tree">("list");
+  async function read(from: string | null): Promise<Slice<Key>> {
+    if (view === "tree") return { rows: [], next: null };
+    const found = await findNames(commands, mayScan, search, from);
+    const keys = await describeKeys(commands, found.rows);
+    return { ...found, rows: keys.filter(({ type }) => !search.type || type === search.type) };
+  }
   const pages = usePages(
-    async (from) => withTypes(commands, await findNames(commands, mayScan, search, from), search.type),
-    search,
+    read,
+    useMemo(() => ({}), [search, view]),
     version,
   );
 
-  function widen() {
-    const pattern = `*${search.text}*`;
+  function list(pattern: string) {
     setText(pattern);
     setSearch({ ...search, text: pattern });
+    setView("list");
   }
 
   function nothing(isPaused: boolean) {
@@ -110,7 +87,7 @@ export function KeyList({ version, ...list }: Props) {
       return <Empty title={size === 0n ? "This database is empty" : "No key found"} />;
     return (
       <Empty title="No such key">
-        <button type="button" class="link" onClick={widen}>
+        <button type="button" class="link" onClick={() => list(`*${search.text}*`)}>
           Search for names that contain it
         </button>
       </Empty>
@@ -135,12 +112,19 @@ export function KeyList({ version, ...list }: Props) {
             onChange={(type) => setSearch({ text, type })}
           />
         )}
-        <small class="muted">{typeof size === "bigint" && `${plural(Number(size), "key")} in all`}</small>
+        <div class="actions">
+          {mayScan && <Segments label="View" value={view} options={VIEWS} onChange={setView} />}
+          <small class="muted">{typeof size === "bigint" && `${plural(Number(size), "key")} in all`}</small>
+        </div>
         <button>Search</button>
       </Form>
-      <Loaded poll={pages.poll}>
-        {({ rows, next }) => (rows.length > 0 ? <Keys keys={rows} {...list} /> : nothing(next !== null))}
-      </Loaded>
+      {view === "tree" ? (
+        <KeyTree search={search} version={version} selected={selected} onList={list} />
+      ) : (
+        <Loaded poll={pages.poll}>
+          {({ rows, next }) => (rows.length > 0 ? <Keys keys={rows} selected={selected} /> : nothing(next !== null))}
+        </Loaded>
+      )}
       <Pager pages={pages} />
     </section>
   );

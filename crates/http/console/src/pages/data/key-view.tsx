@@ -1,5 +1,5 @@
 // One key: its type, size and expiry, and the view of its value.
-import { useState } from "preact/hooks";
+import { useEffect, useRef, useState } from "preact/hooks";
 import type { Commands } from "../../api/commands";
 import { asNumber, asText } from "../../api/resp";
 import { type Bytes, preview } from "../../text/bytes";
@@ -59,9 +59,12 @@ export function KeyView({ onMoved, ...value }: Props) {
   const poll = usePoll(() => describe(commands, name), [], undefined, version);
   const [dialog, setDialog] = useState<"expiry" | "rename" | "delete">();
   const close = () => setDialog(undefined);
+  const section = useRef<HTMLElement>(null);
+  // On a narrow screen, the key is below the list.
+  useEffect(() => section.current?.scrollIntoView({ block: "nearest" }), []);
   const key = poll.data?.type === "none" ? undefined : poll.data;
   return (
-    <section class="card key-view" aria-label="Key">
+    <section ref={section} class="card key-view" aria-label="Key">
       <header>
         <div>
           <h2 class="code">{preview(name, 1000) || <span class="muted">(empty name)</span>}</h2>

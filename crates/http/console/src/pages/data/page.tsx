@@ -2,23 +2,27 @@ import { useMemo, useState } from "preact/hooks";
 import { useAccount } from "../../api/account";
 import { Commands } from "../../api/commands";
 import { createGrant, grants } from "../../api/grants";
+import { navigate, type Route } from "../../route";
 import { useStore } from "../../store";
 import { type Bytes, toBase64 } from "../../text/bytes";
+import { toName } from "../../text/pattern";
 import { useAction } from "../../ui/hooks";
 import { Icon } from "../../ui/icon";
 import { Badge, Page } from "../../ui/layout";
+import { keyLink } from "../../ui/links";
 import { DatabasePicker } from "../../ui/scope";
 import { Empty, Failure } from "../../ui/states";
 import { CommandLine } from "./command-line";
 import { type Connection, ConnectionContext } from "./context";
+import { DeleteMatches } from "./delete-matches";
 import { CreateKey } from "./key-dialogs";
 import { KeyList } from "./key-list";
 import { KeyView } from "./key-view";
 
 const TITLE = "Data browser";
 
-function Browser({ connection }: { connection: Connection }) {
-  const [selected, setSelected] = useState<Bytes | null>(null);
+function Browser({ connection, selected }: { connection: Connection; selected: Bytes | null }) {
+  const [isDeleting, setDeleting] = useState(false);
   const [isCreating, setCreating] = useState(false);
   // Editing a value does not repeat the search, which can take seconds.
   const [keysVersion, setKeysVersion] = useState(0);
@@ -31,13 +35,20 @@ function Browser({ connection }: { connection: Connection }) {
   }
 
   function moveTo(name: Bytes | null) {
-    setSelected(name);
+    const target = name && keyLink(connection.database, name);
+    if (target) location.hash = target;
+    else navigate("data", connection.database);
     reloadAll();
   }
 
   const actions = (
     <>
       <DatabasePicker page="data" database={connection.database} single />
+      {connection.mayWrite && connection.mayScan && (
+        <button type="button" class="destructive" onClick={() => setDeleting(true)}>
+          Delete by pattern
+        </button>
+      )}
       {connection.mayWrite ? (
         <button type="button" class="primary" onClick={() => setCreating(true)}>
           <Icon name="plus" /> Create key
@@ -51,7 +62,7 @@ function Browser({ connection }: { connection: Connection }) {
     <ConnectionContext.Provider value={connection}>
       <Page title={TITLE} note={`The keys of ${connection.database}.`} actions={actions}>
         <div class="browser">
-          <KeyList selected={selected} version={keysVersion} onSelect={setSelected} />
+          <KeyList selected={selected} version={keysVersion} />
           {selected ? (
             <KeyView
               key={toBase64(selected)}
@@ -67,6 +78,7 @@ function Browser({ connection }: { connection: Connection }) {
           )}
         </div>
         <CommandLine onRun={reloadAll} />
+        {isDeleting && <DeleteMatches onChange={reloadAll} onClose={() => setDeleting(false)} />}
         {isCreating && <CreateKey onCreated={moveTo} onClose={() => setCreating(false)} />}
       </Page>
     </ConnectionContext.Provider>
@@ -102,7 +114,9 @@ function AskForAccess({ database }: { database: string }) {
   );
 }
 
-export function DataPage(props: { database: string | null }) {
+export function DataPage(props: Route & { database: string | null }) {
+  const key = props.query.get("key");
+  const selected = useMemo(() => (key === "" ? new Uint8Array() : toName(key ?? "")), [key]);
   const { token: ownToken, session } = useAccount();
   const database = props.database ?? session.database ?? "default";
   const granted = useStore(grants).find((grant) => grant.database === database);
@@ -119,7 +133,7 @@ export function DataPage(props: { database: string | null }) {
     [token],
   );
   return connection ? (
-    <Browser key={token} connection={connection} />
+    <Browser key={token} selected={selected} connection={connection} />
   ) : (
     <AskForAccess key={database} database={database} />
   );

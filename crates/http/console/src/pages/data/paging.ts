@@ -1,19 +1,12 @@
 // Reads keys and elements one page at a time, so that the work does not grow with the size of the data.
 import { type Command, type Commands, ReplyTooLarge } from "../../api/commands";
 import { asList, asText, type Reply } from "../../api/resp";
+import type { Slice } from "../../ui/pager";
 
 export const PAGE_ROWS = 50;
 const SCAN_COUNT_MAX = 20_000;
 /** A search for rare names pauses until the user asks for more, and sooner if it has something to show. */
 const PAUSE_AFTER_MS = { withMatches: 1000, without: 5000 };
-
-export interface Slice<Row> {
-  rows: Row[];
-  /** Where the next page begins, or null after the last one. */
-  next: string | null;
-  /** About how many entries a search has looked at, if it paused before the page was full. */
-  searched?: number;
-}
 
 /** Fills a page from a command of the SCAN family, in steps that grow while matches are rare. */
 export async function scan<Row>(

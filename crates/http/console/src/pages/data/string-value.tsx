@@ -1,12 +1,14 @@
 // A string. A short one is edited as a whole, a long one a range at a time.
 import { useMemo, useState } from "preact/hooks";
 import { asBytes, asNumber } from "../../api/resp";
-import { type Bytes, equal } from "../../text/bytes";
+import { type Bytes, encode, equal, toUtf8 } from "../../text/bytes";
 import { count } from "../../text/format";
+import { compactJson, indentJson } from "../../text/json";
+import { Segments, TextField } from "../../ui/fields";
 import { Loaded } from "../../ui/states";
 import { BytesField, type Text, toBytes, toText } from "./bytes-field";
 import { useConnection, type ValueProps } from "./context";
-import { Pager, usePages } from "./pager";
+import { Pager, usePages } from "../../ui/pager";
 import { SaveForm } from "./save-form";
 import { write } from "./writes";
 
@@ -53,6 +55,57 @@ function Editor({ name: key, range: { start, value, total }, onChange }: ValuePr
   );
 }
 
+/** Edits JSON with indentation, and stores it without. */
+function JsonEditor({ name: key, value, json, onChange }: ValueProps & { value: Bytes; json: string }) {
+  const { commands, mayWrite } = useConnection();
+  const original = useMemo(() => indentJson(json), [json]);
+  const [draft, setDraft] = useState<{ of: Bytes; text: string; isSaved?: boolean }>();
+  const isCurrent = draft && (draft.isSaved ? draft.of === value : equal(draft.of, value));
+  const text = isCurrent ? draft.text : original;
+
+  async function save() {
+    const edited = compactJson(text);
+    if (edited === null) throw new Error("This is not a JSON object or array. To store other text, choose Raw.");
+    await write(commands, key, {
+      commands: [["SET", key, encode(edited), "KEEPTTL"]],
+      guard: { check: ["GET", key], expected: value },
+    });
+    setDraft({ of: value, text, isSaved: true });
+    onChange();
+  }
+
+  return (
+    <SaveForm isChanged={text !== original} onSave={save} onRevert={() => setDraft(undefined)}>
+      <TextField
+        label="Value"
+        hint={mayWrite && "It is saved without the indentation."}
+        code
+        rows={14}
+        readOnly={!mayWrite}
+        value={text}
+        onChange={(typed) => setDraft({ of: value, text: typed })}
+      />
+    </SaveForm>
+  );
+}
+
+const FORMATS = [
+  ["json", "JSON"],
+  ["raw", "Raw"],
+] as const;
+
+function Formats(props: ValueProps & { range: Range }) {
+  const { value, total } = props.range;
+  const json = useMemo(() => (value.length === total ? compactJson(toUtf8(value) ?? "") : null), [value]);
+  const [format, setFormat] = useState<"json" | "raw">(json === null ? "raw" : "json");
+  return (
+    <>
+      {json !== null && <Segments label="Format" value={format} options={FORMATS} onChange={setFormat} />}
+      {json !== null && format === "json" ? <JsonEditor {...props} value={value} json={json} /> : <Editor {...props} />}
+    </>
+  );
+}
+
 export function StringValue(props: ValueProps) {
   const { commands } = useConnection();
   async function read(from: string | null) {
@@ -68,7 +121,7 @@ export function StringValue(props: ValueProps) {
   const pages = usePages<Range>(read, null, props.version);
   return (
     <>
-      <Loaded poll={pages.poll}>{({ rows }) => <Editor {...props} range={rows[0]!} />}</Loaded>
+      <Loaded poll={pages.poll}>{({ rows }) => <Formats {...props} range={rows[0]!} />}</Loaded>
       <Pager pages={pages} />
     </>
   );

@@ -1,13 +1,18 @@
 import { useState } from "preact/hooks";
 import { useAccount, useResource } from "../../api/account";
-import { databasePath, scoped } from "../../api/http";
-import type { Database, Explanation, Limits } from "../../api/types";
-import { link, navigate } from "../../route";
+import { affects } from "../../api/health";
+import type { Database, Limits } from "../../api/types";
+import { chosenDatabase, link, navigate } from "../../route";
 import { visible } from "../../text/bytes";
-import { bytes, compact, count, decimal, plural } from "../../text/format";
+import { bytes, compact, count, decimal, duration, plural } from "../../text/format";
 import { ConfirmDialog } from "../../ui/dialog";
 import { Card, Facts, Page, Tile } from "../../ui/layout";
 import { Loaded, Notice } from "../../ui/states";
+import { DatabaseState } from "../../ui/status";
+import { Shards } from "../cluster/shards";
+import { FindingNotices } from "../findings/summary";
+import { RecentEvents } from "../history/events";
+import { ConnectCard } from "./connect";
 import { Explained } from "./explanation";
 import { DatabaseForm } from "./form";
 import { describePlacement, NUMERIC_LIMITS } from "./settings";
@@ -22,7 +27,7 @@ const MODES: Record<string, string> = {
 function limitFacts(limits: Limits): Record<string, string> {
   const set = NUMERIC_LIMITS.filter(({ field }) => limits[field]);
   return {
-    Memory: "No limit",
+    ...(!limits.memory_bytes && { Memory: "No limit" }),
     ...Object.fromEntries(
       set.map(({ field, title, kind }) => [title, (kind === "size" ? bytes : decimal)(limits[field])]),
     ),
@@ -32,21 +37,33 @@ function limitFacts(limits: Limits): Record<string, string> {
   };
 }
 
-function Overview({ database: { mode, usage, limits, placement, reads, slots, endpoints } }: { database: Database }) {
-  const of = (limit: number | undefined, format: (value: number) => string) =>
-    limit ? `Limit ${format(limit)}` : undefined;
+function Overview({ database }: { database: Database }) {
+  const { mode, usage, limits, placement, reads, slots } = database;
+  const age = usage.age_ms != null && `${duration(usage.age_ms)} ago`;
+  const note = (value: number | null | undefined, ...parts: (string | false)[]) =>
+    [value == null && "Unknown", ...parts].filter(Boolean).join(" · ");
+  const of = (limit: number | null | undefined, format: (value: number) => string) =>
+    !!limit && `Limit ${format(limit)}`;
   return (
     <>
       {mode !== "open" && <Notice tone="warning">{MODES[mode] ?? mode}</Notice>}
       <div class="tiles">
-        <Tile label="Keys" value={count(usage.keys)} />
-        <Tile label="Memory" value={bytes(usage.memory_bytes)} note={of(limits.memory_bytes, bytes)} />
+        <Tile label="Keys" value={count(usage.keys)} note={note(usage.keys, age)} />
+        <Tile
+          label="Memory"
+          value={bytes(usage.memory_bytes)}
+          note={note(usage.memory_bytes, age, of(database.memory_limit_bytes, bytes))}
+        />
         <Tile
           label="Commands per second"
           value={compact(usage.commands_per_second)}
-          note={of(limits.commands_per_second, count)}
+          note={note(usage.commands_per_second, of(limits.commands_per_second, count))}
         />
-        <Tile label="Clients" value={count(usage.connections)} note={of(limits.connections, count)} />
+        <Tile
+          label="Clients"
+          value={count(usage.connections)}
+          note={note(usage.connections, of(limits.connections, count))}
+        />
       </div>
       <div class="columns">
         <Card title="Settings">
@@ -55,8 +72,6 @@ function Overview({ database: { mode, usage, limits, placement, reads, slots, en
               Placement: visible(describePlacement(placement)),
               "Read consistency": reads,
               Shards: count(slots.shards) + (slots.moving ? `, ${plural(slots.moving, "slot")} moving` : ""),
-              ...(endpoints.redis && { "Redis endpoint": <code>{endpoints.redis.url}</code> }),
-              ...(endpoints.http && { "HTTP endpoint": <code>{endpoints.http.url}</code> }),
             }}
           />
         </Card>
@@ -69,7 +84,7 @@ function Overview({ database: { mode, usage, limits, placement, reads, slots, en
 }
 
 function Expectations({ name }: { name: string }) {
-  const poll = useResource<Explanation>(scoped(name, "explain"), 5000);
+  const poll = useResource("GET /v1/databases/{name}/explain", { name }, 5000);
   return (
     <Card title="Latency and failures">
       <Loaded poll={poll}>{(explanation) => <Explained explanation={explanation} />}</Loaded>
@@ -77,10 +92,38 @@ function Expectations({ name }: { name: string }) {
   );
 }
 
+function ShardsOf({ name }: { name: string }) {
+  return (
+    <Loaded poll={useResource("GET /v1/cluster", {}, 3000)}>
+      {({ shards }) => <Shards shards={shards.filter(({ databases }) => databases.includes(name))} />}
+    </Loaded>
+  );
+}
+
+function DropDialog({ database: { name, usage }, onClose }: { database: Database; onClose: () => void }) {
+  const { call } = useAccount();
+  async function drop() {
+    await call("DELETE /v1/databases/{name}", { name });
+    chosenDatabase.set(null);
+    navigate("databases");
+  }
+  return (
+    <ConfirmDialog title={`Drop ${name}`} action="Drop" database={name} onSubmit={drop} onClose={onClose}>
+      This deletes the database with all its keys and tokens. It cannot be undone.{" "}
+      <strong>
+        {usage.keys == null
+          ? "The number of its keys is unknown, because its data cannot be reached."
+          : usage.age_ms == null
+            ? `It has ${plural(usage.keys, "key")}.`
+            : `It had ${plural(usage.keys, "key")} ${duration(usage.age_ms)} ago, and cannot be reached now.`}
+      </strong>
+    </ConfirmDialog>
+  );
+}
+
 export function DatabaseDetails({ name }: { name: string }) {
   const { call, isAdmin, isTenant } = useAccount();
-  const path = databasePath(name);
-  const poll = useResource<Database>(path, 3000);
+  const poll = useResource("GET /v1/databases/{name}", { name }, 3000);
   const [dialog, setDialog] = useState<"alter" | "drop">();
   const close = () => setDialog(undefined);
 
@@ -92,7 +135,10 @@ export function DatabaseDetails({ name }: { name: string }) {
         </a>
       )}
       <a class="button" href={link("activity", name)}>
-        Show activity
+        Activity
+      </a>
+      <a class="button" href={link("backups", name)}>
+        Backups
       </a>
       {isAdmin && (
         <button type="button" onClick={() => setDialog("alter")}>
@@ -109,34 +155,28 @@ export function DatabaseDetails({ name }: { name: string }) {
   return (
     <Page
       title={name}
+      state={poll.data && <DatabaseState of={poll.data} />}
       note={poll.data?.project ? `Database in the project ${visible(poll.data.project)}` : "Database"}
       actions={actions}
     >
       <Loaded poll={poll}>
         {(database) => (
           <>
+            <FindingNotices about={(finding) => isTenant || affects(finding, name)} />
             <Overview database={database} />
+            <ConnectCard database={database} />
             {!isTenant && <Tokens database={name} />}
+            {!isTenant && <ShardsOf name={name} />}
             {!isTenant && <Expectations name={name} />}
+            {!isTenant && <RecentEvents database={name} />}
             {dialog === "alter" && (
               <DatabaseForm
                 database={database}
-                onSave={(body) => call("PATCH", path, body).then(poll.reload)}
+                onSave={(body) => call("PATCH /v1/databases/{name}", { name, body }).then(poll.reload)}
                 onClose={close}
               />
             )}
-            {dialog === "drop" && (
-              <ConfirmDialog
-                title={`Drop ${name}`}
-                action="Drop"
-                database={name}
-                onSubmit={() => call("DELETE", path).then(() => navigate("databases"))}
-                onClose={close}
-              >
-                This deletes the database with its {plural(database.usage.keys, "key")} and all its tokens. It cannot be
-                undone.
-              </ConfirmDialog>
-            )}
+            {dialog === "drop" && <DropDialog database={database} onClose={close} />}
           </>
         )}
       </Loaded>

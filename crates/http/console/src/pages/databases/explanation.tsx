@@ -7,11 +7,11 @@ import { Prose } from "../../ui/prose";
 import { Table } from "../../ui/table";
 
 /** The estimate counts only round trips between regions, so it is 0 inside one. */
-const estimate = (ms: number | null) => (ms !== null && ms < 1 ? "<1 ms" : milliseconds(ms));
+const estimate = (ms: number | null | undefined) => (ms != null && ms < 1 ? "<1 ms" : milliseconds(ms));
 
 function describeCost({ copies, remote_copies, currency, per_gb_stored, per_gb_written }: Explanation["cost"]): string {
   const kept = `${plural(copies, "copy", "copies")} of the data, ${remote_copies || "none"} outside the leader's region.`;
-  if (per_gb_stored === null) return kept;
+  if (per_gb_stored == null) return kept;
   return `${kept} A GB costs ${money(per_gb_stored, currency)} a month to keep, and ${money(per_gb_written, currency)} to write.`;
 }
 
@@ -20,6 +20,7 @@ export function Explained({ explanation: { latency, failures, cost } }: { explan
     <div class="explanation">
       <Table
         label="Latency"
+        isCompact
         rows={latency}
         columns={[
           { title: "From", cell: ({ region }) => <span class="nowrap">{visible(region)}</span> },
@@ -37,7 +38,7 @@ export function Explained({ explanation: { latency, failures, cost } }: { explan
             title: "Effect",
             cell: ({ available, effect }) => (
               <>
-                <Badge tone={available ? "good" : "bad"}>{available ? "Survives" : "Unavailable"}</Badge>{" "}
+                <Badge tone={available ? "good" : "bad"}>{available ? "Survives" : "Fails"}</Badge>{" "}
                 <span class="muted">
                   <Prose text={effect} />
                 </span>

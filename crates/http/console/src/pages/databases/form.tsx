@@ -1,7 +1,7 @@
 // Creates or alters a database. The placement is explained while it is chosen.
 import { useState } from "preact/hooks";
 import { useAccount, useResource } from "../../api/account";
-import type { Database, Explanation, Region } from "../../api/types";
+import type { Database, DatabaseChange } from "../../api/types";
 import { FormDialog, NameField } from "../../ui/dialog";
 import { Checkbox, SelectField, TextField } from "../../ui/fields";
 import { usePoll, useSettled } from "../../ui/hooks";
@@ -36,7 +36,7 @@ const including = (options: string[], value: string) => [...new Set([...options,
 
 function PlacementFields(fields: Fields) {
   const { draft, change } = fields;
-  const regions = useResource<Region[]>("v1/regions").data?.map(({ name }) => name) ?? [];
+  const regions = useResource("GET /v1/regions", {}).data?.map(({ name }) => name) ?? [];
   const others = regions.filter((region) => region !== draft.home);
   const without = (region: string) => draft.read_regions.filter((other) => other !== region);
   return (
@@ -46,9 +46,9 @@ function PlacementFields(fields: Fields) {
           label="Home region"
           value={draft.home}
           options={[["", "None: all regions"], ...including(regions, draft.home).filter(Boolean)]}
-          onChange={(home) => change({ home, read_regions: without(home) })}
+          onChange={(home) => change({ home, read_regions: without(home), ...(!home && { survive: "zone" }) })}
         />
-        <SelectField label="Survives the loss of" options={SURVIVE} {...bind(fields, "survive")} />
+        {draft.home && <SelectField label="Survives the loss of" options={SURVIVE} {...bind(fields, "survive")} />}
       </div>
       {others.length > 0 && (
         <fieldset>
@@ -75,12 +75,15 @@ function PlacementFields(fields: Fields) {
   );
 }
 
-function LimitFields(fields: Fields) {
+function LimitFields({ before, ...fields }: Fields & { before: Draft }) {
   const { draft, change } = fields;
+  // A limit per shard is offered only to change or remove one, and where a total limit is not possible.
+  const isDefault = before.name === "default";
+  const hidden = isDefault ? "total_memory_bytes" : !before.memory_bytes && "memory_bytes";
   return (
     <>
       <div class="field-grid">
-        {NUMERIC_LIMITS.map(({ field, title, kind }) => (
+        {NUMERIC_LIMITS.filter(({ field }) => field !== hidden).map(({ field, title, kind }) => (
           <TextField
             label={title}
             placeholder={kind === "size" ? "None, or such as 512 MB" : "None"}
@@ -105,9 +108,8 @@ function Preview({ before, draft }: { before: Draft; draft: Draft }) {
   const placement = useSettled(JSON.stringify([home, survive, read_regions, voters, spread]), 200);
   const poll = usePoll(
     async () =>
-      call<Explanation>("POST", "v1/explain", {
-        name: before.name || UNUSED_NAME,
-        placement: placementChanges(before, draft),
+      call("POST /v1/explain", {
+        body: { name: before.name || UNUSED_NAME, placement: placementChanges(before, draft) },
       }),
     [placement],
   );
@@ -121,7 +123,7 @@ function Preview({ before, draft }: { before: Draft; draft: Draft }) {
 
 export function DatabaseForm(props: {
   database?: Database;
-  onSave: (body: object) => Promise<void>;
+  onSave: (body: DatabaseChange) => Promise<void>;
   onClose: () => void;
 }) {
   const { database, onSave, onClose } = props;
@@ -129,7 +131,7 @@ export function DatabaseForm(props: {
   const [draft, setDraft] = useState(before);
   const [typed, setTyped] = useState("");
   const fields: Fields = { draft, change: (part) => setDraft((old) => ({ ...old, ...part })) };
-  const isDestructive = database !== undefined && evicts(database, draft) && !evicts(database, before);
+  const isDestructive = database !== undefined && evicts(database, before, draft);
   return (
     <FormDialog
       title={database ? `Alter ${database.name}` : "Create a database"}
@@ -157,11 +159,11 @@ export function DatabaseForm(props: {
           <PlacementFields {...fields} />
           <details open={database !== undefined}>
             <summary>Limits and budget</summary>
-            <LimitFields {...fields} />
+            <LimitFields before={before} {...fields} />
           </details>
           {isDestructive && (
             <>
-              <Notice tone="warning">The database holds more than this memory limit, so keys will be evicted.</Notice>
+              <Notice tone="warning">Keys that do not fit into this memory limit will be evicted at once.</Notice>
               <NameField database={database.name} value={typed} onChange={setTyped} />
             </>
           )}

@@ -1,30 +1,33 @@
 import { useState } from "preact/hooks";
 import { useAccount, useResource } from "../../api/account";
-import type { CreatedToken, Database } from "../../api/types";
+import type { CreatedDatabase, Database } from "../../api/types";
 import { link, navigate } from "../../route";
 import { visible } from "../../text/bytes";
-import { bytes, compact, count, plural } from "../../text/format";
+import { bytes, compact, count, duration, plural } from "../../text/format";
 import { TextField } from "../../ui/fields";
 import { Icon } from "../../ui/icon";
 import { Badge, Meter, Page } from "../../ui/layout";
-import { SecretDialog } from "../../ui/secret";
 import { Empty, Loaded } from "../../ui/states";
+import { DatabaseState } from "../../ui/status";
 import { Table } from "../../ui/table";
+import { ConnectDialog, withoutAddresses } from "./connect";
 import { DatabaseForm } from "./form";
 import { byProject } from "./projects";
 import { describePlacement } from "./settings";
 
-type Created = Database & { tokens: CreatedToken[] };
-
-function Memory({ database: { usage, limits } }: { database: Database }) {
-  if (!limits.memory_bytes) return <>{bytes(usage.memory_bytes)}</>;
+function Memory({ database: { usage, memory_limit_bytes: limit } }: { database: Database }) {
+  const used = usage.memory_bytes;
   return (
     <>
-      {bytes(usage.memory_bytes)} of {bytes(limits.memory_bytes)}
-      <Meter share={usage.memory_bytes / limits.memory_bytes} label="Memory used" />
+      {bytes(used)} {!!limit && `of ${bytes(limit)}`}
+      {!!limit && used != null && <Meter share={used / limit} label="Memory used" />}
+      <Age usage={usage} />
     </>
   );
 }
+
+const Age = ({ usage: { age_ms } }: Pick<Database, "usage">) =>
+  age_ms == null ? null : <small class="muted">{duration(age_ms)} ago</small>;
 
 function Databases({ databases }: { databases: Database[] }) {
   if (databases.length === 0) return <Empty title="No database matches" />;
@@ -43,8 +46,17 @@ function Databases({ databases }: { databases: Database[] }) {
             </>
           ),
         },
+        { title: "State", cell: (database) => <DatabaseState of={database} /> },
         { title: "Placement", cell: ({ placement }) => visible(describePlacement(placement)) },
-        { title: "Keys", kind: "number", cell: ({ usage }) => count(usage.keys) },
+        {
+          title: "Keys",
+          kind: "number",
+          cell: ({ usage }) => (
+            <>
+              {count(usage.keys)} <Age usage={usage} />
+            </>
+          ),
+        },
         { title: "Memory", kind: "number", cell: (database) => <Memory database={database} /> },
         { title: "Commands/s", kind: "number", cell: ({ usage }) => compact(usage.commands_per_second) },
         { title: "Clients", kind: "number", cell: ({ usage }) => count(usage.connections) },
@@ -55,10 +67,10 @@ function Databases({ databases }: { databases: Database[] }) {
 
 export function DatabaseList() {
   const { call, isAdmin } = useAccount();
-  const poll = useResource<Database[]>("v1/databases", 3000);
+  const poll = useResource("GET /v1/databases", {}, 3000);
   const [filter, setFilter] = useState("");
   const [isCreating, setCreating] = useState(false);
-  const [created, setCreated] = useState<Created>();
+  const [created, setCreated] = useState<CreatedDatabase>();
   const matches = ({ name, project }: Database) =>
     `${name} ${project ?? ""}`.toLowerCase().includes(filter.trim().toLowerCase());
 
@@ -83,16 +95,14 @@ export function DatabaseList() {
       </Loaded>
       {isCreating && (
         <DatabaseForm
-          onSave={async (body) => setCreated(await call<Created>("POST", "v1/databases", body))}
+          onSave={async (body) => setCreated(await call("POST /v1/databases", { body: { name: "", ...body } }))}
           onClose={() => setCreating(false)}
         />
       )}
       {created && !isCreating && (
-        <SecretDialog
-          secret={{
-            title: `Tokens of ${created.name}`,
-            text: created.tokens.map(({ access, token }) => `${access}: ${token}`).join("\n"),
-          }}
+        <ConnectDialog
+          database={created.name}
+          dotenv={created.dotenv ?? withoutAddresses(created.tokens)}
           onClose={() => navigate("databases", created.name)}
         />
       )}

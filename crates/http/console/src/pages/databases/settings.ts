@@ -1,10 +1,11 @@
 // Converts between a database's settings and the texts of its form.
-import type { Database, Limits, Placement } from "../../api/types";
+import type { Database, DatabaseChange, Limits, Placement } from "../../api/types";
 import { exactBytes, parseBytes } from "../../text/format";
-import { readNumber } from "../../ui/fields";
+import { changed, readNumber } from "../../ui/fields";
 
 export const NUMERIC_LIMITS = [
-  { field: "memory_bytes", title: "Memory", kind: "size" },
+  { field: "total_memory_bytes", title: "Memory", kind: "size" },
+  { field: "memory_bytes", title: "Memory per shard", kind: "size" },
   { field: "request_bytes", title: "Size of a command", kind: "size" },
   { field: "connections", title: "Connections", kind: "whole" },
   { field: "commands_per_second", title: "Commands per second", kind: "whole" },
@@ -74,23 +75,17 @@ function toLimits(draft: Draft): Limits {
 function toPlacement(draft: Draft) {
   return {
     home: draft.home || null,
-    survive: draft.survive,
+    survive: draft.survive as Placement["survive"],
     read_regions: draft.read_regions,
     voters: readNumber("Voters", draft.voters),
     spread: readNumber("Own shards", draft.spread),
   };
 }
 
-function changed<T extends object>(before: T, after: T): Partial<T> {
-  const differs = ([field, value]: [string, unknown]) =>
-    JSON.stringify(value) !== JSON.stringify(before[field as keyof T]);
-  return Object.fromEntries(Object.entries(after).filter(differs)) as Partial<T>;
-}
-
 export const placementChanges = (before: Draft, after: Draft) => changed(toPlacement(before), toPlacement(after));
 
-/** The body of a POST or PATCH. It has only what was edited, so it does not undo another administrator's change. */
-export function toRequest(before: Draft, after: Draft) {
+/** The body of a POST or PATCH. */
+export function toRequest(before: Draft, after: Draft): DatabaseChange {
   const general = ({ name, project, reads }: Draft) => ({
     name: name.trim(),
     project: project.trim(),
@@ -103,13 +98,19 @@ export function toRequest(before: Draft, after: Draft) {
   };
 }
 
-/** Whether saving the draft would evict keys at once. */
-export function evicts({ usage }: Database, { memory_bytes, eviction }: Draft): boolean {
-  const limit = parseBytes(memory_bytes);
-  return !!limit && limit < usage.memory_bytes && eviction !== "noeviction";
+/** Whether saving the draft may evict keys at once. It may if the size of the database is unknown. */
+export function evicts({ usage, slots }: Database, before: Draft, after: Draft): boolean {
+  const limitOf = ({ total_memory_bytes, memory_bytes, eviction }: Draft) =>
+    eviction === "noeviction"
+      ? Infinity
+      : Math.min(
+          parseBytes(total_memory_bytes) || Infinity,
+          (parseBytes(memory_bytes) ?? 0) * slots.shards || Infinity,
+        );
+  return limitOf(after) < Math.min(limitOf(before), usage.memory_bytes ?? Infinity);
 }
 
-export function describePlacement({ home, survive, read_regions }: Placement): string {
-  const where = home === null ? "All regions" : `Home ${home}, survives a ${survive} failure`;
+export function describePlacement({ home, survive, read_regions = [] }: Placement): string {
+  const where = home == null ? "All regions" : `Home ${home}, survives a ${survive} failure`;
   return where + (read_regions.length > 0 ? `, reads in ${read_regions.join(", ")}` : "");
 }

@@ -1,26 +1,19 @@
 import { useState } from "preact/hooks";
 import { useAccount, useResource } from "../../api/account";
-import { scoped, tokenPath } from "../../api/http";
-import type { CreatedToken, Token } from "../../api/types";
+import type { NewToken, Token } from "../../api/types";
 import { visible } from "../../text/bytes";
 import { DASH, dateTime } from "../../text/format";
 import { ConfirmDialog, FormDialog } from "../../ui/dialog";
+import { Expiry, LIFETIMES } from "../../ui/expiry";
 import { Checkbox, SelectField, TextField } from "../../ui/fields";
 import { useAction } from "../../ui/hooks";
 import { Badge, Card } from "../../ui/layout";
 import { type Secret, SecretDialog } from "../../ui/secret";
 import { Empty, Failure, Loaded } from "../../ui/states";
 import { Table } from "../../ui/table";
+import { ConnectDialog } from "./connect";
 
-const LIFETIMES = [
-  ["", "Never"],
-  ["3600", "In an hour"],
-  ["86400", "In a day"],
-  ["2592000", "In 30 days"],
-  ["31536000", "In a year"],
-] as const;
-
-function TokenForm(props: { database: string; onSave: (body: object) => Promise<void>; onClose: () => void }) {
+function TokenForm(props: { database: string; onSave: (body: NewToken) => Promise<void>; onClose: () => void }) {
   const [label, setLabel] = useState("");
   const [lifetime, setLifetime] = useState("");
   const [isReadOnly, setReadOnly] = useState(false);
@@ -44,29 +37,23 @@ function TokenForm(props: { database: string; onSave: (body: object) => Promise<
   );
 }
 
-function Expiry({ token: { expires } }: { token: Token }) {
-  if (!expires) return <>Never</>;
-  return Date.parse(expires) < Date.now() ? <Badge tone="warning">Expired</Badge> : <>{dateTime(expires)}</>;
-}
-
 export function Tokens({ database }: { database: string }) {
   const { call, isAdmin } = useAccount();
-  const poll = useResource<Token[]>(scoped(database, "tokens"), 10_000);
+  const poll = useResource("GET /v1/databases/{name}/tokens", { name: database }, 10_000);
   const [isCreating, setCreating] = useState(false);
   const [revoking, setRevoking] = useState<Token>();
   const [secret, setSecret] = useState<Secret>();
+  const [dotenv, setDotenv] = useState<string>();
   const env = useAction();
 
-  async function create(body: object) {
-    const { id, token } = await call<CreatedToken>("POST", scoped(database, "tokens"), body);
+  async function create(body: NewToken) {
+    const { id, token } = await call("POST /v1/databases/{name}/tokens", { name: database, body });
     setSecret({ title: `Token ${id}`, text: token });
     poll.reload();
   }
 
   async function createEnv() {
-    const { dotenv } = await call<{ dotenv: string }>("POST", scoped(database, "env"));
-    const warning = database === "default" ? "The full token can administer the whole cluster." : undefined;
-    setSecret({ title: `.env for ${database}`, text: dotenv, warning });
+    setDotenv((await call("POST /v1/databases/{name}/env", { name: database })).dotenv);
     poll.reload();
   }
 
@@ -107,7 +94,7 @@ export function Tokens({ database }: { database: string }) {
                 },
                 { title: "Created", cell: ({ created }) => dateTime(created) },
                 { title: "Last used", cell: ({ last_used }) => dateTime(last_used) },
-                { title: "Expires", cell: (token) => <Expiry token={token} /> },
+                { title: "Expires", cell: ({ expires }) => <Expiry time={expires} /> },
                 isAdmin && {
                   title: "Actions",
                   kind: "buttons",
@@ -124,12 +111,15 @@ export function Tokens({ database }: { database: string }) {
       </Loaded>
       {isCreating && <TokenForm database={database} onSave={create} onClose={() => setCreating(false)} />}
       {secret && !isCreating && <SecretDialog secret={secret} onClose={() => setSecret(undefined)} />}
+      {dotenv && <ConnectDialog database={database} dotenv={dotenv} onClose={() => setDotenv(undefined)} />}
       {revoking && (
         <ConfirmDialog
           title="Revoke the token"
           action="Revoke"
           database={database}
-          onSubmit={() => call("DELETE", tokenPath(database, revoking.id)).then(poll.reload)}
+          onSubmit={() =>
+            call("DELETE /v1/databases/{name}/tokens/{id}", { name: database, id: revoking.id }).then(poll.reload)
+          }
           onClose={() => setRevoking(undefined)}
         >
           <code>{visible(revoking.id)}</code> stops working at once, and its connections are closed.

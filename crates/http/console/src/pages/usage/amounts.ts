@@ -5,16 +5,16 @@ import { bytes, compact, money } from "../../text/format";
 export interface Measure {
   field: keyof Amounts;
   title: string;
-  format: (value: number | null) => string;
+  format: (value: number | null | undefined) => string;
 }
 
-const gbHours = (value: number | null) => `${compact(value)} GB-h`;
+const gbHours = (value: number | null | undefined) => `${compact(value)}\u00a0GB\u2011h`;
 
 /** There is a cost only with a price list, which gives the currency. */
-export function measures(currency: string | null): Measure[] {
+export function measures(currency: string | null | undefined): Measure[] {
   const cost: Measure = { field: "cost", title: "Cost", format: (value) => money(value, currency) };
   return [
-    ...(currency === null ? [] : [cost]),
+    ...(currency == null ? [] : [cost]),
     { field: "commands", title: "Commands", format: compact },
     { field: "input_bytes", title: "In", format: bytes },
     { field: "output_bytes", title: "Out", format: bytes },

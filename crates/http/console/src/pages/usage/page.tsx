@@ -1,9 +1,9 @@
 import { useState } from "preact/hooks";
-import { useAccount, useResource } from "../../api/account";
-import { scoped, send } from "../../api/http";
+import { useAccount } from "../../api/account";
+import { sendTo } from "../../api/routes";
 import type { Usage } from "../../api/types";
 import { SelectField } from "../../ui/fields";
-import { useAction } from "../../ui/hooks";
+import { useAction, usePoll } from "../../ui/hooks";
 import { Icon } from "../../ui/icon";
 import { Page, Tile } from "../../ui/layout";
 import { DatabasePicker } from "../../ui/scope";
@@ -49,12 +49,17 @@ function Summary({ usage: { total, projected, currency } }: { usage: Usage }) {
 export function UsagePage({ database }: { database: string | null }) {
   const { token, isTenant } = useAccount();
   const [month, setMonth] = useState("");
-  const path = scoped(database, `usage?interval=day${month && `&month=${month}`}`);
-  const poll = useResource<Usage>(path, 15_000);
+  function report(format?: "csv") {
+    const query = { interval: "day", month, format };
+    return database === null
+      ? sendTo(token, "GET /v1/usage", query)
+      : sendTo(token, "GET /v1/databases/{name}/usage", { name: database, ...query });
+  }
+  const poll = usePoll(async () => (await (await report()).json()) as Usage, [database, month], 15_000);
   const download = useAction();
 
   async function downloadCsv() {
-    const response = await send(token, "GET", `${path}&format=csv`);
+    const response = await report("csv");
     saveFile(`${["usage", database, poll.data?.month].filter(Boolean).join("-")}.csv`, await response.blob());
   }
 

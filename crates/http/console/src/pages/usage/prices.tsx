@@ -9,7 +9,6 @@ import { usePoll } from "../../ui/hooks";
 import { Card, Facts } from "../../ui/layout";
 import { Empty, Loaded } from "../../ui/states";
 
-const PATH = "v1/prices";
 const ITEMS = [
   ["million_commands", "Million commands"],
   ["input_gb", "GB in"],
@@ -21,7 +20,7 @@ const ITEMS = [
 
 function PriceDialog(props: {
   prices?: Prices | null;
-  onSave: (prices: object) => Promise<void>;
+  onSave: (prices: Prices) => Promise<void>;
   onClose: () => void;
 }) {
   const [currency, setCurrency] = useState(props.prices?.currency ?? "USD");
@@ -49,12 +48,12 @@ function PriceDialog(props: {
 
 export function PriceList({ onChange }: { onChange: () => void }) {
   const { call, isAdmin } = useAccount();
-  const poll = usePoll(() => call<Prices>("GET", PATH).catch(absent), []);
+  const poll = usePoll(() => call("GET /v1/prices", {}).catch(absent), []);
   const [dialog, setDialog] = useState<"edit" | "remove">();
   const close = () => setDialog(undefined);
 
-  async function change(method: string, body?: object) {
-    await call(method, PATH, body);
+  async function change(body?: Prices) {
+    await (body ? call("PUT /v1/prices", { body }) : call("DELETE /v1/prices", {}));
     poll.reload();
     onChange();
   }
@@ -86,17 +85,9 @@ export function PriceList({ onChange }: { onChange: () => void }) {
           )
         }
       </Loaded>
-      {dialog === "edit" && (
-        <PriceDialog prices={poll.data} onSave={(prices) => change("PUT", prices)} onClose={close} />
-      )}
+      {dialog === "edit" && <PriceDialog prices={poll.data} onSave={change} onClose={close} />}
       {dialog === "remove" && (
-        <FormDialog
-          title="Remove the price list"
-          action="Remove"
-          danger
-          onSubmit={() => change("DELETE")}
-          onClose={close}
-        >
+        <FormDialog title="Remove the price list" action="Remove" danger onSubmit={() => change()} onClose={close}>
           <p>Usage is still recorded, but has no cost, and budgets have no effect.</p>
         </FormDialog>
       )}

@@ -15,9 +15,9 @@ function Name({ database: { name, dropped } }: { database: DatabaseUsage }) {
   );
 }
 
-function Budget({ database, currency }: { database: DatabaseUsage; currency: string | null }) {
+function Budget({ database, currency }: { database: DatabaseUsage; currency: Usage["currency"] }) {
   const { budget, total, projected } = database;
-  if (!budget || total.cost === null) return <>{budget ? "Needs a price list" : DASH}</>;
+  if (!budget || total.cost == null) return <>{budget ? "Needs a price list" : DASH}</>;
   return (
     <>
       <span class="nowrap">

@@ -1,16 +1,28 @@
 // Moves through pages. A cursor leads only forward, so those of the earlier pages are kept.
 import { useMemo, useState } from "preact/hooks";
-import { compact } from "../../text/format";
-import { usePoll } from "../../ui/hooks";
-import type { Slice } from "./paging";
+import { compact } from "../text/format";
+import { usePoll } from "./hooks";
+
+export interface Slice<Row> {
+  rows: Row[];
+  /** Where the next page begins, or null after the last one. */
+  next: string | null;
+  /** About how many entries a search has looked at, if it paused before the page was full. */
+  searched?: number;
+}
 
 /** Starts again at the first page when `query` changes, and reads the current page again when `version` does. */
-export function usePages<Row>(read: (from: string | null) => Promise<Slice<Row>>, query: unknown, version: number) {
+export function usePages<Row>(
+  read: (from: string | null) => Promise<Slice<Row>>,
+  query: unknown,
+  version?: number,
+  intervalMs?: number,
+) {
   const subject = useMemo(() => ({}), [query]);
   const [trail, setTrail] = useState({ subject, cursors: [] as string[] });
   const cursors = trail.subject === subject ? trail.cursors : [];
   const from = cursors.at(-1) ?? null;
-  const poll = usePoll(() => read(from), [subject, from], undefined, version);
+  const poll = usePoll(() => read(from), [subject, from], intervalMs, version);
   const next = poll.data?.next;
   return {
     poll,
@@ -31,7 +43,7 @@ export function Pager({ pages: { poll, number, back, forward } }: { pages: Retur
         Previous
       </button>
       <button type="button" class="small" aria-disabled={!forward} onClick={forward}>
-        {searched ? "Search on" : "Next"}
+        {searched ? "Keep searching" : "Next"}
       </button>
     </div>
   );

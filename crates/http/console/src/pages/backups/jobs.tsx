@@ -1,0 +1,132 @@
+// Backups and restores that were started by hand, with their progress.
+import { useState } from "preact/hooks";
+import { useAccount } from "../../api/account";
+import type { Job } from "../../api/types";
+import { count, DASH, dateTime, plural, sentenceCase } from "../../text/format";
+import { ConfirmDialog, FormDialog } from "../../ui/dialog";
+import { Badge, Card, Meter, type Tone } from "../../ui/layout";
+import { DatabaseLink, Links } from "../../ui/links";
+import { Prose } from "../../ui/prose";
+import { Failure } from "../../ui/states";
+import { Table } from "../../ui/table";
+
+const ROWS_FIRST = 3;
+const TONES: Record<string, Tone | undefined> = { running: "info", done: "good", failed: "bad" };
+
+export const isActive = ({ state }: Job) => state === "queued" || state === "running";
+
+function Subject({ job: { kind, database, request, restored_to, backup } }: { job: Job }) {
+  const target = ("as" in request && request.as) || database;
+  const databases = "databases" in request ? request.databases : undefined;
+  return (
+    <>
+      {kind === "backup" ? (
+        <>Backup of {databases?.length ? <Links databases={databases} /> : "all databases"}</>
+      ) : (
+        <>
+          Restore {target !== database && `of ${database} `}into {target && <DatabaseLink name={target} />}
+        </>
+      )}
+      <small class="muted">{restored_to ? `To ${dateTime(restored_to)}` : backup}</small>
+    </>
+  );
+}
+
+function Progress({ job }: { job: Job }) {
+  const { progress, result, error, notes } = job;
+  const figures = result && [
+    plural(result.keys, "key"),
+    result.kept > 0 && `${count(result.kept)} kept as they were`,
+    result.expired > 0 && `${count(result.expired)} expired`,
+  ];
+  return (
+    <>
+      {isActive(job) && progress ? (
+        <>
+          {sentenceCase(progress.phase)}: {count(progress.done)}{" "}
+          {!!progress.total && `of about ${count(progress.total)}`}
+          {!!progress.total && <Meter share={progress.done / progress.total} label="Progress" />}
+        </>
+      ) : (
+        (figures?.filter(Boolean).join(", ") ?? (!error && DASH))
+      )}
+      {error && <Failure error={error} />}
+      {notes.map((note) => (
+        <small class="muted">
+          <Prose text={note} />
+        </small>
+      ))}
+    </>
+  );
+}
+
+export function Jobs({ jobs, onChange }: { jobs: Job[]; onChange: () => void }) {
+  const { call, isAdmin } = useAccount();
+  const [showsAll, setShowsAll] = useState(false);
+  const [cancelling, setCancelling] = useState<Job>();
+  const [finishing, setFinishing] = useState<Job>();
+  const sorted = jobs.toSorted((a, b) => b.requested.localeCompare(a.requested));
+  const shown = sorted.filter((job, at) => showsAll || at < ROWS_FIRST || isActive(job));
+  if (jobs.length === 0) return null;
+
+  const button = (title: string, onClick: () => void) => (
+    <button type="button" class="small" onClick={onClick}>
+      {title}
+    </button>
+  );
+  const finish = ({ database, finish }: Job) =>
+    call("POST /v1/databases/{name}/restore", { name: database ?? "", body: finish ?? {} }).then(onChange);
+  return (
+    <Card
+      title="Jobs"
+      actions={shown.length < jobs.length && button(`Show all ${jobs.length}`, () => setShowsAll(true))}
+    >
+      <Table
+        label="Jobs"
+        rows={shown}
+        rowKey={({ id }) => id}
+        columns={[
+          { title: "Job", kind: "text", cell: (job) => <Subject job={job} /> },
+          { title: "Requested", cell: ({ requested }) => dateTime(requested) },
+          { title: "State", cell: ({ state }) => <Badge tone={TONES[state]}>{sentenceCase(state)}</Badge> },
+          { title: "Progress", kind: "text", cell: (job) => <Progress job={job} /> },
+          isAdmin && {
+            title: "Actions",
+            kind: "buttons",
+            cell: (job) =>
+              isActive(job)
+                ? button("Cancel", () => setCancelling(job))
+                : job.finish && button("Finish", () => setFinishing(job)),
+          },
+        ]}
+      />
+      {cancelling && (
+        <FormDialog
+          title={`Stop the ${cancelling.kind}`}
+          action="Stop"
+          danger
+          onSubmit={() => call("DELETE /v1/jobs/{id}", { id: cancelling.id }).then(onChange)}
+          onClose={() => setCancelling(undefined)}
+        >
+          <p>
+            {cancelling.kind === "backup"
+              ? "The files of this backup are removed."
+              : "A database that the restore has closed stays closed, until you finish the restore or drop the database."}
+          </p>
+        </FormDialog>
+      )}
+      {finishing && (
+        <ConfirmDialog
+          title="Finish the restore"
+          action="Finish"
+          database={finishing.finish?.as ?? finishing.database ?? ""}
+          onSubmit={() => finish(finishing)}
+          onClose={() => setFinishing(undefined)}
+        >
+          This runs the restore again, with the same backup and time. It can overwrite or delete keys that were written
+          since.
+        </ConfirmDialog>
+      )}
+    </Card>
+  );
+}

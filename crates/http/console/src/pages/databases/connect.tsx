@@ -1,0 +1,145 @@
+// How an application connects to a database: its URLs, and code for the common clients.
+import { useState } from "preact/hooks";
+import { useAccount } from "../../api/account";
+import type { CreatedToken, Database } from "../../api/types";
+import { link } from "../../route";
+import { CopyField } from "../../ui/copy";
+import { Dialog } from "../../ui/dialog";
+import { Segments } from "../../ui/fields";
+import { Card, Facts } from "../../ui/layout";
+import { SHOWN_ONCE } from "../../ui/secret";
+import { Notice } from "../../ui/states";
+
+/** A token is also the password for Redis clients, so the URLs have no credentials. */
+interface Target {
+  http: string;
+  redis: string;
+  token: string;
+}
+
+interface Snippet {
+  title: string;
+  hint: string;
+  code: string;
+}
+
+const UNKNOWN_REDIS_URL = "redis://HOST:6379";
+const quote = JSON.stringify;
+const shellQuote = (text: string) => `'${text.replaceAll("'", `'\\''`)}'`;
+/** The process that serves the console also serves the HTTP API. */
+const ownUrl = () => new URL("..", location.href).href.replace(/\/$/, "");
+
+function snippets({ http, redis, token }: Target): Snippet[] {
+  const options = `{\n  url: ${quote(http)},\n  token: ${quote(token)},\n}`;
+  const use = (client: string) =>
+    `await ${client}.set("greeting", "hello");\nconsole.log(await ${client}.get("greeting"));\n`;
+  return [
+    {
+      title: "@vercel/kv",
+      hint: "npm install @vercel/kv",
+      code: `import { createClient } from "@vercel/kv";\n\nconst kv = createClient(${options});\n${use("kv")}`,
+    },
+    {
+      title: "Upstash",
+      hint: "npm install @upstash/redis",
+      code: `import { Redis } from "@upstash/redis";\n\nconst redis = new Redis(${options});\n${use("redis")}`,
+    },
+    {
+      title: "ioredis",
+      hint: "npm install ioredis",
+      code:
+        `import Redis from "ioredis";\n\nconst redis = new Redis(${quote(redis)}, {\n  password: ${quote(token)},\n});\n` +
+        `${use("redis")}await redis.quit();\n`,
+    },
+    {
+      title: "redis-py",
+      hint: "pip install redis",
+      code:
+        `import redis\n\nclient = redis.from_url(\n    ${quote(redis)},\n    password=${quote(token)},\n` +
+        `    decode_responses=True,\n)\nclient.set("greeting", "hello")\nprint(client.get("greeting"))\n`,
+    },
+    {
+      title: "redis-cli",
+      hint: "",
+      code:
+        `export REDISCLI_AUTH=${shellQuote(token)}\nredis-cli -u ${shellQuote(redis)} SET greeting hello\n` +
+        `redis-cli -u ${shellQuote(redis)} GET greeting\n`,
+    },
+  ];
+}
+
+function Panel({ target, dotenv }: { target: Target; dotenv?: string }) {
+  const { isAdmin } = useAccount();
+  const all = [
+    ...(dotenv ? [{ title: ".env", hint: "@vercel/kv and Upstash read these variables", code: dotenv }] : []),
+    ...snippets(target),
+  ];
+  const [chosen, setChosen] = useState(all[0]!.title);
+  const { code, hint } = all.find(({ title }) => title === chosen)!;
+  // A link would lead away from credentials that are shown only once.
+  const unknown = isAdmin && !dotenv ? <a href={link("settings")}>Set an endpoint</a> : "The cluster has no endpoint";
+  return (
+    <>
+      <Facts
+        wide
+        facts={{
+          "HTTP URL": <code>{target.http}</code>,
+          "Redis URL": target.redis === UNKNOWN_REDIS_URL ? unknown : <code>{target.redis}</code>,
+        }}
+      />
+      <Segments label="Client" value={chosen} options={all.map(({ title }) => [title, title])} onChange={setChosen} />
+      <CopyField label="Code" text={code} hint={hint} />
+    </>
+  );
+}
+
+/** The variables of a new database, if the cluster knows no address for its clients. */
+export function withoutAddresses(tokens: CreatedToken[]): string {
+  const name = ({ access }: CreatedToken) => `KV_REST_API_${access === "full" ? "" : "READ_ONLY_"}TOKEN`;
+  return [`KV_REST_API_URL="${ownUrl()}"`, ...tokens.map((token) => `${name(token)}="${token.token}"`), ""].join("\n");
+}
+
+/** The panel with new credentials. */
+export function ConnectDialog({
+  database,
+  dotenv,
+  onClose,
+}: {
+  database: string;
+  dotenv: string;
+  onClose: () => void;
+}) {
+  const variable = (name: string) => new RegExp(`^${name}="(.*)"$`, "m").exec(dotenv)?.[1];
+  const target = {
+    http: variable("KV_REST_API_URL") ?? ownUrl(),
+    redis: variable("REDIS_URL")?.replace(/\/\/.*@/, "//") ?? UNKNOWN_REDIS_URL,
+    token: variable("KV_REST_API_TOKEN") ?? variable("REDIS_PASSWORD") ?? "TOKEN",
+  };
+  return (
+    <Dialog title={`Connect to ${database}`} wide onClose={onClose}>
+      <div class="dialog-body">
+        <p>{SHOWN_ONCE}</p>
+        {database === "default" && <Notice tone="warning">The full token can administer the whole cluster.</Notice>}
+        <Panel target={target} dotenv={dotenv} />
+      </div>
+      <footer>
+        <button type="button" onClick={onClose}>
+          Done
+        </button>
+      </footer>
+    </Dialog>
+  );
+}
+
+export function ConnectCard({ database: { endpoints } }: { database: Database }) {
+  const target = {
+    http: endpoints.http?.url ?? ownUrl(),
+    redis: endpoints.redis?.url ?? UNKNOWN_REDIS_URL,
+    token: "TOKEN",
+  };
+  return (
+    <Card title="Connect" note="Replace TOKEN with a token of this database.">
+      <Panel target={target} />
+    </Card>
+  );
+}

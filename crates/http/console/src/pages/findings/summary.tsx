@@ -1,0 +1,35 @@
+// The findings about the subject of another page, one line each.
+import { problems, useHealth } from "../../api/health";
+import type { Finding } from "../../api/types";
+import { link } from "../../route";
+import { plural } from "../../text/format";
+import { FindingLink, Links } from "../../ui/links";
+import { Prose } from "../../ui/prose";
+import { Notice } from "../../ui/states";
+import { SEVERITY_TONES } from "../../ui/status";
+
+const SHOWN = 3;
+
+export function FindingNotices({ about = () => true }: { about?: (finding: Finding) => boolean }) {
+  const findings = problems(useHealth().data?.findings ?? []).filter(about);
+  return (
+    <>
+      {findings.slice(0, SHOWN).map((finding) => (
+        <Notice key={finding.id} tone={SEVERITY_TONES[finding.severity]}>
+          <span>
+            <FindingLink finding={finding} />
+            <small>
+              <Prose text={finding.evidence} />
+            </small>
+            {finding.databases.length > 0 && (
+              <small>
+                Affects <Links databases={finding.databases} />
+              </small>
+            )}
+          </span>
+        </Notice>
+      ))}
+      {findings.length > SHOWN && <a href={link("findings")}>{plural(findings.length - SHOWN, "more finding")}</a>}
+    </>
+  );
+}

@@ -1,0 +1,102 @@
+// Backups and restores. A cluster has one schedule, so these are steps of one test.
+import assert from "node:assert/strict";
+import { mkdtemp } from "node:fs/promises";
+import { resolve } from "node:path";
+import { test } from "node:test";
+import { button, confirm, field, follow, open, row, sees, submit } from "./browser.mjs";
+import { api, client, createDatabase, devToken, eventually } from "./cluster.mjs";
+
+const orders = await createDatabase("orders");
+await orders.run("MSET", "first", "1", "second", "1");
+
+const schedule = async () => (await api("GET", "backups")).schedule;
+const restorableUntil = async () => (await api("GET", "databases/orders/backups")).restorable_ms[1];
+
+async function contentsOf(name) {
+  const { run } = client((await api("POST", `databases/${name}/tokens`, {})).token);
+  return run("MGET", "first", "second");
+}
+
+test("backups are scheduled, made and restored", { concurrency: 1 }, async (t) => {
+  const page = await open(t, devToken, "backups");
+  const folder = resolve(await mkdtemp("backups-"));
+  const isDone = (text) => sees(row(field(page, "Jobs"), text), /^Done$/);
+  const timeline = page.getByRole("group", { name: "Time line" });
+  let afterChange;
+
+  await t.test("a schedule is set, and a change that loses something asks first", async () => {
+    await sees(page, "No backups are scheduled");
+    await button(page, "Schedule backups").click();
+    await field(page, "Destination").fill(folder);
+    await field(page, "Archive of changes").fill("3m");
+    await button(page, "Save").click();
+    await sees(page, "with the unit d, h, min or s");
+    await submit(page, "Save", { "Archive of changes": "7 d" });
+    await sees(page, folder);
+    await sees(row(field(page, "Databases"), "orders"), /UTC to .* UTC/);
+
+    await button(page, "Edit schedule").click();
+    await field(page, "Archive of changes").fill("2 d");
+    await button(page, "Save").click();
+    await button(page, "Save anyway").waitFor();
+    assert.equal((await schedule()).archive_ms, 7 * 86_400_000);
+    await submit(page, "Save anyway");
+    const { archive_ms, every_ms, destination } = await schedule();
+    assert.deepEqual([archive_ms, every_ms, destination], [2 * 86_400_000, 86_400_000, folder]);
+  });
+
+  await t.test("a backup is made now, listed, and restored", async () => {
+    await follow(row(field(page, "Databases"), "orders"), "Restore");
+    await button(page, "Back up now").click();
+    await submit(page, "Back up");
+    await isDone("Backup of orders");
+    await orders.run("SET", "second", "2");
+    afterChange = Math.ceil(Date.now() / 1000);
+    await follow(row(field(page, "Backups"), "Manual"), "Restore this");
+    await button(page, "Restore…").click();
+    await submit(page, "Restore", { "Name of the new database": "from-backup" });
+    await isDone("from-backup");
+    assert.deepEqual(await contentsOf("from-backup"), ["1", "1"]);
+  });
+
+  await t.test("a flush is undone from the time line", async () => {
+    await eventually(() => assert.ok(Date.now() > afterChange * 1000));
+    await orders.run("SET", "second", "3");
+    await orders.run("FLUSHALL");
+    const flushed = Date.now();
+    await eventually(async () => assert.ok((await restorableUntil()) > flushed));
+    await button(page, "Refresh").click();
+    await sees(row(field(page, "Flushes"), "FLUSHALL"), /^2$/);
+    await timeline.getByRole("button", { name: /Just before the FLUSHALL/ }).press("Enter");
+    await button(page, "Restore…").click();
+    await field(page, "Restore into").selectOption("rewind");
+    assert.ok(await button(page, "Restore").isDisabled());
+    await confirm(page, "Restore", "orders");
+    await isDone("Restore into orders");
+    assert.deepEqual(await orders.run("MGET", "first", "second"), ["1", "3"]);
+  });
+
+  await t.test("a time is chosen with the slider, and the job shows its progress", async () => {
+    await field(timeline, "Time in the archive").fill(String(afterChange));
+    await button(page, "Restore…").click();
+    // A job of two keys is over before the page sees it run.
+    await page.route("**/v1/jobs", async (route) => {
+      const progress = { phase: "restoring", done: 1, total: 2 };
+      const jobs = await (await route.fetch()).json();
+      const slowed = (job) => (job.request.as === "from-time" ? { ...job, state: "running", progress } : job);
+      await route.fulfill({ json: jobs.map(slowed) });
+    });
+    await submit(page, "Restore", { "Name of the new database": "from-time" });
+    assert.equal(await field(row(page, "from-time"), "Progress").getAttribute("aria-valuenow"), "50");
+    await page.unrouteAll({ behavior: "wait" });
+    await isDone("from-time");
+    assert.deepEqual(await contentsOf("from-time"), ["1", "2"]);
+  });
+
+  await t.test("the schedule is removed", async () => {
+    await button(page, "Remove").click();
+    await submit(page, "Remove");
+    await sees(page, "No backups are scheduled");
+    assert.equal(await schedule(), null);
+  });
+});
