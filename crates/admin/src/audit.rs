@@ -6,10 +6,11 @@ use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::future::join_all;
 use meridian_proto::{admin::ReadAuditRequest, convert::bytes_of_u128};
+use meridian_topology::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{AdminError, AdminStub, ClusterClient, NodeClient};
+use crate::{AdminError, AdminStub, ClusterClient, NodeClient, time::parse_time};
 
 /// How long a node may take to search its log.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -76,6 +77,16 @@ impl ClusterClient {
     pub async fn audit_records(&self, query: AuditQuery) -> Result<AuditRecords, AdminError> {
         let map = self.any_map().await?;
         let AuditQuery { limit, before, node: only, database, user } = query;
+        if let Some(node) = only.filter(|node| !map.nodes.contains_key(&NodeId(*node))) {
+            return Err(AdminError::NotFound(format!("there is no node {node}")));
+        }
+        // The records are compared with it as text, so it must have their form.
+        if let Some(before) = &before {
+            parse_time(before)?;
+            if !before.ends_with('Z') || !before.contains('T') {
+                return Err(AdminError::invalid("write `before` as in the records: 2026-12-25T09:00:00Z"));
+            }
+        }
         let request =
             ReadAuditRequest { cluster: bytes_of_u128(map.cluster.0), limit, before, database, user };
         let calls = map.nodes.values().filter(|node| only.is_none_or(|only| only == node.id.0)).map(|node| {

@@ -107,8 +107,14 @@ fn memory(
         0 => evidence.recent.answers.values().any(|answer| answer.evicts_any_key),
         _ => limits.eviction.starts_with("allkeys-"),
     };
-    let is_nearly_full = bytes > 0 && limits.eviction.is_empty() && used >= bytes / 10 * 9;
-    let (check, severity, text) = match (sample.out_of_memory, sample.evictions) {
+    let is_nearly_full = bytes > 0 && !is_cache && sample.evictions == 0 && used >= bytes / 10 * 9;
+    // A script can return any error, so OOM counts only where a limit can be its cause.
+    let is_limited = match bytes {
+        0 => evidence.recent.answers.values().any(|answer| answer.has_maxmemory),
+        _ => used >= database.shard_memory_limit() / 2,
+    };
+    let refused = if is_limited { sample.out_of_memory } else { 0 };
+    let (check, severity, text) = match (refused, sample.evictions) {
         (0, _) if is_nearly_full => {
             ("memory_pressure", Warning, format!("it takes {} of {limit}", size(used)))
         }

@@ -57,23 +57,36 @@ fn follows_from(effect: &Finding, cause: &Finding) -> bool {
                 && shares_database
         }
         "error_rate" => {
-            (is_node_fault || matches!(cause.check, "shard_down" | "replica_stopped" | "database_closed"))
-                && shares_database
+            // The finding names shards only if its errors come from the cluster.
+            let is_outage = is_node_fault || matches!(cause.check, "shard_down" | "replica_stopped");
+            (is_outage && !effect.shards.is_empty() || cause.check == "database_closed") && shares_database
         }
         _ => false,
     }
 }
 
+/// The findings that follow from no other. A muted cause does not hide its effects on clients.
+fn causes(all: &[Finding]) -> Vec<Finding> {
+    let (of_clients, others): (Vec<&Finding>, Vec<&Finding>) =
+        all.iter().partition(|finding| matches!(finding.check, "high_latency" | "error_rate"));
+    let causes: Vec<&Finding> =
+        others.into_iter().filter(|effect| !all.iter().any(|cause| follows_from(effect, cause))).collect();
+    let unexplained = of_clients.into_iter().filter(|effect| {
+        !causes.iter().any(|cause| cause.muted_until_ms.is_none() && follows_from(effect, cause))
+    });
+    causes.iter().copied().chain(unexplained).cloned().collect()
+}
+
 impl Diagnosis {
-    pub(super) fn new(evidence: &Evidence<'_>, all: Vec<Finding>) -> Diagnosis {
+    pub(super) fn new(evidence: &Evidence<'_>, mut all: Vec<Finding>) -> Diagnosis {
         let Evidence { poll, status, recent, .. } = evidence;
         debug_assert!(all.iter().all(|finding| checks::rank(finding.check).is_some()), "{all:?}");
         let time_ms = if recent.now_ms > 0 { recent.now_ms } else { wall_ms() };
         let leader = status.leader(ShardId::META).and_then(|leader| recent.answers.get(&leader));
         let recorded = leader.or_else(|| recent.answers.values().find(|answer| !answer.findings.is_empty()));
-        let causes = all.iter().filter(|effect| !all.iter().any(|cause| follows_from(effect, cause)));
-        let mut findings: Vec<Finding> = causes.cloned().collect();
-        for finding in &mut findings {
+        let is_led: BTreeMap<ShardId, bool> =
+            status.shards.iter().map(|shard| (ShardId(shard.id), shard.state != ShardHealth::Down)).collect();
+        for finding in &mut all {
             let mut recorded = recorded.iter().flat_map(|answer| &answer.findings);
             finding.since_ms = recorded
                 .find(|one| one.check == finding.check && one.subject == finding.subject)
@@ -83,15 +96,16 @@ impl Diagnosis {
             let mutes = poll.map.mutes_at(time_ms).filter(|mute| {
                 mute.check == finding.check && (mute.database.is_none() || mute.database == database)
             });
-            finding.muted_until_ms = mutes.map(|mute| mute.until_ms).max();
+            // A mute for the maintenance of one node must not hide the outage when another fails.
+            let is_outage = finding.shards.iter().any(|shard| is_led.get(&ShardId(*shard)) == Some(&false));
+            finding.muted_until_ms = mutes.map(|mute| mute.until_ms).max().filter(|_| !is_outage);
         }
+        let findings = causes(&all);
         let with_webhook =
             recent.answers.iter().filter(|(_, answer)| answer.has_webhook).map(|(node, _)| *node);
         // Uptimes are read at slightly different moments, so the nodes compare their announced start times.
         let notifier =
             with_webhook.min_by_key(|node| (poll.map.nodes.get(node).map(|info| info.generation), *node));
-        let is_led =
-            status.shards.iter().map(|shard| (ShardId(shard.id), shard.state != ShardHealth::Down)).collect();
         let mut diagnosis =
             Diagnosis { findings, is_led, databases: Vec::new(), at: Instant::now(), time_ms, notifier };
         let existing = poll.map.databases.values().filter(|database| !database.dropped);

@@ -32,11 +32,17 @@ pub(super) fn check(evidence: &Evidence<'_>, database: &Database, minute: &Datab
             .ok()
             .map(|at| &step.databases[at]);
         if let Some(own) = own.filter(|own| own.commands > 0 || own.errors > 0) {
-            steps.entry(*start_ms).or_default().add(own);
+            let sum = steps.entry(*start_ms).or_default();
+            sum.add(own);
+            // Earlier versions do not report the codes, so their other errors may all be routine.
+            if own.by_error.is_empty() {
+                let unnamed = failed(own).saturating_sub(own.unavailable);
+                sum.routine_errors = sum.routine_errors.saturating_add(unnamed);
+            }
         }
     }
     let steps: Vec<DatabaseSample> = steps.into_values().rev().take(STEPS_JUDGED).collect();
-    latency(evidence, database, &steps).into_iter().chain(errors(&database.name, minute, &steps)).collect()
+    latency(evidence, database, &steps).into_iter().chain(errors(database, minute, &steps)).collect()
 }
 
 /// The sum of the bad steps, if there are enough of them.
@@ -74,7 +80,7 @@ fn failed(sample: &DatabaseSample) -> u64 {
     sample.errors.saturating_sub(explained)
 }
 
-fn errors(name: &str, minute: &DatabaseSample, steps: &[DatabaseSample]) -> Option<Finding> {
+fn errors(database: &Database, minute: &DatabaseSample, steps: &[DatabaseSample]) -> Option<Finding> {
     let exceeds = |count: u64, step: &DatabaseSample, percent| {
         count.saturating_mul(100) > step.commands.saturating_mul(percent)
     };
@@ -85,7 +91,12 @@ fn errors(name: &str, minute: &DatabaseSample, steps: &[DatabaseSample]) -> Opti
     let codes = bad.by_error.iter().filter(|one| !one.name.is_empty()).take(3);
     let codes: Vec<&str> = codes.map(|one| one.name.as_str()).collect();
     let percent = failed(&bad).saturating_mul(100) / bad.commands.max(failed(&bad)).max(1);
-    let text = format!("{percent} % of its commands fail, most with {}", codes.join(", "));
+    let codes = if codes.is_empty() { "other codes".to_owned() } else { codes.join(", ") };
+    let text = format!("{percent} % of its commands fail, most with {codes}");
     let remedy = "`INFO errorstats` and `INFO commandstats` show the errors and their commands; CLUSTERDOWN, TIMEOUT and MISCONF come from the cluster";
-    Some(Finding::of_database("error_rate", Warning, name, text, remedy))
+    let mut finding = Finding::of_database("error_rate", Warning, &database.name, text, remedy);
+    if !exceeds(failed(&bad).saturating_sub(bad.unavailable), &bad, FAILED_PERCENT_MAX) {
+        finding.shards = database.slots.shards().iter().map(|shard| shard.0).collect();
+    }
+    Some(finding)
 }

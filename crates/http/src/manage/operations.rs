@@ -107,6 +107,7 @@ pub(super) async fn execute(
     request: &ManageRequest,
     expires_ms: Option<u64>,
 ) -> Result<ManageOutput, ManageFailure> {
+    request.check_options()?;
     let admin = &request.process.admin();
     let matched = &request.matched;
     let body = &request.body[..];

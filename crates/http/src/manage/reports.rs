@@ -61,6 +61,25 @@ impl ManageRequest {
         }
     }
 
+    /// Refuses a change with a query parameter that it would ignore, if the caller may rely on that: a misspelt or
+    /// empty option, or a dry run on a route that has none.
+    pub(super) fn check_options(&self) -> Result<(), AdminError> {
+        let route = self.matched.route;
+        if route.method == "GET" {
+            return Ok(());
+        }
+        for (name, value) in parameters(&self.query).filter(|(name, _)| name != b"_token") {
+            let name = String::from_utf8_lossy(&name);
+            let problem = match route.query.iter().any(|(known, _)| *known == name) {
+                true if value.is_none() => "needs a value",
+                false if !route.query.is_empty() || name.starts_with("dry") => "is no parameter of this route",
+                _ => continue,
+            };
+            return Err(AdminError::Invalid(format!("invalid request: `{name}` {problem}")));
+        }
+        Ok(())
+    }
+
     /// Parses a query parameter.
     pub(super) fn option<T: FromStr<Err: Display>>(&self, name: &str) -> Result<Option<T>, AdminError> {
         let value =

@@ -17,8 +17,11 @@ const SLOW_MAX: usize = 128;
 const UNAVAILABLE_CODES: [&str; 3] = ["CLUSTERDOWN", "MISCONF", "TIMEOUT"];
 /// The error codes that clients expect in normal operation.
 const ROUTINE_CODES: [&str; 6] = ["ASK", "BUSYGROUP", "MOVED", "NOAUTH", "NOSCRIPT", "WRONGPASS"];
-/// Longer error codes, which only scripts produce, are not named.
-const CODE_BYTES_MAX: usize = 32;
+/// The server's other error codes. A script can make a code of any text, such as a key, so no others are named.
+const OTHER_CODES: [&str; 17] = [
+    "BUSY", "BUSYKEY", "CROSSSLOT", "DENIED", "ERR", "EXECABORT", "INVALIDOBJ", "LOADING", "NOGROUP", "NOPERM",
+    "NOPROTO", "NOTBUSY", "OOM", "READONLY", "TRYAGAIN", "UNBLOCKED", "WRONGTYPE",
+];
 
 /// The counters at the time of the last sample.
 #[derive(Debug)]
@@ -88,7 +91,6 @@ fn totals(db: &DatabaseState, before: &DatabaseSample) -> DatabaseSample {
     let counters = &db.stats.totals;
     let errors = db.stats.errors();
     let count = |codes: &[&str]| codes.iter().filter_map(|code| errors.get(*code)).sum();
-    let named = errors.iter().filter(|(code, _)| code.len() <= CODE_BYTES_MAX);
     let mut totals = DatabaseSample {
         commands: usage.commands,
         input_bytes: usage.input_bytes,
@@ -97,7 +99,7 @@ fn totals(db: &DatabaseState, before: &DatabaseSample) -> DatabaseSample {
         out_of_memory: count(&["OOM"]),
         unavailable: count(&UNAVAILABLE_CODES),
         routine_errors: count(&ROUTINE_CODES),
-        by_error: named.map(|(code, count)| NamedCount { name: code.clone(), count: *count }).collect(),
+        by_error: by_code(&errors),
         throttled: db.limiter.rejections(),
         connections: counters.arrivals.load(Ordering::Relaxed),
         ..DatabaseSample::default()
@@ -127,6 +129,16 @@ fn totals(db: &DatabaseState, before: &DatabaseSample) -> DatabaseSample {
         });
     }
     DatabaseSample { by_command, ..totals }
+}
+
+/// The counts of the server's error codes, and under the empty name the sum of all others.
+fn by_code(errors: &BTreeMap<String, u64>) -> Vec<NamedCount> {
+    let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
+    for (code, count) in errors {
+        let mut known = UNAVAILABLE_CODES.iter().chain(&ROUTINE_CODES).chain(&OTHER_CODES);
+        *counts.entry(known.find(|known| *known == code).copied().unwrap_or_default()).or_default() += count;
+    }
+    counts.into_iter().map(|(name, count)| NamedCount { name: name.to_owned(), count }).collect()
 }
 
 /// The largest increases of the counts in `now`.

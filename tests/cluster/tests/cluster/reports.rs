@@ -159,6 +159,12 @@ fn an_operator_runs_the_cluster_through_the_api() {
 
         let nodes = || Ok::<_, anyhow::Error>(call("GET /v1/cluster", "", 200)?["nodes"].clone());
         call("POST /v1/nodes/4/drain", "", 200)?;
+        for mistaken in ["dry_run", "dry_run=", "dryrun=true"] {
+            call(&format!("POST /v1/nodes/3/drain?{mistaken}"), "", 400)?;
+        }
+        call("DELETE /v1/databases/shop?dry_run=true", "", 400)?;
+        call("GET /v1/audit?before=yesterday", "", 400)?;
+        call("GET /v1/audit?node=99", "", 404)?;
         let predicted = call("POST /v1/nodes/3/drain?dry_run=true", "", 200)?;
         ensure!(predicted["warnings"][0].is_string() && nodes()?[2]["drained"] == false, "{predicted}");
         call("DELETE /v1/nodes/4/drain", "", 204)?;

@@ -48,6 +48,8 @@ fn a_lost_region_is_one_finding_in_every_report_and_no_size_is_0() {
         until(WITHIN, "50 keys", || {
             get("/v1/databases/local").is_ok_and(|local| local["usage"]["keys"] == 50)
         })?;
+        // A mute does not cover an outage.
+        meridian(cluster, 0, &["mute", "region_down"])?;
         cluster.node(2).kill();
 
         let lost = finds(cluster, "region_down", "region sin", || Ok(()))?;
@@ -162,6 +164,22 @@ fn a_mute_hides_one_finding_of_one_database_and_outlasts_a_restart() {
             findings(&production).iter().any(|one| one["id"] == "not_for_production:backups"),
             "{production}"
         );
+        Ok(())
+    });
+}
+
+#[test]
+fn the_errors_of_a_script_name_no_key_and_outlast_a_lost_node() {
+    Setup::new(3).run(|cluster| {
+        db(cluster, &["create", "shop", "--total-memory", "4mb"])?;
+        let mut client = Application::new(cluster, "shop")?.client(cluster, 0)?;
+        cluster.node(2).kill();
+        let failing = ["secret:key", "OOM"].map(|text| vec!["EVAL", "return redis.error_reply(ARGV[1] .. ' x')", "0", text]);
+        finds(cluster, "error_rate", "database shop", || {
+            (0..50).try_for_each(|_| Ok(client.pipeline(&failing).map(drop)?))
+        })?;
+        let all = report(cluster, &[])?.to_string();
+        ensure!(all.contains("node_down") && !all.contains("secret:key") && !all.contains("memory_pressure"), "{all}");
         Ok(())
     });
 }
