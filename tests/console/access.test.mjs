@@ -109,9 +109,9 @@ test("an administrator browses a tenant's keys with a token that ends with the l
 });
 
 test("the token of the data browser ends when the administrator's token is revoked", async (t) => {
-  const page = await open(t, await roleToken("lea", "admin"), "data/tenant");
+  const page = await open(t, await roleToken("lea", "admin"), "data/neighbour");
   await button(page, "Create a token and browse").click();
-  await sees(field(page, "Keys"), "greeting");
+  await sees(page, "This database is empty");
   const [{ token }] = JSON.parse(await page.evaluate(() => sessionStorage.getItem("meridian.grants")));
   await meridian("admin", "token", "revoke", "lea");
   assert.equal((await send(token, "GET", "/get/greeting")).status, 401);

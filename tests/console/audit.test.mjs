@@ -15,7 +15,9 @@ test("the audit log is read page by page, and by user", async (t) => {
 
   const page = await openUrl(t, url.href);
   await follow(page, "Audit log");
-  await row(page, /slowlog/i).first().waitFor();
+  await row(page, /slowlog/i)
+    .first()
+    .waitFor();
   assert.equal(await row(page, "audited").count(), 0);
   await button(page, "Next").click();
   await row(page, "audited").first().waitFor();

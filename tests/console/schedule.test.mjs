@@ -1,5 +1,6 @@
 // Backups and restores. A cluster has one schedule, so these are steps of one test.
 import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
 import { mkdtemp } from "node:fs/promises";
 import { resolve } from "node:path";
 import { test } from "node:test";
@@ -91,6 +92,26 @@ test("backups are scheduled, made and restored", { concurrency: 1 }, async (t) =
     await page.unrouteAll({ behavior: "wait" });
     await isDone("from-time");
     assert.deepEqual(await contentsOf("from-time"), ["1", "2"]);
+  });
+
+  await t.test("a running job is cancelled", async () => {
+    await orders.run("SET", "large", randomBytes(200_000));
+    const { id } = await api("POST", "backups", { databases: ["orders"], rate: 1000 });
+    await button(field(page, "Jobs"), "Cancel").click();
+    await submit(page, "Stop");
+    await sees(field(page, "Jobs"), "Cancelled");
+    assert.equal((await api("GET", `jobs/${id}`)).state, "cancelled");
+  });
+
+  await t.test("a dropped database is restored under its name", async () => {
+    await api("DELETE", "databases/orders");
+    await eventually(async () => assert.equal((await api("GET", "backups/flushes?database=orders"))[0].kind, "drop"));
+    await field(page, "Database").selectOption("All databases");
+    await follow(row(field(page, "Flushes"), "orders").filter({ hasText: "Drop" }), "Restore to before");
+    await button(page, "Restore…").click();
+    await eventually(async () => assert.equal(await field(page, "Name of the new database").inputValue(), "orders"));
+    await submit(page, "Restore");
+    await eventually(async () => assert.deepEqual(await contentsOf("orders"), ["1", "3"]));
   });
 
   await t.test("the schedule is removed", async () => {

@@ -18,6 +18,10 @@ export const rejectedToken = new Store<string | null>(null);
 
 export const messageOf = (error: unknown) => (error instanceof Error ? error.message : String(error));
 
+export function unanswered(): never {
+  throw new ApiError(0, "The server does not answer.");
+}
+
 export async function send(
   token: string,
   method: string,
@@ -33,9 +37,7 @@ export async function send(
     body: body === undefined ? undefined : JSON.stringify(body),
     cache: "no-store",
     signal: AbortSignal.timeout(TIMEOUT_MS),
-  }).catch(() => {
-    throw new ApiError(0, "The server does not answer.");
-  });
+  }).catch(unanswered);
   if (response.ok) return response;
   if (response.status === 401) rejectedToken.set(token);
   throw new ApiError(response.status, await errorText(response));

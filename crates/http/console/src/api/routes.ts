@@ -1,6 +1,6 @@
 // The routes of the management API, typed by its OpenAPI document: a route, a parameter or a field that the server
 // lacks does not compile.
-import { send } from "./http";
+import { send, unanswered } from "./http";
 import type { paths } from "./schema.mjs";
 
 type Method = "get" | "post" | "put" | "patch" | "delete";
@@ -50,5 +50,5 @@ export function sendTo<R extends Route>(token: string, route: R, inputs: Inputs<
 
 export async function request<R extends Route>(token: string, route: R, inputs: Inputs<R>): Promise<Result<R>> {
   const response = await sendTo(token, route, inputs);
-  return (response.status === 204 ? undefined : await response.json()) as Result<R>;
+  return (response.status === 204 ? undefined : await response.json().catch(unanswered)) as Result<R>;
 }

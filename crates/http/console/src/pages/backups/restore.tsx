@@ -39,7 +39,8 @@ function RestoreDialog(props: Source & { point: Point; summary: string; onClose:
   const { database, exists } = props;
   const { call } = useAccount();
   const [mode, setMode] = useState<Mode>("empty");
-  const [name, setName] = useState(exists ? `${database}-restored` : database);
+  const [edited, setName] = useState<string>();
+  const name = edited ?? (exists ? `${database}-restored` : database);
   const [pattern, setPattern] = useState("");
   const [typed, setTyped] = useState("");
   const { effect, isDestructive } = MODES[mode];
@@ -125,7 +126,7 @@ export function RestoreCard({ range, backups, flushes, query, ...source }: Props
           <Form class="toolbar restore" onSubmit={() => summary && setConfirming(true)}>
             <TextField
               label="Time"
-              placeholder={range ? dateTime(range[1]) : "Needs an archive"}
+              placeholder={range ? dateTime(range[1]) : "No archived times are known"}
               value={point.at ?? ""}
               onChange={(at) => setPoint({ at })}
             />

@@ -1,6 +1,6 @@
 // The replicas of a node or of a shard, and the blockers that keep them from moving.
 import type { Cluster, Replica, Shard } from "../../api/types";
-import { count, sentenceCase } from "../../text/format";
+import { count, DASH, sentenceCase } from "../../text/format";
 import { Card } from "../../ui/layout";
 import { NodeLink, ShardLink } from "../../ui/links";
 import { Empty, Warnings } from "../../ui/states";
@@ -27,7 +27,7 @@ export function Replicas({ shards, node }: { shards: Shard[]; node?: number }) {
             !isOfNode && { title: "Node", cell: ({ replica }) => <NodeLink id={replica.node} /> },
             isOfNode && { title: "Shard", cell: ({ shard }) => <ShardLink id={shard.id} /> },
             isOfNode && { title: "State of the shard", cell: ({ shard }) => <ShardState of={shard} /> },
-            { title: "Role", cell: ({ replica }) => sentenceCase(roleOf(replica)) },
+            { title: "Role", cell: ({ replica }) => (replica.state === "open" ? sentenceCase(roleOf(replica)) : DASH) },
             { title: "Replica", cell: ({ replica }) => sentenceCase(replica.state) },
             { title: "Applied index", kind: "number", cell: ({ replica }) => count(replica.applied_index) },
             { title: "Lag", kind: "number", cell: ({ replica }) => count(replica.lag) },

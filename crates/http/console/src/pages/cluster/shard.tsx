@@ -18,14 +18,17 @@ const CONSISTENCY: Record<Shard["consistency"], string> = {
 };
 
 function Details({ shard }: { shard: Shard }) {
-  const checked = shard.checked_age_ms == null ? "" : `, ${duration(shard.checked_age_ms)} ago`;
+  const checked =
+    shard.checked_age_ms == null || shard.consistency === "not_compared"
+      ? ""
+      : `, ${duration(shard.checked_age_ms)} ago`;
   return (
     <Card title="Details">
       <Facts
         facts={{
           Leader: <NodeLink id={shard.leader} />,
           Copies: `${shard.copies} of ${shard.copies_wanted}`,
-          "Comparison of the copies": CONSISTENCY[shard.consistency] + checked,
+          Consistency: CONSISTENCY[shard.consistency] + checked,
           Term: count(shard.term),
           "Committed index": count(shard.committed_index),
           ...(shard.id !== 0 && { Keys: count(shard.keys), Databases: <Links databases={shard.databases} /> }),

@@ -10,6 +10,15 @@ import { SEVERITY_TONES } from "../../ui/status";
 
 const SHOWN = 3;
 
+/** The databases that are down come first, because only the first few are shown at once. */
+export function Affected({ finding: { databases } }: { finding: Finding }) {
+  const states = useHealth().data?.databases ?? [];
+  const down = new Set(
+    states.filter(({ state }) => state === "down" || state === "partly_down").map(({ name }) => name),
+  );
+  return <Links databases={databases.toSorted((a, b) => Number(down.has(b)) - Number(down.has(a)))} />;
+}
+
 export function FindingNotices({ about = () => true }: { about?: (finding: Finding) => boolean }) {
   const findings = problems(useHealth().data?.findings ?? []).filter(about);
   return (
@@ -23,7 +32,7 @@ export function FindingNotices({ about = () => true }: { about?: (finding: Findi
             </small>
             {finding.databases.length > 0 && (
               <small>
-                Affects <Links databases={finding.databases} />
+                Affects <Affected finding={finding} />
               </small>
             )}
           </span>

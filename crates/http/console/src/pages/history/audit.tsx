@@ -16,7 +16,12 @@ const PAGE_ROWS = 50;
 const TONES: Record<string, Tone | undefined> = { ok: "good", denied: "bad", failed: "warning" };
 
 function Records({ records }: { records: AuditRecord[] }) {
-  if (records.length === 0) return <Empty title="No records"><code>meridian dev</code> keeps an audit log only with <code>--data</code>.</Empty>;
+  if (records.length === 0)
+    return (
+      <Empty title="No records">
+        <code>meridian dev</code> keeps an audit log only with <code>--data</code>.
+      </Empty>
+    );
   return (
     <Table
       label="Audit log"
@@ -27,7 +32,7 @@ function Records({ records }: { records: AuditRecord[] }) {
           title: "User",
           cell: ({ user, from, via }) => (
             <>
-              {visible(user) || DASH} <small class="muted">{visible([via, from].filter(Boolean).join(" from "))}</small>
+              {visible(user)} <small class="muted nowrap">{visible([via, from].filter(Boolean).join(" from "))}</small>
             </>
           ),
         },
