@@ -72,7 +72,9 @@ impl ManageRequest {
             let name = String::from_utf8_lossy(&name);
             let problem = match route.query.iter().any(|(known, _)| *known == name) {
                 true if value.is_none() => "needs a value",
-                false if !route.query.is_empty() || name.starts_with("dry") => "is no parameter of this route",
+                false if !route.query.is_empty() || name.starts_with("dry") => {
+                    "is no parameter of this route"
+                }
                 _ => continue,
             };
             return Err(AdminError::Invalid(format!("invalid request: `{name}` {problem}")));

@@ -19,8 +19,23 @@ const UNAVAILABLE_CODES: [&str; 3] = ["CLUSTERDOWN", "MISCONF", "TIMEOUT"];
 const ROUTINE_CODES: [&str; 6] = ["ASK", "BUSYGROUP", "MOVED", "NOAUTH", "NOSCRIPT", "WRONGPASS"];
 /// The server's other error codes. A script can make a code of any text, such as a key, so no others are named.
 const OTHER_CODES: [&str; 17] = [
-    "BUSY", "BUSYKEY", "CROSSSLOT", "DENIED", "ERR", "EXECABORT", "INVALIDOBJ", "LOADING", "NOGROUP", "NOPERM",
-    "NOPROTO", "NOTBUSY", "OOM", "READONLY", "TRYAGAIN", "UNBLOCKED", "WRONGTYPE",
+    "BUSY",
+    "BUSYKEY",
+    "CROSSSLOT",
+    "DENIED",
+    "ERR",
+    "EXECABORT",
+    "INVALIDOBJ",
+    "LOADING",
+    "NOGROUP",
+    "NOPERM",
+    "NOPROTO",
+    "NOTBUSY",
+    "OOM",
+    "READONLY",
+    "TRYAGAIN",
+    "UNBLOCKED",
+    "WRONGTYPE",
 ];
 
 /// The counters at the time of the last sample.

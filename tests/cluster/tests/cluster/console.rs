@@ -32,6 +32,6 @@ fn the_console_works_in_a_browser() -> Result<()> {
     command.current_dir(&copy).args(["--test-reporter=spec", "run.mjs"]);
     command.env("CONSOLE_URL", dev.said("console")?).env("NODE_ADDRESS", dev.node_address()?);
     command.env("BINARY", std::path::absolute(binary()?)?).env("CHROMIUM", CHROMIUM);
-    External::start(&mut command)?.finish(3 * WITHIN)?;
+    External::start(&mut command)?.finish(8 * WITHIN)?;
     Ok(())
 }

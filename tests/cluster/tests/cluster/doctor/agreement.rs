@@ -174,12 +174,16 @@ fn the_errors_of_a_script_name_no_key_and_outlast_a_lost_node() {
         db(cluster, &["create", "shop", "--total-memory", "4mb"])?;
         let mut client = Application::new(cluster, "shop")?.client(cluster, 0)?;
         cluster.node(2).kill();
-        let failing = ["secret:key", "OOM"].map(|text| vec!["EVAL", "return redis.error_reply(ARGV[1] .. ' x')", "0", text]);
+        let failing = ["secret:key", "OOM"]
+            .map(|text| vec!["EVAL", "return redis.error_reply(ARGV[1] .. ' x')", "0", text]);
         finds(cluster, "error_rate", "database shop", || {
             (0..50).try_for_each(|_| Ok(client.pipeline(&failing).map(drop)?))
         })?;
         let all = report(cluster, &[])?.to_string();
-        ensure!(all.contains("node_down") && !all.contains("secret:key") && !all.contains("memory_pressure"), "{all}");
+        ensure!(
+            all.contains("node_down") && !all.contains("secret:key") && !all.contains("memory_pressure"),
+            "{all}"
+        );
         Ok(())
     });
 }

@@ -73,6 +73,8 @@ mod timed {
             // It holds more than the limit of one shard, and half of that of all.
             db(cluster, &["create", "spread", "--memory", "3mb", "--spread", "3"])?;
             db(cluster, &["create", "queue"])?;
+            // The machine's free space does not depend on the workloads.
+            meridian(cluster, 0, &["mute", "disk_low"])?;
             let connect = |(at, (name, _)): (usize, &(&str, Workload))| {
                 Application::new(cluster, name)?.client(cluster, at % 3)
             };
