@@ -46,6 +46,10 @@ use switched::with_reported_input;
 ///
 /// Tokio would try that read at once. The socket of a client that gave up in the accept queue would then seem open until the
 /// poller's next turn, and its blocking command would take an element.
+#[cfg_attr(
+    not(feature = "sim"),
+    expect(unused_qualifications, reason = "the simulation has another TcpStream")
+)]
 fn register_anew(stream: tokio::net::TcpStream) -> io::Result<tokio::net::TcpStream> {
     tokio::net::TcpStream::from_std(stream.into_std()?)
 }

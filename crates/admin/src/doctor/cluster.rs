@@ -1,6 +1,6 @@
 //! The checks of the cluster's state: replicas, migrations, backups, certificates and access.
 
-use meridian_topology::NodeId;
+use meridian_topology::{Feature, NodeId};
 
 use super::{
     Evidence, Finding,
@@ -30,11 +30,23 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
         let remedy = "upgrade the nodes that run an earlier version; otherwise run the check again";
         findings.push(Finding::of_nodes("unchecked", Warning, &nodes, text, remedy));
     }
+    findings.extend(of_earlier_versions(evidence));
     findings.extend(access(evidence));
     findings.extend(not_compared(evidence));
     findings.extend(modes(evidence));
     findings.extend(backups(&status.backups));
     findings
+}
+
+/// The nodes before format 6 answer the checks, but do not report their disks' space and stalls or their clients' errors.
+fn of_earlier_versions(Evidence { poll, status, recent, .. }: &Evidence<'_>) -> Option<Finding> {
+    let answering = status.nodes.iter().filter(|node| recent.answers.contains_key(&NodeId(node.id)));
+    let nodes: Vec<u64> =
+        answering.filter(|node| node.disk_free_bytes.is_none()).map(|node| node.id).collect();
+    let text = "free disk space, stalled disks and the errors of applications were not checked";
+    (!nodes.is_empty() && !poll.map.format.has(Feature::Journal)).then(|| {
+        Finding::of_nodes("unchecked", Warning, &nodes, text, "upgrade the nodes that run an earlier version")
+    })
 }
 
 fn access(Evidence { status, .. }: &Evidence<'_>) -> Vec<Finding> {

@@ -87,6 +87,15 @@ impl DatabaseDescription {
         DatabaseDescription { usage, ..DatabaseDescription::without_usage(&listed.database) }
     }
 
+    /// Makes the load unknown unless the meta group has a leader, which collects it.
+    #[must_use]
+    pub fn checked_by(mut self, diagnosis: &crate::doctor::Diagnosis) -> DatabaseDescription {
+        if !diagnosis.has_meta_leader() {
+            self.usage = UsageDescription { connections: None, commands_per_second: None, ..self.usage };
+        }
+        self
+    }
+
     /// Describes a database while no meta leader tells its usage.
     pub fn without_usage(database: &Database) -> DatabaseDescription {
         let limits = &database.limits;

@@ -73,5 +73,9 @@ fn reachable(
     description: DatabaseDescription,
 ) -> ReachableDatabase {
     let endpoints = EndpointsDescription::of(map, map.client_region(database));
-    ReachableDatabase { database: description, state: diagnosis.state_of(database), endpoints }
+    ReachableDatabase {
+        database: description.checked_by(diagnosis),
+        state: diagnosis.state_of(database),
+        endpoints,
+    }
 }

@@ -22,9 +22,14 @@ use crate::{
 };
 
 fn json_of(listed: &ListedDatabase, diagnosis: &Diagnosis) -> serde_json::Value {
-    let mut shown = DatabaseDescription::json(listed);
+    let mut shown = serde_json::json!(DatabaseDescription::of(listed).checked_by(diagnosis));
     shown["state"] = diagnosis.state_of(&listed.database).as_str().into();
     shown
+}
+
+/// A figure of the load, which only a leader of the meta group collects.
+fn load(figure: u64, diagnosis: &Diagnosis) -> String {
+    or_unknown(diagnosis.has_meta_leader().then_some(figure), |figure| figure.to_string())
 }
 
 /// The state of a database, with the age of its sizes if they are old.
@@ -54,8 +59,8 @@ pub(super) fn all(listed: &[ListedDatabase], diagnosis: &Diagnosis, json: bool) 
             or_unknown(one.size.value(), |known| known.keys.to_string()),
             or_unknown(one.size.value(), |known| size(known.memory_bytes)),
             limit(one.database.memory_limit(), size),
-            one.connections.to_string(),
-            one.rate.to_string(),
+            load(one.connections, diagnosis),
+            load(one.rate, diagnosis),
             one.today.commands.to_string(),
             state(one, diagnosis),
         ];
@@ -148,12 +153,12 @@ pub(super) fn one(
         database.name,
         place(&leader_view.map, database),
         state(listed, diagnosis),
-        columns(usage_table(listed)),
+        columns(usage_table(listed, diagnosis)),
         notes(std::slice::from_ref(listed))
     ))
 }
 
-fn usage_table(listed: &ListedDatabase) -> Builder {
+fn usage_table(listed: &ListedDatabase, diagnosis: &Diagnosis) -> Builder {
     let known = listed.size.value();
     let limits = &listed.database.limits;
     let number = |number: u64| number.to_string();
@@ -170,8 +175,8 @@ fn usage_table(listed: &ListedDatabase) -> Builder {
         ("keys", or_unknown(known, |known| number(known.keys)), String::new()),
         ("eviction", String::new(), policy.to_owned()),
         ("reads", String::new(), listed.database.reads.to_string()),
-        ("connections", number(listed.connections), limit(limits.connections, number)),
-        ("commands per second", number(listed.rate), limit(limits.commands_per_second, number)),
+        ("connections", load(listed.connections, diagnosis), limit(limits.connections, number)),
+        ("commands per second", load(listed.rate, diagnosis), limit(limits.commands_per_second, number)),
         ("burst", String::new(), limit(limits.burst, number)),
         ("size of a command", String::new(), limit(limits.request_bytes, size)),
         ("allowed addresses", String::new(), limits.allowed.to_string()),

@@ -70,7 +70,8 @@ impl Journal {
     pub fn list(&self, request: &ListEventsRequest) -> ListEventsResponse {
         let is_wanted = |event: &&Event| {
             request.before.is_none_or(|before| event.id < before)
-                && request.database.as_ref().is_none_or(|name| event.databases.contains(name))
+                // A full list of databases may have been truncated.
+                && request.database.as_ref().is_none_or(|name| event.databases.contains(name) || event.databases.len() == NAMES_MAX)
                 && request.node.is_none_or(|node| event.nodes.contains(&node))
         };
         let events = self.events.iter().rev().filter(is_wanted).take(request.limit as usize);

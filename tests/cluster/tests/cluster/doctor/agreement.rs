@@ -89,6 +89,7 @@ fn a_lost_region_is_one_finding_in_every_report_and_no_size_is_0() {
             Some(named(&get("/v1/databases").ok()?, "shop"))
                 .filter(|shop| shop["usage"]["keys"].is_null() || shop["usage"]["age_ms"].is_u64())
         })?;
+        ensure!(shop["usage"]["commands_per_second"].is_null(), "{shop}");
         ensure!(shop["state"] == "down" && has_event("database shop was created"), "{shop}");
         (1..3).try_for_each(|node| cluster.start_node(node))?;
         until(WITHIN, "the finding's end", || has_event("resolved: region sin is down"))
