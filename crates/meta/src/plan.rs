@@ -330,7 +330,7 @@ fn change_members(view: &View<'_>, shard: ShardId, leader: NodeId, wanted: &Memb
     // A node opens a replica only after it has saved the map, which a full disk may prevent.
     let obstacle =
         |node: &NodeId| view.fault(*node, shard).or_else(|| view.unfit(*node).filter(|_| !is_open(node)));
-    let held_up = || match wanted.voters.iter().find_map(obstacle) {
+    let held_up = || match wanted.voters.iter().chain([&leader]).find_map(obstacle) {
         Some(cause) => NextStep::Blocked(Problem::CannotChange(cause)),
         None if wanted.voters.is_empty() => NextStep::Blocked(Problem::CannotChange(view.shortage(shard, 1))),
         None => NextStep::Waiting("a replica to be opened"),

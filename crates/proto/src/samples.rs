@@ -8,6 +8,21 @@ pub const LATENCY_LIMITS: [u64; 17] = [
     2_500_000, 5_000_000, 10_000_000,
 ];
 
+/// A latency bucket is too wide for percentiles, so samples also count its equal parts.
+pub const BUCKET_PARTS: usize = 8;
+/// Upper bounds of the parts of all latency buckets, in microseconds.
+pub const LATENCY_PART_LIMITS: [u64; LATENCY_LIMITS.len() * BUCKET_PARTS] = {
+    let mut limits = [0; LATENCY_LIMITS.len() * BUCKET_PARTS];
+    let mut at = 0;
+    while at < limits.len() {
+        let (bucket, part) = (at / BUCKET_PARTS, at % BUCKET_PARTS);
+        let lower = if bucket == 0 { 0 } else { LATENCY_LIMITS[bucket - 1] };
+        limits[at] = lower + (LATENCY_LIMITS[bucket] - lower) * (part as u64 + 1) / BUCKET_PARTS as u64;
+        at += 1;
+    }
+    limits
+};
+
 /// The most addresses that a sample names for its failed logins.
 pub const FAILED_ADDRESSES_MAX: usize = 8;
 /// The most commands, and the most error codes, that a sample names.
@@ -62,17 +77,27 @@ impl DatabaseSample {
         add!(hits misses evictions memory_byte_ms key_ms slot_ms unavailable routine_errors);
         NamedCount::add_to(&mut self.by_command, &more.by_command);
         NamedCount::add_to(&mut self.by_error, &more.by_error);
-        self.latency.resize(self.latency.len().max(more.latency.len()), 0);
-        self.latency.iter_mut().zip(&more.latency).for_each(|(sum, count)| *sum = sum.saturating_add(*count));
+        for (sums, counts) in
+            [(&mut self.latency, &more.latency), (&mut self.latency_parts, &more.latency_parts)]
+        {
+            sums.resize(sums.len().max(counts.len()), 0);
+            sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum = sum.saturating_add(*count));
+        }
         Timing::add_to(&mut self.long_commands, more.long_commands);
     }
 
     /// The latency in milliseconds that `share` (0 to 1) of the commands did not exceed, interpolated within its bucket.
     pub fn latency_ms(&self, share: f64) -> Option<f64> {
-        let mut rank = self.latency.iter().map(|count| *count as f64).sum::<f64>() * share;
+        let total = |counts: &[u64]| counts.iter().fold(0_u64, |sum, count| sum.saturating_add(*count));
+        // The parts lack the commands of processes that run an earlier version.
+        let (counts, limits) = match total(&self.latency_parts) == total(&self.latency) {
+            true => (&self.latency_parts, &LATENCY_PART_LIMITS[..]),
+            false => (&self.latency, &LATENCY_LIMITS[..]),
+        };
+        let mut rank = total(counts) as f64 * share;
         let mut lower = 0;
-        for (bucket, count) in self.latency.iter().enumerate() {
-            let upper = LATENCY_LIMITS.get(bucket).copied().unwrap_or(lower);
+        for (bucket, count) in counts.iter().enumerate() {
+            let upper = limits.get(bucket).copied().unwrap_or(lower);
             let count = *count as f64;
             if count > 0.0 && rank <= count {
                 return Some((lower as f64 + (upper - lower) as f64 * rank / count) / 1e3);
@@ -175,5 +200,18 @@ mod tests {
         assert_eq!((sum.span_ms, seen), (3000, vec![(3, 2, &[][..]), (7, 4, &[2, 2][..])]));
         assert_eq!(sum.database(7).latency_ms(0.75), Some(0.075));
         assert_eq!(sum.database(3).latency_ms(0.5), None);
+    }
+
+    #[test]
+    fn percentiles_are_within_a_fifth_of_the_latency() {
+        for micros in (50..10_000_000).step_by(997) {
+            let mut latency_parts = vec![0; LATENCY_PART_LIMITS.partition_point(|limit| *limit < micros)];
+            latency_parts.push(1);
+            let sample = DatabaseSample { latency: vec![1], latency_parts, ..Default::default() };
+            for share in [0.5, 0.99] {
+                let ratio = sample.latency_ms(share).unwrap() * 1e3 / micros as f64;
+                assert!((0.8..1.2).contains(&ratio), "{micros}: {ratio}");
+            }
+        }
     }
 }

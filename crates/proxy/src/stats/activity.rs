@@ -4,11 +4,14 @@ use std::{collections::BTreeMap, sync::atomic::Ordering};
 
 use bytes::Bytes;
 use meridian_command::Command;
-use meridian_proto::activity::{DatabaseSample, NamedCount, Sample, SlowCommand, Source};
+use meridian_proto::{
+    activity::{DatabaseSample, NamedCount, Sample, SlowCommand, Source},
+    samples::{BUCKET_PARTS, LATENCY_PART_LIMITS},
+};
 use meridian_rt::clock::Instant;
 use meridian_topology::DatabaseId;
 
-use crate::{DatabaseState, LATENCY_LIMITS, ProcessState};
+use crate::{DatabaseState, ProcessState};
 
 /// The most slow commands that a sample takes from one database, and from all.
 const SLOW_PER_DATABASE: usize = 16;
@@ -123,7 +126,7 @@ fn totals(db: &DatabaseState, before: &DatabaseSample) -> DatabaseSample {
         return DatabaseSample {
             reads: before.reads,
             writes: before.writes,
-            latency: before.latency.clone(),
+            latency_parts: before.latency_parts.clone(),
             by_command: before.by_command.clone(),
             ..totals
         };
@@ -139,7 +142,7 @@ fn totals(db: &DatabaseState, before: &DatabaseSample) -> DatabaseSample {
     }
     for (_, histogram) in db.stats.histograms() {
         totals.add(&DatabaseSample {
-            latency: histogram.between(&LATENCY_LIMITS),
+            latency_parts: histogram.between(&LATENCY_PART_LIMITS),
             ..DatabaseSample::default()
         });
     }
@@ -170,10 +173,10 @@ fn increase_by_name(now: &[NamedCount], before: &[NamedCount]) -> Vec<NamedCount
 /// A counter that `CONFIG RESETSTAT` has lowered counts as unchanged.
 fn increase(now: &DatabaseSample, before: &DatabaseSample) -> DatabaseSample {
     let since = |field: fn(&DatabaseSample) -> u64| field(now).saturating_sub(field(before));
-    let earlier = before.latency.iter().chain(std::iter::repeat(&0));
-    let mut latency: Vec<u64> =
-        now.latency.iter().zip(earlier).map(|(now, before)| now.saturating_sub(*before)).collect();
-    while latency.pop_if(|count| *count == 0).is_some() {}
+    let earlier = before.latency_parts.iter().chain(std::iter::repeat(&0));
+    let mut latency_parts: Vec<u64> =
+        now.latency_parts.iter().zip(earlier).map(|(now, before)| now.saturating_sub(*before)).collect();
+    while latency_parts.pop_if(|count| *count == 0).is_some() {}
     DatabaseSample {
         commands: since(|sample| sample.commands),
         reads: since(|sample| sample.reads),
@@ -188,7 +191,8 @@ fn increase(now: &DatabaseSample, before: &DatabaseSample) -> DatabaseSample {
         connections: since(|sample| sample.connections),
         input_bytes: since(|sample| sample.input_bytes),
         output_bytes: since(|sample| sample.output_bytes),
-        latency,
+        latency: latency_parts.chunks(BUCKET_PARTS).map(|parts| parts.iter().sum()).collect(),
+        latency_parts,
         ..DatabaseSample::default()
     }
 }
