@@ -15,7 +15,8 @@ pub const LATENCY_PART_LIMITS: [u64; LATENCY_LIMITS.len() * BUCKET_PARTS] = {
     let mut limits = [0; LATENCY_LIMITS.len() * BUCKET_PARTS];
     let mut at = 0;
     while at < limits.len() {
-        let (bucket, part) = (at / BUCKET_PARTS, at % BUCKET_PARTS);
+        let bucket = at / BUCKET_PARTS;
+        let part = at % BUCKET_PARTS;
         let lower = if bucket == 0 { 0 } else { LATENCY_LIMITS[bucket - 1] };
         limits[at] = lower + (LATENCY_LIMITS[bucket] - lower) * (part as u64 + 1) / BUCKET_PARTS as u64;
         at += 1;
