@@ -26,6 +26,7 @@ use crate::{
 };
 pub(crate) use acl::{AclFreeze, RUNNER_USER, acl_users};
 use lineage::Lineage;
+pub(crate) use rights::WriteCommands;
 pub(crate) use unfenced::UnfencedSource;
 pub(crate) use watch::{Breach, BreachKind, FreezeWatch};
 

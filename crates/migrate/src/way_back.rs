@@ -17,6 +17,7 @@ mod master;
 mod plan;
 mod screen;
 mod spool;
+mod strays;
 pub(crate) mod trial;
 
 use std::{
@@ -47,6 +48,7 @@ use meridian_feed::{
     link::{GETACK, PING, PING_INTERVAL, random_id},
 };
 use spool::{CommandSpool, SpoolState};
+use strays::{STRAY_WRITE, StrayWatch};
 
 use crate::{MigrateError, SpoolKey, spool::Cursor, written::WrittenKeys};
 
@@ -55,7 +57,7 @@ const KEEP: Duration = Duration::from_secs(8 * 3600);
 /// A shard that has not delivered for this long is reported as a problem.
 const PROBLEM_TIMEOUT: Duration = Duration::from_secs(3);
 const HELD: &str = "the way back is held, because the waiting writes could replace those of the source's clients: \
-    restore the fence, or allow that with `meridian migrate rollback --accept-differences`";
+    restore the fence if it has one, or allow that with `meridian migrate rollback --accept-differences`";
 
 /// The settings of a way back.
 #[derive(Clone, Debug)]
@@ -97,6 +99,19 @@ pub struct ClientOptions {
     pub connect: Connect,
     /// The server is older than Redis 7.0, and so rejects the counters of streams.
     pub is_before_7: bool,
+    /// The means that keeps other clients from writing to it.
+    pub guard: SourceGuard,
+}
+
+/// The protection of a source against the writes of other clients than the way back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SourceGuard {
+    /// Its users cannot write, which the caller checks.
+    Fence,
+    /// It has no fence, so the way back compares its counts of commands with its own writes.
+    Counts,
+    /// It is a service without a fence, whose counts may come from several processes.
+    None,
 }
 
 /// The progress of a way back.
@@ -156,6 +171,8 @@ struct Shared {
     client_thread: Arc<Mutex<()>>,
     written: WrittenKeys,
     notes: parking_lot::Mutex<Notes>,
+    /// Locked during each check, and while the source is written to past the script.
+    strays: parking_lot::Mutex<StrayWatch>,
 }
 
 /// The changes that have not reached the other server.
@@ -177,8 +194,17 @@ struct Progress {
     failure: Option<WayBackError>,
     /// See [`WayBack::hold`].
     is_held: bool,
+    /// Another client has written to a source without a fence, which also holds the way back.
+    has_stray: bool,
     /// The writes up to this offset go on although the way back is held.
     released: u64,
+}
+
+impl Progress {
+    /// Whether the writes up to the offset `end` must wait.
+    fn holds(&self, end: u64) -> bool {
+        (self.is_held || self.has_stray) && self.released < end
+    }
 }
 
 /// Marks the other server as connected until it is dropped.
@@ -247,6 +273,7 @@ impl WayBack {
             feed_problem: None,
             failure: None,
             is_held: false,
+            has_stray: false,
             released: 0,
         });
         let spool = Arc::new(Mutex::new(spool));
@@ -260,6 +287,7 @@ impl WayBack {
             client_thread: Arc::default(),
             written: WrittenKeys::default(),
             notes: parking_lot::Mutex::default(),
+            strays: parking_lot::Mutex::default(),
         })))
     }
 
@@ -376,8 +404,8 @@ impl WayBack {
             let is_replaced = |progress: &Progress| progress.state.id != spooled.id;
             let has_all =
                 |progress: &Progress| progress.is_connected && progress.state.confirmed >= spooled.end;
-            let is_stuck = |Progress { state, is_held, released, .. }: &Progress| {
-                *is_held && state.confirmed < spooled.end && *released < state.end
+            let is_stuck = |progress: &Progress| {
+                progress.state.confirmed < spooled.end && progress.holds(progress.state.end)
             };
             let reached = loop {
                 let reached = self.wait_for(|now| is_replaced(now) || has_all(now) || is_stuck(now)).await?;
@@ -398,11 +426,14 @@ impl WayBack {
     /// The current progress.
     pub fn status(&self) -> WayBackStatus {
         let progress = self.0.progress.borrow();
+        let stray = progress.has_stray.then(|| STRAY_WRITE.to_owned());
         WayBackStatus {
             is_connected: progress.is_connected,
             spooled_bytes: progress.state.end,
             confirmed_bytes: progress.state.confirmed,
-            problem: progress.link_problem.clone().or_else(|| progress.feed_problem.clone()),
+            problem: stray
+                .or_else(|| progress.link_problem.clone())
+                .or_else(|| progress.feed_problem.clone()),
         }
     }
 

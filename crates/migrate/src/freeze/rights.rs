@@ -14,19 +14,26 @@ struct WriteCommand {
 }
 
 #[derive(Debug)]
-pub(super) struct WriteCommands(Vec<WriteCommand>);
+pub(crate) struct WriteCommands(Vec<WriteCommand>);
 
 impl WriteCommands {
     /// Reads the table, or the server's refusal.
     pub(super) fn read(node: &mut SourceNode) -> Result<std::result::Result<WriteCommands, String>> {
         Ok(node.try_call(&["COMMAND"])?.and_then(|listed| {
-            let mut commands = Vec::new();
-            collect(&listed, &mut commands);
-            let is_understood = !commands.is_empty();
-            is_understood
-                .then_some(WriteCommands(commands))
-                .ok_or_else(|| "the reply to COMMAND is not understood".to_owned())
+            WriteCommands::parse(&listed).ok_or_else(|| "the reply to COMMAND is not understood".to_owned())
         }))
+    }
+
+    /// The table in a reply to COMMAND.
+    pub(crate) fn parse(listed: &Value) -> Option<WriteCommands> {
+        let mut commands = Vec::new();
+        collect(listed, &mut commands);
+        (!commands.is_empty()).then_some(WriteCommands(commands))
+    }
+
+    /// Whether the command writes. A subcommand is named `container|name`.
+    pub(crate) fn has(&self, name: &str) -> bool {
+        self.0.iter().any(|command| command.name.eq_ignore_ascii_case(name))
     }
 
     /// The rules that deny all writes: the category, and the commands of modules that are not in it.

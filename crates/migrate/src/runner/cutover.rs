@@ -281,7 +281,9 @@ impl Runner {
             let advice = &format!("the source has not connected to this machine: {LISTEN_ADVICE}");
             let begun =
                 WayBackTask::begin(&self.session, &switch.source, &plan, &self.options, listener, false)?;
-            task.insert(begun).await_connected(deadline.min(Instant::now() + PATIENCE), advice)?;
+            let begun = task.insert(begun);
+            begun.await_connected(deadline.min(Instant::now() + PATIENCE), advice)?;
+            switch.note(begun.way.unwatched_warning());
         }
         let stopped = stopper.stop_following(deadline);
         drop(stopper);

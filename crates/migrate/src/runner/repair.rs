@@ -12,7 +12,10 @@ use crate::{
     compare::{Differing, NAMED_MAX, Sides, each_page_of},
     error::{MigrateError, Result},
     source::info_number,
-    way_back::bookkeeping::{are_stale, set_stale, stale_keys},
+    way_back::{
+        WayBack,
+        bookkeeping::{are_stale, set_stale, stale_keys},
+    },
     written::WrittenKeys,
 };
 
@@ -35,6 +38,7 @@ pub(super) struct Repair<'r> {
     pub(super) consent: Consent,
     /// A replica takes no copies.
     pub(super) can_copy: bool,
+    pub(super) way: &'r WayBack,
     pub(super) written: &'r WrittenKeys,
     pub(super) catch_up: &'r dyn Fn() -> Result<()>,
     pub(super) reporter: &'r MigrateReporter,
@@ -77,7 +81,14 @@ impl Repair<'_> {
         (self.catch_up)()?;
         let written: Vec<&[u8]> =
             names.iter().copied().filter(|name| self.written.may_have(db, name)).collect();
-        set_stale(&mut sides.source, db, &written, true)
+        self.mark(sides, db, &written, true)
+    }
+
+    fn mark(&self, sides: &mut Sides, db: u64, names: &[&[u8]], is_stale: bool) -> Result<()> {
+        if names.is_empty() {
+            return Ok(());
+        }
+        self.way.write_directly(&mut sides.source, |source| set_stale(source, db, names, is_stale))
     }
 
     /// Removes the marks of the keys that were not written since a comparison of all has begun, which has left no difference.
@@ -85,7 +96,7 @@ impl Repair<'_> {
         each_page_of(&stale_keys(&mut sides.source)?, |db, names| {
             let unwritten: Vec<&[u8]> =
                 names.iter().copied().filter(|name| !self.written.may_have(db, name)).collect();
-            set_stale(&mut sides.source, db, &unwritten, false)?;
+            self.mark(sides, db, &unwritten, false)?;
             self.mark_written(sides, db, &unwritten)
         })
     }
@@ -157,10 +168,17 @@ impl Repair<'_> {
         deletions: &[Vec<u8>],
         differences: impl Iterator<Item = DifferingKey>,
     ) -> Result<()> {
+        if values.is_empty() && deletions.is_empty() {
+            return Ok(());
+        }
         let requests: Vec<_> = deletions.iter().map(|name| RoutedRequest::keyed(&[b"DEL", name])).collect();
-        let mut refusals = replace_keys(source, db, values)?;
-        refusals
-            .extend(source.run(db, &requests)?.iter().map(|reply| reply.value.as_str().map(str::to_owned)));
+        let refusals = self.way.write_directly(source, |source| {
+            let mut refusals = replace_keys(source, db, values)?;
+            refusals.extend(
+                source.run(db, &requests)?.iter().map(|reply| reply.value.as_str().map(str::to_owned)),
+            );
+            Ok::<_, MigrateError>(refusals)
+        })?;
         let mut failure = None;
         for (named, refusal) in differences.zip(refusals) {
             let Some(reason) = refusal else {
@@ -190,7 +208,8 @@ impl Repair<'_> {
                 libraries.iter().map(|code| RoutedRequest::at(&master, &[b"FUNCTION", b"LOAD", code]));
             for request in std::iter::once(RoutedRequest::at(&master, &[b"FUNCTION", b"FLUSH"])).chain(loads)
             {
-                if let Value::Error(refusal) = sides.source.call(0, request)? {
+                let load = |source: &mut ServerClient| source.call(0, request).map_err(MigrateError::from);
+                if let Value::Error(refusal) = self.way.write_directly(&mut sides.source, load)? {
                     self.note(format!("{master} does not take a library of functions: {refusal}"));
                     is_replaced = false;
                 }

@@ -114,6 +114,7 @@ impl Runner {
         let mut repair = Repair {
             consent: Consent::All,
             can_copy: true,
+            way,
             written: &written,
             catch_up: &|| until(Instant::now() + CATCH_UP_TIMEOUT),
             reporter: &self.reporter,
@@ -138,6 +139,7 @@ impl Runner {
         let mut repair = Repair {
             consent: if options.accepts_differences { Consent::Named } else { Consent::Stale },
             can_copy: self.session.record.plan()?.way_back == WayBackKind::Client,
+            way: &way,
             written: &written,
             catch_up: &|| until(Instant::now() + CATCH_UP_TIMEOUT),
             reporter,
@@ -179,6 +181,7 @@ impl Runner {
         let refuse = |report| if options.accepts_differences { Ok(()) } else { refuse_differences(&report) };
         let Repair { catch_up, written, reporter, .. } = *repair;
         catch_up()?;
+        way.unwatched_warning().into_iter().for_each(|line| reporter(MigrateEvent::Note(line)));
         let losses = way.losses();
         let (mut sides, report) = self.compare_and_repair(source, repair, &progress)?;
         refuse(report)?;

@@ -18,7 +18,7 @@ use crate::{
     settle::Session,
     source::{Source, master_in},
     target::TargetKeys,
-    way_back::{ClientOptions, MasterOptions, WayBack, WayBackError, WayBackOptions},
+    way_back::{ClientOptions, MasterOptions, SourceGuard, WayBack, WayBackError, WayBackOptions},
     worker::wait_until,
 };
 
@@ -145,13 +145,18 @@ impl WayBackTask {
             runtime.spawn(async move { Box::pin(own.serve_as_master(&listener, options)).await })
         } else {
             let is_before_7 = source.is_before_7();
+            let guard = match plan.freeze {
+                SourceFreeze::Operator if source.is_service => SourceGuard::None,
+                SourceFreeze::Operator => SourceGuard::Counts,
+                _ => SourceGuard::Fence,
+            };
             let source = source.clone();
             let state = session.state.clone();
             let record = session.record.clone();
             // After a failover, another server takes the writes.
             let connect = Arc::new(move || record.plan()?.way_back_source(&source, &state)?.client());
             runtime.spawn(async move {
-                Box::pin(own.write_as_client(ClientOptions { connect, is_before_7 })).await
+                Box::pin(own.write_as_client(ClientOptions { connect, is_before_7, guard })).await
             })
         };
         WayBackTask { way, runtime, task: Some(task) }

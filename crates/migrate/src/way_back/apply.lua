@@ -1,8 +1,8 @@
 -- Applies the commands whose offsets are above the one in KEYS[1], and stores the last one there.
 --
--- ARGV: the spool's id and the least offset that KEYS[1] should have; then for each command its offset, numbered database,
--- the place of its key (0: none), whether the key must exist, the number of its words, and the words. Consecutive commands
--- may share an offset. A command with an empty name only marks its key.
+-- ARGV: the spool's id, the least offset that KEYS[1] should have, and whether writes are tallied; then for each command its
+-- offset, numbered database, the place of its key (0: none), whether the key must exist, the number of its words, and the
+-- words. Consecutive commands may share an offset. A command with an empty name only marks its key.
 --
 -- The set KEYS[2] of each numbered database gets the stale keys: those whose command fails, or has lost its data to this
 -- server's own expiry. A command without a key that fails ends the script.
@@ -10,13 +10,20 @@
 -- The reply: whether KEYS[1] was behind, the offset of the command that has ended the script, and the name and the error
 -- of the last command that has failed.
 local marker, stale, id = KEYS[1], KEYS[2], ARGV[1]
+
+-- Takes the reply to a write. Each that has succeeded is followed by one SUBSTR: see strays.rs.
+local function tally(reply)
+  if ARGV[3] == '1' and not (type(reply) == 'table' and reply.err) then redis.pcall('SUBSTR', marker, 0, 0) end
+  return reply
+end
+
 local owner, done = string.match(redis.call('GET', marker) or '', '^(%x+) (%d+)$')
 if owner ~= id then done = '0' end
 local applied = tonumber(done)
 -- The marker was evicted, or lost in a failover, so these commands may have been applied before.
 local is_behind = applied < tonumber(ARGV[2])
 -- If the marker cannot be written, the script must fail before any command.
-redis.call('SET', marker, id .. ' ' .. done)
+tally(redis.call('SET', marker, id .. ' ' .. done))
 
 local selected = '0'
 local function use(number)
@@ -32,14 +39,14 @@ local function apply(number, first, last, key, must_exist)
   use(number)
   if name == '' then return true end
   if must_exist and redis.call('EXISTS', key) == 0 then
-    if name == 'RENAME' then redis.call('DEL', ARGV[last]) end
+    if name == 'RENAME' then tally(redis.call('DEL', ARGV[last])) end
     return true
   end
   if name == 'SWAPDB' then
     use('0')
-    redis.call('DEL', marker)
+    tally(redis.call('DEL', marker))
   end
-  local reply = redis.call(unpack(ARGV, first, last))
+  local reply = tally(redis.call(unpack(ARGV, first, last)))
   if name == 'RENAME' then return redis.call('SISMEMBER', stale, key) == 1 end
   if name == 'HPEXPIREAT' or name == 'HPERSIST' then
     for _, code in ipairs(reply) do
@@ -49,7 +56,7 @@ local function apply(number, first, last, key, must_exist)
   return false
 end
 
-local at, ended, failed, reason = 3, '', '', ''
+local at, ended, failed, reason = 4, '', '', ''
 while at <= #ARGV do
   local offset, number, place, first = ARGV[at], ARGV[at + 1], tonumber(ARGV[at + 2]), at + 5
   local following = first + tonumber(ARGV[at + 4])
@@ -64,13 +71,13 @@ while at <= #ARGV do
       end
     end
     if key and selected == number and (result or is_behind) then
-      redis.pcall('SADD', stale, key)
-      if ARGV[first] == 'RENAME' then redis.pcall('SADD', stale, ARGV[following - 1]) end
+      tally(redis.pcall('SADD', stale, key))
+      if ARGV[first] == 'RENAME' then tally(redis.pcall('SADD', stale, ARGV[following - 1])) end
     end
     if ARGV[following] ~= offset then done = offset end
   end
   at = following
 end
 use('0')
-redis.call('SET', marker, id .. ' ' .. done)
+tally(redis.call('SET', marker, id .. ' ' .. done))
 return { is_behind and 1 or 0, ended, failed, reason }

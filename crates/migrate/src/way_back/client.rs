@@ -20,7 +20,7 @@ use meridian_transfer::{
 use tokio::{runtime::Handle, sync::watch};
 
 use super::{
-    ClientOptions, WayBack, WayBackError,
+    ClientOptions, Progress, SourceGuard, WayBack, WayBackError,
     bookkeeping::{is_bookkeeping_key, marker_key, stale_key},
     plan::{Call, Change, SCRIPT, ServerKind, Step, Words, plan},
 };
@@ -29,6 +29,8 @@ use crate::{compare::PAGE_KEYS, spool::Cursor};
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 /// A call of this many bytes counts as refused if the server keeps closing the connection at it.
 const LARGE_BYTES: usize = 1 << 20;
+/// An idle writer looks this often for the writes of other clients.
+const STRAY_INTERVAL: Duration = Duration::from_secs(2);
 
 fn unavailable(error: &impl ToString) -> WayBackError {
     WayBackError::Unavailable(format!("the other server: {}", error.to_string()))
@@ -74,8 +76,14 @@ pub(super) fn write(
     runtime: &Handle,
     stop: watch::Receiver<()>,
 ) -> WayBackError {
-    let mut writer =
-        Writer { way, runtime, stop, markers: BTreeMap::new(), retry: Retry::forever(RETRY_BACKOFF) };
+    let mut writer = Writer {
+        way,
+        runtime,
+        stop,
+        markers: BTreeMap::new(),
+        is_counted: false,
+        retry: Retry::forever(RETRY_BACKOFF),
+    };
     loop {
         let delay = match writer.write(options) {
             Ok(()) => continue,
@@ -101,6 +109,8 @@ struct Writer<'a> {
     stop: watch::Receiver<()>,
     /// The offsets that the markers have confirmed to this process. A marker that falls below was lost.
     markers: BTreeMap<Slot, u64>,
+    /// The script tallies its writes, so that [those of other clients](super::strays) stand out.
+    is_counted: bool,
     retry: Retry<Forever>,
 }
 
@@ -121,18 +131,24 @@ impl Writer<'_> {
         let server = &mut (options.connect)().map_err(|error| unavailable(&error))?;
         let script = load_script(server, SCRIPT)?.map_err(|refusal| unavailable(&refusal))?;
         let kind = ServerKind { is_cluster: !server.slots.is_empty(), is_before_7: options.is_before_7 };
+        self.is_counted = options.guard != SourceGuard::Fence
+            && way.watch_strays(server, options.guard == SourceGuard::Counts)?;
         let state = way.state();
         let _connected = way.connected(state.confirmed);
         let mut cursor = Cursor::at(state.confirmed);
         loop {
             let confirmed = cursor.offset();
+            self.watch_until(server, |progress| progress.state.end > confirmed)?;
             let (start, commands) = self.wait(way.read_spool(&mut cursor))?;
             for (step, end) in plan(start, commands, confirmed, kind)? {
-                self.wait(way.wait_for(|progress| !progress.is_held || progress.released >= end))?;
+                self.await_turn(server, end)?;
                 match step {
                     Step::Calls(slots) => {
                         if let Some((change, refusal)) = self.call(server, [&script, &state.id], slots)? {
-                            self.make_up_for(server, change.db, &change.commands[0].1, &refusal)?;
+                            let words = &change.commands[0].1;
+                            way.write_directly(server, |server| {
+                                self.make_up_for(server, change.db, words, &refusal)
+                            })?;
                             self.markers.clear();
                             return self.save(change.offset);
                         }
@@ -142,13 +158,47 @@ impl Writer<'_> {
                         // if nothing has followed it.
                         self.save(way.state().confirmed)?;
                         self.markers.clear();
-                        commands.iter().try_for_each(|(db, words)| self.send_to_all(server, *db, words))?;
+                        way.write_directly(server, |server| {
+                            commands.iter().try_for_each(|(db, words)| self.send_to_all(server, *db, words))
+                        })?;
                         self.save(end)?;
                     }
+                }
+                // A client may have written just before the step. Its keys are named as long as it is not confirmed.
+                if self.is_counted {
+                    self.await_turn(server, end)?;
                 }
                 way.update(|progress| progress.state.confirmed = end);
                 self.retry.reset();
             }
+        }
+    }
+
+    /// Waits until the writes up to the offset `end` are not held back.
+    fn await_turn(&mut self, server: &mut ServerClient, end: u64) -> Result<(), WayBackError> {
+        loop {
+            self.watch_until(server, |progress| !progress.holds(end))?;
+            self.way.check_strays(server)?;
+            if !self.way.0.progress.borrow().holds(end) {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Waits for a condition, and looks for the writes of other clients meanwhile.
+    fn watch_until(
+        &mut self,
+        server: &mut ServerClient,
+        is_met: impl Fn(&Progress) -> bool,
+    ) -> Result<(), WayBackError> {
+        let way = self.way;
+        loop {
+            let met =
+                async { tokio::time::timeout(STRAY_INTERVAL, way.wait_for(&is_met)).await.ok().transpose() };
+            if self.wait(met)?.is_some() {
+                return Ok(());
+            }
+            way.check_strays(server)?;
         }
     }
 
@@ -211,7 +261,7 @@ impl Writer<'_> {
         let stale = stale_key(slot);
         let mut words: Vec<&[u8]> = vec![b"EVALSHA", script.as_bytes(), count.as_bytes(), &marker, &stale];
         words.extend(keys.iter().map(|key| &key[..]));
-        words.extend([id.as_bytes(), least.as_bytes()]);
+        words.extend([id.as_bytes(), least.as_bytes(), if self.is_counted { b"1" } else { b"0" }]);
         words.extend(args.iter().map(|arg| &arg[..]));
         RoutedRequest::for_key(&marker, &words)
     }

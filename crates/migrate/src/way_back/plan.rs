@@ -81,7 +81,7 @@ impl Call {
         self.changes.iter().flat_map(|change| &change.keys).cloned().collect()
     }
 
-    /// The script's arguments after the first two.
+    /// The script's arguments after the first three.
     pub(super) fn args(&self) -> Words {
         let mut args = Words::new();
         for Change { offset, db, place, commands, .. } in &self.changes {

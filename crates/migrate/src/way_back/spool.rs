@@ -12,7 +12,7 @@ use std::{
 use bytes::{Buf, Bytes};
 use meridian_engine::FeedPosition;
 
-use super::WayBackOptions;
+use super::{WayBackOptions, strays::BALANCES_FILE};
 use crate::{
     folder::unless_missing,
     spool::{Cursor, FrameState, Spool, SpoolOptions, delete_spool},
@@ -114,7 +114,9 @@ impl CommandSpool {
             return Ok(());
         }
         delete_spool(folder)?;
-        unless_missing(fs::remove_file(folder.join(LOCK)))?;
+        [BALANCES_FILE, LOCK]
+            .iter()
+            .try_for_each(|name| unless_missing(fs::remove_file(folder.join(name))))?;
         if fs::read_dir(folder)?.next().is_none() { fs::remove_dir(folder) } else { Ok(()) }
     }
 

@@ -105,6 +105,72 @@ fn a_rollback_names_the_waiting_writes_that_it_releases() -> Result<()> {
 }
 
 #[test]
+fn the_way_back_replaces_no_write_of_a_client_at_a_source_without_a_fence() -> Result<()> {
+    for program in RedisServer::programs() {
+        let Some((server, mut source)) = old_server(&program, &[])? else { continue };
+        Setup::new(1).run(|cluster| {
+            let mut migration = Migration::new(cluster, 0, &format!("redis://{}", server.address()), &[])?;
+            migration.restart()?;
+            let cutover = "cutover shop --writers-stopped --way-back client --max-pause 1m";
+            let said = migration.expect(cutover, 0, "shop takes the writes")?;
+            ensure!(!said.contains("does not count its commands"), "{said}");
+            let mut shop = migration.client()?;
+            for line in ["FUNCTION FLUSH", "FLUSHDB", "XADD s * f v", "XGROUP CREATE s g 0", "SET cart first"]
+            {
+                shop.call(&line.split(' ').collect::<Vec<_>>())?;
+            }
+            await_value(&mut source, "cart", "first")?;
+            // Neither a read nor a write that fails is a stray write.
+            ensure!(source.call(&["LPUSH", "cart", "x"]).is_err());
+            migration.expect("compare shop", 0, "0 differ")?;
+            migration.await_status(0, "cut-over")?;
+
+            migration.runner.kill();
+            source.call(&["SET", "cart", "old side"])?;
+            shop.call(&["SET", "cart", "second"])?;
+            migration.start()?;
+            migration.await_status(1, "another client has written to the source")?;
+            let said = migration.expect("rollback shop", 1, "the waiting writes could replace")?;
+            ensure!(said.contains(r#"would replace any write of a client at the source: "cart""#), "{said}");
+            ensure!(source.call(&["GET", "cart"])?.as_str() == Some("old side"));
+
+            migration.runner.kill();
+            migration.more.push("--resync".to_owned());
+            migration.start()?;
+            await_value(&mut source, "cart", "second")?;
+            migration.await_status(0, "cut-over")?;
+            shop.call(&["SET", "cart", "third"])?;
+            await_value(&mut source, "cart", "third")?;
+
+            source.call(&["EVAL", "redis.call('SET', KEYS[1], 'old side')", "1", "cart"])?;
+            migration.await_status(1, "another client has written to the source")?;
+            shop.call(&["SET", "cart", "fourth"])?;
+            let named = r#"replaces any write of a client at the source: "cart""#;
+            migration.expect("rollback shop --accept-differences --max-pause 1m", 0, named)?;
+            ensure!(source.call(&["GET", "cart"])?.as_str() == Some("fourth"));
+            Ok(())
+        });
+    }
+    Ok(())
+}
+
+#[test]
+fn a_source_that_hides_the_writes_of_its_clients_is_reported() -> Result<()> {
+    let Some((server, _)) = old_server("redis-server", &["--rename-command", "SUBSTR", ""])? else {
+        return Ok(());
+    };
+    Setup::new(1).run(|cluster| {
+        let mut migration = Migration::new(cluster, 0, &format!("redis://{}", server.address()), &[])?;
+        migration.restart()?;
+        let unknown = "it is unknown whether another client writes to it";
+        migration.expect("cutover shop --writers-stopped --way-back client --max-pause 1m", 0, unknown)?;
+        migration.client()?.call(&["SET", "k", "1"])?;
+        migration.expect("rollback shop --max-pause 1m", 0, unknown).map(drop)
+    });
+    Ok(())
+}
+
+#[test]
 fn a_worker_that_waits_at_a_source_without_a_fence_is_noticed() -> Result<()> {
     let Some((server, mut source)) = old_server("redis-server", &[])? else { return Ok(()) };
     Setup::new(1).run(|cluster| {

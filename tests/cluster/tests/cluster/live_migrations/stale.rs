@@ -130,11 +130,14 @@ fn refused_writes_are_copied_by_a_rollback_and_a_clients_write_at_the_source_is_
         shop.call(&["SET", "later", "1"])?;
         migration.runner.resume()?;
         await_value(&mut source, "later", "1")?;
-        // The source evicts the marker.
+        // The source evicts the marker. An eviction counts as no command, so SUBSTR makes up for the DEL.
         let markers = source.call(&["KEYS", "meridian:way-back:offset*"])?;
-        source.call(&["DEL", markers.as_array().and_then(|all| all.first()?.as_str()).context("a marker")?])?;
+        let marker = markers.as_array().and_then(|all| all.first()?.as_str()).context("a marker")?;
+        source.call(&["EVAL", "redis.call('DEL', KEYS[1]) redis.call('SUBSTR', KEYS[1], 0, 0)", "1", marker])?;
         shop.call(&["INCR", "later"])?;
         await_value(&mut source, "later", "2")?;
+        // A write that is not confirmed yet would be named too.
+        migration.expect("compare shop", 1, "differ")?;
 
         source.call(&["SET", "cart", "two", "KEEPTTL"])?;
         let said = migration.expect("rollback shop", 1, "would be replaced at the source: \"cart\"")?;

@@ -7,7 +7,7 @@ use meridian_admin::ClusterClient;
 use meridian_client::{RedisUrl, ServerClient, ServerTls};
 use meridian_feed::{Dialect, ReplicationPoint};
 use meridian_migrate::way_back::{
-    ClientOptions, MasterOptions, WayBack, WayBackError, WayBackOptions, delete_bookkeeping,
+    ClientOptions, MasterOptions, SourceGuard, WayBack, WayBackError, WayBackOptions, delete_bookkeeping,
 };
 use meridian_router::{Router, RouterOptions};
 use meridian_rt::net::{Dialer, Pool};
@@ -117,7 +117,11 @@ impl Way {
         let seed = servers[0].server.address();
         let url: RedisUrl = format!("redis://{seed}").parse()?;
         let connect = Arc::new(move || Ok(ServerClient::connect(url.clone(), &ServerTls::default(), drop)?));
-        Way::begin(target, servers, Link::Client(ClientOptions { connect, is_before_7: false }))
+        Way::begin(
+            target,
+            servers,
+            Link::Client(ClientOptions { connect, is_before_7: false, guard: SourceGuard::Counts }),
+        )
     }
 
     /// Drops everything but the spool, wherever it is.
