@@ -18,7 +18,10 @@ mod queue;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
-    sync::{Arc, atomic::Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use bytes::Bytes;
@@ -31,8 +34,8 @@ use meridian_topology::DatabaseId;
 use parking_lot::{Mutex, RwLock};
 
 use crate::{
-    clients::ConnectedClient, cluster::sentinel::events::is_forged_switch, config::Config,
-    connection::Output, stats::counters::DatabaseCounters,
+    admission::quota::QuotaLimiter, clients::ConnectedClient, cluster::sentinel::events::is_forged_switch,
+    config::Config, connection::Output, stats::counters::DatabaseCounters,
 };
 
 pub(crate) use own::ClientSubscriptions;
@@ -42,6 +45,9 @@ use queue::{DeliveryQueue, Turn};
 const HAND_STEPS: u64 = 1000;
 /// The task that delivers queued messages yields after this many steps: about a millisecond.
 const SLICE_STEPS: u64 = 400_000;
+/// The steps of matching patterns that count as one command of the rate limit. A replicated budget cannot pay for them,
+/// because each process has other subscribers.
+const COMMAND_STEPS: u64 = 100_000;
 
 /// The pub/sub state of one database in this process.
 #[derive(Debug)]
@@ -55,10 +61,15 @@ pub(crate) struct PubSub {
 
 impl PubSub {
     /// Creates the pub/sub state of the default database.
-    pub(crate) fn new(router: Arc<Router>, config: Arc<Config>, stats: Arc<DatabaseCounters>) -> PubSub {
+    pub(crate) fn new(
+        router: Arc<Router>,
+        config: Arc<Config>,
+        stats: Arc<DatabaseCounters>,
+        limiter: Arc<QuotaLimiter>,
+    ) -> PubSub {
         let all = Arc::new(AllSubscriptions::default());
         let hub_client = HubClient::new(router, Arc::<AllSubscriptions>::clone(&all));
-        let table = Subscriptions::new("default".to_owned(), config, stats);
+        let table = Subscriptions::new("default".to_owned(), config, stats, limiter);
         PubSub::with(DatabaseId::DEFAULT, all, hub_client, table)
     }
 
@@ -69,8 +80,9 @@ impl PubSub {
         database_name: String,
         config: Arc<Config>,
         stats: Arc<DatabaseCounters>,
+        limiter: Arc<QuotaLimiter>,
     ) -> PubSub {
-        let table = Subscriptions::new(database_name, config, stats);
+        let table = Subscriptions::new(database_name, config, stats, limiter);
         PubSub::with(database, Arc::clone(&self.all), Arc::clone(&self.hub_client), table)
     }
 
@@ -135,6 +147,9 @@ pub(crate) struct Subscriptions {
     queue: Mutex<DeliveryQueue>,
     config: Arc<Config>,
     stats: Arc<DatabaseCounters>,
+    pub(crate) limiter: Arc<QuotaLimiter>,
+    /// The steps of all matching so far.
+    matched_steps: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -185,13 +200,20 @@ impl SubscribedNames {
 }
 
 impl Subscriptions {
-    fn new(database_name: String, config: Arc<Config>, stats: Arc<DatabaseCounters>) -> Subscriptions {
+    fn new(
+        database_name: String,
+        config: Arc<Config>,
+        stats: Arc<DatabaseCounters>,
+        limiter: Arc<QuotaLimiter>,
+    ) -> Subscriptions {
         Subscriptions {
             database_name,
             names: RwLock::default(),
             queue: Mutex::new(DeliveryQueue::new()),
             config,
             stats,
+            limiter,
+            matched_steps: AtomicU64::new(0),
         }
     }
 
@@ -371,8 +393,13 @@ impl Subscriptions {
                 true
             });
         }
+        let matched = budget.0 - steps.0;
+        if matched > 0 && self.limiter.is_on() {
+            let before = self.matched_steps.fetch_add(matched, Ordering::Relaxed);
+            self.limiter.charge_work((before % COMMAND_STEPS + matched) / COMMAND_STEPS);
+        }
         let bytes = (message.channel.len() + message.payload.len()) as u64;
-        (count, budget.0 - steps.0 + count * (HAND_STEPS + bytes / 8))
+        (count, matched + count * (HAND_STEPS + bytes / 8))
     }
 
     /// The number of clients of this process that subscribe to a name.

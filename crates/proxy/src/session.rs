@@ -443,6 +443,11 @@ impl Session {
         self.watched = watched;
     }
 
+    /// Takes the count of the watched keys, so that it outlasts [`Session::take_watched`].
+    pub(crate) fn take_held(&mut self) -> Option<HeldKeysGuard> {
+        self.held.take()
+    }
+
     /// Clears the watch state and returns the keys that were watched.
     pub(crate) fn take_watched(&mut self) -> Vec<WatchedKey> {
         self.client().set_watched(0);

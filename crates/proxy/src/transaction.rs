@@ -5,7 +5,9 @@
 //! EXEC, because the cluster map may have changed. The shard's commands become one record. Local commands run after
 //! the shard has answered, and their replies are interleaved with the shard's in command order.
 
-use std::{collections::BTreeSet, sync::Arc};
+mod watch;
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_command::{
@@ -13,7 +15,7 @@ use meridian_command::{
     number::parse_i64, wire,
 };
 use meridian_router::{
-    BatchPart, Link, PartWaiter, RoutingTable, ShardCall, WaitFor,
+    RoutingTable, WaitFor,
     plan::{Plan, plan},
 };
 use meridian_topology::{DatabaseId, Feature, ShardId, Slot};
@@ -21,19 +23,15 @@ use meridian_topology::{DatabaseId, Feature, ShardId, Slot};
 use crate::{
     DatabaseState,
     auth::users::UserAccount,
-    clients::ConnectedClient,
     idempotency::{IdempotencyEnvelope, ScopedIdempotencyKey},
     session::DB_COUNT,
     state::buffer_pool::BufferLease,
-    stats::held_keys::{HeldKey, HeldKeys, HeldKeysGuard},
     tracking::{TrackedClient, TrackingMode, is_script, keys_read},
 };
+pub(crate) use watch::{WatchedKey, hold_watched, unwatch, watch};
 
 /// Maximum size of the queued commands in bytes, the same as for a single request.
 const QUEUE_BYTES_MAX: usize = 512 << 20;
-
-/// Bytes charged for a watched key in addition to its name.
-const WATCH_BYTES: usize = 1024;
 
 /// The reply to EXEC after a command was rejected that Redis would reject too.
 const PREVIOUS_ERRORS: ReplyError =
@@ -87,27 +85,6 @@ pub(crate) fn aborted_by(error: &ReplyError) -> ReplyError {
     let text = error.line();
     let text = text.strip_prefix(b"ERR ").unwrap_or(text);
     ReplyError::from_bytes([b"EXECABORT Transaction discarded because of: ", text].concat())
-}
-
-/// A watched key.
-#[derive(Debug)]
-pub(crate) struct WatchedKey {
-    pub(crate) link: Arc<Link>,
-    pub(crate) db_index: u8,
-    pub(crate) key: Vec<u8>,
-    /// The shard's marker for the start of the watch. Changes after it abort the transaction.
-    pub(crate) moment: u64,
-    _lease: BufferLease,
-}
-
-impl WatchedKey {
-    /// Appends the condition under which EXEC runs. It never holds unless the key `stays` on the shard that watches it.
-    fn encode_condition(&self, stays: bool, conditions: &mut Vec<u8>) {
-        conditions.push(self.db_index);
-        put_varint(conditions, if stays { self.moment } else { 0 });
-        put_varint(conditions, self.key.len() as u64);
-        conditions.extend_from_slice(&self.key);
-    }
 }
 
 /// A transaction ready to be sent.
@@ -484,80 +461,4 @@ impl WaitFor for DiscardReply {
             tracing::debug!(error = %error.text(), "could not unwatch keys on a shard");
         }
     }
-}
-
-/// Tells the shards to stop watching these keys, without waiting for the reply: a watch that ends late is harmless.
-pub(crate) fn unwatch(watched: Vec<WatchedKey>, db: &DatabaseState) {
-    let mut rest = watched;
-    while let Some(first) = rest.first() {
-        let shard = first.link.shard();
-        let db_index = first.db_index;
-        let same = |one: &WatchedKey| one.link.shard() == shard && one.db_index == db_index;
-        let (group, others): (Vec<_>, Vec<_>) = rest.into_iter().partition(same);
-        rest = others;
-        let mut commands = Vec::new();
-        let head = wire::Head { command: EngineCommand::UnwatchKeys, protocol: Protocol::Resp2, db_index };
-        wire::encode(&mut commands, head, group.iter().map(|watched| watched.key.as_slice()));
-        group[0].link.submit(BatchPart {
-            database: db.id,
-            logged: true,
-            placed: false,
-            count: 1,
-            commands: Bytes::from(commands),
-            slot_version: db.process.router.table().version_on(db.id, shard),
-            deadline: db.process.router.deadline(),
-            client: 0,
-            waiter: PartWaiter { target: Arc::new(DiscardReply), part: 0 },
-        });
-    }
-}
-
-/// Counts a client's watched keys for `INFO` until the returned guard is dropped, and updates its count for `CLIENT
-/// LIST`.
-pub(crate) fn hold_watched(
-    watched: &[WatchedKey],
-    keys: &Arc<HeldKeys>,
-    client: &ConnectedClient,
-) -> HeldKeysGuard {
-    let held =
-        keys.hold(watched.iter().map(|watched| HeldKey::new(watched.db_index, &watched.key)).collect());
-    client.set_watched(held.len());
-    held
-}
-
-/// Asks the shards to watch these keys for changes, and appends them to `watched`.
-///
-/// # Errors
-/// Fails if a shard does not answer, or the database's request buffers are full.
-pub(crate) async fn watch(
-    keys: Vec<Vec<u8>>,
-    setting: TransactionContext,
-    db: &DatabaseState,
-    table: &RoutingTable,
-    watched: &mut Vec<WatchedKey>,
-) -> Result<(), ReplyError> {
-    let mut new: BTreeSet<Vec<u8>> = keys.into_iter().collect();
-    for known in watched.iter().filter(|known| known.db_index == setting.db_index) {
-        new.remove(&known.key);
-    }
-    for key in new {
-        // The key is stored in this process, and in the log and the state of every replica.
-        let lease = db.stats.pools.requests.reserve(4 * key.len() + WATCH_BYTES)?;
-        let owner = table.owner(setting.database, meridian_topology::slot_of(&key));
-        let link = Arc::clone(table.link(owner.ok_or(ReplyError::NO_MAP)?));
-        let head = wire::Head {
-            command: EngineCommand::WatchKeys,
-            protocol: Protocol::Resp2,
-            db_index: setting.db_index,
-        };
-        let mut call =
-            ShardCall::new(setting.database).planned_at(table.version_on(setting.database, link.shard()));
-        call.push(head, std::iter::once(key.as_slice()));
-        let replies = db.process.router.execute(&link, call.logged(true)).await?;
-        let line = replies.first()?.strip_prefix(b":").and_then(|line| line.strip_suffix(b"\r\n"));
-        let moment = line.and_then(parse_i64).and_then(|moment| u64::try_from(moment).ok());
-        let moment = moment.ok_or(ReplyError::INTERNAL_MALFORMED)?;
-        watched.push(WatchedKey { link, db_index: setting.db_index, key, moment, _lease: lease });
-    }
-    Ok(())
 }

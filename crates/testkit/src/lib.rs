@@ -36,7 +36,7 @@ pub use history::{Event, History, Operation, Recorded};
 pub use http::{HttpClient, HttpReply};
 pub use linearize::{Verdict, check};
 pub use load::{Load, LoadOptions, LoadRecord, Write, WriteOutcome};
-pub use meridian_resp::Value;
+pub use meridian_resp::{Value, write_command};
 pub use network::Network;
 pub use process::{Exit, Process};
 pub use redis_server::RedisServer;

@@ -248,6 +248,16 @@ impl QuotaLimiter {
         Ok(())
     }
 
+    /// Charges work that is done already to the rate limit, as so many commands. Later commands have to wait for it.
+    pub(crate) fn charge_work(&self, commands: u64) {
+        let mut bucket = self.bucket.lock();
+        if bucket.limit > 0 {
+            bucket.pay_off(self.began.elapsed());
+            bucket.asked += commands;
+            bucket.debt += commands as f64;
+        }
+    }
+
     fn take_tokens(&self, now: Duration, role: QuotaRole) -> Result<(), ReplyError> {
         let mut bucket = self.bucket.lock();
         let (cost, most) = match role {

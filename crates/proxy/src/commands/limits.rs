@@ -63,6 +63,7 @@ fn check_count(command: ProxyCommand, args: &Args<'_>) -> Result<(), ReplyError>
         | C::PubsubNumsub
         | C::PubsubShardnumsub
         | C::ClientTracking
+        | C::Watch
         | C::CommandGetkeys
         | C::CommandGetkeysandflags
         | C::AclDryrun

@@ -194,7 +194,9 @@ impl Connection {
         let db = std::sync::Arc::clone(&self.db);
         let table = std::sync::Arc::clone(self.builder.table());
         let has_missed = self.session.has_missed_watch();
+        let held = self.session.take_held();
         let mut watched = self.session.take_watched();
+        let known = watched.len();
         let setting = TransactionContext {
             database: db.id,
             db_index: self.session.db_index(),
@@ -213,7 +215,7 @@ impl Connection {
                 Err(error) => reply.error(error),
             }
             // Count the watched keys before the client gets its reply.
-            let held = hold_watched(&watched, &db.watched_keys, &client);
+            let held = hold_watched(held, &watched[known..], &db.watched_keys, &client);
             if let Err((watched, ..)) = sender.send((watched, held, outcome.is_ok())) {
                 unwatch(watched, &db);
             }

@@ -84,7 +84,12 @@ impl DatabaseState {
         // Load the users before the first client connects, so that a configured password is enforced from the start.
         users.take(&router.map(), router.wall_ms());
         let stats = Arc::new(DatabaseCounters::new());
-        let pubsub = PubSub::new(Arc::clone(router), Arc::clone(&process.config), Arc::clone(&stats));
+        let pubsub = PubSub::new(
+            Arc::clone(router),
+            Arc::clone(&process.config),
+            Arc::clone(&stats),
+            limiter(router, DatabaseId::DEFAULT),
+        );
         DatabaseState::new(
             process,
             "default".to_owned(),
@@ -105,7 +110,9 @@ impl DatabaseState {
         users.take(&map, process.router.wall_ms());
         users.arrived(&map);
         let name = map.databases.get(&id).map(|known| known.name.clone()).unwrap_or_default();
-        let pubsub = self.pubsub.of(id, name.clone(), Arc::clone(&process.config), Arc::clone(&stats));
+        let limiter = limiter(&process.router, id);
+        let pubsub =
+            self.pubsub.of(id, name.clone(), Arc::clone(&process.config), Arc::clone(&stats), limiter);
         let db =
             DatabaseState::new(process, name, users, self.clients.of(id), pubsub, stats, self.cluster.of(id));
         db.follow_limits(&map);
@@ -132,7 +139,7 @@ impl DatabaseState {
         DatabaseState {
             id,
             name,
-            limiter: limiter(&process.router, id),
+            limiter: Arc::clone(&pubsub.table.limiter),
             reads: RwLock::default(),
             access_samples: AccessSamples::default(),
             tracking: Tracking::new(

@@ -1,7 +1,7 @@
 //! Counts the distinct keys that clients watch or are blocked on, for `INFO`.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     hash::{DefaultHasher, Hash, Hasher},
     sync::Arc,
 };
@@ -27,21 +27,16 @@ pub(crate) struct HeldKeys(Mutex<BTreeMap<HeldKey, usize>>);
 /// Keys that one client holds until this is dropped.
 #[derive(Debug)]
 pub(crate) struct HeldKeysGuard {
-    keys: Vec<HeldKey>,
+    keys: BTreeSet<HeldKey>,
     held: Arc<HeldKeys>,
 }
 
 impl HeldKeys {
     /// Holds the keys until the guard is dropped. Duplicates count once.
-    pub(crate) fn hold(self: &Arc<Self>, mut keys: Vec<HeldKey>) -> HeldKeysGuard {
-        keys.sort_unstable();
-        keys.dedup();
-        let mut all = self.0.lock();
-        for key in &keys {
-            *all.entry(*key).or_default() += 1;
-        }
-        drop(all);
-        HeldKeysGuard { keys, held: Arc::clone(self) }
+    pub(crate) fn hold(self: &Arc<Self>, keys: Vec<HeldKey>) -> HeldKeysGuard {
+        let mut guard = HeldKeysGuard { keys: BTreeSet::new(), held: Arc::clone(self) };
+        guard.extend(keys);
+        guard
     }
 
     /// The number of distinct keys held by any client.
@@ -51,6 +46,14 @@ impl HeldKeys {
 }
 
 impl HeldKeysGuard {
+    /// Holds further keys.
+    pub(crate) fn extend(&mut self, keys: impl IntoIterator<Item = HeldKey>) {
+        let mut all = self.held.0.lock();
+        for key in keys.into_iter().filter(|key| self.keys.insert(*key)) {
+            *all.entry(key).or_default() += 1;
+        }
+    }
+
     /// The number of distinct keys that this guard holds.
     pub(crate) fn len(&self) -> usize {
         self.keys.len()

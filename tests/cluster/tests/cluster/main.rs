@@ -55,6 +55,7 @@ mod overview;
 mod partitions;
 mod placements;
 mod protected;
+mod proxy_work;
 mod quotas;
 mod redirects;
 mod redis_replicas;
