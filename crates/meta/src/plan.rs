@@ -323,6 +323,19 @@ fn next_of_shard(view: &View<'_>, shard: ShardId, wanted: &Members) -> NextStep<
     }
 }
 
+/// The disk fault for which a drain or a removal would give up a working voter without a successor.
+fn unfit_successor(view: &View<'_>, shard: ShardId, wanted: &Members) -> Option<Cause> {
+    let info = &view.map.shards[&shard];
+    let size = spread::voters_per_shard(view, view.map.requested_voters(&info.placement));
+    let is_short = wanted.voters.len() < size.min(view.copies(shard).count());
+    if !is_short || view.copies(shard).all(|node| view.map.is_active(node)) {
+        return None;
+    }
+    let others =
+        view.present.iter().filter(|node| view.map.is_active(**node) && !wanted.voters.contains(node));
+    others.filter_map(|node| view.unfit(*node)).next()
+}
+
 fn change_members(view: &View<'_>, shard: ShardId, leader: NodeId, wanted: &Members) -> NextStep<Step> {
     let info = &view.map.shards[&shard];
     let votes = |node: &NodeId| info.replicas.get(node) == Some(&ReplicaRole::Voter);
@@ -335,6 +348,9 @@ fn change_members(view: &View<'_>, shard: ShardId, leader: NodeId, wanted: &Memb
         None if wanted.voters.is_empty() => NextStep::Blocked(Problem::CannotChange(view.shortage(shard, 1))),
         None => NextStep::Waiting("a replica to be opened"),
     };
+    if let Some(cause) = unfit_successor(view, shard, wanted) {
+        return NextStep::Blocked(Problem::CannotChange(cause));
+    }
     let mut voters = wanted.voters.clone();
     let mut readers = wanted.readers.clone();
     let late: BTreeSet<NodeId> =

@@ -58,7 +58,7 @@ fn groups<'a>(view: &'a View<'_>) -> impl Iterator<Item = ShardVoters<'a>> {
     })
 }
 
-fn voters_per_shard(view: &View<'_>, most: usize) -> usize {
+pub(super) fn voters_per_shard(view: &View<'_>, most: usize) -> usize {
     // Nodes that hold a replica count too: a new meta leader has not received every node's report yet.
     let holding = view.map.shards.values().flat_map(|info| info.replicas.keys().copied());
     let nodes: BTreeSet<NodeId> =
