@@ -50,7 +50,9 @@ impl Restore<'_> {
         let (kept_bytes, node_limit) = match task.existing {
             ExistingKeys::Rewind => (0, self.node_limit(&map).await?),
             ExistingKeys::Keep if limit > 0 && evicts(&database.limits.eviction) => {
-                (self.cluster.admin.database(name).await?.estimated_size().memory_bytes, None)
+                // A database of unknown size may be full.
+                let size = self.cluster.admin.database(name).await?.size.value();
+                (size.map_or(database.memory_limit(), |size| size.memory_bytes), None)
             }
             _ => return Ok(()),
         };
@@ -145,6 +147,12 @@ impl Restore<'_> {
     ) -> Result<u64, BackupError> {
         let listed = self.cluster.admin.list_databases(None).await?;
         let others = listed.iter().filter(|one| one.id != id);
+        if let Some(unknown) = others.clone().find(|one| one.size.value().is_none()) {
+            let name = &unknown.database.name;
+            self.store.reporter.note(&format!(
+                "warning: the size of {name} is unknown, so the keys may exceed the `maxmemory` of a node"
+            ));
+        }
         let others: Vec<ShardBytes> =
             others.map(|one| evenly(&one.database, one.estimated_size().memory_bytes)).collect();
         let held = |node| {
