@@ -14,6 +14,8 @@ mod machines;
 mod placement;
 mod production;
 mod service;
+#[cfg(test)]
+mod tests;
 mod tracker;
 
 use std::{fmt::Display, sync::Arc, time::Duration};
@@ -66,7 +68,24 @@ struct Evidence<'p> {
     minute: Vec<DatabaseSample>,
 }
 
-impl Evidence<'_> {
+impl<'p> Evidence<'p> {
+    fn new(poll: &'p StatusPoll, status: ClusterStatus, recent: Inspection) -> Evidence<'p> {
+        Evidence {
+            poll,
+            status,
+            distances: RoundTrips::of(&poll.statuses),
+            minute: recent.by_database(),
+            recent,
+        }
+    }
+
+    /// The findings of the checks of [`CheckScope::Health`]. `usage` is `None` if no database has a budget.
+    fn problems(&self, usage: Option<Result<UsageReport, AdminError>>) -> Vec<Finding> {
+        let checks = [faults::check, cluster::check, machines::check];
+        let of_cluster = checks.into_iter().flat_map(|check| check(self));
+        of_cluster.chain(logins::check(self)).chain(databases::check(self, usage)).collect()
+    }
+
     /// The existing databases that were active in the last minute.
     fn databases(&self) -> impl Iterator<Item = (&Database, &DatabaseSample)> {
         self.minute.iter().filter_map(|sample| {
@@ -117,13 +136,8 @@ impl ClusterClient {
                 if status.leader(ShardId::META).is_some() { self.budgeted_usage(&map).await } else { None }
             },
         );
-        let minute = recent.by_database();
-        let evidence = Evidence { poll, status, distances: RoundTrips::of(&poll.statuses), recent, minute };
-        let mut findings = faults::check(&evidence);
-        findings.extend(cluster::check(&evidence));
-        findings.extend(machines::check(&evidence));
-        findings.extend(logins::check(&evidence));
-        findings.extend(databases::check(&evidence, usage));
+        let evidence = Evidence::new(poll, status, recent);
+        let mut findings = evidence.problems(usage);
         if let Some(hour) = hour {
             let advice = tokio::time::timeout(QUERY_TIMEOUT, placement::advise(self, &evidence, &hour)).await;
             findings.extend(advice.unwrap_or_default());

@@ -37,6 +37,11 @@ fn key_of(finding: &Finding) -> FindingKey {
     (finding.check, finding.subject.clone())
 }
 
+/// Escapes the characters with which Slack marks links and mentions.
+fn without_markup(text: &str) -> String {
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+}
+
 struct DeliveryFailure {
     reason: String,
     has_answered: bool,
@@ -148,7 +153,7 @@ impl Webhook {
             "sender": node.0,
             "time": rfc3339(wall_micros()),
             "finding": finding,
-            "text": text,
+            "text": without_markup(&text),
         });
         let request = self
             .client
@@ -186,6 +191,11 @@ mod tests {
         }
 
         sent
+    }
+
+    #[test]
+    fn a_name_cannot_mention_a_channel() {
+        assert_eq!(without_markup("<!channel> &lt;"), "&lt;!channel&gt; &amp;lt;");
     }
 
     #[test]

@@ -332,6 +332,12 @@ impl Engine {
         self.store.size().bytes
     }
 
+    /// The shard's replicated settings that differ from their defaults, each as `name=value`.
+    pub fn changed_settings(&self) -> Vec<String> {
+        let settings = &self.store.shared.settings;
+        settings.changed().map(|setting| format!("{}={}", setting.name, setting.text(settings))).collect()
+    }
+
     /// The shard's `maxmemory` and eviction settings.
     pub fn memory_limit(&self) -> MemoryLimit {
         let settings = &self.store.shared.settings;

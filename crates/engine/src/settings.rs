@@ -5,7 +5,7 @@
 
 use std::ops::Deref;
 
-use meridian_command::settings::{SETTINGS, Settings as Values, find};
+use meridian_command::settings::{SETTINGS, Setting, Settings as Values, find};
 
 use crate::snapshot::{CorruptSnapshot, Input, put_bytes, put_varint};
 
@@ -39,9 +39,14 @@ impl EngineSettings {
         &mut self.values
     }
 
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+    /// The settings that differ from their defaults.
+    pub(crate) fn changed(&self) -> impl Iterator<Item = &'static Setting> + Clone {
         let defaults = Values::default();
-        let changed = SETTINGS.iter().filter(|setting| setting.get(self) != setting.get(&defaults));
+        SETTINGS.iter().filter(move |setting| setting.get(self) != setting.get(&defaults))
+    }
+
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        let changed = self.changed();
         put_varint(out, changed.clone().count() as u64);
         for setting in changed {
             put_bytes(out, setting.name.as_bytes());

@@ -354,7 +354,7 @@ impl MetaState {
             Kind::SetMute(meta::SetMute { check, database, seconds, reason }) => {
                 self.map.change_mute(MuteChange { check, database, seconds, reason }, proposed_ms)?;
             }
-            Kind::RecordFindings(command) => self.journal.record_findings(command),
+            Kind::RecordFindings(command) => self.journal.record_findings(&command),
             Kind::SetEndpoints(command) => {
                 let (region, endpoints) =
                     command.parsed().map_err(|_| CommandRejection::Invalid("an endpoint is invalid"))?;

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use meridian_proto::{
     activity::ProxyActivity,
     admin::{InspectRequest, InspectResponse},
+    meta::UnrecordedFindings,
 };
 use meridian_router::local::Replicas;
 use meridian_topology::NodeId;
@@ -32,6 +33,7 @@ pub(crate) struct NodeActivity {
     executions: Mutex<ClusterSlowLog>,
     big_keys: Mutex<BigKeys>,
     has_webhook: AtomicBool,
+    unrecorded: Mutex<Option<UnrecordedFindings>>,
 }
 
 impl Shards {
@@ -63,6 +65,11 @@ impl Shards {
 
     pub(crate) fn has_webhook(&self) -> bool {
         self.activity().has_webhook.load(Ordering::Relaxed)
+    }
+
+    /// The findings of the latest time in which this node saw no meta leader.
+    pub(crate) fn unrecorded_findings(&self) -> &Mutex<Option<UnrecordedFindings>> {
+        &self.activity().unrecorded
     }
 
     /// Answers a query. Without `shows_keys`, keys and arguments are left out. Blocks for up to some 100 ms.

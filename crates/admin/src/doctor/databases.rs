@@ -32,7 +32,7 @@ pub(super) fn check(evidence: &Evidence<'_>, usage: Option<Result<UsageReport, A
     let slow_log = evidence.recent.slow_log(false);
     for (database, sample) in evidence.databases() {
         let now = Latest::of(evidence, sample.database);
-        findings.extend(memory(evidence, database, sample, now.memory_bytes));
+        findings.extend(memory(evidence, database, sample, &now));
         findings.extend(clients(database, sample, now.clients));
         findings.extend(super::service::check(evidence, database, sample));
         let since_ms = evidence.recent.now_ms.saturating_sub(STEP_MS * u64::from(STEPS));
@@ -62,6 +62,7 @@ pub(super) fn check(evidence: &Evidence<'_>, usage: Option<Result<UsageReport, A
 #[derive(Default)]
 struct Latest {
     memory_bytes: u64,
+    fullest_shard_bytes: u64,
     clients: u64,
 }
 
@@ -72,6 +73,8 @@ impl Latest {
         for (_, step) in last.filter(|(start_ms, _)| **start_ms + 2 * STEP_MS > evidence.recent.now_ms) {
             if let Ok(at) = step.databases.binary_search_by_key(&database, |one| one.database) {
                 latest.memory_bytes += step.databases[at].memory_byte_ms / step.span_ms.max(1);
+                latest.fullest_shard_bytes =
+                    latest.fullest_shard_bytes.max(step.databases[at].fullest_shard_bytes);
                 latest.clients += step.databases[at].client_ms / step.span_ms.max(1);
             }
         }
@@ -83,8 +86,9 @@ fn memory(
     evidence: &Evidence<'_>,
     database: &Database,
     sample: &DatabaseSample,
-    used: u64,
+    now: &Latest,
 ) -> Option<Finding> {
+    let Latest { memory_bytes: used, fullest_shard_bytes: fullest, .. } = *now;
     let Database { name, limits, .. } = database;
     let bytes = database.memory_limit();
     let flag = if limits.total_memory_bytes > 0 { "--total-memory" } else { "--memory" };
@@ -107,7 +111,7 @@ fn memory(
         0 => evidence.recent.answers.values().any(|answer| answer.evicts_any_key),
         _ => limits.eviction.starts_with("allkeys-"),
     };
-    let is_nearly_full = bytes > 0 && !is_cache && sample.evictions == 0 && used >= bytes / 10 * 9;
+    let may_refuse = bytes > 0 && !is_cache && sample.evictions == 0;
     // A script can return any error, so OOM counts only where a limit can be its cause.
     let is_limited = match bytes {
         0 => evidence.recent.answers.values().any(|answer| answer.has_maxmemory),
@@ -115,8 +119,13 @@ fn memory(
     };
     let refused = if is_limited { sample.out_of_memory } else { 0 };
     let (check, severity, text) = match (refused, sample.evictions) {
-        (0, _) if is_nearly_full => {
+        (0, _) if may_refuse && used >= bytes / 10 * 9 => {
             ("memory_pressure", Warning, format!("it takes {} of {limit}", size(used)))
+        }
+        // Large keys and hash tags fill the shards unevenly.
+        (0, _) if may_refuse && fullest >= database.shard_memory_limit() / 10 * 9 => {
+            let text = format!("it takes {} of {limit}, but {} on one shard", size(used), size(fullest));
+            ("memory_pressure", Warning, text)
         }
         (0, keys) if keys == 0 || is_cache => return None,
         (0, keys) => (

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use meridian_proto::meta::{ObservedSettings, UnrecordedFindings};
 use meridian_rt::clock::{Instant, wall_ms};
 use meridian_topology::{Database, NodeId, ShardId};
 
@@ -23,6 +24,10 @@ pub struct Diagnosis {
     pub time_ms: u64,
     /// The node that should call the webhook: of those that have one, the one that has been up for longest.
     pub notifier: Option<NodeId>,
+    /// The settings of `CONFIG SET`, if their shard's leader has answered.
+    pub settings: Option<ObservedSettings>,
+    /// The findings that nodes have kept from a time without a meta leader.
+    pub unrecorded: Vec<UnrecordedFindings>,
 }
 
 /// One of the regular checks that a node runs.
@@ -57,9 +62,8 @@ fn follows_from(effect: &Finding, cause: &Finding) -> bool {
                 && shares_database
         }
         "error_rate" => {
-            // The finding names shards only if its errors come from the cluster.
             let is_outage = is_node_fault || matches!(cause.check, "shard_down" | "replica_stopped");
-            (is_outage && !effect.shards.is_empty() || cause.check == "database_closed") && shares_database
+            (is_outage && effect.comes_from_cluster || cause.check == "database_closed") && shares_database
         }
         _ => false,
     }
@@ -106,8 +110,19 @@ impl Diagnosis {
         // Uptimes are read at slightly different moments, so the nodes compare their announced start times.
         let notifier =
             with_webhook.min_by_key(|node| (poll.map.nodes.get(node).map(|info| info.generation), *node));
-        let mut diagnosis =
-            Diagnosis { findings, is_led, databases: Vec::new(), at: Instant::now(), time_ms, notifier };
+        let settings = recent.answers.values().find_map(|answer| answer.settings.clone());
+        let unrecorded = recent.answers.values().filter_map(|answer| answer.unrecorded.clone()).collect();
+        let at = Instant::now();
+        let mut diagnosis = Diagnosis {
+            findings,
+            is_led,
+            databases: Vec::new(),
+            at,
+            time_ms,
+            notifier,
+            settings,
+            unrecorded,
+        };
         let existing = poll.map.databases.values().filter(|database| !database.dropped);
         diagnosis.databases = existing
             .map(|database| DatabaseVerdict {

@@ -67,6 +67,9 @@ pub struct Finding {
     /// The same key, before it is known who reads the finding.
     #[serde(skip)]
     key: ShownKey,
+    /// The errors that it is about are those of an outage, not those of an application.
+    #[serde(skip)]
+    pub(super) comes_from_cluster: bool,
 }
 
 impl Finding {
@@ -95,6 +98,7 @@ impl Finding {
             muted_until_ms: None,
             key_base64: None,
             key: ShownKey::default(),
+            comes_from_cluster: false,
         }
     }
 

@@ -52,7 +52,10 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
             Finding::of_nodes("slow_disk", Warning, &[node.0], text, remedy).affecting(evidence.shards_on(&[node.0]))
         })
         .collect();
-    findings.extend(slow_links(evidence, &slow_disks.keys().copied().collect()));
+    let is_starved =
+        |steps: &[&NodeSample]| steps.iter().rev().take(3).filter(|step| step.pauses > 0).count() == 3;
+    let starved = nodes.iter().filter(|(_, steps)| is_starved(steps)).map(|(node, _)| *node).collect();
+    findings.extend(slow_links(evidence, &slow_disks.keys().copied().collect(), &starved));
     findings.extend(lossy_links(evidence));
     findings.extend(clocks(evidence));
     findings.extend(memory(evidence));
@@ -111,7 +114,12 @@ fn by_route(
     findings.collect()
 }
 
-fn slow_links(evidence: &Evidence<'_>, slow_disks: &BTreeSet<NodeId>) -> Vec<Finding> {
+/// The `starved` nodes keep missing their timers, which also delays their messages.
+fn slow_links(
+    evidence: &Evidence<'_>,
+    slow_disks: &BTreeSet<NodeId>,
+    starved: &BTreeSet<NodeId>,
+) -> Vec<Finding> {
     let mut links: BTreeMap<(NodeId, NodeId), Duration> = BTreeMap::new();
     // A node with a slow disk confirms messages late.
     for ((from, to), time) in evidence.distances.0.iter().filter(|((_, to), _)| !slow_disks.contains(to)) {
@@ -133,7 +141,10 @@ fn slow_links(evidence: &Evidence<'_>, slow_disks: &BTreeSet<NodeId>) -> Vec<Fin
                 "check the route and the bandwidth between the regions",
             ),
         };
-        let text = format!("a round trip {place} takes {} ms", time.as_millis());
+        let mut text = format!("a round trip {place} takes {} ms", time.as_millis());
+        if let Some(node) = [link.0, link.1].iter().find(|node| starved.contains(node)) {
+            text += &format!("; node {node} is short of CPU, which may be the cause");
+        }
         (time >= limit).then_some((link, text, remedy))
     });
     by_route(evidence, "slow_link", findings.collect())

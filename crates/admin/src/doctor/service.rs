@@ -95,8 +95,7 @@ fn errors(database: &Database, minute: &DatabaseSample, steps: &[DatabaseSample]
     let text = format!("{percent} % of its commands fail, most with {codes}");
     let remedy = "`INFO errorstats` and `INFO commandstats` show the errors and their commands; CLUSTERDOWN, TIMEOUT and MISCONF come from the cluster";
     let mut finding = Finding::of_database("error_rate", Warning, &database.name, text, remedy);
-    if !exceeds(failed(&bad).saturating_sub(bad.unavailable), &bad, FAILED_PERCENT_MAX) {
-        finding.shards = database.slots.shards().iter().map(|shard| shard.0).collect();
-    }
+    finding.comes_from_cluster =
+        !exceeds(failed(&bad).saturating_sub(bad.unavailable), &bad, FAILED_PERCENT_MAX);
     Some(finding)
 }

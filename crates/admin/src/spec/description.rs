@@ -5,7 +5,7 @@
 use meridian_topology::{AllowList, Database, DatabaseChange, ListedDatabase, Traffic, slot_count};
 use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{DatabasePatch, DatabaseSpec, LimitsPatch, PlacementPatch, eviction_name};
 use crate::{AdminError, status::MigrationSummary};
@@ -137,11 +137,6 @@ impl DatabaseDescription {
             usage: UsageDescription::default(),
         }
     }
-
-    /// The description of a database as a JSON object.
-    pub fn json(listed: &ListedDatabase) -> Value {
-        json!(DatabaseDescription::of(listed))
-    }
 }
 
 /// The change that creates the database `name` with the settings in the JSON of a [`DatabaseDescription`].
@@ -160,6 +155,8 @@ pub fn creation_from_description(name: &str, description: &Value) -> Result<Data
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use meridian_topology::{DatabaseId, Limits, ReadLevel, Region, ShardId, SlotMap};
 
     use super::*;
@@ -180,7 +177,7 @@ mod tests {
             total: Traffic::default(),
             today: Traffic::default(),
         };
-        let description = DatabaseDescription::json(&listed);
+        let description = json!(DatabaseDescription::of(&listed));
         assert!(description["limits"].get("allowed_ips").is_none());
         assert!(description["usage"]["keys"].is_null() && description["usage"]["connections"] == 1);
         let create = DatabaseSpec::of(&database).creation("copy", Vec::new());

@@ -70,11 +70,11 @@ impl ManageRequest {
         }
         for (name, value) in parameters(&self.query).filter(|(name, _)| name != b"_token") {
             let name = String::from_utf8_lossy(&name);
+            // Released routes without parameters ignore unknown ones. A dry run in any spelling must not become a real one.
+            let asks_for_dry_run = name.to_ascii_lowercase().starts_with("dry");
             let problem = match route.query.iter().any(|(known, _)| *known == name) {
                 true if value.is_none() => "needs a value",
-                false if !route.query.is_empty() || name.starts_with("dry") => {
-                    "is no parameter of this route"
-                }
+                false if !route.query.is_empty() || asks_for_dry_run => "is no parameter of this route",
                 _ => continue,
             };
             return Err(AdminError::Invalid(format!("invalid request: `{name}` {problem}")));

@@ -19,6 +19,11 @@ impl Control {
         self.shared.machine.with_journal(|journal| journal.findings().to_vec())
     }
 
+    /// The time of the latest event about a finding that this replica has applied, in Unix milliseconds; 0 if there is none.
+    pub fn last_finding_ms(&self) -> u64 {
+        self.shared.machine.with_journal(|journal| journal.last_finding_ms())
+    }
+
     /// Records the findings that hold, unless they are recorded already or the cluster's format keeps none.
     ///
     /// # Errors
@@ -26,7 +31,7 @@ impl Control {
     pub async fn record_findings(&self, record: RecordFindings) -> Result<(), ControlError> {
         self.check_leads()?;
         let is_kept = self.shared.machine.map().borrow().format.has(Feature::Journal);
-        if is_kept && self.shared.machine.with_journal(|journal| journal.differs_from(&record.findings)) {
+        if is_kept && self.shared.machine.with_journal(|journal| journal.differs_from(&record)) {
             self.propose(Kind::RecordFindings(record)).await?;
         }
         Ok(())

@@ -69,12 +69,17 @@ impl ClusterModel {
                 }
             }
             JournalEvent::Findings(bits) => {
-                let finding =
-                    |bit: u8| meta::RecordedFinding { subject: bit.to_string(), ..Default::default() };
+                let finding = |bit: u8| meta::RecordedFinding {
+                    subject: bit.to_string(),
+                    shards: vec![bit.into()],
+                    ..Default::default()
+                };
                 let findings = (0..3).filter(|bit| (bits >> bit) & 1 == 1).map(finding).collect();
-                assert!(
-                    self.apply(Kind::RecordFindings(meta::RecordFindings { at_ms: self.time_ms, findings }))
-                );
+                let values = (0..bits / 3).map(|name| format!("{name}={bits}")).collect();
+                let settings = (bits > 0).then_some(meta::ObservedSettings { values });
+                let record = meta::RecordFindings { at_ms: self.time_ms, findings, settings };
+                assert!(self.apply(Kind::RecordFindings(record.clone())));
+                assert!(!self.state.journal().differs_from(&record));
                 assert_eq!(self.state.journal().findings().len(), bits.count_ones() as usize);
             }
             JournalEvent::TotalMemory(name, total_memory_bytes) => {

@@ -1,7 +1,7 @@
 //! Keeps the most recent events, and the findings that hold. Since format 6.
 //!
 //! Events follow from the log alone: from the differences between one map and the next, and between one record of
-//! findings and the next.
+//! findings and settings and the next.
 
 use std::collections::VecDeque;
 
@@ -18,6 +18,7 @@ const EVENTS_MAX: usize = 1000;
 const FINDINGS_MAX: usize = 256;
 /// The most databases of an event or a finding, and the most details of an event.
 const NAMES_MAX: usize = 32;
+const SETTINGS_MAX: usize = 256;
 const TEXT_CHARS_MAX: usize = 300;
 
 /// The events, oldest first, and the findings that hold.
@@ -25,6 +26,8 @@ const TEXT_CHARS_MAX: usize = 300;
 pub struct Journal {
     events: VecDeque<Event>,
     findings: Vec<RecordedFinding>,
+    /// See [`meta::ObservedSettings`].
+    settings: Vec<String>,
 }
 
 fn shorten(text: &mut String) {
@@ -47,6 +50,17 @@ fn bounded(findings: &[RecordedFinding]) -> Vec<RecordedFinding> {
     findings
 }
 
+fn bounded_settings(record: &RecordFindings) -> Option<Vec<String>> {
+    let mut settings: Vec<String> =
+        record.settings.as_ref()?.values.iter().take(SETTINGS_MAX).cloned().collect();
+    settings.iter_mut().for_each(shorten);
+    Some(settings)
+}
+
+fn setting_name(setting: &str) -> &str {
+    setting.split_once('=').map_or(setting, |(name, _)| name)
+}
+
 fn finding_event(kind: EventKind, finding: &RecordedFinding) -> Event {
     let severity = if finding.is_critical { "critical" } else { "warning" };
     let mut details = vec![finding.check.clone(), finding.subject.clone(), severity.to_owned()];
@@ -54,6 +68,7 @@ fn finding_event(kind: EventKind, finding: &RecordedFinding) -> Event {
     Event {
         kind: kind.into(),
         nodes: finding.nodes.clone(),
+        shards: finding.shards.clone(),
         databases: finding.databases.clone(),
         details,
         ..Event::default()
@@ -78,9 +93,17 @@ impl Journal {
         ListEventsResponse { events: events.cloned().collect(), last_id: self.last_id() }
     }
 
-    /// Whether recording these findings would add an event.
-    pub(crate) fn differs_from(&self, findings: &[RecordedFinding]) -> bool {
-        !self.finding_events(&bounded(findings)).is_empty()
+    /// Whether this record would add an event.
+    pub(crate) fn differs_from(&self, record: &RecordFindings) -> bool {
+        !self.finding_events(&bounded(&record.findings)).is_empty()
+            || bounded_settings(record).is_some_and(|settings| self.settings_event(&settings).is_some())
+    }
+
+    /// The time of the latest event about a finding; 0 if there is none.
+    pub(crate) fn last_finding_ms(&self) -> u64 {
+        let is_finding =
+            |event: &&Event| matches!(event.kind(), EventKind::FindingRaised | EventKind::FindingResolved);
+        self.events.iter().rev().find(is_finding).map_or(0, |event| event.time_ms)
     }
 
     fn last_id(&self) -> u64 {
@@ -114,8 +137,25 @@ impl Journal {
         resolved.chain(raised.map(|new| finding_event(EventKind::FindingRaised, new))).collect()
     }
 
-    pub(super) fn record_findings(&mut self, RecordFindings { at_ms, findings }: RecordFindings) {
-        let mut findings = bounded(&findings);
+    fn settings_event(&self, settings: &[String]) -> Option<Event> {
+        let changed = settings.iter().filter(|new| !self.settings.contains(new)).cloned();
+        let names = self.settings.iter().map(|old| setting_name(old));
+        let reset = names.filter(|name| !settings.iter().any(|new| setting_name(new) == *name));
+        let details: Vec<String> = changed.chain(reset.map(|name| format!("{name}=default"))).collect();
+        (!details.is_empty()).then(|| Event {
+            kind: EventKind::SettingChanged.into(),
+            details,
+            ..Event::default()
+        })
+    }
+
+    pub(super) fn record_findings(&mut self, record: &RecordFindings) {
+        let at_ms = record.at_ms;
+        if let Some(settings) = bounded_settings(record) {
+            self.settings_event(&settings).into_iter().for_each(|event| self.add(event, at_ms));
+            self.settings = settings;
+        }
+        let mut findings = bounded(&record.findings);
         self.finding_events(&findings).into_iter().for_each(|event| self.add(event, at_ms));
         for new in &mut findings {
             new.since_ms =
@@ -129,13 +169,14 @@ impl Journal {
         (*self != Journal::default()).then(|| meta::Journal {
             events: self.events.iter().cloned().collect(),
             findings: self.findings.clone(),
+            settings: self.settings.clone(),
         })
     }
 }
 
 impl From<meta::Journal> for Journal {
-    fn from(meta::Journal { events, findings }: meta::Journal) -> Journal {
-        Journal { events: events.into(), findings }
+    fn from(meta::Journal { events, findings, settings }: meta::Journal) -> Journal {
+        Journal { events: events.into(), findings, settings }
     }
 }
 
@@ -149,13 +190,43 @@ mod tests {
         let finding = RecordedFinding { evidence: "ä".repeat(999), ..RecordedFinding::default() };
         for at_ms in 0..1600 {
             let findings = if at_ms % 3 == 2 { Vec::new() } else { vec![finding.clone()] };
-            assert_eq!(journal.differs_from(&findings), at_ms % 3 != 1);
-            journal.record_findings(RecordFindings { at_ms, findings });
+            let record = RecordFindings { at_ms, findings, settings: None };
+            assert_eq!(journal.differs_from(&record), at_ms % 3 != 1);
+            journal.record_findings(&record);
             assert!(journal.findings().iter().all(|finding| finding.since_ms == at_ms / 3 * 3));
         }
         let listed = journal.list(&ListEventsRequest { limit: u32::MAX, ..ListEventsRequest::default() });
         assert_eq!((listed.events.len(), listed.last_id), (EVENTS_MAX, 1067));
         assert_eq!(listed.events[0].details[3].chars().count(), TEXT_CHARS_MAX);
         assert_eq!(listed.events[1].kind(), EventKind::FindingResolved);
+        assert_eq!(journal.last_finding_ms(), 1599);
+    }
+
+    #[test]
+    fn settings_are_compared_with_the_last_that_were_read() {
+        let mut journal = Journal::default();
+        let mut record = |values: Option<&[&str]>| {
+            let values = values.map(|values| values.iter().map(|&one| one.to_owned()).collect());
+            let settings = values.map(|values| meta::ObservedSettings { values });
+            let before = journal.last_id();
+            journal.record_findings(&RecordFindings { settings, ..RecordFindings::default() });
+            journal.events.back().filter(|event| event.id > before).map(|event| event.details.join(" "))
+        };
+        assert_eq!(record(Some(&[])), None);
+        assert_eq!(record(Some(&["a=1", "b=2"])).unwrap(), "a=1 b=2");
+        assert_eq!([record(None), record(Some(&["a=1", "b=2"]))], [None, None]);
+        assert_eq!(record(Some(&["b=3"])).unwrap(), "b=3 a=default");
+    }
+
+    #[test]
+    fn an_event_whose_databases_were_cut_off_is_listed_for_each_database() {
+        let mut journal = Journal::default();
+        for count in [NAMES_MAX - 1, NAMES_MAX + 1] {
+            let databases = (0..count).map(|number| number.to_string()).collect();
+            journal.add(Event { databases, ..Event::default() }, 0);
+        }
+        let database = Some(NAMES_MAX.to_string());
+        let listed = journal.list(&ListEventsRequest { limit: 9, database, ..ListEventsRequest::default() });
+        assert_eq!(listed.events.iter().map(|event| event.id).collect::<Vec<_>>(), [2]);
     }
 }

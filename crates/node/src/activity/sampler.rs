@@ -90,6 +90,8 @@ impl NodeSampler {
             };
             let database = sample.database(held.database);
             database.memory_byte_ms += if held.keys > 0 { held.memory_bytes * span_ms } else { 0 };
+            database.fullest_shard_bytes =
+                database.fullest_shard_bytes.max(held.memory_bytes * u64::from(held.keys > 0));
             database.key_ms += held.keys * span_ms;
             database.slot_ms += slot_count(&known.slots.runs_of(ShardId(held.shard))) as u64 * span_ms;
         }

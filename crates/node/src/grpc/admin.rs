@@ -393,11 +393,11 @@ impl AdminService for AdminHandler {
         let inspect = move || {
             // The work goes on if the caller gives up, so it holds the turn.
             let _turn = turn;
-            let findings = member
-                .control()
-                .filter(|_| request.get_ref().with_details && request.get_ref().database.is_none());
-            let findings = findings.map(|control| control.findings()).unwrap_or_default();
-            InspectResponse { findings, ..member.shards.inspect(member.id, request.get_ref(), shows_keys) }
+            let mut response = member.shards.inspect(member.id, request.get_ref(), shows_keys);
+            if request.get_ref().with_details && request.get_ref().database.is_none() {
+                member.add_journal_facts(&mut response);
+            }
+            response
         };
         Ok(Response::new(blocking::offload(inspect).await))
     }

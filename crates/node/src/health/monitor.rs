@@ -1,13 +1,18 @@
 //! Runs the doctor's checks every few seconds, for the log, the events, the metrics and the webhook.
 //!
 //! The meta leader runs them, and so does every node that has a webhook or sees no meta leader. Only the meta leader can
-//! record findings as events. The others keep theirs, in case they become the leader when the quorum returns.
+//! record findings as events. While there is none, each node keeps its findings, and the next leader collects them.
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use meridian_admin::doctor::{CheckScope, Finding, FindingTracker, HealthCheck, Severity};
-use meridian_proto::meta::{RecordFindings, RecordedFinding};
-use meridian_topology::Feature;
+use meridian_meta::control::Control;
+use meridian_proto::{
+    admin::InspectResponse,
+    meta::{ObservedSettings, RecordFindings, RecordedFinding, UnrecordedFindings},
+};
+use meridian_router::local::Replica;
+use meridian_topology::{DatabaseId, Feature};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
@@ -19,14 +24,18 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most sets of findings that wait for a quorum. Beyond that, the newest is replaced.
 const UNRECORDED_MAX: usize = 16;
+/// A leader records the findings of a time without one only if that has ended so shortly before it began to lead.
+const UNRECORDED_AGE_MS_MAX: u64 = 120_000;
 
 /// The state of an unbroken series of checks.
 #[derive(Default)]
 struct HealthMonitor {
     tracker: FindingTracker,
     has_checked: bool,
-    /// Each differs from the one before it.
-    unrecorded: VecDeque<RecordFindings>,
+    /// The time of the first of the latest checks that found no meta leader.
+    unled_since_ms: Option<u64>,
+    /// The time of the first of the latest checks that this node ran as the meta leader.
+    leads_since_ms: Option<u64>,
 }
 
 impl Member {
@@ -52,6 +61,18 @@ impl Member {
         self.health.subscribe()
     }
 
+    /// Adds the facts from which the meta leader's checks derive events.
+    pub(crate) fn add_journal_facts(&self, response: &mut InspectResponse) {
+        response.findings = self.control().map(|control| control.findings()).unwrap_or_default();
+        response.unrecorded.clone_from(&self.shards.unrecorded_findings().lock());
+        let map = self.current_map.map();
+        let first =
+            map.databases.get(&DatabaseId::DEFAULT).and_then(|one| one.slots.shards().first().copied());
+        let led = first.and_then(|shard| self.shards.get(shard)).filter(|shard| shard.leads().is_ok());
+        let values = led.and_then(|shard| shard.try_with_engine(meridian_engine::Engine::changed_settings));
+        response.settings = values.map(|values| ObservedSettings { values });
+    }
+
     fn lacks_other_monitor(&self) -> bool {
         let conditions = self.local_replicas.conditions.watch();
         let is_other = |leader| leader != self.id && !conditions.borrow().silent.contains(&leader);
@@ -70,40 +91,60 @@ impl HealthMonitor {
         for (finding, is_firing) in self.tracker.update(&diagnosis.report(None, false).findings) {
             log(&finding, is_firing);
         }
+        let at_ms = diagnosis.time_ms;
+        let is_led = diagnosis.has_meta_leader();
+        let leads = is_led && member.meta_leader() == Some(member.id);
+        self.unled_since_ms = (!is_led).then(|| self.unled_since_ms.unwrap_or(at_ms));
+        self.leads_since_ms = leads.then(|| self.leads_since_ms.unwrap_or(at_ms));
         // No finding holds before a second check agrees, so the first would end those of the previous leader.
         if !std::mem::replace(&mut self.has_checked, true) {
             return;
         }
         let firing = self.tracker.firing();
-        let problems = firing.iter().filter(|finding| finding.is_problem());
-        let record = RecordFindings { at_ms: diagnosis.time_ms, findings: problems.map(recorded).collect() };
-        member.health.send_replace(Some(Arc::new(HealthCheck { diagnosis, firing })));
-        if member.lacks_other_monitor() {
-            self.record(member, record).await;
-        } else {
-            self.unrecorded.clear();
+        let findings = firing.iter().filter(|finding| finding.is_problem()).map(recorded).collect();
+        let record = RecordFindings { at_ms, findings, settings: diagnosis.settings.clone() };
+        let check = Arc::new(HealthCheck { diagnosis, firing });
+        member.health.send_replace(Some(Arc::clone(&check)));
+        if let Some(since_ms) = self.unled_since_ms {
+            keep(&mut member.shards.unrecorded_findings().lock(), since_ms, record);
+        } else if let (Some(since_ms), Some(control)) = (self.leads_since_ms, member.control()) {
+            let missed = missed(&check.diagnosis.unrecorded, since_ms, control.last_finding_ms());
+            record_all(&control, missed.iter().cloned().chain([record]).collect()).await;
         }
     }
+}
 
-    async fn record(&mut self, member: &Member, record: RecordFindings) {
-        let identities = |record: &RecordFindings| -> Vec<_> {
-            record
-                .findings
-                .iter()
-                .map(|one| (one.check.clone(), one.subject.clone(), one.is_critical))
-                .collect()
-        };
-        if self.unrecorded.back().is_none_or(|last| identities(last) != identities(&record)) {
-            self.unrecorded.truncate(UNRECORDED_MAX - 1);
-            self.unrecorded.push_back(record);
-        }
-        while let (Some(control), Some(next)) = (member.control(), self.unrecorded.front()) {
-            match timeout(RECORD_TIMEOUT, control.record_findings(next.clone())).await {
-                Ok(Ok(())) => drop(self.unrecorded.pop_front()),
-                Ok(Err(_)) | Err(_) => return,
-            }
+/// Stops at the first failure. The next check records the findings that hold then.
+async fn record_all(control: &Control, records: Vec<RecordFindings>) {
+    for record in records {
+        if !matches!(timeout(RECORD_TIMEOUT, control.record_findings(record)).await, Ok(Ok(()))) {
+            return;
         }
     }
+}
+
+/// Adds a record to those of the time without a meta leader that has begun at `since_ms`.
+fn keep(kept: &mut Option<UnrecordedFindings>, since_ms: u64, record: RecordFindings) {
+    let identities = |record: &RecordFindings| -> Vec<_> {
+        record.findings.iter().map(|one| (one.check.clone(), one.subject.clone(), one.is_critical)).collect()
+    };
+    kept.take_if(|kept| kept.since_ms != since_ms);
+    let kept = kept.get_or_insert_with(|| UnrecordedFindings { since_ms, ..UnrecordedFindings::default() });
+    kept.until_ms = record.at_ms;
+    if kept.records.last().is_none_or(|last| identities(last) != identities(&record)) {
+        kept.records.truncate(UNRECORDED_MAX - 1);
+        kept.records.push(record);
+    }
+}
+
+/// The records of the node that has watched the time before this leader for longest. A node that was only cut off does not
+/// count: a leader has recorded that meanwhile, or leads still.
+fn missed(kept: &[UnrecordedFindings], leads_since_ms: u64, last_finding_ms: u64) -> &[RecordFindings] {
+    let is_missed = |kept: &&UnrecordedFindings| {
+        (last_finding_ms + 1..leads_since_ms).contains(&kept.since_ms)
+            && kept.until_ms.saturating_add(UNRECORDED_AGE_MS_MAX) > leads_since_ms
+    };
+    kept.iter().filter(is_missed).min_by_key(|kept| kept.since_ms).map_or(&[], |kept| &kept.records)
 }
 
 fn recorded(finding: &Finding) -> RecordedFinding {
@@ -113,6 +154,7 @@ fn recorded(finding: &Finding) -> RecordedFinding {
         is_critical: finding.severity == Severity::Critical,
         evidence: finding.evidence.clone(),
         nodes: finding.nodes.clone(),
+        shards: finding.shards.clone(),
         databases: finding.databases.clone(),
         since_ms: 0,
     }
@@ -126,5 +168,27 @@ fn log(finding: &Finding, is_firing: bool) {
             tracing::warn!(check, %severity, subject, evidence, remedy, "a health check has a finding")
         }
         (_, false) => tracing::info!(check, subject, "a finding is resolved"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_leader_records_the_time_without_one_once() {
+        let mut kept = None;
+        for (since_ms, at_ms, check) in [(1, 6, "old"), (20, 25, "a"), (20, 30, "a"), (20, 35, "b")] {
+            let findings = vec![RecordedFinding { check: check.to_owned(), ..RecordedFinding::default() }];
+            keep(&mut kept, since_ms, RecordFindings { at_ms, findings, settings: None });
+        }
+        let kept = Vec::from_iter(kept);
+        let times = |leads_since_ms, last_finding_ms| -> Vec<u64> {
+            missed(&kept, leads_since_ms, last_finding_ms).iter().map(|record| record.at_ms).collect()
+        };
+        assert_eq!(times(40, 10), [25, 35]);
+        assert!(times(40, 35).is_empty(), "they are recorded");
+        assert!(times(15, 10).is_empty(), "the node was cut off from this leader");
+        assert!(times(35 + UNRECORDED_AGE_MS_MAX, 10).is_empty());
     }
 }

@@ -84,6 +84,8 @@ fn a_lost_region_is_one_finding_in_every_report_and_no_size_is_0() {
         let has_event = |text: &str| get("/v1/events").is_ok_and(|events| events.to_string().contains(text));
         until(WITHIN, "the event", || has_event("critical: region sin is down"))?;
 
+        ensure!(has_event(&format!("\"shards\":{}", lost["shards"])), "the event names the finding's shards");
+
         cluster.node(1).kill();
         let shop = within(WITHIN, "the list without a quorum", || {
             Some(named(&get("/v1/databases").ok()?, "shop"))
@@ -91,8 +93,15 @@ fn a_lost_region_is_one_finding_in_every_report_and_no_size_is_0() {
         })?;
         ensure!(shop["usage"]["commands_per_second"].is_null(), "{shop}");
         ensure!(shop["state"] == "down" && has_event("database shop was created"), "{shop}");
+        until(WITHIN, "the finding without a quorum", || {
+            scrape(cluster, 0).is_ok_and(|text| values(&text, "meridian_finding", &[]).len() == 2)
+        })?;
         (1..3).try_for_each(|node| cluster.start_node(node))?;
-        until(WITHIN, "the finding's end", || has_event("resolved: region sin is down"))
+        until(WITHIN, "the findings' end", || {
+            has_event("resolved: region sin is down") && has_event("resolved: region iad is down")
+        })?;
+        cluster.client(0)?.call(&["CONFIG", "SET", "maxmemory-samples", "7"])?;
+        until(WITHIN, "the setting", || has_event("the cluster was changed: maxmemory-samples=7"))
     });
 }
 
@@ -128,6 +137,19 @@ fn the_total_memory_holds_on_any_number_of_shards() {
             let info = format!("{:?}", client.call(&["INFO", "memory"])?);
             ensure!(info.contains(&format!("maxmemory:{LIMIT}")), "{info}");
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn one_full_shard_of_a_spread_database_is_found_before_a_write_is_refused() {
+    Setup::new(1).run(|cluster| {
+        db(cluster, &["create", "shop", "--total-memory", "4mb", "--spread", "4"])?;
+        let mut client = Application::new(cluster, "shop")?.client(cluster, 0)?;
+        let value = "x".repeat(97_000);
+        (0..10).try_for_each(|key| client.call(&["SET", &format!("{{tag}}{key}"), &value]).map(drop))?;
+        let full = finds(cluster, "memory_pressure", "shop", || Ok(()))?;
+        ensure!(full["severity"] == "warning" && super::evidence(&full).contains("on one shard"), "{full}");
         Ok(())
     });
 }

@@ -3,7 +3,7 @@
 use std::{path::Path, process::Command, sync::Arc, time::Duration};
 
 use anyhow::{Result, ensure};
-use meridian_testkit::{Cluster, Load, LoadOptions, Network, Setup, SlowSync, WallClock, within};
+use meridian_testkit::{Cluster, Load, LoadOptions, Network, Setup, SlowSync, WallClock, until, within};
 use serde_json::Value as Json;
 
 use super::{evidence, finds};
@@ -39,6 +39,10 @@ fn a_slow_disk_a_wrong_clock_and_a_lost_node_are_found() -> Result<()> {
         ensure!(waited > Some(100.0) && stages["apply"].as_f64() < Some(50.0), "{top}");
         let doctor = format!("{:?}", client.call(&["LATENCY", "DOCTOR"])?);
         ensure!(doctor.contains("warning: slow_disk, node 1"), "{doctor}");
+        // A muted cause does not hide its effect on the clients.
+        meridian(cluster, 0, &["mute", "slow_disk"])?;
+        slow.set(Duration::from_millis(400))?;
+        finds(cluster, "high_latency", "default", || write(&mut client, "key", 1))?;
         slow.set(Duration::ZERO)?;
 
         clock.set(3600)?;
@@ -101,6 +105,25 @@ fn a_lossy_link_and_an_open_administration_port_are_found() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn a_region_that_is_cut_off_from_the_others_is_one_finding() -> Result<()> {
+    let Some(network) = Network::new(3)?.map(Arc::new) else { return Ok(()) };
+    Setup::new(3).regions(&["a", "b", "c"]).network(&network).run(|cluster| {
+        meridian(cluster, 0, &["mute", "open_admin_port"])?;
+        (0..2).try_for_each(|other| network.cut(2, other).and_then(|()| network.cut(other, 2)))?;
+        let cut_off = finds(cluster, "region_cut_off", "region c", || Ok(()))?;
+        until(WITHIN, "no other finding", || {
+            super::report(cluster, &[])
+                .is_ok_and(|all| matches!(super::findings(&all), [one] if one["id"] == cut_off["id"]))
+        })?;
+        (0..2).try_for_each(|other| network.mend(2, other).and_then(|()| network.mend(other, 2)))?;
+        until(WITHIN, "the finding's end", || {
+            super::report(cluster, &[]).is_ok_and(|all| !all.to_string().contains("region_cut_off"))
+        })
+    });
+    Ok(())
+}
+
 /// Runs `test` on three nodes and a fourth, whose disk it can make hang.
 fn with_a_fourth_node(test: impl FnOnce(&mut Cluster, &SlowSync) -> Result<()>) -> Result<()> {
     let folder = tempfile::tempdir()?;
@@ -132,20 +155,30 @@ fn a_hung_disk_of_a_follower_is_the_first_finding() -> Result<()> {
     })
 }
 
+/// The voters of the first shard.
+fn voters(cluster: &Cluster) -> Option<Vec<u64>> {
+    let status: Json = serde_json::from_str(&meridian(cluster, 0, &["status", "--json"]).ok()?).ok()?;
+    let replicas = status["shards"][1]["replicas"].as_array()?;
+    replicas.iter().filter(|one| one["voter"] == true).map(|one| one["node"].as_u64()).collect()
+}
+
 #[test]
-fn a_drain_gives_up_a_node_whose_disk_hangs() -> Result<()> {
+fn a_drain_keeps_its_voter_while_the_disk_of_the_successor_hangs() -> Result<()> {
     with_a_fourth_node(|cluster, slow| {
         slow.set(10 * WITHIN)?;
-        meridian(cluster, 0, &["node", "drain", "3"])?;
+        let drained = cluster.command(&[
+            "node",
+            "drain",
+            "3",
+            "--address",
+            &cluster.nodes()[0].listen().to_string(),
+        ])?;
+        let said = String::from_utf8_lossy(&drained.stderr);
+        ensure!(drained.status.code() == Some(3) && said.contains("the disk of node 4"), "{drained:?}");
         finds(cluster, "disk_stalled", "node 4", || Ok(()))?;
+        ensure!(voters(cluster) == Some(vec![1, 2, 3]));
         cluster.add_node("local")?;
-        within(WITHIN, "the third voter on the fifth node", || {
-            let status: Json =
-                serde_json::from_str(&meridian(cluster, 0, &["status", "--json"]).ok()?).ok()?;
-            let replicas = status["shards"][1]["replicas"].as_array()?;
-            let voters = replicas.iter().filter(|one| one["voter"] == true).map(|one| &one["node"]);
-            voters.eq(&[1, 2, 5]).then_some(())
-        })?;
+        until(WITHIN, "the third voter on the fifth node", || voters(cluster) == Some(vec![1, 2, 5]))?;
         write(&mut cluster.client(0)?, "key", 1)
     })
 }

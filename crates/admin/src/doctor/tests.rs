@@ -1,0 +1,153 @@
+//! The findings for the faults that take too long to inject into real processes.
+
+use meridian_proto::{
+    activity::{Sample, Source},
+    admin::{ConsistencyStatus, InspectResponse, ReplicaStatus, Role, StatusResponse},
+    meta::Node,
+};
+use meridian_topology::{Format, Limits, NodeInfo, ReplicaRole, ShardInfo, SlotMap};
+
+use super::*;
+
+const SHARD: ShardId = ShardId(1);
+const NOW_MS: u64 = 1_000_000;
+const HOUR_MS: u64 = 3_600_000;
+
+/// The reports of three healthy nodes, of which the first leads, and of the database `shop`.
+struct Reports {
+    poll: StatusPoll,
+    shop: DatabaseSample,
+}
+
+impl Reports {
+    fn new() -> Reports {
+        let ids = || (1..=3).map(NodeId);
+        let info = ShardInfo {
+            replicas: ids().map(|id| (id, ReplicaRole::Voter)).collect(),
+            ..ShardInfo::default()
+        };
+        let map = ClusterMap {
+            format: Format::NEWEST,
+            replication: 3,
+            nodes: ids().map(|id| (id, NodeInfo::from(Node { id: id.0, ..Node::default() }))).collect(),
+            shards: [(ShardId::META, info.clone()), (SHARD, info)].into(),
+            databases: [(DatabaseId(1), Database::new("shop", SlotMap::spread(&[SHARD])).into())].into(),
+            ..ClusterMap::default()
+        };
+        let status = |id: NodeId| {
+            let replica = |shard: ShardId| ReplicaStatus {
+                shard: shard.0,
+                role: if id.0 == 1 { Role::Leader } else { Role::Follower }.into(),
+                committed_index: 50_000,
+                applied_index: 50_000,
+                ..ReplicaStatus::default()
+            };
+            StatusResponse {
+                node: id.0,
+                replicas: [ShardId::META, SHARD].map(replica).into(),
+                disk_free_bytes: Some(50 << 30),
+                disk_total_bytes: Some(100 << 30),
+                ..StatusResponse::default()
+            }
+        };
+        let statuses = ids().map(|id| (id, Some(status(id)))).collect();
+        Reports {
+            poll: StatusPoll { map, statuses },
+            shop: DatabaseSample { database: 1, ..DatabaseSample::default() },
+        }
+    }
+
+    fn node(&mut self, node: u64) -> &mut StatusResponse {
+        self.poll.statuses.get_mut(&NodeId(node)).unwrap().as_mut().unwrap()
+    }
+
+    fn limit_shop(&mut self, eviction: &str, used_bytes: u64) {
+        let shop = self.poll.map.databases.get_mut(&DatabaseId(1)).unwrap();
+        shop.limits = Limits { memory_bytes: 100 << 20, eviction: eviction.to_owned(), ..Limits::default() };
+        self.shop.memory_byte_ms = used_bytes * STEP_MS;
+    }
+
+    /// The severity and the title of each finding.
+    fn findings(&self) -> Vec<String> {
+        let Reports { poll, shop } = self;
+        let step = Sample { span_ms: STEP_MS, databases: vec![shop.clone()], ..Sample::default() };
+        let recent = Inspection {
+            map: Arc::new(poll.map.clone()),
+            now_ms: NOW_MS,
+            answers: poll.statuses.keys().map(|node| (*node, InspectResponse::default())).collect(),
+            missing: [].into(),
+            sources: [(1, (Source::default(), [(NOW_MS - STEP_MS, step)].into()))].into(),
+        };
+        let evidence = Evidence::new(poll, poll.status(), recent);
+        let report = Diagnosis::new(&evidence, evidence.problems(None)).report(None, false);
+        report.findings.iter().map(|finding| format!("{}: {}", finding.severity, finding.title)).collect()
+    }
+}
+
+#[test]
+fn a_voter_is_behind_unless_its_disk_explains_that() {
+    let mut reports = Reports::new();
+    reports.node(3).replicas[1].applied_index = 40_000;
+    assert_eq!(reports.findings(), [""; 0]);
+    reports.node(3).replicas[1].applied_index = 39_999;
+    assert_eq!(reports.findings(), ["warning: node 3 is behind its leaders"]);
+    reports.node(3).disk_stalled_ms = Some(6000);
+    assert_eq!(reports.findings(), ["warning: the disk of node 3 completes no writes"]);
+}
+
+#[test]
+fn a_leader_has_two_hours_for_an_overdue_comparison() {
+    for (watched_hours, passed_hours, is_found) in
+        [(1, None, false), (3, None, true), (3, Some(47), false), (3, Some(49), true)]
+    {
+        let mut reports = Reports::new();
+        reports.node(1).replicas[1].consistency = Some(ConsistencyStatus {
+            watched_ms: watched_hours * HOUR_MS,
+            passed_age_ms: passed_hours.map(|hours| hours * HOUR_MS),
+            ..ConsistencyStatus::default()
+        });
+        let expected = is_found.then_some("warning: the replicas of shard 1 are not being compared");
+        assert_eq!(reports.findings(), expected.as_slice());
+    }
+}
+
+#[test]
+fn a_disk_is_low_by_its_share_and_its_bytes() {
+    for (free_gb, total_gb, is_found) in
+        [(11, 100, false), (9, 100, true), (21, 1000, false), (19, 1000, true)]
+    {
+        let mut reports = Reports::new();
+        reports.node(2).disk_free_bytes = Some(free_gb << 30);
+        reports.node(2).disk_total_bytes = Some(total_gb << 30);
+        assert_eq!(
+            reports.findings(),
+            is_found.then_some("warning: the disk of node 2 is filling up").as_slice()
+        );
+    }
+}
+
+#[test]
+fn a_node_of_an_earlier_version_is_unchecked() {
+    let mut reports = Reports::new();
+    reports.poll.map.format = Format::from(5);
+    reports.node(2).disk_free_bytes = None;
+    assert_eq!(reports.findings(), ["warning: some checks could not run: node 2"]);
+}
+
+#[test]
+fn a_full_database_is_a_problem_unless_it_makes_room() {
+    let short = "memory is short in database shop";
+    for (eviction, evictions, out_of_memory, expected) in [
+        ("allkeys-lru", 500, 0, None),
+        ("volatile-lru", 500, 0, Some("advice: database shop evicts keys that expire".to_owned())),
+        ("volatile-lru", 0, 0, Some(format!("warning: {short}"))),
+        ("volatile-lru", 500, 3, Some(format!("critical: {short}"))),
+        ("", 0, 0, Some(format!("warning: {short}"))),
+    ] {
+        let mut reports = Reports::new();
+        reports.limit_shop(eviction, 99 << 20);
+        reports.shop.evictions = evictions;
+        reports.shop.out_of_memory = out_of_memory;
+        assert_eq!(reports.findings(), expected.as_slice(), "{eviction}");
+    }
+}
