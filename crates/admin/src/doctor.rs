@@ -3,12 +3,14 @@
 //! These checks are the only judgement of health. `status`, `doctor`, `LATENCY DOCTOR`, the HTTP API, the log, the events, the
 //! metrics and the webhook all show a [`Diagnosis`].
 
+mod backups;
 pub(crate) mod checks;
 mod cluster;
 mod databases;
 mod diagnosis;
 mod faults;
 mod finding;
+mod links;
 mod logins;
 mod machines;
 mod placement;
@@ -27,6 +29,7 @@ use meridian_topology::{ClusterMap, Database, DatabaseId, Feature, Money, NodeId
 use crate::{
     AdminError, ClusterClient,
     activity::Inspection,
+    client::Discovery,
     regions::RoundTrips,
     status::{ClusterStatus, ShardHealth, ShardSummary, StatusPoll},
     usage::{UsageQuery, UsageReport},
@@ -81,7 +84,7 @@ impl<'p> Evidence<'p> {
 
     /// The findings of the checks of [`CheckScope::Health`]. `usage` is `None` if no database has a budget.
     fn problems(&self, usage: Option<Result<UsageReport, AdminError>>) -> Vec<Finding> {
-        let checks = [faults::check, cluster::check, machines::check];
+        let checks = [faults::check, cluster::check, backups::check, machines::check];
         let of_cluster = checks.into_iter().flat_map(|check| check(self));
         of_cluster.chain(logins::check(self)).chain(databases::check(self, usage)).collect()
     }
@@ -152,7 +155,11 @@ impl ClusterClient {
     async fn poll_past_leader_changes(&self, map: &ClusterMap) -> StatusPoll {
         let mut retry = Retry::times(LEADER_BACKOFF, LEADER_RETRIES);
         loop {
-            let poll = StatusPoll::of(map.clone(), &self.pool).await;
+            let mut poll = StatusPoll::of(map.clone(), &self.pool).await;
+            // A process of the cluster is at one end of its links.
+            if matches!(self.discovery, Discovery::Map(_)) {
+                poll.complete_through_others(&self.pool).await;
+            }
             let status = poll.status();
             let lacks_leader = faults::in_use(&status, map).any(|shard| shard.state == ShardHealth::Down);
             if !lacks_leader || status.nodes.iter().any(|node| !node.up) || retry.wait().await.is_err() {

@@ -171,7 +171,7 @@ impl NodeClient {
     /// As [`NodeClient::call`].
     #[meridian_rt::boxed]
     pub async fn status(&self, timeout: Duration) -> Result<StatusResponse, AdminError> {
-        self.call(timeout, |mut stub| async move { stub.status(StatusRequest {}).await }).await
+        self.call(timeout, |mut stub| async move { stub.status(StatusRequest::default()).await }).await
     }
 
     /// The cluster as the meta leader sees it.

@@ -15,7 +15,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures_util::future::join_all;
 use meridian_proto::{
-    admin::{Blocker, BreakRequest, StatusResponse, blocker::Subject},
+    admin::{Blocker, BreakRequest, StatusRequest, StatusResponse, blocker::Subject},
     convert::bytes_of_u128,
 };
 use meridian_topology::{ClusterMap, NodeId, ShardId};
@@ -30,6 +30,8 @@ use crate::{
 
 /// How long a node may take to report its status.
 const NODE_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// The most nodes that are asked for the status of one that does not answer.
+const RELAYS_MAX: usize = 3;
 
 /// The status that each node has reported; `None` for a node that did not answer.
 pub type NodeStatuses = BTreeMap<NodeId, Option<StatusResponse>>;
@@ -70,6 +72,24 @@ impl StatusPoll {
         });
         let statuses = join_all(calls).await.into_iter().collect();
         StatusPoll { map, statuses }
+    }
+
+    /// Fetches the missing statuses through nodes that have answered, so that one broken link does not pass for a lost node.
+    pub(crate) async fn complete_through_others(&mut self, pool: &Pool) {
+        let (answering, missing): (Vec<_>, Vec<_>) =
+            self.map.nodes.values().partition(|node| self.of_node(node.id.0).is_some());
+        let step = answering.len().div_ceil(RELAYS_MAX).max(1);
+        let routes =
+            missing.iter().flat_map(|node| answering.iter().step_by(step).map(|relay| (node.id, *relay)));
+        let calls = routes.map(|(node, relay)| async move {
+            let request = StatusRequest { of_node: Some(node.0) };
+            let relay = NodeClient::new(&relay.address, pool).ok()?;
+            let status =
+                relay.call(NODE_STATUS_TIMEOUT, |mut stub| async move { stub.status(request).await }).await;
+            status.ok().filter(|status| status.node == node.0).map(|status| (node, Some(status)))
+        });
+        let relayed = join_all(calls.collect::<Vec<_>>()).await;
+        self.statuses.extend(relayed.into_iter().flatten());
     }
 
     /// The status model. Only [`gather`] adds the blocker of a meta group without a quorum, and the breakable nodes.

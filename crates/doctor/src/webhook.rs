@@ -1,8 +1,8 @@
 //! Tells a webhook when a finding of the doctor appears and when it resolves.
 //!
 //! Every node with a webhook follows the findings, but only the one that has been up for longest sends. A node that takes
-//! over repeats the findings that still hold, because it cannot know whether they were delivered. A node that has sent
-//! a finding also sends its end.
+//! over repeats the findings that still hold and the latest ends, because it cannot know whether they were delivered. A node
+//! that has sent a finding also sends its end.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,6 +19,9 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::{ClientError, http_client};
+
+/// A node repeats the ends of this many checks when it takes over: the sender may have failed so long before.
+const ENDED_CHECKS: u32 = 12;
 
 type HealthChecks = watch::Receiver<Option<Arc<HealthCheck>>>;
 
@@ -53,16 +56,24 @@ struct Notifications {
     firing: Findings,
     /// The firing findings that this node has delivered itself.
     delivered: BTreeSet<FindingKey>,
+    /// The findings whose end was left to the sender, each with the number of checks since.
+    ended: BTreeMap<FindingKey, (Finding, u32)>,
 }
 
 impl Notifications {
     /// The findings that are to be sent as firing (`true`) or as resolved.
-    fn changes(&self, now: &Findings, is_sender: bool) -> Vec<(Finding, bool)> {
+    fn changes(&mut self, now: &Findings, is_sender: bool) -> Vec<(Finding, bool)> {
+        self.ended.retain(|key, (_, checks)| {
+            *checks += 1;
+            *checks <= ENDED_CHECKS && !now.contains_key(key)
+        });
         let appeared = now.iter().filter(|(key, finding)| {
             let is_news = self.firing.get(*key).is_none_or(|known| finding.severity < known.severity);
             is_news || is_sender && !self.delivered.contains(*key)
         });
         let resolved = self.firing.iter().filter(|(key, _)| !now.contains_key(*key));
+        let resolved =
+            resolved.chain(self.ended.iter().filter(|_| is_sender).map(|(key, (finding, _))| (key, finding)));
         let appeared = appeared.map(|(_, finding)| (finding.clone(), true));
         appeared.chain(resolved.map(|(_, finding)| (finding.clone(), false))).collect()
     }
@@ -79,8 +90,13 @@ impl Notifications {
             self.delivered.extend(is_sender.then(|| key.clone()));
             self.firing.insert(key, finding);
         } else {
-            self.delivered.remove(&key);
+            let is_sent = self.delivered.remove(&key) || is_sender;
             self.firing.remove(&key);
+            if is_sent {
+                self.ended.remove(&key);
+            } else {
+                self.ended.insert(key, (finding, 0));
+            }
         }
     }
 }
@@ -191,6 +207,17 @@ mod tests {
         }
 
         sent
+    }
+
+    #[test]
+    fn a_substitute_repeats_the_ends_that_the_sender_may_have_missed() {
+        for (checks, expected) in [(1, &[("node_down", false)][..]), (ENDED_CHECKS + 1, &[])] {
+            let known = &mut Notifications::default();
+            check(known, &["node_down"], false);
+            assert!((0..checks).all(|_| check(known, &[], false).is_empty()));
+            assert_eq!(check(known, &[], true), expected);
+            assert_eq!(check(known, &[], true), []);
+        }
     }
 
     #[test]

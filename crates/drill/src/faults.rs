@@ -110,7 +110,14 @@ impl FaultInjector {
             Code::Unimplemented => Err(DrillError::NodeTooOld(node)),
             // A node that kills itself ends the connection before it answers.
             code if kills
-                && !matches!(code, Code::FailedPrecondition | Code::InvalidArgument | Code::NotFound) =>
+                && !matches!(
+                    code,
+                    Code::FailedPrecondition
+                        | Code::InvalidArgument
+                        | Code::NotFound
+                        | Code::PermissionDenied
+                        | Code::Unauthenticated
+                ) =>
             {
                 Ok(())
             }

@@ -6,5 +6,6 @@ pub(crate) mod conditions;
 pub(crate) mod disk;
 pub(crate) mod heartbeat;
 mod monitor;
+pub(crate) mod reach;
 pub(crate) mod stall;
 pub(crate) mod status;

@@ -7,6 +7,7 @@ const CHECKS: &[(&str, &str)] = &[
     ("region_cut_off", "{} is cut off from the others"),
     ("node_down", "{} is down"),
     ("node_cut_off", "{} is cut off from the others"),
+    ("link_down", "the {} is down"),
     ("disk_stalled", "the disk of {} completes no writes"),
     ("disk_full", "the disk of {} is full"),
     ("replica_stopped", "a replica on {} has stopped"),
@@ -61,6 +62,7 @@ pub(super) fn rank(check: &str) -> Option<usize> {
 /// A finding in a few words.
 pub(crate) fn title(check: &str, subject: &str) -> String {
     match rank(check) {
+        Some(_) if subject == "backups" => "backups fail".to_owned(),
         Some(at) => CHECKS[at].1.replacen("{}", subject, 1),
         None => format!("{subject}: {check}"),
     }

@@ -1,4 +1,4 @@
-//! The checks of the cluster's state: replicas, migrations, backups, certificates and access.
+//! The checks of the cluster's state: replicas, migrations, certificates and access.
 
 use meridian_topology::{Feature, NodeId};
 
@@ -7,7 +7,7 @@ use super::{
     Severity::{Critical, Warning},
     named,
 };
-use crate::status::{BackupProblem, BackupStatus, DatabaseBackups, NodeSummary, ShardSummary};
+use crate::status::{NodeSummary, ShardSummary};
 
 /// A certificate that expires within this many days is critical.
 const URGENT_DAYS: i64 = 3;
@@ -34,7 +34,6 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     findings.extend(access(evidence));
     findings.extend(not_compared(evidence));
     findings.extend(modes(evidence));
-    findings.extend(backups(&status.backups));
     findings
 }
 
@@ -139,66 +138,4 @@ fn modes(Evidence { status, .. }: &Evidence<'_>) -> Vec<Finding> {
         }
     }
     findings
-}
-
-fn backups(status: &BackupStatus) -> Vec<Finding> {
-    const REMEDY: &str =
-        "`meridian backup status` has the details; check the destination, its credentials and its free space";
-    // All other findings would follow from this one.
-    if let Some(error) = &status.destination_error {
-        let remedy = "mount or repair the destination; if its contents are gone, begin anew with `meridian backup schedule DESTINATION`";
-        let finding = Finding::new("backup_failed", Critical, "backups", error, remedy);
-        return vec![
-            status.databases.iter().fold(finding, |finding, one| finding.affecting_database(&one.name)),
-        ];
-    }
-    let errors = [("backups", &status.error), ("archive", &status.archive_error)];
-    let errors = errors.into_iter().filter_map(|(subject, error)| {
-        Some(Finding::new("backup_failed", Warning, subject, error.as_ref()?, REMEDY))
-    });
-    let of_database = |database: &DatabaseBackups| {
-        let is_old = |problem: &BackupProblem| {
-            matches!(problem, BackupProblem::TooOld | BackupProblem::RpoMissed | BackupProblem::ArchiveLags)
-        };
-        let check = if database.problems.iter().any(is_old) { "old_backup" } else { "backup_failed" };
-        let texts: Vec<String> =
-            database.problems.iter().map(|problem| describe(database, *problem)).collect();
-        let remedy = if status.schedule.is_some() {
-            REMEDY
-        } else {
-            "schedule backups with `meridian backup schedule`"
-        };
-        let is_at_risk = database
-            .problems
-            .iter()
-            .any(|problem| matches!(problem, BackupProblem::TooOld | BackupProblem::TestFailed));
-        let severity = if is_at_risk { Critical } else { Warning };
-        (!texts.is_empty())
-            .then(|| Finding::of_database(check, severity, &database.name, texts.join("; "), remedy))
-    };
-    errors.chain(status.databases.iter().filter_map(of_database)).collect()
-}
-
-fn describe(database: &DatabaseBackups, problem: BackupProblem) -> String {
-    let seconds = |millis: Option<u64>| millis.unwrap_or(0) / 1000;
-    let age = match database.backup {
-        Some(_) => format!("its last good backup is {} s old", seconds(database.age_ms)),
-        None => "it has no good backup".to_owned(),
-    };
-    match problem {
-        BackupProblem::DestinationLost => "the destination of its backups is lost".to_owned(),
-        BackupProblem::TooOld => age,
-        BackupProblem::Failed => "its last backup has failed".to_owned(),
-        BackupProblem::TestFailed => "its last backup has failed the restore test".to_owned(),
-        BackupProblem::ArchiveLags => format!("its archive is {} s behind", seconds(database.lag_ms)),
-        BackupProblem::RpoMissed => {
-            format!(
-                "it misses its recovery point objective of {} s ({age})",
-                database.rpo_seconds.unwrap_or(0)
-            )
-        }
-        BackupProblem::RtoMissed => {
-            format!("it misses its recovery time objective of {} s", database.rto_seconds.unwrap_or(0))
-        }
-    }
 }

@@ -43,12 +43,24 @@ pub struct HealthCheck {
 fn follows_from(effect: &Finding, cause: &Finding) -> bool {
     let is_node_fault = NODE_FAULTS.contains(&cause.check);
     let shares_node = effect.nodes.iter().any(|node| cause.nodes.contains(node));
+    let has_all_nodes = shares_node && effect.nodes.iter().all(|node| cause.nodes.contains(node));
     let shares_database = effect.databases.iter().any(|name| cause.affects(name));
     match effect.check {
-        "slow_disk" | "slow_link" | "lossy_link" => is_node_fault && shares_node,
+        "slow_disk" => is_node_fault && shares_node,
+        "slow_link" => is_node_fault && shares_node || cause.check == "link_down" && has_all_nodes,
+        // A step in the round-trip time looks like stalled messages at first.
+        "lossy_link" => {
+            is_node_fault && shares_node || matches!(cause.check, "link_down" | "slow_link") && has_all_nodes
+        }
+        "unchecked" => matches!(cause.check, "link_down" | "slow_link" | "lossy_link") && has_all_nodes,
+        "shard_down" => {
+            (cause.check, cause.severity) == ("slow_disk", Severity::Critical)
+                && effect.shards.iter().all(|shard| cause.shards.contains(shard))
+        }
         "disk_low" => cause.check == "disk_full" && shares_node,
         "replica_behind" => {
-            (is_node_fault || matches!(cause.check, "slow_disk" | "slow_link" | "lossy_link")) && shares_node
+            (is_node_fault || matches!(cause.check, "slow_disk" | "link_down" | "slow_link" | "lossy_link"))
+                && shares_node
         }
         "replicas_not_compared" => {
             is_node_fault && effect.shards.iter().all(|shard| cause.shards.contains(shard))
@@ -57,12 +69,13 @@ fn follows_from(effect: &Finding, cause: &Finding) -> bool {
             (is_node_fault
                 || matches!(
                     cause.check,
-                    "shard_down" | "slow_disk" | "slow_link" | "lossy_link" | "slow_commands"
+                    "shard_down" | "slow_disk" | "link_down" | "slow_link" | "lossy_link" | "slow_commands"
                 ))
                 && shares_database
         }
         "error_rate" => {
-            let is_outage = is_node_fault || matches!(cause.check, "shard_down" | "replica_stopped");
+            let is_outage = is_node_fault
+                || matches!(cause.check, "shard_down" | "replica_stopped" | "link_down" | "slow_disk");
             (is_outage && effect.comes_from_cluster || cause.check == "database_closed") && shares_database
         }
         _ => false,

@@ -8,7 +8,7 @@ use meridian_topology::{ClusterMap, ShardId};
 use super::{
     Evidence, Finding,
     Severity::{self, Critical, Warning},
-    named,
+    links, named,
 };
 use crate::status::{BlockerSummary, ClusterStatus, NodeSummary, ReplicaHealth, ShardHealth, ShardSummary};
 
@@ -21,10 +21,13 @@ const OF_NODES: [&str; 5] =
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     let status = &evidence.status;
     let leader = status.leader(ShardId::META).and_then(|leader| evidence.poll.of_node(leader.0));
+    let is_silent =
+        |node: u64| leader.is_some_and(|leader| leader.node != node && leader.silent.contains(&node));
     let is_cut_off = |node: &NodeSummary| {
-        let is_silent =
-            leader.is_some_and(|leader| leader.node != node.id && leader.silent.contains(&node.id));
-        is_silent && node.uptime_ms > Some(FIRST_HEARTBEAT_MS)
+        let mut reached = evidence.poll.of_node(node.id).into_iter().flat_map(|status| &status.reached);
+        is_silent(node.id)
+            && node.uptime_ms > Some(FIRST_HEARTBEAT_MS)
+            && reached.all(|other| is_silent(*other))
     };
     let mut findings = Vec::new();
     for group in groups(status, |node| !node.up) {
@@ -45,6 +48,8 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
         let remedy = "repair the network or the firewall between the nodes";
         findings.push(group.finding(evidence, ["region_cut_off", "node_cut_off"], text, remedy));
     }
+    let cut_off: Vec<u64> = status.nodes.iter().filter(|node| is_cut_off(node)).map(|node| node.id).collect();
+    findings.extend(links::down(evidence, &cut_off));
     findings.extend(status.nodes.iter().filter_map(|node| storage(evidence, node)));
     let unexplained = unexplained(evidence, &findings);
     findings.extend(unexplained);
@@ -117,7 +122,7 @@ impl NodeGroup<'_> {
 }
 
 /// Adds the effects on the shards that have lost a replica to the fault.
-fn with_effects(mut finding: Finding, shards: &[&ShardSummary]) -> Finding {
+pub(super) fn with_effects(mut finding: Finding, shards: &[&ShardSummary]) -> Finding {
     let (down, up): (Vec<&ShardSummary>, Vec<&ShardSummary>) =
         shards.iter().partition(|shard| shard.state == ShardHealth::Down);
     let names = |shards: &[&ShardSummary]| {
@@ -146,13 +151,15 @@ fn storage(evidence: &Evidence<'_>, node: &NodeSummary) -> Option<Finding> {
     let nodes = [node.id];
     let mut shards = evidence.shards_on(&nodes);
     if node.disk_full {
-        let finding = Finding::of_nodes(
-            "disk_full",
-            Critical,
-            &nodes,
-            "its disk has no room for more log",
-            "free disk space or enlarge the volume",
-        );
+        let is_full = |id: u64| evidence.poll.of_node(id).is_some_and(|status| status.disk_full);
+        let stopped: Vec<&String> =
+            shards.iter().filter(|shard| shard.needs_any_of(is_full)).map(|shard| &shard.name).collect();
+        let mut text = "its disk has no room for more log".to_owned();
+        if !stopped.is_empty() {
+            text += &format!("; writes fail in {}", named("shard", &stopped));
+        }
+        let finding =
+            Finding::of_nodes("disk_full", Critical, &nodes, text, "free disk space or enlarge the volume");
         return Some(finding.affecting(shards));
     }
     if let Some(waited_ms) = evidence.poll.of_node(node.id)?.disk_stalled_ms {

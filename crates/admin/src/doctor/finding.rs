@@ -122,6 +122,8 @@ impl Finding {
             self.shards.push(shard.id);
             self.databases.extend(shard.databases.iter().cloned());
         }
+        self.shards.sort_unstable();
+        self.shards.dedup();
         self.databases.sort();
         self.databases.dedup();
         self

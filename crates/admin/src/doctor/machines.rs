@@ -1,29 +1,20 @@
-//! The checks of the nodes' machines: disks, links, clocks and memory.
+//! The checks of the nodes' machines: disks, clocks and memory.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::collections::BTreeMap;
 
 use meridian_proto::activity::{NodeSample, Timing};
 use meridian_topology::NodeId;
 
 use super::{
-    Evidence, Finding, STEP_MS, STEPS,
+    Evidence, Finding,
     Severity::{Critical, Warning},
-    size,
+    faults, links, size,
 };
-use crate::status::{NodeSummary, ShardSummary};
+use crate::status::{NodeSummary, ShardHealth, ShardSummary};
 
 /// A disk is slow from this mean duration of a sync, in milliseconds.
 const SLOW_SYNC_MS: f64 = 50.0;
 const SLOW_SYNCS_MIN: u64 = 3;
-/// A link is slow from these round-trip times.
-const SLOW_IN_REGION: Duration = Duration::from_millis(20);
-const SLOW_BETWEEN_REGIONS: Duration = Duration::from_millis(400);
-/// A link is lossy from this many stalls or drops in a minute.
-const STALLS_MIN: u64 = 8;
-const DROPS_MIN: u64 = 6;
 const CLOCK_OFFSET_MS_MAX: u64 = 500;
 /// A disk is filling up once less than this share is free, unless that is still this many bytes.
 const FREE_PERCENT_MIN: u64 = 10;
@@ -49,14 +40,19 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
             let mean = syncs.mean_ms().unwrap_or_default();
             let text = format!("{} syncs of its log took {mean:.0} ms on average; a write waits for the syncs of a quorum", syncs.count);
             let remedy = "put the data directory on a faster disk that nothing else uses, or run `meridian node drain`";
-            Finding::of_nodes("slow_disk", Warning, &[node.0], text, remedy).affecting(evidence.shards_on(&[node.0]))
+            let shards = evidence.shards_on(&[node.0]);
+            let finding = Finding::of_nodes("slow_disk", Warning, &[node.0], text, remedy);
+            let is_slow = |node: u64| slow_disks.contains_key(&NodeId(node));
+            let is_stopped = |shard: &&ShardSummary| shard.state == ShardHealth::Down && shard.needs_any_of(is_slow);
+            let stopped: Vec<&ShardSummary> = shards.iter().copied().filter(is_stopped).collect();
+            faults::with_effects(finding, &stopped).affecting(shards)
         })
         .collect();
     let is_starved =
         |steps: &[&NodeSample]| steps.iter().rev().take(3).filter(|step| step.pauses > 0).count() == 3;
     let starved = nodes.iter().filter(|(_, steps)| is_starved(steps)).map(|(node, _)| *node).collect();
-    findings.extend(slow_links(evidence, &slow_disks.keys().copied().collect(), &starved));
-    findings.extend(lossy_links(evidence));
+    findings.extend(links::slow(evidence, &slow_disks.keys().copied().collect(), &starved));
+    findings.extend(links::lossy(evidence));
     findings.extend(clocks(evidence));
     findings.extend(memory(evidence));
     findings.extend(evidence.status.nodes.iter().filter_map(low_disk));
@@ -79,115 +75,6 @@ fn low_disk(node: &NodeSummary) -> Option<Finding> {
     let remedy = "free disk space or enlarge the volume: a node with a full disk stops taking writes";
     (free < (total / 100 * FREE_PERCENT_MIN).min(FREE_BYTES_AMPLE))
         .then(|| Finding::of_nodes("disk_low", Warning, &[node.id], text, remedy))
-}
-
-/// One finding for each link with a fault, or for all such links between the same two regions.
-fn by_route(
-    evidence: &Evidence<'_>,
-    check: &'static str,
-    links: Vec<((NodeId, NodeId), String, &str)>,
-) -> Vec<Finding> {
-    let region = |node: NodeId| evidence.poll.map.nodes.get(&node).map_or("", |node| &*node.region.0);
-    let mut routes: BTreeMap<_, Vec<_>> = BTreeMap::new();
-    for (link, text, remedy) in links {
-        let mut regions = [region(link.0), region(link.1)];
-        regions.sort_unstable();
-        routes
-            .entry((regions, (regions[0] == regions[1]).then_some(link)))
-            .or_default()
-            .push((link, text, remedy));
-    }
-    let findings = routes.into_iter().map(|(([one, other], _), links)| {
-        let ((from, to), text, remedy) = &links[0];
-        let subject = match links.len() {
-            1 => format!("link between nodes {from} and {to}"),
-            _ => format!("link between regions {one} and {other}"),
-        };
-        let nodes: BTreeSet<u64> = links.iter().flat_map(|((from, to), ..)| [from.0, to.0]).collect();
-        let uses_link = |shard: &&ShardSummary| {
-            links.iter().any(|((from, to), ..)| shard.hosted_by(*from) && shard.hosted_by(*to))
-        };
-        Finding::new(check, Warning, subject, text, *remedy)
-            .on(&Vec::from_iter(nodes))
-            .affecting(evidence.status.shards.iter().filter(uses_link))
-    });
-    findings.collect()
-}
-
-/// The `starved` nodes keep missing their timers, which also delays their messages.
-fn slow_links(
-    evidence: &Evidence<'_>,
-    slow_disks: &BTreeSet<NodeId>,
-    starved: &BTreeSet<NodeId>,
-) -> Vec<Finding> {
-    let mut links: BTreeMap<(NodeId, NodeId), Duration> = BTreeMap::new();
-    // A node with a slow disk confirms messages late.
-    for ((from, to), time) in evidence.distances.0.iter().filter(|((_, to), _)| !slow_disks.contains(to)) {
-        let shortest = links.entry((*from.min(to), *from.max(to))).or_insert(*time);
-        *shortest = *time.min(shortest);
-    }
-    let findings = links.into_iter().filter_map(|(link, time)| {
-        let one = &evidence.poll.map.nodes.get(&link.0)?.region;
-        let other = &evidence.poll.map.nodes.get(&link.1)?.region;
-        let (limit, place, remedy) = match one == other {
-            true => (
-                SLOW_IN_REGION,
-                format!("within {one}"),
-                "check the network between them, and that their setting region is right",
-            ),
-            false => (
-                SLOW_BETWEEN_REGIONS,
-                format!("between {one} and {other}"),
-                "check the route and the bandwidth between the regions",
-            ),
-        };
-        let mut text = format!("a round trip {place} takes {} ms", time.as_millis());
-        if let Some(node) = [link.0, link.1].iter().find(|node| starved.contains(node)) {
-            text += &format!("; node {node} is short of CPU, which may be the cause");
-        }
-        (time >= limit).then_some((link, text, remedy))
-    });
-    by_route(evidence, "slow_link", findings.collect())
-}
-
-fn lossy_links(evidence: &Evidence<'_>) -> Vec<Finding> {
-    let has_restarted = |id: NodeId| {
-        evidence
-            .status
-            .nodes
-            .iter()
-            .any(|node| node.id == id.0 && node.uptime_ms < Some(STEP_MS * u64::from(STEPS)))
-    };
-    let mut steps: BTreeMap<(NodeId, u64), &NodeSample> = BTreeMap::new();
-    for (source, samples) in evidence.recent.sources.values() {
-        steps.extend(
-            samples
-                .iter()
-                .filter_map(|(start_ms, step)| Some(((NodeId(source.node), *start_ms), step.node.as_ref()?))),
-        );
-    }
-    let mut links: BTreeMap<(NodeId, NodeId), (Option<Timing>, u64)> = BTreeMap::new();
-    for ((from, start_ms), step) in steps.iter().filter(|(_, step)| step.pauses == 0) {
-        for link in &step.links {
-            let to = NodeId(link.node);
-            // The network is to blame only while both processes ran without a pause.
-            if steps.get(&(to, *start_ms)).is_some_and(|peer| peer.pauses == 0) {
-                let (stalls, drops) = links.entry((to.min(*from), to.max(*from))).or_default();
-                Timing::add_to(stalls, link.stalls);
-                *drops += if has_restarted(*from) || has_restarted(to) { 0 } else { link.drops };
-            }
-        }
-    }
-    let findings = links.into_iter().filter_map(|(link, (stalls, drops))| {
-        let Timing { count, micros } = stalls.unwrap_or_default();
-        let text = format!(
-            "in the last minute, {count} messages stalled for {} ms in all, and the connection broke {drops} times",
-            micros / 1000
-        );
-        let remedy = "look for packet loss between them (`ss -ti` shows retransmissions), and for a saturated network";
-        (count >= STALLS_MIN || drops >= DROPS_MIN).then_some((link, text, remedy))
-    });
-    by_route(evidence, "lossy_link", findings.collect())
 }
 
 fn clocks(evidence: &Evidence<'_>) -> impl Iterator<Item = Finding> {

@@ -45,12 +45,16 @@ pub(super) fn check(evidence: &Evidence<'_>, database: &Database, minute: &Datab
     latency(evidence, database, &steps).into_iter().chain(errors(database, minute, &steps)).collect()
 }
 
-/// The sum of the bad steps, if there are enough of them.
+/// The sum of the bad steps, if there are enough of them. `steps` begin with the newest, which may have just begun.
 fn lasting(steps: &[DatabaseSample], is_bad: impl Fn(&DatabaseSample) -> bool) -> Option<DatabaseSample> {
     let bad: Vec<&DatabaseSample> = steps.iter().filter(|step| is_bad(step)).collect();
     let mut sum = DatabaseSample::default();
     bad.iter().for_each(|step| sum.add(step));
-    (bad.len() >= BAD_STEPS_MIN).then_some(sum)
+    // Otherwise the end of a cause would uncover its past effects as a new finding.
+    let has_ended = |newest: &DatabaseSample| {
+        !is_bad(newest) && bad.iter().any(|step| newest.commands >= step.commands / 2)
+    };
+    (bad.len() >= BAD_STEPS_MIN && !steps.first().is_some_and(has_ended)).then_some(sum)
 }
 
 fn latency(evidence: &Evidence<'_>, database: &Database, steps: &[DatabaseSample]) -> Option<Finding> {

@@ -2,12 +2,13 @@
 
 use meridian_proto::{
     activity::{Sample, Source},
-    admin::{ConsistencyStatus, InspectResponse, ReplicaStatus, Role, StatusResponse},
+    admin::{ConsistencyStatus, InspectResponse, ReplicaStatus, Role, RoundTrip, StatusResponse},
     meta::Node,
 };
 use meridian_topology::{Format, Limits, NodeInfo, ReplicaRole, ShardInfo, SlotMap};
 
 use super::*;
+use crate::status::{BackupProblem, DatabaseBackups};
 
 const SHARD: ShardId = ShardId(1);
 const NOW_MS: u64 = 1_000_000;
@@ -44,6 +45,7 @@ impl Reports {
             };
             StatusResponse {
                 node: id.0,
+                uptime_ms: HOUR_MS,
                 replicas: [ShardId::META, SHARD].map(replica).into(),
                 disk_free_bytes: Some(50 << 30),
                 disk_total_bytes: Some(100 << 30),
@@ -69,7 +71,13 @@ impl Reports {
 
     /// The severity and the title of each finding.
     fn findings(&self) -> Vec<String> {
+        self.findings_with(|_| ())
+    }
+
+    fn findings_with(&self, change: impl FnOnce(&mut ClusterStatus)) -> Vec<String> {
         let Reports { poll, shop } = self;
+        let mut status = poll.status();
+        change(&mut status);
         let step = Sample { span_ms: STEP_MS, databases: vec![shop.clone()], ..Sample::default() };
         let recent = Inspection {
             map: Arc::new(poll.map.clone()),
@@ -78,7 +86,7 @@ impl Reports {
             missing: [].into(),
             sources: [(1, (Source::default(), [(NOW_MS - STEP_MS, step)].into()))].into(),
         };
-        let evidence = Evidence::new(poll, poll.status(), recent);
+        let evidence = Evidence::new(poll, status, recent);
         let report = Diagnosis::new(&evidence, evidence.problems(None)).report(None, false);
         report.findings.iter().map(|finding| format!("{}: {}", finding.severity, finding.title)).collect()
     }
@@ -150,4 +158,53 @@ fn a_full_database_is_a_problem_unless_it_makes_room() {
         reports.shop.out_of_memory = out_of_memory;
         assert_eq!(reports.findings(), expected.as_slice(), "{eviction}");
     }
+}
+
+#[test]
+fn a_node_that_reaches_another_is_not_cut_off() {
+    let mut reports = Reports::new();
+    reports.node(3).unreached = vec![2];
+    assert_eq!(reports.findings(), ["warning: the link between nodes 2 and 3 is down"]);
+    reports.node(1).silent = vec![3];
+    reports.node(3).unreached = vec![1, 2];
+    assert_eq!(reports.findings(), ["warning: node 3 is cut off from the others"]);
+    reports.node(3).unreached = vec![1];
+    reports.node(3).reached = vec![2];
+    assert_eq!(reports.findings(), ["warning: the link between nodes 1 and 3 is down"]);
+}
+
+#[test]
+fn the_slow_links_of_one_node_are_one_finding() {
+    let mut reports = Reports::new();
+    reports.node(3).round_trips = [1, 2].map(|node| RoundTrip { node, micros: 50_000 }).into();
+    assert_eq!(reports.findings(), ["warning: the network of node 3 is slow"]);
+}
+
+#[test]
+fn failing_backups_stay_one_finding_while_they_grow_old() {
+    use BackupProblem::{ArchiveLags, Failed, TestFailed, TooOld};
+    let findings = |problems: &[BackupProblem]| {
+        let database = |name: &str| DatabaseBackups {
+            name: name.to_owned(),
+            backup: None,
+            age_ms: None,
+            test_ms: None,
+            lag_ms: None,
+            restorable_ms: None,
+            last_open_ms: None,
+            archive_gap: false,
+            rpo_seconds: None,
+            rto_seconds: None,
+            problems: problems.to_vec(),
+            error: Some("no space".to_owned()),
+        };
+        Reports::new().findings_with(|status| {
+            status.backups.archive_error = problems.contains(&Failed).then(|| "no space".to_owned());
+            status.backups.databases = ["shop", "blog"].map(database).into();
+        })
+    };
+    assert_eq!(findings(&[Failed]), ["warning: backups fail"]);
+    assert_eq!(findings(&[TooOld, Failed, ArchiveLags]), ["critical: backups fail"]);
+    assert_eq!(findings(&[TestFailed])[0], "critical: backups fail: database shop");
+    assert_eq!(findings(&[ArchiveLags])[1], "warning: database blog has no recent backup");
 }

@@ -4,12 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Finding;
 
+/// Advice on a placement near its threshold would come and go, so it ends only after this many checks without it.
+const PLACEMENT_CHECKS: u32 = 120;
+
 /// The findings on which two checks in a row have agreed, so that an election or a quick restart raises none.
 #[derive(Debug, Default)]
 pub struct FindingTracker {
     firing: BTreeMap<String, Finding>,
     /// The ids in the previous check.
     before: BTreeSet<String>,
+    /// For how many further checks each advice on a placement stays.
+    lingering: BTreeMap<String, u32>,
 }
 
 impl FindingTracker {
@@ -23,13 +28,22 @@ impl FindingTracker {
         let is_hidden = |finding: &Finding| {
             !finding.nodes.is_empty() && finding.nodes.iter().all(|node| down.contains(node))
         };
+        self.lingering.retain(|_, checks| {
+            *checks -= 1;
+            *checks > 0
+        });
+        let placements = now.iter().filter(|finding| matches!(finding.check, "home_region" | "read_replica"));
+        self.lingering.extend(placements.map(|finding| (finding.id.clone(), PLACEMENT_CHECKS)));
         let mut changes = Vec::new();
         let mut hidden = Vec::new();
         self.firing.retain(|id, finding| {
             if is_hidden(finding) {
                 hidden.push(id.clone());
             }
-            let stays = ids.contains(id) || self.before.contains(id) || is_hidden(finding);
+            let stays = ids.contains(id)
+                || self.before.contains(id)
+                || self.lingering.contains_key(id)
+                || is_hidden(finding);
             changes.extend((!stays).then(|| (finding.clone(), false)));
             stays
         });
@@ -69,5 +83,8 @@ mod tests {
         assert_eq!(check(&["node_down"]), [("node_down", true)]);
         assert_eq!(check(&[]), []);
         assert_eq!(check(&[]), [("node_down", false), ("slow_disk", false)]);
+        assert_eq!([check(&["home_region"]), check(&["home_region"])].concat(), [("home_region", true)]);
+        assert!((1..PLACEMENT_CHECKS).all(|_| check(&[]).is_empty()));
+        assert_eq!(check(&[]), [("home_region", false)]);
     }
 }

@@ -432,6 +432,12 @@ impl ShardSummary {
         })
     }
 
+    /// Whether a quorum needs one of the chosen nodes.
+    pub(crate) fn needs_any_of(&self, is_chosen: impl Fn(u64) -> bool) -> bool {
+        let voters = self.replicas.iter().filter(|replica| replica.voter);
+        voters.clone().filter(|replica| !is_chosen(replica.node)).count() <= voters.count() / 2
+    }
+
     pub(crate) fn hosted_by(&self, node: NodeId) -> bool {
         self.replicas.iter().any(|replica| replica.node == node.0)
     }

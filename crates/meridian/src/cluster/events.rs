@@ -2,6 +2,7 @@
 
 use meridian_admin::{ClusterClient, credentials::format_time, events::EventQuery};
 use meridian_command::quotes::printable;
+use meridian_topology::ShardId;
 use tabled::builder::Builder;
 
 use crate::{cluster::target::ClusterTarget, config::count, failure::Failure, output, process};
@@ -35,7 +36,11 @@ pub(crate) fn run(arguments: &EventsArguments) -> Result<(), Failure> {
             database: arguments.db.clone(),
             node: arguments.node,
         };
-        let events = ClusterClient::from(arguments.target.connect()?).events(query).await?;
+        let admin = ClusterClient::from(arguments.target.connect()?);
+        let (events, poll) = tokio::try_join!(admin.events(query), admin.poll())?;
+        if poll.status().leader(ShardId::META).is_none() {
+            output::note("warning: the meta group has no leader, so the latest events may be missing");
+        }
         if arguments.json {
             return output::print_json(&events);
         }

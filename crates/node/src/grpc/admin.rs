@@ -252,9 +252,12 @@ impl AdminService for AdminHandler {
     }
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
-        // Blocks on the replicas, each of which may be applying a long entry.
         let process = Arc::clone(&self.0);
-        let mut status = blocking::offload(move || status::of(&process)).await;
+        let mut status = match request.get_ref().of_node {
+            Some(node) => Box::pin(nodes::status_of(&*self.member()?, NodeId(node))).await?,
+            // Blocks on the replicas, each of which may be applying a long entry.
+            None => blocking::offload(move || status::of(&process)).await,
+        };
         status.has_example_secret &= GrpcCaller::of(&request).may_change();
         GrpcCaller::of(&request).redact(status.map.iter_mut().flat_map(|map| &mut map.databases));
         Ok(Response::new(status))

@@ -5,7 +5,10 @@
 
 use std::{sync::Arc, time::Duration};
 
-use meridian_admin::doctor::{CheckScope, Finding, FindingTracker, HealthCheck, Severity};
+use meridian_admin::{
+    ClusterClient,
+    doctor::{CheckScope, Finding, FindingTracker, HealthCheck, Severity},
+};
 use meridian_meta::control::Control;
 use meridian_proto::{
     admin::InspectResponse,
@@ -30,6 +33,8 @@ const UNRECORDED_AGE_MS_MAX: u64 = 120_000;
 /// The state of an unbroken series of checks.
 #[derive(Default)]
 struct HealthMonitor {
+    /// Its connections last from one check to the next: a slow or lossy link may not allow a new one in time.
+    admin: Option<ClusterClient>,
     tracker: FindingTracker,
     has_checked: bool,
     /// The time of the first of the latest checks that found no meta leader.
@@ -41,6 +46,7 @@ struct HealthMonitor {
 impl Member {
     /// Checks the cluster's health until the member stops. Call it once.
     pub fn attach_monitor(self: &Arc<Member>) {
+        self.tasks.spawn("probes", super::reach::run(Arc::clone(self)));
         let member = Arc::clone(self);
         self.tasks.spawn("health monitor", async move {
             let mut monitor = HealthMonitor::default();
@@ -84,7 +90,7 @@ impl Member {
 impl HealthMonitor {
     async fn check(&mut self, member: &Member) {
         let scope = if member.shards.has_webhook() { CheckScope::Advice } else { CheckScope::Health };
-        let diagnosis = match member.admin().diagnose(scope).await {
+        let diagnosis = match self.admin.get_or_insert_with(|| member.admin()).diagnose(scope).await {
             Ok(diagnosis) => diagnosis,
             Err(error) => return tracing::warn!(%error, "the cluster's health cannot be checked"),
         };

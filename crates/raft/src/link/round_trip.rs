@@ -37,12 +37,16 @@ impl RoundTripEstimator {
     pub(super) fn received(&mut self, sequence: u64, now: Instant) -> Option<Duration> {
         let (_, at) = self.waits.take_if(|(waits, _)| *waits <= sequence)?;
         let delay = self.get().and_then(|usual| now.saturating_duration_since(at).checked_sub(usual));
+        // Several messages in a row that are about as late show a longer way, not losses.
+        let took = now.saturating_duration_since(at);
+        let is_alike = |sample: &&Duration| sample.abs_diff(took) < STALL_DELAY / 4;
+        let is_longer_way = self.samples.iter().take(2).filter(is_alike).count() == 2;
         // An idle link has few samples, so all but the last are too old to keep.
         let was_idle = self.sampled_at.is_some_and(|sampled_at| at >= sampled_at + PROBE_INTERVAL);
         self.samples.truncate(if was_idle { 1 } else { ROUND_TRIP_SAMPLES - 1 });
-        self.samples.push_front(now.saturating_duration_since(at));
+        self.samples.push_front(took);
         self.sampled_at = Some(now);
-        delay.filter(|delay| *delay >= STALL_DELAY)
+        delay.filter(|delay| *delay >= STALL_DELAY && !is_longer_way)
     }
 
     /// Whether the samples are old, and no message is being timed.
@@ -80,5 +84,10 @@ mod tests {
         }
         assert_eq!(way.get(), Some(ms(50)), "the way has become longer");
         assert!(!way.is_stale(start + PROBE_INTERVAL) && way.is_stale(start + PROBE_INTERVAL * 2));
+        let stalls = (30..50).filter_map(|sequence| {
+            way.sent(sequence, start);
+            way.received(sequence, start + ms(450))
+        });
+        assert_eq!(stalls.count(), 2, "a much longer way");
     }
 }

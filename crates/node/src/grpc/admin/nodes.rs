@@ -1,11 +1,13 @@
 //! Handles admin calls about nodes. Nodes forward them to the meta leader.
 
+use std::time::Duration;
+
 use meridian_admin::ErrorKind;
 use meridian_meta::control;
 use meridian_proto::{
     admin::{
         ListNodesRequest, ListNodesResponse, SeenNode, SetNodeStateRequest, SetNodeStateResponse,
-        StatusRequest,
+        StatusRequest, StatusResponse,
     },
     meta,
 };
@@ -99,6 +101,12 @@ impl Member {
     }
 }
 
+/// Fetches the status of another node for a caller that cannot reach it.
+pub(super) async fn status_of(member: &Member, node: NodeId) -> Result<StatusResponse, Status> {
+    const RELAY_TIMEOUT: Duration = Duration::from_millis(1500);
+    within(RELAY_TIMEOUT, member.peers.node(node)?.status(StatusRequest::default())).await
+}
+
 /// Refuses a joining process if loopback addresses would keep it and the existing nodes from reaching each other.
 pub(super) async fn check_address(member: &Member, address: &str) -> Result<(), Status> {
     let map = member.current_map.map();
@@ -118,13 +126,14 @@ pub(super) async fn check_address(member: &Member, address: &str) -> Result<(), 
         return Ok(());
     }
     // All addresses are loopback. Probe to see whether the processes really share a machine.
-    let answer = match within(ADDRESS_PROBE_TIMEOUT, member.peers.at(address)?.status(StatusRequest {})).await
-    {
-        // The process requires a secret that this node does not have yet. A member of this cluster would not require
-        // it, so this is the joining process.
-        Err(status) if status.code() == Code::Unauthenticated => return Ok(()),
-        answer => answer?,
-    };
+    let answer =
+        match within(ADDRESS_PROBE_TIMEOUT, member.peers.at(address)?.status(StatusRequest::default())).await
+        {
+            // The process requires a secret that this node does not have yet. A member of this cluster would not require
+            // it, so this is the joining process.
+            Err(status) if status.code() == Code::Unauthenticated => return Ok(()),
+            answer => answer?,
+        };
     if answer.node == 0 {
         return Ok(());
     }

@@ -124,6 +124,28 @@ fn a_region_that_is_cut_off_from_the_others_is_one_finding() -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn a_broken_link_to_a_leader_is_found_and_is_no_outage() -> Result<()> {
+    let Some(network) = Network::new(3)?.map(Arc::new) else { return Ok(()) };
+    Setup::new(3).shards(3).network(&network).run(|cluster| {
+        let events = || meridian(cluster, 0, &["events"]).unwrap_or_default();
+        let meta = cluster.leaders()?[0];
+        // The first link avoids the meta leader, and the second keeps its check from a leader.
+        for (number, other) in [(meta + 2) % 3, meta].into_iter().enumerate() {
+            let leader = (meta + 1) % 3;
+            network.cut(leader, other).and_then(|()| network.cut(other, leader))?;
+            let broken = finds(cluster, "link_down", "link between", || Ok(()))?;
+            let title = broken["title"].as_str().unwrap_or_default();
+            until(WITHIN, "the event", || events().contains(&format!("warning: {title}")))?;
+            network.mend(leader, other).and_then(|()| network.mend(other, leader))?;
+            until(WITHIN, "its end", || events().matches("resolved: the link between").count() > number)?;
+        }
+        ensure!(!events().contains("no leader in"), "{}", events());
+        Ok(())
+    });
+    Ok(())
+}
+
 /// Runs `test` on three nodes and a fourth, whose disk it can make hang.
 fn with_a_fourth_node(test: impl FnOnce(&mut Cluster, &SlowSync) -> Result<()>) -> Result<()> {
     let folder = tempfile::tempdir()?;
