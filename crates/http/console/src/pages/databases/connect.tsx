@@ -4,10 +4,9 @@ import { useAccount } from "../../api/account";
 import type { CreatedToken, Database } from "../../api/types";
 import { link } from "../../route";
 import { CopyField } from "../../ui/copy";
-import { Dialog } from "../../ui/dialog";
 import { Segments } from "../../ui/fields";
 import { Card, Facts } from "../../ui/layout";
-import { SHOWN_ONCE } from "../../ui/secret";
+import { ShownOnceDialog } from "../../ui/secret";
 import { Notice } from "../../ui/states";
 
 /** A token is also the password for Redis clients, so the URLs have no credentials. */
@@ -116,18 +115,10 @@ export function ConnectDialog({
     token: variable("KV_REST_API_TOKEN") ?? variable("REDIS_PASSWORD") ?? "TOKEN",
   };
   return (
-    <Dialog title={`Connect to ${database}`} wide onClose={onClose}>
-      <div class="dialog-body">
-        <p>{SHOWN_ONCE}</p>
-        {database === "default" && <Notice tone="warning">The full token can administer the whole cluster.</Notice>}
-        <Panel target={target} dotenv={dotenv} />
-      </div>
-      <footer>
-        <button type="button" onClick={onClose}>
-          Done
-        </button>
-      </footer>
-    </Dialog>
+    <ShownOnceDialog title={`Connect to ${database}`} wide onClose={onClose}>
+      {database === "default" && <Notice tone="warning">The full token can administer the whole cluster.</Notice>}
+      <Panel target={target} dotenv={dotenv} />
+    </ShownOnceDialog>
   );
 }
 
