@@ -103,6 +103,21 @@ test("backups are scheduled, made and restored", { concurrency: 1 }, async (t) =
     assert.equal((await api("GET", `jobs/${id}`)).state, "cancelled");
   });
 
+  await t.test("a stopped rewind is finished, and only once", async () => {
+    const large = await orders.bytes("GET", "large");
+    const { id } = await api("POST", "backups", { databases: ["orders"] });
+    await eventually(async () => assert.equal((await api("GET", `jobs/${id}`)).state, "done"));
+    const { backup } = await api("GET", `jobs/${id}`);
+    const rewind = await api("POST", "databases/orders/restore", { backup, mode: "rewind", rate: 50_000 });
+    await eventually(() => assert.rejects(orders.run("DBSIZE"), /LOADING/));
+    await api("DELETE", `jobs/${rewind.id}`);
+    await button(page, "Finish").click();
+    await confirm(page, "Finish", "orders");
+    await eventually(async () => assert.deepEqual(await orders.bytes("GET", "large"), large));
+    await isDone(new RegExp(`Restore into orders.*${backup}`));
+    assert.equal(await button(page, "Finish").count(), 0);
+  });
+
   await t.test("a dropped database is restored under its name", async () => {
     await api("DELETE", "databases/orders");
     await eventually(async () => assert.equal((await api("GET", "backups/flushes?database=orders"))[0].kind, "drop"));

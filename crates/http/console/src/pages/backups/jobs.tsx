@@ -1,7 +1,7 @@
 // Backups and restores that were started by hand, with their progress.
 import { useState } from "preact/hooks";
 import { useAccount } from "../../api/account";
-import type { Job } from "../../api/types";
+import type { Database, Job } from "../../api/types";
 import { count, DASH, dateTime, plural, sentenceCase } from "../../text/format";
 import { ConfirmDialog, FormDialog } from "../../ui/dialog";
 import { Badge, Card, Meter, type Tone } from "../../ui/layout";
@@ -15,13 +15,36 @@ const TONES: Record<string, Tone | undefined> = { running: "info", done: "good",
 
 export const isActive = ({ state }: Job) => state === "queued" || state === "running";
 
-function Subject({ job: { kind, database, request, restored_to, backup } }: { job: Job }) {
-  const target = ("as" in request && request.as) || database;
-  const databases = "databases" in request ? request.databases : undefined;
+/** The database that a restore writes to. */
+const targetOf = ({ database, request }: Job) => ("as" in request && request.as) || database;
+/** The databases of a backup. None stands for all. */
+const copiedBy = ({ request }: Job) => ("databases" in request && request.databases) || [];
+
+function isAbout(job: Job, database: string): boolean {
+  if (job.kind !== "backup") return job.database === database || targetOf(job) === database;
+  return copiedBy(job).length === 0 || copiedBy(job).includes(database);
+}
+
+/** A job keeps its `finish` after its database is in use again, when that request would destroy newer writes. */
+function isUnfinished(job: Job, jobs: Job[], databases: Database[]): boolean {
+  if (!job.finish) return false;
+  const target = databases.find(({ name }) => name === targetOf(job));
+  const mode = "mode" in job.request ? job.request.mode : undefined;
+  const staysOpen = mode === "missing" || mode === "replace";
+  const takesOver = (other: Job) =>
+    other.requested > job.requested &&
+    targetOf(other) === targetOf(job) &&
+    (isActive(other) || other.state === "done" || !!other.finish);
+  return !!target && (staysOpen || target.mode === "loading") && !jobs.some(takesOver);
+}
+
+function Subject({ job }: { job: Job }) {
+  const { kind, database, restored_to, backup } = job;
+  const [target, databases] = [targetOf(job), copiedBy(job)];
   return (
     <>
       {kind === "backup" ? (
-        <>Backup of {databases?.length ? <Links databases={databases} /> : "all databases"}</>
+        <>Backup of {databases.length > 0 ? <Links databases={databases} /> : "all databases"}</>
       ) : (
         <>
           Restore {target !== database && `of ${database} `}into {target && <DatabaseLink name={target} />}
@@ -60,14 +83,25 @@ function Progress({ job }: { job: Job }) {
   );
 }
 
-export function Jobs({ jobs, onChange }: { jobs: Job[]; onChange: () => void }) {
+interface Props {
+  jobs: Job[];
+  databases: Database[];
+  /** Only the jobs about this one are shown. */
+  database: string | null;
+  onChange: () => void;
+}
+
+export function Jobs({ jobs, databases, database, onChange }: Props) {
   const { call, isAdmin } = useAccount();
   const [showsAll, setShowsAll] = useState(false);
   const [cancelling, setCancelling] = useState<Job>();
   const [finishing, setFinishing] = useState<Job>();
-  const sorted = jobs.toSorted((a, b) => b.requested.localeCompare(a.requested));
-  const shown = sorted.filter((job, at) => showsAll || at < ROWS_FIRST || isActive(job));
-  if (jobs.length === 0) return null;
+  const sorted = jobs
+    .filter((job) => database === null || isAbout(job, database))
+    .toSorted((a, b) => b.requested.localeCompare(a.requested));
+  const mayFinish = (job: Job) => isUnfinished(job, jobs, databases);
+  const shown = sorted.filter((job, at) => showsAll || at < ROWS_FIRST || isActive(job) || mayFinish(job));
+  if (sorted.length === 0) return null;
 
   const button = (title: string, onClick: () => void) => (
     <button type="button" class="small" onClick={onClick}>
@@ -79,7 +113,7 @@ export function Jobs({ jobs, onChange }: { jobs: Job[]; onChange: () => void }) 
   return (
     <Card
       title="Jobs"
-      actions={shown.length < jobs.length && button(`Show all ${jobs.length}`, () => setShowsAll(true))}
+      actions={shown.length < sorted.length && button(`Show all ${sorted.length}`, () => setShowsAll(true))}
     >
       <Table
         label="Jobs"
@@ -96,7 +130,7 @@ export function Jobs({ jobs, onChange }: { jobs: Job[]; onChange: () => void }) 
             cell: (job) =>
               isActive(job)
                 ? button("Cancel", () => setCancelling(job))
-                : job.finish && button("Finish", () => setFinishing(job)),
+                : mayFinish(job) && button("Finish", () => setFinishing(job)),
           },
         ]}
       />
@@ -115,7 +149,7 @@ export function Jobs({ jobs, onChange }: { jobs: Job[]; onChange: () => void }) 
           </p>
         </FormDialog>
       )}
-      {finishing && (
+      {finishing && mayFinish(finishing) && (
         <ConfirmDialog
           title="Finish the restore"
           action="Finish"

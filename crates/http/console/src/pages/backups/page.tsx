@@ -111,9 +111,9 @@ function OfCluster({ database, query }: Scope & Route) {
   const { isAdmin } = useAccount();
   const poll = useResource("GET /v1/backups", {}, INTERVAL_MS.state);
   const jobs = useResource("GET /v1/jobs", {}, INTERVAL_MS.jobs);
+  const databases = useResource("GET /v1/databases", {}, INTERVAL_MS.state).data;
   const [refreshes, setRefreshes] = useState(0);
   const [isStarting, setStarting] = useState(false);
-  const isShown = (job: Job) => database === null || job.kind === "backup" || job.database === database;
 
   function refresh() {
     poll.reload();
@@ -144,7 +144,9 @@ function OfCluster({ database, query }: Scope & Route) {
         {(backups) => (
           <>
             <Problems backups={backups} />
-            <Loaded poll={jobs}>{(all) => <Jobs jobs={all.filter(isShown)} onChange={jobs.reload} />}</Loaded>
+            <Loaded poll={jobs}>
+              {(all) => <Jobs jobs={all} databases={databases ?? []} database={database} onChange={jobs.reload} />}
+            </Loaded>
             <ScheduleCard backups={backups} onChange={poll.reload} />
             {backups.schedule && (
               <Destination
