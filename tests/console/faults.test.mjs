@@ -47,6 +47,7 @@ test("a lost region is named on every page, and its database is down, not empty"
   const drill = meridian("drill", "region-loss", "eu-west", "--for", "20s", "--force");
 
   await sees(row(page, "sessions"), /^Down$/);
+  await sees(row(page, "sessions"), "one voter");
   await sees(status(page), "Critical");
   await sees(status(page), /region eu-west is down/i);
   await follow(row(page, "sessions"), "sessions");
@@ -78,6 +79,9 @@ test("without a quorum the cause is named, and no figure becomes 0", async (t) =
   await sees(tile(page, "Nodes up"), "1 of 3");
   await sees(tile(page, "State"), "Critical");
   await sees(tile(page, "Data"), "Unknown");
+  await sees(tile(page, "Commands per second"), /^(–|≥ .+)$/);
+  await follow(page, "Events");
+  await sees(page, "No events are recorded");
   await follow(page, "Databases");
   await sees(row(page, "tenant"), /^Down$/);
   await sees(row(page, "tenant"), /^–|ago$/);

@@ -46,6 +46,17 @@ test("backups are scheduled, made and restored", { concurrency: 1 }, async (t) =
     assert.deepEqual([archive_ms, every_ms, destination], [2 * 86_400_000, 86_400_000, folder]);
   });
 
+  await t.test("an archive without a report is unknown, not OK", async () => {
+    await page.route("**/v1/backups", async (route) => {
+      const status = await (await route.fetch()).json();
+      const databases = status.databases.map((state) => ({ ...state, lag_ms: null, restorable_ms: null }));
+      await route.fulfill({ json: { ...status, databases } });
+    });
+    await button(page, "Refresh").click();
+    await sees(row(field(page, "Databases"), "orders"), "Archive unknown");
+    await page.unrouteAll({ behavior: "wait" });
+  });
+
   await t.test("a backup is made now, listed, and restored", async () => {
     await follow(row(field(page, "Databases"), "orders"), "Restore");
     await button(page, "Back up now").click();

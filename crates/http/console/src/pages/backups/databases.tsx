@@ -17,9 +17,16 @@ export function restorableRange({ restorable_ms, last_open_ms }: DatabaseBackups
 
 const PROBLEMS: Record<string, string> = { rpo_missed: "RPO missed", rto_missed: "RTO missed" };
 
-function State({ backups }: { backups: DatabaseBackups }) {
+interface Row {
+  backups: DatabaseBackups;
+  /** It may have an archive, but nothing is reported about that, as without a meta leader. */
+  isUnknown: boolean;
+}
+
+function State({ backups, isUnknown }: Row) {
   const problems = [...backups.problems, ...(backups.archive_gap ? ["archive_gap"] : [])];
-  if (problems.length === 0) return backups.backup ? <Badge tone="good">OK</Badge> : <Badge>No backup yet</Badge>;
+  if (problems.length === 0 && !backups.backup) return <Badge>No backup yet</Badge>;
+  if (problems.length === 0) return isUnknown ? <Badge>Archive unknown</Badge> : <Badge tone="good">OK</Badge>;
   return (
     <>
       {problems.map((problem) => (
@@ -30,9 +37,9 @@ function State({ backups }: { backups: DatabaseBackups }) {
   );
 }
 
-function Restorable({ backups }: { backups: DatabaseBackups }) {
+function Restorable({ backups, isUnknown }: Row) {
   const range = restorableRange(backups);
-  if (!range) return <>{backups.backup ? "The time of a backup" : DASH}</>;
+  if (!range) return <>{backups.backup && !isUnknown ? "The time of a backup" : DASH}</>;
   return (
     <>
       {dateTime(range[0])} to {dateTime(range[1])}
@@ -41,8 +48,18 @@ function Restorable({ backups }: { backups: DatabaseBackups }) {
   );
 }
 
-export function Databases({ databases, offersRestore }: { databases: DatabaseBackups[]; offersRestore?: boolean }) {
+interface Props {
+  databases: DatabaseBackups[];
+  mayHaveArchive: (name: string) => boolean;
+  offersRestore?: boolean;
+}
+
+export function Databases({ databases, mayHaveArchive, offersRestore }: Props) {
   const { isAdmin } = useAccount();
+  const row = (backups: DatabaseBackups): Row => ({
+    backups,
+    isUnknown: backups.lag_ms == null && mayHaveArchive(backups.name),
+  });
   return (
     <Card title="Databases" note="A backup is good once it has passed its restore test.">
       <Table
@@ -50,7 +67,7 @@ export function Databases({ databases, offersRestore }: { databases: DatabaseBac
         rows={databases}
         columns={[
           { title: "Database", cell: ({ name }) => <DatabaseLink name={name} /> },
-          { title: "State", cell: (backups) => <State backups={backups} /> },
+          { title: "State", cell: (backups) => <State {...row(backups)} /> },
           {
             title: "Last good backup",
             kind: "text",
@@ -63,7 +80,7 @@ export function Databases({ databases, offersRestore }: { databases: DatabaseBac
                 DASH
               ),
           },
-          { title: "Can be restored to", kind: "text", cell: (backups) => <Restorable backups={backups} /> },
+          { title: "Can be restored to", kind: "text", cell: (backups) => <Restorable {...row(backups)} /> },
           { title: "Archive lag", kind: "number", cell: ({ lag_ms }) => duration(lag_ms) },
           { title: "Test took", kind: "number", cell: ({ test_ms }) => duration(test_ms) },
           isAdmin &&

@@ -4,7 +4,7 @@ import { useAccount } from "../../api/account";
 import type { Backup, Flush } from "../../api/types";
 import { link } from "../../route";
 import { visible } from "../../text/bytes";
-import { bytes, count, dateTime, sentenceCase, sum } from "../../text/format";
+import { bytes, count, DASH, dateTime, sentenceCase, sum } from "../../text/format";
 import type { Poll } from "../../ui/hooks";
 import { Badge, Card, type Tone } from "../../ui/layout";
 import { Empty, Loaded } from "../../ui/states";
@@ -19,6 +19,9 @@ const TONES: Record<string, Tone | undefined> = {
 };
 
 export const flushTitle = ({ kind }: Flush) => (kind === "drop" ? "Drop" : kind.toUpperCase());
+
+/** Only a backup's manifest has its kind and its time, and one that still runs has no manifest. */
+const kindOf = ({ begun, scheduled }: Backup) => (!begun ? DASH : scheduled ? "Scheduled" : "Manual");
 
 /** Shows the first rows, and the button for the others. */
 function useFirstRows(total = 0) {
@@ -69,7 +72,7 @@ export function BackupList({ poll, database }: { poll: Poll<Backup[]>; database:
                     </>
                   ),
                 },
-                { title: "Kind", cell: ({ scheduled }) => (scheduled ? "Scheduled" : "Manual") },
+                { title: "Kind", cell: kindOf },
                 { title: "State", cell: (backup) => <BackupState backup={backup} /> },
                 database === null && {
                   title: "Databases",

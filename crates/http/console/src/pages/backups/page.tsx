@@ -2,7 +2,7 @@ import { useState } from "preact/hooks";
 import { useAccount, useResource } from "../../api/account";
 import { useHealth } from "../../api/health";
 import { absent } from "../../api/http";
-import type { Backups, Job, Schedule } from "../../api/types";
+import type { Backups, Database, Job, Schedule } from "../../api/types";
 import type { Route } from "../../route";
 import { FormDialog } from "../../ui/dialog";
 import { TextField } from "../../ui/fields";
@@ -65,6 +65,7 @@ function Problems({ backups }: { backups: Backups }) {
 interface Contents extends Scope {
   backups: Backups;
   schedule: Schedule;
+  databases: Database[];
   jobs: Job[];
   query: URLSearchParams;
   refreshes: number;
@@ -72,7 +73,7 @@ interface Contents extends Scope {
 }
 
 /** Listing a destination is slow, and in S3 costs money. It is repeated only after a backup, or on request. */
-function Destination({ database, backups, schedule, jobs, query, refreshes, onStart }: Contents) {
+function Destination({ database, backups, schedule, databases, jobs, query, refreshes, onStart }: Contents) {
   const { call, isAdmin } = useAccount();
   const states = backups.databases.filter(({ name }) => database === null || name === database);
   const ended = jobs.filter((job) => !isActive(job)).map(({ id }) => id);
@@ -86,6 +87,8 @@ function Destination({ database, backups, schedule, jobs, query, refreshes, onSt
     undefined,
     version,
   );
+  const leftOut = new Set(databases.filter(({ limits }) => limits.archive === false).map(({ name }) => name));
+  const mayHaveArchive = (name: string) => schedule.archive_ms != null && !leftOut.has(name);
   const exists = useHealth().data?.databases.some(({ name }) => name === database) ?? true;
   return (
     <>
@@ -100,7 +103,9 @@ function Destination({ database, backups, schedule, jobs, query, refreshes, onSt
           onStart={onStart}
         />
       )}
-      {states.length > 0 && <Databases databases={states} offersRestore={database === null} />}
+      {states.length > 0 && (
+        <Databases databases={states} mayHaveArchive={mayHaveArchive} offersRestore={database === null} />
+      )}
       <FlushList poll={flushes} />
       <BackupList poll={list} database={database} />
     </>
@@ -111,7 +116,7 @@ function OfCluster({ database, query }: Scope & Route) {
   const { isAdmin } = useAccount();
   const poll = useResource("GET /v1/backups", {}, INTERVAL_MS.state);
   const jobs = useResource("GET /v1/jobs", {}, INTERVAL_MS.jobs);
-  const databases = useResource("GET /v1/databases", {}, INTERVAL_MS.state).data;
+  const databases = useResource("GET /v1/databases", {}, INTERVAL_MS.state).data ?? [];
   const [refreshes, setRefreshes] = useState(0);
   const [isStarting, setStarting] = useState(false);
 
@@ -145,12 +150,12 @@ function OfCluster({ database, query }: Scope & Route) {
           <>
             <Problems backups={backups} />
             <Loaded poll={jobs}>
-              {(all) => <Jobs jobs={all} databases={databases ?? []} database={database} onChange={jobs.reload} />}
+              {(all) => <Jobs jobs={all} databases={databases} database={database} onChange={jobs.reload} />}
             </Loaded>
             <ScheduleCard backups={backups} onChange={poll.reload} />
             {backups.schedule && (
               <Destination
-                {...{ database, backups, query, refreshes }}
+                {...{ database, databases, backups, query, refreshes }}
                 schedule={backups.schedule}
                 jobs={jobs.data ?? []}
                 onStart={showJob}
@@ -174,12 +179,14 @@ function OfCluster({ database, query }: Scope & Route) {
 function OfTenant({ name }: { name: string }) {
   const { call } = useAccount();
   const load = () => call("GET /v1/databases/{name}/backups", { name }).catch(absent);
+  // A tenant cannot read the schedule. While its database is well, a missing report means that it has no archive.
+  const isWell = useHealth().data?.databases.every(({ state }) => state === "ok");
   return (
     <Page title={TITLE} note={NOTE}>
       <Loaded poll={usePoll(load, [name], INTERVAL_MS.state)}>
         {(backups) =>
           backups ? (
-            <Databases databases={[backups]} />
+            <Databases databases={[backups]} mayHaveArchive={() => !isWell} />
           ) : (
             <div class="card">
               <Empty title="No backups are scheduled">The cluster's administrator can schedule them.</Empty>

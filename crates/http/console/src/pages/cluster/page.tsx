@@ -31,7 +31,10 @@ function State() {
 function Summary({ cluster: { nodes }, load }: { cluster: Cluster; load?: Load }) {
   const total = (field: "commands_per_second" | "clients" | "memory_bytes" | "keys") =>
     load?.databases.length ? sum(load.databases.map((database) => database[field])) : null;
-  const [clients, keys] = [total("clients"), total("keys")];
+  // A node that does not answer may still serve its clients, so the load of the others is only a lower bound.
+  const isPartial = load?.nodes.some(({ up }) => !up);
+  const served = (field: "commands_per_second" | "clients") => (isPartial ? total(field) || null : total(field));
+  const [commands, clients, keys] = [served("commands_per_second"), served("clients"), total("keys")];
   return (
     <div class="tiles">
       <State />
@@ -42,8 +45,8 @@ function Summary({ cluster: { nodes }, load }: { cluster: Cluster; load?: Load }
       />
       <Tile
         label="Commands per second"
-        value={compact(total("commands_per_second"))}
-        note={clients === null ? "Unknown" : plural(Math.round(clients), "client")}
+        value={(isPartial && commands !== null ? "≥ " : "") + compact(commands)}
+        note={clients === null ? "Unknown" : `${isPartial ? "At least " : ""}${plural(Math.round(clients), "client")}`}
       />
       <Tile
         label="Data"

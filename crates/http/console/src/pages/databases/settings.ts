@@ -110,7 +110,8 @@ export function evicts({ usage, slots }: Database, before: Draft, after: Draft):
   return limitOf(after) < Math.min(limitOf(before), usage.memory_bytes ?? Infinity);
 }
 
-export function describePlacement({ home, survive, read_regions = [] }: Placement): string {
-  const where = home == null ? "All regions" : `Home ${home}, survives a ${survive} failure`;
+export function describePlacement({ home, survive, voters, read_regions = [] }: Placement): string {
+  const goal = voters === 1 ? "one voter" : `survives a ${survive} failure`;
+  const where = home == null ? "All regions" : `Home ${home}, ${goal}`;
   return where + (read_regions.length > 0 ? `, reads in ${read_regions.join(", ")}` : "");
 }

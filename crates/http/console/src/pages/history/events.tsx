@@ -8,7 +8,7 @@ import { Links } from "../../ui/links";
 import { Pager, usePages } from "../../ui/pager";
 import { Prose } from "../../ui/prose";
 import { DatabasePicker } from "../../ui/scope";
-import { Empty, Loaded } from "../../ui/states";
+import { Empty, Loaded, Notice } from "../../ui/states";
 import { SEVERITY_TONES } from "../../ui/status";
 import { Table } from "../../ui/table";
 
@@ -64,12 +64,16 @@ export function EventsPage({ database, query }: Route & { database: string | nul
     return { rows, next: found.length > PAGE_ROWS ? String(rows.at(-1)!.id) : null };
   }
   const pages = usePages(read, node, undefined, 5000);
+  const meta = useResource("GET /v1/cluster", {}, 5000).data?.shards.find(({ id }) => id === 0);
   return (
     <Page
       title={node ? `Events of node ${Number(node)}` : "Events"}
       note="Failovers, moves, changes of settings, backups and findings, newest first."
       actions={<DatabasePicker page="events" database={database} />}
     >
+      {meta?.state === "down" && (
+        <Notice tone="warning">No events are recorded while the meta shard has no leader.</Notice>
+      )}
       <div class="card">
         <Loaded poll={pages.poll}>{({ rows }) => <Events events={rows} />}</Loaded>
         <Pager pages={pages} />
