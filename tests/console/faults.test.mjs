@@ -62,6 +62,9 @@ test("a lost region is named on every page, and its database is down, not empty"
   const finding = page.url();
   await follow(page.getByRole("article"), "Node 3");
   await sees(page.locator(".page-header"), "Down");
+  await button(page, "Remove").click();
+  await sees(page.getByRole("dialog"), "Replicas cannot move");
+  await button(page, "Cancel").click();
   await drill;
   await page.goto(finding);
   await sees(page, "no longer reports this finding");

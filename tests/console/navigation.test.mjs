@@ -28,6 +28,8 @@ test("links lead from the cluster to a node, a shard and a database, and each ha
   await page.getByRole("heading", { name: "default" }).waitFor();
   await page.goto(consoleUrl("#/nodes/99"));
   await sees(page, "This node is not in the cluster");
+  await page.goto(consoleUrl("#/nodes/abc"));
+  await page.getByRole("heading", { level: 1, name: "Cluster" }).waitFor();
 });
 
 test("the chosen database is remembered until all are chosen", async (t) => {

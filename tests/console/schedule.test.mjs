@@ -66,6 +66,8 @@ test("backups are scheduled, made and restored", { concurrency: 1 }, async (t) =
     afterChange = Math.ceil(Date.now() / 1000);
     await follow(row(field(page, "Backups"), "Manual"), "Restore this");
     await button(page, "Restore…").click();
+    await field(page, "Name of the new database").fill("default");
+    await sees(page, "This database exists");
     await submit(page, "Restore", { "Name of the new database": "from-backup" });
     await isDone("from-backup");
     assert.deepEqual(await contentsOf("from-backup"), ["1", "1"]);

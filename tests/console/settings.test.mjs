@@ -18,6 +18,8 @@ test("endpoints are set, shown with a database, and removed", async (t) => {
   const endpoints = async () => (await api("GET", "regions")).find(({ name }) => name === "us-west").endpoints;
   const page = await open(t, devToken, "settings");
   await button(row(page, "us-west"), "Edit").click();
+  await submit(page, "Save");
+  await button(row(page, "us-west"), "Edit").click();
   await field(page, "Redis URL").fill("ftp://kv.example.com");
   await button(page, "Save").click();
   await page.getByRole("dialog").getByRole("alert").waitFor();

@@ -1,25 +1,11 @@
-// Routes are `#/PAGE`, `#/PAGE/SUBJECT` and either with a query. They only select what is shown: no URL changes anything.
+// The current route, and the chosen database.
 import { Store } from "./store";
+import { link, parseRoute } from "./text/route";
 
-export interface Route {
-  page: string;
-  /** A database, or the number of a node or a shard. */
-  subject: string | null;
-  query: URLSearchParams;
-}
+export { link, type Route } from "./text/route";
 
-function current(): Route {
-  // The subject becomes part of request paths, so nothing but a name is accepted.
-  const [, page = "", subject = null, query] = /^#\/([a-z]+)(?:\/(\w[\w.-]*))?(?:\?(.*))?$/.exec(location.hash) ?? [];
-  return { page, subject, query: new URLSearchParams(query) };
-}
-
-export const route = new Store(current());
-addEventListener("hashchange", () => route.set(current()));
-
-export function link(page: string, subject?: string | number | null, query?: Record<string, string>): string {
-  return `#/${page}${subject == null || subject === "" ? "" : `/${subject}`}${query ? `?${new URLSearchParams(query)}` : ""}`;
-}
+export const route = new Store(parseRoute(location.hash));
+addEventListener("hashchange", () => route.set(parseRoute(location.hash)));
 
 export function navigate(...target: Parameters<typeof link>) {
   location.hash = link(...target);

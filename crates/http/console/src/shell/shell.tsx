@@ -6,6 +6,7 @@ import { messageOf } from "../api/http";
 import { chosenDatabase, route } from "../route";
 import { useStore } from "../store";
 import { visible } from "../text/bytes";
+import { isNumber } from "../text/route";
 import { Failure } from "../ui/states";
 import { type Entry, type PageProps, PAGES } from "./pages";
 import { Sidebar } from "./sidebar";
@@ -21,7 +22,7 @@ function Frame() {
   const { session, isTenant } = useAccount();
   const wanted = useStore(route);
   const pages = PAGES.filter(({ isFor }) => isFor(session));
-  const page = pages.find(({ name }) => name === wanted.page) ?? pages[0]!;
+  const page = pages.find(({ name, icon }) => name === wanted.page && (icon || isNumber(wanted.subject))) ?? pages[0]!;
   const isAboutDatabase = page.name === wanted.page && (page.isScoped || page.name === "databases");
   const database = isTenant ? (session.database ?? null) : isAboutDatabase ? wanted.subject : null;
   const place = `${page.name}/${isTenant ? "" : wanted.subject}`;
@@ -30,7 +31,9 @@ function Frame() {
 
   useLayoutEffect(() => {
     const name = session.cluster_name ?? "meridian";
-    document.title = [page.title, database ?? wanted.subject, visible(name)].filter(Boolean).join(" · ");
+    document.title = [page.title, database ?? (page.icon ? null : wanted.subject), visible(name)]
+      .filter(Boolean)
+      .join(" · ");
   });
   useLayoutEffect(() => {
     if (database !== null) chosenDatabase.set(database);

@@ -1,7 +1,7 @@
 import { useState } from "preact/hooks";
 import { useAccount, useResource } from "../../api/account";
 import { useHealth } from "../../api/health";
-import { absent } from "../../api/http";
+import { absent, messageOf } from "../../api/http";
 import type { Backups, Database, Job, Schedule } from "../../api/types";
 import type { Route } from "../../route";
 import { FormDialog } from "../../ui/dialog";
@@ -80,9 +80,14 @@ function Destination({ database, backups, schedule, databases, jobs, query, refr
   const version = [refreshes, ...states.map(({ backup }) => backup), ...ended].join();
   const inputs = [database, schedule.destination];
   const since_seconds = Math.ceil((schedule.archive_ms ?? FORMER_WINDOW_MS) / 1000);
+  const expectsArchive = schedule.archive_ms != null && backups.databases.some(({ backup }) => backup);
+  function withoutArchive(error: unknown) {
+    if (!expectsArchive && messageOf(error).includes("there is no archive")) return [];
+    throw error;
+  }
   const list = usePoll(() => call("GET /v1/backups/list", { database }), inputs, undefined, version);
   const flushes = usePoll(
-    () => call("GET /v1/backups/flushes", { database, since_seconds }),
+    () => call("GET /v1/backups/flushes", { database, since_seconds }).catch(withoutArchive),
     inputs,
     undefined,
     version,

@@ -1,6 +1,7 @@
 // Restores a database: the point is chosen on the time line, and the target in a dialog.
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { useAccount } from "../../api/account";
+import { useHealth } from "../../api/health";
 import type { Backup, Flush, Restore } from "../../api/types";
 import { visible } from "../../text/bytes";
 import { dateTime } from "../../text/format";
@@ -44,6 +45,7 @@ function RestoreDialog(props: Source & { point: Point; summary: string; onClose:
   const [pattern, setPattern] = useState("");
   const [typed, setTyped] = useState("");
   const { effect, isDestructive } = MODES[mode];
+  const isTaken = useHealth().data?.databases.some((other) => other.name === name.trim());
   const body: Restore = {
     ...props.point,
     mode,
@@ -71,7 +73,15 @@ function RestoreDialog(props: Source & { point: Point; summary: string; onClose:
         />
       )}
       <Notice tone={isDestructive ? "warning" : "info"}>{effect}</Notice>
-      {mode === "empty" && <TextField label="Name of the new database" required value={name} onChange={setName} />}
+      {mode === "empty" && (
+        <TextField
+          label="Name of the new database"
+          hint={isTaken && "This database exists. It gets the keys if it is empty, and keeps its settings and tokens."}
+          required
+          value={name}
+          onChange={setName}
+        />
+      )}
       {mode !== "rewind" && (
         <TextField label="Only keys that match" placeholder="All keys" code value={pattern} onChange={setPattern} />
       )}

@@ -1,7 +1,7 @@
 // The page of one node, from which it is drained or removed.
 import { useState } from "preact/hooks";
 import { useAccount, useResource } from "../../api/account";
-import type { Cluster, ClusterNode } from "../../api/types";
+import type { Cluster, ClusterNode, Shard } from "../../api/types";
 import { link, type Route } from "../../route";
 import { visible } from "../../text/bytes";
 import { bytes, count, DASH, milliseconds, plural } from "../../text/format";
@@ -9,6 +9,7 @@ import { FormDialog } from "../../ui/dialog";
 import { TextField } from "../../ui/fields";
 import { useAction, usePoll } from "../../ui/hooks";
 import { Card, Facts, Page } from "../../ui/layout";
+import { Links } from "../../ui/links";
 import { Empty, Failure, Loaded, Notice, Warnings } from "../../ui/states";
 import { NodeState } from "../../ui/status";
 import { FindingNotices } from "../findings/summary";
@@ -30,8 +31,18 @@ const CHANGES = {
 
 type Change = keyof typeof CHANGES;
 
-function ChangeDialog(props: { id: number; change: Change; onChange: () => void; onClose: () => void }) {
+function ChangeDialog(props: {
+  id: number;
+  change: Change;
+  shards: Shard[];
+  onChange: () => void;
+  onClose: () => void;
+}) {
   const { id, change } = props;
+  // The server's warnings assume that all nodes are up.
+  const stuck = props.shards.filter(
+    ({ state, replicas }) => state === "down" && replicas.some(({ node }) => node === id),
+  );
   const { route, effect } = CHANGES[change];
   const { call } = useAccount();
   const preview = usePoll(() => call(route, { id, dry_run: true }), []);
@@ -47,6 +58,13 @@ function ChangeDialog(props: { id: number; change: Change; onChange: () => void;
       onClose={props.onClose}
     >
       <p>{effect}</p>
+      {stuck.length > 0 && (
+        <Notice tone="warning">
+          <span>
+            Replicas cannot move while their shard has no leader: <Links shards={stuck.map(({ id }) => id)} />
+          </span>
+        </Notice>
+      )}
       <Loaded poll={preview}>{({ warnings }) => <Warnings texts={warnings} />}</Loaded>
       {isFinal && (
         <TextField
@@ -143,7 +161,15 @@ export function NodePage({ subject }: Route) {
         }
       </Loaded>
       <RecentEvents node={id} />
-      {change && <ChangeDialog id={id} change={change} onChange={poll.reload} onClose={() => setChange(undefined)} />}
+      {change && (
+        <ChangeDialog
+          id={id}
+          change={change}
+          shards={poll.data?.shards ?? []}
+          onChange={poll.reload}
+          onClose={() => setChange(undefined)}
+        />
+      )}
     </Page>
   );
 }

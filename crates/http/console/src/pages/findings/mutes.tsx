@@ -36,7 +36,7 @@ export function MuteDialog(props: { finding: Finding; onChange: () => void; onCl
       <p>
         Findings of the check <code>{check}</code>{" "}
         <strong>{database == null ? "anywhere in the cluster" : `about ${database}`}</strong> will not count as
-        problems, and raise no alert.
+        problems, and raise no alert. Those about a shard without a leader still do.
       </p>
       <SelectField label="For" value={span} options={SPANS} onChange={setSpan} />
       <TextField label="Reason" value={reason} onChange={setReason} />

@@ -36,7 +36,11 @@ function Records({ records }: { records: AuditRecord[] }) {
             </>
           ),
         },
-        { title: "Action", kind: "code", cell: ({ command, names = [] }) => visible([command, ...names].join(" ")) },
+        {
+          title: "Action",
+          kind: "text",
+          cell: ({ command, names = [] }) => <span class="code">{visible([command, ...names].join(" "))}</span>,
+        },
         { title: "Database", cell: ({ database }) => (database ? <DatabaseLink name={database} /> : DASH) },
         { title: "Recorded by", cell: ({ node }) => <NodeLink id={node} /> },
         {

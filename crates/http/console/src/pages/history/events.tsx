@@ -3,6 +3,7 @@ import { useAccount, useResource } from "../../api/account";
 import type { ClusterEvent } from "../../api/types";
 import { link, type Route } from "../../route";
 import { dateTime, sentenceCase } from "../../text/format";
+import { isNumber } from "../../text/route";
 import { Badge, Card, Page } from "../../ui/layout";
 import { Links } from "../../ui/links";
 import { Pager, usePages } from "../../ui/pager";
@@ -57,7 +58,7 @@ export function RecentEvents({ database, node, shard }: { database?: string; nod
 
 export function EventsPage({ database, query }: Route & { database: string | null }) {
   const { call } = useAccount();
-  const node = query.get("node");
+  const node = isNumber(query.get("node")) ? query.get("node") : null;
   async function read(before: string | null) {
     const found = await call("GET /v1/events", { limit: PAGE_ROWS + 1, before, database, node });
     const rows = found.slice(0, PAGE_ROWS);
@@ -67,7 +68,7 @@ export function EventsPage({ database, query }: Route & { database: string | nul
   const meta = useResource("GET /v1/cluster", {}, 5000).data?.shards.find(({ id }) => id === 0);
   return (
     <Page
-      title={node ? `Events of node ${Number(node)}` : "Events"}
+      title={node ? `Events of node ${node}` : "Events"}
       note="Failovers, moves, changes of settings, backups and findings, newest first."
       actions={<DatabasePicker page="events" database={database} />}
     >

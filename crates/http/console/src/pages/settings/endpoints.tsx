@@ -15,13 +15,14 @@ function EndpointDialog({ region, onChange, onClose }: { region: Region; onChang
   const [redis, setRedis] = useState(region.endpoints.redis?.url ?? "");
   const [http, setHttp] = useState(region.endpoints.http?.url ?? "");
   const body = { redis: redis.trim() || null, http: http.trim() || null };
+  async function save() {
+    // The server refuses to remove endpoints that are not set.
+    if (!body.redis && !body.http && !region.endpoints.redis && !region.endpoints.http) return;
+    await call("PUT /v1/regions/{id}/endpoints", { id: region.name, body });
+    onChange();
+  }
   return (
-    <FormDialog
-      title={`Endpoints of ${visible(region.name)}`}
-      action="Save"
-      onSubmit={async () => call("PUT /v1/regions/{id}/endpoints", { id: region.name, body }).then(onChange)}
-      onClose={onClose}
-    >
+    <FormDialog title={`Endpoints of ${visible(region.name)}`} action="Save" onSubmit={save} onClose={onClose}>
       <TextField
         label="Redis URL"
         hint="Such as rediss://kv.example.com:6380"
