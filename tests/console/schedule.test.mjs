@@ -116,19 +116,31 @@ test("backups are scheduled, made and restored", { concurrency: 1 }, async (t) =
     assert.equal((await api("GET", `jobs/${id}`)).state, "cancelled");
   });
 
-  await t.test("a stopped rewind is finished, and only once", async () => {
-    const large = await orders.bytes("GET", "large");
-    const { id } = await api("POST", "backups", { databases: ["orders"] });
-    await eventually(async () => assert.equal((await api("GET", `jobs/${id}`)).state, "done"));
-    const { backup } = await api("GET", `jobs/${id}`);
-    const rewind = await api("POST", "databases/orders/restore", { backup, mode: "rewind", rate: 50_000 });
-    await eventually(() => assert.rejects(orders.run("DBSIZE"), /LOADING/));
-    await api("DELETE", `jobs/${rewind.id}`);
+  await t.test("a stopped restore is finished, but not after its database is in use again", async () => {
+    const done = (await api("GET", "jobs")).find(({ request }) => request.mode === "rewind");
+    // Small restores end before they can be stopped, so the page is told of some. They are its newest jobs.
+    const stopped = (mode) => {
+      const request = { ...done.request, mode };
+      const requested = new Date().toISOString();
+      const shown = { backup: `stopped-${mode}`, restored_to: null, state: "cancelled" };
+      return { ...done, ...shown, id: mode, requested, request, finish: request };
+    };
+    let added = stopped("rewind");
+    await page.route("**/v1/jobs", async (route) => {
+      const jobs = await (await route.fetch()).json();
+      await route.fulfill({ json: [added, ...jobs] });
+    });
+    await sees(page, "stopped-rewind");
+    assert.equal(await button(page, "Finish").count(), 0);
+
+    added = stopped("missing");
+    await orders.run("DEL", "first");
     await button(page, "Finish").click();
     await confirm(page, "Finish", "orders");
-    await eventually(async () => assert.deepEqual(await orders.bytes("GET", "large"), large));
-    await isDone(new RegExp(`Restore into orders.*${backup}`));
-    assert.equal(await button(page, "Finish").count(), 0);
+    await button(page, "Finish").waitFor({ state: "detached" });
+    await eventually(async () => assert.equal((await api("GET", "jobs"))[0].state, "done"));
+    assert.equal(await orders.run("GET", "first"), "1");
+    await page.unrouteAll({ behavior: "wait" });
   });
 
   await t.test("a dropped database is restored under its name", async () => {
@@ -147,5 +159,12 @@ test("backups are scheduled, made and restored", { concurrency: 1 }, async (t) =
     await submit(page, "Remove");
     await sees(page, "No backups are scheduled");
     assert.equal(await schedule(), null);
+  });
+
+  await t.test("a schedule without an archive has no flushes, which is no error", async () => {
+    await button(page, "Schedule backups").click();
+    await submit(page, "Save", { Destination: resolve(await mkdtemp("backups-")), "Archive of changes": "" });
+    await sees(page, "None in the archive");
+    await api("DELETE", "backups/schedule");
   });
 });
