@@ -47,6 +47,7 @@ test("a lost region is named on every page, and its database is down, not empty"
   const drill = meridian("drill", "region-loss", "eu-west", "--for", "20s", "--force");
 
   await sees(row(page, "sessions"), /^Down$/);
+  await sees(row(page, "sessions"), "one voter");
   await sees(status(page), "Critical");
   await sees(status(page), /region eu-west is down/i);
   await follow(row(page, "sessions"), "sessions");
@@ -61,6 +62,9 @@ test("a lost region is named on every page, and its database is down, not empty"
   const finding = page.url();
   await follow(page.getByRole("article"), "Node 3");
   await sees(page.locator(".page-header"), "Down");
+  await button(page, "Remove").click();
+  await sees(page.getByRole("dialog"), "Replicas cannot move");
+  await button(page, "Cancel").click();
   await drill;
   await page.goto(finding);
   await sees(page, "no longer reports this finding");
@@ -78,6 +82,9 @@ test("without a quorum the cause is named, and no figure becomes 0", async (t) =
   await sees(tile(page, "Nodes up"), "1 of 3");
   await sees(tile(page, "State"), "Critical");
   await sees(tile(page, "Data"), "Unknown");
+  await sees(tile(page, "Commands per second"), /^(–|≥ .+)$/);
+  await follow(page, "Events");
+  await sees(page, "No events are recorded");
   await follow(page, "Databases");
   await sees(row(page, "tenant"), /^Down$/);
   await sees(row(page, "tenant"), /^–|ago$/);

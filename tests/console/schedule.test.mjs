@@ -46,6 +46,17 @@ test("backups are scheduled, made and restored", { concurrency: 1 }, async (t) =
     assert.deepEqual([archive_ms, every_ms, destination], [2 * 86_400_000, 86_400_000, folder]);
   });
 
+  await t.test("an archive without a report is unknown, not OK", async () => {
+    await page.route("**/v1/backups", async (route) => {
+      const status = await (await route.fetch()).json();
+      const databases = status.databases.map((state) => ({ ...state, lag_ms: null, restorable_ms: null }));
+      await route.fulfill({ json: { ...status, databases } });
+    });
+    await button(page, "Refresh").click();
+    await sees(row(field(page, "Databases"), "orders"), "Archive unknown");
+    await page.unrouteAll({ behavior: "wait" });
+  });
+
   await t.test("a backup is made now, listed, and restored", async () => {
     await follow(row(field(page, "Databases"), "orders"), "Restore");
     await button(page, "Back up now").click();
@@ -55,6 +66,8 @@ test("backups are scheduled, made and restored", { concurrency: 1 }, async (t) =
     afterChange = Math.ceil(Date.now() / 1000);
     await follow(row(field(page, "Backups"), "Manual"), "Restore this");
     await button(page, "Restore…").click();
+    await field(page, "Name of the new database").fill("default");
+    await sees(page, "This database exists");
     await submit(page, "Restore", { "Name of the new database": "from-backup" });
     await isDone("from-backup");
     assert.deepEqual(await contentsOf("from-backup"), ["1", "1"]);
@@ -103,6 +116,33 @@ test("backups are scheduled, made and restored", { concurrency: 1 }, async (t) =
     assert.equal((await api("GET", `jobs/${id}`)).state, "cancelled");
   });
 
+  await t.test("a stopped restore is finished, but not after its database is in use again", async () => {
+    const done = (await api("GET", "jobs")).find(({ request }) => request.mode === "rewind");
+    // Small restores end before they can be stopped, so the page is told of some. They are its newest jobs.
+    const stopped = (mode) => {
+      const request = { ...done.request, mode };
+      const requested = new Date().toISOString();
+      const shown = { backup: `stopped-${mode}`, restored_to: null, state: "cancelled" };
+      return { ...done, ...shown, id: mode, requested, request, finish: request };
+    };
+    let added = stopped("rewind");
+    await page.route("**/v1/jobs", async (route) => {
+      const jobs = await (await route.fetch()).json();
+      await route.fulfill({ json: [added, ...jobs] });
+    });
+    await sees(page, "stopped-rewind");
+    assert.equal(await button(page, "Finish").count(), 0);
+
+    added = stopped("missing");
+    await orders.run("DEL", "first");
+    await button(page, "Finish").click();
+    await confirm(page, "Finish", "orders");
+    await button(page, "Finish").waitFor({ state: "detached" });
+    await eventually(async () => assert.equal((await api("GET", "jobs"))[0].state, "done"));
+    assert.equal(await orders.run("GET", "first"), "1");
+    await page.unrouteAll({ behavior: "wait" });
+  });
+
   await t.test("a dropped database is restored under its name", async () => {
     await api("DELETE", "databases/orders");
     await eventually(async () => assert.equal((await api("GET", "backups/flushes?database=orders"))[0].kind, "drop"));
@@ -119,5 +159,12 @@ test("backups are scheduled, made and restored", { concurrency: 1 }, async (t) =
     await submit(page, "Remove");
     await sees(page, "No backups are scheduled");
     assert.equal(await schedule(), null);
+  });
+
+  await t.test("a schedule without an archive has no flushes, which is no error", async () => {
+    await button(page, "Schedule backups").click();
+    await submit(page, "Save", { Destination: resolve(await mkdtemp("backups-")), "Archive of changes": "" });
+    await sees(page, "None in the archive");
+    await api("DELETE", "backups/schedule");
   });
 });
