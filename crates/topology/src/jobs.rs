@@ -298,6 +298,21 @@ impl ClusterMap {
         }
     }
 
+    /// Whether a restore has ended half way, and its database is still as it has left it. Otherwise the request that would
+    /// finish it could destroy newer writes.
+    pub fn awaits_finish(&self, job: &Job) -> bool {
+        let has_stopped = job.has_claimed && job.end.is_some_and(|(outcome, _)| outcome != JobOutcome::Done);
+        let Some(JobTarget { database, fence }) = job.target.filter(|_| has_stopped) else { return false };
+        let takes_over = |other: &Job| {
+            other.requested_ms > job.requested_ms
+                && other.has_claimed
+                && other.target.is_some_and(|target| target.database == database)
+        };
+        let now = self.databases.get(&database).filter(|now| !now.dropped);
+        // The end of a job changes the token of an open database.
+        now.is_some_and(|now| now.fence == fence || fence.is_open() && !self.jobs.iter().any(takes_over))
+    }
+
     /// Notes the state in which a worker's change has left the job's database.
     pub fn note_change_by(&mut self, attempt: JobAttempt) {
         let Ok(at) = self.attempt_position(attempt) else { return };

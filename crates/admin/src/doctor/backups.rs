@@ -1,5 +1,7 @@
 //! The checks of the scheduled backups and of the archive.
 
+use std::collections::BTreeSet;
+
 use super::{
     Evidence, Finding,
     Severity::{self, Critical, Warning},
@@ -43,6 +45,16 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
         findings.extend(of_database(status, database, "old_backup", &old));
     }
     failure(status, &effects).into_iter().chain(findings).collect()
+}
+
+/// The ids of the findings about archives whose lag is unknown, as without a leader.
+pub(super) fn unjudged(Evidence { poll, status, .. }: &Evidence<'_>) -> BTreeSet<String> {
+    let records = poll.map.backups.databases.iter().filter(|(_, record)| record.is_archived);
+    let archived: BTreeSet<&str> =
+        records.filter_map(|(id, _)| Some(&*poll.map.databases.get(id)?.name)).collect();
+    let unknown =
+        status.backups.databases.iter().filter(|one| one.lag_ms.is_none() && archived.contains(&*one.name));
+    unknown.map(|one| Finding::of_database("old_backup", Warning, &one.name, "", "").id).collect()
 }
 
 fn severity(problems: &[BackupProblem]) -> Severity {

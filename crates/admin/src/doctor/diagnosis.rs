@@ -1,6 +1,6 @@
 //! The result of the checks: one finding per cause, the mutes applied, and the state of each database.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_proto::meta::{ObservedSettings, UnrecordedFindings};
 use meridian_rt::clock::{Instant, wall_ms};
@@ -24,6 +24,8 @@ pub struct Diagnosis {
     pub time_ms: u64,
     /// The node that should call the webhook: of those that have one, the one that has been up for longest.
     pub notifier: Option<NodeId>,
+    /// The ids of the findings about which the checks have learnt nothing.
+    pub unjudged: BTreeSet<String>,
     /// The settings of `CONFIG SET`, if their shard's leader has answered.
     pub settings: Option<ObservedSettings>,
     /// The findings that nodes have kept from a time without a meta leader.
@@ -126,6 +128,7 @@ impl Diagnosis {
         let settings = recent.answers.values().find_map(|answer| answer.settings.clone());
         let unrecorded = recent.answers.values().filter_map(|answer| answer.unrecorded.clone()).collect();
         let at = Instant::now();
+        let unjudged = super::backups::unjudged(evidence);
         let mut diagnosis = Diagnosis {
             findings,
             is_led,
@@ -133,6 +136,7 @@ impl Diagnosis {
             at,
             time_ms,
             notifier,
+            unjudged,
             settings,
             unrecorded,
         };

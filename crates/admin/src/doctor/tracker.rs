@@ -19,14 +19,15 @@ pub struct FindingTracker {
 
 impl FindingTracker {
     /// Takes the findings of the next check. Returns those that have appeared or changed their severity, with `true`, and
-    /// those that have resolved.
-    pub fn update(&mut self, now: &[Finding]) -> Vec<(Finding, bool)> {
+    /// those that have resolved. The findings with the ids in `unjudged` stay as they are.
+    pub fn update(&mut self, now: &[Finding], unjudged: &BTreeSet<String>) -> Vec<(Finding, bool)> {
         let ids: BTreeSet<String> = now.iter().map(|finding| finding.id.clone()).collect();
         let down = now.iter().filter(|finding| matches!(finding.check, "node_down" | "region_down"));
         let down: BTreeSet<u64> = down.flat_map(|finding| finding.nodes.iter().copied()).collect();
         // Nothing is known about the disk or the clock of a node that does not answer.
         let is_hidden = |finding: &Finding| {
             !finding.nodes.is_empty() && finding.nodes.iter().all(|node| down.contains(node))
+                || unjudged.contains(&finding.id)
         };
         self.lingering.retain(|_, checks| {
             *checks -= 1;
@@ -75,7 +76,11 @@ mod tests {
                 .iter()
                 .map(|check| Finding::of_nodes(check, Severity::Warning, &[2], "", ""))
                 .collect();
-            tracker.update(&now).into_iter().map(|(finding, is_firing)| (finding.check, is_firing)).collect()
+            tracker
+                .update(&now, &BTreeSet::new())
+                .into_iter()
+                .map(|(finding, is_firing)| (finding.check, is_firing))
+                .collect()
         };
         assert_eq!(check(&["slow_disk", "wrong_clock"]), []);
         assert_eq!(check(&["slow_disk"]), [("slow_disk", true)]);
@@ -86,5 +91,8 @@ mod tests {
         assert_eq!([check(&["home_region"]), check(&["home_region"])].concat(), [("home_region", true)]);
         assert!((1..PLACEMENT_CHECKS).all(|_| check(&[]).is_empty()));
         assert_eq!(check(&[]), [("home_region", false)]);
+        (0..2).for_each(|_| drop(check(&["old_backup"])));
+        let unjudged = ["old_backup:node 2".to_owned()].into();
+        assert!((0..5).all(|_| tracker.update(&[], &unjudged).is_empty()));
     }
 }

@@ -1,6 +1,6 @@
 //! A job as JSON. The doc comments become descriptions in the OpenAPI document.
 
-use meridian_topology::{Job, JobOutcome, JobPhase, JobResult, JobWork};
+use meridian_topology::{ClusterMap, Job, JobOutcome, JobPhase, JobResult, JobWork};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -75,8 +75,9 @@ struct JobTally {
     bytes: u64,
 }
 
-impl From<&Job> for JobDescription {
-    fn from(job: &Job) -> JobDescription {
+impl JobDescription {
+    /// Describes a job of the cluster with this map.
+    pub fn of(job: &Job, map: &ClusterMap) -> JobDescription {
         let Job { request, report, .. } = job;
         let outcome = job.end.map(|(outcome, _)| outcome);
         let is_done = outcome == Some(JobOutcome::Done);
@@ -91,7 +92,7 @@ impl From<&Job> for JobDescription {
         };
         let tally =
             |JobResult { keys, expired, kept, bytes }: JobResult| JobTally { keys, expired, kept, bytes };
-        let finish = report.finish.as_ref().filter(|_| job.has_claimed && !job.is_active() && !is_done);
+        let finish = report.finish.as_ref().filter(|_| map.awaits_finish(job));
         JobDescription {
             id: job.id.to_string(),
             kind,

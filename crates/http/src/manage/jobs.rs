@@ -19,27 +19,31 @@ pub(super) struct JobList(Vec<JobDescription>);
 
 pub(super) async fn back_up(request: &ManageRequest) -> Result<JobDescription, AdminError> {
     let work = NewBackup::parse(&request.body, &request.process.map())?;
-    Ok((&request.process.admin().request_job(work).await?).into())
+    let job = request.process.admin().request_job(work).await?;
+    Ok(JobDescription::of(&job, &request.process.map()))
 }
 
 pub(super) async fn restore(request: &ManageRequest, name: &str) -> Result<JobDescription, AdminError> {
     let work = NewRestore::parse(&request.body, name, &request.process.map())?;
-    Ok((&request.process.admin().request_job(work).await?).into())
+    let job = request.process.admin().request_job(work).await?;
+    Ok(JobDescription::of(&job, &request.process.map()))
 }
 
 pub(super) fn list(request: &ManageRequest) -> JobList {
     let map = request.process.map();
     let mut jobs: Vec<&Job> = map.jobs.iter().collect();
     jobs.sort_by_key(|job| Reverse(job.requested_ms));
-    JobList(jobs.into_iter().map(JobDescription::from).collect())
+    JobList(jobs.into_iter().map(|job| JobDescription::of(job, &map)).collect())
 }
 
 pub(super) async fn show(admin: &ClusterClient, id: &str) -> Result<JobDescription, AdminError> {
-    Ok((&admin.job(parse_id(id)?).await?).into())
+    let job = admin.job(parse_id(id)?).await?;
+    Ok(JobDescription::of(&job, &*admin.any_map().await?))
 }
 
 pub(super) async fn cancel(admin: &ClusterClient, id: &str) -> Result<JobDescription, AdminError> {
-    Ok((&admin.cancel_job(parse_id(id)?).await?).into())
+    let job = admin.cancel_job(parse_id(id)?).await?;
+    Ok(JobDescription::of(&job, &*admin.any_map().await?))
 }
 
 fn parse_id(text: &str) -> Result<JobId, AdminError> {

@@ -94,7 +94,8 @@ impl HealthMonitor {
             Ok(diagnosis) => diagnosis,
             Err(error) => return tracing::warn!(%error, "the cluster's health cannot be checked"),
         };
-        for (finding, is_firing) in self.tracker.update(&diagnosis.report(None, false).findings) {
+        let report = diagnosis.report(None, false);
+        for (finding, is_firing) in self.tracker.update(&report.findings, &diagnosis.unjudged) {
             log(&finding, is_firing);
         }
         let at_ms = diagnosis.time_ms;
@@ -107,7 +108,11 @@ impl HealthMonitor {
             return;
         }
         let firing = self.tracker.firing();
-        let findings = firing.iter().filter(|finding| finding.is_problem()).map(recorded).collect();
+        // A mute does not resolve a finding that is recorded.
+        let is_new = |muted: &&Finding| firing.iter().all(|finding| finding.id != muted.id);
+        let muted = report.muted.iter().filter(|muted| muted.since_ms.is_some()).filter(is_new);
+        let findings =
+            firing.iter().filter(|finding| finding.is_problem()).chain(muted).map(recorded).collect();
         let record = RecordFindings { at_ms, findings, settings: diagnosis.settings.clone() };
         let check = Arc::new(HealthCheck { diagnosis, firing });
         member.health.send_replace(Some(Arc::clone(&check)));

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// Timeout for probing the advertised address of a joining node.
-const ADDRESS_PROBE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
+const ADDRESS_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The CLI command that puts nodes into `state`, for the audit log.
 pub(super) fn command(state: NodeState) -> &'static str {

@@ -125,6 +125,10 @@ fn jobs_back_up_and_restore_and_a_cancelled_one_says_how_to_finish() {
         );
         cancelled["finish"]["rate"] = Json::Null;
         api.run(restore, &cancelled["finish"], "done")?;
+        ensure!(
+            api.call("GET", &slow, &Json::Null, 200)?["finish"].is_null(),
+            "it would overwrite newer writes"
+        );
         let mut shop = connect(cluster, 0, &credentials)?;
         read_back(&mut shop, "key", KEYS)?;
         ensure!(format!("{:?}", shop.call(&["CONFIG", "GET", "notify-keyspace-events"])?).contains("gK"));

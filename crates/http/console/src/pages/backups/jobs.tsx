@@ -1,7 +1,7 @@
 // Backups and restores that were started by hand, with their progress.
 import { useState } from "preact/hooks";
 import { useAccount } from "../../api/account";
-import type { Database, Job } from "../../api/types";
+import type { Job } from "../../api/types";
 import { count, DASH, dateTime, plural, sentenceCase } from "../../text/format";
 import { ConfirmDialog, FormDialog } from "../../ui/dialog";
 import { Badge, Card, Meter, type Tone } from "../../ui/layout";
@@ -23,19 +23,6 @@ const copiedBy = ({ request }: Job) => ("databases" in request && request.databa
 function isAbout(job: Job, database: string): boolean {
   if (job.kind !== "backup") return job.database === database || targetOf(job) === database;
   return copiedBy(job).length === 0 || copiedBy(job).includes(database);
-}
-
-/** A job keeps its `finish` after its database is in use again, when that request would destroy newer writes. */
-function isUnfinished(job: Job, jobs: Job[], databases: Database[]): boolean {
-  if (!job.finish) return false;
-  const target = databases.find(({ name }) => name === targetOf(job));
-  const mode = "mode" in job.request ? job.request.mode : undefined;
-  const staysOpen = mode === "missing" || mode === "replace";
-  const takesOver = (other: Job) =>
-    other.requested > job.requested &&
-    targetOf(other) === targetOf(job) &&
-    (isActive(other) || other.state === "done" || !!other.finish);
-  return !!target && (staysOpen || target.mode === "loading") && !jobs.some(takesOver);
 }
 
 function Subject({ job }: { job: Job }) {
@@ -85,13 +72,12 @@ function Progress({ job }: { job: Job }) {
 
 interface Props {
   jobs: Job[];
-  databases: Database[];
   /** Only the jobs about this one are shown. */
   database: string | null;
   onChange: () => void;
 }
 
-export function Jobs({ jobs, databases, database, onChange }: Props) {
+export function Jobs({ jobs, database, onChange }: Props) {
   const { call, isAdmin } = useAccount();
   const [showsAll, setShowsAll] = useState(false);
   const [cancelling, setCancelling] = useState<Job>();
@@ -99,7 +85,7 @@ export function Jobs({ jobs, databases, database, onChange }: Props) {
   const sorted = jobs
     .filter((job) => database === null || isAbout(job, database))
     .toSorted((a, b) => b.requested.localeCompare(a.requested));
-  const mayFinish = (job: Job) => isUnfinished(job, jobs, databases);
+  const mayFinish = ({ id }: Job) => jobs.some((job) => job.id === id && job.finish);
   const shown = sorted.filter((job, at) => showsAll || at < ROWS_FIRST || isActive(job) || mayFinish(job));
   if (sorted.length === 0) return null;
 

@@ -154,9 +154,7 @@ function OfCluster({ database, query }: Scope & Route) {
         {(backups) => (
           <>
             <Problems backups={backups} />
-            <Loaded poll={jobs}>
-              {(all) => <Jobs jobs={all} databases={databases} database={database} onChange={jobs.reload} />}
-            </Loaded>
+            <Loaded poll={jobs}>{(all) => <Jobs jobs={all} database={database} onChange={jobs.reload} />}</Loaded>
             <ScheduleCard backups={backups} onChange={poll.reload} />
             {backups.schedule && (
               <Destination
