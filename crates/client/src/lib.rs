@@ -16,6 +16,6 @@ pub use connection::{ServerConnection, ServerLogin};
 pub use error::ServerError;
 pub use request::{ErrorClass, RoutedRequest, TimedReply, Words, reply_bytes};
 pub use resp::{ClientError, ClientTls, RespClient};
-pub use server::{MastersBySlots, ServerClient, bytes_of, field_of, info_field};
+pub use server::{CommandFilter, MastersBySlots, ServerClient, bytes_of, field_of, info_field};
 pub use tls::ServerTls;
 pub use url::{RedisUrl, ServerAddress};

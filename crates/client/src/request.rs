@@ -1,9 +1,13 @@
 //! Requests to a server, and the meaning of its errors for a client that retries.
 
-use meridian_resp::{Value, write_command};
+use bytes::Bytes;
+use meridian_resp::{Value, decode, write_command};
 use meridian_topology::{Slot, slot_of};
 
-use super::url::ServerAddress;
+use super::{
+    server::{CommandFilter, bytes_of},
+    url::ServerAddress,
+};
 
 /// The words of a command.
 pub type Words = Vec<Vec<u8>>;
@@ -44,6 +48,19 @@ impl RoutedRequest {
     /// Its commands in RESP.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
+    }
+
+    /// The number of its commands that `filter` chooses.
+    pub(crate) fn count(&self, filter: &CommandFilter) -> usize {
+        let mut rest = Bytes::copy_from_slice(&self.bytes);
+        let mut count = 0;
+        while let Ok(Some((command, length))) = decode(&rest) {
+            let word =
+                |at: usize| command.as_array().and_then(|words| bytes_of(words.get(at)?)).unwrap_or_default();
+            count += usize::from(filter(word(0), word(1)));
+            rest = rest.slice(length..);
+        }
+        count
     }
 
     fn new(route: RequestRoute, words: &[&[u8]]) -> RoutedRequest {

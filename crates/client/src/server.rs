@@ -34,6 +34,9 @@ const ASKING: &[u8] = b"*1\r\n$6\r\nASKING\r\n";
 /// The masters of a cluster, by the first and last slot of their ranges.
 pub type MastersBySlots = BTreeMap<(usize, usize), ServerAddress>;
 
+/// Chooses commands by their first two words.
+pub type CommandFilter = Box<dyn Fn(&[u8], &[u8]) -> bool + Send>;
+
 /// A blocking client for one server or a whole cluster.
 pub struct ServerClient {
     note: Box<dyn Fn(String) + Send>,
@@ -50,6 +53,8 @@ pub struct ServerClient {
     connections: BTreeMap<ServerAddress, ServerConnection>,
     /// See [`ServerClient::pin`].
     pinned: Option<BTreeSet<String>>,
+    /// See [`ServerClient::counting`].
+    counted: Option<(CommandFilter, usize)>,
     /// How often a connection has broken.
     pub breaks: u64,
     /// How long requests are retried while none succeeds, and how long a connection may be silent.
@@ -111,6 +116,7 @@ impl ServerClient {
             slots,
             connections,
             pinned: None,
+            counted: None,
             breaks: 0,
             patience: RETRY_TIMEOUT,
             window: WINDOW_MAX,
@@ -210,6 +216,22 @@ impl ServerClient {
     pub fn pin(&mut self, run_ids: BTreeSet<String>) {
         self.connections.clear();
         self.pinned = Some(run_ids);
+        // The node of a cluster's URL may be a replica.
+        let masters = self.masters();
+        if let Some(master) = masters.first().filter(|_| !masters.contains(&self.entry)) {
+            self.entry = master.clone();
+        }
+    }
+
+    /// Runs `work`, and also returns the number of the chosen commands in its requests that have succeeded.
+    pub fn counting<T>(
+        &mut self,
+        filter: CommandFilter,
+        work: impl FnOnce(&mut ServerClient) -> T,
+    ) -> (T, usize) {
+        self.counted = Some((filter, 0));
+        let outcome = work(self);
+        (outcome, self.counted.take().map_or(0, |(_, count)| count))
     }
 
     /// The settings for further connections to its nodes.
@@ -292,6 +314,9 @@ impl ServerClient {
                 for (mut one, reply) in sent.into_iter().zip(answers) {
                     let request = &requests[one.index];
                     let Value::Error(error) = &reply.value else {
+                        if let Some((filter, count)) = &mut self.counted {
+                            *count += request.count(filter);
+                        }
                         replies.insert(one.index, reply);
                         continue;
                     };

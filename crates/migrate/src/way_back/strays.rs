@@ -4,7 +4,7 @@
 //! name of `GETRANGE` that clients do not use. So the *balance* of a process, its writes less its `SUBSTR`s, changes only when
 //! another client writes. It does not depend on replies that were lost, or on the runner having been up.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
 use meridian_client::{RoutedRequest, ServerClient, info_field};
 use meridian_resp::Value;
@@ -21,8 +21,9 @@ use crate::{
 };
 
 pub(super) const BALANCES_FILE: &str = "balances.json";
-pub(super) const STRAY_WRITE: &str = "another client has written to the source, or its statistics were reset, so the way back waits: \
+pub(super) const STRAY_WRITE: &str = "another client has written to the source, or its statistics no longer rule that out, so the way back waits: \
     stop that client. `meridian migrate rollback` names the keys in question, and `meridian migrate start --resync` replaces them";
+const NEW_MASTER: &str = "the source has got a new master: it is unknown whether another client has written to it around that time";
 /// These commands move keys between the masters of a cluster.
 const MOVING: [&str; 2] = ["migrate", "restore-asking"];
 
@@ -34,7 +35,7 @@ pub(super) enum StrayWatch {
     Off,
     /// The source does not count its commands.
     Impossible,
-    Counting(WriteCommands, Balances),
+    Counting(Arc<WriteCommands>, Balances),
 }
 
 /// The content of [`BALANCES_FILE`].
@@ -46,6 +47,8 @@ pub(super) struct Balances {
     masters: BTreeMap<String, i64>,
     /// A balance has changed. Only a new spool ends this.
     has_stray: bool,
+    /// The count has begun anew at a new master.
+    has_gap: bool,
 }
 
 /// The balance in the text of INFO; `None` if it lacks the counts of commands, or of their failures.
@@ -73,12 +76,14 @@ fn read_balances(
 ) -> Result<Option<BTreeMap<String, i64>>, WayBackError> {
     let requests: Vec<_> =
         server.masters().iter().map(|master| RoutedRequest::at(master, &[b"INFO", b"all"])).collect();
+    let replies = server.run(0, &requests)?;
+    let infos = replies.iter().map(|reply| reply.value.as_str());
+    // A replica also counts the commands of its master.
+    if infos.clone().flatten().any(|info| info_field(info, "role") == Some("slave")) {
+        return Err(WayBackError::Unavailable("a master of the source has become a replica".to_owned()));
+    }
     let of_master = |info: &str| Some((info_field(info, "run_id")?.to_owned(), balance(info, commands)?));
-    Ok(server.run(0, &requests)?.iter().map(|reply| of_master(reply.value.as_str()?)).collect())
-}
-
-fn unshown() -> WayBackError {
-    WayBackError::Unavailable("the source no longer shows whether other clients write to it".to_owned())
+    Ok(infos.map(|info| of_master(info?)).collect())
 }
 
 impl WayBack {
@@ -100,61 +105,80 @@ impl WayBack {
                 .filter(|saved| saved.spool_id == spool_id);
             let listed = may_count.then(|| server.call(0, RoutedRequest::at(&server.entry, &[b"COMMAND"])));
             *watch = match (listed.transpose()?.as_ref().and_then(WriteCommands::parse), saved) {
-                (Some(commands), Some(saved)) => StrayWatch::Counting(commands, saved),
-                (None, Some(_)) => return Err(unshown()),
+                (Some(commands), Some(saved)) => StrayWatch::Counting(commands.into(), saved),
+                (None, Some(_)) => {
+                    self.update(|progress| progress.has_stray = true);
+                    StrayWatch::Impossible
+                }
                 (Some(commands), None) if counts_commands(server, &commands)? => {
-                    StrayWatch::Counting(commands, Balances { spool_id, ..Balances::default() })
+                    StrayWatch::Counting(commands.into(), Balances { spool_id, ..Balances::default() })
                 }
                 (_, None) => StrayWatch::Impossible,
             };
         }
-        self.compare_balances(&mut watch, server, false)?;
+        self.compare_balances(&mut watch, server, 0)?;
         Ok(matches!(*watch, StrayWatch::Counting(..)))
     }
 
     /// Holds the way back if another client has written since it began.
     pub(super) fn check_strays(&self, server: &mut ServerClient) -> Result<(), WayBackError> {
-        self.compare_balances(&mut self.0.strays.lock(), server, false)
+        self.compare_balances(&mut self.0.strays.lock(), server, 0)
     }
 
-    /// Runs `write`, which changes the source past the script of the way back, and accepts the balances that it leaves.
+    /// Runs `write`, which changes the source past the script of the way back, and allows for its writes in the balances.
     pub(crate) fn write_directly<T, E: From<WayBackError>>(
         &self,
         server: &mut ServerClient,
         write: impl FnOnce(&mut ServerClient) -> Result<T, E>,
     ) -> Result<T, E> {
         let mut watch = self.0.strays.lock();
-        self.compare_balances(&mut watch, server, false)?;
-        let outcome = write(server);
-        let accepted = self.compare_balances(&mut watch, server, true);
+        self.compare_balances(&mut watch, server, 0)?;
+        let StrayWatch::Counting(commands, _) = &*watch else { return write(server) };
+        let commands = Arc::clone(commands);
+        let is_write = move |name: &[u8], second: &[u8]| {
+            let name = String::from_utf8_lossy(name);
+            commands.has(&name) || commands.has(&format!("{name}|{}", String::from_utf8_lossy(second)))
+        };
+        let (outcome, own) = server.counting(Box::new(is_write), write);
+        let accepted = self.compare_balances(&mut watch, server, own);
         outcome.and_then(|value| Ok(accepted.map(|()| value)?))
     }
 
-    /// A warning if the source has no fence, and hides the writes of other clients.
+    /// A warning if the source has no fence, and the writes of other clients may have gone unnoticed.
     pub(crate) fn unwatched_warning(&self) -> Option<String> {
-        matches!(*self.0.strays.lock(), StrayWatch::Impossible).then(|| {
-            "the source has no fence and does not count its commands, so it is unknown whether another client writes to it: \
-             the way back replaces such a write when meridian changes the same key"
-                .to_owned()
-        })
+        let text = match &*self.0.strays.lock() {
+            StrayWatch::Impossible => {
+                "the source has no fence and does not count its commands, so it is unknown whether another client writes to it"
+            }
+            StrayWatch::Counting(_, balances) if balances.has_gap => NEW_MASTER,
+            _ => return None,
+        };
+        Some(format!("{text}; the way back replaces such a write when meridian changes the same key"))
     }
 
+    /// `own` is the number of writes since the last call that were not tallied.
     fn compare_balances(
         &self,
         watch: &mut StrayWatch,
         server: &mut ServerClient,
-        accepts: bool,
+        own: usize,
     ) -> Result<(), WayBackError> {
         let StrayWatch::Counting(commands, saved) = watch else { return Ok(()) };
-        let masters = read_balances(server, commands)?.ok_or_else(unshown)?;
-        let has_changed = masters.iter().any(|(id, now)| saved.masters.get(id).is_some_and(|old| old != now));
-        if !saved.masters.is_empty() && masters.keys().any(|id| !saved.masters.contains_key(id)) {
-            self.note_once("new master", || {
-                "the source has a new master: it is unknown whether another client has written to it before now".to_owned()
-            });
+        let Some(masters) = read_balances(server, commands)? else {
+            self.update(|progress| progress.has_stray = true);
+            return Ok(());
+        };
+        // A balance that has fallen counts as a huge number.
+        let growth = masters
+            .iter()
+            .filter_map(|(id, now)| Some(now.wrapping_sub(*saved.masters.get(id)?).cast_unsigned()));
+        let has_stray = saved.has_stray || growth.fold(0, u64::saturating_add) > own as u64;
+        let is_new = !saved.masters.is_empty() && masters.keys().any(|id| !saved.masters.contains_key(id));
+        if is_new {
+            self.note_once("new master", || NEW_MASTER.to_owned());
         }
-        let has_stray = saved.has_stray || has_changed && !accepts;
-        let now = Balances { spool_id: saved.spool_id.clone(), masters, has_stray };
+        let has_gap = saved.has_gap || is_new;
+        let now = Balances { spool_id: saved.spool_id.clone(), masters, has_stray, has_gap };
         if has_stray {
             self.update(|progress| progress.has_stray = true);
         }

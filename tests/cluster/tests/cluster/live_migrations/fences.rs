@@ -155,6 +155,27 @@ fn the_way_back_replaces_no_write_of_a_client_at_a_source_without_a_fence() -> R
 }
 
 #[test]
+fn a_write_of_a_client_is_noticed_while_the_way_back_deletes_keys_one_by_one() -> Result<()> {
+    let Some((server, mut source)) = old_server("redis-server", &["--rename-command", "FLUSHDB", ""])? else {
+        return Ok(());
+    };
+    source.call(&["EVAL", "for key = 1, 20000 do redis.call('SET', key, 1) end", "0"])?;
+    Setup::new(1).run(|cluster| {
+        let mut migration = Migration::new(cluster, 0, &format!("redis://{}", server.address()), &[])?;
+        migration.restart()?;
+        migration.expect("cutover shop --writers-stopped --way-back client --max-pause 1m", 0, "shop takes")?;
+        migration.client()?.call(&["FLUSHDB"])?;
+        let stray = "if redis.call('DBSIZE') < 20000 then redis.call('SELECT', 1) return redis.call('SET', 'k', 1) end";
+        let deadline = std::time::Instant::now() + WITHIN;
+        while source.call(&["EVAL", stray, "0"])? == Value::Null {
+            ensure!(std::time::Instant::now() < deadline, "no key was deleted");
+        }
+        migration.await_status(1, "another client has written to the source")
+    });
+    Ok(())
+}
+
+#[test]
 fn a_source_that_hides_the_writes_of_its_clients_is_reported() -> Result<()> {
     let Some((server, _)) = old_server("redis-server", &["--rename-command", "SUBSTR", ""])? else {
         return Ok(());

@@ -161,3 +161,18 @@ fn a_pinned_client_sends_nothing_to_a_new_process_at_the_same_address() -> Resul
     ensure!(second.call(&["GET", "k"])?.as_str() == Some("unrelated"));
     Ok(())
 }
+
+#[test]
+fn a_pinned_client_of_a_cluster_does_without_the_replica_in_its_url() -> Result<()> {
+    let Some((replica, _)) = old_server("redis-server", &[])? else { return Ok(()) };
+    let Some((master, mut own)) = old_server("redis-server", &[])? else { return Ok(()) };
+    let connect = |server: &RedisServer| {
+        let url = format!("redis://{}", server.address()).parse().map_err(anyhow::Error::msg)?;
+        anyhow::Ok(ServerClient::connect(url, &ServerTls::default(), drop)?)
+    };
+    let mut client = connect(&replica)?;
+    client.slots = [((0, 16_383), connect(&master)?.entry)].into();
+    client.pin([info(&mut own, "run_id")?].into());
+    ensure!(client.call(0, RoutedRequest::at(&client.entry, &[b"PING"]))?.as_str() == Some("PONG"));
+    Ok(())
+}
