@@ -157,6 +157,8 @@ impl Small {
             others += 1;
             start = members.at;
         }
+        // For short members, the two comparisons take as long again as the walk.
+        tally::charge(others / 8);
         MemberPosition { old, at: at.unwrap_or(self.bytes.len()), others }
     }
 
