@@ -162,6 +162,8 @@ test("many keys and large values are read a page at a time", async (t) => {
   await run("SETRANGE", "string", 1_000_000, "end");
   const sizes = [];
   page.on("requestfinished", (request) => sizes.push(request.sizes()));
+  // A search pauses after a second, so on a busy machine its first page would depend on the speed.
+  await page.evaluate((now) => (performance.now = () => now), await page.evaluate(() => performance.now()));
 
   await search(page, "key:*");
   await eventually(async () => assert.ok((await listed(page)).length >= 40));
