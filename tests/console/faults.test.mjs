@@ -15,7 +15,8 @@ test("a failover can be watched, and stays among the events", async (t) => {
   const leading = page.getByRole("group", { name: /^Node \d/ }).filter({ has: page.getByLabel("shard 1: leader") });
   const old = await leading.getAttribute("aria-label");
   const last = (await api("GET", "events?limit=1"))[0].id;
-  const drill = meridian("drill", "kill-leader", "--for", "2s");
+  // The node may lead again soon after its return, so it stays away for several of the page's polls.
+  const drill = meridian("drill", "kill-leader", "--for", "15s");
   await leading.filter({ hasNotText: old }).waitFor();
   await drill;
   await sees(page, "3 of 3");
