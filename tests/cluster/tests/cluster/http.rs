@@ -243,7 +243,8 @@ fn a_large_reply_is_whole_and_short_connections_leave_nothing() {
         let [(files, first), (_, second), (files_after, third)] = left[..] else {
             unreachable!("three rounds")
         };
-        ensure!(files_after <= files + 2, "{files} files, then {files_after}");
+        // The node's first health check may fall between the counts, and keeps both ends of a connection open.
+        ensure!(files_after <= files + 4, "{files} files, then {files_after}");
         // A leak grows in every round, whereas the allocator takes several megabytes from the system only now and then.
         let grown = second.saturating_sub(first).min(third.saturating_sub(second));
         ensure!(grown < CONNECTIONS as u64 * 1000, "{grown} bytes more after {CONNECTIONS} connections");
