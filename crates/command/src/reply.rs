@@ -319,8 +319,14 @@ impl<'a> ReplyWriter<'a> {
 
     fn length(&mut self, kind: u8, length: usize) {
         self.buffer.push(kind);
-        self.raw(itoa::Buffer::new().format(length).as_bytes());
-        self.raw(b"\r\n");
+        let digit = |place: usize| b'0' + (length / place % 10) as u8;
+        // Most lengths are short, and a copy of a fixed size needs no call.
+        match length {
+            0..10 => self.raw(&[digit(1), b'\r', b'\n']),
+            10..100 => self.raw(&[digit(10), digit(1), b'\r', b'\n']),
+            100..1000 => self.raw(&[digit(100), digit(10), digit(1), b'\r', b'\n']),
+            _ => self.line(itoa::Buffer::new().format(length).as_bytes()),
+        }
     }
 
     fn header(&mut self, kind: u8, value: i64) {
@@ -338,6 +344,15 @@ impl<'a> ReplyWriter<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lengths_are_written_in_decimal() {
+        for length in 0..1100 {
+            let mut buffer = Vec::new();
+            ReplyWriter::new(&mut buffer, Protocol::Resp2).array(length);
+            assert_eq!(buffer, format!("*{length}\r\n").as_bytes());
+        }
+    }
 
     #[test]
     fn a_bounded_reply_says_when_it_is_over_and_grows_no_further() {

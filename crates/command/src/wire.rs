@@ -98,11 +98,13 @@ pub fn record(command: EngineCommand, args: &[&[u8]]) -> Bytes {
 pub fn encode<'a>(buffer: &mut Vec<u8>, head: Head, args: impl ExactSizeIterator<Item = &'a [u8]> + Clone) {
     let body: usize = args.clone().map(|arg| arg.len() + 4).sum::<usize>() + 8;
     buffer.reserve(body + 4);
-    buffer.extend_from_slice(&(body as u32).to_le_bytes());
-    buffer.extend_from_slice(&head.command.id().to_le_bytes());
-    buffer.push(if head.protocol == Protocol::Resp3 { RESP3 } else { 0 });
-    buffer.push(head.db_index);
-    buffer.extend_from_slice(&(args.len() as u32).to_le_bytes());
+    let mut start = [0; 12];
+    start[..4].copy_from_slice(&(body as u32).to_le_bytes());
+    start[4..FLAGS_AT].copy_from_slice(&head.command.id().to_le_bytes());
+    start[FLAGS_AT] = if head.protocol == Protocol::Resp3 { RESP3 } else { 0 };
+    start[7] = head.db_index;
+    start[8..].copy_from_slice(&(args.len() as u32).to_le_bytes());
+    buffer.extend_from_slice(&start);
     for arg in args {
         buffer.extend_from_slice(&(arg.len() as u32).to_le_bytes());
         buffer.extend_from_slice(arg);
@@ -158,6 +160,7 @@ pub fn commands(batch: &[u8]) -> impl Iterator<Item = EngineCommand> {
 }
 
 /// Bytes of the first `count` records of a batch, or of all that are well-formed.
+#[inline]
 pub fn bytes_of_first(batch: &[u8], count: u32) -> usize {
     let mut rest = batch;
     for _ in 0..count {

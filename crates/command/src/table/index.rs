@@ -1,6 +1,6 @@
 //! Looks up commands by name, in an open-addressing hash table that is built at compile time.
 //!
-//! A lookup allocates nothing, and reads the whole name only to compare it with a candidate row. Subcommands are in
+//! A lookup allocates nothing, and compares a name with a candidate row eight bytes at a time. Subcommands are in
 //! the same table, keyed by their own name and their container's row.
 
 use super::{Command, Container, EngineCommand, ProxyCommand};
@@ -40,6 +40,9 @@ static INDEX: [u16; BUCKETS] = index();
 struct Row {
     /// The name, or for a subcommand the part after the `|`.
     word: &'static [u8],
+    /// The [`ends`] of `word`, and the case bits of the letters in them.
+    ends: (u64, u64),
+    case_bits: (u64, u64),
     /// The index of the container's row, or `NONE`.
     parent: u16,
     has_subcommands: bool,
@@ -47,10 +50,38 @@ struct Row {
     entry: IndexEntry,
 }
 
+impl Row {
+    /// Whether `word` is this row's, in any case.
+    fn is_called(&self, word: &[u8]) -> bool {
+        let (head, tail) = ends(word);
+        word.len() == self.word.len()
+            && (head ^ self.ends.0) & !self.case_bits.0 | (tail ^ self.ends.1) & !self.case_bits.1 == 0
+            && (word.len() <= 2 * size_of::<u64>() || self.word.eq_ignore_ascii_case(word))
+    }
+}
+
+/// The bit that distinguishes the cases, in each byte that is a letter.
+const fn case_bits(bytes: u64) -> u64 {
+    let mut bytes = bytes.to_le_bytes();
+    let mut at = 0;
+    while at < bytes.len() {
+        bytes[at] = if bytes[at].is_ascii_alphabetic() { b'a' ^ b'A' } else { 0 };
+        at += 1;
+    }
+    u64::from_le_bytes(bytes)
+}
+
 const fn table() -> [Row; COUNT] {
     let entries = entries();
-    let nothing =
-        Row { word: b"", parent: NONE, has_subcommands: false, is_internal: false, entry: entries[0] };
+    let nothing = Row {
+        word: b"",
+        ends: (0, 0),
+        case_bits: (0, 0),
+        parent: NONE,
+        has_subcommands: false,
+        is_internal: false,
+        entry: entries[0],
+    };
     let mut rows = [nothing; COUNT];
     let mut at = 0;
     while at < COUNT {
@@ -63,7 +94,9 @@ const fn table() -> [Row; COUNT] {
         };
         let has_subcommands = spec.is_container();
         let is_internal = spec.flags.contains(Flags::INTERNAL);
-        rows[at] = Row { word, parent, has_subcommands, is_internal, entry };
+        let ends = ends(word);
+        let case_bits = (case_bits(ends.0), case_bits(ends.1));
+        rows[at] = Row { word, ends, case_bits, parent, has_subcommands, is_internal, entry };
         at += 1;
     }
     rows
@@ -174,7 +207,7 @@ fn row(parent: u16, word: &[u8]) -> Option<(u16, &'static Row)> {
     loop {
         let number = INDEX[bucket];
         let row = ROWS.get(usize::from(number))?;
-        if row.parent == parent && row.word.eq_ignore_ascii_case(word) && !row.is_internal {
+        if row.parent == parent && row.is_called(word) && !row.is_internal {
             return Some((number, row));
         }
         bucket = (bucket + 1) % BUCKETS;
@@ -237,5 +270,23 @@ pub fn resolve(call: &[&[u8]]) -> Result<(Command, usize), ReplyError> {
     match entry {
         IndexEntry::Command(command) if spec.arity.admits(call.len()) => Ok((command, name_len)),
         IndexEntry::Command(_) | IndexEntry::Container(_) => Err(ReplyError::wrong_arity(spec)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_with_one_other_byte_matches_only_if_that_differs_in_case() {
+        for row in &ROWS {
+            for at in 0..row.word.len() {
+                let mut word = row.word.to_vec();
+                for byte in 0..=u8::MAX {
+                    word[at] = byte;
+                    assert_eq!(row.is_called(&word), row.word.eq_ignore_ascii_case(&word), "{word:?}");
+                }
+            }
+        }
     }
 }

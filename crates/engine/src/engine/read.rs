@@ -4,6 +4,7 @@ use std::sync::atomic::Ordering;
 
 use meridian_command::wire::{self, Records, deferred};
 use meridian_topology::{DatabaseId, Feature, Format};
+use smallvec::SmallVec;
 
 use super::{
     Engine,
@@ -132,7 +133,11 @@ impl Engine {
         if moment == Moment::LastEntry {
             reader.in_place_of_log();
         }
-        let located = prefetch_keys(&self.store.shared.placing, keys_of(database, commands));
+        // The lookup of a lone command has nothing to overlap with.
+        let located = match wire::bytes_of_first(commands, 1) < commands.len() {
+            true => prefetch_keys(&self.store.shared.placing, keys_of(database, commands)),
+            false => SmallVec::new(),
+        };
         let mut located = located.iter().copied().peekable();
         let mut observed = self.observer.as_ref().and_then(|observer| observer.begin(DatabaseId(id), false));
         let mut spent = Spent::default();

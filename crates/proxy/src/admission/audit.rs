@@ -47,6 +47,7 @@ fn frees(command: Command) -> bool {
 
 /// Returns the records that a call must wait for before it runs. `None` if the call is not audited or its record is
 /// already queued.
+#[inline]
 pub(crate) fn before_call(
     session: &mut Session,
     db: &DatabaseState,
@@ -54,16 +55,26 @@ pub(crate) fn before_call(
     call: &AdmittedCall<'_>,
     words: &[&[u8]],
 ) -> Option<AuditRecord> {
-    if call.command == Command::Proxy(ProxyCommand::Exec) {
-        return before_exec(session, db, scope);
+    let command = call.command;
+    if command == Command::Proxy(ProxyCommand::Exec) {
+        before_exec(session, db, scope)
+    } else if command.spec().is_administration() || covers(scope, command) {
+        before_audited(session, db, command, words)
+    } else {
+        None
     }
-    let synced = call.command.spec().is_administration();
-    if !synced && !covers(scope, call.command) {
-        return None;
-    }
-    let events = vec![event(session, db, call.command, words, true)];
-    let administrative = if synced { events.clone() } else { Vec::new() };
-    take(session, db, events, administrative, frees(call.command))
+}
+
+#[inline(never)]
+fn before_audited(
+    session: &Session,
+    db: &DatabaseState,
+    command: Command,
+    words: &[&[u8]],
+) -> Option<AuditRecord> {
+    let events = vec![event(session, db, command, words, true)];
+    let administrative = if command.spec().is_administration() { events.clone() } else { Vec::new() };
+    take(session, db, events, administrative, frees(command))
 }
 
 /// Returns the record that the refusal of a call denied by ACL rules must wait for, if any.
@@ -193,26 +204,19 @@ pub(crate) fn failed_login(
 /// failed.
 #[inline]
 pub(crate) fn outcome(db: &DatabaseState, client: &ConnectedClient, command: Command, reply: &[u8]) {
-    if let Some(scope) = db.process.audit.scope() {
-        record_outcome(db, client, scope, command, reply);
+    if let Some(scope) = db.process.audit.scope()
+        && (command.spec().is_administration() || reply.starts_with(b"-") && covers(scope, command))
+    {
+        record_outcome(db, client, command, reply);
     }
 }
 
-fn record_outcome(
-    db: &DatabaseState,
-    client: &ConnectedClient,
-    scope: Scope,
-    command: Command,
-    reply: &[u8],
-) {
-    let error = reply.strip_prefix(b"-");
-    if command.spec().is_administration() || error.is_some() && covers(scope, command) {
-        // Only the error code is kept: the rest of the message may quote a value.
-        let code = error.and_then(|line| line.split(u8::is_ascii_whitespace).next()).map(text);
-        db.process
-            .audit
-            .conclude(Event { command: command.spec().name.replace('|', " "), ..of(db, client) }.ended(code));
-    }
+#[cold]
+fn record_outcome(db: &DatabaseState, client: &ConnectedClient, command: Command, reply: &[u8]) {
+    // Only the error code is kept: the rest of the message may quote a value.
+    let code = reply.strip_prefix(b"-").and_then(|line| line.split(u8::is_ascii_whitespace).next()).map(text);
+    let event = Event { command: command.spec().name.replace('|', " "), ..of(db, client) };
+    db.process.audit.conclude(event.ended(code));
 }
 
 fn event(session: &Session, db: &DatabaseState, command: Command, words: &[&[u8]], allowed: bool) -> Event {

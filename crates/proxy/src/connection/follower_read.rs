@@ -30,6 +30,7 @@ pub(super) struct FollowerReplies {
 
 impl Connection {
     /// The read consistency level of the next command.
+    #[inline]
     pub(super) fn read_level(&self) -> ReadLevel {
         let session = &self.session;
         let db = &self.db;
