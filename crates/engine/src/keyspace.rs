@@ -37,7 +37,7 @@ use expiry::dues;
 pub(crate) use expiry::{Due, Dues, ExpiryEntry, ExpiryIndex, KEYS, PARTS};
 pub(crate) use own::{Counts, OwnSettings};
 pub(crate) use place::{KeyLocation, Placing};
-pub(crate) use prefetch::prefetch_keys;
+pub(crate) use prefetch::{LocatedKeys, prefetch_keys};
 pub(crate) use reader::Reader;
 pub(crate) use record::Record;
 pub use size::Size;

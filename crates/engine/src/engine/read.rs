@@ -4,7 +4,6 @@ use std::sync::atomic::Ordering;
 
 use meridian_command::wire::{self, Records, deferred};
 use meridian_topology::{DatabaseId, Feature, Format};
-use smallvec::SmallVec;
 
 use super::{
     Engine,
@@ -15,7 +14,7 @@ use crate::{
     budget::{Allowance, Meter, Spent},
     effect::Effect,
     fence,
-    keyspace::{Reader, prefetch_keys},
+    keyspace::{Database, LocatedKeys, Reader, prefetch_keys},
     random::Random,
     slot_move::Home,
 };
@@ -103,6 +102,15 @@ impl Engine {
         answered
     }
 
+    #[inline]
+    fn prefetch_batch<'a>(&self, database: Option<&'a Database>, commands: &'a [u8]) -> LocatedKeys<'a> {
+        // The lookup of a lone command has nothing to overlap with.
+        match wire::bytes_of_first(commands, 1) < commands.len() {
+            true => prefetch_keys(&self.store.shared.placing, keys_of(database, commands)),
+            false => LocatedKeys::new(),
+        }
+    }
+
     fn read_all(
         &self,
         database: DatabaseId,
@@ -133,11 +141,7 @@ impl Engine {
         if moment == Moment::LastEntry {
             reader.in_place_of_log();
         }
-        // The lookup of a lone command has nothing to overlap with.
-        let located = match wire::bytes_of_first(commands, 1) < commands.len() {
-            true => prefetch_keys(&self.store.shared.placing, keys_of(database, commands)),
-            false => SmallVec::new(),
-        };
+        let located = self.prefetch_batch(database, commands);
         let mut located = located.iter().copied().peekable();
         let mut observed = self.observer.as_ref().and_then(|observer| observer.begin(DatabaseId(id), false));
         let mut spent = Spent::default();
