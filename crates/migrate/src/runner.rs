@@ -323,6 +323,9 @@ impl Runner {
                 // The password of the way back is new if the folder is.
                 plan.freeze.connect_own(&source)?.prepare(&self.session.state)?;
                 let frozen = plan.way_back_source(&source, &self.session.state)?;
+                way.renew_digests(&mut frozen.client()?, way_back::guard_of(&plan, &source), &|| {
+                    self.stop.check()
+                })?;
                 hold(false);
                 let resynced = self.resync(way, &frozen);
                 hold(is_held);

@@ -12,6 +12,7 @@
 
 pub(crate) mod bookkeeping;
 mod client;
+mod digests;
 mod held;
 mod master;
 mod plan;
@@ -48,7 +49,7 @@ use meridian_feed::{
     link::{GETACK, PING, PING_INTERVAL, random_id},
 };
 use spool::{CommandSpool, SpoolState};
-use strays::{STRAY_WRITE, StrayWatch};
+use strays::{CHANGED_KEYS, STRAY_WRITE, StrayWatch};
 
 use crate::{MigrateError, SpoolKey, spool::Cursor, written::WrittenKeys};
 
@@ -108,10 +109,11 @@ pub struct ClientOptions {
 pub enum SourceGuard {
     /// Its users cannot write, which the caller checks.
     Fence,
-    /// It has no fence, so the way back compares its counts of commands with its own writes.
+    /// It has no fence, so the way back compares its counts of commands with its own writes. If it hides them, this
+    /// means [`SourceGuard::Digests`].
     Counts,
-    /// It is a service without a fence, whose counts may come from several processes.
-    None,
+    /// It is a service without a fence, whose counts may come from several processes. So each key is compared with its digest.
+    Digests,
 }
 
 /// The progress of a way back.
@@ -171,7 +173,7 @@ struct Shared {
     client_thread: Arc<Mutex<()>>,
     written: WrittenKeys,
     notes: parking_lot::Mutex<Notes>,
-    /// Locked during each check, and while the source is written to past the script.
+    /// Locked during each check, and while the source is written to.
     strays: parking_lot::Mutex<StrayWatch>,
 }
 
@@ -196,6 +198,8 @@ struct Progress {
     is_held: bool,
     /// Another client has written to a source without a fence, which also holds the way back.
     has_stray: bool,
+    /// A key at the source does not have its digest. The way back goes on with the others.
+    has_changed_keys: bool,
     /// The writes up to this offset go on although the way back is held.
     released: u64,
 }
@@ -274,6 +278,7 @@ impl WayBack {
             failure: None,
             is_held: false,
             has_stray: false,
+            has_changed_keys: false,
             released: 0,
         });
         let spool = Arc::new(Mutex::new(spool));
@@ -433,7 +438,8 @@ impl WayBack {
             confirmed_bytes: progress.state.confirmed,
             problem: stray
                 .or_else(|| progress.link_problem.clone())
-                .or_else(|| progress.feed_problem.clone()),
+                .or_else(|| progress.feed_problem.clone())
+                .or_else(|| progress.has_changed_keys.then(|| CHANGED_KEYS.to_owned())),
         }
     }
 

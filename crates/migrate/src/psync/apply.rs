@@ -108,7 +108,10 @@ impl Applier<'_> {
             let mut writes = 0;
             while pushed.is_ok() && parser.parse(&buffer, &limits).map_err(malformed)? == Progress::Command {
                 let words: Vec<&[u8]> = parser.args(&buffer).collect();
-                pushed = writer.push(&words, offset + parser.span().end as u64);
+                // A cutover stores digests at the source while it is still followed.
+                let is_digest = matches!(&words[..], [name, key, ..] if name.eq_ignore_ascii_case(b"HSET") && is_bookkeeping_key(key));
+                pushed = writer
+                    .push(if is_digest { &[b"PING"] } else { &words }, offset + parser.span().end as u64);
                 writes += u64::from(self.observe(&words, &mut db));
             }
             self.stream.writes.fetch_add(writes, Relaxed);
@@ -165,6 +168,10 @@ impl Applier<'_> {
         let mut snapshot = RdbFile::open(io::BufReader::new(file)).map_err(damaged)?.in_pieces(true);
         let mut keys = 0;
         while let Some(item) = snapshot.next_item().map_err(damaged)? {
+            if matches!(&item, RdbItem::Key { key, .. } | RdbItem::Piece { key, .. } if is_bookkeeping_key(key))
+            {
+                continue;
+            }
             writer.restore(&item)?;
             keys += u64::from(matches!(item, RdbItem::Key { .. } | RdbItem::Piece { is_last: true, .. }));
             if writer.is_full() {

@@ -14,7 +14,7 @@ use meridian_transfer::Difference;
 use super::{
     Activity, Runner,
     corrections::{correct_expiries, correct_groups},
-    way_back::{MasterListener, WayBackTask},
+    way_back::{MasterListener, WayBackTask, guard_of},
 };
 use crate::{
     ComparisonReport, CutoverOptions, DifferingKey, MigrateEvent, MigrateReporter, Outcome, WayBackKind,
@@ -27,7 +27,8 @@ use crate::{
     scan::Scanner,
     source::{PATIENCE, SentinelRisk, Source, SourceNode, StreamPoint, check_link, master_in},
     way_back::{
-        WayBack,
+        SourceGuard, WayBack,
+        bookkeeping::delete_digests,
         trial::{try_commands, try_reaching, try_writing},
     },
 };
@@ -134,6 +135,8 @@ impl Runner {
             self.note(&freeze.instructions());
         }
         let way_back = plan.way_back;
+        let may_have_digests =
+            way_back == WayBackKind::Client && guard_of(&plan, &source) != SourceGuard::Fence;
         let mut servers = plan.freeze.connect(&source)?;
         let switch = Switch { options, source, comparison, copies, caller, reporter };
         let error = match self.switch(&switch, plan, listener, &mut servers) {
@@ -147,7 +150,13 @@ impl Runner {
                 reporter(MigrateEvent::Note(format!("the cutover was delayed: {error}")));
                 return Ok(Outcome::CutOver { pause: None, way_back });
             }
-            (Ok(()), _) => "the source takes the writes".to_owned(),
+            (Ok(()), _) => {
+                let delete = || delete_digests(&mut switch.source.only_master()?.client()?);
+                if may_have_digests && let Err(error) = delete() {
+                    switch.note(Some(format!("the source may keep the keys meridian:way-back:*: {error}")));
+                }
+                "the source takes the writes".to_owned()
+            }
             (Err(cause), _) => format!(
                 "the source may refuse writes until `meridian migrate start` has undone this: {cause}"
             ),
@@ -252,9 +261,7 @@ impl Runner {
         record.set_plan(LiveStep::Pausing, &plan)?;
         servers.prepare(&self.session.state)?;
         if plan.way_back == WayBackKind::Client {
-            let mut client = freeze.frozen_source(&switch.source, &self.session.state)?.client()?;
-            try_writing(&mut client)?;
-            switch.note(try_commands(&mut client, switch.source.version)?);
+            self.try_client(switch, &plan)?;
         }
 
         let begun = Instant::now();
@@ -283,7 +290,6 @@ impl Runner {
                 WayBackTask::begin(&self.session, &switch.source, &plan, &self.options, listener, false)?;
             let begun = task.insert(begun);
             begun.await_connected(deadline.min(Instant::now() + PATIENCE), advice)?;
-            switch.note(begun.way.unwatched_warning());
         }
         let stopped = stopper.stop_following(deadline);
         drop(stopper);
@@ -295,6 +301,20 @@ impl Runner {
         self.set_activity(task.map_or(Activity::Idle, Activity::WayBack));
         opened?;
         self.session.folder.remove_streams().map(|()| pause)
+    }
+
+    /// Checks that the source takes the writes of a way back as a client, and prepares its guard.
+    fn try_client(&self, switch: &Switch<'_>, plan: &CutoverPlan) -> Result<()> {
+        let mut client = plan.freeze.frozen_source(&switch.source, &self.session.state)?.client()?;
+        try_writing(&mut client)?;
+        switch.note(try_commands(&mut client, switch.source.version)?);
+        let guard = guard_of(plan, &switch.source);
+        WayBack::prepare_guard(&mut client, guard, &|| switch.caller.check()).map_err(|error| match error {
+            MigrateError::Interrupted => error,
+            error => MigrateError::failed(format!(
+                "the way back does not work: {error}; --way-back none cuts over without one"
+            )),
+        })
     }
 
     /// Checks that the source reaches the listener, and has the commands of the way back.

@@ -172,7 +172,9 @@ impl Repair<'_> {
             return Ok(());
         }
         let requests: Vec<_> = deletions.iter().map(|name| RoutedRequest::keyed(&[b"DEL", name])).collect();
-        let refusals = self.way.write_directly(source, |source| {
+        let names: Vec<&[u8]> =
+            values.iter().map(|key| &key.name).chain(deletions).map(Vec::as_slice).collect();
+        let refusals = self.way.replace_directly(source, db, &names, |source| {
             let mut refusals = replace_keys(source, db, values)?;
             refusals.extend(
                 source.run(db, &requests)?.iter().map(|reply| reply.value.as_str().map(str::to_owned)),

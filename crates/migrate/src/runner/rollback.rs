@@ -181,7 +181,6 @@ impl Runner {
         let refuse = |report| if options.accepts_differences { Ok(()) } else { refuse_differences(&report) };
         let Repair { catch_up, written, reporter, .. } = *repair;
         catch_up()?;
-        way.unwatched_warning().into_iter().for_each(|line| reporter(MigrateEvent::Note(line)));
         let losses = way.losses();
         let (mut sides, report) = self.compare_and_repair(source, repair, &progress)?;
         refuse(report)?;

@@ -145,11 +145,7 @@ impl WayBackTask {
             runtime.spawn(async move { Box::pin(own.serve_as_master(&listener, options)).await })
         } else {
             let is_before_7 = source.is_before_7();
-            let guard = match plan.freeze {
-                SourceFreeze::Operator if source.is_service => SourceGuard::None,
-                SourceFreeze::Operator => SourceGuard::Counts,
-                _ => SourceGuard::Fence,
-            };
+            let guard = guard_of(plan, source);
             let source = source.clone();
             let state = session.state.clone();
             let record = session.record.clone();
@@ -216,6 +212,14 @@ impl Drop for WayBackTask {
             drop(self.runtime.block_on(task));
         }
         self.runtime.block_on(self.way.stopped());
+    }
+}
+
+pub(super) fn guard_of(plan: &CutoverPlan, source: &Source) -> SourceGuard {
+    match plan.freeze {
+        SourceFreeze::Operator if source.is_service => SourceGuard::Digests,
+        SourceFreeze::Operator => SourceGuard::Counts,
+        _ => SourceGuard::Fence,
     }
 }
 

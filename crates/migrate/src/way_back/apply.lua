@@ -1,19 +1,21 @@
 -- Applies the commands whose offsets are above the one in KEYS[1], and stores the last one there.
 --
--- ARGV: the spool's id, the least offset that KEYS[1] should have, and whether writes are tallied; then for each command its
+-- ARGV: the time, the spool's id, the least offset that KEYS[1] should have, and the guard; then for each command its
 -- offset, numbered database, the place of its key (0: none), whether the key must exist, the number of its words, and the
 -- words. Consecutive commands may share an offset. A command with an empty name only marks its key.
 --
 -- The set KEYS[2] of each numbered database gets the stale keys: those whose command fails, or has lost its data to this
 -- server's own expiry. A command without a key that fails ends the script.
 --
--- The reply: whether KEYS[1] was behind, the offset of the command that has ended the script, and the name and the error
--- of the last command that has failed.
-local marker, stale, id = KEYS[1], KEYS[2], ARGV[1]
+-- The further KEYS are those of the commands. With the guard 'digests', the hash with the digest of each follows them all.
+--
+-- The reply: whether KEYS[1] was behind, the offset of the command that has ended the script, the name and the error of the
+-- last command that has failed, and the database and the name of the last key that another client has changed.
+local marker, stale, id, guard = KEYS[1], KEYS[2], ARGV[2], ARGV[4]
 
 -- Takes the reply to a write. Each that has succeeded is followed by one SUBSTR: see strays.rs.
 local function tally(reply)
-  if ARGV[3] == '1' and not (type(reply) == 'table' and reply.err) then redis.pcall('SUBSTR', marker, 0, 0) end
+  if guard == 'counts' and not is_error(reply) then redis.pcall('SUBSTR', marker, 0, 0) end
   return reply
 end
 
@@ -21,7 +23,7 @@ local owner, done = string.match(redis.call('GET', marker) or '', '^(%x+) (%d+)$
 if owner ~= id then done = '0' end
 local applied = tonumber(done)
 -- The marker was evicted, or lost in a failover, so these commands may have been applied before.
-local is_behind = applied < tonumber(ARGV[2])
+local is_behind = applied < tonumber(ARGV[3])
 -- If the marker cannot be written, the script must fail before any command.
 tally(redis.call('SET', marker, id .. ' ' .. done))
 
@@ -33,16 +35,52 @@ local function use(number)
   end
 end
 
+local digests_of, verdicts, changed = {}, {}, {}
+if guard == 'digests' then
+  local count = (#KEYS - 2) / 2
+  for at = 3, count + 2 do digests_of[KEYS[at]] = KEYS[at + count] end
+end
+
+-- Whether a command may change these keys. If not, those that no other client has changed become stale.
+local function may_write(keys)
+  verdicts[selected] = verdicts[selected] or {}
+  local known, are_same = verdicts[selected], true
+  for _, key in ipairs(keys) do
+    known[key] = known[key] or check_digest(key, digests_of[key])
+    are_same = are_same and known[key] == 'same'
+  end
+  for _, key in ipairs(are_same and {} or keys) do
+    if known[key] == 'changed' then changed = { selected, key } else redis.call('SADD', stale, key) end
+  end
+  return are_same
+end
+
+-- A key whose digest cannot be stored counts as changed from now on.
+local function store_digests()
+  for number, known in pairs(verdicts) do
+    use(number)
+    for key, verdict in pairs(known) do
+      if verdict == 'same' then pcall(store_digest, key, digests_of[key]) end
+    end
+  end
+  verdicts = {}
+end
+
 -- Returns whether the key is stale.
 local function apply(number, first, last, key, must_exist)
   local name = ARGV[first]
   use(number)
   if name == '' then return true end
+  if guard == 'digests' then
+    if name == 'FLUSHDB' or name == 'FLUSHALL' then error('each key must be checked') end
+    if key and not may_write({ key, name == 'RENAME' and ARGV[last] or nil }) then return false end
+  end
   if must_exist and redis.call('EXISTS', key) == 0 then
     if name == 'RENAME' then tally(redis.call('DEL', ARGV[last])) end
     return true
   end
   if name == 'SWAPDB' then
+    store_digests()
     use('0')
     tally(redis.call('DEL', marker))
   end
@@ -56,7 +94,7 @@ local function apply(number, first, last, key, must_exist)
   return false
 end
 
-local at, ended, failed, reason = 4, '', '', ''
+local at, ended, failed, reason = 5, '', '', ''
 while at <= #ARGV do
   local offset, number, place, first = ARGV[at], ARGV[at + 1], tonumber(ARGV[at + 2]), at + 5
   local following = first + tonumber(ARGV[at + 4])
@@ -78,6 +116,7 @@ while at <= #ARGV do
   end
   at = following
 end
+store_digests()
 use('0')
 tally(redis.call('SET', marker, id .. ' ' .. done))
-return { is_behind and 1 or 0, ended, failed, reason }
+return { is_behind and 1 or 0, ended, failed, reason, changed }

@@ -1,7 +1,8 @@
 //! The keys that a way back keeps for itself at a server which it writes to as a client.
 //!
 //! Each slot has a *marker*, with the offset up to which its commands are applied, and in each numbered database a set of
-//! *stale* keys, which may lack a change. A server that is no cluster has them for one slot.
+//! *stale* keys, which may lack a change. A server that is no cluster has them for one slot. Some sources also get
+//! hashes with [digests](super::digests).
 
 use meridian_client::{RoutedRequest, ServerClient, TimedReply, bytes_of};
 use meridian_resp::Value;
@@ -11,6 +12,8 @@ use meridian_transfer::{name_in_slot, server::contents};
 use crate::{compare::KeySet, error::Result, source::SourceNode};
 
 const PREFIX: &str = "meridian:way-back:";
+/// The hashes of digests in a server that is no cluster. A service limits the size of each.
+const DIGEST_HASHES: usize = 256;
 
 /// Whether a way back keeps this key at the other server for itself. Comparisons must skip it.
 pub fn is_bookkeeping_key(key: &[u8]) -> bool {
@@ -32,6 +35,34 @@ pub(super) fn marker_key(slot: Slot) -> Vec<u8> {
 
 pub(super) fn stale_key(slot: Slot) -> Vec<u8> {
     own_key("stale", slot)
+}
+
+/// The hash with the digest of a key.
+pub(super) fn digests_key(is_cluster: bool, key: &[u8]) -> Vec<u8> {
+    match is_cluster {
+        true => own_key("digests", slot_of(key)),
+        false => numbered_digests_key(crc32fast::hash(key) as usize % DIGEST_HASHES),
+    }
+}
+
+/// A service may be sharded without being a cluster, so these share the slot of the marker.
+fn numbered_digests_key(number: usize) -> Vec<u8> {
+    own_key(&format!("digests:{number}"), slot_for(false, b""))
+}
+
+/// Deletes all digests.
+pub(crate) fn delete_digests(server: &mut ServerClient) -> Result<()> {
+    let is_cluster = !server.slots.is_empty();
+    let request = |slot| {
+        let hashes: Vec<_> = match is_cluster {
+            true => vec![own_key("digests", slot)],
+            false => (0..DIGEST_HASHES).map(numbered_digests_key).collect(),
+        };
+        let mut words: Vec<&[u8]> = vec![b"DEL"];
+        words.extend(hashes.iter().map(Vec::as_slice));
+        RoutedRequest::keyed(&words)
+    };
+    on_slots(server, request, |_, _| ())
 }
 
 /// Whether the spool `spool_id` has been applied to the data of a server that is no cluster.
@@ -96,10 +127,11 @@ pub(crate) fn stale_keys(server: &mut ServerClient) -> Result<KeySet> {
     Ok(stale)
 }
 
-/// Deletes all markers and sets. The spool must be gone, or its commands would be applied again.
+/// Deletes all markers, sets and digests. The spool must be gone, or its commands would be applied again.
 ///
 /// # Errors
 /// If the server is unavailable or refuses.
 pub fn delete_bookkeeping(server: &mut ServerClient) -> Result<()> {
+    delete_digests(server)?;
     on_slots(server, |slot| RoutedRequest::keyed(&[b"DEL", &marker_key(slot), &stale_key(slot)]), |_, _| ())
 }

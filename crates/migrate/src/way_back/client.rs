@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use meridian_client::{ErrorClass, RoutedRequest, ServerClient, ServerError};
+use meridian_client::{ErrorClass, RoutedRequest, ServerClient, ServerError, bytes_of};
 use meridian_resp::Value;
 use meridian_rt::{Backoff, Retry, retry::Forever};
 use meridian_topology::Slot;
@@ -21,7 +21,8 @@ use tokio::{runtime::Handle, sync::watch};
 
 use super::{
     ClientOptions, Progress, SourceGuard, WayBack, WayBackError,
-    bookkeeping::{is_bookkeeping_key, marker_key, stale_key},
+    bookkeeping::{digests_key, is_bookkeeping_key, marker_key, stale_key},
+    digests::{DigestScript, time_argument},
     plan::{Call, Change, SCRIPT, ServerKind, Step, Words, plan},
 };
 use crate::{compare::PAGE_KEYS, spool::Cursor};
@@ -31,6 +32,9 @@ const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration:
 const LARGE_BYTES: usize = 1 << 20;
 /// An idle writer looks this often for the writes of other clients.
 const STRAY_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The numbered database and the name of a key that does not have its digest.
+type ChangedKey = Option<(u64, Vec<u8>)>;
 
 fn unavailable(error: &impl ToString) -> WayBackError {
     WayBackError::Unavailable(format!("the other server: {}", error.to_string()))
@@ -81,7 +85,7 @@ pub(super) fn write(
         runtime,
         stop,
         markers: BTreeMap::new(),
-        is_counted: false,
+        guard: SourceGuard::Fence,
         retry: Retry::forever(RETRY_BACKOFF),
     };
     loop {
@@ -109,8 +113,8 @@ struct Writer<'a> {
     stop: watch::Receiver<()>,
     /// The offsets that the markers have confirmed to this process. A marker that falls below was lost.
     markers: BTreeMap<Slot, u64>,
-    /// The script tallies its writes, so that [those of other clients](super::strays) stand out.
-    is_counted: bool,
+    /// How the script protects [the writes of other clients](super::strays).
+    guard: SourceGuard,
     retry: Retry<Forever>,
 }
 
@@ -131,8 +135,7 @@ impl Writer<'_> {
         let server = &mut (options.connect)().map_err(|error| unavailable(&error))?;
         let script = load_script(server, SCRIPT)?.map_err(|refusal| unavailable(&refusal))?;
         let kind = ServerKind { is_cluster: !server.slots.is_empty(), is_before_7: options.is_before_7 };
-        self.is_counted = options.guard != SourceGuard::Fence
-            && way.watch_strays(server, options.guard == SourceGuard::Counts)?;
+        self.guard = way.watch_strays(server, options.guard)?;
         let state = way.state();
         let _connected = way.connected(state.confirmed);
         let mut cursor = Cursor::at(state.confirmed);
@@ -146,8 +149,8 @@ impl Writer<'_> {
                     Step::Calls(slots) => {
                         if let Some((change, refusal)) = self.call(server, [&script, &state.id], slots)? {
                             let words = &change.commands[0].1;
-                            way.write_directly(server, |server| {
-                                self.make_up_for(server, change.db, words, &refusal)
+                            self.write_directly(server, |server, changed| {
+                                self.make_up_for(server, change.db, words, &refusal, changed)
                             })?;
                             self.markers.clear();
                             return self.save(change.offset);
@@ -158,14 +161,16 @@ impl Writer<'_> {
                         // if nothing has followed it.
                         self.save(way.state().confirmed)?;
                         self.markers.clear();
-                        way.write_directly(server, |server| {
-                            commands.iter().try_for_each(|(db, words)| self.send_to_all(server, *db, words))
+                        self.write_directly(server, |server, changed| {
+                            commands
+                                .iter()
+                                .try_for_each(|(db, words)| self.send_to_all(server, *db, words, changed))
                         })?;
                         self.save(end)?;
                     }
                 }
                 // A client may have written just before the step. Its keys are named as long as it is not confirmed.
-                if self.is_counted {
+                if self.guard == SourceGuard::Counts {
                     self.await_turn(server, end)?;
                 }
                 way.update(|progress| progress.state.confirmed = end);
@@ -202,6 +207,17 @@ impl Writer<'_> {
         }
     }
 
+    /// Runs `write` past the script. Its second argument takes a key that it has left out because another client has changed it.
+    fn write_directly(
+        &self,
+        server: &mut ServerClient,
+        write: impl FnOnce(&mut ServerClient, &mut ChangedKey) -> Result<(), WayBackError>,
+    ) -> Result<(), WayBackError> {
+        let mut changed = None;
+        self.way.write_directly(server, |server| write(server, &mut changed))?;
+        changed.map_or(Ok(()), |(db, name)| self.way.note_changed(db, &name))
+    }
+
     fn save(&mut self, confirmed: u64) -> Result<(), WayBackError> {
         let way = self.way;
         way.update(|progress| progress.state.confirmed = confirmed);
@@ -218,10 +234,23 @@ impl Writer<'_> {
         while !slots.is_empty() {
             let round: Vec<(Slot, Call)> =
                 slots.iter_mut().filter_map(|(slot, calls)| Some((*slot, calls.pop_front()?))).collect();
-            let requests: Vec<_> = round.iter().map(|(slot, call)| self.request(head, *slot, call)).collect();
-            for ((slot, mut call), reply) in round.into_iter().zip(server.run(0, &requests)?) {
+            let is_cluster = !server.slots.is_empty();
+            let requests: Vec<_> =
+                round.iter().map(|(slot, call)| self.request(head, *slot, call, is_cluster)).collect();
+            let replies = {
+                // A key that is being copied does not have its digest yet.
+                let _no_copy = (self.guard == SourceGuard::Digests).then(|| self.way.0.strays.lock());
+                server.run(0, &requests)?
+            };
+            for ((slot, mut call), reply) in round.into_iter().zip(replies) {
                 let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-                if let Some([is_behind, ended, failed, reason]) = reply.value.as_array() {
+                if let Some([is_behind, ended, failed, reason, changed]) = reply.value.as_array() {
+                    if let Some([db, name]) = changed.as_array() {
+                        self.way.note_changed(
+                            text(db).parse().unwrap_or(0),
+                            bytes_of(name).unwrap_or_default(),
+                        )?;
+                    }
                     if *is_behind == Value::Integer(1) {
                         self.way.note_loss("marker", || "the source has lost writes that it had confirmed, through eviction or a failover".to_owned());
                     }
@@ -252,8 +281,17 @@ impl Writer<'_> {
         Ok(None)
     }
 
-    fn request(&self, [script, id]: [&str; 2], slot: Slot, call: &Call) -> RoutedRequest {
-        let keys = call.keys();
+    fn request(&self, [script, id]: [&str; 2], slot: Slot, call: &Call, is_cluster: bool) -> RoutedRequest {
+        let mut keys = call.keys();
+        let guard: &[u8] = match self.guard {
+            SourceGuard::Fence => b"",
+            SourceGuard::Counts => b"counts",
+            SourceGuard::Digests => {
+                keys.extend(call.keys().iter().map(|key| digests_key(is_cluster, key).into()));
+                b"digests"
+            }
+        };
+        let time = time_argument();
         let args = call.args();
         let count = (keys.len() + 2).to_string();
         let least = self.markers.get(&slot).copied().unwrap_or(0).to_string();
@@ -261,7 +299,7 @@ impl Writer<'_> {
         let stale = stale_key(slot);
         let mut words: Vec<&[u8]> = vec![b"EVALSHA", script.as_bytes(), count.as_bytes(), &marker, &stale];
         words.extend(keys.iter().map(|key| &key[..]));
-        words.extend([id.as_bytes(), least.as_bytes(), if self.is_counted { b"1" } else { b"0" }]);
+        words.extend([time.as_bytes(), id.as_bytes(), least.as_bytes(), guard]);
         words.extend(args.iter().map(|arg| &arg[..]));
         RoutedRequest::for_key(&marker, &words)
     }
@@ -274,11 +312,28 @@ impl Writer<'_> {
         }
     }
 
-    fn send_to_all(&self, server: &mut ServerClient, db: u64, words: &Words) -> Result<(), WayBackError> {
+    fn send_to_all(
+        &self,
+        server: &mut ServerClient,
+        db: u64,
+        words: &Words,
+        changed: &mut ChangedKey,
+    ) -> Result<(), WayBackError> {
+        if self.guard == SourceGuard::Digests && words[0] == "FUNCTION" {
+            let line =
+                "libraries of functions have no digests, so only a rollback replaces those of the source";
+            self.way.note_loss("FUNCTION", || line.to_owned());
+            return Ok(());
+        }
+        if self.guard == SourceGuard::Digests && words[0].starts_with(b"FLUSH") {
+            return self.make_up_for(server, db, words, "", changed);
+        }
         let command: Vec<&[u8]> = words.iter().map(|word| &word[..]).collect();
         for master in server.masters() {
             match server.call(db, RoutedRequest::at(&master, &command))? {
-                Value::Error(error) if is_refusal(&error) => self.make_up_for(server, db, words, &error)?,
+                Value::Error(error) if is_refusal(&error) => {
+                    self.make_up_for(server, db, words, &error, changed)?
+                }
                 Value::Error(error) => return Err(unavailable(&error)),
                 _ => {}
             }
@@ -286,13 +341,14 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Replaces a flush that the server refuses by deletions. Any other command without a key is left to a comparison.
+    /// Replaces a flush that the server refuses, or whose keys have digests, by deletions. Any other command without a key is left to a comparison.
     fn make_up_for(
         &self,
         server: &mut ServerClient,
         db: u64,
         words: &Words,
         refusal: &str,
+        changed: &mut ChangedKey,
     ) -> Result<(), WayBackError> {
         let name = String::from_utf8_lossy(&words[0]);
         let lose =
@@ -305,8 +361,14 @@ impl Writer<'_> {
                 Vec::new()
             }
         };
+        let script = (self.guard == SourceGuard::Digests).then(|| DigestScript::load(server)).transpose()?;
         for db in databases {
             PageScan::new(server, db, PAGE_KEYS).run(server, |server, names| {
+                if let Some(script) = &script {
+                    *changed =
+                        script.delete(server, db, names)?.pop().map(|name| (db, name)).or(changed.take());
+                    return Ok(());
+                }
                 let names = names.iter().filter(|name| !is_bookkeeping_key(name));
                 let deletions: Vec<_> = names.map(|name| RoutedRequest::keyed(&[b"DEL", name])).collect();
                 let replies = server.run(db, &deletions)?;

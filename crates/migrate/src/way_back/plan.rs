@@ -14,7 +14,7 @@ use meridian_transfer::building_commands;
 
 use super::{WayBackError, bookkeeping};
 
-pub(super) const SCRIPT: &str = include_str!("apply.lua");
+pub(super) const SCRIPT: &str = concat!(include_str!("digest.lua"), include_str!("apply.lua"));
 
 /// A call ends with the transaction that reaches this many commands or bytes.
 const CALL_COMMANDS: usize = 1000;
@@ -81,7 +81,7 @@ impl Call {
         self.changes.iter().flat_map(|change| &change.keys).cloned().collect()
     }
 
-    /// The script's arguments after the first three.
+    /// The script's arguments after the first four.
     pub(super) fn args(&self) -> Words {
         let mut args = Words::new();
         for Change { offset, db, place, commands, .. } in &self.changes {

@@ -3,6 +3,8 @@
 //! A server counts the calls of each command. The script of the way back follows each of its writes with one `SUBSTR`, an old
 //! name of `GETRANGE` that clients do not use. So the *balance* of a process, its writes less its `SUBSTR`s, changes only when
 //! another client writes. It does not depend on replies that were lost, or on the runner having been up.
+//!
+//! A source that does not show these counts is protected by [digests](super::digests).
 
 use std::{collections::BTreeMap, path::PathBuf, sync::Arc};
 
@@ -11,19 +13,22 @@ use meridian_resp::Value;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    WayBack, WayBackError,
+    SourceGuard, WayBack, WayBackError,
     bookkeeping::{marker_key, slot_for},
+    digests::{DigestScript, store_all},
     spool_error,
 };
 use crate::{
+    DifferingKey, MigrateError,
     folder::{read_json, write_json},
     freeze::WriteCommands,
 };
 
 pub(super) const BALANCES_FILE: &str = "balances.json";
-pub(super) const STRAY_WRITE: &str = "another client has written to the source, or its statistics no longer rule that out, so the way back waits: \
-    stop that client. `meridian migrate rollback` names the keys in question, and `meridian migrate start --resync` replaces them";
-const NEW_MASTER: &str = "the source has got a new master: it is unknown whether another client has written to it around that time";
+pub(super) const STRAY_WRITE: &str = "another client has written to the source, or its statistics or a new master no longer rule that out, so the \
+    way back waits: stop that client. `meridian migrate rollback` names the keys in question, and `meridian migrate start --resync` replaces them";
+pub(super) const CHANGED_KEYS: &str = "another client has written to the source, or it has evicted keys, so the way back leaves those keys as they \
+    are: stop that client. `meridian migrate compare` names them, and `meridian migrate start --resync` replaces them";
 /// These commands move keys between the masters of a cluster.
 const MOVING: [&str; 2] = ["migrate", "restore-asking"];
 
@@ -33,8 +38,10 @@ pub(super) enum StrayWatch {
     /// The source has a fence, or was not asked yet.
     #[default]
     Off,
-    /// The source does not count its commands.
-    Impossible,
+    /// The source no longer counts its commands, which holds the way back.
+    Lost,
+    /// The source has never counted its commands.
+    Digests(Balances),
     Counting(Arc<WriteCommands>, Balances),
 }
 
@@ -45,10 +52,20 @@ pub(super) struct Balances {
     spool_id: String,
     /// The balance of each master, by the id of its process.
     masters: BTreeMap<String, i64>,
-    /// A balance has changed. Only a new spool ends this.
+    /// A balance or a digest has changed, or a master is new. Only a new spool ends this.
     has_stray: bool,
-    /// The count has begun anew at a new master.
-    has_gap: bool,
+    #[serde(default)]
+    uses_digests: bool,
+}
+
+impl StrayWatch {
+    fn guard(&self) -> SourceGuard {
+        match self {
+            StrayWatch::Off | StrayWatch::Lost => SourceGuard::Fence,
+            StrayWatch::Digests(_) => SourceGuard::Digests,
+            StrayWatch::Counting(..) => SourceGuard::Counts,
+        }
+    }
 }
 
 /// The balance in the text of INFO; `None` if it lacks the counts of commands, or of their failures.
@@ -91,33 +108,92 @@ impl WayBack {
         self.0.options.folder.join(BALANCES_FILE)
     }
 
-    /// Begins to watch a source without a fence, or goes on from the saved balances. Returns whether it counts its commands.
+    fn save_balances(&self, balances: &Balances) -> Result<(), WayBackError> {
+        write_json(&self.balances_path(), balances)
+            .map_err(|error| spool_error(&self.0.options.folder, &error))
+    }
+
+    /// Begins to watch a source without a fence, or goes on from the saved balances. Returns the guard for the script, which is
+    /// [`SourceGuard::Fence`] if it has nothing to do.
     pub(super) fn watch_strays(
         &self,
         server: &mut ServerClient,
-        may_count: bool,
-    ) -> Result<bool, WayBackError> {
+        guard: SourceGuard,
+    ) -> Result<SourceGuard, WayBackError> {
         let mut watch = self.0.strays.lock();
-        if matches!(*watch, StrayWatch::Off) {
+        if guard != SourceGuard::Fence && matches!(*watch, StrayWatch::Off) {
             let spool_id = self.spool_id();
             let saved = read_json::<Balances>(&self.balances_path())
                 .map_err(|error| spool_error(&self.0.options.folder, &error))?
                 .filter(|saved| saved.spool_id == spool_id);
-            let listed = may_count.then(|| server.call(0, RoutedRequest::at(&server.entry, &[b"COMMAND"])));
-            *watch = match (listed.transpose()?.as_ref().and_then(WriteCommands::parse), saved) {
-                (Some(commands), Some(saved)) => StrayWatch::Counting(commands.into(), saved),
-                (None, Some(_)) => {
-                    self.update(|progress| progress.has_stray = true);
-                    StrayWatch::Impossible
+            let commands = counted_commands(server, guard)?;
+            *watch = match (saved, commands) {
+                (Some(saved), _) if saved.uses_digests => {
+                    self.update(|progress| progress.has_changed_keys = saved.has_stray);
+                    StrayWatch::Digests(saved)
                 }
-                (Some(commands), None) if counts_commands(server, &commands)? => {
+                (Some(saved), Some(commands)) => StrayWatch::Counting(commands.into(), saved),
+                (Some(_), None) => {
+                    self.update(|progress| progress.has_stray = true);
+                    StrayWatch::Lost
+                }
+                (None, Some(commands)) if has_tally(server)? => {
                     StrayWatch::Counting(commands.into(), Balances { spool_id, ..Balances::default() })
                 }
-                (_, None) => StrayWatch::Impossible,
+                (None, _) => {
+                    let balances = Balances { spool_id, uses_digests: true, ..Balances::default() };
+                    self.save_balances(&balances)?;
+                    StrayWatch::Digests(balances)
+                }
             };
         }
         self.compare_balances(&mut watch, server, 0)?;
-        Ok(matches!(*watch, StrayWatch::Counting(..)))
+        Ok(watch.guard())
+    }
+
+    /// Stores the digests of all keys, if the source will need them. It comes before the way back begins.
+    pub(crate) fn prepare_guard(
+        server: &mut ServerClient,
+        guard: SourceGuard,
+        check: &dyn Fn() -> Result<(), MigrateError>,
+    ) -> Result<(), MigrateError> {
+        match guard != SourceGuard::Fence
+            && (counted_commands(server, guard)?.is_none() || !has_tally(server)?)
+        {
+            true => store_all(server, check),
+            false => Ok(()),
+        }
+    }
+
+    /// Accepts all keys as they are now, if the source has digests.
+    pub(crate) fn renew_digests(
+        &self,
+        server: &mut ServerClient,
+        guard: SourceGuard,
+        check: &dyn Fn() -> Result<(), MigrateError>,
+    ) -> Result<(), MigrateError> {
+        if self.watch_strays(server, guard)? != SourceGuard::Digests {
+            return Ok(());
+        }
+        let _no_write = self.0.strays.lock();
+        store_all(server, check)
+    }
+
+    /// Notes that the way back has left a key as it is, because it does not have its digest.
+    pub(super) fn note_changed(&self, db: u64, name: &[u8]) -> Result<(), WayBackError> {
+        self.note_loss("changed", || {
+            let key = DifferingKey::new(db, name, &"it has changed at the source");
+            format!("the way back leaves out the writes to the key {key}")
+        });
+        self.update(|progress| progress.has_changed_keys = true);
+        match &mut *self.0.strays.lock() {
+            StrayWatch::Digests(saved) if !saved.has_stray => {
+                self.save_balances(&Balances { has_stray: true, ..saved.clone() })?;
+                saved.has_stray = true;
+                Ok(())
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Holds the way back if another client has written since it began.
@@ -144,16 +220,22 @@ impl WayBack {
         outcome.and_then(|value| Ok(accepted.map(|()| value)?))
     }
 
-    /// A warning if the source has no fence, and the writes of other clients may have gone unnoticed.
-    pub(crate) fn unwatched_warning(&self) -> Option<String> {
-        let text = match &*self.0.strays.lock() {
-            StrayWatch::Impossible => {
-                "the source has no fence and does not count its commands, so it is unknown whether another client writes to it"
+    /// As [`WayBack::write_directly`], for a `write` that replaces or deletes these keys.
+    pub(crate) fn replace_directly<T>(
+        &self,
+        server: &mut ServerClient,
+        db: u64,
+        names: &[&[u8]],
+        write: impl FnOnce(&mut ServerClient) -> Result<T, MigrateError>,
+    ) -> Result<T, MigrateError> {
+        let has_digests = self.0.strays.lock().guard() == SourceGuard::Digests;
+        self.write_directly(server, |server| {
+            let outcome = write(server)?;
+            if has_digests {
+                DigestScript::load(server)?.store(server, db, names)?;
             }
-            StrayWatch::Counting(_, balances) if balances.has_gap => NEW_MASTER,
-            _ => return None,
-        };
-        Some(format!("{text}; the way back replaces such a write when meridian changes the same key"))
+            Ok(outcome)
+        })
     }
 
     /// `own` is the number of writes since the last call that were not tallied.
@@ -172,29 +254,38 @@ impl WayBack {
         let growth = masters
             .iter()
             .filter_map(|(id, now)| Some(now.wrapping_sub(*saved.masters.get(id)?).cast_unsigned()));
-        let has_stray = saved.has_stray || growth.fold(0, u64::saturating_add) > own as u64;
+        // A client may have written to the old process after its last count, or to the new one before its first.
         let is_new = !saved.masters.is_empty() && masters.keys().any(|id| !saved.masters.contains_key(id));
-        if is_new {
-            self.note_once("new master", || NEW_MASTER.to_owned());
-        }
-        let has_gap = saved.has_gap || is_new;
-        let now = Balances { spool_id: saved.spool_id.clone(), masters, has_stray, has_gap };
+        let has_stray = saved.has_stray || is_new || growth.fold(0, u64::saturating_add) > own as u64;
+        let now = Balances { masters, has_stray, ..saved.clone() };
         if has_stray {
             self.update(|progress| progress.has_stray = true);
         }
         if now != *saved {
-            write_json(&self.balances_path(), &now)
-                .map_err(|error| spool_error(&self.0.options.folder, &error))?;
+            self.save_balances(&now)?;
             *saved = now;
         }
         Ok(())
     }
 }
 
-fn counts_commands(server: &mut ServerClient, commands: &WriteCommands) -> Result<bool, WayBackError> {
+/// The writing commands of a source whose counts of them can be used.
+fn counted_commands(
+    server: &mut ServerClient,
+    guard: SourceGuard,
+) -> Result<Option<WriteCommands>, WayBackError> {
+    if guard != SourceGuard::Counts {
+        return Ok(None);
+    }
+    let listed = server.call(0, RoutedRequest::at(&server.entry, &[b"COMMAND"]))?;
+    let Some(commands) = WriteCommands::parse(&listed) else { return Ok(None) };
+    Ok(read_balances(server, &commands)?.map(|_| commands))
+}
+
+/// Whether the source takes SUBSTR. It changes the balance, so it comes before the first is read.
+fn has_tally(server: &mut ServerClient) -> Result<bool, WayBackError> {
     let marker = marker_key(slot_for(false, b""));
-    let tally = server.call(0, RoutedRequest::keyed(&[b"SUBSTR", &marker, b"0", b"0"]))?;
-    Ok(!matches!(tally, Value::Error(_)) && read_balances(server, commands)?.is_some())
+    Ok(!matches!(server.call(0, RoutedRequest::keyed(&[b"SUBSTR", &marker, b"0", b"0"]))?, Value::Error(_)))
 }
 
 #[cfg(test)]

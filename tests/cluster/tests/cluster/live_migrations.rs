@@ -2,6 +2,7 @@
 //! and never do both sides take writes.
 
 mod contents;
+mod digests;
 mod fences;
 mod identity;
 mod living;

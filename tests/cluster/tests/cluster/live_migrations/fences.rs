@@ -112,8 +112,7 @@ fn the_way_back_replaces_no_write_of_a_client_at_a_source_without_a_fence() -> R
             let mut migration = Migration::new(cluster, 0, &format!("redis://{}", server.address()), &[])?;
             migration.restart()?;
             let cutover = "cutover shop --writers-stopped --way-back client --max-pause 1m";
-            let said = migration.expect(cutover, 0, "shop takes the writes")?;
-            ensure!(!said.contains("does not count its commands"), "{said}");
+            migration.expect(cutover, 0, "shop takes the writes")?;
             let mut shop = migration.client()?;
             for line in ["FUNCTION FLUSH", "FLUSHDB", "XADD s * f v", "XGROUP CREATE s g 0", "SET cart first"]
             {
@@ -171,22 +170,6 @@ fn a_write_of_a_client_is_noticed_while_the_way_back_deletes_keys_one_by_one() -
             ensure!(std::time::Instant::now() < deadline, "no key was deleted");
         }
         migration.await_status(1, "another client has written to the source")
-    });
-    Ok(())
-}
-
-#[test]
-fn a_source_that_hides_the_writes_of_its_clients_is_reported() -> Result<()> {
-    let Some((server, _)) = old_server("redis-server", &["--rename-command", "SUBSTR", ""])? else {
-        return Ok(());
-    };
-    Setup::new(1).run(|cluster| {
-        let mut migration = Migration::new(cluster, 0, &format!("redis://{}", server.address()), &[])?;
-        migration.restart()?;
-        let unknown = "it is unknown whether another client writes to it";
-        migration.expect("cutover shop --writers-stopped --way-back client --max-pause 1m", 0, unknown)?;
-        migration.client()?.call(&["SET", "k", "1"])?;
-        migration.expect("rollback shop --max-pause 1m", 0, unknown).map(drop)
     });
     Ok(())
 }

@@ -115,8 +115,12 @@ fn the_way_back_to_a_source_without_a_fence_leaves_another_server_at_its_address
 
         // A restart from an append-only file keeps no id, but the keys.
         other.call(&["SET", &marker, &position])?;
-        await_value(&mut other, "k", "second")?;
-        migration.await_status(0, "cut-over")
+        // It is the source, but a client may have written while nobody was counting.
+        migration.await_status(1, "a new master no longer rule that out")?;
+        ensure!(other.call(&["GET", "k"])?.as_str() == Some("unrelated"));
+        let named = r#"replaces any write of a client at the source: "k""#;
+        migration.expect("rollback shop --accept-differences --max-pause 1m", 0, named)?;
+        await_value(&mut other, "k", "second")
     });
     Ok(())
 }

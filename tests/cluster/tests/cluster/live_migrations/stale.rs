@@ -68,12 +68,25 @@ fn every_writing_command_that_repeats_arguments_has_a_wide_call() {
 
 #[test]
 fn the_way_back_as_a_client_carries_every_writing_command_with_10000_arguments() -> Result<()> {
+    carry_every_command(&[], "")
+}
+
+#[test]
+fn no_writing_command_of_the_way_back_passes_for_that_of_another_client() -> Result<()> {
+    carry_every_command(&super::digests::HIDES_COUNTS, " --writers-stopped")
+}
+
+fn carry_every_command(arguments: &[&str], flag: &str) -> Result<()> {
     for program in RedisServer::programs().iter().skip(1) {
-        let Some((server, _)) = old_server(program, &[])? else { continue };
+        let Some((server, _)) = old_server(program, arguments)? else { continue };
         Setup::new(1).run(|cluster| {
             let mut migration = Migration::new(cluster, 0, &format!("redis://{}", server.address()), &[])?;
             migration.restart()?;
-            migration.expect("cutover shop --way-back client --max-pause 1m", 0, "shop takes the writes")?;
+            migration.expect(
+                &format!("cutover shop --way-back client --max-pause 1m{flag}"),
+                0,
+                "shop takes the writes",
+            )?;
             let mut client = migration.client()?;
             let again = CHANGING.lines().filter(|line| !line.starts_with("FLUSH"));
             let narrow =
