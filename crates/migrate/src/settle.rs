@@ -12,7 +12,7 @@ use crate::{
     freeze::{CutoverPlan, FrozenServers, Lifting, SourceFreeze},
     record::{Record, known_servers},
     source::Source,
-    way_back::{WayBack, delete_bookkeeping},
+    way_back::{WayBack, bookkeeping::delete_digests, delete_bookkeeping},
 };
 
 /// The means to change both sides. Only the holder of the folder's lock has them.
@@ -71,7 +71,24 @@ impl Session {
             None | Some(Err(_)) => self.lift_anew(lifting)?,
         };
         warning.into_iter().for_each(|line| reporter(MigrateEvent::Note(line)));
+        if next == LiveStep::Following
+            && let Err(error) = self.delete_digests()
+        {
+            reporter(MigrateEvent::Note(format!(
+                "the source may keep the keys meridian:way-back:*: {error}"
+            )));
+        }
         self.record.set_step(next)
+    }
+
+    /// Deletes the digests that a failed cutover may have stored at a source without a fence.
+    fn delete_digests(&mut self) -> Result<()> {
+        match self.record.plan()? {
+            CutoverPlan { freeze: SourceFreeze::Operator, way_back: WayBackKind::Client, .. } => {
+                delete_digests(&mut self.source()?.only_master()?.client()?)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Lifts the freeze over new connections. Returns a warning if that will not outlast a restart.

@@ -27,8 +27,7 @@ use crate::{
     scan::Scanner,
     source::{PATIENCE, SentinelRisk, Source, SourceNode, StreamPoint, check_link, master_in},
     way_back::{
-        SourceGuard, WayBack,
-        bookkeeping::delete_digests,
+        WayBack,
         trial::{try_commands, try_reaching, try_writing},
     },
 };
@@ -135,8 +134,6 @@ impl Runner {
             self.note(&freeze.instructions());
         }
         let way_back = plan.way_back;
-        let may_have_digests =
-            way_back == WayBackKind::Client && guard_of(&plan, &source) != SourceGuard::Fence;
         let mut servers = plan.freeze.connect(&source)?;
         let switch = Switch { options, source, comparison, copies, caller, reporter };
         let error = match self.switch(&switch, plan, listener, &mut servers) {
@@ -150,13 +147,7 @@ impl Runner {
                 reporter(MigrateEvent::Note(format!("the cutover was delayed: {error}")));
                 return Ok(Outcome::CutOver { pause: None, way_back });
             }
-            (Ok(()), _) => {
-                let delete = || delete_digests(&mut switch.source.only_master()?.client()?);
-                if may_have_digests && let Err(error) = delete() {
-                    switch.note(Some(format!("the source may keep the keys meridian:way-back:*: {error}")));
-                }
-                "the source takes the writes".to_owned()
-            }
+            (Ok(()), _) => "the source takes the writes".to_owned(),
             (Err(cause), _) => format!(
                 "the source may refuse writes until `meridian migrate start` has undone this: {cause}"
             ),
@@ -279,7 +270,7 @@ impl Runner {
             }
             Stopper::Scanner(scanner) => {
                 demote(servers)?;
-                self.pass_during_freeze(scanner, switch, &freeze, deadline)?;
+                self.pass_during_freeze(scanner, switch, &plan, deadline)?;
             }
         }
         plan.freeze = servers.freeze();
@@ -308,13 +299,11 @@ impl Runner {
         let mut client = plan.freeze.frozen_source(&switch.source, &self.session.state)?.client()?;
         try_writing(&mut client)?;
         switch.note(try_commands(&mut client, switch.source.version)?);
-        let guard = guard_of(plan, &switch.source);
-        WayBack::prepare_guard(&mut client, guard, &|| switch.caller.check()).map_err(|error| match error {
-            MigrateError::Interrupted => error,
-            error => MigrateError::failed(format!(
-                "the way back does not work: {error}; --way-back none cuts over without one"
-            )),
-        })
+        // The streams show any write from here on. A scanned source's show only in the comparison after its last pass.
+        if matches!(self.activity, Activity::Streams(_)) {
+            prepare_guard(switch, plan, &|| switch.caller.check())?;
+        }
+        Ok(())
     }
 
     /// Checks that the source reaches the listener, and has the commands of the way back.
@@ -340,7 +329,7 @@ impl Runner {
         &self,
         scanner: &Scanner,
         switch: &Switch<'_>,
-        freeze: &SourceFreeze,
+        plan: &CutoverPlan,
         deadline: Instant,
     ) -> Result<()> {
         let _held = scanner.hold();
@@ -352,7 +341,8 @@ impl Runner {
         if scanner.pass(&progress, &check)? > 0 {
             return Err(still_written());
         }
-        if matches!(freeze, SourceFreeze::Operator) {
+        prepare_guard(switch, plan, &check)?;
+        if matches!(plan.freeze, SourceFreeze::Operator) {
             // Two readings of a small source may both fall between two writes.
             std::thread::sleep(QUIET_TIME);
             let report =
@@ -367,6 +357,20 @@ impl Runner {
         }
         Ok(())
     }
+}
+
+/// Stores the digests of the source's keys if its way back needs them. The caller must then show that no client has written.
+fn prepare_guard(switch: &Switch<'_>, plan: &CutoverPlan, check: &dyn Fn() -> Result<()>) -> Result<()> {
+    if plan.way_back != WayBackKind::Client || !matches!(plan.freeze, SourceFreeze::Operator) {
+        return Ok(());
+    }
+    let mut client = switch.source.only_master()?.client()?;
+    WayBack::prepare_guard(&mut client, guard_of(plan, &switch.source), check).map_err(|error| match error {
+        MigrateError::Interrupted => error,
+        error => MigrateError::failed(format!(
+            "the way back does not work: {error}; --way-back none cuts over without one"
+        )),
+    })
 }
 
 /// The activity that a cutover brings to its end.

@@ -14,7 +14,7 @@ use crate::{
     source::info_number,
     way_back::{
         WayBack,
-        bookkeeping::{are_stale, set_stale, stale_keys},
+        bookkeeping::{set_stale, stale_keys},
     },
     written::WrittenKeys,
 };
@@ -110,8 +110,11 @@ impl Repair<'_> {
     ) -> Result<(Vec<Vec<u8>>, Vec<Differing>)> {
         let can_copy = self.can_copy && db < sides.db_count && !differing.is_empty();
         let names: Vec<&[u8]> = differing.iter().map(|(pair, _)| &pair.name[..]).collect();
-        let stale =
-            if can_copy { are_stale(&mut sides.source, db, &names)? } else { vec![false; names.len()] };
+        let stale = if can_copy {
+            self.way.are_only_stale(&mut sides.source, db, &names)?
+        } else {
+            vec![false; names.len()]
+        };
         let bytes = differing.iter().map(|(pair, _)| pair.bytes() as u64).sum();
         let policy = if can_copy && self.consent != Consent::Stale {
             policy_if_full(&mut sides.source, bytes)?

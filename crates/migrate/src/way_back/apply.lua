@@ -41,12 +41,22 @@ if guard == 'digests' then
   for at = 3, count + 2 do digests_of[KEYS[at]] = KEYS[at + count] end
 end
 
+-- The sizes of the keys that this call may still read. Without a limit, the lag would never get short enough for a rollback.
+local budget = 50000
+
+local function verdict_of(key)
+  local size = select(4, measure(key)) or 0
+  if size <= SIZE_MAX and size > math.max(budget, SMALL_SIZE) then return 'unknown' end
+  if size <= SIZE_MAX then budget = budget - size end
+  return check_digest(key, digests_of[key])
+end
+
 -- Whether a command may change these keys. If not, those that no other client has changed become stale.
 local function may_write(keys)
   verdicts[selected] = verdicts[selected] or {}
   local known, are_same = verdicts[selected], true
   for _, key in ipairs(keys) do
-    known[key] = known[key] or check_digest(key, digests_of[key])
+    known[key] = known[key] or verdict_of(key)
     are_same = are_same and known[key] == 'same'
   end
   for _, key in ipairs(are_same and {} or keys) do

@@ -90,7 +90,7 @@ fn on_sets(server: &mut ServerClient, db: u64, command: &[u8], names: &[&[u8]]) 
 }
 
 /// Whether each key is stale.
-pub(crate) fn are_stale(server: &mut ServerClient, db: u64, names: &[&[u8]]) -> Result<Vec<bool>> {
+pub(super) fn are_stale(server: &mut ServerClient, db: u64, names: &[&[u8]]) -> Result<Vec<bool>> {
     Ok(on_sets(server, db, b"SISMEMBER", names)?.iter().map(|reply| *reply == Value::Integer(1)).collect())
 }
 

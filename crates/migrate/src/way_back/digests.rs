@@ -20,23 +20,24 @@ use super::{
 };
 use crate::{compare::PAGE_KEYS, error::MigrateError};
 
-/// ARGV[2] says whether to store the digests, or to delete the keys that have theirs still. KEYS has the set of stale keys, and
-/// then each key followed by its hash. Returns the keys that have changed.
+/// `ARGV[2]` says whether to store the digests, to check them, or to delete the keys that have theirs still. KEYS has the set of
+/// stale keys, and then each key followed by its hash. Returns the keys that have changed.
 const SCRIPT: &str = concat!(
     include_str!("digest.lua"),
-    "local changed = {}
+    "local changed, action = {}, ARGV[2]
     for at = 2, #KEYS, 2 do
       local key, digests = KEYS[at], KEYS[at + 1]
-      local verdict = ARGV[2] == 'delete' and check_digest(key, digests)
-      if verdict == 'same' then redis.call('DEL', key) end
-      if verdict == 'changed' then changed[#changed + 1] = key
-      elseif verdict == 'unknown' then redis.call('SADD', KEYS[1], key)
-      else store_digest(key, digests) end
+      local verdict = action ~= 'store' and check_digest(key, digests)
+      local deletes = action == 'delete' and verdict == 'same'
+      if deletes then redis.call('DEL', key) end
+      if deletes or action == 'store' then store_digest(key, digests) end
+      if action == 'delete' and verdict == 'unknown' then redis.call('SADD', KEYS[1], key) end
+      if verdict == 'changed' then changed[#changed + 1] = key end
     end
     return changed"
 );
 /// A call has at most this many keys, and ends with the one that reaches this many bytes of names.
-const CALL_KEYS: usize = 100;
+const CALL_KEYS: usize = 32;
 const CALL_BYTES: usize = 64 << 10;
 
 /// The first argument of a script that begins with `digest.lua`.
@@ -62,6 +63,16 @@ impl DigestScript {
         names: &[&[u8]],
     ) -> Result<(), WayBackError> {
         self.run(server, db, b"store", names).map(drop)
+    }
+
+    /// Returns the keys that another client has changed.
+    pub(super) fn check(
+        &self,
+        server: &mut ServerClient,
+        db: u64,
+        names: &[&[u8]],
+    ) -> Result<Vec<Vec<u8>>, WayBackError> {
+        self.run(server, db, b"check", names)
     }
 
     /// Deletes keys, except those that another client has changed, which it returns.

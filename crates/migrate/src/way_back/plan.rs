@@ -42,8 +42,6 @@ pub(super) struct Change {
     pub(super) db: u64,
     /// Its key, and the new name in a RENAME.
     pub(super) keys: Words,
-    /// The place of the key in each of `commands`; 0 if there is none.
-    place: usize,
     /// The commands that stand for it, each with whether its key must exist.
     pub(super) commands: Vec<(bool, Words)>,
 }
@@ -84,9 +82,10 @@ impl Call {
     /// The script's arguments after the first four.
     pub(super) fn args(&self) -> Words {
         let mut args = Words::new();
-        for Change { offset, db, place, commands, .. } in &self.changes {
+        for Change { offset, db, commands, .. } in &self.changes {
             for (must_exist, words) in commands {
-                let numbers = [*offset, *db, *place as u64, u64::from(*must_exist), words.len() as u64];
+                let numbers =
+                    [*offset, *db, key_place(&words[0]) as u64, u64::from(*must_exist), words.len() as u64];
                 args.extend(numbers.map(|number| Bytes::from(number.to_string())));
                 args.extend(words.iter().cloned());
             }
@@ -107,7 +106,6 @@ impl Call {
                 .into_iter()
                 .map(|key| key.slice(..key.len().min(MARKED_BYTES_MAX)));
             change.commands = keys.map(|key| (false, vec![Bytes::new(), key])).collect();
-            change.place = 1;
         }
         vec![Call { is_mark: true, ..Call::of(self.changes) }]
     }
@@ -160,6 +158,15 @@ pub(super) fn plan(
     Ok(planner.steps)
 }
 
+/// The place of the key among the words of a command; 0 if it has none.
+fn key_place(name: &[u8]) -> usize {
+    match name {
+        b"FUNCTION" | b"FLUSHALL" | b"FLUSHDB" | b"SWAPDB" => 0,
+        b"XGROUP" => 2,
+        _ => 1,
+    }
+}
+
 fn next_command(bytes: &Bytes) -> Option<(Words, usize)> {
     let (Value::Array(values), length) = decode(bytes).ok()?? else { return None };
     let words = values.into_iter().map(|value| if let Value::Bulk(word) = value { Some(word) } else { None });
@@ -177,11 +184,7 @@ struct Planner {
 impl Planner {
     fn add(&mut self, words: Words, offset: u64, created: Option<&Bytes>) -> Result<(), WayBackError> {
         let name = words[0].clone();
-        let place = match &name[..] {
-            b"FUNCTION" | b"FLUSHALL" | b"FLUSHDB" | b"SWAPDB" => 0,
-            b"XGROUP" => 2,
-            _ => 1,
-        };
+        let place = key_place(&name);
         if name == "FUNCTION" || place == 0 && self.server.is_cluster {
             match self.steps.last_mut() {
                 Some((Step::Everywhere(commands), end)) => {
@@ -201,7 +204,7 @@ impl Planner {
         let commands = commands.into_iter().map(|words| adapted(words, self.server)).flat_map(split);
         let commands =
             commands.enumerate().map(|(number, words)| (!is_whole && (number > 0 || !is_created), words));
-        let change = Change { offset, db: self.db, keys, place, commands: commands.collect() };
+        let change = Change { offset, db: self.db, keys, commands: commands.collect() };
         let call = self.call(slot, offset);
         call.commands += change.commands.len();
         call.bytes += change.bytes();

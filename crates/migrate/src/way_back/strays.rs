@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     SourceGuard, WayBack, WayBackError,
-    bookkeeping::{marker_key, slot_for},
+    bookkeeping::{are_stale, marker_key, slot_for},
     digests::{DigestScript, store_all},
     spool_error,
 };
@@ -218,6 +218,27 @@ impl WayBack {
         let (outcome, own) = server.counting(Box::new(is_write), write);
         let accepted = self.compare_balances(&mut watch, server, own);
         outcome.and_then(|value| Ok(accepted.map(|()| value)?))
+    }
+
+    /// Whether each key is stale, and not known to have a write of another client.
+    pub(crate) fn are_only_stale(
+        &self,
+        server: &mut ServerClient,
+        db: u64,
+        names: &[&[u8]],
+    ) -> Result<Vec<bool>, MigrateError> {
+        let marks = are_stale(server, db, names)?;
+        let stale: Vec<&[u8]> =
+            names.iter().zip(&marks).filter(|(_, is_stale)| **is_stale).map(|(name, _)| *name).collect();
+        if stale.is_empty() || self.0.strays.lock().guard() != SourceGuard::Digests {
+            return Ok(marks);
+        }
+        let changed = DigestScript::load(server)?.check(server, db, &stale)?;
+        Ok(names
+            .iter()
+            .zip(marks)
+            .map(|(name, is_stale)| is_stale && !changed.iter().any(|one| one == name))
+            .collect())
     }
 
     /// As [`WayBack::write_directly`], for a `write` that replaces or deletes these keys.

@@ -12,7 +12,7 @@ pub(super) const HIDES_COUNTS: [&str; 3] = ["--rename-command", "SUBSTR", ""];
 const CUTOVER: &str = "cutover shop --writers-stopped --way-back client --max-pause 1m";
 
 /// For each key: its first value, the write of a client at the source, a later write on meridian, and a read that tells them apart.
-const CONFLICTS: [[&str; 4]; 11] = [
+const CONFLICTS: [[&str; 4]; 12] = [
     ["SET text 1", "SET text 2", "SET text 3", "GET text"],
     ["PING", "SET new 2", "SET new 3", "GET new"],
     ["SET deleted 1", "DEL deleted", "SET deleted 3", "GET deleted"],
@@ -27,6 +27,7 @@ const CONFLICTS: [[&str; 4]; 11] = [
         "XGROUP SETID log g 3-0",
         "XINFO GROUPS log",
     ],
+    ["XADD ids 1-1 f v", "XSETID ids 9-9", "DEL ids", "EXISTS ids"],
     ["MSET from 1 to 1", "SET to 2", "RENAME from to", "GET to"],
     ["SET {x}moved 1", "SET {x}moved 2", "RENAME {x}moved {x}other", "GET {x}moved"],
 ];
@@ -80,7 +81,8 @@ fn the_writes_of_a_client_survive_later_writes_and_a_flush_until_a_rollback_name
             migration.await_status(1, "another client has written to the source")?;
 
             let said = migration.expect("rollback shop", 1, "nothing was changed")?;
-            for key in ["text", "new", "lease", "list", "hash", "set", "zset", "log", "to", "{x}moved"] {
+            for key in ["text", "new", "lease", "list", "hash", "set", "zset", "log", "ids", "to", "{x}moved"]
+            {
                 ensure!(
                     said.contains(&format!("would be replaced at the source: \"{key}\"")),
                     "{key}: {said}"
@@ -103,7 +105,7 @@ fn expiry_reads_and_large_keys_are_no_writes_of_a_client_and_resync_accepts_one(
     let Some(program) = RedisServer::programs().into_iter().nth(1) else { return Ok(()) };
     let Some((server, mut source)) = old_server(&program, &HIDES_COUNTS)? else { return Ok(()) };
     contents::fill(&mut source, "")?;
-    source.call(&["EVAL", "for n = 0, 100000 do redis.call('RPUSH', 'large', n) end", "0"])?;
+    source.call(&["EVAL", "for n = 0, 10000 do redis.call('RPUSH', 'large', n) end", "0"])?;
     Setup::new(1).run(|cluster| {
         let mut migration = Migration::new(cluster, 0, &format!("redis://{}", server.address()), &[])?;
         migration.restart()?;
@@ -126,6 +128,8 @@ fn expiry_reads_and_large_keys_are_no_writes_of_a_client_and_resync_accepts_one(
             "HSET h c 3",
             "SET lease 2",
             "LPOP large",
+            "XGROUP CREATE log g 0 MKSTREAM",
+            "COPY log copy",
             "SWAPDB 0 4",
             "SET k 7",
             "SWAPDB 0 4",
@@ -137,6 +141,11 @@ fn expiry_reads_and_large_keys_are_no_writes_of_a_client_and_resync_accepts_one(
         ensure!(call(&mut source, "GET lease")?.as_str() == Some("2"));
         migration.await_status(0, "cut-over")?;
 
+        ensure!(call(&mut source, "XINFO GROUPS copy")?.as_array().is_some_and(|groups| groups.len() == 1));
+
+        // The key is stale, but that is no consent to replace a client's write.
+        call(&mut source, "RPUSH large stray")?;
+        migration.expect("rollback shop", 1, "would be replaced at the source: \"large\"")?;
         call(&mut source, "SET k stray")?;
         call(&mut shop, "INCR k")?;
         migration.await_status(1, "another client has written to the source")?;
@@ -175,4 +184,34 @@ fn a_cutover_that_cannot_store_the_digests_fails_and_leaves_none() -> Result<()>
         Ok(())
     });
     Ok(())
+}
+
+#[test]
+fn digests_tell_values_apart_in_a_lua_without_sha1() -> Result<()> {
+    let Some((_server, mut source)) = old_server("redis-server", &[])? else { return Ok(()) };
+    let library = include_str!("../../../../../crates/migrate/src/way_back/digest.lua");
+    ensure!(library.contains("if redis.sha1hex then"));
+    let library = library.replace("if redis.sha1hex then", "if false then");
+    let mut run = |line: &str, action: &str| {
+        call(&mut source, line)?;
+        anyhow::Ok(source.call(&[
+            "EVAL",
+            &format!("{library} return {action}(KEYS[1], 'digests')"),
+            "1",
+            key_of(line),
+            "0",
+        ])?)
+    };
+    for [first, stray, ..] in
+        CONFLICTS.into_iter().filter(|[first, stray, ..]| key_of(first) == key_of(stray))
+    {
+        run(first, "store_digest")?;
+        ensure!(run(&format!("TYPE {}", key_of(first)), "check_digest")?.as_str() == Some("same"), "{first}");
+        ensure!(run(stray, "check_digest")?.as_str() == Some("changed"), "{stray}");
+    }
+    Ok(())
+}
+
+fn key_of(line: &str) -> &str {
+    line.split(' ').nth(if line.starts_with("XGROUP") { 2 } else { 1 }).unwrap_or_default()
 }
