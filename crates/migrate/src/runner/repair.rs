@@ -58,7 +58,8 @@ impl Repair<'_> {
         (self.reporter)(MigrateEvent::Note(line));
     }
 
-    /// As [`Repair::copy`], while the database takes writes. With [`Consent::All`], the `changing` keys become stale.
+    /// As [`Repair::copy`], while the database takes writes. The `changing` keys become stale if they may lack
+    /// writes and may be replaced, so that the pause of a rollback compares them.
     pub(super) fn resolve(
         &mut self,
         sides: &mut Sides,
@@ -67,7 +68,9 @@ impl Repair<'_> {
         changing: &[Vec<u8>],
     ) -> Result<Vec<Differing>> {
         let (mut copied, left) = self.copy(sides, db, differing)?;
-        if self.consent == Consent::All && db < sides.db_count {
+        let may_lack_writes =
+            self.consent == Consent::All || self.consent == Consent::Named && self.way.has_changed_keys();
+        if may_lack_writes && db < sides.db_count {
             copied.extend_from_slice(changing);
         }
         self.mark_written(sides, db, &copied.iter().map(Vec::as_slice).collect::<Vec<_>>())?;

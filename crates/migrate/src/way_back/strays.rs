@@ -179,6 +179,11 @@ impl WayBack {
         store_all(server, check)
     }
 
+    /// Whether the way back has left out the writes to a key that another client has changed.
+    pub(crate) fn has_changed_keys(&self) -> bool {
+        self.0.progress.borrow().has_changed_keys
+    }
+
     /// Notes that the way back has left a key as it is, because it does not have its digest.
     pub(super) fn note_changed(&self, db: u64, name: &[u8]) -> Result<(), WayBackError> {
         self.note_loss("changed", || {
