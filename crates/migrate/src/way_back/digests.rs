@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use meridian_client::{RoutedRequest, ServerClient, bytes_of};
 use meridian_resp::Value;
-use meridian_rt::clock::wall_micros;
+use meridian_rt::clock::wall_ms;
 use meridian_topology::Slot;
 use meridian_transfer::server::{PageScan, contents};
 
@@ -42,7 +42,7 @@ const CALL_BYTES: usize = 64 << 10;
 
 /// The first argument of a script that begins with `digest.lua`.
 pub(super) fn time_argument() -> String {
-    (wall_micros() / 1000).to_string()
+    wall_ms().to_string()
 }
 
 /// The script for keys that the way back changes past its own.
