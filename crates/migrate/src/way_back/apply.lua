@@ -10,7 +10,8 @@
 -- The further KEYS are those of the commands. With the guard 'digests', the hash with the digest of each follows them all.
 --
 -- The reply: whether KEYS[1] was behind, the offset of the command that has ended the script, the name and the error of the
--- last command that has failed, and the database and the name of the last key that another client has changed.
+-- last command that has failed, the database and the name of the last key that another client has changed, and whether a key
+-- could not be checked.
 local marker, stale, id, guard = KEYS[1], KEYS[2], ARGV[2], ARGV[4]
 
 -- Takes the reply to a write. Each that has succeeded is followed by one SUBSTR: see strays.rs.
@@ -35,7 +36,7 @@ local function use(number)
   end
 end
 
-local digests_of, verdicts, changed = {}, {}, {}
+local digests_of, verdicts, changed, has_unchecked = {}, {}, {}, false
 if guard == 'digests' then
   local count = (#KEYS - 2) / 2
   for at = 3, count + 2 do digests_of[KEYS[at]] = KEYS[at + count] end
@@ -61,6 +62,7 @@ local function may_write(keys)
   end
   for _, key in ipairs(are_same and {} or keys) do
     if known[key] == 'changed' then changed = { selected, key } else redis.call('SADD', stale, key) end
+    has_unchecked = has_unchecked or known[key] == 'unknown'
   end
   return are_same
 end
@@ -129,4 +131,4 @@ end
 store_digests()
 use('0')
 tally(redis.call('SET', marker, id .. ' ' .. done))
-return { is_behind and 1 or 0, ended, failed, reason, changed }
+return { is_behind and 1 or 0, ended, failed, reason, changed, has_unchecked and 1 or 0 }

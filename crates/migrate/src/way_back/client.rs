@@ -33,6 +33,9 @@ const LARGE_BYTES: usize = 1 << 20;
 /// An idle writer looks this often for the writes of other clients.
 const STRAY_INTERVAL: Duration = Duration::from_secs(2);
 
+const UNCHECKED: &str = "the source does not get the writes to keys whose digests cannot be checked, such as large ones, \
+    so a rollback will copy them; `meridian migrate compare` names them";
+
 /// The numbered database and the name of a key that does not have its digest.
 type ChangedKey = Option<(u64, Vec<u8>)>;
 
@@ -244,7 +247,12 @@ impl Writer<'_> {
             };
             for ((slot, mut call), reply) in round.into_iter().zip(replies) {
                 let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-                if let Some([is_behind, ended, failed, reason, changed]) = reply.value.as_array() {
+                if let Some([is_behind, ended, failed, reason, changed, has_unchecked]) =
+                    reply.value.as_array()
+                {
+                    if *has_unchecked == Value::Integer(1) {
+                        self.way.note_once("unchecked", || UNCHECKED.to_owned());
+                    }
                     if let Some([db, name]) = changed.as_array() {
                         self.way.note_changed(
                             text(db).parse().unwrap_or(0),
