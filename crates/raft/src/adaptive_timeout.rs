@@ -6,7 +6,7 @@
 //! long as was requested.
 
 use std::{
-    sync::atomic::{AtomicU64, Ordering},
+    sync::atomic::{AtomicBool, AtomicU64, Ordering},
     time::Duration,
 };
 
@@ -23,6 +23,10 @@ const ROUND_TRIP_CHANGE_MIN: Duration = Duration::from_millis(10);
 pub(crate) struct AdaptiveTimeouts {
     /// The round-trip time from which the timeouts are derived, in microseconds.
     round_trip: AtomicU64,
+    /// The configured lower bound of the measurements.
+    round_trip_min: Duration,
+    /// Whether the round-trip time comes from a measurement, of this replica or of a leader.
+    is_measured: AtomicBool,
     /// Decides which followers may get entries late.
     pub(crate) deferral: DeferredReplication,
     /// Holds back the notification of the leader's own log sync.
@@ -37,6 +41,8 @@ impl AdaptiveTimeouts {
     pub(crate) fn new(timing: Timing, deferral: DeferredReplication) -> AdaptiveTimeouts {
         let timeouts = AdaptiveTimeouts {
             round_trip: AtomicU64::new(0),
+            round_trip_min: timing.round_trip_min(),
+            is_measured: AtomicBool::new(false),
             deferral,
             leader_sync: LeaderSyncNotifier::default(),
             pending_syncs: PendingSyncs::default(),
@@ -56,17 +62,35 @@ impl AdaptiveTimeouts {
         self.round_trip.store(micros, Ordering::Relaxed);
     }
 
+    /// The timeout of a pre-vote. Before the first measurement, the voters may be at any distance.
+    pub(crate) fn pre_vote_timeout(&self) -> Duration {
+        let margin =
+            if self.is_measured.load(Ordering::Relaxed) { Duration::ZERO } else { Timing::ROUND_TRIP_MAX };
+        self.timing().election_min + margin
+    }
+
+    /// On a candidate: records that a majority has granted its pre-vote after `took`. Only a time beyond the usual timeout
+    /// counts, because it may include a handshake.
+    pub(crate) fn granted_after(&self, took: Duration) {
+        if took > self.timing().election_min && !self.is_measured.load(Ordering::Relaxed) {
+            self.measured(took);
+        }
+    }
+
     /// On the leader: records the round-trip time to the nearest majority.
     pub(crate) fn measured(&self, round_trip: Duration) {
+        self.is_measured.store(true, Ordering::Relaxed);
+        let round_trip = round_trip.max(self.round_trip_min);
         let now = self.timing().round_trip();
-        if round_trip.abs_diff(now) > ROUND_TRIP_CHANGE_MIN.max(now / 4) {
+        if now < self.round_trip_min || round_trip.abs_diff(now) > ROUND_TRIP_CHANGE_MIN.max(now / 4) {
             tracing::debug!(?now, ?round_trip, "the round-trip time has changed");
-            self.set(if round_trip < ROUND_TRIP_CHANGE_MIN { Duration::ZERO } else { round_trip });
+            self.set(if round_trip < ROUND_TRIP_CHANGE_MIN { self.round_trip_min } else { round_trip });
         }
     }
 
     /// On a follower: derives the timeouts from the lease that the leader requests.
     pub(crate) fn follow(&self, lease: Duration) {
+        self.is_measured.store(true, Ordering::Relaxed);
         self.set(Timing::of_lease(lease).round_trip());
     }
 }
@@ -93,6 +117,27 @@ mod tests {
             assert_eq!(leader.timing(), Timing::for_round_trip(MS(round_trip)));
             assert_eq!(follower.timing(), leader.timing());
         }
+    }
+
+    #[test]
+    fn a_configured_round_trip_is_never_undercut() {
+        let timeouts = timeouts(Timing::at_least(MS(80)));
+        timeouts.follow(MS(Timing::for_round_trip(MS(70)).lease_ms()));
+        for (measured, used) in [(1, 80), (200, 200), (30, 80)] {
+            timeouts.measured(MS(measured));
+            assert_eq!(timeouts.timing().round_trip(), MS(used));
+        }
+    }
+
+    #[test]
+    fn only_the_first_pre_vote_waits_for_any_distance() {
+        let timeouts = timeouts(Timing::default());
+        timeouts.granted_after(MS(300));
+        assert_eq!((timeouts.timing(), timeouts.pre_vote_timeout()), (Timing::default(), MS(850)));
+        timeouts.granted_after(MS(400));
+        assert_eq!(timeouts.timing().round_trip(), MS(400));
+        timeouts.measured(MS(1));
+        assert_eq!(timeouts.pre_vote_timeout(), Timing::default().election_min);
     }
 
     #[test]

@@ -15,6 +15,7 @@ use std::{
 };
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
+use meridian_rt::clock::Instant;
 use parking_lot::Mutex;
 
 use crate::{
@@ -65,7 +66,8 @@ async fn ask(replica: &RaftReplica) {
     });
     let last = replica.progress.last_logged();
     let question = VoteRequest::new(Vote::new(own.leader_id.term + 1, replica.node.0), last);
-    let wait = replica.timeouts.timing().election_min;
+    let asked = Instant::now();
+    let wait = replica.timeouts.pre_vote_timeout();
     let voters: BTreeSet<u64> = voter_sets.iter().flatten().copied().collect();
     let mut answers: FuturesUnordered<_> = voters
         .iter()
@@ -87,6 +89,7 @@ async fn ask(replica: &RaftReplica) {
         };
         note(voter, answer, &own, &mut granted, &mut newer);
     }
+    replica.timeouts.granted_after(asked.elapsed());
     replica.wait_out_lease(Duration::ZERO).await;
     let has_voted_since = synced_term(replica).await.is_none_or(|term| term > own.leader_id.term);
     if has_voted_since || replica.pre_vote.yields(question.vote.leader_id.term) {

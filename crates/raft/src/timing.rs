@@ -16,6 +16,8 @@ pub struct Timing {
     pub stagger: Duration,
     /// A stream between two nodes is dropped if its messages stay unconfirmed for this long.
     pub receipt: Duration,
+    /// Whether a leader keeps these timeouts even if it measures a shorter round trip.
+    is_minimum: bool,
 }
 
 impl Default for Timing {
@@ -27,6 +29,7 @@ impl Default for Timing {
             election_max: Duration::from_millis(400),
             stagger: Duration::from_millis(40),
             receipt: Duration::from_millis(1000),
+            is_minimum: false,
         }
     }
 }
@@ -47,7 +50,18 @@ impl Timing {
             election_max: local.election_max + round_trip * 2,
             stagger: local.stagger + round_trip * 2,
             receipt: local.receipt + round_trip * 4,
+            is_minimum: false,
         }
+    }
+
+    /// Like [`Timing::for_round_trip`], for a time that an operator has set: measurements can only lengthen it.
+    pub fn at_least(round_trip: Duration) -> Self {
+        Timing { is_minimum: true, ..Timing::for_round_trip(round_trip) }
+    }
+
+    /// The shortest round-trip time that a leader assumes.
+    pub(crate) fn round_trip_min(&self) -> Duration {
+        if self.is_minimum { self.round_trip().min(Timing::ROUND_TRIP_MAX) } else { Duration::ZERO }
     }
 
     /// The round-trip time that was passed to [`Timing::for_round_trip`].

@@ -175,7 +175,7 @@ async fn run_node(
             .filter(|peer| **peer != address && **peer != config.listen)
             .cloned()
             .collect(),
-        timing: Timing::for_round_trip(config.round_trip.0),
+        timing: Timing::at_least(config.round_trip.0),
         dialer: tls.dialer.clone(),
         client_tls: tls.clients.clone(),
         secrets: Secrets::new(&cluster_secrets(&config.cluster_secret), config.cluster_secret_optional),
