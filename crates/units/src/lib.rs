@@ -45,8 +45,16 @@ const SIZES: [UnitNames; 4] = [
     (&["MB", "MiB", "Mi"], 1 << 20),
     (&["GB", "GiB", "Gi"], 1 << 30),
 ];
-/// Decimal units, which are accepted as input but never printed.
-const DECIMAL_SIZES: [UnitNames; 3] = [(&["k"], 1000), (&["m"], 1_000_000), (&["g"], 1_000_000_000)];
+/// The decimal and the very large units, which are accepted as input but never printed.
+const OTHER_SIZES: [UnitNames; 7] = [
+    (&["k"], 1000),
+    (&["m"], 1_000_000),
+    (&["g"], 1_000_000_000),
+    (&["t"], 1_000_000_000_000),
+    (&["p"], 1_000_000_000_000_000),
+    (&["TB", "TiB", "Ti"], 1 << 40),
+    (&["PB", "PiB", "Pi"], 1 << 50),
+];
 
 /// Parses a sequence of numbers with units, such as `1h30m`, and returns their sum in the base unit. Zero needs no
 /// unit.
@@ -129,7 +137,7 @@ impl FromStr for ByteSize {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let text = text.trim();
-        match parse(text, &[&SIZES[..], &DECIMAL_SIZES].concat()) {
+        match parse(text, &[&SIZES[..], &OTHER_SIZES].concat()) {
             Some(bytes) => Ok(ByteSize(bytes)),
             None if lacks_unit(text) => {
                 Err(format!("the unit is missing, write \"{text}MB\", or \"{text}B\" for bytes"))
@@ -277,6 +285,19 @@ mod tests {
         }
         assert!("10".parse::<DurationSetting>().unwrap_err().contains("\"10s\""));
         assert!("64".parse::<ByteSize>().unwrap_err().contains("\"64MB\""));
+    }
+
+    #[test]
+    fn sizes_mean_the_same_as_in_the_console() {
+        for (text, bytes) in [
+            ("512M", 512_000_000),
+            ("512Mi", 512 << 20),
+            ("1.5 GB", 3 << 29),
+            ("3 TB", 3 << 40),
+            ("1t", 10_u64.pow(12)),
+        ] {
+            assert_eq!(text.parse(), Ok(ByteSize(bytes)), "{text}");
+        }
     }
 
     #[test]
