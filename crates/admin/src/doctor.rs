@@ -15,6 +15,7 @@ mod logins;
 mod machines;
 mod placement;
 mod production;
+mod secrets;
 mod service;
 #[cfg(test)]
 mod tests;
@@ -37,6 +38,7 @@ use crate::{
 pub use checks::check_names;
 pub use diagnosis::{Diagnosis, HealthCheck};
 pub use finding::{DatabaseHealth, DatabaseVerdict, Finding, FindingReport, Severity};
+pub use secrets::{EXAMPLE_PASSWORD, EXAMPLE_SECRET};
 pub use tracker::FindingTracker;
 
 /// The checks look at the last minute, in steps of this length.
@@ -84,7 +86,7 @@ impl<'p> Evidence<'p> {
 
     /// The findings of the checks of [`CheckScope::Health`]. `usage` is `None` if no database has a budget.
     fn problems(&self, usage: Option<Result<UsageReport, AdminError>>) -> Vec<Finding> {
-        let checks = [faults::check, cluster::check, backups::check, machines::check];
+        let checks = [faults::check, cluster::check, backups::check, machines::check, secrets::check];
         let of_cluster = checks.into_iter().flat_map(|check| check(self));
         of_cluster.chain(logins::check(self)).chain(databases::check(self, usage)).collect()
     }

@@ -15,6 +15,7 @@ use meridian_proto::{
     meta::UnrecordedFindings,
 };
 use meridian_router::local::Replicas;
+use meridian_rt::{clock::Instant, machine};
 use meridian_topology::NodeId;
 use parking_lot::Mutex;
 
@@ -23,6 +24,9 @@ use big_keys::BigKeys;
 use history::ActivityHistory;
 pub(crate) use sampler::run;
 use slow_log::ClusterSlowLog;
+
+/// A node counts as monitored for this long after its metrics were read.
+const MONITORED_AGE_MAX: std::time::Duration = std::time::Duration::from_secs(600);
 
 /// The activity that a node keeps.
 #[derive(Debug, Default)]
@@ -33,6 +37,8 @@ pub(crate) struct NodeActivity {
     executions: Mutex<ClusterSlowLog>,
     big_keys: Mutex<BigKeys>,
     has_webhook: AtomicBool,
+    /// When the metrics were last scraped or pushed.
+    monitored_at: Mutex<Option<Instant>>,
     unrecorded: Mutex<Option<UnrecordedFindings>>,
 }
 
@@ -63,6 +69,11 @@ impl Shards {
         self.activity().has_webhook.store(true, Ordering::Relaxed);
     }
 
+    /// Tells the callers of `Inspect` that the metrics have just been scraped or pushed.
+    pub fn announce_monitoring(&self) {
+        *self.activity().monitored_at.lock() = Some(Instant::now());
+    }
+
     pub(crate) fn has_webhook(&self) -> bool {
         self.activity().has_webhook.load(Ordering::Relaxed)
     }
@@ -91,7 +102,9 @@ impl Shards {
             is_redacted: !shows_keys,
             data_bytes: self.data_bytes(),
             memory_limit_bytes: self.memory_limit(),
+            machine_memory_bytes: machine::memory_bytes(),
             has_webhook: self.has_webhook(),
+            is_monitored: activity.monitored_at.lock().is_some_and(|at| at.elapsed() < MONITORED_AGE_MAX),
             has_maxmemory: evicts_any_key.is_some(),
             evicts_any_key: evicts_any_key == Some(true),
             ..InspectResponse::default()

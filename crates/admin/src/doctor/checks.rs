@@ -34,6 +34,8 @@ const CHECKS: &[(&str, &str)] = &[
     ("old_backup", "{} has no recent backup"),
     ("open_admin_port", "other machines can administer {} without a credential"),
     ("open_client_port", "clients of the {} need no password"),
+    ("example_secret", "the {} is the example from the manual"),
+    ("comment_secret", "a comment in the file of the {} is a secret"),
     ("expiring_certificate", "a certificate of {} expires"),
     ("failed_logins", "logins to the {} fail"),
     ("connection_churn", "clients of {} do not reuse connections"),

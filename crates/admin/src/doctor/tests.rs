@@ -75,9 +75,15 @@ impl Reports {
     }
 
     fn findings_with(&self, change: impl FnOnce(&mut ClusterStatus)) -> Vec<String> {
-        let Reports { poll, shop } = self;
-        let mut status = poll.status();
+        let mut status = self.poll.status();
         change(&mut status);
+        let evidence = self.evidence(status);
+        let report = Diagnosis::new(&evidence, evidence.problems(None)).report(None, false);
+        report.findings.iter().map(|finding| format!("{}: {}", finding.severity, finding.title)).collect()
+    }
+
+    fn evidence(&self, status: ClusterStatus) -> Evidence<'_> {
+        let Reports { poll, shop } = self;
         let step = Sample { span_ms: STEP_MS, databases: vec![shop.clone()], ..Sample::default() };
         let recent = Inspection {
             map: Arc::new(poll.map.clone()),
@@ -86,9 +92,7 @@ impl Reports {
             missing: [].into(),
             sources: [(1, (Source::default(), [(NOW_MS - STEP_MS, step)].into()))].into(),
         };
-        let evidence = Evidence::new(poll, status, recent);
-        let report = Diagnosis::new(&evidence, evidence.problems(None)).report(None, false);
-        report.findings.iter().map(|finding| format!("{}: {}", finding.severity, finding.title)).collect()
+        Evidence::new(poll, status, recent)
     }
 }
 
@@ -207,4 +211,32 @@ fn failing_backups_stay_one_finding_while_they_grow_old() {
     assert_eq!(findings(&[TooOld, Failed, ArchiveLags]), ["critical: backups fail"]);
     assert_eq!(findings(&[TestFailed])[0], "critical: backups fail: database shop");
     assert_eq!(findings(&[ArchiveLags])[1], "warning: database blog has no recent backup");
+}
+
+#[test]
+fn the_production_checklist_finds_machines_that_do_not_fit_together() {
+    let warnings = |reports: &Reports, maxmemory_gb: u64| {
+        let mut evidence = reports.evidence(reports.poll.status());
+        for (node, answer) in &mut evidence.recent.answers {
+            answer.machine_memory_bytes = (6 * node.0) << 30;
+            (answer.has_maxmemory, answer.memory_limit_bytes) = (true, maxmemory_gb << 30);
+        }
+        let found = production::check(&evidence, false).into_iter().filter(Finding::is_problem);
+        found.map(|finding| finding.subject).collect::<Vec<_>>()
+    };
+    let mut reports = Reports::new();
+    assert_eq!(warnings(&reports, 4), ["zones", "TLS between nodes", "endpoints", "backups"]);
+    for (id, node) in &mut reports.poll.map.nodes {
+        node.zone = meridian_topology::Zone(id.to_string().as_str().into());
+    }
+    for (node, architecture, version) in [(1, "x86_64", "0.6.0"), (2, "aarch64", "0.6.1")] {
+        reports.node(node).architecture = architecture.to_owned();
+        reports.node(node).version = version.to_owned();
+    }
+    reports.node(3).accepts_plaintext = true;
+    reports.node(3).has_comment_secret = true;
+    assert_eq!(reports.findings(), ["critical: a comment in the file of the cluster secret is a secret"]);
+    let expected =
+        ["memory", "architectures", "versions", "TLS between nodes", "node_tls", "endpoints", "backups"];
+    assert_eq!(warnings(&reports, 5), expected);
 }

@@ -589,6 +589,7 @@ mod tests {
             process,
             commands: vec![RefusedCommand { name: name.into(), count }],
             open: process == 9,
+            ..RefusedCommands::default()
         };
         let status = |refused| Some(StatusResponse { refused, ..StatusResponse::default() });
         let proxy = refused(9, "EVAL", 5);

@@ -24,6 +24,8 @@ pub struct Secrets {
     /// hashes does not leak a secret through timing.
     accepted: Vec<String>,
     is_optional: bool,
+    /// Whether one of them looks like a comment.
+    has_comment: bool,
 }
 
 impl Secrets {
@@ -31,7 +33,8 @@ impl Secrets {
     /// a secret.
     pub fn new(secrets: &[&str], is_optional: bool) -> Secrets {
         let hash = |secret: &&str| sha256(Bearer::header_of_secret(secret).as_bytes());
-        Secrets { accepted: secrets.iter().map(hash).collect(), is_optional }
+        let has_comment = secrets.iter().any(|secret| secret.starts_with('#'));
+        Secrets { accepted: secrets.iter().map(hash).collect(), is_optional, has_comment }
     }
 
     /// The fingerprint published as [`NodeInfo::secret`](meridian_topology::NodeInfo::secret); 0 if the secret is
@@ -43,6 +46,11 @@ impl Secrets {
     /// Whether `secret` is among those that are accepted.
     pub(crate) fn includes(&self, secret: &str) -> bool {
         self.accepted.contains(&sha256(Bearer::header_of_secret(secret).as_bytes()))
+    }
+
+    /// Whether a secret begins with `#`.
+    pub(crate) fn has_comment(&self) -> bool {
+        self.has_comment
     }
 
     /// Whether this process has a secret.

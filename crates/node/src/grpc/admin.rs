@@ -258,7 +258,6 @@ impl AdminService for AdminHandler {
             // Blocks on the replicas, each of which may be applying a long entry.
             None => blocking::offload(move || status::of(&process)).await,
         };
-        status.has_example_secret &= GrpcCaller::of(&request).may_change();
         GrpcCaller::of(&request).redact(status.map.iter_mut().flat_map(|map| &mut map.databases));
         Ok(Response::new(status))
     }

@@ -5,6 +5,7 @@ use std::{
     time::Duration,
 };
 
+use meridian_admin::doctor::EXAMPLE_SECRET;
 use meridian_proto::{
     admin::{ExpiringCertificate, Progress, ReplicaStatus, Role, RoundTrip, StatusResponse},
     convert::bytes_of_u128,
@@ -43,8 +44,6 @@ impl NodeObserver {
 
 /// The maximum number of expiring certificates listed in a status.
 const CERTIFICATES_MAX: usize = 10;
-/// The cluster secret in the examples of the manual.
-const EXAMPLE_SECRET: &str = "change-this-secret";
 
 fn expiring_certificates(process: &NodeProcess) -> Vec<ExpiringCertificate> {
     let for_peers = process.options.dialer.tls().and_then(PeerTls::credentials);
@@ -69,6 +68,10 @@ pub(crate) fn of(process: &NodeProcess) -> StatusResponse {
         uptime_ms: u64::try_from(uptime.as_millis()).unwrap_or(u64::MAX),
         unprotected: process.is_unprotected(),
         has_example_secret: process.options.secrets.includes(EXAMPLE_SECRET),
+        has_comment_secret: process.options.secrets.has_comment(),
+        accepts_plaintext: process.options.dialer.tls().is_some_and(|tls| !tls.is_required()),
+        architecture: std::env::consts::ARCH.to_owned(),
+        has_master_key: process.options.keys.has_master(),
         founding: process.bootstrap_guard.lock().map(bytes_of_u128).unwrap_or_default(),
         certificate_expires_s: for_peers.map(|own| own.expires()),
         expiring_certificates: expiring_certificates(process),

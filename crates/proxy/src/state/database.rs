@@ -5,6 +5,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
+use meridian_admin::doctor::EXAMPLE_PASSWORD;
 use meridian_command::acl::{RuleError, User};
 use meridian_router::Router;
 use meridian_topology::{ClusterMap, DatabaseId, ReadLevel};
@@ -238,12 +239,16 @@ impl DatabaseState {
         !is_same_host(peer, local) && self.process.is_protected() && self.users.load().have_no_password()
     }
 
-    /// Warns administrators if remote clients need no password and `protected_mode` was not set explicitly.
-    /// `is_reachable`: remote clients can connect at all.
+    /// Warns administrators if remote clients need no password and `protected_mode` was not set explicitly, and
+    /// reports a missing or well-known password to `doctor`. `is_reachable`: remote clients can connect at all.
     pub(crate) fn warn_if_open(&self, is_reachable: bool) {
+        let users = self.users.load();
+        let rules = &users.default_account().rules;
+        let is_example = !rules.takes_any_password() && rules.admits(EXAMPLE_PASSWORD.as_bytes());
+        self.process.router.cross_slot().set_default_password(rules.needs_no_password(), is_example);
         let is_open = is_reachable
             && self.process.config.load().protected_mode.is_none()
-            && self.users.load().default_account().rules.needs_no_password()
+            && rules.needs_no_password()
             && !self.process.is_protected();
         if self.process.router.cross_slot().set_passwordless(is_open) && is_open {
             tracing::warn!(

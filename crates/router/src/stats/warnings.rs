@@ -64,6 +64,12 @@ impl CrossSlotWarnings {
         std::mem::replace(&mut own.open, open) != open
     }
 
+    /// Records whether the user `default` needs no password, and whether it has the one from the manual's examples.
+    pub fn set_default_password(&self, is_missing: bool, is_example: bool) {
+        let own = &mut self.refused.lock().own;
+        (own.lacks_password, own.has_example_password) = (is_missing, is_example);
+    }
+
     /// Resets the counters of this process.
     pub fn reset(&self) {
         let mut refused = self.refused.lock();
@@ -79,7 +85,8 @@ impl CrossSlotWarnings {
     /// The non-empty reports of this process and of the processes that report to it.
     pub fn all(&self) -> Vec<RefusedCommands> {
         let all = std::iter::once(self.own()).chain(self.others.live());
-        all.filter(|refused| !refused.commands.is_empty() || refused.open).collect()
+        all.filter(|one| *one != RefusedCommands { process: one.process, ..RefusedCommands::default() })
+            .collect()
     }
 }
 
@@ -130,7 +137,7 @@ mod tests {
         let report = |process, count| RefusedCommands {
             process,
             commands: vec![RefusedCommand { name: "EVAL".into(), count }],
-            open: false,
+            ..RefusedCommands::default()
         };
         refused.record_report(report(1, 1));
         refused.record_report(report(2, 1));

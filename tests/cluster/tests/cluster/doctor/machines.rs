@@ -70,13 +70,18 @@ fn a_slow_disk_a_wrong_clock_and_a_lost_node_are_found() -> Result<()> {
 }
 
 #[test]
-fn a_slow_link_is_found() {
+fn a_slow_link_is_found_and_needs_no_round_trip_setting() {
     let setup = Setup::new(2).replication(3).regions(&["near", "far"]).setting("wan = \"near:far=410ms\"");
-    setup.setting("round_trip = \"410ms\"").run_unformed(|cluster| {
+    setup.run_unformed(|cluster| {
         cluster.init()?;
         let link = finds(cluster, "slow_link", "nodes 1 and 2", || Ok(()))?;
         ensure!(evidence(&link).contains("between near and far"), "{link}");
-        Ok(())
+        // After a restart of all nodes, no leader has told them the distance.
+        cluster.wait_ready()?;
+        (0..2).for_each(|node| cluster.node(node).kill());
+        (0..2).try_for_each(|node| cluster.start_node(node))?;
+        cluster.wait_ready()?;
+        write(&mut cluster.client(0)?, "key", 1)
     });
 }
 
@@ -203,4 +208,19 @@ fn a_drain_keeps_its_voter_while_the_disk_of_the_successor_hangs() -> Result<()>
         until(WITHIN, "the third voter on the fifth node", || voters(cluster) == Some(vec![1, 2, 5]))?;
         write(&mut cluster.client(0)?, "key", 1)
     })
+}
+
+#[test]
+fn the_placeholders_of_the_manual_are_critical() {
+    let setup =
+        Setup::new(1).setting("password = \"s3cret\"").setting("cluster_secret = \"change-this-secret\"");
+    setup.run_unformed(|cluster| {
+        cluster.set_environment(&[("MERIDIAN_CLUSTER_SECRET", "change-this-secret")]);
+        cluster.init()?;
+        for subject in ["cluster secret", "password"] {
+            let finding = finds(cluster, "example_secret", subject, || Ok(()))?;
+            ensure!(finding["severity"] == "critical", "{finding}");
+        }
+        Ok(())
+    });
 }
