@@ -11,6 +11,7 @@ use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto::Builder,
 };
+use meridian_proxy::ReadinessLevel;
 use meridian_rt::{
     Backoff, Retry, blocking,
     net::{TcpListener, TcpStream},
@@ -34,7 +35,7 @@ pub trait MonitoredProcess: Send + Sync + 'static {
     fn metrics(&self) -> (&'static str, String);
 
     /// Whether clients can be served; the error says why not.
-    fn ready(&self) -> BoxFuture<'_, Result<(), String>>;
+    fn ready(&self, level: ReadinessLevel) -> BoxFuture<'_, Result<(), String>>;
 }
 
 /// Serves metrics and health checks on `listener` until the runtime shuts down.
@@ -73,8 +74,8 @@ async fn answer(
     let (head, _) = request.into_parts();
     let method = &head.method;
     let path = head.uri.path();
-    if let Some(question) = HealthProbe::of(method, path) {
-        return Ok(question.answer(operated.ready()).await);
+    if let Some(question) = HealthProbe::of(method, &head.uri) {
+        return Ok(question.answer(|level| operated.ready(level)).await);
     }
     Ok(match path {
         "/metrics" if matches!(*method, Method::GET | Method::HEAD) => {

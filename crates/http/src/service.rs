@@ -124,7 +124,7 @@ impl HttpConnection {
         self.streams_events.store(false, Ordering::Relaxed);
         *self.input_end.lock() = None;
         let is_command = matches!(*request.method(), Method::GET | Method::HEAD | Method::POST | Method::PUT)
-            && HealthProbe::of(request.method(), request.uri().path()).is_none()
+            && HealthProbe::of(request.method(), request.uri()).is_none()
             && !manage::is_for(request.uri().path())
             && !console::is_for(&request);
         if !is_command {
@@ -151,8 +151,8 @@ impl HttpConnection {
 
     /// Answers a request that carries no Redis commands.
     async fn answer_other(self: &Arc<HttpConnection>, request: Request<Incoming>) -> Response<Body> {
-        if let Some(probe) = HealthProbe::of(request.method(), request.uri().path()) {
-            probe.answer(self.db.process().ready()).await.map(Either::Left)
+        if let Some(probe) = HealthProbe::of(request.method(), request.uri()) {
+            probe.answer(|level| self.db.process().ready(level)).await.map(Either::Left)
         } else if request.method() == Method::OPTIONS {
             answer::preflight(request.headers())
         } else if console::is_for(&request) {

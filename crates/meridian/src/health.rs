@@ -28,13 +28,20 @@ pub(crate) struct HealthArguments {
     /// Check that the process can serve clients (/readyz), not only that it runs (/healthz)
     #[arg(long)]
     ready: bool,
+    /// With --ready, check that the process reaches every shard that others can (/readyz?strict)
+    #[arg(long, requires = "ready")]
+    strict: bool,
 }
 
-pub(crate) fn run(HealthArguments { address, ready }: &HealthArguments) -> Result<(), Failure> {
+pub(crate) fn run(HealthArguments { address, ready, strict }: &HealthArguments) -> Result<(), Failure> {
     if address.is_empty() {
         return Err(Failure::usage("the address is empty: the process needs the setting metrics_listen"));
     }
-    let path = if *ready { "/readyz" } else { "/healthz" };
+    let path = match (ready, strict) {
+        (true, true) => "/readyz?strict",
+        (true, false) => "/readyz",
+        (false, _) => "/healthz",
+    };
     let response = process::run_client(async {
         let response =
             timeout(CHECK_TIMEOUT, get(address, path)).await.unwrap_or_else(|late| Err(late.into()));

@@ -49,5 +49,6 @@ pub use socket_options::prepare;
 pub use state::buffer_pool::{BufferLease, PoolUsage};
 pub use state::database::DatabaseState;
 pub use state::process::{ProcessIdentity, ProcessState};
+pub use state::readiness::ReadinessLevel;
 pub use stats::metrics::{CommandMetrics, DatabaseMetrics, ProcessMetrics};
 pub use trusted_proxies::{InvalidForwardedFor, TrustedProxies};

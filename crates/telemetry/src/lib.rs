@@ -20,7 +20,7 @@ use std::{
 use futures_util::{FutureExt, future::BoxFuture};
 use meridian_http::MonitoredProcess;
 use meridian_node::NodeObserver;
-use meridian_proxy::DatabaseState;
+use meridian_proxy::{DatabaseState, ReadinessLevel};
 use meridian_rt::{
     clock::wall_ms,
     net::{
@@ -116,6 +116,10 @@ impl Telemetry {
             collect::clients(&mut samples, &db);
         }
         self.nodes().iter().for_each(|node| collect::node(&mut samples, node));
+        self.nodes()
+            .iter()
+            .filter_map(NodeObserver::member)
+            .for_each(|member| member.shards.announce_monitoring());
         collect::health(
             &mut samples,
             self.nodes().iter().filter_map(|node| node.member()?.health().borrow().clone()),
@@ -129,39 +133,44 @@ impl MonitoredProcess for Telemetry {
         self.samples().text()
     }
 
-    fn ready(&self) -> BoxFuture<'_, Result<(), String>> {
+    fn ready(&self, level: ReadinessLevel) -> BoxFuture<'_, Result<(), String>> {
         async move {
             if self.stop.is_cancelled() {
                 return Err("the process is stopping".to_owned());
             }
             match self.proxy() {
-                Some(db) => db.process().ready().await,
+                Some(db) => db.process().ready(level).await,
                 None if self.is_proxy || self.nodes().is_empty() => {
                     Err("the process belongs to no cluster yet".to_owned())
                 }
-                None => self.nodes().iter().try_for_each(check_node_readiness),
+                None => self.nodes().iter().try_for_each(|node| check_node_readiness(node, level)),
             }
         }
         .boxed()
     }
 }
 
-/// The readiness check of a node without a proxy: all its replicas are running and know their leader.
-fn check_node_readiness(node: &NodeObserver) -> Result<(), String> {
+/// The readiness check of a node without a proxy: any of its replicas is running and knows its leader, or all are.
+fn check_node_readiness(node: &NodeObserver, level: ReadinessLevel) -> Result<(), String> {
     let (Some(member), Some(status)) = (node.member(), node.status()) else {
         return Err("the process belongs to no cluster yet".to_owned());
     };
     let map = member.map();
     let map = map.borrow();
+    let mut first_fault = None;
+    let mut serves_any = false;
     for shard in map.shards.iter().filter(|(_, info)| info.replicas.contains_key(&member.id)).map(|one| one.0)
     {
         let reason = match status.replicas.iter().find(|replica| replica.shard == shard.0) {
             None => "is not open yet",
             Some(replica) if !replica.failure.is_empty() => "has stopped",
             Some(replica) if replica.leader == 0 || replica.serves == Some(false) => "has no leader",
-            Some(_) => continue,
+            Some(_) => {
+                serves_any = true;
+                continue;
+            }
         };
-        return Err(format!("the replica of shard {shard} {reason}"));
+        first_fault.get_or_insert_with(|| format!("the replica of shard {shard} {reason}"));
     }
-    Ok(())
+    first_fault.filter(|_| level == ReadinessLevel::Strict || !serves_any).map_or(Ok(()), Err)
 }

@@ -251,6 +251,24 @@ fn a_process_is_ready_while_every_shard_has_a_majority() {
 }
 
 #[test]
+fn a_process_stays_ready_for_one_database_when_another_and_the_meta_group_are_down() {
+    Setup::new(3).regions(&["a", "b", "c"]).metrics().run(|cluster| {
+        crate::databases::db(cluster, &["create", "near", "--home", "a", "--voters", "1"])?;
+        let mut client = crate::databases::Application::new(cluster, "near")?.client(cluster, 0)?;
+        (1..3).for_each(|node| cluster.node(node).kill());
+        let lacks_shard = |reply: HttpReply| reply.status == 503 && reply.body.contains("these shards: 1");
+        until(WITHIN, "a failed strict check", || ask(cluster, 0, "/readyz?strict").is_ok_and(lacks_shard))?;
+        wait_for(cluster, 0, 200, "ok")?;
+        let address = cluster.nodes()[0].metrics_listen().to_string();
+        ensure!(
+            cluster.command(&["health", "--ready", "--strict", "--address", &address])?.status.code()
+                == Some(1)
+        );
+        write(&mut client, "key", 1)
+    });
+}
+
+#[test]
 fn dev_shows_all_of_its_nodes() -> Result<()> {
     let dev = Dev::start(&["--metrics-port", "0"])?;
     let address = dev.said("metrics")?.trim_start_matches("http://").trim_end_matches("/metrics").parse()?;
