@@ -24,9 +24,10 @@ RUN [ -s /etc/ssl/certs/ca-certificates.crt ] \
     || { apt-get update && apt-get install --yes --no-install-recommends ca-certificates && rm -rf /var/lib/apt/lists/*; }
 RUN groupadd --gid 7400 meridian \
     && useradd --uid 7400 --gid 7400 --home-dir /var/lib/meridian --no-create-home --shell /usr/sbin/nologin meridian \
-    && install --directory --owner meridian --group meridian --mode 700 /var/lib/meridian
+    && install --directory --owner meridian --group meridian --mode 700 /var/lib/meridian /backups
 COPY --from=build /meridian /usr/local/bin/
 COPY --chown=7400:7400 deploy/docker/node.toml /etc/meridian/
+COPY LICENSE /usr/share/doc/meridian/
 USER meridian
 # Relative paths begin here, that of the data directory by default too.
 WORKDIR /var/lib/meridian

@@ -63,7 +63,10 @@ fn changed(reply: &str, database: DatabaseId) -> Result<BTreeMap<String, String>
 }
 
 /// Sets one setting on all shards of the database, or of the cluster for `default`. Returns the reason if they refuse it.
-pub(crate) async fn write(
+///
+/// # Errors
+/// If a shard does not answer.
+pub async fn write(
     router: &Arc<Router>,
     database: DatabaseId,
     name: &str,

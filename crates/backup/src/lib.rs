@@ -37,6 +37,7 @@ pub use archive::{
 };
 pub use choose::{BackupIndex, ClusterCopies, choose_backups, is_backup_name};
 pub use cluster::{BackupCluster, SavedCluster, select_databases};
+pub use config::write as write_setting;
 pub use create::create;
 pub use error::BackupError;
 pub use job::run_job;

@@ -12,7 +12,6 @@ mod prune;
 mod restore;
 mod rotate_key;
 mod schedule;
-mod shell;
 mod source;
 pub(crate) mod status;
 mod verify;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Command, CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind};
-use meridian_security::key_source::KeySource;
+use meridian_security::key_source::{KeySource, load_backup_keys};
 
 use crate::{
     backup,
@@ -15,12 +15,12 @@ use crate::{
     health, import, key, migrate, output, prices,
     security::{administrators, audit, cert, tls},
     server::{dev, run, start},
-    slow_log, top, usage,
+    setup, slow_log, top, usage,
 };
 
 /// A Redis-compatible key-value store, replicated across regions with Raft.
 ///
-/// Try it with `meridian dev`. For a real cluster, run `meridian start` on each machine, then `meridian init` once.
+/// Try it with `meridian dev`. `meridian setup` prepares a real cluster.
 #[derive(Debug, Parser)]
 #[command(name = "meridian", version)]
 struct Cli {
@@ -32,6 +32,8 @@ struct Cli {
 enum Verb {
     /// Run a complete cluster in one process, for evaluation and development
     Dev(dev::DevArguments),
+    /// Write the certificates, secrets and settings of a production cluster, or add a node or a name to them
+    Setup(setup::SetupArguments),
     /// Run a cluster node or a proxy
     #[command(after_help = AFTER_START)]
     Start(StartArguments),
@@ -89,6 +91,9 @@ enum Verb {
     Audit(audit::AuditArguments),
     /// Print a shell completion script
     Completions(CompletionsArguments),
+    /// Write the manual pages of all commands into a directory
+    #[command(hide = true)]
+    ManualPages { directory: PathBuf },
 }
 
 const AFTER_START: &str = "Every setting can also be a key in the configuration file (client_listen) or an environment variable \
@@ -141,6 +146,7 @@ pub(crate) fn run() -> Result<(), Failure> {
             }
             start::run(&config, arguments.config.as_deref())
         }
+        Verb::Setup(arguments) => setup::run(&arguments),
         Verb::Init(arguments) => init::run(&arguments),
         Verb::Status(arguments) => status::run(&arguments),
         Verb::Doctor(arguments) => doctor::run(&arguments),
@@ -171,6 +177,8 @@ pub(crate) fn run() -> Result<(), Failure> {
             clap_complete::generate(shell, &mut command(), "meridian", &mut script);
             output::print(&String::from_utf8(script).map_err(Failure::running)?)
         }
+        Verb::ManualPages { directory } => clap_mangen::generate_to(command(), &directory)
+            .map_err(|error| Failure::running(format!("{}: {error}", directory.display()))),
         Verb::Config(ConfigArguments { verb: ConfigVerb::Print(arguments) }) => {
             let config = Config::load(arguments.settings, arguments.config.as_deref())?;
             tls::Tls::check(&config)?;
@@ -178,6 +186,7 @@ pub(crate) fn run() -> Result<(), Failure> {
             if let Some(file @ KeySource::File(_)) = key::source::of(&config) {
                 file.load()?;
             }
+            load_backup_keys(&config.backup_key_file)?;
             output::print(&config.to_toml()?)
         }
     }
@@ -187,18 +196,6 @@ fn command() -> Command {
     Cli::command()
         .mut_subcommand("start", config::with_environment)
         .mut_subcommand("config", |command| command.mut_subcommand("print", config::with_environment))
-        .mut_subcommands(with_node_address)
-}
-
-/// Makes the port optional in the `--address` argument of every subcommand.
-fn with_node_address(command: Command) -> Command {
-    let address = |text: &str| match config::node_address(text) {
-        Ok(address) if address.is_empty() => Err("write HOST:PORT, like \"127.0.0.1:7400\"".to_owned()),
-        address => address,
-    };
-    command
-        .mut_args(|arg| if arg.get_id().as_str() == "address" { arg.value_parser(address) } else { arg })
-        .mut_subcommands(with_node_address)
 }
 
 /// Handles a clap error. `--help` and `--version` print to standard output and succeed; any other error becomes a
@@ -216,7 +213,7 @@ fn refused(error: &clap::Error) -> Result<(), Failure> {
 
 /// Returns the environment variable that supplied the value of `flag`, or `None` if the flag itself was given or the
 /// variable is unset.
-fn variable_of(flag: &str) -> Option<String> {
+pub(crate) fn variable_of(flag: &str) -> Option<String> {
     let given = std::env::args().any(|arg| arg.split('=').next() == Some(flag));
     let key = flag.trim_start_matches('-').replace('-', "_");
     let variable = format!("{}{}", config::ENVIRONMENT_PREFIX, key.to_ascii_uppercase());

@@ -8,6 +8,7 @@ pub(crate) mod init;
 pub(crate) mod mute;
 pub(crate) mod name;
 pub(crate) mod node;
+pub(crate) mod profile;
 pub(crate) mod recover;
 pub(crate) mod status;
 pub(crate) mod target;

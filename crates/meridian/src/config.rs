@@ -23,15 +23,20 @@ use serde::Serialize;
 
 use crate::failure::Failure;
 
-pub(crate) use address::{CLIENT_PORT, complete, metrics_address, node_address};
+pub(crate) use address::{
+    CLIENT_PORT, CLIENT_TLS_PORT, HTTPS_PORT, METRICS_PORT, NODE_PORT, complete, metrics_address, network,
+    node_address,
+};
 use address::{
     advertised_address, client_address, client_tls_address, cluster_address, http_address, https_address,
 };
+pub(crate) use file::read_toml;
 pub(crate) use listener::{ListenerKindSetting, NamedListener};
 pub(crate) use log_filter::log_filter;
+pub(crate) use meridian_security::secret_file::cluster_secrets;
 pub(crate) use meridian_units::{ByteSize, DurationSetting, EntryName, count};
 pub(crate) use paths::{directory, expanded, path};
-pub(crate) use secret::{cluster_secrets, move_secret_to_environment, read_cluster_secret};
+pub(crate) use secret::{move_secret_to_environment, read_cluster_secret};
 
 /// A role of a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize)]
@@ -331,8 +336,8 @@ settings! {
     #[arg(value_delimiter = ',', value_name = "HOST:PORT", value_parser = node_address)]
     join: Vec<String> = Vec::new();
 
-    /// Longest usual round-trip time between nodes. Failure detection timeouts are extended to allow for it [default:
-    /// 0ms]
+    /// Round-trip time between nodes for which failure detection allows at least. Without it, each shard measures its
+    /// own [default: 0ms]
     #[arg(value_name = "DURATION")]
     round_trip: DurationSetting = DurationSetting(std::time::Duration::ZERO);
 
@@ -397,11 +402,11 @@ settings! {
 
     /// Addresses or networks of load balancers that send the PROXY protocol, version 1 or 2. Their connections to any
     /// client listener must begin with its header
-    #[arg(value_delimiter = ',', value_name = "NETWORK", value_parser = address::network)]
+    #[arg(value_delimiter = ',', value_name = "NETWORK", value_parser = network)]
     proxy_protocol_from: Vec<String> = Vec::new();
 
     /// Addresses or networks of HTTP load balancers whose X-Forwarded-For header names the client
-    #[arg(value_delimiter = ',', value_name = "NETWORK", value_parser = address::network)]
+    #[arg(value_delimiter = ',', value_name = "NETWORK", value_parser = network)]
     forwarded_for_from: Vec<String> = Vec::new();
 
     /// How long a stopping process keeps serving after its readiness check has begun to fail, so that load balancers
@@ -606,6 +611,11 @@ impl Config {
         config.check()?;
         secret::read(&mut config)?;
         Ok(config)
+    }
+
+    /// The settings of a file alone, unchecked and with its secret files unread.
+    pub(crate) fn of_file(path: &std::path::Path) -> Result<Config, Failure> {
+        Ok(file::read(path, &keys())?.or_default())
     }
 
     pub(crate) fn has_role(&self, role: ProcessRole) -> bool {

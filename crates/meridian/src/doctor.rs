@@ -66,16 +66,12 @@ pub(crate) fn run(arguments: &DoctorArguments) -> Result<(), Failure> {
             None => (Vec::new(), Vec::new()),
         };
         let scope = if arguments.production { CheckScope::Production } else { CheckScope::Advice };
-        let diagnosis = ClusterClient::from(arguments.target.connect()?).diagnose(scope).await;
+        let diagnosis = ClusterClient::from(arguments.target.connect().await?).diagnose(scope).await;
         let mut report = FindingReport::new(Vec::new());
         let cluster_checked = diagnosis.is_ok();
         match diagnosis {
             Ok(diagnosis) => report = diagnosis.report(None, true),
-            Err(error)
-                if url.is_some()
-                    && !arguments.production
-                    && arguments.target.address == process::DEFAULT_ADDRESS =>
-            {
+            Err(error) if url.is_some() && !arguments.production && !arguments.target.is_named() => {
                 output::note(&format!("only the URL was checked, not the cluster: {error}"));
             }
             Err(error) => {

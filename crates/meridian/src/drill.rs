@@ -5,8 +5,8 @@ mod expect;
 use meridian_drill::{Drill, DrillError, DrillEvent, DrillKind, DrillLogin, DrillOptions, DrillReport};
 
 use crate::{
-    cluster::target::connect, config::DurationSetting, failure::Failure, import::TlsArguments, output,
-    process, progress::ProgressDisplay, security::tls::AdminAccess, signals,
+    cluster::target::ClusterTarget, config::DurationSetting, failure::Failure, import::TlsArguments, output,
+    process, progress::ProgressDisplay, signals,
 };
 use expect::DrillObjectives;
 
@@ -18,11 +18,8 @@ pub(crate) struct DrillArguments {
     /// Target of the fault: a shard for kill-leader, a node for kill-node, a region for region-loss, and a region or a
     /// node for partition and slow-disk. Defaults to the leader of the first shard, or its region
     target: Option<String>,
-    /// Address (`listen`) of any node of the cluster
-    #[arg(long, value_name = "HOST:PORT", default_value = process::DEFAULT_ADDRESS, env = "MERIDIAN_ADDRESS", hide_env = true)]
-    address: String,
     #[command(flatten)]
-    access: AdminAccess,
+    cluster: ClusterTarget,
     /// Exit with code 1 if an objective is missed: rto limits the longest outage, rpo the period of lost writes,
     /// errors the number of failed commands, and stale the number of stale reads
     #[arg(long, value_name = "rto=3s,rpo=0,…")]
@@ -85,10 +82,10 @@ pub(crate) fn run(arguments: &DrillArguments) -> Result<(), Failure> {
 
 async fn run_drill(arguments: &DrillArguments) -> Result<DrillReport, Failure> {
     let stop = signals::watch().map_err(Failure::running)?;
-    let seed = connect(&arguments.address, &arguments.access)?;
+    let seed = arguments.cluster.connect().await?;
     let mut tls = arguments.tls.settings();
     // The same authority often signs the certificates for nodes and for clients.
-    tls.ca.extend(arguments.access.authority());
+    tls.ca.extend(arguments.cluster.resolve()?.access.authority());
     let options = DrillOptions {
         kind: arguments.kind.into(),
         target: arguments.target.clone(),

@@ -125,7 +125,7 @@ fn about(path: &Path, error: &io::Error) -> String {
 }
 
 async fn rotate(arguments: &RotateArguments) -> Result<(), Failure> {
-    let mut nodes = keys::gather(&arguments.target.connect()?).await?;
+    let mut nodes = keys::gather(&arguments.target.connect().await?).await?;
     if let Some(only) = arguments.node {
         nodes.retain(|(keys, _)| keys.node.0 == only);
         if nodes.is_empty() {

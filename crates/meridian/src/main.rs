@@ -29,6 +29,8 @@ mod process;
 mod progress;
 mod security;
 mod server;
+mod setup;
+mod shell;
 mod signals;
 mod slow_log;
 mod top;

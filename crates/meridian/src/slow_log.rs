@@ -26,7 +26,7 @@ pub(crate) struct SlowLogArguments {
 
 pub(crate) fn run(arguments: &SlowLogArguments) -> Result<(), Failure> {
     process::run_client(async {
-        let cluster = ClusterClient::from(arguments.target.connect()?);
+        let cluster = ClusterClient::from(arguments.target.connect().await?);
         let mut activity = cluster.activity(arguments.db.as_deref(), ActivityRange::Minutes, true).await?;
         activity.slow_log.truncate(arguments.count);
         for node in &activity.missing {

@@ -41,7 +41,7 @@ pub(crate) fn run(arguments: &TopArguments) -> Result<(), Failure> {
     };
     process::run_client(async {
         let stop = signals::watch().map_err(Failure::running)?;
-        let seed = arguments.target.connect()?;
+        let seed = arguments.target.connect().await?;
         let cluster = ClusterClient::from(seed.clone());
         show(&cluster.load().await?)?;
         if !is_live {

@@ -53,8 +53,18 @@ fn unusable(path: &Path, reason: &dyn Display) -> CertError {
 #[derive(Clone, Copy, Debug)]
 pub struct CertDirectory<'a> {
     pub dir: &'a Path,
-    /// Whether existing files may be replaced.
-    pub overwrite: bool,
+    pub existing: ExistingFiles,
+}
+
+/// The treatment of a certificate and key that exist already.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ExistingFiles {
+    /// Fail with [`CertError::Exists`].
+    Refuse,
+    /// Replace both.
+    Overwrite,
+    /// Issue a new certificate for the same key. A CA is refused.
+    Reissue,
 }
 
 /// The files of a new CA.
@@ -163,6 +173,29 @@ fn new_key() -> Result<KeyPair, CertError> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(CertError::Sign)
 }
 
+fn read_key(path: &Path) -> Result<KeyPair, CertError> {
+    let text = without_byte_order_marks(&fs::read(path).map_err(|error| unusable(path, &error))?);
+    KeyPair::from_pem(&text).map_err(|_| unusable(path, &"expected an unencrypted key in PKCS #8 format"))
+}
+
+/// Whether the first certificate of a file is valid for a host name or an IP address.
+///
+/// # Errors
+/// Fails if the file has no certificate.
+pub fn is_valid_for(file: &Path, host: &str) -> Result<bool, CertError> {
+    let wrong = |error: &dyn Display| unusable(file, error);
+    let text = without_byte_order_marks(&fs::read(file).map_err(|error| wrong(&error))?);
+    let pem = Pem::iter_from_buffer(text.as_bytes()).flatten().find(|pem| pem.label == "CERTIFICATE");
+    let pem = pem.ok_or_else(|| wrong(&"there is no certificate in PEM format in it"))?;
+    let parsed = pem.parse_x509().map_err(|error| wrong(&error))?;
+    let names = parsed.subject_alternative_name().map_err(|error| wrong(&error))?;
+    let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}")).unwrap_or_default();
+    Ok(names.iter().flat_map(|names| &names.value.general_names).filter_map(same).any(|name| match name {
+        SanType::DnsName(name) => [host, &wildcard].iter().any(|one| one.eq_ignore_ascii_case(name.as_str())),
+        name => host.parse().is_ok_and(|address| name == SanType::IpAddress(address)),
+    }))
+}
+
 /// Writes the `ca.crt` and `ca.key` of a new CA.
 ///
 /// # Errors
@@ -196,11 +229,17 @@ fn make(
     let file = |name: String| directory.join(name);
     let certificate = file(format!("{kind}.crt"));
     let private = file(format!("{kind}.key"));
-    place.check(&[&certificate, &private])?;
-    let key = new_key()?;
+    let is_reissued = place.existing == ExistingFiles::Reissue;
+    if !is_reissued {
+        place.check(&[&certificate, &private])?;
+    }
+    let keeps_key = is_reissued && private.exists();
+    let key = if keeps_key { read_key(&private)? } else { new_key()? };
     let (made, validity) = authority.sign(&mut params, &key).map_err(CertError::Sign)?;
     create(&directory)?;
-    write(&private, &key.serialize_pem(), true)?;
+    if !keeps_key {
+        write(&private, &key.serialize_pem(), true)?;
+    }
     write(&certificate, &made.pem(), false)?;
     write(&file("ca.crt".to_owned()), &authority.text, false)?;
     Ok(validity)
@@ -210,7 +249,9 @@ impl CertDirectory<'_> {
     /// Fails if one of `files` exists, unless it may be overwritten.
     fn check(&self, files: &[&Path]) -> Result<(), CertError> {
         match files.iter().find(|file| file.exists()) {
-            Some(file) if !self.overwrite => Err(CertError::Exists(file.to_path_buf())),
+            Some(file) if self.existing != ExistingFiles::Overwrite => {
+                Err(CertError::Exists(file.to_path_buf()))
+            }
             _ => Ok(()),
         }
     }
@@ -340,7 +381,10 @@ fn create(directory: &Path) -> Result<(), CertError> {
 }
 
 /// Writes a file atomically, replacing any existing one. Only the owner can read a `private` file.
-fn write(path: &Path, text: &str, private: bool) -> Result<(), CertError> {
+///
+/// # Errors
+/// [`CertError::Write`].
+pub fn write(path: &Path, text: &str, private: bool) -> Result<(), CertError> {
     let mut new = path.as_os_str().to_owned();
     new.push(".new");
     let written = (|| {
@@ -365,7 +409,7 @@ mod tests {
     use super::*;
 
     fn place(dir: &Path) -> CertDirectory<'_> {
-        CertDirectory { dir, overwrite: false }
+        CertDirectory { dir, existing: ExistingFiles::Refuse }
     }
 
     /// The alternative names, public key and expiry time of a certificate.
@@ -402,7 +446,8 @@ mod tests {
             assert!(refused.contains("exists; --overwrite replaces it"), "{refused}");
         }
         assert_eq!(fs::read(folder.join("10.0.0.1/node.key")).unwrap(), before);
-        make_node(CertDirectory { dir: &folder, overwrite: true }, "10.0.0.1", &[], 365).unwrap();
+        make_node(CertDirectory { dir: &folder, existing: ExistingFiles::Overwrite }, "10.0.0.1", &[], 365)
+            .unwrap();
         assert_ne!(fs::read(folder.join("10.0.0.1/node.key")).unwrap(), before);
     }
 

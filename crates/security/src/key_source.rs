@@ -3,7 +3,7 @@
 use std::{
     error::Error,
     fs::File,
-    io::{self, Read},
+    io,
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
     sync::mpsc,
@@ -13,7 +13,8 @@ use std::{
 
 use meridian_cipher::MasterKeys;
 use meridian_rt::{Backoff, Retry, retry::Expired};
-use zeroize::Zeroizing;
+
+use crate::secret_file::{SecretFile, read_limited};
 
 /// How long a key command may run.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -81,15 +82,16 @@ pub fn load_backup_keys(path: &Path) -> Result<Option<MasterKeys>, KeyError> {
 }
 
 fn read_key_file(setting: &'static str, path: &Path) -> Result<MasterKeys, KeyError> {
-    let read = || Ok(MasterKeys::parse(&read_limited(File::open(path)?)?)?);
+    let read = || Ok(parse_keys(&read_limited(File::open(path)?)?)?);
     read().map_err(|reason| KeyError::File { setting, path: path.to_owned(), reason })
 }
 
-/// Reads one byte more than a key file may have, so that a longer one is refused and not truncated.
-fn read_limited(input: impl Read) -> io::Result<Zeroizing<Vec<u8>>> {
-    // A buffer that grew would leave copies of the keys in freed memory.
-    let mut text = Zeroizing::new(Vec::with_capacity(2 * MasterKeys::TEXT_MAX));
-    input.take(MasterKeys::TEXT_MAX as u64 + 1).read_to_end(&mut text).map(|_| text)
+/// Parses the content of a key file. A comment may have any encoding, so other bytes than text go to the parser as they are.
+fn parse_keys(bytes: &[u8]) -> Result<MasterKeys, meridian_cipher::Error> {
+    match SecretFile::decode(bytes) {
+        Ok(file) => MasterKeys::parse(file.trimmed().as_bytes()),
+        Err(_) => MasterKeys::parse(bytes),
+    }
 }
 
 /// Runs a command and parses its output. Its standard error is that of this process.
@@ -118,7 +120,7 @@ fn collect(child: &mut Child, timeout: Duration) -> Result<MasterKeys, KeyComman
     loop {
         match child.try_wait()? {
             Some(status) if status.success() => {
-                return MasterKeys::parse(&text).map_err(KeyCommandError::NotKeys);
+                return parse_keys(&text).map_err(KeyCommandError::NotKeys);
             }
             Some(status) => return Err(KeyCommandError::Failed(status)),
             None => retry.next_poll_blocking().map_err(|Expired| KeyCommandError::Timeout(timeout))?,
@@ -129,6 +131,17 @@ fn collect(child: &mut Child, timeout: Duration) -> Result<MasterKeys, KeyComman
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_key_file_may_be_utf16_or_have_a_comment_in_another_encoding() {
+        let key = "ab".repeat(32);
+        let id = MasterKeys::parse(key.as_bytes()).unwrap().current();
+        let utf16 =
+            format!("\u{feff}# new\r\n{key}\u{a0}\r\n").encode_utf16().flat_map(u16::to_le_bytes).collect();
+        for bytes in [utf16, [b"# cl\xe9\n", key.as_bytes()].concat()] {
+            assert_eq!(parse_keys(&bytes).unwrap().current(), id);
+        }
+    }
 
     #[test]
     fn a_command_must_print_a_key_and_succeed_in_time() {

@@ -7,3 +7,4 @@ pub mod authority;
 pub mod certificate_reload;
 pub mod key_reload;
 pub mod key_source;
+pub mod secret_file;

@@ -80,6 +80,11 @@ impl Network {
         self.numbered(u8::try_from(host + 1).unwrap_or(OUTSIDE))
     }
 
+    /// The address at which the hosts reach the test's own process.
+    pub fn outside_address(&self) -> IpAddr {
+        self.numbered(OUTSIDE)
+    }
+
     /// A command that runs on a host: its process is the program itself.
     pub fn command(&self, host: usize, program: &Path) -> Command {
         let mut command = Command::new("ip");

@@ -13,7 +13,7 @@ use anyhow::{Result, bail};
 use clap::Args;
 
 use crate::{
-    instructions, inventory, lint,
+    instructions, inventory, licenses, lint,
     process::{cargo, root, step},
     runner, skipped, test_build, tidy, timings,
 };
@@ -61,6 +61,7 @@ pub(crate) fn run(options: &CiOptions) -> Result<()> {
 fn static_checks(options: &CiOptions) -> Result<()> {
     step("format", &mut cargo(&["fmt", "--all", "--check"])?)?;
     timings::record("tidy", || tidy::run(true))?;
+    timings::record("licences", licenses::check)?;
     lint::run(options.full)?;
     test_build::everything()?;
     if options.full || options.no_tests {

@@ -1,4 +1,4 @@
-//! The project's own tasks: `cargo xtask ci|fix|tidy|lint|test|sim|fuzz|soak|bench|instructions|release`.
+//! The project's own tasks: `cargo xtask ci|fix|tidy|lint|test|sim|fuzz|soak|bench|instructions|release|package`.
 //!
 //! `scripts/test` runs `ci`, which never writes to a source file; `fix` is its writing twin. Everything here works
 //! without network once the dependencies are there.
@@ -8,7 +8,9 @@ mod ci;
 mod fuzz;
 mod instructions;
 mod inventory;
+mod licenses;
 mod lint;
+mod package;
 mod process;
 mod release;
 mod runner;
@@ -64,6 +66,8 @@ enum Task {
     Instructions(instructions::InstructionOptions),
     /// Builds the binary for production: twice, the second time for what the first did under load.
     Release(release::ReleaseOptions),
+    /// Builds the artifacts of a release, with checksums: a tarball, a Debian package, an image and the Helm chart.
+    Package(package::PackageOptions),
 }
 
 fn main() -> ExitCode {
@@ -79,6 +83,7 @@ fn main() -> ExitCode {
         Task::Bench(options) => bench::run(&options),
         Task::Instructions(options) => instructions::run(&options),
         Task::Release(options) => release::run(&options),
+        Task::Package(options) => package::run(&options),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,

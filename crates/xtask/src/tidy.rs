@@ -29,10 +29,12 @@ const LONG_FILES: &[(&str, &str)] = &[];
 /// All that may stand at the top of the tree, besides dot-files.
 const TOP: &[&str] = &[
     "CHANGELOG.md",
+    "CONTRIBUTING.md",
     "Cargo.lock",
     "Cargo.toml",
     "LICENSE",
     "README.md",
+    "SECURITY.md",
     "crates",
     "deploy",
     "docs",

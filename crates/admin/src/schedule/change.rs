@@ -16,7 +16,7 @@ use crate::{
 const DAY_MS: u64 = 86_400_000;
 
 /// The parts of a schedule to set. An inner `None` turns its part off.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct ScheduleChange {
     /// A folder that all nodes share, or `s3://BUCKET/PREFIX`.
     pub destination: Option<String>,

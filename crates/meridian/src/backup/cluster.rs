@@ -1,15 +1,11 @@
 //! Connects `backup` and `export` to a cluster through their own router, which finds the leader of each shard.
 
-use std::sync::Arc;
-
 use meridian_admin::{NodeClient, convergence::ChangeScope};
 use meridian_backup::BackupCluster;
 use meridian_node::MapWatcher;
 use meridian_router::{Router, RouterOptions};
-use meridian_rt::disk::RealDisk;
 use meridian_server::backup_worker::COMMAND_TIMEOUT;
 use meridian_topology::{AdminRole, ListedDatabase};
-use tempfile::TempDir;
 use tokio::time::timeout;
 
 use crate::{
@@ -23,15 +19,13 @@ use crate::{
 /// The router and administration clients for one cluster. The router tracks the cluster map until this is dropped.
 pub(crate) struct ClusterConnection {
     pub(crate) cluster: BackupCluster,
-    /// The client for the node at `--address`.
+    /// The client for the node through which the cluster was found.
     pub(crate) node: NodeClient,
     _watcher: MapWatcher,
-    /// The temporary directory in which the watcher caches the cluster map.
-    _folder: TempDir,
 }
 
 impl ClusterConnection {
-    /// Connects to the cluster through the node at `--address`.
+    /// Connects to the cluster through one of the target's nodes.
     ///
     /// # Errors
     /// Fails if the node does not answer, the cluster is not initialized yet, or the credential lacks `role`.
@@ -44,18 +38,15 @@ impl ClusterConnection {
         });
         let node = Box::pin(checked).await?;
         let dialer = node.pool().dialer().clone();
-        let folder =
-            tempfile::tempdir().map_err(|error| Failure::running(format!("temporary folder: {error}")))?;
-        let seeds = vec![target.address.clone()];
-        let watcher = MapWatcher::start(Arc::new(RealDisk), folder.path(), seeds, dialer.clone()).await;
-        let watcher = watcher.map_err(Failure::running)?;
+        let seeds = vec![node.address().to_owned()];
+        let watcher = MapWatcher::in_memory(seeds, dialer.clone());
         let timed_out =
-            |_| Failure::running(format!("{} did not send the cluster map in time", target.address));
+            |_| Failure::running(format!("{} did not send the cluster map in time", node.address()));
         timeout(RPC_TIMEOUT, watcher.ready()).await.map_err(timed_out)?;
         let router =
             Router::new(RouterOptions { map: watcher.map(), local: None, dialer, deadline: COMMAND_TIMEOUT });
         let cluster = BackupCluster { admin: router.admin(), router };
-        Ok(ClusterConnection { cluster, node, _watcher: watcher, _folder: folder })
+        Ok(ClusterConnection { cluster, node, _watcher: watcher })
     }
 
     /// Waits until no shard of the named databases is down. With `for_restore`, abandoned shards are ignored, because

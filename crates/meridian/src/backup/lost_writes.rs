@@ -15,7 +15,7 @@ use meridian_rt::clock::wall_ms;
 use meridian_topology::{ClusterId, ClusterMap, DatabaseId, ShardId};
 use tokio::time::timeout;
 
-use super::shell::restore_command;
+use crate::shell::restore_command;
 use crate::{cluster::target::RPC_TIMEOUT, failure::Failure, output};
 
 /// How long the destination is searched, for all databases together.

@@ -13,18 +13,13 @@ use meridian_backup::{
 use meridian_rt::clock::wall_ms;
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    KeyArguments,
-    export::check_output,
-    interruptible,
-    shell::{restore_command, word},
-    source::SourceArguments,
-};
+use super::{KeyArguments, export::check_output, interruptible, source::SourceArguments};
 use crate::{
     config::{ByteSize, DurationSetting},
     failure::Failure,
     process,
     progress::ProgressDisplay,
+    shell::{restore_command, word},
 };
 use report::RestoreReport;
 use steps::RestoreRun;
@@ -173,20 +168,12 @@ impl RestoreArguments {
                 .map(|file| format!("--backup-key-file {}", word(file.as_os_str().as_bytes()))),
         ];
         let flags: String = flags.into_iter().flatten().map(|flag| format!(" {flag}")).collect();
-        let target = &self.source.target;
-        format!(
-            "{}{flags} --address {}{}",
-            restore_command(destination, backup, database),
-            word(&target.address),
-            target.access
-        )
+        format!("{}{flags}{}", restore_command(destination, backup, database), self.source.target.flags())
     }
 
     /// The command that opens a database of the same cluster.
     fn open_command(&self, database: &str) -> String {
-        let target = &self.source.target;
-        let [program, database, address] = [process::program().as_str(), database, &target.address].map(word);
-        format!("{program} db open {database} --address {address}{}", target.access)
+        format!("{} db open {}{}", word(process::program()), word(database), self.source.target.flags())
     }
 }
 

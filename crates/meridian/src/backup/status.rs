@@ -87,7 +87,7 @@ fn problems(status: &BackupStatus) -> Option<String> {
 }
 
 /// The schedule in one line. Units are spelled out, because `m` means months in `--keep` and minutes elsewhere.
-pub(super) fn describe(
+pub(crate) fn describe(
     ScheduleSummary { destination, every_ms, at, keep, key, archive_ms }: &ScheduleSummary,
 ) -> String {
     let at = at.as_ref().map(|at| format!(" at {at} UTC")).unwrap_or_default();

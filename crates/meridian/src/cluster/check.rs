@@ -60,7 +60,7 @@ pub(crate) fn run(arguments: &CheckArguments) -> Result<(), Failure> {
 }
 
 async fn check_all(arguments: &CheckArguments) -> Result<Vec<ShardReport>, Failure> {
-    let seed = arguments.target.connect()?;
+    let seed = arguments.target.connect().await?;
     let map = StatusPoll::run(&seed, &[]).await?.map;
     if let Some(shard) = arguments.shard.filter(|shard| !map.shards.contains_key(shard)) {
         return Err(Failure::usage(format!("there is no shard {shard}")));

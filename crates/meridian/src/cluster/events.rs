@@ -36,7 +36,7 @@ pub(crate) fn run(arguments: &EventsArguments) -> Result<(), Failure> {
             database: arguments.db.clone(),
             node: arguments.node,
         };
-        let admin = ClusterClient::from(arguments.target.connect()?);
+        let admin = ClusterClient::from(arguments.target.connect().await?);
         let (events, poll) = tokio::try_join!(admin.events(query), admin.poll())?;
         if poll.status().leader(ShardId::META).is_none() {
             output::note("warning: the meta group has no leader, so the latest events may be missing");

@@ -52,7 +52,7 @@ pub(crate) fn run(arguments: &MuteArguments) -> Result<(), Failure> {
 }
 
 async fn list(target: &ClusterTarget, json: bool) -> Result<(), Failure> {
-    let mutes = MuteDescription::all(&*ClusterClient::from(target.connect()?).any_map().await?);
+    let mutes = MuteDescription::all(&*ClusterClient::from(target.connect().await?).any_map().await?);
     if json {
         return output::print_json(&mutes);
     }

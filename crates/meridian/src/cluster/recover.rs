@@ -10,17 +10,13 @@ use meridian_meta::plan::data_loss_remedy;
 use meridian_topology::{ClusterId, NodeId};
 
 use crate::{
-    backup::lost_writes::LostWrites, cluster::target, failure::Failure, output, process,
-    security::tls::AdminAccess,
+    backup::lost_writes::LostWrites, cluster::target::ClusterTarget, failure::Failure, output, process,
 };
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct RecoverArguments {
-    /// Address (`listen`) of a surviving node
-    #[arg(long, value_name = "HOST:PORT", default_value = process::DEFAULT_ADDRESS, env = "MERIDIAN_ADDRESS", hide_env = true)]
-    address: String,
     #[command(flatten)]
-    access: AdminAccess,
+    target: ClusterTarget,
     /// Numbers of the lost nodes, as shown by `meridian node list`. They can never rejoin with their data
     #[arg(long, value_name = "NODE", value_delimiter = ',', required = true)]
     lost: Vec<u64>,
@@ -36,7 +32,7 @@ fn cluster(text: &str) -> Result<ClusterId, String> {
 
 pub(crate) fn run(arguments: &RecoverArguments) -> Result<(), Failure> {
     process::run_client(async {
-        let seed = target::connect(&arguments.address, &arguments.access)?;
+        let seed = arguments.target.connect().await?;
         let survivors = Survivors::find(&seed, arguments.lost.iter().copied().map(NodeId).collect()).await?;
         let cluster = survivors.map.cluster;
         if arguments.confirm.is_some_and(|confirmed| confirmed != cluster) {
@@ -51,14 +47,12 @@ pub(crate) fn run(arguments: &RecoverArguments) -> Result<(), Failure> {
             output::print(
                 "Every surviving shard has a leader. The lost nodes are refused if they come back.\n",
             )?;
-            let connection = format!(" --address {}{}", arguments.address, arguments.access);
-            return lost_writes.advise(&seed, &connection).await;
+            return lost_writes.advise(&seed, &arguments.target.flags()).await;
         }
         output::print(&format!(
-            "\nNothing was changed. To recover without the lost nodes, run:\n  {} recover --address {}{} --lost {} --confirm {cluster}\n",
+            "\nNothing was changed. To recover without the lost nodes, run:\n  {} recover{} --lost {} --confirm {cluster}\n",
             process::program(),
-            arguments.address,
-            arguments.access,
+            arguments.target.flags(),
             node_list(&survivors.lost),
         ))
     })

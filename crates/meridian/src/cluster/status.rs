@@ -13,11 +13,9 @@ use meridian_admin::{
 use meridian_rt::{Backoff, Retry};
 
 use crate::{
-    cluster::target::{self, local_review},
+    cluster::target::{ClusterTarget, local_review},
     failure::Failure,
-    output, process,
-    security::tls::AdminAccess,
-    signals,
+    output, process, signals,
 };
 
 /// The polling interval of `--watch`.
@@ -30,11 +28,8 @@ const FAILOVER_POLL_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(100)
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct StatusArguments {
-    /// Address (`listen`) of any node of the cluster
-    #[arg(long, value_name = "HOST:PORT", default_value = process::DEFAULT_ADDRESS, env = "MERIDIAN_ADDRESS", hide_env = true)]
-    address: String,
     #[command(flatten)]
-    access: AdminAccess,
+    target: ClusterTarget,
     /// Print JSON: one object, or one per second with `--watch`
     #[arg(long)]
     json: bool,
@@ -62,7 +57,7 @@ struct StatusReport<'s> {
 pub(crate) fn run(arguments: &StatusArguments) -> Result<(), Failure> {
     process::run_client(async {
         let stop = signals::watch().map_err(Failure::running)?;
-        let seed = target::connect(&arguments.address, &arguments.access)?;
+        let seed = arguments.target.connect().await?;
         let polled = gather(&seed, &[], local_review).await?;
         if !arguments.watch {
             let status = show(arguments, &seed, after_failover(&seed, polled).await).await?;
@@ -73,7 +68,7 @@ pub(crate) fn run(arguments: &StatusArguments) -> Result<(), Failure> {
         let mut status = show(arguments, &seed, polled).await?;
         while stop.run_until_cancelled(tokio::time::sleep(WATCH_INTERVAL)).await.is_some() {
             let addresses = status.nodes.iter().map(|node| node.address.clone());
-            let fallbacks: Vec<String> = addresses.filter(|address| *address != arguments.address).collect();
+            let fallbacks: Vec<String> = addresses.filter(|address| address != seed.address()).collect();
             match gather(&seed, &fallbacks, local_review).await {
                 Ok(next) => status = show(arguments, &seed, next).await?,
                 // Nodes may stop and start during a watch, so only the first poll has to succeed.

@@ -8,14 +8,14 @@ pub(crate) const NODE_PORT: u16 = 7400;
 pub(crate) const CLIENT_PORT: u16 = 6379;
 
 /// The default port of `client_tls_listen`.
-const CLIENT_TLS_PORT: u16 = 6380;
+pub(crate) const CLIENT_TLS_PORT: u16 = 6380;
 /// The default port of `monitored_listen`.
 const MONITORED_PORT: u16 = 6381;
 /// The default port of `https_listen`.
-const HTTPS_PORT: u16 = 8443;
+pub(crate) const HTTPS_PORT: u16 = 8443;
 
 /// The default port of `metrics_listen`.
-const METRICS_PORT: u16 = 7490;
+pub(crate) const METRICS_PORT: u16 = 7490;
 
 /// Parses a node's `listen` address into `host:port`. The port is optional, and an empty string stays empty.
 ///
@@ -131,7 +131,7 @@ pub(crate) fn complete(text: &str, default_port: u16) -> Result<String, String> 
 }
 
 /// Parses an IP address or a network. An empty text, as from an empty variable, stays empty.
-pub(super) fn network(text: &str) -> Result<String, meridian_topology::AllowListError> {
+pub(crate) fn network(text: &str) -> Result<String, meridian_topology::AllowListError> {
     let text = text.trim();
     meridian_topology::AllowList::parse(Some(text).filter(|text| !text.is_empty())).map(|_| text.to_owned())
 }

@@ -3,14 +3,21 @@
 //! Each value is converted to a string and parsed as the flag of the same name, so the file and the flags accept the
 //! same syntax.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    io::{self, Read},
+    path::Path,
+};
 
 use clap::{Args, Command, FromArgMatches};
+use serde::de::DeserializeOwned;
 use toml::de::{DeTable, DeValue};
 
 use super::StartupSettings;
 use crate::{complaint, failure::Failure};
 
+/// The longest file that [`read_toml`] accepts, in bytes.
+const BYTES_MAX: u64 = 1 << 20;
 /// The only setting whose values are tables.
 const LISTENER: &str = "listener";
 /// The minimum Jaro-Winkler similarity at which a known key is suggested for an unknown one.
@@ -55,6 +62,29 @@ pub(super) fn read(path: &Path, keys: &[String]) -> Result<StartupSettings, Fail
         settings = settings.over(read.map_err(|reason| wrong(at, &reason))?);
     }
     Ok(settings)
+}
+
+/// Parses a TOML file that does not hold startup settings.
+///
+/// # Errors
+/// Fails with the file's name and the line.
+pub(crate) fn read_toml<T: DeserializeOwned>(path: &Path) -> Result<T, Failure> {
+    let name = path.display();
+    let text = fs::File::open(path).and_then(|file| io::read_to_string(file.take(BYTES_MAX + 1)));
+    let text = text.map_err(|error| Failure::usage(format!("{name}: {error}")))?;
+    if text.len() as u64 > BYTES_MAX {
+        return Err(Failure::usage(format!("{name}: it is longer than {BYTES_MAX} bytes")));
+    }
+    let text = text.trim_start_matches('\u{feff}');
+    toml::from_str(text).map_err(|error| {
+        let line = text
+            .bytes()
+            .take(error.span().map_or(0, |span| span.start))
+            .filter(|byte| *byte == b'\n')
+            .count();
+        let hint = text.lines().nth(line).filter(|line| !line.starts_with('[')).map_or("", hint);
+        Failure::usage(format!("{name}, line {}: {}{hint}", line + 1, error.message()))
+    })
 }
 
 /// Returns a hint about the equivalent of a `redis.conf` key, to append to an error message.

@@ -2,21 +2,22 @@
 
 use std::{
     ffi::OsString,
-    fs,
     io::{self, BufRead, Read},
 };
 
+use meridian_security::secret_file::{
+    CLUSTER_SECRET_MIN, SecretFile, cluster_secret_warning, cluster_secrets,
+};
+
 use super::{Config, ENVIRONMENT_PREFIX, StartupSettings};
-use crate::failure::Failure;
+use crate::{failure::Failure, output};
 
 /// The file name that selects standard input.
 const STANDARD_INPUT: &str = "-";
 /// The placeholder that is printed instead of a secret.
 const HIDDEN: &str = "(hidden)";
-/// The minimum length of a cluster secret, in characters. A shorter one could be guessed.
-const SECRET_MIN: usize = 16;
-/// The maximum number of bytes read from a cluster secret file.
-const FILE_BYTES_MAX: u64 = 64 << 10;
+/// The most bytes of a password that are read from standard input. [`SecretFile`] refuses fewer.
+const LINE_BYTES_MAX: u64 = 1 << 20;
 
 /// Clears both forms of a secret (inline and file) in `weaker` if `given` has either form, so that sources of
 /// different precedence do not conflict.
@@ -33,12 +34,6 @@ pub(super) fn prefer(given: &StartupSettings, weaker: &mut StartupSettings) {
     }
 }
 
-/// Splits `cluster_secret` into its secrets, one per line. The first one is sent to peers.
-pub(crate) fn cluster_secrets(text: &str) -> Vec<&str> {
-    // Some editors prepend a byte order mark.
-    text.trim_start_matches('\u{feff}').lines().map(str::trim).filter(|line| !line.is_empty()).collect()
-}
-
 /// Returns the cluster secret from `given` or from `file`, or an empty string if neither is set. `name` is the setting
 /// or flag to mention in errors.
 ///
@@ -52,16 +47,19 @@ pub(crate) fn read_cluster_secret(name: &str, given: &str, file: &str) -> Result
             return Err(wrong(&format!("{HIDDEN} is only the placeholder that `config print` shows")));
         }
         (given, "") => given.to_owned(),
-        ("", file) => fs::File::open(file)
-            .and_then(|opened| io::read_to_string(opened.take(FILE_BYTES_MAX)))
-            .map_err(|error| wrong(&format!("{file}: {error}")))?,
+        ("", file) => {
+            SecretFile::open(file).map_err(|error| wrong(&format!("{file}: {error}")))?.for_cluster_secrets()
+        }
         _ => return Err(wrong(&"it is given both directly and as a file, leave one of them out")),
     };
     let secrets = cluster_secrets(&text);
-    if secrets.is_empty() || secrets.iter().any(|secret| secret.chars().count() < SECRET_MIN) {
+    if secrets.is_empty() || secrets.iter().any(|secret| secret.chars().count() < CLUSTER_SECRET_MIN) {
         return Err(wrong(&format!(
-            "it must have at least {SECRET_MIN} characters; generate one with `openssl rand -hex 32`"
+            "it must have at least {CLUSTER_SECRET_MIN} characters; generate one with `openssl rand -hex 32`"
         )));
+    }
+    if let Some(warning) = cluster_secret_warning(&text).filter(|_| !file.is_empty()) {
+        output::note(&format!("warning: {name}: {file}: {warning}"));
     }
     Ok(text)
 }
@@ -87,16 +85,22 @@ pub(super) fn read(config: &mut Config) -> Result<(), Failure> {
     if !config.password.is_empty() {
         return Err(Failure::usage("password and password_file are both given, leave one of them out"));
     }
-    let mut text = String::new();
-    let read = match name {
-        STANDARD_INPUT => io::stdin().lock().read_line(&mut text).map(|_| text),
-        name => fs::read_to_string(name),
+    let mut line = Vec::new();
+    let file = match name {
+        STANDARD_INPUT => io::stdin()
+            .lock()
+            .take(LINE_BYTES_MAX)
+            .read_until(b'\n', &mut line)
+            .and_then(|_| SecretFile::decode(&line)),
+        name => SecretFile::open(name),
     };
-    let text = read.map_err(|error| Failure::usage(format!("password_file: {name}: {error}")))?;
-    // Editors and `echo` append a newline, which is not part of the password.
-    let password = text.strip_suffix('\n').map_or(&*text, |text| text.strip_suffix('\r').unwrap_or(text));
+    let file = file.map_err(|error| Failure::usage(format!("password_file: {name}: {error}")))?;
+    let (password, warning) = file.password();
     if password.is_empty() {
         return Err(Failure::usage(format!("password_file: {name}: there is no password in it")));
+    }
+    if let Some(warning) = warning {
+        output::note(&format!("warning: password_file: {name}: {warning}"));
     }
     password.clone_into(&mut config.password);
     Ok(())
@@ -179,6 +183,8 @@ pub(crate) fn move_secret_to_environment(
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     fn config(password: &str, file: &str) -> Config {

@@ -15,7 +15,7 @@ type NodeStatus = (NodeId, Result<KeyStatusResponse, AdminError>);
 
 /// Prints the status, and fails if a node has not reported its own.
 pub(super) async fn run(target: &ClusterTarget, as_json: bool) -> Result<(), Failure> {
-    let nodes = keys::gather(&target.connect()?).await?;
+    let nodes = keys::gather(&target.connect().await?).await?;
     let nodes: Vec<NodeStatus> = nodes.into_iter().map(|(keys, status)| (keys.node, status)).collect();
     output::print(&match as_json {
         true => format!("{}\n", json!({ "nodes": nodes.iter().map(to_json).collect::<Vec<_>>() })),

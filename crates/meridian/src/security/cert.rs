@@ -7,7 +7,9 @@ use std::{
 };
 
 use meridian_rt::net::tls::Certificate;
-use meridian_security::authority::{self, CertAuthority, CertError, NEW_AUTHORITY, NewAuthority, Validity};
+use meridian_security::authority::{
+    self, CertAuthority, CertError, ExistingFiles, NEW_AUTHORITY, NewAuthority, Validity,
+};
 use meridian_topology::{AdminRole, AdministratorChange, DatabaseChange};
 
 use crate::{
@@ -79,7 +81,7 @@ enum CertVerb {
         #[arg(long)]
         undo: bool,
         #[command(flatten)]
-        target: ClusterTarget,
+        target: Box<ClusterTarget>,
     },
 }
 
@@ -95,7 +97,8 @@ struct CertDirectory {
 
 impl CertDirectory {
     fn options(&self) -> authority::CertDirectory<'_> {
-        authority::CertDirectory { dir: &self.dir, overwrite: self.overwrite }
+        let existing = if self.overwrite { ExistingFiles::Overwrite } else { ExistingFiles::Refuse };
+        authority::CertDirectory { dir: &self.dir, existing }
     }
 }
 

@@ -1,9 +1,8 @@
-//! Loads the certificates that the settings of a process or the flags of an administrator name.
+//! Loads the certificates that the settings of a process name.
 
 use std::{
-    fmt,
     path::{Path, PathBuf},
-    sync::{Arc, Once},
+    sync::Arc,
 };
 
 use meridian_rt::net::{
@@ -14,7 +13,7 @@ use meridian_security::certificate_reload;
 use tokio::signal::unix::Signal;
 
 use crate::{
-    config::{Config, NodeTls, ProcessRole, cluster_secrets, path, read_cluster_secret},
+    config::{Config, NodeTls, ProcessRole, cluster_secrets},
     failure::Failure,
     output,
 };
@@ -87,7 +86,7 @@ impl Tls {
 }
 
 /// Prints a note for each certificate that has expired or expires soon.
-fn note_expiries<'c>(credentials: impl IntoIterator<Item = &'c Arc<Credentials>>) {
+pub(super) fn note_expiries<'c>(credentials: impl IntoIterator<Item = &'c Arc<Credentials>>) {
     for expiry in tls::expiries(credentials).iter().filter(|expiry| expiry.is_near()) {
         let when = match expiry.days_left() {
             ..0 => "has expired".to_owned(),
@@ -133,7 +132,7 @@ fn for_clients(config: &Config) -> Result<Option<Arc<Credentials>>, Failure> {
 ///
 /// # Errors
 /// Fails if one of the files is missing or unusable.
-fn dialer(files: [&PathBuf; 3], when: NodeTls, flag: &str) -> Result<Dialer, Failure> {
+pub(super) fn dialer(files: [&PathBuf; 3], when: NodeTls, flag: &str) -> Result<Dialer, Failure> {
     let is_set = files.map(|path| !path.as_os_str().is_empty());
     let [authority, certificate, key] = files.map(Clone::clone);
     match is_set {
@@ -155,122 +154,4 @@ fn dialer(files: [&PathBuf; 3], when: NodeTls, flag: &str) -> Result<Dialer, Fai
     let files = Files { certificate, key, authority: Some(authority) };
     let credentials = Credentials::load_for_peers(files).map_err(Failure::usage)?;
     Ok(Dialer::encrypting(PeerTls::new(credentials, when == NodeTls::Require)))
-}
-
-/// The flags with which administration commands authenticate to a cluster.
-#[derive(Clone, Debug, clap::Args)]
-pub(crate) struct AdminAccess {
-    /// CA certificate of the cluster, if its nodes use TLS
-    #[arg(long, value_name = "FILE", env = "MERIDIAN_NODE_CA", hide_env = true, default_value = "", hide_default_value = true, value_parser = path)]
-    node_ca: PathBuf,
-    /// Your admin certificate, from `meridian cert admin`. With an admin token, --node-ca alone is enough
-    #[arg(long, value_name = "FILE", env = "MERIDIAN_NODE_CERT", hide_env = true, default_value = "", hide_default_value = true, value_parser = path)]
-    node_cert: PathBuf,
-    /// Private key of the admin certificate
-    #[arg(long, value_name = "FILE", env = "MERIDIAN_NODE_KEY", hide_env = true, default_value = "", hide_default_value = true, value_parser = path)]
-    node_key: PathBuf,
-    /// Whether connections to nodes must use TLS
-    #[arg(long, value_name = "WHEN", env = "MERIDIAN_NODE_TLS", hide_env = true, default_value = "require")]
-    node_tls: NodeTls,
-    /// Your admin token, from `meridian admin token create`. Prefer MERIDIAN_ADMIN_TOKEN, because other users can see
-    /// flags
-    #[arg(
-        long,
-        value_name = "TOKEN",
-        env = "MERIDIAN_ADMIN_TOKEN",
-        hide_env = true,
-        default_value = "",
-        hide_default_value = true
-    )]
-    admin_token: String,
-    /// File that contains the admin token
-    #[arg(
-        long,
-        value_name = "FILE",
-        env = "MERIDIAN_ADMIN_TOKEN_FILE",
-        hide_env = true,
-        default_value = "",
-        hide_default_value = true
-    )]
-    admin_token_file: String,
-    /// Cluster secret, used if no admin token is given. Prefer MERIDIAN_CLUSTER_SECRET, because other users can see
-    /// flags
-    #[arg(
-        long,
-        value_name = "TEXT",
-        env = "MERIDIAN_CLUSTER_SECRET",
-        hide_env = true,
-        default_value = "",
-        hide_default_value = true
-    )]
-    cluster_secret: String,
-    /// File that contains the cluster secret
-    #[arg(
-        long,
-        value_name = "FILE",
-        env = "MERIDIAN_CLUSTER_SECRET_FILE",
-        hide_env = true,
-        default_value = "",
-        hide_default_value = true
-    )]
-    cluster_secret_file: String,
-}
-
-impl AdminAccess {
-    /// The file of `--node-ca`, if it is given.
-    pub(crate) fn authority(&self) -> Option<PathBuf> {
-        Some(self.node_ca.clone()).filter(|file| !file.as_os_str().is_empty())
-    }
-
-    /// Creates a dialer that authenticates with these credentials. An admin token takes precedence over the cluster
-    /// secret.
-    ///
-    /// # Errors
-    /// Fails if a file is missing or unusable, or if the token or the secret is malformed.
-    pub(crate) fn dialer(&self) -> Result<Dialer, Failure> {
-        let has_token = !self.admin_token.is_empty() || !self.admin_token_file.is_empty();
-        let files = [&self.node_ca, &self.node_cert, &self.node_key];
-        let dialer = match files.map(|path| !path.as_os_str().is_empty()) {
-            [true, false, false] if has_token => {
-                let tls = PeerTls::anonymous(&self.node_ca, self.node_tls == NodeTls::Require);
-                Dialer::encrypting(tls.map_err(Failure::usage)?)
-            }
-            [true, false, false] => {
-                return Err(Failure::usage(
-                    "--node-cert is missing: --node-ca needs --node-cert and --node-key, or an admin token",
-                ));
-            }
-            _ => dialer(files, self.node_tls, "--")?,
-        };
-        // A command may create several dialers, but should print the notes only once.
-        static NOTED: Once = Once::new();
-        NOTED.call_once(|| note_expiries(dialer.tls().and_then(PeerTls::credentials)));
-        let no_token =
-            || Failure::usage("--admin-token: expected a token from `meridian admin token create`");
-        let token = read_cluster_secret("--admin-token", &self.admin_token, &self.admin_token_file);
-        let token = if self.admin_token_file.is_empty() { token.map_err(|_| no_token()) } else { token }?;
-        if let Some(token) = cluster_secrets(&token).first() {
-            return Ok(dialer.bearing(Bearer::token(token).map_err(|_| no_token())?));
-        }
-        let secret =
-            read_cluster_secret("--cluster-secret", &self.cluster_secret, &self.cluster_secret_file)?;
-        Ok(dialer.bearing(
-            cluster_secrets(&secret).first().map(|secret| Bearer::secret(secret)).unwrap_or_default(),
-        ))
-    }
-}
-
-impl fmt::Display for AdminAccess {
-    /// Formats the flags, each with a leading space, for appending to a command line. Secrets are omitted.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let files = [("ca", &self.node_ca), ("cert", &self.node_cert), ("key", &self.node_key)];
-        for (name, path) in files.iter().filter(|(_, path)| !path.as_os_str().is_empty()) {
-            write!(f, " --node-{name} {}", path.display())?;
-        }
-        let files = [("admin-token", &self.admin_token_file), ("cluster-secret", &self.cluster_secret_file)];
-        for (name, path) in files.iter().filter(|(_, path)| !path.is_empty()) {
-            write!(f, " --{name}-file {path}")?;
-        }
-        if self.node_tls == NodeTls::Prefer { f.write_str(" --node-tls prefer") } else { Ok(()) }
-    }
 }

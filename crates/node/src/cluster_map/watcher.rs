@@ -67,29 +67,43 @@ impl MapWatcher {
                 meridian_storage::make_private(&*disk, &directory);
                 Ok(map)
             });
-            let current_map = Arc::new(CurrentMap::new(map.await.map_err(StartError::Disk)?));
-            let peers = Arc::new(PeerClients::new(Arc::clone(&current_map), dialer));
-            let (asker, askers) = watch::channel(MapPoller::Other);
-            let nodes = Arc::clone(&peers);
-            let stop = CancellationToken::new();
-            let following = Arc::clone(&current_map);
-            let saving = current_map.watch();
-            let stopped = stop.clone();
-            tokio::spawn(async move {
-                stopped
-                    .run_until_cancelled(async {
-                        tokio::join!(
-                            follow(&following, &nodes, None, &seeds),
-                            ask_all(&following, &nodes, askers),
-                            rewrap(&keys, cache.clone()),
-                            save(saving, cache)
-                        );
-                    })
-                    .await
-            });
-            Ok(MapWatcher { current_map, peers, asker, _stop: stop.drop_guard() })
+            let current_map = CurrentMap::new(map.await.map_err(StartError::Disk)?);
+            Ok(MapWatcher::spawn(current_map, Some((keys, cache)), seeds, dialer))
         }
         .boxed()
+    }
+
+    /// Follows the map from `seeds` without saving it, for a command that ends soon. Must be called in a runtime.
+    pub fn in_memory(seeds: Vec<String>, dialer: Dialer) -> MapWatcher {
+        MapWatcher::spawn(CurrentMap::new(Default::default()), None, seeds, dialer)
+    }
+
+    fn spawn(
+        current_map: CurrentMap,
+        cache: Option<(Keyring, MapFile)>,
+        seeds: Vec<String>,
+        dialer: Dialer,
+    ) -> MapWatcher {
+        let current_map = Arc::new(current_map);
+        let peers = Arc::new(PeerClients::new(Arc::clone(&current_map), dialer));
+        let (asker, askers) = watch::channel(MapPoller::Other);
+        let nodes = Arc::clone(&peers);
+        let stop = CancellationToken::new();
+        let following = Arc::clone(&current_map);
+        let saving = current_map.watch();
+        let keep_saved = async move {
+            if let Some((keys, cache)) = cache {
+                tokio::join!(rewrap(&keys, cache.clone()), save(saving, cache));
+            }
+        };
+        tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
+            tokio::join!(
+                follow(&following, &nodes, None, &seeds),
+                ask_all(&following, &nodes, askers),
+                keep_saved
+            );
+        }));
+        MapWatcher { current_map, peers, asker, _stop: stop.drop_guard() }
     }
 
     /// Registers this process with the nodes as a proxy that serves clients at `address`. From then on, a revocation

@@ -6,7 +6,7 @@ mod jobs;
 mod point_in_time;
 mod races;
 mod restore;
-mod s3;
+pub(crate) mod s3;
 mod schedule;
 
 use std::{

@@ -5,6 +5,7 @@
 //! `<!-- test: skip: REASON -->`. [`markdown`] has the directives, and [`reader`] the differences from a real setup.
 
 mod markdown;
+mod packaged;
 mod reader;
 
 use std::{fs, path::Path};
@@ -81,8 +82,16 @@ const BACKUP_AND_SECURITY_WALK: &[&str] = &[
 /// Destroys two nodes.
 const RECOVERY_WALK: &[&str] = &["docs/troubleshoot/quorum-lost.md"];
 
-const WALKS: [&[&str]; 5] =
-    [README_WALK, LOCAL_WALK, DATABASES_WALK, BACKUP_AND_SECURITY_WALK, RECOVERY_WALK];
+/// The pages from their directive `packaged` on.
+const PACKAGE_WALK: &[&str] = &[
+    "README.md",
+    // Adds a node, and destroys the cluster.
+    "docs/deploy/setup.md",
+    "docs/deploy/vercel.md",
+];
+
+const WALKS: [&[&str]; 6] =
+    [README_WALK, PACKAGE_WALK, LOCAL_WALK, DATABASES_WALK, BACKUP_AND_SECURITY_WALK, RECOVERY_WALK];
 
 #[test]
 fn the_readme_works_as_printed() -> Result<()> {
@@ -107,6 +116,13 @@ fn the_pages_on_backups_and_security_work_as_printed() -> Result<()> {
 #[test]
 fn the_page_on_a_lost_quorum_works_as_printed() -> Result<()> {
     follow(RECOVERY_WALK)
+}
+
+#[test]
+fn the_package_and_setup_work_as_printed() -> Result<()> {
+    let Some(mut site) = packaged::Site::new()? else { return Ok(()) };
+    PACKAGE_WALK.iter().try_for_each(|page| site.follow(page))?;
+    site.check_operations()
 }
 
 #[test]

@@ -54,6 +54,7 @@ mod observed;
 mod overview;
 mod partitions;
 mod placements;
+mod profiles;
 mod protected;
 mod proxy_work;
 mod quotas;

@@ -353,7 +353,7 @@ async fn confirm_rewind(name: &str, arguments: &RestoreArguments) -> Result<(), 
     if arguments.yes {
         return Ok(());
     }
-    let address = &arguments.source.target.address;
+    let address = arguments.source.target.resolve()?.addresses.join(", ");
     output::note(&format!(
         "the rewind deletes all keys of {name} in the cluster at {address}, and its clients get LOADING until it is restored"
     ));

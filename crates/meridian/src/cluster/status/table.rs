@@ -41,7 +41,10 @@ pub(super) fn render(view: &ClusterStatus, findings: &[Finding]) -> String {
     }
     text += "\n\n";
     let nodes = view.nodes.iter().map(node);
-    text += &table(["NODE", "REGION", "ZONE", "ADDRESS", "CLIENTS", "STATE", "LEADS", "REPLICAS"], nodes);
+    text += &table(
+        ["NODE", "REGION", "ZONE", "ADDRESS", "CLIENTS", "STATE", "LEADS", "REPLICAS", "VERSION"],
+        nodes,
+    );
     text.push('\n');
     let shards = view.shards.iter().map(shard);
     text +=
@@ -172,7 +175,7 @@ fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; 
     columns(builder)
 }
 
-fn node(node: &NodeSummary) -> [String; 8] {
+fn node(node: &NodeSummary) -> [String; 9] {
     let state = match (node.up, node.draining, node.uptime_ms) {
         (true, _, _) if node.disk_stalled => "disk stalled".to_owned(),
         (true, _, _) if node.disk_full => "disk full".to_owned(),
@@ -192,6 +195,7 @@ fn node(node: &NodeSummary) -> [String; 8] {
         state + &clock.unwrap_or_default() + &certificate.unwrap_or_default(),
         node.leads.to_string(),
         node.replicas.to_string(),
+        if node.version.is_empty() { UNKNOWN.to_owned() } else { node.version.clone() },
     ]
 }
 

@@ -53,7 +53,8 @@ pub(super) fn greeting(
     text += &format!("  data      {}{kept}\n\n", data.path().display());
     text += &format!("  try       redis-cli -p {} set greeting hello\n", redis[0].port());
     let address = match first.address() {
-        process::DEFAULT_ADDRESS => String::new(),
+        // A profile in the shell would lead a command without an address elsewhere.
+        process::DEFAULT_ADDRESS if std::env::var_os("MERIDIAN_PROFILE").is_none() => String::new(),
         other => format!(" --address {other}"),
     };
     text += &format!("            {} status{address}\n", process::program());

@@ -6,7 +6,7 @@
 use std::{
     collections::BTreeMap,
     io::{BufRead, BufReader, Write},
-    net::{SocketAddr, TcpListener, TcpStream},
+    net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     thread,
 };
@@ -17,7 +17,7 @@ use sha2::{Digest, Sha256};
 
 use crate::WITHIN;
 
-pub(super) const BUCKET: &str = "vault";
+pub(crate) const BUCKET: &str = "vault";
 pub(super) const KEY: &str = "AKIATEST";
 /// All parts but the last have this size at least.
 const PART_MIN: usize = 5 << 20;
@@ -25,7 +25,7 @@ const PART_MIN: usize = 5 << 20;
 const LISTED_MAX: usize = 3;
 
 /// A server. It ends with the process.
-pub(super) struct S3 {
+pub(crate) struct S3 {
     address: SocketAddr,
     state: Arc<Mutex<State>>,
 }
@@ -72,7 +72,11 @@ struct Reply {
 
 impl S3 {
     pub(super) fn start() -> Result<S3> {
-        let listener = TcpListener::bind("127.0.0.1:0")?;
+        S3::start_at(Ipv4Addr::LOCALHOST.into())
+    }
+
+    pub(crate) fn start_at(address: IpAddr) -> Result<S3> {
+        let listener = TcpListener::bind((address, 0))?;
         let address = listener.local_addr()?;
         let state = Arc::new(Mutex::new(State::default()));
         let shared = Arc::clone(&state);
@@ -87,7 +91,7 @@ impl S3 {
     }
 
     /// What the client has to have in its environment.
-    pub(super) fn environment(&self) -> [(&'static str, String); 4] {
+    pub(crate) fn environment(&self) -> [(&'static str, String); 4] {
         [
             ("AWS_ENDPOINT_URL", format!("http://{}", self.address)),
             ("AWS_ACCESS_KEY_ID", KEY.to_owned()),

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | `skip: REASON` | the next block is not tested |
 //! | `cluster`, `dev` | the following blocks need this [`Fixture`] |
+//! | `packaged` | the rest of the page needs machines with the package; see [`super::packaged`] |
 //! | `source RULE…` | the following blocks need a Redis with three keys, whose user `default` also has these ACL rules |
 //! | `destroy ADDRESS…` | these machines are lost permanently |
 
@@ -25,6 +26,8 @@ pub(super) enum Step {
     Type(Typed),
     /// Make sure that a cluster is running.
     Require(Fixture),
+    /// Take the remaining steps on machines with the package.
+    UsePackage,
     /// Start the source of a migration, with these ACL rules.
     Source(Vec<String>),
     /// Kill these machines and delete their data.
@@ -75,6 +78,7 @@ fn steps(text: &str) -> Result<Vec<Step>> {
                 ("skip:", reason) if !reason.is_empty() => is_skipped = true,
                 ("cluster", "") => steps.push(Step::Require(Fixture::Cluster)),
                 ("dev", "") => steps.push(Step::Require(Fixture::Dev)),
+                ("packaged", "") => steps.push(Step::UsePackage),
                 ("source", rules) => {
                     steps.push(Step::Source(rules.split_whitespace().map(str::to_owned).collect()))
                 }

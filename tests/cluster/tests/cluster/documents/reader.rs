@@ -87,6 +87,7 @@ impl Reader {
         self.exported.retain(|(name, _)| name == "MERIDIAN_CLUSTER_SECRET");
         read_page(page)?
             .iter()
+            .take_while(|step| **step != Step::UsePackage)
             .try_for_each(|step| self.take(step).with_context(|| format!("{page}, {step:?}")))
     }
 
@@ -119,6 +120,7 @@ impl Reader {
                 self.type_at(machine.unwrap_or(0), typed)
             }
             Step::Require(fixture) => self.require(*fixture),
+            Step::UsePackage => bail!("the package needs other machines"),
             Step::Source(rules) => {
                 self.migration.clear();
                 let rules = rules.join(" ");

@@ -3,14 +3,14 @@
 use crate::process;
 
 /// The start of a command that restores one database. `backup` is the one to start from.
-pub(super) fn restore_command(destination: &str, backup: &str, database: &str) -> String {
+pub(crate) fn restore_command(destination: &str, backup: &str, database: &str) -> String {
     let [program, destination, backup, database] =
         [process::program().as_str(), destination, backup, database].map(word);
     format!("{program} backup restore {destination} {backup} --db {database}")
 }
 
 /// Quotes a word if it needs that. The result survives a message that joins whitespace and escapes control characters.
-pub(super) fn word(text: impl AsRef<[u8]>) -> String {
+pub(crate) fn word(text: impl AsRef<[u8]>) -> String {
     let bytes = text.as_ref();
     let is_plain = |byte: &u8| byte.is_ascii_alphanumeric() || b"%+,-./:=@_".contains(byte);
     let is_visible = |byte: &u8| *byte != b'\'' && (byte.is_ascii_graphic() || *byte == b' ');

@@ -1,0 +1,243 @@
+//! Executes the pages that use the Debian package, on machines that cannot see the checkout.
+//!
+//! Each machine has a network, mount and process namespace, with overlays on its system directories, so `dpkg` really installs
+//! the package. Commands run on the administrator's machine, unless they use `ssh`. Only these things are not as printed:
+//!
+//! - The addresses and the bucket are the test's, and `/etc/hosts` has the endpoint's names.
+//! - `ssh` and `scp` enter a machine's namespaces, and the script `systemctl` beside this file stands in for systemd.
+//! - A second private CA stands in for Let's Encrypt.
+
+use std::{
+    env, fs,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+};
+
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use meridian_testkit::{Network, Process, binary, until, within};
+use tempfile::TempDir;
+
+use super::markdown::{Step, checkout, matches, read_page};
+use crate::{
+    WITHIN,
+    backups::s3::{BUCKET, S3},
+};
+
+/// The addresses in the pages. The last machine is the administrator's.
+const MACHINES: [&str; 5] = ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5"];
+const ADMIN: usize = MACHINES.len() - 1;
+const PATH: &str = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+
+/// The first process of a machine, which reaps the others. `$1` is its folder, and `$2` the checkout.
+const BOOT: &str = r#"set -e
+for top in etc usr var; do
+    mkdir -p "$1/$top" "$1/$top.work"
+    mount -t overlay overlay -o "lowerdir=/$top,upperdir=$1/$top,workdir=$1/$top.work" "/$top"
+done
+mount -t tmpfs tmpfs /run
+mount -t tmpfs tmpfs "$2"
+cp "$1/../bin/"* /usr/local/bin/
+mkdir "$1/home"
+while :; do sleep 3600 & wait; done"#;
+/// Runs a command at a host. The administrator's commands stay in the test's process namespace, so they can enter the others.
+const SSH: &str = r#"#!/bin/sh
+machine=FOLDER/${1#root@}
+shift
+process=/proc/$(cat "$machine/process")/ns
+exec nsenter --net=$process/net --mount=$process/mnt --pid=$process/pid_for_children \
+    env -i PATH=$PATH sh -c "cd $machine/home && $*"
+"#;
+const SCP: &str = r#"#!/bin/bash
+host=${!#}
+host=${host#root@}
+exec cp "${@:1:$#-1}" "FOLDER/${host%:}/home/"
+"#;
+/// The certificate that certbot would have fetched. Clients trust its CA through `SSL_CERT_FILE`.
+const PUBLIC_CERTIFICATE: &str = "meridian cert ca --dir public && meridian cert node kv.example.org --dir public &&
+    live=/etc/letsencrypt/live/kv.example.org && mkdir -p $live &&
+    cp public/kv.example.org/node.crt $live/fullchain.pem && cp public/kv.example.org/node.key $live/privkey.pem";
+
+/// The machines of one walk, and their S3.
+pub(super) struct Site {
+    /// The first process of each machine. All others end with it.
+    machines: Vec<Process>,
+    network: Network,
+    s3: S3,
+    /// The `export` and `source` commands so far, which each further command repeats.
+    prelude: String,
+    folder: TempDir,
+}
+
+impl Site {
+    /// Builds the package, and installs it for the administrator. Returns `None`, and records a skip, without root.
+    pub(super) fn new() -> Result<Option<Site>> {
+        let Some(network) = Network::new(MACHINES.len())? else { return Ok(None) };
+        let s3 = S3::start_at(network.outside_address())?;
+        let mut site =
+            Site { machines: Vec::new(), network, s3, prelude: String::new(), folder: tempfile::tempdir()? };
+        let programs = site.folder.path().join("bin");
+        fs::create_dir(&programs)?;
+        for (name, text) in [("ssh", SSH), ("scp", SCP), ("systemctl", include_str!("systemctl"))] {
+            fs::write(
+                programs.join(name),
+                text.replace("FOLDER", &site.folder.path().display().to_string()),
+            )?;
+            fs::set_permissions(programs.join(name), fs::Permissions::from_mode(0o755))?;
+        }
+        (0..MACHINES.len()).try_for_each(|machine| site.boot(machine))?;
+
+        // The test's program is in `deps`, below the tasks' program.
+        let xtask = env::current_exe()?
+            .ancestors()
+            .nth(2)
+            .context("the test is in no target directory")?
+            .join("xtask");
+        let mut package = Command::new(xtask);
+        package.args(["package", "--only", "tarball,deb", "--binary"]).arg(binary()?).current_dir(checkout());
+        let packed = package.arg("--into").arg(site.place(ADMIN).join("home")).output()?;
+        ensure!(packed.status.success(), "{}", String::from_utf8_lossy(&packed.stderr));
+        site.run("sha256sum --check SHA256SUMS && dpkg --install meridian_*.deb", &[])?;
+        // The mount on this file, which `ip netns exec` or a container may add, is not part of the overlay.
+        site.run("printf '10.0.0.2 kv.example.com kv.example.org\\n' >> /etc/hosts", &[])?;
+        site.run(PUBLIC_CERTIFICATE, &[])?;
+        Ok(Some(site))
+    }
+
+    fn place(&self, machine: usize) -> PathBuf {
+        self.folder.path().join(self.network.address(machine).to_string())
+    }
+
+    fn boot(&mut self, machine: usize) -> Result<()> {
+        let place = self.place(machine);
+        fs::create_dir(&place)?;
+        let mut command = self.network.command(machine, Path::new("unshare"));
+        command
+            .args(["--mount", "--pid", "--fork", "--kill-child"])
+            .args((machine != ADMIN).then_some("--mount-proc"));
+        command.args(["sh", "-c", BOOT, "boot"]).arg(&place).arg(checkout().canonicalize()?);
+        let mut first = Process::new(MACHINES[machine].to_owned(), place.join("log"));
+        first.start(&mut command, None)?;
+        until(WITHIN, "the machine", || place.join("home").exists() || first.has_ended())?;
+        ensure!(!first.has_ended(), "the machine has not started: {}", first.log_of_run()?);
+        fs::write(place.join("process"), first.process_id().context("it runs")?.to_string())?;
+        self.machines.push(first);
+        Ok(())
+    }
+
+    /// Executes the steps of a page from its directive `packaged` on.
+    pub(super) fn follow(&mut self, page: &str) -> Result<()> {
+        let steps = read_page(page)?;
+        let start =
+            steps.iter().position(|step| *step == Step::UsePackage).context("no directive `packaged`")?;
+        steps[start + 1..]
+            .iter()
+            .try_for_each(|step| self.take(step).with_context(|| format!("{page}, {step:?}")))
+    }
+
+    fn take(&mut self, step: &Step) -> Result<()> {
+        match step {
+            Step::Type(typed)
+                if ["export ", "source "].iter().any(|verb| typed.command.starts_with(verb)) =>
+            {
+                self.prelude += &format!("set -a; {}\n", typed.command);
+                Ok(())
+            }
+            // A test types faster than a person, so a restart may have interrupted the first backup.
+            Step::Type(typed) if typed.command.starts_with("meridian doctor") => {
+                self.retry(&typed.command, &typed.output)
+            }
+            Step::Type(typed) => self.run(&typed.command, &typed.output),
+            Step::Destroy(machines) => {
+                // The archive must have the last write, or the restore would rightly lack it.
+                let is_archived = "meridian backup restore --db shop --at latest --to-file latest.rdb \
+                                   --backup-key-file cluster/admin/backup.key && grep --quiet greeting latest.rdb";
+                self.retry(&format!("rm -f latest.rdb; {is_archived}"), &[])?;
+                let destroy =
+                    "kill -9 $(cat /run/meridian.pid); systemctl stop meridian; rm -r /var/lib/meridian";
+                machines.iter().try_for_each(|host| self.run(&format!("ssh root@{host} '{destroy}'"), &[]))
+            }
+            other => bail!("{other:?} is not possible here"),
+        }
+    }
+
+    /// Checks the parts of the package and of the folders that no page prints.
+    pub(super) fn check_operations(&self) -> Result<()> {
+        [
+            "man -w meridian-db-create || test -s /usr/share/man/man1/meridian-db-create.1.gz",
+            "bash -n /usr/share/bash-completion/completions/meridian",
+            "grep --quiet '^openraft v' /usr/share/doc/meridian/LICENSES-third-party.txt",
+            "grep --quiet 'Lua.org, PUC-Rio' /usr/share/doc/meridian/LICENSES-third-party.txt",
+            "tar -xf meridian-*.tar.gz && meridian-*/bin/meridian --version && test -s meridian-*/share/doc/meridian/LICENSE",
+            // On a node, commands need no options, and the keys are for root and the node alone.
+            "ssh root@10.0.0.3 meridian db show shop",
+            "test -z \"$(ssh root@10.0.0.3 find /etc/meridian -perm /o=rwx -o -name ca.key -o -name admin.key)\"",
+            // The administrator's machine also serves as a load balancer.
+            "haproxy -D -p haproxy.pid -f cluster/10.0.0.1/haproxy.cfg",
+        ]
+        .iter()
+        .try_for_each(|line| self.run(line, &[]))?;
+        let read = "curl --silent --fail --connect-to ::127.0.0.1: -H \"Authorization: Bearer $KV_REST_API_TOKEN\" \
+                    $KV_REST_API_URL/get/greeting";
+        let stopped = self.run("ssh root@10.0.0.1 systemctl stop meridian", &[]);
+        let served = stopped.and_then(|()| self.retry(read, &[r#"{"result":"hello"}"#.to_owned()]));
+        self.run("kill $(cat haproxy.pid)", &[]).and(served)?;
+        self.run("meridian db create without-the-first-node && meridian init", &[])?;
+        self.run("ssh root@10.0.0.1 'dpkg --purge meridian && test -s /etc/meridian/data.key -a -s /var/lib/meridian/identity'", &[])?;
+        // An edit on a machine must not be undone.
+        self.run("ssh root@10.0.0.3 'echo max_clients = 7 >> /etc/meridian/node.toml && ! 10.0.0.3/install && grep max_clients /etc/meridian/node.toml'", &[])?;
+        // The folder of another machine must not replace the key of the data.
+        self.run("scp -r cluster/10.0.0.3 root@10.0.0.2: && ! ssh root@10.0.0.2 10.0.0.3/install", &[])
+    }
+
+    /// Runs a command once: a person does not expect to repeat it.
+    fn run(&self, line: &str, expected: &[String]) -> Result<()> {
+        let real = |text: &str| {
+            let text = text.replace("s3://bucket/", &format!("s3://{BUCKET}/"));
+            MACHINES
+                .iter()
+                .enumerate()
+                .fold(text, |text, (at, host)| text.replace(host, &self.network.address(at).to_string()))
+        };
+        let process =
+            format!("/proc/{}/ns", self.machines[ADMIN].process_id().context("the machine has ended")?);
+        let home = self.place(ADMIN).join("home");
+        let mut command = Command::new("nsenter");
+        command
+            .args([format!("--net={process}/net"), format!("--mount={process}/mnt")])
+            .args(["bash", "-ec"]);
+        command.arg(format!("cd {}\n{}{}", home.display(), self.prelude, real(line)));
+        command.env_clear().envs([("PATH", PATH), ("FAKETTY", "1")]).envs(self.s3.environment());
+        let output =
+            command.env("SSL_CERT_FILE", home.join("public/ca.crt")).stdin(Stdio::null()).output()?;
+        let [said, complaint] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
+        let expected: Vec<String> = expected.iter().map(|line| real(line)).collect();
+        let is_expected = expected.is_empty() || matches(&expected, &said.lines().collect::<Vec<_>>());
+        let is_quiet = !line.starts_with("meridian init")
+            || !complaint.contains("does not answer")
+            || !complaint.contains("warning");
+        ensure!(
+            output.status.success() && is_expected && is_quiet,
+            "{line}: {}:\n{said}{complaint}{}",
+            output.status,
+            self.logs()
+        );
+        Ok(())
+    }
+
+    fn retry(&self, line: &str, expected: &[String]) -> Result<()> {
+        let mut last = anyhow!("it was not run");
+        within(WITHIN, line, || self.run(line, expected).map_err(|error| last = error).ok()).map_err(|_| last)
+    }
+
+    /// The end of each node's log.
+    fn logs(&self) -> String {
+        let ends = (0..ADMIN).map(|machine| {
+            let log =
+                fs::read_to_string(self.place(machine).join("var/log/meridian.log")).unwrap_or_default();
+            let lines: Vec<&str> = log.lines().collect();
+            format!("\n{}:\n{}", MACHINES[machine], lines[lines.len().saturating_sub(15)..].join("\n"))
+        });
+        ends.collect()
+    }
+}
