@@ -76,6 +76,30 @@ is_complete() {
         [ "$(grep -c ' up ' <<<"$status")" = 3 ] && [ "$(grep -c ' ok$' <<<"$status")" = 2 ]
 }
 
+follows_source() {
+    [[ $(docker exec "$1" meridian migrate status 2>&1) == *following* ]]
+}
+# Backs up, restores and migrates in a container, whose root is read-only: test_operations CONTAINER
+test_operations() {
+    local node=$1 source=redis://$NETWORK_PREFIX.1:16380 server
+    echo "=== lab: back up, restore and migrate in a container"
+    quietly docker exec "$node" meridian backup schedule /backups/scheduled --encrypt
+    quietly docker exec "$node" meridian backup create /backups/manual --encrypt
+    quietly docker exec "$node" meridian backup restore /backups/manual --db shop --as copy
+    grep -q '^copy: created, 1 keys' "$folder/command.log" || fail "the restore: $(cat "$folder/command.log")"
+    timeout 300 redis-server --bind "$NETWORK_PREFIX.1" --port 16380 --protected-mode no --save '' --dir "$folder" \
+        --repl-diskless-sync-delay 0 >/dev/null &
+    server=$!
+    within_a_minute succeeds redis-cli -u "$source" set greeting hello
+    quietly docker exec "$node" meridian db create old
+    docker exec --detach "$node" meridian migrate start "$source" --db old
+    within_a_minute follows_source "$node"
+    quietly docker exec "$node" meridian migrate cutover old
+    quietly docker exec "$node" meridian migrate finish old
+    kill "$server"
+    docker exec "$node" meridian db show old --json | grep -q '"keys":1\b' || fail "the migrated database lacks its key"
+}
+
 test_three_nodes() {
     local node replacement client
     echo "=== lab: three nodes behind HAProxy"
@@ -85,7 +109,7 @@ test_three_nodes() {
     cp deploy/compose-ha/{compose.yml,create-secrets,haproxy.cfg} "$folder/ha"
     # `end` runs outside this function, so it needs these in the file.
     sed -e "s/^COMPOSE_PROJECT_NAME=.*/COMPOSE_PROJECT_NAME=$COMPOSE_PROJECT_NAME/" \
-        -e "s/^NETWORK_PREFIX=.*/NETWORK_PREFIX=$NETWORK_PREFIX/" deploy/compose-ha/.env >"$folder/ha/.env"
+        -e "s/^#KEY_FILE=/KEY_FILE=/" -e "s/^NETWORK_PREFIX=.*/NETWORK_PREFIX=$NETWORK_PREFIX/" deploy/compose-ha/.env >"$folder/ha/.env"
     project=$folder/ha
     "$project/create-secrets"
     quietly in_project up --detach
@@ -97,6 +121,8 @@ test_three_nodes() {
     increment
     client=$(redis-cli --no-auth-warning -u "$REDIS_URL" client info)
     [[ $client == *" addr=$NETWORK_PREFIX.1:"* ]] || fail "the nodes do not see the address of the client: $client"
+
+    test_operations "$node"
 
     echo "=== lab: kill a node"
     quietly docker kill "$node"

@@ -1,6 +1,6 @@
 # Three nodes behind HAProxy on one machine, for data that is kept. See docs/deploy/docker.md.
 #
-# It needs an image from ../docker, and the two files under `secrets` below. `.env` has the addresses and ports.
+# It needs an image from ../docker, and the files from `create-secrets`. `.env` has the addresses and ports.
 
 x-meridian: &meridian
   image: ${MERIDIAN_IMAGE:-localhost/meridian}
@@ -16,6 +16,9 @@ x-node: &node
   # Longer than shutdown_delay and drain_timeout together.
   stop_grace_period: 30s
   secrets: [cluster_secret, password]
+  env_file: ./secrets/environment
+  # The root is read-only, and imports and migrations need temporary files.
+  tmpfs: [/tmp]
 
 x-settings: &settings
   MERIDIAN_LISTEN: 0.0.0.0:7400
@@ -25,6 +28,13 @@ x-settings: &settings
   MERIDIAN_PASSWORD_FILE: /run/secrets/password
   MERIDIAN_PROXY_PROTOCOL_FROM: ${NETWORK_PREFIX}.10
   MERIDIAN_SHUTDOWN_DELAY: 3s
+  # Empty variables count as unset.
+  MERIDIAN_KEY_FILE: ${KEY_FILE:-}
+  MERIDIAN_BACKUP_KEY_FILE: ${BACKUP_KEY_FILE:-}
+
+x-volumes:
+  - &keys ./secrets/keys:/keys:ro
+  - &backups ${BACKUPS:-backups}:/backups
 
 # A command that runs to its end at every `up`.
 x-job: &job
@@ -41,19 +51,19 @@ services:
     <<: *node
     environment: {<<: *settings, MERIDIAN_ZONE: a}
     networks: {default: {ipv4_address: "${NETWORK_PREFIX}.11"}}
-    volumes: ["node-1:/var/lib/meridian"]
+    volumes: ["node-1:/var/lib/meridian", *keys, *backups]
 
   node-2:
     <<: *node
     environment: {<<: *settings, MERIDIAN_ZONE: b}
     networks: {default: {ipv4_address: "${NETWORK_PREFIX}.12"}}
-    volumes: ["node-2:/var/lib/meridian"]
+    volumes: ["node-2:/var/lib/meridian", *keys, *backups]
 
   node-3:
     <<: *node
     environment: {<<: *settings, MERIDIAN_ZONE: c}
     networks: {default: {ipv4_address: "${NETWORK_PREFIX}.13"}}
-    volumes: ["node-3:/var/lib/meridian"]
+    volumes: ["node-3:/var/lib/meridian", *keys, *backups]
 
   # Creates the cluster unless it exists.
   init:
@@ -97,3 +107,4 @@ volumes:
   node-1:
   node-2:
   node-3:
+  backups:

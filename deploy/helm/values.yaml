@@ -3,6 +3,7 @@
 # Required: an image from deploy/docker/Dockerfile or Dockerfile.binary. The chart needs its shell.
 image:
   repository: ""
+  # The default is the chart's version.
   tag: ""
   pullPolicy: IfNotPresent
   pullSecrets: []
@@ -25,7 +26,7 @@ init:
   # Also the number of nodes that a scale-down must leave.
   replication: 3
 
-# Further startup settings, for example {round_trip: 220ms, log_format: json, proxy_protocol_from: [10.0.0.0/24]}.
+# Further startup settings, for example {log_format: json, proxy_protocol_from: [10.0.0.0/24]}.
 # Sentinel clients need {sentinel_listen: "0.0.0.0:26379"}, and connect to the pods by their names.
 settings:
   # The client port is a single server to every client. Redis Cluster clients on that port need `single`.
@@ -45,6 +46,18 @@ tls:
   clientSecret: ""
   # Keeps the plaintext ports for clients open beside the TLS ports.
   allowPlaintextClients: false
+
+encryption:
+  # A Secret with the key `key`, a file from `meridian key create`. It encrypts the nodes' volumes.
+  dataSecret: ""
+  # The same for `meridian backup schedule --encrypt`, and for the backup commands in `kubectl exec`.
+  backupSecret: ""
+
+s3:
+  # A Secret whose keys are AWS_ variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  existingSecret: ""
+  # A Secret with the key ca.crt, for a service with a private CA.
+  caSecret: ""
 
 # The Service for clients inside the Kubernetes cluster.
 service:
@@ -156,3 +169,6 @@ podLabels: {}
 podAnnotations: {}
 nodeAffinity: {}
 extraEnv: []
+# Such as a directory for backups that all pods share. The mounts apply to the node's container.
+extraVolumes: []
+extraVolumeMounts: []

@@ -20,6 +20,10 @@ EVERYTHING: Object = {
     "settings": {"max_clients": 2000000, "drills": False, "proxy_protocol_from": ["10.0.0.0/24", "10.1.0.1"]},
     "auth": {"existingSecret": "auth"},
     "tls": {"existingSecret": "tls", "clientSecret": "public", "nodes": "prefer", "allowPlaintextClients": True},
+    "encryption": {"dataSecret": "data-key", "backupSecret": "backup-key"},
+    "s3": {"existingSecret": "s3", "caSecret": "s3-ca"},
+    "extraVolumes": [{"name": "backups", "persistentVolumeClaim": {"claimName": "backups"}}],
+    "extraVolumeMounts": [{"name": "backups", "mountPath": "/backups"}],
     "service": {"annotations": {"a": "b"}},
     "externalService": {"enabled": True, "annotations": {"a": "b"}, "loadBalancerSourceRanges": ["10.0.0.0/8"]},
     "endpoints": {"urls": ["rediss://kv.example.com:6380"]},
@@ -53,6 +57,7 @@ RETIRED: Object = {"replicas": 0, "auth": {"existingSecret": "auth"}, "peers": {
 # Each with a part of the expected message.
 REJECTED: list[tuple[Object, str]] = [
     ({"image": {}}, "is required"),
+    ({"encryption": {"secret": "key"}}, "secret"),
     ({"replica": 3}, "replica"),
     ({"replicas": 2}, "at least init.replication"),
     ({"init": {"replication": 2}}, "replication"),
@@ -97,6 +102,7 @@ def check_optional_parts(resources: list[Object]) -> None:
     variables = {variable["name"]: variable.get("value") for variable in container["env"]}
     assert variables["MERIDIAN_MAX_CLIENTS"] == "2000000"
     assert variables["MERIDIAN_DRILLS"] == "false"
+    assert variables["AWS_CA_BUNDLE"] == "/etc/meridian/s3-ca/ca.crt"
     assert variables["MERIDIAN_PROXY_PROTOCOL_FROM"] == "10.0.0.0/24,10.1.0.1"
 
 

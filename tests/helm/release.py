@@ -3,6 +3,7 @@
 import base64
 import os
 import signal
+import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
@@ -83,7 +84,7 @@ class Release:
         if self._labels_zones:
             labels = labels | {"topology.kubernetes.io/zone": _ZONES[ordinal % len(_ZONES)]}
         name = f"{self._stateful_set['metadata']['name']}-{ordinal}"
-        volumes = self._secret_volumes(template["spec"])
+        volumes = self._volumes(template["spec"])
         (claim,) = self._stateful_set["spec"]["volumeClaimTemplates"]
         volume = volumes[claim["metadata"]["name"]] = self.volume(ordinal)
         if not volume.exists():
@@ -178,12 +179,19 @@ class Release:
     def _start_job(self, job: Object) -> Pod:
         template, name = job["spec"]["template"], job["metadata"]["name"]
         manifest = {"metadata": template["metadata"] | {"name": name}, "spec": template["spec"]}
-        volumes = self._secret_volumes(template["spec"])
+        volumes = self._volumes(template["spec"])
         return Pod(self._machine, manifest, f"{name}.{self._domain}", volumes, job["spec"]["backoffLimit"])
 
-    def _secret_volumes(self, pod: Object) -> dict[str, Path]:
+    def _volumes(self, pod: Object) -> dict[str, Path]:
         volumes = {}
         for volume in pod["volumes"]:
+            if "secret" not in volume:
+                claim = volume.get("persistentVolumeClaim", {}).get("claimName")
+                folder = self._machine.folder / claim if claim else Path(tempfile.mkdtemp(dir=self._machine.folder))
+                folder.mkdir(exist_ok=True)
+                folder.chmod(0o777)
+                volumes[volume["name"]] = folder
+                continue
             name = volume["secret"]["secretName"]
             folder = volumes[volume["name"]] = self._machine.folder / "secrets" / self._domain / name
             if folder.exists():

@@ -16,6 +16,9 @@ imagePullSecrets:
 {{ $field }}: {{ toJson . }}
 {{- end }}
 {{- end }}
+{{- end }}
+
+{{- define "meridian.accessVolumes" -}}
 volumes:
   - name: auth
     secret:
@@ -35,8 +38,24 @@ volumes:
   {{- end }}
 {{- end }}
 
+{{/*
+The Secrets that only the node's container mounts, each below /etc/meridian, with the variable that names its file.
+`helm upgrade --reuse-values` from an earlier chart lacks these values.
+*/}}
+{{- define "meridian.nodeSecrets" -}}
+{{- with (.Values.encryption).dataSecret }}
+data-key: { secret: {{ quote . }}, variable: MERIDIAN_KEY_FILE, file: key }
+{{- end }}
+{{- with (.Values.encryption).backupSecret }}
+backup-key: { secret: {{ quote . }}, variable: MERIDIAN_BACKUP_KEY_FILE, file: key }
+{{- end }}
+{{- with (.Values.s3).caSecret }}
+s3-ca: { secret: {{ quote . }}, variable: AWS_CA_BUNDLE, file: ca.crt }
+{{- end }}
+{{- end }}
+
 {{- define "meridian.container" -}}
-image: "{{ required "image.repository is required" .Values.image.repository }}:{{ required "image.tag is required" .Values.image.tag }}"
+image: "{{ required "image.repository is required" .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 securityContext: {{- toYaml .Values.securityContext | nindent 2 }}
 terminationMessagePolicy: FallbackToLogsOnError
@@ -84,6 +103,7 @@ metadata:
 spec:
   restartPolicy: Never
   {{- include "meridian.podSpec" $root | nindent 2 }}
+  {{- include "meridian.accessVolumes" $root | nindent 2 }}
   containers:
     - name: {{ $script }}
       {{- include "meridian.container" $root | nindent 6 }}

@@ -1,6 +1,7 @@
 {{- include "meridian.validate" . -}}
 {{- $name := include "meridian.name" . -}}
 {{- $ports := include "meridian.clientPorts" . | fromYaml -}}
+{{- $secrets := include "meridian.nodeSecrets" . | fromYaml -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -27,6 +28,19 @@ spec:
       {{- end }}
     spec:
       {{- include "meridian.podSpec" . | nindent 6 }}
+      {{- include "meridian.accessVolumes" . | nindent 6 }}
+        {{- range $volume, $source := $secrets }}
+        - name: {{ $volume }}
+          secret:
+            secretName: {{ quote $source.secret }}
+            defaultMode: 288
+        {{- end }}
+        # The root is read-only, and imports and migrations need temporary files.
+        - name: tmp
+          emptyDir: {}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
       # The margin is for the transfer of leaderships.
       terminationGracePeriodSeconds: {{ add .Values.shutdown.delaySeconds .Values.shutdown.drainSeconds 30 }}
       {{- if or .Values.nodeAffinity (ne .Values.spread.hosts "none") }}
@@ -91,6 +105,8 @@ spec:
             - { name: MERIDIAN_ADVERTISE, value: "$(POD_NAME).{{ include "meridian.peerDomain" . }}:7400" }
             # For the startup probe, and for commands in `kubectl exec`.
             - { name: MERIDIAN_ADDRESS, value: "$(MERIDIAN_ADVERTISE)" }
+            # The state of `meridian migrate` outlasts the pod.
+            - { name: XDG_STATE_HOME, value: /var/lib/meridian/state }
             - { name: MERIDIAN_LISTEN, value: "0.0.0.0:7400" }
             - { name: MERIDIAN_METRICS_LISTEN, value: "0.0.0.0:7490" }
             # An empty address closes a port that the image opens by default.
@@ -103,6 +119,9 @@ spec:
             {{- if .Values.tls.clientSecret }}
             - { name: MERIDIAN_TLS_CERT, value: /etc/meridian/client-tls/tls.crt }
             - { name: MERIDIAN_TLS_KEY, value: /etc/meridian/client-tls/tls.key }
+            {{- end }}
+            {{- range $volume, $source := $secrets }}
+            - { name: {{ $source.variable }}, value: /etc/meridian/{{ $volume }}/{{ $source.file }} }
             {{- end }}
             - { name: MERIDIAN_SHUTDOWN_DELAY, value: "{{ .Values.shutdown.delaySeconds }}s" }
             - { name: MERIDIAN_DRAIN_TIMEOUT, value: "{{ .Values.shutdown.drainSeconds }}s" }
@@ -118,6 +137,10 @@ spec:
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+          {{- with (.Values.s3).existingSecret }}
+          envFrom:
+            - secretRef: { name: {{ quote . }} }
+          {{- end }}
           ports:
             - { name: peers, containerPort: 7400 }
             - { name: metrics, containerPort: 7490 }
@@ -148,7 +171,14 @@ spec:
             {{- if .Values.tls.clientSecret }}
             - { name: client-tls, mountPath: /etc/meridian/client-tls, readOnly: true }
             {{- end }}
+            {{- range $volume, $_ := $secrets }}
+            - { name: {{ $volume }}, mountPath: /etc/meridian/{{ $volume }}, readOnly: true }
+            {{- end }}
             - { name: data, mountPath: /var/lib/meridian }
+            - { name: tmp, mountPath: /tmp }
+            {{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
           resources: {{- toYaml .Values.resources | nindent 12 }}
   volumeClaimTemplates:
     - apiVersion: v1
