@@ -7,7 +7,7 @@ mod report;
 use std::time::Duration;
 
 use meridian_proto::{
-    admin::{ListUsageRequest, ReportUsageRequest},
+    admin::{ListUsageRequest, ReportLoadRequest, ReportLoadResponse, ReportUsageRequest},
     meta::ProcessUsage,
 };
 use meridian_rt::Retry;
@@ -113,6 +113,19 @@ impl ClusterClient {
         let request = ReportUsageRequest { cluster: self.cluster_id(), usage: Some(usage), is_final: false };
         let report = |mut stub: AdminStub| async move { stub.report_usage(request).await };
         self.node_client(Some(node))?.call(HAND_OVER_TIMEOUT, report).await.map(drop)
+    }
+
+    /// Sends a page of this process's usage to the meta leader.
+    ///
+    /// # Errors
+    /// If no node reaches the meta leader.
+    #[meridian_rt::boxed]
+    pub async fn report_load(&self, request: ReportLoadRequest) -> Result<ReportLoadResponse, AdminError> {
+        let call = |mut stub: AdminStub| {
+            let request = request.clone();
+            async move { stub.report_load(request).await }
+        };
+        self.query(None, call).await
     }
 
     /// Has the counters of this stopping process recorded at once.

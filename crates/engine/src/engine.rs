@@ -80,6 +80,8 @@ pub struct Applied {
     pub overrun: bool,
     /// Units of work that the entry's commands were charged.
     pub work: u64,
+    /// The same for each database of the entry.
+    pub work_by_database: smallvec::SmallVec<[(DatabaseId, u64); 4]>,
     /// The id of a consistency check that must digest the state as of this entry.
     pub check: Option<u64>,
     /// One batch for each [recorded](Engine::record_changes) database that the entry has changed.
@@ -185,6 +187,7 @@ impl Engine {
         }
         self.store.shared.changes.declare(false);
         applied.work = run.work();
+        applied.work_by_database.extend(run.work_by_database());
         for database in run.overruns() {
             self.store.shared.throttle.note_overrun(database, index);
             applied.overrun = true;

@@ -241,7 +241,9 @@ impl Control {
             self.shared.liveness_changed.notify_one();
         }
         self.shared.record(report.groups).await?;
-        self.shared.account().await;
+        if !report.is_compact {
+            self.shared.account().await;
+        }
         Ok(self.shared.clocks.lock().answer(verdict, received, clock::steady_micros()))
     }
 

@@ -29,6 +29,7 @@ use crate::{
     backups::{self, BackupStep},
     control::{ControlContext, ControlError, Leaders, REPORT_INTERVAL, StepFuture},
     liveness::LiveNodes,
+    overload::SustainedOverload,
     plan::{self, Assessment, Members, NextStep, SlotStep, Step, View},
     state::{CommandRejection, would_change},
 };
@@ -268,18 +269,19 @@ impl PlanDriver<'_> {
             return Ok(None);
         }
         let lasting = self.shared.loads.lock().overload.take_sustained(after, now);
-        for (shard, excess) in lasting {
+        for overload in lasting {
+            let SustainedOverload { shard, excess, .. } = overload;
             let has_copy =
                 |node| view.map.shards.get(&shard).is_some_and(|info| info.replicas.contains_key(node));
             if !excess.is_relieved_by_move(view.present.iter().map(has_copy)) {
                 continue;
             }
-            let leaving = self.shared.loads.lock().choose_database_to_move(view.map, shard, excess);
+            let leaving = self.shared.loads.lock().choose_database_to_move(view.map, &overload);
             let Some(id) = leaving else {
                 tracing::warn!(
                     %shard,
                     ?excess,
-                    "a shard is overloaded, and nearly all of that is one database: `meridian db alter NAME --spread N` gives it more shards"
+                    "a shard is overloaded, and no move would help. If one database causes that, `meridian db alter NAME --spread N` gives it more shards"
                 );
                 continue;
             };

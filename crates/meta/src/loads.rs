@@ -1,4 +1,7 @@
-//! Aggregates the usage of databases on the meta leader, from the nodes' reports.
+//! Aggregates the usage of databases on the meta leader, from the reports of all processes.
+
+mod process;
+mod published;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -6,7 +9,7 @@ use std::{
 };
 
 use meridian_proto::{
-    admin::{HeldDatabase, ReportRequest},
+    admin::{HeldDatabase, ReportLoadRequest, ReportLoadResponse, ReportRequest},
     meta::{
         DatabaseHistory, DatabaseLoad, DatabaseSize, ProcessUsage, RecordUsage, ServedDatabases, UsagePeriod,
     },
@@ -18,9 +21,11 @@ use meridian_topology::{
 
 use crate::{
     liveness::LIVENESS_TIMEOUT,
-    overload::{OverloadCause, OverloadTracker, ShardLoadReport, choose_database_to_move},
+    overload::{OverloadCause, OverloadTracker, ShardLoadReport, SustainedOverload, choose_database_to_move},
     state::{UsageByProcess, UsageLedger, UserLastUse, hour_of},
 };
+use process::ReportedUsage;
+use published::PublishedLoads;
 
 /// A process that has not reported for this long is assumed to have exited.
 const PROCESS_REPORT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -28,8 +33,6 @@ const PROCESS_REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 const USAGE_RECORD_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the sizes of an idle cluster are charged.
 const IDLE_RECORD_INTERVAL_MS: u64 = 5 * 60_000;
-/// The shortest window over which rates are measured.
-const RATE_WINDOW_MIN: Duration = Duration::from_millis(500);
 
 /// The latest usage reports of all processes and shards. Kept in memory on the meta leader.
 #[derive(Debug, Default)]
@@ -43,6 +46,10 @@ pub(crate) struct DatabaseLoads {
     costs_from: Option<(Epoch, u64, Month)>,
     /// Key counts and sizes, by database and shard.
     held: BTreeMap<(u32, u32), HeldDatabase>,
+    /// For each shard, the sum of the bytes in `held`, and their source.
+    shard_bytes: BTreeMap<u32, u64>,
+    holders: BTreeMap<u32, ShardHolder>,
+    published: PublishedLoads,
     /// When each shard last reported as a leader with a lease.
     led_at: BTreeMap<u32, Instant>,
     recorded_at: Option<Instant>,
@@ -52,89 +59,146 @@ pub(crate) struct DatabaseLoads {
     pub(crate) uses: UserLastUse,
 }
 
+/// The last source of a shard's sizes.
 #[derive(Debug)]
-struct ReportedUsage {
-    reported_at: Instant,
-    served: ServedDatabases,
-    /// The time and the command counts, by database, of the last rate measurement.
-    measured: (Instant, BTreeMap<u32, u64>),
-    /// Commands per second, by database.
-    rates: BTreeMap<u32, u64>,
-}
-
-fn commands(served: &ServedDatabases) -> BTreeMap<u32, u64> {
-    let usages = served.usage.iter().flat_map(|usage| &usage.databases);
-    usages.map(|usage| (usage.database, usage.commands)).collect()
+struct ShardHolder {
+    /// `None` for a heartbeat.
+    process: Option<u64>,
+    /// The highest database with a size.
+    highest: u32,
 }
 
 impl DatabaseLoads {
-    /// Records the usage in a node's report. Returns whether a shard has just become overloaded.
+    /// Records the figures in a node's heartbeat. Returns whether a shard has just become overloaded.
     pub(crate) fn note(&mut self, report: &ReportRequest, now: Instant) -> bool {
         self.processes.retain(|_, process| now < process.reported_at + PROCESS_REPORT_TIMEOUT);
-        let served = report.served.iter().filter_map(|served| served.usage.as_ref());
-        served.chain(&report.relayed).for_each(|usage| self.count(usage));
-        for served in &report.served {
-            self.uses.add(served.uses.iter().cloned());
-            let Some(number) = served.usage.as_ref().map(|usage| usage.process) else { continue };
-            let counted = commands(served);
-            let process = self.processes.entry(number).or_insert_with(|| ReportedUsage {
-                reported_at: now,
-                served: ServedDatabases::default(),
-                measured: (now, counted.clone()),
-                rates: BTreeMap::new(),
-            });
-            process.reported_at = now;
-            process.served = served.clone();
-            let (at, before) = &process.measured;
-            let elapsed = now.saturating_duration_since(*at);
-            if elapsed >= RATE_WINDOW_MIN {
-                let rate = |(database, count): (&u32, &u64)| {
-                    let more = count.saturating_sub(before.get(database).copied().unwrap_or(0));
-                    (*database, (more as f64 / elapsed.as_secs_f64()) as u64)
-                };
-                process.rates = counted.iter().map(rate).collect();
-                process.measured = (now, counted);
-            }
-        }
-        for held in &report.held {
-            self.held.insert((held.database, held.shard), *held);
-        }
-        let led = report.held.iter().map(|held| held.shard).chain(report.loads.iter().map(|load| load.shard));
-        self.led_at.extend(led.map(|shard| (shard, now)));
-        let mut bytes: BTreeMap<u32, u64> = BTreeMap::new();
-        for ((_, shard), held) in &self.held {
-            *bytes.entry(*shard).or_default() += held.memory_bytes;
-        }
+        report.relayed.iter().for_each(|usage| self.count(usage));
+        report.served.iter().for_each(|served| self.note_repeated(served, now));
+        self.note_held(&report.held, None, now);
         let mut is_news = false;
         for load in &report.loads {
+            self.led_at.insert(load.shard, now);
             let strain = ShardLoadReport {
                 busy_permille: load.busy_permille.into(),
-                data_bytes: bytes.get(&load.shard).copied().unwrap_or_default(),
+                data_bytes: self.shard_bytes.get(&load.shard).copied().unwrap_or_default(),
                 node_bytes: report.memory_limit_bytes,
             };
             is_news |= self.overload.note(ShardId(load.shard), strain, now);
+            self.overload.attribute(load);
         }
         is_news
+    }
+
+    /// Records a page of a process's changes, and answers with a page of the changed loads. `now_ms` is the wall clock.
+    pub(crate) fn exchange(
+        &mut self,
+        request: &ReportLoadRequest,
+        map: &ClusterMap,
+        usage: &UsageLedger,
+        (now, now_ms): (Instant, u64),
+    ) -> Option<ReportLoadResponse> {
+        let served = request.served.as_ref()?;
+        let id = served.usage.as_ref()?.process;
+        let process = self.processes.entry(id).or_insert_with(|| ReportedUsage::new(now));
+        let (session, is_newest) = process.admit(request.session, request.sequence, now);
+        if session != request.session || !is_newest {
+            return Some(ReportLoadResponse {
+                session,
+                loads_version: request.loads_version,
+                ..Default::default()
+            });
+        }
+        request.relayed.iter().for_each(|usage| self.count(usage));
+        self.note_served(served, request.is_last, now);
+        request.older_proxies.iter().for_each(|served| self.note_repeated(served, now));
+        self.note_held(&request.held, Some(id), now);
+        if request.is_last && self.published.is_due(now) {
+            let served = self.processes.values().flat_map(ReportedUsage::databases).collect();
+            let loads = self.of(map, usage, now_ms, Some(&served));
+            self.published.replace(loads, map, now);
+        }
+        let others = request.older_proxies.iter().filter_map(|served| Some(served.usage.as_ref()?.process));
+        let askers: Vec<&ReportedUsage> =
+            others.chain([id]).filter_map(|id| self.processes.get(&id)).collect();
+        let is_served = |database: u32| askers.iter().any(|process| process.serves(database));
+        Some(ReportLoadResponse { session, ..self.published.since(request.loads_version, is_served) })
+    }
+
+    /// Records a report from before format 6. A node repeats it for a while after its process has begun a session, and its
+    /// connections are then out of date.
+    fn note_repeated(&mut self, served: &ServedDatabases, now: Instant) {
+        let Some(usage) = &served.usage else { return };
+        match self.processes.get(&usage.process).is_some_and(ReportedUsage::has_session) {
+            true => self.count(usage),
+            false => self.note_served(served, true, now),
+        }
+    }
+
+    /// Records counters and connections of a process. `is_last`: it has reported all its changes.
+    fn note_served(&mut self, served: &ServedDatabases, is_last: bool, now: Instant) {
+        self.uses.add(served.uses.iter().cloned());
+        let Some(usage) = &served.usage else { return };
+        self.count(usage);
+        let process = self.processes.entry(usage.process).or_insert_with(|| ReportedUsage::new(now));
+        for (usage, connections) in usage.databases.iter().zip(&served.connections) {
+            if !process.serves(usage.database) {
+                self.published.repeat(usage.database);
+            }
+            process.note(usage, *connections);
+        }
+        process.end_page(is_last, now);
+    }
+
+    /// Records sizes from a process with a session, or else from a heartbeat.
+    fn note_held(&mut self, held: &[HeldDatabase], process: Option<u64>, now: Instant) {
+        for one in held {
+            let before = self.held.insert((one.database, one.shard), *one).map_or(0, |old| old.memory_bytes);
+            let bytes = self.shard_bytes.entry(one.shard).or_default();
+            *bytes = bytes.saturating_sub(before).saturating_add(one.memory_bytes);
+            let holder = self.holders.entry(one.shard).or_insert(ShardHolder { process, highest: 0 });
+            holder.highest = one.database.max(holder.highest);
+            // This may be a late page of the shard's previous leader. The other process then has to send its sizes again.
+            let other =
+                std::mem::replace(&mut holder.process, process).filter(|other| Some(*other) != process);
+            other
+                .and_then(|other| self.processes.get_mut(&other))
+                .into_iter()
+                .for_each(ReportedUsage::end_session);
+            self.led_at.insert(one.shard, now);
+        }
     }
 
     /// Chooses the database to move off an overloaded shard; `None` if no slot move would help.
     pub(crate) fn choose_database_to_move(
         &self,
         map: &ClusterMap,
-        shard: ShardId,
-        excess: OverloadCause,
+        overload: &SustainedOverload,
     ) -> Option<DatabaseId> {
-        let databases = map
-            .databases
-            .iter()
-            .filter(|(_, database)| !database.dropped && database.slots.shards() == [shard]);
-        let part = |id: DatabaseId| match excess {
-            OverloadCause::Work => {
-                self.processes.values().filter_map(|process| process.rates.get(&id.0)).sum()
-            }
-            OverloadCause::Data => self.held.get(&(id.0, shard.0)).map_or(0, |held| held.memory_bytes),
-        };
-        choose_database_to_move(&databases.map(|(id, _)| (*id, part(*id))).collect())
+        let is_here = |database: &Database| !database.dropped && database.slots.shards() == [overload.shard];
+        let here = || map.databases.iter().filter(|(_, database)| is_here(database)).map(|(id, _)| *id);
+        let parts =
+            |part: &dyn Fn(DatabaseId) -> u64| here().map(|id| (id, part(id))).collect::<BTreeMap<_, _>>();
+        if overload.excess == OverloadCause::Data {
+            let bytes =
+                |id: DatabaseId| self.held.get(&(id.0, overload.shard.0)).map_or(0, |held| held.memory_bytes);
+            return choose_database_to_move(&parts(&bytes), 0);
+        }
+        // Leaders before format 6 do not report the time of each database.
+        if overload.busiest.is_empty() {
+            return choose_database_to_move(&parts(&|id| self.rate(id)), 0)
+                .filter(|_| !map.format.has(Feature::LoadReports));
+        }
+        let times = parts(&|id| overload.busiest.get(&id).copied().unwrap_or(0));
+        choose_database_to_move(&times, overload.busy).or_else(|| {
+            // The move does not relieve such a database, but its neighbours no longer wait for it.
+            let (heavy, _) = times.iter().find(|(_, time)| **time > overload.busy / 2)?;
+            here().any(|other| other != *heavy && self.rate(other) > 0).then_some(*heavy)
+        })
+    }
+
+    /// The commands per second of a database, in all processes.
+    fn rate(&self, id: DatabaseId) -> u64 {
+        self.processes.values().map(|process| process.rate(id.0)).sum()
     }
 
     /// Merges the counters of a process. Several nodes may relay them, in any order.
@@ -255,7 +319,16 @@ impl DatabaseLoads {
 
     /// Dropped databases whose data all of their shards have freed.
     pub(crate) fn gone(&mut self, map: &ClusterMap) -> BTreeSet<DatabaseId> {
-        self.held.retain(|(database, _), _| map.databases.contains_key(&DatabaseId(*database)));
+        let is_unknown =
+            |(database, _): &(u32, u32), _: &mut _| !map.databases.contains_key(&DatabaseId(*database));
+        for (_, held) in self.held.extract_if(.., is_unknown) {
+            self.shard_bytes
+                .entry(held.shard)
+                .and_modify(|bytes| *bytes = bytes.saturating_sub(held.memory_bytes));
+        }
+        self.processes.values_mut().for_each(|process| process.prune(map));
+        self.shard_bytes.retain(|shard, _| map.shards.contains_key(&ShardId(*shard)));
+        self.holders.retain(|shard, _| map.shards.contains_key(&ShardId(*shard)));
         self.led_at.retain(|shard, _| map.shards.contains_key(&ShardId(*shard)));
         let is_gone = |id: DatabaseId, shard: u32| {
             map.is_abandoned(ShardId(shard)) || self.held.get(&(id.0, shard)).is_some_and(|held| held.gone)
@@ -272,6 +345,11 @@ impl DatabaseLoads {
     fn size_age(&self, map: &ClusterMap, id: DatabaseId, now: Instant) -> Option<Duration> {
         let database = map.databases.get(&id)?;
         let mut oldest = Duration::ZERO;
+        let is_current = |holder: &ShardHolder| {
+            holder
+                .process
+                .is_none_or(|id| self.processes.get(&id).is_some_and(|process| process.is_current(now)))
+        };
         for shard in database.slots.shards() {
             let info = map.shards.get(&shard).filter(|info| !info.abandoned)?;
             let age = self.led_at.get(&shard.0).map(|at| now.saturating_duration_since(*at));
@@ -280,9 +358,13 @@ impl DatabaseLoads {
                 oldest = oldest.max(if is_reporting { Duration::ZERO } else { age? });
                 continue;
             }
-            // A new database is empty until the next report of its shard.
-            let is_new =
-                info.leader_term == 0 || is_reporting && self.held.keys().any(|(_, other)| *other == shard.0);
+            // A new database is empty until the next report of its shard. A lower one is in a page that has yet to arrive.
+            let is_new = info.leader_term == 0
+                || is_reporting
+                    && self
+                        .holders
+                        .get(&shard.0)
+                        .is_some_and(|holder| holder.highest < id.0 && is_current(holder));
             if !is_new || database.version > 1 {
                 return None;
             }
@@ -298,13 +380,6 @@ impl DatabaseLoads {
         now_ms: u64,
         served: Option<&BTreeSet<u32>>,
     ) -> Vec<DatabaseLoad> {
-        let mut connections: BTreeMap<u32, u64> = BTreeMap::new();
-        for ServedDatabases { usage, connections: open, .. } in self.processes.values().map(|one| &one.served)
-        {
-            for (usage, open) in usage.iter().flat_map(|usage| &usage.databases).zip(open) {
-                *connections.entry(usage.database).or_default() += open;
-            }
-        }
         let databases = map.databases.iter().filter(|(id, database)| {
             served.is_none_or(|served| served.contains(&id.0) || database.limits != Limits::default())
         });
@@ -320,11 +395,11 @@ impl DatabaseLoads {
                 lacks_size: age.is_none(),
                 size_age_ms: age.map_or(0, |age| age.as_millis() as u64),
                 database: id.0,
-                connections: connections.get(&id.0).copied().unwrap_or_default(),
+                connections: self.processes.values().map(|process| process.connections(id.0)).sum(),
                 total: Some(usage.total(id, &self.counters).of(id)),
                 today: Some(usage.today(id, &self.counters, now_ms).of(id)),
                 month_cost: self.month_costs.get(&id).map_or(0, |cost| cost.0),
-                rate: self.processes.values().filter_map(|process| process.rates.get(&id.0)).sum(),
+                rate: self.rate(id),
                 memory_bytes: held().map(|held| held.memory_bytes).sum(),
                 keys: held().map(|held| held.keys).sum(),
                 storage_bytes: held().map(|held| held.storage_bytes).sum(),
@@ -347,6 +422,116 @@ mod tests {
             served: vec![ServedDatabases { uses: Vec::new(), usage, connections: vec![3] }],
             ..ReportRequest::default()
         }
+    }
+
+    /// A map with the databases 1 to `count` on shard 1. All have a limit.
+    fn map_of(count: u32) -> ClusterMap {
+        let limits = Limits { connections: 9, ..Limits::default() };
+        let one =
+            Database { limits, ..Database::new("a", meridian_topology::SlotMap::spread(&[ShardId(1)])) };
+        let databases = (1..=count).map(|id| (DatabaseId(id), one.clone().into())).collect();
+        let shard = meridian_topology::ShardInfo { leader_term: 1, ..Default::default() };
+        let format = meridian_topology::Format::NEWEST;
+        ClusterMap { format, databases, shards: [(ShardId(1), shard)].into(), ..ClusterMap::default() }
+    }
+
+    fn served(databases: &[(u32, u64)]) -> ServedDatabases {
+        let usage = |(database, commands): &(u32, u64)| DatabaseUsage {
+            database: *database,
+            commands: *commands,
+            ..Default::default()
+        };
+        let usage = Some(ProcessUsage { process: 1, databases: databases.iter().map(usage).collect() });
+        ServedDatabases {
+            usage,
+            connections: databases.iter().map(|(_, commands)| *commands).collect(),
+            uses: Vec::new(),
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_changed_loads_are_sent_and_a_late_page_changes_nothing() {
+        let map = map_of(2500);
+        let mut loads = DatabaseLoads::default();
+        let mut last = ReportLoadResponse::default();
+        let mut exchange = |sequence, databases: &[(u32, u64)]| {
+            let ReportLoadResponse { session, loads_version, .. } = last;
+            let served = Some(served(databases));
+            let request = ReportLoadRequest {
+                session,
+                sequence,
+                loads_version,
+                served,
+                is_last: true,
+                ..Default::default()
+            };
+            last = loads.exchange(&request, &map, &UsageLedger::default(), (Instant::now(), 0)).unwrap();
+            (last.loads.len(), last.has_more, last.loads.last().map_or(0, |load| load.connections))
+        };
+        assert_eq!(exchange(1, &[(7, 1)]), (0, false, 0), "it only begins the session");
+        assert_eq!([exchange(2, &[(7, 1)]), exchange(3, &[])], [(2000, true, 0), (500, false, 0)]);
+        assert_eq!(exchange(4, &[]), (0, false, 0));
+        assert_eq!(exchange(6, &[(7, 3)]), (1, false, 3));
+        assert_eq!([exchange(5, &[(7, 2)]), exchange(7, &[])], [(0, false, 0); 2]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_size_in_a_later_page_is_unknown_and_not_zero() {
+        let mut loads = DatabaseLoads::default();
+        loads.note_held(
+            &[HeldDatabase { database: 2, shard: 1, ..HeldDatabase::default() }],
+            None,
+            Instant::now(),
+        );
+        let listed = loads.of(&map_of(3), &UsageLedger::default(), 0, None);
+        assert_eq!(listed.iter().map(|load| load.lacks_size).collect::<Vec<_>>(), [true, false, false]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn outdated_figures_of_other_sources_do_not_last() {
+        let map = map_of(1);
+        let mut loads = DatabaseLoads::default();
+        let mut sequence = 0;
+        let mut exchange = |loads: &mut DatabaseLoads, process, session, older_proxies| {
+            sequence += 1;
+            let mut served = served(&[(1, 0)]);
+            served.usage.as_mut().unwrap().process = process;
+            let held = vec![HeldDatabase { database: 1, shard: 1, ..HeldDatabase::default() }];
+            let request = ReportLoadRequest {
+                session,
+                sequence,
+                served: Some(served),
+                held,
+                older_proxies,
+                is_last: true,
+                ..Default::default()
+            };
+            loads.exchange(&request, &map, &UsageLedger::default(), (Instant::now(), 0)).unwrap().session
+        };
+        let [first, second] = [1, 2].map(|process| exchange(&mut loads, process, 0, Vec::new()));
+        assert_eq!(exchange(&mut loads, 1, first, Vec::new()), first);
+        exchange(&mut loads, 2, second, vec![served(&[(1, 5)])]);
+        assert_eq!(loads.of(&map, &UsageLedger::default(), 0, None)[0].connections, 0);
+        assert_ne!(exchange(&mut loads, 1, first, Vec::new()), first, "its sizes were overwritten");
+    }
+
+    #[test]
+    fn the_database_that_takes_the_time_leaves_and_not_the_one_with_most_commands() {
+        let choice = |busiest: &[(u32, u64)], rates: &[(u32, u64)]| {
+            let mut loads = DatabaseLoads::default();
+            let start = Instant::now();
+            loads.note_served(&served(&[]), true, start);
+            loads.note_served(&served(rates), true, start + Duration::from_secs(1));
+            let busiest = busiest.iter().map(|(id, time)| (DatabaseId(*id), *time)).collect();
+            let overload =
+                SustainedOverload { shard: ShardId(1), excess: OverloadCause::Work, busy: 1000, busiest };
+            loads.choose_database_to_move(&map_of(3), &overload).map(|id| id.0)
+        };
+        let readers = [(1, 1000), (2, 1000), (3, 10)];
+        assert_eq!(choice(&[(3, 990)], &readers), Some(3));
+        assert_eq!(choice(&[(1, 100), (2, 450), (3, 300)], &readers), Some(2));
+        assert_eq!(choice(&[(3, 990)], &[(3, 10)]), None, "its neighbours are idle");
+        assert_eq!(choice(&[(1, 50), (2, 50)], &readers), None, "many small ones take the time");
     }
 
     #[test]

@@ -4,8 +4,9 @@
 //! of the time, or the shard's data fill much of a node, one database leaves the shard. A database is never spread
 //! over several shards automatically: cross-shard commands are rejected, so that is an administrator's decision.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, mem::take, time::Duration};
 
+use meridian_proto::admin::ShardLoad;
 use meridian_rt::clock::Instant;
 use meridian_topology::{DatabaseId, ShardId};
 
@@ -61,6 +62,19 @@ struct OverloadedShard {
     excess: OverloadCause,
     since: Instant,
     reported_at: Instant,
+    /// The sums of the reported `busy_permille` since `since`: of the shard, and of its busiest databases.
+    busy: u64,
+    busiest: BTreeMap<DatabaseId, u64>,
+}
+
+/// A shard that has been overloaded for long.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct SustainedOverload {
+    pub(crate) shard: ShardId,
+    pub(crate) excess: OverloadCause,
+    /// The shard's busy time, and the parts of its busiest databases, in the same unit.
+    pub(crate) busy: u64,
+    pub(crate) busiest: BTreeMap<DatabaseId, u64>,
 }
 
 impl OverloadTracker {
@@ -75,20 +89,37 @@ impl OverloadTracker {
             return false;
         }
         if worst >= 1000 {
-            self.0.insert(shard, OverloadedShard { excess, since: now, reported_at: now });
+            self.0.insert(
+                shard,
+                OverloadedShard { excess, since: now, reported_at: now, busy: 0, busiest: BTreeMap::new() },
+            );
         }
         worst >= 1000
     }
 
+    /// Adds a report's busy time to that of its shard, if the shard is overloaded.
+    pub(crate) fn attribute(&mut self, load: &ShardLoad) {
+        let Some(shard) = self.0.get_mut(&ShardId(load.shard)) else { return };
+        shard.busy += u64::from(load.busy_permille);
+        for part in &load.busiest {
+            *shard.busiest.entry(DatabaseId(part.database)).or_default() += u64::from(part.busy_permille);
+        }
+    }
+
     /// Returns the shards that have been overloaded for `after`, and restarts their timers, since a slot move takes
     /// time to help.
-    pub(crate) fn take_sustained(&mut self, after: Duration, now: Instant) -> Vec<(ShardId, OverloadCause)> {
+    pub(crate) fn take_sustained(&mut self, after: Duration, now: Instant) -> Vec<SustainedOverload> {
         self.0.retain(|_, shard| now < shard.reported_at + LOAD_REPORT_TTL);
         let lasting = self.0.iter_mut().filter(|(_, shard)| shard.since + after <= now);
         lasting
             .map(|(id, shard)| {
                 shard.since = now;
-                (*id, shard.excess)
+                SustainedOverload {
+                    shard: *id,
+                    excess: shard.excess,
+                    busy: take(&mut shard.busy),
+                    busiest: take(&mut shard.busiest),
+                }
             })
             .collect()
     }
@@ -100,9 +131,9 @@ impl OverloadTracker {
 }
 
 /// Chooses the database whose departure splits the load most evenly. `parts` is each database's use of the strained
-/// resource. `None` if nearly all of it belongs to one database.
-pub(crate) fn choose_database_to_move(parts: &BTreeMap<DatabaseId, u64>) -> Option<DatabaseId> {
-    let total: u64 = parts.values().sum();
+/// resource, of which the shard uses `total`. `None` if nearly all of it belongs to one database, or to very many.
+pub(crate) fn choose_database_to_move(parts: &BTreeMap<DatabaseId, u64>, total: u64) -> Option<DatabaseId> {
+    let total = total.max(parts.values().sum());
     let larger_side = |part: u64| part.max(total - part);
     let helps = |part: u64| larger_side(part) < total - total / 8;
     let leaving = parts.iter().filter(|(_, part)| helps(**part));
@@ -131,7 +162,7 @@ mod tests {
             *now += Duration::from_secs(1);
             overload.note(SHARD, strain, *now);
         }
-        overload.take_sustained(AFTER, *now)
+        overload.take_sustained(AFTER, *now).into_iter().map(|one| (one.shard, one.excess)).collect()
     }
 
     #[test]
@@ -162,7 +193,7 @@ mod tests {
     fn the_database_leaves_that_takes_about_half_along() {
         let of = |parts: &[u64]| {
             let parts = parts.iter().zip(0..).map(|(part, id)| (DatabaseId(id), *part)).collect();
-            choose_database_to_move(&parts).map(|id| id.0)
+            choose_database_to_move(&parts, 0).map(|id| id.0)
         };
         assert_eq!(of(&[60, 30, 10]), Some(0));
         assert_eq!(of(&[10, 80, 10]), Some(1));

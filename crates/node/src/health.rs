@@ -5,6 +5,7 @@ pub(crate) mod clock;
 pub(crate) mod conditions;
 pub(crate) mod disk;
 pub(crate) mod heartbeat;
+pub(crate) mod load_report;
 mod monitor;
 pub(crate) mod reach;
 pub(crate) mod stall;

@@ -215,7 +215,14 @@ impl Member {
             Vec::new()
         });
         self.shards.served().set_region(options.region.clone());
+        let (accepted_by, leaders) = watch::channel(None);
+        let reports = crate::health::load_report::run(
+            Arc::clone(&self.local_replicas),
+            Arc::clone(&self.peers),
+            leaders,
+        );
         let heartbeats = HeartbeatSender {
+            accepted_by,
             cluster: self.cluster,
             local_replicas: Arc::clone(&self.local_replicas),
             peers: Arc::clone(&self.peers),
@@ -226,6 +233,7 @@ impl Member {
         };
         self.tasks.spawn("replica reconciler", Arc::clone(&self.local_replicas).run(on_disk, saved));
         self.tasks.spawn("heartbeat", heartbeats.run());
+        self.tasks.spawn("load report", reports);
         // The watcher streams the map from one source. The poller asks all nodes, in case that source is partitioned.
         self.tasks.spawn("map watcher", follow_map(Arc::clone(self), options.join.clone()));
         let current_map = Arc::clone(&self.current_map);

@@ -12,6 +12,7 @@ mod endpoint;
 mod jobs;
 mod live_migration;
 mod manage;
+mod map_delta;
 mod node;
 mod placement;
 mod shard;

@@ -172,6 +172,11 @@ impl Router {
         tokio::spawn(poll_shard_stats(Arc::downgrade(&router)));
         // A node does this for its whole process.
         if router.local.is_none() {
+            tokio::spawn(crate::stats::load_report::report_loads(
+                Arc::downgrade(&router.served),
+                router.map.clone(),
+                router.admin(),
+            ));
             tokio::spawn(crate::push_usage(
                 Arc::downgrade(&router.served),
                 None,

@@ -5,7 +5,7 @@ use meridian_command::{
     ReplyError,
     wire::{self, Record as Call, Records, Unreadable, deferred},
 };
-use meridian_topology::{Feature, Format};
+use meridian_topology::{DatabaseId, Feature, Format};
 use smallvec::SmallVec;
 
 use super::{
@@ -74,6 +74,11 @@ impl EntryRun {
     /// Units of work of all databases so far.
     pub(super) fn work(&self) -> u64 {
         self.work
+    }
+
+    /// Units of work of each database so far.
+    pub(super) fn work_by_database(&self) -> impl Iterator<Item = (DatabaseId, u64)> {
+        self.databases.iter().map(|account| (DatabaseId(account.database), account.spent.work))
     }
 
     /// Charges a database for work outside its sections.

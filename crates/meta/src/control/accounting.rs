@@ -3,13 +3,14 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use meridian_proto::{
-    admin::{ListUsageRequest, ListUsageResponse},
+    admin::{ListUsageRequest, ListUsageResponse, ReportLoadRequest, ReportLoadResponse},
     meta::{DatabaseLoad, ForgetDatabase, ProcessUsage, RecordUsage, TokenUse, command::Kind},
 };
 use meridian_rt::clock::{self, Instant};
 use meridian_topology::{Feature, Month};
 
 use super::{Control, ControlContext, ControlError};
+use crate::state::CommandRejection;
 
 impl Control {
     /// The last reported usage of each database. With `served`, only of these databases and of those that have limits.
@@ -18,6 +19,29 @@ impl Control {
         let map = Arc::clone(&self.shared.machine.map().borrow());
         let loads = self.shared.loads.lock();
         self.shared.machine.with_usage(|usage| loads.of(&map, usage, clock::wall_ms(), served))
+    }
+
+    /// Takes a page of a process's usage and sizes, and returns a page of the changed loads.
+    ///
+    /// # Errors
+    /// If this node is not the meta leader, or the request names no process.
+    pub async fn report_load(&self, request: &ReportLoadRequest) -> Result<ReportLoadResponse, ControlError> {
+        self.check_leads()?;
+        // A leader that is cut off must not keep the processes from its successor.
+        if !self.shared.group.can_propose() {
+            return Err(ControlError::NotLeader(None));
+        }
+        let response = {
+            let mut loads = self.shared.loads.lock();
+            let map = Arc::clone(&self.shared.machine.map().borrow());
+            let now = (Instant::now(), clock::wall_ms());
+            self.shared.machine.with_usage(|usage| loads.exchange(request, &map, usage, now))
+        };
+        let response = response.ok_or(CommandRejection::Invalid("the report names no process"))?;
+        if request.is_last {
+            self.shared.account().await;
+        }
+        Ok(response)
     }
 
     /// When each user was last used. Only the meta leader also has the uses that are not yet replicated.

@@ -4,10 +4,13 @@
 //! nodes, so that nodes that restart at new addresses can find each other before the meta group has a leader. Of two
 //! addresses for a node, the one with the higher generation (the later process start) wins.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use meridian_raft::AddressBook;
-use meridian_topology::{ClusterMap, NodeId, NodeInfo};
+use meridian_topology::{ClusterMap, Epoch, NodeId, NodeInfo};
 use tokio::sync::watch;
 
 use crate::lifecycle::decommission;
@@ -25,6 +28,8 @@ pub(crate) struct CurrentMap {
     addresses: watch::Sender<u64>,
     /// Whether this process has received the cluster's current map since it started.
     is_fresh: watch::Sender<bool>,
+    /// The first epoch that the meta leader has named since this process started.
+    fresh_epoch: OnceLock<Epoch>,
 }
 
 impl CurrentMap {
@@ -34,6 +39,7 @@ impl CurrentMap {
             map: watch::Sender::new(Arc::new(map)),
             addresses: watch::Sender::new(0),
             is_fresh: watch::Sender::new(false),
+            fresh_epoch: OnceLock::new(),
         }
     }
 
@@ -51,6 +57,18 @@ impl CurrentMap {
     /// least as new.
     pub(crate) fn note_fresh(&self) {
         self.is_fresh.send_if_modified(|is_fresh| !std::mem::replace(is_fresh, true));
+    }
+
+    /// Records the epoch of the meta leader's map. The local map is fresh once it has reached the first such epoch.
+    pub(crate) fn note_current(&self, epoch: Epoch) {
+        self.fresh_epoch.get_or_init(|| epoch);
+        self.check_fresh();
+    }
+
+    fn check_fresh(&self) {
+        if self.fresh_epoch.get().is_some_and(|epoch| self.map().epoch >= *epoch) {
+            self.note_fresh();
+        }
     }
 
     /// Waits until `note_fresh` has been called.
@@ -80,6 +98,7 @@ impl CurrentMap {
             }
             Some(next)
         });
+        self.check_fresh();
     }
 
     /// Adopts the address and other details of a node that is in the map, if their generation is higher than the known
@@ -186,6 +205,18 @@ mod tests {
         current_map.learn(&node("late:1", 2));
         assert_eq!(address(&current_map), "b:1");
         assert_eq!(*current_map.addresses.borrow(), 1);
+    }
+
+    #[test]
+    fn a_map_is_fresh_once_it_has_the_first_epoch_that_the_meta_leader_named() {
+        let current_map = CurrentMap::new(map(5, node("a:1", 2)));
+        for epoch in [7, 9] {
+            current_map.note_current(Epoch(epoch));
+        }
+        for (epoch, is_fresh) in [(6, false), (7, true)] {
+            current_map.offer(&map(epoch, node("a:1", 2)));
+            assert_eq!(*current_map.is_fresh.borrow(), is_fresh);
+        }
     }
 
     #[test]

@@ -70,21 +70,23 @@ fn sources(map: &ClusterMap, this: Option<NodeId>, seeds: &[String]) -> Vec<Stri
     sources
 }
 
-/// Opens a map stream from `source` and offers its first map to `current_map`. Returns the stream of later maps.
+/// Opens a map stream from `source` and offers its first map to `current_map`. Returns the stream of later maps,
+/// and that first one.
 pub(crate) async fn begin(
     current_map: &CurrentMap,
     peers: &PeerClients,
     source: &str,
-) -> Result<Streaming<WatchMapResponse>, Status> {
+) -> Result<(Streaming<WatchMapResponse>, ClusterMap), Status> {
     let cluster = current_map.map().cluster;
     let cluster =
         if cluster == ClusterId::default() { bytes::Bytes::new() } else { bytes_of_u128(cluster.0) };
     let mut client = peers.at(source)?;
-    let mut maps = within(FIRST_MAP_TIMEOUT, client.watch_map(WatchMapRequest { cluster })).await?;
+    let mut maps =
+        within(FIRST_MAP_TIMEOUT, client.watch_map(WatchMapRequest { cluster, takes_deltas: true })).await?;
     let first = tokio::time::timeout(FIRST_MAP_TIMEOUT, maps.message());
     let first = first.await.map_err(|_| Status::deadline_exceeded("the cluster map stream timed out"))??;
-    take(current_map, first)?;
-    Ok(maps)
+    let first = take(current_map, first.unwrap_or_default(), None)?;
+    Ok((maps, first))
 }
 
 /// Streams maps from one source until the stream ends. Fails if the source sends no first map, or an unusable one.
@@ -94,7 +96,8 @@ async fn watch(
     this: Option<NodeId>,
     source: &str,
 ) -> Result<(), Status> {
-    let mut maps = begin(current_map, peers, source).await?;
+    // A delta applies to the previous map of its own stream. `current_map` may have another from another source.
+    let (mut maps, mut previous) = begin(current_map, peers, source).await?;
     if this.is_none() {
         current_map.note_fresh();
     }
@@ -108,18 +111,26 @@ async fn watch(
                 return Ok(());
             }
         };
-        take(current_map, Some(next))?;
+        previous = take(current_map, next, Some(&previous))?;
     }
 }
 
-fn take(current_map: &CurrentMap, message: Option<WatchMapResponse>) -> Result<(), Status> {
-    let map =
-        message.and_then(|message| message.map).ok_or_else(|| Status::unavailable("no cluster map yet"))?;
-    let map = ClusterMap::try_from(map).map_err(|error| Status::internal(error.to_string()))?;
+/// Offers the map of a message to `current_map`, and returns it.
+fn take(
+    current_map: &CurrentMap,
+    message: WatchMapResponse,
+    previous: Option<&ClusterMap>,
+) -> Result<ClusterMap, Status> {
+    let map = match (message.map, message.delta.zip(previous)) {
+        (Some(map), _) => ClusterMap::try_from(map),
+        (None, Some((delta, previous))) => delta.apply(previous),
+        (None, None) => return Err(Status::unavailable("no cluster map yet")),
+    };
+    let map = map.map_err(|error| Status::internal(error.to_string()))?;
     let cluster = current_map.map().cluster;
     if cluster != ClusterId::default() && map.cluster != cluster {
         return Err(Status::failed_precondition(format!("it belongs to the cluster {}", map.cluster)));
     }
     current_map.offer(&map);
-    Ok(())
+    Ok(map)
 }

@@ -136,7 +136,7 @@ fn needed(path: &str) -> CallerRank {
         | ("AdminService", "TransferLeader" | "Heal" | "RecordRestore" | "ProbeBackups")
         | ("Copies", "Changes" | "LastChange")
         | ("Consistency", "Check")
-        | ("AdminService", "RotateKey" | "ReportUsage" | "ReadAudit")
+        | ("AdminService", "RotateKey" | "ReportUsage" | "ReportLoad" | "ReadAudit")
         | ("ExecService" | "PubSubService", _) => AdminRole::Admin,
         _ => return CallerRank::Node,
     })

@@ -26,10 +26,11 @@ use meridian_proto::{
         ListUsageRequest, ListUsageResponse, MoveDatabaseRequest, MoveDatabaseResponse, PredictDrainRequest,
         PredictDrainResponse, PredictPlacementRequest, PredictPlacementResponse, ProbeBackupsRequest,
         ProbeBackupsResponse, ReadAuditRequest, ReadAuditResponse, RecordRestoreRequest,
-        RecordRestoreResponse, ReportRequest, ReportResponse, ReportUsageRequest, ReportUsageResponse,
-        RotateKeyRequest, RotateKeyResponse, SetNodeStateRequest, SetNodeStateResponse, ShardFenceRequest,
-        ShardFenceResponse, StatusRequest, StatusResponse, TransferLeaderRequest, TransferLeaderResponse,
-        WatchMapRequest, WatchMapResponse, admin_service_server::AdminService,
+        RecordRestoreResponse, ReportLoadRequest, ReportLoadResponse, ReportRequest, ReportResponse,
+        ReportUsageRequest, ReportUsageResponse, RotateKeyRequest, RotateKeyResponse, SetNodeStateRequest,
+        SetNodeStateResponse, ShardFenceRequest, ShardFenceResponse, StatusRequest, StatusResponse,
+        TransferLeaderRequest, TransferLeaderResponse, WatchMapRequest, WatchMapResponse,
+        admin_service_server::AdminService,
     },
     convert::bytes_of_u128,
     meta::{self, command::Kind},
@@ -226,7 +227,7 @@ impl AdminService for AdminHandler {
     ) -> Result<Response<Self::WatchMapStream>, Status> {
         let member = self.member()?;
         let caller = GrpcCaller::of(&request);
-        let claimed = request.into_inner().cluster;
+        let WatchMapRequest { cluster: claimed, takes_deltas } = request.into_inner();
         if !claimed.is_empty() {
             known_cluster(&member, &claimed)?;
         }
@@ -239,14 +240,21 @@ impl AdminService for AdminHandler {
                 maps.changed().await.ok()?;
                 let map = Arc::clone(&maps.borrow_and_update());
                 if map.epoch > Epoch(0) {
-                    let map = Some(meta::ClusterMap::from(&*map));
-                    return Some((Ok(WatchMapResponse { map }), maps));
+                    return Some((map, maps));
                 }
             }
         });
-        let maps = maps.take_until(ended).map(move |mut next: Result<WatchMapResponse, Status>| {
-            caller.redact(next.iter_mut().flat_map(|next| &mut next.map).flat_map(|map| &mut map.databases));
-            next
+        let mut sent = None;
+        let maps = maps.take_until(ended).map(move |map| {
+            let mut next = match sent.replace(Arc::clone(&map)).filter(|_| takes_deltas) {
+                Some(before) => {
+                    WatchMapResponse { map: None, delta: Some(meta::MapDelta::between(&before, &map)) }
+                }
+                None => WatchMapResponse { map: Some(meta::ClusterMap::from(&*map)), delta: None },
+            };
+            let changed = next.delta.iter_mut().flat_map(|delta| &mut delta.changed);
+            caller.redact(next.map.iter_mut().chain(changed).flat_map(|map| &mut map.databases));
+            Ok(next)
         });
         Ok(Response::new(Box::pin(maps)))
     }
@@ -418,6 +426,13 @@ impl AdminService for AdminHandler {
         usage::report(&*self.member()?, request.into_inner())
             .await
             .map(|()| Response::new(ReportUsageResponse {}))
+    }
+
+    async fn report_load(
+        &self,
+        request: Request<ReportLoadRequest>,
+    ) -> Result<Response<ReportLoadResponse>, Status> {
+        usage::report_load(&*self.member()?, request.into_inner()).await.map(Response::new)
     }
 
     async fn predict_placement(

@@ -1,9 +1,9 @@
 //! Sends heartbeats to the meta leader, periodically and on every change, listing the replicas that this node has open
 //! and leads.
 //!
-//! The response carries the cluster time and the condition of the other nodes. It also delivers the newest map to a
-//! node that has missed it, which may be the only way: a meta replica that was removed from the group while its node
-//! was down receives nothing through Raft, not even its removal.
+//! The response carries the cluster time and the condition of the other nodes. Since format 6, neither message grows with the
+//! number of databases: usage and sizes go in [reports of their own](super::load_report), and the response names only the
+//! map's epoch. Before, it also delivers the newest map.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -17,7 +17,7 @@ use meridian_raft::Group;
 use meridian_router::local::Replicas;
 use meridian_rt::clock::{Instant, steady_micros};
 use meridian_storage::Latency;
-use meridian_topology::{ClusterId, Format, NodeId, ShardId};
+use meridian_topology::{ClusterId, Epoch, Feature, Format, NodeId, ShardId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tonic::{Code, Response, Status};
@@ -26,7 +26,6 @@ use crate::{
     grpc::peers::{PeerClients, within},
     health::{clock::NodeClock, conditions::ConditionTracker},
     lifecycle::reconcile::LocalReplicas,
-    shard::load::LoadSample,
 };
 
 /// Timeout of a heartbeat RPC.
@@ -44,6 +43,8 @@ pub(crate) struct HeartbeatSender {
     /// Set to the reason when this node learns that it was removed from the cluster.
     pub(crate) decommissioned: watch::Sender<Option<String>>,
     pub(crate) reported: Mutex<SentHeartbeat>,
+    /// Set to the meta leader after each compact heartbeat that it has accepted.
+    pub(crate) accepted_by: watch::Sender<Option<NodeId>>,
 }
 
 /// The figures last sent to the meta leader, from which the next heartbeat's deltas are computed.
@@ -52,7 +53,8 @@ pub(crate) struct SentHeartbeat {
     /// The amount of data held, by database and shard.
     held: BTreeMap<(u32, u32), HeldDatabase>,
     syncs: Latency,
-    busy: Option<LoadSample>,
+    /// When the load of the shards was last taken.
+    busy: Option<Instant>,
 }
 
 impl SentHeartbeat {
@@ -100,7 +102,12 @@ impl HeartbeatSender {
     /// Sends one heartbeat. Returns the meta leader that accepted it.
     async fn report(&self, last: Option<NodeId>) -> Option<NodeId> {
         let report = self.build();
-        let held = self.local_replicas.shards.held(&self.local_replicas.current_map.map());
+        let is_compact = report.is_compact;
+        let held = if is_compact {
+            Vec::new()
+        } else {
+            self.local_replicas.shards.held(&self.local_replicas.current_map.map())
+        };
         let syncs = self.local_replicas.log.sync_latency();
         let sync = syncs.since(&self.reported.lock().syncs).quantile(0.5).unwrap_or_default();
         let report = ReportRequest {
@@ -132,10 +139,15 @@ impl HeartbeatSender {
                 Ok(answer) if answer.accepted => {
                     let held = held.into_iter().map(|one| ((one.database, one.shard), one)).collect();
                     self.reported.lock().take(held, syncs);
-                    self.local_replicas.shards.served().take_loads(answer.loads);
                     self.clock().take(sent, answer.time.as_ref());
-                    self.take(answer.map);
-                    self.local_replicas.current_map.note_fresh();
+                    if is_compact {
+                        self.local_replicas.current_map.note_current(Epoch(answer.epoch));
+                        self.accepted_by.send_replace(Some(node));
+                    } else {
+                        self.local_replicas.shards.served().take_loads(answer.loads);
+                        self.take(answer.map);
+                        self.local_replicas.current_map.note_fresh();
+                    }
                     self.note_unreachable(answer.unreachable);
                     let map = self.local_replicas.current_map.map();
                     self.local_replicas.conditions.take(answer.conditions, &map, Instant::now());
@@ -210,6 +222,8 @@ impl HeartbeatSender {
             }
         }
         let stalled = self.local_replicas.stalled_slot_moves.lock().clone().into_iter();
+        let is_compact = map.format.has(Feature::LoadReports);
+        let served = self.local_replicas.shards.served();
         ReportRequest {
             cluster: bytes_of_u128(self.cluster.0),
             node: self.local_replicas.node.0,
@@ -233,8 +247,9 @@ impl HeartbeatSender {
                 .observe(self.local_replicas.log.writing_after(), Instant::now())
                 .is_some(),
             clocks: None,
-            served: self.local_replicas.shards.served().all(),
-            relayed: self.local_replicas.shards.served().relayed().live(),
+            is_compact,
+            served: if is_compact { Vec::new() } else { served.all() },
+            relayed: if is_compact { Vec::new() } else { served.relayed().live() },
             held: Vec::new(),
             sync_micros: 0,
             loads: Vec::new(),
@@ -291,7 +306,7 @@ pub(crate) async fn answer(
     conditions: &ConditionTracker,
     report: ReportRequest,
 ) -> Result<Response<ReportResponse>, Status> {
-    let epoch = report.epoch;
+    let ReportRequest { epoch, is_compact, .. } = report;
     let unreachable = control.is_unreachable(NodeId(report.node));
     let leadership = *control.group().leadership().borrow();
     if leadership.ready {
@@ -303,8 +318,9 @@ pub(crate) async fn answer(
         Ok(time) => {
             let map = control.map().borrow().clone();
             let conditions = Some(conditions.to_wire(&map, Instant::now()));
-            let loads = control.loads(Some(&served));
-            let map = (map.epoch.0 > epoch).then(|| ClusterMap::from(&*map));
+            let loads = if is_compact { Vec::new() } else { control.loads(Some(&served)) };
+            let newest = map.epoch.0;
+            let map = (newest > epoch && !is_compact).then(|| ClusterMap::from(&*map));
             let time = Some(time);
             Ok(Response::new(ReportResponse {
                 leader: 0,
@@ -314,6 +330,7 @@ pub(crate) async fn answer(
                 time,
                 loads,
                 unreachable,
+                epoch: newest,
             }))
         }
         Err(ControlError::NotLeader(leader)) => Ok(not_here(leader, clock)),

@@ -1,23 +1,59 @@
 //! Measures the load and write latencies of this node's shards. The meta leader uses the load to move a database
 //! away from an overloaded shard.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
 
-use meridian_proto::admin::ShardLoad;
+use meridian_proto::admin::{BusyDatabase, ShardLoad};
 use meridian_rt::{clock::Instant, machine};
 use meridian_storage::{Latency, Times};
-use meridian_topology::ShardId;
+use meridian_topology::{DatabaseId, ShardId};
+use parking_lot::Mutex;
 
 use super::{Shards, proposer::WriteTimes};
 
 /// The shortest interval over which load is measured.
 const LOAD_WINDOW_MIN: Duration = Duration::from_millis(500);
 
-/// Each shard's cumulative time spent applying entries, and when that was sampled.
-#[derive(Debug)]
-pub(crate) struct LoadSample {
-    at: Instant,
-    busy: BTreeMap<ShardId, Duration>,
+/// The most databases that the load of a shard names.
+const BUSIEST_MAX: usize = 16;
+
+/// The time that a replica has spent applying entries since its load was last taken.
+#[derive(Debug, Default)]
+pub(super) struct BusyTime(Mutex<BusyNanos>);
+
+#[derive(Debug, Default)]
+struct BusyNanos {
+    total: u64,
+    by_database: BTreeMap<DatabaseId, u64>,
+}
+
+impl BusyTime {
+    /// Adds the time of an entry, and divides it among its databases by their units of work.
+    pub(super) fn add(&self, took: Duration, work: &[(DatabaseId, u64)]) {
+        let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
+        // A command without any work still takes time.
+        let weight = |units: u64| units as f64 + 1.0;
+        let all: f64 = work.iter().map(|(_, units)| weight(*units)).sum();
+        let mut busy = self.0.lock();
+        busy.total = busy.total.saturating_add(nanos);
+        for (database, units) in work {
+            let part = busy.by_database.entry(*database).or_default();
+            *part = part.saturating_add((nanos as f64 * weight(*units) / all) as u64);
+        }
+    }
+
+    /// The load in the last `elapsed`, which is the time since the last call.
+    fn take(&self, shard: ShardId, elapsed: Duration) -> ShardLoad {
+        let BusyNanos { total, by_database } = std::mem::take(&mut *self.0.lock());
+        let permille = |nanos: u64| (nanos as f64 / 1e6 / elapsed.as_secs_f64()) as u32;
+        let parts = by_database
+            .into_iter()
+            .map(|(id, nanos)| BusyDatabase { database: id.0, busy_permille: permille(nanos) });
+        let mut busiest: Vec<BusyDatabase> = parts.filter(|part| part.busy_permille > 0).collect();
+        busiest.sort_by_key(|part| Reverse(part.busy_permille));
+        busiest.truncate(BUSIEST_MAX);
+        ShardLoad { shard: shard.0, busy_permille: permille(total), busiest }
+    }
 }
 
 /// One stage of a write: its name, its latency histogram and its total time.
@@ -54,23 +90,41 @@ impl Shards {
         self.all().iter().find_map(|shard| shard.state.memory_limit().map(|_| shard.state.evicts_any_key()))
     }
 
-    /// The load of the shards that this node leads since the sample `before`, which it replaces. Empty if there is no
-    /// such sample, or it is too recent.
-    pub(crate) fn loads(&self, before: &mut Option<LoadSample>) -> Vec<ShardLoad> {
+    /// The load of the shards that this node leads since `sampled_at`, which it advances. Empty at the first call, and if
+    /// that time is too recent.
+    pub(crate) fn loads(&self, sampled_at: &mut Option<Instant>) -> Vec<ShardLoad> {
         let now = Instant::now();
-        if before.as_ref().is_some_and(|before| now < before.at + LOAD_WINDOW_MIN) {
+        if sampled_at.is_some_and(|at| now < at + LOAD_WINDOW_MIN) {
             return Vec::new();
         }
-        let shards = self.all();
-        let busy = shards.iter().map(|shard| (shard.id(), shard.state.busy())).collect();
-        let Some(before) = before.replace(LoadSample { at: now, busy }) else { return Vec::new() };
-        let elapsed = now.saturating_duration_since(before.at);
-        let led = shards.iter().filter(|shard| shard.group.can_read());
-        let load = led.filter_map(|shard| {
-            let busy = shard.state.busy().checked_sub(*before.busy.get(&shard.id())?)?;
-            let busy_permille = (busy.as_secs_f64() * 1000.0 / elapsed.as_secs_f64()) as u32;
-            Some(ShardLoad { shard: shard.id().0, busy_permille })
-        });
-        load.collect()
+        let elapsed = sampled_at.replace(now).map(|at| now.saturating_duration_since(at));
+        let mut loads = Vec::new();
+        // Also of followers, whose time must not count once they lead.
+        for shard in self.all() {
+            let load = shard.state.busy().take(shard.id(), elapsed.unwrap_or(Duration::MAX));
+            loads.extend((elapsed.is_some() && shard.group.can_read()).then_some(load));
+        }
+        loads
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn time_is_divided_by_work_and_only_the_busiest_are_named() {
+        let busy = BusyTime::default();
+        let ms = Duration::from_millis;
+        busy.add(ms(400), &[(DatabaseId(1), 99), (DatabaseId(2), 299)]);
+        busy.add(ms(100), &[]);
+        (10..60).for_each(|id| busy.add(ms(2), &[(DatabaseId(id), 0)]));
+        let load = busy.take(ShardId(1), ms(1000));
+        let parts: Vec<_> = load.busiest.iter().map(|part| (part.database, part.busy_permille)).collect();
+        assert_eq!(
+            (load.busy_permille, parts.len(), &parts[..2]),
+            (600, BUSIEST_MAX, &[(2, 300), (1, 100)][..])
+        );
+        assert_eq!(busy.take(ShardId(1), ms(1000)), ShardLoad { shard: 1, ..ShardLoad::default() });
     }
 }

@@ -13,8 +13,9 @@ use std::{
 use bytes::Bytes;
 use meridian_command::settings::eviction::Policy;
 use meridian_engine::{
-    Allowance, Effect, Engine, Evictor, ExpectedCost, ExportChunk, ExportHandle, ExportLost, LateReply,
-    MemoryLimit, Moment, ReadError, ReadMode, ReadOutcome, Restorer, SectionResult, Stats, Victim, entry,
+    Allowance, Applied, Effect, Engine, Evictor, ExpectedCost, ExportChunk, ExportHandle, ExportLost,
+    LateReply, MemoryLimit, Moment, ReadError, ReadMode, ReadOutcome, Restorer, SectionResult, Stats, Victim,
+    entry,
 };
 use meridian_raft::{ProposalReply, SnapshotSource, StateMachine};
 use meridian_router::local::{BatchOutcome, BatchTicket};
@@ -32,6 +33,7 @@ use super::{
     engine_lock::{EngineLock, OwnedReadGuard},
     fairness::Fairness,
     lazy_free::LazyFreeCounters,
+    load::BusyTime,
     memory::{NodeMemory, ReplicaMemory},
     scripts::ReadOnlyScripts,
     spooler::{SpoolMemory, Spooler},
@@ -74,8 +76,7 @@ pub struct ShardState {
     questions: LateReplyRequests,
     trackers: Trackers,
     scripts: ReadOnlyScripts,
-    /// The total time spent applying entries, in nanoseconds.
-    busy_nanos: AtomicU64,
+    busy: BusyTime,
     freeing: Arc<LazyFreeCounters>,
     consistency: ReplicaConsistency,
     spooler: OnceLock<Arc<Spooler>>,
@@ -174,7 +175,7 @@ impl ShardState {
             questions: LateReplyRequests::default(),
             trackers: Trackers::default(),
             scripts,
-            busy_nanos: AtomicU64::new(0),
+            busy: BusyTime::default(),
             freeing: Arc::default(),
             consistency: ReplicaConsistency::default(),
             spooler: OnceLock::new(),
@@ -442,9 +443,9 @@ impl ShardState {
         self.freeing.counts()
     }
 
-    /// The total time spent applying entries since the replica was opened.
-    pub(super) fn busy(&self) -> Duration {
-        Duration::from_nanos(self.busy_nanos.load(Ordering::Relaxed))
+    /// The time spent applying entries.
+    pub(super) fn busy(&self) -> &BusyTime {
+        &self.busy
     }
 
     fn note_memory(&self, engine: &Engine) {
@@ -486,6 +487,7 @@ impl StateMachine for ShardState {
         let begun = Instant::now();
         let mut spooler = None;
         let reads = self.scripts.due(payload, &self.engine);
+        let work;
         let (mut outcome, late, lazy_free, next_due) = {
             let mut state = self.engine.write();
             let _whole = self.engine.keep_whole();
@@ -531,8 +533,8 @@ impl StateMachine for ShardState {
             self.note_memory(&state.engine);
             self.fairness.applied(index, applied.overrun.then(|| begun.elapsed()));
             self.questions.note(&state.engine);
-            let sections = applied.sections;
-            let effects = applied.effects;
+            work = applied.work_by_database;
+            let Applied { sections, effects, .. } = applied;
             let outcome = AppliedEntry { sections, read: Vec::new(), effects, took: Duration::ZERO };
             (outcome, applied.late, applied.lazy_free, state.engine.next_due_ms())
         };
@@ -550,8 +552,7 @@ impl StateMachine for ShardState {
             self.engine.take_long(|| self.scripts.read(&state, &self.fairness, reads, &mut outcome));
         }
         outcome.took = begun.elapsed();
-        let took = u64::try_from(outcome.took.as_nanos()).unwrap_or(u64::MAX);
-        self.busy_nanos.fetch_add(took, Ordering::Relaxed);
+        self.busy.add(outcome.took, &work);
         if outcome.took > SLOW_ENTRY_THRESHOLD {
             let shard = self.shard;
             let commands = entry::describe(payload);

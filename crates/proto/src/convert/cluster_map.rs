@@ -115,7 +115,7 @@ impl From<meta::Mute> for Mute {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use meridian_topology::{
         AdminRole, Administrator, Administrators, AllowList, Author, Database, Dependent, Limits, NodeInfo,
         NodeState, Placement, ReadLevel, Region, RegionEndpoints, ReplicaRole, ShardInfo, SlotMap, SlotMove,
@@ -133,7 +133,7 @@ mod tests {
         }
     }
 
-    fn map() -> ClusterMap {
+    pub(crate) fn map() -> ClusterMap {
         let node = NodeInfo {
             id: NodeId(3),
             address: "a:1".into(),

@@ -12,7 +12,7 @@ use meridian_proto::exec::{
     StatisticsRequest, exec_service_client::ExecServiceClient,
 };
 use meridian_rt::{Backoff, Retry, clock::Instant};
-use meridian_topology::{DatabaseId, NodeId, ShardId};
+use meridian_topology::{DatabaseId, Feature, NodeId, ShardId};
 use tokio::task::JoinHandle;
 use tonic::Code;
 
@@ -97,7 +97,8 @@ impl Router {
         // Only a process without a node attaches its reports: a node reports to `meridian status` itself.
         let is_alone = self.node().is_none();
         let refused = is_alone.then(|| self.cross_slot().own());
-        let served = is_alone.then(|| self.served().own());
+        let has_usage = is_alone && !self.map().format.has(Feature::LoadReports);
+        let served = has_usage.then(|| self.served().own());
         let databases = self.served().databases().into_iter().map(|database| database.0).collect();
         let activity = self.served().activity().pending(node).filter(|_| is_alone);
         let last_sample =
@@ -106,7 +107,7 @@ impl Router {
         match tokio::time::timeout(STATISTICS_TIMEOUT, client.statistics(request)).await {
             Ok(Ok(response)) => {
                 let response = response.into_inner();
-                if is_alone {
+                if has_usage {
                     self.served().take_loads(response.loads);
                 }
                 if let Some(sequence) = last_sample {

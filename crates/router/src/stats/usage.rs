@@ -1,8 +1,8 @@
 //! Collects the usage of each database in this process, and caches the cluster-wide totals.
 //!
-//! Every process counts its own usage. Nodes report to the leader of the meta group, both for themselves and for the
-//! processes without a node that report to them. In return they get the cluster-wide load of the databases that have
-//! quotas or that they serve.
+//! Every process counts its own usage. It [reports](super::load_report) that to the leader of the meta group, and
+//! gets the cluster-wide load of the databases that have
+//! quotas or that it serves. Before format 6, nodes do that in their heartbeats, also for the processes without a node.
 
 use std::{
     collections::BTreeMap,
@@ -26,6 +26,8 @@ const DROPPED_RETENTION: Duration = Duration::from_secs(30);
 
 /// How long the use of a token is repeated in reports, because some reports get lost.
 const TOKEN_USE_RETENTION: Duration = Duration::from_secs(15);
+/// The shards' statistics of a database are polled until it has had no client for this long.
+const POLLED_AFTER_USE: Duration = Duration::from_secs(600);
 
 /// Counts the usage of one database in this process.
 pub trait UsageMeter: Send + Sync + Debug {
@@ -43,6 +45,8 @@ struct MeteredDatabase {
     meter: Option<Arc<dyn UsageMeter>>,
     region_bytes: u64,
     dropped_at: Option<Instant>,
+    /// The number of commands, and when it was last seen to change or to have a connection.
+    used: Option<(u64, Instant)>,
 }
 
 impl MeteredDatabase {
@@ -160,12 +164,21 @@ impl ServedUsage {
         });
     }
 
-    /// The databases that this process serves, except the default one.
+    /// The databases that have or recently had clients in this process, except the default one.
     pub(crate) fn databases(&self) -> Vec<DatabaseId> {
-        let meters = self.meters.lock();
-        let served =
-            meters.iter().filter(|(_, metered)| metered.meter.is_some() && metered.dropped_at.is_none());
-        served.map(|(id, _)| *id).filter(|database| *database != DatabaseId::DEFAULT).collect()
+        let now = Instant::now();
+        let mut meters = self.meters.lock();
+        let others = meters
+            .iter_mut()
+            .filter(|(id, metered)| **id != DatabaseId::DEFAULT && metered.dropped_at.is_none());
+        let used = others.filter_map(|(id, metered)| {
+            let meter = metered.meter.as_ref()?;
+            let commands = meter.usage().commands;
+            let idle = metered.used.filter(|(before, _)| *before == commands && meter.connections() == 0);
+            let (_, at) = *metered.used.insert(idle.unwrap_or((commands, now)));
+            (now < at + POLLED_AFTER_USE).then_some(*id)
+        });
+        used.collect()
     }
 
     /// The counters of this process since it started.
@@ -197,10 +210,32 @@ impl ServedUsage {
 
     /// The usage reports of this process and of the processes that report to it.
     pub fn all(&self) -> Vec<ServedDatabases> {
-        std::iter::once(self.own()).chain(self.others.live()).collect()
+        std::iter::once(self.own()).chain(self.older_proxies()).collect()
     }
 
-    /// Stores the cluster-wide loads of databases.
+    /// The usage reports of the processes that report to this one.
+    pub(crate) fn older_proxies(&self) -> Vec<ServedDatabases> {
+        self.others.live()
+    }
+
+    /// Whether this process has or may get clients. The router of an administration command does not.
+    pub(crate) fn has_clients(&self) -> bool {
+        self.ports() != ClientPorts::default()
+            || self.meters.lock().values().any(|metered| metered.meter.is_some())
+    }
+
+    /// Stores the cluster-wide loads that have changed.
+    pub(crate) fn update_loads(&self, loads: Vec<DatabaseLoad>) {
+        self.loads.lock().extend(loads.into_iter().map(|load| (DatabaseId(load.database), load)));
+    }
+
+    /// Forgets the loads of removed databases. Ids only grow, so one beyond those of `map` may be of a new database.
+    pub(crate) fn prune_loads(&self, map: &ClusterMap) {
+        let highest = map.databases.keys().next_back();
+        self.loads.lock().retain(|id, _| map.databases.contains_key(id) || Some(id) > highest);
+    }
+
+    /// Replaces all cluster-wide loads.
     pub fn take_loads(&self, loads: Vec<DatabaseLoad>) {
         *self.loads.lock() = loads.into_iter().map(|load| (DatabaseId(load.database), load)).collect();
     }

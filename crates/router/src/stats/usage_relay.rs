@@ -1,6 +1,6 @@
 //! Hands the usage counters of this process to a node elsewhere, so that they are billed even if the process dies.
 //!
-//! That node, the relay, repeats them in its heartbeats. Counters are cumulative, so the meta leader may get them by
+//! That node, the relay, repeats them in its reports. Counters are cumulative, so the meta leader may get them by
 //! any number of ways.
 
 use std::{

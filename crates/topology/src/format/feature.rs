@@ -199,6 +199,8 @@ features! {
     Journal = 6,
     /// A database has a memory limit for all its shards together; older formats drop it.
     TotalMemory = 6,
+    /// Processes report usage and sizes to the meta leader in calls of their own; older formats have them in heartbeats.
+    LoadReports = 6,
 }
 
 #[cfg(test)]
@@ -295,6 +297,7 @@ mod tests {
                 MeteredData,
                 Journal,
                 TotalMemory,
+                LoadReports,
             ],
         ),
     ];

@@ -4,7 +4,7 @@ use meridian_admin::ErrorKind;
 use meridian_meta::{control::ControlError, plan};
 use meridian_proto::admin::{
     ListUsageRequest, ListUsageResponse, PredictPlacementRequest, PredictPlacementResponse,
-    ReportUsageRequest,
+    ReportLoadRequest, ReportLoadResponse, ReportUsageRequest,
 };
 use meridian_router::local::Replicas;
 use tonic::Status;
@@ -39,6 +39,24 @@ pub(super) async fn report(member: &Member, request: ReportUsageRequest) -> Resu
     match recorded {
         Err(ControlError::NotLeader(_)) => member.remote_meta_leader()?.report_usage(request).await.map(drop),
         recorded => recorded.map_err(refused),
+    }
+}
+
+/// Passes a page of a process's usage to the meta leader.
+pub(super) async fn report_load(
+    member: &Member,
+    request: ReportLoadRequest,
+) -> Result<ReportLoadResponse, Status> {
+    known_cluster(member, &request.cluster)?;
+    let response = match member.control() {
+        Some(control) => control.report_load(&request).await,
+        None => Err(ControlError::NotLeader(None)),
+    };
+    match response {
+        Err(ControlError::NotLeader(_)) => {
+            Ok(member.remote_meta_leader()?.report_load(request).await?.into_inner())
+        }
+        response => response.map_err(refused),
     }
 }
 

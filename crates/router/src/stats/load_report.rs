@@ -1,0 +1,244 @@
+//! Reports the usage and sizes that have changed to the meta leader, and fetches the loads that have changed.
+//!
+//! An idle database causes no traffic. The meta leader keeps these figures in memory, so a new one, or one that has not heard
+//! from this process for a while, begins a new session, in which the process reports everything again.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Weak},
+    time::Duration,
+};
+
+use meridian_admin::ClusterClient;
+use meridian_proto::{
+    admin::{HeldDatabase, ReportLoadRequest, ReportLoadResponse},
+    convert::bytes_of_u128,
+    meta::{DatabaseUsage, ProcessUsage, ServedDatabases},
+};
+use meridian_topology::{ClusterMap, Feature};
+use tokio::sync::watch;
+
+use crate::ServedUsage;
+
+/// The most entries of each kind in a request.
+const PAGE_ENTRIES: usize = 2000;
+/// The most requests of a report. A report that needs more goes on at the next turn.
+const PAGES_MAX: usize = 200;
+/// The interval between the reports of a process without a node, and the one before it has a session.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+const START_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The entries of a table that the meta leader has confirmed, and those that differ from them.
+#[derive(Debug)]
+struct Outbox<K, V> {
+    confirmed: BTreeMap<K, V>,
+    /// In ascending order. Pages are taken from the end.
+    pending: Vec<(K, V)>,
+}
+
+impl<K, V> Default for Outbox<K, V> {
+    fn default() -> Self {
+        Outbox { confirmed: BTreeMap::new(), pending: Vec::new() }
+    }
+}
+
+impl<K: Ord + Copy, V: PartialEq + Copy> Outbox<K, V> {
+    /// Queues the entries of `current` that are not confirmed, or for which `is_repeated` holds.
+    fn fill(&mut self, current: &BTreeMap<K, V>, is_repeated: impl Fn(&V) -> bool) {
+        self.confirmed.retain(|key, value| current.get(key) == Some(value) && !is_repeated(value));
+        let changed = current.iter().filter(|(key, _)| !self.confirmed.contains_key(key));
+        self.pending = changed.map(|(key, value)| (*key, *value)).collect();
+    }
+
+    fn page(&self) -> &[(K, V)] {
+        &self.pending[self.pending.len().saturating_sub(PAGE_ENTRIES)..]
+    }
+
+    fn confirm_page(&mut self) {
+        let start = self.pending.len().saturating_sub(PAGE_ENTRIES);
+        self.confirmed.extend(self.pending.drain(start..));
+    }
+}
+
+/// A process's side of its session with the meta leader.
+#[derive(Debug, Default)]
+pub struct LoadReporter {
+    session: u64,
+    sequence: u64,
+    loads_version: u64,
+    /// The counters and connections by database.
+    own: Outbox<u32, (DatabaseUsage, u64)>,
+    /// By process and database.
+    relayed: Outbox<(u64, u32), DatabaseUsage>,
+    /// By database and shard.
+    held: Outbox<(u32, u32), HeldDatabase>,
+}
+
+impl LoadReporter {
+    /// Exchanges all changes through `send`, page by page. `held` has the sizes in the shards that this process leads.
+    ///
+    /// # Errors
+    /// Returns the first error of `send`. The next report repeats the unconfirmed changes.
+    pub async fn report<F: Future<Output = Result<ReportLoadResponse, E>>, E>(
+        &mut self,
+        served: &ServedUsage,
+        map: &ClusterMap,
+        held: &[HeldDatabase],
+        mut send: impl FnMut(ReportLoadRequest) -> F,
+    ) -> Result<(), E> {
+        let held = held.iter().map(|one| ((one.database, one.shard), *one)).collect();
+        served.prune_loads(map);
+        let mut whole = self.fill(served, &held);
+        for _ in 0..PAGES_MAX {
+            let request = ReportLoadRequest { cluster: bytes_of_u128(map.cluster.0), ..self.page(&whole) };
+            let is_last = request.is_last;
+            let response = send(request).await?;
+            if response.session != self.session {
+                *self = LoadReporter {
+                    session: response.session,
+                    sequence: self.sequence,
+                    ..LoadReporter::default()
+                };
+                whole = self.fill(served, &held);
+                continue;
+            }
+            self.own.confirm_page();
+            self.relayed.confirm_page();
+            self.held.confirm_page();
+            self.loads_version = response.loads_version;
+            served.update_loads(response.loads);
+            if is_last && !response.has_more {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Queues the changes, and returns the parts of a request that are sent whole.
+    fn fill(&mut self, served: &ServedUsage, held: &BTreeMap<(u32, u32), HeldDatabase>) -> ReportLoadRequest {
+        let ServedDatabases { usage, connections, uses } = served.own();
+        let own = usage.into_iter().flat_map(|usage| usage.databases).zip(connections);
+        self.own.fill(&own.map(|one| (one.0.database, one)).collect(), |_| false);
+        let relayed = served.relayed().live().into_iter().flat_map(|ProcessUsage { process, databases }| {
+            databases.into_iter().map(move |usage| ((process, usage.database), usage))
+        });
+        self.relayed.fill(&relayed.collect(), |_| false);
+        // A late report of the shard's previous leader may overwrite that a dropped database is gone.
+        self.held.fill(held, |one| one.gone);
+        let usage = Some(ProcessUsage { process: served.process(), databases: Vec::new() });
+        let served_here = Some(ServedDatabases { usage, connections: Vec::new(), uses });
+        ReportLoadRequest {
+            served: served_here,
+            older_proxies: served.older_proxies(),
+            ..ReportLoadRequest::default()
+        }
+    }
+
+    /// The next request: `whole` with a page of each queue.
+    fn page(&mut self, whole: &ReportLoadRequest) -> ReportLoadRequest {
+        self.sequence += 1;
+        let mut request = ReportLoadRequest {
+            session: self.session,
+            sequence: self.sequence,
+            loads_version: self.loads_version,
+            held: self.held.page().iter().map(|(_, held)| *held).collect(),
+            is_last: self.own.pending.len().max(self.relayed.pending.len()).max(self.held.pending.len())
+                <= PAGE_ENTRIES,
+            ..whole.clone()
+        };
+        if let Some(ServedDatabases { usage: Some(usage), connections, .. }) = &mut request.served {
+            (usage.databases, *connections) = self.own.page().iter().map(|(_, one)| *one).unzip();
+        }
+        for of_process in self.relayed.page().chunk_by(|(one, _), (other, _)| one.0 == other.0) {
+            let databases = of_process.iter().map(|(_, usage)| *usage).collect();
+            request.relayed.push(ProcessUsage { process: of_process[0].0.0, databases });
+        }
+        request
+    }
+}
+
+/// Reports for a process without a node, for as long as `served` lives.
+pub(crate) async fn report_loads(
+    served: Weak<ServedUsage>,
+    maps: watch::Receiver<Arc<ClusterMap>>,
+    cluster: ClusterClient,
+) {
+    let mut reporter = LoadReporter::default();
+    loop {
+        let Some(served) = served.upgrade() else { return };
+        let map = Arc::clone(&maps.borrow());
+        if map.format.has(Feature::LoadReports)
+            && served.has_clients()
+            && let Err(error) =
+                reporter.report(&served, &map, &[], |request| cluster.report_load(request)).await
+        {
+            tracing::debug!(%error, "the usage was not reported");
+        }
+        drop((served, map));
+        tokio::time::sleep(if reporter.session == 0 { START_INTERVAL } else { REPORT_INTERVAL }).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use meridian_rt::random;
+
+    use super::*;
+
+    /// The sizes that a meta leader has received in its session.
+    #[derive(Default)]
+    struct Leader {
+        session: u64,
+        bytes: BTreeMap<u32, u64>,
+        entries: usize,
+    }
+
+    impl Leader {
+        fn take(&mut self, request: &ReportLoadRequest) -> ReportLoadResponse {
+            assert!(request.held.len() <= PAGE_ENTRIES);
+            if request.session == self.session {
+                self.entries += request.held.len();
+                self.bytes.extend(request.held.iter().map(|one| (one.database, one.memory_bytes)));
+            }
+            ReportLoadResponse { session: self.session, ..ReportLoadResponse::default() }
+        }
+    }
+
+    #[tokio::test]
+    async fn the_leader_ends_with_every_size_although_pages_and_leaders_are_lost() {
+        random::reseed(7);
+        let is_one_in = |count: u64| random::next_u64().is_multiple_of(count);
+        let served = ServedUsage::default();
+        let map = ClusterMap::default();
+        let mut reporter = LoadReporter::default();
+        let mut held: Vec<_> =
+            (0..4500).map(|database| HeldDatabase { database, ..HeldDatabase::default() }).collect();
+        let mut leader = Leader { session: 1, ..Leader::default() };
+        for _ in 0..40 {
+            // Few values, so that a size returns to one that was confirmed.
+            held.iter_mut()
+                .filter(|_| is_one_in(2))
+                .for_each(|one| one.memory_bytes = random::next_u64() % 2);
+            let send = |request| {
+                if is_one_in(10) {
+                    leader = Leader { session: leader.session + 1, ..Leader::default() };
+                }
+                let response = (!is_one_in(8)).then(|| leader.take(&request));
+                ready(response.filter(|_| !is_one_in(8)).ok_or(()))
+            };
+            if reporter.report(&served, &map, &held, send).await.is_ok() {
+                assert!(held.iter().all(|one| leader.bytes.get(&one.database) == Some(&one.memory_bytes)));
+            }
+        }
+        for is_idle in [false, true] {
+            leader.entries = 0;
+            reporter
+                .report(&served, &map, &held, |request| ready(Ok::<_, ()>(leader.take(&request))))
+                .await
+                .unwrap();
+            assert!(!is_idle || leader.entries == 0, "{} entries", leader.entries);
+        }
+    }
+}
