@@ -182,7 +182,8 @@ impl Site {
         let stopped = self.run("ssh root@10.0.0.1 systemctl stop meridian", &[]);
         let served = stopped.and_then(|()| self.retry(read, &[r#"{"result":"hello"}"#.to_owned()]));
         self.run("kill $(cat haproxy.pid)", &[]).and(served)?;
-        self.run("meridian db create without-the-first-node && meridian init", &[])?;
+        self.run("meridian db create without-the-first-node", &[])?;
+        self.run("meridian init --wait 1s || code=$?; test $code = 3", &[])?;
         self.run("ssh root@10.0.0.1 'dpkg --purge meridian && test -s /etc/meridian/data.key -a -s /var/lib/meridian/identity'", &[])?;
         // An edit on a machine must not be undone.
         self.run("ssh root@10.0.0.3 'echo max_clients = 7 >> /etc/meridian/node.toml && ! 10.0.0.3/install && grep max_clients /etc/meridian/node.toml'", &[])?;
