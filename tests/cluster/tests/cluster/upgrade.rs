@@ -7,7 +7,7 @@ use meridian_testkit::{Client, Cluster, LoadRecord, Release, Setup, Value, binar
 
 use crate::{
     WITHIN,
-    consistency::wait_equal,
+    consistency::{expect, wait_equal},
     contents::{contents, fill},
     faults::around,
     scripts::see_what_stands_before_them,
@@ -43,7 +43,11 @@ fn the_newest_release_shares_a_cluster_with_this_version_and_is_gone_back_to() -
         }
         written.is_on_every_replica(cluster)?;
         written.restart(cluster, 0, old)?;
-        wait_equal(cluster)?;
+        // The versions hold the same data. Meta replicas are compared only within one version.
+        until(WITHIN, "equal data on both versions", || {
+            expect(cluster, 0, &["check"], 2, "shard 1: equal").is_ok()
+        })?;
+        expect(cluster, 0, &["check"], 2, "shard meta: not compared")?;
         for node in [0, 2] {
             written.restart(cluster, node, new)?;
         }
