@@ -166,7 +166,7 @@ fn stage(Places { checkout, staging, .. }: &Places, binary: &Path, notices: &str
             0o644,
         )?;
     }
-    // Whatever the umask.
+    // The modes in the package must not depend on the builder's umask.
     output(Command::new("chmod").args(["-R", "u=rwX,go=rX"]).arg(staging)).map(drop)
 }
 

@@ -16,7 +16,8 @@ use crate::{failure::Failure, output};
 const STANDARD_INPUT: &str = "-";
 /// The placeholder that is printed instead of a secret.
 const HIDDEN: &str = "(hidden)";
-/// The most bytes of a password that are read from standard input. [`SecretFile`] refuses fewer.
+/// The most bytes of a password that are read from standard input. [`SecretFile`] has a lower limit, so a
+/// truncated line is refused.
 const LINE_BYTES_MAX: u64 = 1 << 20;
 
 /// Clears both forms of a secret (inline and file) in `weaker` if `given` has either form, so that sources of

@@ -1,8 +1,8 @@
 //! Collects the usage of each database in this process, and caches the cluster-wide totals.
 //!
 //! Every process counts its own usage. It [reports](super::load_report) that to the leader of the meta group, and
-//! gets the cluster-wide load of the databases that have
-//! quotas or that it serves. Before format 6, nodes do that in their heartbeats, also for the processes without a node.
+//! gets the cluster-wide load of the databases that have quotas or that it serves. Before format 6, nodes do that in
+//! their heartbeats, also for the processes without a node.
 
 use std::{
     collections::BTreeMap,
