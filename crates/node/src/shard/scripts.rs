@@ -53,12 +53,25 @@ const ENTRY_REPLY_BYTES_MAX: usize = 8 << 20;
 #[derive(Debug)]
 pub(super) struct ReadOnlyScripts {
     running: Arc<RunningScripts>,
-    /// Signalled whenever a possibly long read starts.
-    begun: watch::Sender<()>,
+    /// The number of possibly long reads in progress. Such a read may start a script at any time.
+    reading: watch::Sender<usize>,
     /// The reads to execute when an entry is applied, keyed by the entry's random seed.
     placed: Mutex<BTreeMap<u64, Vec<ScriptRead>>>,
     /// The size of `placed`, usually 0, so that applying an entry needs no lock to check it.
     entries: AtomicUsize,
+}
+
+/// Takes a read out of [`ReadOnlyScripts::reading`] when it ends, also by a panic.
+struct CountedRead<'r>(&'r watch::Sender<usize>);
+
+impl Drop for CountedRead<'_> {
+    fn drop(&mut self) {
+        // Nobody waits for the end of a read.
+        self.0.send_if_modified(|reads| {
+            *reads -= 1;
+            false
+        });
+    }
 }
 
 /// A batch of reads with scripts that has a placeholder in an entry.
@@ -80,8 +93,8 @@ pub(super) struct ScriptRead {
 
 impl ReadOnlyScripts {
     pub(super) fn new(running: Arc<RunningScripts>) -> ReadOnlyScripts {
-        let (begun, _) = watch::channel(());
-        ReadOnlyScripts { running, begun, placed: Mutex::default(), entries: AtomicUsize::new(0) }
+        let reading = watch::Sender::new(0);
+        ReadOnlyScripts { running, reading, placed: Mutex::default(), entries: AtomicUsize::new(0) }
     }
 
     /// The running scripts. They can be killed without taking the engine lock.
@@ -93,7 +106,8 @@ impl ReadOnlyScripts {
     /// result.
     pub(super) fn unless_given_up<R>(&self, read: impl FnOnce() -> R) -> Option<R> {
         let before = self.running.given_up();
-        self.begun.send_replace(());
+        self.reading.send_modify(|reads| *reads += 1);
+        let _reading = CountedRead(&self.reading);
         let read = read();
         (self.running.given_up() == before).then_some(read)
     }
@@ -235,19 +249,19 @@ impl ScriptLanes {
 /// Kills the read-only scripts of a replica that has been without a leader's lease for a while. Their replies would be
 /// discarded, nothing else can kill them, and they block the entries from the new leader.
 pub(super) async fn end_without_lease(shard: Weak<Shard>) {
-    let Some(mut begun) = shard.upgrade().map(|shard| shard.state.scripts().begun.subscribe()) else {
+    let Some(mut reading) = shard.upgrade().map(|shard| shard.state.scripts().reading.subscribe()) else {
         return;
     };
-    while begun.changed().await.is_ok() {
+    while reading.changed().await.is_ok() {
         let mut doubts = 0;
         loop {
             tokio::time::sleep(LEASE_POLL_INTERVAL).await;
             let Some(shard) = shard.upgrade() else { return };
-            let running = shard.state.scripts().running();
-            if running.is_idle() {
+            if *reading.borrow_and_update() == 0 {
                 break;
             }
-            doubts = if shard.group.can_read() { 0 } else { doubts + 1 };
+            let running = shard.state.scripts().running();
+            doubts = if running.is_idle() || shard.group.can_read() { 0 } else { doubts + 1 };
             if doubts >= FAILED_LEASE_POLLS_MAX {
                 tracing::info!(shard = %shard.id, "killing read-only scripts: this node no longer leads, or is partitioned");
                 running.give_up();

@@ -295,6 +295,13 @@ fn with_endless_scripts(cluster: &Cluster) -> Result<usize> {
 
 /// Calls the function through a node, between two writes or alone, and waits until it runs.
 fn begin_endless(cluster: &Cluster, node: usize, among_writes: bool) -> Result<Client> {
+    // What goes through the same node waits for the function.
+    let mut other = cluster.client((node + 1) % 3)?;
+    let mut is_running = || {
+        let stats = other.call(&["FUNCTION", "STATS"]).ok()?;
+        stats.as_array().map(|stats| stats[1] != Value::Null)
+    };
+    until(WITHIN, "the end of earlier functions", || is_running() == Some(false))?;
     let mut client = cluster.client(node)?;
     if among_writes {
         client.send(&["SET", "k", "1"])?;
@@ -303,12 +310,7 @@ fn begin_endless(cluster: &Cluster, node: usize, among_writes: bool) -> Result<C
     if among_writes {
         client.send(&["INCR", "k"])?;
     }
-    // What goes through the same node waits for the function.
-    let mut other = cluster.client((node + 1) % 3)?;
-    until(WITHIN, "a function that runs", || {
-        let stats = other.call(&["FUNCTION", "STATS"]);
-        stats.is_ok_and(|stats| stats.as_array().is_some_and(|stats| stats[1] != Value::Null))
-    })?;
+    until(WITHIN, "a function that runs", || is_running() == Some(true))?;
     Ok(client)
 }
 
