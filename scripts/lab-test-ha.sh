@@ -79,6 +79,10 @@ is_complete() {
 follows_source() {
     [[ $(docker exec "$1" meridian migrate status 2>&1) == *following* ]]
 }
+# The number of keys comes from the leader's last report, which may be older than the migration.
+shows_migrated_key() {
+    [[ $(docker exec "$1" meridian db show old --json) == *'"keys":1'[,\}]* ]]
+}
 # Backs up, restores and migrates in a container, whose root is read-only: test_operations CONTAINER
 test_operations() {
     local node=$1 source=redis://$NETWORK_PREFIX.1:16380 server
@@ -97,7 +101,7 @@ test_operations() {
     quietly docker exec "$node" meridian migrate cutover old
     quietly docker exec "$node" meridian migrate finish old
     kill "$server"
-    docker exec "$node" meridian db show old --json | grep -q '"keys":1\b' || fail "the migrated database lacks its key"
+    within_a_minute shows_migrated_key "$node"
 }
 
 test_three_nodes() {
