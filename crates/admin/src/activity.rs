@@ -87,6 +87,8 @@ pub struct Load {
     pub seconds: u32,
     /// All databases, the busiest first.
     pub databases: Vec<DatabaseRates>,
+    /// All databases together, also if their list is shortened.
+    pub total: Rates,
     /// All nodes.
     pub nodes: Vec<NodeLoad>,
 }
@@ -207,12 +209,12 @@ impl ClusterClient {
         })
     }
 
-    /// The current load of all databases and nodes.
+    /// The current load of all nodes, and of the `limit` busiest databases.
     ///
     /// # Errors
     /// If no node answers.
     #[meridian_rt::boxed]
-    pub async fn load(&self) -> Result<Load, AdminError> {
+    pub async fn load(&self, limit: usize) -> Result<Load, AdminError> {
         let request = InspectRequest { step_ms: 1000, steps: LOAD_SECONDS + 1, ..InspectRequest::default() };
         let inspection = self.inspect(self.any_map().await?, request).await.answered()?;
         let totals = inspection.totals();
@@ -224,8 +226,20 @@ impl ClusterClient {
                 .for_each(|one| parts.entry(one.database).or_default().push((one, sample.span_ms)));
         }
         let to_cover = databases_to_cover(totals.iter().map(|(_, sample)| sample), true);
+        let all =
+            totals.iter().flat_map(|(_, sample)| sample.databases.iter().map(|one| (one, sample.span_ms)));
+        let total = Rates::of(all, databases_to_cover(totals.iter().map(|(_, sample)| sample), false));
         let existing = inspection.map.databases.iter().filter(|(_, database)| !database.dropped);
+        // The databases without samples are idle, and come last.
+        let mut idle = 0;
+        let existing: Vec<_> = existing
+            .filter(|(id, _)| {
+                idle += usize::from(!parts.contains_key(&id.0));
+                idle <= limit || parts.contains_key(&id.0)
+            })
+            .collect();
         let mut databases: Vec<DatabaseRates> = existing
+            .into_iter()
             .map(|(id, database)| DatabaseRates {
                 name: database.name.clone(),
                 project: database.limits.project.clone(),
@@ -234,6 +248,7 @@ impl ClusterClient {
             .collect();
         databases
             .sort_by(|one, other| other.rates.commands_per_second.total_cmp(&one.rates.commands_per_second));
+        databases.truncate(limit);
         let of_node = |node: NodeId, region: String| {
             let own = || totals.iter().filter(|(source, _)| source.node == node.0).map(|(_, sample)| sample);
             let rates = Rates::of(
@@ -254,6 +269,6 @@ impl ClusterClient {
         };
         let nodes =
             inspection.map.nodes.values().map(|node| of_node(node.id, node.region.to_string())).collect();
-        Ok(Load { seconds: LOAD_SECONDS, databases, nodes })
+        Ok(Load { seconds: LOAD_SECONDS, databases, total, nodes })
     }
 }

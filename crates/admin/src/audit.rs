@@ -75,7 +75,7 @@ impl ClusterClient {
     /// If no seed answers, or a node sends a malformed record.
     #[meridian_rt::boxed]
     pub async fn audit_records(&self, query: AuditQuery) -> Result<AuditRecords, AdminError> {
-        let map = self.any_map().await?;
+        let map = self.any_members().await?;
         let AuditQuery { limit, before, node: only, database, user } = query;
         if let Some(node) = only.filter(|node| !map.nodes.contains_key(&NodeId(*node))) {
             return Err(AdminError::NotFound(format!("there is no node {node}")));

@@ -3,18 +3,21 @@
 use std::{sync::Arc, time::Duration};
 
 use meridian_proto::{
-    admin::{ChangeDatabaseRequest, ListDatabasesRequest, ListNodesRequest, blocker::Subject},
+    admin::{
+        ChangeDatabaseRequest, ListDatabasesRequest, ListDatabasesResponse, ListNodesRequest,
+        blocker::Subject,
+    },
     convert::bytes_of_u128,
 };
 use meridian_rt::{Retry, random};
 use meridian_topology::{
-    ClusterMap, Database, DatabaseChange, Feature, Format, ListedDatabase, ShardId, UserChange,
+    ClusterMap, Database, DatabaseChange, DatabasePage, Feature, Format, ListedDatabase, ShardId, UserChange,
 };
 use tokio::sync::watch;
 
 use crate::{
     AdminError, AdminStub, ClusterClient, NodeClient,
-    client::{ADMIN_CALL_TIMEOUT, Discovery, current, locate},
+    client::{ADMIN_CALL_TIMEOUT, Discovery, SEED_TIMEOUT, current, first_seed},
     node_client::{ELECTION_BACKOFF, change_policy},
     spec::{DatabasePatch, DatabaseSpec},
 };
@@ -47,6 +50,20 @@ pub enum AlterOutcome {
         /// The processes that have not confirmed it.
         unconfirmed: Vec<String>,
     },
+}
+
+/// The most databases that one call lists.
+const DATABASES_PER_CALL: u32 = 5000;
+
+/// A page of the databases.
+#[derive(Debug, Default)]
+pub struct ListedPage {
+    /// The databases of the page.
+    pub databases: Vec<ListedDatabase>,
+    /// The number of databases that match the search, on all pages.
+    pub total: usize,
+    /// Whether more follow the last one.
+    pub has_more: bool,
 }
 
 impl ClusterClient {
@@ -168,11 +185,17 @@ impl ClusterClient {
         confirms: bool,
     ) -> Result<Vec<String>, AdminError> {
         // Locates the leader before sending the change, which may revoke the credential of this client.
-        let (seed, map) = locate(seeds).await?;
+        let located = first_seed(seeds, |seed| async move {
+            seed.leader_members(SEED_TIMEOUT).await.map(|view| (seed, view.map))
+        });
+        let (seed, map) = located.await?;
         let commands = commands(change, map.format)?;
         let mut epoch = 0;
         for (step, change) in commands.into_iter().enumerate() {
-            if let DatabaseChange::Users { database, changes } = &change {
+            // Only earlier versions send the databases, and only they do not check this themselves.
+            if let DatabaseChange::Users { database, changes } = &change
+                && !map.databases.is_empty()
+            {
                 map.check_users(*database, changes).map_err(AdminError::invalid)?;
             }
             let answer =
@@ -191,14 +214,60 @@ impl ClusterClient {
     /// If the meta leader is unavailable.
     #[meridian_rt::boxed]
     pub async fn list_databases(&self, name: Option<&str>) -> Result<Vec<ListedDatabase>, AdminError> {
-        let request =
-            ListDatabasesRequest { cluster: self.cluster_id(), name: name.unwrap_or_default().to_owned() };
+        if let Some(name) = name {
+            let request = ListDatabasesRequest { name: name.to_owned(), ..ListDatabasesRequest::default() };
+            return self.list(request).await?.try_into().map_err(AdminError::malformed);
+        }
+        Ok(self.page_of_databases(&DatabasePage::default()).await?.databases)
+    }
+
+    /// A page of the databases, with their usage. A long one is fetched in parts.
+    ///
+    /// # Errors
+    /// If the meta leader is unavailable.
+    #[meridian_rt::boxed]
+    pub async fn page_of_databases(&self, page: &DatabasePage) -> Result<ListedPage, AdminError> {
+        let mut listed = ListedPage::default();
+        let wanted = if page.limit == 0 { u32::MAX } else { page.limit };
+        loop {
+            let after = listed.databases.last().map_or(&page.after, |last| &last.database.name).clone();
+            let limit = wanted.saturating_sub(listed.databases.len() as u32).min(DATABASES_PER_CALL);
+            let answer = self
+                .list(ListDatabasesRequest {
+                    search: page.search.clone(),
+                    after,
+                    limit,
+                    ..Default::default()
+                })
+                .await?;
+            let total = answer.total;
+            let has_more = answer.has_more;
+            let mut part: Vec<ListedDatabase> = answer.try_into().map_err(AdminError::malformed)?;
+            let Some(total) = total else {
+                // An earlier version has listed all.
+                let (chosen, total, has_more) = page.select(part.iter().map(|one| (one, &one.database)));
+                return Ok(ListedPage { databases: chosen.into_iter().cloned().collect(), total, has_more });
+            };
+            let is_done = !has_more || part.is_empty() || limit < DATABASES_PER_CALL;
+            listed.databases.append(&mut part);
+            (listed.total, listed.has_more) = (total as usize, has_more);
+            if is_done || listed.databases.len() >= wanted as usize {
+                if page.limit == 0 {
+                    listed.databases.sort_by_key(|one| one.id);
+                }
+                return Ok(listed);
+            }
+        }
+    }
+
+    async fn list(&self, request: ListDatabasesRequest) -> Result<ListDatabasesResponse, AdminError> {
+        let request = ListDatabasesRequest { cluster: self.cluster_id(), ..request };
         let call = |mut stub: AdminStub| {
             let request = request.clone();
             async move { stub.list_databases(request).await }
         };
         let retry = Retry::within(ELECTION_BACKOFF, ADMIN_CALL_TIMEOUT);
-        self.query(Some(retry), call).await?.try_into().map_err(AdminError::malformed)
+        self.query(Some(retry), call).await
     }
 
     /// The shards that no node can serve, according to the meta leader.
@@ -208,7 +277,7 @@ impl ClusterClient {
     #[meridian_rt::boxed]
     pub async fn shards_down(&self) -> Result<Vec<ShardId>, AdminError> {
         let call = |mut stub: AdminStub| {
-            let request = ListNodesRequest { cluster: self.cluster_id() };
+            let request = ListNodesRequest { cluster: self.cluster_id(), omits_databases: true };
             async move { stub.list_nodes(request).await }
         };
         let blockers = self.query(None, call).await?.review.unwrap_or_default().blockers;

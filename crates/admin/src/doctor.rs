@@ -86,7 +86,14 @@ impl<'p> Evidence<'p> {
 
     /// The findings of the checks of [`CheckScope::Health`]. `usage` is `None` if no database has a budget.
     fn problems(&self, usage: Option<Result<UsageReport, AdminError>>) -> Vec<Finding> {
-        let checks = [faults::check, cluster::check, backups::check, machines::check, secrets::check];
+        let checks = [
+            faults::check,
+            cluster::check,
+            backups::check,
+            machines::check,
+            machines::shortages,
+            secrets::check,
+        ];
         let of_cluster = checks.into_iter().flat_map(|check| check(self));
         of_cluster.chain(logins::check(self)).chain(databases::check(self, usage)).collect()
     }
@@ -182,7 +189,7 @@ impl ClusterClient {
 }
 
 /// A size for a sentence.
-fn size(bytes: u64) -> String {
+pub(crate) fn size(bytes: u64) -> String {
     match bytes {
         ..1_048_576 => format!("{} KB", bytes >> 10),
         1_048_576..1_073_741_824 => format!("{:.1} MB", bytes as f64 / f64::from(1 << 20)),

@@ -130,22 +130,43 @@ impl ClusterClient {
     /// If the cluster's format keeps none, or no replica answers.
     #[meridian_rt::boxed]
     pub async fn events(&self, query: EventQuery) -> Result<Vec<EventDescription>, AdminError> {
-        let map = self.any_map().await?;
+        let map = self.any_members().await?;
         if !map.format.has(Feature::Journal) {
             return Err(AdminError::invalid(NEEDS_JOURNAL_FORMAT));
         }
         let EventQuery { limit, before, database, node } = query;
         let request =
             ListEventsRequest { cluster: bytes_of_u128(map.cluster.0), limit, before, database, node };
+        let list = |mut stub: AdminStub| {
+            let request = request.clone();
+            async move { stub.list_events(request).await }
+        };
+        let newest =
+            self.ask_meta_replicas(&map, list).await?.into_iter().max_by_key(|answer| answer.last_id);
+        Ok(newest.unwrap_or_default().events.into_iter().map(EventDescription::from).collect())
+    }
+
+    /// The answers of the nodes with a replica of the meta group: at least one.
+    ///
+    /// # Errors
+    /// If none answers.
+    pub(crate) async fn ask_meta_replicas<T, F>(
+        &self,
+        map: &meridian_topology::ClusterMap,
+        call: impl Fn(AdminStub) -> F,
+    ) -> Result<Vec<T>, AdminError>
+    where
+        F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+    {
         let replicas = map.shards.get(&ShardId::META).into_iter().flat_map(|info| info.replicas.keys());
         let calls = replicas.filter_map(|node| map.nodes.get(node)).map(|node| {
-            let request = request.clone();
-            let list = |mut stub: AdminStub| async move { stub.list_events(request).await };
-            async { NodeClient::new(&node.address, &self.pool)?.call(LIST_TIMEOUT, list).await }
+            let call = &call;
+            async move { NodeClient::new(&node.address, &self.pool)?.call(LIST_TIMEOUT, call).await }
         });
+        let mut last_error = AdminError::NotApplied("no node is known".to_owned());
         let answers = join_all(calls.collect::<Vec<_>>()).await.into_iter();
-        let newest = answers.max_by_key(|answer| answer.as_ref().ok().map(|answer| answer.last_id));
-        let newest = newest.ok_or_else(|| AdminError::NotApplied("no node is known".to_owned()))??;
-        Ok(newest.events.into_iter().map(EventDescription::from).collect())
+        let answers: Vec<T> =
+            answers.filter_map(|answer| answer.map_err(|error| last_error = error).ok()).collect();
+        if answers.is_empty() { Err(last_error) } else { Ok(answers) }
     }
 }

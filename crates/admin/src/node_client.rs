@@ -21,6 +21,7 @@ use tonic::{Code, Response, Status};
 use crate::{
     AdminError, LeaderView,
     leader::{self, Resend, RetryPolicy},
+    map_fetch::MapDetail,
 };
 
 /// Fits a map with thousands of shards or databases.
@@ -165,13 +166,14 @@ impl NodeClient {
         self.call(timeout, |mut stub| async move { stub.list_nodes(request).await }).await.map(drop)
     }
 
-    /// The process's own status. Needs no meta leader.
+    /// The process's own status, whose map may have no databases. Needs no meta leader.
     ///
     /// # Errors
     /// As [`NodeClient::call`].
     #[meridian_rt::boxed]
     pub async fn status(&self, timeout: Duration) -> Result<StatusResponse, AdminError> {
-        self.call(timeout, |mut stub| async move { stub.status(StatusRequest::default()).await }).await
+        let request = StatusRequest { of_node: None, omits_databases: true };
+        self.call(timeout, |mut stub| async move { stub.status(request).await }).await
     }
 
     /// The cluster as the meta leader sees it.
@@ -180,11 +182,26 @@ impl NodeClient {
     /// As [`NodeClient::query_leader`].
     #[meridian_rt::boxed]
     pub async fn leader_view(&self, timeout: Duration) -> Result<LeaderView, AdminError> {
-        let list = |mut stub: AdminStub| async move { stub.list_nodes(ListNodesRequest::default()).await };
+        let view = self.leader_members(timeout).await?;
+        Ok(LeaderView { map: self.complete(view.map, MapDetail::Whole).await?, ..view })
+    }
+
+    /// Like [`NodeClient::leader_view`], but the map may have no databases.
+    ///
+    /// # Errors
+    /// As [`NodeClient::query_leader`].
+    #[meridian_rt::boxed]
+    pub async fn leader_members(&self, timeout: Duration) -> Result<LeaderView, AdminError> {
+        let request = || ListNodesRequest { omits_databases: true, ..ListNodesRequest::default() };
+        let list = |mut stub: AdminStub| async move { stub.list_nodes(request()).await };
         LeaderView::decode(self.query_leader(timeout, list).await?, &self.address)
     }
 
-    async fn within<T>(&self, timeout: Duration, work: impl Future<Output = T>) -> Result<T, AdminError> {
+    pub(crate) async fn within<T>(
+        &self,
+        timeout: Duration,
+        work: impl Future<Output = T>,
+    ) -> Result<T, AdminError> {
         let answer = tokio::time::timeout(timeout, work).await;
         answer.map_err(|_| AdminError::Unknown(format!("{} does not answer", self.address)))
     }

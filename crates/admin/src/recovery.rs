@@ -92,6 +92,7 @@ impl Survivors {
             RecoveryError::Failed(format!("the process at {} belongs to no cluster", seed.address()))
         })?;
         let map = ClusterMap::try_from(map).map_err(AdminError::malformed)?;
+        let map = seed.complete(map, crate::map_fetch::MapDetail::Whole).await?;
         let is_known = |node: &NodeId| map.nodes.contains_key(node) || map.removed.contains(node);
         if let Some(unknown) = lost.iter().find(|node| !is_known(node)) {
             return Err(RecoveryError::InvalidLostNodes(format!("the cluster has no node {unknown}")));

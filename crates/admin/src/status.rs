@@ -26,6 +26,7 @@ use crate::{
     AdminError, ClusterClient, NodeClient, Reviewer,
     client::Discovery,
     json_fields::{JsonFields, invalid},
+    map_fetch::MapDetail,
 };
 
 /// How long a node may take to report its status.
@@ -82,7 +83,7 @@ impl StatusPoll {
         let routes =
             missing.iter().flat_map(|node| answering.iter().step_by(step).map(|relay| (node.id, *relay)));
         let calls = routes.map(|(node, relay)| async move {
-            let request = StatusRequest { of_node: Some(node.0) };
+            let request = StatusRequest { of_node: Some(node.0), omits_databases: true };
             let relay = NodeClient::new(&relay.address, pool).ok()?;
             let status =
                 relay.call(NODE_STATUS_TIMEOUT, |mut stub| async move { stub.status(request).await }).await;
@@ -127,7 +128,8 @@ impl StatusPoll {
 }
 
 impl ClusterClient {
-    /// The map of this process or of a seed. Unlike [`ClusterClient::map`], it needs no meta leader.
+    /// The map of this process or of a seed. Unlike [`ClusterClient::map`], it needs no meta leader, and only the
+    /// database `default` is sure to have its users.
     ///
     /// # Errors
     /// If no seed answers.
@@ -138,6 +140,24 @@ impl ClusterClient {
             Discovery::Seeds(seeds) => {
                 crate::client::first_seed(seeds, |seed| async move { fetch_map(&seed).await.map(Into::into) })
                     .await
+            }
+        }
+    }
+
+    /// Like [`ClusterClient::any_map`], but the map may have no databases.
+    ///
+    /// # Errors
+    /// If no seed answers.
+    #[meridian_rt::boxed]
+    pub async fn any_members(&self) -> Result<std::sync::Arc<ClusterMap>, AdminError> {
+        match &self.discovery {
+            Discovery::Map(_) => self.map().await,
+            Discovery::Seeds(seeds) => {
+                crate::client::first_seed(
+                    seeds,
+                    |seed| async move { fetch_members(&seed).await.map(Into::into) },
+                )
+                .await
             }
         }
     }
@@ -201,6 +221,11 @@ pub async fn meta_quorum_blocker(seed: &NodeClient, reviewer: Reviewer) -> Optio
 }
 
 async fn fetch_map(node: &NodeClient) -> Result<ClusterMap, AdminError> {
+    node.complete(fetch_members(node).await?, MapDetail::WithoutUsers).await
+}
+
+/// The map of a process, which may have no databases.
+async fn fetch_members(node: &NodeClient) -> Result<ClusterMap, AdminError> {
     let map = node.status(NODE_STATUS_TIMEOUT).await?.map.ok_or_else(|| {
         let address = node.address();
         AdminError::NotApplied(format!(

@@ -11,7 +11,7 @@ use meridian_proto::{
     meta::ProcessUsage,
 };
 use meridian_rt::Retry;
-use meridian_topology::{DatabaseId, Feature, Month, NodeId};
+use meridian_topology::{DatabaseId, DatabasePage, Feature, Month, NodeId};
 
 use crate::{
     AdminError, AdminStub, ClusterClient, client::ADMIN_CALL_TIMEOUT, node_client::ELECTION_BACKOFF,
@@ -60,6 +60,8 @@ pub struct UsageQuery {
     pub name: Option<String>,
     /// Only this database: a tenant must not see an earlier owner of its name.
     pub id: Option<DatabaseId>,
+    /// The databases that are listed. The totals cover the others too.
+    pub page: DatabasePage,
 }
 
 impl ClusterClient {
@@ -85,6 +87,9 @@ impl ClusterClient {
                 UsageInterval::Hour => 1,
             },
             name: query.name.clone().unwrap_or_default(),
+            search: query.page.search.clone(),
+            after: query.page.after.clone(),
+            limit: query.page.limit,
         };
         let call = |mut stub: AdminStub| {
             let request = request.clone();

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, stream, stream::BoxStream};
 use meridian_router::{ExportOptions, RdbStream, Router};
 use meridian_rt::clock::wall_ms;
-use meridian_topology::ListedDatabase;
+use meridian_topology::{DatabaseId, ListedDatabase};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -150,12 +150,11 @@ impl DatabaseCopier<'_> {
         self.store.write_unless_stopped(self.stop, self.store.begin(self.backup)).await
     }
 
-    /// Copies one database. Returns its entry for the manifest, and the time of its snapshot in Unix milliseconds.
-    pub(crate) async fn copy(
-        &mut self,
+    /// The manifest's entry for a database, without anything about its data, and the key of its file.
+    pub(crate) async fn describe(
+        &self,
         listed: &ListedDatabase,
-        label: &str,
-    ) -> Result<(SavedDatabase, u64), BackupError> {
+    ) -> Result<(SavedDatabase, Option<NamedKey>), BackupError> {
         let database = &listed.database;
         let map = self.source.router().map(Router::map).unwrap_or_default();
         let users = SavedUser::of(&crate::manifest::without_dependents(&map, listed.id, database));
@@ -163,7 +162,7 @@ impl DatabaseCopier<'_> {
             Some(keys) => Some(interruptible(self.stop, keys.key_of(&database.name)).await?),
             None => None,
         };
-        let mut saved = SavedDatabase {
+        let saved = SavedDatabase {
             name: database.name.clone(),
             file: format!("{}.rdb{}", database.name, if key.is_some() { ".enc" } else { "" }),
             settings: SavedSettings::of(database),
@@ -173,6 +172,29 @@ impl DatabaseCopier<'_> {
             users: if key.is_some() { Vec::new() } else { users },
             ..SavedDatabase::default()
         };
+        Ok((saved, key))
+    }
+
+    /// Adds the settings of `CONFIG SET` to an entry.
+    pub(crate) async fn add_config(
+        &self,
+        id: DatabaseId,
+        saved: &mut SavedDatabase,
+    ) -> Result<(), BackupError> {
+        if let Some(router) = self.source.router() {
+            let config = crate::config::for_backup(self.store, router, id, &saved.name);
+            saved.settings.config = interruptible(self.stop, config.map(Ok)).await?;
+        }
+        Ok(())
+    }
+
+    /// Copies one database. Returns its entry for the manifest, and the time of its snapshot in Unix milliseconds.
+    pub(crate) async fn copy(
+        &mut self,
+        listed: &ListedDatabase,
+        label: &str,
+    ) -> Result<(SavedDatabase, u64), BackupError> {
+        let (mut saved, key) = self.describe(listed).await?;
         let mut attempts = 1;
         loop {
             // The memory usage is an upper bound of the file's size.
@@ -192,10 +214,7 @@ impl DatabaseCopier<'_> {
                     if let Some(flaw) = saved.flaw() {
                         self.store.reporter.note(&format!("warning: {}: {flaw}", saved.name));
                     }
-                    if let Some(router) = self.source.router() {
-                        let config = crate::config::for_backup(self.store, router, listed.id, &saved.name);
-                        saved.settings.config = interruptible(self.stop, config.map(Ok)).await?;
-                    }
+                    self.add_config(listed.id, &mut saved).await?;
                     return Ok((saved, taken_ms));
                 }
             }

@@ -6,10 +6,12 @@
 //!
 //! An *extra* job is due only because some databases have no base. It copies those alone, and prunes nothing.
 
+mod unchanged;
+
 use std::{collections::BTreeMap, time::Duration};
 
 use meridian_admin::AdminError;
-use meridian_router::ExportOptions;
+use meridian_router::{ExportOptions, limits::POSITIONS_MAX};
 use meridian_rt::{Backoff, Retry, clock::wall_ms};
 use meridian_topology::{
     BackupJob, BackupOutcome, BackupResult, ClusterMap, DatabaseId, ListedDatabase, TestedBackup,
@@ -18,7 +20,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    BackupCluster, BackupError, BackupStore, ByteThrottle, Manifest, Pruned,
+    BackupCluster, BackupError, BackupStore, ByteThrottle, Manifest, Pruned, SavedShard,
     create::{DatabaseCopier, Snapshot, SnapshotSource},
     error::interruptible,
     manifest::{MANIFEST_FILE, timestamp},
@@ -27,6 +29,7 @@ use crate::{
     prune::{prune_after_job, ranges_of},
     restore_test::test_restore,
 };
+use unchanged::PreviousCopies;
 
 /// A shard gives a copy up once it retains this many bytes for it, or a quarter of the database's size if that is more.
 const RETAINED_BYTES_MAX: u64 = 256 << 20;
@@ -56,6 +59,9 @@ pub async fn run_job(
 #[async_trait::async_trait]
 trait JobSource: SnapshotSource {
     async fn is_dropped(&self, listed: &ListedDatabase) -> bool;
+
+    /// The positions that snapshots of these databases would have now. Shards and databases may be missing.
+    async fn positions(&self, databases: &[DatabaseId]) -> BTreeMap<DatabaseId, Vec<SavedShard>>;
 }
 
 #[async_trait::async_trait]
@@ -67,6 +73,23 @@ impl JobSource for BackupCluster {
             Err(_) => self.router.map().databases.get(&listed.id).is_none_or(|database| database.dropped),
         }
     }
+
+    async fn positions(&self, databases: &[DatabaseId]) -> BTreeMap<DatabaseId, Vec<SavedShard>> {
+        let positions = self.router.export_positions(databases).await.into_iter();
+        let map = self.router.map();
+        let saved =
+            positions.map(|(id, shards)| (id, shards.iter().map(SavedShard::from).collect::<Vec<_>>()));
+        let is_open = |id: &DatabaseId| {
+            map.databases.get(id).is_some_and(|known| !known.dropped && !known.fence.is_closed())
+        };
+        saved.filter(|(id, shards)| is_open(id) && is_recorded(&map, *id, shards)).collect()
+    }
+}
+
+/// Whether a copy at these positions is a base for the archive, or needs to be none.
+fn is_recorded(map: &ClusterMap, id: DatabaseId, shards: &[SavedShard]) -> bool {
+    let is_archived = map.backups.databases.get(&id).is_some_and(|record| record.is_archived);
+    !is_archived || shards.iter().all(|shard| shard.timeline >= map.backups.archive_generation)
 }
 
 #[async_trait::async_trait]
@@ -90,11 +113,7 @@ impl SnapshotSource for BackupCluster {
         let mut retry = Retry::times(RECORDING_BACKOFF, RECORDING_ATTEMPTS - 1);
         loop {
             let snapshot = Snapshot::begin(&self.router, listed, label, options).await?;
-            let map = self.router.map();
-            let is_archived = map.backups.databases.get(&listed.id).is_some_and(|record| record.is_archived);
-            if !is_archived
-                || snapshot.shards.iter().all(|shard| shard.timeline >= map.backups.archive_generation)
-            {
+            if is_recorded(&self.router.map(), listed.id, &snapshot.shards) {
                 return Ok(snapshot);
             }
             drop(snapshot);
@@ -180,17 +199,28 @@ impl JobRun<'_> {
         copier.begin(&mut manifest, self.check_key()?).await?;
         store.create_private_folder(&name)?;
         let mut results = BTreeMap::new();
-        for listed in databases {
-            if only.is_some_and(|only| !only.contains(&listed.id)) {
-                // A reader that does not know extra backups then refuses to take this one for the whole cluster.
-                manifest.missing.push(listed.database.name.clone());
-                continue;
+        let is_due =
+            |listed: &&ListedDatabase| only.is_none_or(|only| only.binary_search(&listed.id).is_ok());
+        let (due, others): (Vec<&ListedDatabase>, Vec<_>) = databases.iter().partition(is_due);
+        // A reader that does not know extra backups then refuses to take this one for the whole cluster.
+        manifest.missing.extend(others.iter().map(|listed| listed.database.name.clone()));
+        let previous = async { Ok::<_, BackupError>(Box::pin(PreviousCopies::read(store, map, &due)).await) };
+        let mut previous = interruptible(stop, previous).await.unwrap_or_default();
+        for page in due.chunks(POSITIONS_MAX) {
+            let mut unchanged = Box::pin(previous.repeat(&copier, source, page)).await;
+            for listed in page {
+                let result = match unchanged.remove(&listed.id) {
+                    Some((saved, tested)) => {
+                        manifest.databases.push(saved);
+                        Some(BackupResult::Tested(tested))
+                    }
+                    None => Box::pin(self.copy_and_test(&mut copier, listed, &mut manifest)).await,
+                };
+                if stop.is_cancelled() {
+                    return Err(store.discard(&name, BackupError::Interrupted).await);
+                }
+                results.extend(result.map(|result| (listed.id, result)));
             }
-            let result = Box::pin(self.copy_and_test(&mut copier, listed, &mut manifest)).await;
-            if stop.is_cancelled() {
-                return Err(store.discard(&name, BackupError::Interrupted).await);
-            }
-            results.extend(result.map(|result| (listed.id, result)));
         }
         if manifest.databases.is_empty() {
             if let Err(error) = interruptible(stop, store.remove(&name)).await {

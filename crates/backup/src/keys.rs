@@ -4,6 +4,8 @@
 //! under which it was created: after a rotation, new backups get a new data key. The random part lets two writers create
 //! keys at once, without conditional writes. The name is authenticated, so keys cannot be swapped.
 
+use std::collections::BTreeSet;
+
 use std::io::Read;
 
 use data_encoding::BASE64;
@@ -40,14 +42,14 @@ impl NamedKey {
 pub(crate) struct KeyRing<'k> {
     store: &'k BackupStore,
     /// The names of the keys that the destination had at the start.
-    names: Vec<String>,
+    names: BTreeSet<String>,
 }
 
 impl<'k> KeyRing<'k> {
     /// Lists the destination's keys.
     pub(crate) async fn open(store: &'k BackupStore) -> Result<KeyRing<'k>, BackupError> {
         store.masters()?;
-        Ok(KeyRing { store, names: store.objects_in(&[KEYS_FOLDER]).await? })
+        Ok(KeyRing { store, names: store.objects_in(&[KEYS_FOLDER]).await?.into_iter().collect() })
     }
 
     /// The database's key. Creates one if it has none under the current master key.
@@ -55,7 +57,7 @@ impl<'k> KeyRing<'k> {
         let store = self.store;
         let masters = self.store.masters()?;
         let start = format!("{database}.{}.", masters.current());
-        for name in self.names.iter().filter(|name| name.starts_with(&start)) {
+        for name in self.names.range(start.clone()..).take_while(|name| name.starts_with(&start)) {
             match store.unwrap_key(name).await? {
                 Ok((key, master)) if master == masters.current() => {
                     return Ok(NamedKey { name: name.clone(), key });

@@ -6,12 +6,14 @@
 
 mod settings;
 
+use std::collections::BTreeMap;
+
 use meridian_router::ShardPosition;
 use meridian_rt::clock::{rfc3339, wall_ms};
 use meridian_topology::{ClusterMap, Database, DatabaseId, Dependent, Token, UserChange};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::value::RawValue;
 
 use crate::BackupError;
 pub use settings::SavedSettings;
@@ -103,6 +105,9 @@ pub struct SavedDatabase {
     /// Set if the file has passed the restore test: the test's duration in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub test_ms: Option<u64>,
+    /// The database has not changed since its previous copy, whose file this one repeats.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub unchanged: bool,
     /// Set if the previous backup and the archive since have not given the data of this file: the reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive_error: Option<String>,
@@ -124,6 +129,9 @@ pub struct SavedShard {
     /// 0 before format 6.
     #[serde(default, skip_serializing_if = "is_default")]
     pub branch: u64,
+    /// Equal revisions of a database mean equal data in this shard. 0: unknown, as before format 6.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub revision: u64,
     /// The shard's replicas differed.
     #[serde(default, skip_serializing_if = "is_default")]
     pub diverged: bool,
@@ -135,9 +143,21 @@ pub struct SavedShard {
 
 impl From<&ShardPosition> for SavedShard {
     fn from(position: &ShardPosition) -> SavedShard {
-        let ShardPosition { shard, index, time_ms, timeline, branch, diverged, slot_version, .. } = *position;
+        let ShardPosition {
+            shard, index, time_ms, timeline, branch, revision, diverged, slot_version, ..
+        } = *position;
         let slots = position.slots.iter().map(|range| [range.first.number(), range.last.number()]).collect();
-        SavedShard { shard: shard.0, index, time_ms, timeline, branch, diverged, slot_version, slots }
+        SavedShard {
+            shard: shard.0,
+            index,
+            time_ms,
+            timeline,
+            branch,
+            revision,
+            diverged,
+            slot_version,
+            slots,
+        }
     }
 }
 
@@ -226,13 +246,15 @@ impl Manifest {
     /// # Errors
     /// If it is damaged, or of a later format.
     pub fn parse(text: &[u8]) -> Result<Manifest, ManifestError> {
-        // Serde would also accept an array for a struct, which has no field `format` to check.
-        let value = Value::Object(serde_json::from_slice(text)?);
-        if value["format"].as_u64().is_some_and(|format| format > u64::from(FORMAT_ENCRYPTED)) {
-            let version = value["meridian"].as_str().unwrap_or("unknown").to_owned();
+        // Serde would also accept an array for a struct, which has no field `format` to check. The fields stay text: a
+        // tree of values would take ten times the file's size.
+        let fields: BTreeMap<String, &RawValue> = serde_json::from_slice(text)?;
+        let field = |name: &str| fields.get(name).map_or("", |value| value.get());
+        if field("format").parse::<u64>().is_ok_and(|format| format > u64::from(FORMAT_ENCRYPTED)) {
+            let version = serde_json::from_str(field("meridian")).unwrap_or_else(|_| "unknown".to_owned());
             return Err(ManifestError::LaterFormat { version });
         }
-        Ok(serde_json::from_value(value)?)
+        Ok(serde_json::from_slice(text)?)
     }
 
     /// The contents of the manifest file.
@@ -288,7 +310,7 @@ mod tests {
     fn a_token_that_ends_with_its_creator_is_not_saved() {
         let mut database = Database::new("shop", SlotMap::spread(&[ShardId(1)]));
         let user = User { made: 3, revision: 4, rules: Vec::new(), token: Token::default() };
-        database.users.extend([b"app", b"web"].map(|name| (name.to_vec(), user.clone())));
+        database.users = [b"app", b"web"].map(|name| (name.to_vec(), user.clone())).into();
         let dependents = [(Dependent::User(DatabaseId(1), b"web".to_vec()), Vec::new())].into();
         let map = ClusterMap { dependents, ..ClusterMap::default() };
         assert!(without_dependents(&map, DatabaseId(1), &database).users.keys().eq([b"app"]));

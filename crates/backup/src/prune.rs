@@ -87,13 +87,13 @@ pub(crate) async fn prune_after_job(
     Box::pin(run(store, map, false, Some(took))).await
 }
 
-/// The restorable ranges of these databases. Deletes nothing.
+/// The restorable ranges of these databases, which are in the order of their ids. Deletes nothing.
 pub(crate) async fn ranges_of(
     store: &BackupStore,
     map: &ClusterMap,
     databases: &[DatabaseId],
 ) -> Result<Pruned, BackupError> {
-    let is_wanted = |id| databases.contains(&id);
+    let is_wanted = |id| databases.binary_search(&id).is_ok();
     let Holdings { inventory, catalog, .. } = Holdings::recall(store, map, Duration::ZERO, is_wanted).await?;
     let ranges = Window::examine(store, &catalog, &inventory, is_wanted).await?.ranges;
     Ok(Pruned { ranges, ..Pruned::default() })

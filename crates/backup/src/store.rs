@@ -3,10 +3,12 @@
 mod damage;
 mod marker;
 mod objects;
+mod repeat;
 mod s3;
 mod upload;
 
 use std::{
+    collections::BTreeMap,
     fs::{self, DirBuilder},
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
@@ -252,15 +254,12 @@ impl BackupStore {
         let Some(manifest) = self.manifest(backup).await? else { return Ok(BackupState::Incomplete) };
         let listed = self.objects.list_with_delimiter(Some(&self.path(&[backup]))).await;
         let files = listed.map_err(|error| root_cause(&error))?.objects;
-        let damage = |saved: &SavedDatabase| {
-            let path = self.path(&[backup, &saved.file]);
-            match files.iter().find(|file| file.location == path) {
-                Some(file) if file.size == saved.bytes => None,
-                Some(file) => {
-                    Some(format!("{} has {} bytes instead of {}", saved.file, file.size, saved.bytes))
-                }
-                None => Some(format!("{} is missing", saved.file)),
-            }
+        let sizes: BTreeMap<ObjectPath, u64> =
+            files.into_iter().map(|file| (file.location, file.size)).collect();
+        let damage = |saved: &SavedDatabase| match sizes.get(&self.path(&[backup, &saved.file])) {
+            Some(size) if *size == saved.bytes => None,
+            Some(size) => Some(format!("{} has {size} bytes instead of {}", saved.file, saved.bytes)),
+            None => Some(format!("{} is missing", saved.file)),
         };
         Ok(BackupState::Complete(manifest).with_damage(damage))
     }

@@ -161,6 +161,7 @@ impl Engine {
         let last_ms = self.time_ms;
         self.time_ms = last_ms.max(entry.header.time_ms);
         let first = std::mem::replace(&mut self.index, index).wrapping_add(1);
+        self.store.begin_revision(index, entry.header.seed);
         self.store.shared.full = false;
         self.store.forget_full();
         self.store.shared.format = entry.format;
@@ -425,7 +426,12 @@ impl Engine {
 
     /// Statistics for `INFO` and metrics. Iterates over all tables, but not over keys.
     pub fn stats(&self) -> Stats {
-        stats(&self.store, &self.sessions)
+        self.stats_where(&|_| true)
+    }
+
+    /// Like [`Engine::stats`], with only the default database and those for which `is_wanted` holds.
+    pub fn stats_where(&self, is_wanted: &dyn Fn(DatabaseId) -> bool) -> Stats {
+        stats(&self.store, &self.sessions, is_wanted)
     }
 
     /// Sets whether [`Applied::effects`] are collected. Off by default.

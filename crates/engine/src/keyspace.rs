@@ -128,6 +128,8 @@ pub(crate) struct StoreContext {
     /// A lower bound on the shard's time, from the command that set it on, so that keys that had expired on another
     /// shard stay expired.
     pub(crate) time_min_ms: u64,
+    /// Identifies the last entry among those of all logs; 0 until this engine has applied one.
+    pub(crate) revision: u64,
     /// Databases that were written to since their sizes were last updated.
     written: Vec<u32>,
     /// Removed data that has yet to be freed.
@@ -206,6 +208,7 @@ impl Store {
             format: Format::FIRST,
             changed: false,
             time_min_ms: 0,
+            revision: 0,
             written: Vec::new(),
             lazy_free: LazyFree::default(),
         };
@@ -280,6 +283,8 @@ pub(crate) struct Database {
     /// The state of each server that the database follows.
     pub(crate) sources: BTreeMap<u16, FollowState>,
     pub(crate) storage: Storage,
+    /// The [revision](StoreContext::revision) of an entry after which its data has not changed. Local to this replica.
+    pub(crate) revision: u64,
 }
 
 impl Database {
@@ -297,6 +302,7 @@ impl Database {
             fence: Fence::default(),
             sources: BTreeMap::new(),
             storage: Storage::default(),
+            revision: 0,
         }
     }
 

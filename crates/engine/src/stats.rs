@@ -130,9 +130,14 @@ pub struct KeyspaceStats {
     pub expiry_bytes: usize,
 }
 
-pub(crate) fn stats(store: &Store, sessions: &Sessions) -> Stats {
+pub(crate) fn stats(store: &Store, sessions: &Sessions, is_wanted: &dyn Fn(DatabaseId) -> bool) -> Stats {
     let settings = &store.shared.settings;
-    let mut all = store.databases.iter().map(|(id, database)| of_database(store, *id, &database.counts));
+    let is_wanted = |id: u32| id == DatabaseId::DEFAULT.0 || is_wanted(DatabaseId(id));
+    let mut all = store
+        .databases
+        .iter()
+        .filter(|(id, _)| is_wanted(**id))
+        .map(|(id, database)| of_database(store, *id, &database.counts));
     let first = all.next().unwrap_or_default();
     let data_bytes = store.size().bytes;
     let mut stats = Stats {
@@ -152,7 +157,7 @@ pub(crate) fn stats(store: &Store, sessions: &Sessions) -> Stats {
         others: all.collect(),
         ..Stats::default()
     };
-    for (database, db_index, keyspace) in store.keyspaces() {
+    for (database, db_index, keyspace) in store.keyspaces().filter(|(database, ..)| is_wanted(*database)) {
         let known = store.databases.get(&database);
         let is_served = known.is_none_or(|database| database.home.is_served());
         let keys = keyspace.keys() - known.map_or(0, |database| database.hidden_keys(db_index));

@@ -7,7 +7,7 @@ use meridian_security::key_source::{KeySource, load_backup_keys};
 
 use crate::{
     backup,
-    cluster::{check, endpoint, events, init, mute, name, node, recover, status},
+    cluster::{check, endpoint, events, init, mute, name, node, recover, scaling, status},
     complaint,
     config::{self, Config, StartupSettings},
     db, doctor, drill, export,
@@ -47,6 +47,8 @@ enum Verb {
     Mute(mute::MuteArguments),
     /// Show the history of the cluster: nodes, leaders, moves, settings, backups and findings
     Events(events::EventsArguments),
+    /// Set how far the cluster balances itself by load and memory, and show its decisions
+    Scaling(scaling::ScalingArguments),
     /// Show the live load of databases and nodes, and where writes spend their time
     Top(top::TopArguments),
     /// Show the slow commands of all processes
@@ -152,6 +154,7 @@ pub(crate) fn run() -> Result<(), Failure> {
         Verb::Doctor(arguments) => doctor::run(&arguments),
         Verb::Mute(arguments) => mute::run(&arguments),
         Verb::Events(arguments) => events::run(&arguments),
+        Verb::Scaling(arguments) => scaling::run(&arguments),
         Verb::Name(arguments) => name::run(&arguments),
         Verb::Top(arguments) => top::run(&arguments),
         Verb::Slowlog(arguments) => slow_log::run(&arguments),

@@ -10,6 +10,7 @@ pub(crate) mod name;
 pub(crate) mod node;
 pub(crate) mod profile;
 pub(crate) mod recover;
+pub(crate) mod scaling;
 pub(crate) mod status;
 pub(crate) mod target;
 pub(crate) mod wait;

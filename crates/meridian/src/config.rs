@@ -361,8 +361,8 @@ settings! {
     #[arg(value_name = "DURATION")]
     replace_after: DurationSetting = DurationSetting(meridian_node::REPLACE_AFTER);
 
-    /// When a shard has been overloaded for this long, move one of its databases to a dedicated shard; 0 disables it.
-    /// Must be the same on all nodes [default: 5m]
+    /// When a shard has been overloaded for this long, move one of its databases away. The other periods of scaling are
+    /// multiples of it; 0 disables all its moves. Must be the same on all nodes [default: 5m]
     #[arg(value_name = "DURATION")]
     rebalance_after: DurationSetting = DurationSetting(meridian_node::REBALANCE_AFTER);
 

@@ -7,14 +7,14 @@ mod placement;
 mod relocate;
 mod show;
 
-use std::collections::BTreeMap;
-
 use meridian_admin::{
     AlterOutcome, ClusterClient, NodeClient,
     doctor::CheckScope,
     spec::{DatabasePatch, DatabaseSpec, LimitsPatch, parse_eviction},
 };
-use meridian_topology::{AllowList, Database, DatabaseChange, DatabaseMode, ListedDatabase, ReadLevel};
+use meridian_topology::{
+    AllowList, Database, DatabaseChange, DatabaseMode, DatabasePage, ListedDatabase, ReadLevel,
+};
 
 use crate::{
     cluster::target::{ClusterTarget, RPC_TIMEOUT, apply_change, note_unconfirmed},
@@ -37,7 +37,7 @@ pub(crate) struct DbArguments {
 enum DbVerb {
     /// Create a database
     Create(ChangeArguments),
-    /// List all databases with their usage
+    /// List the databases with their usage
     List(DatabaseListArguments),
     /// Show a database's limits and usage
     Show(ShowArguments),
@@ -183,6 +183,8 @@ impl LimitFlags {
 #[derive(Debug, clap::Args)]
 struct DatabaseListArguments {
     #[command(flatten)]
+    page: crate::page::PageArguments,
+    #[command(flatten)]
     target: ClusterTarget,
     /// Print JSON
     #[arg(long)]
@@ -254,9 +256,19 @@ pub(crate) fn run(DbArguments { verb }: &DbArguments) -> Result<(), Failure> {
 
 async fn list(seed: &NodeClient, arguments: &DatabaseListArguments) -> Result<(), Failure> {
     let cluster = ClusterClient::from(seed.clone());
-    let (listed, diagnosis) =
-        tokio::try_join!(cluster.list_databases(None), cluster.diagnose(CheckScope::Health))?;
+    let page = arguments.page.page()?;
+    let (page, diagnosis) =
+        tokio::try_join!(cluster.page_of_databases(&page), cluster.diagnose(CheckScope::Health))?;
+    let listed = page.databases;
     output::print(&show::all(&listed, &diagnosis, arguments.json)?)?;
+    if let Some(last) = listed.last().filter(|_| page.has_more) {
+        output::note(&format!(
+            "{} of {} databases; the next ones follow with --after {}",
+            listed.len(),
+            page.total,
+            last.database.name
+        ));
+    }
     show::warn_of_stale_usage(&listed, &diagnosis);
     Ok(())
 }
@@ -346,16 +358,19 @@ async fn delete(seed: &NodeClient, arguments: &DropArguments) -> Result<(), Fail
     output::print("dropped\n")
 }
 
-/// Looks up a database by name. If it does not exist, the error lists the existing databases.
+/// Looks up a database by name. If it does not exist, the error lists the first existing ones.
 async fn find(seed: &NodeClient, name: &str) -> Result<ListedDatabase, Failure> {
-    let all: BTreeMap<String, ListedDatabase> = ClusterClient::from(seed.clone())
-        .list_databases(None)
-        .await?
-        .into_iter()
-        .map(|one| (one.database.name.clone(), one))
-        .collect();
-    all.get(name).cloned().ok_or_else(|| {
-        let names: Vec<&str> = all.keys().map(String::as_str).collect();
-        Failure::running(format!("there is no database \"{name}\", only {}", names.join(", ")))
-    })
+    const NAMED_MAX: u32 = 20;
+    let cluster = ClusterClient::from(seed.clone());
+    if let Some(found) =
+        cluster.list_databases(Some(name)).await?.into_iter().find(|one| one.database.name == name)
+    {
+        return Ok(found);
+    }
+    let first =
+        cluster.page_of_databases(&DatabasePage { limit: NAMED_MAX, ..DatabasePage::default() }).await?;
+    let names: Vec<&str> = first.databases.iter().map(|one| one.database.name.as_str()).collect();
+    let more =
+        if first.has_more { format!(" and {} more", first.total - names.len()) } else { String::new() };
+    Err(Failure::running(format!("there is no database \"{name}\", only {}{more}", names.join(", "))))
 }

@@ -24,6 +24,7 @@ mod import;
 mod key;
 mod migrate;
 mod output;
+mod page;
 mod prices;
 mod process;
 mod progress;

@@ -43,7 +43,7 @@ pub(crate) fn run(arguments: &TopArguments) -> Result<(), Failure> {
         let stop = signals::watch().map_err(Failure::running)?;
         let seed = arguments.target.connect().await?;
         let cluster = ClusterClient::from(seed.clone());
-        show(&cluster.load().await?)?;
+        show(&cluster.load(usize::MAX).await?)?;
         if !is_live {
             return Ok(());
         }
@@ -55,7 +55,7 @@ pub(crate) fn run(arguments: &TopArguments) -> Result<(), Failure> {
             seed.pool().clone(),
         )?;
         while stop.run_until_cancelled(tokio::time::sleep(REFRESH_INTERVAL)).await.is_some() {
-            match cluster.load().await {
+            match cluster.load(usize::MAX).await {
                 Ok(load) => show(&load)?,
                 Err(error) => output::complain(&error.into()),
             }

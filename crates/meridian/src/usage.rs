@@ -11,6 +11,7 @@ use crate::{
     cluster::target::ClusterTarget,
     failure::Failure,
     output::{self, columns, size},
+    page::PageArguments,
     process,
 };
 
@@ -25,6 +26,8 @@ pub(crate) struct UsageArguments {
     /// List each day or each hour
     #[arg(long, value_name = "month|day|hour", default_value = "month")]
     interval: UsageInterval,
+    #[command(flatten)]
+    page: PageArguments,
     /// Print CSV
     #[arg(long, conflicts_with = "json")]
     csv: bool,
@@ -42,6 +45,7 @@ pub(crate) fn run(arguments: &UsageArguments) -> Result<(), Failure> {
             interval: arguments.interval,
             name: arguments.db.clone(),
             id: None,
+            page: arguments.page.page()?,
         };
         let report = ClusterClient::from(seed.clone()).usage(&query).await?;
         match (arguments.json, arguments.csv) {
@@ -71,13 +75,14 @@ fn text(report: &UsageReport) -> String {
     };
     let has_projects = report.projects.iter().any(|one| !one.project.is_empty());
     let indent = if has_projects { "  " } else { "" };
+    let mut databases = report.databases.iter().peekable();
     for project in &report.projects {
         match &*project.project {
             "" if !has_projects => {}
             "" => add("no project".to_owned(), &project.total, None),
             name => add(format!("project {name}"), &project.total, None),
         }
-        for database in report.databases.iter().filter(|database| database.project == project.project) {
+        while let Some(database) = databases.next_if(|database| database.project == project.project) {
             let name =
                 format!("{indent}{}{}", database.name, if database.dropped { " (dropped)" } else { "" });
             add(name, &database.total, database.budget.map(|budget| budget.0.to_string()));
@@ -93,5 +98,7 @@ fn text(report: &UsageReport) -> String {
         .currency
         .as_ref()
         .map_or_else(|| "`meridian prices set` adds the cost".to_owned(), |name| format!("cost in {name}"));
-    format!("usage in {} (UTC); {cost}\n\n{}", report.month, columns(table))
+    let last = report.databases.iter().map(|database| &database.name).max().filter(|_| report.has_more);
+    let more = last.map(|last| format!("the total covers all databases; `--after {last}` lists the next\n"));
+    format!("usage in {} (UTC); {cost}\n\n{}{}", report.month, columns(table), more.unwrap_or_default())
 }

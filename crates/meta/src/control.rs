@@ -3,6 +3,7 @@
 
 mod accounting;
 mod journal;
+mod scaling;
 
 use std::{collections::BTreeMap, pin::Pin, sync::Arc, time::Duration};
 
@@ -33,6 +34,7 @@ use crate::{
     loads::DatabaseLoads,
     machine::{ApplyResult, MetaStateMachine},
     plan::{self, Members, Stalls},
+    scale::{LoadHistory, Periods},
     state::{AppliedMetaCommand, CommandRejection, would_change},
 };
 
@@ -49,6 +51,8 @@ pub trait Leaders: Send + Sync + 'static {
     fn move_leader(&self, leader: NodeId, shard: ShardId, target: NodeId) -> StepFuture;
     /// Probes a node at its advertised address.
     fn reach(&self, node: NodeId) -> Reached;
+    /// Writes a scaling decision of this meta leader to the node's log and audit log.
+    fn report_decision(&self, decision: meta::ScalingDecision);
 }
 
 /// The result of a probe, with the reason if it failed.
@@ -88,6 +92,7 @@ fn needed_feature(kind: &Kind) -> Feature {
         Kind::ChangeBackups(change) => crate::backups::needed_feature(change),
         Kind::ChangeJob(_) => Feature::Jobs,
         Kind::SetClusterName(_) | Kind::SetMute(_) => Feature::Journal,
+        Kind::SetScaling(_) => Feature::Scaling,
         Kind::AlterDatabase(_) => Feature::AtomicAlter,
         Kind::AbandonShards(_) | Kind::AcceptLoss(_) => Feature::LossRecovery,
         Kind::SetFence(_) => Feature::Modes,
@@ -124,6 +129,9 @@ pub(crate) struct ControlContext {
     pub(crate) archives: Mutex<ArchiveReports>,
     /// How long a shard must be overloaded before one of its databases moves away; `None`: never.
     pub(crate) rebalance_after: Option<Duration>,
+    history: Mutex<LoadHistory>,
+    /// The regions that need more nodes, as the scaler has last found them.
+    pub(crate) shortages: Mutex<Vec<admin::NodeShortage>>,
 }
 
 impl Control {
@@ -148,6 +156,8 @@ impl Control {
             loads: Mutex::default(),
             archives: Mutex::default(),
             rebalance_after,
+            history: Mutex::new(LoadHistory::new(Periods::of(rebalance_after))),
+            shortages: Mutex::default(),
         };
         Control { shared: Arc::new(shared), authors: Vec::new() }
     }
@@ -203,7 +213,11 @@ impl Control {
         }
         let node = NodeId(report.node);
         let nodes = self.shared.machine.map().borrow().nodes.len();
-        let is_overloaded = self.shared.loads.lock().note(&report, Instant::now());
+        self.shared.history.lock().note(&report, Instant::now());
+        // A compact heartbeat must not wait for work on the loads of all databases. The next one brings the same news.
+        let loads =
+            if report.is_compact { self.shared.loads.try_lock() } else { Some(self.shared.loads.lock()) };
+        loads.into_iter().for_each(|mut loads| loads.note(&report, Instant::now()));
         let map = Arc::clone(&self.shared.machine.map().borrow());
         self.shared.archives.lock().note(&report.archives, &map, Instant::now());
         let verdict = self.shared.clocks.lock().note(leadership.term, nodes, node, report.clocks, received);
@@ -235,7 +249,7 @@ impl Control {
             // Zero means that the node has not synced since its last report, so there is no sample.
             let sync = Duration::from_micros(report.sync_micros);
             let judged = !sync.is_zero() && liveness.note_sync(node, sync, now);
-            liveness.note(node, heartbeat, now) || judged || is_overloaded
+            liveness.note(node, heartbeat, now) || judged
         };
         if is_news {
             self.shared.liveness_changed.notify_one();
@@ -456,7 +470,8 @@ impl Control {
             moves: present.stalled_slot_moves.clone(),
         };
         let review = plan::review(&present.view(map, &BTreeMap::new()), &stalls).describe(map);
-        Some(admin::Review { archives: self.shared.archives.lock().all(now), ..review })
+        let shortages = self.shared.shortages.lock().clone();
+        Some(admin::Review { archives: self.shared.archives.lock().all(now), shortages, ..review })
     }
 
     fn check_leads(&self) -> Result<(), ControlError> {
@@ -482,7 +497,10 @@ impl ControlContext {
         let format = self.machine.map().borrow().format;
         let time_ms = self.time_ms().filter(|_| {
             !authors.is_empty()
-                || matches!(kind, Kind::SetMute(_))
+                || matches!(
+                    kind,
+                    Kind::SetMute(_) | Kind::SetScaling(_) | Kind::DecideScaling(_) | Kind::CancelScaling(_)
+                )
                 || crate::backups::takes_cluster_time(&kind)
         });
         let mut command = Command {

@@ -6,6 +6,8 @@ mod backups;
 mod jobs;
 mod journal;
 mod live;
+mod load;
+mod scaling;
 mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -57,6 +59,7 @@ enum ClusterEvent {
     Job((usize, jobs::JobEvent, bool)),
     Usage(usage::UsageEvent),
     Journal(journal::JournalEvent),
+    Scaling(scaling::ScalingEvent),
     Author((usize, authors::AuthorEvent)),
     /// Closes or opens a database. The change is based on its current fence, or on the one before.
     Fence {
@@ -107,6 +110,7 @@ fn event() -> impl Strategy<Value = ClusterEvent> {
         1 => any::<bool>().prop_map(ClusterEvent::Refuse),
         10 => authors::event().prop_map(ClusterEvent::Author),
         4 => usage::event().prop_map(ClusterEvent::Usage),
+        12 => scaling::event().prop_map(ClusterEvent::Scaling),
         4 => journal::event().prop_map(ClusterEvent::Journal),
         1 => (0_usize..3, any::<Option<u16>>()).prop_map(|(region, port)| ClusterEvent::Endpoint(region, port)),
         2 => (0_usize..3, any::<bool>(), any::<bool>()).prop_map(|(name, closes, is_stale)| ClusterEvent::Fence { name, closes, is_stale }),
@@ -153,6 +157,7 @@ impl ClusterModel {
             format: Format::NEWEST.number(),
             nodes: regions.len() as u32,
             protected: true,
+            scaling: meta::ScalingMode::On.into(),
         })));
         regions[1..].iter().for_each(|region| world.join(REGIONS[*region]));
         world
@@ -169,6 +174,7 @@ impl ClusterModel {
         assert!(applied.is_ok() || self.state == before, "a refused command has changed the state");
         live::check(self.map());
         journal::check(&before, &self.state);
+        scaling::check(&self.state);
         applied.is_ok()
     }
 
@@ -231,7 +237,7 @@ impl ClusterModel {
             }
         }
         due.extend(plan::steps(&view, &assessment).into_iter().filter_map(|step| self.outcome(step)));
-        for (id, database) in &map.databases {
+        for (id, database) in map.databases.iter() {
             let all_serve =
                 database.uses().all(|shard| map.is_abandoned(shard) || self.has_quorum(&map.shards[&shard]));
             due.extend(match (plan::next_slot_move_step(&view, &assessment, *id), &database.moving) {
@@ -384,6 +390,7 @@ impl ClusterModel {
         match event {
             ClusterEvent::Backup(event) => self.happen_to_backups(event),
             ClusterEvent::Job(event) => self.happen_to_job(event),
+            ClusterEvent::Scaling(event) => self.happen_to_scaling(event),
             ClusterEvent::Author(event) => self.happen_to_author(event),
             ClusterEvent::Usage(event) => self.happen_to_usage(event),
             ClusterEvent::Journal(event) => self.happen_to_journal(event),

@@ -22,15 +22,15 @@ use meridian_proto::{
     },
 };
 use meridian_rt::{Backoff, clock::Instant};
-use meridian_topology::{ClusterMap, Database, Epoch, Feature, NodeId, NodeInfo, NodeState, ShardId};
+use meridian_topology::{ClusterMap, Epoch, Feature, NodeId, NodeInfo, NodeState, ShardId};
 use tokio::{sync::watch, task::JoinSet};
 
 use crate::{
     backups::{self, BackupStep},
     control::{ControlContext, ControlError, Leaders, REPORT_INTERVAL, StepFuture},
     liveness::LiveNodes,
-    overload::SustainedOverload,
     plan::{self, Assessment, Members, NextStep, SlotStep, Step, View},
+    scale::{Periods, Scaler},
     state::{CommandRejection, would_change},
 };
 use handover::MetaHandover;
@@ -62,6 +62,11 @@ pub(crate) async fn run(shared: &ControlContext, leaders: Arc<dyn Leaders>) {
         shared.liveness.lock().begin_to_lead(Instant::now());
         *shared.overdue.lock() = OverdueShards::default();
         handover.begin_to_lead();
+        shared.shortages.lock().clear();
+        let map = Arc::clone(&shared.machine.map().borrow());
+        let mut scaler = Scaler::new(Periods::of(shared.rebalance_after), &map);
+        scaler.decides = shared.rebalance_after.is_some();
+        drop(map);
         let driver = PlanDriver {
             shared,
             leaders: Arc::clone(&leaders),
@@ -73,6 +78,7 @@ pub(crate) async fn run(shared: &ControlContext, leaders: Arc<dyn Leaders>) {
             unused: BTreeMap::new(),
             refusals: RefusedSlotMoves::default(),
             handover: &mut handover,
+            scaler: (scaler, Instant::now()),
         };
         if driver.lead(&mut leadership).await.is_none() {
             return;
@@ -96,6 +102,8 @@ struct PlanDriver<'a> {
     unused: BTreeMap<ShardId, Instant>,
     refusals: RefusedSlotMoves,
     handover: &'a mut MetaHandover,
+    /// With the time of its next step; `None` if nothing moves because of load.
+    scaler: (Scaler, Instant),
 }
 
 /// The state of a shard's running or most recent step.
@@ -178,11 +186,11 @@ impl PlanDriver<'_> {
         self.take_steps(plan::steps(&view, &assessment)).await?;
         self.remove_drained_nodes(&map).await?;
         let removal = self.remove_shards(&map, now).await?;
-        let overload = self.relieve_shards(&view, now).await?;
+        let scaling = self.scale(&view, now).await?;
         let backup = self.assign_backups(&view, now).await?;
         let job = self.assign_jobs(&view, now).await?;
         let pauses = self.shards.values().filter(|pending| !pending.running && pending.until > now);
-        let others = [present.until, handover, retry, removal, overload, backup, job].into_iter().flatten();
+        let others = [present.until, handover, retry, removal, scaling, backup, job].into_iter().flatten();
         Ok(pauses.map(|pending| pending.until).chain(others).min())
     }
 
@@ -234,7 +242,7 @@ impl PlanDriver<'_> {
         now: Instant,
     ) -> Result<Option<Instant>, ControlError> {
         let backoffs = self.refusals.backoffs(view.map, now);
-        for id in view.map.databases.keys().filter(|id| !backoffs.contains_key(id)) {
+        for id in view.map.possibly_unsettled().iter().filter(|id| !backoffs.contains_key(id)) {
             let kind = match plan::next_slot_move_step(view, shards, *id) {
                 NextStep::Step(SlotStep::Move { to, runs }) => {
                     // The shard is a placeholder: the state machine looks up the owner in the map.
@@ -255,49 +263,16 @@ impl PlanDriver<'_> {
         Ok(backoffs.into_values().min())
     }
 
-    /// Moves one database off a shard that has been overloaded for too long, one at a time in the whole cluster.
-    /// Returns when the next shard becomes due.
-    async fn relieve_shards(&self, view: &View<'_>, now: Instant) -> Result<Option<Instant>, ControlError> {
-        let Some(after) = self.shared.rebalance_after else { return Ok(None) };
-        let is_moving = |database: &Database| {
-            database.moving.is_some() || database.next.is_some() && database.refusal.is_none()
-        };
-        if !view.map.format.has(Feature::SafeSlotMoves)
-            || view.map.databases.values().any(|database| is_moving(database))
-        {
-            // No timer is needed: the end of the slot move changes the map.
-            return Ok(None);
-        }
-        let lasting = self.shared.loads.lock().overload.take_sustained(after, now);
-        for overload in lasting {
-            let SustainedOverload { shard, excess, .. } = overload;
-            let has_copy =
-                |node| view.map.shards.get(&shard).is_some_and(|info| info.replicas.contains_key(node));
-            if !excess.is_relieved_by_move(view.present.iter().map(has_copy)) {
-                continue;
-            }
-            let leaving = self.shared.loads.lock().choose_database_to_move(view.map, &overload);
-            let Some(id) = leaving else {
-                tracing::warn!(
-                    %shard,
-                    ?excess,
-                    "a shard is overloaded, and no move would help. If one database causes that, `meridian db alter NAME --spread N` gives it more shards"
-                );
-                continue;
-            };
-            if view.map.databases.get(&id).is_some_and(|database| database.live.is_some()) {
-                tracing::warn!(%shard, database = %id, ?excess, "a shard stays overloaded until the migration of this database from a Redis is finished");
-                continue;
-            }
-            tracing::info!(%shard, database = %id, ?excess, "a shard is overloaded: one of its databases gets a shard of its own");
-            let add = AddShard { database: id.0, founders: Vec::new(), leaves: shard.0 };
-            match self.shared.propose(Kind::AddShard(add)).await {
-                Ok(_) => break,
-                Err(ControlError::Refused(why)) => tracing::warn!(%shard, %why, "the shard stays overloaded"),
-                Err(error) => return Err(error),
+    /// Lets the scaler take its step if that is due. Returns when the next one is.
+    async fn scale(&mut self, view: &View<'_>, now: Instant) -> Result<Option<Instant>, ControlError> {
+        let (scaler, due) = &mut self.scaler;
+        if now >= *due {
+            *due = now + Periods::of(self.shared.rebalance_after).step();
+            if let Some(decision) = self.shared.scale(scaler, view).await? {
+                self.leaders.report_decision(decision);
             }
         }
-        Ok(self.shared.loads.lock().overload.next_at(after))
+        Ok(Some(*due))
     }
 
     /// Starts the backup job that is due, or gives up one whose node is gone. Returns when to look again.
@@ -344,8 +319,10 @@ impl PlanDriver<'_> {
         if !map.format.has(Feature::SlotMoves) {
             return Ok(None);
         }
-        let used: BTreeSet<ShardId> = map.databases.values().flat_map(|database| database.uses()).collect();
-        let unused = map.shards.keys().filter(|shard| **shard != ShardId::META && !used.contains(shard));
+        let unused = map
+            .shards
+            .keys()
+            .filter(|shard| **shard != ShardId::META && map.databases.count_using(**shard) == 0);
         let unused: BTreeMap<ShardId, Instant> =
             unused.map(|shard| (*shard, self.unused.get(shard).copied().unwrap_or(now))).collect();
         self.unused = unused;
@@ -422,7 +399,7 @@ impl PlanDriver<'_> {
                 .get(&shard)
                 .is_none_or(|info| info.replicas.keys().all(|node| map.is_decommissioned(*node)))
         };
-        let mut moves = map.databases.values().filter_map(|database| database.moving.as_ref());
+        let mut moves = map.databases.exceptional().filter_map(|(_, database)| database.moving.as_ref());
         let is_moving = moves.any(|moving| !is_gone(moving.from) && !is_gone(moving.to));
         if map.format.includes(common) || map.epoch == Epoch(0) || is_moving {
             return Ok(());

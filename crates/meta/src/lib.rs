@@ -18,8 +18,8 @@ mod jobs;
 mod liveness;
 mod loads;
 pub mod machine;
-mod overload;
 pub mod plan;
+mod scale;
 pub mod state;
 
 pub use control::{Control, Leaders};

@@ -2,6 +2,7 @@
 
 mod process;
 mod published;
+pub(crate) mod usage_page;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,13 +17,13 @@ use meridian_proto::{
 };
 use meridian_rt::clock::Instant;
 use meridian_topology::{
-    ClusterMap, Consumption, Database, DatabaseId, Epoch, Feature, Limits, Money, Month, ShardId,
+    ClusterMap, Consumption, Database, DatabaseId, Feature, Limits, Money, Month, ShardId, ShardInfo,
 };
 
 use crate::{
     liveness::LIVENESS_TIMEOUT,
-    overload::{OverloadCause, OverloadTracker, ShardLoadReport, SustainedOverload, choose_database_to_move},
-    state::{UsageByProcess, UsageLedger, UserLastUse, hour_of},
+    scale::DatabaseFigures,
+    state::{UsageByProcess, UsageCounters, UsageLedger, UserLastUse, hour_of},
 };
 use process::ReportedUsage;
 use published::PublishedLoads;
@@ -34,6 +35,12 @@ const USAGE_RECORD_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the sizes of an idle cluster are charged.
 const IDLE_RECORD_INTERVAL_MS: u64 = 5 * 60_000;
 
+/// A report recomputes the loads of at most this many databases whose figures have changed, and of this many others in turn.
+/// The turns pick up the changes that time alone brings.
+const STALE_LOADS_MAX: usize = 5000;
+const LOADS_IN_TURN: usize = 200;
+const DAY_MS: u64 = 24 * meridian_topology::HOUR_MS;
+
 /// The latest usage reports of all processes and shards. Kept in memory on the meta leader.
 #[derive(Debug, Default)]
 pub(crate) struct DatabaseLoads {
@@ -42,19 +49,25 @@ pub(crate) struct DatabaseLoads {
     counters: UsageByProcess,
     /// This month's cost of the databases that have a budget.
     month_costs: BTreeMap<DatabaseId, Money>,
-    /// The map, the record and the month from which the costs were computed.
-    costs_from: Option<(Epoch, u64, Month)>,
+    /// The record and the month from which the costs were computed.
+    costs_from: Option<(u64, Month)>,
     /// Key counts and sizes, by database and shard.
     held: BTreeMap<(u32, u32), HeldDatabase>,
-    /// For each shard, the sum of the bytes in `held`, and their source.
-    shard_bytes: BTreeMap<u32, u64>,
     holders: BTreeMap<u32, ShardHolder>,
     published: PublishedLoads,
     /// When each shard last reported as a leader with a lease.
     led_at: BTreeMap<u32, Instant>,
     recorded_at: Option<Instant>,
     uses_recorded_at: Option<Instant>,
-    pub(crate) overload: OverloadTracker,
+    /// The map whose changes are in the following sets.
+    followed: ClusterMap,
+    /// The databases whose published load, or recorded size, may be out of date. Work per report is limited to these.
+    stale_loads: BTreeSet<u32>,
+    stale_sizes: BTreeSet<u32>,
+    /// The databases that are left of the current turn.
+    turn: Vec<DatabaseId>,
+    /// When loads were last published, and on which day.
+    published_at: Option<(Instant, u64)>,
     /// Last uses of users that are not yet in the replicated state.
     pub(crate) uses: UserLastUse,
 }
@@ -69,24 +82,66 @@ struct ShardHolder {
 }
 
 impl DatabaseLoads {
-    /// Records the figures in a node's heartbeat. Returns whether a shard has just become overloaded.
-    pub(crate) fn note(&mut self, report: &ReportRequest, now: Instant) -> bool {
-        self.processes.retain(|_, process| now < process.reported_at + PROCESS_REPORT_TIMEOUT);
+    /// Records the figures in a node's heartbeat.
+    pub(crate) fn note(&mut self, report: &ReportRequest, now: Instant) {
+        for (_, exited) in
+            self.processes.extract_if(.., |_, process| now >= process.reported_at + PROCESS_REPORT_TIMEOUT)
+        {
+            self.stale_loads.extend(exited.databases());
+        }
         report.relayed.iter().for_each(|usage| self.count(usage));
         report.served.iter().for_each(|served| self.note_repeated(served, now));
         self.note_held(&report.held, None, now);
-        let mut is_news = false;
-        for load in &report.loads {
-            self.led_at.insert(load.shard, now);
-            let strain = ShardLoadReport {
-                busy_permille: load.busy_permille.into(),
-                data_bytes: self.shard_bytes.get(&load.shard).copied().unwrap_or_default(),
-                node_bytes: report.memory_limit_bytes,
-            };
-            is_news |= self.overload.note(ShardId(load.shard), strain, now);
-            self.overload.attribute(load);
+        self.led_at.extend(report.loads.iter().map(|load| (load.shard, now)));
+    }
+
+    /// Notes the databases that have changed since the last call, and forgets the removed ones.
+    pub(crate) fn follow(&mut self, map: &ClusterMap) {
+        if map.epoch == self.followed.epoch && map.databases == self.followed.databases {
+            return;
         }
-        is_news
+        let before = std::mem::replace(&mut self.followed, map.clone());
+        let mut changed = map.databases.changed_since(&before.databases);
+        let has_budget = |id: &DatabaseId| {
+            self.month_costs.contains_key(id)
+                || map.databases.get(id).is_some_and(|one| one.limits.budget > Money(0))
+        };
+        if map.prices != before.prices || changed.iter().any(has_budget) {
+            self.costs_from = None;
+        }
+        let copies = |info: &ShardInfo| (info.replicas.len(), info.abandoned, info.leader_term == 0);
+        let resized =
+            map.shards.iter().filter(|(id, info)| before.shards.get(id).map(copies) != Some(copies(info)));
+        changed.extend(resized.flat_map(|(shard, _)| map.databases.using(*shard)).map(|(id, _)| id));
+        for DatabaseId(id) in changed {
+            self.stale_loads.insert(id);
+            self.stale_sizes.insert(id);
+        }
+        self.holders.retain(|shard, _| map.shards.contains_key(&ShardId(*shard)));
+        self.led_at.retain(|shard, _| map.shards.contains_key(&ShardId(*shard)));
+    }
+
+    /// Recomputes the loads that may have changed.
+    fn publish(&mut self, map: &ClusterMap, usage: &UsageLedger, (now, now_ms): (Instant, u64)) {
+        self.follow(map);
+        // In a gap, another meta leader may have recorded usage.
+        let last = self.published_at.replace((now, now_ms / DAY_MS));
+        if last.is_none_or(|(at, day)| now >= at + LIVENESS_TIMEOUT || day != now_ms / DAY_MS) {
+            self.stale_loads.extend(map.databases.keys().map(|id| id.0));
+        }
+        if self.turn.is_empty() {
+            self.turn = map.databases.keys().copied().collect();
+        }
+        let mut due = self.turn.split_off(self.turn.len().saturating_sub(LOADS_IN_TURN));
+        due.extend(std::iter::from_fn(|| self.stale_loads.pop_first()).take(STALE_LOADS_MAX).map(DatabaseId));
+        for id in due {
+            let has_limits = map.databases.get(&id).is_some_and(|one| one.limits != Limits::default());
+            let is_needed = has_limits || self.processes.values().any(|process| process.serves(id.0));
+            match is_needed.then(|| self.of(map, usage, now_ms, id)).flatten() {
+                Some(load) => self.published.publish(load, has_limits),
+                None => self.published.withdraw(id.0),
+            }
+        }
     }
 
     /// Records a page of a process's changes, and answers with a page of the changed loads. `now_ms` is the wall clock.
@@ -112,10 +167,8 @@ impl DatabaseLoads {
         self.note_served(served, request.is_last, now);
         request.older_proxies.iter().for_each(|served| self.note_repeated(served, now));
         self.note_held(&request.held, Some(id), now);
-        if request.is_last && self.published.is_due(now) {
-            let served = self.processes.values().flat_map(ReportedUsage::databases).collect();
-            let loads = self.of(map, usage, now_ms, Some(&served));
-            self.published.replace(loads, map, now);
+        if request.is_last {
+            self.publish(map, usage, (now, now_ms));
         }
         let others = request.older_proxies.iter().filter_map(|served| Some(served.usage.as_ref()?.process));
         let askers: Vec<&ReportedUsage> =
@@ -146,15 +199,17 @@ impl DatabaseLoads {
             }
             process.note(usage, *connections);
         }
+        self.stale_loads.extend(process.busy());
         process.end_page(is_last, now);
+        self.stale_loads.extend(process.busy());
     }
 
     /// Records sizes from a process with a session, or else from a heartbeat.
     fn note_held(&mut self, held: &[HeldDatabase], process: Option<u64>, now: Instant) {
         for one in held {
-            let before = self.held.insert((one.database, one.shard), *one).map_or(0, |old| old.memory_bytes);
-            let bytes = self.shard_bytes.entry(one.shard).or_default();
-            *bytes = bytes.saturating_sub(before).saturating_add(one.memory_bytes);
+            self.held.insert((one.database, one.shard), *one);
+            self.stale_loads.insert(one.database);
+            self.stale_sizes.insert(one.database);
             let holder = self.holders.entry(one.shard).or_insert(ShardHolder { process, highest: 0 });
             holder.highest = one.database.max(holder.highest);
             // This may be a late page of the shard's previous leader. The other process then has to send its sizes again.
@@ -168,34 +223,6 @@ impl DatabaseLoads {
         }
     }
 
-    /// Chooses the database to move off an overloaded shard; `None` if no slot move would help.
-    pub(crate) fn choose_database_to_move(
-        &self,
-        map: &ClusterMap,
-        overload: &SustainedOverload,
-    ) -> Option<DatabaseId> {
-        let is_here = |database: &Database| !database.dropped && database.slots.shards() == [overload.shard];
-        let here = || map.databases.iter().filter(|(_, database)| is_here(database)).map(|(id, _)| *id);
-        let parts =
-            |part: &dyn Fn(DatabaseId) -> u64| here().map(|id| (id, part(id))).collect::<BTreeMap<_, _>>();
-        if overload.excess == OverloadCause::Data {
-            let bytes =
-                |id: DatabaseId| self.held.get(&(id.0, overload.shard.0)).map_or(0, |held| held.memory_bytes);
-            return choose_database_to_move(&parts(&bytes), 0);
-        }
-        // Leaders before format 6 do not report the time of each database.
-        if overload.busiest.is_empty() {
-            return choose_database_to_move(&parts(&|id| self.rate(id)), 0)
-                .filter(|_| !map.format.has(Feature::LoadReports));
-        }
-        let times = parts(&|id| overload.busiest.get(&id).copied().unwrap_or(0));
-        choose_database_to_move(&times, overload.busy).or_else(|| {
-            // The move does not relieve such a database, but its neighbours no longer wait for it.
-            let (heavy, _) = times.iter().find(|(_, time)| **time > overload.busy / 2)?;
-            here().any(|other| other != *heavy && self.rate(other) > 0).then_some(*heavy)
-        })
-    }
-
     /// The commands per second of a database, in all processes.
     fn rate(&self, id: DatabaseId) -> u64 {
         self.processes.values().map(|process| process.rate(id.0)).sum()
@@ -207,6 +234,7 @@ impl DatabaseLoads {
         for usage in &process.databases {
             let known = counters.entry(DatabaseId(usage.database)).or_default();
             *known = known.latest(usage.into());
+            self.stale_loads.insert(usage.database);
         }
     }
 
@@ -228,21 +256,33 @@ impl DatabaseLoads {
         }
         let mut processes = Vec::new();
         self.counters.retain(|process, counters| {
-            counters.retain(|id, _| map.databases.contains_key(id) || usage.history().is_open(*id));
+            counters.retain(|id, now| {
+                (map.databases.contains_key(id) || usage.history().is_open(*id))
+                    && usage.increase(*process, *id, *now) != UsageCounters::default()
+            });
             let due = usage.due(*process, counters, at_ms);
             let stays = due.is_some() || self.processes.contains_key(process);
             processes.extend(due);
             stays
         });
         let has_history = map.format.has(Feature::UsageHistory);
-        let sizes = map.databases.iter().filter(|(_, database)| has_history && !database.dropped);
-        let sizes: Vec<DatabaseSize> = sizes
-            .filter_map(|(id, database)| self.size(map, *id, database))
-            .filter(|size| {
-                usage.history().size(DatabaseId(size.database))
-                    != Some((size.memory_bytes, size.storage_bytes))
-            })
-            .collect();
+        self.follow(map);
+        let stale = std::mem::take(&mut self.stale_sizes);
+        for id in stale.iter().filter(|id| !map.databases.contains_key(&DatabaseId(**id))) {
+            self.held.extract_if((*id, 0)..=(*id, u32::MAX), |_, _| true).for_each(drop);
+            self.processes.values_mut().for_each(|process| process.forget(*id));
+        }
+        let sizes = stale.into_iter().map(DatabaseId).filter_map(|id| {
+            let size = self.size(
+                map,
+                id,
+                map.databases.get(&id).filter(|database| has_history && !database.dropped)?,
+            )?;
+            (usage.history().size(id) != Some((size.memory_bytes, size.storage_bytes))).then_some(size)
+        });
+        let sizes: Vec<DatabaseSize> = sizes.collect();
+        // The record may fail.
+        self.stale_sizes = sizes.iter().map(|size| size.database).collect();
         let is_old = has_history && usage.history().at_ms().abs_diff(at_ms) >= IDLE_RECORD_INTERVAL_MS;
         (is_old || !processes.is_empty() || !sizes.is_empty()).then(|| {
             self.recorded_at = Some(now);
@@ -264,13 +304,20 @@ impl DatabaseLoads {
 
     /// Recomputes this month's costs if the history, the prices or the budgets may have changed.
     pub(crate) fn update_costs(&mut self, usage: &UsageLedger, map: &ClusterMap, month: Month) {
-        let from = Some((map.epoch, usage.history().at_ms(), month));
+        self.follow(map);
+        let from = Some((usage.history().at_ms(), month));
         if std::mem::replace(&mut self.costs_from, from) != from {
             let budgeted = map.databases.iter().filter(|(_, database)| database.limits.budget > Money(0));
             let cost = |id: &DatabaseId| {
                 Some((*id, map.prices.as_ref()?.cost(&usage.history().of_month(*id, month))))
             };
-            self.month_costs = budgeted.filter_map(|(id, _)| cost(id)).collect();
+            let before =
+                std::mem::replace(&mut self.month_costs, budgeted.filter_map(|(id, _)| cost(id)).collect());
+            let changed = before
+                .keys()
+                .chain(self.month_costs.keys())
+                .filter(|id| before.get(id) != self.month_costs.get(id));
+            self.stale_loads.extend(changed.map(|id| id.0));
         }
     }
 
@@ -318,27 +365,16 @@ impl DatabaseLoads {
     }
 
     /// Dropped databases whose data all of their shards have freed.
-    pub(crate) fn gone(&mut self, map: &ClusterMap) -> BTreeSet<DatabaseId> {
-        let is_unknown =
-            |(database, _): &(u32, u32), _: &mut _| !map.databases.contains_key(&DatabaseId(*database));
-        for (_, held) in self.held.extract_if(.., is_unknown) {
-            self.shard_bytes
-                .entry(held.shard)
-                .and_modify(|bytes| *bytes = bytes.saturating_sub(held.memory_bytes));
-        }
-        self.processes.values_mut().for_each(|process| process.prune(map));
-        self.shard_bytes.retain(|shard, _| map.shards.contains_key(&ShardId(*shard)));
-        self.holders.retain(|shard, _| map.shards.contains_key(&ShardId(*shard)));
-        self.led_at.retain(|shard, _| map.shards.contains_key(&ShardId(*shard)));
+    pub(crate) fn gone(&self, map: &ClusterMap) -> BTreeSet<DatabaseId> {
         let is_gone = |id: DatabaseId, shard: u32| {
             map.is_abandoned(ShardId(shard)) || self.held.get(&(id.0, shard)).is_some_and(|held| held.gone)
         };
         // A moving database is freed on the shard where it ends up, so wait for the slot move.
         let dropped =
-            map.databases.iter().filter(|(_, database)| database.dropped && database.moving.is_none());
+            map.databases.exceptional().filter(|(_, database)| database.dropped && database.moving.is_none());
         let gone = dropped
-            .filter(|(id, database)| database.slots.shards().into_iter().all(|shard| is_gone(**id, shard.0)));
-        gone.map(|(id, _)| *id).collect()
+            .filter(|(id, database)| database.slots.shards().into_iter().all(|shard| is_gone(*id, shard.0)));
+        gone.map(|(id, _)| id).collect()
     }
 
     /// The age of the oldest part of a database's size: zero while all its shards report, and `None` if a part is missing.
@@ -372,40 +408,42 @@ impl DatabaseLoads {
         Some(oldest)
     }
 
-    /// The usage of each database. With `served`, only of these databases and of those that have limits.
+    /// The usage of a database; `None` if it is not in the map.
     pub(crate) fn of(
         &self,
         map: &ClusterMap,
         usage: &UsageLedger,
         now_ms: u64,
-        served: Option<&BTreeSet<u32>>,
-    ) -> Vec<DatabaseLoad> {
-        let databases = map.databases.iter().filter(|(id, database)| {
-            served.is_none_or(|served| served.contains(&id.0) || database.limits != Limits::default())
-        });
-        let load = |id: DatabaseId| {
-            // Ignore stale figures from shards that the database has left.
-            let shards = map.databases.get(&id).map(|database| database.slots.shards()).unwrap_or_default();
-            let held = self.held.range((id.0, 0)..=(id.0, u32::MAX));
-            let held = || {
-                held.clone().filter(|((_, shard), _)| shards.contains(&ShardId(*shard))).map(|(_, held)| held)
-            };
-            let age = self.size_age(map, id, Instant::now());
-            DatabaseLoad {
-                lacks_size: age.is_none(),
-                size_age_ms: age.map_or(0, |age| age.as_millis() as u64),
-                database: id.0,
-                connections: self.processes.values().map(|process| process.connections(id.0)).sum(),
-                total: Some(usage.total(id, &self.counters).of(id)),
-                today: Some(usage.today(id, &self.counters, now_ms).of(id)),
-                month_cost: self.month_costs.get(&id).map_or(0, |cost| cost.0),
-                rate: self.rate(id),
-                memory_bytes: held().map(|held| held.memory_bytes).sum(),
-                keys: held().map(|held| held.keys).sum(),
-                storage_bytes: held().map(|held| held.storage_bytes).sum(),
-            }
-        };
-        databases.map(|(id, _)| load(*id)).collect()
+        id: DatabaseId,
+    ) -> Option<DatabaseLoad> {
+        let database = map.databases.get(&id)?;
+        // Ignore stale figures from shards that the database has left.
+        let held = self.held.range((id.0, 0)..=(id.0, u32::MAX)).map(|(_, held)| held);
+        let held = held.filter(|held| database.has_slots_on(ShardId(held.shard)));
+        let age = self.size_age(map, id, Instant::now());
+        Some(DatabaseLoad {
+            lacks_size: age.is_none(),
+            size_age_ms: age.map_or(0, |age| age.as_millis() as u64),
+            database: id.0,
+            connections: self.processes.values().map(|process| process.connections(id.0)).sum(),
+            total: Some(usage.total(id, &self.counters).of(id)),
+            today: Some(usage.today(id, &self.counters, now_ms).of(id)),
+            month_cost: self.month_costs.get(&id).map_or(0, |cost| cost.0),
+            rate: self.rate(id),
+            memory_bytes: held.clone().map(|held| held.memory_bytes).sum(),
+            keys: held.clone().map(|held| held.keys).sum(),
+            storage_bytes: held.map(|held| held.storage_bytes).sum(),
+        })
+    }
+}
+
+impl DatabaseFigures for DatabaseLoads {
+    fn memory_bytes(&self, database: DatabaseId, shard: ShardId) -> Option<u64> {
+        self.held.get(&(database.0, shard.0)).map(|held| held.memory_bytes)
+    }
+
+    fn is_active(&self, database: DatabaseId) -> bool {
+        self.rate(database) > 0
     }
 }
 
@@ -430,7 +468,7 @@ mod tests {
         let one =
             Database { limits, ..Database::new("a", meridian_topology::SlotMap::spread(&[ShardId(1)])) };
         let databases = (1..=count).map(|id| (DatabaseId(id), one.clone().into())).collect();
-        let shard = meridian_topology::ShardInfo { leader_term: 1, ..Default::default() };
+        let shard = ShardInfo { leader_term: 1, ..Default::default() };
         let format = meridian_topology::Format::NEWEST;
         ClusterMap { format, databases, shards: [(ShardId(1), shard)].into(), ..ClusterMap::default() }
     }
@@ -483,7 +521,8 @@ mod tests {
             None,
             Instant::now(),
         );
-        let listed = loads.of(&map_of(3), &UsageLedger::default(), 0, None);
+        let listed =
+            [1, 2, 3].map(|id| loads.of(&map_of(3), &UsageLedger::default(), 0, DatabaseId(id)).unwrap());
         assert_eq!(listed.iter().map(|load| load.lacks_size).collect::<Vec<_>>(), [true, false, false]);
     }
 
@@ -511,27 +550,8 @@ mod tests {
         let [first, second] = [1, 2].map(|process| exchange(&mut loads, process, 0, Vec::new()));
         assert_eq!(exchange(&mut loads, 1, first, Vec::new()), first);
         exchange(&mut loads, 2, second, vec![served(&[(1, 5)])]);
-        assert_eq!(loads.of(&map, &UsageLedger::default(), 0, None)[0].connections, 0);
+        assert_eq!(loads.of(&map, &UsageLedger::default(), 0, DatabaseId(1)).unwrap().connections, 0);
         assert_ne!(exchange(&mut loads, 1, first, Vec::new()), first, "its sizes were overwritten");
-    }
-
-    #[test]
-    fn the_database_that_takes_the_time_leaves_and_not_the_one_with_most_commands() {
-        let choice = |busiest: &[(u32, u64)], rates: &[(u32, u64)]| {
-            let mut loads = DatabaseLoads::default();
-            let start = Instant::now();
-            loads.note_served(&served(&[]), true, start);
-            loads.note_served(&served(rates), true, start + Duration::from_secs(1));
-            let busiest = busiest.iter().map(|(id, time)| (DatabaseId(*id), *time)).collect();
-            let overload =
-                SustainedOverload { shard: ShardId(1), excess: OverloadCause::Work, busy: 1000, busiest };
-            loads.choose_database_to_move(&map_of(3), &overload).map(|id| id.0)
-        };
-        let readers = [(1, 1000), (2, 1000), (3, 10)];
-        assert_eq!(choice(&[(3, 990)], &readers), Some(3));
-        assert_eq!(choice(&[(1, 100), (2, 450), (3, 300)], &readers), Some(2));
-        assert_eq!(choice(&[(3, 990)], &[(3, 10)]), None, "its neighbours are idle");
-        assert_eq!(choice(&[(1, 50), (2, 50)], &readers), None, "many small ones take the time");
     }
 
     #[test]
@@ -552,10 +572,9 @@ mod tests {
         loads.note(&report(1, 100), start);
         loads.note(&report(2, 50), start);
         loads.note(&report(1, 1100), start + Duration::from_secs(1));
-        let load = loads.of(&map, &usage, 0, None)[0];
+        let load = loads.of(&map, &usage, 0, DatabaseId::DEFAULT).unwrap();
         assert_eq!((load.connections, load.rate), (6, 1000));
         assert_eq!(load.total.map(|total| total.commands), Some(1150));
-        assert!(loads.of(&map, &usage, 0, Some(&BTreeSet::new())).is_empty(), "it has no limits");
         let due = |loads: &mut DatabaseLoads, seconds| {
             loads
                 .due(&usage, &map, start + Duration::from_secs(seconds), 0)
@@ -564,7 +583,7 @@ mod tests {
         assert_eq!(due(&mut loads, 1), Some(2));
         assert_eq!(due(&mut loads, 2), None, "just written down");
         loads.note(&report(1, 1100), start + PROCESS_REPORT_TIMEOUT);
-        assert_eq!(loads.of(&map, &usage, 0, None)[0].connections, 3);
+        assert_eq!(loads.of(&map, &usage, 0, DatabaseId::DEFAULT).unwrap().connections, 3);
         assert_eq!(due(&mut loads, 11), Some(2), "the counts of an exited process wait for their record");
     }
 }

@@ -22,7 +22,9 @@ use crate::state::{AppliedMetaCommand, CommandRejection, MetaState, UsageLedger}
 pub type ApplyResult = Result<AppliedMetaCommand, CommandRejection>;
 
 /// A larger snapshot of the map is rejected as corrupt.
-const SNAPSHOT_BYTES_MAX: usize = 256 << 20;
+const SNAPSHOT_BYTES_MAX: usize = 2 << 30;
+/// The size of a snapshot's chunks.
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// A replica of the control plane's state.
 #[derive(Debug)]
@@ -49,8 +51,10 @@ impl MetaStateMachine {
 
     /// The encoded state and the index of its last entry, unless none was applied since a restore.
     pub(crate) fn encoded(&self) -> Option<(u64, Vec<u8>)> {
-        let state = self.state.lock();
+        let locked = self.state.lock();
+        let state = locked.clone();
         let index = self.index.load(Ordering::Relaxed);
+        drop(locked);
         (index > 0).then(|| (index, state.encode()))
     }
 
@@ -72,6 +76,11 @@ impl MetaStateMachine {
     /// Calls `look` with the events and the recorded findings.
     pub(crate) fn with_journal<R>(&self, look: impl FnOnce(&crate::state::Journal) -> R) -> R {
         look(self.state.lock().journal())
+    }
+
+    /// Calls `look` with the latest scaling decisions.
+    pub(crate) fn with_decisions<R>(&self, look: impl FnOnce(&crate::state::ScalingLog) -> R) -> R {
+        look(self.state.lock().decisions())
     }
 
     fn publish(&self, state: &MetaState) {
@@ -110,7 +119,7 @@ impl StateMachine for MetaStateMachine {
     }
 
     fn begin_snapshot(&self) -> Box<dyn SnapshotSource> {
-        Box::new(SingleChunkSnapshot(Some(self.state.lock().encode())))
+        Box::new(MetaSnapshot { state: Some(self.state.lock().clone()), rest: Bytes::new() })
     }
 
     fn restore(&self, chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> io::Result<()> {
@@ -134,12 +143,19 @@ impl StateMachine for MetaStateMachine {
     }
 }
 
-/// A snapshot in a single chunk, since the state is small.
-struct SingleChunkSnapshot(Option<Vec<u8>>);
+/// A copy of the state. It is encoded outside the lock, which heartbeats and commands need.
+struct MetaSnapshot {
+    /// `None` once it is encoded.
+    state: Option<MetaState>,
+    rest: Bytes,
+}
 
-impl SnapshotSource for SingleChunkSnapshot {
+impl SnapshotSource for MetaSnapshot {
     fn next_chunk(&mut self) -> Option<Vec<u8>> {
-        self.0.take()
+        if let Some(state) = self.state.take() {
+            self.rest = state.encode().into();
+        }
+        (!self.rest.is_empty()).then(|| self.rest.split_to(CHUNK_BYTES.min(self.rest.len())).to_vec())
     }
 }
 

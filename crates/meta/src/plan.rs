@@ -8,6 +8,9 @@
 //! replica, change the voters, or transfer leadership. Every step is safe to fail or repeat, and planning terminates:
 //! nothing moves unless the result is strictly better.
 //!
+//! Replicas and leaders are evened out by their numbers, except those of [heavy](meridian_topology::ShardScaling::leader) shards,
+//! which move only by the decisions of the `scale` module.
+//!
 //! A voter is not removed just for being silent. The `liveness` module decides which nodes are lost, and those are
 //! replaced.
 //!
@@ -24,17 +27,21 @@ mod review;
 mod slot_move;
 mod slots;
 mod spread;
+mod usage;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_topology::{ClusterMap, NodeId, Placement, ReplicaRole, ShardId};
 
+pub(crate) use balance::may_pin_leader;
 pub use blockers::{Blocker, Cause, Problem, Subject, data_loss_remedy};
 pub use drain::loss_by_drain;
 pub use predict::predict;
 pub use review::{Review, Stalls, review};
 pub use slot_move::next_slot_move_step;
 pub use slots::{SlotStep, next_slots};
+pub(crate) use spread::may_relocate;
+pub(crate) use usage::NodeUsage;
 
 /// The planner's input: the map and the liveness of nodes and replicas.
 #[derive(Clone, Copy, Debug)]
@@ -84,7 +91,7 @@ impl View<'_> {
         self.present.contains(&node) && !self.troubles.contains_key(&node)
     }
 
-    fn may_get_replicas(&self, node: NodeId) -> bool {
+    pub(crate) fn may_get_replicas(&self, node: NodeId) -> bool {
         self.present.contains(&node)
             && matches!(self.troubles.get(&node), None | Some(NodeTrouble::WrongClock))
     }

@@ -14,6 +14,7 @@ mod nodes;
 mod reconcile;
 mod recovery;
 mod requests;
+mod scaling;
 mod usage;
 
 use std::collections::BTreeMap;
@@ -25,16 +26,17 @@ use meridian_proto::{
 use meridian_topology::{
     AdministratorError, Author, AuthorError, BackupChangeError, ChangeDatabaseError, ChangeUsersError,
     ClusterId, ClusterMap, Database, DatabaseId, EndpointError, Epoch, Feature, Format, JobAttempt, JobError,
-    MuteChange, MuteError, NodeId, NodeInfo, NodeState, ReplicaRole, SLOT_COUNT, ShardId, ShardInfo, SlotMap,
-    SlotMoveError, SlotRange,
+    MuteChange, MuteError, NODES_MAX, NodeId, NodeInfo, NodeState, ReplicaRole, SLOT_COUNT, ShardId,
+    ShardInfo, SlotMap, SlotMoveError, SlotRange,
 };
 use prost::Message;
 
-pub(crate) use databases::shard_limit;
 pub(crate) use history::hour_of;
 pub use journal::Journal;
 pub use recovery::adoption;
 use requests::RecentRequests;
+pub use scaling::ScalingLog;
+pub(crate) use scaling::is_at_rest;
 pub(crate) use usage::{UsageByProcess, UserLastUse};
 pub use usage::{UsageCounters, UsageLedger};
 
@@ -63,6 +65,7 @@ pub struct MetaState {
     usage: UsageLedger,
     requests: RecentRequests,
     journal: Journal,
+    decisions: ScalingLog,
 }
 
 /// The result of an accepted command.
@@ -107,6 +110,11 @@ pub enum CommandRejection {
     /// The command names a node that was permanently removed.
     #[error("node {0} was permanently removed from the cluster")]
     Removed(NodeId),
+    /// The cluster has [`NODES_MAX`] active nodes.
+    #[error(
+        "the cluster has {NODES_MAX} active nodes, which is its limit: drain or remove one before another joins"
+    )]
+    TooManyNodes,
     /// A node that still has replicas cannot be removed.
     #[error("node {0} still has replicas")]
     HoldsReplicas(NodeId),
@@ -180,6 +188,7 @@ impl Default for MetaState {
             usage: UsageLedger::default(),
             requests: RecentRequests::default(),
             journal: Journal::default(),
+            decisions: ScalingLog::default(),
         }
     }
 }
@@ -198,6 +207,11 @@ impl MetaState {
     /// The events and the recorded findings.
     pub fn journal(&self) -> &Journal {
         &self.journal
+    }
+
+    /// The latest scaling decisions.
+    pub fn decisions(&self) -> &ScalingLog {
+        &self.decisions
     }
 
     /// The answer to an earlier command with this request id.
@@ -259,7 +273,11 @@ impl MetaState {
                 None
             }
             Kind::CreateDatabase(create) => {
-                self.create_database(create, self.new_uid(&command.request, command.time_ms))?;
+                self.create_database(
+                    create,
+                    self.new_uid(&command.request, command.time_ms),
+                    command.time_ms,
+                )?;
                 None
             }
             Kind::ChangeLiveMigration(change) => {
@@ -284,8 +302,9 @@ impl MetaState {
         let changed = self.map != before;
         if changed {
             self.reconcile(&before);
+            self.follow_scaling(&before, command.time_ms);
             self.map.epoch = self.next_epoch(&before);
-            self.map.update_backup_records(command.time_ms);
+            self.map.update_backup_records(&before, command.time_ms);
             self.note_new_replicas(&before);
             self.journal.note_changes(&before, &self.map, command.time_ms);
         }
@@ -342,11 +361,7 @@ impl MetaState {
             Kind::FoundShards(command) => self.found_shards(&command)?,
             Kind::AlterDatabase(command) => self.alter_database(command)?,
             Kind::AbandonShards(command) => self.abandon_shards(&command)?,
-            Kind::SetFence(command) => {
-                let fence = command.fence.and_then(|fence| fence.try_into().ok());
-                let fence = fence.ok_or(CommandRejection::Invalid("the mode is invalid"))?;
-                self.map.set_fence(DatabaseId(command.database), command.seen, fence)?;
-            }
+            Kind::SetFence(command) => self.set_fence(command)?,
             Kind::AcceptLoss(command) => self.accept_loss(&command.name, time_ms)?,
             Kind::RecordUsage(command) => self.usage.record(command, &self.map, time_ms),
             Kind::SetPrices(command) => self.map.prices = command.prices.map(Into::into),
@@ -355,6 +370,10 @@ impl MetaState {
                 self.map.change_mute(MuteChange { check, database, seconds, reason }, proposed_ms)?;
             }
             Kind::RecordFindings(command) => self.journal.record_findings(&command),
+            Kind::SetScaling(command) => self.set_scaling(command.mode().into(), proposed_ms),
+            Kind::RecordWeights(command) => self.record_weights(command),
+            Kind::DecideScaling(decision) => self.decide(decision, proposed_ms)?,
+            Kind::CancelScaling(command) => self.cancel_scaling(command, proposed_ms)?,
             Kind::SetEndpoints(command) => {
                 let (region, endpoints) =
                     command.parsed().map_err(|_| CommandRejection::Invalid("an endpoint is invalid"))?;
@@ -366,6 +385,13 @@ impl MetaState {
                 self.map.administrators.change(change.into())?;
             }
         }
+        Ok(())
+    }
+
+    fn set_fence(&mut self, command: meta::SetFence) -> Result<(), CommandRejection> {
+        let fence = command.fence.and_then(|fence| fence.try_into().ok());
+        let fence = fence.ok_or(CommandRejection::Invalid("the mode is invalid"))?;
+        self.map.set_fence(DatabaseId(command.database), command.seen, fence)?;
         Ok(())
     }
 
@@ -404,9 +430,13 @@ impl MetaState {
             u128_of_bytes(&command.cluster).ok_or(CommandRejection::Invalid("a cluster id has 16 bytes"))?;
         let seed =
             u128_of_bytes(&command.hash_seed).ok_or(CommandRejection::Invalid("a hash seed has 16 bytes"))?;
+        let mode = command.scaling().into();
         let node = self.register_node(command.node, &command.token)?;
         self.map.format = Format::from(command.format);
         self.map.protected = command.protected;
+        if self.map.format.has(Feature::Scaling) {
+            self.map.scaling.mode = mode;
+        }
         let alone = ShardInfo { replicas: [(node, ReplicaRole::Voter)].into(), ..ShardInfo::default() };
         let shards: Vec<ShardId> =
             (0..command.shards).map(|offset| ShardId(self.next_shard + offset)).collect();
@@ -445,6 +475,10 @@ impl MetaState {
         let token = token(token_bytes)?;
         let mut node = NodeInfo::from(node.ok_or(CommandRejection::Invalid("the command names no node"))?);
         self.check_format(&node)?;
+        let active = self.map.nodes.keys().filter(|node| self.map.is_active(**node));
+        if self.map.format.has(Feature::Scaling) && active.count() >= NODES_MAX {
+            return Err(CommandRejection::TooManyNodes);
+        }
         let id = NodeId(self.next_node);
         node.id = id;
         node.state = NodeState::Active;
@@ -552,7 +586,7 @@ impl MetaState {
     pub fn encode(&self) -> Vec<u8> {
         let token =
             |(token, node): (&u128, &NodeId)| meta::NodeToken { token: bytes_of_u128(*token), node: node.0 };
-        let has_users = self.map.databases.values().any(|database| !database.users.is_empty());
+        let has_users = self.map.databases.user_bytes() > 0;
         let version = match (self.map.format, has_users) {
             (format, false) if !format.has(Feature::NodeStates) => SNAPSHOT_WITHOUT_USERS,
             (format, true) if !format.has(Feature::NodeStates) => SNAPSHOT_OF_FIRST_FORMAT,
@@ -572,6 +606,7 @@ impl MetaState {
             usage: Some((&self.usage).into()),
             requests: self.requests.encode(),
             journal: self.journal.encode(),
+            decisions: self.decisions.encode(),
         };
         snapshot.encode_to_vec()
     }
@@ -600,6 +635,7 @@ impl MetaState {
             usage: snapshot.usage.map(UsageLedger::from).unwrap_or_default(),
             requests: RecentRequests::decode(&snapshot.requests).ok_or(DecodeError::Token)?,
             journal: snapshot.journal.map(Journal::from).unwrap_or_default(),
+            decisions: snapshot.decisions.into(),
         })
     }
 }

@@ -5,6 +5,7 @@
 mod big_keys;
 mod history;
 mod sampler;
+mod sizes;
 mod slow_log;
 
 use std::sync::atomic::{AtomicBool, Ordering};

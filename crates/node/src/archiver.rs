@@ -241,7 +241,7 @@ impl ShardArchiver {
         let is_active = || {
             changed_at.elapsed() < idle
                 || epoch != map.epoch
-                || map.databases.values().any(|one| is_spread(one))
+                || map.databases.exceptional().any(|(_, one)| is_spread(one))
         };
         progress.state.archived < progress.state.scope_index
             || progress.recorded_bytes.saturating_sub(memory.uploaded_bytes) >= SEGMENT_BYTES as u64

@@ -129,26 +129,24 @@ impl Member {
     /// the reconciler task opens them.
     pub(crate) fn start(
         options: &NodeOptions,
-        storage: Storage,
+        Storage { log, snapshots, spool }: Storage,
         cluster: ClusterId,
         id: NodeId,
     ) -> Result<Arc<Member>, StartError> {
         let cache = MapFile::of(options);
         let saved = cache.load().map_err(StartError::Disk)?;
-        let mut map = saved.clone();
-        let generation = begin_generation(options, id, &mut map);
-        let current_map = Arc::new(CurrentMap::new(map));
+        let (generation, current_map) = begin_generation(options, id, saved.clone());
         let peers = Arc::new(PeerClients::new(Arc::clone(&current_map), options.dialer.clone()));
-        let Storage { log, snapshots, spool } = storage;
         let raft = start_raft(options, cluster, id, &current_map, &log, &snapshots);
-        let leader_client = Arc::new(ShardLeaderClient::new(cluster, id, Arc::clone(&peers)));
+        let leaders =
+            Arc::new(ShardLeaderClient::new(cluster, id, Arc::clone(&peers), options.audit.clone()));
         let shards = Arc::new(Shards::new(options.limits.backlog_bytes, options.limits.spool_bytes));
         let local_replicas = Arc::new(LocalReplicas {
             node: id,
             current_map: Arc::clone(&current_map),
             host: Arc::clone(&raft),
             shards: Arc::clone(&shards),
-            leaders: Arc::<ShardLeaderClient>::clone(&leader_client),
+            leaders: Arc::<ShardLeaderClient>::clone(&leaders),
             cache,
             control: watch::Sender::new(None),
             driver: Mutex::default(),
@@ -162,6 +160,7 @@ impl Member {
             unreachable: watch::Sender::new(false),
             replace_after: options.replace_after,
             rebalance_after: options.rebalance_after,
+            heartbeat_bytes: Default::default(),
             open_close_lock: tokio::sync::Mutex::default(),
             conditions: ConditionTracker::new(id),
             log: log.clone(),
@@ -171,7 +170,7 @@ impl Member {
             leading: Arc::new(watch::Sender::new(BTreeMap::new())),
         });
         // The two refer to each other, so the client gets its reference last.
-        leader_client.attach(&local_replicas);
+        leaders.attach(&local_replicas);
         let member = Arc::new(Member {
             id,
             cluster,
@@ -284,6 +283,11 @@ impl Member {
         self.shards.served().loads()
     }
 
+    /// The size of the node's last heartbeat with its response.
+    pub fn heartbeat_bytes(&self) -> u64 {
+        self.local_replicas.heartbeat_bytes.load(Ordering::Relaxed) as u64
+    }
+
     /// Subscribes to the map.
     pub fn map(&self) -> watch::Receiver<Arc<ClusterMap>> {
         self.current_map.watch()
@@ -343,7 +347,7 @@ impl Member {
     }
 
     /// This node's replica of meta, if it has one.
-    pub(crate) fn control(&self) -> Option<Control> {
+    pub fn control(&self) -> Option<Control> {
         self.local_replicas.control.borrow().clone()
     }
 
@@ -399,15 +403,15 @@ impl Member {
     }
 }
 
-/// Updates this node's entry in `map` for a new process start, and returns the new generation.
-fn begin_generation(options: &NodeOptions, id: NodeId, map: &mut ClusterMap) -> u64 {
+/// Updates this node's entry in `map` for a new process start, and returns the new generation with that map.
+fn begin_generation(options: &NodeOptions, id: NodeId, mut map: ClusterMap) -> (u64, Arc<CurrentMap>) {
     let last = map.nodes.get(&id).map_or(0, |node| node.generation);
     // Generations must increase even if the wall clock goes back.
     let generation = clock::wall_ms().max(last + 1);
     if let Some(node) = map.nodes.get_mut(&id) {
         *node = NodeInfo { id, state: node.state, ..options.describe(generation) };
     }
-    generation
+    (generation, Arc::new(CurrentMap::new(map)))
 }
 
 fn start_raft(

@@ -16,7 +16,6 @@ use futures_util::{FutureExt, future::BoxFuture};
 use meridian_audit::Audit;
 use meridian_meta::{control, state::CommandRejection};
 use meridian_proto::{
-    MessageLimits,
     admin::{JoinRequest, admin_service_server::SERVICE_NAME},
     convert::{bytes_of_u128, u128_of_bytes},
     meta::{self, command::Kind},
@@ -41,7 +40,7 @@ use tonic::{Status, service::Routes};
 
 use crate::{
     Secrets, VERSION,
-    cluster_map::{current::CurrentMap, file::MapFile},
+    cluster_map::{current::CurrentMap, file::MapFile, watch::whole_map},
     drills::{FaultHooks, InjectedFaults},
     grpc::{
         admin::AdminHandler,
@@ -266,8 +265,11 @@ impl PreparedNode {
                 bootstrap_guard: Mutex::default(),
             });
             let handler = Box::new(AdminHandler(Arc::clone(&process)));
-            let admin =
-                meridian_proto::admin::add_service(Routes::default(), handler, MessageLimits::DEFAULT);
+            let admin = meridian_proto::admin::add_service(
+                Routes::default(),
+                handler,
+                crate::grpc::peers::MESSAGE_LIMITS,
+            );
             let gate = ServiceRouter::new(admin, ADMIN_PREFIX, process.door.clone());
             let gate = GuardedRouter { gate, guard: AccessGuard::new(Arc::clone(&process)) };
             debug_assert!(ADMIN_PREFIX.contains(SERVICE_NAME));
@@ -441,6 +443,7 @@ impl NodeProcess {
             token: bytes_of_u128(random::next_u128()),
             format: Format::NEWEST.number(),
             protected: true,
+            scaling: meta::ScalingMode::On.into(),
         };
         match control.propose(Kind::Initialise(command)).await {
             Ok(_) => {
@@ -549,12 +552,15 @@ impl NodeProcess {
             return became.map(|_| ()).map_err(|error| internal(&error));
         }
         let token = self.token().map_err(|error| internal(&error))?;
-        let request = JoinRequest { node: Some(node), token: bytes_of_u128(token) };
+        let request = JoinRequest { node: Some(node), token: bytes_of_u128(token), omits_databases: true };
         let answer = within(JOIN_TIMEOUT, peers.at(address)?.join(request)).await?;
         let map = answer.map.ok_or_else(|| internal(&"the join response has no cluster map"))?;
         let map = ClusterMap::try_from(map).map_err(|error| internal(&error))?;
         let cluster = map.cluster;
         let node = NodeId(answer.node);
+        // Every whole map has the database `default`.
+        let map =
+            if map.databases.is_empty() { whole_map(peers, address, &map).await? } else { Arc::new(map) };
         // Save the map first, so that a directory with an identity always has its cluster's map.
         MapFile::of(&self.options).save(&map).map_err(|error| internal(&error))?;
         self.claim(cluster, node).map_err(|error| internal(&error))?;

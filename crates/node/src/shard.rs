@@ -27,6 +27,7 @@ mod meter;
 mod notifications;
 mod proposer;
 mod scripts;
+mod sizes;
 pub(crate) mod slot_move;
 pub(crate) mod spooler;
 mod state;
@@ -91,6 +92,7 @@ pub struct Shard {
     format: WrittenFormat,
     /// Why this replica's last upload to the archive has failed.
     archive_error: Mutex<Option<String>>,
+    sizes: Mutex<Option<sizes::MeasuredSizes>>,
     pub(crate) meter: meter::ReplicationMeter,
 }
 
@@ -140,6 +142,7 @@ impl Shard {
             needs_tick: Arc::default(),
             format,
             archive_error: Mutex::default(),
+            sizes: Mutex::default(),
             meter: meter::ReplicationMeter::default(),
         });
         // Apply any quarantine before the replica serves its first read.
@@ -164,6 +167,11 @@ impl Shard {
     /// Statistics of the applied state.
     pub fn stats(&self) -> Stats {
         self.state.stats()
+    }
+
+    /// See [`meridian_engine::Engine::stats_where`].
+    pub fn stats_where(&self, is_wanted: &dyn Fn(DatabaseId) -> bool) -> Stats {
+        self.state.with_engine(|engine| engine.stats_where(is_wanted))
     }
 
     /// Runs `look` on the applied state; `None` if a long command holds it.

@@ -68,7 +68,7 @@ pub(crate) async fn run(member: Weak<Member>) {
             is_done &= shard.drop_moved(&map).await;
             is_done &= reopen(&shard, &map, &mut reopened).await;
             let mut moves =
-                map.databases.iter().filter_map(|(id, database)| Some((*id, database.moving.clone()?)));
+                map.databases.exceptional().filter_map(|(id, database)| Some((id, database.moving.clone()?)));
             let next = moves.find(|(_, next)| next.to == shard.id());
             if let Some((database, next)) = next.filter(|_| !busy.contains_key(&shard.id())) {
                 let id = shard.id();
@@ -94,7 +94,7 @@ pub(crate) async fn run(member: Weak<Member>) {
 /// whether all are reopened.
 async fn reopen(shard: &Shard, map: &ClusterMap, done: &mut BTreeSet<(ShardId, DatabaseId, u64)>) -> bool {
     let mut is_done = true;
-    for (id, database) in &map.databases {
+    for (ref id, database) in map.databases.exceptional() {
         let Some(&version) = database.reopened.get(&shard.id()) else { continue };
         if done.contains(&(shard.id(), *id, version)) {
             continue;

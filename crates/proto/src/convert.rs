@@ -13,12 +13,16 @@ mod jobs;
 mod live_migration;
 mod manage;
 mod map_delta;
+mod map_stream;
 mod node;
 mod placement;
+mod scaling;
 mod shard;
 
 pub use cluster_map::{bytes_of_u128, u128_of_bytes};
 pub use database::{range_of, run_of, runs_of};
+pub use map_delta::changed_databases;
+pub use map_stream::{MapAssembler, MapDigest, MapPages};
 
 /// A field of a protobuf message has an invalid value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

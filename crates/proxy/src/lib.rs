@@ -50,5 +50,5 @@ pub use state::buffer_pool::{BufferLease, PoolUsage};
 pub use state::database::DatabaseState;
 pub use state::process::{ProcessIdentity, ProcessState};
 pub use state::readiness::ReadinessLevel;
-pub use stats::metrics::{CommandMetrics, DatabaseMetrics, ProcessMetrics};
+pub use stats::metrics::{CommandMetrics, DatabaseMetrics, OTHER_DATABASES, ProcessMetrics};
 pub use trusted_proxies::{InvalidForwardedFor, TrustedProxies};

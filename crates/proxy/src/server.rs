@@ -224,6 +224,7 @@ fn run_maintenance(db: &DatabaseState, now: Instant) {
         database.users.load().report_uses(router, database.id);
         database.access_samples.report(router, database.id);
     }
+    db.process.databases.drop_idle(now);
     db.remote_clients.announce();
     let timeout = db.process.config.load().timeout_seconds;
     if timeout > 0 {

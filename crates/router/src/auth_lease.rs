@@ -17,7 +17,7 @@ use meridian_proto::{
     admin::{self, AwaitEpochRequest},
     convert::bytes_of_u128,
 };
-use meridian_rt::clock::Instant;
+use meridian_rt::{clock::Instant, random::mix};
 use meridian_topology::{ClusterMap, Epoch, NodeId, ShardId};
 
 use crate::Router;
@@ -27,6 +27,9 @@ use crate::Router;
 const LEASE_DURATION: Duration = Duration::from_secs(2);
 /// How often the other nodes are polled.
 const RENEW_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The number of nodes that are polled while they answer.
+const POLLED_NODES: usize = 3;
 
 /// The lease under which this process accepts tokens.
 #[derive(Debug)]
@@ -69,12 +72,24 @@ impl Router {
 
 /// Renews the lease for as long as the router lives.
 pub(crate) async fn keep_renewed(router: Weak<Router>) {
+    let mut asked_at = Instant::now();
     while let Some(held) = router.upgrade() {
         let map = held.map();
         let this = held.node();
         if needs_others(&map, this) {
-            for node in map.nodes.keys().filter(|node| Some(**node) != this && !map.is_decommissioned(**node))
+            let others =
+                map.nodes.keys().filter(|node| Some(**node) != this && !map.is_decommissioned(**node));
+            let mut others: Vec<&NodeId> = others.collect();
+            let lease = &held.auth_lease;
+            // A process that was paused, or has had no answer to its last poll, asks all.
+            if lease.until_ms.load(Ordering::Acquire) >= lease.ms(asked_at + LEASE_DURATION)
+                && asked_at.elapsed() < 2 * RENEW_INTERVAL
             {
+                others.sort_by_key(|node| mix(held.served().process() ^ node.0));
+                others.truncate(POLLED_NODES);
+            }
+            asked_at = Instant::now();
+            for node in others {
                 tokio::spawn(tokio::time::timeout(LEASE_DURATION, ask(Arc::clone(&held), *node)));
             }
         } else {
@@ -89,7 +104,7 @@ pub(crate) async fn keep_renewed(router: Weak<Router>) {
 /// no other node, or if this node is the only voter of a data shard and so must be able to serve alone.
 fn needs_others(map: &ClusterMap, this: Option<NodeId>) -> bool {
     let mut data = map.shards.iter().filter(|(id, _)| **id != ShardId::META);
-    let has_users = map.databases.values().any(|database| !database.users.is_empty());
+    let has_users = map.databases.user_bytes() > 0;
     (has_users || !map.administrators.tokens.is_empty())
         && map.nodes.keys().any(|node| Some(*node) != this)
         && !this.is_some_and(|this| data.any(|(_, shard)| shard.voters().eq([this])))

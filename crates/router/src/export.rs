@@ -11,14 +11,14 @@ use meridian_admin::leader::{self, Resend, RetryPolicy};
 use meridian_proto::{
     MessageLimits,
     convert::{bytes_of_u128, range_of, run_of},
-    copies::{self, CopyRequest, CopyResponse},
+    copies::{self, CopyRequest, CopyResponse, PositionsRequest},
 };
 use meridian_rt::{Backoff, Retry};
-use meridian_topology::{DatabaseId, ShardId, SlotRange};
+use meridian_topology::{ClusterMap, Database, DatabaseId, ShardId, SlotRange};
 use tokio::sync::mpsc;
 use tonic::{Code, Status, Streaming};
 
-use crate::Router;
+use crate::{Router, limits::POSITIONS_MAX};
 
 /// How long starting an export is retried: a shard may briefly have no leader, or the database may be moving.
 const RETRY_DEADLINE: Duration = Duration::from_secs(10);
@@ -59,6 +59,8 @@ pub struct ShardPosition {
     pub timeline: u64,
     /// The id of the log's branch that has that entry; 0 before format 6, or without an archive.
     pub branch: u64,
+    /// Equal revisions of a database mean equal data in this shard. 0: unknown.
+    pub revision: u64,
     /// Whether the consistency check had found that the shard's replicas differ.
     pub diverged: bool,
     /// The database's slot version at which the shard had `slots`.
@@ -151,18 +153,7 @@ impl Router {
         let known = known.ok_or_else(|| Status::not_found("there is no such database any more"))?;
         // Nodes take a request without any limit for one of an older program.
         let retained_bytes_max = if retained_bytes_max == 0 { u64::MAX } else { retained_bytes_max };
-        let mut requests: BTreeMap<ShardId, CopyRequest> = BTreeMap::new();
-        for (run, shard) in known.slots.ranges() {
-            let request = requests.entry(*shard).or_insert_with(|| CopyRequest {
-                cluster: bytes_of_u128(map.cluster.0),
-                database: database.0,
-                shard: shard.0,
-                slot_version: known.version,
-                runs: Vec::new(),
-                retained_bytes_max,
-            });
-            request.runs.push(run_of(run, *shard));
-        }
+        let mut requests = copy_requests(&map, database, known, retained_bytes_max);
         if only.is_some_and(|only| only.slot_version != known.version) {
             return Err(Status::failed_precondition("slots have migrated since the backup began: retry it"));
         }
@@ -186,34 +177,110 @@ impl Router {
     async fn begin_export(&self, shard: ShardId, request: CopyRequest) -> Result<PausedShard, Status> {
         let channel = self.leader(shard).and_then(|leader| self.dedicated_channel(leader));
         let channel = channel.ok_or_else(|| Status::unavailable(format!("shard {shard} has no leader")))?;
-        let slot_version = request.slot_version;
-        let slots = request.runs.iter().copied().filter_map(range_of).collect();
         let (go_on, requests) = mpsc::channel(2);
         // Cannot fail: the channel has capacity for both requests.
-        let _ = go_on.try_send(request);
+        let _ = go_on.try_send(request.clone());
         let requests = futures_util::stream::unfold(requests, |mut requests| async {
             Some((requests.recv().await?, requests))
         });
         let mut rest =
             copies::Client::new(channel, MessageLimits::DEFAULT).copy(requests).await?.into_inner();
-        let CopyResponse {
-            libraries,
-            rdb_version,
-            index,
-            time_ms,
-            timeline,
-            generation,
-            branch,
-            diverged,
-            ..
-        } = answer(&mut rest).await?;
-        // The shard has not learned of the new destination yet, which will never have that timeline.
-        let is_stale = (1..self.map().backups.archive_generation).contains(&generation);
-        let timeline = if is_stale { 0 } else { timeline };
-        let position =
-            ShardPosition { shard, index, time_ms, timeline, branch, diverged, slot_version, slots };
+        let begun = answer(&mut rest).await?;
+        let position = self.position(&request, &begun);
+        let CopyResponse { libraries, rdb_version, .. } = begun;
         Ok(PausedShard { go_on, libraries, rdb_version, position, rest })
     }
+
+    fn position(&self, request: &CopyRequest, begun: &CopyResponse) -> ShardPosition {
+        let CopyResponse { index, time_ms, timeline, generation, branch, revision, diverged, .. } = *begun;
+        // The shard has not learned of the new destination yet, which will never have that timeline.
+        let is_stale = (1..self.map().backups.archive_generation).contains(&generation);
+        ShardPosition {
+            shard: ShardId(request.shard),
+            index,
+            time_ms,
+            timeline: if is_stale { 0 } else { timeline },
+            branch,
+            revision,
+            diverged,
+            slot_version: request.slot_version,
+            slots: request.runs.iter().copied().filter_map(range_of).collect(),
+        }
+    }
+
+    /// The positions at which exports of these databases would begin now, by shard. The shards of a database are not
+    /// paused together. A shard that does not answer is left out, and one that would refuse the export has the revision 0.
+    pub async fn export_positions(
+        &self,
+        databases: &[DatabaseId],
+    ) -> BTreeMap<DatabaseId, Vec<ShardPosition>> {
+        let map = self.map();
+        let mut by_shard: BTreeMap<ShardId, Vec<CopyRequest>> = BTreeMap::new();
+        for (id, database) in databases.iter().filter_map(|id| Some((*id, map.databases.get(id)?))) {
+            for (shard, request) in copy_requests(&map, id, database, 0) {
+                by_shard.entry(shard).or_default().push(request);
+            }
+        }
+        let mut positions: BTreeMap<DatabaseId, Vec<ShardPosition>> = BTreeMap::new();
+        for (shard, requests) in &by_shard {
+            for copies in requests.chunks(POSITIONS_MAX) {
+                let answers = self.ask_positions(*shard, copies).await;
+                let failed = |status: &Status| tracing::debug!(%shard, %status, "no positions of exports");
+                let Ok(answers) = answers.inspect_err(failed) else { break };
+                for (request, answer) in copies.iter().zip(&answers) {
+                    positions
+                        .entry(DatabaseId(request.database))
+                        .or_default()
+                        .push(self.position(request, answer));
+                }
+            }
+        }
+        positions
+    }
+
+    async fn ask_positions(
+        &self,
+        shard: ShardId,
+        copies: &[CopyRequest],
+    ) -> Result<Vec<CopyResponse>, Status> {
+        let policy = RetryPolicy {
+            retry: Some(Retry::within(EXPORT_BACKOFF, ATTEMPT_TIMEOUT)),
+            is_final: |status| status.code() != Code::Unavailable,
+            ..RetryPolicy::new(Resend::Always)
+        };
+        let attempt = |shard| async move {
+            let channel = self.leader(shard).and_then(|leader| self.channel(leader));
+            let channel =
+                channel.ok_or_else(|| Status::unavailable(format!("shard {shard} has no leader")))?;
+            let mut client = copies::Client::new(channel, MessageLimits::DEFAULT);
+            let asked = client.positions(PositionsRequest { copies: copies.to_vec() });
+            let answer = tokio::time::timeout(ATTEMPT_TIMEOUT, asked).await;
+            answer.unwrap_or_else(|_| Err(Status::unavailable("timed out waiting for a shard")))
+        };
+        Ok(leader::call(policy, || vec![shard], attempt).await?.1.into_inner().copies)
+    }
+}
+
+/// The first request of a database's export, for each of its shards.
+fn copy_requests(
+    map: &ClusterMap,
+    id: DatabaseId,
+    database: &Database,
+    retained_bytes_max: u64,
+) -> BTreeMap<ShardId, CopyRequest> {
+    let mut requests: BTreeMap<ShardId, CopyRequest> = BTreeMap::new();
+    for (run, shard) in database.slots.ranges() {
+        let request = requests.entry(*shard).or_insert_with(|| CopyRequest {
+            cluster: bytes_of_u128(map.cluster.0),
+            database: id.0,
+            shard: shard.0,
+            slot_version: database.version,
+            runs: Vec::new(),
+            retained_bytes_max,
+        });
+        request.runs.push(run_of(run, *shard));
+    }
+    requests
 }
 
 async fn answer(answers: &mut Streaming<CopyResponse>) -> Result<CopyResponse, Status> {

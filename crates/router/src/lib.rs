@@ -47,7 +47,7 @@ pub use rate_shares::{LimitShare, RateLimited, RateShares};
 pub use rdb_stream::RdbStream;
 pub use router::{Router, RouterOptions};
 pub use stats::activity::ActivityOutbox;
-pub use stats::load_report::LoadReporter;
+pub use stats::load_report::{LoadReporter, ShardSizes};
 pub use stats::usage::{ServedUsage, UsageMeter};
 pub use stats::usage_relay::{RelayedUsage, push_usage};
 pub use stats::warnings::CrossSlotWarnings;

@@ -1,6 +1,8 @@
 //! Size limits of commands, log entries and messages. The limits are derived from each other, so that data accepted at
 //! one stage fits into the next.
 
+/// The most databases in one request for the positions of copies.
+pub const POSITIONS_MAX: usize = 1000;
 /// The maximum size of a log entry, including headers. The log rejects larger ones.
 pub const ENTRY_BYTES: usize = 1 << 30;
 /// The space that an entry or a message reserves in addition to the commands of its largest part.

@@ -51,6 +51,7 @@ pub(crate) use slices::CollectedReplies;
 use stall::StallDetector;
 pub use tracking::ClientCaches;
 use tracking::LinkTracking;
+pub(crate) use tracking::TrackedDatabases;
 
 /// How long a remote leader's report of full memory is trusted. It must expire, because keys get deleted and no
 /// further request may be sent that would refresh it.
@@ -606,6 +607,7 @@ impl Link {
             lane: item.lane(),
             takes_deferrals: true,
             deadline_us,
+            tracked_databases: Vec::new(),
             ..ExecRequest::default()
         }
     }

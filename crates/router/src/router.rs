@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -17,7 +17,7 @@ use meridian_rt::{
     net::{Channel, Dialer, Pool},
 };
 use meridian_topology::{
-    ClusterId, ClusterMap, DatabaseId, Epoch, Format, NodeId, ShardId, ShardInfo, SlotOwner,
+    ClusterId, ClusterMap, DatabaseId, Epoch, Feature, Format, NodeId, ShardId, ShardInfo, SlotOwner,
 };
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
@@ -28,7 +28,7 @@ use crate::{
     deadline::FreezeDetector,
     follower_read::Distances,
     leader_search::{find_leader, follow_replica, verify, watch_stalled},
-    link::{LeaderReport, LinkTarget},
+    link::{LeaderReport, LinkTarget, TrackedDatabases},
     local::{BatchOutcome, LocalNode, Replicas, TouchedKeys},
     peer::{ExecStream, PeerEvents},
     pubsub::Hub,
@@ -76,7 +76,8 @@ pub struct Router {
     pub(crate) submits_to_all: Mutex<()>,
     /// The recipient of invalidations for client-side caching.
     caches: OnceLock<Weak<dyn ClientCaches>>,
-    tracks: AtomicBool,
+    /// Locked before any link.
+    tracks: Mutex<TrackedDatabases>,
     /// The latest shard statistics from the other nodes.
     pub(crate) shard_stats: ShardStatsCache,
     pub(crate) auth_lease: AuthLease,
@@ -156,7 +157,7 @@ impl Router {
             followed: watch::Sender::new(Epoch(0)),
             submits_to_all: Mutex::new(()),
             caches: OnceLock::new(),
-            tracks: AtomicBool::new(false),
+            tracks: Mutex::default(),
             shard_stats: ShardStatsCache::default(),
             auth_lease: AuthLease::new(),
             distances: Distances::default(),
@@ -317,11 +318,15 @@ impl Router {
         drop(self.caches.set(caches));
     }
 
-    /// Turns the subscription to key changes on or off, for all shards.
-    pub fn track(&self, wanted: bool) {
-        self.tracks.store(wanted, Ordering::Release);
-        for link in self.all_links() {
-            link.track(wanted);
+    /// Turns the subscription to a database's key changes on or off. It covers all shards, because slots may move.
+    pub fn track(&self, database: DatabaseId, wanted: bool) {
+        let can_select = self.map().format.has(Feature::Scaling);
+        let mut tracks = self.tracks.lock();
+        tracks.can_select = can_select;
+        let ids = Arc::make_mut(&mut tracks.ids);
+        let has_changed = if wanted { ids.insert(database) } else { ids.remove(&database) };
+        if has_changed {
+            self.all_links().iter().for_each(|link| link.track(&tracks, Some(database)));
         }
     }
 
@@ -439,9 +444,7 @@ impl Router {
         self.followed.send_replace(map.epoch);
         for (shard, link) in &links {
             self.watch_replica(*shard, link);
-            if self.tracks.load(Ordering::Acquire) {
-                link.track(true);
-            }
+            link.track(&self.tracks.lock(), None);
             if map.spans_regions(*shard) {
                 // Connecting to a distant node takes several round trips, which would add to a failover.
                 let voters = map.shards.get(shard).into_iter().flat_map(ShardInfo::voters);

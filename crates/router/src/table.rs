@@ -2,7 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use meridian_topology::{ClusterMap, Database, DatabaseId, Epoch, Format, ShardId, Slot, SlotMap, slot_of};
+use meridian_topology::{
+    ClusterMap, Database, DatabaseId, DatabaseTable, Epoch, Format, IdMap, ShardId, Slot, SlotMap, slot_of,
+};
 
 use crate::{Link, redirect::slot_overrides::SlotOverrides};
 
@@ -12,10 +14,16 @@ pub struct RoutingTable {
     epoch: Epoch,
     format: Format,
     links: Vec<Arc<Link>>,
-    databases: BTreeMap<DatabaseId, Arc<DatabaseRoutes>>,
+    databases: IdMap<DatabaseId, Arc<DatabaseRoutes>>,
+    /// The databases that it was built from, and those whose routes do not follow from that alone: they have overrides, or
+    /// lack a link.
+    source: DatabaseTable,
+    irregular: Vec<DatabaseId>,
+    /// The routes that all databases on one shard share, by that shard and their slot version.
+    whole: BTreeMap<(ShardId, u64), Arc<DatabaseRoutes>>,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 struct DatabaseRoutes {
     /// The slot assignment that these routes were built from.
     slots: SlotMap,
@@ -75,30 +83,63 @@ impl RoutingTable {
     ) -> RoutingTable {
         let index: BTreeMap<ShardId, u16> = links.keys().copied().zip(0..).collect();
         let links: Vec<Arc<Link>> = links.values().cloned().collect();
-        let keeps_links = has_links_of(&links, before);
-        let databases = map.databases.iter().filter(|(_, database)| !database.dropped);
-        let databases = databases.filter_map(|(id, database)| {
-            let database = overrides.correct(map, *id, database);
-            let is_same = |known: &&Arc<DatabaseRoutes>| {
-                keeps_links
-                    && known.version == database.version
-                    && known.slots == database.slots
-                    && known.changed == database.changed
-            };
-            let known = before.databases.get(id).filter(is_same);
-            let owners = known.cloned().or_else(|| DatabaseRoutes::new(&database, &index).map(Arc::new));
-            Some((*id, owners?))
-        });
-        RoutingTable { epoch: map.epoch, format: map.format, databases: databases.collect(), links }
+        let mut table = RoutingTable {
+            epoch: map.epoch,
+            format: map.format,
+            source: map.databases.clone(),
+            ..RoutingTable::default()
+        };
+        let mut due: Vec<DatabaseId> = overrides.databases().collect();
+        table.irregular.clone_from(&due);
+        if has_links_of(&links, before) {
+            (table.databases, table.whole) = (before.databases.clone(), before.whole.clone());
+            due.extend(map.databases.changed_since(&before.source).iter().chain(&before.irregular));
+        } else {
+            due.extend(map.databases.keys());
+        }
+        due.sort_unstable();
+        due.dedup();
+        for id in due {
+            let database = map.databases.get(&id).filter(|database| !database.dropped);
+            let routes =
+                database.and_then(|database| table.routes(id, &overrides.correct(map, id, database), &index));
+            table.irregular.extend((database.is_some() && routes.is_none()).then_some(id));
+            table.databases.set(id, routes);
+        }
+        RoutingTable { links, ..table }
+    }
+
+    /// The routes of a database: its present ones if they still hold. `None` if a shard has no link.
+    fn routes(
+        &mut self,
+        id: DatabaseId,
+        database: &Database,
+        index: &BTreeMap<ShardId, u16>,
+    ) -> Option<Arc<DatabaseRoutes>> {
+        let is_same = |known: &&Arc<DatabaseRoutes>| {
+            known.version == database.version
+                && known.slots == database.slots
+                && known.changed == database.changed
+        };
+        let key = (database.slots.ranges().first()?.1, database.version);
+        if let Some(known) = self.databases.get(&id).into_iter().chain(self.whole.get(&key)).find(is_same) {
+            return Some(Arc::clone(known));
+        }
+        let routes = Arc::new(DatabaseRoutes::new(database, index)?);
+        if routes.all.len() == 1 {
+            self.whole.insert(key, Arc::clone(&routes));
+        }
+        Some(routes)
     }
 
     /// Whether holders of the table `before` may keep using it: each of its databases either has the same routes or no
     /// longer exists.
     pub(crate) fn continues(&self, before: &RoutingTable) -> bool {
-        let is_same = |(id, owners): (&DatabaseId, &Arc<DatabaseRoutes>)| {
-            self.databases.get(id).is_none_or(|now| Arc::ptr_eq(now, owners))
-        };
-        !before.databases.is_empty() && before.databases.iter().all(is_same)
+        let is_in_both =
+            |id: &DatabaseId| self.databases.contains_key(id) && before.databases.contains_key(id);
+        !before.databases.is_empty()
+            && has_links_of(&self.links, before)
+            && !self.databases.changed_since(&before.databases).iter().any(is_in_both)
     }
 
     /// The epoch of the map that this table was built from.
@@ -160,6 +201,7 @@ impl RoutingTable {
             format: self.format,
             links: self.links.clone(),
             databases: owners.into_iter().collect(),
+            ..RoutingTable::default()
         }
     }
 

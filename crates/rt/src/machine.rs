@@ -11,6 +11,16 @@ pub fn memory_bytes() -> u64 {
     if simulation::is_active() { SIMULATED } else { *BYTES.get_or_init(read) }
 }
 
+/// The processor cores that this process may use, within its container's limit. Constant in a simulation.
+pub fn cores() -> u32 {
+    static CORES: OnceLock<u32> = OnceLock::new();
+    let read = || {
+        std::thread::available_parallelism().map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(u32::MAX))
+    };
+    if simulation::is_active() { SIMULATED_CORES } else { *CORES.get_or_init(read) }
+}
+
+const SIMULATED_CORES: u32 = 4;
 const SIMULATED: u64 = 16 << 30;
 
 /// Clock ticks per second in `/proc`, which is fixed for user space on Linux.

@@ -8,7 +8,7 @@ use std::{io, path::Path};
 use meridian_rt::disk::Disk;
 
 /// Larger than any file that this module writes.
-const FILE_BYTES_MAX: u64 = 64 << 20;
+pub(crate) const FILE_BYTES_MAX: u64 = 2 << 30;
 const CHECKSUM_BYTES: usize = 4;
 
 /// Replaces the file `name` in `directory`.
@@ -16,12 +16,15 @@ const CHECKSUM_BYTES: usize = 4;
 /// # Errors
 /// If the disk fails; the file holds the old or the new contents then.
 pub fn write(disk: &dyn Disk, directory: &Path, name: &str, contents: &[u8]) -> io::Result<()> {
+    replace(disk, directory, name, &[&crc32fast::hash(contents).to_le_bytes(), contents].concat())
+}
+
+/// Replaces a file atomically by exactly these bytes.
+pub(crate) fn replace(disk: &dyn Disk, directory: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     let next = directory.join(format!("{name}.next"));
-    let mut bytes = crc32fast::hash(contents).to_le_bytes().to_vec();
-    bytes.extend_from_slice(contents);
     let file = disk.open(&next, true)?;
     file.set_len(0)?;
-    file.write_at(&bytes, 0)?;
+    file.write_at(bytes, 0)?;
     file.sync()?;
     drop(file);
     disk.rename(&next, &directory.join(name))?;
@@ -45,11 +48,27 @@ pub(crate) fn remove(disk: &dyn Disk, directory: &Path, name: &str) -> io::Resul
 /// If the disk fails or the file is damaged.
 pub fn read(disk: &dyn Disk, directory: &Path, name: &str) -> io::Result<Option<Vec<u8>>> {
     let path = directory.join(name);
-    let file = match disk.open(&path, false) {
+    let Some(bytes) = read_bytes(disk, &path)? else { return Ok(None) };
+    checked(&bytes).map(|contents| Some(contents.to_vec())).ok_or_else(|| damaged(&path))
+}
+
+/// The contents in the bytes of a file, if they match its checksum.
+pub(crate) fn checked(bytes: &[u8]) -> Option<&[u8]> {
+    let (checksum, contents) = bytes.split_first_chunk::<CHECKSUM_BYTES>()?;
+    (u32::from_le_bytes(*checksum) == crc32fast::hash(contents)).then_some(contents)
+}
+
+pub(crate) fn damaged(path: &Path) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, format!("{} is damaged", path.display()))
+}
+
+/// All bytes of a file, or none if it does not exist.
+pub(crate) fn read_bytes(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
+    let file = match disk.open(path, false) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened?,
     };
-    let damaged = || io::Error::new(io::ErrorKind::InvalidData, format!("{} is damaged", path.display()));
+    let damaged = || damaged(path);
     let length = file.len()?;
     if length > FILE_BYTES_MAX {
         return Err(damaged());
@@ -62,11 +81,7 @@ pub fn read(disk: &dyn Disk, directory: &Path, name: &str) -> io::Result<Option<
             count => filled += count,
         }
     }
-    let (checksum, contents) = bytes.split_first_chunk::<CHECKSUM_BYTES>().ok_or_else(damaged)?;
-    if u32::from_le_bytes(*checksum) != crc32fast::hash(contents) {
-        return Err(damaged());
-    }
-    Ok(Some(contents.to_vec()))
+    Ok(Some(bytes))
 }
 
 #[cfg(test)]

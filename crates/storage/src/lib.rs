@@ -12,6 +12,7 @@ mod error;
 mod keyring;
 mod log;
 mod read_only;
+mod record_file;
 mod reencrypt;
 mod snapshot;
 mod spool;
@@ -25,6 +26,7 @@ pub use log::{
     Completions, ENTRY_BYTES_MAX, GroupLog, GroupState, Latency, Log, LogEntry, LogOptions, LogPosition,
     LogStats, Mark, Runner, SyncCallback, Times,
 };
+pub use record_file::RecordFile;
 pub use reencrypt::{ReencryptError, reencrypt};
 pub use snapshot::{SnapshotFile, SnapshotReader, SnapshotWriter, Snapshots};
 pub use spool::Spool;

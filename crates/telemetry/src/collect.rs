@@ -1,7 +1,14 @@
 //! Collects the values of all metrics. Client metrics come from the same counters as `INFO`, and node and replica
 //! metrics from the same as `meridian status`.
+//!
+//! The number of series is bounded: only the oldest databases have their own. The others are summed where a sum has a meaning,
+//! and have their own only for a problem.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use meridian_admin::{
     doctor::HealthCheck,
@@ -9,13 +16,15 @@ use meridian_admin::{
 };
 use meridian_node::{Latency, Member, NodeObserver};
 use meridian_proto::admin::{Blocker, ReplicaStatus, StatusResponse, blocker::Subject};
-use meridian_proxy::{DatabaseMetrics, DatabaseState, LATENCY_LIMITS, ProcessMetrics, REPLICA_TIMEOUT};
+use meridian_proxy::{
+    DatabaseMetrics, DatabaseState, LATENCY_LIMITS, OTHER_DATABASES, ProcessMetrics, REPLICA_TIMEOUT,
+};
 use meridian_router::{
     ShardStatistics,
     local::{Replica, Replicas},
 };
 use meridian_rt::{clock::wall_ms, net::tls::Expiry};
-use meridian_topology::{ClusterMap, DatabaseId, Money, ShardId, slot_count};
+use meridian_topology::{ClusterMap, DatabaseId, LABELLED_DATABASES_MAX, Money, ShardId, slot_count};
 
 use super::metrics::{Metric, Samples, SeriesValue};
 
@@ -41,7 +50,12 @@ pub(super) fn cluster(samples: &mut Samples, map: &ClusterMap) {
     for shard in others.chain([&ShardId::META]) {
         samples.add(Metric::Shard, &[&shard_label(shard.0)], 1);
     }
-    for database in map.databases.values().filter(|one| !one.dropped && one.memory_limit() > 0) {
+    for database in map
+        .databases
+        .values()
+        .take(LABELLED_DATABASES_MAX)
+        .filter(|one| !one.dropped && one.memory_limit() > 0)
+    {
         let limits = &database.limits;
         let eviction = if limits.eviction.is_empty() { "noeviction" } else { &limits.eviction };
         samples.add(Metric::MemoryLimit, &[&database.name, &eviction], database.memory_limit());
@@ -51,23 +65,27 @@ pub(super) fn cluster(samples: &mut Samples, map: &ClusterMap) {
 /// Adds the findings of the latest of these health checks.
 pub(super) fn health(samples: &mut Samples, checks: impl Iterator<Item = Arc<HealthCheck>>) {
     let Some(check) = checks.max_by_key(|check| check.diagnosis.time_ms) else { return };
-    for finding in check.firing.iter().filter(|finding| finding.is_problem()) {
+    for finding in check.firing.iter().filter(|finding| finding.is_problem()).take(LABELLED_DATABASES_MAX) {
         let database = finding.database.as_deref().unwrap_or_default();
         samples.add(Metric::Finding, &[&finding.check, &finding.severity, &finding.subject, &database], true);
     }
-    let report = check.diagnosis.report(None, false);
-    for database in &report.databases {
-        samples.add(Metric::DatabaseState, &[&database.name, &database.state.as_str()], true);
+    let mut states = check.diagnosis.states();
+    for (database, state) in states.by_ref().take(LABELLED_DATABASES_MAX) {
+        samples.add(Metric::DatabaseState, &[&database.name, &state.as_str()], true);
     }
-    samples.add(Metric::HealthAge, &[], report.age_ms as f64 / 1e3);
+    for state in states.map(|(_, state)| state.as_str()).collect::<BTreeSet<_>>() {
+        samples.add(Metric::DatabaseState, &[&OTHER_DATABASES, &state], true);
+    }
+    samples.add(Metric::HealthAge, &[], check.diagnosis.findings(false).age_ms as f64 / 1e3);
 }
 
 /// Adds the metrics of this process's clients.
 pub(super) fn clients(samples: &mut Samples, db: &DatabaseState) {
     samples.add(Metric::ClientsLimit, &[], db.process().settings().max_clients);
     samples.add(Metric::FailedLogins, &[&"client"], db.process().failed_logins());
-    let databases = db.process().metrics();
-    for database in &databases {
+    let (mut databases, others) = db.process().metrics();
+    let has_others = db.process().map().databases.len() > LABELLED_DATABASES_MAX;
+    for database in databases.iter().chain(has_others.then_some(&others)) {
         let name = &database.name;
         samples.add(Metric::Clients, &[name], database.clients);
         samples.add(Metric::BlockedClients, &[name], database.blocked_clients);
@@ -101,6 +119,7 @@ pub(super) fn clients(samples: &mut Samples, db: &DatabaseState) {
     for (database, code) in db.process().unseen_errors(&databases) {
         samples.add(Metric::Errors, &[&database, &code], 0);
     }
+    databases.push(others);
     latency(samples, &databases);
     follower_read_staleness(samples, &databases);
 }
@@ -148,7 +167,7 @@ pub(super) fn node(samples: &mut Samples, observer: &NodeObserver) {
     let node = status.node;
     samples.add(Metric::FailedLogins, &[&"admin"], member.logins.failed());
     samples.add(Metric::Data, &[&node], member.shards.data_bytes());
-    let limit = member.shards.all().first().map(|shard| shard.stats().maxmemory);
+    let limit = member.shards.all().first().map(|shard| shard.stats_where(&|_| false).maxmemory);
     if let Some(limit) = limit.filter(|limit| *limit > 0) {
         samples.add(Metric::DataLimit, &[&node], limit);
     }
@@ -163,6 +182,7 @@ pub(super) fn node(samples: &mut Samples, observer: &NodeObserver) {
     }
     disk(samples, &status);
     status.review.iter().flat_map(|review| &review.blockers).for_each(|one| blocker(samples, one));
+    samples.add(Metric::HeartbeatBytes, &[&node], member.heartbeat_bytes());
     samples.add(Metric::Draining, &[&node], status.draining);
     if let Some(expires) = status.certificate_expires_s {
         samples.add(Metric::CertificateExpiry, &[&node], expires as f64);
@@ -182,6 +202,9 @@ pub(super) fn node(samples: &mut Samples, observer: &NodeObserver) {
     let map = map(&member);
     // The map of another node may be stale, and would raise false alerts.
     if let Some(review) = &status.review {
+        for shortage in &review.shortages {
+            samples.add(Metric::NodesMissing, &[&shortage.region], u64::from(shortage.missing));
+        }
         budgets(samples, &map, &member);
         backups(samples, &BackupStatus::new(&map, Some(review), wall_ms()));
         MigrationSummary::all(&map, wall_ms()).iter().for_each(|summary| live_migration(samples, summary));
@@ -195,18 +218,30 @@ pub(super) fn node(samples: &mut Samples, observer: &NodeObserver) {
     }
     let databases: Vec<DatabaseId> = map.databases.keys().copied().collect();
     member.shards.statistics(&databases).iter().for_each(|led| shard(samples, &map, led));
-    for (database, in_flight) in map.databases.values().filter_map(|one| Some((one, one.moving.as_ref()?))) {
+    for (database, in_flight) in
+        map.databases.exceptional().filter_map(|(_, one)| Some((one, one.moving.as_ref()?)))
+    {
         // Only the leader of the target shard reports a slot move, so that it is counted once.
         if member.shards.get(in_flight.to).is_some_and(|shard| shard.leads().is_ok()) {
             let slots = slot_count(&in_flight.runs) as u64;
             samples.add(Metric::Moving, &[&database.name, &in_flight.to], slots);
         }
     }
-    for held in member.shards.held(&map) {
-        let name = name(&map, held.database);
-        let labels: [&dyn std::fmt::Display; 2] = [&name, &held.shard];
-        samples.add(Metric::Memory, &labels, held.memory_bytes);
-        samples.add(Metric::Storage, &labels, held.storage_bytes);
+    sizes(samples, &map, &member);
+}
+
+fn sizes(samples: &mut Samples, map: &ClusterMap, member: &Member) {
+    let first_unlabelled = map.databases.first_unlabelled();
+    let mut sizes: BTreeMap<(u32, DatabaseId), [u64; 2]> = BTreeMap::new();
+    for held in member.shards.held(map).iter().flat_map(|sizes| sizes.iter()) {
+        let [memory, storage] =
+            sizes.entry((held.shard, first_unlabelled.min(DatabaseId(held.database)))).or_default();
+        (*memory, *storage) = (*memory + held.memory_bytes, *storage + held.storage_bytes);
+    }
+    for ((shard, database), [memory, storage]) in sizes {
+        let name = name(map, database, first_unlabelled);
+        samples.add(Metric::Memory, &[&name, &shard], memory);
+        samples.add(Metric::Storage, &[&name, &shard], storage);
     }
 }
 
@@ -222,7 +257,11 @@ fn backups(samples: &mut Samples, status: &BackupStatus) {
     if status.error.is_some() {
         samples.add(Metric::BackupProblem, &[&"", &BackupProblem::Failed.as_str()], true);
     }
-    for database in &status.databases {
+    let (labelled, others) = status.databases.split_at(status.databases.len().min(LABELLED_DATABASES_MAX));
+    for database in labelled
+        .iter()
+        .chain(others.iter().filter(|one| !one.problems.is_empty()).take(LABELLED_DATABASES_MAX))
+    {
         for (metric, millis) in [
             (Metric::BackupAge, database.age_ms),
             (Metric::BackupTest, database.test_ms),
@@ -237,12 +276,16 @@ fn backups(samples: &mut Samples, status: &BackupStatus) {
 }
 
 fn budgets(samples: &mut Samples, map: &ClusterMap, member: &Member) {
-    for load in member.loads() {
+    let budgeted = member.loads().into_iter().filter_map(|load| {
         let database = map.databases.get(&DatabaseId(load.database));
-        if let Some(database) = database.filter(|one| !one.dropped && one.limits.budget > Money(0)) {
-            samples.add(Metric::Budget, &[&database.name], database.limits.budget.units());
-            samples.add(Metric::MonthCost, &[&database.name], Money(load.month_cost).units());
-        }
+        Some((database.filter(|one| !one.dropped && one.limits.budget > Money(0))?, Money(load.month_cost)))
+    });
+    let (labelled, others): (Vec<_>, Vec<_>) =
+        budgeted.enumerate().partition(|(at, _)| *at < LABELLED_DATABASES_MAX);
+    let overspent = others.into_iter().filter(|(_, (database, cost))| database.limits.is_over_budget(*cost));
+    for (_, (database, cost)) in labelled.into_iter().chain(overspent.take(LABELLED_DATABASES_MAX)) {
+        samples.add(Metric::Budget, &[&database.name], database.limits.budget.units());
+        samples.add(Metric::MonthCost, &[&database.name], cost.units());
     }
 }
 
@@ -269,8 +312,13 @@ fn shard_label(shard: u32) -> String {
     if ShardId(shard) == ShardId::META { "meta".to_owned() } else { shard.to_string() }
 }
 
-fn name(map: &ClusterMap, database: u32) -> String {
-    map.databases.get(&DatabaseId(database)).map_or_else(|| database.to_string(), |known| known.name.clone())
+/// The label of a database.
+fn name(map: &ClusterMap, database: DatabaseId, first_unlabelled: DatabaseId) -> String {
+    match map.databases.get(&database) {
+        _ if database >= first_unlabelled => OTHER_DATABASES.to_owned(),
+        Some(known) => known.name.clone(),
+        None => database.to_string(),
+    }
 }
 
 pub(super) fn map(member: &Member) -> Arc<ClusterMap> {
@@ -318,16 +366,24 @@ fn shard(samples: &mut Samples, map: &ClusterMap, led: &ShardStatistics) {
         let counted = [one.hits, one.misses, one.expired_keys, one.evicted_keys];
         (one.database, counted)
     });
-    for (database, [hits, misses, expired, evicted]) in [first].into_iter().chain(others) {
-        let name = name(map, database);
-        let keyspaces = || led.keyspaces.iter().filter(move |keyspace| keyspace.database == database);
+    let first_unlabelled = map.databases.first_unlabelled();
+    let mut sums: BTreeMap<DatabaseId, [u64; 6]> = BTreeMap::new();
+    let counts = [first].into_iter().chain(others).map(|(database, [hits, misses, expired, evicted])| {
+        (database, [0, 0, hits, misses, expired, evicted])
+    });
+    let keys = led
+        .keyspaces
+        .iter()
+        .map(|keyspace| (keyspace.database, [keyspace.keys, keyspace.expiring, 0, 0, 0, 0]));
+    for (database, more) in counts.chain(keys) {
+        let sums = sums.entry(first_unlabelled.min(DatabaseId(database))).or_default();
+        sums.iter_mut().zip(more).for_each(|(sum, more)| *sum += more);
+    }
+    for (database, [keys, expiring, hits, misses, expired, evicted]) in sums {
+        let name = name(map, database, first_unlabelled);
         let labels: [&dyn std::fmt::Display; 2] = [&name, &shard];
-        samples.add(Metric::Keys, &labels, keyspaces().map(|keyspace| keyspace.keys).sum::<u64>());
-        samples.add(
-            Metric::ExpiringKeys,
-            &labels,
-            keyspaces().map(|keyspace| keyspace.expiring).sum::<u64>(),
-        );
+        samples.add(Metric::Keys, &labels, keys);
+        samples.add(Metric::ExpiringKeys, &labels, expiring);
         samples.add(Metric::Hits, &labels, hits);
         samples.add(Metric::Misses, &labels, misses);
         samples.add(Metric::ExpiredKeys, &labels, expired);

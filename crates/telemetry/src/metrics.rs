@@ -128,6 +128,11 @@ metrics! {
     /// 1 for each blocker: a difference from the desired state that needs an operator. It has a `shard` or a `database`, and
     /// `meridian status` names the remedy. Only the leader of the meta group reports it.
     Blocked: Gauge "meridian_blocked" ["shard", "database", "why"];
+    /// The size of the node's last heartbeat to the leader of the meta group, with its response.
+    HeartbeatBytes: Gauge "meridian_heartbeat_bytes" ["node"];
+    /// The nodes to add to a region in which a node is short of memory, and no other has room for its replicas. Only the leader of
+    /// the meta group reports it.
+    NodesMissing: Gauge "meridian_nodes_missing" ["region"];
     /// Age of the database's last good scheduled backup. Without one, the time for which the schedule has covered the
     /// database. Only the leader of the meta group reports the metrics of backups.
     BackupAge: Gauge "meridian_backup_age_seconds" ["database"];

@@ -78,6 +78,21 @@ impl HttpClient {
         self.stream.get_mut().write_all((head + body).as_bytes()).context("the request was not taken")
     }
 
+    /// Sends a request, and reads its response.
+    ///
+    /// # Errors
+    /// If the connection is broken, or the response is no HTTP.
+    pub fn request(
+        &mut self,
+        method: &str,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &str,
+    ) -> Result<HttpReply> {
+        self.send(method, path, headers, body)?;
+        self.reply()
+    }
+
     fn reply(&mut self) -> Result<HttpReply> {
         let line = self.line()?;
         let status = line.split(' ').nth(1).and_then(|status| status.parse().ok());

@@ -100,9 +100,10 @@ impl ClusterMap {
         let lasts = |token: &Token| !token.has_expired(limit_ms);
         let old = &before.administrators;
         let new = &self.administrators;
-        let grants_user = self.databases.iter().any(|(id, database)| {
-            let old = |name| before.databases.get(id).and_then(|database| database.users.get(name));
-            database.users.iter().any(|(name, user)| lasts(&user.token) && old(name) != Some(user))
+        let grants_user = self.databases.changed_since(&before.databases).iter().any(|id| {
+            let old = |name: &[u8]| before.databases.get(id).and_then(|database| database.users.get(name));
+            let mut users = self.databases.get(id).into_iter().flat_map(|database| database.users.iter());
+            users.any(|(name, user)| lasts(&user.token) && old(name) != Some(user))
         });
         grants_user
             || new.tokens.iter().any(|(name, one)| lasts(&one.token) && old.tokens.get(name) != Some(one))
@@ -119,7 +120,7 @@ impl ClusterMap {
                 // A job that has ended, or has done all its work, stays as it is.
                 Dependent::Job(id) => drop(self.change_job(JobChange::Cancel(id), time_ms)),
                 Dependent::User(database, name) => {
-                    self.databases.entry(database).and_modify(|database| drop(database.users.remove(&name)));
+                    self.databases.update(database, |database| database.users.remove(&name));
                 }
             }
         }

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, fmt, ops::RangeInclusive, str::FromStr};
 
-use crate::{ClusterMap, DatabaseId, NodeId};
+use crate::{ClusterMap, DatabaseId, IdMap, NodeId};
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
@@ -228,6 +228,20 @@ pub struct BackupOutcome {
     pub is_extra: bool,
 }
 
+impl BackupOutcome {
+    /// Shortens the errors as the map would, so that the outcome for every database fits into one message.
+    pub fn shorten(&mut self) {
+        for result in self.databases.values_mut() {
+            if let BackupResult::CopyFailed(error)
+            | BackupResult::TestFailed(error)
+            | BackupResult::Tested(TestedBackup { archive_error: Some(error), .. }) = result
+            {
+                *error = bounded(error);
+            }
+        }
+    }
+}
+
 /// Whether the destination has its marker. Since format 6.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DestinationCheck {
@@ -283,7 +297,7 @@ pub struct Backups {
     /// The [error](BackupOutcome::error) of the last job.
     pub error: Option<String>,
     /// A record for every database that is not dropped.
-    pub databases: BTreeMap<DatabaseId, BackupRecord>,
+    pub databases: IdMap<DatabaseId, BackupRecord>,
     /// The epoch in which the archive was switched on or changed its destination; 0 without an archive.
     pub archive_generation: u64,
     /// The archive of some database has no backup to start from, and no job has begun since.
@@ -409,8 +423,8 @@ impl Backups {
         }
     }
 
-    /// The databases that the running job must copy, if it is due only because they have no base. `None` if it must
-    /// copy all.
+    /// The databases that the running job must copy, if it is due only because they have no base. They are in the order of
+    /// their ids. `None` if it must copy all.
     pub fn only_due(&self) -> Option<Vec<DatabaseId>> {
         let (schedule, job) = self.schedule.as_ref().zip(self.running)?;
         let is_early = (1..=schedule.every_ms).contains(&self.next_ms.saturating_sub(job.begun_ms));
@@ -433,8 +447,11 @@ impl Backups {
         let mut has_failed = outcome.databases.is_empty();
         if outcome.databases.values().any(|result| !matches!(result, BackupResult::CopyFailed(_))) {
             let is_covered = |id: &DatabaseId| !outcome.is_extra || outcome.databases.contains_key(id);
-            for (id, record) in self.databases.iter_mut().filter(|(id, _)| is_covered(id)) {
-                record.restorable = outcome.ranges.get(id).copied().filter(|_| record.is_archived);
+            for (id, record) in self.databases.clone().iter().filter(|(id, _)| is_covered(id)) {
+                let restorable = outcome.ranges.get(id).copied().filter(|_| record.is_archived);
+                if restorable != record.restorable {
+                    self.databases.insert(*id, BackupRecord { restorable, ..record.clone() });
+                }
             }
         }
         for (id, result) in outcome.databases {
@@ -482,27 +499,33 @@ impl ClusterMap {
         if backups.needs_base && !waits() { backups.next_ms.min(backups.rested_ms) } else { backups.next_ms }
     }
 
-    /// Completes a change of the map, once its epoch is raised. Gives new databases a [`BackupRecord`] that starts at
+    /// Completes a change of the map `before`, once its epoch is raised. Gives new databases a [`BackupRecord`] that starts at
     /// `time_ms`, removes those of dropped ones, and asks for a base if a database's archive has begun.
-    pub fn update_backup_records(&mut self, time_ms: u64) {
+    pub fn update_backup_records(&mut self, before: &ClusterMap, time_ms: u64) {
         let Some(schedule) = &self.backups.schedule else { return };
         let has_archive = schedule.archive_ms.is_some();
         if has_archive && self.backups.archive_generation == 0 {
             self.backups.archive_generation = self.epoch.0;
         }
-        let existing = self.databases.iter().filter(|(_, database)| !database.dropped);
-        let existing = existing.map(|(id, database)| (*id, has_archive && !database.limits.is_unarchived));
-        if self.backups.databases.iter().map(|(id, record)| (*id, record.is_archived)).eq(existing.clone()) {
-            return;
-        }
-        let backups = &mut *self.backups;
-        let mut before = std::mem::take(&mut backups.databases);
-        for (id, is_archived) in existing {
+        let changed =
+            match before.backups.schedule == self.backups.schedule && !self.backups.databases.is_empty() {
+                true => self.databases.changed_since(&before.databases),
+                false => self.databases.keys().chain(self.backups.databases.keys()).copied().collect(),
+            };
+        for id in changed {
+            let existing = self.databases.get(&id).filter(|database| !database.dropped);
+            let is_archived = existing.map(|database| has_archive && !database.limits.is_unarchived);
+            let record = self.backups.databases.get(&id);
+            if is_archived == record.map(|record| record.is_archived) {
+                continue;
+            }
             let record =
-                before.remove(&id).unwrap_or(BackupRecord { since_ms: time_ms, ..BackupRecord::default() });
-            backups.needs_base |= is_archived && !record.is_archived;
-            let restorable = record.restorable.filter(|_| is_archived);
-            backups.databases.insert(id, BackupRecord { is_archived, restorable, ..record });
+                record.cloned().unwrap_or(BackupRecord { since_ms: time_ms, ..BackupRecord::default() });
+            self.backups.needs_base |= is_archived == Some(true);
+            let restorable = record.restorable.filter(|_| is_archived == Some(true));
+            self.backups
+                .databases
+                .set(id, is_archived.map(|is_archived| BackupRecord { is_archived, restorable, ..record }));
         }
     }
 }

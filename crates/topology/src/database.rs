@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    AllowList, ClusterMap, DatabaseId, Fence, LiveMigration, LiveMigrationError, Money, Placement,
-    PlacementError, ReadLevel, ShardId, SlotMap, SlotMove, User,
+    AllowList, ClusterMap, DATABASES_MAX, DatabaseId, Fence, LiveMigration, LiveMigrationError, Money,
+    Placement, PlacementError, ReadLevel, ShardId, SlotMap, SlotMove, UserTable,
 };
 
 /// A named keyspace, isolated from all other databases.
@@ -18,7 +18,7 @@ pub struct Database {
     /// Which shard owns which slot.
     pub slots: SlotMap,
     /// The users that were created or changed, by name.
-    pub users: BTreeMap<Vec<u8>, User>,
+    pub users: UserTable,
     /// The quotas that all its users share.
     pub limits: Limits,
     /// The read level that applies unless the user or the connection sets another.
@@ -69,7 +69,7 @@ impl Database {
             name: name.to_owned(),
             uid: 0,
             slots,
-            users: BTreeMap::new(),
+            users: UserTable::default(),
             limits: Limits::default(),
             reads: ReadLevel::default(),
             dropped: false,
@@ -163,6 +163,14 @@ pub enum ChangeDatabaseError {
     /// Another database has a user of this name.
     #[error("there is a user \"{0}\" already: names of users are unique in the cluster")]
     UserExists(String),
+    /// The cluster has [`DATABASES_MAX`] databases.
+    #[error(
+        "the cluster has {DATABASES_MAX} databases, which is its limit: drop some, or use another cluster"
+    )]
+    TooMany,
+    /// The users of all databases are at their size limit.
+    #[error("{}", crate::ChangeUsersError::ClusterFull)]
+    TooManyUsers,
     /// The database's revision differs from the one that the change was based on.
     #[error("the database \"{0}\" was changed concurrently")]
     Changed(String),
@@ -178,7 +186,8 @@ impl ClusterMap {
     /// Checks that a database with this name and these users can be created.
     ///
     /// # Errors
-    /// Fails if the name is invalid or taken, or another database has a user with one of these names.
+    /// Fails if the name is invalid or taken, or another database has a user with one of these names. From format 6 on,
+    /// also at the cluster's limits.
     pub fn check_new_database<'n>(
         &self,
         name: &str,
@@ -187,6 +196,12 @@ impl ClusterMap {
         Database::check_name(name)?;
         if self.database_named(name).is_some() {
             return Err(ChangeDatabaseError::Exists(name.to_owned()));
+        }
+        if self.format.has(crate::Feature::Scaling) && self.databases.count_existing() > DATABASES_MAX {
+            return Err(ChangeDatabaseError::TooMany);
+        }
+        if self.is_full_of_users() {
+            return Err(ChangeDatabaseError::TooManyUsers);
         }
         match users.find(|user| self.database_of_user(user).is_some()) {
             Some(taken) => Err(ChangeDatabaseError::UserExists(String::from_utf8_lossy(taken).into_owned())),
@@ -201,7 +216,7 @@ impl ClusterMap {
     pub fn set_limits(&mut self, name: &str, limits: Limits) -> Result<DatabaseId, ChangeDatabaseError> {
         let (id, _) =
             self.database_named(name).ok_or_else(|| ChangeDatabaseError::Unknown(name.to_owned()))?;
-        self.databases.entry(id).and_modify(|database| database.limits = limits);
+        self.databases.update(id, |database| database.limits = limits);
         Ok(id)
     }
 
@@ -215,9 +230,9 @@ impl ClusterMap {
         if id == DatabaseId::DEFAULT {
             return Err(ChangeDatabaseError::Default);
         }
-        self.databases.entry(id).and_modify(|database| {
+        self.databases.update(id, |database| {
             database.dropped = true;
-            database.users.clear();
+            database.users = UserTable::default();
             database.next = None;
             database.live = None;
             // Abort any slot move: the data is freed on the shard that has it now.
@@ -238,7 +253,7 @@ fn is_name(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ShardInfo;
+    use crate::{ShardInfo, User};
 
     fn map(shards: u32) -> ClusterMap {
         let shards: Vec<ShardId> = (1..=shards).map(ShardId).collect();
@@ -251,7 +266,7 @@ mod tests {
         }
     }
 
-    fn user(name: &str) -> BTreeMap<Vec<u8>, User> {
+    fn user(name: &str) -> UserTable {
         [(name.as_bytes().to_vec(), User::default())].into()
     }
 

@@ -97,7 +97,7 @@ impl ClusterMap {
         if database.fence.token != seen || fence.token <= seen {
             return Err(ChangeDatabaseError::Changed(database.name.clone()));
         }
-        self.databases.entry(id).and_modify(|database| database.fence = fence);
+        self.databases.update(id, |database| database.fence = fence);
         Ok(())
     }
 }

@@ -415,7 +415,7 @@ impl ClusterMap {
             && self.target_of(&job.request) == job.target
         {
             let token = self.epoch.0.max(fence.token).saturating_add(1);
-            self.databases.entry(database).and_modify(|database| database.fence.token = token);
+            self.databases.update(database, |database| database.fence.token = token);
         }
         self.jobs.push(job);
         if self.jobs.iter().filter(|job| !job.is_active()).count() > ENDED_MAX

@@ -10,10 +10,12 @@ mod backups;
 mod billing;
 mod copy_on_write;
 mod database;
+mod database_table;
 mod endpoint;
 mod fence;
 mod format;
 mod id;
+mod id_map;
 mod jobs;
 mod live_migration;
 mod manage;
@@ -22,13 +24,16 @@ mod measured;
 mod memory_limit;
 mod month;
 mod mutes;
+mod page;
 mod placement;
 mod reads;
 mod recording;
 mod runs;
+mod scaling;
 mod slot;
 mod slot_map;
 mod slot_move;
+mod user_table;
 mod users;
 
 pub use administrators::{AdminRole, Administrator, AdministratorChange, AdministratorError, Administrators};
@@ -41,10 +46,12 @@ pub use backups::{
 pub use billing::{Consumption, GB, InvalidMoney, Money, Prices, is_label};
 pub use copy_on_write::CopyOnWrite;
 pub use database::{ChangeDatabaseError, Database, Limits};
+pub use database_table::{DATABASES_MAX, DatabaseTable, LABELLED_DATABASES_MAX};
 pub use endpoint::{Endpoint, EndpointError, EndpointProtocol, RegionEndpoints, UrlHost};
 pub use fence::{DatabaseMode, Fence, ServerVersion};
 pub use format::{Feature, Format, WrittenFormat};
 pub use id::{ClusterId, DatabaseId, Epoch, NodeId, ParseClusterIdError, Region, ShardId, Zone};
+pub use id_map::{IdMap, NumericId};
 pub use jobs::{
     AttemptEnd, ExistingKeys, Job, JobAttempt, JobChange, JobError, JobId, JobOutcome, JobPhase, JobProgress,
     JobReport, JobRequest, JobResult, JobTarget, JobWork, JobWorker, RequestedPoint, RestoreRequest,
@@ -53,15 +60,21 @@ pub use live_migration::{
     LiveChange, LiveMethod, LiveMigration, LiveMigrationError, LiveProgress, LiveRunner, LiveStep, LiveStream,
 };
 pub use manage::{DataSize, DatabaseChange, ListedDatabase, Traffic};
-pub use map::{ClusterMap, NodeInfo, NodeState, ReplicaRole, ShardInfo};
+pub use map::{ClusterMap, NODES_MAX, NodeInfo, NodeState, ReplicaRole, ShardInfo};
 pub use measured::Measured;
 pub use month::{HOUR_MS, InvalidMonth, Month};
 pub use mutes::{Mute, MuteChange, MuteError};
-pub use placement::{Placement, PlacementError, Survive};
+pub use page::DatabasePage;
+pub use placement::{Placement, PlacementError, SHARED_DATABASES_MAX, Survive};
 pub use reads::{ParseReadLevelError, ReadLevel};
 pub use recording::Recording;
 pub use runs::{SlotRuns, are_all_slots, are_valid_ranges, have_slot, other_slots, slot_count};
+pub use scaling::{
+    BUSY_PERMILLE_MAX, NODE_MEMORY_PERMILLE_MAX, NodeCapacity, ParseScalingModeError, Relocation,
+    SHARD_MEMORY_PERMILLE_MAX, Scaling, ScalingMode, ShardScaling, Weight, permille,
+};
 pub use slot::{SLOT_COUNT, Slot, hash_tag, slot_of};
 pub use slot_map::{SlotMap, SlotRange};
 pub use slot_move::{SlotMove, SlotMoveError, SlotOwner, all_slots};
+pub use user_table::UserTable;
 pub use users::{ChangeUsersError, DEFAULT_USER, Token, User, UserChange};

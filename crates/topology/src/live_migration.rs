@@ -351,7 +351,7 @@ impl ClusterMap {
         change: LiveChange,
         now_ms: u64,
     ) -> Result<(), ChangeDatabaseError> {
-        let database = self.databases.get_mut(&id).filter(|database| !database.dropped);
+        let database = self.databases.get(&id).filter(|database| !database.dropped);
         let database = database.ok_or_else(|| ChangeDatabaseError::Unknown(id.to_string()))?;
         let changed = ChangeDatabaseError::Changed(database.name.clone());
         let before = database.live.as_deref();
@@ -379,7 +379,7 @@ impl ClusterMap {
             (LiveChange::End(token), Some(live)) if token > used => (live.final_fence(token), None),
             _ => return Err(changed),
         };
-        (database.fence, database.live) = (fence, live);
+        self.databases.update(id, |database| (database.fence, database.live) = (fence, live));
         Ok(())
     }
 }

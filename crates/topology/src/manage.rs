@@ -122,6 +122,8 @@ pub enum DatabaseChange {
     ClusterName(String),
     /// Mutes a check, or ends that.
     Mute(MuteChange),
+    /// Sets the scaling mode.
+    Scaling(crate::ScalingMode),
     /// Replaces or removes the price list.
     Prices(Option<crate::Prices>),
     /// Replaces the public endpoints of a region.
@@ -157,6 +159,7 @@ impl DatabaseChange {
             | DatabaseChange::Prices(_)
             | DatabaseChange::ClusterName(_)
             | DatabaseChange::Mute(_)
+            | DatabaseChange::Scaling(_)
             | DatabaseChange::Endpoints { .. } => true,
             DatabaseChange::SetPlacement { .. }
             | DatabaseChange::SetReads { .. }

@@ -7,6 +7,9 @@ use crate::{
     Region, RegionEndpoints, ShardId, Slot, Zone,
 };
 
+/// The most active nodes of a cluster. Since format 6; a cluster that has more keeps them.
+pub const NODES_MAX: usize = 50;
+
 /// Everything a proxy or node knows of the cluster, at one [`Epoch`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterMap {
@@ -23,7 +26,7 @@ pub struct ClusterMap {
     /// All data shards and the meta group ([`ShardId::META`]).
     pub shards: BTreeMap<ShardId, ShardInfo>,
     /// All databases.
-    pub databases: BTreeMap<DatabaseId, CopyOnWrite<Database>>,
+    pub databases: crate::DatabaseTable,
     /// The format that every node can read, and so the newest that any node may write.
     pub format: Format,
     /// The ids of decommissioned nodes, which can never rejoin.
@@ -51,6 +54,8 @@ pub struct ClusterMap {
     pub name: String,
     /// The muted checks. Some may have ended: see [`ClusterMap::mutes_at`].
     pub mutes: Vec<crate::Mute>,
+    /// How the cluster balances itself. Since format 6.
+    pub scaling: CopyOnWrite<crate::Scaling>,
 }
 
 impl ClusterMap {
@@ -61,15 +66,30 @@ impl ClusterMap {
 
     /// The database that a user belongs to. User names are unique in the cluster.
     pub fn database_of_user(&self, name: &[u8]) -> Option<DatabaseId> {
-        let mut databases = self.databases.iter();
-        databases.find(|(_, database)| database.users.contains_key(name)).map(|(id, _)| *id)
+        let mut databases = self.databases.candidates(name);
+        databases.find(|(_, database)| database.users.contains_key(name)).map(|(id, _)| id)
     }
 
     /// The database of that name, unless it was dropped.
     pub fn database_named(&self, name: &str) -> Option<(DatabaseId, &Database)> {
-        let mut databases = self.databases.iter();
-        let found = databases.find(|(_, database)| database.name == name && !database.dropped);
-        found.map(|(id, database)| (*id, &**database))
+        let mut databases = self.databases.candidates(name.as_bytes());
+        databases.find(|(_, database)| database.name == name && !database.dropped)
+    }
+
+    /// The shards on which a database that is not dropped has slots.
+    pub fn serving_shards(&self) -> impl Iterator<Item = ShardId> {
+        self.shards
+            .keys()
+            .copied()
+            .filter(|shard| self.databases.on(*shard).any(|(_, database)| !database.dropped))
+    }
+
+    /// A copy without the parts that grow with the number of databases: the databases and their backup records.
+    #[must_use]
+    pub fn without_databases(&self) -> ClusterMap {
+        let mut rest = ClusterMap { databases: crate::DatabaseTable::default(), ..self.clone() };
+        rest.backups.databases = crate::IdMap::default();
+        rest
     }
 
     /// Whether a node is eligible to host replicas.
@@ -169,8 +189,9 @@ pub struct ShardInfo {
     /// The shard is reserved for one database.
     pub exclusive: bool,
     /// All replicas are lost. The shard's slots are unavailable until an administrator accepts the loss. Since format 5.
-    ///
     pub abandoned: bool,
+    /// Its weight, and the decisions about it. Since format 6.
+    pub scaling: crate::ShardScaling,
 }
 
 impl ShardInfo {

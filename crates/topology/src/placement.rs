@@ -6,7 +6,7 @@ use std::{
     str::FromStr,
 };
 
-use crate::{ClusterMap, Feature, NodeId, NodeState, Region, ShardId, ShardInfo};
+use crate::{ClusterMap, Database, DatabaseId, Feature, NodeId, NodeState, Region, ShardId, ShardInfo};
 
 /// The number of voters needed to survive the loss of a zone, and of a region (two in each of two regions, one in a
 /// third).
@@ -16,6 +16,11 @@ const VOTERS_FOR_REGION: u32 = 5;
 const VOTERS_MAX: u32 = 9;
 /// The number of regions needed to keep a quorum after losing one.
 const REGIONS_TO_LOSE_ONE: usize = 3;
+/// The limit on data shards per node of the cluster: each shard costs memory, and its writes need entries in a
+/// separate log.
+const SHARDS_PER_NODE_MAX: usize = 16;
+/// While the placement follows weights, a shared shard takes this many databases before another is opened.
+pub const SHARED_DATABASES_MAX: usize = 2000;
 
 /// The failure that a shard must survive without losing availability or data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -200,18 +205,46 @@ impl ClusterMap {
         Ok(())
     }
 
-    /// The shareable shard with this placement that hosts the fewest databases.
-    pub fn shared_shard(&self, placement: &Placement) -> Option<ShardId> {
+    /// The number of data shards, and its limit.
+    pub fn shard_limit(&self) -> (usize, usize) {
+        (self.shards.len().saturating_sub(1), SHARDS_PER_NODE_MAX * self.nodes.len())
+    }
+
+    /// The data shards with this placement that databases may share.
+    pub fn shared_shards<'m>(
+        &'m self,
+        placement: &'m Placement,
+    ) -> impl Iterator<Item = (ShardId, &'m ShardInfo)> {
         let is_open =
             |shard: &ShardInfo| !shard.exclusive && !shard.abandoned && shard.placement == *placement;
-        let fits = self.shards.iter().filter(|(id, shard)| **id != ShardId::META && is_open(shard));
-        fits.map(|(id, _)| *id).min_by_key(|id| (self.databases_on(*id), *id))
+        let fits = self.shards.iter().filter(move |(id, shard)| **id != ShardId::META && is_open(shard));
+        fits.map(|(id, shard)| (*id, shard))
+    }
+
+    /// The shared shard for a new database with this placement: the least loaded, and of those the one with the fewest
+    /// databases. `None` if a new shard is to be opened, because there is none or all are half full.
+    pub fn shared_shard(&self, placement: &Placement) -> Option<ShardId> {
+        let ranked = self.shared_shards(placement).map(|(id, info)| {
+            let scaling = self.scaling_of(id);
+            let strain = self.strain(info, scaling.weight);
+            let databases = self.databases_on(id);
+            let is_full =
+                self.scaling.mode.uses_weights() && (strain >= 500 || databases >= SHARED_DATABASES_MAX);
+            // Loads within a quarter of the limit count as equal: weights lag behind a burst of new databases.
+            (is_full, strain >= 500 || scaling.is_overflow, strain / 250, databases, id)
+        });
+        let (is_full, .., id) = ranked.min()?;
+        // A quarter of the limit stays free for overloaded shards, and for databases with shards of their own.
+        let (there, most) = self.shard_limit();
+        (!is_full || self.scaling.mode != crate::ScalingMode::On || 4 * there >= 3 * most).then_some(id)
     }
 
     /// The number of databases other than the default one that have slots on a shard.
     fn databases_on(&self, shard: ShardId) -> usize {
-        let others = self.databases.iter().filter(|(id, _)| **id != crate::DatabaseId::DEFAULT);
-        others.filter(|(_, database)| database.slots.shards().contains(&shard)).count()
+        let uses = |database: &Database| database.uses().any(|used| used == shard);
+        let arriving = self.databases.exceptional().filter(|(_, one)| uses(one) && !one.has_slots_on(shard));
+        let first = self.databases.get(&DatabaseId::DEFAULT).filter(|database| database.has_slots_on(shard));
+        self.databases.count_using(shard) - arriving.count() - first.iter().len()
     }
 }
 

@@ -89,7 +89,7 @@ impl ClusterMap {
     pub fn set_reads(&mut self, name: &str, reads: ReadLevel) -> Result<DatabaseId, ChangeDatabaseError> {
         let found = self.database_named(name).map(|(id, _)| id);
         let id = found.ok_or_else(|| ChangeDatabaseError::Unknown(name.to_owned()))?;
-        self.databases.entry(id).and_modify(|database| database.reads = reads);
+        self.databases.update(id, |database| database.reads = reads);
         Ok(id)
     }
 }

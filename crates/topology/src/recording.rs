@@ -24,19 +24,20 @@ impl ClusterMap {
     /// # Errors
     /// If there is no such database.
     pub fn record(&mut self, id: DatabaseId, seconds: u32, now_ms: u64) -> Result<(), ChangeDatabaseError> {
-        let database = self.databases.get_mut(&id).filter(|database| !database.dropped);
+        let database = self.databases.get(&id).filter(|database| !database.dropped);
         let database = database.ok_or_else(|| ChangeDatabaseError::Unknown(id.to_string()))?;
         let until_ms = now_ms.saturating_add(u64::from(seconds.min(Recording::SECONDS_MAX)) * 1000);
-        let recording = database.recording.get_or_insert(Recording { id: self.epoch.0 + 1, until_ms });
+        let mut recording = database.recording.unwrap_or(Recording { id: self.epoch.0 + 1, until_ms });
         recording.until_ms = recording.until_ms.max(until_ms);
+        self.databases.update(id, |database| database.recording = Some(recording));
         Ok(())
     }
 
     /// Ends the recordings that last no longer than `time_ms`, and those of dropped databases.
     pub fn end_recordings(&mut self, time_ms: u64) {
-        for database in self.databases.values_mut() {
+        for (id, database) in self.databases.clone().exceptional() {
             if database.recording.is_some_and(|recording| recording.until_ms <= time_ms || database.dropped) {
-                database.recording = None;
+                self.databases.update(id, |database| database.recording = None);
             }
         }
     }

@@ -35,6 +35,9 @@ impl SlotMap {
     /// If `shards` is empty.
     pub fn spread(shards: &[ShardId]) -> SlotMap {
         assert!(!shards.is_empty(), "a database has at least one shard");
+        if let [only] = shards {
+            return SlotMap { runs: [(crate::all_slots(), *only)].into() };
+        }
         let count = usize::from(SLOT_COUNT);
         SlotMap::of_owners(Slot::all().map(|slot| shards[slot.index() * shards.len() / count]))
     }

@@ -91,6 +91,11 @@ impl Database {
         self.slots.shards().into_iter().chain(self.next).chain(target)
     }
 
+    /// Whether a shard owns slots of the database.
+    pub fn has_slots_on(&self, shard: ShardId) -> bool {
+        self.slots.ranges().iter().any(|(_, owner)| *owner == shard)
+    }
+
     /// Whether the target of this move already owns slots of the database.
     pub fn joins(&self, in_flight: &SlotMove) -> bool {
         self.slots.shards().contains(&in_flight.to)
@@ -160,7 +165,7 @@ impl ClusterMap {
         if to == ShardId::META || self.shards.get(&to).is_none_or(|info| info.abandoned) {
             return Err(SlotMoveError::Shard(to));
         }
-        let known = self.databases.get_mut(&id).filter(|database| !database.dropped);
+        let known = self.databases.get(&id).filter(|database| !database.dropped);
         let database = known.ok_or(SlotMoveError::Unknown(id))?;
         database.check_no_live_migration()?;
         let name = || database.name.clone();
@@ -178,14 +183,14 @@ impl ClusterMap {
             return Err(SlotMoveError::AlreadyOnTarget(name(), to));
         }
         let version = database.version + 1;
-        database.moving = Some(SlotMove { version, from, to, runs, given_up: false });
+        let moving = SlotMove { version, from, to, runs, given_up: false };
+        self.databases.update(id, |database| database.moving = Some(moving));
         Ok(())
     }
 
     /// Whether a database other than `id` has slots on a shard, or is going to.
     pub fn is_shared(&self, id: DatabaseId, shard: ShardId) -> bool {
-        let mut others = self.databases.iter().filter(|(other, _)| **other != id);
-        others.any(|(_, other)| other.uses().any(|used| used == shard))
+        self.databases.using(shard).any(|(other, _)| other != id)
     }
 
     /// Requests the abort of a move. The target shard decides whether it has already taken over the slots.
@@ -193,19 +198,22 @@ impl ClusterMap {
     /// # Errors
     /// Fails if there is no such database, or no move of it is in progress.
     pub fn give_up_slot_move(&mut self, id: DatabaseId) -> Result<(), SlotMoveError> {
-        let database = &mut **self.databases.get_mut(&id).ok_or(SlotMoveError::Unknown(id))?;
-        let in_flight =
-            database.moving.as_mut().ok_or_else(|| SlotMoveError::NotMoving(database.name.clone()))?;
-        in_flight.given_up = true;
-        Ok(())
+        let given_up = self.databases.update(id, |database| {
+            let in_flight =
+                database.moving.as_mut().ok_or_else(|| SlotMoveError::NotMoving(database.name.clone()))?;
+            in_flight.given_up = true;
+            Ok(())
+        });
+        given_up.ok_or(SlotMoveError::Unknown(id))?
     }
 
     /// Records the target shard's decision whether it has taken over the slots. Idempotent.
     pub fn end_slot_move(&mut self, id: DatabaseId, version: u64, arrived: bool) {
-        let Some(database) = self.databases.get_mut(&id) else { return };
-        if let Some(over) = database.moving.take_if(|in_flight| in_flight.version == version) {
-            database.settle_slot_move(&over, arrived);
-        }
+        self.databases.update(id, |database| {
+            if let Some(over) = database.moving.take_if(|in_flight| in_flight.version == version) {
+                database.settle_slot_move(&over, arrived);
+            }
+        });
     }
 }
 

@@ -11,6 +11,8 @@ pub const DEFAULT_USER: &[u8] = b"default";
 /// Maximum total size in bytes of the users of a database other than the default one. Every process holds them in its
 /// map.
 const USER_BYTES_MAX: usize = 256 << 10;
+/// The same for all databases together, which bounds the map. Since format 6.
+const CLUSTER_USER_BYTES_MAX: usize = 128 << 20;
 
 /// The metadata of a credential, set when it is created. Since format 5.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -97,9 +99,17 @@ pub enum ChangeUsersError {
     /// The users of the database would exceed the size limit.
     #[error("max size of the users of a database exceeded. Limit: {USER_BYTES_MAX} bytes")]
     TooLarge,
+    /// The users of all databases are at their size limit.
+    #[error("max size of the users of all databases exceeded. Limit: {CLUSTER_USER_BYTES_MAX} bytes")]
+    ClusterFull,
 }
 
 impl ClusterMap {
+    /// Whether users may only shrink or be removed.
+    pub(crate) fn is_full_of_users(&self) -> bool {
+        self.format.has(Feature::Scaling) && self.databases.user_bytes() >= CLUSTER_USER_BYTES_MAX
+    }
+
     /// Checks the user names and the resulting size of a change. From format 5 on, this also runs when the change is
     /// applied from the log.
     ///
@@ -123,6 +133,9 @@ impl ClusterMap {
             }
             after += rules.as_ref().map_or(0, |rules| bytes_of(name, rules));
             after = after.saturating_sub(known.map_or(0, |user| bytes_of(name, &user.rules)));
+        }
+        if !is_first && after > before && self.is_full_of_users() {
+            return Err(ChangeUsersError::ClusterFull);
         }
         if !is_first && after > before.max(USER_BYTES_MAX) { Err(ChangeUsersError::TooLarge) } else { Ok(()) }
     }
@@ -149,8 +162,14 @@ impl ClusterMap {
         {
             return Err(ChangeUsersError::Taken);
         }
-        let database = self.databases.get_mut(&database).ok_or(ChangeUsersError::UnknownDatabase)?;
-        let users = &mut database.users;
+        let changed = self.databases.update(database, |database| database.change_users(changes, epoch));
+        changed.ok_or(ChangeUsersError::UnknownDatabase)?
+    }
+}
+
+impl Database {
+    fn change_users(&mut self, changes: Vec<UserChange>, epoch: u64) -> Result<(), ChangeUsersError> {
+        let users = &mut self.users;
         let expected =
             |change: &UserChange| users.get(&change.name).map_or(0, |user| user.revision) == change.revision;
         if !changes.iter().all(expected) {

@@ -18,6 +18,7 @@ mod migration;
 mod one_shard;
 mod open_loop;
 mod regions;
+mod scale;
 mod stalls;
 mod table;
 mod throughput;
@@ -69,6 +70,8 @@ enum Part {
     Http,
     /// A thousand databases against one.
     Databases,
+    /// The control plane with a hundred thousand databases.
+    Scale,
     /// Reads, writes and drills on nine nodes in three regions.
     Regions,
     /// Clients for Redis Cluster against one process that forwards.
@@ -217,6 +220,10 @@ fn measure_parts(
     if wanted(Part::Databases) {
         table.forwarded("none");
         databases::measure(binary, if options.quick { 50 } else { 1000 }, effort, table)?;
+    }
+    if wanted(Part::Scale) {
+        table.forwarded("all");
+        scale::measure(binary, if options.quick { 2500 } else { 100_000 }, effort, table)?;
     }
     if wanted(Part::Regions) {
         table.forwarded("if another node of the region leads");

@@ -12,6 +12,7 @@ mod operator;
 mod recovery;
 mod remedies;
 mod restores;
+mod scaling;
 mod scenario;
 mod strikes;
 mod world;
@@ -43,6 +44,9 @@ use world::World;
 
 /// Seeds from this one on stand for scenarios of the control plane.
 pub const FIRST_SEED: u64 = 1_000_000;
+
+/// Seeds from this one on are scenarios with the most nodes that a cluster may have.
+pub const FIRST_LARGE_SEED: u64 = 3_000_000;
 
 const TICK: Duration = Duration::from_millis(5);
 const LATENCY_MAX: Duration = Duration::from_millis(15);
@@ -84,8 +88,11 @@ impl fmt::Display for Outcome {
 /// Runs the scenario of a seed.
 pub fn run(seed: u64) -> Outcome {
     simulation::enter(Draw::new(seed, 3).next_u64());
-    let world =
-        World::new(if seed >= FIRST_RESTORE_SEED { restores::scenario(seed) } else { Scenario::new(seed) });
+    let world = World::new(match seed {
+        FIRST_LARGE_SEED.. => Scenario::large(seed),
+        FIRST_RESTORE_SEED.. => restores::scenario(seed),
+        _ => Scenario::new(seed),
+    });
     let mut driver = Driver::new(Arc::clone(&world));
     let violation = driver.drive().err();
     let elapsed = driver.sim.elapsed();

@@ -266,6 +266,7 @@ fn static_map(scenario: &Scenario) -> ClusterMap {
     };
     let database = Database::new("default", SlotMap::spread(&scenario.shards));
     ClusterMap {
+        scaling: Default::default(),
         cluster: CLUSTER,
         epoch: Epoch(1),
         hash_seed: HASH_SEED,

@@ -16,7 +16,7 @@ use std::{
     time::Duration,
 };
 
-use meridian_tests_sim::control::{FIRST_RESTORE_SEED, FIRST_SEED};
+use meridian_tests_sim::control::{FIRST_LARGE_SEED, FIRST_RESTORE_SEED, FIRST_SEED};
 
 /// Seeds that run unless told otherwise.
 const SEEDS: u64 = 25;
@@ -139,6 +139,11 @@ fn seeds_hold_and_repeat() {
     let failures =
         on_all_processors(&seeds, |seed| if twice(seed) { hold_and_repeat(seed) } else { hold(seed) });
     assert!(failures.is_empty(), "{} of {} seeds fail", failures.len(), seeds.len());
+}
+
+#[test]
+fn fifty_nodes_hold() {
+    assert_eq!(on_all_processors(&[FIRST_LARGE_SEED], hold), Vec::<String>::new());
 }
 
 #[test]

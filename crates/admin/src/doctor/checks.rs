@@ -42,6 +42,7 @@ const CHECKS: &[(&str, &str)] = &[
     ("over_budget", "{} has spent its budget"),
     ("unchecked", "some checks could not run: {}"),
     ("not_for_production", "the cluster is not ready for production: {}"),
+    ("too_few_nodes", "{} needs more nodes"),
     ("evictions", "{} evicts keys that expire"),
     ("hot_key", "{} has a hot key"),
     ("big_key", "{} has a big key"),

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_proto::meta::{ObservedSettings, UnrecordedFindings};
 use meridian_rt::clock::{Instant, wall_ms};
-use meridian_topology::{Database, NodeId, ShardId};
+use meridian_topology::{ClusterMap, Database, NodeId, ShardId};
 
 use super::{DatabaseHealth, DatabaseVerdict, Evidence, Finding, FindingReport, Severity, checks};
 use crate::status::ShardHealth;
@@ -18,7 +18,9 @@ pub struct Diagnosis {
     findings: Vec<Finding>,
     /// Whether each shard has a leader.
     is_led: BTreeMap<ShardId, bool>,
-    databases: Vec<DatabaseVerdict>,
+    /// The map that was checked, and the names of the databases that a problem affects.
+    map: ClusterMap,
+    degraded: BTreeSet<String>,
     at: Instant,
     /// The cluster time of the checks, in milliseconds since 1970.
     pub time_ms: u64,
@@ -46,7 +48,7 @@ fn follows_from(effect: &Finding, cause: &Finding) -> bool {
     let is_node_fault = NODE_FAULTS.contains(&cause.check);
     let shares_node = effect.nodes.iter().any(|node| cause.nodes.contains(node));
     let has_all_nodes = shares_node && effect.nodes.iter().all(|node| cause.nodes.contains(node));
-    let shares_database = effect.databases.iter().any(|name| cause.affects(name));
+    let shares_database = || effect.databases.iter().any(|name| cause.affects(name));
     match effect.check {
         "slow_disk" => is_node_fault && shares_node,
         "slow_link" => is_node_fault && shares_node || cause.check == "link_down" && has_all_nodes,
@@ -73,12 +75,12 @@ fn follows_from(effect: &Finding, cause: &Finding) -> bool {
                     cause.check,
                     "shard_down" | "slow_disk" | "link_down" | "slow_link" | "lossy_link" | "slow_commands"
                 ))
-                && shares_database
+                && shares_database()
         }
         "error_rate" => {
             let is_outage = is_node_fault
                 || matches!(cause.check, "shard_down" | "replica_stopped" | "link_down" | "slow_disk");
-            (is_outage && effect.comes_from_cluster || cause.check == "database_closed") && shares_database
+            (is_outage && effect.comes_from_cluster || cause.check == "database_closed") && shares_database()
         }
         _ => false,
     }
@@ -88,8 +90,12 @@ fn follows_from(effect: &Finding, cause: &Finding) -> bool {
 fn causes(all: &[Finding]) -> Vec<Finding> {
     let (of_clients, others): (Vec<&Finding>, Vec<&Finding>) =
         all.iter().partition(|finding| matches!(finding.check, "high_latency" | "error_rate"));
-    let causes: Vec<&Finding> =
-        others.into_iter().filter(|effect| !all.iter().any(|cause| follows_from(effect, cause))).collect();
+    // Findings about single databases may be very many, and none of the others follows from one.
+    let of_cluster: Vec<&Finding> = all.iter().filter(|finding| finding.database.is_none()).collect();
+    let causes: Vec<&Finding> = others
+        .into_iter()
+        .filter(|effect| !of_cluster.iter().any(|cause| follows_from(effect, cause)))
+        .collect();
     let unexplained = of_clients.into_iter().filter(|effect| {
         !causes.iter().any(|cause| cause.muted_until_ms.is_none() && follows_from(effect, cause))
     });
@@ -129,25 +135,20 @@ impl Diagnosis {
         let unrecorded = recent.answers.values().filter_map(|answer| answer.unrecorded.clone()).collect();
         let at = Instant::now();
         let unjudged = super::backups::unjudged(evidence);
-        let mut diagnosis = Diagnosis {
+        let problems = findings.iter().filter(|finding| finding.is_problem());
+        let degraded = problems.flat_map(|finding| &finding.databases).cloned().collect();
+        Diagnosis {
             findings,
             is_led,
-            databases: Vec::new(),
+            map: poll.map.clone(),
+            degraded,
             at,
             time_ms,
             notifier,
             unjudged,
             settings,
             unrecorded,
-        };
-        let existing = poll.map.databases.values().filter(|database| !database.dropped);
-        diagnosis.databases = existing
-            .map(|database| DatabaseVerdict {
-                name: database.name.clone(),
-                state: diagnosis.state_of(database),
-            })
-            .collect();
-        diagnosis
+        }
     }
 
     /// The state of a database, which may be from a later map.
@@ -156,17 +157,16 @@ impl Diagnosis {
             database.slots.shards().iter().map(|shard| self.is_led.get(shard).copied()).collect();
         match shards.iter().filter(|is_led| **is_led == Some(false)).count() {
             0 if shards.contains(&None) => DatabaseHealth::Unknown,
-            0 if self
-                .findings
-                .iter()
-                .any(|finding| finding.is_problem() && finding.affects(&database.name)) =>
-            {
-                DatabaseHealth::Degraded
-            }
+            0 if self.degraded.contains(&database.name) => DatabaseHealth::Degraded,
             0 => DatabaseHealth::Ok,
             down if down < shards.len() => DatabaseHealth::PartlyDown,
             _ => DatabaseHealth::Down,
         }
+    }
+
+    /// The existing databases of the map that was checked, with their states.
+    pub fn states(&self) -> impl Iterator<Item = (&Database, DatabaseHealth)> {
+        self.map.databases.values().filter(|one| !one.dropped).map(|one| (&**one, self.state_of(one)))
     }
 
     /// Whether the meta group has a leader.
@@ -180,6 +180,12 @@ impl Diagnosis {
         self.report_of(wanted.map(|finding| finding.shown(shows_keys)).collect(), database)
     }
 
+    /// The findings for an administrator, without the state of each database.
+    pub fn findings(&self, shows_keys: bool) -> FindingReport {
+        let findings = self.findings.iter().map(|finding| finding.shown(shows_keys)).collect();
+        FindingReport { age_ms: self.at.elapsed().as_millis() as u64, ..FindingReport::new(findings) }
+    }
+
     /// The findings about a database for its tenants. Those about the cluster are only hinted at.
     pub fn tenant_report(&self, name: &str, shows_keys: bool) -> FindingReport {
         const REMEDY: &str = "an administrator of the cluster finds the cause with `meridian doctor`";
@@ -187,7 +193,8 @@ impl Diagnosis {
         let mut findings: Vec<Finding> = own.map(|finding| finding.shown(shows_keys)).collect();
         let of_cluster =
             || self.findings.iter().filter(|finding| finding.database.is_none() && finding.is_problem());
-        if self.databases.iter().any(|one| one.name == name && one.state.is_unavailable()) {
+        if self.map.database_named(name).is_some_and(|(_, database)| self.state_of(database).is_unavailable())
+        {
             let text = "its keys, or some of them, are unavailable: their shard has no leader";
             findings.push(Finding::of_database("shard_down", Severity::Critical, name, text, REMEDY));
         } else if of_cluster().any(|finding| finding.affects(name)) {
@@ -207,9 +214,14 @@ impl Diagnosis {
     }
 
     fn report_of(&self, findings: Vec<Finding>, database: Option<&str>) -> FindingReport {
-        let databases = self.databases.iter().filter(|one| database.is_none_or(|name| one.name == name));
+        let verdict = |one: &Database| DatabaseVerdict { name: one.name.clone(), state: self.state_of(one) };
         FindingReport {
-            databases: databases.cloned().collect(),
+            databases: match database {
+                Some(name) => Vec::from_iter(self.map.database_named(name).map(|(_, one)| verdict(one))),
+                None => {
+                    self.map.databases.values().filter(|one| !one.dropped).map(|one| verdict(one)).collect()
+                }
+            },
             age_ms: self.at.elapsed().as_millis() as u64,
             ..FindingReport::new(findings)
         }

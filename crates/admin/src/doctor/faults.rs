@@ -64,8 +64,8 @@ pub(super) fn in_use<'s>(
 ) -> impl Iterator<Item = &'s ShardSummary> {
     let is_target = |shard: ShardId| {
         map.databases
-            .values()
-            .any(|database| database.moving.as_ref().is_some_and(|moving| moving.to == shard))
+            .exceptional()
+            .any(|(_, database)| database.moving.as_ref().is_some_and(|moving| moving.to == shard))
     };
     let shards = status.shards.iter();
     shards.filter(move |shard| {

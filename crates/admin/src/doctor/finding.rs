@@ -247,6 +247,18 @@ impl FindingReport {
         FindingReport { healthy, findings, muted, databases: Vec::new(), age_ms: 0 }
     }
 
+    /// Shortens each list of databases, and the findings about single databases, to `limit` entries. The states of those that are not `ok` come first.
+    pub fn limit_databases(&mut self, limit: usize) {
+        self.findings.iter_mut().chain(&mut self.muted).for_each(|finding| finding.databases.truncate(limit));
+        let mut about_databases = 0;
+        self.findings.retain(|finding| {
+            about_databases += usize::from(finding.database.is_some());
+            finding.database.is_none() || about_databases <= limit
+        });
+        self.databases.sort_by_key(|one| (!one.state.is_unavailable(), one.state == DatabaseHealth::Ok));
+        self.databases.truncate(limit);
+    }
+
     /// Adds findings from another source.
     #[must_use]
     pub fn with(self, more: Vec<Finding>) -> FindingReport {

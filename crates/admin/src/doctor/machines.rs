@@ -77,6 +77,31 @@ fn low_disk(node: &NodeSummary) -> Option<Finding> {
         .then(|| Finding::of_nodes("disk_low", Warning, &[node.id], text, remedy))
 }
 
+/// The regions in which scaling finds no room for the replicas of a full node.
+pub(super) fn shortages(evidence: &Evidence<'_>) -> Vec<Finding> {
+    let reviews = evidence.poll.statuses.values().flatten().filter_map(|status| status.review.as_ref());
+    // A node that evicts any key is meant to be full.
+    let is_cache = |node: &u64| {
+        let answer = evidence.recent.answers.get(&NodeId(*node));
+        answer.is_some_and(|answer| answer.has_maxmemory && answer.evicts_any_key)
+    };
+    let shortages =
+        reviews.take(1).flat_map(|review| &review.shortages).filter(|one| !one.nodes.iter().all(is_cache));
+    let finding = |shortage: &meridian_proto::admin::NodeShortage| {
+        let nodes = super::named("node", &shortage.nodes);
+        let text = format!(
+            "the replicas take more than 80 % of the memory of {nodes}, and no other node has room for one"
+        );
+        let remedy = format!(
+            "add {} of that size there",
+            if shortage.missing == 1 { "a node".to_owned() } else { format!("{} nodes", shortage.missing) }
+        );
+        let subject = format!("region {}", shortage.region);
+        Finding::new("too_few_nodes", super::Severity::Advice, subject, text, remedy).on(&shortage.nodes)
+    };
+    shortages.map(finding).collect()
+}
+
 fn clocks(evidence: &Evidence<'_>) -> impl Iterator<Item = Finding> {
     evidence.status.nodes.iter().filter_map(|node| {
         let offset_ms = node.clock_offset_ms.filter(|offset| offset.unsigned_abs() > CLOCK_OFFSET_MS_MAX)?;

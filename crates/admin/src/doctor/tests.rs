@@ -64,8 +64,8 @@ impl Reports {
     }
 
     fn limit_shop(&mut self, eviction: &str, used_bytes: u64) {
-        let shop = self.poll.map.databases.get_mut(&DatabaseId(1)).unwrap();
-        shop.limits = Limits { memory_bytes: 100 << 20, eviction: eviction.to_owned(), ..Limits::default() };
+        let limits = Limits { memory_bytes: 100 << 20, eviction: eviction.to_owned(), ..Limits::default() };
+        self.poll.map.databases.update(DatabaseId(1), |shop| shop.limits = limits).unwrap();
         self.shop.memory_byte_ms = used_bytes * STEP_MS;
     }
 

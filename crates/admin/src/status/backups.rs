@@ -150,6 +150,14 @@ impl Serialize for BackupProblem {
 }
 
 impl BackupStatus {
+    /// Shortens the list of databases to `limit` entries. Those with a problem come first.
+    pub fn limit_databases(&mut self, limit: usize) {
+        if self.databases.len() > limit {
+            self.databases.sort_by_key(|database| database.problems.is_empty());
+            self.databases.truncate(limit);
+        }
+    }
+
     /// The state at the Unix time `now_ms`.
     pub fn new(map: &ClusterMap, review: Option<&Review>, now_ms: u64) -> BackupStatus {
         let backups = &map.backups;

@@ -62,7 +62,10 @@ impl MigrationSummary {
 
     /// The migrations of all databases.
     pub fn all(map: &ClusterMap, now_ms: u64) -> Vec<MigrationSummary> {
-        map.databases.values().filter_map(|database| MigrationSummary::of(database, now_ms)).collect()
+        map.databases
+            .exceptional()
+            .filter_map(|(_, database)| MigrationSummary::of(database, now_ms))
+            .collect()
     }
 }
 

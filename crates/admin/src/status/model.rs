@@ -176,6 +176,8 @@ pub struct ShardSummary {
     pub slots: Vec<(u16, u16)>,
     /// The names of the databases that have slots on the shard.
     pub databases: Vec<String>,
+    /// The number of its databases, also if their list is shortened.
+    pub database_count: u64,
     /// Whether the shard is available, and as redundant as its placement asks.
     pub state: ShardHealth,
     /// The result of its consistency checks.
@@ -306,10 +308,10 @@ impl ClusterStatus {
         let leader = shards.iter().find(|shard| shard.id == ShardId::META.0).and_then(|meta| meta.leader);
         let review = leader.and_then(|leader| statuses.get(&NodeId(leader))?.as_ref()?.review.as_ref());
         let blockers = review.map(|review| review.blockers.iter().map(BlockerSummary::from).collect());
-        let live = map.databases.values().filter(|database| !database.dropped);
+        let live =
+            || map.databases.exceptional().map(|(_, database)| database).filter(|database| !database.dropped);
         let in_mode = |mode| {
-            let found =
-                live.clone().filter(|database| database.fence.mode == mode && database.live.is_none());
+            let found = live().filter(|database| database.fence.mode == mode && database.live.is_none());
             found.map(|database| database.name.clone()).collect()
         };
         ClusterStatus {
@@ -328,6 +330,16 @@ impl ClusterStatus {
             migrations: super::MigrationSummary::all(map, clock::wall_ms()),
             backups: BackupStatus::new(map, review, clock::wall_ms()),
         }
+    }
+
+    /// Shortens each list of databases to `limit` entries.
+    pub fn limit_databases(&mut self, limit: usize) {
+        for shard in &mut self.shards {
+            shard.databases.truncate(limit);
+            shard.slots.sort_unstable();
+            shard.slots.dedup();
+        }
+        self.backups.limit_databases(limit);
     }
 
     /// The nodes that must be upgraded before the cluster writes the newest format that its other nodes read.
@@ -466,9 +478,8 @@ fn can_acknowledge(statuses: &NodeStatuses, node: NodeId, shard: ShardId) -> boo
 }
 
 fn databases_on(map: &ClusterMap, shard: ShardId) -> Vec<String> {
-    let live = map.databases.values().filter(|database| !database.dropped);
-    let here = live.filter(|database| database.slots.ranges().iter().any(|(_, owner)| *owner == shard));
-    here.map(|database| database.name.clone()).collect()
+    let here = map.databases.on(shard).filter(|(_, database)| !database.dropped);
+    here.map(|(_, database)| database.name.clone()).collect()
 }
 
 fn shard(map: &ClusterMap, id: ShardId, info: &ShardInfo, statuses: &NodeStatuses) -> ShardSummary {
@@ -516,7 +527,8 @@ fn shard(map: &ClusterMap, id: ShardId, info: &ShardInfo, statuses: &NodeStatuse
         Some(_) if map.region_not_survived(info).is_some() => ShardHealth::FewRegions,
         Some(_) => ShardHealth::Ok,
     };
-    let slots = map.databases.values().flat_map(|database| database.slots.ranges());
+    let databases = databases_on(map, id);
+    let slots = map.databases.on(id).flat_map(|(_, database)| database.slots.ranges());
     ShardSummary {
         id: id.0,
         name: if id == ShardId::META { "meta".to_owned() } else { id.to_string() },
@@ -524,7 +536,8 @@ fn shard(map: &ClusterMap, id: ShardId, info: &ShardInfo, statuses: &NodeStatuse
             .filter(|(_, owner)| *owner == id)
             .map(|(range, _)| (range.first.number(), range.last.number()))
             .collect(),
-        databases: databases_on(map, id),
+        database_count: databases.len() as u64,
+        databases,
         state,
         consistency,
         checked_age_ms: checked.passed_age_ms,

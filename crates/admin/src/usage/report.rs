@@ -20,14 +20,18 @@ pub struct UsageReport {
     pub month: String,
     /// The currency of the costs; null without a price list.
     pub currency: Option<String>,
-    /// The sum of the databases.
+    /// The sum of all databases, also those that are not listed.
     pub total: UsageAmounts,
     /// The total expected at the end of the month; null unless the month is the current one.
     pub projected: Option<UsageAmounts>,
-    /// The sums per project.
+    /// The sums of the listed databases per project.
     pub projects: Vec<ProjectUsage>,
     /// The databases by project and name. A name appears again if it was dropped and created anew.
     pub databases: Vec<DatabaseUsage>,
+    /// Further databases follow the greatest name that is listed.
+    pub has_more: bool,
+    /// The days or hours of the databases that are not listed, in two sums: those that exist, and the dropped. Empty for the interval `month`.
+    pub other_periods: Vec<PeriodUsage>,
 }
 
 /// The usage of the databases that have one project label.
@@ -108,6 +112,17 @@ impl UsageReport {
         let month = Month(listed.month);
         let amounts = |used| UsageAmounts::new(used, map.prices.as_ref());
         let projection = |used| (month == Month::at(listed.now_ms)).then(|| amounts(used));
+        let periods = |history: &DatabaseHistory| -> Vec<PeriodUsage> {
+            let periods = history.periods.iter().filter(|_| interval != UsageInterval::Month).map(|period| {
+                let start = rfc3339(u64::from(period.hour) * HOUR_MS * 1000).replace(".000000", "");
+                PeriodUsage { start, amounts: amounts(period.into()) }
+            });
+            periods.collect()
+        };
+        let others = listed.others.iter().map(|history| {
+            let total = history.periods.iter().map(Consumption::from).sum();
+            (total, projected(history, total, listed.now_ms))
+        });
         let mut projects: BTreeMap<&str, (Consumption, Consumption)> = BTreeMap::new();
         let mut databases = Vec::new();
         for history in &listed.databases {
@@ -117,10 +132,6 @@ impl UsageReport {
             sums.0 += total;
             sums.1 += expected;
             let budget = map.databases.get(&DatabaseId(history.database)).map(|known| known.limits.budget);
-            let periods = history.periods.iter().filter(|_| interval != UsageInterval::Month).map(|period| {
-                let start = rfc3339(u64::from(period.hour) * HOUR_MS * 1000).replace(".000000", "");
-                PeriodUsage { start, amounts: amounts(period.into()) }
-            });
             databases.push(DatabaseUsage {
                 name: history.name.clone(),
                 project: history.project.clone(),
@@ -128,7 +139,7 @@ impl UsageReport {
                 budget: budget.filter(|budget| budget.0 > 0).map(Amount),
                 total: amounts(total),
                 projected: projection(expected),
-                periods: periods.collect(),
+                periods: periods(history),
             });
         }
         databases.sort_by(|one, other| (&one.project, &one.name).cmp(&(&other.project, &other.name)));
@@ -137,13 +148,16 @@ impl UsageReport {
             total: amounts(*total),
             projected: projection(*expected),
         };
+        let sums: Vec<(Consumption, Consumption)> = projects.values().copied().chain(others).collect();
         UsageReport {
             month: month.to_string(),
             currency: map.prices.as_ref().map(|prices| prices.currency.clone()),
-            total: amounts(projects.values().map(|sums| sums.0).sum()),
-            projected: projection(projects.values().map(|sums| sums.1).sum()),
+            total: amounts(sums.iter().map(|sums| sums.0).sum()),
+            projected: projection(sums.iter().map(|sums| sums.1).sum()),
             projects: projects.iter().map(of_project).collect(),
             databases,
+            has_more: listed.has_more,
+            other_periods: listed.others.iter().flat_map(periods).collect(),
         }
     }
 }

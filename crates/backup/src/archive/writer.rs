@@ -114,12 +114,12 @@ impl ArchiveWriter {
         let cluster = map.cluster.to_string();
         let failed =
             |cause| BackupError::Segment { path: format!("{ARCHIVE_FOLDER}/{cluster}/{}", shard.0), cause };
-        let is_here = |id: &DatabaseId, database: &Database| {
-            !database.dropped && !run.unrecorded.contains(id) && database.slots.shards().contains(&shard)
-        };
-        let here = map.databases.iter().filter(|(id, database)| is_here(id, database));
+        let here = map
+            .databases
+            .on(shard)
+            .filter(|(id, database)| !database.dropped && !run.unrecorded.contains(id));
         let here: Descriptions = here
-            .map(|(id, database)| (*id, crate::manifest::without_dependents(map, *id, database).into()))
+            .map(|(id, database)| (id, crate::manifest::without_dependents(map, id, database).into()))
             .collect();
         let owned = cluster.clone();
         let draft = offload(move || SegmentDraft::new(owned, (shard, timeline), run, clock_ahead_ms));

@@ -1,5 +1,6 @@
 mod destination;
 pub(crate) mod faulty_store;
+mod unchanged;
 
 use std::{sync::Arc, time::Duration};
 
@@ -28,7 +29,8 @@ const SECRET: &[u8] = b"planted-secret";
 const DIVERGED: u64 = 99;
 
 /// The body of an RDB file and its number of keys, for each database that can be copied.
-struct Files(BTreeMap<DatabaseId, (Vec<u8>, u64)>);
+/// The second map has the revisions of those that have one.
+struct Files(BTreeMap<DatabaseId, (Vec<u8>, u64)>, BTreeMap<DatabaseId, u64>);
 
 #[async_trait::async_trait]
 impl SnapshotSource for Files {
@@ -40,7 +42,11 @@ impl SnapshotSource for Files {
         writer.add(&body);
         let chunks = [head, body, writer.end()].map(|chunk| Ok((Bytes::from(chunk), keys)));
         let diverged = listed.database.limits.rto_seconds == DIVERGED;
-        let shard = SavedShard { diverged, ..SavedShard::default() };
+        let shard = SavedShard {
+            diverged,
+            revision: self.1.get(&listed.id).copied().unwrap_or(0),
+            ..SavedShard::default()
+        };
         Ok(Snapshot { shards: vec![shard], chunks: stream::iter(chunks).boxed() })
     }
 }
@@ -49,6 +55,11 @@ impl SnapshotSource for Files {
 impl JobSource for Files {
     async fn is_dropped(&self, listed: &ListedDatabase) -> bool {
         listed.database.dropped
+    }
+
+    async fn positions(&self, _: &[DatabaseId]) -> BTreeMap<DatabaseId, Vec<SavedShard>> {
+        let shard = |revision| vec![SavedShard { revision, index: 77, ..SavedShard::default() }];
+        self.1.iter().map(|(id, revision)| (*id, shard(*revision))).collect()
     }
 }
 
@@ -88,9 +99,11 @@ impl World {
             marker: None,
         };
         map.backups.change(BackupChange::Schedule(Some(schedule)), 0).unwrap();
-        map.update_backup_records(0);
-        let files =
-            Files(map.databases.keys().map(|id| (*id, (item(&Plain::Text(SECRET.to_vec())), 1))).collect());
+        map.update_backup_records(&ClusterMap::default(), 0);
+        let files = Files(
+            map.databases.keys().map(|id| (*id, (item(&Plain::Text(SECRET.to_vec())), 1))).collect(),
+            BTreeMap::new(),
+        );
         let bucket = FaultyStore::default();
         World { store: World::open(Arc::new(bucket.clone()), keys), bucket, files, map }
     }
@@ -150,7 +163,7 @@ impl World {
     /// Asserts that the last good backup of every database can be read whole, and that no manifest lacks a file.
     async fn check(&self) {
         let store = self.sound();
-        for (id, record) in &self.map.backups.databases {
+        for (id, record) in self.map.backups.databases.iter() {
             let Some(tested) = &record.tested else { continue };
             let backup = store.find(Some(&tested.name)).await.unwrap();
             let saved = backup.manifest.databases.iter().find(|saved| saved.id == Some(id.0)).unwrap();
@@ -197,7 +210,7 @@ async fn a_database_that_is_dropped_during_a_job_keeps_its_last_backup() {
     let mut world = World::new(None);
     world.next_day().await;
     world.map.drop_database("shop").unwrap();
-    world.map.update_backup_records(0);
+    world.map.update_backup_records(&ClusterMap::default(), 0);
     for _ in 2..=3 {
         assert_eq!(world.next_day().await.databases.len(), 1);
     }

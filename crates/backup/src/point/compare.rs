@@ -137,6 +137,10 @@ impl ArchiveTester<'_> {
             // without them, and only a difference makes the job wait.
             let is_worth_trying =
                 broken.as_ref().is_none_or(|(kind, _)| *kind == BreakKind::Pending && wanted.is_none());
+            if is_worth_trying && new.saved().unchanged {
+                // It has no records to replay, but a restore needs its chain.
+                return Ok(ArchiveTest::Passed(Duration::ZERO));
+            }
             if is_worth_trying {
                 let wanted = match wanted {
                     Some(wanted) => wanted,

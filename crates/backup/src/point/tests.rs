@@ -257,7 +257,7 @@ async fn a_restore_before_an_event_loses_nothing_that_the_event_has_deleted() {
 async fn a_dropped_database_comes_back_beside_its_successor_without_revoked_users() {
     let mut world = World::new(true, WEEK_MS);
     let edit = |world: &mut World, user: &str, connections| {
-        world.map.databases.entry(world.id).and_modify(|database| {
+        world.map.databases.update(world.id, |database| {
             database.users = [(user.into(), User::default())].into();
             database.limits.connections = connections;
         });

@@ -221,7 +221,8 @@ impl<'i> Inventory<'i> {
             BackupState::Unreadable(reason) => {
                 return Some(format!("its last good backup {name} cannot be read: {reason}"));
             }
-            BackupState::Complete(_) | BackupState::Damaged(..) => {}
+            BackupState::Complete(_) => return None,
+            BackupState::Damaged(..) => {}
         }
         let saved = state.manifest()?.databases.iter().find(|saved| saved.id == Some(id.0))?;
         Some(format!("its last good backup {name} is damaged: {}", state.damage_of(saved)?))

@@ -104,7 +104,7 @@ impl Surveyor {
         holdings.save(store).await;
         let Holdings { inventory, catalog, .. } = holdings;
         let mut survey = DestinationSurvey { job: backups.last_job, ..DestinationSurvey::default() };
-        for (id, record) in &backups.databases {
+        for (id, record) in backups.databases.iter() {
             let range = ranges.get(id).copied();
             survey.ranges.extend((!is_alike(range, record.restorable)).then_some((*id, range)));
             let loss = record.tested.as_ref().and_then(|tested| inventory.loss(&tested.name, *id));

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use meridian_topology::{DatabaseId, DatabaseMode, Feature, Slot, slot_of};
+use meridian_topology::{DatabaseId, DatabaseMode, Feature, Slot, SlotRange, slot_of};
 
 use super::Engine;
 use crate::{
@@ -30,6 +30,9 @@ pub struct ExportHandle {
     pub generation: u64,
     /// The id of the [branch](crate::Branch) that has the entry `index`; 0 if there is none.
     pub branch: u64,
+    /// Equal revisions of a database mean equal keys and libraries in this shard, on any replica and after any recovery.
+    /// The reverse does not hold. 0: unknown.
+    pub revision: u64,
     /// The source code of the database's function libraries.
     pub libraries: Vec<Vec<u8>>,
     /// The lowest RDB version that can represent the database's keys.
@@ -113,17 +116,34 @@ impl Engine {
         let libraries = known.into_iter().flat_map(|known| known.libraries().iter());
         let libraries = libraries.map(|(_, library)| library.program.text().to_vec()).collect();
         let is_begun = self.store.shared.walks.begin(number, Walk::of_database(database.0));
-        is_begun.then_some(ExportHandle {
-            number,
+        let rdb_version = self.rdb_version(database);
+        is_begun.then_some(ExportHandle { number, libraries, rdb_version, ..self.position(database) })
+    }
+
+    /// The position at which [`Engine::begin_copy`] would begin now. No export begins.
+    pub fn copy_position(
+        &self,
+        database: DatabaseId,
+        slot_version: u64,
+        slots: &[SlotRange],
+    ) -> Option<ExportHandle> {
+        let is_open = self.fence_of_slots(database, slots).is_some_and(|fence| !fence.is_closed());
+        (is_open && !self.sends_away(database, slot_version, &[])).then(|| self.position(database))
+    }
+
+    fn position(&self, database: DatabaseId) -> ExportHandle {
+        ExportHandle {
+            number: 0,
             index: self.index,
             timeline: self.archive().timeline_of(database),
             generation: self.archive().scope.generation,
             branch: self.archive().lineage.branch_at(self.index),
+            revision: self.store.databases.get(&database.0).map_or(0, |database| database.revision),
             time_ms: self.time_ms,
             expired_ms: if self.fence(database).mode == DatabaseMode::Following { 0 } else { self.time_ms },
-            libraries,
-            rdb_version: self.rdb_version(database),
-        })
+            libraries: Vec::new(),
+            rdb_version: rdb::VERSION,
+        }
     }
 
     /// Ends an export as soon as it retains more than `bytes` for keys that were written ahead of its reader. Large
@@ -140,14 +160,10 @@ impl Engine {
         let is_begun = self.store.shared.walks.begin(number, Walk::of_database(database.0));
         is_begun.then_some(ExportHandle {
             number,
-            index: self.index,
             timeline: 0,
-            generation: self.archive().scope.generation,
-            branch: self.archive().lineage.branch_at(self.index),
-            time_ms: self.time_ms,
             expired_ms: self.time_ms,
-            libraries: Vec::new(),
             rdb_version: self.rdb_version(database),
+            ..self.position(database)
         })
     }
 
@@ -167,14 +183,9 @@ impl Engine {
     ) -> Option<(ExportHandle, Digest)> {
         let copying = ExportHandle {
             number,
-            index: self.index,
             timeline: 0,
-            generation: self.archive().scope.generation,
-            branch: self.archive().lineage.branch_at(self.index),
-            time_ms: self.time_ms,
             expired_ms: self.time_ms,
-            libraries: Vec::new(),
-            rdb_version: rdb::VERSION,
+            ..self.position(DatabaseId::DEFAULT)
         };
         let is_begun = self.store.shared.walks.begin(number, Walk::of_keys());
         is_begun.then(|| (copying, Digest::begin(&self.store, &self.sessions, self.time_ms, detail)))

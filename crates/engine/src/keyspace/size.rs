@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_topology::DatabaseId;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{DB_COUNT, Database, Fill, Store, StoreContext};
 use crate::{local::Local, scripts::DatabaseScripts};
@@ -55,11 +56,13 @@ pub(crate) struct Sizes {
 }
 
 impl Store {
-    /// Updates the sizes of the databases that were written to since the last call.
+    /// Updates the sizes and revisions of the databases that were written to since the last call.
     pub(crate) fn settle(&mut self) {
         for id in std::mem::take(&mut self.shared.written) {
-            let Some(database) = self.databases.get(&id) else { continue };
-            let size = Size::of(database, &self.shared, Local::of(self));
+            let local = Local::of(self);
+            let Some(database) = self.databases.get_mut(&id) else { continue };
+            database.revision = self.shared.revision;
+            let size = Size::of(database, &self.shared, local);
             let old = self.sizes.databases.insert(id, size).unwrap_or_default();
             self.sizes.total.replace(old, size);
             let limit = database.own_settings().map_or(0, |own| own.maxmemory);
@@ -71,13 +74,29 @@ impl Store {
         }
     }
 
+    /// Derives the revision of the entry that begins. The engine's first entry gives it to all databases.
+    pub(crate) fn begin_revision(&mut self, index: u64, seed: u64) {
+        let revision = xxh3_64_with_seed(&index.to_le_bytes(), seed).max(1);
+        if std::mem::replace(&mut self.shared.revision, revision) == 0 {
+            // The entry's own changes follow, and get the same revision.
+            self.settle_all();
+        }
+    }
+
     /// Sets a database's name and the size of its users, for [`crate::Engine::describe`].
     pub(crate) fn describe(&mut self, id: u32, name: &str, user_bytes: usize) {
         let database = self.databases.entry(id).or_insert_with(|| Database::new(id));
         database.script_log.set_name(name);
         database.user_bytes = user_bytes;
+        let revision = database.revision;
         self.shared.note_writer(id);
         self.settle();
+        // Its size has changed, and its data has not.
+        self.databases.entry(id).and_modify(|database| {
+            if revision != 0 {
+                database.revision = revision
+            }
+        });
     }
 
     /// Copies the databases' names and user sizes from another store.

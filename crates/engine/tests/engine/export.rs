@@ -150,3 +150,33 @@ fn a_copy_that_is_not_read_ends_at_its_limit() {
         assert!(!engine.copied(&roomy, 100).unwrap().unwrap().has_headroom, "{written}");
     }
 }
+
+#[test]
+fn a_revision_stays_only_while_the_data_does() {
+    let all = [meridian_topology::SlotRange { first: Slot::default(), last: Slot::new(16383).unwrap() }];
+    let revision = |engine: &Engine| engine.copy_position(DatabaseId(1), 0, &all).unwrap().revision;
+    let [mut engine, mut replica] = [Engine::new(7), Engine::new(7)];
+    let mut seen = BTreeSet::from([0]);
+    let library = [&b"FUNCTION"[..], b"LOAD", LIBRARY].to_vec();
+    let lines = ["SET a 1", "SET a 2", "FLUSHALL", "FUNCTION FLUSH", "HSET h f 1", "PEXPIRE h 10"].map(words);
+    for line in [library].iter().chain(&lines) {
+        for engine in [&mut engine, &mut replica] {
+            call(engine, 1, 0, line);
+        }
+        assert!(seen.insert(revision(&engine)), "{line:?}");
+        let before = revision(&engine);
+        for engine in [&mut engine, &mut replica] {
+            run(engine, 2, 0, "INCR neighbour");
+        }
+        assert_eq!([revision(&engine), revision(&replica)], [before; 2], "{line:?}");
+    }
+    apply(&mut engine, &entry(NOW + 100, 1, 2, &[]));
+    assert!(seen.insert(revision(&engine)), "the hash has expired");
+    // Another history has the same index, and another seed.
+    apply(&mut replica, &entry(NOW, 2, 1, &[call_in(0, Protocol::Resp2, &words("SET b 1"))]));
+    assert!(seen.insert(revision(&replica)));
+    let mut restored = crate::support::restored(&mut replica);
+    assert_eq!(revision(&restored), 0);
+    run(&mut restored, 2, 0, "INCR neighbour");
+    assert_ne!(revision(&restored), 0);
+}

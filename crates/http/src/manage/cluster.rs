@@ -9,6 +9,7 @@ use meridian_admin::{
     events::{EventDescription, EventQuery},
     mutes::MuteDescription,
     regions::NewEndpoints,
+    scaling::{ScalingPatch, ScalingReport},
     status::ClusterPatch,
 };
 use meridian_topology::{AdministratorChange, DatabaseChange, NodeId, NodeState, Region};
@@ -45,6 +46,18 @@ pub(super) struct EventList(Vec<EventDescription>);
 
 pub(super) fn naming(body: &[u8]) -> Result<DatabaseChange, AdminError> {
     Ok(DatabaseChange::ClusterName(ClusterPatch::parse(body)?.name))
+}
+
+pub(super) fn scaling_mode(body: &[u8]) -> Result<DatabaseChange, AdminError> {
+    Ok(DatabaseChange::Scaling(ScalingPatch::parse(body)?.mode))
+}
+
+pub(super) async fn scaling(request: &ManageRequest) -> Result<ScalingReport, AdminError> {
+    request
+        .process
+        .admin()
+        .scaling(limit(request)?, request.option("before")?, request.option("database")?)
+        .await
 }
 
 fn node(request: &ManageRequest, id: &str) -> Result<u64, AdminError> {

@@ -10,12 +10,12 @@ use meridian_admin::{
     regions::EndpointsDescription,
     spec::DatabaseDescription,
 };
-use meridian_topology::{ClusterMap, Database};
+use meridian_topology::{ClusterMap, Database, DatabasePage};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::timeout;
 
-use super::acting::ActingProcess;
+use super::{acting::ActingProcess, operations::ManageRequest};
 
 /// How long the meta leader may take after the checks have found none. Their result may be a second old.
 const LEADER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -31,32 +31,57 @@ pub(super) struct ReachableDatabase {
     endpoints: EndpointsDescription,
 }
 
-/// All databases.
+/// All databases, or a page of them.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Databases")]
 pub(super) struct DatabaseList(Vec<ReachableDatabase>);
 
-pub(super) async fn list(process: &ActingProcess) -> Result<DatabaseList, AdminError> {
-    describe(process, None).await.map(DatabaseList)
+/// The page that a request's query selects.
+pub(super) fn page(request: &ManageRequest) -> Result<DatabasePage, AdminError> {
+    Ok(DatabasePage {
+        search: request.option("search")?.unwrap_or_default(),
+        after: request.option("after")?.unwrap_or_default(),
+        limit: request.option::<std::num::NonZeroU32>("limit")?.map_or(0, Into::into),
+    })
+}
+
+pub(super) async fn list(request: &ManageRequest) -> Result<DatabaseList, AdminError> {
+    describe(&request.process, None, &page(request)?).await.map(DatabaseList)
 }
 
 pub(super) async fn show(process: &ActingProcess, name: &str) -> Result<ReachableDatabase, AdminError> {
-    let found = describe(process, Some(name)).await?.pop().filter(|_| !name.is_empty());
+    let found =
+        describe(process, Some(name), &DatabasePage::default()).await?.pop().filter(|_| !name.is_empty());
     found.ok_or_else(|| AdminError::no_database(name))
 }
 
-async fn describe(process: &ActingProcess, name: Option<&str>) -> Result<Vec<ReachableDatabase>, AdminError> {
+/// The database of this name, or else a page.
+async fn describe(
+    process: &ActingProcess,
+    name: Option<&str>,
+    page: &DatabasePage,
+) -> Result<Vec<ReachableDatabase>, AdminError> {
     let diagnosis = process.diagnosis().await?;
     let admin = process.admin();
+    let list = async {
+        match name {
+            Some(_) => admin.list_databases(name).await,
+            None => admin.page_of_databases(page).await.map(|page| page.databases),
+        }
+    };
     let listed = match diagnosis.has_meta_leader() {
-        true => Some(admin.list_databases(name).await?),
-        false => timeout(LEADER_TIMEOUT, admin.list_databases(name)).await.ok().and_then(Result::ok),
+        true => Some(list.await?),
+        false => timeout(LEADER_TIMEOUT, list).await.ok().and_then(Result::ok),
     };
     let map = process.map();
     let Some(listed) = listed else {
-        let wanted =
-            map.databases.values().filter(|one| !one.dropped && name.is_none_or(|name| name == one.name));
+        let wanted = match name {
+            Some(name) => Vec::from_iter(map.database_named(name).map(|(id, _)| id)),
+            None => map.page(page).0,
+        };
         return Ok(wanted
+            .iter()
+            .map(|id| &*map.databases[id])
             .map(|one| reachable(&map, &diagnosis, one, DatabaseDescription::without_usage(one)))
             .collect());
     };

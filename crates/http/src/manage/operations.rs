@@ -115,15 +115,15 @@ pub(super) async fn execute(
     let name = parameter(0);
     Ok(ManageOutput::Json(match matched.route.operation {
         ManageOperation::Session => json!(request.principal),
-        ManageOperation::Cluster => json!(reports::cluster(admin).await?),
-        ManageOperation::Load => json!(admin.load().await?),
+        ManageOperation::Cluster => json!(reports::cluster(request).await?),
+        ManageOperation::Load => json!(admin.load(request.databases_max()?).await?),
         ManageOperation::Findings | ManageOperation::DatabaseFindings => {
             json!(reports::findings(request).await?)
         }
         ManageOperation::Activity | ManageOperation::DatabaseActivity => {
             json!(reports::activity(request).await?)
         }
-        ManageOperation::Backups => json!(admin.poll().await?.status().backups),
+        ManageOperation::Backups => json!(reports::all_backups(request).await?),
         ManageOperation::DatabaseBackups => json!(reports::backups(request, name).await?),
         ManageOperation::Usage | ManageOperation::DatabaseUsage => return reports::usage(request).await,
         ManageOperation::Explain => json!(admin.explain(name, None).await?),
@@ -132,7 +132,7 @@ pub(super) async fn execute(
         ManageOperation::ShowPrices => json!(reports::prices(admin).await?),
         ManageOperation::SetPrices => json!(set_prices(admin, body).await?),
         ManageOperation::RemovePrices => change(admin, DatabaseChange::Prices(None)).await?,
-        ManageOperation::List => json!(databases::list(&request.process).await?),
+        ManageOperation::List => json!(databases::list(request).await?),
         ManageOperation::Create => json!(create_database(request, expires_ms).await?),
         ManageOperation::Show => json!(databases::show(&request.process, name).await?),
         ManageOperation::Alter => {
@@ -161,6 +161,8 @@ pub(super) async fn execute(
         ManageOperation::Mute => change(admin, NewMute::parse(body)?.change()?).await?,
         ManageOperation::Unmute => change(admin, unmute(name, request.option("database")?)).await?,
         ManageOperation::Events => json!(cluster::events(request).await?),
+        ManageOperation::Scaling => json!(cluster::scaling(request).await?),
+        ManageOperation::SetScaling => change(admin, cluster::scaling_mode(body)?).await?,
         ManageOperation::Audit => json!(cluster::audit(request).await?),
         ManageOperation::SetSchedule => json!(schedule::set(admin, body).await?),
         ManageOperation::RemoveSchedule => change(admin, schedule::removal()).await?,

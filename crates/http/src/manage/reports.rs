@@ -2,7 +2,7 @@
 //!
 //! The doc comments of the response types become descriptions in the OpenAPI document.
 
-use std::{fmt::Display, str::FromStr};
+use std::{fmt::Display, num::NonZeroUsize, str::FromStr};
 
 use meridian_admin::{
     AdminError, ClusterClient,
@@ -82,6 +82,11 @@ impl ManageRequest {
         Ok(())
     }
 
+    /// The most entries in each list of databases.
+    pub(super) fn databases_max(&self) -> Result<usize, AdminError> {
+        Ok(self.option::<NonZeroUsize>("limit")?.map_or(usize::MAX, NonZeroUsize::get))
+    }
+
     /// Parses a query parameter.
     pub(super) fn option<T: FromStr<Err: Display>>(&self, name: &str) -> Result<Option<T>, AdminError> {
         let value =
@@ -91,7 +96,9 @@ impl ManageRequest {
     }
 }
 
-pub(super) async fn cluster(admin: &ClusterClient) -> Result<ClusterReport, AdminError> {
+pub(super) async fn cluster(request: &ManageRequest) -> Result<ClusterReport, AdminError> {
+    let admin = request.process.admin();
+    let limit = request.databases_max()?;
     let poll = admin.poll().await?;
     let times = RoundTrips::of(&poll.statuses).0.into_iter();
     let round_trips = times.map(|((from, to), time)| RoundTrip {
@@ -99,7 +106,22 @@ pub(super) async fn cluster(admin: &ClusterClient) -> Result<ClusterReport, Admi
         to: to.0,
         ms: time.as_micros() as f64 / 1e3,
     });
-    Ok(ClusterReport { status: admin.complete_status(&poll).await, round_trips: round_trips.collect() })
+    let mut status = admin.complete_status(&poll).await;
+    if let Some(name) = request.option::<String>("database")? {
+        status.shards.retain(|shard| shard.databases.contains(&name));
+    }
+    if limit < usize::MAX {
+        status.limit_databases(limit);
+    }
+    Ok(ClusterReport { status, round_trips: round_trips.collect() })
+}
+
+pub(super) async fn all_backups(
+    request: &ManageRequest,
+) -> Result<meridian_admin::status::BackupStatus, AdminError> {
+    let mut backups = request.process.admin().poll().await?.status().backups;
+    backups.limit_databases(request.databases_max()?);
+    Ok(backups)
 }
 
 pub(super) async fn findings(request: &ManageRequest) -> Result<FindingReport, AdminError> {
@@ -108,12 +130,17 @@ pub(super) async fn findings(request: &ManageRequest) -> Result<FindingReport, A
         return Err(AdminError::no_database(name));
     }
     let diagnosis = request.process.diagnosis().await?;
-    Ok(match request.database() {
+    let mut report = match request.database() {
         Some(name) if request.principal.role.is_none() => {
             diagnosis.tenant_report(name, request.principal.sees_keys)
         }
         database => diagnosis.report(database, request.principal.sees_keys),
-    })
+    };
+    let limit = request.databases_max()?;
+    if report.databases.len() > limit {
+        report.limit_databases(limit);
+    }
+    Ok(report)
 }
 
 pub(super) async fn activity(request: &ManageRequest) -> Result<Activity, AdminError> {
@@ -148,6 +175,12 @@ pub(super) async fn usage(request: &ManageRequest) -> Result<ManageOutput, Manag
         interval: request.option("interval")?.unwrap_or_default(),
         name: request.database().map(str::to_owned),
         id: request.principal.database_id.filter(|_| request.principal.role.is_none()),
+        // The sums of the others would show a tenant an earlier owner of its name.
+        page: if request.database().is_some() {
+            Default::default()
+        } else {
+            super::databases::page(request)?
+        },
     };
     let report = request.process.admin().usage(&query).await?;
     Ok(if is_csv { ManageOutput::Csv(report.to_csv()) } else { ManageOutput::Json(json!(report)) })

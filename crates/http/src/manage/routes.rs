@@ -11,6 +11,7 @@ use meridian_admin::{
     jobs::{JobDescription, NewBackup, NewRestore},
     mutes::NewMute,
     regions::NewEndpoints,
+    scaling::{ScalingPatch, ScalingReport},
     schedule::SchedulePatch,
     spec::{DatabasePatch, NewDatabase},
     status::{BackupStatus, ClusterPatch, DatabaseBackups},
@@ -75,6 +76,8 @@ pub(super) enum ManageOperation {
     Mute,
     Unmute,
     Events,
+    Scaling,
+    SetScaling,
     Audit,
     SetSchedule,
     RemoveSchedule,
@@ -170,8 +173,26 @@ const USAGE_QUERY: &[(&str, &str)] = &[
     ("format", "json (the default) or csv"),
 ];
 
+const USAGE_PAGE_QUERY: &[(&str, &str)] = &[
+    USAGE_QUERY[0],
+    USAGE_QUERY[1],
+    USAGE_QUERY[2],
+    PAGE_QUERY[0],
+    ("limit", "The most databases that are listed, chosen in the order of their names. All by default"),
+    ("after", "Only those whose name follows this one: the greatest of the previous page"),
+];
+
 const DRY_RUN_QUERY: &[(&str, &str)] = &[("dry_run", "true: only return the warnings")];
 const LIMIT: (&str, &str) = ("limit", "The most entries: 100 by default, at most 1000");
+const DATABASES_MAX: (&str, &str) = ("limit", "The most entries in each list of databases. All by default");
+const PAGE_QUERY: &[(&str, &str)] = &[
+    ("search", "Only those whose name or project contains this text"),
+    (
+        "limit",
+        "The most databases, which are then ordered by name. All by default, in the order of their creation",
+    ),
+    ("after", "Only those whose name follows this one: the last of the previous page"),
+];
 const DATABASE: (&str, &str) = ("database", "Only those of this database");
 const NODE: (&str, &str) = ("node", "Only those of this node");
 
@@ -180,7 +201,8 @@ pub(super) const ROUTES: &[ManageRoute] = {
     use ManageRoute as Route;
     use RouteAccess::{AdminRead, Anyone, Tenant, View};
     &[
-        Route::read::<DatabaseList>("/v1/databases", Op::List, View, "List all databases"),
+        Route::read::<DatabaseList>("/v1/databases", Op::List, View, "List the databases")
+            .with_query(PAGE_QUERY),
         Route::change(
             Method::POST,
             "/v1/databases",
@@ -283,14 +305,17 @@ pub(super) const ROUTES: &[ManageRoute] = {
             Anyone,
             "Show the owner of the token, and its rights",
         ),
-        Route::read::<ClusterReport>("/v1/cluster", Op::Cluster, View, "Show the nodes and shards"),
-        Route::read::<Load>("/v1/load", Op::Load, View, "Show the current load of the databases and nodes"),
+        Route::read::<ClusterReport>("/v1/cluster", Op::Cluster, View, "Show the nodes and shards")
+            .with_query(&[DATABASES_MAX, ("database", "Only the shards of this database")]),
+        Route::read::<Load>("/v1/load", Op::Load, View, "Show the current load of the databases and nodes")
+            .with_query(&[DATABASES_MAX]),
         Route::read::<FindingReport>(
             "/v1/findings",
             Op::Findings,
             View,
             "List the findings of `meridian doctor`",
-        ),
+        )
+        .with_query(&[DATABASES_MAX]),
         Route::read::<Activity>(
             "/v1/activity",
             Op::Activity,
@@ -303,7 +328,8 @@ pub(super) const ROUTES: &[ManageRoute] = {
             Op::Backups,
             View,
             "Show the state of the scheduled backups",
-        ),
+        )
+        .with_query(&[DATABASES_MAX]),
         Route::change(Method::POST, "/v1/backups", Op::BackUp, "Start a job that makes a backup now")
             .takes::<NewBackup>()
             .returns::<JobDescription>(StatusCode::ACCEPTED),
@@ -325,7 +351,7 @@ pub(super) const ROUTES: &[ManageRoute] = {
         Route::change(Method::DELETE, "/v1/jobs/{id}", Op::CancelJob, "Cancel a job")
             .returns::<JobDescription>(StatusCode::OK),
         Route::read::<UsageReport>("/v1/usage", Op::Usage, View, "Show a month's usage of all databases")
-            .with_query(USAGE_QUERY),
+            .with_query(USAGE_PAGE_QUERY),
         Route::read::<PriceList>("/v1/prices", Op::ShowPrices, View, "Show the price list"),
         Route::change(Method::PUT, "/v1/prices", Op::SetPrices, "Replace the price list")
             .takes::<PriceList>()
@@ -394,6 +420,15 @@ pub(super) const ROUTES: &[ManageRoute] = {
             .with_query(&[("database", "The database that the mute is for")]),
         Route::read::<EventList>("/v1/events", Op::Events, View, "List the events of the cluster")
             .with_query(&[LIMIT, ("before", "Only those with a lower id"), DATABASE, NODE]),
+        Route::read::<ScalingReport>(
+            "/v1/scaling",
+            Op::Scaling,
+            View,
+            "Show the scaling mode and the latest decisions",
+        )
+        .with_query(&[LIMIT, ("before", "Only those with a lower id"), DATABASE]),
+        Route::change(Method::PATCH, "/v1/scaling", Op::SetScaling, "Set the scaling mode")
+            .takes::<ScalingPatch>(),
         Route::read::<AuditRecords>(
             "/v1/audit",
             Op::Audit,

@@ -32,7 +32,7 @@ impl ClusterConnection {
     pub(crate) async fn open(target: &ClusterTarget, role: AdminRole) -> Result<ClusterConnection, Failure> {
         let checked = target.run(async |node| {
             // Unlike the watcher, this call reports why a cluster is unreachable.
-            node.leader_view(RPC_TIMEOUT).await?;
+            node.leader_members(RPC_TIMEOUT).await?;
             node.require(role, RPC_TIMEOUT).await?;
             Ok(node.clone())
         });

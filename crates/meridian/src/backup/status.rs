@@ -34,7 +34,7 @@ pub(super) async fn run(arguments: &BackupStatusArguments) -> Result<(), Failure
         // Only the meta leader knows the archive's lag.
         let review = match map.backups.archive_generation {
             0 => None,
-            _ => seed.leader_view(RPC_TIMEOUT).await?.review,
+            _ => seed.leader_members(RPC_TIMEOUT).await?.review,
         };
         Ok(BackupStatus::new(&map, review.as_ref(), wall_ms()))
     });

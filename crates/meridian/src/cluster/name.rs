@@ -18,7 +18,7 @@ pub(crate) fn run(NameArguments { name, target }: &NameArguments) -> Result<(), 
         let Some(name) = name else {
             return output::print(&format!(
                 "{}\n",
-                ClusterClient::from(target.connect().await?).any_map().await?.name
+                ClusterClient::from(target.connect().await?).any_members().await?.name
             ));
         };
         target.change(DatabaseChange::ClusterName(name.trim().to_owned())).await?;

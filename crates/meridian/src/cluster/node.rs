@@ -87,7 +87,7 @@ struct NodeRow {
 }
 
 async fn list(seed: &NodeClient, arguments: &NodeListArguments) -> Result<(), Failure> {
-    let LeaderView { map, seen, .. } = seed.leader_view(RPC_TIMEOUT).await?;
+    let LeaderView { map, seen, .. } = seed.leader_members(RPC_TIMEOUT).await?;
     let rows = map.nodes.values().map(|node| NodeRow {
         id: node.id.0,
         region: node.region.to_string(),

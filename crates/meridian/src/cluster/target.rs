@@ -200,7 +200,7 @@ async fn probe(seed: &NodeClient) -> SeedState {
         Err(error) if error.is_refusal() => SeedState::Refusing,
         Err(_) => SeedState::Silent,
         Ok(status) if status.cluster.is_empty() => SeedState::Waiting,
-        Ok(_) if seed.leader_view(PROBE_TIMEOUT).await.is_ok() => SeedState::Serving,
+        Ok(_) if seed.leader_members(PROBE_TIMEOUT).await.is_ok() => SeedState::Serving,
         Ok(_) => SeedState::Leaderless,
     }
 }

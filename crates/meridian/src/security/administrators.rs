@@ -82,7 +82,7 @@ pub(crate) fn run(
 }
 
 async fn list(target: &ClusterTarget, json: bool) -> Result<(), Failure> {
-    let map = target.run(async |seed| Ok(seed.leader_view(RPC_TIMEOUT).await?.map)).await?;
+    let map = target.run(async |seed| Ok(seed.leader_members(RPC_TIMEOUT).await?.map)).await?;
     let tokens = AdministratorDescription::all(&map);
     if json {
         return output::print_json(&tokens);

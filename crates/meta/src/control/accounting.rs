@@ -7,18 +7,30 @@ use meridian_proto::{
     meta::{DatabaseLoad, ForgetDatabase, ProcessUsage, RecordUsage, TokenUse, command::Kind},
 };
 use meridian_rt::clock::{self, Instant};
-use meridian_topology::{Feature, Month};
+use meridian_topology::{DatabaseId, DatabasePage, Feature, Limits, Month};
 
 use super::{Control, ControlContext, ControlError};
-use crate::state::CommandRejection;
+use crate::state::{CommandRejection, UserLastUse};
 
 impl Control {
-    /// The last reported usage of each database. With `served`, only of these databases and of those that have limits.
-    /// Live figures are available only on the meta leader.
-    pub fn loads(&self, served: Option<&BTreeSet<u32>>) -> Vec<DatabaseLoad> {
+    /// The last reported usage of these databases. Live figures are available only on the meta leader.
+    pub fn loads(&self, databases: impl Iterator<Item = DatabaseId>) -> Vec<DatabaseLoad> {
         let map = Arc::clone(&self.shared.machine.map().borrow());
         let loads = self.shared.loads.lock();
-        self.shared.machine.with_usage(|usage| loads.of(&map, usage, clock::wall_ms(), served))
+        let now_ms = clock::wall_ms();
+        self.shared
+            .machine
+            .with_usage(|usage| databases.filter_map(|id| loads.of(&map, usage, now_ms, id)).collect())
+    }
+
+    /// The loads for a heartbeat before format 6: of the databases that are `served`, and of those that have limits.
+    pub fn enforced_loads(&self, served: &BTreeSet<u32>) -> Vec<DatabaseLoad> {
+        let map = Arc::clone(&self.shared.machine.map().borrow());
+        let enforced = map
+            .databases
+            .iter()
+            .filter(|(id, one)| served.contains(&id.0) || one.limits != Limits::default());
+        self.loads(enforced.map(|(id, _)| *id))
     }
 
     /// Takes a page of a process's usage and sizes, and returns a page of the changed loads.
@@ -44,10 +56,11 @@ impl Control {
         Ok(response)
     }
 
-    /// When each user was last used. Only the meta leader also has the uses that are not yet replicated.
-    pub fn uses(&self) -> Vec<TokenUse> {
-        let mut uses = self.shared.machine.with_usage(|usage| usage.uses().clone());
-        uses.add(self.shared.loads.lock().uses.list());
+    /// When each user of these databases was last used. Only the meta leader also has the uses that are not yet replicated.
+    pub fn uses(&self, databases: &[DatabaseId]) -> Vec<TokenUse> {
+        let mut uses = UserLastUse::default();
+        self.shared.machine.with_usage(|usage| uses.add(usage.uses().of(databases)));
+        uses.add(self.shared.loads.lock().uses.of(databases));
         uses.list()
     }
 
@@ -70,7 +83,16 @@ impl Control {
         let periods = (month, request.period_hours);
         let databases =
             self.shared.machine.with_usage(|usage| loads.history(usage, &map, periods, name, now_ms));
-        Ok(ListUsageResponse { month: month.0, now_ms, databases })
+        drop(loads);
+        let mut listed =
+            ListUsageResponse { month: month.0, now_ms, databases, ..ListUsageResponse::default() };
+        let page = DatabasePage {
+            search: request.search.clone(),
+            after: request.after.clone(),
+            limit: request.limit,
+        };
+        crate::loads::usage_page::cut(&mut listed, &page);
+        Ok(listed)
     }
 
     /// Records the last counters of a stopping process at once, because the whole cluster may be stopping.
@@ -110,6 +132,8 @@ impl ControlContext {
         };
         let (record, uses, gone) = {
             let mut loads = self.loads.lock();
+            // Read under the lock, so that the loads never follow an older map after a newer one.
+            let map = Arc::clone(&self.machine.map().borrow());
             let record = self.machine.with_usage(|usage| {
                 loads.uses.retain_newer_than(usage.uses());
                 loads.update_costs(usage, &map, Month::at(at_ms));

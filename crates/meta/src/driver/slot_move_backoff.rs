@@ -22,15 +22,15 @@ struct RefusedSlotMove {
 impl RefusedSlotMoves {
     /// The databases that must not move now, each with the end of its backoff.
     pub(super) fn backoffs(&mut self, map: &ClusterMap, now: Instant) -> BTreeMap<DatabaseId, Instant> {
-        let refused = map.databases.iter().filter(|(_, database)| database.refusal.is_some());
+        let refused = map.databases.exceptional().filter(|(_, database)| database.refusal.is_some());
         let refusals = refused.map(|(id, database)| {
-            let mut backoff = match self.0.remove(id) {
-                Some(known) if known.version == database.version => return (*id, known),
+            let mut backoff = match self.0.remove(&id) {
+                Some(known) if known.version == database.version => return (id, known),
                 Some(earlier) => earlier.backoff,
                 None => SLOT_MOVE_BACKOFF,
             };
             let retry_at = now + backoff.next_delay();
-            (*id, RefusedSlotMove { version: database.version, backoff, retry_at })
+            (id, RefusedSlotMove { version: database.version, backoff, retry_at })
         });
         self.0 = refusals.collect();
         self.0.iter().map(|(id, refusal)| (*id, refusal.retry_at)).filter(|(_, at)| *at > now).collect()

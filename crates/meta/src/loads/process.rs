@@ -4,7 +4,6 @@ use std::{collections::BTreeMap, time::Duration};
 
 use meridian_proto::meta::DatabaseUsage;
 use meridian_rt::{clock::Instant, random};
-use meridian_topology::{ClusterMap, DatabaseId};
 
 use crate::liveness::LIVENESS_TIMEOUT;
 
@@ -100,9 +99,14 @@ impl ReportedUsage {
         }
     }
 
-    /// Forgets the databases that no longer exist.
-    pub(super) fn prune(&mut self, map: &ClusterMap) {
-        self.served.retain(|id, _| map.databases.contains_key(&DatabaseId(*id)));
+    /// Forgets a database that no longer exists.
+    pub(super) fn forget(&mut self, database: u32) {
+        self.served.remove(&database);
+    }
+
+    /// The databases that have a command rate.
+    pub(super) fn busy(&self) -> impl Iterator<Item = u32> {
+        self.rates.keys().copied()
     }
 
     /// The databases that the process has reported.

@@ -5,6 +5,8 @@
 //! home. Any other leader moves only from a node that leads at least two more shards than the target. Each such
 //! transfer lowers the sum of the squared counts, so balancing terminates, and small differences cause no transfer.
 //!
+//! A heavy shard is led by the node that the map names, whenever that node is as close to home and as fast as any other.
+//!
 //! Among equally good transfers, the one is chosen that best spreads the leaders of the shard's own databases. Otherwise
 //! one node could end up leading all shards of a database that was spread to use several.
 
@@ -22,6 +24,26 @@ const GAIN_MIN: usize = 2;
 /// These gains outrank any difference in leader counts.
 const GAIN_OF_GOING_HOME: usize = usize::MAX;
 const GAIN_OF_LEAVING_SLOW_DISK: usize = GAIN_OF_GOING_HOME - 1;
+const GAIN_OF_PINNED_LEADER: usize = GAIN_OF_GOING_HOME - 2;
+
+/// The voters that can lead a shard now. A node that has just come back is not asked before it has opened its replica.
+fn candidates<'v>(view: &'v View<'_>, shard: ShardId) -> impl Iterator<Item = NodeId> + 'v {
+    let can_lead = move |node: &NodeId| {
+        view.may_lead(*node) && view.open.contains(&(*node, shard)) && view.map.is_active(*node)
+    };
+    view.map.shards[&shard].voters().filter(can_lead)
+}
+
+/// Whether a node is away from the shard's home, and whether its disk is slow. Lower is better.
+fn drawbacks(view: &View<'_>, shard: ShardId, node: NodeId) -> (bool, bool) {
+    (!view.is_at_home(shard, node), view.slow.contains(&node))
+}
+
+/// Whether the planner would keep the leadership of a heavy shard on this node.
+pub(crate) fn may_pin_leader(view: &View<'_>, shard: ShardId, node: NodeId) -> bool {
+    let best = candidates(view, shard).min_by_key(|other| (drawbacks(view, shard, *other), *other != node));
+    best == Some(node)
+}
 
 /// Plans leadership transfers for shards that are neither busy nor `unsettled`.
 pub(super) fn leaders(view: &View<'_>, unsettled: &BTreeSet<ShardId>) -> Vec<Step> {
@@ -72,7 +94,7 @@ type Siblings = BTreeMap<ShardId, BTreeSet<ShardId>>;
 
 fn siblings(view: &View<'_>) -> Siblings {
     let mut siblings = Siblings::new();
-    for shards in view.map.databases.values().map(|database| database.slots.shards()) {
+    for shards in view.map.databases.exceptional().map(|(_, database)| database.slots.shards()) {
         for shard in &shards {
             siblings.entry(*shard).or_default().extend(shards.iter().filter(|other| *other != shard));
         }
@@ -102,15 +124,11 @@ fn best_transfers(
     for (shard, leader) in
         leads.iter().filter(|(shard, leader)| movable.contains(shard) && view.present.contains(leader))
     {
-        // A node that has just come back is not asked to lead before it has opened its replica.
-        let can_lead = |node: &NodeId| {
-            view.may_lead(*node) && view.open.contains(&(*node, *shard)) && view.map.is_active(*node)
-        };
-        let candidates = view.map.shards[shard].voters().filter(can_lead);
+        let pinned = view.map.scaling_of(*shard).leader.filter(|node| may_pin_leader(view, *shard, *node));
         let is_away = |node: &NodeId| !view.is_at_home(*shard, *node);
         let is_slow = |node: &NodeId| view.slow.contains(node);
-        let rank = |node: &NodeId| (is_away(node), is_slow(node), counts[node], *node);
-        let Some(target) = candidates.min_by_key(rank) else {
+        let rank = |node: &NodeId| (drawbacks(view, *shard, *node), counts[node], *node);
+        let Some(target) = pinned.or_else(|| candidates(view, *shard).min_by_key(rank)) else {
             continue;
         };
         let gain = match (is_away(leader), is_away(&target)) {
@@ -118,6 +136,7 @@ fn best_transfers(
             (false, true) => 0,
             _ if is_slow(leader) && !is_slow(&target) => GAIN_OF_LEAVING_SLOW_DISK,
             _ if is_slow(&target) && !is_slow(leader) => 0,
+            _ if pinned.is_some() && target != *leader => GAIN_OF_PINNED_LEADER,
             _ => counts[leader].saturating_sub(counts[&target]),
         };
         if gain > best_gain {

@@ -249,11 +249,14 @@ impl Problem {
 impl Blocker {
     /// Converts the blocker to its admin API form, with description and remedy.
     pub fn describe(&self, map: &ClusterMap) -> admin::Blocker {
-        let is_affected = |id: &DatabaseId| match self.subject {
-            Subject::Shard(shard) => map.databases[id].uses().any(|used| used == shard),
-            Subject::Database(database) => database == *id,
-        };
-        let affected = map.databases.iter().filter(|(id, database)| !database.dropped && is_affected(id));
+        let affected: Box<dyn Iterator<Item = (DatabaseId, &meridian_topology::Database)>> =
+            match self.subject {
+                Subject::Shard(shard) => Box::new(map.databases.using(shard)),
+                Subject::Database(id) => {
+                    Box::new(map.databases.get(&id).map(|database| (id, &**database)).into_iter())
+                }
+            };
+        let affected = affected.filter(|(_, database)| !database.dropped);
         let names: Vec<&str> =
             affected.map(|(_, database)| database.name.as_str()).take(NAMES_MAX + 1).collect();
         let first = names.first().copied().unwrap_or("NAME");

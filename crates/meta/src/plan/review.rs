@@ -31,6 +31,7 @@ impl Review {
     pub fn describe(&self, map: &ClusterMap) -> admin::Review {
         admin::Review {
             archives: Vec::new(),
+            shortages: Vec::new(),
             blockers: self.blockers.iter().map(|blocker| blocker.describe(map)).collect(),
             pending: self.pending.iter().map(|shard| shard.0).collect(),
         }
@@ -60,7 +61,10 @@ pub fn review(view: &View<'_>, stalls: &Stalls) -> Review {
         };
         review.blockers.extend(problem.map(|problem| Blocker { subject: Subject::Shard(*shard), problem }));
     }
-    for (id, database) in view.map.databases.iter().filter(|(_, database)| !database.dropped) {
+    let unsettled = view.map.possibly_unsettled();
+    for (id, database) in
+        unsettled.iter().map(|id| (id, &view.map.databases[id])).filter(|(_, one)| !one.dropped)
+    {
         let problem = match next_slot_move_step(view, &assessment, *id) {
             NextStep::Done => None,
             NextStep::Blocked(problem) => Some(problem),

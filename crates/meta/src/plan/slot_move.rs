@@ -3,7 +3,6 @@
 use meridian_topology::{DatabaseId, Feature};
 
 use super::{Assessment, NextStep, Problem, SlotStep, View, next_slots, review::quorum_problem};
-use crate::state::shard_limit;
 
 /// The planner's verdict on a database's slots. A shard without a quorum only makes it wait, since that shard has its
 /// own blocker.
@@ -18,7 +17,7 @@ pub fn next_slot_move_step(view: &View<'_>, shards: &Assessment, id: DatabaseId)
         return NextStep::Blocked(Problem::OldFormat);
     }
     let SlotStep::Move { to, runs } = &step else {
-        let (there, most) = shard_limit(view.map);
+        let (there, most) = view.map.shard_limit();
         return if there < most {
             NextStep::Step(step)
         } else {

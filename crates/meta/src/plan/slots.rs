@@ -125,7 +125,7 @@ mod tests {
                 Some(SlotStep::AddShard) => {
                     let shard = ShardId(map.shards.keys().last().expect("one").0 + 1);
                     map.shards.insert(shard, own());
-                    map.databases.get_mut(&SHOP).expect("there").next = Some(shard);
+                    map.databases.update(SHOP, |shop| shop.next = Some(shard));
                 }
                 Some(SlotStep::Move { to, runs }) => {
                     moved += usize::from(slot_count(&runs));
@@ -135,7 +135,7 @@ mod tests {
                     if next_slots(map, SHOP)
                         .is_none_or(|step| !matches!(step, SlotStep::Move { to: next, .. } if next == to))
                     {
-                        map.databases.get_mut(&SHOP).expect("there").next.take_if(|next| *next == to);
+                        map.databases.update(SHOP, |shop| shop.next.take_if(|next| *next == to));
                     }
                 }
             }
@@ -152,7 +152,7 @@ mod tests {
             wishes in prop::collection::vec(1..9_u32, 1..5),
         ) {
             let database = Database::new("shop", SlotMap::spread(&[ShardId(1)]));
-            let mut databases = BTreeMap::from([(SHOP, database.clone().into())]);
+            let mut databases = meridian_topology::DatabaseTable::from([(SHOP, database.clone().into())]);
             if is_shared {
                 databases.insert(DatabaseId(2), database.into());
             }
@@ -161,7 +161,7 @@ mod tests {
             for wish in wishes {
                 let before = map.databases[&SHOP].slots.shards().len();
                 let leaves = is_shared && map.databases[&SHOP].slots.shards() == [ShardId(1)];
-                map.databases.get_mut(&SHOP).expect("there").spread = wish;
+                map.databases.update(SHOP, |shop| shop.spread = wish);
                 let moved = carry_out(&mut map);
                 let database = &map.databases[&SHOP];
                 let counts: Vec<u16> = held(database).into_values().collect();

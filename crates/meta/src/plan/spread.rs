@@ -2,30 +2,37 @@
 //!
 //! A current voter stays unless its node is lost, drained or leaving, replacing it improves the spread over regions or
 //! zones, or replica counts are uneven. New replicas go only to nodes that are present and have disk space.
+//!
+//! Counts are evened out only for light shards, and only onto nodes with memory to spare. A voter of a heavy shard moves when
+//! the map asks for its relocation. Redundancy and failure domains come before memory: their replicas prefer a node with room,
+//! and take any other if there is none.
 
 use std::{
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
 };
 
-use meridian_topology::{NodeId, Region, ReplicaRole, ShardId, ShardInfo, Survive, Zone};
+use meridian_topology::{
+    NODE_MEMORY_PERMILLE_MAX, NodeId, Region, Relocation, ReplicaRole, ShardId, ShardInfo, ShardScaling,
+    Survive, Zone,
+};
 
-use super::{Members, NodeTrouble, View};
+use super::{Members, NodeTrouble, NodeUsage, View};
 
 /// How well a set of voters is placed. Compared lexicographically; greater is better.
 type PlacementQuality = [usize; 3];
-/// Ranks the replacement of a voter by: placement quality, how many more replicas the old node has, whether the new
+/// Ranks the replacement of a voter by: placement quality, whether the new node has room, how many more replicas the old node has, whether the new
 /// node already has a replica and votes, and whether the old node is not the leader.
-type ReplacementScore = (PlacementQuality, usize, Option<bool>, bool);
+type ReplacementScore = (PlacementQuality, bool, usize, Option<bool>, bool);
 
 pub(super) fn wanted(view: &View<'_>) -> BTreeMap<ShardId, Members> {
-    let mut spread = ReplicaPlacer { view, load: BTreeMap::new() };
+    let mut spread = ReplicaPlacer { view, load: BTreeMap::new(), usage: NodeUsage::of_nodes(view.map) };
     let mut wanted: BTreeMap<ShardId, BTreeSet<NodeId>> = BTreeMap::new();
     for shard in groups(view) {
         wanted.insert(shard.id, spread.keep(shard));
     }
-    for (_, voters) in wanted.iter().filter(|(shard, _)| **shard != ShardId::META) {
-        spread.count(voters);
+    for shard in groups(view).filter(ShardVoters::counts) {
+        spread.count(&wanted[&shard.id]);
     }
     let mut members = BTreeMap::new();
     for shard in groups(view) {
@@ -41,6 +48,7 @@ pub(super) fn wanted(view: &View<'_>) -> BTreeMap<ShardId, Members> {
             voters.extend(waited_for);
         }
         spread.evacuate(shard, &mut voters);
+        spread.relocate(shard, &mut voters);
         while spread.improve(shard, &mut voters) {}
         let readers = spread.readers(shard, &voters);
         spread.count(&readers);
@@ -50,20 +58,36 @@ pub(super) fn wanted(view: &View<'_>) -> BTreeMap<ShardId, Members> {
 }
 
 fn groups<'a>(view: &'a View<'_>) -> impl Iterator<Item = ShardVoters<'a>> {
-    view.map.shards.iter().filter(|(_, info)| !info.abandoned).map(|(id, info)| {
-        let most = view.map.requested_voters(&info.placement);
-        let size = voters_per_shard(view, most);
-        // A cluster with fewer nodes than voters is still growing: the next node would undo any rebalancing.
-        ShardVoters { id: *id, info, size, evens_out: size >= odd(most) }
-    })
+    let nodes = usable_nodes(view);
+    view.map
+        .shards
+        .iter()
+        .filter(|(_, info)| !info.abandoned)
+        .map(move |(id, info)| ShardVoters::new(view, *id, info, nodes))
+}
+
+fn usable_nodes(view: &View<'_>) -> usize {
+    // Nodes that hold a replica count too: a new meta leader has not received every node's report yet.
+    let holds = |node: &NodeId| view.map.shards.values().any(|info| info.replicas.contains_key(node));
+    let active = view.map.nodes.keys().filter(|node| view.map.is_active(**node));
+    active.filter(|node| view.present.contains(node) || holds(node)).count()
 }
 
 pub(super) fn voters_per_shard(view: &View<'_>, most: usize) -> usize {
-    // Nodes that hold a replica count too: a new meta leader has not received every node's report yet.
-    let holding = view.map.shards.values().flat_map(|info| info.replicas.keys().copied());
-    let nodes: BTreeSet<NodeId> =
-        holding.chain(view.present.iter().copied()).filter(|node| view.map.is_active(*node)).collect();
-    view.map.group_size_for(nodes.len().min(most))
+    view.map.group_size_for(usable_nodes(view).min(most))
+}
+
+/// Whether the planner would carry out the move of a voter: all voters work, and the shard stays as well spread.
+pub(crate) fn may_relocate(view: &View<'_>, id: ShardId, relocation: Relocation) -> bool {
+    let info = &view.map.shards[&id];
+    let placer = ReplicaPlacer { view, load: BTreeMap::new(), usage: BTreeMap::new() };
+    !info.replicas.contains_key(&relocation.to)
+        && view.copies(id).eq(info.voters())
+        && placer.may_swap(
+            ShardVoters::new(view, id, info, usable_nodes(view)),
+            &info.voters().collect(),
+            relocation,
+        )
 }
 
 /// Rounds down to an odd number: an even group tolerates no more failures than one with a voter fewer, and its writes
@@ -82,12 +106,21 @@ struct ShardVoters<'a> {
     size: usize,
     /// Whether voters may move just to balance replica counts.
     evens_out: bool,
+    scaling: ShardScaling,
 }
 
-impl ShardVoters<'_> {
-    /// Whether the shard counts towards a node's load. The meta group does not, because it is small.
+impl<'a> ShardVoters<'a> {
+    fn new(view: &View<'_>, id: ShardId, info: &'a ShardInfo, usable_nodes: usize) -> ShardVoters<'a> {
+        let most = view.map.requested_voters(&info.placement);
+        let size = view.map.group_size_for(usable_nodes.min(most));
+        // A cluster with fewer nodes than voters is still growing: the next node would undo any rebalancing.
+        ShardVoters { id, info, size, evens_out: size >= odd(most), scaling: view.map.scaling_of(id) }
+    }
+
+    /// Whether the shard counts towards a node's load. The meta group does not, because it is small, and a heavy shard is
+    /// balanced by its weight.
     fn counts(&self) -> bool {
-        self.id != ShardId::META
+        self.id != ShardId::META && self.scaling.leader.is_none() && self.scaling.relocation.is_none()
     }
 }
 
@@ -95,6 +128,8 @@ struct ReplicaPlacer<'a> {
     view: &'a View<'a>,
     /// The number of data replicas on each node in the plan so far.
     load: BTreeMap<NodeId, usize>,
+    /// The usage of each node, with the replicas that it gets in the plan so far. Those that it loses stay for a while.
+    usage: BTreeMap<NodeId, NodeUsage>,
 }
 
 impl ReplicaPlacer<'_> {
@@ -109,7 +144,8 @@ impl ReplicaPlacer<'_> {
                 rest.remove(node);
                 let leads = info.leader_hint == Some(*node);
                 let absent = !self.view.may_get_replicas(*node);
-                (absent, self.quality(shard, &rest), !leads, *node)
+                let leaves = shard.scaling.relocation.is_some_and(|relocation| relocation.from == *node);
+                (absent, self.quality(shard, &rest), leaves, !leads, *node)
             });
             voters.remove(&drop.expect("more than one voter"));
         }
@@ -124,6 +160,65 @@ impl ReplicaPlacer<'_> {
 
     fn load(&self, node: NodeId) -> usize {
         self.load.get(&node).copied().unwrap_or_default()
+    }
+
+    /// The usage of a node if it has a replica of the shard.
+    fn usage_with(&self, shard: ShardVoters<'_>, node: NodeId) -> NodeUsage {
+        let usage = self.usage.get(&node).copied().unwrap_or_default();
+        if shard.info.replicas.contains_key(&node) {
+            usage
+        } else {
+            usage.plus(NodeUsage::of_replica(shard.scaling.weight))
+        }
+    }
+
+    /// The shares of a node's memory and processor that it uses with a replica of the shard, in thousandths.
+    fn shares_with(&self, shard: ShardVoters<'_>, node: NodeId) -> (u32, u32) {
+        let usage = self.usage_with(shard, node);
+        let capacity = self.view.map.scaling.capacities.get(&node);
+        capacity.map_or((0, 0), |capacity| {
+            (usage.memory_permille(*capacity), usage.processor_permille(*capacity))
+        })
+    }
+
+    /// Whether a node has memory to spare for a replica. The memory of a shard may exceed its weight by a quarter.
+    fn has_room(&self, shard: ShardVoters<'_>, node: NodeId) -> bool {
+        let scaling = &self.view.map.scaling;
+        // The capacity of a new node is recorded within seconds.
+        let is_unknown = scaling.mode.uses_weights()
+            && shard.scaling.weight.memory_bytes > 0
+            && !scaling.capacities.contains_key(&node);
+        shard.info.replicas.contains_key(&node)
+            || !is_unknown && self.shares_with(shard, node).0 <= NODE_MEMORY_PERMILLE_MAX * 4 / 5
+    }
+
+    /// Makes a node a voter in the plan.
+    fn assign(&mut self, shard: ShardVoters<'_>, voters: &mut BTreeSet<NodeId>, node: NodeId) {
+        voters.insert(node);
+        self.usage.insert(node, self.usage_with(shard, node));
+        *self.load.entry(node).or_default() += usize::from(shard.counts());
+    }
+
+    fn may_swap(
+        &self,
+        shard: ShardVoters<'_>,
+        voters: &BTreeSet<NodeId>,
+        Relocation { from, to }: Relocation,
+    ) -> bool {
+        let swapped = voters.iter().map(|node| if *node == from { to } else { *node }).collect();
+        voters.contains(&from)
+            && self.candidates(shard, voters).any(|node| node == to)
+            && self.quality(shard, &swapped) >= self.quality(shard, voters)
+    }
+
+    /// Replaces the voter that a decision moves, while the target can take it and the spread stays as good.
+    fn relocate(&mut self, shard: ShardVoters<'_>, voters: &mut BTreeSet<NodeId>) {
+        if let Some(relocation) =
+            shard.scaling.relocation.filter(|relocation| self.may_swap(shard, voters, *relocation))
+        {
+            voters.remove(&relocation.from);
+            self.assign(shard, voters, relocation.to);
+        }
     }
 
     /// Whether a node is eligible for a replica of the shard, regardless of its liveness.
@@ -165,20 +260,19 @@ impl ReplicaPlacer<'_> {
     }
 
     /// Adds the node that spreads the voters best, a silent one only if there is no other. Ties go to a node that
-    /// already has a replica, then to the least loaded. Returns whether a node was added.
+    /// already has a replica, then to the least loaded: by weights in tenths, then by count. Returns whether a node was added.
     fn add(&mut self, shard: ShardVoters<'_>, voters: &mut BTreeSet<NodeId>) -> bool {
         let best = self.additions(shard, voters).max_by_key(|node| {
             let mut with = voters.clone();
             with.insert(*node);
             let present = self.view.present.contains(node);
             let placed = shard.info.replicas.contains_key(node);
-            (present, self.quality(shard, &with), placed, Reverse(self.load(*node)), Reverse(*node))
+            let (memory, processor) = self.shares_with(shard, *node);
+            let load = (!self.has_room(shard, *node), memory.max(processor) / 100, self.load(*node), *node);
+            (present, self.quality(shard, &with), placed, Reverse(load))
         });
         let Some(node) = best else { return false };
-        voters.insert(node);
-        if shard.counts() {
-            *self.load.entry(node).or_default() += 1;
-        }
+        self.assign(shard, voters, node);
         true
     }
 
@@ -206,12 +300,13 @@ impl ReplicaPlacer<'_> {
                 swapped.insert(new);
                 let quality = self.quality(shard, &swapped);
                 let relief = if shard.counts() { self.load(old).saturating_sub(self.load(new)) } else { 0 };
-                if quality < now || (quality == now && (relief < 2 || !shard.evens_out)) {
+                let has_room = self.has_room(shard, new);
+                if quality < now || (quality == now && (relief < 2 || !shard.evens_out || !has_room)) {
                     continue;
                 }
                 // Prefer an existing voter, or two replicas would alternate forever as the successor of a leader.
                 let placed = shard.info.replicas.get(&new).map(|role| *role == ReplicaRole::Voter);
-                let score = (quality, relief, placed, shard.info.leader_hint != Some(old));
+                let score = (quality, has_room, relief, placed, shard.info.leader_hint != Some(old));
                 if best.is_none_or(|(most, _, _)| score > most) {
                     best = Some((score, old, new));
                 }
@@ -219,11 +314,8 @@ impl ReplicaPlacer<'_> {
         }
         let Some((_, old, new)) = best else { return false };
         voters.remove(&old);
-        voters.insert(new);
-        if shard.counts() {
-            *self.load.entry(old).or_default() -= 1;
-            *self.load.entry(new).or_default() += 1;
-        }
+        *self.load.entry(old).or_default() -= usize::from(shard.counts());
+        self.assign(shard, voters, new);
         true
     }
 
@@ -243,7 +335,14 @@ impl ReplicaPlacer<'_> {
             let held = shard.info.replicas.keys().copied().filter(fits);
             let has_room = |node: &NodeId| self.view.may_get_replicas(*node);
             let all = held.chain(self.view.present.iter().copied().filter(fits).filter(has_room));
-            all.min_by_key(|node| (!shard.info.replicas.contains_key(node), self.load(*node), *node))
+            all.min_by_key(|node| {
+                (
+                    !shard.info.replicas.contains_key(node),
+                    !self.has_room(shard, *node),
+                    self.load(*node),
+                    *node,
+                )
+            })
         };
         regions.filter_map(reader).collect()
     }

@@ -55,6 +55,7 @@ impl MetaState {
             usage: UsageLedger::default(),
             requests: RecentRequests::default(),
             journal: super::Journal::default(),
+            decisions: super::ScalingLog::default(),
             ..*self
         };
         trial.apply_authorized(command.clone(), &[]).is_ok() && trial.map.grants_beyond(&self.map, limit_ms)

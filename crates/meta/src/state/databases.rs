@@ -1,36 +1,29 @@
 //! Applies the commands that create, alter, move and remove databases, and creates and removes their shards.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use meridian_proto::meta;
 use meridian_topology::{
-    ChangeDatabaseError, ClusterMap, Database, DatabaseId, DatabaseMode, Feature, Fence, NodeId, Placement,
-    ReplicaRole, ShardId, ShardInfo, SlotMap, SlotMove, SlotMoveError, User, UserChange, are_all_slots,
+    ChangeDatabaseError, Database, DatabaseId, DatabaseMode, Feature, Fence, NodeId, Placement, ReplicaRole,
+    ShardId, ShardInfo, SlotMap, SlotMove, SlotMoveError, User, UserChange, UserTable, are_all_slots,
 };
 
 use super::{CommandRejection, MetaState};
 use crate::plan::{SlotStep, next_slots};
 
-/// The limit on data shards per node of the cluster: each shard costs memory, and its writes need entries in a
-/// separate log.
-const SHARDS_PER_NODE_MAX: usize = 16;
 /// The map keeps at most this many characters of the reason for a rejected slot move.
 const REFUSAL_CHARS_MAX: usize = 200;
-
-/// The number of data shards, and its limit.
-pub(crate) fn shard_limit(map: &ClusterMap) -> (usize, usize) {
-    (map.shards.len().saturating_sub(1), SHARDS_PER_NODE_MAX * map.nodes.len())
-}
 
 impl MetaState {
     pub(super) fn create_database(
         &mut self,
         command: meta::CreateDatabase,
         uid: u64,
+        time_ms: u64,
     ) -> Result<(), CommandRejection> {
         let epoch = self.map.epoch.0 + 1;
         let changes = command.users.into_iter().map(UserChange::from);
-        let users: BTreeMap<Vec<u8>, User> = changes
+        let users: UserTable = changes
             .map(|change| {
                 let rules = change.rules.unwrap_or_default();
                 (change.name, User { made: epoch, revision: epoch, rules, token: change.token })
@@ -39,6 +32,8 @@ impl MetaState {
         self.map.check_new_database(&command.name, users.keys())?;
         let placement = command.placement.map(Placement::from).unwrap_or_default();
         let limits = super::access::limits_of(command.limits)?;
+        let has_shared = command.spread == 0 && self.map.shared_shards(&placement).next().is_some();
+        let next_shard = self.next_shard;
         let shards = self.shards_for(&placement, command.spread, &command.founders)?;
         let is_closed = command.closed && self.map.format.has(Feature::Jobs);
         let database = Database {
@@ -52,6 +47,9 @@ impl MetaState {
             ..Database::new(&command.name, SlotMap::spread(&shards))
         };
         self.map.databases.insert(DatabaseId(self.next_database), database.into());
+        if has_shared && self.next_shard > next_shard {
+            self.note_opened(DatabaseId(self.next_database), shards[0], time_ms);
+        }
         // Data, logs and snapshots refer to databases by id, so ids are never reused.
         self.next_database += 1;
         Ok(())
@@ -70,7 +68,14 @@ impl MetaState {
         {
             return Ok(vec![shard]);
         }
-        self.check_room(usize::try_from(spread.max(1)).unwrap_or(usize::MAX), self.owed_shards(None))?;
+        let room =
+            self.check_room(usize::try_from(spread.max(1)).unwrap_or(usize::MAX), self.owed_shards(None));
+        if let Some((full, _)) =
+            self.map.shared_shards(placement).next().filter(|_| spread == 0 && room.is_err())
+        {
+            return Ok(vec![full]);
+        }
+        room?;
         self.new_shards(placement, spread, founders)
     }
 
@@ -86,10 +91,10 @@ impl MetaState {
         if let Some(placement) = placement {
             self.set_placement(meta::SetPlacement { name, founders: Vec::new(), ..placement })?;
         }
-        if let Some(database) = self.map.databases.get_mut(&id) {
+        self.map.databases.update(id, |database| {
             database.limits = limits.unwrap_or_else(|| database.limits.clone());
             database.reads = reads.map_or(database.reads, Into::into);
-        }
+        });
         Ok(())
     }
 
@@ -118,17 +123,20 @@ impl MetaState {
     /// The number of shards still to be created for the spread of all databases but `except`. Zero before format 5.
     fn owed_shards(&self, except: Option<DatabaseId>) -> usize {
         let is_spread = |database: &Database| self.converges() && database.spread > 0 && !database.dropped;
-        let others =
-            self.map.databases.iter().filter(|(id, database)| Some(**id) != except && is_spread(database));
+        let others = self
+            .map
+            .databases
+            .exceptional()
+            .filter(|(id, database)| Some(*id) != except && is_spread(database));
         others
-            .map(|(id, database)| (database.spread as usize).saturating_sub(self.own_shards(*id, database)))
+            .map(|(id, database)| (database.spread as usize).saturating_sub(self.own_shards(id, database)))
             .sum()
     }
 
     /// Checks that `count` more shards fit under the limit, in addition to the `owed` ones reserved for other
     /// databases.
     fn check_room(&self, count: usize, owed: usize) -> Result<(), CommandRejection> {
-        let (there, most) = shard_limit(&self.map);
+        let (there, most) = self.map.shard_limit();
         let there = there + owed;
         if count > 0 && there.saturating_add(count) > most {
             return Err(CommandRejection::TooManyShards { there, most });
@@ -200,10 +208,10 @@ impl MetaState {
         } else {
             next
         };
-        if let Some(database) = self.map.databases.get_mut(&id) {
+        self.map.databases.update(id, |database| {
             (database.placement, database.spread, database.next) = (placement, command.spread, made);
             database.refusal = None;
-        }
+        });
         self.advance_resharding(id);
         Ok(())
     }
@@ -214,7 +222,7 @@ impl MetaState {
         let leaves = command.leaves != 0 && self.may_leave(id, ShardId(command.leaves));
         if leaves || next_slots(&self.map, id) == Some(SlotStep::AddShard) {
             let next = self.create_dedicated_shard(id, &command.founders)?;
-            self.map.databases.entry(id).and_modify(|database| database.next = next);
+            self.map.databases.update(id, |database| database.next = next);
         }
         Ok(())
     }
@@ -232,7 +240,7 @@ impl MetaState {
     }
 
     /// Creates a dedicated shard for a database, with the placement of its first current shard.
-    fn create_dedicated_shard(
+    pub(super) fn create_dedicated_shard(
         &mut self,
         id: DatabaseId,
         founders: &[u64],
@@ -260,10 +268,10 @@ impl MetaState {
         if stays {
             return self.stay(id);
         }
-        if let Some(database) = self.map.databases.get_mut(&id) {
+        self.map.databases.update(id, |database| {
             let why = if command.refusal.is_empty() { "the move was interrupted" } else { &command.refusal };
             database.refusal = (!command.arrived).then(|| why.chars().take(REFUSAL_CHARS_MAX).collect());
-        }
+        });
         self.advance_resharding(id);
     }
 
@@ -280,13 +288,14 @@ impl MetaState {
     /// placement when no step is left.
     pub(super) fn advance_resharding(&mut self, id: DatabaseId) {
         let step = next_slots(&self.map, id);
-        let Some(database) = self.map.databases.get_mut(&id) else { return };
-        if database.moving.is_some() {
+        let Some(database) = self.map.databases.get(&id).filter(|database| database.moving.is_none()) else {
             return;
-        }
+        };
+        let shards = database.slots.shards();
         let goes_to = |shard: ShardId| matches!(&step, Some(SlotStep::Move { to, .. }) if *to == shard);
-        if let Some(filled) = database.next.take_if(|next| !goes_to(*next))
-            && !database.slots.shards().contains(&filled)
+        if let Some(filled) =
+            self.map.databases.update(id, |database| database.next.take_if(|next| !goes_to(*next))).flatten()
+            && !shards.contains(&filled)
         {
             // The desired count has dropped since the shard was created.
             if self.converges() {
@@ -298,23 +307,25 @@ impl MetaState {
         // A database that has lost a shard resumes its steps once the loss is accepted.
         let has_loss = self.map.databases[&id].uses().any(|shard| self.map.is_abandoned(shard));
         if !has_loss && next_slots(&self.map, id).is_none() {
-            self.map.databases.entry(id).and_modify(|database| database.refusal = None);
+            self.map.databases.update(id, |database| database.refusal = None);
             self.settle(id);
         }
     }
 
     /// Replaces a database's desired placement and spread with its actual ones.
-    fn stay(&mut self, id: DatabaseId) {
-        let Some(database) = self.map.databases.get_mut(&id) else { return };
+    pub(super) fn stay(&mut self, id: DatabaseId) {
+        let Some(database) = self.map.databases.get(&id) else { return };
         let shards = database.slots.shards();
+        let made = database.next;
         let infos: Vec<&ShardInfo> = shards.iter().filter_map(|shard| self.map.shards.get(shard)).collect();
         let is_own = infos.iter().all(|info| info.exclusive);
-        let made = database.next.take();
-        database.refusal = None;
-        database.spread = if is_own { u32::try_from(shards.len()).unwrap_or(u32::MAX) } else { 0 };
-        if let Some(info) = infos.first() {
-            database.placement = info.placement.clone();
-        }
+        self.map.databases.update(id, |database| {
+            (database.next, database.refusal) = (None, None);
+            database.spread = if is_own { u32::try_from(shards.len()).unwrap_or(u32::MAX) } else { 0 };
+            if let Some(info) = infos.first() {
+                database.placement = info.placement.clone();
+            }
+        });
         self.remove_shards(made.into_iter().collect());
     }
 
@@ -342,11 +353,12 @@ impl MetaState {
 
     /// Removes those of the `unused` shards that no database uses. The meta group always stays.
     pub(super) fn remove_shards(&mut self, unused: BTreeSet<ShardId>) {
-        let used: BTreeSet<ShardId> =
-            self.map.databases.values().flat_map(|database| database.uses()).collect();
-        let stays =
-            |shard: &ShardId| *shard == ShardId::META || used.contains(shard) || !unused.contains(shard);
-        self.map.shards.retain(|shard, _| stays(shard));
+        for shard in unused
+            .iter()
+            .filter(|shard| **shard != ShardId::META && self.map.databases.count_using(**shard) == 0)
+        {
+            self.map.shards.remove(shard);
+        }
     }
 }
 

@@ -9,19 +9,24 @@ use meridian_topology::{
     ClusterMap, Database, Job, JobOutcome, JobWork, Limits, Mute, NodeId, NodeState, ShardId, slot_count,
 };
 
+use super::journal::NAMES_MAX;
+
 pub(super) fn between(before: &ClusterMap, after: &ClusterMap) -> Vec<Event> {
     let mut events = nodes(before, after);
     events.extend(shards(before, after));
-    for (id, new) in &after.databases {
-        match before.databases.get(id) {
-            None => events.push(about(new, EventKind::DatabaseCreated, Vec::new())),
-            Some(old) if old != new => events.extend(database(old, new)),
-            Some(_) => {}
+    let mut gone = Vec::new();
+    for id in after.databases.changed_since(&before.databases) {
+        match (before.databases.get(&id), after.databases.get(&id)) {
+            (None, Some(new)) => events.push(about(new, EventKind::DatabaseCreated, Vec::new())),
+            (Some(old), Some(new)) => events.extend(database(old, new)),
+            // A database without replicas is forgotten by the command that drops it.
+            (Some(old), None) if !old.dropped => {
+                gone.push(about(old, EventKind::DatabaseDropped, Vec::new()))
+            }
+            (_, None) => {}
         }
     }
-    // A database without replicas is forgotten by the command that drops it.
-    let gone = before.databases.iter().filter(|(id, old)| !old.dropped && !after.databases.contains_key(id));
-    events.extend(gone.map(|(_, old)| about(old, EventKind::DatabaseDropped, Vec::new())));
+    events.extend(gone);
     events.extend(settings(before, after));
     events.extend(backup(before, after));
     events.extend(after.jobs.iter().filter_map(|new| job(before.job(new.id), new)));
@@ -72,12 +77,12 @@ fn shards(before: &ClusterMap, after: &ClusterMap) -> Vec<Event> {
         }
     }
     let events = alike.into_iter().map(|((kind, nodes), shards)| {
-        let is_there =
-            |database: &Database| database.slots.ranges().iter().any(|(_, owner)| shards.contains(owner));
-        let databases = after.databases.values().filter(|database| !database.dropped && is_there(database));
+        let first_on =
+            |shard: &ShardId| after.databases.on(*shard).filter(|(_, one)| !one.dropped).take(NAMES_MAX);
+        let databases: BTreeMap<_, _> = shards.iter().flat_map(first_on).collect();
         Event {
             nodes: nodes.iter().map(|node| node.0).collect(),
-            databases: databases.map(|database| database.name.clone()).collect(),
+            databases: databases.values().map(|database| database.name.clone()).collect(),
             shards: shards.iter().map(|shard| shard.0).collect(),
             ..event(kind, Vec::new())
         }
@@ -161,6 +166,7 @@ fn settings(before: &ClusterMap, after: &ClusterMap) -> Option<Event> {
         (before.name != after.name).then(|| format!("name={}", after.name)),
         (before.format != after.format).then(|| format!("format={}", after.format.number())),
         (before.endpoints != after.endpoints).then(|| "endpoints".to_owned()),
+        (before.scaling.mode != after.scaling.mode).then(|| format!("scaling={}", after.scaling.mode)),
         (before.prices != after.prices).then(|| "prices".to_owned()),
         (before.administrators != after.administrators).then(|| "administrators".to_owned()),
         (schedule(before) != schedule(after)).then(|| "backup_schedule".to_owned()),

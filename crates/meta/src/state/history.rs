@@ -6,11 +6,13 @@
 use std::{collections::BTreeMap, ops::Range};
 
 use meridian_proto::meta::{self, DatabaseSize, UsagePeriod};
-use meridian_topology::{ClusterMap, Consumption, Database, DatabaseId, HOUR_MS, Month};
+use meridian_topology::{ClusterMap, Consumption, Database, DatabaseId, Feature, HOUR_MS, Month};
 
 const MONTHS_KEPT: u32 = 13;
 /// Enough for the hours of 100 databases, or the days of 2,400. They take about 100 MB of memory.
 const PERIODS_MAX: usize = 1 << 20;
+/// Since format 6, the limit grows by this many for each database, up to four times, so that no month is deleted early.
+const PERIODS_PER_DATABASE: usize = MONTHS_KEPT as usize + 1;
 /// Sizes count for at most this long between two records: a cluster that is down holds nothing in memory, and a clock
 /// may jump.
 pub(super) const GAP_MS_MAX: u64 = 15 * 60_000;
@@ -105,7 +107,12 @@ impl UsageHistory {
         if is_new_hour {
             self.first_hour = oldest.min(self.first_hour + EXPIRY_HOURS_MAX);
             self.expire();
-            self.shrink_to(PERIODS_MAX);
+            let needed = if map.format.has(Feature::Scaling) {
+                self.databases.len() * PERIODS_PER_DATABASE
+            } else {
+                0
+            };
+            self.shrink_to(needed.clamp(PERIODS_MAX, PERIODS_MAX * 4));
         }
         map.databases.iter().for_each(|(id, database)| self.describe(*id, database));
         for (_, history) in self.databases.iter_mut().filter(|(id, _)| !map.databases.contains_key(id)) {

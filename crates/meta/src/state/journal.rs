@@ -17,7 +17,7 @@ use super::events;
 const EVENTS_MAX: usize = 1000;
 const FINDINGS_MAX: usize = 256;
 /// The most databases of an event or a finding, and the most details of an event.
-const NAMES_MAX: usize = 32;
+pub(super) const NAMES_MAX: usize = 32;
 const SETTINGS_MAX: usize = 256;
 const TEXT_CHARS_MAX: usize = 300;
 
@@ -30,7 +30,7 @@ pub struct Journal {
     settings: Vec<String>,
 }
 
-fn shorten(text: &mut String) {
+pub(super) fn shorten(text: &mut String) {
     if let Some((end, _)) = text.char_indices().nth(TEXT_CHARS_MAX) {
         text.truncate(end);
     }

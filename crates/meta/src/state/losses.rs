@@ -31,16 +31,16 @@ impl MetaState {
             info.replicas.clear();
             (info.leader_hint, info.abandoned) = (None, true);
         }
-        for database in
-            self.map.databases.values_mut().filter(|database| database.uses().any(|used| used == shard))
-        {
-            database.next.take_if(|next| *next == shard);
-            match &mut database.moving {
-                Some(moving) if moving.to == shard => database.cancel_slot_move(),
-                // Only the target's log knows whether the slots have arrived.
-                Some(moving) if moving.from == shard => moving.given_up = true,
-                _ => {}
-            }
+        for (id, _) in self.map.databases.clone().using(shard) {
+            self.map.databases.update(id, |database| {
+                database.next.take_if(|next| *next == shard);
+                match &mut database.moving {
+                    Some(moving) if moving.to == shard => database.cancel_slot_move(),
+                    // Only the target's log knows whether the slots have arrived.
+                    Some(moving) if moving.from == shard => moving.given_up = true,
+                    _ => {}
+                }
+            });
         }
     }
 
@@ -61,7 +61,7 @@ impl MetaState {
             let to = shared.unwrap_or_else(|| {
                 self.insert_shard(ShardInfo { placement, exclusive, ..ShardInfo::default() })
             });
-            self.map.databases.entry(id).and_modify(|database| database.replace_shard(from, to));
+            self.map.databases.update(id, |database| database.replace_shard(from, to));
             self.map.backups.note_gap(time_ms);
         }
         Ok(())

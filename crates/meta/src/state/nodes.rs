@@ -20,6 +20,14 @@ impl MetaState {
                 return Err(CommandRejection::UnknownNode(id));
             }
         }
+        let is_active = |node: &&NodeId| self.map.is_active(**node);
+        let returning =
+            self.map.nodes.keys().filter(|node| !is_active(node) && command.nodes.contains(&node.0)).count();
+        let is_over_limit =
+            returning > 0 && self.map.nodes.keys().filter(is_active).count() + returning > super::NODES_MAX;
+        if state == NodeState::Active && self.map.format.has(Feature::Scaling) && is_over_limit {
+            return Err(CommandRejection::TooManyNodes);
+        }
         let stays = |node: &NodeInfo| node.state == NodeState::Active && !command.nodes.contains(&node.id.0);
         if state != NodeState::Active && !self.map.nodes.values().any(stays) {
             // A loss is a fact, not a request: the survivors have the only copies, so they become active even if they

@@ -20,16 +20,18 @@ impl MetaState {
         }
         let abandoned = self.map.shards.iter().filter(|(_, info)| info.abandoned).map(|(shard, _)| *shard);
         self.remove_shards(abandoned.collect());
-        for (id, database) in &mut self.map.databases {
-            if before.databases.get(id).is_some_and(|before| desired(before) != desired(database)) {
-                database.revision += 1;
+        for id in self.map.databases.changed_since(&before.databases) {
+            let both = before.databases.get(&id).zip(self.map.databases.get(&id));
+            if both.is_some_and(|(before, after)| desired(before) != desired(after)) {
+                self.map.databases.update(id, |database| database.revision += 1);
             }
         }
     }
 
+    /// The databases for which `is_meant` holds, which it must not for a settled one.
     fn databases_where(&self, is_meant: fn(&ClusterMap, &Database) -> bool) -> Vec<DatabaseId> {
-        let databases = self.map.databases.iter().filter(|(_, database)| is_meant(&self.map, database));
-        databases.map(|(id, _)| *id).collect()
+        let ids = self.map.possibly_unsettled().into_iter();
+        ids.filter(|id| is_meant(&self.map, &self.map.databases[id])).collect()
     }
 
     /// Keeps new databases off the shards of a database that is being spread.

@@ -1,3 +1,5 @@
+mod scaling;
+
 use meridian_proto::meta::command::Kind;
 use meridian_topology::{Feature, Format, Placement, ReadLevel, slot_of};
 
@@ -29,6 +31,7 @@ fn initialise() -> meta::Command {
         format: 0,
         protected: true,
         nodes: 0,
+        scaling: 0,
     }))
 }
 

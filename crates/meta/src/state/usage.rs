@@ -106,6 +106,19 @@ impl UserLastUse {
         .collect()
     }
 
+    /// The entries of these databases.
+    pub(crate) fn of<'u>(&'u self, databases: &'u [DatabaseId]) -> impl Iterator<Item = TokenUse> + 'u {
+        let of = |id: &'u DatabaseId| {
+            self.0.range((id.0, Bytes::new())..).take_while(|((database, _), _)| *database == id.0)
+        };
+        let uses = databases.iter().flat_map(of);
+        uses.map(|((database, user), at_ms)| TokenUse {
+            database: *database,
+            user: user.clone(),
+            at_ms: *at_ms,
+        })
+    }
+
     /// Drops the entries of users that are not in the map.
     pub(crate) fn prune(&mut self, map: &ClusterMap) {
         let users = |database: u32| map.databases.get(&DatabaseId(database)).map(|database| &database.users);
@@ -234,7 +247,8 @@ impl UsageLedger {
         (expires || !databases.is_empty()).then_some(ProcessUsage { process, databases })
     }
 
-    fn increase(&self, process: u64, id: DatabaseId, now: UsageCounters) -> UsageCounters {
+    /// The part of a process's counters that is not recorded yet.
+    pub(crate) fn increase(&self, process: u64, id: DatabaseId, now: UsageCounters) -> UsageCounters {
         now.since(self.seen.get(&process).and_then(|(seen, _)| seen.get(&id)).copied().unwrap_or_default())
     }
 

@@ -6,7 +6,7 @@ use meridian_engine::Stats;
 use meridian_proto::activity::{NodeSample, Sample, Source, Timing};
 use meridian_router::local::Replica;
 use meridian_rt::{clock::Instant, random};
-use meridian_topology::{DatabaseId, ShardId, slot_count};
+use meridian_topology::{DatabaseId, ShardId};
 
 use crate::{Member, Shard};
 
@@ -24,7 +24,7 @@ type Lookups = [u64; 3];
 struct NodeSampler {
     lookups: BTreeMap<ShardId, BTreeMap<DatabaseId, Lookups>>,
     stages: BTreeMap<&'static str, Timing>,
-    held: Vec<meridian_proto::admin::HeldDatabase>,
+    sizes: super::sizes::SizeSampler,
     /// The late ticks since the last sample.
     pauses: u64,
 }
@@ -72,29 +72,7 @@ impl NodeSampler {
         let mut sample = Sample { span_ms, node: Some(self.of_node(member, span_ms)), ..Sample::default() };
         sample.add_failed_logins(member.logins.take_recent());
         let map = member.current_map.map();
-        let held = member.shards.held(&map);
-        // A shard that is busy with a long command has not answered, and keeps the last sizes of the databases that it still has.
-        let answered: std::collections::BTreeSet<u32> = held.iter().map(|held| held.shard).collect();
-        self.held.retain(|old| {
-            let shard = ShardId(old.shard);
-            let database = map.databases.get(&DatabaseId(old.database));
-            !answered.contains(&old.shard)
-                && led.iter().any(|led| led.id() == shard)
-                && database.is_some_and(|database| database.slots.shards().contains(&shard))
-        });
-        self.held.extend(held);
-        for held in &self.held {
-            let Some(known) = map.databases.get(&DatabaseId(held.database)).filter(|known| !known.dropped)
-            else {
-                continue;
-            };
-            let database = sample.database(held.database);
-            database.memory_byte_ms += if held.keys > 0 { held.memory_bytes * span_ms } else { 0 };
-            database.fullest_shard_bytes =
-                database.fullest_shard_bytes.max(held.memory_bytes * u64::from(held.keys > 0));
-            database.key_ms += held.keys * span_ms;
-            database.slot_ms += slot_count(&known.slots.runs_of(ShardId(held.shard))) as u64 * span_ms;
-        }
+        self.sizes.sample(&map, member.shards.held(&map), &mut sample);
         for shard in member.shards.all() {
             // Followers apply the same writes, so only the leader counts them.
             let leads = led.iter().any(|led| led.id() == shard.id());
@@ -110,6 +88,7 @@ impl NodeSampler {
                 let before = before.get(&id).copied().unwrap_or_default();
                 let [hits, misses, evictions] = [0, 1, 2].map(|at| now[at].saturating_sub(before[at]));
                 if hits + misses + evictions > 0 {
+                    self.sizes.note_use(id);
                     let database = sample.database(id.0);
                     database.hits += hits;
                     database.misses += misses;
@@ -137,9 +116,7 @@ impl NodeSampler {
             sync: stage("sync").map(|sync| Timing { micros: sync.micros + write_micros, ..sync }),
             links: member.raft.take_link_trouble(),
             pauses: std::mem::take(&mut self.pauses),
-            database_ms: member.current_map.map().databases.values().filter(|one| !one.dropped).count()
-                as u64
-                * span_ms,
+            database_ms: member.current_map.map().databases.count_existing() as u64 * span_ms,
         }
     }
 }

@@ -9,10 +9,14 @@ use std::{
     time::Duration,
 };
 
+use meridian_proto::convert::MapDigest;
 use meridian_raft::AddressBook;
-use meridian_topology::{ClusterMap, Epoch, NodeId, NodeInfo};
+use meridian_rt::blocking;
+use meridian_topology::{ClusterMap, DatabaseId, Epoch, NodeId, NodeInfo};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use super::change_log::ChangeLog;
 use crate::lifecycle::decommission;
 
 /// How long a starting process waits for an up-to-date map before it serves clients. Users may have changed while it
@@ -30,12 +34,17 @@ pub(crate) struct CurrentMap {
     is_fresh: watch::Sender<bool>,
     /// The first epoch that the meta leader has named since this process started.
     fresh_epoch: OnceLock<Epoch>,
+    /// Held while a newer map is adopted. Readers of the map do not wait for that.
+    changes: Mutex<ChangeLog>,
+    digest: Arc<Mutex<MapDigest>>,
 }
 
 impl CurrentMap {
     /// Starts from `map`, normally the one saved before the last shutdown.
     pub(crate) fn new(map: ClusterMap) -> CurrentMap {
         CurrentMap {
+            changes: Mutex::new(ChangeLog::new(map.epoch)),
+            digest: Arc::default(),
             map: watch::Sender::new(Arc::new(map)),
             addresses: watch::Sender::new(0),
             is_fresh: watch::Sender::new(false),
@@ -51,6 +60,21 @@ impl CurrentMap {
     /// The current map.
     pub(crate) fn map(&self) -> Arc<ClusterMap> {
         Arc::clone(&self.map.borrow())
+    }
+
+    /// The current map, and the databases in which it differs from the map of `epoch`, if those are known.
+    pub(crate) fn changes_since(&self, epoch: Epoch) -> (Arc<ClusterMap>, Option<Vec<DatabaseId>>) {
+        let changes = self.changes.lock();
+        let map = self.map();
+        let changed = changes.since(epoch).filter(|_| epoch <= map.epoch);
+        (map, changed)
+    }
+
+    /// The [digest](MapDigest) of a map that is close to the current one. The first call reads all its databases.
+    pub(crate) async fn digest(&self, map: &Arc<ClusterMap>) -> u64 {
+        let digest = Arc::clone(&self.digest);
+        let map = Arc::clone(map);
+        blocking::offload(move || digest.lock().of(&map)).await
     }
 
     /// Records that the cluster's current map has been received since the process started, so the local copy is at
@@ -86,6 +110,12 @@ impl CurrentMap {
 
     /// Adopts `map` if its epoch is higher. Node details already known from a later generation are kept.
     pub(crate) fn offer(&self, map: &ClusterMap) {
+        let mut changes = self.changes.lock();
+        // It also keeps the previous map from being freed while readers wait.
+        let before = self.map();
+        if map.epoch > before.epoch {
+            changes.note(&before, map);
+        }
         self.change(|known| {
             if map.epoch <= known.epoch {
                 return None;

@@ -12,10 +12,11 @@ use meridian_proto::{
 };
 use meridian_rt::{Backoff, Retry};
 use meridian_topology::{ClusterMap, Epoch, NodeId};
+use tokio::sync::Mutex;
 use tonic::Status;
 
 use crate::{
-    cluster_map::{current::CurrentMap, watch},
+    cluster_map::{current::CurrentMap, watch::MapStream},
     grpc::peers::{PeerClients, within},
 };
 
@@ -25,6 +26,8 @@ pub(crate) const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(5);
 const RPC_TIMEOUT_MARGIN: Duration = Duration::from_secs(1);
 /// How long to wait for a newer map to arrive from the usual source before fetching it from the polled node.
 const FETCH_DELAY: Duration = Duration::from_millis(100);
+/// How long a fetch waits for the one from another node.
+const FETCH_TURN_TIMEOUT: Duration = Duration::from_millis(500);
 /// Delays before retrying a failed poll.
 const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_millis(250));
 
@@ -41,6 +44,7 @@ pub(crate) enum MapPoller {
 /// Polls all other nodes and adopts any newer map. Never returns.
 pub(crate) async fn follow(current_map: &CurrentMap, peers: &PeerClients, asker: MapPoller) {
     let mut maps = current_map.watch();
+    let fetching = Mutex::new(());
     loop {
         let map = Arc::clone(&maps.borrow_and_update());
         if let Some(tls) = peers.dialer().tls() {
@@ -50,7 +54,8 @@ pub(crate) async fn follow(current_map: &CurrentMap, peers: &PeerClients, asker:
         let is_other = |next: &Arc<ClusterMap>| {
             next.administrators != map.administrators || sources(next, &asker) != addresses
         };
-        let polls = join_all(addresses.iter().map(|address| poll(current_map, peers, &asker, address)));
+        let polls =
+            join_all(addresses.iter().map(|address| poll(current_map, peers, &asker, address, &fetching)));
         // Cannot fail: `current_map` owns the sender.
         let changed = async { drop(maps.wait_for(is_other).await) };
         tokio::select! {
@@ -82,10 +87,16 @@ fn sources(map: &ClusterMap, asker: &MapPoller) -> Vec<String> {
     map.nodes.values().filter(|node| is_other(node.id)).map(|node| node.address.clone()).collect()
 }
 
-async fn poll(current_map: &CurrentMap, peers: &PeerClients, asker: &MapPoller, address: &str) {
+async fn poll(
+    current_map: &CurrentMap,
+    peers: &PeerClients,
+    asker: &MapPoller,
+    address: &str,
+    fetching: &Mutex<()>,
+) {
     let mut retry = Retry::forever(POLL_BACKOFF);
     loop {
-        if let Err(status) = ask(current_map, peers, asker, address).await {
+        if let Err(status) = ask(current_map, peers, asker, address, fetching).await {
             tracing::trace!(address, status = status.message(), "polling this node for a newer map failed");
             retry.wait().await;
         } else {
@@ -99,6 +110,7 @@ async fn ask(
     peers: &PeerClients,
     asker: &MapPoller,
     address: &str,
+    fetching: &Mutex<()>,
 ) -> Result<(), Status> {
     let mut maps = current_map.watch();
     let map = current_map.map();
@@ -117,5 +129,14 @@ async fn ask(
         within(LONG_POLL_TIMEOUT + RPC_TIMEOUT_MARGIN, peers.at(address)?.await_epoch(request)).await?.epoch,
     );
     let has_come = tokio::time::timeout(FETCH_DELAY, maps.wait_for(|map| map.epoch >= theirs)).await.is_ok();
-    if has_come { Ok(()) } else { watch::begin(current_map, peers, address).await.map(drop) }
+    if has_come {
+        return Ok(());
+    }
+    // Every node answers at about the same time, and one fetch serves them all. A node that is slow must not hold up the others.
+    let _turn = tokio::time::timeout(FETCH_TURN_TIMEOUT, fetching.lock()).await;
+    if current_map.map().epoch >= theirs {
+        Ok(())
+    } else {
+        MapStream::open(current_map, peers, address).await.map(drop)
+    }
 }

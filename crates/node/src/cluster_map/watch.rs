@@ -1,13 +1,13 @@
 //! Streams the cluster map from any reachable node, for processes without a replica of the meta group.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use meridian_proto::{
     admin::{WatchMapRequest, WatchMapResponse},
-    convert::bytes_of_u128,
+    convert::{MapAssembler, bytes_of_u128},
 };
 use meridian_rt::{Backoff, Retry};
-use meridian_topology::{ClusterId, ClusterMap, NodeId, ShardId};
+use meridian_topology::{ClusterId, ClusterMap, Epoch, NodeId, ShardId};
 use tonic::{Code, Status, Streaming};
 
 use crate::{
@@ -17,8 +17,8 @@ use crate::{
 
 /// Backoff after all sources have been tried: initial and maximum delay.
 const RECONNECT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
-/// How long a node may take to send its map.
-const FIRST_MAP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a node may take to send a page of its map.
+const PAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Streams the map from one node at a time, moving to the next when the stream ends. Never returns.
 ///
@@ -70,23 +70,78 @@ fn sources(map: &ClusterMap, this: Option<NodeId>, seeds: &[String]) -> Vec<Stri
     sources
 }
 
-/// Opens a map stream from `source` and offers its first map to `current_map`. Returns the stream of later maps,
-/// and that first one.
-pub(crate) async fn begin(
-    current_map: &CurrentMap,
-    peers: &PeerClients,
-    source: &str,
-) -> Result<(Streaming<WatchMapResponse>, ClusterMap), Status> {
-    let cluster = current_map.map().cluster;
-    let cluster =
-        if cluster == ClusterId::default() { bytes::Bytes::new() } else { bytes_of_u128(cluster.0) };
-    let mut client = peers.at(source)?;
-    let mut maps =
-        within(FIRST_MAP_TIMEOUT, client.watch_map(WatchMapRequest { cluster, takes_deltas: true })).await?;
-    let first = tokio::time::timeout(FIRST_MAP_TIMEOUT, maps.message());
-    let first = first.await.map_err(|_| Status::deadline_exceeded("the cluster map stream timed out"))??;
-    let first = take(current_map, first.unwrap_or_default(), None)?;
-    Ok((maps, first))
+/// The maps that one node sends. A delta applies to the previous map of its own stream, whatever other sources have sent.
+pub(crate) struct MapStream {
+    messages: Streaming<WatchMapResponse>,
+    assembler: MapAssembler,
+}
+
+impl MapStream {
+    /// Opens a stream from `source`, and offers its first map to `current_map`. Only the changes are fetched, if the source
+    /// knows them.
+    pub(crate) async fn open(
+        current_map: &CurrentMap,
+        peers: &PeerClients,
+        source: &str,
+    ) -> Result<MapStream, Status> {
+        let known = current_map.map();
+        let mut since = known.epoch;
+        loop {
+            let cluster = if known.cluster == ClusterId::default() {
+                bytes::Bytes::new()
+            } else {
+                bytes_of_u128(known.cluster.0)
+            };
+            let request =
+                WatchMapRequest { cluster, takes_deltas: true, since_epoch: since.0, omits_users: false };
+            let messages = within(PAGE_TIMEOUT, peers.at(source)?.watch_map(request)).await?;
+            let mut stream = MapStream { messages, assembler: MapAssembler::new(Arc::clone(&known)) };
+            let (first, digest) = stream.first().await?;
+            match digest {
+                Some(digest) if digest != current_map.digest(&first).await => {
+                    if std::mem::take(&mut since) == Epoch(0) {
+                        return Err(Status::internal("the whole cluster map has a digest"));
+                    }
+                    tracing::debug!(
+                        source,
+                        "the changes of the cluster map do not fit this process's: fetching all of it"
+                    );
+                }
+                _ => return offer(current_map, &first).map(|()| stream),
+            }
+        }
+    }
+
+    /// The first map, and the digest that it must have.
+    async fn first(&mut self) -> Result<(Arc<ClusterMap>, Option<u64>), Status> {
+        loop {
+            let page = tokio::time::timeout(PAGE_TIMEOUT, self.messages.message()).await;
+            let page = page.map_err(|_| Status::deadline_exceeded("the cluster map stream timed out"))??;
+            let page = page.ok_or_else(|| Status::unavailable("no cluster map yet"))?;
+            let digest = page.digest;
+            if let Some(map) =
+                self.assembler.take(page).map_err(|error| Status::internal(error.to_string()))?
+            {
+                return Ok((map, digest));
+            }
+            // The pages of a large map arrive without a pause, and heartbeats may share this thread.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Offers the next map to `current_map`. Returns whether the stream goes on.
+    ///
+    /// # Errors
+    /// If the source sends an unusable map.
+    pub(crate) async fn advance(&mut self, current_map: &CurrentMap) -> Result<bool, Status> {
+        let message = self.messages.message().await.unwrap_or_else(|status| {
+            tracing::debug!(status = status.message(), "the cluster map stream broke");
+            None
+        });
+        let Some(message) = message else { return Ok(false) };
+        let map = self.assembler.take(message).map_err(|error| Status::internal(error.to_string()))?;
+        map.map_or(Ok(()), |map| offer(current_map, &map)).map(|()| true)
+    }
 }
 
 /// Streams maps from one source until the stream ends. Fails if the source sends no first map, or an unusable one.
@@ -96,41 +151,37 @@ async fn watch(
     this: Option<NodeId>,
     source: &str,
 ) -> Result<(), Status> {
-    // A delta applies to the previous map of its own stream. `current_map` may have another from another source.
-    let (mut maps, mut previous) = begin(current_map, peers, source).await?;
+    let mut stream = MapStream::open(current_map, peers, source).await?;
     if this.is_none() {
         current_map.note_fresh();
     }
     tracing::debug!(source, "watching the cluster map");
-    loop {
-        let next = match maps.message().await {
-            Ok(Some(next)) => next,
-            Ok(None) => return Ok(()),
-            Err(status) => {
-                tracing::debug!(source, status = status.message(), "the cluster map stream broke");
-                return Ok(());
-            }
-        };
-        previous = take(current_map, next, Some(&previous))?;
-    }
+    while stream.advance(current_map).await? {}
+    Ok(())
 }
 
-/// Offers the map of a message to `current_map`, and returns it.
-fn take(
-    current_map: &CurrentMap,
-    message: WatchMapResponse,
-    previous: Option<&ClusterMap>,
-) -> Result<ClusterMap, Status> {
-    let map = match (message.map, message.delta.zip(previous)) {
-        (Some(map), _) => ClusterMap::try_from(map),
-        (None, Some((delta, previous))) => delta.apply(previous),
-        (None, None) => return Err(Status::unavailable("no cluster map yet")),
-    };
-    let map = map.map_err(|error| Status::internal(error.to_string()))?;
+fn offer(current_map: &CurrentMap, map: &ClusterMap) -> Result<(), Status> {
     let cluster = current_map.map().cluster;
     if cluster != ClusterId::default() && map.cluster != cluster {
         return Err(Status::failed_precondition(format!("it belongs to the cluster {}", map.cluster)));
     }
-    current_map.offer(&map);
-    Ok(map)
+    current_map.offer(map);
+    Ok(())
+}
+
+/// Fetches a map from `source` that is as new as `partial`, which lacks its databases.
+pub(crate) async fn whole_map(
+    peers: &PeerClients,
+    source: &str,
+    partial: &ClusterMap,
+) -> Result<Arc<ClusterMap>, Status> {
+    let fetched = CurrentMap::new(ClusterMap { cluster: partial.cluster, ..ClusterMap::default() });
+    let mut stream = MapStream::open(&fetched, peers, source).await?;
+    while fetched.map().epoch < partial.epoch {
+        let goes_on = tokio::time::timeout(PAGE_TIMEOUT, stream.advance(&fetched)).await;
+        if !goes_on.unwrap_or(Ok(false))? {
+            return Err(Status::unavailable("its cluster map does not have this node yet"));
+        }
+    }
+    Ok(fetched.map())
 }

@@ -125,10 +125,10 @@ fn needed(path: &str) -> CallerRank {
         | ("AdminService", "Break")
         | ("AdminService", "KeyStatus")
         | ("AdminService", "ShardFence" | "Inspect" | "ListUsage" | "PredictPlacement")
-| ("AdminService", "PredictDrain" | "ListEvents" | "BrowseBackups")
+| ("AdminService", "PredictDrain" | "ListEvents" | "ListDecisions" | "BrowseBackups")
         | ("ExecService", "Statistics") => AdminRole::View,
         // A backup uses `Exec` to find leaders; the handler refuses it everything else.
-        ("Copies", "Copy") | ("ExecService", "Exec") => AdminRole::Backup,
+        ("Copies", "Copy" | "Positions") | ("ExecService", "Exec") => AdminRole::Backup,
         (
             "AdminService",
             "Init" | "ChangeUsers" | "SetNodeState" | "ChangeDatabase" | "MoveDatabase" | "GoOnAlone",

@@ -10,7 +10,7 @@ mod usage;
 
 use std::{collections::BTreeSet, pin::Pin, sync::Arc, time::Duration};
 
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{Stream, StreamExt};
 use meridian_admin::ErrorKind;
 use meridian_audit::{Audit, Event};
 use meridian_meta::{control, plan::Members, state::CommandRejection};
@@ -21,28 +21,30 @@ use meridian_proto::{
         ChangeDatabaseResponse, ChangeReplicasRequest, ChangeReplicasResponse, ChangeUsersRequest,
         ChangeUsersResponse, GoOnAloneRequest, GoOnAloneResponse, HealRequest, HealResponse, InitRequest,
         InitResponse, InspectRequest, InspectResponse, JoinRequest, JoinResponse, KeyStatusRequest,
-        KeyStatusResponse, ListDatabasesRequest, ListDatabasesResponse, ListEventsRequest,
-        ListEventsResponse, ListNodesRequest, ListNodesResponse, ListReplicasRequest, ListReplicasResponse,
-        ListUsageRequest, ListUsageResponse, MoveDatabaseRequest, MoveDatabaseResponse, PredictDrainRequest,
-        PredictDrainResponse, PredictPlacementRequest, PredictPlacementResponse, ProbeBackupsRequest,
-        ProbeBackupsResponse, ReadAuditRequest, ReadAuditResponse, RecordRestoreRequest,
-        RecordRestoreResponse, ReportLoadRequest, ReportLoadResponse, ReportRequest, ReportResponse,
-        ReportUsageRequest, ReportUsageResponse, RotateKeyRequest, RotateKeyResponse, SetNodeStateRequest,
-        SetNodeStateResponse, ShardFenceRequest, ShardFenceResponse, StatusRequest, StatusResponse,
-        TransferLeaderRequest, TransferLeaderResponse, WatchMapRequest, WatchMapResponse,
-        admin_service_server::AdminService,
+        KeyStatusResponse, ListDatabasesRequest, ListDatabasesResponse, ListDecisionsRequest,
+        ListDecisionsResponse, ListEventsRequest, ListEventsResponse, ListNodesRequest, ListNodesResponse,
+        ListReplicasRequest, ListReplicasResponse, ListUsageRequest, ListUsageResponse, MoveDatabaseRequest,
+        MoveDatabaseResponse, PredictDrainRequest, PredictDrainResponse, PredictPlacementRequest,
+        PredictPlacementResponse, ProbeBackupsRequest, ProbeBackupsResponse, ReadAuditRequest,
+        ReadAuditResponse, RecordRestoreRequest, RecordRestoreResponse, ReportLoadRequest,
+        ReportLoadResponse, ReportRequest, ReportResponse, ReportUsageRequest, ReportUsageResponse,
+        RotateKeyRequest, RotateKeyResponse, SetNodeStateRequest, SetNodeStateResponse, ShardFenceRequest,
+        ShardFenceResponse, StatusRequest, StatusResponse, TransferLeaderRequest, TransferLeaderResponse,
+        WatchMapRequest, WatchMapResponse, admin_service_server::AdminService,
     },
     convert::bytes_of_u128,
     meta::{self, command::Kind},
 };
 use meridian_rt::{blocking, clock};
 use meridian_topology::{
-    AuthorError, ChangeDatabaseError, ChangeUsersError, Epoch, JobError, MuteError, NodeId, NodeInfo, ShardId,
+    AuthorError, ChangeDatabaseError, ChangeUsersError, JobError, MuteError, NodeId, NodeInfo, ShardId,
 };
 use tonic::{Code, Request, Response, Status};
 
 use crate::{
-    InitError, drills,
+    InitError,
+    cluster_map::serve,
+    drills,
     grpc::{
         access::GrpcCaller,
         cluster_id::{self, OnMismatch},
@@ -193,7 +195,8 @@ impl AdminService for AdminHandler {
                 let node = applied.node.ok_or_else(|| Status::internal("meta assigned no node id"))?;
                 let control =
                     member.control().ok_or_else(|| Status::unavailable("the meta replica is closed"))?;
-                let map = meta::ClusterMap::from(&**control.map().borrow());
+                let map = Arc::clone(&control.map().borrow());
+                let map = status::map_message(&map, request.omits_databases);
                 Ok(Response::new(JoinResponse { node: node.0, map: Some(map) }))
             }
             // The joining process knows only this address, so forward the call instead of redirecting.
@@ -227,31 +230,21 @@ impl AdminService for AdminHandler {
     ) -> Result<Response<Self::WatchMapStream>, Status> {
         let member = self.member()?;
         let caller = GrpcCaller::of(&request);
-        let WatchMapRequest { cluster: claimed, takes_deltas } = request.into_inner();
-        if !claimed.is_empty() {
-            known_cluster(&member, &claimed)?;
+        let mut request = request.into_inner();
+        if !request.cluster.is_empty() {
+            known_cluster(&member, &request.cluster)?;
         }
-        let ended = member.tasks.stopped();
-        let mut maps = member.current_map.watch();
-        // Start the stream with the current map instead of waiting for a change.
-        maps.mark_changed();
-        let maps = stream::unfold(maps, |mut maps| async {
-            loop {
-                maps.changed().await.ok()?;
-                let map = Arc::clone(&maps.borrow_and_update());
-                if map.epoch > Epoch(0) {
-                    return Some((map, maps));
-                }
-            }
-        });
-        let mut sent = None;
-        let maps = maps.take_until(ended).map(move |map| {
-            let mut next = match sent.replace(Arc::clone(&map)).filter(|_| takes_deltas) {
-                Some(before) => {
-                    WatchMapResponse { map: None, delta: Some(meta::MapDelta::between(&before, &map)) }
-                }
-                None => WatchMapResponse { map: Some(meta::ClusterMap::from(&*map)), delta: None },
-            };
+        if !caller.may_change() {
+            // The digest of a resumed map would let the caller test guesses of the secrets that it must not see.
+            request.since_epoch = 0;
+        }
+        let maps = serve::messages(Arc::clone(&member.current_map), &request);
+        let maps = maps.take_until(member.tasks.stopped()).map(move |mut next| {
+            let changed = next.delta.iter_mut().flat_map(|delta| &mut delta.changed);
+            changed
+                .flat_map(|map| &mut map.databases)
+                .filter(|one| request.omits_users && one.id != 0)
+                .for_each(|one| one.users = Vec::new());
             let changed = next.delta.iter_mut().flat_map(|delta| &mut delta.changed);
             caller.redact(next.map.iter_mut().chain(changed).flat_map(|map| &mut map.databases));
             Ok(next)
@@ -261,10 +254,11 @@ impl AdminService for AdminHandler {
 
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         let process = Arc::clone(&self.0);
-        let mut status = match request.get_ref().of_node {
-            Some(node) => Box::pin(nodes::status_of(&*self.member()?, NodeId(node))).await?,
+        let StatusRequest { of_node, omits_databases } = *request.get_ref();
+        let mut status = match of_node {
+            Some(node) => Box::pin(nodes::status_of(&*self.member()?, NodeId(node), omits_databases)).await?,
             // Blocks on the replicas, each of which may be applying a long entry.
-            None => blocking::offload(move || status::of(&process)).await,
+            None => blocking::offload(move || status::of(&process, omits_databases)).await,
         };
         GrpcCaller::of(&request).redact(status.map.iter_mut().flat_map(|map| &mut map.databases));
         Ok(Response::new(status))
@@ -454,6 +448,13 @@ impl AdminService for AdminHandler {
         request: Request<ListEventsRequest>,
     ) -> Result<Response<ListEventsResponse>, Status> {
         reports::events(&*self.member()?, request.get_ref()).map(Response::new)
+    }
+
+    async fn list_decisions(
+        &self,
+        request: Request<ListDecisionsRequest>,
+    ) -> Result<Response<ListDecisionsResponse>, Status> {
+        reports::decisions(&*self.member()?, request.get_ref()).map(Response::new)
     }
 
     async fn read_audit(

@@ -9,13 +9,16 @@ use std::{
 use bytes::Bytes;
 use futures_util::{StreamExt, stream, stream::BoxStream};
 use meridian_audit::Audit;
+use meridian_engine::ExportHandle;
 use meridian_proto::{
     MessageLimits,
+    convert::range_of,
     copies::{
         ChangesRequest, ChangesResponse, CopyRequest, CopyResponse, LastChangeRequest, LastChangeResponse,
-        add_service, copies_server::Copies,
+        PositionsRequest, PositionsResponse, add_service, copies_server::Copies,
     },
 };
+use meridian_router::limits::POSITIONS_MAX;
 use meridian_rt::{blocking, clock::Instant, net::AUTHORIZATION};
 use meridian_topology::{AllowList, Database, DatabaseId, Feature, ShardId, Slot};
 use tonic::{Request, Response, Status, Streaming, service::Routes};
@@ -28,7 +31,7 @@ use crate::{
         cluster_id::{self, OnMismatch},
     },
     member::Member,
-    shard::export::{Export, ExportError},
+    shard::export::{CopyScope, Export, ExportError},
 };
 
 /// The maximum payload of one message.
@@ -87,20 +90,22 @@ impl Copies for ExportHandler {
             begin(&member, first).await
         };
         let mut copy = audited(&self.audit, event, checked).await?;
-        let (index, time_ms, timeline) = copy.position();
+        let position = position(copy.position(), copy.has_diverged());
         let begun = CopyResponse {
-            index,
-            time_ms,
-            timeline,
-            generation: copy.generation(),
-            branch: copy.branch(),
-            diverged: copy.has_diverged(),
             rdb_version: copy.rdb_version().into(),
             libraries: copy.take_libraries().into_iter().map(Into::into).collect(),
-            ..CopyResponse::default()
+            ..position
         };
         let rest = stream::try_unfold(ExportPhase::Begun(copy, requests), step);
         Ok(Response::new(stream::iter([Ok(begun)]).chain(rest).boxed()))
+    }
+
+    async fn positions(
+        &self,
+        request: Request<PositionsRequest>,
+    ) -> Result<Response<PositionsResponse>, Status> {
+        positions(&*self.member()?, request.into_inner().copies)
+            .map(|copies| Response::new(PositionsResponse { copies }))
     }
 
     async fn changes(
@@ -117,6 +122,40 @@ impl Copies for ExportHandler {
     ) -> Result<Response<LastChangeResponse>, Status> {
         changes::last(&*self.member()?, request.into_inner()).map(Response::new)
     }
+}
+
+fn position(copying: &ExportHandle, diverged: bool) -> CopyResponse {
+    let ExportHandle { index, time_ms, timeline, generation, branch, revision, .. } = *copying;
+    CopyResponse {
+        index,
+        time_ms,
+        timeline,
+        generation,
+        branch,
+        revision,
+        diverged,
+        ..CopyResponse::default()
+    }
+}
+
+fn positions(member: &Member, copies: Vec<CopyRequest>) -> Result<Vec<CopyResponse>, Status> {
+    let Some(first) = copies.first().filter(|_| copies.len() <= POSITIONS_MAX) else {
+        return Err(Status::invalid_argument(format!("a request has from 1 to {POSITIONS_MAX} copies")));
+    };
+    cluster_id::check(member.cluster, &first.cluster, OnMismatch::PermissionDenied)?;
+    let shard = member.shards.get(ShardId(first.shard)).ok_or_else(|| status(ExportError::NotLeader))?;
+    let scope = |copy: CopyRequest| {
+        let slots = copy.runs.into_iter().map(range_of).collect::<Option<_>>()?;
+        Some(CopyScope { database: DatabaseId(copy.database), slot_version: copy.slot_version, slots })
+    };
+    let scopes: Option<Vec<CopyScope>> = copies.into_iter().map(scope).collect();
+    let scopes = scopes.ok_or_else(|| Status::invalid_argument("there is no such slot"))?;
+    let positions = shard.copy_positions(&scopes).map_err(status)?;
+    let diverged = shard.has_diverged();
+    Ok(positions
+        .iter()
+        .map(|one| one.as_ref().map(|one| position(one, diverged)).unwrap_or_default())
+        .collect())
 }
 
 /// Refuses a database that a program before format 5 would back up without its allow-list or the expiry of a token.

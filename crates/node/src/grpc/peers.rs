@@ -10,8 +10,8 @@ use tonic::Status;
 
 use crate::cluster_map::current::CurrentMap;
 
-/// Large enough for a map with thousands of shards.
-const MESSAGE_LIMITS: MessageLimits = MessageLimits::receiving(64 << 20);
+/// Large enough for a map with thousands of shards, and for the outcome of a backup of all databases.
+pub(crate) const MESSAGE_LIMITS: MessageLimits = MessageLimits::receiving(64 << 20);
 
 /// A pool with one channel per address, including addresses that are not in the map yet.
 #[derive(Debug)]
@@ -45,7 +45,7 @@ impl PeerClients {
     /// new connections.
     pub(crate) fn new_connection(&self, address: &str) -> Result<AdminClient, Status> {
         let channel = self.dialer().channel(address).map_err(|error| invalid_address(address, &error))?;
-        Ok(AdminClient::new(channel, MessageLimits::DEFAULT))
+        Ok(AdminClient::new(channel, MESSAGE_LIMITS))
     }
 
     /// The address of `node` in the current map.

@@ -5,7 +5,11 @@
 //! number of databases: usage and sizes go in [reports of their own](super::load_report), and the response names only the
 //! map's epoch. Before, it also delivers the newest map.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use meridian_meta::control::{Control, ControlError, REPORT_INTERVAL};
 use meridian_proto::{
@@ -15,10 +19,14 @@ use meridian_proto::{
 };
 use meridian_raft::Group;
 use meridian_router::local::Replicas;
-use meridian_rt::clock::{Instant, steady_micros};
+use meridian_rt::{
+    clock::{Instant, steady_micros},
+    machine,
+};
 use meridian_storage::Latency;
 use meridian_topology::{ClusterId, Epoch, Feature, Format, NodeId, ShardId};
 use parking_lot::Mutex;
+use prost::Message;
 use tokio::sync::watch;
 use tonic::{Code, Response, Status};
 
@@ -106,7 +114,7 @@ impl HeartbeatSender {
         let held = if is_compact {
             Vec::new()
         } else {
-            self.local_replicas.shards.held(&self.local_replicas.current_map.map())
+            self.local_replicas.shards.held(&self.local_replicas.current_map.map()).concat()
         };
         let syncs = self.local_replicas.log.sync_latency();
         let sync = syncs.since(&self.reported.lock().syncs).quantile(0.5).unwrap_or_default();
@@ -135,8 +143,11 @@ impl HeartbeatSender {
             // The same leader as last time needs only the changes; a new leader needs everything.
             let news = if last == Some(node) { self.reported.lock().news(&held) } else { held.clone() };
             let report = ReportRequest { clocks: Some(self.clock().read()), held: news, ..report.clone() };
+            let bytes = report.encoded_len();
             match self.send(node, report).await {
                 Ok(answer) if answer.accepted => {
+                    let bytes = bytes + answer.encoded_len();
+                    self.local_replicas.heartbeat_bytes.store(bytes, Ordering::Relaxed);
                     let held = held.into_iter().map(|one| ((one.database, one.shard), one)).collect();
                     self.reported.lock().take(held, syncs);
                     self.clock().take(sent, answer.time.as_ref());
@@ -254,6 +265,7 @@ impl HeartbeatSender {
             sync_micros: 0,
             loads: Vec::new(),
             memory_limit_bytes: 0,
+            cores: machine::cores(),
             archives: self.local_replicas.shards.archives(),
         }
     }
@@ -318,7 +330,7 @@ pub(crate) async fn answer(
         Ok(time) => {
             let map = control.map().borrow().clone();
             let conditions = Some(conditions.to_wire(&map, Instant::now()));
-            let loads = if is_compact { Vec::new() } else { control.loads(Some(&served)) };
+            let loads = if is_compact { Vec::new() } else { control.enforced_loads(&served) };
             let newest = map.epoch.0;
             let map = (newest > epoch && !is_compact).then(|| ClusterMap::from(&*map));
             let time = Some(time);

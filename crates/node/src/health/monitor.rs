@@ -90,11 +90,13 @@ impl Member {
 impl HealthMonitor {
     async fn check(&mut self, member: &Member) {
         let scope = if member.shards.has_webhook() { CheckScope::Advice } else { CheckScope::Health };
-        let diagnosis = match self.admin.get_or_insert_with(|| member.admin()).diagnose(scope).await {
+        let admin = self.admin.get_or_insert_with(|| member.admin()).clone();
+        // With many databases the checks compute for long, which must not delay heartbeats.
+        let diagnosis = match meridian_rt::blocking::drive(async move { admin.diagnose(scope).await }).await {
             Ok(diagnosis) => diagnosis,
             Err(error) => return tracing::warn!(%error, "the cluster's health cannot be checked"),
         };
-        let report = diagnosis.report(None, false);
+        let report = diagnosis.findings(false);
         for (finding, is_firing) in self.tracker.update(&report.findings, &diagnosis.unjudged) {
             log(&finding, is_firing);
         }

@@ -17,7 +17,7 @@ use meridian_rt::{
     clock::Instant,
     net::tls::{self, Expiry, PeerTls},
 };
-use meridian_topology::{Format, NodeId, ShardId};
+use meridian_topology::{ClusterMap, Format, NodeId, ShardId};
 
 use crate::{VERSION, lifecycle::reconcile::LocalReplicas, member::Member, node::NodeProcess};
 
@@ -26,9 +26,9 @@ use crate::{VERSION, lifecycle::reconcile::LocalReplicas, member::Member, node::
 pub struct NodeObserver(pub(crate) Weak<NodeProcess>);
 
 impl NodeObserver {
-    /// The node's status as `meridian status` shows it. `None` once the node has ended.
+    /// The node's status as `meridian status` shows it. Its map has no databases. `None` once the node has ended.
     pub fn status(&self) -> Option<StatusResponse> {
-        self.0.upgrade().map(|process| of(&process))
+        self.0.upgrade().map(|process| of(&process, true))
     }
 
     /// Whether the node has ended.
@@ -58,7 +58,12 @@ fn expiring_certificates(process: &NodeProcess) -> Vec<ExpiringCertificate> {
     expiring.map(to_wire).collect()
 }
 
-pub(crate) fn of(process: &NodeProcess) -> StatusResponse {
+/// The message of a map, with or without its databases.
+pub(crate) fn map_message(map: &ClusterMap, omits_databases: bool) -> meta::ClusterMap {
+    if omits_databases { (&map.without_databases()).into() } else { map.into() }
+}
+
+pub(crate) fn of(process: &NodeProcess, omits_databases: bool) -> StatusResponse {
     let member = process.member.borrow().clone();
     let uptime = process.started.elapsed();
     let for_peers = process.options.dialer.tls().and_then(PeerTls::credentials);
@@ -106,7 +111,7 @@ pub(crate) fn of(process: &NodeProcess) -> StatusResponse {
         status.round_trips = times.map(time).collect();
         status.salvage = member.checker.salvage_files();
         status.review = member.review();
-        status.map = Some(meta::ClusterMap::from(&*member.current_map.map()));
+        status.map = Some(map_message(&member.current_map.map(), omits_databases));
         let groups = member.local_replicas.groups.read().clone();
         status.replicas = groups.iter().map(|(shard, group)| replica(&member, *shard, group)).collect();
     }

@@ -77,8 +77,13 @@ pub(crate) async fn begin(process: &NodeProcess) -> Result<BootstrapGuard<'_>, I
     let mut retry = Retry::forever(RIVAL_BACKOFF);
     loop {
         let answers = join_all(join.iter().map(|address| async move {
-            let status =
-                async { within(RPC_TIMEOUT, peers.at(address)?.status(StatusRequest::default())).await };
+            let status = async {
+                within(
+                    RPC_TIMEOUT,
+                    peers.at(address)?.status(StatusRequest { of_node: None, omits_databases: true }),
+                )
+                .await
+            };
             (address.as_str(), status.await.ok())
         }));
         let answers = answers.await;

@@ -6,6 +6,8 @@ use std::{
     time::Duration,
 };
 
+use meridian_admin::scaling::DecisionDescription;
+use meridian_audit::{Audit, Event};
 use meridian_meta::{
     control::{Leaders, Reached, StepFuture},
     plan::Members,
@@ -160,13 +162,19 @@ pub(crate) struct ShardLeaderClient {
     cluster: ClusterId,
     node: NodeId,
     peers: Arc<PeerClients>,
+    audit: Audit,
     /// Set once the node hosts replicas.
     local_replicas: OnceLock<Weak<LocalReplicas>>,
 }
 
 impl ShardLeaderClient {
-    pub(crate) fn new(cluster: ClusterId, node: NodeId, peers: Arc<PeerClients>) -> ShardLeaderClient {
-        ShardLeaderClient { cluster, node, peers, local_replicas: OnceLock::new() }
+    pub(crate) fn new(
+        cluster: ClusterId,
+        node: NodeId,
+        peers: Arc<PeerClients>,
+        audit: Audit,
+    ) -> ShardLeaderClient {
+        ShardLeaderClient { cluster, node, peers, audit, local_replicas: OnceLock::new() }
     }
 
     /// Connects the client to this node's own replicas.
@@ -193,6 +201,21 @@ fn group_of(record: Option<GroupRecord>) -> Result<GroupRecord, String> {
 }
 
 impl Leaders for ShardLeaderClient {
+    fn report_decision(&self, decision: meridian_proto::meta::ScalingDecision) {
+        let DecisionDescription { outcome, text, database, .. } = decision.into();
+        tracing::info!(outcome, text, "a scaling decision");
+        let event = Event {
+            user: format!("node {}", self.node),
+            via: "grpc",
+            database: database.unwrap_or_default(),
+            command: "scaling".to_owned(),
+            names: vec![outcome.to_owned(), text],
+            allowed: true,
+            ..Event::default()
+        };
+        self.audit.conclude(event.ended(None));
+    }
+
     fn change_voters(&self, term: u64, leader: NodeId, shard: ShardId, members: &Members) -> StepFuture {
         if leader == self.node {
             let local_replicas = self.local_replicas();

@@ -71,6 +71,8 @@ pub(crate) struct LocalReplicas {
     pub(crate) replace_after: Option<Duration>,
     /// How long a shard may be overloaded before one of its databases is moved away; `None` means never.
     pub(crate) rebalance_after: Option<Duration>,
+    /// The size of the last accepted heartbeat with its response.
+    pub(crate) heartbeat_bytes: std::sync::atomic::AtomicUsize,
     /// Held while replicas are opened and closed.
     pub(crate) open_close_lock: tokio::sync::Mutex<()>,
     /// The liveness and disk state of all nodes.

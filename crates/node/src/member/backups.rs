@@ -140,7 +140,8 @@ impl Member {
     }
 
     /// Never returns, so that the job is not run again before the map shows its outcome.
-    async fn report_backup(&self, outcome: BackupOutcome) {
+    async fn report_backup(&self, mut outcome: BackupOutcome) {
+        outcome.shorten();
         let job = outcome.job;
         let admin = ClusterClient::from_map(self.map(), Pool::new(self.dialer.clone()));
         let change = DatabaseChange::Backups(BackupChange::End(outcome));

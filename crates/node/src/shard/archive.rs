@@ -21,10 +21,13 @@ use super::{
 
 fn wanted_scope(map: &ClusterMap, shard: ShardId) -> ArchiveScope {
     let mut scope = ArchiveScope { generation: map.backups.archive_generation, ..ArchiveScope::default() };
-    for (id, database) in map.databases.iter().filter(|_| map.backups.archive_generation != 0) {
-        let is_dropped = database.dropped && database.uses().any(|used| used == shard);
-        scope.dropped.extend(is_dropped.then_some(*id));
-        scope.unrecorded.extend((is_dropped || database.limits.is_unarchived).then_some(*id));
+    if scope.generation != 0 {
+        let dropped = map
+            .databases
+            .exceptional()
+            .filter(|(_, one)| one.dropped && one.uses().any(|used| used == shard));
+        scope.dropped.extend(dropped.map(|(id, _)| id));
+        scope.unrecorded.extend(map.databases.unarchived().chain(scope.dropped.iter().copied()));
     }
     scope
 }

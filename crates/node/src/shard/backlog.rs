@@ -174,7 +174,7 @@ pub(super) struct ReplicaBacklogs {
 }
 
 fn recordings(map: &ClusterMap) -> impl Iterator<Item = (DatabaseId, u64)> {
-    map.databases.iter().filter_map(|(id, database)| Some((*id, database.recording?.id)))
+    map.databases.exceptional().filter_map(|(id, database)| Some((id, database.recording?.id)))
 }
 
 impl ReplicaBacklogs {

@@ -5,7 +5,7 @@
 //! are idempotent. A stale map does no harm: a dropped database never comes back, and its id is never reused.
 
 use std::{
-    collections::BTreeMap,
+    collections::BTreeSet,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -13,13 +13,12 @@ use std::{
 use bytes::Bytes;
 use meridian_command::{EngineCommand, Protocol, settings::Settings, wire};
 use meridian_engine::{Engine, MemoryLimit, encode_fence, entry::SectionHead};
-use meridian_proto::admin::HeldDatabase;
 use meridian_raft::{ProposalReply, ProposeError};
 use meridian_rt::{Backoff, Retry};
 use meridian_topology::{ClusterMap, Database, DatabaseId, DatabaseMode, Feature, Fence, ShardId, SlotRange};
 use tokio::sync::watch;
 
-use super::{Shard, Shards, state::AppliedEntry};
+use super::{Shard, state::AppliedEntry};
 use crate::shard::notifications;
 
 /// Delay before comparing and proposing again.
@@ -30,17 +29,27 @@ const DATABASES_PER_ENTRY: usize = 100;
 /// Reconciles the shard with the map for as long as the replica exists.
 pub(crate) async fn follow(shard: Weak<Shard>, mut maps: watch::Receiver<Arc<ClusterMap>>) {
     let Some(mut leadership) = shard.upgrade().map(|shard| shard.group.leadership()) else { return };
-    let mut described = BTreeMap::new();
+    let mut seen = Arc::new(ClusterMap::default());
+    // The databases that may differ from the map. A new leader checks all of the shard's.
+    let mut unchecked = BTreeSet::new();
+    let mut checked_term = None;
     let mut retry = Retry::forever(PROPOSE_BACKOFF);
     loop {
         let map = Arc::clone(&maps.borrow_and_update());
-        leadership.mark_unchanged();
+        let term = Some(*leadership.borrow_and_update()).filter(|now| now.ready).map(|now| now.term);
         let Some(held) = shard.upgrade() else { return };
         // Before a dropped database is flushed, which must not reach its feeds.
         held.state.follow_recordings(&map);
-        held.describe(&map, &mut described);
+        let changed = held.changed_databases(&seen, &map);
+        held.describe(&seen, &map, &changed);
+        match (term, std::mem::replace(&mut checked_term, term) == term) {
+            (None, _) => unchecked.clear(),
+            (Some(_), true) => unchecked.extend(changed),
+            (Some(_), false) => unchecked.extend(map.databases.on(held.id).map(|(id, _)| id)),
+        }
+        seen = Arc::clone(&map);
         held.meter.follow(&map, held.id, held.node);
-        let is_done = held.carry_out(&map).await;
+        let is_done = held.carry_out(&map, &mut unchecked).await;
         drop(held);
         tokio::select! {
             changed = maps.changed() => if changed.is_err() { return },
@@ -51,51 +60,48 @@ pub(crate) async fn follow(shard: Weak<Shard>, mut maps: watch::Receiver<Arc<Clu
 }
 
 impl Shard {
-    /// The databases with slots in this shard, except the default one.
-    fn databases<'m>(
-        &self,
-        map: &'m ClusterMap,
-    ) -> impl Iterator<Item = (DatabaseId, &'m Database)> + use<'m> {
-        self.all_databases(map).filter(|(id, _)| *id != DatabaseId::DEFAULT)
+    /// A database that has slots in this shard.
+    fn database<'m>(&self, map: &'m ClusterMap, id: DatabaseId) -> Option<&'m Database> {
+        map.databases.get(&id).map(|database| &**database).filter(|database| database.has_slots_on(self.id))
     }
 
-    fn all_databases<'m>(
-        &self,
-        map: &'m ClusterMap,
-    ) -> impl Iterator<Item = (DatabaseId, &'m Database)> + use<'m> {
-        let shard = self.id;
-        let owns =
-            move |database: &Database| database.slots.ranges().iter().any(|(_, owner)| *owner == shard);
-        map.databases
-            .iter()
-            .filter(move |(_, database)| owns(database))
-            .map(|(id, database)| (*id, &**database))
+    /// The databases with slots in this shard that differ from the map `before`.
+    fn changed_databases(&self, before: &ClusterMap, map: &ClusterMap) -> Vec<DatabaseId> {
+        if before.databases.is_empty() {
+            return map.databases.on(self.id).map(|(id, _)| id).collect();
+        }
+        let mut changed = map.databases.changed_since(&before.databases);
+        changed.retain(|id| self.database(map, *id).is_some());
+        changed
     }
 
-    /// Passes each database's name and the size of its users to the engine, if that size differs from the one in
-    /// `described`.
-    fn describe(&self, map: &ClusterMap, described: &mut BTreeMap<DatabaseId, usize>) {
-        let all =
-            self.databases(map).map(|(id, database)| (id, database.name.as_str(), database.user_bytes()));
-        let changed: Vec<_> =
-            all.filter(|(id, _, bytes)| described.insert(*id, *bytes) != Some(*bytes)).collect();
-        if !changed.is_empty() {
-            self.state.describe(changed.into_iter());
+    /// Passes the name and the size of the users of the `changed` databases to the engine, if they are new here or that size
+    /// differs from the map `before`.
+    fn describe(&self, before: &ClusterMap, map: &ClusterMap, changed: &[DatabaseId]) {
+        let others = changed.iter().filter(|id| **id != DatabaseId::DEFAULT);
+        let all = others.map(|id| (*id, map.databases[id].name.as_str(), map.databases[id].user_bytes()));
+        let new: Vec<_> = all
+            .filter(|(id, _, bytes)| self.database(before, *id).map(Database::user_bytes) != Some(*bytes))
+            .collect();
+        if !new.is_empty() {
+            self.state.describe(new.into_iter());
         }
     }
 
-    /// Proposes the commands needed to match the map. Returns `true` if none are needed, or another node is
-    /// responsible.
-    async fn carry_out(&self, map: &ClusterMap) -> bool {
+    /// Proposes the commands needed to match the map, and removes the databases that match it from `unchecked`. Returns
+    /// `true` if none are needed, or another node is responsible.
+    async fn carry_out(&self, map: &ClusterMap, unchecked: &mut BTreeSet<DatabaseId>) -> bool {
         // First, so that the archive does not record the flush of a dropped database.
         if !self.configure_archive(map).await {
             return false;
         }
-        let is_fenced = |(_, database): (_, &Database)| database.fence.token > 0;
-        let has_fences = self.all_databases(map).any(is_fenced);
-        if self.databases(map).next().is_none() && !has_fences {
+        let is_fenced = |id: &DatabaseId| map.databases[id].fence.token > 0;
+        unchecked
+            .retain(|id| self.database(map, *id).is_some() && (*id != DatabaseId::DEFAULT || is_fenced(id)));
+        if unchecked.is_empty() {
             return true;
         }
+        let has_fences = unchecked.iter().any(is_fenced);
         if has_fences && !self.format.get().has(Feature::Modes) {
             // This node has yet to mark its directory with the map's format.
             return false;
@@ -104,17 +110,23 @@ impl Shard {
             // A leader must keep polling: it can regain its lease, or fail a transfer, without any leadership event.
             return !self.group.leadership().borrow().ready;
         }
-        let missing: Vec<(DatabaseId, Vec<InternalCommand>)> = self.state.with_engine(|engine| {
-            let missing =
-                self.all_databases(map).map(|(id, database)| (id, missing(engine, self.id, id, database)));
-            missing.filter(|(_, calls)| !calls.is_empty()).take(DATABASES_PER_ENTRY).collect()
+        let mut missing = Vec::new();
+        self.state.with_engine(|engine| {
+            unchecked.retain(|id| {
+                let database = &map.databases[id];
+                let calls = (missing.len() < DATABASES_PER_ENTRY)
+                    .then(|| missing_commands(engine, self.id, *id, database));
+                let matches = calls.as_ref().is_some_and(Vec::is_empty);
+                missing.extend(calls.filter(|_| !matches).map(|calls| (*id, calls)));
+                // Keep polling while a database is dropped: an in-flight write may still reach it and require another
+                // flush. Also while slots are leaving, after which a memory limit may be lowered.
+                let is_leaving =
+                    database.limits.total_memory_bytes > 0 && leaving(engine).any(|leaving| leaving == *id);
+                !matches || database.dropped || is_leaving || database.moving.is_some()
+            });
         });
         if missing.is_empty() {
-            // Keep polling while a database is dropped: an in-flight write may still reach it and require another
-            // flush. Also while slots are leaving, after which a memory limit may be lowered.
-            let has_total = self.databases(map).any(|(_, database)| database.limits.total_memory_bytes > 0);
-            return !(self.databases(map).any(|(_, database)| database.dropped)
-                || has_total && self.state.with_engine(|engine| leaving(engine).next().is_some()));
+            return unchecked.is_empty();
         }
         let mut builder = super::proposer::own_entry(self.format.get(), &self.state);
         for (database, calls) in missing {
@@ -155,37 +167,6 @@ impl Shard {
         let fence = self.state.try_with_engine(|engine| engine.fence_of_slots(database, slots))?;
         fence.filter(|_| led && self.group.can_read())
     }
-
-    /// The size of each database in this shard. Empty unless this node holds the leader's lease.
-    fn held(&self, map: &ClusterMap) -> Vec<HeldDatabase> {
-        if !self.group.can_read() {
-            return Vec::new();
-        }
-        // The heartbeat must not wait for a long command, or the node would count as silent.
-        let held = self.state.try_with_engine(|engine| {
-            let sizes: BTreeMap<_, _> = engine.sizes().collect();
-            let held = self.all_databases(map).map(|(id, database)| {
-                let size = sizes.get(&id).copied().unwrap_or_default();
-                HeldDatabase {
-                    database: id.0,
-                    shard: self.id.0,
-                    memory_bytes: size.bytes as u64,
-                    keys: size.keys as u64,
-                    gone: database.dropped && !engine.holds(id) && self.has_archived_drop(map, id),
-                    storage_bytes: engine.storage_bytes(id),
-                }
-            });
-            held.collect()
-        });
-        held.unwrap_or_default()
-    }
-}
-
-impl Shards {
-    /// The size of each database in the shards that this node leads.
-    pub fn held(&self, map: &ClusterMap) -> Vec<HeldDatabase> {
-        self.all().iter().flat_map(|shard| shard.held(map)).collect()
-    }
 }
 
 /// A command issued by the cluster rather than by a client.
@@ -196,7 +177,12 @@ fn leaving(engine: &Engine) -> impl Iterator<Item = DatabaseId> {
     engine.closed().map(|(id, _, _)| id).chain(engine.freeing())
 }
 
-fn missing(engine: &Engine, shard: ShardId, id: DatabaseId, database: &Database) -> Vec<InternalCommand> {
+fn missing_commands(
+    engine: &Engine,
+    shard: ShardId,
+    id: DatabaseId,
+    database: &Database,
+) -> Vec<InternalCommand> {
     let enforced = engine.fence(id);
     let desired = match database.dropped {
         // The flush must pass, and no restore may write after it.
@@ -292,22 +278,23 @@ mod tests {
         };
         let slots = SlotMap::spread(&[ShardId(1)]);
         let mut database = Database::new("shop", slots);
-        assert!(missing(&engine, ShardId(1), SHOP, &database).is_empty());
+        assert!(missing_commands(&engine, ShardId(1), SHOP, &database).is_empty());
         database.limits = Limits { memory_bytes: 5000, eviction: "allkeys-lru".into(), ..Limits::default() };
-        let calls = missing(&engine, ShardId(1), SHOP, &database);
+        let calls = missing_commands(&engine, ShardId(1), SHOP, &database);
         apply(&mut engine, &calls);
-        assert!(missing(&engine, ShardId(1), SHOP, &database).is_empty());
+        assert!(missing_commands(&engine, ShardId(1), SHOP, &database).is_empty());
         apply(&mut engine, &[InternalCommand(EngineCommand::Set, vec!["key".into(), "value".into()])]);
         assert!(engine.holds(SHOP));
         database.fence = Fence::new(DatabaseMode::Loading, 4);
-        let calls = missing(&engine, ShardId(1), SHOP, &database);
+        let calls = missing_commands(&engine, ShardId(1), SHOP, &database);
         apply(&mut engine, &calls);
         assert!(
-            engine.fence(SHOP) == database.fence && missing(&engine, ShardId(1), SHOP, &database).is_empty()
+            engine.fence(SHOP) == database.fence
+                && missing_commands(&engine, ShardId(1), SHOP, &database).is_empty()
         );
         database.dropped = true;
-        let calls = missing(&engine, ShardId(1), SHOP, &database);
+        let calls = missing_commands(&engine, ShardId(1), SHOP, &database);
         apply(&mut engine, &calls);
-        assert!(!engine.holds(SHOP) && missing(&engine, ShardId(1), SHOP, &database).is_empty());
+        assert!(!engine.holds(SHOP) && missing_commands(&engine, ShardId(1), SHOP, &database).is_empty());
     }
 }

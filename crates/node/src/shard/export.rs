@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use meridian_engine::{ExportChunk, ExportHandle};
-use meridian_topology::{DatabaseId, SLOT_COUNT, Slot};
+use meridian_topology::{DatabaseId, SLOT_COUNT, Slot, SlotRange};
 
 use super::{Shard, proposer::WriteHoldGuard};
 
@@ -29,6 +29,34 @@ pub(crate) enum ExportError {
     TooSlow,
     #[error("this version cannot read its own export")]
     Unreadable,
+}
+
+/// The part of a database that a shard has as of a slot version.
+#[derive(Debug)]
+pub(crate) struct CopyScope {
+    pub(crate) database: DatabaseId,
+    pub(crate) slot_version: u64,
+    pub(crate) slots: Vec<SlotRange>,
+}
+
+impl Shard {
+    /// The positions at which these exports would begin; `None` for each that would be refused. They include every
+    /// acknowledged write.
+    ///
+    /// # Errors
+    /// If this node does not hold the shard's lease.
+    pub(crate) fn copy_positions(
+        &self,
+        copies: &[CopyScope],
+    ) -> Result<Vec<Option<ExportHandle>>, ExportError> {
+        let positions = self.group.can_read().then(|| self.state.copy_positions(copies));
+        positions.filter(|_| self.group.can_read()).ok_or(ExportError::NotLeader)
+    }
+
+    /// Whether the replicas are known to differ.
+    pub(crate) fn has_diverged(&self) -> bool {
+        !self.verdict().quarantined.is_empty()
+    }
 }
 
 /// An export in progress. While it lasts, the shard retains the old values of overwritten keys.
@@ -76,24 +104,14 @@ impl Export {
         Ok(Export { shard, copying, part: None, slots, term, held })
     }
 
-    /// The index and the time of the last log entry that the export reflects, and the archive's timeline.
-    pub(crate) fn position(&self) -> (u64, u64, u64) {
-        (self.copying.index, self.copying.time_ms, self.copying.timeline)
+    /// The point in the log that the export reflects.
+    pub(crate) fn position(&self) -> &ExportHandle {
+        &self.copying
     }
 
-    /// See [`ExportHandle::generation`].
-    pub(crate) fn generation(&self) -> u64 {
-        self.copying.generation
-    }
-
-    /// See [`ExportHandle::branch`].
-    pub(crate) fn branch(&self) -> u64 {
-        self.copying.branch
-    }
-
-    /// Whether the shard's replicas are known to differ.
+    /// See [`Shard::has_diverged`].
     pub(crate) fn has_diverged(&self) -> bool {
-        !self.shard.verdict().quarantined.is_empty()
+        self.shard.has_diverged()
     }
 
     /// Takes the source code of the database's function libraries.

@@ -1,7 +1,7 @@
-//! Measures the load and write latencies of this node's shards. The meta leader uses the load to move a database
-//! away from an overloaded shard.
+//! Measures the load and write latencies of this node's shards. The meta leader uses the load to move databases,
+//! replicas and leaders.
 
-use std::{cmp::Reverse, collections::BTreeMap, time::Duration};
+use std::{cell::Cell, cmp::Reverse, collections::BTreeMap, time::Duration};
 
 use meridian_proto::admin::{BusyDatabase, ShardLoad};
 use meridian_rt::{clock::Instant, machine};
@@ -17,17 +17,48 @@ const LOAD_WINDOW_MIN: Duration = Duration::from_millis(500);
 /// The most databases that the load of a shard names.
 const BUSIEST_MAX: usize = 16;
 
-/// The time that a replica has spent applying entries since its load was last taken.
+/// One in this many quick reads is timed. A prime, so that the turns of clients do not hide one of them.
+const QUICK_READ_SAMPLE: u32 = 61;
+
+thread_local! {
+    /// The quick reads of this thread until the next one that is timed.
+    static UNTIMED_READS: Cell<u32> = const { Cell::new(QUICK_READ_SAMPLE) };
+}
+
+/// The time that a replica has spent applying entries and serving reads since its load was last taken.
 #[derive(Debug, Default)]
 pub(super) struct BusyTime(Mutex<BusyNanos>);
 
+/// Each pair has the nanoseconds of applying, and of reading.
 #[derive(Debug, Default)]
 struct BusyNanos {
-    total: u64,
-    by_database: BTreeMap<DatabaseId, u64>,
+    total: (u64, u64),
+    by_database: BTreeMap<DatabaseId, (u64, u64)>,
 }
 
 impl BusyTime {
+    /// Runs a quick read. Only a sample is timed, because the clock and the lock would cost as much as some of them.
+    #[inline]
+    pub(super) fn quick_read<R>(&self, database: DatabaseId, read: impl FnOnce() -> R) -> R {
+        let untimed = UNTIMED_READS.get() - 1;
+        UNTIMED_READS.set(if untimed == 0 { QUICK_READ_SAMPLE } else { untimed });
+        let begun = (untimed == 0).then(Instant::now);
+        let result = read();
+        if let Some(begun) = begun {
+            self.add_read(database, begun.elapsed().saturating_mul(QUICK_READ_SAMPLE));
+        }
+        result
+    }
+
+    /// Adds the time of reads outside the log.
+    pub(super) fn add_read(&self, database: DatabaseId, took: Duration) {
+        let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
+        let BusyNanos { total, by_database } = &mut *self.0.lock();
+        for (_, read) in [total, by_database.entry(database).or_default()] {
+            *read = read.saturating_add(nanos);
+        }
+    }
+
     /// Adds the time of an entry, and divides it among its databases by their units of work.
     pub(super) fn add(&self, took: Duration, work: &[(DatabaseId, u64)]) {
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
@@ -35,9 +66,9 @@ impl BusyTime {
         let weight = |units: u64| units as f64 + 1.0;
         let all: f64 = work.iter().map(|(_, units)| weight(*units)).sum();
         let mut busy = self.0.lock();
-        busy.total = busy.total.saturating_add(nanos);
+        busy.total.0 = busy.total.0.saturating_add(nanos);
         for (database, units) in work {
-            let part = busy.by_database.entry(*database).or_default();
+            let (part, _) = busy.by_database.entry(*database).or_default();
             *part = part.saturating_add((nanos as f64 * weight(*units) / all) as u64);
         }
     }
@@ -46,13 +77,22 @@ impl BusyTime {
     fn take(&self, shard: ShardId, elapsed: Duration) -> ShardLoad {
         let BusyNanos { total, by_database } = std::mem::take(&mut *self.0.lock());
         let permille = |nanos: u64| (nanos as f64 / 1e6 / elapsed.as_secs_f64()) as u32;
-        let parts = by_database
-            .into_iter()
-            .map(|(id, nanos)| BusyDatabase { database: id.0, busy_permille: permille(nanos) });
-        let mut busiest: Vec<BusyDatabase> = parts.filter(|part| part.busy_permille > 0).collect();
-        busiest.sort_by_key(|part| Reverse(part.busy_permille));
+        let parts = by_database.into_iter().map(|(id, (apply, read))| BusyDatabase {
+            database: id.0,
+            busy_permille: permille(apply),
+            read_permille: permille(read),
+        });
+        let both = |part: &BusyDatabase| part.busy_permille.saturating_add(part.read_permille);
+        let mut busiest: Vec<BusyDatabase> = parts.filter(|part| both(part) > 0).collect();
+        busiest.sort_by_key(|part| Reverse(both(part)));
         busiest.truncate(BUSIEST_MAX);
-        ShardLoad { shard: shard.0, busy_permille: permille(total), busiest }
+        ShardLoad {
+            shard: shard.0,
+            busy_permille: permille(total.0),
+            read_permille: permille(total.1),
+            busiest,
+            memory_bytes: 0,
+        }
     }
 }
 
@@ -102,6 +142,7 @@ impl Shards {
         // Also of followers, whose time must not count once they lead.
         for shard in self.all() {
             let load = shard.state.busy().take(shard.id(), elapsed.unwrap_or(Duration::MAX));
+            let load = ShardLoad { memory_bytes: shard.state.memory().bytes() as u64, ..load };
             loads.extend((elapsed.is_some() && shard.group.can_read()).then_some(load));
         }
         loads

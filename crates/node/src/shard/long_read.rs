@@ -72,14 +72,12 @@ impl LongRead {
         let LongRead { batch, guard, now_ms, state, group, hub, needs_tick, proposer } = self;
         let mut replies = Vec::new();
         let read = |mode| {
-            guard.read(
-                batch.database,
-                batch.slot_version,
-                Moment::Ahead(now_ms),
-                mode,
-                &batch.commands,
-                &mut replies,
-            )
+            let begun = meridian_rt::clock::Instant::now();
+            let moment = Moment::Ahead(now_ms);
+            let result =
+                guard.read(batch.database, batch.slot_version, moment, mode, &batch.commands, &mut replies);
+            state.busy().add_read(batch.database, begun.elapsed());
+            result
         };
         let read =
             state.scripts().unless_given_up(|| state.fairness().read(batch.database, batch.lane != 0, read));

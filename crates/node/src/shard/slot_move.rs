@@ -163,7 +163,7 @@ impl Shard {
                 database.version >= to.version && !runs.iter().any(is_here)
             }
             // Ids are assigned in order, so a map with a higher id does not predate this database: it was dropped.
-            None => map.databases.last_key_value().is_some_and(|(last, _)| *last > id),
+            None => map.databases.keys().next_back().is_some_and(|last| *last > id),
         }
     }
 

@@ -231,7 +231,10 @@ impl ShardState {
         }
         let allowance = if blocking::has_threads() { Allowance::Quick } else { Allowance::Full };
         let mode = ReadMode { allowance, may_defer: false };
-        ReadAttempt::Answered(state.read(database, slot_version, moment, mode, commands, replies))
+        ReadAttempt::Answered(
+            self.busy
+                .quick_read(database, || state.read(database, slot_version, moment, mode, commands, replies)),
+        )
     }
 
     /// See [`Engine::observe`].
@@ -331,6 +334,15 @@ impl ShardState {
         let copying = engine.begin_copy(database, slot_version, slots, random::next_u64())?;
         engine.limit_copy(&copying, retained_bytes_max);
         Some(copying)
+    }
+
+    /// See [`Engine::copy_position`]. All positions are of one entry.
+    pub(super) fn copy_positions(&self, copies: &[super::export::CopyScope]) -> Vec<Option<ExportHandle>> {
+        let engine = &self.engine.write().engine;
+        copies
+            .iter()
+            .map(|copy| engine.copy_position(copy.database, copy.slot_version, &copy.slots))
+            .collect()
     }
 
     /// See [`Engine::copied`].

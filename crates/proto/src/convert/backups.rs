@@ -25,7 +25,7 @@ impl From<Backups> for meta::Backups {
             whole_job,
             destination_error,
         } = backups;
-        let databases = databases.into_iter().map(|(id, record)| {
+        let databases = databases.iter().map(|(id, record)| (*id, record.clone())).map(|(id, record)| {
             let BackupRecord { since_ms, tested, copy_error, test_error, is_archived, restorable } = record;
             meta::BackupRecord {
                 database: id.0,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use meridian_topology::{
-    Backups, ClusterId, ClusterMap, Database, DatabaseId, Epoch, Format, Mute, NodeId, ShardId,
+    Backups, ClusterId, ClusterMap, Database, DatabaseId, Epoch, Format, Mute, NodeId, Scaling, ShardId,
 };
 
 use super::InvalidField;
@@ -33,6 +33,7 @@ impl From<&ClusterMap> for meta::ClusterMap {
             protected: map.protected,
             prices: map.prices.clone().map(Into::into),
             name: map.name.clone(),
+            scaling: (*map.scaling != Scaling::default()).then(|| (&*map.scaling).into()),
             mutes: map.mutes.iter().cloned().map(Into::into).collect(),
             jobs: map.jobs.iter().cloned().map(Into::into).collect(),
             backups: (*map.backups != Backups::default()).then(|| Backups::clone(&map.backups).into()),
@@ -81,6 +82,7 @@ impl TryFrom<meta::ClusterMap> for ClusterMap {
             dependents: map.dependents.into_iter().map(meta::Dependent::parsed).collect::<Result<_, _>>()?,
             prices: map.prices.map(Into::into),
             name: map.name,
+            scaling: Scaling::from(map.scaling.unwrap_or_default()).into(),
             mutes: map.mutes.into_iter().map(Into::into).collect(),
             jobs: map.jobs.into_iter().map(TryInto::try_into).collect::<Result<Vec<_>, _>>()?.into(),
             backups: Backups::try_from(map.backups.unwrap_or_default())?.into(),
@@ -160,6 +162,13 @@ pub(super) mod tests {
             placement: placement(),
             exclusive: true,
             abandoned: true,
+            scaling: meridian_topology::ShardScaling {
+                weight: meridian_topology::Weight { memory_bytes: 1, apply_permille: 2, read_permille: 3 },
+                peak_ms: 4,
+                leader: Some(NodeId(3)),
+                relocation: Some(meridian_topology::Relocation { from: NodeId(3), to: NodeId(5) }),
+                is_overflow: true,
+            },
         };
         let slots = SlotMap::spread(&[ShardId(1), ShardId(2)]);
         let user = User {
@@ -203,6 +212,12 @@ pub(super) mod tests {
             epoch: Epoch(12),
             hash_seed: 77,
             name: "staging".to_owned(),
+            scaling: Scaling {
+                mode: meridian_topology::ScalingMode::Paused,
+                capacities: [(NodeId(3), meridian_topology::NodeCapacity { cores: 2, memory_bytes: 9 })]
+                    .into(),
+            }
+            .into(),
             mutes: vec![Mute {
                 check: "big_key".to_owned(),
                 database: Some(DatabaseId(0)),

@@ -249,7 +249,7 @@ impl TryFrom<meta::Database> for Database {
         }
         let slots = SlotMap::from_ranges(runs).ok_or(InvalidField::at("Database.slots"))?;
         let user = |user: meta::User| (user.name.to_vec(), User::from(user));
-        let users: BTreeMap<Vec<u8>, User> = database.users.into_iter().map(user).collect();
+        let users = database.users.into_iter().map(user).collect();
         let limits = database.limits.map(Limits::try_from).transpose()?.unwrap_or_default();
         Ok(Database {
             name: database.name,

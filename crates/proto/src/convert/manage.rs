@@ -62,6 +62,9 @@ impl From<DatabaseChange> for Change {
             DatabaseChange::Mute(MuteChange { check, database, seconds, reason }) => {
                 Change::Mute(meta::SetMute { check, database, seconds, reason })
             }
+            DatabaseChange::Scaling(mode) => {
+                Change::Scaling(meta::SetScaling { mode: meta::ScalingMode::from(mode).into() })
+            }
             DatabaseChange::Prices(prices) => {
                 Change::Prices(meta::SetPrices { prices: prices.map(Into::into) })
             }

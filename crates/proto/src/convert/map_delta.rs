@@ -2,56 +2,113 @@
 
 use std::collections::BTreeMap;
 
-use meridian_topology::{ClusterMap, DatabaseId, ShardId};
+use meridian_topology::{Backups, ClusterMap, DatabaseId, NodeId, ShardId};
 
 use super::InvalidField;
-use crate::meta::MapDelta;
+use crate::meta::{self, MapDelta};
+
+/// The databases whose entry or backup record differs between two maps, in ascending order.
+pub fn changed_databases(before: &ClusterMap, after: &ClusterMap) -> Vec<DatabaseId> {
+    let mut ids = after.databases.changed_since(&before.databases);
+    ids.extend(after.backups.databases.changed_since(&before.backups.databases));
+    ids.sort_unstable();
+    ids.dedup();
+    ids
+}
+
+/// Leaves out a part of the later map if it is unchanged, and returns whether it is.
+fn omit_same<T: PartialEq + Default>(before: &T, after: &mut T) -> bool {
+    let is_same = before == after;
+    if is_same {
+        *after = T::default();
+    }
+    is_same
+}
+
+fn restore_same<T: Clone>(is_same: bool, before: &T, after: &mut T) {
+    if is_same {
+        after.clone_from(before);
+    }
+}
 
 impl MapDelta {
     /// The delta that turns `before` into `after`.
     pub fn between(before: &ClusterMap, after: &ClusterMap) -> MapDelta {
-        let mut changed = after.clone();
-        let removed_shards = keep_changed(&before.shards, &mut changed.shards);
-        let removed_databases = keep_changed(&before.databases, &mut changed.databases);
-        let removed_records = keep_changed(&before.backups.databases, &mut changed.backups.databases);
-        let has_same_jobs = before.jobs == after.jobs;
-        if has_same_jobs {
-            changed.jobs = Vec::new().into();
-        }
-        let has_same_dependents = before.dependents == after.dependents;
-        if has_same_dependents {
-            changed.dependents.clear();
-        }
-        MapDelta {
-            changed: Some((&changed).into()),
-            removed_shards: removed_shards.iter().map(|id| id.0).collect(),
-            removed_databases: removed_databases.iter().map(|id| id.0).collect(),
-            removed_backup_records: removed_records.iter().map(|id| id.0).collect(),
-            has_same_jobs,
-            has_same_dependents,
-        }
+        let mut rest = after.without_databases();
+        let delta = MapDelta {
+            removed_nodes: keep_changed(&before.nodes, &mut rest.nodes).iter().map(|id| id.0).collect(),
+            removed_shards: keep_changed(&before.shards, &mut rest.shards).iter().map(|id| id.0).collect(),
+            has_same_jobs: omit_same(&before.jobs, &mut rest.jobs),
+            has_same_dependents: omit_same(&before.dependents, &mut rest.dependents),
+            has_same_administrators: omit_same(&before.administrators, &mut rest.administrators),
+            has_same_scaling: omit_same(&before.scaling, &mut rest.scaling),
+            has_same_mutes: omit_same(&before.mutes, &mut rest.mutes),
+            ..MapDelta::default()
+        };
+        let records = after.backups.databases.changed_since(&before.backups.databases);
+        delta.with(rest, after, &after.databases.changed_since(&before.databases), &records)
     }
 
-    /// The later map, given the one that [`MapDelta::between`] had as `before`. It shares the unchanged databases with that.
+    /// The delta that turns any map into `after`, if their databases and backup records differ only in `ids`.
+    pub fn of_databases(after: &ClusterMap, ids: &[DatabaseId]) -> MapDelta {
+        MapDelta { has_all_members: true, ..MapDelta::default() }.with(
+            after.without_databases(),
+            after,
+            ids,
+            ids,
+        )
+    }
+
+    /// Completes a delta with `rest`, and with these databases and records of `after`.
+    fn with(
+        mut self,
+        mut rest: ClusterMap,
+        after: &ClusterMap,
+        databases: &[DatabaseId],
+        records: &[DatabaseId],
+    ) -> MapDelta {
+        for id in records {
+            match after.backups.databases.get(id) {
+                Some(record) => drop(rest.backups.databases.insert(*id, record.clone())),
+                None => self.removed_backup_records.push(id.0),
+            }
+        }
+        let changed = self.changed.insert((&rest).into());
+        for id in databases {
+            match after.databases.get(id) {
+                Some(database) => changed.databases.push(meta::Database::of(*id, database)),
+                None => self.removed_databases.push(id.0),
+            }
+        }
+        self
+    }
+
+    /// The later map, given the earlier one. It shares the unchanged databases with that.
     ///
     /// # Errors
     /// If a field is invalid.
     pub fn apply(self, before: &ClusterMap) -> Result<ClusterMap, InvalidField> {
-        let mut after = ClusterMap::try_from(self.changed.ok_or(InvalidField::at("MapDelta.changed"))?)?;
-        add_unchanged(&before.shards, self.removed_shards.into_iter().map(ShardId), &mut after.shards);
-        add_unchanged(
-            &before.databases,
-            self.removed_databases.into_iter().map(DatabaseId),
-            &mut after.databases,
-        );
-        let removed_records = self.removed_backup_records.into_iter().map(DatabaseId);
-        add_unchanged(&before.backups.databases, removed_records, &mut after.backups.databases);
-        if self.has_same_jobs {
-            after.jobs = before.jobs.clone();
+        let mut changed = self.changed.ok_or(InvalidField::at("MapDelta.changed"))?;
+        let mut databases = before.databases.clone();
+        self.removed_databases.iter().for_each(|id| drop(databases.remove(&DatabaseId(*id))));
+        for database in std::mem::take(&mut changed.databases) {
+            databases
+                .insert(DatabaseId(database.id), meridian_topology::Database::try_from(database)?.into());
         }
-        if self.has_same_dependents {
-            after.dependents.clone_from(&before.dependents);
+        let mut after = ClusterMap { databases, ..ClusterMap::try_from(changed)? };
+        let Backups { databases: records, .. } = &mut *after.backups;
+        let changed = std::mem::replace(records, before.backups.databases.clone());
+        self.removed_backup_records.iter().for_each(|id| drop(records.remove(&DatabaseId(*id))));
+        changed.iter().for_each(|(id, record)| drop(records.insert(*id, record.clone())));
+        if !self.has_all_members {
+            add_unchanged(&before.nodes, self.removed_nodes.into_iter().map(NodeId), &mut after.nodes);
+            add_unchanged(&before.shards, self.removed_shards.into_iter().map(ShardId), &mut after.shards);
         }
+        restore_same(self.has_same_jobs, &before.jobs, &mut after.jobs);
+        restore_same(self.has_same_dependents, &before.dependents, &mut after.dependents);
+        restore_same(self.has_same_administrators, &before.administrators, &mut after.administrators);
+        restore_same(self.has_same_scaling, &before.scaling, &mut after.scaling);
+        restore_same(self.has_same_mutes, &before.mutes, &mut after.mutes);
         Ok(after)
     }
 }
@@ -105,6 +162,10 @@ mod tests {
         }
         if number.is_multiple_of(2) {
             map.dependents.clear();
+            map.nodes.clear();
+        }
+        if number.is_multiple_of(5) {
+            (map.administrators, map.scaling, map.mutes) = Default::default();
         }
         map
     }
@@ -115,6 +176,8 @@ mod tests {
         for (before, after) in maps.iter().flat_map(|before| maps.iter().map(move |after| (before, after))) {
             let sent = MapDelta::between(before, after).encode_to_vec();
             assert_eq!(&MapDelta::decode(&sent[..]).unwrap().apply(before).unwrap(), after);
+            let resumed = MapDelta::of_databases(after, &changed_databases(before, after));
+            assert_eq!(&resumed.apply(before).unwrap(), after);
         }
     }
 

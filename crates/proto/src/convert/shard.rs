@@ -1,6 +1,6 @@
 //! Converts [`ShardInfo`] to and from its message.
 
-use meridian_topology::{Epoch, NodeId, Placement, ReplicaRole, ShardId, ShardInfo};
+use meridian_topology::{Epoch, NodeId, Placement, ReplicaRole, ShardId, ShardInfo, ShardScaling};
 
 use super::{InvalidField, placement::unless_default};
 use crate::meta;
@@ -25,6 +25,7 @@ impl meta::Shard {
             placement: unless_default(&shard.placement),
             exclusive: shard.exclusive,
             abandoned: shard.abandoned,
+            scaling: (shard.scaling != ShardScaling::default()).then(|| shard.scaling.into()),
         }
     }
 }
@@ -40,6 +41,7 @@ impl TryFrom<meta::Shard> for ShardInfo {
             placement: shard.placement.map(Placement::from).unwrap_or_default(),
             exclusive: shard.exclusive,
             abandoned: shard.abandoned,
+            scaling: shard.scaling.map(Into::into).unwrap_or_default(),
             ..ShardInfo::default()
         };
         for replica in shard.replicas {

@@ -34,6 +34,11 @@ impl ClientPause {
         self.on.store(true, Ordering::Release);
     }
 
+    /// Whether a pause lasts beyond `now`.
+    pub(crate) fn lasts(&self, now: Instant) -> bool {
+        self.window.lock().is_some_and(|window| window.until > now)
+    }
+
     pub(crate) fn end(&self) {
         *self.window.lock() = None;
         self.on.store(false, Ordering::Release);

@@ -259,7 +259,7 @@ impl Users {
     /// anything changed.
     pub(crate) fn take(&self, map: &ClusterMap, now_ms: u64) -> Option<Arc<Accounts>> {
         let before = self.load();
-        let none = BTreeMap::new();
+        let none = meridian_topology::UserTable::default();
         let kept = map.databases.get(&self.database).map_or(&none, |database| &database.users);
         let mut by_name = BTreeMap::new();
         let allowed = map.databases.get(&self.database).map(|database| database.limits.allowed.clone());

@@ -54,11 +54,13 @@ pub(crate) fn visible(db: &DatabaseState, session: &Session) -> BTreeMap<String,
     let mut visible = BTreeMap::new();
     if session.listener().is_sentinel() {
         let settings = db.process.config.load();
-        let is_public =
-            |name: &str| settings.sentinel_public.iter().any(|public| public == "*" || public == name);
         let map = db.process.router.map();
-        let public = map.databases.iter().filter(|(_, known)| !known.dropped && is_public(&known.name));
-        visible.extend(public.map(|(id, known)| (known.name.clone(), *id)));
+        if settings.sentinel_public.iter().any(|public| public == "*") {
+            let public = map.databases.iter().filter(|(_, known)| !known.dropped);
+            visible.extend(public.map(|(id, known)| (known.name.clone(), *id)));
+        }
+        let named = settings.sentinel_public.iter().filter_map(|name| map.database_named(name));
+        visible.extend(named.map(|(id, known)| (known.name.clone(), id)));
     }
     if session.authenticated() {
         visible.insert(db.name.clone(), db.id);

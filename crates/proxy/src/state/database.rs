@@ -103,20 +103,19 @@ impl DatabaseState {
     }
 
     /// Creates the state of another database in the same process.
-    pub(crate) fn of_database(&self, id: DatabaseId) -> DatabaseState {
+    pub(crate) fn of_database(&self, id: DatabaseId, map: &ClusterMap) -> DatabaseState {
         let process = Arc::clone(&self.process);
         let stats = Arc::new(DatabaseCounters::new());
         let users = Users::of(id);
-        let map = process.router.map();
-        users.take(&map, process.router.wall_ms());
-        users.arrived(&map);
+        users.take(map, process.router.wall_ms());
+        users.arrived(map);
         let name = map.databases.get(&id).map(|known| known.name.clone()).unwrap_or_default();
         let limiter = limiter(&process.router, id);
         let pubsub =
             self.pubsub.of(id, name.clone(), Arc::clone(&process.config), Arc::clone(&stats), limiter);
         let db =
             DatabaseState::new(process, name, users, self.clients.of(id), pubsub, stats, self.cluster.of(id));
-        db.follow_limits(&map);
+        db.follow_limits(map);
         db
     }
 

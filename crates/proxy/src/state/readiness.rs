@@ -65,8 +65,7 @@ impl ProcessState {
 
     async fn reach_leaders(&self) -> Result<(), Shortfall> {
         let map = self.router.map();
-        let databases = map.databases.values().filter(|database| !database.dropped);
-        let mut needed: BTreeSet<ShardId> = databases.flat_map(|database| database.slots.shards()).collect();
+        let mut needed: BTreeSet<ShardId> = map.serving_shards().collect();
         needed.retain(|shard| map.shards.get(shard).is_some_and(|info| info.leader_term > 0));
         if needed.is_empty() {
             return Err(Shortfall {

@@ -157,7 +157,7 @@ impl Totals {
 }
 
 /// The usage of a database that is reported to the cluster. Never decreases.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct UsageTotals {
     pub(crate) commands: u64,
     pub(crate) input_bytes: u64,

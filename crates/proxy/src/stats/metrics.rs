@@ -15,6 +15,9 @@ use crate::{
     commands::ProcessStats, stats::counters::ALERTED_CODES,
 };
 
+/// The name under which the databases beyond the labelled ones are summed. No database can have it.
+pub const OTHER_DATABASES: &str = "(other)";
+
 /// The metrics of one database in this process, since the process started or since the last `CONFIG RESETSTAT`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DatabaseMetrics {
@@ -43,6 +46,44 @@ pub struct DatabaseMetrics {
     pub follower_read_staleness: (u64, Vec<u64>),
     /// The number of error replies per error code, such as `WRONGTYPE`.
     pub errors: BTreeMap<String, u64>,
+}
+
+fn add_counts(sums: &mut Vec<u64>, more: &[u64]) {
+    sums.resize(sums.len().max(more.len()), 0);
+    sums.iter_mut().zip(more).for_each(|(sum, count)| *sum += count);
+}
+
+impl DatabaseMetrics {
+    /// Adds the latencies of another database, and with `counts` also its counters and clients.
+    pub(crate) fn add(&mut self, more: &DatabaseMetrics, counts: bool) {
+        self.follower_read_staleness.0 += more.follower_read_staleness.0;
+        add_counts(&mut self.follower_read_staleness.1, &more.follower_read_staleness.1);
+        for command in &more.commands {
+            let at = self.commands.iter().position(|known| known.name == command.name).unwrap_or_else(|| {
+                self.commands
+                    .push(CommandMetrics { name: command.name.clone(), ..CommandMetrics::default() });
+                self.commands.len() - 1
+            });
+            let sum = &mut self.commands[at];
+            sum.micros += command.micros;
+            add_counts(&mut sum.latency, &command.latency);
+            if counts {
+                (sum.calls, sum.failed, sum.rejected) =
+                    (sum.calls + command.calls, sum.failed + command.failed, sum.rejected + command.rejected);
+            }
+        }
+        if counts {
+            self.clients += more.clients;
+            self.blocked_clients += more.blocked_clients;
+            self.connections += more.connections;
+            self.rejected_connections += more.rejected_connections;
+            self.input_bytes += more.input_bytes;
+            self.output_bytes += more.output_bytes;
+            more.errors
+                .iter()
+                .for_each(|(code, count)| *self.errors.entry(code.clone()).or_default() += count);
+        }
+    }
 }
 
 /// The call counts and latencies of one command.
@@ -84,14 +125,22 @@ impl ProcessMetrics {
 }
 
 impl ProcessState {
-    /// The metrics of each database that this process serves.
-    pub fn metrics(&self) -> Vec<DatabaseMetrics> {
+    /// The metrics of each labelled database that this process serves, and the sum of the others. That sum also has the
+    /// latencies of the databases that are no longer served, so that no histogram goes back.
+    pub fn metrics(&self) -> (Vec<DatabaseMetrics>, DatabaseMetrics) {
         let map = self.router.map();
         let name = |db: &DatabaseState| match map.databases.get(&db.id) {
             Some(database) => database.name.clone(),
             None => db.id.to_string(),
         };
-        self.databases.all().iter().map(|db| db.own_metrics(name(db))).collect()
+        let (served, mut others) = self.databases.with_retired_metrics();
+        OTHER_DATABASES.clone_into(&mut others.name);
+        let (labelled, unlabelled) = served.split_at(served.partition_point({
+            let first_unlabelled = map.databases.first_unlabelled();
+            move |db| db.id < first_unlabelled
+        }));
+        unlabelled.iter().for_each(|db| others.add(&db.own_metrics(String::new()), true));
+        (labelled.iter().map(|db| db.own_metrics(name(db))).collect(), others)
     }
 
     /// The error counters that alerts depend on and that have not counted yet, as database and code. They are exported
@@ -101,7 +150,13 @@ impl ProcessState {
         let seen: BTreeMap<&String, _> = metrics.iter().map(|one| (&one.name, &one.errors)).collect();
         let mut unseen = Vec::new();
         // Include the databases whose users have not logged in to this process yet.
-        for database in self.map().databases.values().filter(|database| !database.dropped) {
+        for database in self
+            .map()
+            .databases
+            .values()
+            .take(meridian_topology::LABELLED_DATABASES_MAX)
+            .filter(|database| !database.dropped)
+        {
             let is_unseen =
                 |code: &&str| seen.get(&database.name).is_none_or(|errors| !errors.contains_key(*code));
             unseen.extend(
@@ -118,7 +173,7 @@ impl ProcessState {
 }
 
 impl DatabaseState {
-    fn own_metrics(&self, name: String) -> DatabaseMetrics {
+    pub(crate) fn own_metrics(&self, name: String) -> DatabaseMetrics {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let clients = self.clients.list();
         let totals = &self.stats.totals;

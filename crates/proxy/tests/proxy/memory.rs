@@ -500,7 +500,7 @@ fn map(shards: &[ShardId]) -> ClusterMap {
     ClusterMap {
         epoch: Epoch(1),
         shards: shards.iter().map(|shard| (*shard, info.clone())).collect(),
-        databases: BTreeMap::from([(DatabaseId::DEFAULT, database.into())]),
+        databases: [(DatabaseId::DEFAULT, database.into())].into(),
         ..ClusterMap::default()
     }
 }

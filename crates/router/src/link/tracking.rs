@@ -4,10 +4,10 @@
 //! that was read there can be missed only if the leader is lost. In that case, and again when a new leader is found,
 //! all cached keys of the shard are invalidated.
 
-use std::{fmt, sync::Arc};
+use std::{collections::BTreeSet, fmt, sync::Arc};
 
 use meridian_proto::exec::{ExecRequest, TrackingAsked};
-use meridian_topology::ShardId;
+use meridian_topology::{DatabaseId, ShardId};
 use tokio::sync::watch;
 
 use super::{LeaderReport, Link, LinkState, LinkTarget, blocked};
@@ -27,9 +27,22 @@ pub trait ClientCaches: Send + Sync + fmt::Debug {
     fn lost(&self, shard: ShardId);
 }
 
+/// The databases that have tracking clients in this process.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct TrackedDatabases {
+    pub(crate) ids: Arc<BTreeSet<DatabaseId>>,
+    /// All nodes can leave out the changes of other databases.
+    pub(crate) can_select: bool,
+}
+
 #[derive(Debug)]
 pub(super) struct LinkTracking {
     wanted: bool,
+    databases: TrackedDatabases,
+    /// The current subscription is at another node, and names its databases.
+    is_selective: bool,
+    /// The requests of the current subscription that are not confirmed yet.
+    unconfirmed: usize,
     /// The ticket of the current subscription; 0 for none.
     asked: u64,
     next: u64,
@@ -40,7 +53,16 @@ pub(super) struct LinkTracking {
 
 impl Default for LinkTracking {
     fn default() -> LinkTracking {
-        LinkTracking { wanted: false, asked: 0, next: 0, here: None, begun: watch::Sender::new(false) }
+        LinkTracking {
+            wanted: false,
+            databases: TrackedDatabases::default(),
+            is_selective: false,
+            unconfirmed: 0,
+            asked: 0,
+            next: 0,
+            here: None,
+            begun: watch::Sender::new(false),
+        }
     }
 }
 
@@ -79,10 +101,15 @@ impl Tracker for LocalInvalidations {
 }
 
 impl Link {
-    /// Turns the subscription to key changes on or off.
-    pub(crate) fn track(&self, wanted: bool) {
+    /// Subscribes to the key changes of these databases. Only `changed` has been added or removed since the last call.
+    pub(crate) fn track(&self, databases: &TrackedDatabases, changed: Option<DatabaseId>) {
+        let wanted = !databases.ids.is_empty();
         let mut state = self.state.lock();
+        state.tracking.databases = databases.clone();
         if state.tracking.wanted == wanted {
+            if let Some(database) = changed.filter(|_| state.tracking.is_selective) {
+                self.change_tracking(&mut state, database);
+            }
             return;
         }
         if !wanted {
@@ -90,6 +117,19 @@ impl Link {
         }
         state.tracking.wanted = wanted;
         self.begin_tracking(&mut state);
+    }
+
+    fn change_tracking(&self, state: &mut LinkState, database: DatabaseId) {
+        let Some((_, LinkTarget::Remote(peer))) = state.target.clone() else { return };
+        let is_added = state.tracking.databases.ids.contains(&database);
+        if is_added {
+            state.tracking.unconfirmed += 1;
+            state.tracking.begun.send_replace(false);
+        }
+        let asked = if is_added { TrackingAsked::Add } else { TrackingAsked::Remove };
+        if !peer.send(ExecRequest { database: database.0, ..self.asking(state.tracking.asked, asked) }) {
+            self.search(state, None);
+        }
     }
 
     /// Returns once the leader has confirmed the subscription to key changes.
@@ -108,7 +148,11 @@ impl Link {
         let ticket = state.tracking.next_ticket();
         match target {
             LinkTarget::Remote(peer) => {
-                if !peer.send(self.asking(ticket, TrackingAsked::Begin)) {
+                let TrackedDatabases { ids, can_select } = &state.tracking.databases;
+                let tracked_databases = ids.iter().filter(|_| *can_select).map(|id| id.0).collect();
+                (state.tracking.is_selective, state.tracking.unconfirmed) = (*can_select, 1);
+                if !peer.send(ExecRequest { tracked_databases, ..self.asking(ticket, TrackingAsked::Begin) })
+                {
                     self.search(state, None);
                 }
             }
@@ -148,6 +192,7 @@ impl Link {
     fn stop_tracking(&self, state: &mut LinkState) {
         state.tracking.begun.send_replace(false);
         let ticket = std::mem::replace(&mut state.tracking.asked, 0);
+        state.tracking.is_selective = false;
         let here = state.tracking.here.take();
         match (&state.target, here) {
             (Some((_, LinkTarget::Local(replica))), Some(here)) => replica.untrack(&here),
@@ -170,7 +215,8 @@ impl Link {
         }
         match outcome {
             BatchOutcome::Done(_) => {
-                state.tracking.begun.send_replace(true);
+                state.tracking.unconfirmed = state.tracking.unconfirmed.saturating_sub(1);
+                state.tracking.begun.send_replace(state.tracking.unconfirmed == 0);
             }
             BatchOutcome::NotLeader(hint) => self.search(state, hint),
             _ => self.search(state, None),

@@ -186,7 +186,10 @@ impl HubClient {
     /// Publishes at the first node that accepts the message. That is the same node for as long as it is reachable,
     /// which preserves the order of messages.
     async fn publish_there(&self, message: WireMessage) -> u64 {
-        for node in self.nodes() {
+        let mut nodes = self.nodes();
+        // Each process has its own order, so that no node carries the messages of all.
+        nodes.sort_by_key(|node| meridian_rt::random::mix(self.router.served().process() ^ node.0));
+        for node in nodes {
             let Some(channel) = self.router.channel(node) else { continue };
             let mut client = PubSubServiceClient::new(channel).max_encoding_message_size(MESSAGE_BYTES);
             let asked = client.publish(PublishRequest { message: Some(message.clone()) });

@@ -64,6 +64,11 @@ impl SlotOverrides {
         layout.moved != before.moved || layout.changed != before.changed
     }
 
+    /// The databases that have overrides.
+    pub(crate) fn databases(&self) -> impl Iterator<Item = DatabaseId> {
+        self.0.keys().copied()
+    }
+
     /// Replaces the overrides of one database by those in `other`.
     pub(crate) fn copy(&mut self, database: DatabaseId, other: &SlotOverrides) {
         match other.0.get(&database) {

@@ -15,6 +15,7 @@ use meridian_proto::{
     convert::bytes_of_u128,
     meta::{DatabaseUsage, ProcessUsage, ServedDatabases},
 };
+use meridian_rt::clock::Instant;
 use meridian_topology::{ClusterMap, Feature};
 use tokio::sync::watch;
 
@@ -27,6 +28,12 @@ const PAGES_MAX: usize = 200;
 /// The interval between the reports of a process without a node, and the one before it has a session.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 const START_INTERVAL: Duration = Duration::from_millis(100);
+
+/// A meta leader that has taken reports for this long has recorded the counters from before.
+const REST_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The sizes of the databases in one shard, in the order of their ids. An unchanged list keeps its allocation.
+pub type ShardSizes = Arc<[HeldDatabase]>;
 
 /// The entries of a table that the meta leader has confirmed, and those that differ from them.
 #[derive(Debug)]
@@ -60,18 +67,51 @@ impl<K: Ord + Copy, V: PartialEq + Copy> Outbox<K, V> {
     }
 }
 
+/// The outbox of each shard, with the list that it was filled from.
+#[derive(Debug, Default)]
+struct SizeOutboxes(BTreeMap<u32, (ShardSizes, Outbox<u32, HeldDatabase>)>);
+
+impl SizeOutboxes {
+    /// Queues the changes of the shards whose lists are new.
+    fn fill(&mut self, held: &[ShardSizes]) {
+        let mut before = std::mem::take(&mut self.0);
+        for (shard, sizes) in held.iter().filter_map(|sizes| Some((sizes.first()?.shard, sizes))) {
+            let (known, mut outbox) = before.remove(&shard).unwrap_or_default();
+            if !Arc::ptr_eq(&known, sizes) {
+                // A late page of the shard's previous leader may overwrite that a database is gone.
+                outbox.fill(&sizes.iter().map(|one| (one.database, *one)).collect(), |one| one.gone);
+            }
+            self.0.insert(shard, (Arc::clone(sizes), outbox));
+        }
+    }
+
+    fn pending(&self) -> usize {
+        self.0.values().map(|(_, outbox)| outbox.pending.len()).sum()
+    }
+
+    /// The outboxes of the next page: those whose pages fit into one together.
+    fn next(&mut self) -> impl Iterator<Item = &mut Outbox<u32, HeldDatabase>> {
+        let mut entries = 0;
+        self.0.values_mut().map(|(_, outbox)| outbox).take_while(move |outbox| {
+            entries += outbox.page().len();
+            entries <= PAGE_ENTRIES
+        })
+    }
+}
+
 /// A process's side of its session with the meta leader.
 #[derive(Debug, Default)]
 pub struct LoadReporter {
     session: u64,
     sequence: u64,
     loads_version: u64,
+    /// Since when this session has worked, or when idle databases were last put to rest.
+    confirmed_since: Option<Instant>,
     /// The counters and connections by database.
     own: Outbox<u32, (DatabaseUsage, u64)>,
     /// By process and database.
     relayed: Outbox<(u64, u32), DatabaseUsage>,
-    /// By database and shard.
-    held: Outbox<(u32, u32), HeldDatabase>,
+    held: SizeOutboxes,
 }
 
 impl LoadReporter {
@@ -83,12 +123,10 @@ impl LoadReporter {
         &mut self,
         served: &ServedUsage,
         map: &ClusterMap,
-        held: &[HeldDatabase],
+        held: &[ShardSizes],
         mut send: impl FnMut(ReportLoadRequest) -> F,
     ) -> Result<(), E> {
-        let held = held.iter().map(|one| ((one.database, one.shard), *one)).collect();
-        served.prune_loads(map);
-        let mut whole = self.fill(served, &held);
+        let mut whole = self.fill(served, held);
         for _ in 0..PAGES_MAX {
             let request = ReportLoadRequest { cluster: bytes_of_u128(map.cluster.0), ..self.page(&whole) };
             let is_last = request.is_last;
@@ -99,15 +137,21 @@ impl LoadReporter {
                     sequence: self.sequence,
                     ..LoadReporter::default()
                 };
-                whole = self.fill(served, &held);
+                served.wake_resting();
+                whole = self.fill(served, held);
                 continue;
             }
             self.own.confirm_page();
             self.relayed.confirm_page();
-            self.held.confirm_page();
+            self.held.next().for_each(Outbox::confirm_page);
             self.loads_version = response.loads_version;
             served.update_loads(response.loads);
             if is_last && !response.has_more {
+                let since = self.confirmed_since.get_or_insert_with(Instant::now);
+                if since.elapsed() >= REST_INTERVAL {
+                    served.rest_idle(map);
+                    *since = Instant::now();
+                }
                 break;
             }
         }
@@ -115,7 +159,7 @@ impl LoadReporter {
     }
 
     /// Queues the changes, and returns the parts of a request that are sent whole.
-    fn fill(&mut self, served: &ServedUsage, held: &BTreeMap<(u32, u32), HeldDatabase>) -> ReportLoadRequest {
+    fn fill(&mut self, served: &ServedUsage, held: &[ShardSizes]) -> ReportLoadRequest {
         let ServedDatabases { usage, connections, uses } = served.own();
         let own = usage.into_iter().flat_map(|usage| usage.databases).zip(connections);
         self.own.fill(&own.map(|one| (one.0.database, one)).collect(), |_| false);
@@ -123,8 +167,7 @@ impl LoadReporter {
             databases.into_iter().map(move |usage| ((process, usage.database), usage))
         });
         self.relayed.fill(&relayed.collect(), |_| false);
-        // A late report of the shard's previous leader may overwrite that a dropped database is gone.
-        self.held.fill(held, |one| one.gone);
+        self.held.fill(held);
         let usage = Some(ProcessUsage { process: served.process(), databases: Vec::new() });
         let served_here = Some(ServedDatabases { usage, connections: Vec::new(), uses });
         ReportLoadRequest {
@@ -141,8 +184,8 @@ impl LoadReporter {
             session: self.session,
             sequence: self.sequence,
             loads_version: self.loads_version,
-            held: self.held.page().iter().map(|(_, held)| *held).collect(),
-            is_last: self.own.pending.len().max(self.relayed.pending.len()).max(self.held.pending.len())
+            held: self.held.next().flat_map(|outbox| outbox.page()).map(|(_, held)| *held).collect(),
+            is_last: self.own.pending.len().max(self.relayed.pending.len()).max(self.held.pending())
                 <= PAGE_ENTRIES,
             ..whole.clone()
         };
@@ -228,14 +271,16 @@ mod tests {
                 let response = (!is_one_in(8)).then(|| leader.take(&request));
                 ready(response.filter(|_| !is_one_in(8)).ok_or(()))
             };
-            if reporter.report(&served, &map, &held, send).await.is_ok() {
+            if reporter.report(&served, &map, &[held[..].into()], send).await.is_ok() {
                 assert!(held.iter().all(|one| leader.bytes.get(&one.database) == Some(&one.memory_bytes)));
             }
         }
         for is_idle in [false, true] {
             leader.entries = 0;
             reporter
-                .report(&served, &map, &held, |request| ready(Ok::<_, ()>(leader.take(&request))))
+                .report(&served, &map, &[held[..].into()], |request| {
+                    ready(Ok::<_, ()>(leader.take(&request)))
+                })
                 .await
                 .unwrap();
             assert!(!is_idle || leader.entries == 0, "{} entries", leader.entries);

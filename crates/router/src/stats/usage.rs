@@ -43,7 +43,10 @@ pub trait UsageMeter: Send + Sync + Debug {
 struct MeteredDatabase {
     /// `None` if no client of the database has logged in to this process.
     meter: Option<Arc<dyn UsageMeter>>,
-    region_bytes: u64,
+    /// The bytes to other regions, and the counts of earlier meters.
+    base: DatabaseUsage,
+    /// The counters when idle databases were last put to rest.
+    at_last_rest: Option<DatabaseUsage>,
     dropped_at: Option<Instant>,
     /// The number of commands, and when it was last seen to change or to have a connection.
     used: Option<(u64, Instant)>,
@@ -52,7 +55,13 @@ struct MeteredDatabase {
 impl MeteredDatabase {
     fn usage(&self, database: DatabaseId) -> DatabaseUsage {
         let of_clients = self.meter.as_ref().map(|meter| meter.usage()).unwrap_or_default();
-        DatabaseUsage { database: database.0, region_bytes: self.region_bytes, ..of_clients }
+        DatabaseUsage {
+            database: database.0,
+            commands: self.base.commands + of_clients.commands,
+            input_bytes: self.base.input_bytes + of_clients.input_bytes,
+            output_bytes: self.base.output_bytes + of_clients.output_bytes,
+            region_bytes: self.base.region_bytes,
+        }
     }
 }
 
@@ -63,6 +72,9 @@ pub struct ServedUsage {
     process: u64,
     region: OnceLock<Region>,
     meters: Mutex<BTreeMap<DatabaseId, MeteredDatabase>>,
+    /// The last counters of idle databases. They are in no report, and are kept because counters never go back. Locked after
+    /// `meters`.
+    resting: Mutex<BTreeMap<DatabaseId, DatabaseUsage>>,
     relayed: RelayedUsage,
     activity: ActivityOutbox,
     /// The reports of processes without a node, by process id.
@@ -80,6 +92,7 @@ impl Default for ServedUsage {
             process: random::next_u64(),
             region: OnceLock::new(),
             meters: Mutex::default(),
+            resting: Mutex::default(),
             relayed: RelayedUsage::default(),
             activity: ActivityOutbox::default(),
             others: ProcessReports::default(),
@@ -119,7 +132,15 @@ impl ServedUsage {
 
     /// Counts bytes of a database that have gone from one region to another.
     pub fn add_region_bytes(&self, database: DatabaseId, bytes: u64) {
-        self.meters.lock().entry(database).or_default().region_bytes += bytes;
+        self.with_metered(database, |metered| metered.base.region_bytes += bytes);
+    }
+
+    fn with_metered(&self, database: DatabaseId, change: impl FnOnce(&mut MeteredDatabase)) {
+        let woken = || MeteredDatabase {
+            base: self.resting.lock().remove(&database).unwrap_or_default(),
+            ..MeteredDatabase::default()
+        };
+        change(self.meters.lock().entry(database).or_insert_with(woken));
     }
 
     /// The shares of rate limits.
@@ -150,7 +171,44 @@ impl ServedUsage {
 
     /// Registers the meter of a database that this process starts to serve.
     pub fn add(&self, database: DatabaseId, meter: Arc<dyn UsageMeter>) {
-        self.meters.lock().entry(database).or_default().meter = Some(meter);
+        self.with_metered(database, |metered| metered.meter = Some(meter));
+    }
+
+    /// Releases the meter of a database that this process no longer serves. A later one counts on from its values.
+    pub fn remove(&self, database: DatabaseId) {
+        self.with_metered(database, |metered| {
+            (metered.base, metered.meter, metered.used) = (metered.usage(database), None, None)
+        });
+    }
+
+    /// Takes the databases out of the reports that have no meter, and whose counters are those of the last call. The meta leader
+    /// must have had the time to record these. Also forgets removed databases.
+    pub(crate) fn rest_idle(&self, map: &ClusterMap) {
+        let mut meters = self.meters.lock();
+        let mut resting = self.resting.lock();
+        let is_idle = |id: &DatabaseId, metered: &mut MeteredDatabase| {
+            let usage = metered.usage(*id);
+            metered.at_last_rest.replace(usage) == Some(usage) && metered.meter.is_none()
+        };
+        resting.extend(meters.extract_if(.., is_idle).map(|(id, metered)| (id, metered.base)));
+        drop(meters);
+        // Ids only grow, so one beyond those of `map` may be of a new database.
+        let highest = map.databases.keys().next_back();
+        resting.retain(|id, _| map.databases.contains_key(id) || Some(id) > highest);
+        drop(resting);
+        self.loads.lock().retain(|id, _| map.databases.contains_key(id) || Some(id) > highest);
+    }
+
+    /// Returns the resting databases to the reports. A meta group that has forgotten this process takes its next counters as the
+    /// start, and would bill those that it has not seen then a second time.
+    pub(crate) fn wake_resting(&self) {
+        let mut meters = self.meters.lock();
+        let resting = std::mem::take(&mut *self.resting.lock());
+        meters.extend(
+            resting
+                .into_iter()
+                .map(|(id, base)| (id, MeteredDatabase { base, ..MeteredDatabase::default() })),
+        );
     }
 
     /// Removes the counters of dropped databases, once their final values have been reported for a while.
@@ -229,12 +287,6 @@ impl ServedUsage {
         self.loads.lock().extend(loads.into_iter().map(|load| (DatabaseId(load.database), load)));
     }
 
-    /// Forgets the loads of removed databases. Ids only grow, so one beyond those of `map` may be of a new database.
-    pub(crate) fn prune_loads(&self, map: &ClusterMap) {
-        let highest = map.databases.keys().next_back();
-        self.loads.lock().retain(|id, _| map.databases.contains_key(id) || Some(id) > highest);
-    }
-
     /// Replaces all cluster-wide loads.
     pub fn take_loads(&self, loads: Vec<DatabaseLoad>) {
         *self.loads.lock() = loads.into_iter().map(|load| (DatabaseId(load.database), load)).collect();
@@ -287,5 +339,32 @@ mod tests {
         tokio::time::advance(DROPPED_RETENTION).await;
         served.retire_dropped(&ClusterMap::default());
         assert!(commands(served.all()).is_empty());
+    }
+
+    #[test]
+    fn an_idle_database_leaves_the_reports_and_later_counts_on() {
+        #[derive(Debug)]
+        struct Commands(u64);
+        impl UsageMeter for Commands {
+            fn usage(&self) -> DatabaseUsage {
+                DatabaseUsage { commands: self.0, ..DatabaseUsage::default() }
+            }
+            fn connections(&self) -> u64 {
+                0
+            }
+        }
+        let served = ServedUsage::default();
+        let map = ClusterMap::default();
+        let id = DatabaseId(3);
+        let reported = || {
+            served.rest_idle(&map);
+            served.counters().databases.iter().map(|usage| usage.commands).collect::<Vec<_>>()
+        };
+        served.add(id, Arc::new(Commands(5)));
+        assert_eq!([reported(), reported()], [[5], [5]], "it is still served");
+        served.remove(id);
+        assert!(reported().is_empty());
+        served.add(id, Arc::new(Commands(2)));
+        assert_eq!(reported(), [7]);
     }
 }

@@ -11,7 +11,7 @@ use std::{
 
 use meridian_admin::ClusterClient;
 use meridian_proto::meta::{DatabaseUsage, ProcessUsage};
-use meridian_rt::clock::Instant;
+use meridian_rt::{clock::Instant, random::mix};
 use meridian_topology::{ClusterMap, Feature, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -76,7 +76,8 @@ pub async fn push_usage(
         }
         // Nodes of other regions come first, so that the counters survive the loss of this one.
         let mut others: Vec<_> = map.nodes.values().filter(|node| Some(node.id) != own).collect();
-        others.sort_by_key(|node| Some(&node.region) == served.region());
+        // The order within each group depends on the process, so that no node relays for all.
+        others.sort_by_key(|node| (Some(&node.region) == served.region(), mix(all.process ^ node.id.0)));
         drop(served);
         let Some(usage_relay) = failures.checked_rem(others.len()).map(|at| others[at].id) else { continue };
         match cluster.hand_over_usage(usage_relay, ProcessUsage { process: all.process, databases }).await {

@@ -201,6 +201,10 @@ features! {
     TotalMemory = 6,
     /// Processes report usage and sizes to the meta leader in calls of their own; older formats have them in heartbeats.
     LoadReports = 6,
+    /// The cluster balances itself by weights, and limits its nodes, databases and users; older formats balance by numbers.
+    Scaling = 6,
+    /// A process appends changes to its saved map; older formats write the whole map.
+    MapChanges = 6,
 }
 
 #[cfg(test)]
@@ -298,6 +302,8 @@ mod tests {
                 Journal,
                 TotalMemory,
                 LoadReports,
+                Scaling,
+                MapChanges,
             ],
         ),
     ];

@@ -19,7 +19,7 @@ use super::{
 const TOKEN: &str = "cmVzdDpzZWNyZXQ=";
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Connections that send commands at the same time, each in the next database.
-const CLIENTS: usize = 50;
+pub(super) const CLIENTS: usize = 50;
 /// Commands that a connection sends at once.
 const PIPELINE: usize = 16;
 /// More than the log keeps in memory, in bytes of values.
@@ -132,32 +132,7 @@ impl Databases {
     /// Writes per second.
     fn rate(&self, effort: Effort) -> Result<f64> {
         let clients = (0..CLIENTS).map(|number| self.client(number)).collect::<Result<Vec<_>>>()?;
-        let value = "x".repeat(VALUE_BYTES);
-        let begun = Instant::now();
-        let lasts = Duration::from_secs_f64(effort.seconds);
-        let counts = thread::scope(|scope| {
-            let threads = clients.into_iter().enumerate().map(|(number, mut client)| {
-                let value = &value;
-                scope.spawn(move || -> Result<usize> {
-                    let command = |at| vec!["SET".to_owned(), format!("{number}:{at}"), value.clone()];
-                    let commands: Vec<Vec<String>> = (0..PIPELINE).map(command).collect();
-                    let mut count = 0;
-                    while begun.elapsed() < lasts {
-                        let replies = client.pipeline(&commands)?;
-                        ensure!(
-                            replies.iter().all(|reply| *reply == Value::Simple("OK".into())),
-                            "{replies:?}"
-                        );
-                        count += replies.len();
-                    }
-                    Ok(count)
-                })
-            });
-            let threads: Vec<_> = threads.collect();
-            let counts = threads.into_iter().map(|thread| thread.join().expect("it does not panic"));
-            counts.collect::<Result<Vec<usize>>>()
-        })?;
-        Ok(counts.iter().sum::<usize>() as f64 / begun.elapsed().as_secs_f64())
+        write_rate(clients, effort)
     }
 
     /// What the leader's process grows by for each of so many keys, which are spread evenly.
@@ -183,4 +158,31 @@ impl Databases {
         }
         Ok(memory(process)?.saturating_sub(before) as f64 / (share * self.users.len()) as f64)
     }
+}
+
+/// The writes per second of these clients, each with a pipeline.
+pub(super) fn write_rate(clients: Vec<Client>, effort: Effort) -> Result<f64> {
+    let value = "x".repeat(VALUE_BYTES);
+    let begun = Instant::now();
+    let lasts = Duration::from_secs_f64(effort.seconds);
+    let counts = thread::scope(|scope| {
+        let threads = clients.into_iter().enumerate().map(|(number, mut client)| {
+            let value = &value;
+            scope.spawn(move || -> Result<usize> {
+                let command = |at| vec!["SET".to_owned(), format!("{number}:{at}"), value.clone()];
+                let commands: Vec<Vec<String>> = (0..PIPELINE).map(command).collect();
+                let mut count = 0;
+                while begun.elapsed() < lasts {
+                    let replies = client.pipeline(&commands)?;
+                    ensure!(replies.iter().all(|reply| *reply == Value::Simple("OK".into())), "{replies:?}");
+                    count += replies.len();
+                }
+                Ok(count)
+            })
+        });
+        let threads: Vec<_> = threads.collect();
+        let counts = threads.into_iter().map(|thread| thread.join().expect("it does not panic"));
+        counts.collect::<Result<Vec<usize>>>()
+    })?;
+    Ok(counts.iter().sum::<usize>() as f64 / begun.elapsed().as_secs_f64())
 }

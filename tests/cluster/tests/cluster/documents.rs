@@ -58,6 +58,7 @@ const DATABASES_WALK: &[&str] = &[
     "docs/operate/redis-replicas.md",
     "docs/operate/placement.md",
     "docs/operate/resharding.md",
+    "docs/operate/scaling.md",
     // Removes a node.
     "docs/operate/nodes.md",
 ];

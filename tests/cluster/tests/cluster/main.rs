@@ -66,6 +66,7 @@ mod replacement;
 mod reports;
 mod revocations;
 mod rights;
+mod scaling;
 mod scans;
 mod scripts;
 mod secrets;

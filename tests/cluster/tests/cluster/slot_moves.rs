@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// Counts and appends, reading what it has written, until it is told to stop. How long each round took.
-fn work(mut client: Client, name: &str, stop: &AtomicBool) -> Result<Vec<Duration>> {
+pub(crate) fn work(mut client: Client, name: &str, stop: &AtomicBool) -> Result<Vec<Duration>> {
     let mut rounds = 0;
     let mut took = Vec::new();
     let counter = format!("counter:{name}");

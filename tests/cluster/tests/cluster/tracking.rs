@@ -3,7 +3,11 @@
 use anyhow::{Context, Result, ensure};
 use meridian_testkit::{Client, Cluster, Setup, Value, until};
 
-use crate::{WITHIN, waiting::leader_of_data};
+use crate::{
+    WITHIN,
+    databases::{Application, db},
+    waiting::leader_of_data,
+};
 
 /// Enough keys for every shard to have some.
 const KEYS: usize = 24;
@@ -36,7 +40,25 @@ fn invalidations_reach_clients_of_a_healthy_cluster() {
         &a_message_is_there_before_the_reply_to_a_write_through_the_same_process,
         &resp2_hears_on_another_connection_of_the_same_process,
         &prefixes_are_told_of_keys_that_nobody_has_read,
+        &databases_join_and_leave_the_subscription_of_a_process,
     ]);
+}
+
+fn databases_join_and_leave_the_subscription_of_a_process(cluster: &mut Cluster) -> Result<()> {
+    let application = |name| db(cluster, &["create", name]).and_then(|_| Application::new(cluster, name));
+    let [first, second] = [application("first")?, application("second")?];
+    for node in 0..3 {
+        let mut stays = tracking(first.client(cluster, node)?, &["BCAST"])?;
+        for _ in 0..2 {
+            let mut joins = tracking(second.client(cluster, node)?, &["BCAST"])?;
+            second.client(cluster, (node + 1) % 3)?.call(&["SET", "of-second", "1"])?;
+            ensure!(invalidated(&mut joins)? == Some(vec!["of-second".into()]), "at {node}");
+            joins.call(&["CLIENT", "TRACKING", "OFF"])?;
+            first.client(cluster, (node + 1) % 3)?.call(&["SET", "of-first", "1"])?;
+            ensure!(invalidated(&mut stays)? == Some(vec!["of-first".into()]), "at {node}");
+        }
+    }
+    Ok(())
 }
 
 fn a_change_through_another_process_is_told_and_none_that_was_not_read(cluster: &mut Cluster) -> Result<()> {

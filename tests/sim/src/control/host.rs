@@ -110,7 +110,7 @@ fn options(world: &World, host: NodeId) -> NodeOptions {
         skipped: Default::default(),
         surplus_delay: meridian_raft::SURPLUS_DELAY,
         replace_after: Some(REPLACE_AFTER),
-        rebalance_after: None,
+        rebalance_after: plan.is_none().then_some(Duration::from_millis(500)),
         audit: Default::default(),
         drills: None,
     }

@@ -25,7 +25,7 @@ use tokio::{
 };
 
 use super::{
-    authors, comparisons, remedies,
+    authors, comparisons, remedies, scaling,
     scenario::{CALM, Command},
     world::{World, node_on},
     writer,
@@ -139,6 +139,7 @@ impl Operator {
         if map.nodes.is_empty() {
             return;
         }
+        tokio::spawn(scaling::disturb(Arc::clone(&self.world), Arc::clone(&map), number));
         match command {
             Command::Place { database, placement, spread } => {
                 let known = self.names.get(&database).filter(|name| map.database_named(name).is_some());

@@ -308,7 +308,7 @@ impl Run {
             let overflows =
                 self.world.members.lock().values().any(|member| member.spool_usage().dropped_bytes > 0);
             self.has_overflowed.fetch_or(overflows, Ordering::Relaxed);
-            for (id, record) in &self.router.map().backups.databases {
+            for (id, record) in self.router.map().backups.databases.iter() {
                 if let Some(tested) = &record.tested {
                     self.first_backups_ms.lock().entry(*id).or_insert(tested.taken_ms);
                 }

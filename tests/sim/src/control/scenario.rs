@@ -72,10 +72,19 @@ impl Scenario {
     pub(super) fn new(seed: u64) -> Scenario {
         let draw = &mut Draw::new(seed, 1);
         let nodes = draw.between(3, 5);
+        Scenario::of(seed, draw, nodes, 1)
+    }
+
+    /// The same kinds of faults and commands on the largest cluster.
+    pub(super) fn large(seed: u64) -> Scenario {
+        Scenario::of(seed, &mut Draw::new(seed, 1), meridian_topology::NODES_MAX as u64, 16)
+    }
+
+    fn of(seed: u64, draw: &mut Draw, nodes: u64, shards: u32) -> Scenario {
         let strikes = *draw.pick(&[0, 20, 60]);
         let actions = Vec::new();
         let commands = Vec::new();
-        let mut scenario = Scenario { seed, nodes, shards: 1, actions, commands, strikes, restores: None };
+        let mut scenario = Scenario { seed, nodes, shards, actions, commands, strikes, restores: None };
         for node in (1..=nodes).map(NodeId) {
             let at = if draw.percent(25) { time(draw, 8000) } else { Duration::ZERO };
             scenario.actions.push((at, Action::Start(node)));

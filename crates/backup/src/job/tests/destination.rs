@@ -37,7 +37,7 @@ impl World {
         let database = Database::new(&format!("db{id}"), SlotMap::spread(&[ShardId(1)]));
         self.map.databases.insert(DatabaseId(id), database.into());
         self.files.0.insert(DatabaseId(id), (Vec::new(), 0));
-        self.map.update_backup_records(0);
+        self.map.update_backup_records(&ClusterMap::default(), 0);
     }
 
     /// Runs a job an hour after the one of the first day.
@@ -172,7 +172,7 @@ async fn nothing_of_a_diverged_database_is_pruned() {
         world.next_day().await;
     }
     world.map.backups.schedule.as_mut().unwrap().keep = Retention([0, 1, 0, 0]);
-    world.map.databases.get_mut(&SHOP).unwrap().limits.rto_seconds = DIVERGED;
+    world.map.databases.update(SHOP, |shop| shop.limits.rto_seconds = DIVERGED).unwrap();
     for _ in 3..=6 {
         assert_eq!(is_good(&world.next_day().await), [true, false]);
     }

@@ -127,7 +127,7 @@ async fn a_database_with_the_id_and_the_name_of_a_lost_one_is_another() {
     let mut world = World::new(false, WEEK_MS);
     let mut backups = Vec::new();
     for (uid, user) in [(1, "lost"), (2, "current")] {
-        world.map.databases.entry(world.id).and_modify(|database| {
+        world.map.databases.update(world.id, |database| {
             (database.uid, database.users) = (uid, [(user.into(), User::default())].into());
         });
         backups.push(world.back_up().await);

@@ -164,7 +164,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** List all databases */
+        /** List the databases */
         get: operations["List"];
         put?: never;
         /** Create a database and its credentials, which are shown only once */
@@ -589,6 +589,24 @@ export interface paths {
         options?: never;
         head?: never;
         patch?: never;
+        trace?: never;
+    };
+    "/v1/scaling": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Show the scaling mode and the latest decisions */
+        get: operations["Scaling"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        /** Set the scaling mode */
+        patch: operations["SetScaling"];
         trace?: never;
     };
     "/v1/session": {
@@ -1310,7 +1328,7 @@ export interface components {
             /** @description Its state. */
             state: components["schemas"]["DatabaseState"];
         };
-        /** @description All databases. */
+        /** @description All databases, or a page of them. */
         Databases: components["schemas"]["Database"][];
         /** @description An OpenAPI document. */
         Document: Record<string, never>;
@@ -1560,6 +1578,8 @@ export interface components {
             nodes: components["schemas"]["NodeLoad"][];
             /** @description The figures are the averages of this many seconds. */
             seconds: number;
+            /** @description All databases together, also if their list is shortened. */
+            total: components["schemas"]["Rates"];
         };
         /** @description A check whose findings are not reported. */
         Mute: {
@@ -1905,6 +1925,84 @@ export interface components {
             /** @description The usage so far. */
             total: components["schemas"]["UsageAmounts"];
         };
+        /** @description Averages over all processes. */
+        Rates: {
+            /**
+             * Format: double
+             * @description Open connections.
+             */
+            clients: number;
+            /**
+             * Format: double
+             * @description All commands.
+             */
+            commands_per_second: number;
+            /**
+             * Format: double
+             * @description New connections.
+             */
+            connections_per_second: number;
+            /**
+             * Format: double
+             * @description Error replies.
+             */
+            errors_per_second: number;
+            /**
+             * Format: double
+             * @description Evicted keys.
+             */
+            evictions_per_second: number;
+            /**
+             * Format: double
+             * @description The share of lookups on leaders that found their key, from 0 to 1; null without any.
+             */
+            hit_rate?: number | null;
+            /**
+             * Format: double
+             * @description Bytes from clients.
+             */
+            input_bytes_per_second: number;
+            /**
+             * Format: double
+             * @description The number of keys; null like the memory.
+             */
+            keys?: number | null;
+            /**
+             * Format: double
+             * @description The memory of one copy; null if a shard has not reported it.
+             */
+            memory_bytes?: number | null;
+            /**
+             * Format: double
+             * @description Bytes to clients.
+             */
+            output_bytes_per_second: number;
+            /**
+             * Format: double
+             * @description The median time that a command has waited for its reply; null without any.
+             */
+            p50_ms?: number | null;
+            /**
+             * Format: double
+             * @description Its 99th percentile.
+             */
+            p99_ms?: number | null;
+            /**
+             * Format: double
+             * @description Commands that read data.
+             */
+            reads_per_second: number;
+            /**
+             * Format: double
+             * @description Commands and connections that a quota has rejected.
+             */
+            throttled_per_second: number;
+            /**
+             * Format: double
+             * @description Commands that may change data.
+             */
+            writes_per_second: number;
+        };
         /** @description A region. */
         Region: {
             /** @description Its public endpoints. */
@@ -1981,6 +2079,63 @@ export interface components {
             job: number;
             /** @description The node that does the work. */
             node: number;
+        };
+        /** @description The scaling mode, and the latest decisions. */
+        Scaling: {
+            /** @description The newest first. */
+            decisions: components["schemas"]["ScalingDecision"][];
+            /** @description `basic`, `advise`, `on` or `paused`. */
+            mode: string;
+        };
+        /** @description A decision of the cluster about load or memory. */
+        ScalingDecision: {
+            /** @description `move_database`, `move_replica`, `move_leader`, `open_shard` or `set_mode`. */
+            action: string;
+            /**
+             * Format: uint64
+             * @description The size of one copy of the data that move.
+             */
+            bytes?: number | null;
+            /** @description The name of the database that it is about. */
+            database?: string | null;
+            /**
+             * Format: uint64
+             * @description When its action ended; null while that runs.
+             */
+            ended_ms?: number | null;
+            /**
+             * Format: uint64
+             * @description The node that gives up the replica or the leadership.
+             */
+            from_node?: number | null;
+            /** @description Grows by one with every decision. */
+            id: number;
+            /** @description `running`, `done`, `cancelled`, `refused`, or `would` in the mode `advise`. */
+            outcome: string;
+            /**
+             * Format: uint32
+             * @description The shard that it is about, or that the database leaves.
+             */
+            shard?: number | null;
+            /** @description The action and its reason, for people. */
+            text: string;
+            /** @description When it was taken, in milliseconds since 1970. */
+            time_ms: number;
+            /**
+             * Format: uint64
+             * @description The node that takes it.
+             */
+            to_node?: number | null;
+            /**
+             * Format: uint32
+             * @description The shard that the database moves to.
+             */
+            to_shard?: number | null;
+        };
+        /** @description The settings of scaling. */
+        ScalingPatch: {
+            /** @description `basic`, `advise`, `on` or `paused`. */
+            mode: string;
         };
         /**
          * @description A change of the backup schedule. Omitted fields keep their values. A first schedule is daily, keeps `7d,4w,12mo`, and has
@@ -2083,6 +2238,8 @@ export interface components {
             copies: number;
             /** @description The number of voters that the placement asks for. */
             copies_wanted: number;
+            /** @description The number of its databases, also if their list is shortened. */
+            database_count: number;
             /** @description The names of the databases that have slots on the shard. */
             databases: string[];
             /** @description The nodes whose replicas have diverged. */
@@ -2222,13 +2379,17 @@ export interface components {
             currency?: string | null;
             /** @description The databases by project and name. A name appears again if it was dropped and created anew. */
             databases: components["schemas"]["DatabaseUsage"][];
+            /** @description Further databases follow the greatest name that is listed. */
+            has_more: boolean;
             /** @description The month, such as 2026-12. */
             month: string;
+            /** @description The days or hours of the databases that are not listed, in two sums: those that exist, and the dropped. Empty for the interval `month`. */
+            other_periods: components["schemas"]["PeriodUsage"][];
             /** @description The total expected at the end of the month; null unless the month is the current one. */
             projected?: components["schemas"]["UsageAmounts"] | null;
-            /** @description The sums per project. */
+            /** @description The sums of the listed databases per project. */
             projects: components["schemas"]["ProjectUsage"][];
-            /** @description The sum of the databases. */
+            /** @description The sum of all databases, also those that are not listed. */
             total: components["schemas"]["UsageAmounts"];
         };
         /** @description The quantities that are metered. */
@@ -2454,7 +2615,10 @@ export interface operations {
     };
     Backups: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description The most entries in each list of databases. All by default */
+                limit?: string;
+            };
             header?: never;
             path?: never;
             cookie?: never;
@@ -2642,7 +2806,12 @@ export interface operations {
     };
     Cluster: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description The most entries in each list of databases. All by default */
+                limit?: string;
+                /** @description Only the shards of this database */
+                database?: string;
+            };
             header?: never;
             path?: never;
             cookie?: never;
@@ -2702,14 +2871,21 @@ export interface operations {
     };
     List: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description Only those whose name or project contains this text */
+                search?: string;
+                /** @description The most databases, which are then ordered by name. All by default, in the order of their creation */
+                limit?: string;
+                /** @description Only those whose name follows this one: the last of the previous page */
+                after?: string;
+            };
             header?: never;
             path?: never;
             cookie?: never;
         };
         requestBody?: never;
         responses: {
-            /** @description List all databases */
+            /** @description List the databases */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -3257,7 +3433,10 @@ export interface operations {
     };
     Findings: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description The most entries in each list of databases. All by default */
+                limit?: string;
+            };
             header?: never;
             path?: never;
             cookie?: never;
@@ -3377,7 +3556,10 @@ export interface operations {
     };
     Load: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description The most entries in each list of databases. All by default */
+                limit?: string;
+            };
             header?: never;
             path?: never;
             cookie?: never;
@@ -3773,6 +3955,73 @@ export interface operations {
             };
         };
     };
+    Scaling: {
+        parameters: {
+            query?: {
+                /** @description The most entries: 100 by default, at most 1000 */
+                limit?: string;
+                /** @description Only those with a lower id */
+                before?: string;
+                /** @description Only those of this database */
+                database?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Show the scaling mode and the latest decisions */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Scaling"];
+                };
+            };
+            /** @description The request failed */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Error"];
+                };
+            };
+        };
+    };
+    SetScaling: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["ScalingPatch"];
+            };
+        };
+        responses: {
+            /** @description Set the scaling mode */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description The request failed */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Error"];
+                };
+            };
+        };
+    };
     Session: {
         parameters: {
             query?: never;
@@ -3811,6 +4060,12 @@ export interface operations {
                 interval?: string;
                 /** @description json (the default) or csv */
                 format?: string;
+                /** @description Only those whose name or project contains this text */
+                search?: string;
+                /** @description The most databases that are listed, chosen in the order of their names. All by default */
+                limit?: string;
+                /** @description Only those whose name follows this one: the greatest of the previous page */
+                after?: string;
             };
             header?: never;
             path?: never;

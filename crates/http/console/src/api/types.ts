@@ -13,6 +13,7 @@ export type Administrator = Result<"GET /v1/administrators">[number];
 export type Findings = Result<"GET /v1/findings">;
 export type Finding = Findings["findings"][number];
 export type Mute = Result<"GET /v1/mutes">[number];
+export type ScalingDecision = Result<"GET /v1/scaling">["decisions"][number];
 export type ClusterEvent = Result<"GET /v1/events">[number];
 export type AuditRecord = Result<"GET /v1/audit">["records"][number];
 

@@ -11,6 +11,7 @@ import { DatabasesPage } from "../pages/databases/page";
 import { FindingsPage } from "../pages/findings/page";
 import { AuditPage } from "../pages/history/audit";
 import { EventsPage } from "../pages/history/events";
+import { ScalingPage } from "../pages/history/scaling";
 import { SettingsPage } from "../pages/settings/page";
 import { UsagePage } from "../pages/usage/page";
 import type { Route } from "../route";
@@ -46,6 +47,7 @@ export const PAGES: Entry[] = [
   { name: "activity", title: "Activity", icon: "activity", View: ActivityPage, isFor: inspects, isScoped: true },
   { name: "findings", title: "Findings", icon: "findings", View: FindingsPage, isFor: inspects, isScoped: true },
   { name: "events", title: "Events", icon: "events", View: EventsPage, isFor: administers, isScoped: true },
+  { name: "scaling", title: "Scaling", icon: "scaling", View: ScalingPage, isFor: administers },
   { name: "backups", title: "Backups", icon: "backups", View: BackupsPage, isFor: inspects, isScoped: true },
   { name: "usage", title: "Usage", icon: "usage", View: UsagePage, isFor: inspects, isScoped: true },
   { name: "audit", title: "Audit log", icon: "audit", View: AuditPage, isFor: isAdmin, isScoped: true },

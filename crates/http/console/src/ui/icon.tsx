@@ -6,6 +6,7 @@ const PATHS = {
   activity: "M2 12h4l3-8 6 16 3-8h4",
   backups: "M3 4h18v5H3zM5 9v11h14V9M10 13h4",
   usage: "M5 20v-8M12 20V4M19 20V9",
+  scaling: "M4 8h16M16 4l4 4-4 4M20 16H4M8 12l-4 4 4 4",
   events: "M3 12a9 9 0 1 0 18 0a9 9 0 1 0-18 0M12 7v5l3 2",
   audit: "M5 3h14v18H5zM9 8h6M9 12h6M9 16h3",
   settings: "M4 7h9M17 7h3M4 17h3M11 17h9M13 7a2 2 0 1 0 4 0a2 2 0 1 0-4 0M7 17a2 2 0 1 0 4 0a2 2 0 1 0-4 0",

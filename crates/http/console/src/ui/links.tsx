@@ -46,9 +46,10 @@ export function KeyLink({ database, name }: { database: string; name: Bytes }) {
   return isAdmin || session.database === database ? <a href={keyLink(database, name)}>{text}</a> : <>{text}</>;
 }
 
-/** A thousand databases can share a shard, so only the first links are shown at once. */
-export function Links(props: { databases?: string[]; nodes?: number[]; shards?: number[] }) {
-  const { databases = [], nodes = [], shards = [] } = props;
+/** A thousand databases can share a shard, so only the first links are shown at once. `total` counts unlisted ones too. */
+export function Links(props: { databases?: string[]; total?: number; nodes?: number[]; shards?: number[] }) {
+  const { databases = [], total = 0, nodes = [], shards = [] } = props;
+  const unlisted = Math.max(0, total - databases.length);
   const [showsAll, setShowsAll] = useState(false);
   const all = [
     ...nodes.map((id) => <NodeLink id={id} />),
@@ -62,9 +63,10 @@ export function Links(props: { databases?: string[]; nodes?: number[]; shards?: 
       {shown.map((item, at) => [at > 0 && ", ", item])}{" "}
       {shown.length < all.length && (
         <button type="button" class="link" onClick={() => setShowsAll(true)}>
-          and {count(all.length - shown.length)} more
+          and {count(all.length - shown.length + unlisted)} more
         </button>
       )}
+      {shown.length === all.length && unlisted > 0 && `and ${count(unlisted)} more`}
     </span>
   );
 }

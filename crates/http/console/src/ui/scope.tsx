@@ -1,7 +1,12 @@
 // Which database a page is about. A tenant has no choice.
+import { useState } from "preact/hooks";
 import { useAccount, useResource } from "../api/account";
 import { chosenDatabase, navigate } from "../route";
-import { type Option, SelectField } from "./fields";
+import { type Option, SelectField, TextField } from "./fields";
+import { useSettled } from "./hooks";
+
+/** With more databases than this, a search narrows the choice. */
+const CHOICES_MAX = 200;
 
 interface Props {
   page: string;
@@ -11,19 +16,26 @@ interface Props {
 }
 
 function Picker({ page, database, single }: Props) {
-  const names = useResource("GET /v1/databases", {}).data?.map(({ name }) => name) ?? [];
+  const [search, setSearch] = useState("");
+  const query = { limit: CHOICES_MAX, search: useSettled(search, 250) || null };
+  const names = useResource("GET /v1/databases", query).data?.map(({ name }) => name) ?? [];
   const options: Option[] = database === null || names.includes(database) ? names : [database, ...names];
   function choose(name: string) {
     chosenDatabase.set(name || null);
     navigate(page, name);
   }
   return (
-    <SelectField
-      label="Database"
-      value={database ?? ""}
-      options={single ? options : [["", "All databases"], ...options]}
-      onChange={choose}
-    />
+    <>
+      {(search !== "" || names.length === CHOICES_MAX) && (
+        <TextField label="Find a database" placeholder="Name or project" value={search} onChange={setSearch} />
+      )}
+      <SelectField
+        label="Database"
+        value={database ?? ""}
+        options={single ? options : [["", "All databases"], ...options]}
+        onChange={choose}
+      />
+    </>
   );
 }
 

@@ -1,4 +1,6 @@
 import type { ComponentChildren } from "preact";
+import { useState } from "preact/hooks";
+import { count } from "../text/format";
 
 export interface Column<Row> {
   title: string;
@@ -27,7 +29,21 @@ interface Props<Row> {
 /** On a narrow screen, a table with more columns shows each row as a block. */
 const COLUMNS_SIDE_BY_SIDE = 3;
 
+/** A longer table shows this many more rows at each request, because a browser takes seconds for a hundred thousand. */
+const ROWS_AT_ONCE = 1000;
+
+function firstRows<Row>(groups: Group<Row>[], most: number) {
+  let before = 0;
+  return groups.flatMap((group) => {
+    const room = most - before;
+    before += group.rows.length;
+    return room > 0 ? [{ ...group, rows: group.rows.slice(0, room) }] : [];
+  });
+}
+
 export function Table<Row>({ label, columns, rows = [], groups = [{ rows }], rowKey, isCompact }: Props<Row>) {
+  const [most, setMost] = useState(ROWS_AT_ONCE);
+  const hidden = groups.reduce((sum, group) => sum + group.rows.length, 0) - most;
   const shown = columns.filter((column) => column !== false);
   return (
     <div class={shown.length > COLUMNS_SIDE_BY_SIDE && !isCompact ? "table stacks" : "table"}>
@@ -41,7 +57,7 @@ export function Table<Row>({ label, columns, rows = [], groups = [{ rows }], row
             ))}
           </tr>
         </thead>
-        {groups.map((group) => (
+        {firstRows(groups, most).map((group) => (
           <tbody>
             {group.heading && (
               <tr class="group">
@@ -62,6 +78,11 @@ export function Table<Row>({ label, columns, rows = [], groups = [{ rows }], row
           </tbody>
         ))}
       </table>
+      {hidden > 0 && (
+        <button type="button" class="link" onClick={() => setMost(most + ROWS_AT_ONCE)}>
+          Show more of the other {count(hidden)}
+        </button>
+      )}
     </div>
   );
 }

@@ -272,6 +272,7 @@ mod tests {
             name: "1".into(),
             slots: vec![(0, 8191)],
             databases: vec!["default".into(), "shop".into()],
+            database_count: 2,
             state: ShardHealth::Down,
             copies: 0,
             copies_wanted: 2,

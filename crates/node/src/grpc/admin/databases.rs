@@ -11,9 +11,10 @@ use meridian_proto::{
     convert::{bytes_of_u128, range_of},
     meta::{self, change_backups::Change as BackupChange, change_job::Change as JobChange, command::Kind},
 };
+use meridian_rt::blocking;
 use meridian_topology::{
-    AdministratorChange, ChangeDatabaseError, ChangeUsersError, ClusterMap, Database, DatabaseId, JobId,
-    LiveChange, ShardId,
+    AdministratorChange, ChangeDatabaseError, ChangeUsersError, ClusterMap, DatabaseId, DatabasePage, JobId,
+    LiveChange, ScalingMode, ShardId,
 };
 use tonic::Status;
 
@@ -119,6 +120,9 @@ pub(super) fn describe(map: &ClusterMap, caller: &GrpcCaller, request: &ChangeDa
             caller.event("prices set", "", Vec::new())
         }
         Some(Change::Prices(_)) => caller.event("prices remove", "", Vec::new()),
+        Some(Change::Scaling(set)) => {
+            caller.event("scaling set", "", vec![ScalingMode::from(set.mode()).to_string()])
+        }
         Some(Change::ClusterName(set)) => caller.event("name", "", vec![set.name.clone()]),
         Some(Change::Mute(mute)) => {
             let command = if mute.seconds == 0 { "unmute" } else { "mute" };
@@ -154,6 +158,7 @@ pub(super) async fn change(
         Some(Change::Prices(change)) => Kind::SetPrices(change),
         Some(Change::ClusterName(name)) => Kind::SetClusterName(name),
         Some(Change::Mute(mute)) => Kind::SetMute(mute),
+        Some(Change::Scaling(set)) => Kind::SetScaling(set),
         None => return Err(Status::invalid_argument("the request changes nothing")),
     };
     let result = match member.control_for(&request.authors) {
@@ -214,7 +219,7 @@ pub(super) async fn relocate(
     }
 }
 
-/// Lists the databases with their load and usage, or only the one that the request names.
+/// Lists the databases with their load and usage: all, a page of them, or the one that the request names.
 pub(super) async fn list(
     member: &Member,
     request: ListDatabasesRequest,
@@ -224,16 +229,21 @@ pub(super) async fn list(
         && control.group().leadership().borrow().ready
     {
         let map = control.map().borrow().clone();
-        let is_wanted = |database: &Database| request.name.is_empty() || request.name == database.name;
-        let databases = map.databases.iter().filter(|(_, database)| !database.dropped && is_wanted(database));
-        let databases: Vec<_> = databases.map(|(id, database)| meta::Database::of(*id, database)).collect();
-        let mut loads = control.loads(None);
-        if !request.name.is_empty() {
-            loads.retain(|load| databases.iter().any(|database| database.id == load.database));
-        }
-        let mut uses = control.uses();
-        uses.retain(|used| databases.binary_search_by_key(&used.database, |database| database.id).is_ok());
-        return Ok(ListDatabasesResponse { databases, loads, uses });
+        let listed = blocking::offload(move || {
+            let ListDatabasesRequest { name, search, after, limit, .. } = request;
+            let (ids, total, has_more) = match map.database_named(&name) {
+                _ if name.is_empty() => map.page(&DatabasePage { search, after, limit }),
+                found => (Vec::from_iter(found.map(|(id, _)| id)), found.iter().len(), false),
+            };
+            ListDatabasesResponse {
+                databases: ids.iter().map(|id| meta::Database::of(*id, &map.databases[id])).collect(),
+                loads: control.loads(ids.iter().copied()),
+                uses: control.uses(&ids),
+                total: u32::try_from(total).ok(),
+                has_more,
+            }
+        });
+        return Ok(listed.await);
     }
     Ok(member.remote_meta_leader()?.list_databases(request).await?.into_inner())
 }

@@ -4,12 +4,9 @@ use std::time::Duration;
 
 use meridian_admin::ErrorKind;
 use meridian_meta::control;
-use meridian_proto::{
-    admin::{
-        ListNodesRequest, ListNodesResponse, SeenNode, SetNodeStateRequest, SetNodeStateResponse,
-        StatusRequest, StatusResponse,
-    },
-    meta,
+use meridian_proto::admin::{
+    ListNodesRequest, ListNodesResponse, SeenNode, SetNodeStateRequest, SetNodeStateResponse, StatusRequest,
+    StatusResponse,
 };
 use meridian_topology::{NodeId, NodeState};
 use tonic::{Code, Status};
@@ -72,7 +69,7 @@ pub(super) async fn list(member: &Member, request: ListNodesRequest) -> Result<L
             Ok(ListNodesResponse {
                 nodes: nodes.collect(),
                 review: control.review(&map),
-                map: Some(meta::ClusterMap::from(&*map)),
+                map: Some(crate::health::status::map_message(&map, request.omits_databases)),
             })
         }
         Err(control::ControlError::NotLeader(_)) => {
@@ -102,9 +99,14 @@ impl Member {
 }
 
 /// Fetches the status of another node for a caller that cannot reach it.
-pub(super) async fn status_of(member: &Member, node: NodeId) -> Result<StatusResponse, Status> {
+pub(super) async fn status_of(
+    member: &Member,
+    node: NodeId,
+    omits_databases: bool,
+) -> Result<StatusResponse, Status> {
     const RELAY_TIMEOUT: Duration = Duration::from_millis(1500);
-    within(RELAY_TIMEOUT, member.peers.node(node)?.status(StatusRequest::default())).await
+    within(RELAY_TIMEOUT, member.peers.node(node)?.status(StatusRequest { of_node: None, omits_databases }))
+        .await
 }
 
 /// Refuses a joining process if loopback addresses would keep it and the existing nodes from reaching each other.
@@ -126,14 +128,17 @@ pub(super) async fn check_address(member: &Member, address: &str) -> Result<(), 
         return Ok(());
     }
     // All addresses are loopback. Probe to see whether the processes really share a machine.
-    let answer =
-        match within(ADDRESS_PROBE_TIMEOUT, member.peers.at(address)?.status(StatusRequest::default())).await
-        {
-            // The process requires a secret that this node does not have yet. A member of this cluster would not require
-            // it, so this is the joining process.
-            Err(status) if status.code() == Code::Unauthenticated => return Ok(()),
-            answer => answer?,
-        };
+    let answer = match within(
+        ADDRESS_PROBE_TIMEOUT,
+        member.peers.at(address)?.status(StatusRequest { of_node: None, omits_databases: true }),
+    )
+    .await
+    {
+        // The process requires a secret that this node does not have yet. A member of this cluster would not require
+        // it, so this is the joining process.
+        Err(status) if status.code() == Code::Unauthenticated => return Ok(()),
+        answer => answer?,
+    };
     if answer.node == 0 {
         return Ok(());
     }

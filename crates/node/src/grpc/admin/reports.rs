@@ -1,4 +1,4 @@
-//! Handles the admin calls that report on a drain, the events, the audit log and the stored backups.
+//! Handles the admin calls that report on a drain, the events, scaling decisions, the audit log and the stored backups.
 
 use std::sync::Arc;
 
@@ -6,8 +6,9 @@ use meridian_admin::ErrorKind;
 use meridian_audit::RecordFilter;
 use meridian_meta::plan;
 use meridian_proto::admin::{
-    BrowseBackupsRequest, BrowseBackupsResponse, ListEventsRequest, ListEventsResponse, PredictDrainRequest,
-    PredictDrainResponse, ReadAuditRequest, ReadAuditResponse,
+    BrowseBackupsRequest, BrowseBackupsResponse, ListDecisionsRequest, ListDecisionsResponse,
+    ListEventsRequest, ListEventsResponse, PredictDrainRequest, PredictDrainResponse, ReadAuditRequest,
+    ReadAuditResponse,
 };
 use meridian_rt::blocking;
 use tonic::Status;
@@ -31,6 +32,15 @@ pub(super) fn events(member: &Member, request: &ListEventsRequest) -> Result<Lis
     check_cluster(member, &request.cluster)?;
     let control = member.control().ok_or_else(|| Status::unavailable("this node has no meta replica"))?;
     Ok(control.events(request))
+}
+
+pub(super) fn decisions(
+    member: &Member,
+    request: &ListDecisionsRequest,
+) -> Result<ListDecisionsResponse, Status> {
+    check_cluster(member, &request.cluster)?;
+    let control = member.control().ok_or_else(|| Status::unavailable("this node has no meta replica"))?;
+    Ok(control.decisions(request))
 }
 
 pub(super) async fn audit(

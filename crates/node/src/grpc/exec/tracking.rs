@@ -2,7 +2,7 @@
 //! replies to the commands that caused them.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, AtomicUsize, Ordering},
@@ -12,6 +12,7 @@ use std::{
 use meridian_proto::exec::{ExecRequest, ExecResponse, ExecStatus, Touched as WireTouched, TrackingAsked};
 use meridian_router::local::{BatchOutcome, Replica, TouchedKeys, Tracker};
 use meridian_topology::ShardId;
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use super::response;
@@ -36,6 +37,8 @@ struct InvalidationSender {
     sender: mpsc::UnboundedSender<ExecResponse>,
     shard: u32,
     ticket: u64,
+    /// `None`: all.
+    databases: Option<Mutex<BTreeSet<u32>>>,
     waiting: Arc<AtomicUsize>,
     cut: AtomicBool,
 }
@@ -55,7 +58,15 @@ impl Tracker for InvalidationSender {
         if self.cut.load(Ordering::Acquire) {
             return;
         }
-        let touched: Vec<WireTouched> = touched.iter().map(wire).collect();
+        let touched: Vec<WireTouched> = {
+            let databases = self.databases.as_ref().map(Mutex::lock);
+            let is_wanted =
+                |one: &&TouchedKeys| databases.as_ref().is_none_or(|ids| ids.contains(&one.database.0));
+            touched.iter().filter(is_wanted).map(wire).collect()
+        };
+        if touched.is_empty() {
+            return;
+        }
         let bytes = weight(&touched);
         if self.waiting.fetch_add(bytes, Ordering::AcqRel) > WAITING_BYTES_MAX {
             self.waiting.fetch_sub(bytes, Ordering::AcqRel);
@@ -85,7 +96,7 @@ fn weight(touched: &[WireTouched]) -> usize {
 }
 
 impl TrackedShards {
-    /// Starts or ends the subscription to a shard. Only a request to start gets a response.
+    /// Starts, changes or ends the subscription to a shard. Only a request to start or to add gets a response.
     pub(super) fn asked(
         &mut self,
         shards: &Shards,
@@ -95,12 +106,29 @@ impl TrackedShards {
     ) -> Option<ExecResponse> {
         let id = request.shard;
         let ticket = request.ticket;
-        if asked == TrackingAsked::End {
-            if self.shards.get(&id).is_some_and(|(_, outlet)| outlet.ticket == ticket) {
-                self.end(id);
+        let outlet = self.shards.get(&id).map(|(_, outlet)| outlet).filter(|outlet| outlet.ticket == ticket);
+        let databases = outlet.and_then(|outlet| outlet.databases.as_ref());
+        match asked {
+            TrackingAsked::Unspecified | TrackingAsked::Begin => {}
+            TrackingAsked::Add => {
+                let Some(databases) = databases else {
+                    return Some(response(id, ticket, BatchOutcome::NotLeader(None)));
+                };
+                databases.lock().insert(request.database);
+                return Some(response(id, ticket, BatchOutcome::Done(bytes::Bytes::new())));
             }
-            return None;
+            TrackingAsked::Remove => {
+                databases?.lock().remove(&request.database);
+                return None;
+            }
+            TrackingAsked::End => {
+                if outlet.is_some() {
+                    self.end(id);
+                }
+                return None;
+            }
         }
+        let databases: BTreeSet<u32> = request.tracked_databases.iter().copied().collect();
         self.end(id);
         let Some(shard) = shards.get(ShardId(id)) else {
             return Some(response(id, ticket, BatchOutcome::NotLeader(None)));
@@ -109,6 +137,7 @@ impl TrackedShards {
             sender: sender.clone(),
             shard: id,
             ticket,
+            databases: (!databases.is_empty()).then(|| Mutex::new(databases)),
             waiting: Arc::clone(&self.waiting),
             cut: AtomicBool::new(false),
         });

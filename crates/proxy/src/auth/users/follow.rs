@@ -6,6 +6,7 @@
 
 use std::{
     collections::BTreeSet,
+    ops::Range,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -28,33 +29,54 @@ const EXPIRY_POLL_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) async fn run(db: Weak<DatabaseState>) {
     let Some(mut maps) = db.upgrade().map(|db| db.process.router.map_changes()) else { return };
     let mut with_settings = BTreeSet::new();
+    // The expiry of every token that has one, with its database.
+    let mut expiries = BTreeSet::new();
+    // The wall clock when the users of all databases were last evaluated, and when that is next due.
+    let mut evaluated: Option<Range<u64>> = None;
     loop {
         let map = Arc::clone(&maps.borrow_and_update());
         let Some(db) = db.upgrade() else { return };
         // Wait for the router first, so that a client that logs in to a new database finds its shards.
         db.process.router.follows(map.epoch).await;
-        db.process.databases.take(&map);
+        let (before, changed) = db.process.databases.take(&map);
+        for id in &changed {
+            expiries_of(&before, *id).for_each(|expiry| _ = expiries.remove(&expiry));
+            expiries.extend(expiries_of(&map, *id));
+        }
+        drop(before);
         follow_shards(&db, &map, &mut with_settings);
         let now_ms = db.process.router.wall_ms();
+        let still_valid = evaluated.take().filter(|valid| valid.contains(&now_ms));
         for db in db.process.databases.all() {
-            if let Some(before) = db.users.take(&map, now_ms) {
-                close_revoked(&db, &before, &db.users.load());
+            if still_valid.is_none() || changed.binary_search(&db.id).is_ok() {
+                if let Some(before) = db.users.take(&map, now_ms) {
+                    close_revoked(&db, &before, &db.users.load());
+                }
+                db.follow_limits(&map);
             }
-            db.follow_limits(&map);
             db.users.arrived(&map);
         }
         drop(db);
-        let expiries = map.databases.values().flat_map(|database| database.users.values());
         let next = expiries
-            .filter_map(|user| user.token.expires_ms?.checked_sub(now_ms).filter(|left| *left > 0))
-            .min();
-        let pause = Duration::from_millis(next.unwrap_or(0)).min(EXPIRY_POLL_INTERVAL);
+            .range((now_ms.saturating_add(1), DatabaseId::DEFAULT)..)
+            .next()
+            .map(|(expires_ms, _)| *expires_ms);
+        let valid =
+            still_valid.unwrap_or(now_ms..now_ms.saturating_add(EXPIRY_POLL_INTERVAL.as_millis() as u64));
+        let until_ms = valid.end.min(next.unwrap_or(u64::MAX));
+        evaluated = Some(valid.start..until_ms);
+        let pause = Duration::from_millis(until_ms - now_ms);
         tokio::select! {
             biased;
             changed = maps.changed() => if changed.is_err() { return },
             () = tokio::time::sleep(pause), if next.is_some() => {}
         }
     }
+}
+
+fn expiries_of(map: &ClusterMap, id: DatabaseId) -> impl Iterator<Item = (u64, DatabaseId)> {
+    let users = map.databases.get(&id).into_iter().flat_map(|database| database.users.values());
+    users.filter_map(move |user| Some((user.token.expires_ms?, id)))
 }
 
 /// Copies the first database's settings to new shards that hold none of its data. `known` lists the shards already

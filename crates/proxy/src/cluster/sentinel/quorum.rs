@@ -136,7 +136,7 @@ async fn probe(process: &ProcessState) {
         return;
     }
     let map = router.map();
-    let shards = map.databases.values().filter(|known| !known.dropped).flat_map(|known| known.slots.shards());
+    let shards = map.serving_shards();
     let leaders = shards.map(|shard| (shard, router.leader(shard))).collect();
     let failed = router.without_leader().await;
     for shard in quorum.record(&leaders, &failed, [begun, Instant::now()]) {

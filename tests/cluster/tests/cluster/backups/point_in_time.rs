@@ -222,3 +222,52 @@ fn rewind_and_undo(dev: &Dev, place: &str, flush: &str, shop: &mut Client) -> Re
     ensure!(number(shop, &["DBSIZE"])? == KEYS + 1 && shop.call(&["GET", "long"])?.as_str() == Some("since"));
     Ok(())
 }
+
+#[test]
+fn an_unchanged_database_is_skipped_and_still_restores() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let vault = folder.path().join("vault");
+    let place = vault.to_str().context("a path")?;
+    let dev = Dev::start(&["--nodes", "1"])?;
+    for (name, flags) in [("idle", &[][..]), ("busy", &[]), ("wide", &["--spread", "2"])] {
+        dev.ask(&[&["db", "create", name][..], flags].concat())?;
+        write(&mut connect(&dev, name)?, "key", 50)?;
+    }
+    // Every new schedule begins a backup at once. Returns the databases that it has skipped.
+    let back_up = |job: u32| -> Result<Vec<String>> {
+        backup(&dev, &["schedule", place, "--every", "24h", "--keep", "7d", "--archive", "7d"])?;
+        let name = within(WITHIN, "the backup", || {
+            let status = json_of(&dev, &["status"]).ok()?;
+            Some(status["databases"][1]["backup"].as_str()?.to_owned())
+                .filter(|name| name.ends_with(&format!("-{job}")))
+        })?;
+        let manifest: Json = serde_json::from_slice(&fs::read(vault.join(name).join("manifest.json"))?)?;
+        let copies = manifest["databases"].as_array().context("no databases")?.iter();
+        let skipped = copies.filter(|copy| copy["unchanged"] == true && copy["name"] != "default");
+        skipped.map(|copy| Ok(text(&copy["name"])?.to_owned())).collect()
+    };
+    ensure!(back_up(1)?.is_empty());
+    connect(&dev, "busy")?.call(&["SET", "more", "1"])?;
+    read_back(&mut connect(&dev, "idle")?, "key", 50)?;
+    for (job, expected) in [(2, &["idle", "wide"][..]), (3, &["idle", "busy", "wide"])] {
+        let skipped = back_up(job)?;
+        ensure!(skipped == expected, "job {job}: {skipped:?}");
+    }
+    backup(&dev, &["prune"])?;
+    backup(&dev, &["verify", place])?;
+    // The repeated file is a base for the archive.
+    for name in ["idle", "wide"] {
+        connect(&dev, name)?.pipeline(&[vec!["SET", "late", "1"], vec!["FLUSHALL"]])?;
+    }
+    for name in ["idle", "wide"] {
+        let flush = event(&dev, place, name, 0, |_| true)?;
+        let copy = format!("{name}-copy");
+        let restore = ["restore", place, "--db", name, "--before", text(&flush["event"])?, "--as", &copy];
+        // The event is listed once one shard has uploaded it.
+        until(WITHIN, "the uploads of all shards", || backup(&dev, &restore).is_ok())?;
+        let mut copy = connect(&dev, &copy)?;
+        read_back(&mut copy, "key", 50)?;
+        ensure!(number(&mut copy, &["DBSIZE"])? == 51, "{name}");
+    }
+    Ok(())
+}

@@ -1,6 +1,6 @@
 import { useState } from "preact/hooks";
 import { useAccount, useResource } from "../../api/account";
-import { useHealth } from "../../api/health";
+import { LISTED_MAX, useHealth } from "../../api/health";
 import { absent, messageOf } from "../../api/http";
 import type { Backups, Database, Job, Schedule } from "../../api/types";
 import type { Route } from "../../route";
@@ -94,7 +94,8 @@ function Destination({ database, backups, schedule, databases, jobs, query, refr
   );
   const leftOut = new Set(databases.filter(({ limits }) => limits.archive === false).map(({ name }) => name));
   const mayHaveArchive = (name: string) => schedule.archive_ms != null && !leftOut.has(name);
-  const exists = useHealth().data?.databases.some(({ name }) => name === database) ?? true;
+  const known = useHealth().data?.databases;
+  const exists = !known || known.length === LISTED_MAX || known.some(({ name }) => name === database);
   return (
     <>
       {isAdmin && database !== null && (
@@ -119,9 +120,10 @@ function Destination({ database, backups, schedule, databases, jobs, query, refr
 
 function OfCluster({ database, query }: Scope & Route) {
   const { isAdmin } = useAccount();
-  const poll = useResource("GET /v1/backups", {}, INTERVAL_MS.state);
+  const poll = useResource("GET /v1/backups", database === null ? { limit: LISTED_MAX } : {}, INTERVAL_MS.state);
   const jobs = useResource("GET /v1/jobs", {}, INTERVAL_MS.jobs);
-  const databases = useResource("GET /v1/databases", {}, INTERVAL_MS.state).data ?? [];
+  const listed = { limit: LISTED_MAX, search: database };
+  const databases = useResource("GET /v1/databases", listed, INTERVAL_MS.state).data ?? [];
   const [refreshes, setRefreshes] = useState(0);
   const [isStarting, setStarting] = useState(false);
 

@@ -1,6 +1,7 @@
 // The page of one node, from which it is drained or removed.
 import { useState } from "preact/hooks";
 import { useAccount, useResource } from "../../api/account";
+import { LISTED_MAX } from "../../api/health";
 import type { Cluster, ClusterNode, Shard } from "../../api/types";
 import { link, type Route } from "../../route";
 import { visible } from "../../text/bytes";
@@ -100,7 +101,7 @@ function Details({ node }: { node: ClusterNode }) {
 }
 
 function Overview({ cluster, node }: { cluster: Cluster; node: ClusterNode }) {
-  const load = useResource("GET /v1/load", {}, INTERVAL_MS);
+  const load = useResource("GET /v1/load", { limit: LISTED_MAX }, INTERVAL_MS);
   const held = cluster.shards.filter(({ replicas }) => replicas.some((replica) => replica.node === node.id));
   const isEmptying = (node.drained || node.removing) && held.length > 0;
   return (
@@ -120,7 +121,7 @@ function Overview({ cluster, node }: { cluster: Cluster; node: ClusterNode }) {
 export function NodePage({ subject }: Route) {
   const id = Number(subject);
   const { call, isAdmin } = useAccount();
-  const poll = useResource("GET /v1/cluster", {}, INTERVAL_MS);
+  const poll = useResource("GET /v1/cluster", { limit: LISTED_MAX }, INTERVAL_MS);
   const node = poll.data?.nodes.find((node) => node.id === id);
   const [change, setChange] = useState<Change>();
   const undoing = useAction();

@@ -1,9 +1,9 @@
 import { useResource } from "../../api/account";
-import { problems, useHealth } from "../../api/health";
+import { LISTED_MAX, problems, useHealth } from "../../api/health";
 import type { Cluster, Load } from "../../api/types";
 import { link } from "../../route";
 import { visible } from "../../text/bytes";
-import { bytes, compact, count, plural, sum } from "../../text/format";
+import { bytes, compact, count, plural } from "../../text/format";
 import { Card, Page, Tile } from "../../ui/layout";
 import { DatabaseLink } from "../../ui/links";
 import { Prose } from "../../ui/prose";
@@ -29,8 +29,7 @@ function State() {
 }
 
 function Summary({ cluster: { nodes }, load }: { cluster: Cluster; load?: Load }) {
-  const total = (field: "commands_per_second" | "clients" | "memory_bytes" | "keys") =>
-    load?.databases.length ? sum(load.databases.map((database) => database[field])) : null;
+  const total = (field: "commands_per_second" | "clients" | "memory_bytes" | "keys") => load?.total[field] ?? null;
   // A node that does not answer may still serve its clients, so the load of the others is only a lower bound.
   const isPartial = load?.nodes.some(({ up }) => !up);
   const served = (field: "commands_per_second" | "clients") => (isPartial ? total(field) || null : total(field));
@@ -78,8 +77,8 @@ function Migrations({ cluster: { migrations } }: { cluster: Cluster }) {
 }
 
 export function ClusterPage() {
-  const poll = useResource("GET /v1/cluster", {}, INTERVAL_MS);
-  const load = useResource("GET /v1/load", {}, INTERVAL_MS);
+  const poll = useResource("GET /v1/cluster", { limit: LISTED_MAX }, INTERVAL_MS);
+  const load = useResource("GET /v1/load", { limit: LISTED_MAX }, INTERVAL_MS);
   return (
     <Page title="Cluster">
       <Loaded poll={poll}>

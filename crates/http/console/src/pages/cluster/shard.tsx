@@ -1,5 +1,6 @@
 // The page of one shard.
 import { useResource } from "../../api/account";
+import { LISTED_MAX } from "../../api/health";
 import type { Shard } from "../../api/types";
 import { link, type Route } from "../../route";
 import { count, duration } from "../../text/format";
@@ -31,7 +32,10 @@ function Details({ shard }: { shard: Shard }) {
           Consistency: CONSISTENCY[shard.consistency] + checked,
           Term: count(shard.term),
           "Committed index": count(shard.committed_index),
-          ...(shard.id !== 0 && { Keys: count(shard.keys), Databases: <Links databases={shard.databases} /> }),
+          ...(shard.id !== 0 && {
+            Keys: count(shard.keys),
+            Databases: <Links databases={shard.databases} total={shard.database_count} />,
+          }),
         }}
       />
     </Card>
@@ -40,7 +44,7 @@ function Details({ shard }: { shard: Shard }) {
 
 export function ShardPage({ subject }: Route) {
   const id = Number(subject);
-  const poll = useResource("GET /v1/cluster", {}, 1000);
+  const poll = useResource("GET /v1/cluster", { limit: LISTED_MAX }, 1000);
   const shard = poll.data?.shards.find((shard) => shard.id === id);
   return (
     <Page

@@ -1,6 +1,6 @@
 import { useState } from "preact/hooks";
 import { useAccount, useResource } from "../../api/account";
-import { affects } from "../../api/health";
+import { affects, LISTED_MAX } from "../../api/health";
 import type { Database, Limits } from "../../api/types";
 import { chosenDatabase, link, navigate } from "../../route";
 import { visible } from "../../text/bytes";
@@ -94,8 +94,8 @@ function Expectations({ name }: { name: string }) {
 
 function ShardsOf({ name }: { name: string }) {
   return (
-    <Loaded poll={useResource("GET /v1/cluster", {}, 3000)}>
-      {({ shards }) => <Shards shards={shards.filter(({ databases }) => databases.includes(name))} />}
+    <Loaded poll={useResource("GET /v1/cluster", { limit: LISTED_MAX, database: name }, 3000)}>
+      {({ shards }) => <Shards shards={shards} />}
     </Loaded>
   );
 }

@@ -1,12 +1,14 @@
 import { useState } from "preact/hooks";
-import { useAccount, useResource } from "../../api/account";
+import { useAccount } from "../../api/account";
 import type { CreatedDatabase, Database } from "../../api/types";
 import { link, navigate } from "../../route";
 import { visible } from "../../text/bytes";
 import { bytes, compact, count, duration, plural } from "../../text/format";
 import { TextField } from "../../ui/fields";
+import { useSettled } from "../../ui/hooks";
 import { Icon } from "../../ui/icon";
 import { Badge, Meter, Page } from "../../ui/layout";
+import { Pager, usePages } from "../../ui/pager";
 import { Empty, Loaded } from "../../ui/states";
 import { DatabaseState } from "../../ui/status";
 import { Table } from "../../ui/table";
@@ -14,6 +16,8 @@ import { ConnectDialog, withoutAddresses } from "./connect";
 import { DatabaseForm } from "./form";
 import { byProject } from "./projects";
 import { describePlacement } from "./settings";
+
+const PAGE_ROWS = 100;
 
 function Memory({ database: { usage, memory_limit_bytes: limit } }: { database: Database }) {
   const used = usage.memory_bytes;
@@ -67,12 +71,16 @@ function Databases({ databases }: { databases: Database[] }) {
 
 export function DatabaseList() {
   const { call, isAdmin } = useAccount();
-  const poll = useResource("GET /v1/databases", {}, 3000);
   const [filter, setFilter] = useState("");
   const [isCreating, setCreating] = useState(false);
   const [created, setCreated] = useState<CreatedDatabase>();
-  const matches = ({ name, project }: Database) =>
-    `${name} ${project ?? ""}`.toLowerCase().includes(filter.trim().toLowerCase());
+  const search = useSettled(filter.trim(), 250);
+  async function read(after: string | null) {
+    const found = await call("GET /v1/databases", { limit: PAGE_ROWS + 1, search: search || null, after });
+    const rows = found.slice(0, PAGE_ROWS);
+    return { rows, next: found.length > PAGE_ROWS ? rows.at(-1)!.name : null };
+  }
+  const pages = usePages(read, search, undefined, 3000);
 
   const actions = (
     <>
@@ -86,10 +94,11 @@ export function DatabaseList() {
   );
   return (
     <Page title="Databases" note="Each has its own keys, tokens, limits and placement." actions={actions}>
-      <Loaded poll={poll}>
-        {(databases) => (
+      <Loaded poll={pages.poll}>
+        {({ rows }) => (
           <div class="card">
-            <Databases databases={databases.filter(matches)} />
+            <Databases databases={rows} />
+            <Pager pages={pages} />
           </div>
         )}
       </Loaded>

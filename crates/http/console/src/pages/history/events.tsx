@@ -1,5 +1,6 @@
 // The events that the cluster keeps: as a page, and as a card on the page of their subject.
 import { useAccount, useResource } from "../../api/account";
+import { LISTED_MAX } from "../../api/health";
 import type { ClusterEvent } from "../../api/types";
 import { link, type Route } from "../../route";
 import { dateTime, sentenceCase } from "../../text/format";
@@ -65,7 +66,7 @@ export function EventsPage({ database, query }: Route & { database: string | nul
     return { rows, next: found.length > PAGE_ROWS ? String(rows.at(-1)!.id) : null };
   }
   const pages = usePages(read, node, undefined, 5000);
-  const meta = useResource("GET /v1/cluster", {}, 5000).data?.shards.find(({ id }) => id === 0);
+  const meta = useResource("GET /v1/cluster", { limit: LISTED_MAX }, 5000).data?.shards.find(({ id }) => id === 0);
   return (
     <Page
       title={node ? `Events of node ${node}` : "Events"}

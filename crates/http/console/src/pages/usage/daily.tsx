@@ -16,7 +16,7 @@ export function Daily({ usage }: { usage: Usage }) {
   const start = first.getTime() / 1000;
   const end = Date.UTC(first.getUTCFullYear(), first.getUTCMonth() + 1) / 1000;
   const sums: number[] = [];
-  for (const period of usage.databases.flatMap(({ periods }) => periods)) {
+  for (const period of usage.databases.flatMap(({ periods }) => periods).concat(usage.other_periods)) {
     const day = Math.floor((Date.parse(period.start) / 1000 - start) / DAY_SECONDS);
     sums[day] = (sums[day] ?? 0) + (period[field] ?? 0);
   }

@@ -2,10 +2,11 @@ import { useState } from "preact/hooks";
 import { useAccount } from "../../api/account";
 import { sendTo } from "../../api/routes";
 import type { Usage } from "../../api/types";
-import { SelectField } from "../../ui/fields";
-import { useAction, usePoll } from "../../ui/hooks";
+import { SelectField, TextField } from "../../ui/fields";
+import { useAction, useSettled } from "../../ui/hooks";
 import { Icon } from "../../ui/icon";
 import { Page, Tile } from "../../ui/layout";
+import { Pager, usePages } from "../../ui/pager";
 import { DatabasePicker } from "../../ui/scope";
 import { Empty, Failure, Loaded } from "../../ui/states";
 import { measures } from "./amounts";
@@ -14,6 +15,7 @@ import { PriceList } from "./prices";
 import { UsageTable } from "./table";
 
 const MONTHS_KEPT = 13;
+const PAGE_ROWS = 100;
 
 /** The current month is the empty value, so that the cluster's clock decides which one that is. */
 function months(): [string, string][] {
@@ -49,23 +51,34 @@ function Summary({ usage: { total, projected, currency } }: { usage: Usage }) {
 export function UsagePage({ database }: { database: string | null }) {
   const { token, isTenant } = useAccount();
   const [month, setMonth] = useState("");
-  function report(format?: "csv") {
+  const [filter, setFilter] = useState("");
+  const search = useSettled(filter.trim(), 250);
+  function report(format?: "csv", page?: { limit: number; after: string | null }) {
     const query = { interval: "day", month, format };
     return database === null
-      ? sendTo(token, "GET /v1/usage", query)
+      ? sendTo(token, "GET /v1/usage", { ...query, ...page, search: search || null })
       : sendTo(token, "GET /v1/databases/{name}/usage", { name: database, ...query });
   }
-  const poll = usePoll(async () => (await (await report()).json()) as Usage, [database, month], 15_000);
+  async function read(after: string | null) {
+    const usage = (await (await report(undefined, { limit: PAGE_ROWS, after })).json()) as Usage;
+    const names = usage.databases.map(({ name }) => name);
+    return { rows: [usage], next: usage.has_more ? names.sort().at(-1)! : null };
+  }
+  const pages = usePages(read, JSON.stringify([database, month, search]), undefined, 15_000);
+  const { poll } = pages;
   const download = useAction();
 
   async function downloadCsv() {
     const response = await report("csv");
-    saveFile(`${["usage", database, poll.data?.month].filter(Boolean).join("-")}.csv`, await response.blob());
+    saveFile(`${["usage", database, poll.data?.rows[0]!.month].filter(Boolean).join("-")}.csv`, await response.blob());
   }
 
   const actions = (
     <>
       <DatabasePicker page="usage" database={database} />
+      {database === null && (
+        <TextField label="Filter" placeholder="Name or project" value={filter} onChange={setFilter} />
+      )}
       <SelectField label="Month" value={month} options={months()} onChange={setMonth} />
       <button type="button" aria-busy={download.isBusy} onClick={() => download.run(downloadCsv)}>
         <Icon name="download" /> Download CSV
@@ -76,16 +89,17 @@ export function UsagePage({ database }: { database: string | null }) {
     <Page title="Usage" note="Projections run to the end of the month, in UTC." actions={actions}>
       <Failure error={download.error} />
       <Loaded poll={poll}>
-        {(usage) =>
-          usage.databases.length === 0 ? (
+        {({ rows: [usage] }) =>
+          !usage?.databases.length ? (
             <div class="card">
-              <Empty title="No usage is recorded for this month" />
+              <Empty title={search ? "No database matches" : "No usage is recorded for this month"} />
             </div>
           ) : (
             <>
               <Summary usage={usage} />
               <Daily usage={usage} />
               <UsageTable usage={usage} />
+              <Pager pages={pages} />
             </>
           )
         }

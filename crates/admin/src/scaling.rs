@@ -1,0 +1,172 @@
+//! Reads the scaling mode and the log of decisions, and words them. Since format 6.
+//!
+//! The doc comments of the JSON types and their fields become descriptions in the OpenAPI document.
+
+use meridian_proto::{
+    admin::ListDecisionsRequest,
+    convert::bytes_of_u128,
+    meta::{ScalingAction, ScalingDecision, ScalingOutcome},
+};
+use meridian_topology::{Feature, ScalingMode, Weight};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::{
+    AdminError, AdminStub, ClusterClient,
+    doctor::size,
+    json_fields::{JsonFields, invalid},
+};
+
+/// The scaling mode, and the latest decisions.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Scaling")]
+pub struct ScalingReport {
+    /// `basic`, `advise`, `on` or `paused`.
+    pub mode: &'static str,
+    /// The newest first.
+    pub decisions: Vec<DecisionDescription>,
+}
+
+/// A decision of the cluster about load or memory.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "ScalingDecision")]
+pub struct DecisionDescription {
+    /// Grows by one with every decision.
+    pub id: u64,
+    /// When it was taken, in milliseconds since 1970.
+    pub time_ms: u64,
+    /// When its action ended; null while that runs.
+    pub ended_ms: Option<u64>,
+    /// `move_database`, `move_replica`, `move_leader`, `open_shard` or `set_mode`.
+    pub action: &'static str,
+    /// `running`, `done`, `cancelled`, `refused`, or `would` in the mode `advise`.
+    pub outcome: &'static str,
+    /// The action and its reason, for people.
+    pub text: String,
+    /// The name of the database that it is about.
+    pub database: Option<String>,
+    /// The shard that it is about, or that the database leaves.
+    pub shard: Option<u32>,
+    /// The shard that the database moves to.
+    pub to_shard: Option<u32>,
+    /// The node that gives up the replica or the leadership.
+    pub from_node: Option<u64>,
+    /// The node that takes it.
+    pub to_node: Option<u64>,
+    /// The size of one copy of the data that move.
+    pub bytes: Option<u64>,
+}
+
+impl From<ScalingDecision> for DecisionDescription {
+    fn from(decision: ScalingDecision) -> DecisionDescription {
+        let action = decision.action();
+        let outcome = decision.outcome();
+        let ScalingDecision { number, time_ms, ended_ms, reason, database_name: name, error, .. } = decision;
+        let ScalingDecision { shard, to_shard, from_node: from, to_node: to, weight, .. } = decision;
+        let bytes = weight
+            .map(|weight| Weight::from(weight).memory_bytes)
+            .filter(|_| action != ScalingAction::MoveLeader);
+        let copied = bytes.map(|bytes| format!(", {}", size(bytes))).unwrap_or_default();
+        let target = if to_shard == 0 { "a new shard".to_owned() } else { format!("shard {to_shard}") };
+        let text = match action {
+            _ if outcome == ScalingOutcome::Refused && name.is_empty() => reason,
+            _ if outcome == ScalingOutcome::Refused => format!("{name}: {reason}"),
+            ScalingAction::MoveDatabase => {
+                format!("{name}: from shard {shard} to {target}{copied}, as {reason}")
+            }
+            ScalingAction::MoveReplica => {
+                format!("shard {shard}: a replica from node {from} to node {to}{copied}, as {reason}")
+            }
+            ScalingAction::MoveLeader => {
+                format!("shard {shard}: the leader from node {from} to node {to}, as {reason}")
+            }
+            ScalingAction::OpenShard => format!("{name}: the new shared shard {shard}, as {reason}"),
+            ScalingAction::SetMode => format!("an administrator set the mode {reason}"),
+            ScalingAction::Unspecified => reason,
+        };
+        DecisionDescription {
+            id: number,
+            time_ms,
+            ended_ms: (outcome != ScalingOutcome::Running).then_some(ended_ms),
+            action: match action {
+                ScalingAction::MoveDatabase => "move_database",
+                ScalingAction::MoveReplica => "move_replica",
+                ScalingAction::MoveLeader => "move_leader",
+                ScalingAction::OpenShard => "open_shard",
+                ScalingAction::SetMode => "set_mode",
+                ScalingAction::Unspecified => "unknown",
+            },
+            outcome: match outcome {
+                ScalingOutcome::Running => "running",
+                ScalingOutcome::Done => "done",
+                ScalingOutcome::Cancelled => "cancelled",
+                ScalingOutcome::Would => "would",
+                ScalingOutcome::Refused => "refused",
+                ScalingOutcome::Unspecified => "unknown",
+            },
+            text: if error.is_empty() { text } else { format!("{text}; {error}") },
+            database: Some(name).filter(|name| !name.is_empty()),
+            shard: (shard != 0).then_some(shard),
+            to_shard: (to_shard != 0).then_some(to_shard),
+            from_node: (from != 0).then_some(from),
+            to_node: (to != 0).then_some(to),
+            bytes,
+        }
+    }
+}
+
+/// The settings of scaling.
+#[derive(Debug, JsonSchema)]
+#[schemars(deny_unknown_fields)]
+pub struct ScalingPatch {
+    /// `basic`, `advise`, `on` or `paused`.
+    #[schemars(with = "String")]
+    pub mode: ScalingMode,
+}
+
+impl ScalingPatch {
+    /// Parses the body of a request.
+    ///
+    /// # Errors
+    /// [`AdminError::Invalid`] if the mode is missing or unknown, or there is another field.
+    pub fn parse(body: &[u8]) -> Result<ScalingPatch, AdminError> {
+        let mut fields = JsonFields::parse(body)?;
+        let mode: String = fields.take("mode")?.ok_or_else(|| invalid("missing field `mode`"))?;
+        fields.finish()?;
+        Ok(ScalingPatch { mode: mode.parse().map_err(AdminError::invalid)? })
+    }
+}
+
+impl ClusterClient {
+    /// The mode and at most `limit` decisions: those before the id `before`, about the `database`. Needs no meta leader.
+    ///
+    /// # Errors
+    /// If no node with a replica of the meta group answers.
+    #[meridian_rt::boxed]
+    pub async fn scaling(
+        &self,
+        limit: u32,
+        before: Option<u64>,
+        database: Option<String>,
+    ) -> Result<ScalingReport, AdminError> {
+        let map = self.any_members().await?;
+        if !map.format.has(Feature::Scaling) {
+            return Ok(ScalingReport { mode: ScalingMode::Basic.as_str(), decisions: Vec::new() });
+        }
+        let request = ListDecisionsRequest { cluster: bytes_of_u128(map.cluster.0), limit, before, database };
+        let list = |mut stub: AdminStub| {
+            let request = request.clone();
+            async move { stub.list_decisions(request).await }
+        };
+        let answers = self.ask_meta_replicas(&map, list).await?;
+        // A replica that lags has fewer decisions, or one that is still running.
+        let newest = answers
+            .into_iter()
+            .max_by_key(|answer| answer.decisions.first().map(|last| (last.number, last.ended_ms)));
+        let newest = newest.unwrap_or_default();
+        Ok(ScalingReport {
+            mode: ScalingMode::from(newest.mode()).as_str(),
+            decisions: newest.decisions.into_iter().map(Into::into).collect(),
+        })
+    }
+}

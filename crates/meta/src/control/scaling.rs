@@ -1,0 +1,48 @@
+//! Reads the scaling decisions of this replica, and proposes those of the meta leader.
+
+use meridian_proto::{
+    admin::{ListDecisionsRequest, ListDecisionsResponse},
+    meta::{self, command::Kind},
+};
+use meridian_rt::clock::Instant;
+
+use super::{Control, ControlContext, ControlError};
+use crate::{plan::View, scale::Scaler};
+
+impl Control {
+    /// The scaling mode and the decisions that this replica has applied. It needs no leader.
+    pub fn decisions(&self, request: &ListDecisionsRequest) -> ListDecisionsResponse {
+        let mode = meta::ScalingMode::from(self.shared.machine.map().borrow().scaling.mode).into();
+        ListDecisionsResponse { mode, decisions: self.shared.machine.with_decisions(|log| log.list(request)) }
+    }
+}
+
+impl ControlContext {
+    /// Takes one step of the scaler. Returns the decision that it has recorded, if any.
+    pub(crate) async fn scale(
+        &self,
+        scaler: &mut Scaler,
+        view: &View<'_>,
+    ) -> Result<Option<meta::ScalingDecision>, ControlError> {
+        let Some(now_ms) = self.time_ms() else { return Ok(None) };
+        let kind = {
+            let loads = self.loads.lock();
+            let now = (Instant::now(), now_ms);
+            self.machine
+                .with_decisions(|log| scaler.step(view, (&mut self.history.lock(), &*loads), log, now))
+        };
+        self.shortages.lock().clone_from(&scaler.shortages);
+        let Some(kind) = kind else { return Ok(None) };
+        let is_decision = matches!(kind, Kind::DecideScaling(_));
+        match self.propose(kind).await {
+            Ok(_) => {
+                let latest =
+                    ListDecisionsRequest { limit: is_decision.into(), ..ListDecisionsRequest::default() };
+                Ok(self.machine.with_decisions(|log| log.list(&latest)).pop())
+            }
+            // The map has changed meanwhile, and the next step decides again.
+            Err(ControlError::Refused(_)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+}

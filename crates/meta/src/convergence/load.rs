@@ -1,0 +1,405 @@
+//! Runs the scaler together with the state machine and the planner against load curves.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use meridian_proto::{
+    admin::{BusyDatabase, ListDecisionsRequest, ReportRequest, ShardLoad},
+    meta::{self, ScalingAction, ScalingDecision, ScalingOutcome, command::Kind},
+};
+use meridian_rt::{clock::Instant, random::mix};
+use meridian_topology::{DatabaseId, NodeId, ScalingMode, ShardId, Weight, permille};
+
+use super::{ClusterModel, NodeFault};
+use crate::scale::{DatabaseFigures, LoadHistory, Periods, Scaler};
+
+const GB: u64 = 1 << 30;
+/// The model's time is in minutes of the rules. Each lasts a second, so that no report is stale by the next.
+const PERIODS: Periods = Periods(Duration::from_secs(5));
+const DAY: u64 = 24 * 60;
+
+/// The load of each database now.
+struct Loads(BTreeMap<DatabaseId, Weight>);
+
+impl DatabaseFigures for Loads {
+    fn memory_bytes(&self, database: DatabaseId, _: ShardId) -> Option<u64> {
+        Some(self.0.get(&database).map_or(0, |load| load.memory_bytes))
+    }
+
+    fn is_active(&self, database: DatabaseId) -> bool {
+        self.0.contains_key(&database)
+    }
+}
+
+struct LoadModel {
+    cluster: ClusterModel,
+    history: LoadHistory,
+    scaler: Scaler,
+    start: Instant,
+    minute: u64,
+    loads: Loads,
+    /// The memory of the nodes that do not have 100 GB.
+    memory: BTreeMap<NodeId, u64>,
+}
+
+fn busy(apply_permille: u32) -> Weight {
+    Weight { apply_permille, ..Weight::default() }
+}
+
+fn sized(memory_bytes: u64) -> Weight {
+    Weight { memory_bytes, ..Weight::default() }
+}
+
+/// Between 0 at midnight and 1 at noon.
+fn daylight(minute: u64) -> f64 {
+    0.5 - (minute as f64 / DAY as f64 * std::f64::consts::TAU).cos() / 2.0
+}
+
+/// Within a tenth of 1.
+fn noise(minute: u64, database: u32) -> f64 {
+    0.9 + (mix(minute << 16 | u64::from(database)) % 200) as f64 / 1000.0
+}
+
+impl LoadModel {
+    /// A cluster with the databases 1 to `databases`, each on `spread` shards of its own.
+    fn new(regions: &[usize], databases: u32, spread: u32) -> LoadModel {
+        let mut cluster = ClusterModel::new(regions);
+        for number in 1..=databases {
+            let create = meta::CreateDatabase { name: format!("db{number}"), spread, ..Default::default() };
+            cluster
+                .state
+                .apply(meta::Command { kind: Some(Kind::CreateDatabase(create)), ..Default::default() })
+                .unwrap();
+        }
+        cluster.settle();
+        let history = LoadHistory::new(PERIODS);
+        let scaler = Scaler::new(PERIODS, cluster.map());
+        LoadModel {
+            cluster,
+            history,
+            scaler,
+            start: Instant::now(),
+            minute: 0,
+            loads: Loads(BTreeMap::new()),
+            memory: BTreeMap::new(),
+        }
+    }
+
+    fn set_mode(&mut self, mode: ScalingMode) {
+        assert!(
+            self.cluster
+                .apply(Kind::SetScaling(meta::SetScaling { mode: meta::ScalingMode::from(mode).into() }))
+        );
+    }
+
+    fn change_meta_leader(&mut self) {
+        (self.history, self.scaler) = (LoadHistory::new(PERIODS), Scaler::new(PERIODS, self.cluster.map()));
+    }
+
+    fn parts(&self, shard: ShardId) -> impl Iterator<Item = (DatabaseId, Weight)> {
+        self.cluster.map().databases.on(shard).filter_map(|(id, _)| Some((id, *self.loads.0.get(&id)?)))
+    }
+
+    fn capacity(&self, node: NodeId) -> u64 {
+        self.memory.get(&node).copied().unwrap_or(100 * GB)
+    }
+
+    /// The share of each node's memory that its replicas take, in thousandths.
+    fn memory_shares(&self) -> Vec<u32> {
+        let map = self.cluster.map();
+        let share = |node: &NodeId| {
+            let held = map.shards.iter().filter(|(_, info)| info.replicas.contains_key(node));
+            permille(
+                held.flat_map(|(shard, _)| self.parts(*shard)).map(|(_, load)| load.memory_bytes).sum(),
+                self.capacity(*node),
+            )
+        };
+        map.nodes.keys().map(share).collect()
+    }
+
+    fn report(&self, node: NodeId) -> ReportRequest {
+        let led = self
+            .cluster
+            .map()
+            .shards
+            .iter()
+            .filter(|(shard, info)| shard.0 > 0 && info.leader_hint == Some(node));
+        let loads = led.map(|(shard, _)| {
+            let sum = self
+                .parts(*shard)
+                .fold(Weight::default(), |sum, (_, part)| sum.combine(part, u64::saturating_add));
+            let mut parts: Vec<(DatabaseId, Weight)> = self.parts(*shard).collect();
+            parts.sort_by_key(|(_, part)| std::cmp::Reverse(part.busy_permille()));
+            let part = |(id, part): &(DatabaseId, Weight)| BusyDatabase {
+                database: id.0,
+                busy_permille: part.apply_permille,
+                read_permille: part.read_permille,
+            };
+            ShardLoad {
+                shard: shard.0,
+                busy_permille: sum.apply_permille,
+                read_permille: sum.read_permille,
+                memory_bytes: sum.memory_bytes,
+                busiest: parts.iter().take(16).map(part).collect(),
+            }
+        });
+        ReportRequest {
+            node: node.0,
+            cores: 2,
+            memory_limit_bytes: self.capacity(node),
+            loads: loads.collect(),
+            ..Default::default()
+        }
+    }
+
+    /// Lets `minutes` pass. `curve` gives the load of a database in a minute. No action may cost a voter or overfill a node.
+    fn run(&mut self, minutes: u64, curve: impl Fn(u32, u64) -> Weight) {
+        for _ in 0..minutes {
+            self.minute += 1;
+            let now = self.start + Duration::from_secs(self.minute);
+            self.cluster.time_ms = self.minute * 1000;
+            self.loads.0 = self
+                .cluster
+                .map()
+                .databases
+                .keys()
+                .skip(1)
+                .map(|id| (*id, curve(id.0, self.minute)))
+                .collect();
+            let present = self.cluster.present();
+            for node in &present.nodes {
+                self.history.note(&self.report(*node), now);
+            }
+            let idle = BTreeMap::new();
+            let view = present.view(self.cluster.map(), &idle);
+            let figures = (&mut self.history, &self.loads as &dyn DatabaseFigures);
+            let Some(kind) =
+                self.scaler.step(&view, figures, self.cluster.state.decisions(), (now, self.cluster.time_ms))
+            else {
+                continue;
+            };
+            let before = self.memory_shares();
+            assert!(self.cluster.apply(kind.clone()), "{kind:?} was refused");
+            while let Some(step) = self.cluster.due().into_iter().next() {
+                assert!(self.cluster.apply(step));
+                let map = self.cluster.map();
+                assert!(
+                    map.serving_shards().all(|shard| map.shards[&shard].voters().count() >= 3),
+                    "after {kind:?}"
+                );
+                let shares = self.memory_shares();
+                assert!(
+                    shares.iter().zip(&before).all(|(now, before)| now <= before.max(&700)),
+                    "{shares:?} after {kind:?}"
+                );
+            }
+        }
+    }
+
+    /// The decisions about load, oldest first.
+    fn decisions(&self) -> Vec<ScalingDecision> {
+        let mut all =
+            self.cluster.state.decisions().list(&ListDecisionsRequest { limit: 1000, ..Default::default() });
+        all.retain(|decision| decision.action() != ScalingAction::SetMode);
+        assert!(all.iter().all(|decision| !decision.reason.is_empty()));
+        all.into_iter().rev().collect()
+    }
+
+    fn summary(&self) -> Vec<(ScalingAction, ScalingOutcome, Option<u32>)> {
+        self.decisions()
+            .iter()
+            .map(|decision| (decision.action(), decision.outcome(), decision.database))
+            .collect()
+    }
+
+    fn shard_of(&self, database: u32) -> ShardId {
+        self.cluster.map().databases[&DatabaseId(database)].slots.shards()[0]
+    }
+}
+
+const MOVED: (ScalingAction, ScalingOutcome) = (ScalingAction::MoveDatabase, ScalingOutcome::Done);
+
+#[test]
+fn a_heavy_writer_among_a_thousand_readers_is_the_only_one_moved_within_seven_minutes() {
+    let mut model = LoadModel::new(&[0, 1, 2], 1001, 0);
+    let curve = |id, _| {
+        if id == 500 {
+            busy(650)
+        } else {
+            Weight { read_permille: u32::from(id % 10 == 0), ..sized(1 << 20) }
+        }
+    };
+    model.run(7, curve);
+    assert_eq!(model.summary(), [(MOVED.0, MOVED.1, Some(500))]);
+    assert_eq!(model.cluster.map().databases.count_using(model.shard_of(500)), 1);
+    model.run(90, curve);
+    let later = &model.decisions()[1..];
+    assert!(
+        later.iter().all(|one| one.action() != MOVED.0 || one.outcome() == ScalingOutcome::Refused),
+        "{later:?}"
+    );
+    assert!(later.iter().any(|one| one.reason.contains("--spread")), "{later:?}");
+    let create = meta::CreateDatabase { name: "new".to_owned(), ..Default::default() };
+    assert!(model.cluster.apply(Kind::CreateDatabase(create)));
+    assert_ne!(model.shard_of(1002), model.shard_of(500), "a new database avoids the busy shard");
+}
+
+#[test]
+fn spikes_missing_figures_and_absent_nodes_cause_no_action() {
+    let mut model = LoadModel::new(&[0, 1, 2], 2, 0);
+    model.run(120, |_, minute| busy(if minute % 15 < 4 { 500 } else { 10 }));
+    for _ in 0..10 {
+        model.change_meta_leader();
+        model.run(4, |_, _| busy(400));
+    }
+    let follower = model
+        .cluster
+        .map()
+        .nodes
+        .keys()
+        .find(|node| model.cluster.map().shards[&ShardId(1)].leader_hint != Some(**node));
+    model.cluster.faults.insert(*follower.unwrap(), NodeFault::Silent);
+    model.run(30, |_, _| busy(400));
+    assert_eq!(model.summary(), []);
+    model.cluster.faults.clear();
+    model.run(3, |_, _| busy(400));
+    assert_eq!(model.summary()[0].1, ScalingOutcome::Done);
+}
+
+#[test]
+fn a_database_returns_a_week_after_its_last_peak_also_under_a_new_meta_leader() {
+    let mut model = LoadModel::new(&[0, 1, 2], 3, 0);
+    model.run(60, |id, _| busy(if id == 1 { 550 } else { 50 }));
+    let away = model.shard_of(1);
+    assert_ne!(away, model.shard_of(2));
+    model.change_meta_leader();
+    model.run(7 * DAY, |_, _| busy(20));
+    assert_eq!(model.shard_of(1), away);
+    model.run(2 * DAY, |_, _| busy(20));
+    assert_eq!(model.shard_of(1), model.shard_of(2));
+    assert!(!model.cluster.map().shards.contains_key(&away));
+}
+
+#[test]
+fn a_daily_wave_causes_no_decision_after_the_second_day() {
+    let mut model = LoadModel::new(&[0, 0, 1, 1, 2, 2], 6, 0);
+    // Each database has its noon at another hour, and its memory follows its load.
+    let curve = |id: u32, minute| {
+        let level = daylight(minute + u64::from(id) * 90) * noise(minute, id);
+        let peak = [0.0, 420.0, 260.0, 150.0, 90.0, 40.0, 10.0][id as usize];
+        Weight {
+            memory_bytes: ((2.0 + level) * GB as f64) as u64,
+            apply_permille: (peak * level) as u32,
+            read_permille: (peak * level / 3.0) as u32,
+        }
+    };
+    model.run(2 * DAY, curve);
+    let early = model.summary();
+    assert!(early.iter().any(|(action, outcome, _)| (*action, *outcome) == MOVED), "{early:?}");
+    model.run(28 * DAY, curve);
+    assert_eq!(model.summary(), early);
+}
+
+#[test]
+fn three_new_nodes_take_their_share_of_unequal_shards_with_few_bytes_moved() {
+    let mut model = LoadModel::new(&[0, 0, 0], 24, 1);
+    let size = |id: u32| GB / 2 + GB * u64::from(id * id) / 90;
+    let curve = |id, _| sized(size(id));
+    model.run(30, curve);
+    (0..3).for_each(|_| model.cluster.join("a"));
+    let old = model.memory_shares()[0];
+    let before = model.cluster.map().shards.clone();
+    model.cluster.settle();
+    model.run(240, curve);
+    let shares = model.memory_shares();
+    assert!(shares.iter().max().unwrap() - shares.iter().min().unwrap() <= 200, "{shares:?}");
+    let arrived = |id: u32| {
+        let shard = model.shard_of(id);
+        model.cluster.map().shards[&shard]
+            .replicas
+            .keys()
+            .filter(|node| !before[&shard].replicas.contains_key(node))
+            .count() as u64
+    };
+    let moved: u64 = (1..=24).map(|id| size(id) * arrived(id)).sum();
+    // Each old node has to come within 10 points of the mean, which is half of its share.
+    let least = 3 * u64::from(old / 2 - 100) * 100 * GB / 1000;
+    assert!(10 * moved <= 13 * least, "{moved} against {least}");
+    let ended = model.summary();
+    model.run(DAY, curve);
+    assert_eq!(model.summary(), ended);
+}
+
+#[test]
+fn a_full_node_gives_a_replica_away_or_the_cluster_says_how_many_nodes_are_missing() {
+    let mut model = LoadModel::new(&[0, 0, 0], 4, 1);
+    model.memory.insert(NodeId(2), 24 * GB);
+    let curve = |_, _| sized(5 * GB);
+    model.run(5, curve);
+    assert_eq!(model.summary(), [(ScalingAction::MoveReplica, ScalingOutcome::Refused, None)]);
+    let shortages: Vec<_> =
+        model.scaler.shortages.iter().map(|one| (&*one.region, &one.nodes[..], one.missing)).collect();
+    assert_eq!(shortages, [("a", &[2][..], 1)]);
+    model.cluster.join("a");
+    model.memory.insert(NodeId(4), 6 * GB);
+    model.cluster.settle();
+    model.run(60, curve);
+    assert_eq!(model.memory_shares()[3], 0, "no replica fits on the small node");
+    model.cluster.join("a");
+    model.cluster.settle();
+    model.run(5, curve);
+    assert!(
+        model.memory_shares()[1] <= 700 && model.scaler.shortages.is_empty(),
+        "{:?}",
+        model.memory_shares()
+    );
+}
+
+#[test]
+fn a_leader_moves_before_a_replica_and_returns_after_a_failover() {
+    let mut model = LoadModel::new(&[0, 1, 2], 6, 1);
+    let leader = |model: &LoadModel, id| model.cluster.map().shards[&model.shard_of(id)].leader_hint.unwrap();
+    let crowded = leader(&model, 1);
+    let readers: Vec<u32> = (1..=6).filter(|id| leader(&model, *id) == crowded).take(2).collect();
+    let curve =
+        |id, _| Weight { read_permille: if readers.contains(&id) { 500 } else { 0 }, ..Weight::default() };
+    model.run(60, curve);
+    assert_eq!(model.summary(), [(ScalingAction::MoveLeader, ScalingOutcome::Done, None)]);
+    let leaders = |model: &LoadModel| readers.iter().map(|id| leader(model, *id)).collect::<Vec<_>>();
+    let balanced = leaders(&model);
+    assert_ne!(balanced[0], balanced[1]);
+    model.cluster.faults.insert(crowded, NodeFault::Silent);
+    model.cluster.settle();
+    model.cluster.faults.clear();
+    model.cluster.settle();
+    assert_eq!(leaders(&model), balanced);
+}
+
+#[test]
+fn only_the_mode_on_acts_on_weights() {
+    let outcomes = |mode| {
+        let mut model = LoadModel::new(&[0, 0, 0], 4, 1);
+        model.set_mode(mode);
+        model.memory.insert(NodeId(2), 24 * GB);
+        model.run(2, |_, _| sized(GB / 100));
+        model.cluster.join("a");
+        model.cluster.settle();
+        let before = model.cluster.map().shards.clone();
+        model.run(60, |_, _| sized(8 * GB));
+        let has_moved =
+            model.cluster.map().shards.iter().any(|(shard, info)| info.replicas != before[shard].replicas);
+        (model.summary().first().map(|(_, outcome, _)| *outcome), has_moved, model.summary().len().min(3))
+    };
+    assert_eq!(outcomes(ScalingMode::Basic), (None, false, 0));
+    assert_eq!(outcomes(ScalingMode::Paused), (None, false, 0));
+    assert!(matches!(outcomes(ScalingMode::Advise), (Some(ScalingOutcome::Would), false, 1..=2)));
+    assert!(matches!(outcomes(ScalingMode::On), (Some(ScalingOutcome::Done), true, _)));
+}
+
+#[test]
+fn a_shared_shard_is_opened_when_the_others_have_their_databases() {
+    let mut model = LoadModel::new(&[0, 1, 2], 2001, 0);
+    assert_eq!(model.summary(), [(ScalingAction::OpenShard, ScalingOutcome::Done, Some(2001))]);
+    assert_eq!([2000, 2001].map(|id| model.shard_of(id)), [ShardId(1), ShardId(2)]);
+    model.set_mode(ScalingMode::Basic);
+    assert_eq!(model.cluster.map().shared_shard(&Default::default()), Some(ShardId(2)));
+}

@@ -1,0 +1,348 @@
+//! Decides when databases, replicas and leaders move because of load or memory. Pure. Since format 6.
+//!
+//! The [`Scaler`] only judges: it records weights and decisions in the meta log, and the planner carries them out. One decision
+//! runs at a time. Missing or stale figures cause none.
+//!
+//! | rule | when | action |
+//! |---|---|---|
+//! | memory | a node's memory is above 80 % | a replica leaves it |
+//! | overload | a shared shard is 60 % busy, or has a quarter of a voter's memory | a database leaves it |
+//! | balance | two nodes differ by 20 points of processor time or memory | a leader moves, or a replica |
+//! | calm | a shard from the overload rule and another are nearly idle | its databases move there |
+
+mod databases;
+mod history;
+mod nodes;
+mod weights;
+
+use std::{collections::BTreeMap, time::Duration};
+
+use meridian_proto::{
+    admin::NodeShortage,
+    meta::{CancelScaling, ScalingAction, ScalingDecision, ScalingOutcome, command::Kind},
+};
+use meridian_rt::clock::Instant;
+use meridian_topology::{
+    ClusterMap, DatabaseId, Feature, NODE_MEMORY_PERMILLE_MAX, NodeId, ScalingMode, ShardId, ShardInfo,
+    permille,
+};
+
+use crate::{
+    plan::{self, NextStep, View},
+    state::ScalingLog,
+};
+pub(crate) use history::LoadHistory;
+
+/// All periods of the rules, as multiples of the setting `rebalance_after`. The comments give them for its default.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Periods(pub(crate) Duration);
+
+impl Periods {
+    /// The periods for a value of the setting. Without one, the weights are still recorded at the default pace.
+    pub(crate) fn of(rebalance_after: Option<Duration>) -> Periods {
+        Periods(rebalance_after.unwrap_or(Duration::from_secs(300)))
+    }
+
+    /// Between two looks at the figures: 10 seconds.
+    pub(crate) fn step(self) -> Duration {
+        (self.0 / 30).max(Duration::from_millis(100))
+    }
+
+    /// A node is short of memory, or cannot take a replica: 1 minute.
+    fn shortage(self) -> Duration {
+        self.0 / 5
+    }
+
+    /// A shard is overloaded: 5 minutes.
+    fn overload(self) -> Duration {
+        self.0
+    }
+
+    /// A load counts as sustained, and nodes as uneven: 10 minutes.
+    fn sustained(self) -> Duration {
+        self.0.saturating_mul(2)
+    }
+
+    /// A database or shard is left alone after a change: 30 minutes.
+    fn cooldown(self) -> Duration {
+        self.0.saturating_mul(6)
+    }
+
+    fn hours(self, hours: u32) -> Duration {
+        self.0.saturating_mul(12 * hours)
+    }
+
+    /// A peak is remembered: 8 days, so that a weekly wave counts.
+    fn peak(self) -> Duration {
+        self.hours(8 * 24)
+    }
+}
+
+/// The figures of single databases, which only the overload rule needs.
+pub(crate) trait DatabaseFigures {
+    /// The memory that a database takes in one replica of a shard; `None` if its leader has not reported it.
+    fn memory_bytes(&self, database: DatabaseId, shard: ShardId) -> Option<u64>;
+
+    /// Whether a database has had commands lately.
+    fn is_active(&self, database: DatabaseId) -> bool;
+}
+
+/// The input of the rules at one moment.
+#[derive(Clone, Copy)]
+struct Situation<'s> {
+    /// Its map has the capacities that nodes report now.
+    view: View<'s>,
+    history: &'s LoadHistory,
+    figures: &'s dyn DatabaseFigures,
+    log: &'s ScalingLog,
+    /// The databases whose slots or placement have changed within the cooldown.
+    changed: &'s BTreeMap<DatabaseId, Instant>,
+    periods: Periods,
+    now: Instant,
+    /// The cluster time, in Unix milliseconds.
+    now_ms: u64,
+}
+
+impl<'s> Situation<'s> {
+    /// The data shards that databases use.
+    fn shards(&self) -> impl Iterator<Item = (ShardId, &'s ShardInfo)> + use<'s> {
+        let map = self.view.map;
+        let used =
+            map.shards.iter().filter(|(id, info)| !info.abandoned && map.databases.count_using(**id) > 0);
+        used.map(|(id, info)| (*id, info))
+    }
+
+    /// The share of a node's memory that its replicas take now, with `more` bytes, in thousandths. `None` if a figure is missing.
+    fn memory_permille(&self, node: NodeId, more: u64) -> Option<u32> {
+        let held = self.shards().filter(|(_, info)| info.replicas.contains_key(&node));
+        let bytes: Option<Vec<u64>> =
+            held.map(|(shard, _)| self.history.memory_bytes(shard, self.now)).collect();
+        let capacity = self.history.capacity(node, self.now)?;
+        Some(permille(bytes?.into_iter().fold(more, u64::saturating_add), capacity.memory_bytes))
+    }
+
+    /// Whether a node stays within its share of memory with `more` bytes.
+    fn has_room(&self, node: NodeId, more: u64) -> bool {
+        self.view.may_get_replicas(node)
+            && self.memory_permille(node, more).is_some_and(|used| used <= NODE_MEMORY_PERMILLE_MAX)
+    }
+
+    /// Whether the time from `time_ms` is shorter than `period`. A clock that has jumped far ends the period.
+    fn is_within(&self, time_ms: u64, period: Duration) -> bool {
+        u128::from(self.now_ms.abs_diff(time_ms)) < period.as_millis()
+    }
+
+    /// Whether every node with a replica is present, no node has a fault, and every shard has its members.
+    fn is_calm(&self) -> bool {
+        let view = &self.view;
+        view.map.shards.values().flat_map(|info| info.replicas.keys()).all(|node| view.present.contains(node))
+            && view.troubles.is_empty()
+            && view.stopped.is_empty()
+            && view.lost_acked_data.is_empty()
+            && view.busy.is_empty()
+            && plan::assess(view).values().all(|next| *next == NextStep::Done)
+    }
+
+    /// Whether some data are being copied, for any reason.
+    fn is_copying(&self) -> bool {
+        let mut databases = self.view.map.databases.exceptional();
+        databases.any(|(_, one)| one.moving.is_some() || one.next.is_some() && one.refusal.is_none())
+            || plan::assess(&self.view).values().any(|next| matches!(next, NextStep::Step(_)))
+    }
+}
+
+/// The meta leader's judge of load and memory, for one term.
+#[derive(Debug)]
+pub(crate) struct Scaler {
+    periods: Periods,
+    /// Without it, the scaler only records weights and cancels decisions, as in the mode `paused`.
+    pub(crate) decides: bool,
+    /// The map of the previous step.
+    seen: ClusterMap,
+    changed: BTreeMap<DatabaseId, Instant>,
+    /// Since when each node has been short of memory.
+    short_since: BTreeMap<NodeId, Instant>,
+    /// Since when the balance rule has had a move to make.
+    uneven_since: Option<Instant>,
+    /// Since when the running decision has had an obstacle.
+    blocked_since: Option<Instant>,
+    /// The regions that need more nodes, as of the last step.
+    pub(crate) shortages: Vec<NodeShortage>,
+}
+
+impl Scaler {
+    pub(crate) fn new(periods: Periods, map: &ClusterMap) -> Scaler {
+        Scaler {
+            periods,
+            decides: true,
+            seen: map.clone(),
+            changed: BTreeMap::new(),
+            short_since: BTreeMap::new(),
+            uneven_since: None,
+            blocked_since: None,
+            shortages: Vec::new(),
+        }
+    }
+
+    /// The next command to propose. To be called once per [step](Periods::step). `now_ms` is the cluster time.
+    pub(crate) fn step(
+        &mut self,
+        view: &View<'_>,
+        (history, figures): (&mut LoadHistory, &dyn DatabaseFigures),
+        log: &ScalingLog,
+        (now, now_ms): (Instant, u64),
+    ) -> Option<Kind> {
+        self.follow(view.map, history, now);
+        history.note_peaks(view.map, now);
+        if !view.map.format.has(Feature::Scaling) {
+            return None;
+        }
+        let mode = view.map.scaling.mode;
+        let mut map = view.map.clone();
+        map.scaling.capacities =
+            map.nodes.keys().filter_map(|node| Some((*node, history.capacity(*node, now)?))).collect();
+        let changed = self.changed.clone();
+        let periods = self.periods;
+        let situation = Situation {
+            view: View { map: &map, ..*view },
+            history,
+            figures,
+            log,
+            changed: &changed,
+            periods,
+            now,
+            now_ms,
+        };
+        let short = nodes::short_of_memory(&situation);
+        self.short_since =
+            short.map(|node| (node, self.short_since.get(&node).copied().unwrap_or(now))).collect();
+        let short = self.short_since.iter().filter(|(_, since)| now >= **since + periods.shortage());
+        let short: Vec<NodeId> = short.map(|(node, _)| *node).collect();
+        self.shortages =
+            if mode == ScalingMode::Basic { Vec::new() } else { nodes::shortages(&situation, &short) };
+        let weights =
+            (mode != ScalingMode::Basic).then(|| weights::due(&situation, &view.map.scaling)).flatten();
+        if let Some(cancel) = self.cancellation(&situation) {
+            return Some(Kind::CancelScaling(cancel));
+        }
+        if !self.decides || mode == ScalingMode::Paused || log.running().is_some() || situation.is_copying() {
+            return weights.map(Kind::RecordWeights);
+        }
+        let is_new = |decision: &ScalingDecision| {
+            decision.outcome() == ScalingOutcome::Running || !log.repeats(decision)
+        };
+        let basic =
+            (mode != ScalingMode::On && situation.is_calm()).then(|| databases::relieve(&situation, false));
+        let mut decisions = basic.unwrap_or_default();
+        if mode != ScalingMode::Basic {
+            let mut advised = map.clone();
+            advised.scaling.mode = ScalingMode::On;
+            let situation = Situation { view: View { map: &advised, ..*view }, ..situation };
+            let first = decisions.len();
+            decisions.extend(self.decisions(&situation, &short, weights.is_none()));
+            for decision in decisions[first..].iter_mut().filter(|_| mode == ScalingMode::Advise) {
+                if decision.outcome() == ScalingOutcome::Running {
+                    decision.set_outcome(ScalingOutcome::Would);
+                }
+            }
+        }
+        decisions.into_iter().find(is_new).map(Kind::DecideScaling).or(weights.map(Kind::RecordWeights))
+    }
+
+    /// The decisions and refusals of the mode `on`, the most urgent first. `has_weights`: those in the map are current.
+    fn decisions(
+        &mut self,
+        situation: &Situation<'_>,
+        short: &[NodeId],
+        has_weights: bool,
+    ) -> Vec<ScalingDecision> {
+        let mut decisions: Vec<ScalingDecision> =
+            short.iter().filter_map(|node| nodes::free_memory(situation, *node)).collect();
+        if !situation.is_calm() {
+            return decisions;
+        }
+        decisions.extend(databases::relieve(situation, true));
+        let balancing = nodes::balance(situation);
+        self.uneven_since = balancing.as_ref().map(|_| self.uneven_since.unwrap_or(situation.now));
+        if has_weights {
+            let is_due =
+                self.uneven_since.is_some_and(|since| situation.now >= since + self.periods.sustained());
+            decisions.extend(balancing.filter(|_| is_due));
+            decisions.extend(databases::bring_back(situation));
+        }
+        decisions
+    }
+
+    /// Notes the databases that have changed, and discards the figures from before a slot move.
+    fn follow(&mut self, map: &ClusterMap, history: &mut LoadHistory, now: Instant) {
+        for id in map.databases.changed_since(&self.seen.databases) {
+            let Some((old, new)) = self.seen.databases.get(&id).zip(map.databases.get(&id)) else { continue };
+            if (old.version, &old.placement, old.spread) != (new.version, &new.placement, new.spread) {
+                self.changed.insert(id, now);
+            }
+            if old.slots != new.slots {
+                new.slots.shards().into_iter().for_each(|shard| history.restart(shard));
+                old.slots.shards().into_iter().for_each(|shard| history.forget(shard));
+            }
+        }
+        self.changed.retain(|_, at| now < *at + self.periods.cooldown());
+        self.seen = map.clone();
+    }
+
+    /// Gives up the running decision once an obstacle has lasted.
+    fn cancellation(&mut self, situation: &Situation<'_>) -> Option<CancelScaling> {
+        let running = situation.log.running();
+        let obstacle = running.and_then(|decision| Some((decision.number, obstacle(situation, decision)?)));
+        self.blocked_since = obstacle.as_ref().map(|_| self.blocked_since.unwrap_or(situation.now));
+        let patience = self.periods.shortage().max(Duration::from_secs(10));
+        self.blocked_since.take_if(|since| situation.now >= *since + patience)?;
+        obstacle.map(|(number, error)| CancelScaling { number, error })
+    }
+}
+
+/// The reason why a running decision makes no progress, or should make none.
+fn obstacle(situation: &Situation<'_>, decision: &ScalingDecision) -> Option<String> {
+    let map = situation.view.map;
+    let to = NodeId(decision.to_node);
+    match decision.action() {
+        ScalingAction::MoveReplica => {
+            let is_placed = map.shards.get(&ShardId(decision.shard))?.replicas.contains_key(&to);
+            let is_full = situation.memory_permille(to, 0).is_some_and(|used| used > nodes::SHORT_PERMILLE);
+            (!is_placed || is_full || !situation.view.may_get_replicas(to))
+                .then(|| format!("node {to} cannot take the replica"))
+        }
+        ScalingAction::MoveLeader => Some(format!("node {to} has not become the leader")),
+        ScalingAction::MoveDatabase => {
+            let database =
+                map.databases.get(&DatabaseId(decision.database?)).filter(|one| one.moving.is_none())?;
+            Some(
+                database
+                    .refusal
+                    .clone()
+                    .unwrap_or_else(|| format!("shard {} is not ready", decision.to_shard)),
+            )
+        }
+        ScalingAction::OpenShard | ScalingAction::SetMode | ScalingAction::Unspecified => None,
+    }
+}
+
+/// A decision about a shard, with its reason.
+fn decision(
+    action: ScalingAction,
+    outcome: ScalingOutcome,
+    shard: ShardId,
+    reason: String,
+) -> ScalingDecision {
+    ScalingDecision {
+        action: action.into(),
+        outcome: outcome.into(),
+        shard: shard.0,
+        reason,
+        ..ScalingDecision::default()
+    }
+}
+
+/// Thousandths as a percentage for a sentence.
+fn percent(permille: u32) -> String {
+    format!("{} %", permille.saturating_add(5) / 10)
+}

@@ -1,0 +1,244 @@
+//! The rules that move databases: off an overloaded shard, and back once they have calmed down.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use meridian_proto::meta::{ScalingAction, ScalingDecision, ScalingOutcome};
+use meridian_topology::{
+    BUSY_PERMILLE_MAX, Database, DatabaseId, NodeId, SHARD_MEMORY_PERMILLE_MAX, ShardId, ShardInfo, Weight,
+};
+
+use super::{Situation, decision, history::RecentLoad, nodes::BUSY_REPLICA_PERMILLE, percent};
+use crate::{
+    plan::{self, View},
+    state::is_at_rest,
+};
+
+/// A load that has dipped below this is no lasting overload. Merged shards must stay below it at their peaks. In thousandths.
+const NEAR_OVERLOAD_PERMILLE: u32 = 450;
+/// Two shards are merged if they have together stayed below these shares of a core and of a voter's memory for a day.
+const CALM_BUSY_PERMILLE: u32 = 200;
+const CALM_MEMORY_PERMILLE: u32 = 100;
+/// A shard with more databases is not emptied.
+const MERGED_DATABASES_MAX: usize = 16;
+
+/// The resource of which a shard takes too much.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Excess {
+    Time,
+    Memory,
+}
+
+/// A decision or a refusal for every overloaded shard. Without `by_weights`, as in the mode `basic`, the target is always a new
+/// shard.
+pub(super) fn relieve(situation: &Situation<'_>, by_weights: bool) -> Vec<ScalingDecision> {
+    let map = situation.view.map;
+    let overloaded = situation.shards().filter(|(_, info)| !info.exclusive).filter_map(|(shard, info)| {
+        let load = situation.history.recent(shard, situation.now)?;
+        let memory = map.memory_permille(info, load.mean.memory_bytes);
+        // If every node has a replica, the data take the same memory in any shard.
+        let has_spare_node = situation
+            .view
+            .present
+            .iter()
+            .any(|node| map.is_active(*node) && !info.replicas.contains_key(node));
+        let busy = load.mean.busy_permille();
+        let (excess, state) =
+            if busy >= BUSY_PERMILLE_MAX && load.least_busy_permille >= NEAR_OVERLOAD_PERMILLE {
+                (Excess::Time, format!("shard {shard} was {} busy", percent(busy)))
+            } else if memory >= SHARD_MEMORY_PERMILLE_MAX && has_spare_node {
+                (Excess::Memory, format!("shard {shard} took {} of a voter's memory", percent(memory)))
+            } else {
+                return None;
+            };
+        let refusal = |why: &str| {
+            decision(
+                ScalingAction::MoveDatabase,
+                ScalingOutcome::Refused,
+                shard,
+                format!("{state}, but {why}"),
+            )
+        };
+        let parts = parts(situation, shard, &load)?;
+        let Some((id, share)) = leaving(situation, &parts, &load, excess) else {
+            return Some(refusal(
+                "no move would help. If one database causes that, `db alter --spread` gives it more shards",
+            ));
+        };
+        let about =
+            |decision| ScalingDecision { database: Some(id.0), weight: Some(parts[&id].into()), ..decision };
+        if situation.has_failed(shard) || by_weights && situation.changed.contains_key(&id) {
+            return None;
+        }
+        let target = match is_movable(situation, id, shard) {
+            true => target(situation, (shard, info, &load), parts[&id], by_weights),
+            false => Err("the database is being restored or migrated".to_owned()),
+        };
+        Some(about(match target {
+            Ok(to) => {
+                let reason = format!("{state}, and the database caused {} of that", percent(share));
+                let to_shard = to.map_or(0, |to| to.0);
+                ScalingDecision {
+                    to_shard,
+                    ..decision(ScalingAction::MoveDatabase, ScalingOutcome::Running, shard, reason)
+                }
+            }
+            Err(why) => refusal(&why),
+        }))
+    });
+    overloaded.collect()
+}
+
+fn is_movable(situation: &Situation<'_>, id: DatabaseId, shard: ShardId) -> bool {
+    is_at_rest(situation.view.map, id, shard)
+}
+
+/// The load of each database that is on this shard alone; `None` until the leader has reported the sizes of the busy ones.
+fn parts(
+    situation: &Situation<'_>,
+    shard: ShardId,
+    load: &RecentLoad,
+) -> Option<BTreeMap<DatabaseId, Weight>> {
+    let is_whole = |database: &Database| !database.dropped && database.slots.ranges().len() == 1;
+    let mut parts = BTreeMap::new();
+    for (id, _) in situation.view.map.databases.on(shard).filter(|(_, database)| is_whole(database)) {
+        let times = load.parts.get(&id).copied();
+        match situation.figures.memory_bytes(id, shard) {
+            Some(memory_bytes) => {
+                parts.insert(id, Weight { memory_bytes, ..times.unwrap_or_default() });
+            }
+            None if times.is_some() => return None,
+            None => {}
+        }
+    }
+    Some(parts)
+}
+
+/// The database whose departure splits the load most evenly, with its share of that load in thousandths. `None` if the load
+/// is that of very many databases, or of one without active neighbours.
+fn leaving(
+    situation: &Situation<'_>,
+    parts: &BTreeMap<DatabaseId, Weight>,
+    load: &RecentLoad,
+    excess: Excess,
+) -> Option<(DatabaseId, u32)> {
+    let amount = |weight: Weight| match excess {
+        Excess::Time => u64::from(weight.busy_permille()),
+        Excess::Memory => weight.memory_bytes,
+    };
+    let sum = parts.values().map(|part| amount(*part)).fold(0, u64::saturating_add);
+    // A shard's own memory would move with no database.
+    let total = if excess == Excess::Time { sum.max(amount(load.mean)) } else { sum };
+    let shares =
+        parts.iter().map(|(id, part)| (*id, meridian_topology::permille(amount(*part), total).min(1000)));
+    let (id, share) = shares.min_by_key(|(_, share)| (share.abs_diff(500), u32::MAX - share))?;
+    let has_neighbours =
+        |heavy: DatabaseId| parts.keys().any(|other| *other != heavy && situation.figures.is_active(*other));
+    match (125..=875).contains(&share) {
+        true => Some((id, share)),
+        false => {
+            // The move does not relieve such a database, but its neighbours no longer wait for it.
+            let (id, part) =
+                parts.iter().find(|(_, part)| excess == Excess::Time && amount(**part) > total / 2)?;
+            has_neighbours(*id).then(|| (*id, meridian_topology::permille(amount(*part), total)))
+        }
+    }
+}
+
+/// The shard that takes `part` from an overloaded one; `None` for a new shard.
+///
+/// # Errors
+/// Names the condition that prevents the move.
+fn target(
+    situation: &Situation<'_>,
+    (from, info, load): (ShardId, &ShardInfo, &RecentLoad),
+    part: Weight,
+    by_weights: bool,
+) -> Result<Option<ShardId>, String> {
+    let map = situation.view.map;
+    let others = map.shared_shards(&info.placement).filter(|(to, _)| by_weights && *to != from);
+    let calm = others.filter_map(|(to, other)| {
+        let weight =
+            situation.history.recent(to, situation.now)?.mean.combine(other.scaling.weight, u64::max);
+        let strain = map.strain(other, weight.combine(part, u64::saturating_add));
+        (strain < 500 && can_take(situation, info, other, part)).then_some((strain, to))
+    });
+    if let Some((_, to)) = calm.min() {
+        return Ok(Some(to));
+    }
+    let (there, most) = map.shard_limit();
+    if there >= most {
+        return Err(format!("the cluster has the {most} shards that its nodes allow"));
+    }
+    if !by_weights {
+        return Ok(None);
+    }
+    let nodes = nodes_of_new_shard(&situation.view, info, part);
+    if nodes.len() < info.replicas.len() {
+        return Err("a new shard would have fewer replicas".to_owned());
+    }
+    let stays_busy = load.mean.busy_permille().saturating_sub(part.busy_permille()) >= BUSY_REPLICA_PERMILLE;
+    for node in nodes {
+        if !situation.has_room(node, part.memory_bytes) {
+            return Err(format!("node {node} has no memory for a copy of the database"));
+        }
+        let others = situation.busy_replicas(node, from)
+            + usize::from(stays_busy && info.replicas.contains_key(&node));
+        if part.busy_permille() >= BUSY_REPLICA_PERMILLE && others >= situation.cores(node) {
+            return Err(format!("node {node} has no core for another busy replica"));
+        }
+    }
+    Ok(None)
+}
+
+/// The nodes on which the planner would place a new shard of this weight, with the placement of `like`.
+fn nodes_of_new_shard(view: &View<'_>, like: &ShardInfo, weight: Weight) -> BTreeSet<NodeId> {
+    let mut map = view.map.clone();
+    let mut new = ShardInfo { placement: like.placement.clone(), ..ShardInfo::default() };
+    new.scaling.weight = weight;
+    map.shards.insert(ShardId(u32::MAX), new);
+    let members = plan::wanted(&View { map: &map, ..*view }).remove(&ShardId(u32::MAX)).unwrap_or_default();
+    &members.voters | &members.readers
+}
+
+/// Whether `part` may move between two shards: the target has as many voters, and its nodes have the memory.
+fn can_take(situation: &Situation<'_>, from: &ShardInfo, to: &ShardInfo, part: Weight) -> bool {
+    to.voters().count() >= from.voters().count()
+        && to.replicas.keys().all(|node| situation.has_room(*node, part.memory_bytes))
+}
+
+/// The move of a database from a calm shard that relief has created, to another calm shard.
+pub(super) fn bring_back(situation: &Situation<'_>) -> Option<ScalingDecision> {
+    let Situation { view: View { map, .. }, history, periods, now, .. } = *situation;
+    let is_small = |shard: ShardId| map.databases.count_using(shard) <= MERGED_DATABASES_MAX;
+    let overflows = situation
+        .shards()
+        .filter(|(shard, info)| info.scaling.is_overflow && !info.exclusive && is_small(*shard));
+    overflows.into_iter().find_map(|(from, info)| {
+        let own = history.peak(from, periods.hours(24), now)?;
+        let mut there = map.databases.using(from).map(|(id, _)| id);
+        let is_free =
+            |id: &DatabaseId| is_movable(situation, *id, from) && !situation.changed.contains_key(id);
+        let id = there.find(is_free)?;
+        let part = match map.databases.count_using(from) {
+            1 => info.scaling.weight,
+            _ => Weight::default(),
+        };
+        let part = Weight { memory_bytes: situation.figures.memory_bytes(id, from)?, ..part };
+        // Databases move only towards older shards, so two such shards cannot exchange them.
+        let others =
+            map.shared_shards(&info.placement).filter(|(to, other)| !other.scaling.is_overflow || *to < from);
+        let calm = others.filter(|(to, _)| map.databases.count_using(*to) > 0).filter_map(|(to, other)| {
+            let day = history.peak(to, periods.hours(24), now)?.combine(own, u64::saturating_add);
+            let peak = other.scaling.weight.combine(info.scaling.weight, u64::saturating_add);
+            let is_calm = day.busy_permille() < CALM_BUSY_PERMILLE
+                && peak.busy_permille() < NEAR_OVERLOAD_PERMILLE
+                && map.memory_permille(other, day.combine(peak, u64::max).memory_bytes)
+                    < CALM_MEMORY_PERMILLE;
+            (is_calm && can_take(situation, info, other, part)).then_some((day.busy_permille(), to))
+        });
+        let (busy, to) = calm.min()?;
+        let reason = format!("shards {from} and {to} were together at most {} busy for a day", percent(busy));
+        let decision = decision(ScalingAction::MoveDatabase, ScalingOutcome::Running, from, reason);
+        Some(ScalingDecision { database: Some(id.0), to_shard: to.0, weight: Some(part.into()), ..decision })
+    })
+}

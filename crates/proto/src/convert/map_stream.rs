@@ -1,0 +1,175 @@
+//! Splits the first map of a stream into pages, and puts the maps of a stream together again.
+
+use std::sync::Arc;
+
+use meridian_rt::random::mix;
+use meridian_topology::{ClusterMap, DatabaseId};
+use prost::Message;
+
+use super::{InvalidField, changed_databases};
+use crate::{
+    admin::WatchMapResponse,
+    meta::{self, MapDelta},
+};
+
+/// A page ends once its databases take about this many bytes.
+const PAGE_BYTES: usize = 1 << 20;
+/// An estimate of the encoded size of a database without its users.
+const DATABASE_BYTES: usize = 200;
+
+/// The digest of a map's databases and backup records. An epoch alone does not identify them: after a recovery of the meta
+/// group, or a rollback of disks, two histories may have the same epoch.
+#[derive(Clone, Debug, Default)]
+pub struct MapDigest {
+    map: Arc<ClusterMap>,
+    sum: u64,
+}
+
+fn hash(bytes: &[u8]) -> u64 {
+    let word = |chunk: &[u8]| chunk.iter().fold(1_u64, |word, byte| word << 8 | u64::from(*byte));
+    bytes.chunks(7).fold(0, |hash, chunk| mix(hash ^ word(chunk)))
+}
+
+/// The hash of one database with its record; 0 if the map has neither. It covers the encoding, which no version changes.
+fn hash_of(map: &ClusterMap, id: DatabaseId) -> u64 {
+    let database = map.databases.get(&id).map(|database| meta::Database::of(id, database).encode_to_vec());
+    let record = map.backups.databases.get(&id).map(|record| {
+        let only =
+            meridian_topology::Backups { databases: [(id, record.clone())].into(), ..Default::default() };
+        meta::Backups::from(only).encode_to_vec()
+    });
+    database.into_iter().chain(record).map(|bytes| hash(&bytes)).fold(0, u64::wrapping_add)
+}
+
+impl MapDigest {
+    /// The digest of `map`. The work is proportional to its difference from the map of the previous call.
+    pub fn of(&mut self, map: &Arc<ClusterMap>) -> u64 {
+        for id in changed_databases(&self.map, map) {
+            self.sum = self.sum.wrapping_sub(hash_of(&self.map, id)).wrapping_add(hash_of(map, id));
+        }
+        self.map = Arc::clone(map);
+        self.sum
+    }
+}
+
+/// The messages that carry the first map of a stream. Each is encoded only when it is taken.
+#[derive(Debug)]
+pub struct MapPages {
+    map: Arc<ClusterMap>,
+    ids: Vec<DatabaseId>,
+    /// The number of ids that were sent; `None` after the last page.
+    sent: Option<usize>,
+    digest: Option<u64>,
+}
+
+impl MapPages {
+    /// The pages for a receiver without a usable map.
+    pub fn whole(map: Arc<ClusterMap>) -> MapPages {
+        MapPages { ids: changed_databases(&ClusterMap::default(), &map), map, sent: Some(0), digest: None }
+    }
+
+    /// The pages for a receiver whose map should differ only in the databases `ids`. `digest` is that of `map`.
+    pub fn resuming(map: Arc<ClusterMap>, ids: Vec<DatabaseId>, digest: u64) -> MapPages {
+        MapPages { map, ids, sent: Some(0), digest: Some(digest) }
+    }
+}
+
+impl Iterator for MapPages {
+    type Item = WatchMapResponse;
+
+    fn next(&mut self) -> Option<WatchMapResponse> {
+        let rest = &self.ids[self.sent?..];
+        let mut bytes = 0;
+        let fitting = rest.iter().take_while(|id| {
+            let fits = bytes < PAGE_BYTES;
+            bytes += DATABASE_BYTES + self.map.databases.get(id).map_or(0, |database| database.user_bytes());
+            fits
+        });
+        let page = &rest[..fitting.count()];
+        let has_more = page.len() < rest.len();
+        self.sent = self.sent.filter(|_| has_more).map(|sent| sent + page.len());
+        let mut delta = MapDelta::of_databases(&self.map, page);
+        if self.digest.is_none() {
+            delta.removed_backup_records.clear();
+        }
+        Some(WatchMapResponse { map: None, delta: Some(delta), has_more, digest: self.digest })
+    }
+}
+
+/// Turns the messages of one stream into maps.
+#[derive(Debug)]
+pub struct MapAssembler {
+    /// The result of the messages so far. Before the first, the receiver's own map.
+    map: Arc<ClusterMap>,
+    has_begun: bool,
+}
+
+impl MapAssembler {
+    /// `known` is the map whose epoch the request has named.
+    pub fn new(known: Arc<ClusterMap>) -> MapAssembler {
+        MapAssembler { map: known, has_begun: false }
+    }
+
+    /// Takes the next message, and returns the map that it completes. If the message has a digest, the caller must compare
+    /// it with that of the map.
+    ///
+    /// # Errors
+    /// If the message is empty or has an invalid field.
+    pub fn take(&mut self, message: WatchMapResponse) -> Result<Option<Arc<ClusterMap>>, InvalidField> {
+        if !std::mem::replace(&mut self.has_begun, true) && message.digest.is_none() {
+            self.map = Arc::default();
+        }
+        self.map = Arc::new(match (message.map, message.delta) {
+            (Some(map), _) => map.try_into()?,
+            (None, Some(delta)) => delta.apply(&self.map)?,
+            (None, None) => return Err(InvalidField::at("WatchMapResponse.map")),
+        });
+        Ok((!message.has_more).then(|| Arc::clone(&self.map)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_topology::{BackupRecord, Database, ShardId, SlotMap};
+
+    use super::{super::cluster_map::tests::map, *};
+
+    fn with(ids: std::ops::Range<u32>, name: &str, mut map: ClusterMap) -> Arc<ClusterMap> {
+        for id in ids.map(DatabaseId) {
+            map.databases
+                .insert(id, Database::new(&format!("{name}{id}"), SlotMap::spread(&[ShardId(1)])).into());
+            map.backups.databases.insert(id, BackupRecord::default());
+        }
+        Arc::new(map)
+    }
+
+    fn assembled(known: &Arc<ClusterMap>, pages: MapPages) -> (Arc<ClusterMap>, usize) {
+        let mut assembler = MapAssembler::new(Arc::clone(known));
+        let mut results: Vec<_> = pages.map(|page| assembler.take(page).unwrap()).collect();
+        let last = results.pop().unwrap().unwrap();
+        assert!(results.iter().all(Option::is_none), "only the last page gives a map");
+        (last, results.len() + 1)
+    }
+
+    #[test]
+    fn a_whole_map_arrives_in_pages_and_replaces_the_known_one() {
+        let large = with(100..6000, "db", map());
+        let known = with(7000..7002, "other", map());
+        assert_eq!(assembled(&known, MapPages::whole(Arc::clone(&large))), (large, 2));
+    }
+
+    #[test]
+    fn the_digest_tells_a_map_of_another_history() {
+        let [ours, theirs] = ["a", "b"].map(|name| with(100..102, name, map()));
+        let next = with(200..201, "new", ClusterMap::clone(&ours));
+        let mut digest = MapDigest::default();
+        digest.of(&theirs);
+        let expected = digest.of(&next);
+        let resumed = |known| {
+            let pages = MapPages::resuming(Arc::clone(&next), vec![DatabaseId(200)], expected);
+            MapDigest::default().of(&assembled(known, pages).0)
+        };
+        assert_eq!(resumed(&ours), expected);
+        assert_ne!(resumed(&theirs), expected);
+    }
+}
