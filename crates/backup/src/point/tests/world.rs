@@ -106,7 +106,9 @@ pub(super) struct World {
 }
 
 fn halves() -> [SlotRange; 2] {
-    [0, 1].map(|half| SlotMap::spread(&SHARDS).ranges()[half].0)
+    static HALVES: LazyLock<[SlotRange; 2]> =
+        LazyLock::new(|| [0, 1].map(|half| SlotMap::spread(&SHARDS).ranges()[half].0));
+    *HALVES
 }
 
 impl World {
@@ -176,14 +178,14 @@ impl World {
     pub(super) fn create(&mut self) {
         (self.id, self.is_spread) = (DatabaseId(self.id.0 + 1), false);
         self.map.databases.insert(self.id, Database::new("shop", SlotMap::spread(&SHARDS[..1])).into());
-        self.map.update_backup_records(0);
+        self.map.update_backup_records(&ClusterMap::default(), 0);
         self.shards.iter_mut().for_each(|shard| shard.engine.record_changes(self.id, true));
         self.execute(0, &[]);
     }
 
     pub(super) async fn drop_database(&mut self) {
         self.map.drop_database("shop").unwrap();
-        self.map.update_backup_records(0);
+        self.map.update_backup_records(&ClusterMap::default(), 0);
         for shard in self.owners() {
             self.shards[shard].run.dropped.insert(self.id);
         }
