@@ -33,7 +33,7 @@ const GROWTH_MAX: f64 = 0.05;
 /// Background work only adds instructions, so the lowest of this many rounds counts.
 const ROUNDS: usize = 3;
 /// A busy machine can add instructions to all rounds of a process, so a count that is too high is taken again this often.
-const RECOUNTS: usize = 2;
+const RECOUNTS: usize = 5;
 const REQUESTS_PER_ROUND: usize = 500;
 /// How long the instructions of an idle node are counted.
 const IDLE_WINDOW: Duration = Duration::from_secs(2);
@@ -62,14 +62,16 @@ type Counts = BTreeMap<String, u64>;
 /// If valgrind is missing, a reply is wrong, or a count has grown by more than [`GROWTH_MAX`].
 pub(crate) fn run(options: &InstructionOptions) -> Result<()> {
     if let Some(binary) = &options.binary {
-        return count(binary, true).map(drop);
+        return count(binary, &|_| true).map(drop);
     }
     test_build::binary()?;
     if !options.write {
         return check_test_build(true);
     }
     let mut text = HEADER.to_owned();
-    count(&test_binary()?, true)?.iter().try_for_each(|(name, count)| writeln!(text, "{name}: {count}"))?;
+    count(&test_binary()?, &|_| true)?
+        .iter()
+        .try_for_each(|(name, count)| writeln!(text, "{name}: {count}"))?;
     fs::write(root()?.join(RECORDED), text).context(RECORDED)
 }
 
@@ -81,12 +83,18 @@ pub(crate) fn run(options: &InstructionOptions) -> Result<()> {
 /// As [`run`].
 pub(crate) fn check_test_build(all_workloads: bool) -> Result<()> {
     let recorded = parse(&fs::read_to_string(root()?.join(RECORDED)).context(RECORDED)?)?;
-    let mut lowest = count(&test_binary()?, all_workloads)?;
+    let mut lowest = count(&test_binary()?, &|name| all_workloads || name == STEADY_WORKLOAD)?;
     for _ in 0..RECOUNTS {
         if check(&lowest, &recorded).is_ok() {
             break;
         }
-        for (name, count) in count(&test_binary()?, all_workloads)? {
+        let has_grown = |name: &str| {
+            lowest
+                .get(name)
+                .is_some_and(|count| check(&[(name.to_owned(), *count)].into(), &recorded).is_err())
+        };
+        let recounted = count(&test_binary()?, &has_grown)?;
+        for (name, count) in recounted {
             lowest.entry(name).and_modify(|known| *known = count.min(*known));
         }
     }
@@ -121,7 +129,7 @@ fn check(counts: &Counts, recorded: &Counts) -> Result<()> {
     Ok(())
 }
 
-fn count(binary: &Path, all_workloads: bool) -> Result<Counts> {
+fn count(binary: &Path, is_wanted: &dyn Fn(&str) -> bool) -> Result<Counts> {
     output(Command::new("valgrind").arg("--version"))
         .context("valgrind is needed: scripts/setup installs it")?;
     let binary = binary.canonicalize().with_context(|| binary.display().to_string())?;
@@ -147,14 +155,14 @@ fn count(binary: &Path, all_workloads: bool) -> Result<Counts> {
     ];
     request(&mut client, &[vec!["SET", "key", VALUE]], &ok)?;
     for (name, command, depth, expected) in workloads {
-        if !all_workloads && name != STEADY_WORKLOAD {
+        if !is_wanted(name) {
             continue;
         }
         let pipeline = vec![command.to_vec(); depth];
         let count = counter.per_request(|| request(&mut client, &pipeline, expected)).context(name)?;
         counts.insert(name.to_owned(), count / depth as u64);
     }
-    if all_workloads {
+    if is_wanted("HTTP GET") {
         let mut rest = http::log_in(&cluster, 0)?;
         let expected = format!(r#"[{{"result":"{VALUE}"}}]"#);
         let count = counter.per_request(|| {
