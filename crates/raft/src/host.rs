@@ -238,7 +238,21 @@ impl RaftHost {
         machine: Arc<dyn StateMachine>,
     ) -> BoxFuture<'_, Result<Group, OpenReplicaError>> {
         // Boxed so that openraft is compiled once, in this crate, and not in every crate that opens a replica.
-        self.open_locked(shard, machine).boxed()
+        async move {
+            let turn = self.turn(shard);
+            let _turn = turn.lock().await;
+            if self.stop.is_cancelled() {
+                return Err(OpenReplicaError::ShuttingDown);
+            }
+            if self.groups.get(shard.0).is_some() {
+                return Err(OpenReplicaError::AlreadyOpen);
+            }
+            let opened = self.open_locked(shard, machine).await;
+            opened.map_err(
+                |error| if self.stop.is_cancelled() { OpenReplicaError::ShuttingDown } else { error },
+            )
+        }
+        .boxed()
     }
 
     async fn open_locked(
@@ -246,11 +260,6 @@ impl RaftHost {
         shard: ShardId,
         machine: Arc<dyn StateMachine>,
     ) -> Result<Group, OpenReplicaError> {
-        let turn = self.turn(shard);
-        let _turn = turn.lock().await;
-        if self.groups.get(shard.0).is_some() {
-            return Err(OpenReplicaError::AlreadyOpen);
-        }
         let failed = |error: std::io::Error| OpenReplicaError::Restore(error.to_string());
         let log = self.log.group(shard.0);
         let snapshots = SnapshotStore::new(self.snapshots.clone(), shard.0);
@@ -276,8 +285,11 @@ impl RaftHost {
         let skipped = self.skipped.range((shard, 0)..=(shard, last)).map(|(_, index)| *index).collect();
         let applier =
             Applier::new(store.clone(), machine, snapshots.clone(), Arc::clone(&progress), skipped, mark);
-        let opened = Raft::new(self.node.0, Arc::clone(&self.config), network, store, applier).await;
-        let raft = restored(opened.map_err(|fatal| fatal.to_string()), &progress).await;
+        // A halt waits for this turn, and a replay or a restore may take minutes.
+        let open = Raft::new(self.node.0, Arc::clone(&self.config), network, store, applier);
+        let opened =
+            self.stop.run_until_cancelled(open.boxed()).await.ok_or(OpenReplicaError::ShuttingDown)?;
+        let raft = restored(opened.map_err(|fatal| fatal.to_string()), &progress, &self.stop).await;
         let raft = raft.map_err(|why| not_restored(why, &progress, &log, &snapshots))?;
         let replica = Arc::new(RaftReplica {
             shard,
@@ -427,12 +439,17 @@ impl RaftHost {
         self.halt().await;
     }
 
-    /// Stops immediately, without leadership transfers: groups led here are unavailable until their next election.
+    /// Stops immediately, without leadership transfers: groups led here are unavailable until their next election. Returns
+    /// once the replicas that were being opened or closed have stopped too.
     pub async fn halt(&self) {
         self.stop.cancel();
         for replica in self.groups.all() {
             self.groups.remove(replica.shard);
             halt(&replica).await;
+        }
+        let turns: Vec<_> = self.turns.lock().values().cloned().collect();
+        for turn in turns {
+            drop(turn.lock().await);
         }
     }
 }
@@ -445,10 +462,15 @@ impl Drop for RaftHost {
     }
 }
 
-/// Waits until a newly opened replica has restored its state.
-async fn restored(opened: Result<Raft, String>, progress: &ApplyProgress) -> Result<Raft, String> {
+/// Waits until a newly opened replica has restored its state. Shuts it down if that fails, or if `stop` is cancelled first.
+async fn restored(
+    opened: Result<Raft, String>,
+    progress: &ApplyProgress,
+    stop: &CancellationToken,
+) -> Result<Raft, String> {
     let raft = opened?;
-    if let Err(why) = progress.restored().await {
+    let restored = stop.run_until_cancelled(progress.restored()).await;
+    if let Err(why) = restored.unwrap_or_else(|| Err("the node is stopping".to_owned())) {
         // The replica has applied nothing, and a shutdown error would add no information.
         drop(raft.shutdown().await);
         return Err(why);
