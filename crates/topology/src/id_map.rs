@@ -1,15 +1,18 @@
 //! Provides a persistent map by id: copies share their unchanged parts, so a copy, a change and the comparison with an earlier
 //! copy all cost little, however large the map is.
 
+mod level;
+
 use std::{cmp::Ordering, fmt, ops::Index};
 
-use crate::{CopyOnWrite, DatabaseId, ShardId};
+use crate::{DatabaseId, ShardId};
+use level::Level;
 
 /// A leaf holds the ids that differ only in this many low bits, and a branch as many leaves.
 const LEVEL_BITS: u32 = 6;
 
 /// The key of an [`IdMap`].
-pub trait NumericId: Copy {
+pub trait NumericId: Copy + Eq {
     /// The number by which keys are ordered.
     fn number(self) -> u32;
 }
@@ -31,9 +34,6 @@ impl NumericId for ShardId {
         self.0
     }
 }
-
-/// Entries in ascending order. Only the root may be empty, so equal maps have the same shape.
-type Level<K, V> = CopyOnWrite<Vec<(K, V)>>;
 
 /// An ordered map, as a radix tree of three levels.
 #[derive(PartialEq, Eq)]
@@ -57,23 +57,24 @@ fn find<K: NumericId, V>(level: &[(K, V)], number: u32) -> Option<&(K, V)> {
 }
 
 /// The child with this number, which is created if it is missing.
-fn child<T: Clone>(level: &mut Level<u32, CopyOnWrite<Vec<T>>>, number: u32) -> &mut CopyOnWrite<Vec<T>> {
+fn child<K, V>(level: &mut Level<u32, Level<K, V>>, number: u32) -> &mut Level<K, V> {
     let at = position(level, number).unwrap_or_else(|at| {
-        level.insert(at, (number, Vec::new().into()));
+        level.insert(at, (number, Level::default()));
         at
     });
     &mut level[at].1
 }
 
-/// Calls `visit` in ascending order with every key of either level, and its value in each.
-fn merge<'l, K: NumericId, V>(
-    mut one: &'l [(K, V)],
-    mut other: &'l [(K, V)],
+/// Calls `visit` in ascending order with every key of either level, and its value in each, unless the levels are equal.
+fn merge<'l, K: NumericId, V: PartialEq>(
+    one: Option<&'l Level<K, V>>,
+    other: Option<&'l Level<K, V>>,
     mut visit: impl FnMut(K, Option<&'l V>, Option<&'l V>),
 ) {
-    if std::ptr::eq(one, other) {
+    if one == other {
         return;
     }
+    let [mut one, mut other] = [one, other].map(|level| level.map_or(&[][..], |level| level));
     loop {
         let (key, order) = match (one.first(), other.first()) {
             (Some((left, _)), Some((right, _))) if left.number() > right.number() => {
@@ -88,10 +89,6 @@ fn merge<'l, K: NumericId, V>(
         let right = order.is_ge().then(|| other.split_off_first()).flatten();
         visit(key, left.map(|(_, value)| value), right.map(|(_, value)| value));
     }
-}
-
-fn entries<K, V>(level: Option<&Level<K, V>>) -> &[(K, V)] {
-    level.map_or(&[], |level| level)
 }
 
 impl<K: NumericId, V> IdMap<K, V> {
@@ -141,18 +138,16 @@ impl<K: NumericId, V> IdMap<K, V> {
         self.iter().map(|(_, value)| value)
     }
 
-    /// The keys that were added, changed or removed since `before`, in ascending order. The parts that both maps share are
-    /// skipped.
+    /// The keys that were added, changed or removed since `before`, in ascending order. The parts that both maps share, or
+    /// that an earlier comparison has found equal, are skipped.
     pub fn changed_since(&self, before: &IdMap<K, V>) -> Vec<K>
     where
         V: PartialEq,
     {
         let mut changed = Vec::new();
-        merge(&before.root, &self.root, |_, old, new| {
-            merge(entries(old), entries(new), |_, old, new| {
-                merge(entries(old), entries(new), |key, old, new| {
-                    changed.extend((old != new).then_some(key))
-                });
+        merge(Some(&before.root), Some(&self.root), |_, old, new| {
+            merge(old, new, |_, old, new| {
+                merge(old, new, |key, old, new| changed.extend((old != new).then_some(key)));
             });
         });
         changed
@@ -215,7 +210,7 @@ impl<K, V> Clone for IdMap<K, V> {
 
 impl<K, V> Default for IdMap<K, V> {
     fn default() -> IdMap<K, V> {
-        IdMap { root: Vec::new().into(), len: 0 }
+        IdMap { root: Level::default(), len: 0 }
     }
 }
 
@@ -302,5 +297,13 @@ mod tests {
         after.remove(&5000);
         assert_eq!(after.changed_since(&before), [5000]);
         assert_eq!(comparisons.get(), 63);
+
+        let mut loaded: IdMap<u32, _> = (0..100_000).map(|key| (key, Counted(&comparisons))).collect();
+        assert!(loaded == before);
+        comparisons.set(0);
+        assert!(loaded == before);
+        assert_eq!((loaded.changed_since(&after), comparisons.get()), (vec![5000], 63));
+        loaded.remove(&7);
+        assert_eq!(loaded.changed_since(&before), [7]);
     }
 }
