@@ -45,13 +45,13 @@ pub(crate) async fn create_for(
     router: &Router,
     databases: &[ListedDatabase],
     encrypt: bool,
-    throttle: ByteThrottle,
+    mut throttle: ByteThrottle,
     stop: &CancellationToken,
     job: Option<&JobRecord>,
 ) -> Result<StoredBackup, BackupError> {
     let mut manifest = Manifest::begin(router.map().cluster.to_string());
     let name = manual_name(&manifest.begun);
-    let mut copier = DatabaseCopier { store, source: router, backup: &name, keys: None, throttle, stop };
+    let mut copier = DatabaseCopier { store, source: router, backup: &name, keys: None, stop };
     copier.begin(&mut manifest, encrypt).await?;
     job.map_or(Ok(()), |_| store.create_private_folder(&name))?;
     let created = async {
@@ -60,7 +60,7 @@ pub(crate) async fn create_for(
         }
         for (index, listed) in databases.iter().enumerate() {
             let label = format!("{} ({} of {})", listed.database.name, index + 1, databases.len());
-            manifest.databases.push(copier.copy(listed, &label).await?.0);
+            manifest.databases.push(copier.copy(listed, &label, &mut throttle).await?.0);
         }
         manifest.ended = timestamp(wall_ms());
         store.write_unless_stopped(stop, store.complete(&name, &manifest)).await
@@ -135,7 +135,6 @@ pub(crate) struct DatabaseCopier<'c> {
     pub(crate) backup: &'c str,
     /// Set by [`DatabaseCopier::begin`] if the backup is encrypted.
     pub(crate) keys: Option<KeyRing<'c>>,
-    pub(crate) throttle: ByteThrottle,
     pub(crate) stop: &'c CancellationToken,
 }
 
@@ -190,9 +189,10 @@ impl DatabaseCopier<'_> {
 
     /// Copies one database. Returns its entry for the manifest, and the time of its snapshot in Unix milliseconds.
     pub(crate) async fn copy(
-        &mut self,
+        &self,
         listed: &ListedDatabase,
         label: &str,
+        throttle: &mut ByteThrottle,
     ) -> Result<(SavedDatabase, u64), BackupError> {
         let (mut saved, key) = self.describe(listed).await?;
         let mut attempts = 1;
@@ -200,7 +200,7 @@ impl DatabaseCopier<'_> {
             // The memory usage is an upper bound of the file's size.
             let mut upload =
                 self.store.create(self.backup, &saved.file, listed.estimated_size().memory_bytes);
-            let copied = self.attempt(listed, label, key.as_ref(), &mut upload, &mut saved).await;
+            let copied = self.attempt(listed, label, key.as_ref(), throttle, &mut upload, &mut saved).await;
             if copied.is_err() {
                 self.abort(upload, &saved.file).await;
             }
@@ -223,10 +223,11 @@ impl DatabaseCopier<'_> {
 
     /// Writes the file, and describes it in `saved`. Returns the time of its snapshot.
     async fn attempt(
-        &mut self,
+        &self,
         listed: &ListedDatabase,
         label: &str,
         key: Option<&NamedKey>,
+        throttle: &mut ByteThrottle,
         upload: &mut FileUpload,
         saved: &mut SavedDatabase,
     ) -> Result<u64, BackupError> {
@@ -239,7 +240,7 @@ impl DatabaseCopier<'_> {
             interruptible(stop, self.source.snapshot(listed, label)).await?;
         let taken_ms = wall_ms();
         while let Some((mut chunk, keys)) = interruptible(stop, chunks.try_next()).await? {
-            interruptible(stop, self.throttle.wait(chunk.len()).map(Ok)).await?;
+            interruptible(stop, throttle.wait(chunk.len()).map(Ok)).await?;
             if let Some(encryptor) = &mut encryptor {
                 chunk = encryptor.write(&chunk)?.into();
             }

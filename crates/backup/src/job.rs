@@ -10,6 +10,7 @@ mod unchanged;
 
 use std::{collections::BTreeMap, time::Duration};
 
+use futures_util::{StreamExt, stream};
 use meridian_admin::AdminError;
 use meridian_router::{ExportOptions, limits::POSITIONS_MAX};
 use meridian_rt::{Backoff, Retry, clock::wall_ms};
@@ -20,7 +21,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    BackupCluster, BackupError, BackupStore, ByteThrottle, Manifest, Pruned, SavedShard,
+    BackupCluster, BackupError, BackupStore, ByteThrottle, Manifest, Pruned, SavedDatabase, SavedShard,
     create::{DatabaseCopier, Snapshot, SnapshotSource},
     error::interruptible,
     manifest::{MANIFEST_FILE, timestamp},
@@ -36,6 +37,11 @@ const RETAINED_BYTES_MAX: u64 = 256 << 20;
 /// How often, and at which intervals, a copy is begun until its shards record the database's changes.
 const RECORDING_ATTEMPTS: u32 = 12;
 const RECORDING_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(250));
+/// The copy of a database up to this size mostly waits for round trips. A job runs one more of them at the same time for each
+/// [`DATABASES_PER_COPY_IN_FLIGHT`] that are due. Larger ones run alone, because a restore test holds its database in memory.
+const SMALL_BYTES_MAX: u64 = 8 << 20;
+const COPIES_IN_FLIGHT_MAX: usize = 16;
+const DATABASES_PER_COPY_IN_FLIGHT: usize = 20;
 
 /// Runs `job`, which `map` assigns, against the schedule's destination. An encrypting schedule needs a store with its
 /// master key. Once `stop` is cancelled, the job removes its files, unless it is writing the manifest.
@@ -194,8 +200,7 @@ impl JobRun<'_> {
             extra: only.is_some(),
             ..Manifest::begin(map.cluster.to_string())
         };
-        let mut copier =
-            DatabaseCopier { store, source, backup: &name, keys: None, throttle: ByteThrottle::new(0), stop };
+        let mut copier = DatabaseCopier { store, source, backup: &name, keys: None, stop };
         copier.begin(&mut manifest, self.check_key()?).await?;
         store.create_private_folder(&name)?;
         let mut results = BTreeMap::new();
@@ -206,20 +211,36 @@ impl JobRun<'_> {
         manifest.missing.extend(others.iter().map(|listed| listed.database.name.clone()));
         let previous = async { Ok::<_, BackupError>(Box::pin(PreviousCopies::read(store, map, &due)).await) };
         let mut previous = interruptible(stop, previous).await.unwrap_or_default();
+        let in_flight = due.len().div_ceil(DATABASES_PER_COPY_IN_FLIGHT).clamp(1, COPIES_IN_FLIGHT_MAX);
+        let is_small = |listed: &&ListedDatabase| {
+            listed.size.value().is_some_and(|size| size.memory_bytes <= SMALL_BYTES_MAX)
+        };
         for page in due.chunks(POSITIONS_MAX) {
-            let mut unchanged = Box::pin(previous.repeat(&copier, source, page)).await;
-            for listed in page {
-                let result = match unchanged.remove(&listed.id) {
-                    Some((saved, tested)) => {
-                        manifest.databases.push(saved);
-                        Some(BackupResult::Tested(tested))
-                    }
-                    None => Box::pin(self.copy_and_test(&mut copier, listed, &mut manifest)).await,
-                };
+            let mut unchanged = Box::pin(previous.reuse(&copier, source, page)).await;
+            for run in page.chunk_by(|one, next| is_small(one) && is_small(next)) {
+                let copies = run.iter().map(|listed| {
+                    let copier = &copier;
+                    let reused = unchanged.remove(&listed.id);
+                    Box::pin(async move {
+                        match reused {
+                            Some((saved, tested)) => Some((Some(saved), BackupResult::Tested(tested))),
+                            None if stop.is_cancelled() => None,
+                            None => self.copy_and_test(copier, listed).await,
+                        }
+                    })
+                });
+                // Every copy that has begun ends by itself, so that it can abort its upload.
+                let copied: Vec<_> = stream::iter(copies).buffered(in_flight).collect().await;
                 if stop.is_cancelled() {
                     return Err(store.discard(&name, BackupError::Interrupted).await);
                 }
-                results.extend(result.map(|result| (listed.id, result)));
+                for (listed, (saved, result)) in
+                    run.iter().zip(copied).filter_map(|(listed, one)| Some((listed, one?)))
+                {
+                    manifest.missing.extend(saved.is_none().then(|| listed.database.name.clone()));
+                    manifest.databases.extend(saved);
+                    results.insert(listed.id, result);
+                }
             }
         }
         if manifest.databases.is_empty() {
@@ -255,16 +276,15 @@ impl JobRun<'_> {
         )))
     }
 
-    /// Adds a database to the manifest, as saved or as missing. `None` if it was dropped meanwhile.
+    /// The manifest's entry for a database, unless it is missing, and its result. `None` if it was dropped meanwhile.
     async fn copy_and_test(
         &self,
-        copier: &mut DatabaseCopier<'_>,
+        copier: &DatabaseCopier<'_>,
         listed: &ListedDatabase,
-        manifest: &mut Manifest,
-    ) -> Option<BackupResult> {
+    ) -> Option<(Option<SavedDatabase>, BackupResult)> {
         // The upload of a file would create a folder that is no longer there.
         let copied = match interruptible(self.stop, self.store.check_marker()).await {
-            Ok(()) => copier.copy(listed, &listed.database.name).await,
+            Ok(()) => copier.copy(listed, &listed.database.name, &mut ByteThrottle::new(0)).await,
             Err(error) => Err(error),
         };
         // Its shards may have freed its keys before the snapshot, which would then displace its last good copy.
@@ -273,14 +293,10 @@ impl JobRun<'_> {
         }
         let (mut saved, taken_ms) = match copied {
             Ok(copied) => copied,
-            Err(error) => {
-                manifest.missing.push(listed.database.name.clone());
-                return Some(BackupResult::CopyFailed(error.to_string()));
-            }
+            Err(error) => return Some((None, BackupResult::CopyFailed(error.to_string()))),
         };
         if let Some(flaw) = saved.flaw() {
-            manifest.databases.push(saved);
-            return Some(BackupResult::TestFailed(flaw.to_owned()));
+            return Some((Some(saved), BackupResult::TestFailed(flaw.to_owned())));
         }
         let stopwatch = self.store.pace.stopwatch();
         let test = Box::pin(test_restore(self.store, copier.backup, &saved));
@@ -297,8 +313,7 @@ impl JobRun<'_> {
             }
             Err(error) => BackupResult::TestFailed(error.to_string()),
         };
-        manifest.databases.push(saved);
-        Some(result)
+        Some((Some(saved), result))
     }
 }
 

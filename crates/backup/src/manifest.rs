@@ -105,7 +105,7 @@ pub struct SavedDatabase {
     /// Set if the file has passed the restore test: the test's duration in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub test_ms: Option<u64>,
-    /// The database has not changed since its previous copy, whose file this one repeats.
+    /// The database has not changed since its previous copy, whose file this one duplicates.
     #[serde(default, skip_serializing_if = "is_default")]
     pub unchanged: bool,
     /// Set if the previous backup and the archive since have not given the data of this file: the reason.

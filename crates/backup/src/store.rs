@@ -1,9 +1,9 @@
 //! The destination of backups: a folder or an S3 bucket, behind the same operations.
 
 mod damage;
+mod duplicate;
 mod marker;
 mod objects;
-mod repeat;
 mod s3;
 mod upload;
 

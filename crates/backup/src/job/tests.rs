@@ -137,7 +137,7 @@ impl World {
             database: Database::clone(database),
             connections: 0,
             rate: 0,
-            size: meridian_topology::Measured::Unknown,
+            size: meridian_topology::Measured::Current(Default::default()),
             total: Traffic::default(),
             today: Traffic::default(),
             last_used_ms: BTreeMap::new(),
@@ -441,4 +441,28 @@ proptest! {
             assert_eq!(world.jobs().await, [9, 10]);
         });
     }
+}
+
+#[tokio::test]
+async fn many_small_databases_are_copied_together_and_listed_in_order() {
+    let mut world = World::new(Some(masters("a")));
+    let before = world.map.clone();
+    for id in 2..100 {
+        let database = Database::new(&format!("db{id}"), SlotMap::spread(&[ShardId(1)]));
+        world.map.databases.insert(DatabaseId(id), database.into());
+        // Every tenth cannot be copied.
+        world
+            .files
+            .0
+            .extend((id % 10 != 0).then(|| (DatabaseId(id), (item(&Plain::Text(SECRET.to_vec())), 1))));
+    }
+    world.map.update_backup_records(&before, 0);
+    let outcome = world.next_day().await;
+    let failed = outcome.databases.iter().filter(|(_, result)| !matches!(result, BackupResult::Tested(_)));
+    assert_eq!(failed.map(|(id, _)| id.0).collect::<Vec<_>>(), (10..100).step_by(10).collect::<Vec<_>>());
+    let name = &world.map.backups.databases[&SHOP].tested.as_ref().unwrap().name;
+    let manifest = world.sound().find(Some(name)).await.unwrap().manifest;
+    assert!(manifest.databases.is_sorted_by_key(|saved| saved.id));
+    assert_eq!((manifest.databases.len(), manifest.missing.len()), (91, 9));
+    world.check().await;
 }

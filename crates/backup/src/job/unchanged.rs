@@ -1,6 +1,6 @@
 //! Skips the databases that have not changed since their last good backup.
 //!
-//! The job neither exports nor restores such a database. It repeats the previous file inside the destination, with the
+//! The job neither exports nor restores such a database. It copies the previous file inside the destination, with the
 //! shards' present positions. Every backup therefore stays whole by itself, and is a base for the archive.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ use crate::{
     manifest::timestamp,
 };
 
-/// How many files are repeated at the same time.
+/// How many files are copied at the same time.
 const FILES_IN_FLIGHT: usize = 16;
 
 /// The last good copy of each database, with the name of its backup.
@@ -44,9 +44,9 @@ impl PreviousCopies {
         copies
     }
 
-    /// Repeats the files of those of the databases that have not changed. Any other database must be copied, like one whose
-    /// file cannot be repeated.
-    pub(super) async fn repeat(
+    /// Reuses the files of those of the databases that have not changed. Any other database must be exported, like one whose
+    /// file cannot be copied.
+    pub(super) async fn reuse(
         &mut self,
         copier: &DatabaseCopier<'_>,
         source: &dyn JobSource,
@@ -79,7 +79,7 @@ impl PreviousCopies {
                         .reporter
                         .note(&format!("{} is unchanged, but is copied again: {error}", previous.name));
                 };
-                let saved = repeat_file(copier, listed, &from, &previous).await.inspect_err(note).ok()??;
+                let saved = reuse_file(copier, listed, &from, &previous).await.inspect_err(note).ok()??;
                 let tested = TestedBackup {
                     name: copier.backup.to_owned(),
                     taken_ms,
@@ -89,8 +89,8 @@ impl PreviousCopies {
                 Some((listed.id, (SavedDatabase { taken: timestamp(taken_ms), shards, ..saved }, tested)))
             })
         });
-        let repeated: Vec<_> = stream::iter(unchanged).buffer_unordered(FILES_IN_FLIGHT).collect().await;
-        repeated.into_iter().flatten().collect()
+        let reused: Vec<_> = stream::iter(unchanged).buffer_unordered(FILES_IN_FLIGHT).collect().await;
+        reused.into_iter().flatten().collect()
     }
 }
 
@@ -105,7 +105,7 @@ fn has_data_of(now: &[SavedShard], before: &[SavedShard]) -> bool {
 }
 
 /// The new entry, without its time and positions. `None` if the file would have another name or key.
-async fn repeat_file(
+async fn reuse_file(
     copier: &DatabaseCopier<'_>,
     listed: &ListedDatabase,
     from: &str,
@@ -116,8 +116,8 @@ async fn repeat_file(
     if (saved.uid, &saved.file, key(&saved)) != (previous.uid, &previous.file, key(previous)) {
         return Ok(None);
     }
-    let repeat = copier.store.repeat(previous, from, copier.backup);
-    copier.store.write_unless_stopped(copier.stop, repeat).await?;
+    let copy = copier.store.duplicate(previous, from, copier.backup);
+    copier.store.write_unless_stopped(copier.stop, copy).await?;
     copier.add_config(listed.id, &mut saved).await?;
     let SavedDatabase { keys, bytes, test_ms, .. } = *previous;
     Ok(Some(SavedDatabase {

@@ -364,9 +364,7 @@ impl World {
         let mut manifest =
             Manifest { scheduled_ms: Some(self.time_ms), ..Manifest::begin(self.map.cluster.to_string()) };
         let store = &self.store;
-        let throttle = ByteThrottle::new(0);
-        let mut copier =
-            DatabaseCopier { store, source: &source, backup: &name, keys: None, throttle, stop: &stop };
+        let mut copier = DatabaseCopier { store, source: &source, backup: &name, keys: None, stop: &stop };
         copier.begin(&mut manifest, store.master_keys.is_some()).await.unwrap();
         let listed = ListedDatabase {
             id: self.id,
@@ -378,7 +376,7 @@ impl World {
             today: Traffic::default(),
             last_used_ms: BTreeMap::new(),
         };
-        manifest.databases.push(copier.copy(&listed, "shop").await.unwrap().0);
+        manifest.databases.push(copier.copy(&listed, "shop", &mut ByteThrottle::new(0)).await.unwrap().0);
         manifest.databases[0].test_ms = Some(1);
         store.complete(&name, &manifest).await.unwrap();
         name

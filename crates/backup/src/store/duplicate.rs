@@ -16,7 +16,7 @@ impl BackupStore {
     ///
     /// # Errors
     /// If the store fails or refuses, as S3 does beyond 5 GB, or if the copy has another SHA-256 than `saved`.
-    pub(crate) async fn repeat(
+    pub(crate) async fn duplicate(
         &self,
         saved: &SavedDatabase,
         from: &str,
