@@ -102,7 +102,7 @@ struct PlanDriver<'a> {
     unused: BTreeMap<ShardId, Instant>,
     refusals: RefusedSlotMoves,
     handover: &'a mut MetaHandover,
-    /// With the time of its next step; `None` if nothing moves because of load.
+    /// With the time of its next step.
     scaler: (Scaler, Instant),
 }
 
@@ -190,7 +190,8 @@ impl PlanDriver<'_> {
         let backup = self.assign_backups(&view, now).await?;
         let job = self.assign_jobs(&view, now).await?;
         let pauses = self.shards.values().filter(|pending| !pending.running && pending.until > now);
-        let others = [present.until, handover, retry, removal, scaling, backup, job].into_iter().flatten();
+        let others =
+            [present.until, handover, retry, removal, Some(scaling), backup, job].into_iter().flatten();
         Ok(pauses.map(|pending| pending.until).chain(others).min())
     }
 
@@ -264,7 +265,7 @@ impl PlanDriver<'_> {
     }
 
     /// Lets the scaler take its step if that is due. Returns when the next one is.
-    async fn scale(&mut self, view: &View<'_>, now: Instant) -> Result<Option<Instant>, ControlError> {
+    async fn scale(&mut self, view: &View<'_>, now: Instant) -> Result<Instant, ControlError> {
         let (scaler, due) = &mut self.scaler;
         if now >= *due {
             *due = now + Periods::of(self.shared.rebalance_after).step();
@@ -272,7 +273,7 @@ impl PlanDriver<'_> {
                 self.leaders.report_decision(decision);
             }
         }
-        Ok(Some(*due))
+        Ok(*due)
     }
 
     /// Starts the backup job that is due, or gives up one whose node is gone. Returns when to look again.

@@ -33,6 +33,9 @@ use crate::{
 };
 pub(crate) use history::LoadHistory;
 
+/// The default of the setting `rebalance_after`.
+pub const REBALANCE_AFTER: Duration = Duration::from_secs(300);
+
 /// All periods of the rules, as multiples of the setting `rebalance_after`. The comments give them for its default.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Periods(pub(crate) Duration);
@@ -40,7 +43,7 @@ pub(crate) struct Periods(pub(crate) Duration);
 impl Periods {
     /// The periods for a value of the setting. Without one, the weights are still recorded at the default pace.
     pub(crate) fn of(rebalance_after: Option<Duration>) -> Periods {
-        Periods(rebalance_after.unwrap_or(Duration::from_secs(300)))
+        Periods(rebalance_after.unwrap_or(REBALANCE_AFTER))
     }
 
     /// Between two looks at the figures: 10 seconds.
@@ -225,7 +228,11 @@ impl Scaler {
         if let Some(cancel) = self.cancellation(&situation) {
             return Some(Kind::CancelScaling(cancel));
         }
-        if !self.decides || mode == ScalingMode::Paused || log.running().is_some() || situation.is_copying() {
+        if !self.decides || mode == ScalingMode::Paused {
+            self.uneven_since = None;
+            return weights.map(Kind::RecordWeights);
+        }
+        if log.running().is_some() || situation.is_copying() {
             return weights.map(Kind::RecordWeights);
         }
         let is_new = |decision: &ScalingDecision| {
@@ -259,6 +266,7 @@ impl Scaler {
         let mut decisions: Vec<ScalingDecision> =
             short.iter().filter_map(|node| nodes::free_memory(situation, *node)).collect();
         if !situation.is_calm() {
+            self.uneven_since = None;
             return decisions;
         }
         decisions.extend(databases::relieve(situation, true));
@@ -308,8 +316,12 @@ fn obstacle(situation: &Situation<'_>, decision: &ScalingDecision) -> Option<Str
         ScalingAction::MoveReplica => {
             let is_placed = map.shards.get(&ShardId(decision.shard))?.replicas.contains_key(&to);
             let is_full = situation.memory_permille(to, 0).is_some_and(|used| used > nodes::SHORT_PERMILLE);
-            (!is_placed || is_full || !situation.view.may_get_replicas(to))
-                .then(|| format!("node {to} cannot take the replica"))
+            if !is_placed || is_full || !situation.view.may_get_replicas(to) {
+                return Some(format!("node {to} cannot take the replica"));
+            }
+            let is_settled =
+                plan::assess(&situation.view).get(&ShardId(decision.shard)) == Some(&NextStep::Done);
+            is_settled.then(|| format!("node {to} has replaced another replica"))
         }
         ScalingAction::MoveLeader => Some(format!("node {to} has not become the leader")),
         ScalingAction::MoveDatabase => {

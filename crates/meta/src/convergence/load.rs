@@ -403,3 +403,63 @@ fn a_shared_shard_is_opened_when_the_others_have_their_databases() {
     model.set_mode(ScalingMode::Basic);
     assert_eq!(model.cluster.map().shared_shard(&Default::default()), Some(ShardId(2)));
 }
+
+#[test]
+fn a_replica_does_not_gain_a_region_on_a_node_that_it_would_overfill() {
+    let mut model = LoadModel::new(&[0, 0, 1], 1, 1);
+    model.run(30, |_, _| sized(10 * GB));
+    for (id, memory, expected) in [(4, 12 * GB, 0), (5, 100 * GB, 100)] {
+        model.cluster.join("c");
+        model.memory.insert(NodeId(id), memory);
+        model.cluster.settle();
+        model.run(5, |_, _| sized(10 * GB));
+        assert_eq!(model.memory_shares().last(), Some(&expected));
+    }
+}
+
+#[test]
+fn a_full_node_gives_a_read_replica_to_another_of_its_region() {
+    let mut model = LoadModel::new(&[0, 0, 0, 1], 0, 0);
+    model.memory.insert(NodeId(4), 12 * GB);
+    let placement = meridian_topology::Placement {
+        home: Some(meridian_topology::Region("a".into())),
+        read_regions: [meridian_topology::Region("b".into())].into(),
+        ..Default::default()
+    };
+    let placement = Some((&placement).into());
+    let create = meta::CreateDatabase { name: "db1".to_owned(), placement, ..Default::default() };
+    assert!(model.cluster.apply(Kind::CreateDatabase(create)));
+    model.cluster.settle();
+    model.cluster.join("b");
+    model.cluster.settle();
+    let reader =
+        |model: &LoadModel| *model.cluster.map().shards[&model.shard_of(1)].replicas.keys().last().unwrap();
+    assert_eq!(reader(&model), NodeId(4));
+    model.run(10, |_, _| sized(10 * GB));
+    assert_eq!(model.summary(), [(ScalingAction::MoveReplica, ScalingOutcome::Done, None)]);
+    assert_eq!((reader(&model), model.memory_shares()[3]), (NodeId(5), 0));
+}
+
+#[test]
+fn a_move_whose_target_has_replaced_another_replica_is_cancelled() {
+    let mut model = LoadModel::new(&[0, 0, 0, 0], 1, 1);
+    let shard = model.shard_of(1);
+    let info = &model.cluster.map().shards[&shard];
+    let followers: Vec<NodeId> = info.voters().filter(|node| info.leader_hint != Some(*node)).collect();
+    let to = *model.cluster.map().nodes.keys().find(|node| !info.replicas.contains_key(node)).unwrap();
+    let decision = ScalingDecision {
+        action: ScalingAction::MoveReplica.into(),
+        outcome: ScalingOutcome::Running.into(),
+        shard: shard.0,
+        from_node: followers[0].0,
+        to_node: to.0,
+        reason: "a test".to_owned(),
+        ..Default::default()
+    };
+    assert!(model.cluster.apply(Kind::DecideScaling(decision)));
+    let drain = meta::SetNodeState { nodes: vec![followers[1].0], state: meta::NodeState::Drained.into() };
+    assert!(model.cluster.apply(Kind::SetNodeState(drain)));
+    model.cluster.settle();
+    model.run(20, |_, _| sized(GB / 100));
+    assert_eq!(model.summary(), [(ScalingAction::MoveReplica, ScalingOutcome::Cancelled, None)]);
+}

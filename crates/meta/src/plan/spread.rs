@@ -3,12 +3,12 @@
 //! A current voter stays unless its node is lost, drained or leaving, replacing it improves the spread over regions or
 //! zones, or replica counts are uneven. New replicas go only to nodes that are present and have disk space.
 //!
-//! Counts are evened out only for light shards, and only onto nodes with memory to spare. A voter of a heavy shard moves when
-//! the map asks for its relocation. Redundancy and failure domains come before memory: their replicas prefer a node with room,
-//! and take any other if there is none.
+//! Counts are evened out only for light shards. A replica of a heavy shard moves when the map asks for its relocation. A working
+//! replica moves only to a node with memory to spare. A missing one, and one that the placement asks for, prefers such a node,
+//! and takes any other if there is none.
 
 use std::{
-    cmp::Reverse,
+    cmp::{Ordering, Reverse},
     collections::{BTreeMap, BTreeSet},
 };
 
@@ -20,7 +20,7 @@ use meridian_topology::{
 use super::{Members, NodeTrouble, NodeUsage, View};
 
 /// How well a set of voters is placed. Compared lexicographically; greater is better.
-type PlacementQuality = [usize; 3];
+type PlacementQuality = [usize; 4];
 /// Ranks the replacement of a voter by: placement quality, whether the new node has room, how many more replicas the old node has, whether the new
 /// node already has a replica and votes, and whether the old node is not the leader.
 type ReplacementScore = (PlacementQuality, bool, usize, Option<bool>, bool);
@@ -77,17 +77,29 @@ pub(super) fn voters_per_shard(view: &View<'_>, most: usize) -> usize {
     view.map.group_size_for(usable_nodes(view).min(most))
 }
 
-/// Whether the planner would carry out the move of a voter: all voters work, and the shard stays as well spread.
+/// Whether the planner would carry out the move of a replica: all voters work, and the shard stays as well spread. A read replica
+/// stays in its region.
 pub(crate) fn may_relocate(view: &View<'_>, id: ShardId, relocation: Relocation) -> bool {
     let info = &view.map.shards[&id];
     let placer = ReplicaPlacer { view, load: BTreeMap::new(), usage: BTreeMap::new() };
+    let shard = ShardVoters::new(view, id, info, usable_nodes(view));
+    let voters: BTreeSet<NodeId> = info.voters().collect();
+    let region = |node: NodeId| view.map.nodes.get(&node).map(|node| &node.region);
+    let moves_reader = || {
+        placer.readers(shard, &voters).contains(&relocation.from)
+            && region(relocation.from) == region(relocation.to)
+            && placer.candidates(shard, &voters).any(|node| node == relocation.to)
+    };
     !info.replicas.contains_key(&relocation.to)
         && view.copies(id).eq(info.voters())
-        && placer.may_swap(
-            ShardVoters::new(view, id, info, usable_nodes(view)),
-            &info.voters().collect(),
-            relocation,
-        )
+        && (placer.may_swap(shard, &voters, relocation) || moves_reader())
+}
+
+/// The voters that remain after the loss of the largest failure domain, up to a majority of `size`. 0 with fewer than three
+/// domains, where no spread survives that loss.
+fn survivors<D>(domains: &BTreeMap<D, usize>, size: usize) -> usize {
+    let left = domains.values().sum::<usize>() - domains.values().max().copied().unwrap_or_default();
+    if domains.len() < 3 { 0 } else { left.min(size / 2 + 1) }
 }
 
 /// Rounds down to an odd number: an even group tolerates no more failures than one with a voter fewer, and its writes
@@ -181,15 +193,19 @@ impl ReplicaPlacer<'_> {
         })
     }
 
-    /// Whether a node has memory to spare for a replica. The memory of a shard may exceed its weight by a quarter.
-    fn has_room(&self, shard: ShardVoters<'_>, node: NodeId) -> bool {
+    /// Whether a node takes a replica within `permille` of its memory.
+    fn fits(&self, shard: ShardVoters<'_>, node: NodeId, permille: u32) -> bool {
         let scaling = &self.view.map.scaling;
         // The capacity of a new node is recorded within seconds.
         let is_unknown = scaling.mode.uses_weights()
             && shard.scaling.weight.memory_bytes > 0
             && !scaling.capacities.contains_key(&node);
-        shard.info.replicas.contains_key(&node)
-            || !is_unknown && self.shares_with(shard, node).0 <= NODE_MEMORY_PERMILLE_MAX * 4 / 5
+        shard.info.replicas.contains_key(&node) || !is_unknown && self.shares_with(shard, node).0 <= permille
+    }
+
+    /// Whether a node has memory to spare for a replica. The memory of a shard may exceed its weight by a quarter.
+    fn has_room(&self, shard: ShardVoters<'_>, node: NodeId) -> bool {
+        self.fits(shard, node, NODE_MEMORY_PERMILLE_MAX * 4 / 5)
     }
 
     /// Makes a node a voter in the plan.
@@ -292,6 +308,11 @@ impl ReplicaPlacer<'_> {
     /// Returns whether a voter was replaced.
     fn improve(&mut self, shard: ShardVoters<'_>, voters: &mut BTreeSet<NodeId>) -> bool {
         let now = self.quality(shard, voters);
+        // These first parts of the quality are the administrator's order, which memory does not hold up.
+        let asked = match shard.info.placement.survive {
+            Survive::Zone => usize::from(shard.info.placement.home.is_some()),
+            Survive::Region => 2,
+        };
         let mut best: Option<(ReplacementScore, NodeId, NodeId)> = None;
         for old in voters.iter().copied().filter(|old| self.view.present.contains(old)) {
             for new in self.candidates(shard, voters) {
@@ -301,7 +322,14 @@ impl ReplicaPlacer<'_> {
                 let quality = self.quality(shard, &swapped);
                 let relief = if shard.counts() { self.load(old).saturating_sub(self.load(new)) } else { 0 };
                 let has_room = self.has_room(shard, new);
-                if quality < now || (quality == now && (relief < 2 || !shard.evens_out || !has_room)) {
+                let is_better = match quality.cmp(&now) {
+                    Ordering::Greater => {
+                        quality[..asked] > now[..asked] || self.fits(shard, new, NODE_MEMORY_PERMILLE_MAX)
+                    }
+                    Ordering::Equal => relief >= 2 && shard.evens_out && has_room,
+                    Ordering::Less => false,
+                };
+                if !is_better {
                     continue;
                 }
                 // Prefer an existing voter, or two replicas would alternate forever as the successor of a leader.
@@ -319,8 +347,8 @@ impl ReplicaPlacer<'_> {
         true
     }
 
-    /// Chooses a learner for each read region without a voter: a node that already has a replica, or else the least
-    /// loaded.
+    /// Chooses a learner for each read region without a voter: the target of a relocation, a node that already has a replica,
+    /// or else the least loaded.
     fn readers(&self, shard: ShardVoters<'_>, voters: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
         let region = |node: &NodeId| self.view.map.nodes.get(node).map(|node| &node.region);
         let with_voters: BTreeSet<_> = voters.iter().filter_map(region).collect();
@@ -337,6 +365,7 @@ impl ReplicaPlacer<'_> {
             let all = held.chain(self.view.present.iter().copied().filter(fits).filter(has_room));
             all.min_by_key(|node| {
                 (
+                    shard.scaling.relocation.is_none_or(|relocation| relocation.to != *node),
                     !shard.info.replicas.contains_key(node),
                     !self.has_room(shard, *node),
                     self.load(*node),
@@ -349,26 +378,31 @@ impl ReplicaPlacer<'_> {
 
     /// Scores a set of voters. Without a home region, more regions are better. With one, voters belong there, so that
     /// writes stay in the region. To survive the loss of a region, as many voters as possible (up to a majority) must
-    /// remain without the largest region, and just under a majority is at home.
+    /// remain without the largest region, and just under a majority is at home. Last, a majority should remain without the
+    /// largest zone.
     fn quality(&self, shard: ShardVoters<'_>, voters: &BTreeSet<NodeId>) -> PlacementQuality {
         let nodes = || voters.iter().filter_map(|node| self.view.map.nodes.get(node));
-        let places: BTreeSet<(&Region, &Zone)> = nodes().map(|node| (&node.region, &node.zone)).collect();
+        let mut places: BTreeMap<(&Region, &Zone), usize> = BTreeMap::new();
+        nodes().for_each(|node| *places.entry((&node.region, &node.zone)).or_default() += 1);
+        let after_zone = survivors(&places, shard.size);
         let mut regions: BTreeMap<&Region, usize> = BTreeMap::new();
         nodes().for_each(|node| *regions.entry(&node.region).or_default() += 1);
         let placement = &shard.info.placement;
         let home = placement.home.as_ref();
         let at_home = home.and_then(|home| regions.get(home)).copied().unwrap_or_default();
         match placement.survive {
-            Survive::Zone if home.is_none() => [regions.len(), places.len(), 0],
+            Survive::Zone if home.is_none() => {
+                [regions.len(), survivors(&regions, shard.size), places.len(), after_zone]
+            }
             Survive::Zone => {
-                let zones = places.iter().filter(|(region, _)| Some(*region) == home).count();
-                [at_home, zones, places.len()]
+                let zones = places.keys().filter(|(region, _)| Some(*region) == home).count();
+                [at_home, zones, places.len(), after_zone]
             }
             Survive::Region => {
                 let left = voters.len() - regions.values().max().copied().unwrap_or_default();
                 let majority = shard.size / 2 + 1;
                 let second = if home.is_some() { at_home.min(shard.size / 2) } else { regions.len() };
-                [left.min(majority), second, places.len()]
+                [left.min(majority), second, places.len(), after_zone]
             }
         }
     }

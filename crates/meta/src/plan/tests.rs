@@ -542,3 +542,18 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn no_zone_or_region_gets_a_majority_of_the_voters() {
+    let in_zones = ["b", "b", "a", "a", "c", "a"].map(|zone| ("r", zone));
+    let in_regions = [("b", "1"), ("b", "2"), ("a", "1"), ("a", "2"), ("c", "1"), ("a", "3")];
+    for nodes in [in_zones, in_regions] {
+        let mut map = new_cluster(12, 5, &nodes);
+        let present = all(&map);
+        settle(&mut map, &present);
+        for info in map.shards.values() {
+            let in_a = info.voters().filter(|node| [3, 4, 6].contains(&node.0)).count();
+            assert_eq!((info.voters().count(), in_a), (5, 2), "{nodes:?}: {info:?}");
+        }
+    }
+}

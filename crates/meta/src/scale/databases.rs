@@ -69,7 +69,7 @@ pub(super) fn relieve(situation: &Situation<'_>, by_weights: bool) -> Vec<Scalin
         if situation.has_failed(shard) || by_weights && situation.changed.contains_key(&id) {
             return None;
         }
-        let target = match is_movable(situation, id, shard) {
+        let target = match is_at_rest(situation.view.map, id, shard) {
             true => target(situation, (shard, info, &load), parts[&id], by_weights),
             false => Err("the database is being restored or migrated".to_owned()),
         };
@@ -86,10 +86,6 @@ pub(super) fn relieve(situation: &Situation<'_>, by_weights: bool) -> Vec<Scalin
         }))
     });
     overloaded.collect()
-}
-
-fn is_movable(situation: &Situation<'_>, id: DatabaseId, shard: ShardId) -> bool {
-    is_at_rest(situation.view.map, id, shard)
 }
 
 /// The load of each database that is on this shard alone; `None` until the leader has reported the sizes of the busy ones.
@@ -216,8 +212,9 @@ pub(super) fn bring_back(situation: &Situation<'_>) -> Option<ScalingDecision> {
     overflows.into_iter().find_map(|(from, info)| {
         let own = history.peak(from, periods.hours(24), now)?;
         let mut there = map.databases.using(from).map(|(id, _)| id);
-        let is_free =
-            |id: &DatabaseId| is_movable(situation, *id, from) && !situation.changed.contains_key(id);
+        let is_free = |id: &DatabaseId| {
+            is_at_rest(situation.view.map, *id, from) && !situation.changed.contains_key(id)
+        };
         let id = there.find(is_free)?;
         let part = match map.databases.count_using(from) {
             1 => info.scaling.weight,

@@ -41,7 +41,7 @@ impl Situation<'_> {
             .is_some_and(|time_ms| self.is_within(time_ms, self.periods.cooldown()))
     }
 
-    /// Whether a voter may move: its shard stays as well spread, and the target has memory and a core for it.
+    /// Whether a replica may move: its shard stays as well spread, and the target has memory and a core for it.
     fn may_relocate(&self, shard: ShardId, info: &ShardInfo, relocation: Relocation) -> bool {
         let is_busy = info.scaling.weight.apply_permille >= BUSY_REPLICA_PERMILLE;
         plan::may_relocate(&self.view, shard, relocation)
@@ -55,7 +55,7 @@ impl Situation<'_> {
 
     /// The replicas that could leave a node, each with its size and a node that has room for it.
     fn ways_out(&self, from: NodeId) -> impl Iterator<Item = (u64, ShardId, NodeId)> {
-        let held = self.shards().filter(move |(_, info)| info.voters().any(|voter| voter == from));
+        let held = self.shards().filter(move |(_, info)| info.replicas.contains_key(&from));
         held.filter_map(move |(shard, info)| {
             let bytes = self.history.memory_bytes(shard, self.now)?;
             // A replica of less than a hundredth of the node would not help.

@@ -180,7 +180,9 @@ impl MetaState {
         let info = self.map.shards.get_mut(&shard).filter(|_| is_allowed).ok_or(OUTDATED)?;
         let votes = |node: NodeId| info.voters().any(|voter| voter == node);
         match decision.action() {
-            ScalingAction::MoveReplica if votes(from) && !info.replicas.contains_key(&to) => {
+            ScalingAction::MoveReplica
+                if info.replicas.contains_key(&from) && !info.replicas.contains_key(&to) =>
+            {
                 info.scaling.relocation = Some(relocation);
                 // Balancing by numbers must not undo the move.
                 info.scaling.leader = info.scaling.leader.or(info.leader_hint);
@@ -321,6 +323,7 @@ fn outcome(
             false => Some(Err("the slots did not move")),
         };
     }
+    const REPLACED: &str = "the replica was replaced in another way";
     let shard = ShardId(decision.shard);
     let from = NodeId(decision.from_node);
     let to = NodeId(decision.to_node);
@@ -328,14 +331,19 @@ fn outcome(
         return Some(Err("the shard is gone"));
     };
     let has_arrived = info.voters().any(|voter| voter == to);
+    let has_voted = before.shards.get(&shard).is_some_and(|old| old.voters().any(|voter| voter == from));
     let is_altered = !map.scaling.mode.uses_weights()
         || !map.is_active(to)
         || before.shards.get(&shard).is_some_and(|old| old.placement != info.placement);
     match decision.action() {
         ScalingAction::MoveLeader if info.leader_hint == Some(to) => Some(Ok(())),
         ScalingAction::MoveLeader if !has_arrived => Some(Err("the node no longer has a voter")),
-        ScalingAction::MoveReplica if !info.voters().any(|voter| voter == from) => {
-            Some(if has_arrived { Ok(()) } else { Err("the replica was replaced in another way") })
+        ScalingAction::MoveReplica if has_voted && !info.voters().any(|voter| voter == from) => {
+            Some(if has_arrived { Ok(()) } else { Err(REPLACED) })
+        }
+        // A read replica has left.
+        ScalingAction::MoveReplica if !info.replicas.contains_key(&from) => {
+            Some(if info.replicas.contains_key(&to) { Ok(()) } else { Err(REPLACED) })
         }
         _ => is_altered.then_some(Err(BY_ADMINISTRATOR)),
     }

@@ -60,6 +60,8 @@ pub(crate) async fn change_voters(
         }
         Ok::<(), Status>(())
     };
+    let replaces_reader =
+        group.status().learners.iter().any(|node| !voters.contains(node) && !readers.contains(node));
     add(voters).await?;
     caught_up(group, voters).await?;
     // This also completes a change that an earlier leader left unfinished.
@@ -69,6 +71,9 @@ pub(crate) async fn change_voters(
     }
     // Add the learners only now: some of them may have been voters until this change.
     add(readers).await?;
+    if replaces_reader {
+        readers_caught_up(group, readers).await;
+    }
     for learner in group.status().learners {
         if !voters.contains(&learner) && !readers.contains(&learner) {
             group.remove_learner(learner).await.map_err(refused)?;
@@ -102,6 +107,25 @@ impl MembershipLocks {
         }
         *latest = meta_term;
         Ok(latest)
+    }
+}
+
+/// Waits until each of the `readers` has caught up or is unresponsive, so that a region keeps a replica that serves reads.
+async fn readers_caught_up(group: &Group, readers: &BTreeSet<NodeId>) {
+    let mut retry = Retry::forever(CATCH_UP_POLL_BACKOFF);
+    let begun = Instant::now();
+    loop {
+        let status = group.status();
+        let is_given_up = |node: &NodeId| {
+            begun.elapsed() >= STRAGGLER_TIMEOUT
+                && status.silent_for.get(node).is_none_or(|silent| *silent >= STRAGGLER_TIMEOUT)
+        };
+        if status.role != Role::Leader
+            || readers.iter().all(|node| may_vote(&status, *node) || is_given_up(node))
+        {
+            return;
+        }
+        retry.wait().await;
     }
 }
 
