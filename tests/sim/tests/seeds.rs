@@ -26,6 +26,12 @@ const TWICE_EVERY: u64 = 10;
 const SEEDS_PER_RESTORE: u64 = 4;
 /// A run takes seconds. One that takes so long goes in circles without simulated time passing.
 const LIMIT: Duration = Duration::from_secs(180);
+/// A run on the largest cluster takes minutes.
+const LARGE_LIMIT: Duration = Duration::from_secs(540);
+
+fn limit(seed: u64) -> Duration {
+    if seed >= FIRST_LARGE_SEED { LARGE_LIMIT } else { LIMIT }
+}
 
 fn variable(name: &str) -> Option<u64> {
     let value = std::env::var(name).ok()?;
@@ -38,7 +44,7 @@ fn simulate(seed: u64, trace: &Path) -> Result<String, String> {
     match status {
         Some(status) if status.success() => Ok(said.trim_end().to_owned()),
         Some(status) => Err(format!("seed {seed}: {status}\n{said}trace: {}", trace.display())),
-        None => Err(format!("seed {seed}: not finished after {LIMIT:?}\n{said}")),
+        None => Err(format!("seed {seed}: not finished after {:?}\n{said}", limit(seed))),
     }
 }
 
@@ -60,7 +66,7 @@ fn run_process(seed: u64, trace: &Path) -> io::Result<(Option<ExitStatus>, Strin
         let _ = sender.send(());
         said
     });
-    let in_time = ended.recv_timeout(LIMIT).is_ok();
+    let in_time = ended.recv_timeout(limit(seed)).is_ok();
     if !in_time {
         child.kill()?;
     }

@@ -107,7 +107,8 @@ fn lack(map: &ClusterMap, info: &ShardInfo, is_destroyed: impl Fn(NodeId) -> boo
 fn is_in_place(map: &ClusterMap, database: &Database) -> bool {
     let shards = database.slots.shards();
     !database.dropped
-        && shards.len() == database.spread.max(1) as usize
+        // `init` gives `default` its shards without a spread.
+        && (shards.len() == database.spread.max(1) as usize || database.name == "default" && database.spread == 0)
         && shards.iter().all(|shard| map.shards[shard].placement == database.placement)
         && database.next.is_none()
         && database.moving.is_none()
