@@ -47,7 +47,7 @@ test("backups are scheduled, made and restored", { concurrency: 1 }, async (t) =
   });
 
   await t.test("an archive without a report is unknown, not OK", async () => {
-    await page.route("**/v1/backups", async (route) => {
+    await page.route(/\/v1\/backups(\?|$)/, async (route) => {
       const status = await (await route.fetch()).json();
       const databases = status.databases.map((state) => ({ ...state, lag_ms: null, restorable_ms: null }));
       await route.fulfill({ json: { ...status, databases } });

@@ -159,10 +159,10 @@ impl ClusterClient {
             async move { stub.list_decisions(request).await }
         };
         let answers = self.ask_meta_replicas(&map, list).await?;
-        // A replica that lags has fewer decisions, or one that is still running.
-        let newest = answers
-            .into_iter()
-            .max_by_key(|answer| answer.decisions.first().map(|last| (last.number, last.ended_ms)));
+        // A replica that lags has an older map, or lacks a decision that has not changed the map.
+        let newest = answers.into_iter().max_by_key(|answer| {
+            (answer.epoch, answer.decisions.first().map(|last| (last.number, last.ended_ms)))
+        });
         let newest = newest.unwrap_or_default();
         Ok(ScalingReport {
             mode: ScalingMode::from(newest.mode()).as_str(),

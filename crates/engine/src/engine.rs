@@ -16,7 +16,10 @@ pub use key_sizes::{KeySize, SizeCursor};
 pub use read::{Moment, ReadError, ReadMode, ReadOutcome};
 pub use slot_move::{ImportState, SlotMoveStep};
 
-use std::sync::{Arc, atomic::AtomicU64};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, atomic::AtomicU64},
+};
 
 use bytes::Bytes;
 use meridian_command::wire::first_keys;
@@ -355,9 +358,14 @@ impl Engine {
         (keys, expiring)
     }
 
-    /// The size of each database. Cheap: it does not iterate over keys.
-    pub fn sizes(&self) -> impl Iterator<Item = (DatabaseId, Size)> {
-        self.store.sizes().keys().map(|id| (DatabaseId(*id), self.store.served_size(*id)))
+    /// The number of keys in the slots that this shard serves. Reads only counters.
+    pub fn served_keys(&self) -> usize {
+        self.store.served_keys()
+    }
+
+    /// The size of a database, with only the keys of the slots that this shard serves. Reads only counters.
+    pub fn database_size(&self, database: DatabaseId) -> Size {
+        self.store.served_size(database.0)
     }
 
     /// A database's disk usage on this replica, in bytes: its keys in the last snapshot, plus its commands in the log
@@ -426,12 +434,21 @@ impl Engine {
 
     /// Statistics for `INFO` and metrics. Iterates over all tables, but not over keys.
     pub fn stats(&self) -> Stats {
-        self.stats_where(&|_| true)
+        stats(&self.store, &self.sessions, None)
     }
 
-    /// Like [`Engine::stats`], with only the default database and those for which `is_wanted` holds.
-    pub fn stats_where(&self, is_wanted: &dyn Fn(DatabaseId) -> bool) -> Stats {
-        stats(&self.store, &self.sessions, is_wanted)
+    /// Like [`Engine::stats`], with only the default database and `databases`. The others cost no time.
+    pub fn stats_of(&self, databases: &BTreeSet<DatabaseId>) -> Stats {
+        stats(&self.store, &self.sessions, Some(databases))
+    }
+
+    /// The hits, misses and evicted keys of each database that has any, since this replica started.
+    pub fn lookups(&self) -> impl Iterator<Item = (DatabaseId, [u64; 3])> {
+        self.store.databases.iter().filter_map(|(id, database)| {
+            let (hits, misses) = database.counts.lookups.counts();
+            let counts = [hits, misses, database.counts.evicted];
+            (counts != [0; 3]).then_some((DatabaseId(*id), counts))
+        })
     }
 
     /// Sets whether [`Applied::effects`] are collected. Off by default.

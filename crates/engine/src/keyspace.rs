@@ -130,6 +130,8 @@ pub(crate) struct StoreContext {
     pub(crate) time_min_ms: u64,
     /// Identifies the last entry among those of all logs; 0 until this engine has applied one.
     pub(crate) revision: u64,
+    /// Whether the current entry gives all databases its revision.
+    revises_all: bool,
     /// Databases that were written to since their sizes were last updated.
     written: Vec<u32>,
     /// Removed data that has yet to be freed.
@@ -209,6 +211,7 @@ impl Store {
             changed: false,
             time_min_ms: 0,
             revision: 0,
+            revises_all: false,
             written: Vec::new(),
             lazy_free: LazyFree::default(),
         };
@@ -245,10 +248,13 @@ impl Store {
 
     /// All numbered databases that hold keys, in order.
     pub(crate) fn keyspaces(&self) -> impl Iterator<Item = (u32, u8, &Keyspace)> {
-        self.databases.iter().flat_map(|(id, database)| {
-            (0..DB_COUNT).filter_map(move |db_index| {
-                database.keyspace(db_index).map(|keyspace| (*id, db_index, keyspace))
-            })
+        self.keyspaces_from(0)
+    }
+
+    /// Like [`Store::keyspaces`], from the database `first` on.
+    pub(crate) fn keyspaces_from(&self, first: u32) -> impl Iterator<Item = (u32, u8, &Keyspace)> {
+        self.databases.range(first..).flat_map(|(id, database)| {
+            database.keyspaces().map(move |(db_index, keyspace)| (*id, db_index, keyspace))
         })
     }
 }
@@ -288,6 +294,11 @@ pub(crate) struct Database {
 }
 
 impl Database {
+    /// Its numbered databases that hold keys, in order.
+    pub(crate) fn keyspaces(&self) -> impl Iterator<Item = (u8, &Keyspace)> {
+        (0..DB_COUNT).filter_map(|db_index| Some((db_index, self.keyspace(db_index)?)))
+    }
+
     pub(crate) fn new(id: u32) -> Database {
         Database {
             id,

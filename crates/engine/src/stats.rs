@@ -1,7 +1,7 @@
 //! Gathers the engine's statistics for `INFO` and metrics.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Mutex, PoisonError},
 };
 
@@ -9,7 +9,7 @@ use meridian_command::CommandSpec;
 use meridian_topology::DatabaseId;
 
 use crate::{
-    keyspace::{Counts, Size, Store},
+    keyspace::{Counts, Database, Size, Store},
     local::Local,
     session::Sessions,
 };
@@ -130,14 +130,27 @@ pub struct KeyspaceStats {
     pub expiry_bytes: usize,
 }
 
-pub(crate) fn stats(store: &Store, sessions: &Sessions, is_wanted: &dyn Fn(DatabaseId) -> bool) -> Stats {
+/// The default database, and then the `wanted` ones that the store has; all without a selection.
+fn selected<'s>(store: &'s Store, wanted: Option<&BTreeSet<DatabaseId>>) -> Vec<(u32, &'s Database)> {
+    let default = DatabaseId::DEFAULT;
+    match wanted {
+        Some(wanted) if wanted.len() < store.databases.len() => {
+            let ids = std::iter::once(&default).chain(wanted.iter().filter(|id| **id != default));
+            ids.filter_map(|id| Some((id.0, store.databases.get(&id.0)?))).collect()
+        }
+        _ => {
+            let is_wanted =
+                |id: DatabaseId| id == default || wanted.is_none_or(|wanted| wanted.contains(&id));
+            let all = store.databases.iter().map(|(id, database)| (*id, database));
+            all.filter(|(id, _)| is_wanted(DatabaseId(*id))).collect()
+        }
+    }
+}
+
+pub(crate) fn stats(store: &Store, sessions: &Sessions, wanted: Option<&BTreeSet<DatabaseId>>) -> Stats {
     let settings = &store.shared.settings;
-    let is_wanted = |id: u32| id == DatabaseId::DEFAULT.0 || is_wanted(DatabaseId(id));
-    let mut all = store
-        .databases
-        .iter()
-        .filter(|(id, _)| is_wanted(**id))
-        .map(|(id, database)| of_database(store, *id, &database.counts));
+    let databases = selected(store, wanted);
+    let mut all = databases.iter().map(|(id, database)| of_database(store, *id, &database.counts));
     let first = all.next().unwrap_or_default();
     let data_bytes = store.size().bytes;
     let mut stats = Stats {
@@ -157,11 +170,12 @@ pub(crate) fn stats(store: &Store, sessions: &Sessions, is_wanted: &dyn Fn(Datab
         others: all.collect(),
         ..Stats::default()
     };
-    for (database, db_index, keyspace) in store.keyspaces().filter(|(database, ..)| is_wanted(*database)) {
-        let known = store.databases.get(&database);
-        let is_served = known.is_none_or(|database| database.home.is_served());
-        let keys = keyspace.keys() - known.map_or(0, |database| database.hidden_keys(db_index));
-        if keys > 0 && is_served {
+    let served = databases.iter().filter(|(_, known)| known.home.is_served());
+    let keyspaces =
+        served.flat_map(|(id, known)| known.keyspaces().map(move |keyspace| (*id, known, keyspace)));
+    for (database, known, (db_index, keyspace)) in keyspaces {
+        let keys = keyspace.keys() - known.hidden_keys(db_index);
+        if keys > 0 {
             let expiries = store.shared.expiries.iter().map(|index| index.bytes_of(database, db_index));
             stats.keyspaces.push(KeyspaceStats {
                 database: DatabaseId(database),

@@ -14,13 +14,15 @@ mod schedule;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::{HeaderMap, Request, Response, StatusCode};
+use futures_util::{FutureExt, future::BoxFuture};
+use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use meridian_admin::spec::requested_name;
 use meridian_audit::Event;
+use meridian_rt::blocking;
 use serde_json::Value;
-use tokio::time::timeout;
+use tokio::{sync::Semaphore, time::timeout};
 
 use crate::{
     answer::{self, Body},
@@ -86,11 +88,28 @@ pub(crate) async fn answer(peer: &Arc<HttpConnection>, request: Request<Incoming
         Err(refused) => return *refused,
     };
     let success = matched.route.success;
+    let is_long = head.method == Method::GET && process.map().databases.is_large();
     let process = ActingProcess::new(&peer.db, principal.author.clone());
     let request = ManageRequest { process, principal, matched, query: query.to_owned(), body };
     // A separate task completes the change and its audit record even if the client disconnects.
-    let outcome = tokio::spawn(execute_audited(request, event)).await;
-    match outcome.unwrap_or_else(|error| Err(ManageFailure::new(StatusCode::INTERNAL_SERVER_ERROR, error))) {
+    let respond = async move { response(success, execute_audited(request, event).await) };
+    let responded =
+        tokio::spawn(if is_long { off_the_workers(respond.boxed()).boxed() } else { respond.boxed() });
+    responded.await.unwrap_or_else(|error| {
+        response(success, Err(ManageFailure::new(StatusCode::INTERNAL_SERVER_ERROR, error)))
+    })
+}
+
+/// Computes a report of many databases on a blocking thread, so that it delays no heartbeat and no command.
+async fn off_the_workers(report: BoxFuture<'static, Response<Body>>) -> Response<Body> {
+    // Far fewer than the threads of the pool, of which a report may need a second one.
+    static THREADS: Semaphore = Semaphore::const_new(64);
+    let _permit = THREADS.acquire().await.expect("it is never closed");
+    blocking::drive(report).await
+}
+
+fn response(success: StatusCode, outcome: Result<ManageOutput, ManageFailure>) -> Response<Body> {
+    match outcome {
         Ok(ManageOutput::Json(Value::Null)) => answer::json(success, Vec::new()),
         Ok(ManageOutput::Json(value)) => answer::json(success, value.to_string().into_bytes()),
         Ok(ManageOutput::Csv(text)) => answer::csv(text),

@@ -50,10 +50,20 @@ pub(crate) fn run(arguments: &UsageArguments) -> Result<(), Failure> {
         let report = ClusterClient::from(seed.clone()).usage(&query).await?;
         match (arguments.json, arguments.csv) {
             (true, _) => output::print_json(&report),
-            (false, true) => output::print(&report.to_csv()),
+            (false, true) => {
+                output::print(&report.to_csv())?;
+                next_page(&report).iter().for_each(|line| output::note(line));
+                Ok(())
+            }
             (false, false) => output::print(&text(&report)),
         }
     }))
+}
+
+/// How to continue a report that is a page.
+fn next_page(report: &UsageReport) -> Option<String> {
+    let last = report.databases.iter().map(|database| &database.name).max().filter(|_| report.has_more)?;
+    Some(format!("`--after {last}` lists the next"))
 }
 
 fn text(report: &UsageReport) -> String {
@@ -98,7 +108,6 @@ fn text(report: &UsageReport) -> String {
         .currency
         .as_ref()
         .map_or_else(|| "`meridian prices set` adds the cost".to_owned(), |name| format!("cost in {name}"));
-    let last = report.databases.iter().map(|database| &database.name).max().filter(|_| report.has_more);
-    let more = last.map(|last| format!("the total covers all databases; `--after {last}` lists the next\n"));
+    let more = next_page(report).map(|line| format!("the total covers all databases; {line}\n"));
     format!("usage in {} (UTC); {cost}\n\n{}{}", report.month, columns(table), more.unwrap_or_default())
 }

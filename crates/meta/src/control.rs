@@ -32,6 +32,7 @@ use crate::{
     driver::{self, OverdueShards},
     liveness::{LIVENESS_TIMEOUT, Liveness, NodeHeartbeat, ObservedLiveness},
     loads::DatabaseLoads,
+    long_work::LongMutex,
     machine::{ApplyResult, MetaStateMachine},
     plan::{self, Members, Stalls},
     scale::{LoadHistory, Periods},
@@ -125,7 +126,7 @@ pub(crate) struct ControlContext {
     pub(crate) liveness_changed: Notify,
     pub(crate) overdue: Mutex<OverdueShards>,
     clocks: Mutex<ClusterClock>,
-    pub(crate) loads: Mutex<DatabaseLoads>,
+    pub(crate) loads: LongMutex<DatabaseLoads>,
     pub(crate) archives: Mutex<ArchiveReports>,
     /// How long a shard must be overloaded before one of its databases moves away; `None`: never.
     pub(crate) rebalance_after: Option<Duration>,
@@ -153,7 +154,7 @@ impl Control {
             liveness_changed: Notify::new(),
             overdue: Mutex::default(),
             clocks: Mutex::default(),
-            loads: Mutex::default(),
+            loads: LongMutex::default(),
             archives: Mutex::default(),
             rebalance_after,
             history: Mutex::new(LoadHistory::new(Periods::of(rebalance_after))),
@@ -183,9 +184,9 @@ impl Control {
         self.shared.machine.map()
     }
 
-    /// The index of the last applied entry and the state encoded as a snapshot. `None` right after a restore.
-    pub fn encoded(&self) -> Option<(u64, Vec<u8>)> {
-        self.shared.machine.encoded()
+    /// The index of the last applied entry and a copy of the state. `None` right after a restore, or if `at` is another index.
+    pub fn copy_of_state(&self, at: Option<u64>) -> Option<(u64, crate::state::MetaState)> {
+        self.shared.machine.copy(at)
     }
 
     /// Proposes a command and waits until it is applied.

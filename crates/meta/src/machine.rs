@@ -9,14 +9,16 @@ use std::{
 };
 
 use bytes::Bytes;
-use meridian_proto::meta::Command;
+use meridian_proto::meta::{Command, command::Kind};
 use meridian_raft::{ProposalReply, SnapshotSource, StateMachine};
 use meridian_topology::{ClusterMap, Format};
-use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::watch;
 
-use crate::state::{AppliedMetaCommand, CommandRejection, MetaState, UsageLedger};
+use crate::{
+    long_work::{self, LongMutex},
+    state::{AppliedMetaCommand, CommandRejection, MetaState, UsageLedger},
+};
 
 /// The result of a command, returned to its proposer.
 pub type ApplyResult = Result<AppliedMetaCommand, CommandRejection>;
@@ -25,21 +27,30 @@ pub type ApplyResult = Result<AppliedMetaCommand, CommandRejection>;
 const SNAPSHOT_BYTES_MAX: usize = 2 << 30;
 /// The size of a snapshot's chunks.
 const CHUNK_BYTES: usize = 1 << 20;
+/// A record of usage is small, but charges every database. A snapshot follows this many charges: seconds of a replay.
+const CHARGES_PER_SNAPSHOT: u64 = 10_000_000;
+/// Any command takes about as long as this many charges.
+const CHARGES_PER_COMMAND: u64 = 500;
 
 /// A replica of the control plane's state.
 #[derive(Debug)]
 pub struct MetaStateMachine {
-    state: Mutex<MetaState>,
+    state: LongMutex<MetaState>,
     /// The index of the last applied entry; 0 after a restore. Written under the lock of `state`.
     index: AtomicU64,
+    /// The work of the entries since the last request for a snapshot, in charges.
+    charges: AtomicU64,
     map: watch::Sender<Arc<ClusterMap>>,
 }
 
 impl Default for MetaStateMachine {
     fn default() -> Self {
-        let state = MetaState::default();
-        let map = watch::Sender::new(Arc::new(state.map().clone()));
-        MetaStateMachine { state: Mutex::new(state), index: AtomicU64::new(0), map }
+        MetaStateMachine {
+            state: LongMutex::default(),
+            index: AtomicU64::new(0),
+            charges: AtomicU64::new(0),
+            map: watch::Sender::new(Arc::new(MetaState::default().map().clone())),
+        }
     }
 }
 
@@ -49,13 +60,13 @@ impl MetaStateMachine {
         self.map.subscribe()
     }
 
-    /// The encoded state and the index of its last entry, unless none was applied since a restore.
-    pub(crate) fn encoded(&self) -> Option<(u64, Vec<u8>)> {
-        let locked = self.state.lock();
-        let state = locked.clone();
+    /// The index of the last entry and a copy of the state. `None` if none was applied since a restore, or if `at` is another
+    /// index.
+    pub(crate) fn copy(&self, at: Option<u64>) -> Option<(u64, MetaState)> {
+        let state = self.state.lock();
         let index = self.index.load(Ordering::Relaxed);
-        drop(locked);
-        (index > 0).then(|| (index, state.encode()))
+        (index > 0 && at.is_none_or(|at| at == index))
+            .then(|| (index, long_work::on_databases(state.map(), || state.clone())))
     }
 
     /// The answer to an earlier command with this request id.
@@ -103,7 +114,13 @@ impl StateMachine for MetaStateMachine {
             Err(error) => panic!("meta: entry {index} cannot be applied: {error}"),
         };
         let mut state = self.state.lock();
-        let answer = state.apply(command);
+        let visits_all = matches!(command.kind, Some(Kind::RecordUsage(_) | Kind::ChangeBackups(_)));
+        let visited = if visits_all { state.map().databases.len() as u64 } else { 0 };
+        self.charges.fetch_add(CHARGES_PER_COMMAND + visited, Ordering::Relaxed);
+        let answer = match visits_all {
+            true => long_work::on_databases(&state.map().clone(), || state.apply(command)),
+            false => state.apply(command),
+        };
         self.index.store(index, Ordering::Relaxed);
         match &answer {
             Ok(applied) if applied.changed => self.publish(&state),
@@ -118,8 +135,15 @@ impl StateMachine for MetaStateMachine {
         self.index.store(index, Ordering::Relaxed);
     }
 
+    fn take_snapshot_request(&self) -> bool {
+        let reset = |charges| (charges >= CHARGES_PER_SNAPSHOT).then_some(0);
+        self.charges.fetch_update(Ordering::Relaxed, Ordering::Relaxed, reset).is_ok()
+    }
+
     fn begin_snapshot(&self) -> Box<dyn SnapshotSource> {
-        Box::new(MetaSnapshot { state: Some(self.state.lock().clone()), rest: Bytes::new() })
+        let state = self.state.lock();
+        let state = long_work::on_databases(state.map(), || state.clone());
+        Box::new(MetaSnapshot { state: Some(state), rest: Bytes::new() })
     }
 
     fn restore(&self, chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> io::Result<()> {

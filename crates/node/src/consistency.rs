@@ -203,7 +203,7 @@ impl Checker {
                     self.begin(&mut tasks, &shard, step);
                 }
             }
-            self.poll_meta(poll % POLLS_PER_META_CHECK == 0).await;
+            self.poll_meta(&mut tasks, poll % POLLS_PER_META_CHECK == 0).await;
         }
     }
 

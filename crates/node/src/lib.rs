@@ -30,10 +30,9 @@ pub use grpc::exec;
 pub use health::clock::{ClockStanding, NodeClock};
 pub use health::status::NodeObserver;
 pub use member::{BackupBrowser, BackupProbe, BackupRunner, ClientListeners, JobRunner, Member, SpoolUsage};
+pub use meridian_meta::REBALANCE_AFTER;
 pub use meridian_storage::{Keyring, Latency};
-pub use node::{
-    InitError, LogLimits, Node, NodeOptions, PreparedNode, REBALANCE_AFTER, REPLACE_AFTER, StartError,
-};
+pub use node::{InitError, LogLimits, Node, NodeOptions, PreparedNode, REPLACE_AFTER, StartError};
 pub use shard::{Shard, Shards, WriteStage, backlog::NodeBacklogs};
 
 /// The version of the program.

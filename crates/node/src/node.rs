@@ -116,8 +116,6 @@ pub struct NodeOptions {
 
 /// The default of `NodeOptions::replace_after`.
 pub const REPLACE_AFTER: Duration = Duration::from_secs(300);
-/// The default of [`NodeOptions::rebalance_after`].
-pub const REBALANCE_AFTER: Duration = Duration::from_secs(300);
 
 /// The size limits of a node's write-ahead log, spool and backlogs.
 #[derive(Clone, Copy, Debug)]

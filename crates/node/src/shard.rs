@@ -34,7 +34,7 @@ mod state;
 mod tracking;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -169,9 +169,15 @@ impl Shard {
         self.state.stats()
     }
 
-    /// See [`meridian_engine::Engine::stats_where`].
-    pub fn stats_where(&self, is_wanted: &dyn Fn(DatabaseId) -> bool) -> Stats {
-        self.state.with_engine(|engine| engine.stats_where(is_wanted))
+    /// See [`meridian_engine::Engine::stats_of`].
+    pub fn stats_of(&self, databases: &BTreeSet<DatabaseId>) -> Stats {
+        self.state.with_engine(|engine| engine.stats_of(databases))
+    }
+
+    /// The number of keys that the shard serves, and its memory in bytes.
+    pub(crate) fn keys_and_memory(&self) -> (usize, usize) {
+        self.state
+            .with_engine(|engine| (engine.served_keys(), engine.stats_of(&BTreeSet::new()).memory_bytes))
     }
 
     /// Runs `look` on the applied state; `None` if a long command holds it.

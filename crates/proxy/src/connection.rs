@@ -155,7 +155,7 @@ impl Connection {
         }
         Connection {
             session,
-            builder: BatchBuilder::new(db.process.router.table()),
+            builder: BatchBuilder::new(db.process.router.table(), db.id),
             version: db.process.router.version(),
             output,
             settings: db.process.config.load(),
@@ -211,7 +211,7 @@ impl Connection {
         self.session.client().charge_labels(Some(&to.stats.pools.requests));
         self.input_lease = None;
         self.version = to.process.router.version();
-        self.builder = BatchBuilder::new(to.process.router.table());
+        self.builder = BatchBuilder::new(to.process.router.table(), to.id);
         self.settings = to.process.config.load();
         self.db = to;
         if self.session.listener().kind == ListenerKind::Monitored {
@@ -275,7 +275,7 @@ impl Connection {
         if self.version != self.db.process.router.version() {
             self.settle().await;
             self.version = self.db.process.router.version();
-            self.builder = BatchBuilder::new(self.db.process.router.table());
+            self.builder = BatchBuilder::new(self.db.process.router.table(), self.db.id);
         }
         let mut admission = Admission::new(&self.db);
         let mut slice = TimeSlice::default();

@@ -57,6 +57,12 @@ pub trait StateMachine: Send + Sync + 'static {
         let _ = index;
     }
 
+    /// Whether the entries since the last `true` would take long to replay, however small they are. A snapshot then follows.
+    /// Called after each proposal.
+    fn take_snapshot_request(&self) -> bool {
+        false
+    }
+
     /// Begins a snapshot of the state as of the last entry that was applied. Called between two applies; must be cheap.
     fn begin_snapshot(&self) -> Box<dyn SnapshotSource>;
 
@@ -117,10 +123,14 @@ impl Applier {
             return Ok(Box::new(()));
         }
         let apply = AssertUnwindSafe(|| self.machine.apply(index, payload));
-        self.mark.during(index, || catch_unwind(apply)).map_err(|panic| {
+        let reply = self.mark.during(index, || catch_unwind(apply)).map_err(|panic| {
             self.progress.break_off();
             io::Error::other(format!("entry {index} cannot be applied: {}", text_of(&*panic)))
-        })
+        })?;
+        if self.machine.take_snapshot_request() {
+            self.progress.request_snapshot();
+        }
+        Ok(reply)
     }
 }
 

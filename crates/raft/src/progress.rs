@@ -105,6 +105,12 @@ impl ApplyProgress {
         self.quarantined.read().contains(&node)
     }
 
+    /// Requests a snapshot that leaves the usual tail of the log.
+    pub(crate) fn request_snapshot(&self) {
+        self.set_snapshot_at(0);
+        self.log_is_long.notify_one();
+    }
+
     /// Requests a snapshot, followed by a purge of all entries that it covers.
     pub(crate) fn shorten_log(&self) {
         self.without_tail.store(true, Ordering::Relaxed);

@@ -607,7 +607,6 @@ impl Link {
             lane: item.lane(),
             takes_deferrals: true,
             deadline_us,
-            tracked_databases: Vec::new(),
             ..ExecRequest::default()
         }
     }

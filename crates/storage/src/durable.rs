@@ -8,7 +8,7 @@ use std::{io, path::Path};
 use meridian_rt::disk::Disk;
 
 /// Larger than any file that this module writes.
-pub(crate) const FILE_BYTES_MAX: u64 = 2 << 30;
+const FILE_BYTES_MAX: u64 = 64 << 20;
 const CHECKSUM_BYTES: usize = 4;
 
 /// Replaces the file `name` in `directory`.
@@ -48,7 +48,7 @@ pub(crate) fn remove(disk: &dyn Disk, directory: &Path, name: &str) -> io::Resul
 /// If the disk fails or the file is damaged.
 pub fn read(disk: &dyn Disk, directory: &Path, name: &str) -> io::Result<Option<Vec<u8>>> {
     let path = directory.join(name);
-    let Some(bytes) = read_bytes(disk, &path)? else { return Ok(None) };
+    let Some(bytes) = read_bytes(disk, &path, FILE_BYTES_MAX)? else { return Ok(None) };
     checked(&bytes).map(|contents| Some(contents.to_vec())).ok_or_else(|| damaged(&path))
 }
 
@@ -62,15 +62,15 @@ pub(crate) fn damaged(path: &Path) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("{} is damaged", path.display()))
 }
 
-/// All bytes of a file, or none if it does not exist.
-pub(crate) fn read_bytes(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
+/// All bytes of a file, or none if it does not exist. One above `bytes_max` is damaged.
+pub(crate) fn read_bytes(disk: &dyn Disk, path: &Path, bytes_max: u64) -> io::Result<Option<Vec<u8>>> {
     let file = match disk.open(path, false) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         opened => opened?,
     };
     let damaged = || damaged(path);
     let length = file.len()?;
-    if length > FILE_BYTES_MAX {
+    if length > bytes_max {
         return Err(damaged());
     }
     let mut bytes = vec![0; usize::try_from(length).map_err(|_| damaged())?];

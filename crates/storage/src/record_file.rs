@@ -11,6 +11,8 @@ use crate::durable;
 
 const MAGIC: &[u8; 8] = b"MRDRECS1";
 const HEADER_BYTES: usize = 16;
+/// Larger than any such file. A record may take a quarter of it.
+const FILE_BYTES_MAX: u64 = 2 << 30;
 /// The length and the checksum of a record, or a whole seal.
 const HEAD_BYTES: usize = 8;
 const SEAL_LENGTH: u32 = u32::MAX;
@@ -35,9 +37,8 @@ impl RecordFile {
 
     /// A record at the end of the file, and its seal.
     fn frame(&self, contents: &[u8]) -> io::Result<(Vec<u8>, [u8; HEAD_BYTES])> {
-        let length = u32::try_from(contents.len())
-            .ok()
-            .filter(|length| u64::from(*length) < durable::FILE_BYTES_MAX / 4);
+        let length =
+            u32::try_from(contents.len()).ok().filter(|length| u64::from(*length) < FILE_BYTES_MAX / 4);
         let length =
             length.ok_or_else(|| io::Error::new(io::ErrorKind::FileTooLarge, "the record is too large"))?;
         let record = [&self.head(self.bytes, length, contents), contents].concat();
@@ -94,7 +95,7 @@ impl RecordFile {
     /// If the disk fails or the file is damaged.
     pub fn read(disk: &dyn Disk, directory: &Path, name: &str) -> io::Result<Option<Vec<Vec<u8>>>> {
         let path = directory.join(name);
-        let Some(bytes) = durable::read_bytes(disk, &path)? else { return Ok(None) };
+        let Some(bytes) = durable::read_bytes(disk, &path, FILE_BYTES_MAX)? else { return Ok(None) };
         let records = match bytes.strip_prefix(MAGIC).and_then(|rest| rest.first_chunk()) {
             Some(salt) => RecordFile { salt: *salt, bytes: 0 }.parse(&bytes),
             None => durable::checked(&bytes).map(|contents| vec![contents.to_vec()]),

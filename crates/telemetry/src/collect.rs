@@ -167,7 +167,7 @@ pub(super) fn node(samples: &mut Samples, observer: &NodeObserver) {
     let node = status.node;
     samples.add(Metric::FailedLogins, &[&"admin"], member.logins.failed());
     samples.add(Metric::Data, &[&node], member.shards.data_bytes());
-    let limit = member.shards.all().first().map(|shard| shard.stats_where(&|_| false).maxmemory);
+    let limit = member.shards.all().first().map(|shard| shard.stats_of(&BTreeSet::new()).maxmemory);
     if let Some(limit) = limit.filter(|limit| *limit > 0) {
         samples.add(Metric::DataLimit, &[&node], limit);
     }

@@ -15,6 +15,9 @@ pub const DATABASES_MAX: usize = 100_000;
 /// The most databases that have metric series of their own.
 pub const LABELLED_DATABASES_MAX: usize = 1000;
 
+/// Work on more databases than this may take so long that it would delay heartbeats.
+const LARGE: usize = 2000;
+
 type DatabaseSet = IdMap<DatabaseId, ()>;
 
 /// The databases by id. The indexes follow from them, and are neither stored nor sent.
@@ -103,7 +106,8 @@ impl DatabaseTable {
         let old = buckets(before);
         let new = buckets(after);
         for bucket in old.symmetric_difference(&new) {
-            let mut ids = self.by_name.get(bucket).cloned().unwrap_or_default();
+            // Taken out, so that the change copies nothing that only this table holds.
+            let mut ids = self.by_name.get_mut(bucket).map(std::mem::take).unwrap_or_default();
             match ids.binary_search(&id) {
                 Ok(at) => _ = ids.remove(at),
                 Err(at) => ids.insert(at, id),
@@ -114,10 +118,12 @@ impl DatabaseTable {
         let new = shards(after);
         let left = old.difference(&new).map(|used| (used, false));
         for ((shard, placement), is_added) in left.chain(new.difference(&old).map(|used| (used, true))) {
-            let mut there = self.by_shard.get(shard).cloned().unwrap_or_default();
+            let mut there = self.by_shard.get_mut(shard).map(std::mem::take).unwrap_or_default();
             there.ids.set(id, is_added.then_some(()));
-            let count = there.placements.entry((*placement).clone()).or_default();
-            *count = if is_added { *count + 1 } else { *count - 1 };
+            match there.placements.get_mut(*placement) {
+                Some(count) => *count = if is_added { *count + 1 } else { *count - 1 },
+                None => drop(there.placements.insert((*placement).clone(), 1)),
+            }
             there.placements.retain(|_, count| *count > 0);
             self.by_shard.set(*shard, (!there.ids.is_empty()).then_some(there));
         }
@@ -146,7 +152,9 @@ impl DatabaseTable {
 
     /// The databases that have slots on a shard, in the order of their ids.
     pub fn on(&self, shard: ShardId) -> impl Iterator<Item = (DatabaseId, &Database)> {
-        self.using(shard).filter(move |(_, database)| database.has_slots_on(shard))
+        // Only an exceptional database uses a shard without slots there, and a look at the slots misses the cache.
+        self.using(shard)
+            .filter(move |(id, database)| !self.exceptional.contains_key(id) || database.has_slots_on(shard))
     }
 
     /// The number of databases that have slots on a shard or are going to.
@@ -163,6 +171,11 @@ impl DatabaseTable {
     /// The lowest id that has no metric series of its own: the first [`LABELLED_DATABASES_MAX`] have.
     pub fn first_unlabelled(&self) -> DatabaseId {
         self.keys().nth(LABELLED_DATABASES_MAX).copied().unwrap_or(DatabaseId(u32::MAX))
+    }
+
+    /// Whether work on all databases must leave the runtime's worker threads.
+    pub fn is_large(&self) -> bool {
+        self.len() > LARGE
     }
 
     /// The number of databases that are not dropped.

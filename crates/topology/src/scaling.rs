@@ -128,7 +128,7 @@ pub struct Relocation {
 pub struct ShardScaling {
     /// Its recent peak. It rises at once, and falls only after days, so that a daily wave leaves it unchanged.
     pub weight: Weight,
-    /// When the load last came near `weight`, to the day, in Unix milliseconds. 0 after the shard has lost a database.
+    /// When the load last came near `weight`, to the day, in Unix milliseconds.
     pub peak_ms: u64,
     /// Set for a *heavy* shard: the node that should lead it. Only decisions move the replicas and the leader of such a
     /// shard, while the others are balanced by their numbers.

@@ -19,6 +19,7 @@ mod one_shard;
 mod open_loop;
 mod regions;
 mod scale;
+mod scaling;
 mod stalls;
 mod table;
 mod throughput;
@@ -72,6 +73,8 @@ enum Part {
     Databases,
     /// The control plane with a hundred thousand databases.
     Scale,
+    /// Waits of clients while the cluster moves a database or a replica.
+    Scaling,
     /// Reads, writes and drills on nine nodes in three regions.
     Regions,
     /// Clients for Redis Cluster against one process that forwards.
@@ -224,6 +227,9 @@ fn measure_parts(
     if wanted(Part::Scale) {
         table.forwarded("all");
         scale::measure(binary, if options.quick { 2500 } else { 100_000 }, effort, table)?;
+    }
+    if wanted(Part::Scaling) {
+        scaling::measure(binary, effort, table)?;
     }
     if wanted(Part::Regions) {
         table.forwarded("if another node of the region leads");

@@ -50,6 +50,8 @@ pub struct Finding {
     pub database: Option<String>,
     /// The names of the databases that it affects.
     pub databases: Vec<String>,
+    /// The number of further databases that it affects, which `limit` has left out.
+    pub omitted_databases: u64,
     /// The nodes that it concerns.
     pub nodes: Vec<u64>,
     /// The shards that it affects. 0 is the meta group.
@@ -90,6 +92,7 @@ impl Finding {
             subject,
             database: None,
             databases: Vec::new(),
+            omitted_databases: 0,
             nodes: Vec::new(),
             shards: Vec::new(),
             evidence: evidence.into(),
@@ -230,6 +233,8 @@ pub struct FindingReport {
     pub healthy: bool,
     /// The worst first, and a cause before its effects.
     pub findings: Vec<Finding>,
+    /// The number of further findings about single databases, which `limit` has left out.
+    pub omitted: u64,
     /// The findings of muted checks.
     pub muted: Vec<Finding>,
     /// The state of each database.
@@ -244,17 +249,21 @@ impl FindingReport {
         findings.sort_by_key(|finding| (finding.severity, checks::rank(finding.check)));
         let healthy = !findings.iter().any(Finding::is_problem);
         let (muted, findings) = findings.into_iter().partition(|finding| finding.muted_until_ms.is_some());
-        FindingReport { healthy, findings, muted, databases: Vec::new(), age_ms: 0 }
+        FindingReport { healthy, findings, omitted: 0, muted, databases: Vec::new(), age_ms: 0 }
     }
 
     /// Shortens each list of databases, and the findings about single databases, to `limit` entries. The states of those that are not `ok` come first.
     pub fn limit_databases(&mut self, limit: usize) {
-        self.findings.iter_mut().chain(&mut self.muted).for_each(|finding| finding.databases.truncate(limit));
-        let mut about_databases = 0;
-        self.findings.retain(|finding| {
-            about_databases += usize::from(finding.database.is_some());
-            finding.database.is_none() || about_databases <= limit
-        });
+        for findings in [&mut self.findings, &mut self.muted] {
+            let mut about_databases = 0;
+            findings.retain_mut(|finding| {
+                finding.omitted_databases = finding.databases.len().saturating_sub(limit) as u64;
+                finding.databases.truncate(limit);
+                about_databases += usize::from(finding.database.is_some());
+                finding.database.is_none() || about_databases <= limit
+            });
+            self.omitted += about_databases.saturating_sub(limit) as u64;
+        }
         self.databases.sort_by_key(|one| (!one.state.is_unavailable(), one.state == DatabaseHealth::Ok));
         self.databases.truncate(limit);
     }
@@ -263,7 +272,12 @@ impl FindingReport {
     #[must_use]
     pub fn with(self, more: Vec<Finding>) -> FindingReport {
         let all = more.into_iter().chain(self.findings).chain(self.muted).collect();
-        FindingReport { databases: self.databases, age_ms: self.age_ms, ..FindingReport::new(all) }
+        FindingReport {
+            databases: self.databases,
+            omitted: self.omitted,
+            age_ms: self.age_ms,
+            ..FindingReport::new(all)
+        }
     }
 }
 

@@ -240,3 +240,14 @@ fn the_production_checklist_finds_machines_that_do_not_fit_together() {
         ["memory", "architectures", "versions", "TLS between nodes", "node_tls", "endpoints", "backups"];
     assert_eq!(warnings(&reports, 5), expected);
 }
+
+#[test]
+fn a_shortened_report_counts_what_it_leaves_out() {
+    let of = |name| Finding::of_database("error_rate", Severity::Warning, name, "", "");
+    let of_cluster = Finding::new("node_down", Severity::Warning, "node 1", "", "");
+    let of_cluster = ["a", "b", "c"].into_iter().fold(of_cluster, Finding::affecting_database);
+    let mut report = FindingReport::new(vec![of_cluster, of("a"), of("b"), of("c"), of("d")]);
+    report.limit_databases(1);
+    let left_out: Vec<u64> = report.findings.iter().map(|finding| finding.omitted_databases).collect();
+    assert_eq!((left_out, report.omitted), (vec![2, 0], 3));
+}

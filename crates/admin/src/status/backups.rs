@@ -162,7 +162,13 @@ impl BackupStatus {
     pub fn new(map: &ClusterMap, review: Option<&Review>, now_ms: u64) -> BackupStatus {
         let backups = &map.backups;
         let every_ms = backups.schedule.as_ref().map(|schedule| schedule.every_ms);
-        let existing = map.databases.iter().filter(|(_, database)| !database.dropped);
+        let is_judged = |database: &Database| {
+            every_ms.is_some()
+                || backups.destination_error.is_some()
+                || !backups.databases.is_empty()
+                || database.limits.rpo_seconds.max(database.limits.rto_seconds) > 0
+        };
+        let existing = map.databases.iter().filter(|(_, database)| !database.dropped && is_judged(database));
         let archives = review.map_or(&[][..], |review| &review.archives);
         let archive_of = |shard: &ShardId| archives.iter().find(|archive| archive.shard == shard.0);
         // The map does not say which shards a database has left, and one of them may not have uploaded its last changes.

@@ -46,7 +46,7 @@ impl Engine {
         let mut found = Vec::new();
         let mut left = count;
         for (id, db_index, keyspace) in
-            self.store.keyspaces().filter(|(id, index, _)| (*id, *index) >= from.keyspace)
+            self.store.keyspaces_from(from.keyspace.0).filter(|(id, index, _)| (*id, *index) >= from.keyspace)
         {
             let from = if (id, db_index) == from.keyspace { from } else { SizeCursor::default() };
             for (slot, table) in

@@ -88,27 +88,27 @@ impl Engine {
 
     /// The slots that were closed for a cutover and are not dropped yet, with their database and target.
     pub fn closed(&self) -> impl Iterator<Item = (DatabaseId, SlotOwner, &[SlotRange])> {
-        self.store.databases.iter().filter_map(|(id, database)| match &database.home.standing {
-            HostingState::Closed(change_log) => Some((DatabaseId(*id), change_log.to, &change_log.runs[..])),
+        self.store.moved().filter_map(|(id, database)| match &database.home.standing {
+            HostingState::Closed(change_log) => Some((DatabaseId(id), change_log.to, &change_log.runs[..])),
             _ => None,
         })
     }
 
     /// The databases that still have keys to free in slots that have moved away.
     pub fn freeing(&self) -> impl Iterator<Item = DatabaseId> {
-        let databases = self.store.databases.iter();
+        let databases = self.store.moved();
         let freeing =
             databases.filter(|(_, database)| matches!(database.home.standing, HostingState::Freeing(_)));
-        freeing.map(|(id, _)| DatabaseId(*id))
+        freeing.map(|(id, _)| DatabaseId(id))
     }
 
     /// The databases with stray keys, each with the slots that other shards serve. Before format 5, a proxy with a
     /// stale map could write to such slots.
     pub fn strays(&self) -> impl Iterator<Item = (DatabaseId, Vec<SlotRange>)> {
-        self.store.databases.iter().filter_map(|(id, database)| {
+        self.store.moved().filter_map(|(id, database)| {
             let away = Some(database.home.settled_away()).filter(|away| !away.is_empty())?;
             let mut keyspaces = (0..DB_COUNT).filter_map(|db_index| database.keyspace(db_index));
-            keyspaces.any(|keyspace| keyspace.keys_in(&away) > 0).then_some((DatabaseId(*id), away))
+            keyspaces.any(|keyspace| keyspace.keys_in(&away) > 0).then_some((DatabaseId(id), away))
         })
     }
 

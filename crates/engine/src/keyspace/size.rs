@@ -53,11 +53,16 @@ pub(crate) struct Sizes {
     databases: BTreeMap<u32, Size>,
     /// Databases that exceed their own memory limit.
     over: BTreeSet<u32>,
+    /// Databases that have had a slot move.
+    moved: BTreeSet<u32>,
 }
 
 impl Store {
     /// Updates the sizes and revisions of the databases that were written to since the last call.
     pub(crate) fn settle(&mut self) {
+        if std::mem::take(&mut self.shared.revises_all) {
+            return self.settle_all();
+        }
         for id in std::mem::take(&mut self.shared.written) {
             let local = Local::of(self);
             let Some(database) = self.databases.get_mut(&id) else { continue };
@@ -65,6 +70,9 @@ impl Store {
             let size = Size::of(database, &self.shared, local);
             let old = self.sizes.databases.insert(id, size).unwrap_or_default();
             self.sizes.total.replace(old, size);
+            if !database.home.is_pristine() {
+                self.sizes.moved.insert(id);
+            }
             let limit = database.own_settings().map_or(0, |own| own.maxmemory);
             if limit > 0 && size.bytes as u64 > limit.cast_unsigned() {
                 self.sizes.over.insert(id);
@@ -149,6 +157,20 @@ impl Store {
         let hidden: usize = (0..DB_COUNT).map(|db_index| database.hidden_keys(db_index)).sum();
         let keys = size.keys - hidden;
         Size { keys, expiring: size.expiring.min(keys), ..size }
+    }
+
+    /// The number of keys in the slots that are served here.
+    pub(crate) fn served_keys(&self) -> usize {
+        let unserved = self.moved().map(|(id, database)| {
+            let held = self.sizes.databases.get(&id).map_or(0, |size| size.keys);
+            if database.home.is_served() { held - self.served_size(id).keys } else { held }
+        });
+        self.sizes.total.keys - unserved.sum::<usize>()
+    }
+
+    /// The databases that have had a slot move, as of the last entry. All others serve all their slots.
+    pub(crate) fn moved(&self) -> impl Iterator<Item = (u32, &Database)> {
+        self.sizes.moved.iter().filter_map(|id| Some((*id, self.databases.get(id)?)))
     }
 
     /// The databases that exceed their own memory limit.

@@ -648,6 +648,8 @@ impl<'a> Writer<'a> {
 
     /// Records the result of consistency checks.
     pub(crate) fn set_verdict(&mut self, verdict: Verdict) {
+        // A backup may hold the data of a diverged replica, under the same revisions as those of the others.
+        self.shared.revises_all |= verdict.quarantined != self.shared.verdict.quarantined;
         self.shared.verdict = verdict;
     }
 

@@ -259,7 +259,7 @@ impl Home {
         !self.held.is_empty()
     }
 
-    fn is_pristine(&self) -> bool {
+    pub(crate) fn is_pristine(&self) -> bool {
         let has_numbers = self.since != 0 || self.last != 0 || self.changed != 0;
         !has_numbers
             && self.away.is_empty()

@@ -13,7 +13,7 @@ fn bytes_per_key(engine: &mut Engine, database: u32, keys: usize) -> f64 {
             .collect();
         apply(engine, &entry(1, first as u64, database, &calls));
     }
-    let (_, size) = engine.sizes().find(|(id, _)| *id == DatabaseId(database)).unwrap();
+    let size = engine.database_size(DatabaseId(database));
     assert_eq!(size.keys, keys);
     size.bytes as f64 / keys as f64
 }

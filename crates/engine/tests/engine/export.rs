@@ -180,3 +180,20 @@ fn a_revision_stays_only_while_the_data_does() {
     run(&mut restored, 2, 0, "INCR neighbour");
     assert_ne!(revision(&restored), 0);
 }
+
+#[test]
+fn a_quarantine_ends_the_revisions_of_all_databases() {
+    let all = [meridian_topology::SlotRange { first: Slot::default(), last: Slot::new(16383).unwrap() }];
+    let mut engine = Engine::new(7);
+    run(&mut engine, 1, 0, "SET a 1");
+    let mut revision_after = |quarantined: &[u64]| {
+        let quarantined = quarantined.iter().copied().map(meridian_topology::NodeId).collect();
+        let verdict = meridian_engine::Verdict { quarantined, ..Default::default() }.encode();
+        let record = meridian_command::wire::record(meridian_command::EngineCommand::Verdict, &[&verdict]);
+        apply(&mut engine, &entry(NOW, 1, 0, &[record.to_vec()]));
+        engine.copy_position(DatabaseId(1), 0, &all).unwrap().revision
+    };
+    let before = revision_after(&[]);
+    assert_eq!(revision_after(&[]), before);
+    assert_ne!(revision_after(&[2]), before);
+}

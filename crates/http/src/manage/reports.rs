@@ -120,6 +120,9 @@ pub(super) async fn all_backups(
     request: &ManageRequest,
 ) -> Result<meridian_admin::status::BackupStatus, AdminError> {
     let mut backups = request.process.admin().poll().await?.status().backups;
+    if let Some(name) = request.option::<String>("database")? {
+        backups.databases.retain(|database| database.name == name);
+    }
     backups.limit_databases(request.databases_max()?);
     Ok(backups)
 }
@@ -137,7 +140,7 @@ pub(super) async fn findings(request: &ManageRequest) -> Result<FindingReport, A
         database => diagnosis.report(database, request.principal.sees_keys),
     };
     let limit = request.databases_max()?;
-    if report.databases.len() > limit {
+    if limit < usize::MAX {
         report.limit_databases(limit);
     }
     Ok(report)

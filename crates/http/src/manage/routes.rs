@@ -278,7 +278,8 @@ pub(super) const ROUTES: &[ManageRoute] = {
             Op::DatabaseFindings,
             Tenant,
             "List the findings about a database",
-        ),
+        )
+        .with_query(&[DATABASES_MAX]),
         Route::read::<Activity>(
             "/v1/databases/{name}/activity",
             Op::DatabaseActivity,
@@ -329,7 +330,7 @@ pub(super) const ROUTES: &[ManageRoute] = {
             View,
             "Show the state of the scheduled backups",
         )
-        .with_query(&[DATABASES_MAX]),
+        .with_query(&[DATABASES_MAX, DATABASE]),
         Route::change(Method::POST, "/v1/backups", Op::BackUp, "Start a job that makes a backup now")
             .takes::<NewBackup>()
             .returns::<JobDescription>(StatusCode::ACCEPTED),

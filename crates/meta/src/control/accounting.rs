@@ -10,7 +10,10 @@ use meridian_rt::clock::{self, Instant};
 use meridian_topology::{DatabaseId, DatabasePage, Feature, Limits, Month};
 
 use super::{Control, ControlContext, ControlError};
-use crate::state::{CommandRejection, UserLastUse};
+use crate::{
+    long_work::on_databases,
+    state::{CommandRejection, UserLastUse},
+};
 
 impl Control {
     /// The last reported usage of these databases. Live figures are available only on the meta leader.
@@ -47,7 +50,9 @@ impl Control {
             let mut loads = self.shared.loads.lock();
             let map = Arc::clone(&self.shared.machine.map().borrow());
             let now = (Instant::now(), clock::wall_ms());
-            self.shared.machine.with_usage(|usage| loads.exchange(request, &map, usage, now))
+            self.shared
+                .machine
+                .with_usage(|usage| on_databases(&map, || loads.exchange(request, &map, usage, now)))
         };
         let response = response.ok_or(CommandRejection::Invalid("the report names no process"))?;
         if request.is_last {
@@ -81,8 +86,10 @@ impl Control {
         let name = Some(&*request.name).filter(|name| !name.is_empty());
         let loads = self.shared.loads.lock();
         let periods = (month, request.period_hours);
-        let databases =
-            self.shared.machine.with_usage(|usage| loads.history(usage, &map, periods, name, now_ms));
+        let databases = self
+            .shared
+            .machine
+            .with_usage(|usage| on_databases(&map, || loads.history(usage, &map, periods, name, now_ms)));
         drop(loads);
         let mut listed =
             ListUsageResponse { month: month.0, now_ms, databases, ..ListUsageResponse::default() };
@@ -91,7 +98,7 @@ impl Control {
             after: request.after.clone(),
             limit: request.limit,
         };
-        crate::loads::usage_page::cut(&mut listed, &page);
+        on_databases(&map, || crate::loads::usage_page::cut(&mut listed, &page));
         Ok(listed)
     }
 
@@ -135,9 +142,11 @@ impl ControlContext {
             // Read under the lock, so that the loads never follow an older map after a newer one.
             let map = Arc::clone(&self.machine.map().borrow());
             let record = self.machine.with_usage(|usage| {
-                loads.uses.retain_newer_than(usage.uses());
-                loads.update_costs(usage, &map, Month::at(at_ms));
-                loads.due(usage, &map, Instant::now(), at_ms)
+                on_databases(&map, || {
+                    loads.uses.retain_newer_than(usage.uses());
+                    loads.update_costs(usage, &map, Month::at(at_ms));
+                    loads.due(usage, &map, Instant::now(), at_ms)
+                })
             });
             loads.uses.prune(&map);
             let is_due = map.format.has(Feature::AccessRules) && loads.are_uses_due(Instant::now());

@@ -1,5 +1,7 @@
 //! Reads the scaling decisions of this replica, and proposes those of the meta leader.
 
+use std::sync::Arc;
+
 use meridian_proto::{
     admin::{ListDecisionsRequest, ListDecisionsResponse},
     meta::{self, command::Kind},
@@ -12,8 +14,13 @@ use crate::{plan::View, scale::Scaler};
 impl Control {
     /// The scaling mode and the decisions that this replica has applied. It needs no leader.
     pub fn decisions(&self, request: &ListDecisionsRequest) -> ListDecisionsResponse {
-        let mode = meta::ScalingMode::from(self.shared.machine.map().borrow().scaling.mode).into();
-        ListDecisionsResponse { mode, decisions: self.shared.machine.with_decisions(|log| log.list(request)) }
+        let map = Arc::clone(&self.shared.machine.map().borrow());
+        let mode = meta::ScalingMode::from(map.scaling.mode).into();
+        ListDecisionsResponse {
+            mode,
+            epoch: map.epoch.0,
+            decisions: self.shared.machine.with_decisions(|log| log.list(request)),
+        }
     }
 }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use meridian_proto::meta::{self, DatabaseUsage, ProcessUsage, RecordUsage, SeenUsage, TokenUse};
-use meridian_topology::{ClusterMap, Consumption, Database, DatabaseId};
+use meridian_topology::{ClusterMap, Consumption, Database, DatabaseId, Feature};
 
 use super::history::{GAP_MS_MAX, UsageHistory};
 
@@ -18,6 +18,8 @@ const FORGET_AFTER_MS: u64 = 2 * DAY_MS;
 
 /// How long the id of such a process is kept, so that its counts are not added again if it was only cut off.
 const TOMBSTONE_MS: u64 = 400 * DAY_MS;
+/// How long such a process may take to report all its databases again, which it does in pages.
+const BASELINE_MS: u64 = 10 * 60_000;
 
 /// The usage counters of one database.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -145,6 +147,8 @@ pub struct UsageLedger {
     day: u64,
     /// By process: its last recorded counts, and when they were recorded.
     seen: BTreeMap<u64, (UsageByDatabase, u64)>,
+    /// The processes that have returned after they were forgotten, with the end of their baseline.
+    returned: BTreeMap<u64, u64>,
     uses: UserLastUse,
     history: UsageHistory,
 }
@@ -164,8 +168,13 @@ impl UsageLedger {
             self.day = day;
             self.at_midnight.clone_from(&self.totals);
         }
+        self.returned.retain(|_, until_ms| until_ms.abs_diff(now_ms) <= BASELINE_MS && now_ms < *until_ms);
         for process in record.processes {
-            let is_billed = !self.has_expired(process.process);
+            let has_expired = self.has_expired(process.process);
+            if has_expired && map.format.has(Feature::LoadReports) {
+                self.returned.insert(process.process, now_ms.saturating_add(BASELINE_MS));
+            }
+            let has_returned = self.returned.contains_key(&process.process);
             let (seen, at_ms) = self.seen.entry(process.process).or_default();
             *at_ms = now_ms;
             for usage in &process.databases {
@@ -174,6 +183,7 @@ impl UsageLedger {
                 if has_history && !self.history.is_open(id) {
                     continue;
                 }
+                let is_billed = !has_expired && (!has_returned || seen.contains_key(&id));
                 let before = seen.entry(id).or_default();
                 let increase = if is_billed { now.since(*before) } else { UsageCounters::default() };
                 *before = if has_history { before.latest(now) } else { now };
@@ -254,7 +264,12 @@ impl UsageLedger {
 
     /// A database's counts in `processes` that are not recorded yet.
     pub(crate) fn unrecorded(&self, id: DatabaseId, processes: &UsageByProcess) -> UsageCounters {
-        let billed = processes.iter().filter(|(process, _)| !self.has_expired(**process));
+        let has_baseline = |process: &u64| {
+            !self.returned.contains_key(process)
+                || self.seen.get(process).is_some_and(|(seen, _)| seen.contains_key(&id))
+        };
+        let billed =
+            processes.iter().filter(|(process, _)| !self.has_expired(**process) && has_baseline(process));
         billed
             .filter_map(|(process, counters)| Some((*process, *counters.get(&id)?)))
             .map(|(process, now)| self.increase(process, id, now))
@@ -287,6 +302,7 @@ impl From<&UsageLedger> for meta::Usage {
         let seen = usage.seen.iter().map(|(process, (seen, at_ms))| SeenUsage {
             usage: Some(ProcessUsage { process: *process, databases: listed(seen) }),
             at_ms: *at_ms,
+            baseline_until_ms: usage.returned.get(process).copied().unwrap_or_default(),
         });
         meta::Usage {
             totals: listed(&usage.totals),
@@ -301,6 +317,10 @@ impl From<&UsageLedger> for meta::Usage {
 
 impl From<meta::Usage> for UsageLedger {
     fn from(usage: meta::Usage) -> UsageLedger {
+        let returned = usage.seen.iter().filter(|seen| seen.baseline_until_ms > 0);
+        let returned = returned
+            .filter_map(|seen| Some((seen.usage.as_ref()?.process, seen.baseline_until_ms)))
+            .collect();
         let seen = usage.seen.into_iter().filter_map(|seen| {
             let process = seen.usage?;
             Some((process.process, (by_database(&process.databases), seen.at_ms)))
@@ -314,6 +334,7 @@ impl From<meta::Usage> for UsageLedger {
             at_midnight: by_database(&usage.at_midnight),
             day: usage.day,
             seen: seen.collect(),
+            returned,
         }
     }
 }
@@ -391,6 +412,34 @@ mod tests {
         record(&mut usage, &[(1, 6)], DAY_MS + FORGET_AFTER_MS);
         record(&mut usage, &[(1, 8)], DAY_MS + FORGET_AFTER_MS);
         assert_eq!(usage.total(SHOP, NONE).commands, 12);
+    }
+
+    #[test]
+    fn a_process_that_returns_and_reports_in_pages_is_not_counted_again() {
+        const BLOG: DatabaseId = DatabaseId(2);
+        let databases =
+            [(SHOP, shop().into()), (BLOG, Database { name: "blog".to_owned(), ..shop() }.into())].into();
+        let map =
+            ClusterMap { databases, format: meridian_topology::Format::NEWEST, ..ClusterMap::default() };
+        let mut usage = UsageLedger::default();
+        let report = |usage: &mut UsageLedger, process, id, commands, at_ms| {
+            let databases = vec![UsageCounters { commands, ..UsageCounters::default() }.of(id)];
+            let processes = vec![ProcessUsage { process, databases }];
+            usage.record(RecordUsage { processes, at_ms, ..RecordUsage::default() }, &map, at_ms);
+        };
+        report(&mut usage, 1, SHOP, 5, DAY_MS);
+        report(&mut usage, 1, BLOG, 7, DAY_MS);
+        let back_ms = DAY_MS + FORGET_AFTER_MS;
+        (DAY_MS..=back_ms)
+            .step_by(GAP_MS_MAX as usize)
+            .for_each(|at_ms| report(&mut usage, 2, SHOP, 0, at_ms));
+        report(&mut usage, 1, SHOP, 5, back_ms);
+        usage = UsageLedger::from(meta::Usage::from(&usage));
+        report(&mut usage, 1, BLOG, 7, back_ms + 10_000);
+        report(&mut usage, 1, BLOG, 8, back_ms + 20_000);
+        assert_eq!([SHOP, BLOG].map(|id| usage.total(id, NONE).commands), [5, 8]);
+        report(&mut usage, 2, SHOP, 0, back_ms + BASELINE_MS);
+        assert!(usage.returned.is_empty());
     }
 
     #[test]

@@ -2,7 +2,6 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use meridian_engine::Stats;
 use meridian_proto::activity::{NodeSample, Sample, Source, Timing};
 use meridian_router::local::Replica;
 use meridian_rt::{clock::Instant, random};
@@ -82,7 +81,10 @@ impl NodeSampler {
         }
         self.lookups.retain(|id, _| led.iter().any(|shard| shard.id() == *id));
         for shard in led {
-            let Some(now) = shard.try_with_engine(|engine| lookups(&engine.stats())) else { continue };
+            let Some(now) = shard.try_with_engine(|engine| engine.lookups().collect::<BTreeMap<_, _>>())
+            else {
+                continue;
+            };
             let Some(before) = self.lookups.insert(shard.id(), now.clone()) else { continue };
             for (id, now) in now {
                 let before = before.get(&id).copied().unwrap_or_default();
@@ -119,9 +121,4 @@ impl NodeSampler {
             database_ms: member.current_map.map().databases.count_existing() as u64 * span_ms,
         }
     }
-}
-
-fn lookups(stats: &Stats) -> BTreeMap<DatabaseId, Lookups> {
-    let others = stats.others.iter().map(|one| (one.database, [one.hits, one.misses, one.evicted_keys]));
-    others.chain([(DatabaseId::DEFAULT, [stats.hits, stats.misses, stats.evicted_keys])]).collect()
 }

@@ -55,7 +55,7 @@ impl Checker {
         }
         let asked = wanted
             .into_iter()
-            .map(|(node, shards)| async move { (node, self.ask_hashes(node, shards).await) });
+            .map(|(node, shards)| async move { (node, self.ask_hashes(node, shards, RPC_TIMEOUT).await) });
         let mut polled: BTreeMap<ShardId, PolledHashes> = BTreeMap::new();
         for (node, answer) in join_all(asked).await {
             // Errors are ignored: the next poll retries.
@@ -81,9 +81,10 @@ impl Checker {
         &self,
         node: NodeId,
         shards: Vec<HashesWanted>,
+        timeout: std::time::Duration,
     ) -> Result<HashesResponse, Status> {
         let request = HashesRequest { cluster: bytes_of_u128(self.cluster.0), shards };
-        within(RPC_TIMEOUT, self.peers.consistency(node)?.hashes(request)).await
+        within(timeout, self.peers.consistency(node)?.hashes(request)).await
     }
 
     /// Quarantines the replicas whose hashes differ, finds the first differing entry, and runs a full check for the
@@ -123,7 +124,7 @@ impl Checker {
 
     async fn first_difference(&self, shard: &Shard, node: NodeId, index: u64) -> Option<u64> {
         let wanted = HashesWanted { shard: shard.id().0, count: HASHES_KEPT, up_to: index };
-        let replica = self.ask_hashes(node, vec![wanted]).await.ok()?.shards.pop()?;
+        let replica = self.ask_hashes(node, vec![wanted], RPC_TIMEOUT).await.ok()?.shards.pop()?;
         let other = RollingHashes { index: replica.index, values: replica.hashes.into() };
         shard.hashes(HASHES_KEPT, index).first_difference(&other, index)
     }

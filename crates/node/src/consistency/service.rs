@@ -54,9 +54,9 @@ impl Checker {
         self.shards.get(ShardId(shard)).ok_or_else(|| Status::failed_precondition("the replica is not open"))
     }
 
-    fn own_hashes(&self, wanted: &HashesWanted) -> Option<ReplicaHashes> {
+    async fn own_hashes(&self, wanted: &HashesWanted) -> Option<ReplicaHashes> {
         if ShardId(wanted.shard) == ShardId::META {
-            return self.meta_hash();
+            return self.meta_hash(wanted.up_to).await;
         }
         let shard = self.shards.get(ShardId(wanted.shard))?;
         let hashes = shard.hashes(wanted.count, wanted.up_to);
@@ -85,8 +85,10 @@ impl Consistency for ConsistencyHandler {
 
     async fn hashes(&self, request: Request<HashesRequest>) -> Result<Response<HashesResponse>, Status> {
         let checker = self.checker(&request.get_ref().cluster)?;
-        let shards =
-            request.get_ref().shards.iter().filter_map(|wanted| checker.own_hashes(wanted)).collect();
+        let mut shards = Vec::new();
+        for wanted in &request.get_ref().shards {
+            shards.extend(checker.own_hashes(wanted).await);
+        }
         Ok(Response::new(HashesResponse { shards, version: VERSION.to_owned() }))
     }
 

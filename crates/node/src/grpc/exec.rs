@@ -195,7 +195,7 @@ pub(crate) fn statistics_of_led(shards: &Shards, databases: &[DatabaseId]) -> Ve
 /// The statistics of a shard in wire format, for the default database and `databases`.
 pub fn statistics(shard: &Shard, databases: &[DatabaseId]) -> ShardStatistics {
     let databases: std::collections::BTreeSet<DatabaseId> = databases.iter().copied().collect();
-    let stats = shard.stats_where(&|database| databases.contains(&database));
+    let stats = shard.stats_of(&databases);
     let now_ms = shard.now_ms();
     let is_wanted = |database: DatabaseId| database == DatabaseId::DEFAULT || databases.contains(&database);
     let keyspaces = stats.keyspaces.iter().filter(|keyspace| is_wanted(keyspace.database));

@@ -120,7 +120,8 @@ pub(crate) fn of(process: &NodeProcess, omits_databases: bool) -> StatusResponse
 
 fn replica(member: &Member, shard: ShardId, group: &Group) -> ReplicaStatus {
     let status = group.status();
-    let stats = member.shards.get(shard).map(|shard| shard.stats());
+    let (keys, memory_bytes) =
+        member.shards.get(shard).map(|shard| shard.keys_and_memory()).unwrap_or_default();
     let progress = |(node, matched): (&NodeId, &u64)| Progress { node: node.0, matched_index: *matched };
     ReplicaStatus {
         shard: shard.0,
@@ -133,9 +134,9 @@ fn replica(member: &Member, shard: ShardId, group: &Group) -> ReplicaStatus {
         voters: status.voters.iter().map(|node| node.0).collect(),
         learners: status.learners.iter().map(|node| node.0).collect(),
         progress: status.matched.iter().map(progress).collect(),
-        keys: stats.iter().flat_map(|stats| &stats.keyspaces).map(|keyspace| keyspace.keys as u64).sum(),
+        keys: keys as u64,
         serves: (status.role == RaftRole::Leader).then(|| group.can_propose()),
-        memory_bytes: stats.as_ref().map_or(0, |stats| stats.memory_bytes as u64),
+        memory_bytes: memory_bytes as u64,
         forgetful: status.lost_acked_data,
         failure: status.failure.unwrap_or_default(),
         consistency: member.checker.status(shard),

@@ -108,11 +108,9 @@ impl Evictions {
     ) {
         let now_ms = state.clock().now_ms();
         state.with_engine(|engine| {
-            let sizes: BTreeMap<DatabaseId, usize> =
-                engine.sizes().map(|(database, size)| (database, size.bytes)).collect();
             for database in engine.over_limit() {
                 let limit = engine.memory_limit_of(database).bytes.unwrap_or(usize::MAX);
-                let excess = sizes.get(&database).map_or(0, |bytes| bytes.saturating_sub(limit));
+                let excess = engine.database_size(database).bytes.saturating_sub(limit);
                 let new = || Evictor::new(meridian_rt::random::next_u64());
                 let evictor = evictors.entry(database).or_insert_with(new);
                 let wanted = excess.saturating_sub(evictor.in_flight_bytes());

@@ -1,17 +1,16 @@
 //! Measures the sizes of the databases in the shards that this node leads.
 
-use std::collections::BTreeMap;
-
 use meridian_proto::admin::HeldDatabase;
 use meridian_router::ShardSizes;
-use meridian_topology::{ClusterMap, Epoch};
+use meridian_topology::{ClusterMap, DatabaseTable};
 
 use super::{Shard, Shards};
 
-/// The last measurement of a shard. It holds while neither the log nor the map advances.
+/// The last measurement of a shard. It holds while neither the log advances nor one of the shard's databases changes.
 #[derive(Debug)]
 pub(super) struct MeasuredSizes {
-    at: (u64, Epoch),
+    index: u64,
+    databases: DatabaseTable,
     sizes: ShardSizes,
 }
 
@@ -23,16 +22,23 @@ impl Shard {
             *last = None;
             return None;
         }
-        let at = (self.state.index(), map.epoch);
+        let index = self.state.index();
+        let is_current = |last: &MeasuredSizes| {
+            let changed = map.databases.changed_since(&last.databases);
+            let mut versions =
+                changed.iter().flat_map(|id| [map.databases.get(id), last.databases.get(id)]).flatten();
+            last.index == index && !versions.any(|one| one.has_slots_on(self.id))
+        };
         // The end of a dropped database also depends on the archive.
         let has_dropped =
             map.databases.exceptional().any(|(_, one)| one.dropped && one.has_slots_on(self.id));
-        if has_dropped || last.as_ref().is_none_or(|last| last.at != at) {
+        if let Some(last) = last.as_mut().filter(|last| !has_dropped && is_current(last)) {
+            last.databases = map.databases.clone();
+        } else {
             // The report must not wait for a long command.
             let sizes = self.state.try_with_engine(|engine| {
-                let sizes: BTreeMap<_, _> = engine.sizes().collect();
                 let held = map.databases.on(self.id).map(|(id, database)| {
-                    let size = sizes.get(&id).copied().unwrap_or_default();
+                    let size = engine.database_size(id);
                     HeldDatabase {
                         database: id.0,
                         shard: self.id.0,
@@ -44,7 +50,9 @@ impl Shard {
                 });
                 held.collect()
             });
-            *last = sizes.map(|sizes| MeasuredSizes { at, sizes }).or(last.take());
+            *last = sizes
+                .map(|sizes| MeasuredSizes { index, databases: map.databases.clone(), sizes })
+                .or(last.take());
         }
         last.as_ref().map(|last| ShardSizes::clone(&last.sizes))
     }

@@ -102,8 +102,22 @@ impl SentinelView {
 
     /// The view of the database `name`, if the client may see it.
     pub(crate) fn named(db: &DatabaseState, session: &Session, name: &[u8]) -> Option<SentinelView> {
-        let (name, id) = visible(db, session).remove_entry(str::from_utf8(name).ok()?)?;
-        Some(SentinelView::of(db, session, name, id))
+        let name = str::from_utf8(name).ok()?;
+        let is_public = || {
+            session.listener().is_sentinel()
+                && db
+                    .process
+                    .config
+                    .load()
+                    .sentinel_public
+                    .iter()
+                    .any(|public| public == "*" || public == name)
+        };
+        let id = match session.authenticated() && db.name == name {
+            true => db.id,
+            false => db.process.router.map().database_named(name).filter(|_| is_public())?.0,
+        };
+        Some(SentinelView::of(db, session, name.to_owned(), id))
     }
 
     fn of(db: &DatabaseState, session: &Session, name: String, id: DatabaseId) -> SentinelView {

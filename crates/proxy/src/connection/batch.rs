@@ -137,8 +137,9 @@ pub(super) fn name_as_sent(command: Command, capitals: u64) -> String {
 
 /// Counts a connection's in-flight parts per link, so that its commands never overtake each other.
 ///
-/// The low 32 bits count parts that go through the Raft log, the high 32 bits those that do not.
-#[derive(Debug, Default)]
+/// The low 32 bits count parts that go through the Raft log, the high 32 bits those that do not. Links share a
+/// counter as [`link_cell`] says, which can only make a link look busier.
+#[derive(Debug)]
 pub(super) struct InFlight {
     links: Box<[AtomicU64]>,
 }
@@ -146,9 +147,19 @@ pub(super) struct InFlight {
 const LOGGED: u64 = 1;
 const READS: u64 = 1 << 32;
 
+/// The position of a link in an array of `cells`, which is a power of two. Links share one only if their indexes are at least
+/// that far apart.
+pub(super) fn link_cell(link: usize, cells: usize) -> usize {
+    link & (cells - 1)
+}
+
 impl InFlight {
-    pub(super) fn new(links: usize) -> Arc<InFlight> {
-        Arc::new(InFlight { links: (0..links).map(|_| AtomicU64::new(0)).collect() })
+    pub(super) fn new(cells: usize) -> Arc<InFlight> {
+        Arc::new(InFlight { links: (0..cells).map(|_| AtomicU64::new(0)).collect() })
+    }
+
+    fn of(&self, link: usize) -> &AtomicU64 {
+        &self.links[link_cell(link, self.links.len())]
     }
 
     fn weight(logged: bool) -> u64 {
@@ -156,21 +167,21 @@ impl InFlight {
     }
 
     pub(super) fn begin(&self, link: usize, logged: bool) {
-        self.links[link].fetch_add(Self::weight(logged), Ordering::AcqRel);
+        self.of(link).fetch_add(Self::weight(logged), Ordering::AcqRel);
     }
 
     fn end(&self, link: usize, logged: bool) {
-        self.links[link].fetch_sub(Self::weight(logged), Ordering::AcqRel);
+        self.of(link).fetch_sub(Self::weight(logged), Ordering::AcqRel);
     }
 
     /// Whether no part is in flight on the link.
     pub(super) fn is_idle(&self, link: usize) -> bool {
-        self.links[link].load(Ordering::Acquire) == 0
+        self.of(link).load(Ordering::Acquire) == 0
     }
 
     /// Whether a part that goes through the Raft log is in flight on the link.
     pub(super) fn writes(&self, link: usize) -> bool {
-        self.links[link].load(Ordering::Acquire) & (READS - 1) != 0
+        self.of(link).load(Ordering::Acquire) & (READS - 1) != 0
     }
 }
 

@@ -21,7 +21,7 @@ use super::{
     assembly::{assemble, latency_of, note_slow},
     batch::{
         BatchOwner, EncodedPart, ExecReply, InFlight, MergedReply, PartResult, PartResults, PartRoute,
-        PendingReply, ReadBatch, ReplySource, capitals,
+        PendingReply, ReadBatch, ReplySource, capitals, link_cell,
     },
     follower_read::FollowerReplies,
     output::Output,
@@ -64,7 +64,7 @@ pub(super) struct BatchBuilder {
     slots: Vec<PendingReply>,
     here: Vec<u8>,
     parts: Vec<OpenPart>,
-    /// For every link, its newest part.
+    /// The newest part of the links in each [cell](link_cell).
     newest: Vec<Option<usize>>,
     /// Keys that the client may cache once it has the replies.
     reads: Vec<Bytes>,
@@ -152,15 +152,17 @@ impl OpenPart {
 }
 
 impl BatchBuilder {
-    pub(super) fn new(table: Arc<RoutingTable>) -> BatchBuilder {
-        let links = table.link_count();
+    /// A builder whose size follows from the shards of `database`, not from those of the cluster.
+    pub(super) fn new(table: Arc<RoutingTable>, database: DatabaseId) -> BatchBuilder {
+        let span = table.owners(database).min().zip(table.owners(database).max());
+        let cells = span.map_or(1, |(first, last)| last - first + 1).next_power_of_two();
         BatchBuilder {
             table,
-            in_flight: InFlight::new(links),
+            in_flight: InFlight::new(cells),
             slots: Vec::new(),
             here: Vec::new(),
             parts: Vec::new(),
-            newest: vec![None; links],
+            newest: vec![None; cells],
             reads: Vec::new(),
             scripts: false,
             once: None,
@@ -170,6 +172,16 @@ impl BatchBuilder {
             answered: FollowerReplies::default(),
             expected: BatchSize::default(),
         }
+    }
+
+    /// The index of a link's newest part.
+    #[inline]
+    fn newest_part(&self, link: usize) -> Option<usize> {
+        let last = self.newest[link_cell(link, self.newest.len())]?;
+        if self.parts[last].of.link == link {
+            return Some(last);
+        }
+        self.parts[..last].iter().rposition(|part| part.of.link == link)
     }
 
     /// Whether a follower may answer some of the collected commands.
@@ -386,7 +398,8 @@ impl BatchBuilder {
         context: CommandContext,
         args: impl ExactSizeIterator<Item = &'a [u8]> + Clone,
     ) -> usize {
-        let newest = self.newest[link].map(|part| &self.parts[part]);
+        let newest_at = self.newest_part(link);
+        let newest = newest_at.map(|part| &self.parts[part]);
         let behind_writes =
             newest.map_or_else(|| self.in_flight.writes(link), |newest| newest.of.logged || newest.placed);
         // The keys that a script reads are reported through the Raft log, under the call's sequence number. So the
@@ -401,7 +414,7 @@ impl BatchBuilder {
         let logged = writes || behind_writes && !joins;
         let fits =
             newest.is_some_and(|newest| newest.of.logged == logged && newest.database == context.database);
-        let part = match self.newest[link].filter(|_| fits) {
+        let part = match newest_at.filter(|_| fits) {
             Some(part) => part,
             None => self.open(PartRoute { link, logged }, context.database, behind_writes && !logged),
         };
@@ -449,7 +462,8 @@ impl BatchBuilder {
             demand: ReadRequirement::default(),
         });
         let part = self.parts.len() - 1;
-        self.newest[of.link] = Some(part);
+        let cell = link_cell(of.link, self.newest.len());
+        self.newest[cell] = Some(part);
         part
     }
 

@@ -219,12 +219,22 @@ impl InvalidationFanout {
 
 impl ClientCaches for InvalidationFanout {
     fn touched(&self, shard: ShardId, clients: &[u64], touched: &[TouchedKeys]) {
-        let mut start = 0;
-        for own in touched.chunk_by(|one, next| one.database == next.database) {
-            if let Some(tracking) = self.of(own[0].database) {
-                tracking.touched(shard, &clients[start..start + own.len()], own);
-            }
-            start += own.len();
+        let Some(first) = touched.first() else { return };
+        if touched.iter().all(|one| one.database == first.database) {
+            return self
+                .of(first.database)
+                .iter()
+                .for_each(|tracking| tracking.touched(shard, clients, touched));
+        }
+        // One call for each database, whose budget of steps is that of a whole entry.
+        let mut by_database: BTreeMap<DatabaseId, (Vec<u64>, Vec<TouchedKeys>)> = BTreeMap::new();
+        for (client, one) in clients.iter().zip(touched) {
+            let (own_clients, own) = by_database.entry(one.database).or_default();
+            own_clients.push(*client);
+            own.push(one.clone());
+        }
+        for (database, (own_clients, own)) in by_database {
+            self.of(database).iter().for_each(|tracking| tracking.touched(shard, &own_clients, &own));
         }
     }
 

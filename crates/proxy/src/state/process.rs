@@ -14,7 +14,7 @@ use meridian_admin::{
 };
 use meridian_audit::Audit;
 use meridian_router::Router;
-use meridian_rt::clock::Instant;
+use meridian_rt::{blocking, clock::Instant};
 use meridian_topology::Epoch;
 use tokio_util::sync::CancellationToken;
 
@@ -168,7 +168,10 @@ impl ProcessState {
         if let Some((_, diagnosis)) = last.as_ref().filter(|(at, _)| at.elapsed() < DIAGNOSIS_TTL) {
             return Ok(Arc::clone(diagnosis));
         }
-        let diagnosis = Arc::new(Box::pin(self.admin().diagnose(CheckScope::Advice)).await?);
+        let admin = self.admin();
+        // With many databases the checks compute for long, which must not delay heartbeats.
+        let diagnose = blocking::drive(async move { admin.diagnose(CheckScope::Advice).await });
+        let diagnosis = Arc::new(Box::pin(diagnose).await?);
         *last = Some((Instant::now(), Arc::clone(&diagnosis)));
         Ok(diagnosis)
     }

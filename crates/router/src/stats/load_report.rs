@@ -141,6 +141,7 @@ impl LoadReporter {
                 whole = self.fill(served, held);
                 continue;
             }
+            whole.served.iter_mut().for_each(|served| served.uses.clear());
             self.own.confirm_page();
             self.relayed.confirm_page();
             self.held.next().for_each(Outbox::confirm_page);

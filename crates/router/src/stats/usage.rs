@@ -5,7 +5,7 @@
 //! their heartbeats, also for the processes without a node.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     fmt::Debug,
     sync::{Arc, OnceLock},
     time::Duration,
@@ -83,7 +83,7 @@ pub struct ServedUsage {
     ports: Mutex<ClientPorts>,
     rates: RateShares,
     /// Tokens that were used in this process, and until when each use is reported.
-    uses: Mutex<Vec<(TokenUse, Instant)>>,
+    uses: Mutex<VecDeque<(TokenUse, Instant)>>,
 }
 
 impl Default for ServedUsage {
@@ -152,8 +152,9 @@ impl ServedUsage {
     pub fn note_use(&self, database: DatabaseId, user: &[u8], at_ms: u64) {
         let mut uses = self.uses.lock();
         let now = Instant::now();
-        uses.retain(|(_, until)| now < *until);
-        uses.push((
+        let expired = uses.partition_point(|(_, until)| *until <= now);
+        uses.drain(..expired);
+        uses.push_back((
             TokenUse { database: database.0, user: user.to_vec().into(), at_ms },
             now + TOKEN_USE_RETENTION,
         ));

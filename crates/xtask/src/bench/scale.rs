@@ -97,9 +97,19 @@ pub(super) fn measure(binary: &Path, count: usize, effort: Effort, table: &mut R
     Ok(())
 }
 
-/// Creates a database. Returns the user and the password of its token.
+/// Adds the user of [`TOKEN`], and connects with it to the first node.
+pub(super) fn administrator(cluster: &Cluster) -> Result<HttpClient> {
+    cluster.client(0)?.call(&["ACL", "SETUSER", "rest", "on", ">secret", "~*", "&*", "+@all"])?;
+    HttpClient::connect(cluster.nodes()[0].http_listen(), TOKEN, WAIT_TIMEOUT)
+}
+
 fn create(http: &mut HttpClient, number: usize) -> Result<(String, String)> {
-    let reply = http.post("/v1/databases", &[], &format!(r#"{{"name":"bench-{number}"}}"#))?;
+    create_as(http, &serde_json::json!({"name": format!("bench-{number}")}))
+}
+
+/// Creates a database. Returns the user and the password of its token.
+pub(super) fn create_as(http: &mut HttpClient, body: &serde_json::Value) -> Result<(String, String)> {
+    let reply = http.post("/v1/databases", &[], &body.to_string())?;
     ensure!(reply.status == 201, "{reply:?}");
     let created: serde_json::Value = serde_json::from_str(&reply.body)?;
     let token = String::from_utf8(
@@ -126,7 +136,7 @@ fn tcp_bytes(process: u32) -> Result<[f64; 2]> {
 impl ScaleCluster {
     fn start(binary: &Path) -> Result<ScaleCluster> {
         let mut cluster = setup(binary, NODES, 1).http().metrics().start()?;
-        cluster.client(0)?.call(&["ACL", "SETUSER", "rest", "on", ">secret", "~*", "&*", "+@all"])?;
+        administrator(&cluster)?;
         for _ in 0..PROXIES {
             let proxy = cluster.add_stopped_node("local");
             cluster.node(proxy).set_environment([("MERIDIAN_ROLES", "proxy")]);

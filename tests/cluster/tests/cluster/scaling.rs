@@ -176,6 +176,9 @@ fn databases_are_listed_in_pages_and_the_mode_is_set_over_http() {
         let usage: Value = serde_json::from_str(&http.get("/v1/usage?limit=2&after=api")?.body)?;
         let listed = names(&usage["databases"].to_string())?;
         ensure!(listed == ["blog", "default"] && usage["has_more"] == true, "{usage}");
+        let seed = cluster.nodes()[0].listen().to_string();
+        let csv = cluster.command(&["usage", "--csv", "--count", "2", "--address", &seed])?;
+        ensure!(String::from_utf8_lossy(&csv.stderr).contains("`--after blog`"), "{csv:?}");
         ensure!(http.get("/v1/databases?limit=0")?.status == 400);
         let status: Value = serde_json::from_str(&http.get("/v1/cluster?limit=2")?.body)?;
         let shard = status["shards"]

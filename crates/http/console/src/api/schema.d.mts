@@ -1425,6 +1425,8 @@ export interface components {
             muted_until_ms?: number | null;
             /** @description The nodes that it concerns. */
             nodes: number[];
+            /** @description The number of further databases that it affects, which `limit` has left out. */
+            omitted_databases: number;
             /** @description The advice to the operator. */
             remedy: string;
             /** @description How urgent it is. */
@@ -1453,6 +1455,8 @@ export interface components {
             healthy: boolean;
             /** @description The findings of muted checks. */
             muted: components["schemas"]["Finding"][];
+            /** @description The number of further findings about single databases, which `limit` has left out. */
+            omitted: number;
         };
         /** @description A key with many calls, estimated from sampled commands. */
         HotKey: {
@@ -2618,6 +2622,8 @@ export interface operations {
             query?: {
                 /** @description The most entries in each list of databases. All by default */
                 limit?: string;
+                /** @description Only those of this database */
+                database?: string;
             };
             header?: never;
             path?: never;
@@ -3162,7 +3168,10 @@ export interface operations {
     };
     DatabaseFindings: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description The most entries in each list of databases. All by default */
+                limit?: string;
+            };
             header?: never;
             path: {
                 name: string;

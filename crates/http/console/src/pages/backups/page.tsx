@@ -1,6 +1,6 @@
 import { useState } from "preact/hooks";
 import { useAccount, useResource } from "../../api/account";
-import { LISTED_MAX, useHealth } from "../../api/health";
+import { LISTED_MAX, useExists, useHealth } from "../../api/health";
 import { absent, messageOf } from "../../api/http";
 import type { Backups, Database, Job, Schedule } from "../../api/types";
 import type { Route } from "../../route";
@@ -80,7 +80,8 @@ function Destination({ database, backups, schedule, databases, jobs, query, refr
   const version = [refreshes, ...states.map(({ backup }) => backup), ...ended].join();
   const inputs = [database, schedule.destination];
   const since_seconds = Math.ceil((schedule.archive_ms ?? FORMER_WINDOW_MS) / 1000);
-  const expectsArchive = schedule.archive_ms != null && backups.databases.some(({ backup }) => backup);
+  // A dropped database has no state.
+  const expectsArchive = schedule.archive_ms != null && (states.length === 0 || states.some(({ backup }) => backup));
   function withoutArchive(error: unknown) {
     if (!expectsArchive && messageOf(error).includes("there is no archive")) return [];
     throw error;
@@ -94,8 +95,7 @@ function Destination({ database, backups, schedule, databases, jobs, query, refr
   );
   const leftOut = new Set(databases.filter(({ limits }) => limits.archive === false).map(({ name }) => name));
   const mayHaveArchive = (name: string) => schedule.archive_ms != null && !leftOut.has(name);
-  const known = useHealth().data?.databases;
-  const exists = !known || known.length === LISTED_MAX || known.some(({ name }) => name === database);
+  const exists = useExists(database) ?? true;
   return (
     <>
       {isAdmin && database !== null && (
@@ -112,6 +112,11 @@ function Destination({ database, backups, schedule, databases, jobs, query, refr
       {states.length > 0 && (
         <Databases databases={states} mayHaveArchive={mayHaveArchive} offersRestore={database === null} />
       )}
+      {states.length === LISTED_MAX && (
+        <p class="muted">
+          At most {LISTED_MAX} databases are listed, those with a problem first. Choose one to see its own.
+        </p>
+      )}
       <FlushList poll={flushes} />
       <BackupList poll={list} database={database} />
     </>
@@ -120,7 +125,7 @@ function Destination({ database, backups, schedule, databases, jobs, query, refr
 
 function OfCluster({ database, query }: Scope & Route) {
   const { isAdmin } = useAccount();
-  const poll = useResource("GET /v1/backups", database === null ? { limit: LISTED_MAX } : {}, INTERVAL_MS.state);
+  const poll = useResource("GET /v1/backups", { limit: LISTED_MAX, database }, INTERVAL_MS.state);
   const jobs = useResource("GET /v1/jobs", {}, INTERVAL_MS.jobs);
   const listed = { limit: LISTED_MAX, search: database };
   const databases = useResource("GET /v1/databases", listed, INTERVAL_MS.state).data ?? [];

@@ -1,12 +1,13 @@
 // Restores a database: the point is chosen on the time line, and the target in a dialog.
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { useAccount } from "../../api/account";
-import { useHealth } from "../../api/health";
+import { useExists } from "../../api/health";
 import type { Backup, Flush, Restore } from "../../api/types";
 import { visible } from "../../text/bytes";
 import { dateTime } from "../../text/format";
 import { FormDialog, NameField } from "../../ui/dialog";
 import { Form, SelectField, TextField } from "../../ui/fields";
+import { useSettled } from "../../ui/hooks";
 import { Card } from "../../ui/layout";
 import { Empty, Notice } from "../../ui/states";
 import { flushTitle } from "./history";
@@ -45,7 +46,7 @@ function RestoreDialog(props: Source & { point: Point; summary: string; onClose:
   const [pattern, setPattern] = useState("");
   const [typed, setTyped] = useState("");
   const { effect, isDestructive } = MODES[mode];
-  const isTaken = useHealth().data?.databases.some((other) => other.name === name.trim());
+  const isTaken = useExists(useSettled(name.trim(), 250));
   const body: Restore = {
     ...props.point,
     mode,

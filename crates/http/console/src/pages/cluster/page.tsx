@@ -23,6 +23,7 @@ function State() {
   const note = report && title !== "Unknown" && (
     <a href={link("findings")}>
       {report.healthy ? "No action is needed" : plural(problems(report.findings).length, "finding")}
+      {!report.healthy && report.omitted > 0 && " or more"}
     </a>
   );
   return <Tile label="State" value={title} tone={tone} note={note} />;

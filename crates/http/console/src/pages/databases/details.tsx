@@ -1,6 +1,6 @@
 import { useState } from "preact/hooks";
 import { useAccount, useResource } from "../../api/account";
-import { affects, LISTED_MAX } from "../../api/health";
+import { LISTED_MAX } from "../../api/health";
 import type { Database, Limits } from "../../api/types";
 import { chosenDatabase, link, navigate } from "../../route";
 import { visible } from "../../text/bytes";
@@ -162,7 +162,7 @@ export function DatabaseDetails({ name }: { name: string }) {
       <Loaded poll={poll}>
         {(database) => (
           <>
-            <FindingNotices about={(finding) => isTenant || affects(finding, name)} />
+            <FindingNotices database={name} />
             <Overview database={database} />
             <ConnectCard database={database} />
             {!isTenant && <Tokens database={name} />}

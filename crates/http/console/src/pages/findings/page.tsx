@@ -1,6 +1,6 @@
 import { useState } from "preact/hooks";
 import { useAccount } from "../../api/account";
-import { affects, useHealth } from "../../api/health";
+import { useHealth, useHealthOf } from "../../api/health";
 import type { Finding, Findings } from "../../api/types";
 import { link, type Route } from "../../route";
 import { fromBase64 } from "../../text/bytes";
@@ -67,10 +67,9 @@ interface Selection {
 
 function List({ report, id, database, onMute }: Selection) {
   const { isTenant } = useAccount();
-  const isShown = (finding: Finding) =>
-    id === null ? isTenant || database === null || affects(finding, database) : finding.id === id;
-  const shown = [...report.findings, ...report.muted].filter(isShown);
-  const others = report.findings.filter((finding) => !isShown(finding)).length;
+  const shown = [...report.findings, ...report.muted].filter((finding) => id === null || finding.id === id);
+  const isOther = (finding: Finding) => shown.every((one) => one.id !== finding.id);
+  const others = useHealth().data?.findings.filter(isOther).length ?? 0;
   return (
     <>
       {report.healthy && id === null && shown.length > 0 && (
@@ -90,6 +89,11 @@ function List({ report, id, database, onMute }: Selection) {
           )}
         </div>
       )}
+      {id === null && report.omitted > 0 && (
+        <p class="muted">
+          Not shown: {plural(report.omitted, "finding")} about single databases. Choose one to see its own.
+        </p>
+      )}
       {others > 0 && <a href={link("findings")}>{plural(others, "other finding")}</a>}
     </>
   );
@@ -97,11 +101,14 @@ function List({ report, id, database, onMute }: Selection) {
 
 export function FindingsPage({ database, query }: Route & { database: string | null }) {
   const { isTenant } = useAccount();
-  const health = useHealth();
+  const id = query.get("id");
+  const shared = useHealth();
+  const health = useHealthOf(id === null ? database : null);
   const [muting, setMuting] = useState<Finding>();
   const [version, setVersion] = useState(0);
 
   function reload() {
+    shared.reload();
     health.reload();
     setVersion((old) => old + 1);
   }
@@ -113,7 +120,13 @@ export function FindingsPage({ database, query }: Route & { database: string | n
       actions={<DatabasePicker page="findings" database={database} />}
     >
       <Loaded poll={health}>
-        {(report) => report && <List report={report} id={query.get("id")} database={database} onMute={setMuting} />}
+        {(report) =>
+          report ? (
+            <List report={report} id={id} database={database} onMute={setMuting} />
+          ) : (
+            !isTenant && <Empty title={`There is no database ${database ?? ""}`} />
+          )
+        }
       </Loaded>
       {!isTenant && <Mutes database={database} version={version} onChange={reload} />}
       {muting && <MuteDialog finding={muting} onChange={reload} onClose={() => setMuting(undefined)} />}

@@ -1,5 +1,5 @@
 // The findings about the subject of another page, one line each.
-import { problems, useHealth } from "../../api/health";
+import { problems, useHealth, useHealthOf } from "../../api/health";
 import type { Finding } from "../../api/types";
 import { link } from "../../route";
 import { plural } from "../../text/format";
@@ -11,16 +11,18 @@ import { SEVERITY_TONES } from "../../ui/status";
 const SHOWN = 3;
 
 /** The databases that are down come first, because only the first few are shown at once. */
-export function Affected({ finding: { databases } }: { finding: Finding }) {
+export function Affected({ finding: { databases, omitted_databases } }: { finding: Finding }) {
   const states = useHealth().data?.databases ?? [];
   const down = new Set(
     states.filter(({ state }) => state === "down" || state === "partly_down").map(({ name }) => name),
   );
-  return <Links databases={databases.toSorted((a, b) => Number(down.has(b)) - Number(down.has(a)))} />;
+  const ordered = databases.toSorted((a, b) => Number(down.has(b)) - Number(down.has(a)));
+  return <Links databases={ordered} total={databases.length + omitted_databases} />;
 }
 
-export function FindingNotices({ about = () => true }: { about?: (finding: Finding) => boolean }) {
-  const findings = problems(useHealth().data?.findings ?? []).filter(about);
+export function FindingNotices(props: { database?: string; about?: (finding: Finding) => boolean }) {
+  const { database = null, about = () => true } = props;
+  const findings = problems(useHealthOf(database).data?.findings ?? []).filter(about);
   return (
     <>
       {findings.slice(0, SHOWN).map((finding) => (
