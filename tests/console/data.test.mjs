@@ -191,6 +191,8 @@ test("many keys and large values are read a page at a time", async (t) => {
 
   await openKey(page, "string");
   await sees(page, /^Bytes 0 to/);
+  // The size of a later poll could not be read once the page is closed.
+  page.removeAllListeners("requestfinished");
   assert.ok(Math.max(...(await Promise.all(sizes)).map((size) => size.responseBodySize)) < 300_000);
 });
 
