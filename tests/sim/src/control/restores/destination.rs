@@ -41,7 +41,10 @@ pub(super) async fn suffer(run: &Run) -> Result<(), Violation> {
     }
 
     run.schedule(HOUR_MS).await?;
-    next_backup(run).await?;
+    // A new schedule has a job due at once, which may have ended by now.
+    let is_hourly = |map: &ClusterMap| map.backups.schedule.iter().any(|one| one.every_ms == HOUR_MS);
+    let has_ended = |map: &ClusterMap| map.backups.next_ms > 0 && map.backups.failures == 0;
+    run.until("the first hourly backup", |map| is_hourly(map) && has_ended(map)).await?;
     run.shared.bucket.remove(|path| path.starts_with(ARCHIVE_FOLDER)).await;
     reported(run, "the loss of the archive", |map| range(map).is_none_or(|range| range.from_ms > first_ms))
         .await?;
