@@ -3,10 +3,10 @@
 use std::collections::VecDeque;
 
 use meridian_proto::convert::changed_databases;
-use meridian_topology::{ClusterMap, DatabaseId, Epoch};
+use meridian_topology::{ClusterMap, DATABASES_MAX, DatabaseId, Epoch};
 
-/// Beyond this many changes, the whole map costs little more.
-const CHANGES_MAX: usize = 1 << 16;
+/// A backup changes the record of every database, and must not make the log forget all earlier changes.
+const CHANGES_MAX: usize = DATABASES_MAX + (1 << 16);
 
 /// The changed databases, each with the first epoch that has the change, oldest first.
 #[derive(Debug)]
@@ -45,24 +45,18 @@ impl ChangeLog {
 
 #[cfg(test)]
 mod tests {
-    use meridian_topology::{Database, ShardId, SlotMap};
+    use meridian_topology::BackupRecord;
 
     use super::*;
 
     #[test]
     fn it_lists_all_changes_since_an_epoch_or_none() {
-        let database = Database::new("a", SlotMap::spread(&[ShardId(1)]));
         let mut map = ClusterMap { epoch: Epoch(5), ..ClusterMap::default() };
         let mut log = ChangeLog::new(map.epoch);
         let mut add = |log: &mut ChangeLog, epoch: u64, ids: std::ops::Range<u32>| {
             let before = map.clone();
             map.epoch = Epoch(epoch);
-            ids.for_each(|id| {
-                drop(
-                    map.databases
-                        .insert(DatabaseId(id), Database { name: id.to_string(), ..database.clone() }.into()),
-                )
-            });
+            ids.for_each(|id| drop(map.backups.databases.insert(DatabaseId(id), BackupRecord::default())));
             log.note(&before, &map);
         };
         add(&mut log, 8, 1..3);

@@ -12,7 +12,7 @@ use meridian_proto::{
 };
 use meridian_rt::{Backoff, Retry};
 use meridian_topology::{ClusterMap, Epoch, NodeId};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, MutexGuard};
 use tonic::Status;
 
 use crate::{
@@ -41,10 +41,32 @@ pub(crate) enum MapPoller {
     Other,
 }
 
+/// Limits the fetches of a process. Every node answers at about the same time, and one fetch serves them all. A second keeps a
+/// slow node from holding up the others. Each may hold a whole map.
+#[derive(Debug, Default)]
+struct FetchTurns {
+    first: Mutex<()>,
+    second: Mutex<()>,
+}
+
+impl FetchTurns {
+    async fn take(&self) -> MutexGuard<'_, ()> {
+        let second = async {
+            tokio::time::sleep(FETCH_TURN_TIMEOUT).await;
+            self.second.lock().await
+        };
+        tokio::select! {
+            biased;
+            turn = self.first.lock() => turn,
+            turn = second => turn,
+        }
+    }
+}
+
 /// Polls all other nodes and adopts any newer map. Never returns.
 pub(crate) async fn follow(current_map: &CurrentMap, peers: &PeerClients, asker: MapPoller) {
     let mut maps = current_map.watch();
-    let fetching = Mutex::new(());
+    let fetching = FetchTurns::default();
     loop {
         let map = Arc::clone(&maps.borrow_and_update());
         if let Some(tls) = peers.dialer().tls() {
@@ -92,7 +114,7 @@ async fn poll(
     peers: &PeerClients,
     asker: &MapPoller,
     address: &str,
-    fetching: &Mutex<()>,
+    fetching: &FetchTurns,
 ) {
     let mut retry = Retry::forever(POLL_BACKOFF);
     loop {
@@ -110,7 +132,7 @@ async fn ask(
     peers: &PeerClients,
     asker: &MapPoller,
     address: &str,
-    fetching: &Mutex<()>,
+    fetching: &FetchTurns,
 ) -> Result<(), Status> {
     let mut maps = current_map.watch();
     let map = current_map.map();
@@ -128,15 +150,34 @@ async fn ask(
     let theirs = Epoch(
         within(LONG_POLL_TIMEOUT + RPC_TIMEOUT_MARGIN, peers.at(address)?.await_epoch(request)).await?.epoch,
     );
-    let has_come = tokio::time::timeout(FETCH_DELAY, maps.wait_for(|map| map.epoch >= theirs)).await.is_ok();
-    if has_come {
-        return Ok(());
-    }
-    // Every node answers at about the same time, and one fetch serves them all. A node that is slow must not hold up the others.
-    let _turn = tokio::time::timeout(FETCH_TURN_TIMEOUT, fetching.lock()).await;
-    if current_map.map().epoch >= theirs {
-        Ok(())
-    } else {
+    let has_come = async { drop(maps.wait_for(|map| map.epoch >= theirs).await) };
+    let fetch = async {
+        tokio::time::sleep(FETCH_DELAY).await;
+        let _turn = fetching.take().await;
         MapStream::open(current_map, peers, address).await.map(drop)
+    };
+    tokio::select! {
+        biased;
+        () = has_come => Ok(()),
+        fetched = fetch => fetched,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::{Instant, timeout};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_fetch_is_joined_by_one_other_at_most() {
+        let turns = FetchTurns::default();
+        let begun = Instant::now();
+        let first = turns.take().await;
+        let _second = turns.take().await;
+        assert_eq!(begun.elapsed(), FETCH_TURN_TIMEOUT);
+        assert!(timeout(LONG_POLL_TIMEOUT, turns.take()).await.is_err());
+        drop(first);
+        assert!(timeout(Duration::ZERO, turns.take()).await.is_ok());
     }
 }

@@ -129,7 +129,7 @@ impl MapStream {
         }
     }
 
-    /// Offers the next map to `current_map`. Returns whether the stream goes on.
+    /// Takes the next page, and offers the map that it completes to `current_map`. Returns whether the stream goes on.
     ///
     /// # Errors
     /// If the source sends an unusable map.
@@ -140,7 +140,11 @@ impl MapStream {
         });
         let Some(message) = message else { return Ok(false) };
         let map = self.assembler.take(message).map_err(|error| Status::internal(error.to_string()))?;
-        map.map_or(Ok(()), |map| offer(current_map, &map)).map(|()| true)
+        match map {
+            Some(map) => offer(current_map, &map)?,
+            None => tokio::task::yield_now().await,
+        }
+        Ok(true)
     }
 }
 

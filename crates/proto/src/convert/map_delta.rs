@@ -49,13 +49,13 @@ impl MapDelta {
         delta.with(rest, after, &after.databases.changed_since(&before.databases), &records)
     }
 
-    /// The delta that turns any map into `after`, if their databases and backup records differ only in `ids`.
-    pub fn of_databases(after: &ClusterMap, ids: &[DatabaseId]) -> MapDelta {
+    /// The delta that turns any map into `after`, if their databases and backup records differ only in these.
+    pub fn of_databases(after: &ClusterMap, databases: &[DatabaseId], records: &[DatabaseId]) -> MapDelta {
         MapDelta { has_all_members: true, ..MapDelta::default() }.with(
             after.without_databases(),
             after,
-            ids,
-            ids,
+            databases,
+            records,
         )
     }
 
@@ -176,7 +176,8 @@ mod tests {
         for (before, after) in maps.iter().flat_map(|before| maps.iter().map(move |after| (before, after))) {
             let sent = MapDelta::between(before, after).encode_to_vec();
             assert_eq!(&MapDelta::decode(&sent[..]).unwrap().apply(before).unwrap(), after);
-            let resumed = MapDelta::of_databases(after, &changed_databases(before, after));
+            let changed = changed_databases(before, after);
+            let resumed = MapDelta::of_databases(after, &changed, &changed);
             assert_eq!(&resumed.apply(before).unwrap(), after);
         }
     }

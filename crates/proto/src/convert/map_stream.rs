@@ -1,4 +1,4 @@
-//! Splits the first map of a stream into pages, and puts the maps of a stream together again.
+//! Splits the maps of a stream into pages, and puts them together again.
 
 use std::sync::Arc;
 
@@ -52,25 +52,66 @@ impl MapDigest {
     }
 }
 
-/// The messages that carry the first map of a stream. Each is encoded only when it is taken.
+/// The map that the receiver of pages has.
+#[derive(Debug)]
+enum KnownMap {
+    None,
+    /// One of an earlier epoch, perhaps of another history. The result must have this digest.
+    Resumed(u64),
+    /// The previous map of the stream.
+    Previous(Arc<ClusterMap>),
+}
+
+/// The messages that carry one map of a stream. Each is encoded only when it is taken.
 #[derive(Debug)]
 pub struct MapPages {
     map: Arc<ClusterMap>,
     ids: Vec<DatabaseId>,
     /// The number of ids that were sent; `None` after the last page.
     sent: Option<usize>,
-    digest: Option<u64>,
+    known: KnownMap,
 }
 
 impl MapPages {
     /// The pages for a receiver without a usable map.
     pub fn whole(map: Arc<ClusterMap>) -> MapPages {
-        MapPages { ids: changed_databases(&ClusterMap::default(), &map), map, sent: Some(0), digest: None }
+        MapPages {
+            ids: changed_databases(&ClusterMap::default(), &map),
+            map,
+            sent: Some(0),
+            known: KnownMap::None,
+        }
     }
 
     /// The pages for a receiver whose map should differ only in the databases `ids`. `digest` is that of `map`.
     pub fn resuming(map: Arc<ClusterMap>, ids: Vec<DatabaseId>, digest: u64) -> MapPages {
-        MapPages { map, ids, sent: Some(0), digest: Some(digest) }
+        MapPages { map, ids, sent: Some(0), known: KnownMap::Resumed(digest) }
+    }
+
+    /// The pages for a receiver that has taken `previous` from the same stream. Most changes need one, but a backup changes the
+    /// record of every database.
+    pub fn following(previous: Arc<ClusterMap>, map: Arc<ClusterMap>) -> MapPages {
+        MapPages {
+            ids: changed_databases(&previous, &map),
+            map,
+            sent: Some(0),
+            known: KnownMap::Previous(previous),
+        }
+    }
+
+    fn delta(&self, page: &[DatabaseId]) -> MapDelta {
+        let map = &self.map;
+        match &self.known {
+            KnownMap::None => {
+                MapDelta { removed_backup_records: Vec::new(), ..MapDelta::of_databases(map, page, page) }
+            }
+            KnownMap::Resumed(_) => MapDelta::of_databases(map, page, page),
+            KnownMap::Previous(previous) if page.len() == self.ids.len() => MapDelta::between(previous, map),
+            KnownMap::Previous(previous) => {
+                let differs = |id: &DatabaseId| previous.databases.get(id) != map.databases.get(id);
+                MapDelta::of_databases(map, &page.iter().copied().filter(differs).collect::<Vec<_>>(), page)
+            }
+        }
     }
 }
 
@@ -88,11 +129,11 @@ impl Iterator for MapPages {
         let page = &rest[..fitting.count()];
         let has_more = page.len() < rest.len();
         self.sent = self.sent.filter(|_| has_more).map(|sent| sent + page.len());
-        let mut delta = MapDelta::of_databases(&self.map, page);
-        if self.digest.is_none() {
-            delta.removed_backup_records.clear();
-        }
-        Some(WatchMapResponse { map: None, delta: Some(delta), has_more, digest: self.digest })
+        let digest = match self.known {
+            KnownMap::Resumed(digest) => Some(digest),
+            KnownMap::None | KnownMap::Previous(_) => None,
+        };
+        Some(WatchMapResponse { map: None, delta: Some(self.delta(page)), has_more, digest })
     }
 }
 
@@ -156,6 +197,25 @@ mod tests {
         let large = with(100..6000, "db", map());
         let known = with(7000..7002, "other", map());
         assert_eq!(assembled(&known, MapPages::whole(Arc::clone(&large))), (large, 2));
+    }
+
+    #[test]
+    fn a_change_of_every_backup_record_arrives_in_pages_without_the_databases() {
+        let before = with(100..6000, "db", map());
+        let mut after = ClusterMap::clone(&with(100..101, "renamed", ClusterMap::clone(&before)));
+        for id in (100..6000).map(DatabaseId) {
+            after.backups.databases.insert(id, BackupRecord { since_ms: 1, ..BackupRecord::default() });
+        }
+        after.databases.remove(&DatabaseId(5999));
+        after.backups.databases.remove(&DatabaseId(5999));
+        let after = Arc::new(after);
+        let pages: Vec<_> = MapPages::following(Arc::clone(&before), Arc::clone(&after)).collect();
+        let databases =
+            |page: &WatchMapResponse| page.delta.as_ref()?.changed.as_ref().map(|map| map.databases.len());
+        assert_eq!(pages.iter().map(databases).collect::<Vec<_>>(), [Some(1), Some(0)]);
+        let mut assembler = MapAssembler::new(Arc::default());
+        let all = MapPages::whole(Arc::clone(&before)).chain(pages);
+        assert_eq!(all.filter_map(|page| assembler.take(page).unwrap()).collect::<Vec<_>>(), [before, after]);
     }
 
     #[test]
