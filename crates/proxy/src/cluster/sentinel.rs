@@ -39,6 +39,9 @@ pub(crate) const SENTINEL_COMMANDS: [&str; 15] = [
     "UNSUBSCRIBE",
 ];
 
+/// `sentinel_public = ["*"]` lists only the oldest so many databases, because every client asks for the list in a failover.
+const LISTED_MAX: usize = 10_000;
+
 /// Whether a Sentinel listener has the command of this name, in any case.
 pub(crate) fn is_sentinel_command(name: &[u8]) -> bool {
     SENTINEL_COMMANDS.iter().any(|known| known.as_bytes().eq_ignore_ascii_case(name))
@@ -56,7 +59,7 @@ pub(crate) fn visible(db: &DatabaseState, session: &Session) -> BTreeMap<String,
         let settings = db.process.config.load();
         let map = db.process.router.map();
         if settings.sentinel_public.iter().any(|public| public == "*") {
-            let public = map.databases.iter().filter(|(_, known)| !known.dropped);
+            let public = map.databases.iter().filter(|(_, known)| !known.dropped).take(LISTED_MAX);
             visible.extend(public.map(|(id, known)| (known.name.clone(), *id)));
         }
         let named = settings.sentinel_public.iter().filter_map(|name| map.database_named(name));
