@@ -135,6 +135,15 @@ impl<'s> Situation<'s> {
         u128::from(self.now_ms.abs_diff(time_ms)) < period.as_millis()
     }
 
+    /// Whether a database is left alone after a change. Of those before this term, only the log's moves are known.
+    fn is_cooling_down(&self, id: DatabaseId) -> bool {
+        self.changed.contains_key(&id)
+            || self
+                .log
+                .last_moved_ms(id)
+                .is_some_and(|time_ms| self.is_within(time_ms, self.periods.cooldown()))
+    }
+
     /// Whether every node with a replica is present, no node has a fault, and every shard has its members.
     fn is_calm(&self) -> bool {
         let view = &self.view;

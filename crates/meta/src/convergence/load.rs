@@ -280,6 +280,23 @@ fn a_database_returns_a_week_after_its_last_peak_also_under_a_new_meta_leader() 
 }
 
 #[test]
+fn a_moved_database_is_left_alone_also_by_a_new_meta_leader() {
+    let mut model = LoadModel::new(&[0, 1, 2], 3, 0);
+    model.run(7, |id, _| busy(if id == 1 { 550 } else { 50 }));
+    let neighbour = meta::BeginMove { database: 2, to: model.shard_of(1).0, runs: Vec::new() };
+    assert!(model.cluster.apply(Kind::BeginMove(neighbour)));
+    model.cluster.settle();
+    let together = |model: &LoadModel| model.shard_of(1) == model.shard_of(2);
+    assert!(together(&model) && model.shard_of(1) != model.shard_of(3), "{:?}", model.decisions());
+    model.change_meta_leader();
+    let overload = |id, _| busy([360, 280, 10][id as usize - 1]);
+    model.run(12, overload);
+    assert!(together(&model), "{:?}", model.decisions());
+    model.run(30, overload);
+    assert!(!together(&model), "{:?}", model.decisions());
+}
+
+#[test]
 fn a_daily_wave_causes_no_decision_after_the_second_day() {
     let mut model = LoadModel::new(&[0, 0, 1, 1, 2, 2], 6, 0);
     // Each database has its noon at another hour, and its memory follows its load.

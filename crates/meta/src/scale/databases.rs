@@ -66,7 +66,7 @@ pub(super) fn relieve(situation: &Situation<'_>, by_weights: bool) -> Vec<Scalin
         };
         let about =
             |decision| ScalingDecision { database: Some(id.0), weight: Some(parts[&id].into()), ..decision };
-        if situation.has_failed(shard) || by_weights && situation.changed.contains_key(&id) {
+        if situation.has_failed(shard) || by_weights && situation.is_cooling_down(id) {
             return None;
         }
         let target = match is_at_rest(situation.view.map, id, shard) {
@@ -212,9 +212,8 @@ pub(super) fn bring_back(situation: &Situation<'_>) -> Option<ScalingDecision> {
     overflows.into_iter().find_map(|(from, info)| {
         let own = history.peak(from, periods.hours(24), now)?;
         let mut there = map.databases.using(from).map(|(id, _)| id);
-        let is_free = |id: &DatabaseId| {
-            is_at_rest(situation.view.map, *id, from) && !situation.changed.contains_key(id)
-        };
+        let is_free =
+            |id: &DatabaseId| is_at_rest(situation.view.map, *id, from) && !situation.is_cooling_down(*id);
         let id = there.find(is_free)?;
         let part = match map.databases.count_using(from) {
             1 => info.scaling.weight,

@@ -61,6 +61,14 @@ impl ScalingLog {
             .map(|one| one.ended_ms)
     }
 
+    /// When a decision has last moved a database, in Unix milliseconds.
+    pub(crate) fn last_moved_ms(&self, id: DatabaseId) -> Option<u64> {
+        let mut decisions = self.decisions.iter().rev();
+        decisions
+            .find(|one| one.database == Some(id.0) && one.outcome() == ScalingOutcome::Done)
+            .map(|one| one.ended_ms)
+    }
+
     fn add(&mut self, mut decision: ScalingDecision, time_ms: u64) {
         let is_running = decision.outcome() == ScalingOutcome::Running;
         decision.number = self.decisions.back().map_or(0, |last| last.number) + 1;
