@@ -209,23 +209,33 @@ impl<'i> Inventory<'i> {
         self.copies().filter(|(.., saved)| is_wanted(saved)).map(|(one, ..)| one.name.clone()).collect()
     }
 
-    /// Why the backup `name` no longer has an intact copy of the database. `None` if it has.
-    pub(super) fn loss(&self, name: &str, id: DatabaseId) -> Option<String> {
-        let state = self
-            .listed
-            .iter()
-            .find(|one| one.name == name)
-            .map_or(&BackupState::Incomplete, |one| &one.state);
-        match state {
-            BackupState::Incomplete => return Some(format!("its last good backup {name} is gone")),
-            BackupState::Unreadable(reason) => {
-                return Some(format!("its last good backup {name} cannot be read: {reason}"));
+    /// The databases whose last good backup no longer has an intact copy of them, each with the reason.
+    pub(super) fn losses(&self) -> BTreeMap<DatabaseId, String> {
+        let mut by_backup: BTreeMap<&str, BTreeSet<DatabaseId>> = BTreeMap::new();
+        for (id, record) in self.map.backups.databases.iter() {
+            if let Some(tested) = &record.tested {
+                by_backup.entry(&tested.name).or_default().insert(*id);
             }
-            BackupState::Complete(_) => return None,
-            BackupState::Damaged(..) => {}
         }
-        let saved = state.manifest()?.databases.iter().find(|saved| saved.id == Some(id.0))?;
-        Some(format!("its last good backup {name} is damaged: {}", state.damage_of(saved)?))
+        let mut losses = BTreeMap::new();
+        for (name, ids) in by_backup {
+            let listed = self.listed.iter().find(|one| one.name == name);
+            let loss = |how: &str| format!("its last good backup {name} {how}");
+            match listed.map_or(&BackupState::Incomplete, |one| &one.state) {
+                BackupState::Complete(_) => {}
+                BackupState::Incomplete => losses.extend(ids.into_iter().map(|id| (id, loss("is gone")))),
+                BackupState::Unreadable(reason) => {
+                    losses.extend(ids.into_iter().map(|id| (id, loss(&format!("cannot be read: {reason}")))));
+                }
+                state @ BackupState::Damaged(manifest, _) => {
+                    losses.extend(manifest.databases.iter().filter_map(|saved| {
+                        let id = saved.id.map(DatabaseId).filter(|id| ids.contains(id))?;
+                        Some((id, loss(&format!("is damaged: {}", state.damage_of(saved)?))))
+                    }));
+                }
+            }
+        }
+        losses
     }
 
     /// The backups that retention judges; the others are left alone. Unless `sees_damage`, damaged copies count as good.

@@ -103,12 +103,14 @@ impl Surveyor {
         let holdings = Holdings { inventory, catalog, listed_since_ms: None };
         holdings.save(store).await;
         let Holdings { inventory, catalog, .. } = holdings;
-        let mut survey = DestinationSurvey { job: backups.last_job, ..DestinationSurvey::default() };
+        let mut survey = DestinationSurvey {
+            job: backups.last_job,
+            lost: inventory.losses(),
+            ..DestinationSurvey::default()
+        };
         for (id, record) in backups.databases.iter() {
             let range = ranges.get(id).copied();
             survey.ranges.extend((!is_alike(range, record.restorable)).then_some((*id, range)));
-            let loss = record.tested.as_ref().and_then(|tested| inventory.loss(&tested.name, *id));
-            survey.lost.extend(loss.map(|reason| (*id, reason)));
         }
         let listings = inventory.listed.len() + catalog.objects.len() / PAGE_OBJECTS + 3;
         let pause = if store.is_folder() { FOLDER_PAUSE } else { BUCKET_PAUSE } * listings as u32;
