@@ -3,6 +3,7 @@
 //! Blocking and without a runtime: a test should read like what an operator and a client do, one thing after the other.
 //! [`Cluster`] starts real processes and hurts them; [`Client`] speaks RESP; [`Load`] writes all the while and keeps
 //! count of what was acknowledged; [`History`] records what clients saw, and [`check`] says whether it is linearizable.
+//! [`check_lists`] says whether transactions are strictly serializable.
 //! Nothing here knows the inside of a server: only the binary, its ports and its files.
 
 mod address;
@@ -13,6 +14,7 @@ mod external;
 mod history;
 mod http;
 mod linearize;
+mod list_append;
 mod load;
 mod network;
 mod preload;
@@ -35,6 +37,7 @@ pub use external::{External, client_folder};
 pub use history::{Event, History, Operation, Recorded};
 pub use http::{HttpClient, HttpReply};
 pub use linearize::{Verdict, check};
+pub use list_append::{Anomaly, Dependency, ListCommand, ListTransaction, TransactionOutcome, check_lists};
 pub use load::{Load, LoadOptions, LoadRecord, Write, WriteOutcome};
 pub use meridian_resp::{Value, write_command};
 pub use network::Network;

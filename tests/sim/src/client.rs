@@ -79,6 +79,11 @@ pub(crate) async fn start(world: &Arc<World>, host: &str, router: &Arc<Router>) 
     if world.scenario.seed % 4 == 1 {
         tokio::spawn(workload::budgets::run(client()));
     }
+    match world.scenario.seed % 3 {
+        0 => tokio::spawn(workload::bank::run(client())),
+        1 => tokio::spawn(workload::lists::run(client())),
+        _ => tokio::spawn(workload::jobs::run(client())),
+    };
 }
 
 impl Client {
@@ -228,7 +233,7 @@ impl Client {
 }
 
 /// What a counter says; 0 if there is none yet.
-fn number(value: &Value) -> i64 {
+pub(crate) fn number(value: &Value) -> i64 {
     match value {
         Value::Bulk(text) => std::str::from_utf8(text).ok().and_then(|text| text.parse().ok()).unwrap_or(-1),
         _ => 0,

@@ -5,10 +5,12 @@
 
 pub(crate) mod acknowledged_stays;
 pub(crate) mod atomic_pairs;
+pub(crate) mod bank;
 pub(crate) mod desired_state;
 pub(crate) mod equal_states;
 pub(crate) mod expiry;
 pub(crate) mod follower_reads;
+pub(crate) mod jobs_in_order;
 pub(crate) mod linearizable;
 pub(crate) mod no_divergence;
 pub(crate) mod no_late_writes;
@@ -17,6 +19,7 @@ pub(crate) mod one_leader;
 pub(crate) mod one_map;
 pub(crate) mod one_reader;
 pub(crate) mod progress;
+pub(crate) mod serializable;
 
 use std::fmt;
 

@@ -17,7 +17,9 @@ use meridian_topology::{NodeId, ShardId};
 use crate::{
     blows::{Planned, Watch},
     draw::Draw,
-    invariants::{Violation, acknowledged_stays, linearizable, no_divergence, no_late_writes, progress},
+    invariants::{
+        Violation, acknowledged_stays, linearizable, no_divergence, no_late_writes, progress, serializable,
+    },
     monotonic_clock,
     node::{self, Order},
     scenario::{Fault, Scenario, Stop, client_name, node_name, parts},
@@ -139,6 +141,7 @@ fn judge(world: &World, elapsed: Duration) -> Result<Report, Violation> {
         acknowledged_stays::judge(&key, &contents, &appended)?;
         no_late_writes::judge(&key, &contents, &appended, world.scenario.deadline)?;
     }
+    serializable::judge(&world.lists.lock())?;
     let undecided = linearizable::judge(&world.history.registers())?;
     let (answered, unknown) = world.history.counts();
     Ok(Report { trace: Arc::default(), elapsed, answered, unknown, undecided })

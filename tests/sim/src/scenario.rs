@@ -2,7 +2,7 @@
 //!
 //! Each seed allows only some kinds of faults: many runs with few kinds find more than all runs with all of them.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{collections::BTreeSet, fmt::Display, time::Duration};
 
 use meridian_topology::{DatabaseId, NodeId, Placement, Region, ShardId, SlotMap, SlotRange, Survive};
 
@@ -205,6 +205,14 @@ impl Scenario {
     /// The database that clients use.
     pub(crate) fn database(&self) -> DatabaseId {
         if self.moves { DatabaseId(1) } else { DatabaseId::DEFAULT }
+    }
+
+    /// A key that transactions may use with any other of its `group`. It has a hash tag only if the database may have slots on
+    /// several shards.
+    pub(crate) fn joint_key(&self, group: &str, name: impl Display) -> String {
+        let moves_in_parts = self.faults.iter().any(|(_, fault)| matches!(fault, Fault::Move(_, Some(_))));
+        let is_spread = if self.moves { moves_in_parts } else { self.shards.len() > 1 };
+        if is_spread { format!("{{{group}}}{name}") } else { format!("{group}-{name}") }
     }
 
     /// The shards, and the meta group if there is one.

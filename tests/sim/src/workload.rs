@@ -1,7 +1,10 @@
 //! What clients do: few keys, unique values, and a record of everything.
 
+pub(crate) mod bank;
 pub(crate) mod budgets;
 pub(crate) mod dead_waiters;
+pub(crate) mod jobs;
+pub(crate) mod lists;
 pub(crate) mod pipelines;
 pub(crate) mod queues;
 pub(crate) mod transactions;
@@ -70,7 +73,7 @@ pub(crate) async fn client_host(world: Arc<World>, number: u64) -> turmoil::Resu
     Ok(())
 }
 
-/// Reads every register and journal once more.
+/// Reads every register, journal and list once more.
 async fn audit(client: Client) {
     for key in TEXTS.into_iter().chain(COUNTERS) {
         let key = Bytes::from(key);
@@ -85,6 +88,7 @@ async fn audit(client: Client) {
         };
         client.world.history.set_contents(&key, contents);
     }
+    lists::audit(&client).await;
     client.world.note("audited");
 }
 

@@ -16,6 +16,7 @@ use meridian_rt::{
     clock::Skew,
     disk::{SimDisk, SimDisks},
 };
+use meridian_testkit::ListTransaction;
 use meridian_topology::{
     Administrators, Backups, ClusterId, ClusterMap, Database, DatabaseId, Epoch, Format, NodeId, NodeInfo,
     NodeState, Region, ReplicaRole, ShardId, ShardInfo, SlotMap, Zone,
@@ -30,6 +31,7 @@ use crate::{
         Violation,
         equal_states::EqualStates,
         follower_reads::{Acknowledged, Session},
+        jobs_in_order::JobLedger,
         one_home::OneHome,
         one_leader::OneLeader,
         one_map::OneMap,
@@ -89,6 +91,8 @@ pub(crate) struct World {
     pub(crate) scenario: Scenario,
     pub(crate) trace: Trace,
     pub(crate) history: History,
+    pub(crate) lists: Mutex<Vec<ListTransaction>>,
+    pub(crate) jobs: Mutex<JobLedger>,
     pub(crate) nodes: Mutex<BTreeMap<NodeId, Running>>,
     pub(crate) one_leader: Mutex<OneLeader>,
     pub(crate) one_map: Mutex<OneMap>,
@@ -120,6 +124,8 @@ impl World {
         Arc::new(World {
             trace: Trace::default(),
             history: History::default(),
+            lists: Mutex::default(),
+            jobs: Mutex::default(),
             nodes: Mutex::default(),
             one_leader: Mutex::default(),
             one_map: Mutex::default(),

@@ -65,7 +65,7 @@ async fn pair(client: &mut Client) {
 }
 
 /// Sends commands between `MULTI` and `EXEC`, and returns the outcome of each.
-async fn transact(client: &Client, calls: &[Call]) -> Vec<Result<Value, NoReply>> {
+pub(super) async fn transact(client: &Client, calls: &[Call]) -> Vec<Result<Value, NoReply>> {
     let framed = [&[call(["MULTI"])], calls, &[call(["EXEC"])]].concat();
     let failure = match client.pipeline(&framed).await.pop().expect("every command has an outcome") {
         Ok(Value::Array(replies))

@@ -1,0 +1,130 @@
+//! Transactions and scripts that append to lists and read them. The checker orders them afterwards.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use meridian_resp::Value;
+use meridian_testkit::{ListCommand, ListTransaction, TransactionOutcome};
+
+use super::transactions::transact;
+use crate::{
+    client::{Client, NoReply},
+    invariants::Violation,
+    proxy::{Call, call},
+    world::now,
+};
+
+/// The lists that clients use at one time.
+const LISTS: u64 = 4;
+/// One of them is replaced after so many microseconds, which keeps the reads short.
+const ROTATION_US: u64 = 500_000;
+const COMMANDS_MAX: u64 = 4;
+/// Reads the keys whose argument is empty, and appends to the others.
+const SCRIPT: &str = "local replies = {} for i, key in ipairs(KEYS) do \
+    replies[i] = ARGV[i] == '' and redis.call('LRANGE', key, 0, -1) or redis.call('RPUSH', key, ARGV[i]) \
+    end return replies";
+
+pub(crate) async fn run(mut client: Client) {
+    while !client.world.finishing() {
+        client.think().await;
+        let commands = (0..client.draw.between(1, COMMANDS_MAX)).map(|_| draw_command(&mut client)).collect();
+        let as_script = client.draw.percent(30);
+        perform(&client, commands, as_script).await;
+    }
+}
+
+/// Reads every list once more, so that the checker sees an acknowledged append that was lost.
+pub(super) async fn audit(client: &Client) {
+    let keys: BTreeSet<String> = {
+        let history = client.world.lists.lock();
+        history.iter().flat_map(|one| &one.commands).map(|command| key(command).to_owned()).collect()
+    };
+    let reads: Vec<_> = keys.into_iter().map(|key| ListCommand::Read { key, elements: Vec::new() }).collect();
+    while !reads.is_empty()
+        && !perform(client, reads.clone(), false).await
+        && client.world.violation().is_none()
+    {}
+}
+
+fn draw_command(client: &mut Client) -> ListCommand {
+    let number = now() / ROTATION_US + client.draw.between(0, LISTS - 1);
+    let key = client.world.scenario.joint_key("list", number);
+    if client.draw.percent(50) {
+        ListCommand::Append { key, element: client.world.number() }
+    } else {
+        ListCommand::Read { key, elements: Vec::new() }
+    }
+}
+
+fn key(command: &ListCommand) -> &str {
+    let (ListCommand::Append { key, .. } | ListCommand::Read { key, .. }) = command;
+    key
+}
+
+/// Sends a transaction, and enters it in the history. Returns whether it is known to have committed.
+async fn perform(client: &Client, commands: Vec<ListCommand>, as_script: bool) -> bool {
+    let world = Arc::clone(&client.world);
+    let index = {
+        // Entered first, because the host may die before the reply.
+        let mut history = world.lists.lock();
+        history.push(ListTransaction {
+            called: now(),
+            outcome: TransactionOutcome::Unknown,
+            commands: commands.clone(),
+        });
+        history.len() - 1
+    };
+    let replies = match &commands[..] {
+        _ if as_script => run_script(client, &commands).await,
+        [only] => client.pipeline(&[call_of(only)]).await.into_iter().collect(),
+        all => transact(client, &all.iter().map(call_of).collect::<Vec<_>>()).await.into_iter().collect(),
+    };
+    let mut history = world.lists.lock();
+    let transaction = &mut history[index];
+    match replies {
+        Ok(replies) if fill_in(&mut transaction.commands, &replies).is_some() => {
+            transaction.outcome = TransactionOutcome::Committed(now());
+            return true;
+        }
+        Ok(replies) => {
+            world.demand(Err(Violation::new(
+                "transactions are executed whole",
+                format!("{commands:?} -> {replies:?}"),
+            )));
+        }
+        Err(NoReply::NotApplied) => transaction.outcome = TransactionOutcome::Aborted,
+        Err(NoReply::Unknown) => {}
+    }
+    false
+}
+
+fn call_of(command: &ListCommand) -> Call {
+    match command {
+        ListCommand::Append { key, element } => call(["RPUSH", key, &element.to_string()]),
+        ListCommand::Read { key, .. } => call(["LRANGE", key, "0", "-1"]),
+    }
+}
+
+async fn run_script(client: &Client, commands: &[ListCommand]) -> Result<Vec<Value>, NoReply> {
+    let mut script = call(["EVAL", SCRIPT, &commands.len().to_string()]);
+    script.extend(call(commands.iter().map(key)));
+    script.extend(commands.iter().map(|command| match command {
+        ListCommand::Append { element, .. } => element.to_string().into(),
+        ListCommand::Read { .. } => bytes::Bytes::new(),
+    }));
+    let reply = client.pipeline(&[script]).await.remove(0)?;
+    Ok(reply.as_array().unwrap_or_default().to_vec())
+}
+
+/// Stores the replies of the reads. `None` if the replies do not fit the commands.
+fn fill_in(commands: &mut [ListCommand], replies: &[Value]) -> Option<()> {
+    for (command, reply) in commands.iter_mut().zip(replies) {
+        match command {
+            ListCommand::Append { .. } => _ = reply.as_integer()?,
+            ListCommand::Read { elements, .. } => {
+                *elements =
+                    reply.as_array()?.iter().map(|one| one.as_str()?.parse().ok()).collect::<Option<_>>()?;
+            }
+        }
+    }
+    (commands.len() == replies.len()).then_some(())
+}
