@@ -18,8 +18,8 @@ use super::{
 const DECISION_TIMEOUT: Duration = Duration::from_secs(120);
 /// The time between two writes of a client whose waits are measured.
 const PACE: Duration = Duration::from_millis(2);
-/// Keeps a shard busy for about a millisecond.
-const HEAVY: &str = "local sum = 0 for i = 1, 100000 do sum = sum + i end return redis.call('INCR', KEYS[1])";
+/// Keeps a shard's leader busy for about a millisecond. A write would also run on the followers, which share the leader's cores.
+const HEAVY: &str = "local sum = 0 for i = 1, 100000 do sum = sum + i end return redis.call('GET', KEYS[1])";
 /// The keys of 100 bytes in each database.
 const KEYS: usize = 50_000;
 
@@ -88,7 +88,7 @@ fn longest_wait(
                 longest = longest.max(begun.elapsed());
                 thread::sleep(PACE);
             } else {
-                client.call(&["EVAL", HEAVY, "1", "heavy"])?;
+                client.call(&["EVAL_RO", HEAVY, "1", "heavy"])?;
             }
         }
         anyhow::Ok(longest)
