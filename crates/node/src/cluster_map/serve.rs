@@ -2,20 +2,21 @@
 
 use std::{sync::Arc, time::Duration};
 
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{
+    Stream, StreamExt,
+    stream::{self, BoxStream},
+};
 use meridian_proto::{
     admin::{WatchMapRequest, WatchMapResponse},
     convert::MapPages,
 };
+use meridian_rt::blocking;
 use meridian_topology::{ClusterMap, Epoch};
 
 use crate::cluster_map::current::CurrentMap;
 
 /// How long a node that is behind the caller waits for the caller's epoch, before it sends its whole map instead.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// The messages that carry one map.
-type Pages = Box<dyn Iterator<Item = WatchMapResponse> + Send>;
 
 /// The messages for a caller. They end only with `current_map`.
 pub(crate) fn messages(
@@ -33,30 +34,34 @@ pub(crate) fn messages(
         })
         .await;
         let (map, changed) = current_map.changes_since(since);
-        let first: Pages = match changed {
-            _ if !takes_deltas => whole(&map),
-            Some(ids) => Box::new(MapPages::resuming(Arc::clone(&map), ids, current_map.digest(&map).await)),
-            None => Box::new(MapPages::whole(Arc::clone(&map))),
+        let first = match changed {
+            _ if !takes_deltas => whole(Arc::clone(&map)),
+            Some(ids) => paged(MapPages::resuming(Arc::clone(&map), ids, current_map.digest(&map).await)),
+            None => paged(MapPages::whole(Arc::clone(&map))),
         };
         let later = stream::unfold((maps, map), move |(mut maps, before)| async move {
             let map = Arc::clone(&*maps.wait_for(|map| !Arc::ptr_eq(map, &before)).await.ok()?);
-            let pages: Pages = match takes_deltas {
-                true => Box::new(MapPages::following(before, Arc::clone(&map))),
-                false => whole(&map),
+            let pages = match takes_deltas {
+                true => paged(MapPages::following(before, Arc::clone(&map))),
+                false => whole(Arc::clone(&map)),
             };
             Some((pages, (maps, map)))
         });
-        stream::iter([first]).chain(later).flat_map(stream::iter)
+        first.chain(later.flatten())
     };
-    stream::once(first).flatten().then(|page| async move {
-        if page.has_more {
-            // Heartbeats may share this thread.
-            tokio::task::yield_now().await;
-        }
-        page
-    })
+    stream::once(first).flatten()
 }
 
-fn whole(map: &ClusterMap) -> Pages {
-    Box::new(std::iter::once(WatchMapResponse { map: Some(map.into()), ..WatchMapResponse::default() }))
+/// Long pages are made on a blocking thread. Yielding between them would not do: the connection wakes this task again at once,
+/// and the worker would not read its other sockets until the last page.
+fn paged(pages: MapPages) -> BoxStream<'static, WatchMapResponse> {
+    if !pages.is_long() {
+        return stream::iter(pages).boxed();
+    }
+    stream::unfold(pages, |mut pages| blocking::offload(move || Some((pages.next()?, pages)))).boxed()
+}
+
+fn whole(map: Arc<ClusterMap>) -> BoxStream<'static, WatchMapResponse> {
+    let message = move || WatchMapResponse { map: Some((&*map).into()), ..WatchMapResponse::default() };
+    stream::once(blocking::offload(message)).boxed()
 }

@@ -6,7 +6,7 @@ use meridian_proto::{
     admin::{WatchMapRequest, WatchMapResponse},
     convert::{MapAssembler, bytes_of_u128},
 };
-use meridian_rt::{Backoff, Retry};
+use meridian_rt::{Backoff, Retry, blocking};
 use meridian_topology::{ClusterId, ClusterMap, Epoch, NodeId, ShardId};
 use tonic::{Code, Status, Streaming};
 
@@ -119,14 +119,24 @@ impl MapStream {
             let page = page.map_err(|_| Status::deadline_exceeded("the cluster map stream timed out"))??;
             let page = page.ok_or_else(|| Status::unavailable("no cluster map yet"))?;
             let digest = page.digest;
-            if let Some(map) =
-                self.assembler.take(page).map_err(|error| Status::internal(error.to_string()))?
-            {
+            if let Some(map) = self.take(page).await? {
                 return Ok((map, digest));
             }
-            // The pages of a large map arrive without a pause, and heartbeats may share this thread.
-            tokio::task::yield_now().await;
         }
+    }
+
+    /// Returns the map that a page completes.
+    async fn take(&mut self, page: WatchMapResponse) -> Result<Option<Arc<ClusterMap>>, Status> {
+        let taken = if page.has_more {
+            // The pages of a large map arrive without a pause, and heartbeats share the worker.
+            let mut assembler = self.assembler.clone();
+            let taken;
+            (taken, self.assembler) = blocking::offload(move || (assembler.take(page), assembler)).await;
+            taken
+        } else {
+            self.assembler.take(page)
+        };
+        taken.map_err(|error| Status::internal(error.to_string()))
     }
 
     /// Takes the next page, and offers the map that it completes to `current_map`. Returns whether the stream goes on.
@@ -139,10 +149,8 @@ impl MapStream {
             None
         });
         let Some(message) = message else { return Ok(false) };
-        let map = self.assembler.take(message).map_err(|error| Status::internal(error.to_string()))?;
-        match map {
-            Some(map) => offer(current_map, &map)?,
-            None => tokio::task::yield_now().await,
+        if let Some(map) = self.take(message).await? {
+            offer(current_map, &map)?;
         }
         Ok(true)
     }

@@ -16,6 +16,7 @@ use crate::{
 const PAGE_BYTES: usize = 1 << 20;
 /// An estimate of the encoded size of a database without its users.
 const DATABASE_BYTES: usize = 200;
+const SHORT_DATABASES_MAX: usize = 500;
 
 /// The digest of a map's databases and backup records. An epoch alone does not identify them: after a recovery of the meta
 /// group, or a rollback of disks, two histories may have the same epoch.
@@ -99,6 +100,11 @@ impl MapPages {
         }
     }
 
+    /// Whether the pages have so many databases that converting them takes milliseconds.
+    pub fn is_long(&self) -> bool {
+        self.ids.len() > SHORT_DATABASES_MAX
+    }
+
     fn delta(&self, page: &[DatabaseId]) -> MapDelta {
         let map = &self.map;
         match &self.known {
@@ -138,7 +144,7 @@ impl Iterator for MapPages {
 }
 
 /// Turns the messages of one stream into maps.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct MapAssembler {
     /// The result of the messages so far. Before the first, the receiver's own map.
     map: Arc<ClusterMap>,
