@@ -169,7 +169,8 @@ impl ClusterClient {
             if matches!(self.discovery, Discovery::Map(_)) {
                 poll.complete_through_others(&self.pool).await;
             }
-            let status = poll.status();
+            // Listing very many databases would take longer than the poll.
+            let status = ClusterStatus::new(&map.without_databases(), &poll.statuses);
             let lacks_leader = faults::in_use(&status, map).any(|shard| shard.state == ShardHealth::Down);
             if !lacks_leader || status.nodes.iter().any(|node| !node.up) || retry.wait().await.is_err() {
                 return poll;

@@ -18,7 +18,10 @@ pub use slot_move::{ImportState, SlotMoveStep};
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, atomic::AtomicU64},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
 };
 
 use bytes::Bytes;
@@ -449,6 +452,11 @@ impl Engine {
             let counts = [hits, misses, database.counts.evicted];
             (counts != [0; 3]).then_some((DatabaseId(*id), counts))
         })
+    }
+
+    /// A number that changes with every entry and every batch of reads, and so whenever [`Engine::lookups`] may have.
+    pub fn use_count(&self) -> u64 {
+        self.index.wrapping_add(self.reads.load(Ordering::Relaxed))
     }
 
     /// Sets whether [`Applied::effects`] are collected. Off by default.

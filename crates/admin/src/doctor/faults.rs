@@ -69,7 +69,8 @@ pub(super) fn in_use<'s>(
     };
     let shards = status.shards.iter();
     shards.filter(move |shard| {
-        shard.id == ShardId::META.0 || !shard.slots.is_empty() || is_target(ShardId(shard.id))
+        let id = ShardId(shard.id);
+        id == ShardId::META || map.databases.on(id).next().is_some() || is_target(id)
     })
 }
 

@@ -477,11 +477,6 @@ fn can_acknowledge(statuses: &NodeStatuses, node: NodeId, shard: ShardId) -> boo
         && replica_of(statuses, node, shard).is_some_and(|replica| !replica.forgetful)
 }
 
-fn databases_on(map: &ClusterMap, shard: ShardId) -> Vec<String> {
-    let here = map.databases.on(shard).filter(|(_, database)| !database.dropped);
-    here.map(|(_, database)| database.name.clone()).collect()
-}
-
 fn shard(map: &ClusterMap, id: ShardId, info: &ShardInfo, statuses: &NodeStatuses) -> ShardSummary {
     let known = info.replicas.keys().filter_map(|node| Some((*node, replica_of(statuses, *node, id)?)));
     // A partitioned leader still reports its role. If two replicas claim to serve, the higher term wins.
@@ -527,15 +522,17 @@ fn shard(map: &ClusterMap, id: ShardId, info: &ShardInfo, statuses: &NodeStatuse
         Some(_) if map.region_not_survived(info).is_some() => ShardHealth::FewRegions,
         Some(_) => ShardHealth::Ok,
     };
-    let databases = databases_on(map, id);
-    let slots = map.databases.on(id).flat_map(|(_, database)| database.slots.ranges());
+    let mut databases = Vec::new();
+    let mut slots = Vec::new();
+    for (_, database) in map.databases.on(id) {
+        databases.extend((!database.dropped).then(|| database.name.clone()));
+        let own = database.slots.ranges().iter().filter(|(_, owner)| *owner == id);
+        slots.extend(own.map(|(range, _)| (range.first.number(), range.last.number())));
+    }
     ShardSummary {
         id: id.0,
         name: if id == ShardId::META { "meta".to_owned() } else { id.to_string() },
-        slots: slots
-            .filter(|(_, owner)| *owner == id)
-            .map(|(range, _)| (range.first.number(), range.last.number()))
-            .collect(),
+        slots,
         database_count: databases.len() as u64,
         databases,
         state,

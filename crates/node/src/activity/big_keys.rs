@@ -18,27 +18,37 @@ const KEPT_MAX: usize = 500;
 
 /// The state of the walk of each shard.
 #[derive(Clone, Debug, Default)]
-pub(super) struct BigKeys(BTreeMap<ShardId, (SizeCursor, Vec<KeySize>)>);
+pub(super) struct BigKeys(BTreeMap<ShardId, KeyWalk>);
+
+#[derive(Clone, Debug, Default)]
+struct KeyWalk {
+    /// `None` between two walks.
+    cursor: Option<SizeCursor>,
+    /// The log index at the start of the last walk. The next begins only once the log has advanced.
+    begun_at: Option<u64>,
+    kept: Vec<KeySize>,
+}
 
 impl BigKeys {
     /// Does one second's share of the walks. A shard that is busy with a long command is skipped.
     pub(super) async fn advance(&mut self, led: &[Arc<Shard>]) {
         self.0.retain(|id, _| led.iter().any(|shard| shard.id() == *id));
         for shard in led {
-            let (cursor, kept) = self.0.entry(shard.id()).or_default();
+            let KeyWalk { cursor, begun_at, kept } = self.0.entry(shard.id()).or_default();
             let resized = shard.try_with_engine(|engine| {
+                if cursor.is_none() && begun_at.replace(engine.index()) != Some(engine.index()) {
+                    *cursor = Some(SizeCursor::default());
+                }
                 kept.iter().filter_map(|one| engine.resized(one, BYTES_MIN)).collect()
             });
             let Some(mut found): Option<Vec<KeySize>> = resized else { continue };
             for _ in 0..(KEYS_PER_SECOND / led.len()).div_ceil(KEYS_PER_SLICE) {
+                let Some(from) = *cursor else { break };
                 let slice =
-                    shard.try_with_engine(|engine| engine.large_keys(*cursor, KEYS_PER_SLICE, BYTES_MIN));
+                    shard.try_with_engine(|engine| engine.large_keys(from, KEYS_PER_SLICE, BYTES_MIN));
                 let Some((more, next)) = slice else { break };
                 found.extend(more);
-                *cursor = next.unwrap_or_default();
-                if next.is_none() {
-                    break;
-                }
+                *cursor = next;
                 tokio::task::yield_now().await;
             }
             *kept = largest(found);
@@ -46,7 +56,7 @@ impl BigKeys {
     }
 
     pub(super) fn list(&self, is_wanted: impl Fn(u32) -> bool) -> Vec<BigKey> {
-        let wanted = self.0.values().flat_map(|(_, kept)| kept).filter(|one| is_wanted(one.database.0));
+        let wanted = self.0.values().flat_map(|walk| &walk.kept).filter(|one| is_wanted(one.database.0));
         let to_wire = |one: &KeySize| BigKey {
             database: one.database.0,
             key: one.key.clone(),

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use meridian_proto::activity::{NodeSample, Sample, Source, Timing};
 use meridian_router::local::Replica;
-use meridian_rt::{clock::Instant, random};
+use meridian_rt::{blocking, clock::Instant, random};
 use meridian_topology::{DatabaseId, ShardId};
 
 use crate::{Member, Shard};
@@ -18,10 +18,18 @@ const PAUSE: Duration = Duration::from_millis(60);
 /// Hits, misses and evictions.
 type Lookups = [u64; 3];
 
+/// The lookups of a shard's databases.
+#[derive(Clone)]
+struct ShardLookups {
+    /// The engine's count of entries and reads. While it stays, the databases need no visit.
+    use_count: u64,
+    databases: BTreeMap<DatabaseId, Lookups>,
+}
+
 /// The cumulative counters at the time of the last sample.
 #[derive(Default)]
 struct NodeSampler {
-    lookups: BTreeMap<ShardId, BTreeMap<DatabaseId, Lookups>>,
+    lookups: BTreeMap<ShardId, ShardLookups>,
     stages: BTreeMap<&'static str, Timing>,
     sizes: super::sizes::SizeSampler,
     /// The late ticks since the last sample.
@@ -45,7 +53,9 @@ pub(crate) async fn run(member: Arc<Member>) {
         }
         let span = std::mem::replace(&mut last, Instant::now()).elapsed();
         let led: Vec<Arc<Shard>> = shards.all().into_iter().filter(|shard| shard.leads().is_ok()).collect();
-        let sample = sampler.sample(&member, &led, span);
+        let mut take = || sampler.sample(&member, &led, span);
+        let sample =
+            if member.current_map.map().databases.is_large() { blocking::in_place(take) } else { take() };
         let now_ms = shards.clock().now_ms();
         shards.collect_own_activity(member.id);
         {
@@ -81,13 +91,16 @@ impl NodeSampler {
         }
         self.lookups.retain(|id, _| led.iter().any(|shard| shard.id() == *id));
         for shard in led {
-            let Some(now) = shard.try_with_engine(|engine| engine.lookups().collect::<BTreeMap<_, _>>())
-            else {
-                continue;
-            };
+            let last_count = self.lookups.get(&shard.id()).map(|last| last.use_count);
+            let now = shard.try_with_engine(|engine| {
+                let use_count = engine.use_count();
+                (Some(use_count) != last_count)
+                    .then(|| ShardLookups { use_count, databases: engine.lookups().collect() })
+            });
+            let Some(now) = now.flatten() else { continue };
             let Some(before) = self.lookups.insert(shard.id(), now.clone()) else { continue };
-            for (id, now) in now {
-                let before = before.get(&id).copied().unwrap_or_default();
+            for (id, now) in now.databases {
+                let before = before.databases.get(&id).copied().unwrap_or_default();
                 let [hits, misses, evictions] = [0, 1, 2].map(|at| now[at].saturating_sub(before[at]));
                 if hits + misses + evictions > 0 {
                     self.sizes.note_use(id);

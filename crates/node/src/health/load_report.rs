@@ -26,7 +26,9 @@ pub(crate) async fn run(
     while accepted_by.changed().await.is_ok() {
         let Some(leader) = *accepted_by.borrow_and_update() else { continue };
         let map = local.current_map.map();
-        let held = local.shards.held(&map);
+        let measure = || local.shards.held(&map);
+        let held =
+            if map.databases.is_large() { meridian_rt::blocking::in_place(measure) } else { measure() };
         let served = local.shards.served();
         let reported = reporter.report(&served, &map, &held, |request| send(&local, &peers, leader, request));
         if let Err(status) = reported.await {
