@@ -1,10 +1,14 @@
 //! Uploads a node's segments to the destination of the backup schedule.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use meridian_engine::{ArchiveSink, ArchiveTarget, ChangeRun, SinkFuture};
 use meridian_rt::blocking::offload;
-use meridian_topology::{BackupSchedule, ClusterMap, CopyOnWrite, Database, DatabaseId, ShardId};
+use meridian_topology::{BackupSchedule, ClusterMap, CopyOnWrite, Database, DatabaseId, Dependent, ShardId};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
@@ -15,6 +19,7 @@ use super::{
 use crate::{
     BackupError, BackupStore,
     keys::{KeyRing, NamedKey},
+    manifest::without_dependents,
 };
 
 /// How long an upload to a bucket may take. A write to a folder has no limit: it cannot be cancelled, so each further
@@ -114,24 +119,24 @@ impl ArchiveWriter {
         let cluster = map.cluster.to_string();
         let failed =
             |cause| BackupError::Segment { path: format!("{ARCHIVE_FOLDER}/{cluster}/{}", shard.0), cause };
-        let here = map
-            .databases
-            .on(shard)
-            .filter(|(id, database)| !database.dropped && !run.unrecorded.contains(id));
-        let here: Descriptions = here
-            .map(|(id, database)| (id, crate::manifest::without_dependents(map, id, database).into()))
-            .collect();
-        let owned = cluster.clone();
-        let draft = offload(move || SegmentDraft::new(owned, (shard, timeline), run, clock_ahead_ms));
-        let mut draft = draft.await.map_err(failed)?;
-        draft.set_origin(&target.lineage, target.wall_offset_ms);
         // Another node may have uploaded other descriptions in between.
         let before = self.described.lock().remove(&shard);
         let before = before.filter(|(name, _)| name.timeline == timeline && name.last + 1 == first);
         let before = before.map(|(_, before)| before).unwrap_or_default();
-        for (id, database) in here.iter().filter(|(id, database)| before.get(*id) != Some(*database)) {
-            draft.parts.entry(*id).or_default().description = Some(DescribedDatabase::of(database));
-        }
+        let owned = cluster.clone();
+        let owned_map = Arc::clone(map);
+        let drafted = offload(move || {
+            let here = descriptions(&owned_map, shard, &run);
+            SegmentDraft::new(owned, (shard, timeline), run, clock_ahead_ms).map(|mut draft| {
+                for (id, database) in here.iter().filter(|(id, database)| before.get(*id) != Some(*database))
+                {
+                    draft.parts.entry(*id).or_default().description = Some(DescribedDatabase::of(database));
+                }
+                (draft, here)
+            })
+        });
+        let (mut draft, here) = drafted.await.map_err(failed)?;
+        draft.set_origin(&target.lineage, target.wall_offset_ms);
         let mut ring = None;
         for (id, part) in &mut draft.parts {
             part.name = map.databases.get(id).map(|database| database.name.clone());
@@ -146,6 +151,20 @@ impl ArchiveWriter {
         self.described.lock().insert(shard, (name, here));
         Ok(has_gap)
     }
+}
+
+/// The archived databases of a shard. Those without dependent tokens are shared with the map, so that comparing an unchanged one
+/// costs nothing.
+fn descriptions(map: &ClusterMap, shard: ShardId, run: &ChangeRun) -> Descriptions {
+    let owner = |dependent: &Dependent| if let Dependent::User(id, _) = dependent { Some(*id) } else { None };
+    let with_dependents: BTreeSet<DatabaseId> = map.dependents.keys().filter_map(owner).collect();
+    let here =
+        map.databases.on(shard).filter(|(id, database)| !database.dropped && !run.unrecorded.contains(id));
+    let describe = |(id, database)| match with_dependents.contains(&id) {
+        true => (id, without_dependents(map, id, database).into()),
+        false => (id, map.databases[&id].clone()),
+    };
+    here.map(describe).collect()
 }
 
 impl Session {
