@@ -85,6 +85,8 @@ pub(super) fn measure(binary: &Path, count: usize, effort: Effort, table: &mut R
 
     let ratios =
         |pairs: Vec<[f64; 2]>| Spread::of(pairs.iter().map(|[ours, theirs]| ours / theirs).collect());
+    // A run must be longer than the periods of the background work, or it would meet all of that or none.
+    let effort = Effort { seconds: effort.seconds * 5.0, ..effort };
     let rates = effort
         .in_turns(|| many.alone(&one, || many.rate(effort)), || one.alone(&many, || one.rate(effort)))?;
     table.add(
@@ -186,7 +188,7 @@ impl ScaleCluster {
         })
     }
 
-    /// Waits until the processes together take less than a third of a core.
+    /// Waits until the processes together take less than a quarter of a core.
     fn until_calm(&self) -> Result<()> {
         const WINDOW: Duration = Duration::from_secs(2);
         let processes = self.cluster.process_ids();
@@ -196,7 +198,7 @@ impl ScaleCluster {
             before
                 .ok()
                 .zip(cpu_time(&processes).ok())
-                .is_some_and(|(before, after)| after.saturating_sub(before) < WINDOW / 3)
+                .is_some_and(|(before, after)| after.saturating_sub(before) < WINDOW / 4)
         })
     }
 
