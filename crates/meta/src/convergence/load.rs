@@ -425,13 +425,31 @@ fn a_shared_shard_is_opened_when_the_others_have_their_databases() {
 fn a_replica_does_not_gain_a_region_on_a_node_that_it_would_overfill() {
     let mut model = LoadModel::new(&[0, 0, 1], 1, 1);
     model.run(30, |_, _| sized(10 * GB));
-    for (id, memory, expected) in [(4, 12 * GB, 0), (5, 100 * GB, 100)] {
+    for (id, memory, expected) in [(4, 12 * GB, 0), (5, 16 * GB, 0), (6, 100 * GB, 100)] {
         model.cluster.join("c");
         model.memory.insert(NodeId(id), memory);
         model.cluster.settle();
         model.run(5, |_, _| sized(10 * GB));
         assert_eq!(model.memory_shares().last(), Some(&expected));
     }
+}
+
+#[test]
+fn balancing_keeps_the_regions_outside_a_small_home_region() {
+    let mut model = LoadModel::new(&[0, 1, 2], 0, 0);
+    let placement = meridian_topology::Placement {
+        home: Some(meridian_topology::Region("a".into())),
+        ..Default::default()
+    };
+    let placement = Some((&placement).into());
+    let create = meta::CreateDatabase { name: "db1".to_owned(), placement, spread: 6, ..Default::default() };
+    assert!(model.cluster.apply(Kind::CreateDatabase(create)));
+    model.cluster.settle();
+    model.cluster.join("b");
+    model.cluster.settle();
+    let map = model.cluster.map();
+    assert!(map.shards.values().any(|info| info.replicas.contains_key(&NodeId(4))));
+    assert!(map.shards.values().all(|info| info.replicas.contains_key(&NodeId(3))), "{:?}", map.shards);
 }
 
 #[test]

@@ -52,6 +52,9 @@ pub(super) fn wanted(view: &View<'_>) -> BTreeMap<ShardId, Members> {
         while spread.improve(shard, &mut voters) {}
         let readers = spread.readers(shard, &voters);
         spread.count(&readers);
+        for node in &readers {
+            spread.usage.insert(*node, spread.usage_with(shard, *node));
+        }
         members.insert(shard.id, Members { voters, readers });
     }
     members
@@ -157,7 +160,7 @@ impl ReplicaPlacer<'_> {
                 let leads = info.leader_hint == Some(*node);
                 let absent = !self.view.may_get_replicas(*node);
                 let leaves = shard.scaling.relocation.is_some_and(|relocation| relocation.from == *node);
-                (absent, self.quality(shard, &rest), leaves, !leads, *node)
+                (absent, self.quality(shard, &rest), leaves, self.regions(&rest), !leads, *node)
             });
             voters.remove(&drop.expect("more than one voter"));
         }
@@ -193,19 +196,21 @@ impl ReplicaPlacer<'_> {
         })
     }
 
-    /// Whether a node takes a replica within `permille` of its memory.
-    fn fits(&self, shard: ShardVoters<'_>, node: NodeId, permille: u32) -> bool {
+    /// Whether a node has memory to spare for a replica. The memory of a shard may exceed its weight by a quarter.
+    fn has_room(&self, shard: ShardVoters<'_>, node: NodeId) -> bool {
         let scaling = &self.view.map.scaling;
         // The capacity of a new node is recorded within seconds.
         let is_unknown = scaling.mode.uses_weights()
             && shard.scaling.weight.memory_bytes > 0
             && !scaling.capacities.contains_key(&node);
-        shard.info.replicas.contains_key(&node) || !is_unknown && self.shares_with(shard, node).0 <= permille
+        shard.info.replicas.contains_key(&node)
+            || !is_unknown && self.shares_with(shard, node).0 <= NODE_MEMORY_PERMILLE_MAX * 4 / 5
     }
 
-    /// Whether a node has memory to spare for a replica. The memory of a shard may exceed its weight by a quarter.
-    fn has_room(&self, shard: ShardVoters<'_>, node: NodeId) -> bool {
-        self.fits(shard, node, NODE_MEMORY_PERMILLE_MAX * 4 / 5)
+    /// The number of regions with a voter. With a home region it is no part of the quality, but balancing must not lower it.
+    fn regions(&self, voters: &BTreeSet<NodeId>) -> usize {
+        let nodes = voters.iter().filter_map(|node| self.view.map.nodes.get(node));
+        nodes.map(|node| &node.region).collect::<BTreeSet<_>>().len()
     }
 
     /// Makes a node a voter in the plan.
@@ -224,7 +229,8 @@ impl ReplicaPlacer<'_> {
         let swapped = voters.iter().map(|node| if *node == from { to } else { *node }).collect();
         voters.contains(&from)
             && self.candidates(shard, voters).any(|node| node == to)
-            && self.quality(shard, &swapped) >= self.quality(shard, voters)
+            && (self.quality(shard, &swapped), self.regions(&swapped))
+                >= (self.quality(shard, voters), self.regions(voters))
     }
 
     /// Replaces the voter that a decision moves, while the target can take it and the spread stays as good.
@@ -323,10 +329,13 @@ impl ReplicaPlacer<'_> {
                 let relief = if shard.counts() { self.load(old).saturating_sub(self.load(new)) } else { 0 };
                 let has_room = self.has_room(shard, new);
                 let is_better = match quality.cmp(&now) {
-                    Ordering::Greater => {
-                        quality[..asked] > now[..asked] || self.fits(shard, new, NODE_MEMORY_PERMILLE_MAX)
+                    Ordering::Greater => quality[..asked] > now[..asked] || has_room,
+                    Ordering::Equal => {
+                        relief >= 2
+                            && shard.evens_out
+                            && has_room
+                            && self.regions(&swapped) >= self.regions(voters)
                     }
-                    Ordering::Equal => relief >= 2 && shard.evens_out && has_room,
                     Ordering::Less => false,
                 };
                 if !is_better {
