@@ -23,6 +23,8 @@ type Lookups = [u64; 3];
 struct ShardLookups {
     /// The engine's count of entries and reads. While it stays, the databases need no visit.
     use_count: u64,
+    /// The sample before had the same count. A read counts at its start, and may add lookups after a sample.
+    is_settled: bool,
     databases: BTreeMap<DatabaseId, Lookups>,
 }
 
@@ -91,11 +93,16 @@ impl NodeSampler {
         }
         self.lookups.retain(|id, _| led.iter().any(|shard| shard.id() == *id));
         for shard in led {
-            let last_count = self.lookups.get(&shard.id()).map(|last| last.use_count);
+            let last = self.lookups.get(&shard.id());
             let now = shard.try_with_engine(|engine| {
                 let use_count = engine.use_count();
-                (Some(use_count) != last_count)
-                    .then(|| ShardLookups { use_count, databases: engine.lookups().collect() })
+                let same = last.filter(|last| last.use_count == use_count);
+                let visit = || ShardLookups {
+                    use_count,
+                    is_settled: same.is_some(),
+                    databases: engine.lookups().collect(),
+                };
+                same.is_none_or(|last| !last.is_settled).then(visit)
             });
             let Some(now) = now.flatten() else { continue };
             let Some(before) = self.lookups.insert(shard.id(), now.clone()) else { continue };
