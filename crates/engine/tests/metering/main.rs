@@ -28,6 +28,8 @@ use states::{STATES, State};
 
 /// A unit of any command may take this many times as long as a unit of the cheapest ones.
 const TIME_RATIO_MAX: f64 = 16.0;
+/// The least time of such a unit, in nanoseconds. A faster processor does not speed up the commands that wait for memory.
+const UNIT_NS_MIN: f64 = 4.0;
 /// Bytes that a command may allocate per unit, including those that it frees again.
 const BYTES_PER_UNIT_MAX: f64 = 512.0;
 /// Bytes that a command may hold at once: eight times the limit of its reply, which a growing buffer exceeds.
@@ -69,7 +71,7 @@ impl Judge {
         let cheap = vec![vec![b"EXISTS".to_vec(), b"absent".to_vec()]; 1000];
         let per_unit = |measured: Measured| measured.nanoseconds / measured.units as f64;
         let unit_ns = (0..10).map(|_| per_unit(shard.in_script(&cheap))).fold(f64::INFINITY, f64::min);
-        Judge { unit_ns, ..Judge::default() }
+        Judge { unit_ns: unit_ns.max(UNIT_NS_MIN), ..Judge::default() }
     }
 
     /// Runs a call, and returns its time and its allocation as shares of their limits.

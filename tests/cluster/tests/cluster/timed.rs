@@ -151,14 +151,14 @@ fn questions_do_not_wait_for_a_node_that_stands_still() {
 }
 
 /// Three shards of one node: little to replay, little that takes long, and more that takes no time. They are opened in this
-/// order, and the second keeps a processor busy for most of a second.
+/// order, and the second keeps even a fast processor busy for far longer than the meta group's election, which all wait for.
 #[test]
 fn after_a_restart_no_shard_waits_for_another_to_replay_its_log() {
     // Keys of the three shards.
     const LITTLE: &str = "b";
     const LONG: &str = "c";
     const MUCH: &str = "a";
-    const COUNT: &str = "local n = 0 for i = 1, 500000 do n = n + i end return redis.call('INCR', KEYS[1])";
+    const COUNT: &str = "local n = 0 for i = 1, 2000000 do n = n + i end return redis.call('INCR', KEYS[1])";
     /// Only entries that are known to be committed are replayed before a shard is open: that is written down for 64 at a time.
     const ENTRIES: usize = 70;
     Setup::new(1).shards(3).run(|cluster| {
