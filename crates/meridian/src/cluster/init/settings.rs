@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use meridian_admin::{ClusterClient, NodeClient, schedule::ScheduleChange};
+use meridian_admin::{ClusterClient, NodeClient, schedule::ScheduleChange, status::StatusPoll};
 use meridian_proto::{admin::InspectRequest, convert::bytes_of_u128};
 use meridian_rt::{Backoff, Retry};
 use meridian_topology::{
@@ -37,8 +37,11 @@ pub(super) async fn apply(
     let mut retry = Retry::within(JOIN_BACKOFF, wait);
     let (map, absent) = loop {
         let view = seed.leader_view(RPC_TIMEOUT).await?;
-        let present = view.present();
+        let mut present = view.present();
         let map = view.map;
+        // The meta leader counts a node as present for some seconds after it has stopped.
+        let answers = StatusPoll::of(map.without_databases(), seed.pool()).await.statuses;
+        present.retain(|node| answers.get(node).is_some_and(Option::is_some));
         let has_joined = |address: &&String| {
             map.nodes.values().any(|node| {
                 node.address == **address && present.contains(&node.id) && !map.is_decommissioned(node.id)
