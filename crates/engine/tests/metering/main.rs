@@ -28,7 +28,7 @@ use states::{STATES, State};
 
 /// A unit of any command may take this many times as long as a unit of the cheapest ones.
 const TIME_RATIO_MAX: f64 = 16.0;
-/// The least time of such a unit, in nanoseconds. A faster processor does not speed up the commands that wait for memory.
+/// The floor of the reference unit, in nanoseconds. A faster processor does not speed up the commands that wait for memory.
 const UNIT_NS_MIN: f64 = 4.0;
 /// Bytes that a command may allocate per unit, including those that it frees again.
 const BYTES_PER_UNIT_MAX: f64 = 512.0;

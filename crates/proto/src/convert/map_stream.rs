@@ -16,6 +16,7 @@ use crate::{
 const PAGE_BYTES: usize = 1 << 20;
 /// An estimate of the encoded size of a database without its users.
 const DATABASE_BYTES: usize = 200;
+/// Converting this many databases takes a few milliseconds at most.
 const SHORT_DATABASES_MAX: usize = 500;
 
 /// The digest of a map's databases and backup records. An epoch alone does not identify them: after a recovery of the meta
