@@ -1,4 +1,6 @@
+mod limits;
 mod scaling;
+mod usage;
 
 use meridian_proto::meta::command::Kind;
 use meridian_topology::{Feature, Format, Placement, ReadLevel, slot_of};

@@ -15,7 +15,7 @@ use meridian_proto::{
     convert::bytes_of_u128,
     meta::{DatabaseUsage, ProcessUsage, ServedDatabases},
 };
-use meridian_rt::clock::Instant;
+use meridian_rt::clock::{Instant, wall_ms};
 use meridian_topology::{ClusterMap, Feature};
 use tokio::sync::watch;
 
@@ -131,6 +131,7 @@ impl LoadReporter {
             let request = ReportLoadRequest { cluster: bytes_of_u128(map.cluster.0), ..self.page(&whole) };
             let is_last = request.is_last;
             let response = send(request).await?;
+            served.note_reported(wall_ms());
             if response.session != self.session {
                 *self = LoadReporter {
                     session: response.session,
@@ -149,7 +150,10 @@ impl LoadReporter {
             served.update_loads(response.loads);
             if is_last && !response.has_more {
                 let since = self.confirmed_since.get_or_insert_with(Instant::now);
-                if since.elapsed() >= REST_INTERVAL {
+                // After a renewal, the counters of the earlier id are not in this session yet.
+                let is_own =
+                    |one: &ServedDatabases| one.usage.iter().all(|usage| usage.process == served.process());
+                if since.elapsed() >= REST_INTERVAL && whole.served.iter().all(is_own) {
                     served.rest_idle(map);
                     *since = Instant::now();
                 }
@@ -162,14 +166,15 @@ impl LoadReporter {
     /// Queues the changes, and returns the parts of a request that are sent whole.
     fn fill(&mut self, served: &ServedUsage, held: &[ShardSizes]) -> ReportLoadRequest {
         let ServedDatabases { usage, connections, uses } = served.own();
-        let own = usage.into_iter().flat_map(|usage| usage.databases).zip(connections);
+        let ProcessUsage { process, databases } = usage.unwrap_or_default();
+        let own = databases.into_iter().zip(connections);
         self.own.fill(&own.map(|one| (one.0.database, one)).collect(), |_| false);
-        let relayed = served.relayed().live().into_iter().flat_map(|ProcessUsage { process, databases }| {
+        let relayed = served.of_other_ids().into_iter().flat_map(|ProcessUsage { process, databases }| {
             databases.into_iter().map(move |usage| ((process, usage.database), usage))
         });
         self.relayed.fill(&relayed.collect(), |_| false);
         self.held.fill(held);
-        let usage = Some(ProcessUsage { process: served.process(), databases: Vec::new() });
+        let usage = Some(ProcessUsage { process, databases: Vec::new() });
         let served_here = Some(ServedDatabases { usage, connections: Vec::new(), uses });
         ReportLoadRequest {
             served: served_here,

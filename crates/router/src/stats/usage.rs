@@ -7,7 +7,10 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     fmt::Debug,
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
     time::Duration,
 };
 
@@ -29,6 +32,9 @@ const TOKEN_USE_RETENTION: Duration = Duration::from_secs(15);
 /// The shards' statistics of a database are polled until it has had no client for this long.
 const POLLED_AFTER_USE: Duration = Duration::from_secs(600);
 
+/// A process that has not reached the meta leader for this long counts on under a new id.
+const RENEW_ID_AFTER_MS: u64 = 10 * 60_000;
+
 /// Counts the usage of one database in this process.
 pub trait UsageMeter: Send + Sync + Debug {
     /// The usage since the process started.
@@ -45,6 +51,8 @@ struct MeteredDatabase {
     meter: Option<Arc<dyn UsageMeter>>,
     /// The bytes to other regions, and the counts of earlier meters.
     base: DatabaseUsage,
+    /// The counts of `meter` that belong to an earlier id of the process.
+    skipped: DatabaseUsage,
     /// The counters when idle databases were last put to rest.
     at_last_rest: Option<DatabaseUsage>,
     dropped_at: Option<Instant>,
@@ -53,15 +61,40 @@ struct MeteredDatabase {
 }
 
 impl MeteredDatabase {
+    fn reading(&self) -> DatabaseUsage {
+        self.meter.as_ref().map(|meter| meter.usage()).unwrap_or_default()
+    }
+
     fn usage(&self, database: DatabaseId) -> DatabaseUsage {
-        let of_clients = self.meter.as_ref().map(|meter| meter.usage()).unwrap_or_default();
+        self.usage_at(self.reading(), database)
+    }
+
+    fn usage_at(&self, of_clients: DatabaseUsage, database: DatabaseId) -> DatabaseUsage {
         DatabaseUsage {
             database: database.0,
-            commands: self.base.commands + of_clients.commands,
-            input_bytes: self.base.input_bytes + of_clients.input_bytes,
-            output_bytes: self.base.output_bytes + of_clients.output_bytes,
+            commands: self.base.commands + of_clients.commands - self.skipped.commands,
+            input_bytes: self.base.input_bytes + of_clients.input_bytes - self.skipped.input_bytes,
+            output_bytes: self.base.output_bytes + of_clients.output_bytes - self.skipped.output_bytes,
             region_bytes: self.base.region_bytes,
         }
+    }
+
+    /// Counts on with a meter that begins at zero.
+    fn replace_meter(&mut self, database: DatabaseId, meter: Option<Arc<dyn UsageMeter>>) {
+        self.base = self.usage(database);
+        self.meter = meter;
+        self.skipped = DatabaseUsage::default();
+        self.used = None;
+    }
+
+    /// Returns the counters, and restarts them at zero.
+    fn take(&mut self, database: DatabaseId) -> DatabaseUsage {
+        let reading = self.reading();
+        let taken = self.usage_at(reading, database);
+        self.skipped = reading;
+        self.base = DatabaseUsage::default();
+        self.at_last_rest = None;
+        taken
     }
 }
 
@@ -69,7 +102,12 @@ impl MeteredDatabase {
 /// loads.
 #[derive(Debug)]
 pub struct ServedUsage {
-    process: u64,
+    /// Changes only while `meters` is locked.
+    process: AtomicU64,
+    /// When the meta leader last took a report under this id, in Unix milliseconds; 0 if it has not.
+    reported_ms: AtomicU64,
+    /// The final counters of the earlier ids, until the meta leader has recorded them.
+    earlier: Mutex<Vec<ProcessUsage>>,
     region: OnceLock<Region>,
     meters: Mutex<BTreeMap<DatabaseId, MeteredDatabase>>,
     /// The last counters of idle databases. They are in no report, and are kept because counters never go back. Locked after
@@ -89,7 +127,9 @@ pub struct ServedUsage {
 impl Default for ServedUsage {
     fn default() -> ServedUsage {
         ServedUsage {
-            process: random::next_u64(),
+            process: random::next_u64().into(),
+            reported_ms: AtomicU64::default(),
+            earlier: Mutex::default(),
             region: OnceLock::new(),
             meters: Mutex::default(),
             resting: Mutex::default(),
@@ -105,9 +145,38 @@ impl Default for ServedUsage {
 }
 
 impl ServedUsage {
-    /// The id of this process, drawn at random when it started.
+    /// The id of this process, drawn at random when it started or was last cut off for long.
     pub fn process(&self) -> u64 {
-        self.process
+        self.process.load(Ordering::Relaxed)
+    }
+
+    /// Notes that the meta leader has taken a report.
+    pub(crate) fn note_reported(&self, now_ms: u64) {
+        self.reported_ms.store(now_ms, Ordering::Relaxed);
+    }
+
+    /// Takes a new id, with counters from zero, if the meta leader has long been out of reach.
+    ///
+    /// The meta group forgets the counters of a silent process, and then cannot tell its new usage from the billed one. Each
+    /// command counts under one id, so a renewal is right at any time. The wall clock also shows a suspended machine.
+    pub(crate) fn renew_id_if_cut_off(&self, now_ms: u64) {
+        let reported_ms = self.reported_ms.load(Ordering::Relaxed);
+        if reported_ms == 0 || reported_ms.abs_diff(now_ms) < RENEW_ID_AFTER_MS {
+            return;
+        }
+        self.reported_ms.store(0, Ordering::Relaxed);
+        let mut meters = self.meters.lock();
+        self.resting.lock().clear();
+        let databases = meters.iter_mut().map(|(id, metered)| metered.take(*id)).collect();
+        let process = self.process.swap(random::next_u64(), Ordering::Relaxed);
+        self.earlier.lock().push(ProcessUsage { process, databases });
+    }
+
+    /// The counters that this process reports for other ids: those handed to it, and its own earlier ones.
+    pub(crate) fn of_other_ids(&self) -> Vec<ProcessUsage> {
+        let mut all = self.relayed.live();
+        all.extend(self.earlier.lock().iter().cloned());
+        all
     }
 
     /// Records the region of this process. Only the first call counts.
@@ -172,18 +241,16 @@ impl ServedUsage {
 
     /// Registers the meter of a database that this process starts to serve.
     pub fn add(&self, database: DatabaseId, meter: Arc<dyn UsageMeter>) {
-        self.with_metered(database, |metered| metered.meter = Some(meter));
+        self.with_metered(database, |metered| metered.replace_meter(database, Some(meter)));
     }
 
     /// Releases the meter of a database that this process no longer serves. A later one counts on from its values.
     pub fn remove(&self, database: DatabaseId) {
-        self.with_metered(database, |metered| {
-            (metered.base, metered.meter, metered.used) = (metered.usage(database), None, None)
-        });
+        self.with_metered(database, |metered| metered.replace_meter(database, None));
     }
 
     /// Takes the databases out of the reports that have no meter, and whose counters are those of the last call. The meta leader
-    /// must have had the time to record these. Also forgets removed databases.
+    /// must have had the time to record these. Also forgets removed databases, and the counters of earlier ids.
     pub(crate) fn rest_idle(&self, map: &ClusterMap) {
         let mut meters = self.meters.lock();
         let mut resting = self.resting.lock();
@@ -192,6 +259,7 @@ impl ServedUsage {
             metered.at_last_rest.replace(usage) == Some(usage) && metered.meter.is_none()
         };
         resting.extend(meters.extract_if(.., is_idle).map(|(id, metered)| (id, metered.base)));
+        self.earlier.lock().clear();
         drop(meters);
         // Ids only grow, so one beyond those of `map` may be of a new database.
         let highest = map.databases.keys().next_back();
@@ -242,8 +310,9 @@ impl ServedUsage {
 
     /// The counters of this process since it started.
     pub fn counters(&self) -> ProcessUsage {
-        let databases = self.meters.lock().iter().map(|(id, metered)| metered.usage(*id)).collect();
-        ProcessUsage { process: self.process, databases }
+        let meters = self.meters.lock();
+        let databases = meters.iter().map(|(id, metered)| metered.usage(*id)).collect();
+        ProcessUsage { process: self.process(), databases }
     }
 
     /// Builds the usage report of this process.
@@ -253,7 +322,7 @@ impl ServedUsage {
         let uses = self.uses.lock();
         let now = Instant::now();
         served.uses = uses.iter().filter(|(_, until)| now < *until).map(|(used, _)| used.clone()).collect();
-        let usage = served.usage.insert(ProcessUsage { process: self.process, databases: Vec::new() });
+        let usage = served.usage.insert(ProcessUsage { process: self.process(), databases: Vec::new() });
         for (id, metered) in meters.iter() {
             usage.databases.push(metered.usage(*id));
             served.connections.push(metered.meter.as_ref().map_or(0, |meter| meter.connections()));
@@ -340,6 +409,40 @@ mod tests {
         tokio::time::advance(DROPPED_RETENTION).await;
         served.retire_dropped(&ClusterMap::default());
         assert!(commands(served.all()).is_empty());
+    }
+
+    #[test]
+    fn a_process_that_is_cut_off_counts_each_command_under_one_id() {
+        #[derive(Debug, Default)]
+        struct Counter(AtomicU64);
+        impl UsageMeter for Counter {
+            fn usage(&self) -> DatabaseUsage {
+                DatabaseUsage { commands: self.0.load(Ordering::Relaxed), ..DatabaseUsage::default() }
+            }
+            fn connections(&self) -> u64 {
+                0
+            }
+        }
+        let served = ServedUsage::default();
+        let id = DatabaseId(3);
+        let meter = Arc::new(Counter(5.into()));
+        let commands = |usage: ProcessUsage| (usage.process, usage.databases[0].commands);
+        served.add(id, meter.clone());
+        let first = served.process();
+        served.note_reported(1000);
+        served.renew_id_if_cut_off(999 + RENEW_ID_AFTER_MS);
+        assert_eq!(commands(served.counters()), (first, 5));
+        served.renew_id_if_cut_off(1000 + RENEW_ID_AFTER_MS);
+        let second = served.process();
+        meter.0.store(7, Ordering::Relaxed);
+        served.renew_id_if_cut_off(u64::MAX);
+        served.remove(id);
+        served.add(id, Arc::new(Counter(1.into())));
+        assert_ne!(first, second);
+        assert_eq!(commands(served.counters()), (second, 3));
+        assert_eq!(served.of_other_ids().into_iter().map(commands).collect::<Vec<_>>(), [(first, 5)]);
+        served.rest_idle(&ClusterMap::default());
+        assert!(served.of_other_ids().is_empty());
     }
 
     #[test]

@@ -11,7 +11,10 @@ use std::{
 
 use meridian_admin::ClusterClient;
 use meridian_proto::meta::{DatabaseUsage, ProcessUsage};
-use meridian_rt::{clock::Instant, random::mix};
+use meridian_rt::{
+    clock::{Instant, wall_ms},
+    random::mix,
+};
 use meridian_topology::{ClusterMap, Feature, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -68,6 +71,7 @@ pub async fn push_usage(
         let Some(served) = served.upgrade() else { return };
         let map = Arc::clone(&maps.borrow());
         served.retire_dropped(&map);
+        served.renew_id_if_cut_off(wall_ms());
         let all = served.counters();
         let is_new = |usage: &&DatabaseUsage| sent.get(&usage.database) != Some(*usage);
         let databases: Vec<DatabaseUsage> = all.databases.iter().filter(is_new).copied().collect();
