@@ -7,11 +7,13 @@
 
 pub(crate) mod events;
 pub(crate) mod handshake;
+mod public;
 pub(crate) mod quorum;
 pub(crate) mod role;
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
+use meridian_command::ReplyError;
 use meridian_topology::{DatabaseId, ShardId};
 
 use super::nodes::{ReachableTopology, master};
@@ -39,9 +41,6 @@ pub(crate) const SENTINEL_COMMANDS: [&str; 15] = [
     "UNSUBSCRIBE",
 ];
 
-/// `sentinel_public = ["*"]` lists only the oldest so many databases, because every client asks for the list in a failover.
-const LISTED_MAX: usize = 10_000;
-
 /// Whether a Sentinel listener has the command of this name, in any case.
 pub(crate) fn is_sentinel_command(name: &[u8]) -> bool {
     SENTINEL_COMMANDS.iter().any(|known| known.as_bytes().eq_ignore_ascii_case(name))
@@ -56,14 +55,7 @@ pub(crate) fn may_discover(db: &DatabaseState, session: &Session) -> bool {
 pub(crate) fn visible(db: &DatabaseState, session: &Session) -> BTreeMap<String, DatabaseId> {
     let mut visible = BTreeMap::new();
     if session.listener().is_sentinel() {
-        let settings = db.process.config.load();
-        let map = db.process.router.map();
-        if settings.sentinel_public.iter().any(|public| public == "*") {
-            let public = map.databases.iter().filter(|(_, known)| !known.dropped).take(LISTED_MAX);
-            visible.extend(public.map(|(id, known)| (known.name.clone(), *id)));
-        }
-        let named = settings.sentinel_public.iter().filter_map(|name| map.database_named(name));
-        visible.extend(named.map(|(id, known)| (known.name.clone(), id)));
+        visible = public::list(&db.process.config.load().sentinel_public, &db.process.router.map());
     }
     if session.authenticated() {
         visible.insert(db.name.clone(), db.id);
@@ -104,23 +96,21 @@ impl SentinelView {
     }
 
     /// The view of the database `name`, if the client may see it.
-    pub(crate) fn named(db: &DatabaseState, session: &Session, name: &[u8]) -> Option<SentinelView> {
-        let name = str::from_utf8(name).ok()?;
-        let is_public = || {
-            session.listener().is_sentinel()
-                && db
-                    .process
-                    .config
-                    .load()
-                    .sentinel_public
-                    .iter()
-                    .any(|public| public == "*" || public == name)
-        };
+    ///
+    /// # Errors
+    /// Fails for a database that `*` would make public but for its limit.
+    pub(crate) fn named(
+        db: &DatabaseState,
+        session: &Session,
+        name: &[u8],
+    ) -> Result<Option<SentinelView>, ReplyError> {
+        let Ok(name) = str::from_utf8(name) else { return Ok(None) };
         let id = match session.authenticated() && db.name == name {
-            true => db.id,
-            false => db.process.router.map().database_named(name).filter(|_| is_public())?.0,
+            true => Some(db.id),
+            false if !session.listener().is_sentinel() => None,
+            false => public::find(&db.process.config.load().sentinel_public, &db.process.router.map(), name)?,
         };
-        Some(SentinelView::of(db, session, name.to_owned(), id))
+        Ok(id.map(|id| SentinelView::of(db, session, name.to_owned(), id)))
     }
 
     fn of(db: &DatabaseState, session: &Session, name: String, id: DatabaseId) -> SentinelView {

@@ -39,7 +39,7 @@ fn check_listener(context: &HandlerContext<'_>) -> HandlerResult {
 /// The view of the database that the call names. `None` also if the client may not see it: a tenant must not learn of others.
 fn view(context: &HandlerContext<'_>, args: &Args<'_>) -> Result<Option<SentinelView>, ReplyError> {
     check_listener(context)?;
-    Ok(SentinelView::named(context.db, context.session, &args[0]))
+    SentinelView::named(context.db, context.session, &args[0])
 }
 
 pub(super) fn master_address(
