@@ -168,4 +168,16 @@ mod tests {
         );
         assert_eq!(busy.take(ShardId(1), ms(1000)), ShardLoad { shard: 1, ..ShardLoad::default() });
     }
+
+    #[test]
+    fn the_load_of_the_busiest_shard_takes_less_than_half_a_kilobyte() {
+        let busy = BusyTime::default();
+        for id in (u32::MAX - 5000..u32::MAX).map(DatabaseId) {
+            busy.add(Duration::MAX, &[(id, 1)]);
+            busy.add_read(id, Duration::MAX);
+        }
+        let load = busy.take(ShardId(u32::MAX), Duration::from_secs(1));
+        let load = ShardLoad { memory_bytes: u64::MAX, ..load };
+        assert_eq!((load.busiest.len(), prost::Message::encoded_len(&load)), (BUSIEST_MAX, 349));
+    }
 }

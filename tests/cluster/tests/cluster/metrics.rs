@@ -280,3 +280,38 @@ fn dev_shows_all_of_its_nodes() -> Result<()> {
     ensure!(reply.status == 404 && reply.body.contains("/metrics"), "{reply:?}");
     Ok(())
 }
+
+#[test]
+fn the_number_of_series_stops_growing_at_a_thousand_databases() {
+    Setup::new(1).shards(1).replication(1).http().metrics().run(|cluster| {
+        let mut http = crate::scaling::administrator(cluster)?;
+        let mut made = 0_u32;
+        let mut grow_to = |count: u32| -> Result<String> {
+            for number in made..count {
+                let reply = http.post("/v1/databases", &[], &format!(r#"{{"name":"d{number}"}}"#))?;
+                ensure!(reply.status == 201, "{reply:?}");
+                let created: serde_json::Value = serde_json::from_str(&reply.body)?;
+                let token = created["tokens"][0]["token"].as_str().context("no token")?;
+                let mut tenant = HttpClient::connect(cluster.nodes()[0].http_listen(), token, WITHIN)?;
+                ensure!(tenant.get("/set/key/value")?.status == 200);
+            }
+            made = count;
+            // With `default`, 999 have series of their own.
+            let others = f64::from(count - 999);
+            within(WITHIN, "the sums of the other databases", || {
+                let page = ask(cluster, 0, "/metrics").ok()?.body;
+                let sum = |name, label| values(&page, name, &["database=\"(other)\"", label]);
+                let sums =
+                    [sum("meridian_keys", "shard=\"1\""), sum("meridian_commands_total", "command=\"set\"")];
+                (sums == [[others], [others]]).then_some(page)
+            })
+        };
+        for count in [1010, 1100] {
+            let page = grow_to(count)?;
+            let labels = page.split("database=\"").skip(1).filter_map(|rest| rest.split('"').next());
+            let names: std::collections::BTreeSet<&str> = labels.filter(|name| !name.is_empty()).collect();
+            ensure!(names.len() == 1001 && !names.contains("d999"), "{} names", names.len());
+        }
+        Ok(())
+    });
+}

@@ -59,7 +59,7 @@ fn while_used(clients: Vec<Client>, scene: impl FnOnce() -> Result<()>) -> Resul
     })
 }
 
-fn administrator(cluster: &Cluster) -> Result<HttpClient> {
+pub(crate) fn administrator(cluster: &Cluster) -> Result<HttpClient> {
     cluster.client(0)?.call(&["ACL", "SETUSER", "rest", "on", ">secret", "~*", "&*", "+@all"])?;
     HttpClient::connect(cluster.nodes()[0].http_listen(), TOKEN, WITHIN)
 }
