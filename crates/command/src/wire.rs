@@ -30,6 +30,8 @@ const RESP3: u8 = 1;
 const UNTOUCHED: u8 = 2;
 /// Record flag for [`ExecutionMode::lenient`].
 const LENIENT: u8 = 4;
+/// Record flag for [`ExecutionMode::is_trial`].
+const TRIAL: u8 = 8;
 /// The offset of the flags in a record.
 const FLAGS_AT: usize = 6;
 
@@ -64,26 +66,34 @@ pub struct Head {
     pub db_index: u8,
 }
 
-/// A client's options that apply to all its commands.
+/// The options with which a command is executed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ExecutionMode {
     /// Commands do not update the LRU or LFU data of the keys that they access (`CLIENT NO-TOUCH`).
     pub untouched: bool,
     /// Accept some calls that Redis rejects and Upstash accepts, because HTTP clients are written for Upstash.
     pub lenient: bool,
+    /// A script or a transaction changes nothing if it turns out to need another shard. Ignored before format 6.
+    pub is_trial: bool,
 }
 
 impl ExecutionMode {
     /// Sets the flags for this mode in an encoded record.
     pub fn note(self, record: &mut [u8]) {
         if let Some(flags) = record.get_mut(FLAGS_AT) {
-            *flags |= if self.untouched { UNTOUCHED } else { 0 } | if self.lenient { LENIENT } else { 0 };
+            *flags |= if self.untouched { UNTOUCHED } else { 0 }
+                | if self.lenient { LENIENT } else { 0 }
+                | if self.is_trial { TRIAL } else { 0 };
         }
     }
 
     #[inline]
     fn of(flags: u8) -> ExecutionMode {
-        ExecutionMode { untouched: flags & UNTOUCHED != 0, lenient: flags & LENIENT != 0 }
+        ExecutionMode {
+            untouched: flags & UNTOUCHED != 0,
+            lenient: flags & LENIENT != 0,
+            is_trial: flags & TRIAL != 0,
+        }
     }
 }
 
@@ -332,7 +342,7 @@ mod tests {
         encode(&mut batch, head, [&b"key"[..], b"value"].into_iter());
         let second = batch.len();
         encode(&mut batch, head, [&b"k"[..]].into_iter());
-        let manner = ExecutionMode { untouched: true, lenient: true };
+        let manner = ExecutionMode { untouched: true, lenient: true, is_trial: true };
         manner.note(&mut batch[second..]);
         encode(&mut batch, head, [].into_iter());
         let first: Vec<_> = first_keys(&batch).collect();

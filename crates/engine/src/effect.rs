@@ -143,6 +143,11 @@ pub(crate) struct Effects {
 }
 
 impl Effects {
+    /// An empty collection of the same effects.
+    pub(crate) fn for_trial(&self) -> Effects {
+        Effects { gathered: Vec::new(), ..*self }
+    }
+
     pub(crate) fn want(&mut self, wanted: bool) {
         self.wanted = wanted;
     }

@@ -44,6 +44,13 @@ impl KeyWatch {
         }
     }
 
+    /// Charges the work of [`KeyWatch::touched_all`], and records nothing.
+    pub(crate) fn charge_touching_all(&self, database: u32, db_index: u8, changed: &impl KeySet) {
+        let mut keys = self.watched.keys_among(database, db_index, changed);
+        keys.extend(self.waiters.keys_among(database, db_index, changed));
+        crate::budget::tally::charge(keys.iter().map(|key| 2 * names::price(key)).sum());
+    }
+
     /// Removes stale watches and late replies, whenever log time crosses a minute boundary.
     pub(crate) fn sweep(&mut self, last_ms: u64, now_ms: u64) {
         const SWEEP_MS: u64 = 60_000;

@@ -18,6 +18,7 @@ mod segment;
 mod size;
 mod storage;
 mod table;
+mod undo;
 mod writer;
 
 use std::{
@@ -44,6 +45,7 @@ pub use size::Size;
 use size::Sizes;
 use storage::Storage;
 pub(crate) use table::{Position, Table};
+use writer::Trial;
 pub(crate) use writer::{Key, Writer};
 
 use crate::{
@@ -136,6 +138,8 @@ pub(crate) struct StoreContext {
     written: Vec<u32>,
     /// Removed data that has yet to be freed.
     pub(crate) lazy_free: LazyFree,
+    /// The trial of the current command.
+    trial: Option<Box<Trial>>,
 }
 
 /// Counts keyspace hits and misses. It has its own cache lines to avoid false sharing: every read writes here, and
@@ -214,6 +218,7 @@ impl Store {
             revises_all: false,
             written: Vec::new(),
             lazy_free: LazyFree::default(),
+            trial: None,
         };
         // The default database always exists, so that its misses are counted.
         let databases = [(0, Database::new(0))].into();

@@ -25,6 +25,11 @@ impl Random {
         self.state.get()
     }
 
+    /// Returns to an earlier [state](Random::state).
+    pub(crate) fn restore(&self, state: u64) {
+        self.state.set(state);
+    }
+
     pub(crate) fn next(&self) -> u64 {
         let state = self.state.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
         self.state.set(state);

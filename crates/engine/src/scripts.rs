@@ -29,7 +29,7 @@ pub(crate) struct Scripts {
 }
 
 /// The scripts and functions of one database.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct DatabaseScripts {
     scripts: BTreeMap<String, Script>,
     /// The most recently loaded or run script. It is usually the next one too, and comparing source code is faster
@@ -44,7 +44,7 @@ pub(crate) struct DatabaseScripts {
     script_bytes: usize,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Script {
     program: Arc<Program>,
     /// Loaded by SCRIPT LOAD.
@@ -126,6 +126,11 @@ impl DatabaseScripts {
     pub(crate) fn bytes(&self) -> usize {
         let frames = self.scripts.len() + self.libraries.function_count();
         self.script_bytes + self.libraries.text_bytes + frames * FRAME_BYTES
+    }
+
+    /// The number of scripts and functions.
+    pub(crate) fn entries(&self) -> usize {
+        self.scripts.len() + self.libraries.function_count()
     }
 
     pub(crate) fn libraries(&self) -> &Libraries {

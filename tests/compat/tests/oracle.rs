@@ -20,6 +20,8 @@ mod hyperloglog;
 mod random;
 #[path = "oracle/table.rs"]
 mod table;
+#[path = "oracle/trials.rs"]
+mod trials;
 
 use meridian_command::CommandSpec;
 

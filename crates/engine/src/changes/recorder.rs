@@ -202,6 +202,14 @@ impl Recorder {
         self.note_wanted();
     }
 
+    /// A recorder that charges for the changes of the current database like this one, and keeps no record.
+    pub(crate) fn for_trial(&self, database: &Database) -> Recorder {
+        let mut recorder = Recorder { may_charge: self.may_charge, ..Recorder::default() };
+        recorder.declare(self.is_charged);
+        recorder.enter(database, self.stamp.time_ms);
+        recorder
+    }
+
     pub(crate) fn begin_entry(&mut self, index: u64, format: Format, entry_bytes: usize) {
         self.index = index;
         self.may_charge = format.has(Feature::MeteredData);

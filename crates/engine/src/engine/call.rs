@@ -70,8 +70,11 @@ pub(super) fn tell(report: &ScriptReport, start: usize, replies: &mut Vec<u8>) {
 /// must have disabled blocking.
 pub(crate) fn nested(writer: &mut Writer<'_>, call: &Call<'_>, replies: &mut Vec<u8>) {
     let start = replies.len();
+    writer.begin_call();
     framed(writer.meter(), call, replies, |reply| handle(writer, call, true, reply));
     replies.drain(start..start + 4);
+    // After a script, its own calls have left nothing to repeat.
+    writer.end_call(call.head, call.manner.lenient, call.args(), &replies[start..]);
 }
 
 fn handle(
@@ -84,6 +87,7 @@ fn handle(
     let args = call.args();
     writer.select(call.head.db_index);
     writer.leave_untouched(untouched(call));
+    writer.want_trial(call.manner.is_trial);
     // Older versions have no lenient mode, and must get the same results from entries of older formats.
     reply.set_lenient(call.manner.lenient && writer.format().has(Feature::Lenience));
     reply.set_format(writer.format());

@@ -98,8 +98,10 @@ fn take_due(
     let Some(keyspace) = keyspaces.get_mut(usize::from(db_index)).and_then(Option::as_deref_mut) else {
         return 0;
     };
-    home.note(|| Change::of(db_index, place));
-    shared.chain.add_change(db_index, place);
+    if shared.trial.is_none() {
+        home.note(|| Change::of(db_index, place));
+        shared.chain.add_change(db_index, place);
+    }
     if !shared.walks.is_empty() {
         shared.walks.before_write(due.database, db_index, place, keyspace.table(place.slot));
     }

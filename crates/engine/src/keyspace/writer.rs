@@ -9,11 +9,13 @@ mod follow;
 mod key_watch;
 mod replacing;
 mod slot_move;
+mod trial;
 
 use std::sync::Arc;
 
 use meridian_command::{EngineCommand, ReplyError, acl::ScriptReport};
 use meridian_topology::{DatabaseId, Feature, Format};
+pub(super) use trial::Trial;
 
 use super::{
     Access, Database, Due, Dues, Fill, KEYS, KeyLocation, Keyspace, OwnSettings, PARTS, Placing, Position,
@@ -76,6 +78,8 @@ pub(crate) struct Writer<'a> {
     uses: Uses,
     /// The ACL denials of the current command's scripts.
     report: ScriptReport,
+    /// The record of the current command asks for a trial, which has not begun.
+    wants_trial: bool,
 }
 
 impl<'a> Writer<'a> {
@@ -100,6 +104,7 @@ impl<'a> Writer<'a> {
             access,
             uses: Uses::default(),
             report: ScriptReport::default(),
+            wants_trial: false,
         }
     }
 
@@ -130,7 +135,13 @@ impl<'a> Writer<'a> {
     }
 
     /// The database's scripts and functions.
-    pub(crate) fn scripts(&mut self) -> &mut DatabaseScripts {
+    pub(crate) fn scripts(&mut self) -> &DatabaseScripts {
+        self.shared.scripts.of_mut(self.database.id)
+    }
+
+    /// Like [`Writer::scripts`], for a change.
+    pub(crate) fn scripts_mut(&mut self) -> &mut DatabaseScripts {
+        self.try_scripts();
         self.shared.scripts.of_mut(self.database.id)
     }
 
@@ -414,6 +425,7 @@ impl<'a> Writer<'a> {
 
     /// Sets a key to a collection, replacing any previous value. An empty collection removes the key.
     pub(crate) fn put_collection<T: Collection>(&mut self, key: Key<'_>, value: T, expiry: Option<u64>) {
+        self.try_replace(key);
         let used = self.remove(key).map(|replaced| {
             let used = replaced.used();
             self.shared.lazy_free.add(replaced);
@@ -442,6 +454,7 @@ impl<'a> Writer<'a> {
 
     /// Sets a key to a string, replacing any previous value.
     pub(crate) fn put_string(&mut self, key: Key<'_>, value: &[u8], form: StringForm, expiry: Option<u64>) {
+        self.try_replace(key);
         self.before_recorded_write(key);
         let position = self.place(key);
         let now_ms = self.time_ms;
@@ -659,6 +672,7 @@ impl<'a> Writer<'a> {
 
     /// Removes a key and frees it. Returns false if it is absent.
     pub(crate) fn delete(&mut self, key: Key<'_>) -> bool {
+        self.try_replace(key);
         let Some(record) = self.take(key) else { return false };
         self.shared.lazy_free.add(record);
         true
@@ -683,6 +697,9 @@ impl<'a> Writer<'a> {
     pub(crate) fn flush(&mut self) {
         tally::commit();
         self.record_flush(Some(self.db_index));
+        if self.try_flush() {
+            return;
+        }
         let id = self.database.id;
         let db_index = self.db_index;
         let Some(place) = self.database.keyspaces.get_mut(usize::from(db_index)) else { return };
@@ -725,8 +742,11 @@ impl<'a> Writer<'a> {
                 [None, Some(at_ms)] => (PARTS, self.due(key.place, at_ms)),
                 [None, None] => return Ok(position),
             };
-            let (reclaimed, units) =
-                tally::aside(|| drop_due(self.database, self.shared, kind, due, self.time_ms, usize::MAX));
+            let (reclaimed, units) = self.try_reclaim(key, |writer| {
+                tally::aside(|| {
+                    drop_due(writer.database, writer.shared, kind, due, writer.time_ms, usize::MAX)
+                })
+            });
             tally::charge_unavoidable(units + reclaimed * RECLAIM);
         }
     }
@@ -755,6 +775,9 @@ impl<'a> Writer<'a> {
     /// the rolling hash, and lets snapshots in progress copy the old value if they still need it.
     fn before_recorded_write(&mut self, key: Key<'_>) {
         tally::commit();
+        if self.try_write(key) {
+            return;
+        }
         let db_index = self.db_index;
         self.database.home.note(|| Change::of(db_index, key.place));
         self.shared.chain.add_change(db_index, key.place);
@@ -801,6 +824,7 @@ impl<'a> Writer<'a> {
     /// blocked on the key are retried, but for WATCH and client-side caches the key is unchanged.
     pub(crate) fn changed_beside(&mut self, key: Key<'_>) {
         tally::commit();
+        self.try_change();
         self.shared.changed = true;
         self.shared.key_watch.waiters.touched(self.database.id, self.db_index, key.bytes);
     }

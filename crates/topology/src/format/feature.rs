@@ -205,6 +205,8 @@ features! {
     Scaling = 6,
     /// A process appends changes to its saved map; older formats write the whole map.
     MapChanges = 6,
+    /// A record can ask that its script or transaction runs as a trial; older formats ignore that.
+    Trials = 6,
 }
 
 #[cfg(test)]

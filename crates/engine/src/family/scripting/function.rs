@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
-use meridian_script::{Program, RunOptions, last_run_work, library_head, load_library};
+use meridian_script::{LibraryInfo, Program, RunOptions, last_run_work, library_head, load_library};
 
 use super::{
     payload,
@@ -49,21 +49,38 @@ pub(crate) fn load(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
         [] => return Err(ReplyError::INTERNAL_MALFORMED),
     };
     let loader = Loader::of(writer);
-    let name = add(writer.scripts().libraries_mut(), text, replace, &loader, ReplyError::library_exists)?;
+    // The budget must not refuse the command once it counts as a change.
+    let library = prepare(writer.scripts().libraries(), text, replace, &loader, ReplyError::library_exists)?;
+    let name = library.add_to(writer.scripts_mut().libraries_mut())?;
     writer.record_functions();
     reply.bulk(name.as_bytes());
     Ok(())
 }
 
-/// Compiles and registers a library, and returns its name. `exists` builds the error for a name that is taken when
-/// `replace` is not set.
-fn add(
-    libraries: &mut Libraries,
+/// A library that has been compiled and run.
+struct PreparedLibrary {
+    name: String,
+    program: Program,
+    info: LibraryInfo,
+}
+
+impl PreparedLibrary {
+    /// Registers the library, and returns its name.
+    fn add_to(self, libraries: &mut Libraries) -> Result<String, ReplyError> {
+        let inserted = libraries.insert(Arc::new(self.program), self.info);
+        inserted.map_err(|function| ReplyError::function_exists(&function))?;
+        Ok(self.name)
+    }
+}
+
+/// Compiles and runs a library. `exists` builds the error for a name that is taken when `replace` is not set.
+fn prepare(
+    libraries: &Libraries,
     text: &[u8],
     replace: bool,
     loader: &Loader<'_>,
     exists: fn(&str) -> ReplyError,
-) -> Result<String, ReplyError> {
+) -> Result<PreparedLibrary, ReplyError> {
     let head = library_head(text)?;
     if !replace && libraries.contains(&head.name) {
         return Err(exists(&head.name));
@@ -72,15 +89,12 @@ fn add(
     let program = compile(loader.meter, text, Program::library)?;
     let info = load_library(&program, &loader.terms);
     loader.meter.note(last_run_work());
-    let info = info?;
-    let inserted = libraries.insert(Arc::new(program), info);
-    inserted.map_err(|function| ReplyError::function_exists(&function))?;
-    Ok(head.name)
+    Ok(PreparedLibrary { name: head.name, program, info: info? })
 }
 
 pub(crate) fn delete(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let name = String::from_utf8_lossy(&args[0]);
-    if !writer.scripts().libraries_mut().remove(&name) {
+    if !writer.scripts_mut().libraries_mut().remove(&name) {
         return Err(ReplyError::LIBRARY_NOT_FOUND);
     }
     writer.record_functions();
@@ -93,7 +107,7 @@ pub(crate) fn flush(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
         return Err(ReplyError::subcommand_syntax(b"flush", "FUNCTION"));
     }
     check_mode(args, ReplyError::FUNCTION_FLUSH_MODE)?;
-    *writer.scripts().libraries_mut() = Libraries::default();
+    *writer.scripts_mut().libraries_mut() = Libraries::default();
     writer.record_functions();
     reply.ok();
     Ok(())
@@ -121,9 +135,10 @@ pub(crate) fn restore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     writer.meter().spend(writer.scripts().libraries().function_count() * 50)?;
     let mut libraries = if flush { Libraries::default() } else { writer.scripts().libraries().clone() };
     for text in &texts {
-        add(&mut libraries, text, replace, &Loader::of(writer), ReplyError::restored_library_exists)?;
+        prepare(&libraries, text, replace, &Loader::of(writer), ReplyError::restored_library_exists)?
+            .add_to(&mut libraries)?;
     }
-    *writer.scripts().libraries_mut() = libraries;
+    *writer.scripts_mut().libraries_mut() = libraries;
     writer.record_functions();
     reply.ok();
     Ok(())

@@ -7,6 +7,7 @@ use meridian_command::{
     acl::{Grant, ScriptReport},
     introspect,
     number::parse_i64,
+    wire::Head,
 };
 use meridian_script::{Refused, ScriptHost, charge_run};
 use meridian_topology::{Feature, Format, SLOT_COUNT, slot_of};
@@ -111,6 +112,11 @@ impl ScriptHost for ShardHost<'_, '_> {
         protocol: Protocol,
         reply: &mut Vec<u8>,
     ) -> Result<u64, Refused> {
+        if let ExecutionTarget::Log(writer) = &self.place
+            && let Some(reason) = writer.trial_stop()
+        {
+            return Err(Refused::Error(reason.line().to_vec()));
+        }
         let meter = self.meter();
         let has_budget = self.format().has(Feature::Budgets);
         let before = meter.work();
@@ -127,6 +133,14 @@ impl ScriptHost for ShardHost<'_, '_> {
             Command::Engine(command) => {
                 bounded(meter, command, protocol, reply, |writer| self.engine(command, words, args, writer));
                 cost::replied(meter, command, &reply[start..], false);
+                if let ExecutionTarget::Log(writer) = &mut self.place {
+                    writer.end_call(
+                        Head { command, protocol, db_index: self.db_index },
+                        false,
+                        args,
+                        &reply[start..],
+                    );
+                }
             }
             Command::Proxy(command) => {
                 if has_budget && is_introspection(command) {
@@ -175,6 +189,10 @@ impl<'k> ShardHost<'_, 'k> {
                 Err(ReplyError::OUT_OF_MEMORY)
             }
             ExecutionTarget::Log(writer) => {
+                if writer.is_trying() && command.spec().is_write() {
+                    // The redo keeps the arguments.
+                    meter.hold(args.iter().map(<[u8]>::len).sum())?;
+                }
                 writer.select(db_index);
                 cost::admit(meter, command, args, true, || writer.reader())
             }
@@ -234,17 +252,11 @@ impl<'k> ShardHost<'_, 'k> {
         if is_replicated && is_own(command, format) {
             return Err(ReplyError::script_own(spec.name));
         }
-        if !self.slots.is_all()
-            && let Ok(positions) = spec.specified_key_positions(words)
-            && let Some(elsewhere) = positions.iter().find(|at| !self.slots.contains(slot_of(words[**at])))
-        {
-            return Err(ReplyError::script_key_elsewhere(words[*elsewhere]));
-        }
-        if let Some(elsewhere) = self.key_elsewhere(spec, words) {
-            return Err(ReplyError::script_key_elsewhere(elsewhere));
-        }
-        if format.has(Feature::NoPartialViewsInScripts) && self.slots.cut_short(command, words) {
-            return Err(ReplyError::script_one_shard(spec.name));
+        if let Err(error) = self.check_shard(command, words) {
+            if let ExecutionTarget::Log(writer) = &mut self.place {
+                writer.stop_trial(&error);
+            }
+            return Err(error);
         }
         if let ExecutionTarget::Log(writer) = &self.place
             && !writer.is_following()
@@ -260,7 +272,28 @@ impl<'k> ShardHost<'_, 'k> {
         // limit.
         self.full &= !spec.is_write();
         self.note_read(spec, words);
+        if let ExecutionTarget::Log(writer) = &mut self.place {
+            writer.begin_call();
+        }
         self.meter().run(admitted, || self.dispatch(command, args, reply))
+    }
+
+    /// Fails if a call needs another shard.
+    fn check_shard(&self, command: EngineCommand, words: &[&[u8]]) -> Result<(), ReplyError> {
+        let spec = command.spec();
+        if !self.slots.is_all()
+            && let Ok(positions) = spec.specified_key_positions(words)
+            && let Some(elsewhere) = positions.iter().find(|at| !self.slots.contains(slot_of(words[**at])))
+        {
+            return Err(ReplyError::script_key_elsewhere(words[*elsewhere]));
+        }
+        if let Some(elsewhere) = self.key_elsewhere(spec, words) {
+            return Err(ReplyError::script_key_elsewhere(elsewhere));
+        }
+        if self.format().has(Feature::NoPartialViewsInScripts) && self.slots.cut_short(command, words) {
+            return Err(ReplyError::script_one_shard(spec.name));
+        }
+        Ok(())
     }
 
     /// Calls a command's handler, or the variant of it for scripts.

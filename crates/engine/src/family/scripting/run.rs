@@ -23,6 +23,7 @@ use crate::{
     keyspace::{Reader, Writer},
     local::Local,
     running::FunctionCall,
+    trial,
 };
 
 /// The cost of preparing a run, in units of work.
@@ -219,19 +220,21 @@ fn in_log(
     let terms = terms(&writer.reader(), writer.format(), writer.random().next());
     let db_index = writer.db_index();
     let meter = writer.meter();
-    let (outcome, report) = writer.without_blocking(|writer| {
-        let report = ScriptReport::default();
-        let place = ExecutionTarget::Log(writer);
-        let error = None;
-        let mut host =
-            ShardHost { place, slots, grant, is_monitored, report, error, db_index, may_write, full };
-        let outcome = metered(meter, || run(&mut host, &terms));
-        host.tell_error(outcome.as_ref().err());
-        (outcome, host.report)
-    });
-    writer.tell(report);
-    writer.select(db_index);
-    outcome
+    trial::if_wanted(writer, |writer| {
+        let (outcome, report) = writer.without_blocking(|writer| {
+            let report = ScriptReport::default();
+            let place = ExecutionTarget::Log(writer);
+            let error = None;
+            let mut host =
+                ShardHost { place, slots, grant, is_monitored, report, error, db_index, may_write, full };
+            let outcome = metered(meter, || run(&mut host, &terms));
+            host.tell_error(outcome.as_ref().err());
+            (outcome, host.report)
+        });
+        writer.tell(report);
+        writer.select(db_index);
+        outcome
+    })
 }
 
 pub(crate) fn fcall(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {

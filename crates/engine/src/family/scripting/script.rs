@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use meridian_command::{Args, ReplyError, ReplyWriter};
+use meridian_command::{Args, EngineCommand, Protocol, ReplyError, ReplyWriter, wire::Head};
 use meridian_script::Program;
 use meridian_topology::DatabaseId;
 
@@ -40,7 +40,15 @@ pub(super) fn remember(
             program
         }
     };
-    writer.scripts().learn(&program, loaded);
+    if loaded {
+        writer.scripts_mut().learn(&program, true);
+    } else {
+        // A redo repeats the commands of a script, but not the EVAL that has cached it.
+        writer.begin_call();
+        writer.scripts_mut().learn(&program, false);
+        let head = Head { command: EngineCommand::ScriptLearn, protocol: Protocol::Resp2, db_index: 0 };
+        writer.end_call(head, false, Args::new(&[b"0", text]), b"+OK\r\n");
+    }
     Ok(program)
 }
 
@@ -77,7 +85,7 @@ pub(crate) fn exists(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrite
 
 pub(crate) fn flush(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     check_mode(args, ReplyError::SCRIPT_FLUSH_MODE)?;
-    writer.scripts().forget_scripts();
+    writer.scripts_mut().forget_scripts();
     reply.ok();
     Ok(())
 }

@@ -11,6 +11,7 @@ use crate::{
     family::Outcome,
     keyspace::{Reader, Writer},
     snapshot::Input,
+    trial,
 };
 
 /// A WATCH condition: the key must not have changed since `moment`, which `WATCH-KEYS` returned.
@@ -48,14 +49,19 @@ pub(crate) fn execute_all(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut R
     }
     reply.array(queued.count);
     let mut one = Vec::new();
-    writer.without_blocking(|writer| {
-        for record in Records::new(&args[1]).flatten() {
-            one.clear();
-            nested(writer, &record, &mut one);
-            reply.raw(&one);
-        }
-    });
-    Ok(())
+    trial::if_wanted(writer, |writer| {
+        writer.without_blocking(|writer| {
+            for record in Records::new(&args[1]).flatten() {
+                if writer.trial_stop().is_some() {
+                    break;
+                }
+                one.clear();
+                nested(writer, &record, &mut one);
+                reply.raw(&one);
+            }
+        });
+        Ok(())
+    })
 }
 
 /// Executes a read-only transaction without watched keys, outside the log.

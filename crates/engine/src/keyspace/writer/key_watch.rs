@@ -113,6 +113,9 @@ impl Writer<'_> {
         }
         tally::commit();
         self.record_swap([one, other]);
+        if self.try_swap(one, other) {
+            return;
+        }
         let id = self.database.id;
         let kept = [one, other].map(|db_index| self.database.keyspaces[usize::from(db_index)].take());
         self.shared.expiries.iter_mut().for_each(|index| index.swap(id, one, other));
@@ -144,9 +147,9 @@ impl StoreContext {
 }
 
 /// The keys of a flushed or swapped numbered database.
-struct Contents<'a> {
-    placing: &'a Placing,
-    keyspaces: &'a [&'a Keyspace],
+pub(super) struct Contents<'a> {
+    pub(super) placing: &'a Placing,
+    pub(super) keyspaces: &'a [&'a Keyspace],
 }
 
 impl KeySet for Contents<'_> {

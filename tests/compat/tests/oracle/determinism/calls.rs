@@ -47,7 +47,7 @@ pub(crate) const WAITING: &[&[&str]] = &[
 ];
 
 /// Calls of commands that need more than one key of the right type, which random calls seldom find.
-pub(super) const WELL_FORMED: &[&str] = &[
+pub(crate) const WELL_FORMED: &[&str] = &[
     "FLUSHDB",
     "FLUSHALL",
     "XINFO STREAM x",

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use meridian_command::{
     Command, EngineCommand, Flags, Protocol, Route, resolve,
-    wire::{self, FollowGroup, FollowHead, FollowState},
+    wire::{self, ExecutionMode, FollowGroup, FollowHead, FollowState},
 };
 use meridian_engine::{
     Applied, ArchiveOrder, ArchiveScope, ChangeBatch, Dialect, Effect, Engine, EventClass, Evictor, Plain,
@@ -499,7 +499,11 @@ impl Log {
             1 | 2 => log.transaction(),
             _ => log.any_record(),
         };
-        (0..count).map(|_| self.restore().unwrap_or_else(|| one(self))).collect()
+        let mut commands: Vec<_> = (0..count).map(|_| self.restore().unwrap_or_else(|| one(self))).collect();
+        for (_, record) in &mut commands {
+            ExecutionMode { is_trial: self.random.random_bool(0.4), ..ExecutionMode::default() }.note(record);
+        }
+        commands
     }
 
     /// Of the session that commands are in, or of none.

@@ -1,0 +1,308 @@
+//! Implements the writer's support for [trials](crate::trial). Each hook costs one branch while none is running.
+
+use std::mem;
+
+use meridian_command::{
+    Args, ReplyError,
+    wire::{ExecutionMode, Head},
+};
+use meridian_topology::Feature;
+
+use super::{Database, Fill, Key, Placing, Record, StoreContext, Writer, key_watch::Contents};
+use crate::{
+    budget::tally,
+    changes::Recorder,
+    effect::Effects,
+    key_watch::KeyWatch,
+    keyspace::{ExpiryIndex, undo::UndoLog},
+    scripts::DatabaseScripts,
+    snapshot::Walks,
+    trial::Redo,
+    value::{Collection, StringForm, ValueRef},
+};
+
+/// Units of work to keep a key's original, and to bring it back.
+const KEEP_KEY: usize = 60;
+/// Units of work to copy a script's or a function's entry in the cache.
+const COPY_SCRIPT: usize = 20;
+
+/// A running trial.
+#[derive(Debug)]
+pub(crate) struct Trial {
+    undo: UndoLog,
+    redo: Redo,
+    real: Bystanders,
+    /// The database's scripts and functions, once the trial has changed them.
+    scripts: Option<DatabaseScripts>,
+    /// The reason why the trial cannot go on.
+    stop: Option<ReplyError>,
+    /// The database's count of changes before the trial.
+    changes: u64,
+}
+
+/// The parts of a shard that learn of changes. A trial has its own, which it drops.
+#[derive(Debug)]
+struct Bystanders {
+    expiries: [ExpiryIndex; 2],
+    walks: Walks,
+    effects: Effects,
+    changes: Recorder,
+    key_watch: KeyWatch,
+    /// The database's counters of expired keys and expired parts.
+    counts: [u64; 2],
+}
+
+impl Bystanders {
+    fn exchange(&mut self, database: &mut Database, shared: &mut StoreContext) {
+        mem::swap(&mut self.expiries, &mut shared.expiries);
+        mem::swap(&mut self.walks, &mut shared.walks);
+        mem::swap(&mut self.effects, &mut shared.effects);
+        mem::swap(&mut self.changes, &mut shared.changes);
+        mem::swap(&mut self.key_watch, &mut shared.key_watch);
+        let counts = &mut database.counts;
+        let real = [&mut counts.expired, &mut counts.expired_parts];
+        self.counts.iter_mut().zip(real).for_each(|(own, real)| mem::swap(own, real));
+    }
+}
+
+/// Units of work to copy a value, and to free the copy. Large collections share their chunks with it, but copy their
+/// lists of chunks and their indexes.
+fn price_of_copy(value: &ValueRef<'_>) -> usize {
+    /// The table of a hash or a set has chunks only from this many entries on.
+    const UNSHARED_MAX: usize = 1 << 19;
+    const PER_ALLOCATION: usize = 6;
+    let amount = value.whole_amount();
+    match value {
+        ValueRef::Str { .. } => tally::copying(amount.bytes),
+        ValueRef::Json(_) => amount.elements * PER_ALLOCATION + tally::copying(amount.bytes),
+        ValueRef::Stream(stream) => {
+            (amount.elements - stream.amount().elements) * PER_ALLOCATION + amount.elements / 16
+        }
+        ValueRef::List(_) | ValueRef::Array(_) => amount.elements / 16,
+        ValueRef::SortedSet(_) => amount.elements / 2,
+        ValueRef::Hash(_) | ValueRef::Set(_) => {
+            let unshared = amount.elements.min(UNSHARED_MAX);
+            unshared * PER_ALLOCATION + tally::copying(amount.bytes / amount.elements.max(1) * unshared)
+        }
+    }
+}
+
+impl Writer<'_> {
+    /// Sets whether the script or transaction that is about to run asks for a trial.
+    #[inline]
+    pub(crate) fn want_trial(&mut self, is_wanted: bool) {
+        self.wants_trial = is_wanted;
+    }
+
+    /// Begins a trial if one is wanted and none is running. Returns whether it has.
+    #[inline]
+    pub(crate) fn begin_wanted_trial(&mut self) -> bool {
+        let begins = mem::take(&mut self.wants_trial)
+            && self.shared.trial.is_none()
+            && self.format().has(Feature::Trials);
+        if begins {
+            self.begin_trial();
+        }
+        begins
+    }
+
+    #[cold]
+    fn begin_trial(&mut self) {
+        let mut real = Bystanders {
+            expiries: ExpiryIndex::of_each_kind(),
+            walks: Walks::default(),
+            effects: self.shared.effects.for_trial(),
+            changes: self.shared.changes.for_trial(self.database),
+            key_watch: KeyWatch::default(),
+            counts: [0; 2],
+        };
+        real.exchange(self.database, self.shared);
+        let trial = Trial {
+            undo: UndoLog::default(),
+            redo: Redo::default(),
+            real,
+            scripts: None,
+            stop: None,
+            changes: self.database.counts.changes,
+        };
+        self.shared.trial = Some(Box::new(trial));
+    }
+
+    /// Undoes the running trial, and returns its redo.
+    ///
+    /// # Errors
+    /// Returns the reason for which the trial has stopped.
+    pub(crate) fn end_trial(&mut self) -> Result<Redo, ReplyError> {
+        let Some(trial) = self.shared.trial.take() else { return Ok(Redo::default()) };
+        let Trial { undo, mut redo, mut real, scripts, stop, changes } = *trial;
+        redo.note_effects(self.shared.effects.take());
+        real.exchange(self.database, self.shared);
+        undo.roll_back(self.database, &mut self.shared.lazy_free);
+        if let Some(scripts) = scripts {
+            *self.shared.scripts.of_mut(self.database.id) = scripts;
+        }
+        let Some(reason) = stop else { return Ok(redo) };
+        (self.shared.changed, self.database.counts.changes) = (false, changes);
+        self.take_script_report();
+        Err(reason)
+    }
+
+    /// Runs a redo. It cannot block, finds no memory full, and its lookups and changes are not counted a second time.
+    pub(crate) fn redoing<R>(&mut self, run: impl FnOnce(&mut Self) -> R) -> R {
+        let db_index = self.db_index;
+        let fill = mem::replace(&mut self.database.fill, Fill::Room);
+        let lookups = mem::take(&mut self.database.counts.lookups);
+        let changes = self.database.counts.changes;
+        let outcome = self.uncounted(|writer| writer.without_blocking(run));
+        self.database.counts.changes = changes;
+        (self.database.fill, self.database.counts.lookups) = (fill, lookups);
+        self.select(db_index);
+        outcome
+    }
+
+    /// Whether a trial is running.
+    pub(crate) fn is_trying(&self) -> bool {
+        self.shared.trial.is_some()
+    }
+
+    /// Stops the running trial, if there is one: none of its commands takes effect.
+    pub(crate) fn stop_trial(&mut self, reason: &ReplyError) {
+        if let Some(trial) = &mut self.shared.trial {
+            trial.stop.get_or_insert_with(|| reason.clone());
+        }
+    }
+
+    /// The reason for which the running trial has stopped.
+    #[inline]
+    pub(crate) fn trial_stop(&self) -> Option<&ReplyError> {
+        self.shared.trial.as_ref()?.stop.as_ref()
+    }
+
+    /// Begins a command of a script or a transaction that calls no other commands.
+    #[inline]
+    pub(crate) fn begin_call(&mut self) {
+        if let Some(trial) = &mut self.shared.trial {
+            trial.redo.note_effects(self.shared.effects.take());
+            trial.redo.begin_call(self.random.state());
+        }
+    }
+
+    /// Ends the command of [`Writer::begin_call`].
+    #[inline]
+    pub(crate) fn end_call(&mut self, head: Head, is_lenient: bool, args: Args<'_>, reply: &[u8]) {
+        if let Some(trial) = &mut self.shared.trial {
+            let manner =
+                ExecutionMode { untouched: self.uses.untouched, lenient: is_lenient, is_trial: false };
+            trial.redo.note_effects(self.shared.effects.take());
+            trial.redo.end_call(head, manner, args, reply);
+        }
+    }
+
+    /// In a trial, prepares a key for a change. Returns whether one is running.
+    #[inline]
+    pub(super) fn try_write(&mut self, key: Key<'_>) -> bool {
+        let Some(trial) = &mut self.shared.trial else { return false };
+        trial.redo.note_change();
+        trial.keep_copy(self.database, self.db_index, key);
+        true
+    }
+
+    /// In a trial, prepares a key whose value is about to be dropped, which therefore needs no copy.
+    #[inline]
+    pub(super) fn try_replace(&mut self, key: Key<'_>) {
+        if self.shared.trial.is_some()
+            && self.exists(key)
+            && let Some(trial) = &mut self.shared.trial
+        {
+            // A command that was aborted now would leave the empty string behind.
+            tally::commit();
+            tally::charge(KEEP_KEY);
+            trial.undo.keep_key(self.database, self.db_index, key.place, key.bytes, |original| {
+                let empty = Record::string(key.bytes, &[], StringForm::Auto, original.expiry());
+                empty.set_used(original.used());
+                empty
+            });
+        }
+    }
+
+    /// In a trial, runs `reclaim`, which removes the expired data at a key's location.
+    pub(super) fn try_reclaim<R>(&mut self, key: Key<'_>, reclaim: impl FnOnce(&mut Self) -> R) -> R {
+        let Some(trial) = &mut self.shared.trial else { return reclaim(self) };
+        trial.redo.note_effects(self.shared.effects.take());
+        trial.redo.note_reclaim(self.db_index, key.bytes);
+        let table = self.database.keyspace(self.db_index).and_then(|keyspace| keyspace.table(key.place.slot));
+        let records = table.into_iter().flat_map(|table| table.iter_equal(key.place.hash));
+        for bytes in records.map(|record| record.key().into()).collect::<Vec<Box<[u8]>>>() {
+            trial.keep_copy(self.database, self.db_index, Key { bytes: &bytes, place: key.place });
+        }
+        let outcome = reclaim(self);
+        // The redo raises them again.
+        self.shared.effects.take();
+        outcome
+    }
+
+    /// In a trial, flushes the numbered database. Returns whether one is running.
+    pub(super) fn try_flush(&mut self) -> bool {
+        let Some(trial) = &mut self.shared.trial else { return false };
+        trial.redo.note_change();
+        if self.database.keyspace(self.db_index).is_some() {
+            tally::allocate(super::KEYSPACE_BYTES);
+            self.shared.changed = true;
+            trial.charge_watchers(self.database, &self.shared.placing, &[self.db_index]);
+            trial.undo.flush(self.database, self.db_index);
+        }
+        true
+    }
+
+    /// In a trial, exchanges two numbered databases. Returns whether one is running.
+    pub(super) fn try_swap(&mut self, one: u8, other: u8) -> bool {
+        let Some(trial) = &mut self.shared.trial else { return false };
+        trial.redo.note_change();
+        trial.charge_watchers(self.database, &self.shared.placing, &[one, other]);
+        trial.undo.swap(self.database, one, other);
+        true
+    }
+
+    /// In a trial, notes a change that no key's record shows.
+    pub(super) fn try_change(&mut self) {
+        if let Some(trial) = &mut self.shared.trial {
+            trial.redo.note_change();
+        }
+    }
+
+    /// In a trial, prepares the database's scripts and functions for a change.
+    pub(super) fn try_scripts(&mut self) {
+        if let Some(trial) = &mut self.shared.trial {
+            trial.redo.note_change();
+            trial.scripts.get_or_insert_with(|| {
+                let original = self.shared.scripts.of_mut(self.database.id);
+                self.meter.note((original.entries() * COPY_SCRIPT) as u64);
+                original.clone()
+            });
+        }
+    }
+}
+
+impl Trial {
+    /// Charges a flush or a swap for the watched and awaited keys, which only its redo visits, without a budget.
+    fn charge_watchers(&self, database: &Database, placing: &Placing, db_indexes: &[u8]) {
+        let keyspaces: Vec<_> =
+            db_indexes.iter().filter_map(|db_index| database.keyspace(*db_index)).collect();
+        for db_index in db_indexes {
+            let contents = Contents { placing, keyspaces: &keyspaces };
+            self.real.key_watch.charge_touching_all(database.id, *db_index, &contents);
+        }
+    }
+
+    fn keep_copy(&mut self, database: &mut Database, db_index: u8, key: Key<'_>) {
+        let mut price = 0;
+        // The tables' own charges would depend on whether this is the key's first change.
+        tally::aside(|| {
+            self.undo.keep_key(database, db_index, key.place, key.bytes, |original| {
+                price = KEEP_KEY + price_of_copy(&original.value());
+                original.duplicate()
+            });
+        });
+        tally::charge_unavoidable(price);
+    }
+}

@@ -1,0 +1,142 @@
+//! Runs a script or a transaction as a *trial*, which can stop at any command without leaving a trace.
+//!
+//! A trial works on copies of the keys that it writes, and nobody learns of its changes. It leaves a [`Redo`], which
+//! repeats them through the ordinary path. Events, watches, blocked clients, change records and snapshots therefore see
+//! only ordinary commands.
+
+use meridian_command::{
+    Args, ReplyError,
+    wire::{self, ExecutionMode, Head, Records},
+};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::{
+    budget::{CommandLimits, Spent},
+    effect::Effect,
+    engine::call::nested,
+    family::Outcome,
+    keyspace::Writer,
+};
+
+/// The work that a redo may take. It is never reached, but unlike [`CommandLimits::NONE`] it keeps the prices on.
+const REDO_WORK: u64 = u64::MAX / 4;
+
+/// One step of a [`Redo`].
+#[derive(Debug)]
+enum RedoStep {
+    /// A command that has changed something.
+    Call {
+        record: Vec<u8>,
+        /// The state of the random numbers before it.
+        random: u64,
+        /// The hash of its reply.
+        reply: u64,
+    },
+    /// A command that has changed nothing has found this key expired, or some of its fields.
+    Reclaim { db_index: u8, key: Box<[u8]> },
+    /// The messages, key misses and tracked reads of commands that have changed nothing.
+    Effects(Vec<Effect>),
+}
+
+/// The steps that have the effects of a trial, on keys that have not changed since.
+#[derive(Debug, Default)]
+pub(crate) struct Redo {
+    steps: Vec<RedoStep>,
+    /// The number of steps before the current command. The later ones count only if it changes nothing.
+    settled: usize,
+    /// The state of the random numbers before the current command.
+    random: u64,
+    /// Whether the current command has changed anything.
+    has_changed: bool,
+}
+
+impl Redo {
+    /// Begins a command that calls no others.
+    pub(crate) fn begin_call(&mut self, random: u64) {
+        (self.settled, self.random, self.has_changed) = (self.steps.len(), random, false);
+    }
+
+    pub(crate) fn note_change(&mut self) {
+        self.has_changed = true;
+    }
+
+    pub(crate) fn note_reclaim(&mut self, db_index: u8, key: &[u8]) {
+        self.steps.push(RedoStep::Reclaim { db_index, key: key.into() });
+    }
+
+    pub(crate) fn note_effects(&mut self, effects: Vec<Effect>) {
+        self.steps.extend((!effects.is_empty()).then_some(RedoStep::Effects(effects)));
+    }
+
+    /// Ends the current command. If it has changed anything, repeating it also repeats its other steps.
+    pub(crate) fn end_call(&mut self, head: Head, manner: ExecutionMode, args: Args<'_>, reply: &[u8]) {
+        if !std::mem::take(&mut self.has_changed) {
+            return;
+        }
+        let mut record = Vec::new();
+        wire::encode(&mut record, head, args.as_slice().iter().copied());
+        manner.note(&mut record);
+        let reply = xxh3_64(reply);
+        self.steps.truncate(self.settled);
+        self.steps.push(RedoStep::Call { record, random: self.random, reply });
+    }
+
+    /// Executes the steps, regardless of the budget and of full memory. Returns the work, and whether every reply was
+    /// that of the trial.
+    fn execute(self, writer: &mut Writer<'_>) -> (u64, bool) {
+        let mut work = 0_u64;
+        let mut is_exact = true;
+        let mut own_reply = Vec::new();
+        for step in self.steps {
+            match step {
+                RedoStep::Call { record, random, reply } => {
+                    writer.random().restore(random);
+                    own_reply.clear();
+                    Records::new(&record).flatten().for_each(|call| nested(writer, &call, &mut own_reply));
+                    is_exact &= reply == xxh3_64(&own_reply);
+                }
+                RedoStep::Reclaim { db_index, key } => {
+                    writer.select(db_index);
+                    writer.exists(writer.key(&key));
+                }
+                RedoStep::Effects(effects) => writer.note_misses(effects),
+            }
+            work = work.saturating_add(writer.meter().take().work);
+        }
+        (work, is_exact)
+    }
+}
+
+/// Runs the commands of a script or a transaction: as a trial with an immediate redo if its record asks for that, and
+/// otherwise directly.
+///
+/// # Errors
+/// Returns the error of `run`, whose changes stay. If the trial has [stopped](Writer::stop_trial), returns the reason,
+/// and nothing has changed.
+#[inline]
+pub(crate) fn if_wanted(writer: &mut Writer<'_>, run: impl FnOnce(&mut Writer<'_>) -> Outcome) -> Outcome {
+    let is_tried = writer.begin_wanted_trial();
+    let outcome = run(writer);
+    if is_tried { conclude(writer).and(outcome) } else { outcome }
+}
+
+/// Ends a trial, and executes its redo. The command is charged for the work of both.
+#[cold]
+fn conclude(writer: &mut Writer<'_>) -> Outcome {
+    let redo = writer.end_trial()?;
+    let meter = writer.meter();
+    let limits = meter.limits();
+    let random = writer.random().state();
+    let tried = meter.take();
+    meter.set_limits(CommandLimits { work: REDO_WORK, growth: usize::MAX, ..limits });
+    let (work, is_exact) = writer.redoing(|writer| redo.execute(writer));
+    meter.set_limits(limits);
+    meter.resume(Spent { work: tried.work.saturating_add(work), ..tried });
+    writer.random().restore(random);
+    if is_exact {
+        return Ok(());
+    }
+    Err(ReplyError::from_text(
+        "ERR internal error: the writes were applied, but their replies differ from the trial's",
+    ))
+}

@@ -1,0 +1,301 @@
+//! A script or a transaction that runs as a trial with a redo does the same as one that runs directly. One that needs another
+//! shard changes nothing.
+
+use meridian_command::{
+    EngineCommand, Flags, Protocol,
+    wire::{self, ExecutionMode},
+};
+use meridian_engine::{
+    Applied, Effect, Engine, SectionResult,
+    entry::{Builder, Header, SectionHead},
+};
+use meridian_tests_compat::CHANGING;
+use meridian_topology::{DatabaseId, Format, slot_of};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+
+use crate::{
+    determinism::{
+        calls::{BODIES, WAITING, WELL_FORMED},
+        log::{make, record, texts},
+    },
+    random::{Call, Generator, KEYS},
+};
+
+const SEEDS: u64 = 6;
+const ENTRIES: usize = 1500;
+/// Makes the call of its arguments.
+const CALLER: &str = "return redis.pcall(unpack(ARGV))";
+/// No test uses another key of its slot.
+const FOREIGN: &str = "of-another-shard";
+
+/// Two engines. One runs everything directly, and the other as trials.
+struct Pair {
+    direct: Engine,
+    tried: Engine,
+    time_ms: u64,
+    seed: u64,
+}
+
+fn as_trial(record: &[u8]) -> Vec<u8> {
+    let mut record = record.to_vec();
+    ExecutionMode { is_trial: true, ..ExecutionMode::default() }.note(&mut record);
+    record
+}
+
+fn words(line: &str) -> Call {
+    texts(&line.split(' ').collect::<Vec<_>>())
+}
+
+fn plain(call: &Call) -> Vec<u8> {
+    record(0, Protocol::Resp2, call).expect("a command of the engine").1
+}
+
+fn transaction(records: &[Vec<u8>]) -> Vec<u8> {
+    make(EngineCommand::ExecuteAll, &[&[], &records.concat()]).1
+}
+
+/// A script on a shard that has all slots but that of [`FOREIGN`].
+fn confined(script: &str) -> Vec<u8> {
+    let slot = slot_of(FOREIGN.as_bytes()).number();
+    let slots = format!("0-{},{}-16383", slot - 1, slot + 1);
+    make(EngineCommand::Eval, &[slots.as_bytes(), script.as_bytes(), b"0", FOREIGN.as_bytes()]).1
+}
+
+fn reply(applied: &Applied) -> String {
+    let SectionResult::Done(replies) = &applied.sections[0] else { panic!("{applied:?}") };
+    String::from_utf8_lossy(&replies[4..]).into_owned()
+}
+
+impl Pair {
+    fn new(seed: u64) -> Pair {
+        let [direct, tried] = [(); 2].map(|()| {
+            let mut engine = Engine::new(5);
+            engine.collect_effects(true);
+            engine.record_changes(DatabaseId::DEFAULT, true);
+            engine
+        });
+        let mut pair = Pair { direct, tried, time_ms: 1_790_000_000_000, seed };
+        pair.run(&make(EngineCommand::Setting, &[b"notify-keyspace-events", b"KEAmnoc"]).1);
+        pair
+    }
+
+    /// Applies an entry on each engine, with these records. The sessions let commands block.
+    fn apply(&mut self, format: Format, direct: &[u8], tried: &[u8]) -> [Applied; 2] {
+        let index = self.direct.index() + 1;
+        let header = Header { time_ms: self.time_ms, seed: self.seed ^ index << 20 };
+        [(&mut self.direct, direct), (&mut self.tried, tried)].map(|(engine, record)| {
+            let mut builder = Builder::with_format(format, header);
+            builder.claim(std::iter::once(1));
+            let head = SectionHead {
+                session: 1,
+                first_sequence: index,
+                watermark: index - 1,
+                count: 1,
+                ..Default::default()
+            };
+            builder.recorded_section(head, record);
+            engine.apply(index, &builder.finish()).expect("a well-formed entry")
+        })
+    }
+
+    /// Runs a command on both, and returns its reply.
+    fn run(&mut self, record: &[u8]) -> String {
+        let [direct, tried] = self.apply(Format::NEWEST, record, &as_trial(record));
+        let context = format!("seed {}: {}", self.seed, record.escape_ascii());
+        assert_eq!(reply(&tried), reply(&direct), "{context}");
+        assert_eq!(tried.late, direct.late, "{context}");
+        assert_eq!(tried.effects, direct.effects, "{context}");
+        assert_eq!(tried.changes, direct.changes, "{context}");
+        assert_eq!(self.tried.digest(), self.direct.digest(), "{context}");
+        assert_eq!(self.tried.key_counts(), self.direct.key_counts(), "{context}");
+        assert_eq!(self.tried.next_due_ms(), self.direct.next_due_ms(), "{context}");
+        reply(&direct)
+    }
+
+    /// Runs a command that needs another shard as a trial, and a read on the other engine.
+    fn stray(&mut self, record: &[u8]) {
+        let [direct, tried] = self.apply(Format::NEWEST, &plain(&words("DBSIZE")), &as_trial(record));
+        let context = format!("seed {}: {}: {}", self.seed, record.escape_ascii(), reply(&tried));
+        assert!(reply(&tried).starts_with('-') && reply(&tried).contains(FOREIGN), "{context}");
+        assert_eq!(
+            (&tried.effects, &tried.changes, &tried.late),
+            (&direct.effects, &direct.changes, &direct.late),
+            "{context}"
+        );
+        // The sessions remember different replies until the next command.
+        self.run(&plain(&words("DBSIZE")));
+    }
+}
+
+fn random_call(random: &mut StdRng, now_ms: u64) -> Call {
+    let key = KEYS[random.random_range(0..KEYS.len())];
+    let changing: Vec<&str> = CHANGING.lines().filter(|line| !line.starts_with("FLUSH")).collect();
+    match random.random_range(0..100) {
+        0..12 => texts(&["EVAL", BODIES[random.random_range(0..BODIES.len())], "1", key, "5"]),
+        12..20 => texts(WAITING[random.random_range(0..WAITING.len())]),
+        20..35 => words(WELL_FORMED[random.random_range(0..WELL_FORMED.len())]),
+        35..55 => words(changing[random.random_range(0..changing.len())]),
+        55..60 => texts(&["PEXPIRE", key, &random.random_range(1..100).to_string()]),
+        60 => texts(&[
+            "FUNCTION",
+            "LOAD",
+            "REPLACE",
+            "#!lua name=l\nredis.register_function('f', function() return redis.call('incr', 'n') end)",
+        ]),
+        61 => words("FCALL f 0"),
+        _ => loop {
+            let spec = EngineCommand::ALL[random.random_range(0..EngineCommand::ALL.len())].spec();
+            let is_local =
+                ["OBJECT|IDLETIME", "OBJECT|FREQ", "MEMORY|USAGE", "JSON.DEBUG|MEMORY", "PFSELFTEST"]
+                    .contains(&spec.name);
+            if !spec.flags.contains(Flags::INTERNAL) && !is_local && !spec.name.starts_with("EVAL") {
+                break Generator { random, now_ms: now_ms.cast_signed(), newer: true }.call(spec);
+            }
+        },
+    }
+}
+
+/// A random command, at times in a script.
+fn random_record(random: &mut StdRng, now_ms: u64) -> Vec<u8> {
+    loop {
+        let mut call = random_call(random, now_ms);
+        if random.random_bool(0.3) {
+            call = [texts(&["EVAL", CALLER, "0"]), call].concat();
+        }
+        let protocol = if random.random() { Protocol::Resp2 } else { Protocol::Resp3 };
+        if let Some((_, record)) = record(u8::from(random.random_bool(0.2)) * 2, protocol, &call) {
+            return record;
+        }
+    }
+}
+
+#[test]
+fn random_transactions_and_scripts_do_the_same_as_trials() {
+    for seed in meridian_testkit::seeds().unwrap_or(0..SEEDS) {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut pair = Pair::new(seed);
+        for _ in 0..ENTRIES {
+            pair.time_ms += random.random_range(0..30);
+            let mut records: Vec<_> =
+                (0..random.random_range(1..8)).map(|_| random_record(&mut random, pair.time_ms)).collect();
+            match random.random_range(0..10) {
+                0..3 => _ = pair.run(&records[0]),
+                3 | 4 => {
+                    records.insert(
+                        random.random_range(0..=records.len()),
+                        confined("return redis.call('get', ARGV[1])"),
+                    );
+                    pair.stray(&transaction(&records));
+                }
+                _ => _ = pair.run(&transaction(&records)),
+            }
+        }
+    }
+}
+
+#[test]
+fn every_writing_command_is_undone_and_redone() {
+    // With the second value, all collections have their large encodings.
+    for limit in ["128", "0"] {
+        let mut pair = Pair::new(0);
+        for name in ["hash-max-listpack-entries", "set-max-listpack-entries", "zset-max-listpack-entries"] {
+            assert_eq!(
+                pair.run(&make(EngineCommand::Setting, &[name.as_bytes(), limit.as_bytes()]).1),
+                "+OK\r\n"
+            );
+        }
+        for line in CHANGING.lines() {
+            let command = plain(&words(line));
+            pair.stray(&transaction(&[command.clone(), confined("return redis.call('get', ARGV[1])")]));
+            assert!(!pair.run(&transaction(&[command])).starts_with("*1\r\n-"), "{line}");
+        }
+    }
+}
+
+#[test]
+fn a_script_cannot_catch_the_stop_of_its_trial() {
+    let mut pair = Pair::new(0);
+    pair.run(&plain(&words("BLPOP list 0")));
+    pair.run(&plain(&words("SET kept before PX 5000")));
+    let script = "redis.call('set', 'kept', 'after') redis.call('rpush', 'list', 'x') redis.call('publish', 'c', 'm') \
+        redis.call('flushall') redis.pcall('get', ARGV[1]) redis.pcall('set', 'later', 1) return 'done'";
+    // The script is cached before its trial.
+    pair.run(&plain(&texts(&["SCRIPT", "LOAD", script])));
+    pair.stray(&confined(script));
+    assert_eq!(pair.run(&plain(&words("MGET kept later"))), "*2\r\n$6\r\nbefore\r\n$-1\r\n");
+    assert_eq!(pair.tried.waiters().len(), 1);
+}
+
+#[test]
+fn earlier_formats_ignore_the_flag() {
+    let mut pair = Pair::new(0);
+    let script = confined("redis.call('set', 'early', 1) return redis.call('get', ARGV[1])");
+    let [direct, tried] = pair.apply(Format::from(5), &script, &as_trial(&script));
+    assert_eq!(reply(&tried), reply(&direct));
+    assert_eq!(pair.run(&plain(&words("GET early"))), "$1\r\n1\r\n");
+}
+
+#[test]
+fn expired_keys_that_no_entry_has_reclaimed_expire_once() {
+    let mut pair = Pair::new(0);
+    let fill = "for i = 1, 3000 do redis.call('set', 'k' .. i, i, 'px', 10) end";
+    pair.run(&plain(&texts(&["EVAL", fill, "0"])));
+    pair.time_ms += 20;
+    let touch = "for i = 1, 3000 do if i % 2 == 0 then redis.call('persist', 'k' .. i) else redis.call('append', 'k' .. i, 'x') end end";
+    let script = plain(&texts(&["EVAL", touch, "0"]));
+    let [direct, tried] = pair.apply(Format::NEWEST, &script, &as_trial(&script));
+    assert_eq!(tried.effects.iter().filter(|effect| matches!(effect, Effect::Expired(_))).count(), 3000);
+    assert!(tried.effects == direct.effects && tried.changes == direct.changes);
+    assert_eq!(pair.run(&plain(&words("DBSIZE"))), ":1500\r\n");
+}
+
+#[test]
+fn a_command_that_its_budget_has_refused_is_not_redone() {
+    let mut pair = Pair::new(0);
+    pair.run(&plain(&words("PFADD visitors a")));
+    pair.run(&make(EngineCommand::Setting, &[b"command-max-work", b"1000000"]).1);
+    let merge = plain(&texts(&[vec!["PFMERGE", "all"], vec!["visitors"; 400]].concat()));
+    let replies = pair.run(&transaction(&[plain(&words("SET first 1")), merge]));
+    assert!(replies.starts_with("*2\r\n+OK\r\n-ERR the command exceeds"), "{replies}");
+    assert_eq!(pair.run(&plain(&words("EXISTS first all"))), ":1\r\n");
+}
+
+#[test]
+fn a_library_that_its_budget_has_refused_is_not_loaded() {
+    let mut pair = Pair::new(0);
+    pair.run(&make(EngineCommand::Setting, &[b"command-max-work", b"1000000"]).1);
+    let code =
+        format!("#!lua name=l\nredis.register_function('f', function() end) --{}", "x".repeat(1_000_000));
+    let replies = pair.run(&transaction(&[plain(&texts(&["FUNCTION", "LOAD", &code]))]));
+    assert!(replies.starts_with("*1\r\n-ERR the command exceeds"), "{replies}");
+}
+
+#[test]
+fn a_trial_pays_for_the_watched_keys_that_its_redo_visits() {
+    let mut pair = Pair::new(0);
+    let keys: Vec<String> = (0..2000).map(|key| key.to_string()).collect();
+    pair.run(&plain(&texts(&["EVAL", "for i = 0, 1999 do redis.call('set', i, 1) end", "0"])));
+    pair.run(&make(EngineCommand::WatchKeys, &keys.iter().map(String::as_bytes).collect::<Vec<_>>()).1);
+    pair.run(&make(EngineCommand::Setting, &[b"command-max-work", b"1000000"]).1);
+    let swaps = transaction(&vec![plain(&words("SWAPDB 0 1")); 500]);
+    let [direct, tried] = pair.apply(Format::NEWEST, &swaps, &as_trial(&swaps));
+    assert!(tried.work < 3 * direct.work, "{} against {}", tried.work, direct.work);
+}
+
+#[test]
+fn a_redo_finishes_although_memory_is_full() {
+    let mut pair = Pair::new(0);
+    pair.run(&plain(&words("SET old 1")));
+    let full = make(EngineCommand::MemoryFull, &[]).1;
+    let script = plain(&texts(&["EVAL", "redis.call('del', 'old') return redis.call('set', 'new', 2)", "0"]));
+    let index = pair.tried.index() + 1;
+    let mut builder = Builder::with_format(Format::NEWEST, Header { time_ms: pair.time_ms, seed: 0 });
+    builder.section(SectionHead { count: 2, ..SectionHead::default() }, &[full, as_trial(&script)].concat());
+    let applied = pair.tried.apply(index, &builder.finish()).unwrap();
+    assert!(reply(&applied).ends_with("+OK\r\n"), "{applied:?}");
+    let mut replies = Vec::new();
+    pair.tried
+        .read(DatabaseId::DEFAULT, pair.time_ms, &wire::record(EngineCommand::Get, &[b"new"]), &mut replies)
+        .unwrap();
+    assert!(replies.ends_with(b"$1\r\n2\r\n"));
+}
