@@ -32,6 +32,12 @@ use published::PublishedLoads;
 const PROCESS_REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often usage counters are written to the meta log. A crash of all processes loses up to this much of them.
 const USAGE_RECORD_INTERVAL: Duration = Duration::from_secs(10);
+/// In the last seconds of a day they are written this often, so that they do not count against the next day's quota.
+const DAY_END_RECORD_INTERVAL: Duration = Duration::from_millis(200);
+const DAY_END_MS: u64 = 3000;
+/// A node that has not led for this long drops its counters. They may be those of a process that the ledger has forgotten,
+/// which would make them its baseline.
+const COUNTERS_TTL: Duration = Duration::from_secs(24 * 3600);
 /// How often the sizes of an idle cluster are charged.
 const IDLE_RECORD_INTERVAL_MS: u64 = 5 * 60_000;
 
@@ -47,6 +53,8 @@ pub(crate) struct DatabaseLoads {
     processes: BTreeMap<u64, ReportedUsage>,
     /// The highest counters that any node has relayed. Those of an exited process stay until they are recorded.
     counters: UsageByProcess,
+    /// When `counters` was last merged or recorded.
+    counted_at: Option<Instant>,
     /// This month's cost of the databases that have a budget.
     month_costs: BTreeMap<DatabaseId, Money>,
     /// The record and the month from which the costs were computed.
@@ -144,7 +152,7 @@ impl DatabaseLoads {
         }
     }
 
-    /// Records a page of a process's changes, and answers with a page of the changed loads. `now_ms` is the wall clock.
+    /// Records a page of a process's changes, and answers with a page of the changed loads. `now_ms` is the cluster time.
     pub(crate) fn exchange(
         &mut self,
         request: &ReportLoadRequest,
@@ -230,11 +238,18 @@ impl DatabaseLoads {
 
     /// Merges the counters of a process. Several nodes may relay them, in any order.
     pub(crate) fn count(&mut self, process: &ProcessUsage) {
+        self.drop_stale_counters(Instant::now());
         let counters = self.counters.entry(process.process).or_default();
         for usage in &process.databases {
             let known = counters.entry(DatabaseId(usage.database)).or_default();
             *known = known.latest(usage.into());
             self.stale_loads.insert(usage.database);
+        }
+    }
+
+    fn drop_stale_counters(&mut self, now: Instant) {
+        if self.counted_at.replace(now).is_some_and(|at| now >= at + COUNTERS_TTL) {
+            self.counters.clear();
         }
     }
 
@@ -251,9 +266,12 @@ impl DatabaseLoads {
         now: Instant,
         at_ms: u64,
     ) -> Option<RecordUsage> {
-        if self.recorded_at.is_some_and(|at| now < at + USAGE_RECORD_INTERVAL) {
+        let is_day_ending = at_ms % DAY_MS >= DAY_MS - DAY_END_MS;
+        let interval = if is_day_ending { DAY_END_RECORD_INTERVAL } else { USAGE_RECORD_INTERVAL };
+        if self.recorded_at.is_some_and(|at| now < at + interval) {
             return None;
         }
+        self.drop_stale_counters(now);
         let mut processes = Vec::new();
         self.counters.retain(|process, counters| {
             counters.retain(|id, now| {
@@ -424,6 +442,7 @@ impl DatabaseLoads {
         Some(DatabaseLoad {
             lacks_size: age.is_none(),
             size_age_ms: age.map_or(0, |age| age.as_millis() as u64),
+            day: now_ms / DAY_MS,
             database: id.0,
             connections: self.processes.values().map(|process| process.connections(id.0)).sum(),
             total: Some(usage.total(id, &self.counters).of(id)),
@@ -585,5 +604,23 @@ mod tests {
         loads.note(&report(1, 1100), start + PROCESS_REPORT_TIMEOUT);
         assert_eq!(loads.of(&map, &usage, 0, DatabaseId::DEFAULT).unwrap().connections, 3);
         assert_eq!(due(&mut loads, 11), Some(2), "the counts of an exited process wait for their record");
+    }
+
+    #[test]
+    fn counters_are_recorded_before_midnight_and_not_after_a_day_without_leadership() {
+        let shop = Database::new("shop", meridian_topology::SlotMap::spread(&[ShardId(1)]));
+        let map = ClusterMap { databases: [(DatabaseId(1), shop.into())].into(), ..ClusterMap::default() };
+        let mut loads = DatabaseLoads::default();
+        let used = UsageCounters { commands: 5, ..UsageCounters::default() };
+        loads.count(&ProcessUsage { process: 1, databases: vec![used.of(DatabaseId(1))] });
+        let start = Instant::now();
+        let mut is_due = |seconds, at_ms| {
+            loads.due(&UsageLedger::default(), &map, start + Duration::from_secs(seconds), at_ms).is_some()
+        };
+        assert_eq!(
+            [is_due(0, DAY_MS - 6000), is_due(1, DAY_MS - 5000), is_due(5, DAY_MS - 1000)],
+            [true, false, true]
+        );
+        assert!(!is_due(5 + COUNTERS_TTL.as_secs(), 2 * DAY_MS));
     }
 }

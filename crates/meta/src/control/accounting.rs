@@ -19,8 +19,8 @@ impl Control {
     /// The last reported usage of these databases. Live figures are available only on the meta leader.
     pub fn loads(&self, databases: impl Iterator<Item = DatabaseId>) -> Vec<DatabaseLoad> {
         let map = Arc::clone(&self.shared.machine.map().borrow());
+        let now_ms = self.shared.billing_time_ms();
         let loads = self.shared.loads.lock();
-        let now_ms = clock::wall_ms();
         self.shared
             .machine
             .with_usage(|usage| databases.filter_map(|id| loads.of(&map, usage, now_ms, id)).collect())
@@ -46,10 +46,11 @@ impl Control {
         if !self.shared.group.can_propose() {
             return Err(ControlError::NotLeader(None));
         }
+        let now_ms = self.shared.billing_time_ms();
         let response = {
             let mut loads = self.shared.loads.lock();
             let map = Arc::clone(&self.shared.machine.map().borrow());
-            let now = (Instant::now(), clock::wall_ms());
+            let now = (Instant::now(), now_ms);
             self.shared
                 .machine
                 .with_usage(|usage| on_databases(&map, || loads.exchange(request, &map, usage, now)))
@@ -81,7 +82,7 @@ impl Control {
                 self.shared.liveness.lock().older(&map, Feature::UsageHistory),
             ));
         }
-        let now_ms = self.shared.time_ms().unwrap_or_else(clock::wall_ms);
+        let now_ms = self.shared.billing_time_ms();
         let month = request.month.map_or(Month::at(now_ms), Month).min(Month::LAST);
         let name = Some(&*request.name).filter(|name| !name.is_empty());
         let loads = self.shared.loads.lock();
@@ -121,6 +122,12 @@ impl ControlContext {
     /// The cluster time in milliseconds since 1970, once it is established.
     pub(crate) fn time_ms(&self) -> Option<u64> {
         self.clocks.lock().time_us(clock::steady_micros()).map(|micros| micros / 1000)
+    }
+
+    /// The time that decides the current day and month: the cluster time, in which usage is recorded, or until that is
+    /// established, this node's clock.
+    fn billing_time_ms(&self) -> u64 {
+        self.time_ms().unwrap_or_else(clock::wall_ms)
     }
 
     /// Records the usage of databases and tokens when due, and removes dropped databases whose data is fully freed.

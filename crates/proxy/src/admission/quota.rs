@@ -123,6 +123,8 @@ pub(crate) struct QuotaLimiter {
     per_day: AtomicU64,
     /// Commands used today by all processes, as last reported.
     used_today: AtomicU64,
+    /// The day of that report.
+    day: AtomicU64,
     left_today: AtomicI64,
     request_bytes: AtomicU64,
     connections: AtomicU64,
@@ -139,6 +141,7 @@ impl Default for QuotaLimiter {
             bucket: Mutex::default(),
             per_day: zero(),
             used_today: zero(),
+            day: zero(),
             left_today: AtomicI64::new(0),
             request_bytes: zero(),
             connections: zero(),
@@ -168,7 +171,7 @@ impl QuotaLimiter {
         }
         drop(bucket);
         let used = load.and_then(|load| load.today).map_or(0, |today| today.commands);
-        self.set_day(limits.commands_per_day, used);
+        self.set_day(limits.commands_per_day, used, load.map_or(0, |load| load.day));
         set(&self.request_bytes, limits.request_bytes);
         set(&self.connections, limits.connections);
         let all = load.map_or(0, |load| load.connections);
@@ -178,12 +181,13 @@ impl QuotaLimiter {
     }
 
     /// Updates the daily quota. The reported usage lacks the commands that this process has admitted since, so a
-    /// report can only lower the remaining quota. It is reset if the limit changes, or if usage drops, which means
-    /// that a new day has begun.
-    fn set_day(&self, limit: u64, used: u64) {
+    /// report can only lower the remaining quota. It is reset if the limit changes or a new day begins, which a meta
+    /// leader before format 6 shows only by a lower usage.
+    fn set_day(&self, limit: u64, used: u64, day: u64) {
         let left = i64::try_from(limit.saturating_sub(used)).unwrap_or(i64::MAX);
         let is_other_limit = self.per_day.swap(limit, Ordering::Relaxed) != limit;
-        if self.used_today.swap(used, Ordering::Relaxed) > used || is_other_limit {
+        let is_other_day = (1..day).contains(&self.day.swap(day, Ordering::Relaxed));
+        if self.used_today.swap(used, Ordering::Relaxed) > used || is_other_limit || is_other_day {
             self.left_today.store(left, Ordering::Relaxed);
         } else {
             self.left_today.fetch_min(left, Ordering::Relaxed);
@@ -398,6 +402,20 @@ mod tests {
             let load = DatabaseLoad { today: Some(today), ..DatabaseLoad::default() };
             limiter.set(&limits, Some(&load), 0);
             assert_eq!(admitted(), left, "{heard} were heard of");
+        }
+    }
+
+    #[test]
+    fn a_quota_that_unbilled_commands_have_used_up_returns_the_next_day() {
+        let limits = Limits { commands_per_day: 10, ..Limits::default() };
+        let limiter = limiter(limits.clone(), None);
+        for (day, left) in [(5, 10), (5, 0), (6, 10)] {
+            limiter.set(&limits, Some(&DatabaseLoad { day, ..DatabaseLoad::default() }), 0);
+            assert_eq!(
+                (0..20).filter(|_| limiter.charge(QuotaRole::Alone).is_ok()).count(),
+                left,
+                "day {day}"
+            );
         }
     }
 
