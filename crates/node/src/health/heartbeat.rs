@@ -260,7 +260,7 @@ impl HeartbeatSender {
             clocks: None,
             is_compact,
             served: if is_compact { Vec::new() } else { served.all() },
-            relayed: if is_compact { Vec::new() } else { served.relayed().live() },
+            relayed: if is_compact { Vec::new() } else { served.relayed().recent() },
             held: Vec::new(),
             sync_micros: 0,
             loads: Vec::new(),

@@ -178,8 +178,10 @@ impl ProcessState {
 
     /// Has the usage of this process recorded at once. Called while it stops.
     pub async fn record_final_usage(&self) {
-        if let Err(error) = self.admin().record_final_usage(self.router.served().counters()).await {
-            tracing::info!(%error, "the last usage counters may not have been recorded");
+        for usage in self.router.served().final_counters() {
+            if let Err(error) = self.admin().record_final_usage(usage).await {
+                return tracing::info!(%error, "the last usage counters may not have been recorded");
+            }
         }
     }
 

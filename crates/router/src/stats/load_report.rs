@@ -130,7 +130,7 @@ impl LoadReporter {
         for _ in 0..PAGES_MAX {
             let request = ReportLoadRequest { cluster: bytes_of_u128(map.cluster.0), ..self.page(&whole) };
             let is_last = request.is_last;
-            let response = send(request).await?;
+            let response = send(request).await.inspect_err(|_| self.confirmed_since = None)?;
             served.note_reported(wall_ms());
             if response.session != self.session {
                 *self = LoadReporter {
@@ -155,6 +155,7 @@ impl LoadReporter {
                     |one: &ServedDatabases| one.usage.iter().all(|usage| usage.process == served.process());
                 if since.elapsed() >= REST_INTERVAL && whole.served.iter().all(is_own) {
                     served.rest_idle(map);
+                    served.relayed().forget_before(*since);
                     *since = Instant::now();
                 }
                 break;
@@ -252,6 +253,20 @@ mod tests {
                 self.bytes.extend(request.held.iter().map(|one| (one.database, one.memory_bytes)));
             }
             ReportLoadResponse { session: self.session, ..ReportLoadResponse::default() }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_relay_keeps_counters_through_an_outage_of_the_meta_group() {
+        let served = ServedUsage::default();
+        let map = ClusterMap::default();
+        let mut reporter = LoadReporter::default();
+        served.relayed().insert(&ProcessUsage { process: 7, databases: vec![DatabaseUsage::default()] });
+        for (is_up, kept) in [(true, 1), (false, 1), (true, 1), (true, 0)] {
+            tokio::time::advance(Duration::from_secs(3600)).await;
+            let send = |_| ready(is_up.then(ReportLoadResponse::default).ok_or(()));
+            assert_eq!(reporter.report(&served, &map, &[], send).await.is_ok(), is_up);
+            assert_eq!(served.of_other_ids().len(), kept);
         }
     }
 

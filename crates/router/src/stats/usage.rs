@@ -174,8 +174,13 @@ impl ServedUsage {
 
     /// The counters that this process reports for other ids: those handed to it, and its own earlier ones.
     pub(crate) fn of_other_ids(&self) -> Vec<ProcessUsage> {
-        let mut all = self.relayed.live();
-        all.extend(self.earlier.lock().iter().cloned());
+        [self.relayed.unrecorded(), self.earlier.lock().clone()].concat()
+    }
+
+    /// The counters that a stopping process must have recorded: those of its earlier ids, and its current ones.
+    pub fn final_counters(&self) -> Vec<ProcessUsage> {
+        let mut all = self.earlier.lock().clone();
+        all.push(self.counters());
         all
     }
 
@@ -441,6 +446,7 @@ mod tests {
         assert_ne!(first, second);
         assert_eq!(commands(served.counters()), (second, 3));
         assert_eq!(served.of_other_ids().into_iter().map(commands).collect::<Vec<_>>(), [(first, 5)]);
+        assert_eq!(served.final_counters().len(), 2);
         served.rest_idle(&ClusterMap::default());
         assert!(served.of_other_ids().is_empty());
     }

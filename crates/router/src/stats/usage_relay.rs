@@ -23,12 +23,15 @@ use crate::ServedUsage;
 
 /// A process that is killed loses the usage of at most this time, and of one trip to its relay.
 const PUSH_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a relay repeats counters: beyond a failover of the meta group and the next record.
-const RELAY_TTL: Duration = Duration::from_secs(60);
+/// How long a heartbeat before format 6 repeats counters: beyond a failover of the meta group and the next record.
+const HEARTBEAT_TTL: Duration = Duration::from_secs(60);
+/// How long counters wait for a meta leader. After two days it could take them for the baseline of a forgotten process.
+const RELAY_TTL: Duration = Duration::from_secs(24 * 3600);
 /// Further counters are not relayed.
 const COUNTERS_MAX: usize = 50_000;
 
-/// The counters that other processes have handed to this node, by process and database.
+/// The counters that other processes have handed to this node, by process and database, each with the time of its
+/// arrival.
 #[derive(Debug, Default)]
 pub struct RelayedUsage(Mutex<BTreeMap<(u64, u32), (DatabaseUsage, Instant)>>);
 
@@ -39,16 +42,31 @@ impl RelayedUsage {
         for usage in &process.databases {
             let key = (process.process, usage.database);
             if counters.len() < COUNTERS_MAX || counters.contains_key(&key) {
-                counters.insert(key, (*usage, Instant::now() + RELAY_TTL));
+                counters.insert(key, (*usage, Instant::now()));
             }
         }
     }
 
-    /// Drops the expired counters and returns the others.
-    pub fn live(&self) -> Vec<ProcessUsage> {
+    /// The counters for a heartbeat before format 6, which never learns that they are recorded.
+    pub fn recent(&self) -> Vec<ProcessUsage> {
+        self.younger_than(HEARTBEAT_TTL)
+    }
+
+    /// The counters that may not be recorded yet.
+    pub(crate) fn unrecorded(&self) -> Vec<ProcessUsage> {
+        self.younger_than(RELAY_TTL)
+    }
+
+    /// Drops the counters that have arrived before `time`, because the meta leader has recorded them.
+    pub(crate) fn forget_before(&self, time: Instant) {
+        self.0.lock().retain(|_, (_, arrived)| *arrived >= time);
+    }
+
+    /// Drops the older counters and returns the others.
+    fn younger_than(&self, age: Duration) -> Vec<ProcessUsage> {
         let mut counters = self.0.lock();
         let now = Instant::now();
-        counters.retain(|_, (_, until)| now < *until);
+        counters.retain(|_, (_, arrived)| now < *arrived + age);
         let mut processes: BTreeMap<u64, Vec<DatabaseUsage>> = BTreeMap::new();
         counters
             .iter()
