@@ -527,6 +527,18 @@ impl NodeProcess {
                 }
                 match self.join_through(&peers, address, node.clone()).await {
                     Ok(()) => return,
+                    Err(status) if status.code() == tonic::Code::FailedPrecondition => {
+                        // A cluster exists, so the advice to create one would mislead.
+                        is_first_round = false;
+                        if status.message() != last_logged {
+                            status.message().clone_into(&mut last_logged);
+                            tracing::warn!(
+                                address,
+                                reason = status.message(),
+                                "the cluster refuses this node; retrying"
+                            );
+                        }
+                    }
                     // Log only when the reason changes: the other nodes may take a while to start.
                     Err(status) if status.message() != last_logged => {
                         status.message().clone_into(&mut last_logged);

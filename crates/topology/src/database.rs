@@ -197,9 +197,7 @@ impl ClusterMap {
         if self.database_named(name).is_some() {
             return Err(ChangeDatabaseError::Exists(name.to_owned()));
         }
-        if self.format.has(crate::Feature::Scaling) && self.databases.count_existing() > DATABASES_MAX {
-            return Err(ChangeDatabaseError::TooMany);
-        }
+        self.check_room_for_databases(1)?;
         if self.is_full_of_users() {
             return Err(ChangeDatabaseError::TooManyUsers);
         }
@@ -207,6 +205,19 @@ impl ClusterMap {
             Some(taken) => Err(ChangeDatabaseError::UserExists(String::from_utf8_lossy(taken).into_owned())),
             None => Ok(()),
         }
+    }
+
+    /// Checks that `count` further databases can be created.
+    ///
+    /// # Errors
+    /// From format 6 on, fails if they would exceed [`DATABASES_MAX`].
+    pub fn check_room_for_databases(&self, count: usize) -> Result<(), ChangeDatabaseError> {
+        let is_limited = count > 0 && self.format.has(crate::Feature::Scaling);
+        // `default` does not count.
+        if is_limited && self.databases.count_existing() + count > DATABASES_MAX + 1 {
+            return Err(ChangeDatabaseError::TooMany);
+        }
+        Ok(())
     }
 
     /// Changes the limits of a database.

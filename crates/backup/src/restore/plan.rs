@@ -137,6 +137,7 @@ impl Restore<'_> {
     pub async fn plan(&mut self, options: &RestoreOptions) -> Result<Vec<RestoreTask>, BackupError> {
         let backup = self.backup;
         self.check_options(options)?;
+        self.check_room(options)?;
         let mut tasks = Vec::new();
         let mut replayed_bytes = None;
         for saved in &backup.manifest.databases {
@@ -233,6 +234,16 @@ impl Restore<'_> {
             (true, 1) => SettingsScope::Cluster,
             (true, _) => SettingsScope::Database,
         }
+    }
+
+    /// Checks that the cluster's limit admits all new databases together, so that the restore does not end half-way.
+    fn check_room(&self, options: &RestoreOptions) -> Result<(), BackupError> {
+        let map = self.cluster.router.map();
+        let names = self.backup.manifest.databases.iter().map(|saved| options.name_of(saved));
+        let new = names.filter(|name| map.database_named(name).is_none()).count();
+        map.check_room_for_databases(new).map_err(|error| {
+            BackupError::Invalid(format!("the backup has {new} new databases, but with some of them {error}"))
+        })
     }
 
     /// Whether the cluster has the very database that was saved, and not only one of its name.

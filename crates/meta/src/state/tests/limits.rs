@@ -39,6 +39,7 @@ fn a_database_beyond_the_limit_is_refused_until_another_is_dropped() {
     let create = |name: &str| {
         command(Kind::CreateDatabase(meta::CreateDatabase { name: name.into(), ..Default::default() }))
     };
+    assert!(state.map.check_room_for_databases(2).is_err());
     state.apply(create("last")).unwrap();
     let refusal = state.apply(create("more")).unwrap_err().to_string();
     assert!(refusal.starts_with("the cluster has 100000 databases, which is its limit"), "{refusal}");
