@@ -307,7 +307,7 @@ fn commands(change: DatabaseChange, format: Format) -> Result<Vec<DatabaseChange
     }
     if matches!(change, DatabaseChange::ClusterName(_) | DatabaseChange::Mute(_))
         && !format.has(Feature::Journal)
-        || change.sets_total_memory() && !format.has(Feature::TotalMemory)
+        || change.needs_format_6() && !format.has(Feature::TotalMemory)
     {
         return Err(AdminError::invalid(NEEDS_JOURNAL_FORMAT));
     }

@@ -109,6 +109,11 @@ fn apply_limits(before: &Limits, patch: &LimitsPatch) -> Result<Limits, AdminErr
         project: before.project.clone(),
         budget: patch.budget.map_or(before.budget, |Amount(budget)| budget),
         budget_throttle: patch.budget_throttle.unwrap_or(before.budget_throttle),
+        cross_shard: patch
+            .cross_shard
+            .as_deref()
+            .map_or(Ok(before.cross_shard), str::parse)
+            .map_err(AdminError::invalid)?,
     })
 }
 

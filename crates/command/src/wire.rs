@@ -9,7 +9,10 @@ pub mod deferred;
 mod fenced;
 mod follow;
 mod once;
+mod program;
 mod replies;
+mod transaction;
+mod watch;
 
 use std::fmt;
 
@@ -19,8 +22,13 @@ pub use fenced::{HELD_WHILE_CLOSED, fenced, needs_token, unfenced};
 pub use follow::{FollowGroup, FollowHead, FollowPosition, FollowState, REPLICATION_ID_BYTES_MAX};
 use meridian_topology::Format;
 pub use once::{Once, fingerprint};
+pub use program::{KeySelection, ProgramResult, ProgramWrites, RunHead};
 pub use replies::Replies;
 use smallvec::SmallVec;
+pub use transaction::{
+    Decision, ParticipantReply, PrepareHead, PrepareKind, PreparePoint, TransactionId, TransactionOrder,
+};
+pub use watch::WatchCondition;
 
 use crate::{Args, EngineCommand, Protocol, Route};
 
@@ -151,6 +159,11 @@ pub struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
+    /// A record of decoded arguments. Its [`Record::bytes`] are empty.
+    pub fn of(head: Head, args: &[&'a [u8]]) -> Record<'a> {
+        Record { head, manner: ExecutionMode::default(), parts: args.into(), bytes: &[] }
+    }
+
     /// The arguments, without the command name.
     #[inline]
     pub fn args(&self) -> Args<'_> {
@@ -181,11 +194,16 @@ pub fn bytes_of_first(batch: &[u8], count: u32) -> usize {
     batch.len() - rest.len()
 }
 
+/// Whether the second argument of a command is a batch of records.
+fn has_inner_records(command: EngineCommand) -> bool {
+    matches!(command, EngineCommand::ExecuteAll | EngineCommand::TxPrepare | EngineCommand::TxVersion)
+}
+
 /// The first cluster format whose replicas know all commands of a batch, including nested ones.
 pub fn format(batch: &[u8]) -> Format {
     let inner = |record: &Record<'_>| {
         let place = match record.head.command {
-            EngineCommand::ExecuteAll => 1,
+            command if has_inner_records(command) => 1,
             EngineCommand::ExecuteOnce => 2,
             _ => return Format::FIRST,
         };

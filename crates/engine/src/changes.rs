@@ -11,6 +11,7 @@
 mod batch;
 mod feed;
 mod merge;
+mod position;
 mod recorder;
 mod replay;
 mod short_form;
@@ -18,7 +19,8 @@ mod tenure;
 
 pub use batch::{ChangeArgs, ChangeBatch, ChangeRecord, CorruptChanges, DataChange, KeyChange};
 pub use feed::{FeedError, RedisFeed};
-pub use merge::{FeedMerger, FeedPosition, FeedWait};
+pub use merge::{FeedMerger, FeedWait};
+pub use position::FeedPosition;
 pub(crate) use recorder::{Recorder, price_of_value};
 pub use replay::{Replay, ReplayError, ReplayStep};
 pub(crate) use short_form::ShortForm;

@@ -204,6 +204,7 @@ fn other_parts(store: &Store, sessions: &Sessions, time_ms: u64, mut each: impl 
     part("settings of databases", &|out| Store::encode_own_settings(&store.databases, out));
     part("fences", &|out| Store::encode_fences(&store.databases, out));
     part("moves", &|out| Store::encode_homes(&store.databases, out));
+    part("transactions", &|out| shared.transactions.encode(&store.databases, time_ms, out));
     if !shared.key_watch.is_empty() {
         part("watches and blocked clients", &|out| shared.key_watch.encode(out));
     }

@@ -9,6 +9,7 @@ mod redirect;
 mod section;
 mod serve;
 mod slot_move;
+mod transactions;
 
 pub use cost::ExpectedCost;
 pub use export::{ExportChunk, ExportHandle, ExportLost};
@@ -29,7 +30,7 @@ use meridian_command::wire::first_keys;
 use meridian_topology::{DatabaseId, Feature, SlotOwner};
 
 use crate::{
-    archive::{AppliedEntry, ArchiveState},
+    archive::{AppliedEntry, ArchiveOrder, ArchiveState},
     budget::{CommandLimits, Meter},
     chain::Chain,
     changes::ChangeBatch,
@@ -46,6 +47,7 @@ use crate::{
     session::Sessions,
     snapshot::{WHOLE, Walk},
     stats::{Stats, stats},
+    transaction::KeyVersions,
     verdict::Verdict,
 };
 use section::EntryRun;
@@ -150,6 +152,7 @@ impl Engine {
         index: u64,
     ) -> Engine {
         store.settle_all();
+        store.shared.versions = KeyVersions::restored(index);
         store.shared.changes.follow(&store.shared.archive.scope);
         let reads = AtomicU64::new(seed as u64);
         Engine { store, sessions, time_ms, index, reads, seed, observer: None, on_long: None }
@@ -167,18 +170,8 @@ impl Engine {
         let last_ms = self.time_ms;
         self.time_ms = last_ms.max(entry.header.time_ms);
         let first = std::mem::replace(&mut self.index, index).wrapping_add(1);
-        self.store.begin_revision(index, entry.header.seed);
-        self.store.shared.full = false;
-        self.store.forget_full();
-        self.store.shared.format = entry.format;
-        self.store.shared.key_watch.waiters.begin_entry(entry.claims);
         let had_hash = self.store.shared.chain.get().is_some();
-        self.sessions.sweep(last_ms, self.time_ms, entry.format);
-        self.store.shared.key_watch.sweep(last_ms, self.time_ms);
-        self.store.shared.throttle.retain_sessions(|session| self.sessions.last(session).is_some());
-        self.store.shared.throttle.admit(entry.admitted);
-        self.store.sweep_answers(self.time_ms);
-        self.store.reclaim(self.time_ms, reclaim_budget(self.time_ms - last_ms));
+        self.begin_entry(&entry, last_ms);
         self.look_ahead_in(&entry);
         let _scripts = meridian_script::RunBatch::begin();
         let meter = Meter::new(entry.format, CommandLimits::NONE, self.on_long);
@@ -210,6 +203,7 @@ impl Engine {
         } else {
             shared.chain = Chain::default();
         }
+        self.store.shared.transactions.end_entry();
         self.store.settle();
         applied.effects = self.store.shared.effects.take();
         applied.changes = self.store.shared.changes.end_entry();
@@ -231,10 +225,36 @@ impl Engine {
         Ok(applied)
     }
 
+    /// Resets the state that lasts for one entry, and drops the state that has expired since `last_ms`.
+    #[inline]
+    fn begin_entry(&mut self, entry: &Entry<'_>, last_ms: u64) {
+        self.store.begin_revision(self.index, entry.header.seed);
+        self.store.forget_full();
+        let shared = &mut self.store.shared;
+        shared.full = false;
+        shared.format = entry.format;
+        shared.key_watch.waiters.begin_entry(entry.claims);
+        shared.transactions.begin_entry(self.index, self.time_ms);
+        shared.versions.begin_entry(self.index);
+        self.sessions.sweep(last_ms, self.time_ms, entry.format);
+        shared.key_watch.sweep(last_ms, self.time_ms);
+        shared.throttle.retain_sessions(|session| self.sessions.last(session).is_some());
+        shared.throttle.admit(entry.admitted);
+        self.store.sweep_answers(self.time_ms);
+        self.store.reclaim(self.time_ms, reclaim_budget(self.time_ms - last_ms));
+    }
+
     #[cold]
     fn update_archive(&mut self, entry: &AppliedEntry) {
         let shared = &mut self.store.shared;
-        let orders = std::mem::take(&mut shared.archive_orders);
+        let mut orders = std::mem::take(&mut shared.archive_orders);
+        // A commit after the drop would not be recorded, although other shards have recorded theirs. The leader retries.
+        orders.retain(|order| match order {
+            ArchiveOrder::Configure { scope, .. } => {
+                !scope.dropped.iter().any(|database| shared.transactions.has_writers(database.0))
+            }
+            _ => true,
+        });
         shared.archive.end_entry(entry, orders, std::mem::take(&mut shared.fence_changes));
         shared.changes.follow(&shared.archive.scope);
     }
@@ -323,7 +343,10 @@ impl Engine {
     /// The earliest time at which even an empty entry has work: reclaiming expired data, or retrying a blocked client
     /// that has a timer or is suspended. The leader proposes an entry then.
     pub fn next_due_ms(&self) -> Option<u64> {
+        // A locked key stays due until its lock ends, and must not cause one entry after the other.
+        let earliest_ms = if self.store.shared.transactions.has_locks() { self.time_ms } else { 0 };
         let expiries = self.store.shared.expiries.iter().filter_map(ExpiryIndex::next_ms);
+        let expiries = expiries.map(|at_ms| at_ms.max(earliest_ms));
         expiries.chain(self.store.shared.key_watch.waiters.next_due_ms(self.time_ms)).min()
     }
 
@@ -389,12 +412,12 @@ impl Engine {
         MemoryLimit { bytes: (bytes != 0).then_some(bytes), policy: own.eviction() }
     }
 
-    /// Whether a database has keys, scripts or settings here.
+    /// Whether a database has keys, scripts, settings or transactions here.
     pub fn holds(&self, database: DatabaseId) -> bool {
         let keys = self.store.sizes().get(&database.0).is_some_and(|size| size.keys > 0);
         let scripts = self.store.shared.scripts.of(database.0).is_some_and(|known| !known.is_empty());
         let settings = self.store.databases.get(&database.0).and_then(Database::own_settings);
-        keys || scripts || settings.is_some()
+        keys || scripts || settings.is_some() || self.store.shared.transactions.has_any(database.0)
     }
 
     /// Chooses up to `count_max` keys to evict in order to free `bytes`. Chooses none if the policy forbids eviction,

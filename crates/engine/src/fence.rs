@@ -96,10 +96,13 @@ fn checked_refusal(fence: Fence, token: Option<u64>, call: &Call<'_>) -> Option<
 /// The error for a client's command, also in a script, if it is a write that the fence refuses.
 #[inline]
 pub(crate) fn write_refusal(fence: Fence, command: EngineCommand, args: &[&[u8]]) -> Option<ReplyError> {
+    use EngineCommand as C;
     match (fence.mode, fence.restriction) {
         (DatabaseMode::Open, None) | (DatabaseMode::Loading, _) => None,
         _ if command.spec().access != Access::Write => None,
         (DatabaseMode::Following | DatabaseMode::ReadOnly, _) => Some(ReplyError::READ_ONLY),
+        // The program that has issued it was checked call by call.
+        (DatabaseMode::Open, _) if matches!(command, C::TxPut | C::TxAnswer | C::TxPublish) => None,
         (DatabaseMode::Open, Some(server)) => restriction::refusal(server, command, args),
     }
 }
@@ -122,11 +125,8 @@ impl Database {
     /// Replaces the fence. Expiry is suspended, and the positions of sources are kept, only while the database follows.
     pub(crate) fn set_fence(&mut self, shared: &mut StoreContext, fence: Fence) {
         self.fence = fence;
-        let follows = fence.mode == DatabaseMode::Following;
-        for index in &mut shared.expiries {
-            if follows { index.suspend(self.id()) } else { index.resume(self.id()) }
-        }
-        if !follows {
+        shared.follow_expiry_of(self);
+        if fence.mode != DatabaseMode::Following {
             self.sources.clear();
         }
     }

@@ -96,6 +96,10 @@ impl FollowRun<'_> {
             if number < done {
                 continue;
             }
+            // Only readers lock a database that follows, and briefly. The sender repeats the call.
+            if writer.locks().is_some_and(|locks| locks.prepared().len() > 0) {
+                break;
+            }
             if self.state.is_damaged && !group.restarts {
                 return Err(ReplyError::FOLLOW_DAMAGED);
             }

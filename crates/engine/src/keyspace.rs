@@ -13,6 +13,7 @@ mod prefetch;
 mod reader;
 mod reclaim;
 mod record;
+mod scratch;
 #[expect(clippy::disallowed_methods, reason = "a segment measures and trims its own buffer")]
 mod segment;
 mod size;
@@ -41,12 +42,13 @@ pub(crate) use place::{KeyLocation, Placing};
 pub(crate) use prefetch::{LocatedKeys, prefetch_keys};
 pub(crate) use reader::Reader;
 pub(crate) use record::Record;
+pub(crate) use scratch::ScratchStore;
 pub use size::Size;
 use size::Sizes;
 use storage::Storage;
 pub(crate) use table::{Position, Table};
 use writer::Trial;
-pub(crate) use writer::{Key, Writer};
+pub(crate) use writer::{Key, Writer, price_of_copy};
 
 use crate::{
     archive::{ArchiveOrder, ArchiveState},
@@ -63,6 +65,7 @@ use crate::{
     settings::EngineSettings,
     slot_move::Home,
     snapshot::Walks,
+    transaction::{KeyVersions, Transactions},
     verdict::Verdict,
 };
 
@@ -103,6 +106,8 @@ pub(crate) struct StoreContext {
     pub(crate) answers: IdempotencyRecords,
     /// The databases and sessions whose commands are deferred.
     pub(crate) throttle: Throttle,
+    pub(crate) transactions: Transactions,
+    pub(crate) versions: KeyVersions,
     pub(crate) chain: Chain,
     pub(crate) verdict: Verdict,
     pub(crate) archive: ArchiveState,
@@ -203,6 +208,8 @@ impl Store {
             scripts: Scripts::default(),
             answers: IdempotencyRecords::default(),
             throttle: Throttle::default(),
+            transactions: Transactions::default(),
+            versions: KeyVersions::default(),
             chain: Chain::default(),
             verdict: Verdict::default(),
             archive: ArchiveState::default(),
@@ -293,6 +300,8 @@ pub(crate) struct Database {
     pub(crate) fence: Fence,
     /// The state of each server that the database follows.
     pub(crate) sources: BTreeMap<u16, FollowState>,
+    /// The highest stamp of its commits, in Unix milliseconds. No later change record has an earlier time.
+    pub(crate) stamp_floor_ms: u64,
     pub(crate) storage: Storage,
     /// The [revision](StoreContext::revision) of an entry after which its data has not changed. Local to this replica.
     pub(crate) revision: u64,
@@ -317,6 +326,7 @@ impl Database {
             home: Home::default(),
             fence: Fence::default(),
             sources: BTreeMap::new(),
+            stamp_floor_ms: 0,
             storage: Storage::default(),
             revision: 0,
         }

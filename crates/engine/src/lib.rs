@@ -34,6 +34,7 @@ mod settings;
 mod slot_move;
 mod snapshot;
 mod stats;
+mod transaction;
 mod trial;
 #[expect(clippy::disallowed_methods, reason = "values measure and trim their own buffers")]
 mod value;

@@ -58,3 +58,5 @@ const ARCHIVE: u8 = 40;
 const LINEAGE: u8 = 41;
 /// The keys that wait for suspended clients; omitted if there are none. Since format 6.
 const HELD_KEYS: u8 = 48;
+/// Prepared transactions with their locks, claims and outcomes; omitted if there are none. Since format 6.
+const TRANSACTIONS: u8 = 49;

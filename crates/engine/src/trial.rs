@@ -16,14 +16,21 @@ use crate::{
     engine::call::nested,
     family::Outcome,
     keyspace::Writer,
+    snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
 };
 
 /// The work that a redo may take. It is never reached, but unlike [`CommandLimits::NONE`] it keeps the prices on.
-const REDO_WORK: u64 = u64::MAX / 4;
+pub(crate) const REDO_WORK: u64 = u64::MAX / 4;
+
+const INEXACT: ReplyError =
+    ReplyError::new("ERR internal error: the writes were applied, but their replies differ from the trial's");
+
+/// In place of the hash of a reply that is not known.
+pub(crate) const ANY_REPLY: u64 = 0;
 
 /// One step of a [`Redo`].
 #[derive(Debug)]
-enum RedoStep {
+pub(crate) enum RedoStep {
     /// A command that has changed something.
     Call {
         record: Vec<u8>,
@@ -51,6 +58,14 @@ pub(crate) struct Redo {
 }
 
 impl Redo {
+    pub(crate) fn of(steps: Vec<RedoStep>) -> Redo {
+        Redo { steps, ..Redo::default() }
+    }
+
+    pub(crate) fn into_steps(self) -> Vec<RedoStep> {
+        self.steps
+    }
+
     /// Begins a command that calls no others.
     pub(crate) fn begin_call(&mut self, random: u64) {
         (self.settled, self.random, self.has_changed) = (self.steps.len(), random, false);
@@ -81,6 +96,68 @@ impl Redo {
         self.steps.push(RedoStep::Call { record, random: self.random, reply });
     }
 
+    /// Reduces the steps to the commands, which are the same on all replicas, and returns the effects of the others.
+    /// Expired keys are reclaimed like any others.
+    pub(crate) fn keep_only_calls(&mut self) -> Vec<Effect> {
+        let others = self.steps.extract_if(.., |step| !matches!(step, RedoStep::Call { .. }));
+        others
+            .flat_map(|step| if let RedoStep::Effects(effects) = step { effects } else { Vec::new() })
+            .collect()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.steps.is_empty()
+    }
+
+    /// The commands, each with the state of its random numbers and the hash of its reply.
+    fn calls(&self) -> impl Iterator<Item = (&[u8], [u64; 2])> {
+        self.steps.iter().filter_map(|step| match step {
+            RedoStep::Call { record, random, reply } => Some((&record[..], [*random, *reply])),
+            RedoStep::Reclaim { .. } | RedoStep::Effects(_) => None,
+        })
+    }
+
+    /// The size of the commands.
+    pub(crate) fn bytes(&self) -> usize {
+        self.calls().map(|(record, _)| record.len()).sum()
+    }
+
+    /// Appends the commands.
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        put_varint(out, self.calls().count() as u64);
+        for (record, numbers) in self.calls() {
+            put_bytes(out, record);
+            out.extend(numbers.into_iter().flat_map(u64::to_le_bytes));
+        }
+    }
+
+    pub(crate) fn decode(input: &mut Input<'_>) -> Result<Redo, CorruptSnapshot> {
+        let mut redo = Redo::default();
+        for _ in 0..input.varint()? {
+            let record = input.bytes()?.to_vec();
+            redo.steps.push(RedoStep::Call { record, random: input.u64()?, reply: input.u64()? });
+        }
+        Ok(redo)
+    }
+
+    /// Executes the steps, and adds their work to that of the current command.
+    ///
+    /// # Errors
+    /// Fails, with all steps executed, if a reply differs from the trial's. That is a bug.
+    #[cold]
+    pub(crate) fn apply(self, writer: &mut Writer<'_>) -> Outcome {
+        let meter = writer.meter();
+        let limits = meter.limits();
+        let random = writer.random().state();
+        let tried = meter.take();
+        meter.set_limits(CommandLimits { work: REDO_WORK, growth: usize::MAX, ..limits });
+        let (work, is_exact) = writer.redoing(|writer| self.execute(writer));
+        meter.set_limits(limits);
+        meter.resume(Spent { work: tried.work.saturating_add(work), ..tried });
+        writer.random().restore(random);
+        if is_exact { Ok(()) } else { Err(INEXACT) }
+    }
+
     /// Executes the steps, regardless of the budget and of full memory. Returns the work, and whether every reply was
     /// that of the trial.
     fn execute(self, writer: &mut Writer<'_>) -> (u64, bool) {
@@ -93,7 +170,7 @@ impl Redo {
                     writer.random().restore(random);
                     own_reply.clear();
                     Records::new(&record).flatten().for_each(|call| nested(writer, &call, &mut own_reply));
-                    is_exact &= reply == xxh3_64(&own_reply);
+                    is_exact &= reply == ANY_REPLY || reply == xxh3_64(&own_reply);
                 }
                 RedoStep::Reclaim { db_index, key } => {
                     writer.select(db_index);
@@ -117,26 +194,5 @@ impl Redo {
 pub(crate) fn if_wanted(writer: &mut Writer<'_>, run: impl FnOnce(&mut Writer<'_>) -> Outcome) -> Outcome {
     let is_tried = writer.begin_wanted_trial();
     let outcome = run(writer);
-    if is_tried { conclude(writer).and(outcome) } else { outcome }
-}
-
-/// Ends a trial, and executes its redo. The command is charged for the work of both.
-#[cold]
-fn conclude(writer: &mut Writer<'_>) -> Outcome {
-    let redo = writer.end_trial()?;
-    let meter = writer.meter();
-    let limits = meter.limits();
-    let random = writer.random().state();
-    let tried = meter.take();
-    meter.set_limits(CommandLimits { work: REDO_WORK, growth: usize::MAX, ..limits });
-    let (work, is_exact) = writer.redoing(|writer| redo.execute(writer));
-    meter.set_limits(limits);
-    meter.resume(Spent { work: tried.work.saturating_add(work), ..tried });
-    writer.random().restore(random);
-    if is_exact {
-        return Ok(());
-    }
-    Err(ReplyError::from_text(
-        "ERR internal error: the writes were applied, but their replies differ from the trial's",
-    ))
+    if is_tried { writer.end_trial()?.apply(writer).and(outcome) } else { outcome }
 }

@@ -190,7 +190,7 @@ pub struct Feed {
     is_searching: bool,
     searches: u32,
     /// Since when a record has been missing although all shards are current.
-    missing_since: Option<Instant>,
+    missing_since: Option<(Instant, FeedWait)>,
     _renewal: JoinSet<()>,
 }
 
@@ -385,16 +385,21 @@ impl Feed {
                 .get(&self.recorded.database)
                 .is_some_and(|database| database.moving.is_some())
         };
-        let Some(wait) = self.merger.wait().filter(|wait| *wait == FeedWait::AllShards || !is_moving())
+        let Some(wait) = self
+            .merger
+            .wait()
+            .filter(|wait| matches!(wait, FeedWait::AllShards | FeedWait::Transaction(_)) || !is_moving())
         else {
             self.missing_since = None;
             return Ok(());
         };
-        if self.missing_since.get_or_insert_with(Instant::now).elapsed() < MISSING_TIMEOUT {
+        self.missing_since.take_if(|(_, earlier)| *earlier != wait);
+        if self.missing_since.get_or_insert_with(|| (Instant::now(), wait)).0.elapsed() < MISSING_TIMEOUT {
             return Ok(());
         }
         Err(gap(match wait {
             FeedWait::AllShards => "a flush or swap has reached only some shards of the database",
+            FeedWait::Transaction(_) => "a transaction has reached only some shards of the database",
             FeedWait::Opening { .. } | FeedWait::Closing => {
                 "no replica has the migration of some slots any more"
             }

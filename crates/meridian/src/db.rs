@@ -143,6 +143,10 @@ struct LimitFlags {
     /// Commands per second that are still allowed once the budget is spent. With 0, the budget only raises an alert
     #[arg(long, value_name = "COUNT", value_parser = count::<u64>)]
     budget_throttle: Option<u64>,
+    /// Commands, transactions and scripts whose keys are on several shards: `atomic` runs them as one Redis would, `unordered`
+    /// too, but sends a pipeline to its shards in parallel, and `refuse` answers CROSSSLOT
+    #[arg(long, value_name = "MODE")]
+    cross_shard: Option<meridian_topology::CrossShard>,
 }
 
 impl LimitFlags {
@@ -176,6 +180,7 @@ impl LimitFlags {
             archive: self.archive.as_ref().map(|switch| switch == "on"),
             budget: self.budget.map(meridian_admin::usage::Amount),
             budget_throttle: self.budget_throttle,
+            cross_shard: self.cross_shard.map(|mode| mode.to_string()),
         })
     }
 }

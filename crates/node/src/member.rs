@@ -254,6 +254,13 @@ impl Member {
         self.tasks.spawn("handover", handover::watch(Arc::clone(self)));
         self.tasks.spawn("announcer", announce::run(Arc::clone(self), options.join.clone()));
         self.tasks.spawn("migrations", slot_move::run(Arc::downgrade(self)));
+        let resolver = crate::shard::resolve_transactions(
+            self.id,
+            Arc::clone(&self.shards),
+            self.map(),
+            self.dialer.clone(),
+        );
+        self.tasks.spawn("transactions", resolver);
         self.tasks.spawn("consistency", Arc::clone(&self.checker).run());
         let member = Arc::clone(self);
         self.tasks.spawn("decommission", async move {

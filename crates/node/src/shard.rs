@@ -26,6 +26,7 @@ mod memory;
 mod meter;
 mod notifications;
 mod proposer;
+mod resolver;
 mod scripts;
 mod sizes;
 pub(crate) mod slot_move;
@@ -64,6 +65,7 @@ use crate::{activity::NodeActivity, grpc::exec, health::clock::NodeClock, hot_ke
 pub use load::WriteStage;
 pub use memory::NodeMemory;
 use proposer::Proposer;
+pub use resolver::resolve_transactions;
 use state::ReadAttempt;
 pub use state::ShardState;
 
@@ -243,7 +245,8 @@ impl Shard {
         // The last batch admitted may exceed the remaining room.
         let take = |room: u64| (room > 0 && fits).then(|| room.saturating_sub(bytes));
         if self.room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
-            || bytes <= self.reserve.load(Ordering::Relaxed) && wire::commands(commands).all(needs_no_memory)
+            || bytes <= self.reserve.load(Ordering::Relaxed)
+                && wire::Records::new(commands).flatten().all(|call| frees_space(&call))
         {
             return Ok(());
         }
@@ -267,6 +270,14 @@ impl Shard {
     }
 }
 
+/// Whether a record may use the log's reserve.
+fn frees_space(call: &wire::Record<'_>) -> bool {
+    match call.head.command {
+        EngineCommand::TxPrepare => call.inner().all(|one| needs_no_memory(one.head.command)),
+        command => needs_no_memory(command),
+    }
+}
+
 /// Whether a command frees memory, or at least needs none. For scripts and transactions that is unknown until they
 /// run.
 fn needs_no_memory(command: EngineCommand) -> bool {
@@ -275,7 +286,10 @@ fn needs_no_memory(command: EngineCommand) -> bool {
         && spec.route != Route::Script
         && !matches!(
             command,
-            EngineCommand::ExecuteAll | EngineCommand::ExecuteOnce | EngineCommand::ExecuteFenced
+            EngineCommand::ExecuteAll
+                | EngineCommand::ExecuteOnce
+                | EngineCommand::ExecuteFenced
+                | EngineCommand::TxPut
         )
 }
 
@@ -304,7 +318,9 @@ impl Replica for Shard {
                 }
                 // A read of moved slots is queued too, so that the log redirects commands in their order of
                 // arrival.
-                ReadAttempt::Answered(Ok(_) | Err(ReadError::NeedsTick | ReadError::Moved))
+                ReadAttempt::Answered(
+                    Ok(_) | Err(ReadError::NeedsTick | ReadError::Moved | ReadError::Locked),
+                )
                 | ReadAttempt::Busy
                 | ReadAttempt::Learns => LocalReadReply::Queue,
                 ReadAttempt::Long | ReadAttempt::Answered(Err(ReadError::Long))

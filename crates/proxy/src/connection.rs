@@ -13,6 +13,7 @@ mod batch;
 mod batch_builder;
 mod blocking;
 mod caller;
+mod cross_shard;
 mod dispatch;
 mod end_scripts;
 mod exec;

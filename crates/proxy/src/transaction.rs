@@ -1,7 +1,7 @@
 //! Implements transactions on a connection: queues commands after MULTI, watches keys, and builds the request that
 //! EXEC sends.
 //!
-//! Commands are planned when they are queued, so that a transaction that spans shards is rejected early, and again at
+//! Commands are planned when they are queued, so that a transaction that may not span shards is rejected early, and again at
 //! EXEC, because the cluster map may have changed. The shard's commands become one record. Local commands run after
 //! the shard has answered, and their replies are interleaved with the shard's in command order.
 
@@ -15,7 +15,7 @@ use meridian_command::{
     number::parse_i64, wire,
 };
 use meridian_router::{
-    RoutingTable, WaitFor,
+    RoutingTable, WaitFor, needs_several_shards,
     plan::{Plan, plan},
 };
 use meridian_topology::{DatabaseId, Feature, ShardId, Slot};
@@ -32,6 +32,9 @@ pub(crate) use watch::{WatchedKey, hold_watched, unwatch, watch};
 
 /// Maximum size of the queued commands in bytes, the same as for a single request.
 const QUEUE_BYTES_MAX: usize = 512 << 20;
+
+/// The slots of a script that runs over several shards.
+pub(crate) const ALL_SLOTS: &str = "0-16383";
 
 /// The reply to EXEC after a command was rejected that Redis would reject too.
 const PREVIOUS_ERRORS: ReplyError =
@@ -104,10 +107,18 @@ pub(crate) struct PreparedTransaction {
     pub(crate) once: Option<IdempotencyEnvelope>,
     /// The transaction neither writes nor watches keys, so it bypasses the Raft log.
     pub(crate) only_reads: bool,
+    /// It needs other shards besides that of `link`.
+    pub(crate) crosses: bool,
     _lease: Option<BufferLease>,
 }
 
 impl PreparedTransaction {
+    /// The mode of its record, from that of the connection. Only a script needs a trial.
+    pub(crate) fn manner(&self, manner: wire::ExecutionMode) -> wire::ExecutionMode {
+        let has_script = || wire::commands(&self.records).any(is_script);
+        wire::ExecutionMode { is_trial: manner.is_trial && has_script(), ..manner }
+    }
+
     /// Whether any command is answered by this process: a local or a denied one.
     pub(crate) fn has_local(&self) -> bool {
         let is_local =
@@ -162,6 +173,8 @@ pub(crate) struct TransactionContext {
     pub(crate) manner: wire::ExecutionMode,
     /// A MONITOR client may be connected to this process.
     pub(crate) monitored: bool,
+    /// The transaction may span shards.
+    pub(crate) crosses: bool,
 }
 
 impl Transaction {
@@ -188,7 +201,9 @@ impl Transaction {
             prepared.once = Some(IdempotencyEnvelope::new(key, db)?);
         }
         let reads = |command: EngineCommand| !command.spec().is_write();
+        // Outside the log, it could not claim a lock, and a script in it could not stray.
         prepared.only_reads = prepared.conditions.is_empty()
+            && !setting.crosses
             && wire::commands(&prepared.records).all(reads)
             && db.process.router.map().format.has(Feature::UnloggedReadTransactions);
         Ok(prepared)
@@ -237,14 +252,15 @@ impl Transaction {
     /// many client libraries show their users only the reply to EXEC.
     ///
     /// # Errors
-    /// Fails if the transaction would span shards, or exceeds a size or memory limit. EXEC will then abort.
+    /// Fails if the transaction would span shards without `crosses`, or exceeds a size or memory limit. EXEC will then abort.
     pub(crate) fn queue(
         &mut self,
         queued: QueuedCommand,
         table: &RoutingTable,
         db: &DatabaseState,
+        crosses: bool,
     ) -> Result<(), ReplyError> {
-        let taken = self.try_queue(queued, table, db);
+        let taken = self.try_queue(queued, table, db, crosses);
         match &taken {
             Ok(()) => {}
             Err(error) if *error == ReplyError::OUT_OF_MEMORY => self.fail(),
@@ -260,17 +276,23 @@ impl Transaction {
         queued: QueuedCommand,
         table: &RoutingTable,
         db: &DatabaseState,
+        crosses: bool,
     ) -> Result<(), ReplyError> {
         let database = db.id;
+        let unless_crossing =
+            |error| if crosses && needs_several_shards(&error) { Ok(None) } else { Err(error) };
         if let Command::Engine(command) = queued.command
-            && let Some((link, _)) = link_of(command, &queued, table, database)?
+            && let Some((link, _)) = link_of(command, &queued, table, database).or_else(unless_crossing)?
         {
             let shard = table.link(link).shard();
             // Like Redis, reject any command when out of memory, because the queue itself takes memory.
             if table.link(link).is_memory_full() {
                 return Err(ReplyError::OUT_OF_MEMORY);
             }
-            if *self.shard.get_or_insert(shard) != shard && !self.has_moved_to(shard, table, database) {
+            if !crosses
+                && *self.shard.get_or_insert(shard) != shard
+                && !self.has_moved_to(shard, table, database)
+            {
                 return Err(ReplyError::TRANSACTION_OVER_SHARDS);
             }
         }
@@ -331,14 +353,8 @@ impl Transaction {
         if let Some(refusal) = self.refusal {
             return Err(refusal);
         }
-        let mut link = None;
-        let mut unite = |other: usize| {
-            if *link.get_or_insert(other) == other {
-                Ok(())
-            } else {
-                Err(ReplyError::TRANSACTION_OVER_SHARDS)
-            }
-        };
+        let mut shards =
+            TransactionShards { link: None, may_cross: setting.may_cross(&self.queued), crosses: false };
         let mut conditions = Vec::new();
         for watched in watched {
             let index = table.owner(setting.database, meridian_topology::slot_of(&watched.key));
@@ -347,7 +363,7 @@ impl Transaction {
             // nil, wherever the other keys are.
             let stays = table.link(index).shard() == watched.link.shard();
             if stays {
-                unite(index)?;
+                shards.add(index)?;
             }
             watched.encode_condition(stays, &mut conditions);
         }
@@ -363,7 +379,7 @@ impl Transaction {
                     continue;
                 }
             };
-            let planned = link_of(command, queued, table, setting.database)?;
+            let planned = shards.plan(command, queued, table, setting.database)?;
             let words = queued.words();
             if let (EngineCommand::Evalsha | EngineCommand::EvalshaRo, Some(sha)) = (command, words.get(1)) {
                 scripts.push(sha.to_vec());
@@ -372,7 +388,7 @@ impl Transaction {
             let added;
             match &planned {
                 Some((index, first)) => {
-                    unite(*index)?;
+                    shards.add(*index)?;
                     if let Some(first) = first {
                         added = account.granted(command.spec().route, first, setting.monitored);
                         args.insert(0, &added);
@@ -385,6 +401,7 @@ impl Transaction {
             wire::encode(&mut records, head, args.into_iter());
             setting.manner.note(&mut records[start..]);
         }
+        let TransactionShards { mut link, crosses, .. } = shards;
         if link.is_none() && (anywhere || !conditions.is_empty()) {
             link = Some(table.owners(setting.database).next().ok_or(ReplyError::NO_MAP)?);
         }
@@ -398,12 +415,19 @@ impl Transaction {
             queued: self.queued,
             once: None,
             only_reads: false,
+            crosses,
             _lease: self.lease,
         })
     }
 }
 
 impl TransactionContext {
+    /// Whether these commands may run over several shards. A script may only if it can run as a trial.
+    fn may_cross(&self, queued: &[QueuedCommand]) -> bool {
+        self.crosses
+            && (self.manner.is_trial || queued.iter().all(|one| one.command.spec().route != Route::Script))
+    }
+
     /// Anticipates the effect of a queued local command (SELECT, HELLO) on the commands after it.
     pub(crate) fn anticipate_local_command(&mut self, command: ProxyCommand, words: &[&[u8]]) {
         let first = words.get(1).copied().and_then(parse_i64);
@@ -415,6 +439,40 @@ impl TransactionContext {
             (ProxyCommand::Hello, Some(2)) => self.protocol = Protocol::Resp2,
             (ProxyCommand::Hello, Some(3)) => self.protocol = Protocol::Resp3,
             _ => {}
+        }
+    }
+}
+
+/// The shards that the commands and the watched keys of a transaction need.
+struct TransactionShards {
+    /// The link to the first.
+    link: Option<usize>,
+    may_cross: bool,
+    /// There are others.
+    crosses: bool,
+}
+
+impl TransactionShards {
+    fn add(&mut self, link: usize) -> Result<(), ReplyError> {
+        self.crosses |= *self.link.get_or_insert(link) != link;
+        if self.crosses && !self.may_cross { Err(ReplyError::TRANSACTION_OVER_SHARDS) } else { Ok(()) }
+    }
+
+    /// Like [`link_of`]. A command that needs several shards and may have them gets the first.
+    fn plan(
+        &mut self,
+        command: EngineCommand,
+        queued: &QueuedCommand,
+        table: &RoutingTable,
+        database: DatabaseId,
+    ) -> Result<Option<(usize, Option<String>)>, ReplyError> {
+        match link_of(command, queued, table, database) {
+            Err(error) if self.may_cross && needs_several_shards(&error) => {
+                self.crosses = true;
+                let link = table.owners(database).next().ok_or(ReplyError::NO_MAP)?;
+                Ok(Some((link, is_script(command).then(|| ALL_SLOTS.to_owned()))))
+            }
+            planned => planned,
         }
     }
 }
@@ -439,14 +497,6 @@ fn link_of(
         Plan::Within { link, slots } => Ok(Some((link, Some(slots)))),
         Plan::Split(_) | Plan::All | Plan::Random => Err(ReplyError::TRANSACTION_OVER_SHARDS),
     }
-}
-
-fn put_varint(buffer: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        buffer.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    buffer.push(value as u8);
 }
 
 /// Discards the reply to an unwatch request, and only logs errors.

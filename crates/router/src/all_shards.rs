@@ -16,8 +16,13 @@ use meridian_topology::{DatabaseId, Feature};
 use tokio::sync::oneshot;
 
 use crate::{
-    BatchPart, Link, Router, RoutingTable, ShardCall, call::CallWaiter, deadline, limits::PART_BYTES,
-    merge::failure, peer::PeerEvents, with_deadline,
+    BatchPart, Link, Router, RoutingTable, ShardCall,
+    call::{CallWaiter, own_lane},
+    deadline,
+    limits::PART_BYTES,
+    merge::failure,
+    peer::PeerEvents,
+    with_deadline,
 };
 
 /// Delays before the command is resent to a shard that has rejected it, for example because its disk is full.
@@ -47,6 +52,16 @@ pub struct AllShardsCall {
     pub commands: Bytes,
 }
 
+impl AllShardsCall {
+    /// Whether it is one command that a client may send, which can run as a transaction.
+    fn is_of_client(&self) -> bool {
+        let is_public = |call: wire::Record<'_>| {
+            wire::unfenced(&call).is_none() && !wire::without_key(call).head.command.spec().is_internal()
+        };
+        self.count == 1 && !self.everywhere && wire::Records::new(&self.commands).flatten().all(is_public)
+    }
+}
+
 type PendingShardReply = Result<Bytes, ReplyError>;
 
 /// The target shards of a command, while their slot moves are held off.
@@ -61,7 +76,8 @@ struct HeldShards {
 }
 
 impl Router {
-    /// Executes commands that write on all shards or on none, and returns the replies of each shard.
+    /// Executes commands that write on all shards or on none, and returns the replies of each shard. In a database with
+    /// transactions over shards, a client's command runs as one, and has a single reply.
     ///
     /// # Errors
     /// Fails with nothing applied if a shard accepts no writes before the deadline. Inside [`with_deadline`], a shard
@@ -78,6 +94,14 @@ impl Router {
                 self.execute(link, commands.for_client(call.client).planned_at(version)).await?.0,
             ]);
         }
+        if table.cross_shard(call.database).has_transactions() && call.is_of_client() {
+            let reply = self.transact_framed(call.database, &call.commands, deadline::current()).await;
+            return Ok(vec![reply]);
+        }
+        let call = match call.client {
+            0 if self.has_transactions(call.database) => AllShardsCall { client: own_lane(), ..call },
+            _ => call,
+        };
         if call.commands.len() > PART_BYTES {
             return Err(ReplyError::TOO_LARGE);
         }

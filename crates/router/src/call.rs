@@ -87,6 +87,12 @@ impl ShardCall {
         ShardCall { client, ..self }
     }
 
+    /// Lets the call wait for locks and budgets, without ordering it with any other.
+    #[must_use]
+    pub(crate) fn in_own_lane(self) -> ShardCall {
+        self.for_client(own_lane())
+    }
+
     /// Marks the replies as unwanted once `has_left` is set. A blocking command is then no longer sent or resent. Its reply
     /// is that of a copy that was applied before, or else `OK`.
     #[must_use]
@@ -100,6 +106,11 @@ impl ShardCall {
     pub fn planned_at(self, slot_version: u64) -> ShardCall {
         ShardCall { slot_version: Some(slot_version), ..self }
     }
+}
+
+/// An id that no client has.
+pub(crate) fn own_lane() -> u64 {
+    meridian_rt::random::next_u64() | 1 << 63
 }
 
 /// The replies to a [`ShardCall`], in the order of its commands.
@@ -128,6 +139,44 @@ impl Router {
     /// The error reply if the shard does not answer before the command timeout, or before the deadline of the surrounding
     /// [`with_deadline`](crate::with_deadline) if the call is logged.
     pub async fn execute(&self, link: &Link, call: ShardCall) -> Result<ShardReplies, ReplyError> {
+        let may_meet_locks = call.client == 0 && self.has_transactions(call.database);
+        self.execute_as_given(link, if may_meet_locks { call.in_own_lane() } else { call }).await
+    }
+
+    /// Whether a database runs transactions over several shards, so that its commands may meet locks.
+    pub(crate) fn has_transactions(&self, database: DatabaseId) -> bool {
+        self.table().cross_shard(database).has_transactions()
+    }
+
+    /// Sends one record through a shard's log, and drops its reply.
+    pub(crate) fn submit_unawaited(
+        &self,
+        link: &Link,
+        database: DatabaseId,
+        slot_version: u64,
+        commands: Bytes,
+    ) {
+        let (waiter, _) = CallWaiter::new(None);
+        let deadline = self.deadline();
+        link.submit(BatchPart {
+            database,
+            logged: true,
+            placed: false,
+            count: 1,
+            commands,
+            slot_version,
+            deadline,
+            client: 0,
+            waiter,
+        });
+    }
+
+    /// Like [`Router::execute`], but a call without a client gets no lane.
+    pub(crate) async fn execute_as_given(
+        &self,
+        link: &Link,
+        call: ShardCall,
+    ) -> Result<ShardReplies, ReplyError> {
         let ShardCall { database, logged, client, slot_version, count, records, has_left } = call;
         let slot_version = slot_version.unwrap_or_else(|| self.table().version_on(database, link.shard()));
         let limit = deadline::current().filter(|_| logged);

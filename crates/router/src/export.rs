@@ -6,7 +6,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use futures_util::future::try_join_all;
+use futures_util::future::{OptionFuture, try_join_all};
 use meridian_admin::leader::{self, Resend, RetryPolicy};
 use meridian_proto::{
     MessageLimits,
@@ -18,7 +18,7 @@ use meridian_topology::{ClusterMap, Database, DatabaseId, ShardId, SlotRange};
 use tokio::sync::mpsc;
 use tonic::{Code, Status, Streaming};
 
-use crate::{Router, limits::POSITIONS_MAX};
+use crate::{Router, limits::POSITIONS_MAX, transaction::Coordinator};
 
 /// How long starting an export is retried: a shard may briefly have no leader, or the database may be moving.
 const RETRY_DEADLINE: Duration = Duration::from_secs(10);
@@ -158,6 +158,14 @@ impl Router {
             return Err(Status::failed_precondition("slots have migrated since the backup began: retry it"));
         }
         requests.retain(|shard, _| only.is_none_or(|only| only.shards.contains(shard)));
+        // A shard begins no copy while it has prepared writes.
+        let locked = self
+            .has_transactions(database)
+            .then(|| Coordinator::lock_database(self, database, ATTEMPT_TIMEOUT));
+        let _locked = OptionFuture::from(locked)
+            .await
+            .transpose()
+            .map_err(|error| Status::unavailable(error.to_string()))?;
         let begun = requests.into_iter().map(|(shard, request)| self.begin_export(shard, request));
         let mut begun = try_join_all(begun).await?;
         for one in &begun {

@@ -29,6 +29,7 @@ mod redirect;
 mod router;
 mod stats;
 mod table;
+mod transaction;
 
 pub use all_shards::AllShardsCall;
 pub use call::{ShardCall, ShardReplies};
@@ -52,3 +53,4 @@ pub use stats::usage::{ServedUsage, UsageMeter};
 pub use stats::usage_relay::{RelayedUsage, push_usage};
 pub use stats::warnings::CrossSlotWarnings;
 pub use table::RoutingTable;
+pub use transaction::{TransactionCounts, Turn, blocks_over_shards, home_link, needs_several_shards};

@@ -45,6 +45,7 @@ use crate::{
     router::LeaderFinder,
 };
 use blocked::BlockedPolls;
+pub(crate) use blocked::parked_origin;
 pub use blocked::{BlockedReply, BlockedReplyFuture};
 use lanes::Lanes;
 pub(crate) use slices::CollectedReplies;

@@ -14,7 +14,7 @@
 //! anything is sent elsewhere.
 
 mod lookup;
-mod replan;
+pub(crate) mod replan;
 pub(crate) mod slot_overrides;
 mod waiters;
 

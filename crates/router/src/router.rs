@@ -9,7 +9,8 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{StreamExt, stream::FuturesUnordered};
+use bytes::Bytes;
+use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use meridian_command::ReplyError;
 use meridian_rt::{
     clock,
@@ -34,6 +35,7 @@ use crate::{
     pubsub::Hub,
     redirect::{Redirects, slot_overrides::SlotOverrides},
     stats::{queries::poll_shard_stats, shards::ShardStatsCache},
+    transaction::{TransactionCounts, Turns},
 };
 
 /// How often parts are checked for expired deadlines.
@@ -87,6 +89,8 @@ pub struct Router {
     served: Arc<ServedUsage>,
     /// Commands whose slots have moved.
     pub(crate) redirects: Redirects,
+    pub(crate) turns: Turns,
+    pub(crate) transaction_counts: TransactionCounts,
 }
 
 /// The services that a link needs from the router, chiefly the search for its shard's leader.
@@ -105,11 +109,40 @@ pub(crate) trait LeaderFinder: Send + Sync {
 
     /// Meters the commands and replies of a database that were exchanged with another node.
     fn exchanged(&self, _node: NodeId, _database: DatabaseId, _bytes: usize) {}
+
+    /// Whether a database's commands may wait for the locks of transactions.
+    fn has_transactions(&self, _database: DatabaseId) -> bool {
+        false
+    }
+
+    /// Starts a record that needs several shards as a transaction. The result is its length-prefixed reply.
+    fn transact(
+        &self,
+        _database: DatabaseId,
+        _record: Bytes,
+        _deadline: Instant,
+    ) -> Option<BoxFuture<'static, Bytes>> {
+        None
+    }
 }
 
 struct RouterFinder(Weak<Router>);
 
 impl LeaderFinder for RouterFinder {
+    fn has_transactions(&self, database: DatabaseId) -> bool {
+        self.0.upgrade().is_some_and(|router| router.has_transactions(database))
+    }
+
+    fn transact(
+        &self,
+        database: DatabaseId,
+        record: Bytes,
+        deadline: Instant,
+    ) -> Option<BoxFuture<'static, Bytes>> {
+        let router = self.0.upgrade()?;
+        Some(Box::pin(async move { router.transact_framed(database, &record, Some(deadline)).await }))
+    }
+
     fn exchanged(&self, node: NodeId, database: DatabaseId, bytes: usize) {
         if let Some(router) = self.0.upgrade() {
             router.meter_exchange(node, database, bytes);
@@ -139,6 +172,29 @@ impl LeaderFinder for RouterFinder {
 impl Router {
     /// Creates a router and starts its background tasks. Must be called inside a tokio runtime.
     pub fn new(options: RouterOptions) -> Arc<Router> {
+        let router = Router::without_clients(options);
+        tokio::spawn(crate::rate_shares::follow(Arc::downgrade(&router)));
+        tokio::spawn(crate::auth_lease::keep_renewed(Arc::downgrade(&router)));
+        tokio::spawn(poll_shard_stats(Arc::downgrade(&router)));
+        // A node does this for its whole process.
+        if router.local.is_none() {
+            tokio::spawn(crate::stats::load_report::report_loads(
+                Arc::downgrade(&router.served),
+                router.map.clone(),
+                router.admin(),
+            ));
+            tokio::spawn(crate::push_usage(
+                Arc::downgrade(&router.served),
+                None,
+                router.map.clone(),
+                router.admin(),
+            ));
+        }
+        router
+    }
+
+    /// Like [`Router::new`], for a router that serves no clients, and so reports no usage and polls no statistics.
+    pub fn without_clients(options: RouterOptions) -> Arc<Router> {
         let cross_slot = options.local.as_ref().map(|local| local.replicas.cross_slot());
         let served = options.local.as_ref().map(|local| local.replicas.served());
         let router = Arc::new_cyclic(|this| Router {
@@ -164,27 +220,12 @@ impl Router {
             cross_slot: cross_slot.unwrap_or_default(),
             served: served.unwrap_or_default(),
             redirects: Redirects::default(),
+            turns: Turns::default(),
+            transaction_counts: TransactionCounts::default(),
         });
         router.rebuild();
         tokio::spawn(follow_map(Arc::downgrade(&router), router.map.clone()));
         tokio::spawn(expire(Arc::downgrade(&router)));
-        tokio::spawn(crate::rate_shares::follow(Arc::downgrade(&router)));
-        tokio::spawn(crate::auth_lease::keep_renewed(Arc::downgrade(&router)));
-        tokio::spawn(poll_shard_stats(Arc::downgrade(&router)));
-        // A node does this for its whole process.
-        if router.local.is_none() {
-            tokio::spawn(crate::stats::load_report::report_loads(
-                Arc::downgrade(&router.served),
-                router.map.clone(),
-                router.admin(),
-            ));
-            tokio::spawn(crate::push_usage(
-                Arc::downgrade(&router.served),
-                None,
-                router.map.clone(),
-                router.admin(),
-            ));
-        }
         router
     }
 
@@ -316,6 +357,11 @@ impl Router {
     pub fn attach(&self, caches: Weak<dyn ClientCaches>) {
         // A process has only one table of tracked keys.
         drop(self.caches.set(caches));
+    }
+
+    /// Invalidates the caches of all tracking clients of this process.
+    pub(crate) fn invalidate_caches(&self) {
+        self.caches.get().and_then(Weak::upgrade).into_iter().for_each(|caches| caches.lost(ShardId::META));
     }
 
     /// Turns the subscription to a database's key changes on or off. It covers all shards, because slots may move.
@@ -608,5 +654,6 @@ async fn expire(router: Weak<Router>) {
             }
         }
         router.redirects.expire(now);
+        router.turns.sweep();
     }
 }

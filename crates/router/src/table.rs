@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use meridian_topology::{
-    ClusterMap, Database, DatabaseId, DatabaseTable, Epoch, Format, IdMap, ShardId, Slot, SlotMap, slot_of,
+    ClusterMap, CrossShard, Database, DatabaseId, DatabaseTable, Epoch, Format, IdMap, ShardId, Slot,
+    SlotMap, slot_of,
 };
 
 use crate::{Link, redirect::slot_overrides::SlotOverrides};
@@ -36,6 +37,8 @@ struct DatabaseRoutes {
     all: Vec<u16>,
     /// The links that commands without keys go to, if they are restricted: see [`RoutingTable::only`].
     part: Option<Vec<u16>>,
+    /// The default if one link owns all.
+    cross_shard: CrossShard,
 }
 
 impl DatabaseRoutes {
@@ -61,6 +64,7 @@ impl DatabaseRoutes {
             slots: slots.clone(),
             version: *version,
             changed: changed.clone(),
+            cross_shard: if all.len() == 1 { CrossShard::default() } else { database.limits.cross_shard },
             by_slot,
             all,
             part: None,
@@ -120,6 +124,7 @@ impl RoutingTable {
             known.version == database.version
                 && known.slots == database.slots
                 && known.changed == database.changed
+                && (known.all.len() == 1 || known.cross_shard == database.limits.cross_shard)
         };
         let key = (database.slots.ranges().first()?.1, database.version);
         if let Some(known) = self.databases.get(&id).into_iter().chain(self.whole.get(&key)).find(is_same) {
@@ -156,6 +161,17 @@ impl RoutingTable {
     pub fn version_on(&self, database: DatabaseId, shard: ShardId) -> u64 {
         let Some(owners) = self.databases.get(&database) else { return 0 };
         owners.changed.get(&shard).copied().unwrap_or(owners.version)
+    }
+
+    /// The treatment of a database's commands over several shards; the default while it has only one.
+    pub fn cross_shard(&self, database: DatabaseId) -> CrossShard {
+        self.databases.get(&database).map(|routes| routes.cross_shard).unwrap_or_default()
+    }
+
+    /// The last slot of each of a database's ranges, with its shard.
+    pub(crate) fn slot_ends(&self, database: DatabaseId) -> Vec<(u64, ShardId)> {
+        let ranges = self.databases.get(&database).into_iter().flat_map(|routes| routes.slots.ranges());
+        ranges.map(|(range, shard)| (range.last.number().into(), *shard)).collect()
     }
 
     /// How many links there are; indexes are below it.

@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -20,7 +20,7 @@ use meridian_proxy::{
     DatabaseMetrics, DatabaseState, LATENCY_LIMITS, OTHER_DATABASES, ProcessMetrics, REPLICA_TIMEOUT,
 };
 use meridian_router::{
-    ShardStatistics,
+    ShardStatistics, TransactionCounts,
     local::{Replica, Replicas},
 };
 use meridian_rt::{clock::wall_ms, net::tls::Expiry};
@@ -79,10 +79,20 @@ pub(super) fn health(samples: &mut Samples, checks: impl Iterator<Item = Arc<Hea
     samples.add(Metric::HealthAge, &[], check.diagnosis.findings(false).age_ms as f64 / 1e3);
 }
 
+fn transactions(samples: &mut Samples, counts: &TransactionCounts) {
+    for (outcome, count) in
+        [("executed", &counts.executed), ("refused", &counts.refused), ("unknown", &counts.unknown)]
+    {
+        samples.add(Metric::Transactions, &[&outcome], count.load(Ordering::Relaxed));
+    }
+    samples.add(Metric::TransactionRetries, &[], counts.retries.load(Ordering::Relaxed));
+}
+
 /// Adds the metrics of this process's clients.
 pub(super) fn clients(samples: &mut Samples, db: &DatabaseState) {
     samples.add(Metric::ClientsLimit, &[], db.process().settings().max_clients);
     samples.add(Metric::FailedLogins, &[&"client"], db.process().failed_logins());
+    transactions(samples, db.process().transaction_counts());
     let (mut databases, others) = db.process().metrics();
     let has_others = db.process().map().databases.len() > LABELLED_DATABASES_MAX;
     for database in databases.iter().chain(has_others.then_some(&others)) {

@@ -92,6 +92,11 @@ metrics! {
     RejectedConnections: Counter "meridian_rejected_connections_total" ["database"];
     /// Failed logins. `port` is `client` for Redis and HTTP clients, or `admin` for the administration port.
     FailedLogins: Counter "meridian_failed_logins_total" ["port"];
+    /// Commands, transactions and scripts over several shards that this process has coordinated. `outcome` is
+    /// `executed`, `refused` with nothing applied, or `unknown`.
+    Transactions: Counter "meridian_cross_shard_transactions_total" ["outcome"];
+    /// Their repeated attempts, after a conflict over locks, a slot move or the loss of a leader.
+    TransactionRetries: Counter "meridian_cross_shard_retries_total" [];
     /// Bytes received from clients.
     Input: Counter "meridian_input_bytes_total" ["database"];
     /// Bytes sent to clients.

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    AllowList, ClusterMap, DATABASES_MAX, DatabaseId, Fence, LiveMigration, LiveMigrationError, Money,
-    Placement, PlacementError, ReadLevel, ShardId, SlotMap, SlotMove, UserTable,
+    AllowList, ClusterMap, CrossShard, DATABASES_MAX, DatabaseId, Fence, LiveMigration, LiveMigrationError,
+    Money, Placement, PlacementError, ReadLevel, ShardId, SlotMap, SlotMove, UserTable,
 };
 
 /// A named keyspace, isolated from all other databases.
@@ -123,6 +123,8 @@ pub struct Limits {
     pub budget: Money,
     /// The rate limit once the budget is spent, in commands per second.
     pub budget_throttle: u64,
+    /// The treatment of commands over several shards. Since format 6.
+    pub cross_shard: CrossShard,
 }
 
 impl Limits {

@@ -9,6 +9,7 @@ mod authors;
 mod backups;
 mod billing;
 mod copy_on_write;
+mod cross_shard;
 mod database;
 mod database_table;
 mod endpoint;
@@ -45,6 +46,7 @@ pub use backups::{
 };
 pub use billing::{Consumption, GB, InvalidMoney, Money, Prices, is_label};
 pub use copy_on_write::CopyOnWrite;
+pub use cross_shard::CrossShard;
 pub use database::{ChangeDatabaseError, Database, Limits};
 pub use database_table::{DATABASES_MAX, DatabaseTable, LABELLED_DATABASES_MAX};
 pub use endpoint::{Endpoint, EndpointError, EndpointProtocol, RegionEndpoints, UrlHost};

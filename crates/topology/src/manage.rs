@@ -172,12 +172,14 @@ impl DatabaseChange {
         }
     }
 
-    /// Whether the change sets a limit that a node without [`Feature::TotalMemory`] would silently drop.
-    pub fn sets_total_memory(&self) -> bool {
+    /// Whether the change sets a limit that a node before format 6 would silently drop.
+    pub fn needs_format_6(&self) -> bool {
         match self {
             DatabaseChange::Create { limits, .. }
             | DatabaseChange::SetLimits { limits, .. }
-            | DatabaseChange::Alter { limits: Some(limits), .. } => limits.total_memory_bytes > 0,
+            | DatabaseChange::Alter { limits: Some(limits), .. } => {
+                limits.total_memory_bytes > 0 || limits.cross_shard.has_transactions()
+            }
             _ => false,
         }
     }

@@ -10,7 +10,7 @@ use meridian_router::{
     AllShardsCall, Router,
     local::{FollowerReadReply, ReadBound, ReadPoint},
 };
-use meridian_topology::{DatabaseId, ShardId, slot_of};
+use meridian_topology::{ClusterMap, CrossShard, DatabaseId, ShardId, slot_of};
 use tokio::sync::Mutex;
 
 use crate::{
@@ -50,6 +50,14 @@ pub(crate) struct Client {
 
 /// Starts the proxy and the clients of a host.
 pub(crate) async fn start(world: &Arc<World>, host: &str, router: &Arc<Router>) {
+    let mode = world.scenario.cross_shard();
+    if mode.has_transactions() {
+        let has_mode = |map: &Arc<ClusterMap>| {
+            map.databases.get(&world.scenario.database()).is_some_and(|one| one.limits.cross_shard == mode)
+        };
+        let epoch = router.map_changes().wait_for(has_mode).await.map(|map| map.epoch);
+        router.follows(epoch.unwrap_or_default()).await;
+    }
     let database = proxy::start(router).await;
     let client = || Client::new(world, host, router);
     tokio::spawn(workload::registers(client()));
@@ -79,11 +87,16 @@ pub(crate) async fn start(world: &Arc<World>, host: &str, router: &Arc<Router>) 
     if world.scenario.seed % 4 == 1 {
         tokio::spawn(workload::budgets::run(client()));
     }
-    match world.scenario.seed % 3 {
-        0 => tokio::spawn(workload::bank::run(client())),
-        1 => tokio::spawn(workload::lists::run(client())),
-        _ => tokio::spawn(workload::jobs::run(client())),
-    };
+    let runs = |remainder| mode.has_transactions() || world.scenario.seed % 3 == remainder;
+    if runs(0) {
+        tokio::spawn(workload::bank::run(client()));
+    }
+    if runs(1) {
+        tokio::spawn(workload::lists::run(client()));
+    }
+    if runs(2) && mode != CrossShard::Unordered {
+        tokio::spawn(workload::jobs::run(client()));
+    }
 }
 
 impl Client {

@@ -4,12 +4,17 @@
 
 use std::{collections::BTreeSet, fmt::Display, time::Duration};
 
-use meridian_topology::{DatabaseId, NodeId, Placement, Region, ShardId, SlotMap, SlotRange, Survive};
+use meridian_topology::{
+    CrossShard, DatabaseId, NodeId, Placement, Region, ShardId, SlotMap, SlotRange, Survive,
+};
 
 use crate::{blows::Planned, draw::Draw};
 
 /// Where nodes are, in turn, if the database moves.
 const REGIONS: [&str; 3] = ["a", "b", "c"];
+
+/// From this seed on, the database is on several shards, and has transactions over them.
+pub const FIRST_CROSS_SHARD_SEED: u64 = 500_000;
 
 /// Faults begin when the cluster has had time to start.
 const FAULTS_BEGIN: Duration = Duration::from_secs(2);
@@ -151,6 +156,15 @@ impl Scenario {
         self.seed % 5 == 2
     }
 
+    /// The mode of the clients' database.
+    pub(crate) fn cross_shard(&self) -> CrossShard {
+        match self.seed % 7 {
+            _ if self.seed < FIRST_CROSS_SHARD_SEED => CrossShard::Refuse,
+            0 | 1 => CrossShard::Unordered,
+            _ => CrossShard::Atomic,
+        }
+    }
+
     /// Whether the founder's `join` names the others, so that shards begin with several voters: in half of the scenarios.
     pub fn founds_together(&self) -> bool {
         self.seed % 8 >= 4
@@ -180,6 +194,11 @@ impl Scenario {
             blows: Vec::new(),
             calm_at: FAULTS_BEGIN + Duration::from_millis(draw.between(6000, 12_000)),
         };
+        let crosses = scenario.cross_shard().has_transactions();
+        if crosses {
+            scenario.shards =
+                (1..=if scenario.managed { 2 } else { draw.between(2, 3) as u32 }).map(ShardId).collect();
+        }
         if nodes == 5 && draw.percent(30) {
             scenario.voters = (1..=3).map(NodeId).collect();
         }
@@ -190,7 +209,7 @@ impl Scenario {
         let mut draw = Draw::new(seed, 5);
         scenario.moves = scenario.managed && scenario.shards.len() > 1 && draw.percent(70);
         if scenario.moves {
-            let in_parts = Draw::new(seed, 9).percent(60);
+            let in_parts = crosses || Draw::new(seed, 9).percent(60);
             faults.extend(moves(&mut draw, scenario.calm_at, in_parts));
         }
         faults.extend(scenario.placements());
@@ -208,11 +227,15 @@ impl Scenario {
     }
 
     /// A key that transactions may use with any other of its `group`. It has a hash tag only if the database may have slots on
-    /// several shards.
+    /// several shards, and no transactions over them.
     pub(crate) fn joint_key(&self, group: &str, name: impl Display) -> String {
         let moves_in_parts = self.faults.iter().any(|(_, fault)| matches!(fault, Fault::Move(_, Some(_))));
         let is_spread = if self.moves { moves_in_parts } else { self.shards.len() > 1 };
-        if is_spread { format!("{{{group}}}{name}") } else { format!("{group}-{name}") }
+        if is_spread && !self.cross_shard().has_transactions() {
+            format!("{{{group}}}{name}")
+        } else {
+            format!("{group}-{name}")
+        }
     }
 
     /// The shards, and the meta group if there is one.

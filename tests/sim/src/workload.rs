@@ -36,6 +36,8 @@ const JOURNALS: [&str; 3] = ["journal-a", "journal-b", "journal-c"];
 /// Counters that nothing but an increment changes.
 const RISING: [&str; 3] = ["rising-a", "rising-b", "rising-c"];
 const PAIRS: [(&str, &str); 2] = [("{pair-a}1", "{pair-a}2"), ("{pair-b}1", "{pair-b}2")];
+/// Pairs whose keys are in different halves of the slots.
+const SPREAD_PAIRS: [(&str, &str); 2] = [("{a}pair-a", "{b}pair-a"), ("{b}pair-b", "{a}pair-b")];
 
 /// A host with clients and no replicas: lives until they have finished.
 pub(crate) async fn client_host(world: Arc<World>, number: u64) -> turmoil::Result {
@@ -104,6 +106,14 @@ impl Client {
     pub(crate) async fn think(&mut self) {
         let longest = *self.draw.pick(&[5, 50, 200]);
         tokio::time::sleep(Duration::from_millis(self.draw.between(1, longest))).await;
+    }
+
+    fn draw_pair(&mut self) -> (&'static str, &'static str) {
+        *self.draw.pick(if self.world.scenario.cross_shard().has_transactions() {
+            &SPREAD_PAIRS
+        } else {
+            &PAIRS
+        })
     }
 
     pub(crate) fn unique(&self) -> String {
@@ -244,7 +254,7 @@ pub(crate) async fn journal(mut client: Client) {
 pub(crate) async fn pairs(mut client: Client) {
     while !client.world.finishing() {
         client.think().await;
-        let (first, second) = *client.draw.pick(&PAIRS);
+        let (first, second) = client.draw_pair();
         let first = first.as_bytes();
         let second = second.as_bytes();
         if client.draw.percent(50) {

@@ -270,7 +270,8 @@ fn static_map(scenario: &Scenario) -> ClusterMap {
         replicas: scenario.node_ids().map(|node| (node, ReplicaRole::Voter)).collect(),
         ..ShardInfo::default()
     };
-    let database = Database::new("default", SlotMap::spread(&scenario.shards));
+    let mut database = Database::new("default", SlotMap::spread(&scenario.shards));
+    database.limits.cross_shard = scenario.cross_shard();
     ClusterMap {
         scaling: Default::default(),
         cluster: CLUSTER,

@@ -1,7 +1,7 @@
 //! Runs seeds, each in a process of its own: those asked for, and those that once failed.
 //!
 //! `MERIDIAN_SIM_SEEDS` is how many, `MERIDIAN_SIM_FIRST` the first of them. Several seeds bring as many scenarios of the
-//! control plane along, and fewer of point-in-time restore.
+//! control plane along, and fewer of point-in-time restore and of transactions over shards.
 
 use std::{
     fs, io,
@@ -16,7 +16,10 @@ use std::{
     time::Duration,
 };
 
-use meridian_tests_sim::control::{FIRST_LARGE_SEED, FIRST_RESTORE_SEED, FIRST_SEED};
+use meridian_tests_sim::{
+    FIRST_CROSS_SHARD_SEED,
+    control::{FIRST_LARGE_SEED, FIRST_RESTORE_SEED, FIRST_SEED},
+};
 
 /// Seeds that run unless told otherwise.
 const SEEDS: u64 = 25;
@@ -24,6 +27,8 @@ const SEEDS: u64 = 25;
 const TWICE_EVERY: u64 = 10;
 /// A scenario of point-in-time restore comes along with every so many seeds.
 const SEEDS_PER_RESTORE: u64 = 4;
+/// As many, for a scenario with transactions over shards.
+const SEEDS_PER_CROSS_SHARD: u64 = 3;
 /// A run takes seconds. One that takes so long goes in circles without simulated time passing.
 const LIMIT: Duration = Duration::from_secs(180);
 /// A run on the largest cluster takes minutes.
@@ -131,7 +136,8 @@ fn requested_seeds() -> Vec<u64> {
     let first = variable("MERIDIAN_SIM_FIRST").unwrap_or(0);
     let count = variable("MERIDIAN_SIM_SEEDS").unwrap_or(SEEDS);
     let mut seeds: Vec<u64> = (first..first + count).collect();
-    if count > 1 && first < FIRST_SEED {
+    if count > 1 && first < FIRST_CROSS_SHARD_SEED {
+        seeds.extend((FIRST_CROSS_SHARD_SEED + first..).take(count.div_ceil(SEEDS_PER_CROSS_SHARD) as usize));
         seeds.extend(FIRST_SEED + first..FIRST_SEED + first + count);
         seeds.extend((FIRST_RESTORE_SEED + first..).take(count.div_ceil(SEEDS_PER_RESTORE) as usize));
     }

@@ -120,6 +120,7 @@ impl DatabaseDescription {
                 archive: limits.is_unarchived.then_some(false),
                 budget: (limits.budget.0 > 0).then_some(crate::usage::Amount(limits.budget)),
                 budget_throttle: Some(limits.budget_throttle).filter(|rate| *rate > 0),
+                cross_shard: limits.cross_shard.unless_default().map(|mode| mode.to_string()),
             },
             memory_limit_bytes: Some(database.memory_limit()).filter(|bytes| *bytes > 0),
             reads: database.reads.to_string(),

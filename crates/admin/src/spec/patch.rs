@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The fields of `limits`, which may stand at the top level too.
-const LIMIT_FIELDS: [&str; 14] = [
+const LIMIT_FIELDS: [&str; 15] = [
     "memory_bytes",
     "total_memory_bytes",
     "eviction",
@@ -32,6 +32,7 @@ const LIMIT_FIELDS: [&str; 14] = [
     "archive",
     "budget",
     "budget_throttle",
+    "cross_shard",
 ];
 
 /// The limits of a database. 0 is no limit.
@@ -87,6 +88,10 @@ pub struct LimitsPatch {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "u64")]
     pub budget_throttle: Option<u64>,
+    /// The treatment of commands, transactions and scripts whose keys are on several shards.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String", extend("enum" = ["atomic", "unordered", "refuse"]))]
+    pub cross_shard: Option<String>,
 }
 
 impl LimitsPatch {
@@ -106,6 +111,7 @@ impl LimitsPatch {
             archive: fields.take("archive")?,
             budget: fields.take("budget")?,
             budget_throttle: fields.count("budget_throttle")?,
+            cross_shard: fields.take("cross_shard")?,
         };
         fields.finish().map(|()| patch)
     }

@@ -36,6 +36,9 @@ pub struct ArchiveObject {
     /// In Unix milliseconds. No later entry has a record at or before this time. For a gap, it only says that no lost
     /// record is later.
     pub resolved_ms: u64,
+    /// How much later its own records and events may be, in milliseconds. It is 0 unless transactions over shards were
+    /// prepared or committed. Since format 6.
+    pub overlap_ms: u64,
     /// Whether the entries' changes are lost.
     pub is_gap: bool,
 }
@@ -60,9 +63,15 @@ impl ArchiveObject {
             first: next()?,
             last: next()?,
             resolved_ms: next()?,
+            overlap_ms: next().unwrap_or(0),
             is_gap: path.ends_with(GAP_SUFFIX),
         };
         (name.is_valid() && name.to_string() == path).then_some(name)
+    }
+
+    /// None of its records or events is later than this, in Unix milliseconds.
+    pub fn latest_ms(&self) -> u64 {
+        self.resolved_ms.saturating_add(self.overlap_ms).saturating_add(1)
     }
 
     /// Whether a log can have its entries, and one after them.
@@ -79,9 +88,10 @@ impl ArchiveObject {
 /// The path below the cluster's folder. Indexes are padded, so that a bucket lists a timeline in order.
 impl fmt::Display for ArchiveObject {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let ArchiveObject { shard, timeline, first, last, resolved_ms, is_gap } = *self;
+        let ArchiveObject { shard, timeline, first, last, resolved_ms, overlap_ms, is_gap } = *self;
+        let overlap = if overlap_ms > 0 { format!("-{overlap_ms}") } else { String::new() };
         let suffix = if is_gap { GAP_SUFFIX } else { "" };
-        write!(f, "{}/{timeline}/{first:020}-{last:020}-{resolved_ms}{suffix}", shard.0)
+        write!(f, "{}/{timeline}/{first:020}-{last:020}-{resolved_ms}{overlap}{suffix}", shard.0)
     }
 }
 
@@ -286,8 +296,11 @@ mod tests {
             first,
             last: 100,
             resolved_ms: 5,
+            overlap_ms: 0,
             is_gap,
         };
+        let overlapping = ArchiveObject { overlap_ms: 30, ..name(9, false) };
+        assert_eq!(ArchiveObject::parse(&overlapping.to_string()).map(|name| name.latest_ms()), Some(36));
         assert_eq!(name(9, true).to_string(), "3/7/00000000000000000009-00000000000000000100-5.gap");
         assert!(name(9, false).to_string() < name(10, false).to_string());
         for name in [name(9, true), name(100, false)] {

@@ -79,6 +79,9 @@ pub struct SegmentIndex {
     pub last: u64,
     /// See [`ArchiveObject::resolved_ms`].
     pub resolved_ms: u64,
+    /// See [`ArchiveObject::overlap_ms`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub overlap_ms: u64,
     /// How far the shard's time was ahead of the cluster time at the upload. Usually 0.
     pub clock_ahead_ms: u64,
     /// How far the cluster time was ahead of the nodes' wall clocks at the upload; negative if it was behind.
@@ -215,8 +218,8 @@ impl DescribedDatabase {
 impl SegmentIndex {
     /// The name of the segment's object.
     pub fn name(&self) -> ArchiveObject {
-        let SegmentIndex { shard, timeline, first, last, resolved_ms, .. } = *self;
-        ArchiveObject { shard: ShardId(shard), timeline, first, last, resolved_ms, is_gap: false }
+        let SegmentIndex { shard, timeline, first, last, resolved_ms, overlap_ms, .. } = *self;
+        ArchiveObject { shard: ShardId(shard), timeline, first, last, resolved_ms, overlap_ms, is_gap: false }
     }
 
     /// The part of a database, if the segment has one.
@@ -353,7 +356,7 @@ impl DatabaseBlocks {
             (self.records, self.times_ms) =
                 (self.records + 1, Some([earliest.min(time_ms), latest.max(time_ms)]));
             let change = match record.change {
-                DataChange::Key { .. } | DataChange::Functions(_) => continue,
+                DataChange::Key { .. } | DataChange::Functions(_) | DataChange::Part { .. } => continue,
                 DataChange::Flush { .. } | DataChange::Swap { .. } if self.events.len() >= EVENTS_MAX => {
                     self.events_omitted += 1;
                     continue;
@@ -399,7 +402,8 @@ impl SegmentDraft {
         run: ChangeRun,
         clock_ahead_ms: u64,
     ) -> Result<SegmentDraft, SegmentError> {
-        let ChangeRun { first, last, time_ms, unrecorded, dropped, batches } = run;
+        let ChangeRun { first, last, time_ms, lag_ms, unrecorded, dropped, batches } = run;
+        let entry_ms = time_ms.saturating_add(lag_ms);
         let mut parts: BTreeMap<DatabaseId, DraftPart> = BTreeMap::new();
         for (_, bytes) in batches {
             let batch = ChangeBatch::decode(bytes)?;
@@ -408,10 +412,14 @@ impl SegmentDraft {
             part.batches.push(batch.bytes().clone());
         }
         for id in dropped {
-            let event = ArchiveEvent { index: last, record: 0, time_ms, change: ArchiveChange::Dropped };
+            let event =
+                ArchiveEvent { index: last, record: 0, time_ms: entry_ms, change: ArchiveChange::Dropped };
             parts.entry(id).or_default().blocks.events.push(event);
         }
+        // The commit of a transaction may have the time of another shard.
+        let latest = parts.values().filter_map(|part| part.blocks.times_ms).map(|[_, latest]| latest);
         let index = SegmentIndex {
+            overlap_ms: latest.fold(entry_ms, u64::max) - time_ms,
             cluster,
             shard: shard.0,
             timeline,

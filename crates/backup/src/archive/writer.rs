@@ -207,7 +207,8 @@ impl ArchiveSink for ArchiveWriter {
         time_ms: u64,
     ) -> SinkFuture<'a, ()> {
         let ArchiveTarget { shard, timeline, .. } = *target;
-        let name = ArchiveObject { shard, timeline, first, last, resolved_ms: time_ms, is_gap: true };
+        let name =
+            ArchiveObject { shard, timeline, first, last, resolved_ms: time_ms, overlap_ms: 0, is_gap: true };
         self.request(&target.map, move |session| async move {
             session.store.put_archive(&target.map.cluster.to_string(), name, Vec::new()).await
         })

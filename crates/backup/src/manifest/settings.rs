@@ -50,6 +50,8 @@ struct SavedLimits {
     commands_per_day: u64,
     commands_per_second: u64,
     connections: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    cross_shard: Option<String>,
     eviction: String,
     memory_bytes: u64,
     request_bytes: u64,
@@ -144,6 +146,7 @@ impl SavedSettings {
                 rpo_seconds: Some(limits.rpo_seconds).filter(|seconds| *seconds > 0),
                 rto_seconds: Some(limits.rto_seconds).filter(|seconds| *seconds > 0),
                 archive: limits.is_unarchived.then_some(false),
+                cross_shard: limits.cross_shard.unless_default().map(|mode| mode.to_string()),
                 total_memory_bytes: Some(limits.total_memory_bytes).filter(|bytes| *bytes > 0),
                 budget_billionths: Some(limits.budget.0).filter(|budget| *budget > 0),
                 budget_throttle: Some(limits.budget_throttle).filter(|rate| *rate > 0),
@@ -206,6 +209,7 @@ impl SavedSettings {
             policy if eviction::WORDS.contains(&policy) => policy.to_owned(),
             policy => return Err(format!("unknown eviction policy \"{policy}\"")),
         };
+        let cross_shard = limits.cross_shard.as_deref().map(str::parse).transpose()?.unwrap_or_default();
         let allowed = limits.allowed_ips.clone().map(AllowList::parse).transpose();
         let region = |name: &String| Region(name.as_str().into());
         Ok(CheckedSettings {
@@ -221,6 +225,7 @@ impl SavedSettings {
                 rpo_seconds: limits.rpo_seconds.unwrap_or(0),
                 rto_seconds: limits.rto_seconds.unwrap_or(0),
                 is_unarchived: limits.archive == Some(false),
+                cross_shard,
                 total_memory_bytes: limits.total_memory_bytes.unwrap_or(0),
                 project: self.project.clone(),
                 budget: meridian_topology::Money(limits.budget_billionths.unwrap_or(0)),
@@ -285,6 +290,7 @@ mod tests {
             eviction: String::new(),
             memory_bytes: u64::MAX,
             total_memory_bytes: 9,
+            cross_shard: meridian_topology::CrossShard::Atomic,
             request_bytes: 6,
             rpo_seconds: 7,
             rto_seconds: 8,

@@ -143,7 +143,7 @@ impl Catalog {
         span_ms: [u64; 2],
     ) -> Result<(), BackupError> {
         let names =
-            self.objects.iter().map(|object| object.name).filter(|name| name.resolved_ms >= span_ms[0]);
+            self.objects.iter().map(|object| object.name).filter(|name| name.latest_ms() > span_ms[0]);
         let mut timelines: Vec<(ShardId, u64)> = names.map(|name| (name.shard, name.timeline)).collect();
         timelines.dedup();
         self.refresh_timelines(store, timelines, span_ms).await
@@ -157,7 +157,7 @@ impl Catalog {
     ) -> Result<(), BackupError> {
         for (shard, timeline) in timelines {
             let known = self.timeline(shard, timeline);
-            let before = known.iter().take_while(|object| object.name.resolved_ms < first_ms).last();
+            let before = known.iter().take_while(|object| object.name.latest_ms() <= first_ms).last();
             let after = known.iter().rev().take_while(|object| object.name.resolved_ms > last_ms).last();
             let firsts = before.map_or(0, |object| object.name.first)
                 ..=after.map_or(u64::MAX, |object| object.name.first);
@@ -214,9 +214,7 @@ impl Catalog {
 
     /// The segments of all shards that may have records from `time_ms` on, the earliest first.
     pub(super) fn segments_since(&self, time_ms: u64) -> Vec<ListedObject> {
-        let is_recent = |object: &&ListedObject| {
-            !object.name.is_gap && object.name.resolved_ms.saturating_add(1) >= time_ms
-        };
+        let is_recent = |object: &&ListedObject| !object.name.is_gap && object.name.latest_ms() >= time_ms;
         let mut segments: Vec<ListedObject> = self.objects.iter().filter(is_recent).copied().collect();
         segments.sort_by_key(|object| object.name.resolved_ms);
         segments

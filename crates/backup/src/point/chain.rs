@@ -376,7 +376,7 @@ impl Tracer<'_> {
         }
         let is_disputed =
             |entries: &RangeInclusive<u64>| *entries.start() <= name.last && name.first <= *entries.end();
-        if leg.disputed.as_ref().is_some_and(is_disputed) || name.resolved_ms < leg.resolved_ms {
+        if leg.disputed.as_ref().is_some_and(is_disputed) || name.latest_ms() <= leg.resolved_ms {
             return Ok(false);
         }
         let begun = later.iter().take_while(|other| other.name.first <= name.last);

@@ -33,6 +33,9 @@ struct Timeline {
     /// For each object: by how much its first entry, its last entry and its resolved time exceed those of the previous
     /// one, and its size; -1 for a gap. The differences take a third of the space of the numbers.
     objects: Vec<[i64; 4]>,
+    /// The overlap of each object, unless all are 0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    overlaps_ms: Vec<u64>,
 }
 
 const GAP: i64 = -1;
@@ -53,7 +56,13 @@ impl Timeline {
             let [first, last, time] = [0, 1, 2].map(|at| previous[at].wrapping_sub(before[at]).cast_signed());
             Some([first, last, time, if name.is_gap { GAP } else { bytes.cast_signed() }])
         });
+        let overlaps = || objects.iter().map(|object| object.name.overlap_ms);
         Timeline {
+            overlaps_ms: if overlaps().any(|overlap_ms| overlap_ms > 0) {
+                overlaps().collect()
+            } else {
+                Vec::new()
+            },
             shard: objects[0].name.shard.0,
             timeline: objects[0].name.timeline,
             objects: steps.collect(),
@@ -61,12 +70,21 @@ impl Timeline {
     }
 
     fn objects(&self) -> impl Iterator<Item = ListedObject> {
-        self.objects.iter().scan([0_u64; 3], |previous, step| {
+        self.objects.iter().enumerate().scan([0_u64; 3], |previous, (number, step)| {
+            let overlap_ms = self.overlaps_ms.get(number).copied().unwrap_or(0);
             *previous = [0, 1, 2].map(|at| previous[at].wrapping_add_signed(step[at]));
             let [first, last, resolved_ms] = *previous;
             let shard = ShardId(self.shard);
             let is_gap = step[3] == GAP;
-            let name = ArchiveObject { shard, timeline: self.timeline, first, last, resolved_ms, is_gap };
+            let name = ArchiveObject {
+                shard,
+                timeline: self.timeline,
+                first,
+                last,
+                resolved_ms,
+                overlap_ms,
+                is_gap,
+            };
             Some(ListedObject { name, bytes: step[3].max(0).cast_unsigned() })
         })
     }
@@ -159,7 +177,15 @@ mod tests {
     #[test]
     fn a_listing_keeps_overlaps_and_gaps_and_is_replaced_after_a_loss() {
         let object = |timeline, first, last, resolved_ms, is_gap: bool| ListedObject {
-            name: ArchiveObject { shard: ShardId(1), timeline, first, last, resolved_ms, is_gap },
+            name: ArchiveObject {
+                shard: ShardId(1),
+                timeline,
+                first,
+                last,
+                resolved_ms,
+                overlap_ms: first % 2,
+                is_gap,
+            },
             bytes: if is_gap { 0 } else { last },
         };
         let objects = [

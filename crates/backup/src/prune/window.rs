@@ -193,7 +193,7 @@ impl<'w> Window<'w> {
     ) -> Result<(), BackupError> {
         let cluster = self.catalog.cluster.as_str();
         // A chain that begins at this time or later does not need the object.
-        let unneeded_from = |name: &ArchiveObject| name.resolved_ms.saturating_add(2);
+        let unneeded_from = |name: &ArchiveObject| name.latest_ms().saturating_add(1);
         let mut expired: Vec<ArchiveObject> = self.catalog.objects.iter().map(|object| object.name).collect();
         let horizon_ms = self.horizon_of_restores(store, restores).await?;
         expired.retain(|name| unneeded_from(name) <= horizon_ms);

@@ -19,6 +19,14 @@ impl ReplyError {
         "TIMEOUT Not every shard has applied the command in time, it goes on until all of them have",
     );
 
+    /// A transaction over several shards holds a lock, and the command cannot wait for it any longer.
+    pub const LOCKED: ReplyError =
+        ReplyError::new(not_applied!("CLUSTERDOWN A transaction over several shards has locked the keys"));
+
+    /// Slots have moved since a step of a transaction over several shards was planned.
+    pub const TRANSACTION_MOVED: ReplyError =
+        ReplyError::new(not_applied!("CLUSTERDOWN The slots of the transaction have migrated"));
+
     /// The command is too large for a log entry.
     pub const TOO_LARGE: ReplyError =
         ReplyError::new(not_applied!("ERR the command is longer than 1 GB with all its arguments"));

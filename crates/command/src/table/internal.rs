@@ -91,3 +91,42 @@ pub(super) const FOLLOW_STATE: Row = Row::read("FOLLOW-STATE", Server, Exactly(2
 /// Removes the keys of some slots: `ALL|SELECTED ranges`, for all numbered databases or the selected one. A range is its
 /// first and its last slot, each a u16 (little endian). Valid only within FOLLOW.
 pub(super) const FLUSH_SLOTS: Row = Row::internal("FLUSH-SLOTS", Exactly(3)).since(Feature::LiveMigrations);
+
+/// Prepares this shard's part of a transaction over several shards: `conditions records head terms`. The first two are those
+/// of `EXECUTE-ALL`, `head` is a `PrepareHead`, and only the writes of a program have `terms`. Replies with a `ParticipantReply`.
+pub(super) const TX_PREPARE: Row = Row::internal("TX-PREPARE", Exactly(5)).since(Feature::Transactions);
+
+/// Commits, aborts, inspects or forgets such transactions: `order`, a `TransactionOrder`. Replies with a `ParticipantReply`.
+pub(super) const TX_ORDER: Row = Row::internal("TX-ORDER", Exactly(2)).since(Feature::Transactions);
+
+/// Returns a number that differs once a key of some reads has changed: `"" records`.
+pub(super) const TX_VERSION: Row = Row::read("TX-VERSION", Server, Exactly(3))
+    .flags(Flags::INTERNAL)
+    .since(Feature::Transactions)
+    .doc("7.0.0", "Returns the version of keys.", "O(1) for each key");
+
+/// Returns the values of a `KeySelection` that a transaction has locked: `id selection`.
+pub(super) const TX_FETCH: Row = Row::read("TX-FETCH", Server, Exactly(3))
+    .flags(Flags::INTERNAL)
+    .since(Feature::Transactions)
+    .doc("7.0.0", "Returns locked keys.", "O(N) for the size of the values");
+
+/// Runs a program on copies of its keys, and returns its reply and its writes: `head selection fetched record`.
+pub(super) const TX_RUN: Row = Row::read("TX-RUN", Server, Exactly(5))
+    .flags(Flags::INTERNAL)
+    .since(Feature::Transactions)
+    .doc("7.0.0", "Runs a command on copies of keys.", "That of the command");
+
+/// Replaces or deletes a key for a command that has combined several shards: `key value event…`. Valid only in `TX-PREPARE`,
+/// like the next two.
+pub(super) const TX_PUT: Row = Row::internal("TX-PUT", AtLeast(3)).since(Feature::Transactions);
+
+/// Stores the reply of a program under its idempotency key: `record`.
+pub(super) const TX_ANSWER: Row = Row::internal("TX-ANSWER", Exactly(2)).since(Feature::Transactions);
+
+/// Publishes a program's message: `is-shard channel message`.
+pub(super) const TX_PUBLISH: Row = Row::internal("TX-PUBLISH", Exactly(4)).since(Feature::Transactions);
+
+/// Blocks until one of the keys has a type, and takes nothing: `list|zset key…`.
+pub(super) const TX_WAIT: Row =
+    Row::internal("TX-WAIT", AtLeast(3)).flags(Flags::BLOCKING).since(Feature::Transactions);

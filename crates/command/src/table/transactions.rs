@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// How EXEC and WATCH differ from Redis.
-const ONE_SHARD: &str = "Keys of several shards are refused with `CROSSSLOT`.";
+const ONE_SHARD: &str = "Keys of several shards need a database with `--cross-shard atomic` or `unordered`.";
 
 /// The flags of MULTI, DISCARD, WATCH and UNWATCH.
 const ANYTIME: Flags = Flags::ANYTIME.union(Flags::NOSCRIPT).union(Flags::ALLOW_BUSY);

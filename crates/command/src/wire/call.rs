@@ -2,7 +2,7 @@
 
 use smallvec::SmallVec;
 
-use super::{Record, Records, without_key};
+use super::{Record, Records, has_inner_records, without_key};
 use crate::{Begin, EngineCommand, Find, KeySpec, Route};
 
 /// The words of a call, command name first.
@@ -26,7 +26,7 @@ impl<'a> Record<'a> {
     /// The records nested in a transaction or an idempotency wrapper; otherwise the record itself.
     pub fn inner(&self) -> impl Iterator<Item = Record<'a>> {
         let whole = without_key(self.clone());
-        let records = (whole.head.command == EngineCommand::ExecuteAll).then(|| whole.parts.get(1).copied());
+        let records = has_inner_records(whole.head.command).then(|| whole.parts.get(1).copied());
         let inner = records.flatten().into_iter().flat_map(Records::new).flatten();
         let itself = records.is_none().then_some(whole);
         itself.into_iter().chain(inner)

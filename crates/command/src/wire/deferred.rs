@@ -6,6 +6,14 @@
 /// The reply with its length prefix (u32, little endian). No other reply consists of this single byte.
 const DEFERRED: [u8; 5] = [1, 0, 0, 0, 5];
 
+/// Like [`DEFERRED`], for a script that has asked for a trial and turns out to need another shard.
+const STRAYS: [u8; 5] = [1, 0, 0, 0, 6];
+
+/// Appends the reply of a command that the proxy must run as a transaction over several shards.
+pub fn put_stray(replies: &mut Vec<u8>) {
+    replies.extend(STRAYS);
+}
+
 /// Appends the replies of `count` deferred commands.
 pub fn put(replies: &mut Vec<u8>, count: usize) {
     replies.extend(std::iter::repeat_n(DEFERRED, count).flatten());
@@ -18,19 +26,22 @@ pub struct Executed {
     pub count: u32,
     /// The total bytes of their replies, including length prefixes.
     pub bytes: usize,
+    /// The first deferred command needs several shards.
+    pub strays: bool,
 }
 
 /// Finds the first deferred command among the replies to a batch; `None` if all were executed.
 pub fn find(replies: &[u8]) -> Option<Executed> {
     // Deferred commands are always at the end of a batch. The reply of a blocked command may end in the same bytes, so
     // a match must be confirmed by iterating over the replies.
-    if !replies.ends_with(&DEFERRED) {
+    if !replies.ends_with(&DEFERRED) && !replies.ends_with(&STRAYS) {
         return None;
     }
-    let mut executed = Executed { count: 0, bytes: 0 };
+    let mut executed = Executed { count: 0, bytes: 0, strays: false };
     loop {
         let rest = replies.get(executed.bytes..)?;
-        if rest.starts_with(&DEFERRED) {
+        executed.strays = rest.starts_with(&STRAYS);
+        if executed.strays || rest.starts_with(&DEFERRED) {
             return Some(executed);
         }
         executed.bytes += 4 + super::Replies::new(rest).next()?.len();
@@ -46,7 +57,10 @@ mod tests {
     fn deferred_commands_are_found_and_lookalikes_are_not() {
         let mut replies = [&[5, 0, 0, 0][..], &DEFERRED].concat();
         assert_eq!(find(&replies), None);
+        let mut stray = replies.clone();
         put(&mut replies, 2);
-        assert_eq!(find(&replies), Some(Executed { count: 1, bytes: 9 }));
+        assert_eq!(find(&replies), Some(Executed { count: 1, bytes: 9, strays: false }));
+        put_stray(&mut stray);
+        assert_eq!(find(&stray), Some(Executed { count: 1, bytes: 9, strays: true }));
     }
 }

@@ -32,6 +32,13 @@ pub fn needs_token(command: EngineCommand) -> bool {
     !command.spec().is_internal()
         || matches!(
             command,
-            C::ExecuteAll | C::ExecuteOnce | C::RestorePiece | C::Follow | C::FollowBegin | C::FlushSlots
+            C::ExecuteAll
+                | C::ExecuteOnce
+                | C::RestorePiece
+                | C::Follow
+                | C::FollowBegin
+                | C::FlushSlots
+                | C::TxPrepare
+                | C::TxVersion
         )
 }

@@ -11,6 +11,9 @@ use crate::{
     snapshot::{Input, put_bytes, put_varint},
 };
 
+/// In place of a batch's log index, it precedes [`ChangeRun::lag_ms`]. Since format 6.
+const LAG_MARK: u64 = 0;
+
 /// All change records of consecutive log entries that have one scope.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangeRun {
@@ -18,8 +21,10 @@ pub struct ChangeRun {
     pub first: u64,
     /// The log index of the last entry.
     pub last: u64,
-    /// The shard's time as of the last entry, in Unix milliseconds.
+    /// No later entry has a record before this time, in Unix milliseconds.
     pub time_ms: u64,
+    /// How much later the shard's time was as of the last entry, because a transaction was prepared, in milliseconds.
+    pub lag_ms: u64,
     /// The databases that were not recorded.
     pub unrecorded: BTreeSet<DatabaseId>,
     /// The databases that the last entry has dropped.
@@ -46,6 +51,7 @@ impl ChangeRun {
             next.first == self.last + 1 && next.unrecorded == self.unrecorded && self.dropped.is_empty();
         if fits {
             (self.last, self.time_ms, self.dropped) = (next.last, next.time_ms, next.dropped);
+            self.lag_ms = next.lag_ms;
             self.batches.extend(next.batches);
         }
         fits
@@ -57,6 +63,9 @@ impl ChangeRun {
         put_numbers(&mut out, [self.first, self.last, self.time_ms]);
         put_databases(&mut out, &self.unrecorded);
         put_databases(&mut out, &self.dropped);
+        if self.lag_ms > 0 {
+            put_numbers(&mut out, [LAG_MARK, self.lag_ms]);
+        }
         for (index, batch) in &self.batches {
             put_varint(&mut out, *index);
             put_bytes(&mut out, batch);
@@ -74,12 +83,16 @@ impl ChangeRun {
             first: input.varint()?,
             last: input.varint()?,
             time_ms: input.varint()?,
+            lag_ms: 0,
             unrecorded: databases(input)?,
             dropped: databases(input)?,
             batches: Vec::new(),
         };
         while !input.is_empty() {
-            run.batches.push((input.varint()?, bytes.slice_ref(input.bytes()?)));
+            match input.varint()? {
+                LAG_MARK => run.lag_ms = input.varint()?,
+                index => run.batches.push((index, bytes.slice_ref(input.bytes()?))),
+            }
         }
         Ok(run)
     }

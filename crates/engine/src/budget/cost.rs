@@ -212,7 +212,7 @@ pub(crate) fn room(meter: &Meter, command: C) -> usize {
     let limits = meter.limits();
     match reply_of(command) {
         // Each inner command is bounded separately, and the sum of their replies by twice the maximum reply size.
-        _ if matches!(command, C::ExecuteAll | C::ExecuteOnce) => 3 * REPLY_BYTES_MAX,
+        _ if matches!(command, C::ExecuteAll | C::ExecuteOnce | C::TxPrepare) => 3 * REPLY_BYTES_MAX,
         _ if spec.is_internal() => REPLY_BYTES_MAX,
         Reply::Removed => REPLY_BYTES_MAX,
         _ if meter.replied.get() >= limits.memory && !spec.is_write() => SMALL_REPLY,
@@ -227,7 +227,7 @@ pub(crate) fn room(meter: &Meter, command: C) -> usize {
 pub(crate) fn replied(meter: &Meter, command: C, reply: &[u8], is_kept: bool) {
     // Inner commands have already been charged. Replica-local replies differ between replicas, so they must not affect
     // the budget.
-    if matches!(command, C::ExecuteAll | C::ExecuteOnce) || is_local(command) {
+    if matches!(command, C::ExecuteAll | C::ExecuteOnce | C::TxPrepare) || is_local(command) {
         return;
     }
     meter.add(of_reply(command, reply, is_kept) as u64);

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use meridian_command::EngineCommand;
-use meridian_topology::{DatabaseId, SlotRange, are_valid_ranges, slot_of};
+use meridian_topology::{DatabaseId, ShardId, SlotRange, are_valid_ranges, slot_of};
 
 use super::short_form::is_short_form;
 use crate::{
@@ -16,8 +16,10 @@ use crate::{
     snapshot::{CorruptSnapshot, Input},
 };
 
-/// The version that this build writes.
-pub(super) const VERSION: u8 = 1;
+/// The version of a batch without a [`DataChange::Part`], which all releases read.
+pub(super) const VERSION_WITHOUT_PARTS: u8 = 1;
+/// The version of the other batches. Since format 6.
+pub(super) const VERSION: u8 = 2;
 
 /// The kinds of records, with their fields. An expiry of 0 means none. Numbers are never reused.
 pub(super) mod kind {
@@ -46,6 +48,8 @@ pub(super) mod kind {
     /// `version | slots`
     pub(crate) const OPENED: u8 = 11;
     pub(crate) const GAP: u8 = 12;
+    /// `transaction | count | (shard | log index)…`
+    pub(crate) const PART: u8 = 13;
 }
 
 /// Flag for [`ChangeRecord::continues_group`].
@@ -60,7 +64,7 @@ pub enum CorruptChanges {
     #[error("malformed change records")]
     Malformed,
     /// The batch was written by a newer version.
-    #[error("change records of version {0}, but this program reads only version {VERSION}")]
+    #[error("change records of version {0}, but this program reads only up to version {VERSION}")]
     Version(u8),
 }
 
@@ -153,6 +157,15 @@ pub enum DataChange<'a> {
         version: u64,
         /// The moving slots.
         slots: Vec<SlotRange>,
+    },
+    /// Begins the atomic group with this shard's part of a transaction that writes on several shards. All parts have the
+    /// same time.
+    Part {
+        /// The random number of the transaction's id.
+        transaction: u64,
+        /// The shards that have a part, each with the log index of its prepare. From there to its part, a shard has no
+        /// other record for the transaction's keys.
+        writers: Vec<(ShardId, u64)>,
     },
     /// The entry's records exceeded their memory limit and are lost. It is the only record of its batch.
     Gap,
@@ -297,7 +310,7 @@ impl<'a> Decoder<'a> {
     fn begin(bytes: &'a [u8]) -> Result<(DatabaseId, u64, Decoder<'a>), CorruptChanges> {
         let mut input = Input::new(bytes);
         let version = input.byte()?;
-        if version != VERSION {
+        if !(VERSION_WITHOUT_PARTS..=VERSION).contains(&version) {
             return Err(CorruptChanges::Version(version));
         }
         let database = u32::try_from(input.varint()?).map_err(|_| CorruptChanges::Malformed)?;
@@ -330,6 +343,7 @@ impl<'a> Decoder<'a> {
             kind::CLOSED => DataChange::Closed { version: self.number()?, slots: self.slots()? },
             kind::OPENED => DataChange::Opened { version: self.number()?, slots: self.slots()? },
             kind::GAP => DataChange::Gap,
+            kind::PART => DataChange::Part { transaction: self.number()?, writers: self.writers()? },
             head => {
                 let key = self.input.bytes()?;
                 DataChange::Key { db_index, key, change: self.key_change(head, key)? }
@@ -364,6 +378,15 @@ impl<'a> Decoder<'a> {
 
     fn number(&mut self) -> Result<u64, CorruptChanges> {
         Ok(self.input.varint()?)
+    }
+
+    fn writers(&mut self) -> Result<Vec<(ShardId, u64)>, CorruptChanges> {
+        let count = self.number()?;
+        let writer = |_| {
+            let shard = u32::try_from(self.number()?).map_err(|_| CorruptChanges::Malformed)?;
+            Ok((ShardId(shard), self.number()?))
+        };
+        (0..count).map(writer).collect()
     }
 
     fn expiry(&mut self) -> Result<Option<u64>, CorruptChanges> {

@@ -143,7 +143,10 @@ impl RedisFeed {
                 emit(&[b"FUNCTION", b"FLUSH"]);
                 libraries.for_each(|text| emit(&[b"FUNCTION", b"LOAD", text]));
             }
-            DataChange::Closed { .. } | DataChange::Opened { .. } | DataChange::Gap => {}
+            DataChange::Closed { .. }
+            | DataChange::Opened { .. }
+            | DataChange::Part { .. }
+            | DataChange::Gap => {}
         }
     }
 

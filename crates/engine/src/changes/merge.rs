@@ -1,86 +1,23 @@
 //! Merges the batches of a database's shards into one sequence of commands.
 //!
 //! Each key's changes keep their order: a shard that opens slots waits until their previous shard has closed them. A flush
-//! or swap waits until all shards have reached it, and then becomes one command. Other changes of different shards have no
-//! defined order.
+//! or swap waits until all shards have reached it, and then becomes one command. The parts of a
+//! transaction become one group. Other changes of different shards have no defined order.
+//!
+//! Two shards may commit two transactions in opposite orders, so a part cannot wait until all shards have reached theirs. It
+//! waits until they are merged up to their *prepares*. Their parts are then taken from further ahead, which the locks allow.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use meridian_topology::{SLOT_COUNT, ShardId, SlotRange, all_slots, slot_count, slot_of};
 
 use super::{
-    batch::{ChangeBatch, ChangeRecord, CorruptChanges, DataChange},
+    batch::{ChangeBatch, ChangeRecord, DataChange},
     feed::{FeedError, RedisFeed},
-    tenure::{ReplayBase, Source, Tenures},
+    position::FeedPosition,
+    tenure::{Source, Tenures},
 };
-use crate::{
-    rdb::Dialect,
-    snapshot::{Input, put_varint},
-};
-
-/// The version of an encoded position.
-const VERSION: u8 = 1;
-
-/// A point in the changes of a database. It lies between log entries, so it holds at every replica.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FeedPosition {
-    recording: u64,
-    /// The last log index that is merged, for each shard that is followed.
-    indexes: BTreeMap<ShardId, u64>,
-    tenures: Tenures,
-}
-
-impl FeedPosition {
-    /// The position after `bases`, in the [recording](meridian_topology::Recording) with this id. `None` unless exactly one
-    /// base has each slot.
-    pub fn new(recording: u64, bases: &[ReplayBase]) -> Option<FeedPosition> {
-        let indexes = bases.iter().map(|base| (base.shard, base.index)).collect();
-        Some(FeedPosition { recording, indexes, tenures: Tenures::new(&[all_slots()], bases)? })
-    }
-
-    /// The id of the recording in which the position is valid.
-    pub fn recording(&self) -> u64 {
-        self.recording
-    }
-
-    /// Whether all changes of the slots of `base`, up to its index, are before this position.
-    pub fn has_passed(&self, base: &ReplayBase) -> bool {
-        self.indexes.get(&base.shard).is_some_and(|index| *index >= base.index)
-            || self.tenures.version_min(&base.slots) > base.slot_version
-    }
-
-    /// Encodes the position for a file.
-    pub fn encode(&self) -> Vec<u8> {
-        let mut out = vec![VERSION];
-        put_varint(&mut out, self.recording);
-        self.tenures.encode(&mut out);
-        for (shard, index) in &self.indexes {
-            put_varint(&mut out, shard.0.into());
-            put_varint(&mut out, *index);
-        }
-        out
-    }
-
-    /// Decodes the output of [`FeedPosition::encode`].
-    ///
-    /// # Errors
-    /// Fails if the bytes are malformed or of another version.
-    pub fn decode(bytes: &[u8]) -> Result<FeedPosition, CorruptChanges> {
-        let input = &mut Input::new(bytes);
-        let version = input.byte()?;
-        if version != VERSION {
-            return Err(CorruptChanges::Version(version));
-        }
-        let recording = input.varint()?;
-        let tenures = Tenures::decode(input)?;
-        let mut indexes = BTreeMap::new();
-        while !input.is_empty() {
-            let shard = u32::try_from(input.varint()?).map_err(|_| CorruptChanges::Malformed)?;
-            indexes.insert(ShardId(shard), input.varint()?);
-        }
-        Ok(FeedPosition { recording, indexes, tenures })
-    }
-}
+use crate::rdb::Dialect;
 
 /// A record that a merge needs from another shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,6 +33,8 @@ pub enum FeedWait {
     Closing,
     /// Some shards have flushed or swapped their keys, and others have not.
     AllShards,
+    /// Some shards have their part of the transaction with this number, and others have not.
+    Transaction(u64),
 }
 
 /// A flush or a swap, without the details that differ between shards.
@@ -111,6 +50,8 @@ enum Stop {
     Opened,
     /// With the slots of the record.
     Whole(WholeChange, Vec<SlotRange>),
+    /// With the fields of [`DataChange::Part`].
+    Part(u64, Vec<(ShardId, u64)>),
 }
 
 /// The batches of one shard that are not merged yet.
@@ -124,6 +65,19 @@ struct Queue {
     stop: Option<Stop>,
     /// The first batch has closed the shard's last slots.
     is_leaving: bool,
+    /// Another shard waits for a part that is not among the batches.
+    lacks_part: bool,
+}
+
+impl Queue {
+    /// The records of a transaction's part, without the one that begins it.
+    fn part(&self, wanted: u64) -> Option<Vec<ChangeRecord<'_>>> {
+        self.batches.iter().find_map(|batch| {
+            let mut records = batch.records();
+            records.find(|record| matches!(record.change, DataChange::Part { transaction, .. } if transaction == wanted))?;
+            Some(records.take_while(|record| record.continues_group).collect())
+        })
+    }
 }
 
 /// Merges the batches that it is given. The caller fetches those that it [needs](FeedMerger::needs).
@@ -137,8 +91,10 @@ pub struct FeedMerger {
 impl FeedMerger {
     /// Begins a merge after `position`.
     pub fn new(position: FeedPosition, dialect: Dialect) -> FeedMerger {
-        let queue =
-            |(shard, index): (&ShardId, &u64)| (*shard, Queue { through: *index, ..Queue::default() });
+        let queue = |(shard, index): (&ShardId, &u64)| {
+            let merged = position.records.get(shard).map_or(0, |records| *records as usize);
+            (*shard, Queue { through: *index, merged, ..Queue::default() })
+        };
         FeedMerger {
             queues: position.indexes.iter().map(queue).collect(),
             position,
@@ -146,14 +102,16 @@ impl FeedMerger {
         }
     }
 
-    /// The position after all commands so far. `None` while a batch is merged in part.
+    /// The position after all commands so far. `None` while a batch is merged up to a flush, a swap or a step of a slot move.
     pub fn position(&self) -> Option<&FeedPosition> {
-        self.queues.values().all(|queue| queue.merged == 0).then_some(&self.position)
+        let is_at_part =
+            |queue: &Queue| matches!(queue.stop, None | Some(Stop::Part(..))) && !queue.is_leaving;
+        self.queues.values().all(|queue| queue.merged == 0 || is_at_part(queue)).then_some(&self.position)
     }
 
-    /// The shards without waiting batches, each with the log index after which the next ones are needed.
+    /// The shards without waiting batches or without a wanted part, each with the log index after which the next ones are needed.
     pub fn needs(&self) -> impl Iterator<Item = (ShardId, u64)> {
-        let empty = self.queues.iter().filter(|(_, queue)| queue.batches.is_empty());
+        let empty = self.queues.iter().filter(|(_, queue)| queue.batches.is_empty() || queue.lacks_part);
         empty.map(|(shard, queue)| (*shard, queue.through))
     }
 
@@ -174,6 +132,7 @@ impl FeedMerger {
             self.queues.values().find_map(|queue| queue.stop.as_ref()).map(|stop| match stop {
                 Stop::Opened => FeedWait::Closing,
                 Stop::Whole(..) => FeedWait::AllShards,
+                Stop::Part(transaction, _) => FeedWait::Transaction(*transaction),
             })
         })
     }
@@ -204,15 +163,46 @@ impl FeedMerger {
             for shard in self.queues.keys().copied().collect::<Vec<_>>() {
                 while self.merge_batch(shard, &mut emit)? {}
             }
-            if !self.merge_whole_change(&mut emit)? && self.position.tenures == tenures {
-                return Ok(());
+            let has_advanced = self.merge_whole_change(&mut emit)? || self.merge_transaction(&mut emit)?;
+            if !has_advanced && self.position.tenures == tenures {
+                break;
             }
         }
+        let begun = self.queues.iter().filter(|(_, queue)| queue.merged > 0);
+        self.position.records = begun.map(|(shard, queue)| (*shard, queue.merged as u64)).collect();
+        Ok(())
+    }
+
+    /// Emits a transaction at which a shard has stopped, if all its parts may be merged. Returns whether there was one.
+    fn merge_transaction(&mut self, emit: &mut impl FnMut(&[&[u8]])) -> Result<bool, FeedError> {
+        let mut lacking = BTreeSet::new();
+        for queue in self.queues.values() {
+            let Some(Stop::Part(transaction, writers)) = &queue.stop else { continue };
+            let mut parts = Vec::new();
+            for (shard, prepared_at) in writers {
+                let Some(other) = self.queues.get(shard) else { continue };
+                if other.batches.front().is_some_and(|first| first.index() > *prepared_at) {
+                    let part = other.part(*transaction);
+                    if part.is_none() && other.batches.iter().any(ChangeBatch::is_gap) {
+                        return Err(FeedError::Gap);
+                    }
+                    lacking.extend(part.is_none().then_some(*shard));
+                    parts.extend(part);
+                }
+            }
+            if parts.len() == writers.len() {
+                self.feed.convert_records(join_parts(parts), emit)?;
+                self.position.parts.extend(writers.iter().map(|(shard, _)| (*shard, *transaction)));
+                return Ok(true);
+            }
+        }
+        self.queues.iter_mut().for_each(|(shard, queue)| queue.lacks_part = lacking.contains(shard));
+        Ok(false)
     }
 
     /// Merges a shard's first batch as far as possible. Returns whether the next may follow.
     fn merge_batch(&mut self, shard: ShardId, emit: &mut impl FnMut(&[&[u8]])) -> Result<bool, FeedError> {
-        let FeedPosition { indexes, tenures, .. } = &mut self.position;
+        let FeedPosition { indexes, parts, tenures, .. } = &mut self.position;
         let Some(queue) = self.queues.get_mut(&shard) else { return Ok(false) };
         let Some(batch) = queue.batches.front() else {
             indexes.insert(shard, queue.through);
@@ -221,7 +211,20 @@ impl FeedMerger {
         let source = Source { shard, index: batch.index() };
         let mut admitted = Vec::new();
         queue.stop = None;
+        // A replica that has lost the records of a batch cannot continue within it.
+        if batch.is_gap() {
+            return Err(FeedError::Gap);
+        }
+        let mut is_merged = false;
         for record in batch.records().skip(queue.merged) {
+            is_merged = match record.change {
+                DataChange::Part { transaction, .. } => parts.remove(&(shard, transaction)),
+                _ => is_merged && record.continues_group,
+            };
+            if is_merged {
+                queue.merged += 1;
+                continue;
+            }
             let is_closing = matches!(record.change, DataChange::Closed { .. }) && tenures.has_slots(shard);
             match admit(tenures, source, &record)? {
                 Ok(true) => admitted.push(record),
@@ -298,6 +301,29 @@ fn admit(
         }
         DataChange::Opened { version, slots } if tenures.open(source.shard, *version, slots) => Ok(false),
         DataChange::Opened { .. } => Err(Stop::Opened),
+        DataChange::Part { transaction, writers } => Err(Stop::Part(*transaction, writers.clone())),
         DataChange::Gap => return Err(FeedError::Gap),
     })
+}
+
+/// Makes one atomic group of a transaction's parts. Every part has its flushes and swaps, which the group has once.
+fn join_parts(parts: Vec<Vec<ChangeRecord<'_>>>) -> Vec<ChangeRecord<'_>> {
+    let mut parts: Vec<_> = parts.into_iter().map(Vec::into_iter).collect();
+    let mut group = Vec::new();
+    loop {
+        let mut whole_change = None;
+        for part in &mut parts {
+            for record in part {
+                if matches!(record.change, DataChange::Flush { .. } | DataChange::Swap { .. }) {
+                    whole_change = Some(record);
+                    break;
+                }
+                group.push(record);
+            }
+        }
+        match whole_change {
+            Some(record) => group.push(record),
+            None => return group,
+        }
+    }
 }

@@ -10,11 +10,11 @@
 
 use std::{collections::BTreeSet, mem};
 
-use meridian_command::{Args, EngineCommand};
+use meridian_command::{Args, EngineCommand, wire::Decision};
 use meridian_topology::{DatabaseId, Feature, Format, SlotRange};
 
 use super::{
-    batch::{CONTINUES, CREATES, ChangeBatch, Stamp, VERSION, kind},
+    batch::{CONTINUES, CREATES, ChangeBatch, Stamp, VERSION, VERSION_WITHOUT_PARTS, kind},
     short_form::{ShortForm, is_recorded_as_sent},
 };
 use crate::{
@@ -132,7 +132,7 @@ impl Default for Recorder {
 
 impl Draft {
     fn put_header(&mut self, index: u64, stamp: Stamp) {
-        self.bytes.push(VERSION);
+        self.bytes.push(VERSION_WITHOUT_PARTS);
         for number in [self.database.into(), index, stamp.time_ms, stamp.slot_version] {
             put_varint(&mut self.bytes, number);
         }
@@ -240,6 +240,7 @@ impl Recorder {
     #[inline]
     pub(crate) fn enter(&mut self, database: &Database, time_ms: u64) {
         if self.is_wanted {
+            let time_ms = time_ms.max(database.stamp_floor_ms);
             self.switch_to(database.id(), Stamp { time_ms, slot_version: database.home.changed });
         }
     }
@@ -450,6 +451,25 @@ impl Recorder {
 
     pub(crate) fn closed(&mut self, version: u64, slots: &[SlotRange]) {
         self.put_slots(kind::CLOSED, 0, &[], version, slots);
+    }
+
+    /// Begins the group of a transaction's commit, whose commands of `bytes` were in an earlier entry.
+    pub(crate) fn begin_part(&mut self, transaction: u64, decision: &Decision, bytes: usize) {
+        self.bytes_max = self.bytes_max.saturating_add(bytes);
+        self.measure_room();
+        self.stamp.time_ms = decision.stamp_ms;
+        let writers = &decision.writers;
+        if writers.len() < 2 {
+            return;
+        }
+        let Some(out) = self.begin(kind::PART, 0, size_of_val(&writers[..])) else { return };
+        out[0] = VERSION;
+        put_varint(out, transaction);
+        put_varint(out, writers.len() as u64);
+        writers
+            .iter()
+            .flat_map(|(shard, index)| [shard.0.into(), *index])
+            .for_each(|number| put_varint(out, number));
     }
 
     /// Records that slots are served from `time_ms` on, which is no earlier than the time at which they were closed.

@@ -361,7 +361,7 @@ impl Target<'_> {
                 }
             }
             DataChange::Gap if !self.is_in_backup => return Err(ReplayError::Gap { shard, index, time_ms }),
-            DataChange::Functions(_) | DataChange::Gap => {}
+            DataChange::Functions(_) | DataChange::Part { .. } | DataChange::Gap => {}
         }
         Ok(ReplayStep::Done)
     }

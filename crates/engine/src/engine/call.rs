@@ -15,7 +15,7 @@ use crate::{
 
 /// Whether a command is rejected because memory is full and it may need more. Commands inside scripts and transactions
 /// are checked separately. Blocked clients are always served, as in Redis.
-pub(super) fn refuses(writer: &Writer<'_>, call: &Call<'_>) -> bool {
+pub(crate) fn refuses(writer: &Writer<'_>, call: &Call<'_>) -> bool {
     writer.is_full() && call.head.command.spec().flags.contains(Flags::DENYOOM)
 }
 

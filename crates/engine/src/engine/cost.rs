@@ -81,7 +81,9 @@ fn effort(local: Local, reader: &mut Reader<'_>, call: &Call<'_>) -> ExpectedCos
     let spec = call.head.command.spec();
     reader.select(call.head.db_index);
     let is_long = match call.head.command {
-        EngineCommand::ExecuteAll => return most(local, reader, &call.args()[1]),
+        EngineCommand::ExecuteAll | EngineCommand::TxPrepare => {
+            return call.args().get(1).map_or(ExpectedCost::Short, |records| most(local, reader, records));
+        }
         EngineCommand::ExecuteOnce => {
             return call.args().get(2).map_or(ExpectedCost::Short, |one| most(local, reader, one));
         }
@@ -93,6 +95,7 @@ fn effort(local: Local, reader: &mut Reader<'_>, call: &Call<'_>) -> ExpectedCos
             _ => true,
         },
         EngineCommand::FlushSlots => true,
+        EngineCommand::TxRun => return ExpectedCost::Script,
         // The cost grows with the product of the two lengths.
         EngineCommand::Lcs => true,
         EngineCommand::MoveSlots => call.args().iter().any(|order| {
@@ -117,8 +120,16 @@ fn effort(local: Local, reader: &mut Reader<'_>, call: &Call<'_>) -> ExpectedCos
 /// Whether the command's running time grows with the stored data.
 fn grows(command: EngineCommand) -> bool {
     use EngineCommand as C;
-    matches!(command, C::MoveSlots | C::RestorePiece | C::ExecuteFenced | C::Follow | C::FlushSlots)
-        || command.spec().grows()
+    matches!(
+        command,
+        C::MoveSlots
+            | C::RestorePiece
+            | C::ExecuteFenced
+            | C::Follow
+            | C::FlushSlots
+            | C::TxPrepare
+            | C::TxRun
+    ) || command.spec().grows()
 }
 
 #[cfg(test)]

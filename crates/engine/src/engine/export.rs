@@ -95,7 +95,7 @@ impl ExportChunk {
 
 impl Engine {
     /// Begins to export the current contents of these slots of a database. Returns `None` if this shard would not
-    /// serve commands for them that were planned with `slot_version`, or if the database is closed. `number`
+    /// serve commands for them that were planned with `slot_version`, if the database is closed or has prepared writes. `number`
     /// identifies the export, and must not have been used by this or an earlier engine of the replica.
     pub fn begin_copy(
         &mut self,
@@ -109,7 +109,9 @@ impl Engine {
             home.refusal(Feature::SlotOwnership.format(), slot_version, &[]).is_some()
                 || slots.iter().any(|slot| home.lacks(*slot))
         });
-        if is_refused || self.fence(database).is_closed() {
+        // Other shards may have committed a prepared transaction.
+        let is_partial = self.store.shared.transactions.has_writers(database.0);
+        if is_refused || is_partial || self.fence(database).is_closed() {
             return None;
         }
         let known = self.store.shared.scripts.of(database.0);
@@ -128,7 +130,9 @@ impl Engine {
         slots: &[SlotRange],
     ) -> Option<ExportHandle> {
         let is_open = self.fence_of_slots(database, slots).is_some_and(|fence| !fence.is_closed());
-        (is_open && !self.sends_away(database, slot_version, &[])).then(|| self.position(database))
+        let is_whole = !self.store.shared.transactions.has_writers(database.0);
+        (is_open && is_whole && !self.sends_away(database, slot_version, &[]))
+            .then(|| self.position(database))
     }
 
     fn position(&self, database: DatabaseId) -> ExportHandle {

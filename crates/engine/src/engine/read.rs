@@ -66,6 +66,9 @@ pub enum ReadError {
     /// Another shard serves the database. Sending the commands through the log yields the redirect.
     #[error("the database is served by another shard")]
     Moved,
+    /// A transaction over several shards has locked a key. In the log, the read waits for it.
+    #[error("a key is locked")]
+    Locked,
     /// The read exceeds its [`Allowance`].
     #[error("the read needs a larger allowance")]
     Long,
@@ -94,6 +97,9 @@ impl Engine {
         commands: &[u8],
         replies: &mut Vec<u8>,
     ) -> Result<ReadOutcome, ReadError> {
+        if self.meets_lock(database, commands) {
+            return Err(ReadError::Locked);
+        }
         let start = replies.len();
         let answered = self.read_all(database, moment, mode, commands, replies);
         if answered.is_err() {

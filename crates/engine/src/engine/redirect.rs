@@ -10,14 +10,14 @@ use crate::{entry::SectionHead, slot_move::Home};
 const MARK: u8 = 3;
 
 /// Whether commands must run on the shard that serves their database's slots, and so can be redirected. Other commands
-/// address this shard itself: its blocked clients, slot moves, fences and settings. The shard's settings belong to the default
+/// address this shard itself: its blocked clients, slot moves, fences, prepared transactions and settings. The shard's settings belong to the default
 /// database while that has slots here, and stay with the shard after it has moved away.
 pub(super) fn is_bound(format: Format, database: u32, home: &Home, commands: &[u8]) -> bool {
     use EngineCommand as C;
     let has_settings = database == DatabaseId::DEFAULT.0 && home.is_gone();
     let of_shard = |command: EngineCommand| match command {
         C::CancelWaiter | C::RenewWaiters | C::EndWaiters => true,
-        C::SetFence => true,
+        C::SetFence | C::TxOrder => true,
         C::MoveSlots | C::WhereSlots | C::HoldSlots | C::Throttle | C::Check | C::Verdict | C::Archive => {
             true
         }

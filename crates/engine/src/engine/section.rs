@@ -22,6 +22,7 @@ use crate::{
     keyspace::{Database, StoreContext, Writer},
     random::Random,
     session::{Block, SectionAdmission},
+    transaction::{Claimant, LockWait},
 };
 
 /// Bytes to reserve per reply; most replies are shorter.
@@ -181,20 +182,20 @@ impl Engine {
                 deferred::put(replies, 1);
                 continue;
             }
+            let start = replies.len();
+            let has_locks = writer.locks().is_some();
             if let Some(place) = elsewhere {
                 redirect::put(place, replies);
             } else if let Some(error) = refusal(&mut writer, token, call) {
                 framed(&run.meter, call, replies, |_| Err(error));
-            } else {
-                let start = replies.len() + 4;
-                if format.has(Feature::RandomPerCommand) {
-                    run.random.begin(run.seed, run.position);
-                    run.position += 1;
-                }
+            } else if !(has_locks && writer.meets_lock(call)) {
+                begin_random(format, &run.random, run.seed, &mut run.position);
                 let parks_as = Some(origin).filter(|_| head.session != 0 && token.is_none());
                 execute_and_enforce(&mut writer, call, parks_as, replies, late);
-                observed.iter_mut().for_each(|observed| observed.executed(call, &replies[start..]));
+                observed.iter_mut().for_each(|observed| observed.executed(call, &replies[start + 4..]));
             }
+            defers |=
+                (has_locks || writer.waits_for_lock()) && defers_for_lock(&mut writer, head, replies, start);
             let mut spent = run.meter.take();
             reply_bytes += spent.replied;
             // The clients that the command wakes share a separate budget.
@@ -217,6 +218,43 @@ impl Engine {
         }
         Ok(())
     }
+}
+
+/// Gives the next command of an entry random numbers of its own.
+#[inline]
+fn begin_random(format: Format, random: &Random, seed: u64, position: &mut u64) {
+    if format.has(Feature::RandomPerCommand) {
+        random.begin(seed, *position);
+        *position += 1;
+    }
+}
+
+/// Ends a command of a database that has locks. If it has met one or strays, replaces its reply, which begins at `start`, with a
+/// deferral. A sender without a lane cannot wait, and gets an error. Returns whether the command is deferred.
+#[cold]
+fn defers_for_lock(writer: &mut Writer<'_>, head: &SectionHead, replies: &mut Vec<u8>, start: usize) -> bool {
+    // A read has no session of its own, and names that of its client's writes in the watermark.
+    let session = if head.session == 0 { head.watermark } else { head.session };
+    let client = (head.lane != 0).then_some(Claimant::Lane(session, head.lane));
+    let Some(wait) = writer.settle_claim(client) else { return false };
+    match (wait, client) {
+        (LockWait::Strays, None) => {}
+        (LockWait::Strays, Some(_)) => {
+            replies.truncate(start);
+            deferred::put_stray(replies);
+        }
+        (_, Some(_)) => {
+            replies.truncate(start);
+            deferred::put(replies, 1);
+        }
+        (_, None) => {
+            replies.truncate(start);
+            let mut error = Vec::new();
+            ReplyError::LOCKED.write(&mut error);
+            wire::Replies::put(replies, &error);
+        }
+    }
+    client.is_some()
 }
 
 /// The error for a command that the database's fence or its full memory keeps from running.

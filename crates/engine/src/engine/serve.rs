@@ -3,7 +3,7 @@
 //! The order is that of Redis. Clients are served after the command (or EXEC, or script) that made keys ready, key by
 //! key in the order in which they became ready, and each key's clients in FIFO order. Serving a client may make
 //! further keys ready (BLMOVE), which are handled in the next round. A key's queue stops at a suspended client
-//! (`key_watch/claims.rs`).
+//! (`key_watch/claims.rs`), and at one that names a locked key.
 
 use std::collections::BTreeSet;
 
@@ -109,6 +109,9 @@ fn serve_ready(writer: &mut Writer<'_>, late: &mut Vec<LateReply>) {
     let mut unserved = BTreeSet::new();
     while writer.key_watch().waiters.has_ready() {
         for (database, db_index, key) in writer.key_watch().waiters.take_ready() {
+            if writer.stalls(db_index, &key, None) {
+                continue;
+            }
             let mut is_held = false;
             let mut known_type = None;
             for number in writer.key_watch().waiters.of_key(database, db_index, &key) {
@@ -128,6 +131,8 @@ fn serve_ready(writer: &mut Writer<'_>, late: &mut Vec<LateReply>) {
                 if waiter.awaits.consumes() && !waiters.claims.covers(origin.session) {
                     waiters.claims.hold(origin.session, (database, db_index, key.clone()));
                     is_held = true;
+                } else if writer.stalls(db_index, &key, Some(&record)) {
+                    break;
                 } else if !is_metering || unserved.insert(number) {
                     known_type = None;
                     work += tally::copying(record.len());

@@ -150,7 +150,10 @@ impl Engine {
         let known = self.store.databases.get(&database.0);
         let absent = known.map(|database| database.home.absent()).unwrap_or_default();
         let lacks_some = absent.iter().any(|(run, _)| slots.iter().any(|wanted| run.overlaps(wanted)));
-        (!lacks_some).then(|| self.fence(database))
+        let fence = self.fence(database);
+        // A fence refuses no commit, so it holds only once those of earlier transactions are over.
+        let is_pending = !fence.is_open() && self.store.shared.transactions.has_writers(database.0);
+        (!lacks_some && !is_pending).then_some(fence)
     }
 
     /// Whether this shard serves a slot of a database, according to its log.

@@ -12,4 +12,5 @@ pub(crate) mod place;
 pub(crate) mod run;
 pub(crate) mod script;
 mod slots;
+pub(crate) use slots::scan_pattern;
 mod work;

@@ -13,6 +13,7 @@ use crate::{
         items,
     },
     snapshot::Input,
+    transaction::DatabaseLocks,
 };
 
 /// The cutover waits until at most this many bytes of changes are left, because no shard serves the slots while the
@@ -182,6 +183,7 @@ fn open(writer: &mut Writer<'_>, version: u64, rest: &[u8]) -> Outcome {
     }
     let runs = importing.runs.clone();
     let joins = importing.joins;
+    check_not_locked_whole(writer)?;
     let rest = SlotMoveTail::read(rest).map_err(malformed)?;
     let items = items(&mut Input::new(rest.items)).map_err(malformed)?;
     writer.take_rest(&rest, items, joins).map_err(malformed)?;
@@ -194,6 +196,12 @@ fn open(writer: &mut Writer<'_>, version: u64, rest: &[u8]) -> Outcome {
     }
     writer.record_opened(version, &runs);
     Ok(())
+}
+
+/// Fails while a transaction has locked the whole database. Its flush would otherwise reach slots that another shard has
+/// flushed before, and delete their newer writes.
+fn check_not_locked_whole(writer: &Writer<'_>) -> Outcome {
+    if writer.locks().is_some_and(DatabaseLocks::is_locked_whole) { Err(ReplyError::LOCKED) } else { Ok(()) }
 }
 
 fn refuse(writer: &mut Writer<'_>, from: SlotOwner, runs: &[SlotRange]) -> Outcome {
@@ -247,6 +255,10 @@ fn close(writer: &mut Writer<'_>, version: u64, have: u64, reply: &mut ReplyWrit
     if is_source && home.is_held(now_ms) {
         return Err(HELD);
     }
+    if is_source && left <= CLOSE_BYTES && !writer.drains_transactions() {
+        return Err(ReplyError::LOCKED);
+    }
+    let home = writer.home();
     let mut closed = None;
     home.standing = match std::mem::take(&mut home.standing) {
         HostingState::Moving(change_log) if is_source && left <= CLOSE_BYTES => {
@@ -276,6 +288,7 @@ fn close(writer: &mut Writer<'_>, version: u64, have: u64, reply: &mut ReplyWrit
 }
 
 fn reopen(writer: &mut Writer<'_>, version: u64) -> Outcome {
+    check_not_locked_whole(writer)?;
     let now_ms = writer.time_ms();
     let home = writer.home();
     if home.is_held(now_ms) {

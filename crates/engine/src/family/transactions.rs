@@ -3,6 +3,9 @@
 
 pub(crate) mod exec;
 pub(crate) mod once;
+pub(crate) mod participant;
+pub(crate) mod program;
+pub(crate) mod program_writes;
 pub(crate) mod timeout;
 pub(crate) mod waiting;
 pub(crate) mod watch;

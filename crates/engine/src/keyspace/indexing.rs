@@ -1,6 +1,9 @@
 //! Keeps the expiry indexes consistent with the keys.
 
-use super::{Due, Dues, StoreContext, Table, dues};
+use meridian_topology::DatabaseMode;
+
+use super::{Database, Due, Dues, StoreContext, Table, dues};
+use crate::transaction::DatabaseLocks;
 
 impl StoreContext {
     /// Adds a record's expiry times to the indexes.
@@ -21,6 +24,15 @@ impl StoreContext {
             }
         }
         self.index(new, due);
+    }
+
+    /// Suspends the reclaiming of a database's keys while it follows another server or is locked as a whole.
+    pub(crate) fn follow_expiry_of(&mut self, database: &Database) {
+        let is_suspended = database.fence.mode == DatabaseMode::Following
+            || self.transactions.of(database.id).is_some_and(DatabaseLocks::is_locked_whole);
+        for index in &mut self.expiries {
+            if is_suspended { index.suspend(database.id) } else { index.resume(database.id) }
+        }
     }
 
     /// Removes all keys of a numbered database from the indexes.

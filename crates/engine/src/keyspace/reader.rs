@@ -10,13 +10,17 @@ use std::{
     sync::Arc,
 };
 
-use meridian_command::{CommandSpec, ReplyError, acl::ScriptReport, wire::FollowState};
+use meridian_command::{
+    CommandSpec, ReplyError,
+    acl::ScriptReport,
+    wire::{FollowState, TransactionId},
+};
 use meridian_script::ScriptLog;
 use meridian_topology::{DatabaseId, Format, Slot, have_slot};
 
 use super::{
-    Access, Database, KeyLocation, Keyspace, OwnSettings, Placing, Position, Record, StoreContext, Table,
-    prefetch_keys,
+    Access, Database, KeyLocation, Keyspace, OwnSettings, Placing, Position, Record, ScratchStore,
+    StoreContext, Table, prefetch_keys,
 };
 use crate::{
     budget::{Meter, tally},
@@ -271,6 +275,26 @@ impl<'a> Reader<'a> {
     pub(crate) fn peek(&self, key: &[u8]) -> Option<&'a Record> {
         let (table, position) = self.position(key)?;
         Some(table.at(position)).filter(|record| self.is_visible(record))
+    }
+
+    /// A key of a numbered database, even an expired one.
+    pub(crate) fn stored(&self, db_index: u8, key: &[u8]) -> Option<&'a Record> {
+        self.database?.stored(db_index, self.shared.placing.of(key), key)
+    }
+
+    /// Whether this attempt of a transaction holds its locks.
+    pub(crate) fn has_locks_of(&self, id: TransactionId) -> bool {
+        self.shared.transactions.of(self.id).is_some_and(|locks| locks.get(id).is_some())
+    }
+
+    /// An empty store with this database's settings, scripts and fence, and with its reply under an idempotency key.
+    pub(crate) fn scratch(&self, idempotency_key: Option<&[u8]>) -> ScratchStore {
+        ScratchStore::new(self.id, self.database, self.shared, idempotency_key, self.now_ms)
+    }
+
+    /// The [version](crate::transaction::KeyVersions) of a key. It differs between replicas.
+    pub(crate) fn version_of(&self, key: &[u8]) -> [u64; 2] {
+        self.shared.versions.of(self.shared.placing.of(key))
     }
 
     /// Looks up a key, and records the access and the hit or miss.

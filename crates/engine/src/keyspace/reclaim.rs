@@ -16,6 +16,7 @@ use crate::{
     changes::Recorder,
     effect::{Effect, EventClass, KeyAt},
     slot_move::Change,
+    transaction::lock_name,
     value::ValueRef,
 };
 
@@ -23,12 +24,16 @@ use crate::{
 const TOGETHER: usize = 64;
 
 impl Store {
-    /// Reclaims data that has expired by `now_ms`: at most about `budget` keys and parts of values in total.
+    /// Reclaims data that has expired by `now_ms`: at most about `budget` keys and parts of values in total. Locked
+    /// keys stay.
     pub(crate) fn reclaim(&mut self, now_ms: u64, budget: usize) {
         let mut left = budget;
         for kind in [KEYS, PARTS] {
             while left > 0 {
-                let due = self.shared.expiries[kind].due(now_ms).take(left.min(TOGETHER));
+                let locks = |due: &Due| self.shared.transactions.of(due.database);
+                let is_free =
+                    |due: &Due| !locks(due).is_some_and(|locks| locks.is_locked(lock_name(due.place)));
+                let due = self.shared.expiries[kind].due(now_ms).filter(is_free).take(left.min(TOGETHER));
                 let due: SmallVec<[Due; TOGETHER]> = due.collect();
                 if due.is_empty() {
                     break;
@@ -101,6 +106,7 @@ fn take_due(
     if shared.trial.is_none() {
         home.note(|| Change::of(db_index, place));
         shared.chain.add_change(db_index, place);
+        shared.versions.note(place);
     }
     if !shared.walks.is_empty() {
         shared.walks.before_write(due.database, db_index, place, keyspace.table(place.slot));

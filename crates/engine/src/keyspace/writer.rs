@@ -7,6 +7,7 @@
 mod changes;
 mod follow;
 mod key_watch;
+mod locks;
 mod replacing;
 mod slot_move;
 mod trial;
@@ -16,6 +17,7 @@ use std::sync::Arc;
 use meridian_command::{EngineCommand, ReplyError, acl::ScriptReport};
 use meridian_topology::{DatabaseId, Feature, Format};
 pub(super) use trial::Trial;
+pub(crate) use trial::price_of_copy;
 
 use super::{
     Access, Database, Due, Dues, Fill, KEYS, KeyLocation, Keyspace, OwnSettings, PARTS, Placing, Position,
@@ -208,6 +210,11 @@ impl<'a> Writer<'a> {
         for miss in misses {
             self.shared.effects.add(miss);
         }
+    }
+
+    /// Removes and returns the effects so far.
+    pub(crate) fn take_effects(&mut self) -> Vec<Effect> {
+        self.shared.effects.take()
     }
 
     /// Runs `read` with a reader, and collects its key miss events.
@@ -500,6 +507,12 @@ impl<'a> Writer<'a> {
         self.insert(key, record, false);
     }
 
+    /// Like [`Writer::put`], without the event `new`.
+    pub(crate) fn put_quietly(&mut self, key: Key<'_>, record: Record) {
+        self.delete(key);
+        self.insert(key, record, true);
+    }
+
     /// Inserts a record under its own key, which must be absent. The `new` event is raised unless the record
     /// `replaced` another.
     fn insert(&mut self, key: Key<'_>, record: Record, replaced: bool) {
@@ -603,8 +616,8 @@ impl<'a> Writer<'a> {
 
     /// Evicts a key, if it exists.
     pub(crate) fn evict(&mut self, key: Key<'_>) {
-        // The key's slot may have moved away since the leader chose it, or the mode may have changed.
-        if self.database.home.hides(key.place.slot) || !self.database.may_evict() {
+        // The key's slot may have moved away since the leader chose it, the mode may have changed, or a lock may have come.
+        if self.database.home.hides(key.place.slot) || !self.database.may_evict() || self.is_locked(key) {
             return;
         }
         if self.uncounted(|writer| writer.delete(key)) {
@@ -700,6 +713,7 @@ impl<'a> Writer<'a> {
         if self.try_flush() {
             return;
         }
+        self.shared.versions.note_all();
         let id = self.database.id;
         let db_index = self.db_index;
         let Some(place) = self.database.keyspaces.get_mut(usize::from(db_index)) else { return };
@@ -781,6 +795,7 @@ impl<'a> Writer<'a> {
         let db_index = self.db_index;
         self.database.home.note(|| Change::of(db_index, key.place));
         self.shared.chain.add_change(db_index, key.place);
+        self.shared.versions.note(key.place);
         if !self.shared.walks.is_empty() {
             let keyspace = self.database.keyspace(self.db_index);
             let table = keyspace.and_then(|keyspace| keyspace.table(key.place.slot));

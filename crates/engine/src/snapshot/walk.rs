@@ -15,7 +15,8 @@ use meridian_topology::{SLOT_COUNT, Slot};
 
 use super::{
     ARCHIVE, CONSISTENCY, END, FENCES, HEAD, HELD_KEYS, HOMES, IDEMPOTENCY_RECORDS, KEY_WATCH, LINEAGE,
-    MAGIC, OWN_SETTINGS, PIECE, RECORDS, SCRIPTS, THROTTLE, VERSION, WAITER_RETRIES, codec, put_bytes,
+    MAGIC, OWN_SETTINGS, PIECE, RECORDS, SCRIPTS, THROTTLE, TRANSACTIONS, VERSION, WAITER_RETRIES, codec,
+    put_bytes,
 };
 use crate::{
     idempotency::RecordsSnapshot,
@@ -103,6 +104,16 @@ impl Spot {
     }
 }
 
+/// Appends an item with this tag, unless `encode` appends nothing.
+fn put_item(out: &mut Vec<u8>, tag: u8, encode: impl FnOnce(&mut Vec<u8>)) {
+    out.push(tag);
+    let start = out.len();
+    encode(out);
+    if out.len() == start {
+        out.pop();
+    }
+}
+
 impl Walk {
     /// Starts a snapshot by encoding the state that is not walked, such as time, index, settings, sessions, watches
     /// and blocked clients.
@@ -136,24 +147,10 @@ impl Walk {
             ready.push(SCRIPTS);
             shared.scripts.encode(&mut ready);
         }
-        let mut own = Vec::new();
-        Store::encode_own_settings(databases, &mut own);
-        if !own.is_empty() {
-            ready.push(OWN_SETTINGS);
-            ready.extend_from_slice(&own);
-        }
-        let mut homes = Vec::new();
-        Store::encode_homes(databases, &mut homes);
-        if !homes.is_empty() {
-            ready.push(HOMES);
-            ready.extend_from_slice(&homes);
-        }
-        let mut fences = Vec::new();
-        Store::encode_fences(databases, &mut fences);
-        if !fences.is_empty() {
-            ready.push(FENCES);
-            ready.extend_from_slice(&fences);
-        }
+        put_item(&mut ready, OWN_SETTINGS, |out| Store::encode_own_settings(databases, out));
+        put_item(&mut ready, HOMES, |out| Store::encode_homes(databases, out));
+        put_item(&mut ready, FENCES, |out| Store::encode_fences(databases, out));
+        put_item(&mut ready, TRANSACTIONS, |out| shared.transactions.encode(databases, time_ms, out));
         if !shared.throttle.is_empty() {
             ready.push(THROTTLE);
             shared.throttle.encode(&mut ready);

@@ -402,8 +402,8 @@ fn the_encoding_is_stable_and_versioned() {
     }
     assert_eq!(ChangeBatch::decode([VERSION_1, b"\0"].concat().into()), Err(CorruptChanges::Malformed));
     assert_eq!(
-        ChangeBatch::decode([b"\x02", &VERSION_1[1..]].concat().into()),
-        Err(CorruptChanges::Version(2))
+        ChangeBatch::decode([b"\x03", &VERSION_1[1..]].concat().into()),
+        Err(CorruptChanges::Version(3))
     );
 }
 

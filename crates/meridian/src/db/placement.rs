@@ -29,8 +29,8 @@ pub(super) struct PlacementFlags {
     #[arg(long, value_name = "COUNT")]
     voters: Option<u32>,
     /// Number of dedicated shards to spread the keys across; 0 shares a shard with other databases. With more than
-    /// one, commands whose keys span shards are rejected, or are not atomic if they can be split (MSET, DEL). A
-    /// database can be spread while in use, and merged again with 1
+    /// one, --cross-shard decides about commands whose keys span shards. A database
+    /// can be spread while in use, and merged again with 1
     #[arg(long, value_name = "COUNT")]
     spread: Option<u32>,
 }

@@ -199,6 +199,9 @@ fn usage_table(listed: &ListedDatabase, diagnosis: &Diagnosis) -> Builder {
             DurationSetting(Duration::from_secs(seconds)).to_string(),
         ]);
     }
+    if let Some(mode) = limits.cross_shard.unless_default() {
+        table.push_record(["cross-shard", "", &mode.to_string()]);
+    }
     if limits.is_unarchived {
         table.push_record(["archive", "", "off"]);
     }

@@ -10,7 +10,7 @@ impl MetaState {
     /// Stamps new tokens with their creation time. Before format 5, drops the new fields instead, as replicas of
     /// earlier versions do.
     pub(super) fn fit_to_format(&self, kind: &mut Kind, time_ms: u64) {
-        self.fit_total_memory(kind);
+        self.fit_to_format_6(kind);
         let is_known = self.map.format.has(Feature::AccessRules);
         let stamp = |token: &mut Option<meta::Token>| match is_known {
             true => _ = token.get_or_insert_default().created_ms.get_or_insert(time_ms),
@@ -50,8 +50,9 @@ impl MetaState {
         }
     }
 
-    /// Drops the total memory limit before format 6. From then on, fills in the current one for a sender that does not know it.
-    fn fit_total_memory(&self, kind: &mut Kind) {
+    /// Drops the total memory limit and the cross-shard mode before format 6. From then on, fills in the current ones for a
+    /// sender that does not know them.
+    fn fit_to_format_6(&self, kind: &mut Kind) {
         let (name, limits) = match kind {
             Kind::CreateDatabase(command) => (&command.name, &mut command.limits),
             Kind::SetDatabaseLimits(command) => (&command.name, &mut command.limits),
@@ -59,9 +60,11 @@ impl MetaState {
             _ => return,
         };
         let Some(limits) = limits else { return };
-        let current = self.map.database_named(name).map(|(_, database)| database.limits.total_memory_bytes);
-        limits.total_memory_bytes =
-            limits.total_memory_bytes.or(current).filter(|_| self.map.format.has(Feature::TotalMemory));
+        let current = self.map.database_named(name).map(|(_, database)| &database.limits);
+        let total = limits.total_memory_bytes.or(current.map(|current| current.total_memory_bytes));
+        limits.total_memory_bytes = total.filter(|_| self.map.format.has(Feature::TotalMemory));
+        let mode = limits.cross_shard.or(current.map(|current| current.cross_shard as u32));
+        limits.cross_shard = mode.filter(|_| self.map.format.has(Feature::Transactions));
     }
 
     /// Sets a database's limits. A command without an allow-list keeps the current one and the other fields of

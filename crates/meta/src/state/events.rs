@@ -143,6 +143,7 @@ fn database_settings(Database { limits, placement, spread, reads, .. }: &Databas
         format!("rto_seconds={}", limits.rto_seconds),
         format!("archive={}", !limits.is_unarchived),
         format!("project={}", limits.project),
+        format!("cross_shard={}", limits.cross_shard),
         format!("budget={}", limits.budget),
         format!("budget_throttle={}", limits.budget_throttle),
         format!("home={}", placement.home.as_ref().map_or("", |region| &*region.0)),

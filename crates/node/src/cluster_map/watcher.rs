@@ -109,8 +109,12 @@ impl MapWatcher {
     /// Registers this process with the nodes as a proxy that serves clients at `address`. From then on, a revocation
     /// waits for its acknowledgement.
     pub fn serves_at(&self, address: SocketAddr) {
-        let proxy =
-            ProxyState { process: random::next_u64(), address: address.to_string(), ..ProxyState::default() };
+        let proxy = ProxyState {
+            process: random::next_u64(),
+            address: address.to_string(),
+            format: meridian_topology::Format::NEWEST.number(),
+            ..ProxyState::default()
+        };
         self.asker.send_replace(MapPoller::Proxy(proxy));
     }
 

@@ -19,14 +19,15 @@ use super::{
     spooler::{SpoolProgress, Spooler},
 };
 
-fn wanted_scope(map: &ClusterMap, shard: ShardId) -> ArchiveScope {
+/// The scope that the map asks for. A dropped database is still recorded while it `may_change`.
+fn wanted_scope(map: &ClusterMap, shard: ShardId, may_change: impl Fn(DatabaseId) -> bool) -> ArchiveScope {
     let mut scope = ArchiveScope { generation: map.backups.archive_generation, ..ArchiveScope::default() };
     if scope.generation != 0 {
         let dropped = map
             .databases
             .exceptional()
             .filter(|(_, one)| one.dropped && one.uses().any(|used| used == shard));
-        scope.dropped.extend(dropped.map(|(id, _)| id));
+        scope.dropped.extend(dropped.map(|(id, _)| id).filter(|id| !may_change(*id)));
         scope.unrecorded.extend(map.databases.unarchived().chain(scope.dropped.iter().copied()));
     }
     scope
@@ -56,14 +57,17 @@ impl Shard {
     /// Proposes the scope that the map asks for. Returns `true` if the shard has it, or another node is responsible.
     pub(super) async fn configure_archive(&self, map: &ClusterMap) -> bool {
         let state = self.spool_progress().state;
-        let scope = wanted_scope(map, self.id);
+        let scope =
+            wanted_scope(map, self.id, |id| self.state.with_engine(|engine| engine.has_prepared_writes(id)));
         if scope == state.scope || map.epoch.0 < state.epoch {
             return true;
         }
         if !self.group.can_propose() || !self.format.get().has(Feature::Archive) {
             return !self.group.leadership().borrow().ready;
         }
-        self.order_archive(&ArchiveOrder::Configure { epoch: map.epoch.0, scope }).await.is_ok()
+        // The shard ignores the order if a dropped database has prepared a write meanwhile.
+        let order = ArchiveOrder::Configure { epoch: map.epoch.0, scope: scope.clone() };
+        self.order_archive(&order).await.is_ok() && self.spool_progress().state.scope == scope
     }
 
     pub(crate) async fn order_archive(&self, order: &ArchiveOrder) -> Result<(), ProposeError> {

@@ -111,9 +111,14 @@ impl Shard {
             return !self.group.leadership().borrow().ready;
         }
         let mut missing = Vec::new();
+        let scope = &self.spool_progress().state.scope;
         self.state.with_engine(|engine| {
             unchecked.retain(|id| {
                 let database = &map.databases[id];
+                if database.dropped && scope.generation != 0 && !scope.dropped.contains(id) {
+                    // A transaction delays its drop in the archive.
+                    return true;
+                }
                 let calls = (missing.len() < DATABASES_PER_ENTRY)
                     .then(|| missing_commands(engine, self.id, *id, database));
                 let matches = calls.as_ref().is_some_and(Vec::is_empty);

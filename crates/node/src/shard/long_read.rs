@@ -95,7 +95,8 @@ impl LongRead {
             Some(Err(ReadError::Malformed | ReadError::NotARead)) => BatchOutcome::Malformed,
             Some(Ok(_)) | None => BatchOutcome::NotLeader(None),
             Some(Err(ReadError::Long)) => all_deferred(batch.count),
-            Some(Err(ReadError::NeedsTick | ReadError::Moved)) => {
+            Some(Err(ReadError::Locked)) if batch.lane != 0 => all_deferred(batch.count),
+            Some(Err(ReadError::NeedsTick | ReadError::Moved | ReadError::Locked)) => {
                 needs_tick.store(true, Ordering::Relaxed);
                 BatchOutcome::NotLeader(None)
             }

@@ -186,6 +186,8 @@ impl ReadOnlyScripts {
                     BatchOutcome::Done(replies.into())
                 }
                 Some(Ok(Err(ReadError::Long))) => all_deferred(count),
+                Some(Ok(Err(ReadError::Locked))) if may_defer => all_deferred(count),
+                Some(Ok(Err(ReadError::Locked))) => BatchOutcome::Busy,
                 Some(Ok(Err(_))) => BatchOutcome::Malformed,
                 // The script changed nothing, so its panic need not stop this replica, and then each next leader on a
                 // retry.

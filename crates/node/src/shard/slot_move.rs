@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use meridian_command::{EngineCommand, Protocol, wire};
+use meridian_command::{EngineCommand, Protocol, ReplyError, wire};
 use meridian_engine::{
     ImportState, NoSuchSlotMove, SectionResult, SlotMoveChunk, SlotMoveOrder, SlotMoveReply, SlotMoveStep,
     entry::SectionHead,
 };
 use meridian_raft::ProposeError;
 use meridian_router::limits::PART_BYTES;
+use meridian_rt::{Backoff, Retry};
 use meridian_topology::{ClusterMap, DatabaseId, Slot, SlotOwner, SlotRange};
 
 use super::Shard;
@@ -28,6 +29,10 @@ pub(crate) enum SlotMoveOutcome {
     Left(u64),
 }
 
+/// How often and for how long a step is repeated while transactions are in its way. New ones are refused meanwhile.
+const LOCKED_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(40));
+const LOCKED_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Why an order was not carried out.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SlotMoveOrderError {
@@ -41,11 +46,27 @@ pub(crate) enum SlotMoveOrderError {
 }
 
 impl Shard {
-    /// Proposes a step of a slot move, and waits until it is applied.
+    /// Proposes a step of a slot move, and waits until it is applied. A step that must wait for transactions is repeated.
     pub(crate) async fn order(
         &self,
         database: DatabaseId,
         order: SlotMoveOrder<'_>,
+    ) -> Result<SlotMoveOutcome, SlotMoveOrderError> {
+        let mut retry = Retry::within(LOCKED_BACKOFF, LOCKED_TIMEOUT);
+        loop {
+            match self.order_once(database, &order).await {
+                Err(SlotMoveOrderError::Wrong(why)) if why.contains(&*ReplyError::LOCKED.text()) => {
+                    retry.wait().await.map_err(|_| SlotMoveOrderError::Unsure)?;
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    async fn order_once(
+        &self,
+        database: DatabaseId,
+        order: &SlotMoveOrder<'_>,
     ) -> Result<SlotMoveOutcome, SlotMoveOrderError> {
         if !self.group.can_propose() {
             return Err(SlotMoveOrderError::Unsure);

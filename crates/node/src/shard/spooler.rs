@@ -137,7 +137,8 @@ impl Buffer {
         self.bytes >= RUN_BYTES && self.memory.is_full()
     }
 
-    fn record(&mut self, first: u64, time_ms: u64, batches: Vec<ChangeBatch>) {
+    fn record(&mut self, first: u64, engine: &Engine, batches: Vec<ChangeBatch>) {
+        let time_ms = engine.resolved_ms();
         if !mem::replace(&mut self.is_open, true) || self.open_bytes >= RUN_BYTES {
             self.open_bytes = 0;
             let unrecorded = self.progress.state.scope.unrecorded.clone();
@@ -146,6 +147,7 @@ impl Buffer {
         let run = self.runs.last_mut().expect("a run is open");
         let mut added = 0;
         (run.last, run.time_ms) = (self.progress.index, time_ms);
+        run.lag_ms = engine.time_ms().saturating_sub(time_ms);
         for batch in batches {
             // Such a database is recorded only for a feed.
             if run.unrecorded.contains(&batch.database()) {
@@ -195,7 +197,7 @@ impl Spooler {
             |state: &ArchiveState| (state.scope_index, state.archived, state.missing, state.lineage.len());
         let has_moved = position(before) != position(state);
         if before.is_on() {
-            buffer.record(first, engine.time_ms(), batches);
+            buffer.record(first, engine, batches);
         }
         if state.scope_index == engine.index() {
             if let Some(run) = buffer.runs.last_mut() {

@@ -220,6 +220,9 @@ impl ShardState {
         replies: &mut Vec<u8>,
     ) -> ReadAttempt {
         let Some(state) = self.engine.read_soon() else { return ReadAttempt::Busy };
+        if state.engine.meets_lock(database, commands) {
+            return ReadAttempt::Answered(Err(ReadError::Locked));
+        }
         if state.engine.effort(database, commands) > ExpectedCost::Short && blocking::has_threads() {
             // Check for a new script up front: once the long read has started, the client's later writes may already
             // have followed it.

@@ -23,6 +23,7 @@ impl meta::Database {
             limits: (database.limits != Limits::default()).then(|| meta::DatabaseLimits {
                 // Left out unless it is set, so that the map has the same bytes as on replicas of earlier versions.
                 total_memory_bytes: Some(database.limits.total_memory_bytes).filter(|bytes| *bytes > 0),
+                cross_shard: database.limits.cross_shard.unless_default().map(|mode| mode as u32),
                 ..database.limits.clone().into()
             }),
             dropped: database.dropped,
@@ -153,6 +154,7 @@ impl From<Limits> for meta::DatabaseLimits {
         meta::DatabaseLimits {
             memory_bytes: limits.memory_bytes,
             total_memory_bytes: Some(limits.total_memory_bytes),
+            cross_shard: Some(limits.cross_shard as u32),
             eviction: limits.eviction,
             connections: limits.connections,
             commands_per_second: limits.commands_per_second,
@@ -190,6 +192,8 @@ impl TryFrom<meta::DatabaseLimits> for Limits {
             project: limits.project,
             budget: meridian_topology::Money(limits.budget),
             total_memory_bytes: limits.total_memory_bytes.unwrap_or(0),
+            cross_shard: meridian_topology::CrossShard::from_number(limits.cross_shard.unwrap_or(0))
+                .ok_or(InvalidField::at("DatabaseLimits.cross_shard"))?,
             budget_throttle: limits.budget_throttle,
         })
     }

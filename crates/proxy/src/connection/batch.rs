@@ -545,8 +545,12 @@ impl ReadBatch {
     /// Advances the client's session position to cover the shard's reply.
     fn note_seen(&self, link: usize) {
         if let Some((seen, table)) = &self.seen {
-            let link = table.link(link);
-            seen.lock().advance(link.shard(), link.index());
+            // A script may have strayed to any shard.
+            let others =
+                table.owners(self.db.id).filter(|_| table.cross_shard(self.db.id).has_transactions());
+            for link in others.chain([link]).map(|link| table.link(link)) {
+                seen.lock().advance(link.shard(), link.index());
+            }
         }
     }
 

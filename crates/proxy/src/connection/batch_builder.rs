@@ -14,7 +14,7 @@ use meridian_router::{
     plan::{ByKey, Plan, SplitCommand},
 };
 use meridian_rt::clock::Instant;
-use meridian_topology::{DatabaseId, Feature, ReadLevel};
+use meridian_topology::{CrossShard, DatabaseId, Feature, ReadLevel};
 use smallvec::SmallVec;
 
 use super::{
@@ -54,6 +54,8 @@ pub(super) struct CommandContext {
     pub(super) reads: ReadLevel,
     /// On a cluster listener, the slot of the command's keys.
     pub(super) slot: Option<meridian_topology::Slot>,
+    /// A command whose keys are on several shards runs as a transaction.
+    pub(super) crosses: bool,
 }
 
 /// Collects commands for the next batch.
@@ -83,6 +85,10 @@ pub(super) struct BatchBuilder {
     pub(super) answered: FollowerReplies,
     /// The size of the last batch. The next one is allocated at that size, so that it rarely has to grow.
     expected: BatchSize,
+    /// The database's mode in `table`.
+    pub(super) cross_shard: CrossShard,
+    /// With transactions over shards, the only link that the unanswered commands go to, if there is one.
+    pub(super) ordered_link: Option<usize>,
 }
 
 /// The most bytes that are allocated for a part before its commands are known.
@@ -157,6 +163,8 @@ impl BatchBuilder {
         let span = table.owners(database).min().zip(table.owners(database).max());
         let cells = span.map_or(1, |(first, last)| last - first + 1).next_power_of_two();
         BatchBuilder {
+            cross_shard: table.cross_shard(database),
+            ordered_link: None,
             table,
             in_flight: InFlight::new(cells),
             slots: Vec::new(),
@@ -230,6 +238,11 @@ impl BatchBuilder {
     /// Total bytes of the collected commands.
     pub(super) fn bytes(&self) -> usize {
         self.parts.iter().map(|part| part.commands.len()).sum()
+    }
+
+    /// Whether any collected command goes to a shard.
+    pub(super) fn has_parts(&self) -> bool {
+        !self.parts.is_empty()
     }
 
     /// Number of collected commands.
@@ -379,6 +392,7 @@ impl BatchBuilder {
         let args = [prepared.conditions.as_slice(), prepared.records.as_slice()];
         self.once.clone_from(&prepared.once);
         self.only_reads = prepared.only_reads;
+        let context = CommandContext { manner: prepared.manner(context.manner), ..context };
         let part = self.add(link, head, context, args.into_iter());
         (self.once, self.only_reads) = (None, false);
         let commands = prepared
@@ -405,8 +419,9 @@ impl BatchBuilder {
         // The keys that a script reads are reported through the Raft log, under the call's sequence number. So the
         // script of a caching client is logged, and every replica runs it. Inside a transaction a script is not a
         // separate command: it runs with the others, or the transaction would not be atomic.
-        let reports_keys = context.remembers && is_script(head.command);
-        let writes = head.command.spec().is_write() && !self.only_reads || reports_keys;
+        // Only the log runs trials.
+        let is_logged_script = (context.remembers || context.manner.is_trial) && is_script(head.command);
+        let writes = head.command.spec().is_write() && !self.only_reads || is_logged_script;
         // A read-only script is kept apart from writes, because only the leader runs it, at its log position between
         // them. Reads that follow it stay in its part.
         let script = (head.command.spec().route == Route::Script || self.only_reads) && !writes;
@@ -516,6 +531,7 @@ impl BatchBuilder {
                 session.note_write(self.table.link(link).shard());
             }
         }
+        self.note_strays(session, db, &parts);
         let mut parts: SmallVec<[(OpenPartHead, Bytes); 1]> =
             parts.into_iter().map(OpenPart::close).collect();
         let of = parts.iter().map(|(head, text)| EncodedPart { route: head.of, commands: text.clone() });
@@ -542,6 +558,14 @@ impl BatchBuilder {
             } else {
                 self.submit(*head, std::mem::take(commands), deadline, session.id(), waiter);
             }
+        }
+    }
+
+    /// Notes for `WAIT` that the writes of a batch may reach any shard, because a script may stray.
+    #[inline]
+    fn note_strays(&self, session: &mut Session, db: &DatabaseState, parts: &[OpenPart]) {
+        if self.cross_shard.has_transactions() && parts.iter().any(|part| part.writes) {
+            self.table.owners(db.id).for_each(|link| session.note_write(self.table.link(link).shard()));
         }
     }
 

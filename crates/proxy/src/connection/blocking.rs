@@ -4,6 +4,8 @@
 //! returns a marker instead of a reply. The wait ends with the first of: the late reply, the timeout, CLIENT UNBLOCK,
 //! or a disconnect. A timeout also goes through the log, because the client may have been served meanwhile.
 
+mod over_shards;
+
 use std::{
     future::poll_fn,
     sync::{
@@ -21,7 +23,7 @@ use meridian_command::{
     acl::Denial,
     wire::{self, Head},
 };
-use meridian_router::{BlockedReply, BlockedReplyFuture, Link, ShardCall, with_deadline};
+use meridian_router::{BlockedReply, Link, ShardCall, with_deadline};
 use meridian_rt::clock::Instant;
 use tokio::sync::oneshot;
 
@@ -62,12 +64,19 @@ const ROLE_CHANGED: ReplyError = ReplyError::new(
 
 type ShardAnswer = BoxFuture<'static, Result<Vec<u8>, ReplyError>>;
 
+/// The shard that has all keys of a command.
+#[derive(Debug)]
+pub(super) struct PlannedShard {
+    pub(super) link: Arc<Link>,
+    /// The slot version with which `link` was chosen.
+    pub(super) slot_version: u64,
+}
+
 /// A command that may block.
 #[derive(Debug)]
 pub(super) struct BlockingCall {
-    link: Arc<Link>,
-    /// The slot version with which `link` was chosen.
-    slot_version: u64,
+    /// `None` if its keys are on several shards.
+    shard: Option<PlannedShard>,
     head: Head,
     record: Vec<u8>,
     /// The words of the command's name, as they were sent. The arguments are in `record`.
@@ -109,8 +118,9 @@ impl WaitOutcome {
 }
 
 /// The reason why a wait ends.
-enum WaitEnd {
-    Late(BlockedReply),
+enum WaitEnd<T> {
+    /// The shards have answered.
+    Late(T),
     TimedOut,
     Unblocked(UnblockRequest),
     /// The client's user has lost permission for the command.
@@ -130,8 +140,7 @@ impl BlockingCall {
     /// Fails if the database's request buffers have no room for the command.
     pub(super) fn new(
         db: &DatabaseState,
-        link: Arc<Link>,
-        slot_version: u64,
+        shard: Option<PlannedShard>,
         head: Head,
         words: &[&[u8]],
         name: usize,
@@ -146,7 +155,7 @@ impl BlockingCall {
             positions.into_iter().map(|position| HeldKey::new(head.db_index, words[position])).collect();
         let reads = if remembers { keys_read(head.command, words) } else { Vec::new() };
         let name = words[..name].iter().map(|word| word.to_vec()).collect();
-        Ok(BlockingCall { link, slot_version, head, record, name, keys, reads, _lease: lease })
+        Ok(BlockingCall { shard, head, record, name, keys, reads, _lease: lease })
     }
 
     /// Calls `look` with the words of the whole call.
@@ -205,7 +214,6 @@ impl Connection {
         self.send().await;
         self.settle().await;
         let command = Command::Engine(blocking.head.command);
-        self.session.note_write(blocking.link.shard());
         let started = Instant::now();
         let mut waited = WaitOutcome::default();
         self.session.client().begin_waiting();
@@ -217,7 +225,7 @@ impl Connection {
         }
         let flight = self.session.begin_flight(blocking.reads.clone(), false);
         let reply = match self.refusal_behind_timeout() {
-            None => self.wait_for(reader, &blocking, started, &mut waited).await,
+            None => self.wait_anywhere(reader, &blocking, started, &mut waited).await,
             refusal => refusal,
         };
         self.session.client().end_waiting();
@@ -253,26 +261,27 @@ impl Connection {
         &mut self,
         reader: &mut impl Requests,
         blocking: &BlockingCall,
+        shard: &PlannedShard,
         started: Instant,
         waited: &mut WaitOutcome,
     ) -> Option<Vec<u8>> {
         let mut record = blocking.record.clone();
         let mut deadline = None;
         loop {
-            let reply = self.attempt(reader, blocking, record, waited.since.is_some()).await?;
+            let reply = self.attempt(reader, blocking, shard, record, waited.since.is_some()).await?;
             let Some(parked) = ParkedWaiter::read(&reply) else { return Some(reply) };
             drop(reply);
             deadline = deadline.or(parked.timeout.map(|timeout| started + timeout));
             // The waiter is on the shard that executed the command, which may differ from the planned one after a
             // slot move.
             let link = self.db.process.router.link_of(parked.session);
-            let link = link.unwrap_or_else(|| Arc::clone(&blocking.link));
+            let link = link.unwrap_or_else(|| Arc::clone(&shard.link));
             let mut awaited = link.await_reply(self.session.id(), parked.session, parked.sequence);
             let held = self.hold(blocking);
             self.session.client().set_blocked();
             let parked_at = Instant::now();
             waited.since.get_or_insert(parked_at);
-            let end = self.end(reader, blocking, &mut awaited, deadline).await;
+            let end = self.end(reader, blocking, awaited.reply(), deadline).await;
             waited.time += parked_at.elapsed();
             drop(held);
             let (reason, own) = match end {
@@ -335,6 +344,7 @@ impl Connection {
         &mut self,
         reader: &mut impl Requests,
         blocking: &BlockingCall,
+        shard: &PlannedShard,
         record: Vec<u8>,
         is_resent: bool,
     ) -> Option<Vec<u8>> {
@@ -358,9 +368,9 @@ impl Connection {
             }
         }
         let has_left = Arc::new(AtomicBool::new(false));
-        let call = logged(&self.db, self.session.id(), record).planned_at(blocking.slot_version);
+        let call = logged(&self.db, self.session.id(), record).planned_at(shard.slot_version);
         let call = if takes { call.unless(Arc::clone(&has_left)) } else { call };
-        let call = Box::pin(with_deadline(until, execute(&self.db, &blocking.link, call)));
+        let call = Box::pin(with_deadline(until, execute(&self.db, &shard.link, call)));
         let call =
             Box::pin(cancel_on_leave(Arc::clone(&self.db), self.session.id(), call, Arc::clone(&has_left)));
         let Some(reply) = self.unless_disconnected_noting(reader, call, Some(&has_left)).await?.transpose()
@@ -443,13 +453,14 @@ impl Connection {
     }
 
     /// Waits for the first event that ends the wait. Keeps reading input meanwhile, to detect a disconnect.
-    async fn end(
+    async fn end<T>(
         &mut self,
         reader: &mut impl Requests,
         blocking: &BlockingCall,
-        awaited: &mut BlockedReplyFuture,
+        awaited: impl Future<Output = T>,
         deadline: Option<Instant>,
-    ) -> WaitEnd {
+    ) -> WaitEnd<T> {
+        let mut awaited = std::pin::pin!(awaited);
         let client: Arc<ConnectedClient> = Arc::clone(self.session.client());
         let drain = self.db.process.drain.clone();
         let mut leaders = self.leaders.clone().filter(|_| self.session.role.is_some());
@@ -457,7 +468,7 @@ impl Connection {
             let reads = self.reads_while_blocked(reader);
             tokio::select! {
                 biased;
-                late = awaited.reply() => return WaitEnd::Late(late),
+                late = &mut awaited => return WaitEnd::Late(late),
                 interruption = client.interrupted() => match interruption {
                     Interruption::Unblock(unblocking) => return WaitEnd::Unblocked(unblocking),
                     Interruption::UsersChanged => {

@@ -1,7 +1,7 @@
 //! Takes one command through admission, then queues it, executes it here, or adds it to the batch for the shards.
 
 use futures_util::future::BoxFuture;
-use meridian_command::{Args, Command, ProxyCommand, ReplyError, acl::Denial};
+use meridian_command::{Args, Command, ProxyCommand, ReplyError, acl::Denial, wire::ExecutionMode};
 use meridian_resp::RequestLimits;
 use meridian_rt::clock::Instant;
 use smallvec::SmallVec;
@@ -52,13 +52,17 @@ impl Connection {
 
     /// The session state that applies to the next command.
     #[inline]
-    fn context(&self) -> CommandContext {
+    pub(super) fn context(&self) -> CommandContext {
+        let crosses = self.builder.cross_shard.has_transactions() && !self.session.listener().is_cluster();
+        // A caching client must learn which keys a script has read, and only a shard's log reports that.
+        let is_trial = crosses && self.session.tracked().is_none();
         CommandContext {
+            crosses,
             client: self.session.id(),
             database: self.db.id,
             db_index: self.session.db_index(),
             protocol: self.session.protocol(),
-            manner: self.session.manner(),
+            manner: ExecutionMode { is_trial, ..self.session.manner() },
             remembers: self.session.remembers(),
             monitored: self.db.diagnostics.monitors.any(),
             reads: self.read_level(),
@@ -108,7 +112,9 @@ impl Connection {
                 (Some(call.command), answer_refusal(session, db, builder, context, refusal, &words))
             }
             AdmissionDecision::Admit(call, slot) => {
-                if !is_settled && self.must_settle(&call) {
+                if !is_settled
+                    && (self.must_settle(&call) || context.crosses && self.changes_shard(&call, &words))
+                {
                     return CommandStep::Settle;
                 }
                 context.slot = slot;

@@ -16,6 +16,7 @@ use meridian_topology::DatabaseId;
 use super::{
     CommandStep, Connection, TimeSlice,
     batch_builder::{BatchBuilder, CommandContext},
+    cross_shard,
     output::NOTABLE_BYTES,
     requests::Requests,
     script_report,
@@ -52,7 +53,7 @@ pub(super) fn queue(
     let allowed = !call.command.spec().flags.contains(Flags::NO_MULTI);
     let Some(transaction) = session.transaction() else { return };
     let taken = if allowed {
-        transaction.queue(queued, &table, db)
+        transaction.queue(queued, &table, db, context.crosses)
     } else {
         transaction.fail();
         Err(ReplyError::new("ERR Command not allowed inside a transaction"))
@@ -134,7 +135,10 @@ pub(super) fn begin(
             session.take_watched();
             let doubtful = || has_doubtful_scripts(&prepared, builder.table(), db.id);
             match prepared.link {
-                link if prepared.has_local() || link.is_some() && doubtful() => {
+                link if prepared.crosses || prepared.has_local() || link.is_some() && doubtful() => {
+                    if prepared.crosses || prepared.manner(context.manner).is_trial {
+                        cross_shard::note_shards(session, builder.table(), db, true);
+                    }
                     if let (Some(seen), Some(link)) = (session.reads().seen(), link) {
                         seen.lock().touch(builder.table().link(link));
                     }
@@ -184,8 +188,8 @@ fn show(session: &Session, db: &DatabaseState, mut setting: TransactionContext, 
 }
 
 fn setting(context: CommandContext) -> TransactionContext {
-    let CommandContext { database, db_index, protocol, manner, monitored, .. } = context;
-    TransactionContext { database, db_index, protocol, manner, monitored }
+    let CommandContext { database, db_index, protocol, manner, monitored, crosses, .. } = context;
+    TransactionContext { database, db_index, protocol, manner, monitored, crosses }
 }
 
 impl Connection {
@@ -203,6 +207,7 @@ impl Connection {
             protocol: self.session.protocol(),
             manner: self.session.manner(),
             monitored: false,
+            crosses: false,
         };
         let client = std::sync::Arc::clone(self.session.client());
         let (sender, result) = tokio::sync::oneshot::channel();
@@ -291,16 +296,9 @@ impl Connection {
         let link = std::sync::Arc::clone(table.link(index));
         let scripts = prepared.scripts.clone();
         let db = std::sync::Arc::clone(&self.db);
-        let mut record = Vec::new();
-        let head = wire::Head {
-            command: EngineCommand::ExecuteAll,
-            protocol: self.session.protocol(),
-            db_index: self.session.db_index(),
-        };
-        let args = [prepared.conditions.as_slice(), prepared.records.as_slice()];
-        wire::encode(&mut record, head, args.into_iter());
-        if let Some(once) = &prepared.once {
-            once.put(&mut record, 0);
+        let record = self.record_of(prepared);
+        if prepared.crosses {
+            return self.await_exec(reader, cross_shard::transact(db, table, record, scripts)).await;
         }
         let logged = !prepared.only_reads;
         if logged {
@@ -333,6 +331,27 @@ impl Connection {
                 }
             }
         });
+        self.await_exec(reader, call).await
+    }
+
+    /// The `EXECUTE-ALL` of a transaction.
+    fn record_of(&self, prepared: &PreparedTransaction) -> Vec<u8> {
+        let CommandContext { protocol, db_index, manner, .. } = self.context();
+        let mut record = Vec::new();
+        let head = wire::Head { command: EngineCommand::ExecuteAll, protocol, db_index };
+        wire::encode(&mut record, head, [&prepared.conditions[..], &prepared.records].into_iter());
+        prepared.manner(manner).note(&mut record);
+        if let Some(once) = &prepared.once {
+            once.put(&mut record, 0);
+        }
+        record
+    }
+
+    async fn await_exec(
+        &mut self,
+        reader: &mut impl Requests,
+        call: BoxFuture<'static, Vec<u8>>,
+    ) -> Option<Vec<u8>> {
         let call = Box::pin(with_deadline(self.deadline(), call));
         let mut reply = self.unless_disconnected(reader, call).await?;
         script_report::extract(&mut reply, 0, &self.db, self.session.client());

@@ -8,7 +8,7 @@ use meridian_command::{
     wire::{self, Head},
 };
 use meridian_router::{
-    AllShardsCall, RoutingTable,
+    AllShardsCall, RoutingTable, blocks_over_shards,
     plan::{Plan, plan},
 };
 use meridian_topology::ReadLevel;
@@ -16,8 +16,8 @@ use meridian_topology::ReadLevel;
 use super::{
     CommandStep, all_shards,
     batch_builder::{BatchBuilder, CommandContext},
-    blocking::BlockingCall,
-    end_scripts, owned, random_key, refuse, scan,
+    blocking::{BlockingCall, PlannedShard},
+    cross_shard, end_scripts, owned, random_key, refuse, scan,
 };
 use crate::{
     DatabaseState,
@@ -103,8 +103,11 @@ fn script(
         once.put(&mut record, 0);
     }
     // A caching client learns through the Raft log which keys the script has read.
-    let logged = command.spec().is_write() || context.remembers;
+    let logged = command.spec().is_write() || context.remembers || context.manner.is_trial;
     session.note_write(table.link(link).shard());
+    if context.manner.is_trial {
+        cross_shard::note_shards(session, table, db, true);
+    }
     let db = Arc::clone(db);
     let table = Arc::clone(table);
     let sha = words[name].to_vec();
@@ -190,13 +193,40 @@ fn take_any(
     let noted =
         session.reads().seen().and_then(|seen| Some((Arc::clone(seen), planned.as_ref().ok()?.clone())));
 
-    let step = execute(session, db, builder, context, ShardCommand { once, ..call }, planned, part);
+    let call = ShardCommand { once, ..call };
+    if cross_shard::is_transaction(context, command, &planned) {
+        return over_shards(session, db, builder, context, call);
+    }
+    let step = execute(session, db, builder, context, call, planned, part);
     // Batched commands advance the session position when they are answered. Other commands must mark their shards
     // here.
     if let Some((seen, plan)) = noted.filter(|_| !matches!(step, CommandStep::Taken)) {
         seen.lock().touch_all(&plan, builder.table(), context.database);
     }
     step
+}
+
+/// Starts a command as a transaction over several shards.
+fn over_shards(
+    session: &mut Session,
+    db: &Arc<DatabaseState>,
+    builder: &mut BatchBuilder,
+    context: CommandContext,
+    call: ShardCommand<'_>,
+) -> CommandStep {
+    let ShardCommand { command, words, name, .. } = call;
+    if !command.spec().may_block(words) {
+        return cross_shard::begin(session, db, builder.table(), context, call);
+    }
+    let head = Head { command, protocol: context.protocol, db_index: context.db_index };
+    let blocking = match blocks_over_shards(command) {
+        true => BlockingCall::new(db, None, head, words, name, context.remembers),
+        false => Err(ReplyError::CROSS_SHARD),
+    };
+    match blocking {
+        Ok(blocking) => CommandStep::Block(Box::new(blocking)),
+        Err(error) => refused(db, builder, context, command, &error),
+    }
 }
 
 /// Starts a planned command or adds it to the batch. `part` is the routing table if the command is restricted to some
@@ -233,8 +263,15 @@ fn execute(
         Ok(Plan::One(link)) if command.spec().may_block(words) => {
             let head = Head { command, protocol: context.protocol, db_index: context.db_index };
             let link = Arc::clone(table.link(link));
-            let version = table.version_on(context.database, link.shard());
-            match BlockingCall::new(db, link, version, head, words, name, context.remembers) {
+            let slot_version = table.version_on(context.database, link.shard());
+            match BlockingCall::new(
+                db,
+                Some(PlannedShard { link, slot_version }),
+                head,
+                words,
+                name,
+                context.remembers,
+            ) {
                 Ok(blocking) => CommandStep::Block(Box::new(blocking)),
                 Err(error) => refused(db, builder, context, command, &error),
             }

@@ -125,6 +125,11 @@ impl ProcessMetrics {
 }
 
 impl ProcessState {
+    /// The transactions over shards that this process has coordinated.
+    pub fn transaction_counts(&self) -> &meridian_router::TransactionCounts {
+        self.router.transaction_counts()
+    }
+
     /// The metrics of each labelled database that this process serves, and the sum of the others. That sum also has the
     /// latencies of the databases that are no longer served, so that no histogram goes back.
     pub fn metrics(&self) -> (Vec<DatabaseMetrics>, DatabaseMetrics) {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use meridian_command::{EngineCommand, Protocol, ReplyError, number::parse_i64, wire};
 use meridian_router::{BatchPart, Link, PartWaiter, RoutingTable, ShardCall};
 
-use super::{DiscardReply, TransactionContext, put_varint};
+use super::{DiscardReply, TransactionContext};
 use crate::{
     DatabaseState,
     clients::ConnectedClient,
@@ -36,10 +36,8 @@ pub(crate) struct WatchedKey {
 impl WatchedKey {
     /// Appends the condition under which EXEC runs. It never holds unless the key `stays` on the shard that watches it.
     pub(super) fn encode_condition(&self, stays: bool, conditions: &mut Vec<u8>) {
-        conditions.push(self.db_index);
-        put_varint(conditions, if stays { self.moment } else { 0 });
-        put_varint(conditions, self.key.len() as u64);
-        conditions.extend_from_slice(&self.key);
+        let moment = if stays { self.moment } else { 0 };
+        wire::WatchCondition { db_index: self.db_index, moment, key: &self.key }.put(conditions);
     }
 }
 

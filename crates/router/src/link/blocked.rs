@@ -43,6 +43,12 @@ const PARKED: u8 = 0;
 /// Session and sequence of a command.
 type CommandSequence = (u64, u64);
 
+/// The command that a reply says has blocked.
+pub(crate) fn parked_origin(reply: &[u8]) -> Option<CommandSequence> {
+    let (session, rest) = reply.strip_prefix(&[PARKED])?.get(1..)?.split_first_chunk()?;
+    Some((u64::from_le_bytes(*session), u64::from_le_bytes(*rest.first_chunk()?)))
+}
+
 /// The outcome of a command that has blocked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BlockedReply {
@@ -90,11 +96,8 @@ impl BlockedPolls {
     /// Handles a reply that arrived after its client had gone or had received an error. If the command has blocked,
     /// schedules its cancellation.
     pub(super) fn came_too_late(&mut self, replies: &[u8]) {
-        if let Some(rest) = replies.get(4..).and_then(|reply| reply.strip_prefix(&[PARKED]))
-            && let Some((session, rest)) = rest.get(1..).and_then(|rest| rest.split_first_chunk())
-            && let Some(sequence) = rest.first_chunk()
-        {
-            self.done.push((u64::from_le_bytes(*session), u64::from_le_bytes(*sequence)));
+        if let Some(origin) = replies.get(4..).and_then(parked_origin) {
+            self.done.push(origin);
             self.hurries = true;
         }
     }

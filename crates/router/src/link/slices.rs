@@ -28,6 +28,16 @@ enum SliceOutcome {
     Moved(BatchPart),
 }
 
+/// The result of the previous slice.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    Made,
+    /// The shard has deferred all of it.
+    None,
+    /// The next command needs several shards.
+    Strays,
+}
+
 /// Sends the client's held parts until one of them completes without a deferral. `replies` is the response that the
 /// first part has already received.
 pub(super) async fn send(link: Arc<Link>, client: u64, mut replies: Option<Bytes>) {
@@ -56,10 +66,11 @@ async fn send_part(link: &Link, mut part: BatchPart, first: Option<Bytes>) -> Sl
     let target = Arc::clone(&part.waiter.target);
     // Drop the replies to a read if the client cannot accept them now. The read is repeated.
     let mut answer = first.filter(|_| part.logged || target.has_room(part.waiter.part));
+    let mut last = Progress::Made;
     loop {
         let replies = match answer.take() {
             Some(replies) => replies,
-            None => match send_slice(link, &mut part, window).await {
+            None => match send_slice(link, &mut part, window, last).await {
                 Ok(replies) if replies.is_empty() => return SliceOutcome::Moved(part),
                 Ok(replies) => replies,
                 Err(error) => {
@@ -75,32 +86,48 @@ async fn send_part(link: &Link, mut part: BatchPart, first: Option<Bytes>) -> Sl
             target.part_done(part.waiter.part, Ok(replies));
             return SliceOutcome::Answered { was_deferred };
         }
-        if count == 0 {
+        last = match cut {
+            Some(cut) if cut.strays => Progress::Strays,
+            _ if count == 0 => Progress::None,
+            _ => Progress::Made,
+        };
+        if last == Progress::None {
             retry.wait().await;
-        } else {
+        } else if count > 0 {
             retry.reset();
             part.commands = part.commands.slice(wire::bytes_of_first(&part.commands, count)..);
             part.count -= count;
             target.part_advanced(part.waiter.part, replies.slice(..bytes));
         }
-        window = count.saturating_mul(2).clamp(1, part.count);
+        window = if last == Progress::Strays { 1 } else { count.saturating_mul(2).clamp(1, part.count) };
     }
 }
 
 /// Sends the first `count` commands once their client can accept replies. An empty result means that the shard has
 /// redirected them.
-async fn send_slice(link: &Link, part: &mut BatchPart, count: u32) -> Result<Bytes, ReplyError> {
+async fn send_slice(
+    link: &Link,
+    part: &mut BatchPart,
+    count: u32,
+    last: Progress,
+) -> Result<Bytes, ReplyError> {
     let target = Arc::clone(&part.waiter.target);
     Arc::clone(&target).room(part.waiter.part).await;
-    if target.is_wanted() {
+    // Unlike a budget, a lock may never become free.
+    let may_be_locked = last == Progress::None && link.finder.has_transactions(part.database);
+    if target.is_wanted() && !may_be_locked {
         part.renew(link.finder.deadline());
     }
     // The writes of a disconnected client are still sent until their deadline, like writes that were never deferred.
     if !part.logged && !target.is_wanted() || part.deadline <= meridian_rt::clock::Instant::now() {
         return Err(DEADLINE_PASSED);
     }
-    let (waiter, replies) = CallWaiter::new(None);
     let commands = part.commands.slice(..wire::bytes_of_first(&part.commands, count));
+    if last == Progress::Strays {
+        let reply = link.finder.transact(part.database, commands, part.deadline);
+        return Ok(reply.ok_or(ReplyError::NOT_APPLIED_NO_LEADER)?.await);
+    }
+    let (waiter, replies) = CallWaiter::new(None);
     let mut answers = CompletedParts::new();
     {
         let mut state = link.state.lock();

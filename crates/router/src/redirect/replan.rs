@@ -8,12 +8,13 @@ use meridian_command::{
     EngineCommand, Protocol, ReplyError, ReplyWriter, Route,
     wire::{self, Head, Record, Records},
 };
-use meridian_topology::{DatabaseId, Feature, slot_of};
+use meridian_topology::{CrossShard, DatabaseId, Feature, slot_of};
 use smallvec::SmallVec;
 
 use crate::{
     RoutingTable,
     merge::{self, ShareReply, merge},
+    needs_several_shards,
     plan::{ByKey, Plan, SplitCommand, plan},
 };
 
@@ -22,12 +23,16 @@ use crate::{
 pub(crate) struct Replanned {
     /// The commands to send, one piece per shard.
     pub(crate) pieces: Vec<ReplannedPiece>,
-    /// Commands that all shards execute or none, each sent separately. Their results follow those of the pieces.
+    /// Commands that several shards execute, all or none, each sent separately. Their results follow those of the pieces.
     pub(crate) for_all: Vec<(Head, Vec<u8>)>,
     /// For every command, the source of its reply.
     replies: Vec<ReplyPlan>,
     /// The number of pieces at the time they were taken for sending.
     taken: usize,
+    /// The commands must take effect in their order, also on different shards.
+    is_ordered: bool,
+    /// The pieces are the shares of one transaction, so they include the commands for all shards.
+    is_transaction: bool,
 }
 
 /// Commands for one shard.
@@ -70,10 +75,15 @@ pub(crate) fn replan(
     table: &RoutingTable,
     database: DatabaseId,
 ) -> Result<Replanned, ReplyError> {
-    let mut planned = Replanned::default();
+    let mode = table.cross_shard(database);
+    let mut planned = Replanned { is_ordered: mode == CrossShard::Atomic, ..Replanned::default() };
     for record in Records::new(commands) {
         let record = record.map_err(|_| ReplyError::INTERNAL_MALFORMED)?;
         let reply = match where_to(&record, table, database) {
+            plan if mode.has_transactions() && needs_coordinator(&record, &plan) => {
+                planned.for_all.push((record.head, record.bytes.to_vec()));
+                ReplyPlan::ForAll(planned.for_all.len() - 1)
+            }
             Ok(plan) => planned.take(&record, plan, table, database),
             Err(error) if error == ReplyError::NO_MAP => return Err(error),
             Err(error) => ReplyPlan::Refused(error),
@@ -83,9 +93,41 @@ pub(crate) fn replan(
     Ok(planned)
 }
 
+/// Whether a client's record now runs as a transaction over several shards. A script may, and was not sent as a trial.
+fn needs_coordinator(record: &Record<'_>, plan: &Result<Plan, ReplyError>) -> bool {
+    let inner = wire::without_key(record.clone());
+    let has_script = || record.inner().any(|one| one.head.command.spec().route == Route::Script);
+    let crosses = match plan {
+        Ok(plan) => matches!(plan, Plan::Split(_)) || has_script(),
+        Err(error) => needs_several_shards(error),
+    };
+    // The connection of a blocking command waits by itself.
+    crosses && wire::unfenced(record).is_none() && !inner.head.command.spec().may_block(&inner.call().0)
+}
+
+/// Divides the commands of a transaction among the shards. `None` if one of them is a script, or combines several shards.
+pub(crate) fn split_by_shard(
+    commands: &[u8],
+    table: &RoutingTable,
+    database: DatabaseId,
+) -> Option<Replanned> {
+    let mut planned = Replanned { is_transaction: true, ..Replanned::default() };
+    for record in Records::new(commands) {
+        let record = record.ok().filter(|record| record.head.command.spec().route != Route::Script)?;
+        let reply = planned.take(&record, where_to(&record, table, database).ok()?, table, database);
+        planned.replies.push(reply);
+    }
+    Some(planned)
+}
+
 fn where_to(record: &Record<'_>, table: &RoutingTable, database: DatabaseId) -> Result<Plan, ReplyError> {
+    use EngineCommand as C;
     let inner = wire::without_key(record.clone());
     let command = inner.head.command;
+    if matches!(command, C::TxPrepare | C::TxVersion | C::TxFetch | C::TxRun | C::TxWait) {
+        // The other participants would ask the wrong shard for the outcome.
+        return Err(ReplyError::TRANSACTION_MOVED);
+    }
     let is_of_keys =
         matches!(command, EngineCommand::ExecuteAll | EngineCommand::WatchKeys | EngineCommand::UnwatchKeys);
     if !is_of_keys {
@@ -121,7 +163,10 @@ impl Replanned {
     /// A command for all shards is a step of its own, because it takes a different path than the commands around it.
     pub(crate) fn steps(&self) -> Vec<u32> {
         let is_alone = |reply: &ReplyPlan| matches!(reply, ReplyPlan::ForAll(_));
-        let steps = self.replies.chunk_by(|one, next| !is_alone(one) && !is_alone(next));
+        let steps = self.replies.chunk_by(|one, next| match (one, next) {
+            (ReplyPlan::Next(one), ReplyPlan::Next(next)) => !self.is_ordered || one == next,
+            _ => !self.is_ordered && !is_alone(one) && !is_alone(next),
+        });
         steps.map(|step| step.len() as u32).collect()
     }
 
@@ -184,7 +229,7 @@ impl Replanned {
                 let args: Vec<&[u8]> = std::iter::once(&slots[..]).chain(behind()).collect();
                 ReplyPlan::Next(self.put(link, |out| encode(out, record, once, &args)))
             }
-            Plan::All if command.spec().is_write() => {
+            Plan::All if command.spec().is_write() && !self.is_transaction => {
                 self.for_all.push((inner.head, record.bytes.to_vec()));
                 ReplyPlan::ForAll(self.for_all.len() - 1)
             }

@@ -207,6 +207,8 @@ features! {
     MapChanges = 6,
     /// A record can ask that its script or transaction runs as a trial; older formats ignore that.
     Trials = 6,
+    /// Shards take part in transactions over several shards.
+    Transactions = 6,
 }
 
 #[cfg(test)]

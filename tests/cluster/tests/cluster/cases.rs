@@ -4,12 +4,14 @@ use anyhow::{Result, anyhow, ensure};
 use std::path::Path;
 
 use meridian_command::{CommandSpec, Protocol};
-use meridian_testkit::{Cluster, Setup};
+use meridian_testkit::{Cluster, Setup, until};
 use meridian_tests_compat::{
     Bare, Client,
     case::{Target as _, one_shard, run},
     files::{difference, each, each_about_users},
 };
+
+use crate::{WITHIN, databases::db};
 
 /// When the engine's cases take place; none depends on it.
 const START_MS: u64 = 1_790_000_000_000;
@@ -58,6 +60,18 @@ fn four_shards_answer_every_case_as_one_does() {
                     same + &rest.join("\n") + "\n"
                 },
             )
+        })
+    });
+}
+
+#[test]
+fn four_shards_with_transactions_answer_every_case_whole() {
+    Setup::new(3).shards(4).run(|cluster| {
+        db(cluster, &["alter", "default", "--cross-shard", "atomic"])?;
+        let mut client = cluster.client(0)?;
+        until(WITHIN, "the mode", || client.call(&["COPY", "a", "b"]).is_ok())?;
+        every_case(cluster, 0, Protocol::Resp2, |wanted, came| {
+            if one_shard(wanted) { came } else { wanted }.to_owned()
         })
     });
 }

@@ -18,6 +18,7 @@ mod consistency;
 mod console;
 mod contents;
 mod convergence;
+mod cross_shard;
 mod damage;
 mod damaged_logs;
 mod databases;

@@ -19,6 +19,7 @@ use meridian_testkit::{Client, Cluster, RedisServer, Setup, Value, until};
 
 use crate::{
     WITHIN,
+    cross_shard::{self, bank},
     databases::{Application, db, refused},
 };
 
@@ -225,6 +226,40 @@ fn real_replicas_get_every_write_once_through_a_failover_and_slot_moves() {
         ensure!(info(&mut client, "sync_full")? == count, "a replica has synced again");
         a_gap_leads_to_a_full_sync(&mut client, &mut replicas)?;
         replicas_are_limited_and_need_their_permission(cluster, node, &shop, &mut replicas)
+    });
+}
+
+#[test]
+fn real_replicas_never_show_half_a_transaction_over_shards() {
+    Setup::new(3).run(|cluster| {
+        let application = cross_shard::spread(cluster, "bank", "3")?;
+        let mut client = application.client(cluster, 0)?;
+        call(&mut client, "ACL SETUSER standby on >secret +psync +replconf +ping")?;
+        let tellers = bank::Tellers::start(cluster, &application);
+        tellers.go_on()?;
+        let address = cluster.client_addresses()[0];
+        let source = format!(
+            "--replicaof {} {} --masteruser standby --masterauth secret",
+            address.ip(),
+            address.port()
+        );
+        let mut replicas = Real::each(&source)?;
+        for replica in &mut replicas {
+            await_info(&mut replica.client, "master_link_status", "up")?;
+        }
+        for shards in ["4", "2"] {
+            for replica in &mut replicas {
+                (0..2000)
+                    .try_for_each(|_| bank::balances(&bank::read_all(&mut replica.client)?).map(drop))?;
+            }
+            db(cluster, &["alter", "bank", "--spread", shards])?;
+            tellers.go_on()?;
+        }
+        tellers.finish()?;
+        let wanted = keys(&mut client, &[0])?;
+        replicas.iter_mut().try_for_each(|replica| replica.await_equal(&wanted, &[0]))?;
+        ensure!(info(&mut client, "sync_full")? == replicas.len().to_string(), "a replica has synced again");
+        Ok(())
     });
 }
 

@@ -1,7 +1,8 @@
 //! The twin test. The state after an entry is a function of the entries: replicas that apply the same ones have the same replies,
 //! effects, digest, rolling hash and snapshot after every entry, whatever else they have done.
 //!
-//! The leaders of two shards make the entries ([`log`]) while slots move between them ([`slot_move`]), and each has two [`twins`].
+//! The leaders of two shards make the entries ([`log`]) while slots move between them ([`slot_move`]) and
+//! [`transactions`] span them, and each has two [`twins`].
 //! Only twins record changes, and the records must lead from each backup of the leaders to the next ([`archive`]).
 //! `MERIDIAN_DIGESTS=FILE` writes the digests to a file, or compares them with those that another build of the same sources has
 //! left there (`cargo xtask soak` does that).
@@ -14,6 +15,8 @@ pub(crate) mod calls;
 pub(crate) mod log;
 #[path = "determinism/slot_move.rs"]
 mod slot_move;
+#[path = "determinism/transactions.rs"]
+mod transactions;
 #[path = "determinism/twins.rs"]
 mod twins;
 
@@ -32,6 +35,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use archive::Backup;
 use log::Log;
 use slot_move::Mover;
+use transactions::Coordinator;
 
 const SEEDS: u64 = 5;
 const ENTRIES: usize = 2500;
@@ -44,11 +48,17 @@ const PER_BACKUP: usize = 40;
 const HASH_SEED: u128 = 11;
 
 /// The commands that are not generated, and why.
-const EXCUSED: [(&str, &str); 4] = [
+const EXCUSED: [(&str, &str); 10] = [
     ("OBJECT|IDLETIME", "each replica answers its own access time; scripts call it"),
     ("OBJECT|FREQ", "each replica answers its own counter"),
     ("MEMORY|USAGE", "each replica answers its own footprint"),
     ("PFSELFTEST", "takes seconds, and has no key"),
+    ("TX-VERSION", "each replica answers its own versions"),
+    ("TX-FETCH", "only the leader runs it; programs call it"),
+    ("TX-RUN", "only the leader runs it; programs call it"),
+    ("TX-PUT", "only within the TX-PREPARE of a program"),
+    ("TX-ANSWER", "only within the TX-PREPARE of a program"),
+    ("TX-PUBLISH", "only within the TX-PREPARE of a program"),
 ];
 /// Commands that random calls cannot get right: payloads with a checksum, functions without writes, and scripts to end where all
 /// are over.
@@ -78,6 +88,7 @@ fn run(seed: u64, digests: &mut String, coverage: &mut Coverage) {
     let first = Format::from(seed as u32 % Format::NEWEST.number() + 1);
     let mut logs = [0, 1].map(|shard| Log::new(2 * seed + shard, first));
     let mut mover = Mover::new(seed);
+    let mut coordinator = Coordinator::new(seed);
     let mut random = StdRng::seed_from_u64(seed);
     let mut last_backup = Backup::empty();
     for at in 1..=ENTRIES {
@@ -89,9 +100,13 @@ fn run(seed: u64, digests: &mut String, coverage: &mut Coverage) {
         if at > UPGRADE_AT && random.random_bool(0.1) {
             mover.step(&mut logs);
         }
+        if at > UPGRADE_AT && random.random_bool(0.15) {
+            coordinator.step(&mut logs, mover.owners);
+        }
         let is_astray = mover.finished > 0 && random.random_bool(0.05);
         logs[mover.owners[random.random_range(0..2)] ^ usize::from(is_astray)].step();
         if at.is_multiple_of(PER_BACKUP) && !mover.may_be_closed() {
+            coordinator.finish(&mut logs);
             let backup = Backup::take(&mut logs, mover.owners);
             last_backup.assert_leads_to(&backup, &logs, seed);
             last_backup = backup;
@@ -101,6 +116,7 @@ fn run(seed: u64, digests: &mut String, coverage: &mut Coverage) {
             writeln!(digests, "{seed} {at} {one:032x} {other:032x}").expect("a string takes everything");
         }
     }
+    coordinator.finish(&mut logs);
     while mover.may_be_closed() {
         mover.step(&mut logs);
         logs[mover.owners[0]].step();
@@ -109,7 +125,9 @@ fn run(seed: u64, digests: &mut String, coverage: &mut Coverage) {
     Backup::empty().assert_leads_to(&backup, &logs, seed);
     let slot_move =
         [("moves", mover.finished), ("moves given up", mover.given_up), ("late closes", mover.postponed)];
-    for (event, count) in logs.iter().flat_map(|log| log.seen.counts()).chain(slot_move) {
+    for (event, count) in
+        logs.iter().flat_map(|log| log.seen.counts()).chain(slot_move).chain(coordinator.seen)
+    {
         *coverage.happened.entry(event).or_default() += count;
     }
     for log in logs {

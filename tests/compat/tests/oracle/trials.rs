@@ -42,6 +42,12 @@ fn as_trial(record: &[u8]) -> Vec<u8> {
     record
 }
 
+/// Like [`as_trial`], but leaves a blocking command as it is: its waiter keeps the record with its flags.
+fn flagged(record: &[u8]) -> Vec<u8> {
+    let may_block = wire::commands(record).any(|command| command.spec().flags.contains(Flags::BLOCKING));
+    if may_block { record.to_vec() } else { as_trial(record) }
+}
+
 fn words(line: &str) -> Call {
     texts(&line.split(' ').collect::<Vec<_>>())
 }
@@ -76,6 +82,9 @@ impl Pair {
         });
         let mut pair = Pair { direct, tried, time_ms: 1_790_000_000_000, seed };
         pair.run(&make(EngineCommand::Setting, &[b"notify-keyspace-events", b"KEAmnoc"]).1);
+        // A trial costs more, and creates the database's script cache even if it stops.
+        pair.run(&make(EngineCommand::Setting, &[b"batch-max-work", b"1000000000"]).1);
+        pair.run(&plain(&words("SCRIPT LOAD return")));
         pair
     }
 
@@ -100,7 +109,7 @@ impl Pair {
 
     /// Runs a command on both, and returns its reply.
     fn run(&mut self, record: &[u8]) -> String {
-        let [direct, tried] = self.apply(Format::NEWEST, record, &as_trial(record));
+        let [direct, tried] = self.apply(Format::NEWEST, record, &flagged(record));
         let context = format!("seed {}: {}", self.seed, record.escape_ascii());
         assert_eq!(reply(&tried), reply(&direct), "{context}");
         assert_eq!(tried.late, direct.late, "{context}");
@@ -218,7 +227,7 @@ fn a_script_cannot_catch_the_stop_of_its_trial() {
     pair.run(&plain(&words("BLPOP list 0")));
     pair.run(&plain(&words("SET kept before PX 5000")));
     let script = "redis.call('set', 'kept', 'after') redis.call('rpush', 'list', 'x') redis.call('publish', 'c', 'm') \
-        redis.call('flushall') redis.pcall('get', ARGV[1]) redis.pcall('set', 'later', 1) return 'done'";
+        redis.pcall('get', ARGV[1]) redis.pcall('set', 'later', 1) return 'done'";
     // The script is cached before its trial.
     pair.run(&plain(&texts(&["SCRIPT", "LOAD", script])));
     pair.stray(&confined(script));

@@ -137,6 +137,9 @@ async fn start(
         if world.scenario.moves && host == FOUNDER {
             create_database(&router).await;
         }
+        if host == FOUNDER {
+            set_cross_shard(&world, &router).await;
+        }
         let _ = map.wait_for(|map| map.databases.contains_key(&database)).await;
         client::start(&world, &node_name(host), &router).await;
         // A process has one router.
@@ -161,6 +164,23 @@ async fn create_database(router: &Router) {
             closed: false,
         };
         if router.admin().change_database(create).await.is_err() {
+            retry.wait().await;
+        }
+    }
+}
+
+/// Gives the clients' database its mode, unless an earlier life has.
+async fn set_cross_shard(world: &World, router: &Router) {
+    let cross_shard = world.scenario.cross_shard();
+    let mut retry = Retry::forever(FOUNDING_BACKOFF);
+    while let Some(database) = router.map().databases.get(&world.scenario.database()).cloned()
+        && database.limits.cross_shard != cross_shard
+    {
+        let change = DatabaseChange::SetLimits {
+            name: database.name.clone(),
+            limits: Limits { cross_shard, ..database.limits.clone() },
+        };
+        if router.admin().change_database(change).await.is_err() {
             retry.wait().await;
         }
     }

@@ -4,7 +4,7 @@ use std::{path::Path, sync::Arc};
 
 use meridian_node::{
     Checker, Shards, exec,
-    shard::{Shard, ShardState},
+    shard::{Shard, ShardState, resolve_transactions},
 };
 use meridian_raft::{AddressBook, BootstrapError, HostOptions, RaftHost};
 use meridian_router::{
@@ -109,6 +109,7 @@ async fn start(world: &Arc<World>, node: NodeId) -> Result<(Life, mpsc::Unbounde
         dialer: Dialer::direct(),
         deadline: world.scenario.deadline,
     });
+    tokio::spawn(resolve_transactions(node, Arc::clone(&shards), world.map(), Dialer::direct()));
     client::start(world, &node_name(node), &router).await;
     tokio::spawn(Arc::clone(&checker).run());
     tokio::spawn(no_divergence::watch(Arc::clone(world), node, Arc::clone(&checker)));

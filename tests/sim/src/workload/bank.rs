@@ -13,6 +13,12 @@ const ACCOUNTS: u64 = 4;
 /// Moves `ARGV[1]` from the first key to the second, unless the first would fall below `ARGV[2]`.
 const TRANSFER: &str = "if (redis.call('GET', KEYS[1]) or 0) - ARGV[1] < tonumber(ARGV[2]) then return 0 end \
     redis.call('DECRBY', KEYS[1], ARGV[1]) redis.call('INCRBY', KEYS[2], ARGV[1]) return 1";
+/// Like [`TRANSFER`], but `ARGV[3]` names the second key. The script finds that it needs another shard after its first write.
+const TRANSFER_TO_UNDECLARED: &str = "if (redis.call('GET', KEYS[1]) or 0) - ARGV[1] < tonumber(ARGV[2]) then return 0 end \
+    redis.call('DECRBY', KEYS[1], ARGV[1]) redis.pcall('INCRBY', ARGV[3], ARGV[1]) return 1";
+/// Exchanges two balances by commands that combine shards.
+const EXCHANGE: &str = "redis.call('INCRBY', KEYS[1], 0) redis.call('INCRBY', KEYS[2], 0) redis.call('COPY', KEYS[1], ARGV[1]) \
+    redis.call('RENAME', KEYS[2], KEYS[1]) redis.call('RENAME', ARGV[1], KEYS[2]) return 1";
 
 /// The readers judge the transfers, so their outcomes are not kept.
 pub(crate) async fn run(mut client: Client) {
@@ -23,13 +29,18 @@ pub(crate) async fn run(mut client: Client) {
         let from = client.draw.pick(&accounts);
         let to = client.draw.pick(&accounts);
         let amount = client.draw.between(1, OVERDRAFT as u64) as i64;
+        let crosses = client.world.scenario.cross_shard().has_transactions();
+        let [text, lowest] = [amount, -OVERDRAFT].map(|number| number.to_string());
         match client.draw.between(0, 99) {
-            0..25 => {
-                let lowest = (-OVERDRAFT).to_string();
+            0..10 if crosses => drop(
                 client
-                    .pipeline(&[call(["EVAL", TRANSFER, "2", from, to, &amount.to_string(), &lowest])])
-                    .await;
+                    .pipeline(&[call(["EVAL", TRANSFER_TO_UNDECLARED, "1", from, &text, &lowest, to])])
+                    .await,
+            ),
+            10..15 if crosses => {
+                drop(client.pipeline(&[call(["EVAL", EXCHANGE, "2", from, to, "in-transit"])]).await)
             }
+            0..25 => drop(client.pipeline(&[call(["EVAL", TRANSFER, "2", from, to, &text, &lowest])]).await),
             25..60 => transfer_under_watch(&client, from, to, amount).await,
             choice => read(&client, &accounts, choice < 80).await,
         }

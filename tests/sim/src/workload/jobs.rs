@@ -9,16 +9,17 @@ const JOBS_MAX: u64 = 3;
 
 /// Enqueues jobs, while another connection waits for the ids of all producers.
 pub(crate) async fn run(mut producer: Client) {
-    let queue = producer.world.scenario.joint_key("job", "queue");
-    tokio::spawn(work(producer.another(), queue.clone()));
+    let queues = ["urgent", "queue", "bulk"].map(|name| producer.world.scenario.joint_key("job", name));
+    tokio::spawn(work(producer.another(), queues.clone()));
     while !producer.world.finishing() {
         producer.think().await;
+        let queue = producer.draw.pick(&queues);
         let world = &producer.world;
         let jobs: Vec<String> = (0..producer.draw.between(1, JOBS_MAX))
             .map(|_| world.scenario.joint_key("job", world.number()))
             .collect();
         let calls: Vec<_> =
-            jobs.iter().flat_map(|job| [call(["SET", job, "data"]), call(["LPUSH", &queue, job])]).collect();
+            jobs.iter().flat_map(|job| [call(["SET", job, "data"]), call(["LPUSH", queue, job])]).collect();
         let outcomes = producer.pipeline(&calls).await;
         for (job, stored) in jobs.iter().zip(outcomes.iter().step_by(2)) {
             if stored.is_ok() {
@@ -28,9 +29,10 @@ pub(crate) async fn run(mut producer: Client) {
     }
 }
 
-async fn work(worker: Client, queue: String) {
+async fn work(worker: Client, [first, second, third]: [String; 3]) {
     while !worker.world.finishing() {
-        let Ok(Value::Array(popped)) = worker.pipeline(&[call(["BRPOP", &queue, "0.5"])]).await.remove(0)
+        let Ok(Value::Array(popped)) =
+            worker.pipeline(&[call(["BRPOP", &first, &second, &third, "0.5"])]).await.remove(0)
         else {
             continue;
         };

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use meridian_resp::Value;
 
-use super::{COUNTERS, PAIRS, TEXTS, command_of, conclude, number_operation, text_operation};
+use super::{COUNTERS, TEXTS, command_of, conclude, number_operation, text_operation};
 use crate::{
     client::{Client, NoReply},
     invariants::{Violation, atomic_pairs},
@@ -51,7 +51,7 @@ async fn registers(client: &mut Client, is_atomic: bool) {
 
 /// Writes or reads both keys of a pair, each by a command of its own.
 async fn pair(client: &mut Client) {
-    let (first, second) = *client.draw.pick(&PAIRS);
+    let (first, second) = client.draw_pair();
     if client.draw.percent(50) {
         let value = client.unique();
         // The readers judge the outcome.

@@ -254,9 +254,12 @@ impl<'k> ShardHost<'_, 'k> {
         }
         if let Err(error) = self.check_shard(command, words) {
             if let ExecutionTarget::Log(writer) = &mut self.place {
-                writer.stop_trial(&error);
+                writer.stop_stray(&error);
             }
             return Err(error);
+        }
+        if let ExecutionTarget::Log(writer) = &mut self.place {
+            writer.check_locks(spec, words)?;
         }
         if let ExecutionTarget::Log(writer) = &self.place
             && !writer.is_following()

@@ -10,8 +10,10 @@ use crate::dispatch::{Handler, handler};
 
 /// Whether a batch of reads contains a script or a transaction. These can run long, so followers do not execute them.
 pub fn runs_on_leader_alone(commands: &[u8]) -> bool {
-    wire::commands(commands)
-        .any(|command| command.spec().route == Route::Script || command == EngineCommand::ExecuteAll)
+    wire::commands(commands).any(|command| {
+        command.spec().route == Route::Script
+            || matches!(command, EngineCommand::ExecuteAll | EngineCommand::TxFetch | EngineCommand::TxRun)
+    })
 }
 
 /// Builds the records that replicas must apply in place of a read batch that only the leader executes. Returns their

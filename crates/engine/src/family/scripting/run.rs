@@ -220,6 +220,7 @@ fn in_log(
     let terms = terms(&writer.reader(), writer.format(), writer.random().next());
     let db_index = writer.db_index();
     let meter = writer.meter();
+    let slots = if writer.is_scratch() { Slots::all() } else { slots };
     trial::if_wanted(writer, |writer| {
         let (outcome, report) = writer.without_blocking(|writer| {
             let report = ScriptReport::default();

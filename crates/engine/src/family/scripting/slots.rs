@@ -25,6 +25,10 @@ impl Slots {
         runs.map(|runs| Slots { runs }).ok_or(ReplyError::INTERNAL_MALFORMED)
     }
 
+    pub(super) fn all() -> Slots {
+        Slots { runs: [(0, SLOT_COUNT - 1)].into() }
+    }
+
     pub(super) fn is_all(&self) -> bool {
         self.runs[..] == [(0, SLOT_COUNT - 1)]
     }
@@ -64,7 +68,7 @@ impl Slots {
 }
 
 /// Returns the pattern of the last `MATCH` option of a SCAN.
-fn scan_pattern<'w>(words: &[&'w [u8]]) -> Option<&'w [u8]> {
+pub(crate) fn scan_pattern<'w>(words: &[&'w [u8]]) -> Option<&'w [u8]> {
     let mut options = words.iter().skip(2);
     let mut pattern = None;
     while let Some(option) = options.next() {

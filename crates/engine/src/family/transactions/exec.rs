@@ -2,7 +2,7 @@
 
 use meridian_command::{
     Args, EngineCommand, Flags, ReplyError, ReplyWriter,
-    wire::{self, Record, Records},
+    wire::{self, Record, Records, WatchCondition},
 };
 
 use crate::{
@@ -10,27 +10,57 @@ use crate::{
     engine::call::{answer_read, nested},
     family::Outcome,
     keyspace::{Reader, Writer},
-    snapshot::Input,
     trial,
 };
 
-/// A WATCH condition: the key must not have changed since `moment`, which `WATCH-KEYS` returned.
-struct WatchCondition<'a> {
-    db_index: u8,
-    moment: u64,
-    key: &'a [u8],
-}
-
-/// `EXECUTE-ALL conditions records`: executes the records in order if every WATCH condition holds. The watches end in
-/// either case.
-///
-/// A condition is `db_index u8 | moment (LEB128) | length (LEB128) | key`.
+/// `EXECUTE-ALL conditions records`: executes the records in order if every [`WatchCondition`] holds. The watches end in
+/// either case, unless the transaction waits for a lock.
 pub(crate) fn execute_all(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let conditions = conditions(&args[0])?;
     let queued = Queued::check(&args[1])?;
     let refused = writer.is_full() && queued.needs_memory;
+    // The conditions of a program were checked with its locks.
+    let holds = writer.is_scratch() || conditions_hold(writer, &conditions);
+    let is_tried = holds && !refused && writer.wants_trial();
+    if !is_tried {
+        end_watches(writer, &conditions);
+    }
+    if refused {
+        return Err(ReplyError::EXEC_OUT_OF_MEMORY);
+    }
+    let outcome = queued.fits(writer.meter()).and_then(|()| {
+        if !holds {
+            reply.null_array();
+            return Ok(());
+        }
+        reply.array(queued.count);
+        trial::if_wanted(writer, |writer| {
+            writer.without_blocking(|writer| execute_each(writer, &args[1], reply))
+        })
+    });
+    if is_tried && !writer.waits_for_lock() {
+        end_watches(writer, &conditions);
+    }
+    outcome
+}
+
+fn execute_each(writer: &mut Writer<'_>, records: &[u8], reply: &mut ReplyWriter<'_>) -> Outcome {
+    let mut one = Vec::new();
+    for record in Records::new(records).flatten() {
+        if let Some(reason) = writer.trial_stop() {
+            return Err(reason.clone());
+        }
+        one.clear();
+        nested(writer, &record, &mut one);
+        reply.raw(&one);
+    }
+    Ok(())
+}
+
+/// Whether no watched key has changed.
+pub(super) fn conditions_hold(writer: &mut Writer<'_>, conditions: &[WatchCondition<'_>]) -> bool {
     let mut holds = true;
-    for condition in &conditions {
+    for condition in conditions {
         writer.select(condition.db_index);
         // Reclaim the key first if it has expired, so that the expiry counts as a change.
         writer.exists(writer.key(condition.key));
@@ -38,30 +68,7 @@ pub(crate) fn execute_all(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut R
         let watched = &mut writer.key_watch().watched;
         holds &= watched.holds(database, condition.db_index, condition.key, condition.moment);
     }
-    end_watches(writer, &conditions);
-    if refused {
-        return Err(ReplyError::EXEC_OUT_OF_MEMORY);
-    }
-    queued.fits(writer.meter())?;
-    if !holds {
-        reply.null_array();
-        return Ok(());
-    }
-    reply.array(queued.count);
-    let mut one = Vec::new();
-    trial::if_wanted(writer, |writer| {
-        writer.without_blocking(|writer| {
-            for record in Records::new(&args[1]).flatten() {
-                if writer.trial_stop().is_some() {
-                    break;
-                }
-                one.clear();
-                nested(writer, &record, &mut one);
-                reply.raw(&one);
-            }
-        });
-        Ok(())
-    })
+    holds
 }
 
 /// Executes a read-only transaction without watched keys, outside the log.
@@ -87,15 +94,15 @@ pub(crate) fn read_all(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWri
 
 /// Totals over the commands of a transaction, computed before any of them runs.
 #[derive(Default)]
-struct Queued {
+pub(super) struct Queued {
     count: usize,
-    needs_memory: bool,
+    pub(super) needs_memory: bool,
     /// The price of their arguments, in units of work.
     work: usize,
 }
 
 impl Queued {
-    fn check(records: &[u8]) -> Result<Queued, ReplyError> {
+    pub(super) fn check(records: &[u8]) -> Result<Queued, ReplyError> {
         let mut queued = Queued::default();
         for record in Records::new(records) {
             let record = record.ok().filter(|record| !record.head.command.spec().is_internal());
@@ -108,7 +115,7 @@ impl Queued {
     }
 
     /// Rejects the whole transaction if its arguments alone exceed the remaining budget.
-    fn fits(&self, meter: &Meter) -> Outcome {
+    pub(super) fn fits(&self, meter: &Meter) -> Outcome {
         if self.work as u64 <= meter.left() {
             return Ok(());
         }
@@ -138,17 +145,6 @@ pub(crate) fn end_watches_of(writer: &mut Writer<'_>, call: &Record<'_>) {
     }
 }
 
-fn conditions(bytes: &[u8]) -> Result<Vec<WatchCondition<'_>>, ReplyError> {
-    let mut input = Input::new(bytes);
-    let mut conditions = Vec::new();
-    while !input.is_empty() {
-        let mut next = || {
-            let db_index = input.byte()?;
-            let moment = input.varint()?;
-            Ok(WatchCondition { db_index, moment, key: input.bytes()? })
-        };
-        let condition = next().map_err(|_: crate::CorruptSnapshot| ReplyError::INTERNAL_MALFORMED)?;
-        conditions.push(condition);
-    }
-    Ok(conditions)
+pub(super) fn conditions(bytes: &[u8]) -> Result<Vec<WatchCondition<'_>>, ReplyError> {
+    WatchCondition::decode_all(bytes).ok_or(ReplyError::INTERNAL_MALFORMED)
 }

@@ -51,7 +51,7 @@ pub(crate) fn execute_once(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut 
     let mut answer = Vec::new();
     writer.without_blocking(|writer| nested(writer, &call, &mut answer));
     reply.raw(&answer);
-    if is_missing || was_refused(&call, &answer) {
+    if is_missing || writer.waits_for_lock() || was_refused(&call, &answer) {
         return Ok(());
     }
     let until_ms = now_ms.saturating_add(once.keep_ms);
@@ -111,6 +111,11 @@ fn admit(writer: &mut Writer<'_>, call: &Record<'_>) -> Outcome {
     if writer.is_full() && call.head.command.spec().flags.contains(Flags::DENYOOM) {
         return Err(ReplyError::OUT_OF_MEMORY);
     }
+    make_room(writer)
+}
+
+/// Fails unless there is room for another idempotency record.
+pub(super) fn make_room(writer: &mut Writer<'_>) -> Outcome {
     let database = writer.database();
     let quota = writer.own_settings().map_or(0, |own| own.maxmemory);
     let now_ms = writer.time_ms();

@@ -1,11 +1,32 @@
-//! Internal commands that cancel blocked clients and acknowledge their late replies.
+//! Internal commands that block clients, cancel blocked clients and acknowledge their late replies.
 
 use meridian_command::{Args, ReplyError, ReplyWriter};
 
-use crate::{family::Outcome, key_watch::Origin, keyspace::Writer};
+use crate::{
+    family::Outcome,
+    key_watch::{Awaits, Block, Empty, Origin},
+    keyspace::Writer,
+};
 
 /// The reply for a waiter that the shard does not know. No RESP reply begins with this byte.
 const UNKNOWN: &[u8] = &[1];
+/// Units of work to look up an awaited key.
+const LOOKUP: u64 = 50;
+
+/// `TX-WAIT list|zset key…`: this shard's part of a blocking command over several shards. It replies once a key has the type.
+pub(crate) fn wait(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    let awaits = if &args[0] == b"zset" { Awaits::SortedSet } else { Awaits::List };
+    let keys = args.as_slice()[1..].to_vec();
+    writer.meter().note(keys.len() as u64 * LOOKUP);
+    if keys.iter().any(|key| awaits.wakes(writer.type_of(writer.key(key)))) {
+        reply.ok();
+        return Ok(());
+    }
+    writer.block(
+        reply,
+        Block { keys, awaits, empty: Empty::Array, timeout_ms: 0, look_after_ms: None, retry: None },
+    )
+}
 
 /// `CANCEL-WAITER session sequence reason`: unblocks a client. The numbers are little endian, and the reason is
 /// `TIMEOUT`, `ERROR` (CLIENT UNBLOCK) or `GONE` (disconnected). Returns the reply for the client, which is its late

@@ -191,7 +191,8 @@ impl Writer<'_> {
     /// Records that the shard serves the slots of the move with this version.
     pub(crate) fn record_opened(&mut self, version: u64, slots: &[SlotRange]) {
         if self.is_recording() {
-            self.shared.changes.opened(version, slots, self.time_ms.max(self.shared.time_min_ms));
+            let time_ms = self.time_ms.max(self.shared.time_min_ms).max(self.database.stamp_floor_ms);
+            self.shared.changes.opened(version, slots, time_ms);
             // A replay takes the libraries from the shard of one slot, which may now be this shard.
             self.record_functions();
         }

@@ -116,6 +116,7 @@ impl Writer<'_> {
         if self.try_swap(one, other) {
             return;
         }
+        self.shared.versions.note_all();
         let id = self.database.id;
         let kept = [one, other].map(|db_index| self.database.keyspaces[usize::from(db_index)].take());
         self.shared.expiries.iter_mut().for_each(|index| index.swap(id, one, other));

@@ -201,7 +201,7 @@ impl Writer<'_> {
         self.shared.scripts.encode_of(id, &mut scripts);
         let items = encode_changes(self.database, &self.shared.answers, change_log, have);
         let moment = self.shared.key_watch.watched.moment();
-        let time_ms = self.time_ms;
+        let time_ms = self.time_ms.max(self.database.stamp_floor_ms);
         let fence = self.fence();
         SlotMoveTail { time_ms, moment, settings: &settings, scripts: &scripts, items: &items, fence }
             .encode()

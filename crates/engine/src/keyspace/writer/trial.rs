@@ -67,7 +67,7 @@ impl Bystanders {
 
 /// Units of work to copy a value, and to free the copy. Large collections share their chunks with it, but copy their
 /// lists of chunks and their indexes.
-fn price_of_copy(value: &ValueRef<'_>) -> usize {
+pub(crate) fn price_of_copy(value: &ValueRef<'_>) -> usize {
     /// The table of a hash or a set has chunks only from this many entries on.
     const UNSHARED_MAX: usize = 1 << 19;
     const PER_ALLOCATION: usize = 6;
@@ -94,20 +94,26 @@ impl Writer<'_> {
         self.wants_trial = is_wanted;
     }
 
+    /// Whether a trial is wanted, and none is running.
+    #[inline]
+    pub(crate) fn wants_trial(&self) -> bool {
+        self.wants_trial && self.shared.trial.is_none() && self.format().has(Feature::Trials)
+    }
+
     /// Begins a trial if one is wanted and none is running. Returns whether it has.
     #[inline]
     pub(crate) fn begin_wanted_trial(&mut self) -> bool {
-        let begins = mem::take(&mut self.wants_trial)
-            && self.shared.trial.is_none()
-            && self.format().has(Feature::Trials);
+        let begins = self.wants_trial();
+        self.wants_trial = false;
         if begins {
             self.begin_trial();
         }
         begins
     }
 
+    /// Begins a trial. None may be running.
     #[cold]
-    fn begin_trial(&mut self) {
+    pub(crate) fn begin_trial(&mut self) {
         let mut real = Bystanders {
             expiries: ExpiryIndex::of_each_kind(),
             walks: Walks::default(),

@@ -118,6 +118,58 @@ fn a_flush_waits_for_all_shards_and_different_ones_are_an_error() {
 #[test]
 fn a_position_that_is_cut_off_or_of_another_version_is_refused() {
     let bytes = FeedPosition::new(300, &[base(0, halves()[0]), base(1, halves()[1])]).unwrap().encode();
-    assert_eq!(FeedPosition::decode(&[&[2], &bytes[1..]].concat()), Err(CorruptChanges::Version(2)));
+    assert_eq!(FeedPosition::decode(&[&[3], &bytes[1..]].concat()), Err(CorruptChanges::Version(3)));
     assert!((0..bytes.len() - 4).all(|length| FeedPosition::decode(&bytes[..length]).is_err()));
+}
+
+/// Prepares commands, and returns the shard's vote.
+fn prepare(shard: &mut Shard, number: u64, lines: &str) -> wire::PreparePoint {
+    let head = wire::PrepareHead {
+        id: id(number),
+        kind: wire::PrepareKind::Commands,
+        patience_ms: 1,
+        epoch: 1,
+        shards: SHARDS.into(),
+    };
+    let (_, reply) = shard
+        .execute(&[internal(EngineCommand::TxPrepare, &[b"", &calls(lines).concat(), &head.encode(), b""])]);
+    let Some(wire::ParticipantReply::Prepared(point, _)) = wire::ParticipantReply::decode(&reply) else {
+        panic!("{reply:?}")
+    };
+    point
+}
+
+fn id(number: u64) -> wire::TransactionId {
+    wire::TransactionId { age_ms: 1000, number, expires_ms: 9000 }
+}
+
+proptest! {
+    #[test]
+    fn transactions_that_commit_in_opposite_orders_each_become_one_group(
+        steps in proptest::collection::vec((0_usize..2, any::<bool>()), 0..20),
+    ) {
+        let mut shards = [Shard::new(), Shard::new()];
+        shards[0].run("SET b 0");
+        shards[1].run("SET a 0");
+        let commits = [(1, ["SET b 1", "SET a 1"]), (2, ["SET {b}2 2", "SET {a}2 2"])].map(|(number, lines)| {
+            let decision = wire::Decision::of([0, 1].map(|at| (SHARDS[at], prepare(&mut shards[at], number, lines[at]))));
+            internal(EngineCommand::TxOrder, &[&wire::TransactionOrder::Commit(id(number), decision).encode()])
+        });
+        shards[0].execute(&[commits[0].clone(), call(&words("SET b 3")), commits[1].clone()]);
+        for record in [&commits[1], &call(&words("SET {a}2 4")), &commits[0]] {
+            shards[1].execute(std::slice::from_ref(record));
+        }
+        let mut merged = Merged::new(&[base(0, halves()[0]), base(1, halves()[1])]);
+        for (number, restarts) in steps.into_iter().chain([(0, false), (1, false)].repeat(8)) {
+            merged.step(number, &shards[number]).unwrap();
+            if restarts {
+                merged.restart();
+            }
+        }
+        let all = merged.lines.join(";");
+        prop_assert!(all.contains("MULTI;SET b 1;SET a 1;EXEC") && all.contains("MULTI;SET {b}2 2;SET {a}2 2;EXEC"), "{}", all);
+        prop_assert_eq!(merged.of_key("b"), "SET b 0;SET b 1;SET b 3");
+        prop_assert_eq!(merged.of_key("a"), "SET a 0;SET a 1");
+        prop_assert_eq!(merged.of_key("{a}2"), "SET {a}2 2;SET {a}2 4");
+    }
 }

@@ -3,6 +3,7 @@
 use meridian_audit::Event;
 use meridian_meta::{control, state::CommandRejection};
 use meridian_proto::{
+    admin::ProxyState,
     admin::{
         ChangeDatabaseRequest, ChangeDatabaseResponse, ListDatabasesRequest, ListDatabasesResponse,
         MoveDatabaseRequest, MoveDatabaseResponse, ShardFenceRequest, ShardFenceResponse,
@@ -13,8 +14,8 @@ use meridian_proto::{
 };
 use meridian_rt::blocking;
 use meridian_topology::{
-    AdministratorChange, ChangeDatabaseError, ChangeUsersError, ClusterMap, DatabaseId, DatabasePage, JobId,
-    LiveChange, ScalingMode, ShardId,
+    AdministratorChange, ChangeDatabaseError, ChangeUsersError, ClusterMap, DatabaseId, DatabasePage,
+    Feature, JobId, LiveChange, ScalingMode, ShardId,
 };
 use tonic::Status;
 
@@ -161,6 +162,7 @@ pub(super) async fn change(
         Some(Change::Scaling(set)) => Kind::SetScaling(set),
         None => return Err(Status::invalid_argument("the request changes nothing")),
     };
+    check_proxies(member, &kind)?;
     let result = match member.control_for(&request.authors) {
         Some(control) => control.change_database(kind, request.request.clone(), request.attempt).await,
         None => Err(control::ControlError::NotLeader(None)),
@@ -179,6 +181,29 @@ pub(super) async fn change(
             Ok(ChangeDatabaseResponse { epoch, conflict: true })
         }
         Err(error) => Err(refused(error)),
+    }
+}
+
+/// Refuses to give a database transactions over shards while this node hears from a proxy that would split them.
+fn check_proxies(member: &Member, kind: &Kind) -> Result<(), Status> {
+    let (name, limits) = match kind {
+        Kind::CreateDatabase(command) => (&command.name, &command.limits),
+        Kind::SetDatabaseLimits(command) => (&command.name, &command.limits),
+        Kind::AlterDatabase(command) => (&command.name, &command.limits),
+        _ => return Ok(()),
+    };
+    let map = member.current_map.map();
+    let has_them =
+        map.database_named(name).is_some_and(|(_, database)| database.limits.cross_shard.has_transactions());
+    let turns_on = !has_them && limits.as_ref().is_some_and(|limits| limits.cross_shard > Some(0));
+    let is_older =
+        |proxy: &ProxyState| !proxy.ended && proxy.format < Feature::Transactions.format().number();
+    match member.proxies.all().into_iter().find(is_older).filter(|_| turns_on) {
+        Some(proxy) => Err(Status::failed_precondition(format!(
+            "the proxy at {} runs a version without transactions over shards: upgrade it first",
+            proxy.address.escape_debug()
+        ))),
+        None => Ok(()),
     }
 }
 

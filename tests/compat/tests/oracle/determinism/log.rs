@@ -38,7 +38,7 @@ pub(super) struct Log {
     /// The change records of all entries, from the twin that always records.
     pub(super) changes: Vec<ChangeBatch>,
     evictor: Evictor,
-    time_ms: u64,
+    pub(super) time_ms: u64,
     /// One that was forgotten never comes back.
     session: u64,
     /// The last sequence of the session.
@@ -138,14 +138,6 @@ fn replies(section: &SectionResult) -> Vec<&[u8]> {
         rest = tail;
     }
     found
-}
-
-fn put_varint(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
 }
 
 impl Log {
@@ -255,7 +247,7 @@ impl Log {
         }
     }
 
-    fn any_record(&mut self) -> (EngineCommand, Vec<u8>) {
+    pub(super) fn any_record(&mut self) -> (EngineCommand, Vec<u8>) {
         loop {
             let call = self.any();
             let db_index = u8::from(self.random.random_bool(0.2)) * 2;
@@ -296,10 +288,7 @@ impl Log {
     fn transaction(&mut self) -> (EngineCommand, Vec<u8>) {
         let mut conditions = Vec::new();
         for (db_index, key, moment) in std::mem::take(&mut self.watched) {
-            conditions.push(db_index);
-            put_varint(&mut conditions, moment);
-            put_varint(&mut conditions, key.len() as u64);
-            conditions.extend_from_slice(&key);
+            wire::WatchCondition { db_index, moment, key: &key }.put(&mut conditions);
         }
         let count = self.random.random_range(0..6);
         let records: Vec<u8> = (0..count).flat_map(|_| self.any_record().1).collect();
@@ -337,7 +326,10 @@ impl Log {
         let name = name[self.random.random_range(0..3)].as_bytes();
         let policy = ["allkeys-random", "volatile-ttl", "allkeys-lfu", "volatile-lru", "noeviction"];
         let policy = policy[self.random.random_range(0..5)].as_bytes();
-        match self.random.random_range(0..23) {
+        match self.random.random_range(0..24) {
+            23 => {
+                make(EngineCommand::TxWait, &[[&b"list"[..], b"zset"][self.random.random_range(0..2)], &key])
+            }
             22 => make(EngineCommand::FollowState, &[&[0, 0]]),
             20 | 21 => make(EngineCommand::Archive, &[&self.archive_order().encode()]),
             13 => make(EngineCommand::Check, &[&self.random.random::<u64>().to_le_bytes()]),

@@ -27,6 +27,8 @@ struct Move {
     /// `None` for both.
     half: Option<usize>,
     stage: Stage,
+    /// The source has closed the slots once.
+    was_closed: bool,
 }
 
 #[derive(Clone)]
@@ -86,8 +88,14 @@ impl Mover {
             }
             Stage::Copy => self.copy(source, target),
             Stage::Close => self.close(source, target),
-            Stage::Open(rest) => {
-                done(target, &SlotMoveOrder::Open { version, rest: &rest });
+            // A transaction has locked the target, or a flush there has restarted the copy.
+            Stage::Open(rest)
+                if order(target, &SlotMoveOrder::Open { version, rest: &rest }) != b"+OK\r\n" =>
+            {
+                current.was_closed = true;
+                Stage::Copy
+            }
+            Stage::Open(_) => {
                 (0..2)
                     .filter(|at| half.is_none_or(|half| half == *at))
                     .for_each(|at| self.owners[at] = 1 - from);
@@ -120,15 +128,23 @@ impl Mover {
 
     /// Whether the source may have closed slots that no shard has opened yet.
     pub(super) fn may_be_closed(&self) -> bool {
-        let stage = self.in_flight.as_ref().map(|current| &current.stage);
-        matches!(stage, Some(Stage::Open(_) | Stage::Refuse | Stage::Reopen))
+        self.in_flight.as_ref().is_some_and(|current| match current.stage {
+            Stage::Open(_) | Stage::Refuse | Stage::Reopen => true,
+            Stage::Copy | Stage::Close => current.was_closed,
+            _ => false,
+        })
     }
 
     fn begin(&mut self) -> Move {
         self.version += 1;
         let half = self.random.random_range(0..2);
         let is_whole = self.owners[0] == self.owners[1] && self.random.random();
-        Move { from: self.owners[half], half: Some(half).filter(|_| !is_whole), stage: Stage::Expect }
+        Move {
+            from: self.owners[half],
+            half: Some(half).filter(|_| !is_whole),
+            stage: Stage::Expect,
+            was_closed: false,
+        }
     }
 
     fn position(&self, target: &Log) -> (Vec<u8>, u64, bool) {
@@ -167,7 +183,7 @@ impl Mover {
                 self.postponed += 1;
                 Stage::Copy
             }
-            // A command for all shards holds the slots.
+            // A command for all shards holds the slots, or a transaction is in the way.
             SlotMoveReply::Refused(_) => Stage::Copy,
             SlotMoveReply::Done => panic!("CLOSE answers the last changes"),
         }

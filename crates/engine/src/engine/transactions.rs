@@ -1,0 +1,53 @@
+//! Shows a shard's transactions to its node, which resolves those whose coordinator is silent.
+
+use meridian_command::wire::{PrepareHead, Records};
+use meridian_topology::DatabaseId;
+
+use super::Engine;
+use crate::transaction::LockSet;
+
+impl Engine {
+    /// Whether the shard has a prepared transaction, or a commit that another participant may ask for.
+    pub fn has_transactions(&self) -> bool {
+        let transactions = &self.store.shared.transactions;
+        !transactions.committed.is_empty()
+            || transactions.has_locks() && transactions.prepared().next().is_some()
+    }
+
+    /// Whether a commit may yet change a database.
+    pub fn has_prepared_writes(&self, database: DatabaseId) -> bool {
+        self.store.shared.transactions.has_writers(database.0)
+    }
+
+    /// The prepared transactions whose patience has ended at the shard's time `now_ms`.
+    pub fn overdue_transactions(&self, now_ms: u64) -> impl Iterator<Item = (DatabaseId, &PrepareHead)> {
+        self.store.shared.transactions.prepared().filter_map(move |(database, prepared)| {
+            let is_overdue = prepared.since_ms.saturating_add(prepared.head.patience_ms) <= now_ms;
+            is_overdue.then_some((DatabaseId(database), &prepared.head))
+        })
+    }
+
+    /// The commits that are not forgotten yet.
+    pub fn committed_transactions(&self) -> impl Iterator<Item = &PrepareHead> {
+        self.store.shared.transactions.committed.values().map(|committed| &committed.head)
+    }
+
+    /// No later entry has a change record with an earlier time, in Unix milliseconds. It never decreases.
+    pub fn resolved_ms(&self) -> u64 {
+        self.store.shared.transactions.earliest_stamp_ms().unwrap_or(self.time_ms)
+    }
+
+    /// Whether reads outside the log would meet a lock.
+    #[inline]
+    pub fn meets_lock(&self, database: DatabaseId, commands: &[u8]) -> bool {
+        self.store.shared.transactions.has_locks() && self.has_holder(database, commands)
+    }
+
+    fn has_holder(&self, database: DatabaseId, commands: &[u8]) -> bool {
+        let shared = &self.store.shared;
+        shared.transactions.of(database.0).is_some_and(|locks| {
+            let mut calls = Records::new(commands).flatten();
+            calls.any(|call| locks.oldest_holder(&LockSet::of(&call, false, &shared.placing)).is_some())
+        })
+    }
+}

@@ -1,0 +1,246 @@
+//! A shard's side of a transaction over several shards: TX-PREPARE, TX-ORDER and TX-VERSION.
+
+use std::hash::Hasher;
+
+use meridian_command::{
+    Args, EngineCommand, Protocol, ReplyError, ReplyWriter, Route,
+    wire::{
+        self, Head, ParticipantReply, PrepareHead, PrepareKind, PreparePoint, Record as Call, Records,
+        Replies, TransactionId, TransactionOrder,
+    },
+};
+use siphasher::sip::SipHasher13;
+
+use super::{
+    exec::{Queued, conditions, conditions_hold},
+    program_writes,
+};
+use crate::{
+    engine::call::nested,
+    family::Outcome,
+    keyspace::{Reader, Writer},
+    local::Local,
+    transaction::{Claimant, Committed, LockSet, LockWait, Prepared, Touch, TrialContext, touches},
+    trial::Redo,
+};
+
+/// An id that expires later than this is refused, in milliseconds, because the record of its abort would stay as long.
+const EXPIRY_AHEAD_MS_MAX: u64 = 600_000;
+/// Units of work to store a transaction and its outcome, and to list or forget one.
+const TRANSACTION: u64 = 500;
+const LISTED: usize = 20;
+
+/// `TX-PREPARE conditions records head terms`: locks the keys of the records, and stores their writes.
+pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    let head = PrepareHead::decode(&args[2]).ok_or(ReplyError::INTERNAL_MALFORMED)?;
+    let outer = Head { command: EngineCommand::TxPrepare, protocol: Protocol::Resp2, db_index: 0 };
+    let call = Call::of(outer, args.as_slice());
+    writer.meter().note(TRANSACTION);
+    let id = head.id;
+    // A coordinator begins an attempt only when the earlier ones cannot commit any write.
+    let earlier = writer.unlock_attempts_before(id);
+    let is_inherited = head.kind == PrepareKind::UnderLocks;
+    let locks = match is_inherited {
+        true => earlier.into_iter().find(|one| one.head.id.successor() == id).map(|one| one.locks),
+        false => Some(writer.locks_to_prepare(&call, head.kind == PrepareKind::ExclusiveLocks)),
+    };
+    let Some(locks) = locks else { return answer(reply, &ParticipantReply::Aborted) };
+    if let Some(refusal) = refusal(writer, id, (!is_inherited).then_some(&locks), args[1].len())? {
+        return answer(reply, &refusal);
+    }
+    let mut replies = Vec::new();
+    let (redo, time_ms) = if args[3].is_empty() {
+        match try_records(writer, &call, head.kind, &mut replies)? {
+            Ok(redo) => (redo, writer.time_ms()),
+            Err(None) => return answer(reply, &ParticipantReply::WatchBroken),
+            Err(Some(error)) => return answer(reply, &ParticipantReply::Failed(error.line())),
+        }
+    } else {
+        program_writes::admit(writer, &args[1], &args[3])?
+    };
+    let (point, context) = writer.describe_trial(!redo.is_empty());
+    let since_ms = context.time_ms;
+    // The writes of a program must not precede those that it has read on other shards.
+    let point = PreparePoint { stamp_ms: point.stamp_ms.max(time_ms), ..point };
+    let context = TrialContext { time_ms, ..context };
+    writer.lock(Prepared { head, point, since_ms, locks, redo, context }, &call);
+    answer(reply, &ParticipantReply::Prepared(PreparePoint { fill: writer.fill(), ..point }, &replies))
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "it ends a handler")]
+pub(super) fn answer(reply: &mut ReplyWriter<'_>, answer: &ParticipantReply<'_>) -> Outcome {
+    reply.raw(&answer.encode());
+    Ok(())
+}
+
+/// Checks the conditions of a prepare, and runs its records as a trial. The inner error is the reason why the trial has
+/// stopped, or `None` if a watched key has changed.
+///
+/// # Errors
+/// Fails if the records are malformed, or exceed the budget or the memory.
+fn try_records(
+    writer: &mut Writer<'_>,
+    prepare: &Call<'_>,
+    kind: PrepareKind,
+    replies: &mut Vec<u8>,
+) -> Result<Result<Redo, Option<ReplyError>>, ReplyError> {
+    let args = prepare.args();
+    let queued = Queued::check(&args[1])?;
+    if wire::commands(&args[1]).any(|command| command.spec().route == Route::Script) {
+        return Err(ReplyError::INTERNAL_MALFORMED);
+    }
+    if writer.is_full() && queued.needs_memory {
+        return Err(ReplyError::OUT_OF_MEMORY);
+    }
+    queued.fits(writer.meter())?;
+    // A locked key does not expire, so one that is due must go first.
+    touches(prepare, false, &mut |touch| {
+        if let Touch::Key { db_index, key, .. } = touch {
+            writer.select(db_index);
+            writer.exists(writer.key(key));
+        }
+    });
+    if !conditions_hold(writer, &conditions(&args[0])?) {
+        return Ok(Err(None));
+    }
+    writer.begin_trial();
+    *replies = writer.without_blocking(|writer| try_all(writer, &args[1]));
+    Ok(writer.end_trial().map_err(Some).map(|mut redo| {
+        let misses = redo.keep_only_calls();
+        if kind == PrepareKind::Commands {
+            writer.note_misses(misses);
+        }
+        redo
+    }))
+}
+
+/// The reason why a transaction of about `bytes` cannot be prepared, if there is one. `wanted` is `None` if it has
+/// its locks already.
+///
+/// # Errors
+/// [`ReplyError::LOCKED`] if it waits for them, which it does only for younger transactions. So there are no cycles.
+fn refusal(
+    writer: &mut Writer<'_>,
+    id: TransactionId,
+    wanted: Option<&LockSet>,
+    bytes: usize,
+) -> Result<Option<ParticipantReply<'static>>, ReplyError> {
+    let now_ms = writer.time_ms();
+    let database = writer.database();
+    let is_dropped = writer.is_dropped();
+    let transactions = writer.transactions();
+    let is_known =
+        transactions.committed.contains_key(&id) || transactions.of_mut(database).get(id).is_some();
+    if is_known {
+        return Err(ReplyError::OUTCOME_UNKNOWN);
+    }
+    let is_forbidden = transactions.is_forbidden(id);
+    let locks = transactions.of_mut(database);
+    let holder = wanted.and_then(|wanted| locks.oldest_holder(wanted));
+    let refusal = if is_forbidden || is_dropped {
+        Some(ParticipantReply::Aborted)
+    } else if !(now_ms..=now_ms.saturating_add(EXPIRY_AHEAD_MS_MAX)).contains(&id.expires_ms) {
+        Some(ParticipantReply::Untimely(now_ms))
+    } else if holder.is_some_and(|holder| holder < id)
+        || wanted.is_some_and(|wanted| locks.must_yield(id, wanted, now_ms))
+    {
+        Some(ParticipantReply::Busy)
+    } else if let (Some(_), Some(wanted)) = (holder, wanted) {
+        transactions.wait = Some(LockWait::Prepare(wanted.clone(), id));
+        return Err(ReplyError::LOCKED);
+    } else {
+        (!locks.has_room(bytes)).then_some(ParticipantReply::Busy)
+    };
+    transactions.of_mut(database).end_claim(Claimant::Transaction(id));
+    Ok(refusal)
+}
+
+/// Runs the records, and returns their length-prefixed replies. A write that may be one shard's share of a command
+/// stops the trial if it fails, because the other shares must not be applied then.
+fn try_all(writer: &mut Writer<'_>, records: &[u8]) -> Vec<u8> {
+    let mut replies = Vec::new();
+    let mut one = Vec::new();
+    for record in Records::new(records).flatten() {
+        one.clear();
+        nested(writer, &record, &mut one);
+        let spec = record.head.command.spec();
+        if let Some(line) = one.strip_prefix(b"-")
+            && spec.is_write()
+            && matches!(spec.route, Route::SplitKeys | Route::AllShards)
+        {
+            writer.stop_trial(&ReplyError::from_bytes(line.trim_ascii_end().to_vec()));
+            break;
+        }
+        Replies::put(&mut replies, &one);
+    }
+    replies
+}
+
+/// `TX-ORDER order`: carries out a [`TransactionOrder`].
+pub(crate) fn order(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    let database = writer.database();
+    let outcome = match TransactionOrder::decode(&args[0]).ok_or(ReplyError::INTERNAL_MALFORMED)? {
+        TransactionOrder::Commit(id, decision) => {
+            if let Some(prepared) = writer.unlock(id) {
+                let head = prepared.head.clone();
+                let outcome = writer.commit(prepared, &decision);
+                writer.transactions().committed.insert(id, Committed { database, head, decision });
+                outcome?;
+            }
+            ParticipantReply::Done
+        }
+        TransactionOrder::Abort(id) => {
+            writer.unlock_attempts_before(id);
+            // A session delivers a prepare only once, so one that has arrived needs no record.
+            if writer.unlock(id).is_none() {
+                writer.transactions().forbid(database, id);
+            }
+            ParticipantReply::Done
+        }
+        TransactionOrder::Status(id) => status(writer, id),
+        TransactionOrder::ListPrepared => {
+            let ids: Vec<_> =
+                writer.transactions().prepared().map(|(_, prepared)| prepared.head.id).collect();
+            writer.meter().note((ids.len() * LISTED) as u64);
+            ParticipantReply::List(ids)
+        }
+        TransactionOrder::Forget(ids) => {
+            writer.meter().note((ids.len() * LISTED) as u64);
+            ids.iter().for_each(|id| drop(writer.transactions().committed.remove(id)));
+            ParticipantReply::Done
+        }
+    };
+    answer(reply, &outcome)
+}
+
+fn status(writer: &mut Writer<'_>, id: TransactionId) -> ParticipantReply<'static> {
+    if let Some(prepared) = writer.locks().and_then(|locks| locks.get(id)) {
+        return ParticipantReply::Prepared(prepared.point, &[]);
+    }
+    let database = writer.database();
+    let transactions = writer.transactions();
+    if let Some(committed) = transactions.committed.get(&id) {
+        return ParticipantReply::Committed(committed.decision.clone());
+    }
+    transactions.forbid(database, id);
+    ParticipantReply::Aborted
+}
+
+/// `TX-VERSION "" records`: replies with a number that differs once a key of the records has changed or expired. Like
+/// any read, it waits for exclusive locks.
+pub(crate) fn version(_: Local, reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    let mut hasher = SipHasher13::new();
+    let mut inner = reader.again();
+    for record in Records::new(&args[1]).flatten() {
+        inner.select(record.head.db_index);
+        for key in record.keys() {
+            // Data that has expired is hidden before it is reclaimed.
+            let found =
+                inner.peek(key).map(|found| found.part_due_after(inner.entry_ms()).unwrap_or(u64::MAX));
+            inner.version_of(key).into_iter().chain(found).for_each(|number| hasher.write_u64(number));
+        }
+    }
+    reader.absorb(&inner);
+    reply.integer(hasher.finish().cast_signed());
+    Ok(())
+}

@@ -1,0 +1,179 @@
+//! Runs a *program*: a script or a command that needs the keys of several shards at once.
+//!
+//! Its coordinator has locked the keys. `TX-FETCH` copies them from each shard, and `TX-RUN` executes the program on a scratch
+//! store at one of them. Both run on the leader alone, and change nothing. A run that has used other keys is discarded.
+
+use meridian_command::{
+    Args, ReplyError, ReplyWriter,
+    wire::{
+        KeySelection, Once, ParticipantReply, ProgramResult, Record as Call, Records, RunHead, TransactionId,
+    },
+};
+use meridian_topology::{Slot, slot_of};
+
+use super::{participant::answer, program_writes::WriteSplitter};
+use crate::{
+    budget::{CommandLimits, Meter, cost, tally},
+    engine::call::{nested, refuses},
+    family::Outcome,
+    fence,
+    idempotency::IdempotencyKey,
+    keyspace::{DB_COUNT, Reader, Record, ScratchStore, price_of_copy},
+    local::Local,
+    random::Random,
+    snapshot::{Input, decode_record, encode_record},
+    transaction::select,
+    trial::REDO_WORK,
+    value::ValueRef,
+};
+
+const MALFORMED: ReplyError = ReplyError::INTERNAL_MALFORMED;
+
+/// `TX-FETCH id selection`: replies with the selected keys, each as `db_index u8 | record`.
+pub(crate) fn fetch(_: Local, reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    let id = TransactionId::take(&mut &args[0]).ok_or(MALFORMED)?;
+    let selection = KeySelection::decode(&args[1]).ok_or(MALFORMED)?;
+    if !reader.has_locks_of(id) {
+        return answer(reply, &ParticipantReply::Aborted);
+    }
+    let mut out = Vec::new();
+    for (db_index, record) in selected(reader, &selection, |_| true)? {
+        let bytes = record.key().len() + record.value().whole_amount().stored_bytes();
+        reader.meter().reserve(bytes)?;
+        reader.meter().spend(tally::copying(bytes))?;
+        out.push(db_index);
+        encode_record(&mut out, record);
+    }
+    answer(reply, &ParticipantReply::Data(&out))
+}
+
+/// The records of a selection, with their numbered databases. Expired ones are among them, because the run has its own time.
+fn selected<'a>(
+    reader: &Reader<'a>,
+    selection: &KeySelection,
+    is_here: impl Fn(&[u8]) -> bool,
+) -> Result<Vec<(u8, &'a Record)>, ReplyError> {
+    let meter = reader.meter();
+    let mut found = Vec::new();
+    let mut inner = reader.again();
+    for db_index in 0..DB_COUNT {
+        inner.select(db_index);
+        if inner.keyspace().is_none() {
+            continue;
+        }
+        meter.spend(selection.keys.len() * cost::ELEMENT)?;
+        let named = selection.keys.iter().filter(|key| is_here(key));
+        found.extend(named.filter_map(|key| Some((db_index, reader.stored(db_index, key)?))));
+        if selection.patterns.is_empty() {
+            continue;
+        }
+        for (_, record) in inner.tables_from(Slot::default()).flat_map(|(_, table)| table.iter()) {
+            if !selection.keys.contains(record.key()) && has_match(meter, selection, record.key())? {
+                meter.reserve(cost::ELEMENT_BYTES + record.key().len())?;
+                found.push((db_index, record));
+            }
+        }
+    }
+    Ok(found)
+}
+
+fn has_match(meter: &Meter, selection: &KeySelection, key: &[u8]) -> Result<bool, ReplyError> {
+    for pattern in &selection.patterns {
+        if pattern == b"*" || meter.glob(pattern, key, false)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// The keys of `used` that are not `given`, or `None` if there are none.
+fn missing(given: &KeySelection, mut used: KeySelection) -> Option<KeySelection> {
+    // The program may have used up its own budget.
+    let meter = Meter::unlimited();
+    used.keys.retain(|key| !given.keys.contains(key) && has_match(&meter, given, key) != Ok(true));
+    used.patterns.retain(|pattern| !given.patterns.contains(pattern));
+    used.is_whole &= !given.is_whole;
+    (used != KeySelection::default()).then_some(used)
+}
+
+/// `TX-RUN head selection fetched record`: runs the record on this shard's selected keys and on the `fetched` ones.
+pub(crate) fn run(_: Local, reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    let head = RunHead::decode(&args[0]).ok_or(MALFORMED)?;
+    let given = KeySelection::decode(&args[1]).ok_or(MALFORMED)?;
+    let call = Records::new(&args[3]).next().and_then(Result::ok).ok_or(MALFORMED)?;
+    if !reader.has_locks_of(head.id) {
+        return answer(reply, &ParticipantReply::Aborted);
+    }
+    let mut named = KeySelection::default();
+    call.inner().for_each(|one| select(&mut named, one.head.command.spec(), &one.call().0));
+    if let Some(missing) = missing(&given, named) {
+        return answer(reply, &ParticipantReply::Missing(&missing.encode()));
+    }
+    let mut scratch = reader.scratch(Once::of(&call).map(|once| once.key));
+    for (db_index, record) in selected(reader, &given, |key| head.owner(slot_of(key)) == head.home)? {
+        let value = record.value();
+        // The copies of the other types share the elements with the original.
+        if matches!(value, ValueRef::Str { .. } | ValueRef::Json(_) | ValueRef::Hash(_) | ValueRef::Set(_)) {
+            reader.meter().reserve(value.whole_amount().stored_bytes())?;
+        }
+        reader.meter().spend(price_of_copy(&value))?;
+        scratch.load(db_index, record.duplicate(), head.time_ms);
+    }
+    let input = &mut Input::new(&args[2]);
+    while !input.is_empty() {
+        let db_index = input.byte().ok().filter(|db_index| *db_index < DB_COUNT).ok_or(MALFORMED)?;
+        scratch.load(db_index, decode_record(input).map_err(|_| MALFORMED)?, head.time_ms);
+    }
+    match execute(reader, &mut scratch, &head, &given, &call)? {
+        Ok(result) => answer(reply, &ParticipantReply::Data(&result.encode())),
+        Err(missing) => answer(reply, &ParticipantReply::Missing(&missing.encode())),
+    }
+}
+
+/// Executes a program as a trial. The inner error has the keys that it lacks.
+///
+/// # Errors
+/// Fails if the database's fence or its full memory refuses it, or its writes exceed the budget.
+fn execute(
+    reader: &Reader<'_>,
+    scratch: &mut ScratchStore,
+    head: &RunHead,
+    given: &KeySelection,
+    call: &Call<'_>,
+) -> Result<Result<ProgramResult, KeySelection>, ReplyError> {
+    // A run that is repeated must draw the same keys.
+    let random = Random::new(head.id.number);
+    let mut writer = scratch.writer(&random, reader.meter(), head.time_ms);
+    writer.set_fill(head.fill);
+    let full = || refuses(&writer, call).then_some(ReplyError::OUT_OF_MEMORY);
+    if let Some(error) = fence::refusal(writer.fence(), None, call).or_else(full) {
+        return Err(error);
+    }
+    let name = Once::of(call).map(|once| IdempotencyKey::new(writer.database(), once.key));
+    let earlier = name.as_ref().and_then(|name| writer.answers().get(name, head.time_ms).cloned());
+    let mut reply = Vec::new();
+    writer.begin_trial();
+    writer.without_blocking(|writer| nested(writer, call, &mut reply));
+    let redo = writer.end_trial()?;
+    if let Some(missing) = missing(given, writer.transactions().used.take().unwrap_or_default()) {
+        return Ok(Err(missing));
+    }
+    let report = writer.take_script_report();
+    if !report.is_empty() {
+        reply.splice(..0, report.encode());
+    }
+    let stored = name.as_ref().and_then(|name| writer.answers().get(name, head.time_ms).cloned());
+    let is_open = writer.fence().is_open();
+    let is_new_script =
+        |text: &[u8]| is_open && reader.scripts().is_none_or(|known| known.by_text(text).is_none());
+    let limits = CommandLimits { work: REDO_WORK, growth: usize::MAX, ..reader.meter().limits() };
+    let meter = Meter::new(reader.format(), limits, None);
+    let mut writer = scratch.writer(&random, &meter, head.time_ms);
+    let mut splitter =
+        WriteSplitter::new(head, reader.meter(), call.inner().any(|one| one.head.command.spec().is_write()));
+    writer.redoing(|writer| splitter.add_redo(writer, redo, is_new_script))?;
+    if let Some((name, stored)) = name.zip(stored.filter(|stored| earlier.as_ref() != Some(stored))) {
+        splitter.add_answer(&name, &stored);
+    }
+    Ok(Ok(ProgramResult { reply, writes: splitter.finish() }))
+}

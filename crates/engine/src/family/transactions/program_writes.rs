@@ -1,0 +1,290 @@
+//! Divides the writes of a [program](super::program) among the shards, and executes them there.
+//!
+//! A command whose keys have one shard is repeated there, with the time and the random numbers of the run. For a command that
+//! has combined several shards, each gets the resulting values.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use meridian_command::{
+    Args, EngineCommand, Protocol, ReplyError, ReplyWriter, Route,
+    wire::{self, Head, ProgramWrites, Record as Call, Records, RunHead},
+};
+use meridian_topology::{ShardId, slot_of};
+
+use super::once;
+use crate::{
+    budget::{Meter, tally},
+    effect::{Effect, EventClass},
+    engine::call::nested,
+    family::Outcome,
+    idempotency::{self, IdempotencyKey, IdempotencyRecord},
+    keyspace::Writer,
+    snapshot::{Input, decode_record, encode_record},
+    trial::{ANY_REPLY, Redo, RedoStep},
+};
+
+const MALFORMED: ReplyError = ReplyError::INTERNAL_MALFORMED;
+
+/// The keyspace events of the commands that write several keys, or read one and write another.
+const EVENTS: [(EventClass, &[&str]); 9] = [
+    (EventClass::Generic, &["del", "expire", "rename_from", "rename_to", "copy_to"]),
+    (EventClass::String, &["set", "pfadd"]),
+    (EventClass::List, &["sortstore", "lpop", "rpop"]),
+    (EventClass::Set, &["sinterstore", "sunionstore", "sdiffstore"]),
+    (
+        EventClass::SortedSet,
+        &[
+            "zinterstore",
+            "zunionstore",
+            "zdiffstore",
+            "zrangestore",
+            "geosearchstore",
+            "georadiusstore",
+            "zpopmin",
+            "zpopmax",
+        ],
+    ),
+    (EventClass::Module, &["json.mset", "json.set"]),
+    (EventClass::New, &["new"]),
+    (EventClass::Overwritten, &["overwritten"]),
+    (EventClass::TypeChanged, &["type_changed"]),
+];
+
+/// Collects each shard's share of a program's writes.
+pub(super) struct WriteSplitter<'h> {
+    head: &'h RunHead,
+    /// The budget of the program, and the bytes of the values that it has been charged for.
+    meter: &'h Meter,
+    value_bytes: usize,
+    /// Without it, the program holds shared locks, and may only have updated a cache, as PFCOUNT does.
+    may_write: bool,
+    writes: BTreeMap<ShardId, ProgramWrites>,
+}
+
+impl<'h> WriteSplitter<'h> {
+    pub(super) fn new(head: &'h RunHead, meter: &'h Meter, may_write: bool) -> WriteSplitter<'h> {
+        WriteSplitter { head, meter, value_bytes: 0, may_write, writes: BTreeMap::new() }
+    }
+
+    pub(super) fn finish(self) -> Vec<ProgramWrites> {
+        self.writes.into_values().collect()
+    }
+
+    /// Appends a record. The terms are `time u64`, and `random u64 | hash of the reply u64` for each record.
+    fn add(&mut self, shard: ShardId, record: &[u8], [random, reply]: [u64; 2]) {
+        let terms = self.head.time_ms.to_le_bytes().to_vec();
+        let writes = self.writes.entry(shard).or_insert(ProgramWrites { shard, records: Vec::new(), terms });
+        writes.records.extend_from_slice(record);
+        writes.terms.extend([random, reply].into_iter().flat_map(u64::to_le_bytes));
+    }
+
+    /// Appends a command that the program has not called, at the shard of its first argument.
+    fn add_for_key(&mut self, command: EngineCommand, db_index: u8, args: &[&[u8]]) {
+        let mut record = Vec::new();
+        wire::encode(
+            &mut record,
+            Head { command, protocol: Protocol::Resp2, db_index },
+            args.iter().copied(),
+        );
+        self.add(self.head.owner(slot_of(args[0])), &record, [0, ANY_REPLY]);
+    }
+
+    pub(super) fn add_answer(&mut self, name: &IdempotencyKey, answer: &IdempotencyRecord) {
+        let mut encoded = Vec::new();
+        idempotency::encode(&mut encoded, name, answer);
+        self.add(self.head.home, &wire::record(EngineCommand::TxAnswer, &[&encoded]), [0, ANY_REPLY]);
+    }
+
+    /// Appends the steps of a trial. `writer` has the keys as they were before it.
+    ///
+    /// # Errors
+    /// Fails if the values that cross shards exceed the budget.
+    pub(super) fn add_redo(
+        &mut self,
+        writer: &mut Writer<'_>,
+        redo: Redo,
+        is_new_script: impl Fn(&[u8]) -> bool,
+    ) -> Outcome {
+        let home = self.head.home;
+        // They are executed only once a command needs their results.
+        let mut skipped = Vec::new();
+        for step in redo.into_steps() {
+            match &step {
+                RedoStep::Call { record, random, reply } => {
+                    let Some(Ok(call)) = Records::new(record).next() else { continue };
+                    if call.head.command == EngineCommand::ScriptLearn {
+                        if is_new_script(&call.args()[1]) {
+                            self.add(home, record, [0, ANY_REPLY]);
+                        }
+                    } else if !self.may_write {
+                    } else if let Some(shards) = self.shards_of(&call) {
+                        shards.into_iter().for_each(|shard| self.add(shard, record, [*random, *reply]));
+                        skipped.push((record.clone(), *random));
+                    } else {
+                        skipped.drain(..).for_each(|(record, random)| drop(repeat(writer, &record, random)));
+                        writer.take_effects();
+                        let reply = repeat(writer, record, *random);
+                        self.add_results(writer, &call, &reply)?;
+                    }
+                }
+                RedoStep::Effects(effects) => {
+                    for effect in effects {
+                        if let Effect::Published { shard, channel, payload, .. } = effect {
+                            let args = [&[u8::from(*shard)][..], channel, payload];
+                            self.add(home, &wire::record(EngineCommand::TxPublish, &args), [0, ANY_REPLY]);
+                        }
+                    }
+                }
+                RedoStep::Reclaim { .. } => {}
+            }
+        }
+        Ok(())
+    }
+
+    /// The shards that can each repeat a command on their own; `None` if it combines several.
+    fn shards_of(&self, call: &Call<'_>) -> Option<BTreeSet<ShardId>> {
+        let spec = call.head.command.spec();
+        if spec.route == Route::AllShards {
+            return Some(self.head.slots.iter().map(|(_, shard)| *shard).collect());
+        }
+        let shards: BTreeSet<_> = call.keys().into_iter().map(|key| self.head.owner(slot_of(key))).collect();
+        (shards.len() == 1 && spec.pattern_positions(&call.call().0).is_empty()).then_some(shards)
+    }
+
+    /// Appends the results of a command that `writer` has just executed.
+    fn add_results(&mut self, writer: &mut Writer<'_>, call: &Call<'_>, reply: &[u8]) -> Outcome {
+        use EngineCommand as C;
+        let db_index = call.head.db_index;
+        let is_left = |end: &[u8]| end.eq_ignore_ascii_case(b"LEFT");
+        let (from, to, ends) = match (call.head.command, call.args().as_slice()) {
+            (C::Smove, &[from, to, member]) => {
+                self.add_for_key(C::Srem, db_index, &[from, member]);
+                self.add_for_key(C::Sadd, db_index, &[to, member]);
+                return Ok(());
+            }
+            (C::Lmove | C::Blmove, &[from, to, pops, pushes, ..]) => (from, to, [pops, pushes].map(is_left)),
+            (C::Rpoplpush | C::Brpoplpush, &[from, to, ..]) => (from, to, [false, true]),
+            _ => return self.add_values(writer, call),
+        };
+        let Some(element) = bulk(reply) else { return self.add_values(writer, call) };
+        self.add_for_key(if ends[1] { C::Lpush } else { C::Rpush }, db_index, &[to, element]);
+        self.add_for_key(if ends[0] { C::Lpop } else { C::Rpop }, db_index, &[from]);
+        Ok(())
+    }
+
+    /// Appends a `TX-PUT` for each key that the last command has changed.
+    fn add_values(&mut self, writer: &mut Writer<'_>, call: &Call<'_>) -> Outcome {
+        let mut changed: BTreeMap<(u8, Box<[u8]>), Vec<&str>> = BTreeMap::new();
+        // A change of a consumer group has no effect that names its key.
+        if call.head.command == EngineCommand::Xreadgroup {
+            changed.extend(call.keys().into_iter().map(|key| ((call.head.db_index, key.into()), Vec::new())));
+        }
+        let effects = writer.take_effects();
+        for effect in &effects {
+            if let Effect::Changed(at) | Effect::Removed(at) = effect {
+                changed.entry((at.db_index, at.key.clone())).or_default();
+            }
+        }
+        for effect in effects {
+            if let Effect::Event { name, key, .. } = effect {
+                changed.entry((key.db_index, key.key)).and_modify(|events| events.push(name));
+            }
+        }
+        for ((db_index, key), events) in changed {
+            let mut value = Vec::new();
+            if let Some(record) = writer.reader().stored(db_index, &key) {
+                let bytes = key.len() + record.value().whole_amount().stored_bytes();
+                self.value_bytes = self.value_bytes.saturating_add(bytes);
+                if self.value_bytes > self.meter.limits().memory {
+                    return Err(self.meter.out_of_memory());
+                }
+                self.meter.spend(tally::copying(bytes))?;
+                encode_record(&mut value, record);
+            }
+            let args: Vec<&[u8]> =
+                [&key[..], &value].into_iter().chain(events.into_iter().map(str::as_bytes)).collect();
+            self.add_for_key(EngineCommand::TxPut, db_index, &args);
+        }
+        Ok(())
+    }
+}
+
+/// Executes a step of a redo, and returns its reply.
+fn repeat(writer: &mut Writer<'_>, record: &[u8], random: u64) -> Vec<u8> {
+    let mut reply = Vec::new();
+    writer.random().restore(random);
+    Records::new(record).flatten().for_each(|call| nested(writer, &call, &mut reply));
+    writer.meter().take();
+    reply
+}
+
+/// The text of a bulk reply.
+fn bulk(reply: &[u8]) -> Option<&[u8]> {
+    let start = reply.strip_prefix(b"$")?.iter().position(|byte| *byte == b'\n')? + 2;
+    reply[start..].strip_suffix(b"\r\n")
+}
+
+/// Checks a shard's share of a program's writes, and returns its redo and its time.
+///
+/// # Errors
+/// Fails if it is malformed, or there is no room for its idempotency record.
+pub(super) fn admit(
+    writer: &mut Writer<'_>,
+    records: &[u8],
+    terms: &[u8],
+) -> Result<(Redo, u64), ReplyError> {
+    use EngineCommand as C;
+    let terms = &mut Input::new(terms);
+    let mut number = || terms.u64().map_err(|_| MALFORMED);
+    let time_ms = number()?;
+    let mut steps = Vec::new();
+    for call in Records::new(records) {
+        let call = call.map_err(|_| MALFORMED)?;
+        let spec = call.head.command.spec();
+        match call.head.command {
+            C::TxAnswer => once::make_room(writer)?,
+            C::TxPut | C::TxPublish | C::ScriptLearn => {}
+            _ if spec.is_internal() || spec.route == Route::Script => return Err(MALFORMED),
+            _ => {}
+        }
+        steps.push(RedoStep::Call { record: call.bytes.to_vec(), random: number()?, reply: number()? });
+    }
+    writer.meter().note(tally::copying(records.len()) as u64);
+    Ok((Redo::of(steps), time_ms))
+}
+
+/// `TX-PUT key value event…`: an empty value deletes the key.
+pub(crate) fn put(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    let key = writer.key(&args[0]);
+    writer.meter().note(args[1].len() as u64);
+    if args[1].is_empty() {
+        writer.delete(key);
+    } else {
+        let record = decode_record(&mut Input::new(&args[1])).ok().filter(|record| record.key() == key.bytes);
+        writer.put_quietly(key, record.ok_or(MALFORMED)?);
+    }
+    let known = || EVENTS.into_iter().flat_map(|(class, names)| names.iter().map(move |name| (class, *name)));
+    for (class, name) in
+        args.from(2).iter().filter_map(|event| known().find(|(_, name)| name.as_bytes() == event))
+    {
+        writer.event(class, name, key);
+    }
+    reply.ok();
+    Ok(())
+}
+
+/// `TX-ANSWER record`.
+pub(crate) fn answer(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    let (name, answer) = idempotency::decode(&mut Input::new(&args[0])).map_err(|_| MALFORMED)?;
+    writer.keep_answer(IdempotencyKey::new(writer.database(), name.key()), answer);
+    reply.ok();
+    Ok(())
+}
+
+/// `TX-PUBLISH is-shard channel message`.
+#[expect(clippy::unnecessary_wraps, reason = "it is a handler")]
+pub(crate) fn publish(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    writer.publish(args[0] == [1], &args[1], &args[2]);
+    reply.ok();
+    Ok(())
+}

@@ -1,0 +1,60 @@
+//! Provides the private store on which a [program](crate::family::transactions::program) runs.
+
+use std::sync::Arc;
+
+use meridian_command::wire::KeySelection;
+use meridian_topology::slot_of;
+
+use super::{Database, Record, Store, StoreContext, Writer};
+use crate::{budget::Meter, idempotency::IdempotencyKey, random::Random};
+
+/// Copies of some keys of one database. Commands behave on them as on the originals.
+pub(crate) struct ScratchStore {
+    id: u32,
+    store: Store,
+}
+
+impl ScratchStore {
+    pub(super) fn new(
+        id: u32,
+        real: Option<&Database>,
+        real_shared: &StoreContext,
+        idempotency_key: Option<&[u8]>,
+        now_ms: u64,
+    ) -> ScratchStore {
+        let mut store = Store::new(0);
+        let shared = &mut store.shared;
+        shared.placing = real_shared.placing.clone();
+        shared.settings = real_shared.settings.clone();
+        shared.format = real_shared.format;
+        shared.follow_settings();
+        shared.effects.want(true);
+        shared.transactions.used = Some(KeySelection::default());
+        if let Some(scripts) = real_shared.scripts.of(id) {
+            *shared.scripts.of_mut(id) = scripts.clone();
+        }
+        if let Some(name) = idempotency_key.map(|key| IdempotencyKey::new(id, key))
+            && let Some(answer) = real_shared.answers.get(&name, now_ms)
+        {
+            shared.answers.keep(name, answer.clone());
+        }
+        let mut database = Database::new(id);
+        if let Some(real) = real {
+            real.own_settings().into_iter().for_each(|own| database.set_own(own, &shared.settings));
+            database.fence = real.fence;
+            database.script_log = Arc::clone(&real.script_log);
+        }
+        store.databases.insert(id, database);
+        ScratchStore { id, store }
+    }
+
+    /// Adds a key, unless the store has it already.
+    pub(crate) fn load(&mut self, db_index: u8, record: Record, time_ms: u64) {
+        self.store.restore(self.id, db_index, slot_of(record.key()), time_ms, record);
+    }
+
+    pub(crate) fn writer<'a>(&'a mut self, random: &'a Random, meter: &'a Meter, time_ms: u64) -> Writer<'a> {
+        let database = self.store.databases.entry(self.id).or_insert_with(|| Database::new(self.id));
+        Writer::new(database, &mut self.store.shared, random, meter, time_ms)
+    }
+}

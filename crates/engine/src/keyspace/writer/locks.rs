@@ -1,0 +1,251 @@
+//! Implements the writer's support for the locks of [transactions over several shards](crate::transaction).
+
+use std::mem;
+
+use meridian_command::{
+    CommandSpec, EngineCommand, ReplyError,
+    wire::{Decision, PreparePoint, Record as Call, Records, TransactionId},
+};
+use meridian_topology::{DatabaseId, Feature};
+
+use super::{Fill, Key, Writer, dues};
+use crate::{
+    budget::CommandLimits,
+    effect::{Effect, KeyAt},
+    family::Outcome,
+    transaction::{
+        Claimant, DatabaseLocks, LockSet, LockWait, Prepared, Scope, Touch, Transactions, TrialContext,
+        lock_name, select, touches, touches_of,
+    },
+};
+
+/// Units of work to check, take and release the lock of a key.
+const LOCK: usize = 60;
+
+impl Writer<'_> {
+    pub(crate) fn transactions(&mut self) -> &mut Transactions {
+        &mut self.shared.transactions
+    }
+
+    /// The database's lock table, if it has a lock or a claim.
+    #[inline]
+    pub(crate) fn locks(&self) -> Option<&DatabaseLocks> {
+        self.shared.transactions.of(self.database.id)
+    }
+
+    /// Whether any lock covers a key.
+    pub(crate) fn is_locked(&self, key: Key<'_>) -> bool {
+        self.locks().is_some_and(|locks| locks.is_locked(lock_name(key.place)))
+    }
+
+    /// The locks of a record, if a transaction holds one of them.
+    fn contested(&self, call: &Call<'_>) -> Option<LockSet> {
+        let locks = self.locks()?;
+        let wanted = LockSet::of(call, self.format().has(Feature::Trials), &self.shared.placing);
+        locks.oldest_holder(&wanted).map(|_| wanted)
+    }
+
+    /// Whether a command must wait for a lock instead of running. A prepare decides that itself.
+    pub(crate) fn meets_lock(&mut self, call: &Call<'_>) -> bool {
+        let wanted = (call.head.command != EngineCommand::TxPrepare).then(|| self.contested(call)).flatten();
+        self.shared.transactions.wait = wanted.map(LockWait::Command);
+        self.waits_for_lock()
+    }
+
+    /// Checks a call of a script that runs as a trial, and stops the trial if the call meets a lock.
+    ///
+    /// # Errors
+    /// Fails in that case.
+    #[inline]
+    pub(crate) fn check_locks(&mut self, spec: &CommandSpec, words: &[&[u8]]) -> Outcome {
+        if self.is_trying() { self.check_locks_in_trial(spec, words) } else { Ok(()) }
+    }
+
+    fn check_locks_in_trial(&mut self, spec: &CommandSpec, words: &[&[u8]]) -> Outcome {
+        self.shared.transactions.used.iter_mut().for_each(|used| select(used, spec, words));
+        let Some(locks) = self.locks() else { return Ok(()) };
+        let mut wanted = LockSet::default();
+        touches_of(spec, self.db_index, words, true, &mut |touch| wanted.add(touch, &self.shared.placing));
+        self.meter.note((wanted.len() * LOCK) as u64);
+        if locks.oldest_holder(&wanted).is_none() {
+            return Ok(());
+        }
+        self.shared.transactions.wait = Some(LockWait::Command(wanted));
+        self.stop_trial(&ReplyError::LOCKED);
+        Err(ReplyError::LOCKED)
+    }
+
+    /// Stops the running trial, if there is one, because its script needs another shard.
+    pub(crate) fn stop_stray(&mut self, reason: &ReplyError) {
+        if self.is_trying() {
+            self.shared.transactions.wait = Some(LockWait::Strays);
+            self.stop_trial(reason);
+        }
+    }
+
+    /// Whether this is the scratch store of a program.
+    #[inline]
+    pub(crate) fn is_scratch(&self) -> bool {
+        self.shared.transactions.used.is_some()
+    }
+
+    /// Whether the current command has met a lock or strays. It must then leave no trace, because it is sent again.
+    #[inline]
+    pub(crate) fn waits_for_lock(&self) -> bool {
+        self.shared.transactions.wait.is_some()
+    }
+
+    /// Ends a command of this client: renews its claim if it has met a lock, and ends it otherwise. Returns the reason why
+    /// it must be deferred.
+    pub(crate) fn settle_claim(&mut self, client: Option<Claimant>) -> Option<LockWait> {
+        let wait = self.shared.transactions.wait.take();
+        let locks = self.shared.transactions.of_mut(self.database.id);
+        match (client, &wait) {
+            (Some(client), Some(LockWait::Command(wanted))) => locks.claim(client, wanted, self.time_ms),
+            (Some(_), Some(LockWait::Prepare(wanted, id))) => {
+                locks.claim(Claimant::Transaction(*id), wanted, self.time_ms);
+            }
+            (Some(client), Some(LockWait::Strays) | None) => locks.end_claim(client),
+            (None, _) => {}
+        }
+        wait
+    }
+
+    /// Whether the database has no transaction here, so that slots may leave, and the shard may then be removed. If it has,
+    /// no further one is prepared until the next call.
+    pub(crate) fn drains_transactions(&mut self) -> bool {
+        let is_drained = !self.shared.transactions.has_any(self.database.id);
+        let locks = self.shared.transactions.of_mut(self.database.id);
+        match is_drained {
+            true => locks.end_claim(Claimant::SlotMove),
+            false => locks.claim(Claimant::SlotMove, &LockSet::whole(), self.time_ms),
+        }
+        is_drained
+    }
+
+    /// Whether a ready key, or the blocked command `record`, meets a lock. The key is then ready again when a lock ends.
+    #[inline]
+    pub(crate) fn stalls(&mut self, db_index: u8, key: &[u8], record: Option<&[u8]>) -> bool {
+        let Some(locks) = self.locks() else { return false };
+        let is_stalled = match record {
+            None => locks.is_locked(lock_name(self.shared.placing.of(key))),
+            Some(record) => Records::new(record).flatten().any(|call| self.contested(&call).is_some()),
+        };
+        if is_stalled {
+            self.shared.transactions.of_mut(self.database.id).stalled.insert((db_index, key.into()));
+        }
+        is_stalled
+    }
+
+    /// The locks that a prepare takes. A key with an expiry is locked exclusively: a client must not see it gone while a
+    /// transaction that has read it may yet commit.
+    pub(crate) fn locks_to_prepare(&self, prepare: &Call<'_>, is_exclusive: bool) -> LockSet {
+        let placing = &self.shared.placing;
+        let mut wanted = LockSet::default();
+        touches(prepare, false, &mut |mut touch| {
+            if let Touch::Key { db_index, key, writes } = &mut touch {
+                let stored = self.database.stored(*db_index, placing.of(key), key);
+                *writes |= is_exclusive || stored.is_some_and(|record| dues(record) != [None; 2]);
+            }
+            wanted.add(touch, placing);
+        });
+        let of_claims = self.locks().map_or(0, |locks| locks.price_of_claims(&wanted));
+        self.meter.note((wanted.len() * LOCK + of_claims) as u64);
+        if wanted.scope == Scope::Keys { wanted } else { LockSet::whole() }
+    }
+
+    /// Whether the shard has archived the drop of the database, after which no commit would be recorded.
+    pub(crate) fn is_dropped(&self) -> bool {
+        self.shared.archive.scope.dropped.contains(&DatabaseId(self.database.id))
+    }
+
+    /// The database's [fill](PreparePoint::fill).
+    pub(crate) fn fill(&self) -> u64 {
+        u64::from(self.is_full()) + u64::from(self.is_far_over_quota())
+    }
+
+    /// Makes the scratch store of a program as full as its fullest shard.
+    pub(crate) fn set_fill(&mut self, fill: u64) {
+        if fill > 0 {
+            self.note_full(if fill > 1 { Fill::FarOver } else { Fill::Full });
+        }
+    }
+
+    /// The point and the context of a trial that has just ended.
+    pub(crate) fn describe_trial(&self, writes: bool) -> (PreparePoint, TrialContext) {
+        let stamp_ms = self.time_ms.max(self.database.stamp_floor_ms);
+        let context = TrialContext {
+            time_ms: self.time_ms,
+            format: self.format(),
+            settings: self.shared.settings.clone(),
+            memory: self.meter.limits().memory,
+        };
+        (PreparePoint { index: self.shared.transactions.index, stamp_ms, writes, fill: 0 }, context)
+    }
+
+    /// Stores a prepared transaction. Client-side caches learn of its writes now, because its client gets the reply
+    /// before the commit.
+    pub(crate) fn lock(&mut self, prepared: Prepared, prepare: &Call<'_>) {
+        let database = DatabaseId(self.database.id);
+        let effects = &mut self.shared.effects;
+        if prepared.point.writes && effects.is_wanted() {
+            touches(prepare, false, &mut |touch| match touch {
+                Touch::Key { db_index, key, writes: true } => {
+                    effects.push(|| Effect::Changed(KeyAt { database, db_index, key: key.into() }));
+                }
+                Touch::Beyond(Scope::WriteAll) => effects.push(|| Effect::Flushed { database, db_index: 0 }),
+                Touch::Key { .. } | Touch::Beyond(_) => {}
+            });
+        }
+        self.shared.transactions.lock(database.0, prepared);
+        self.shared.follow_expiry_of(self.database);
+    }
+
+    /// Releases the locks of a transaction, if it is prepared, and returns it.
+    pub(crate) fn unlock(&mut self, id: TransactionId) -> Option<Prepared> {
+        let database = self.database.id;
+        let prepared = self.shared.transactions.unlock(database, id)?;
+        self.shared.follow_expiry_of(self.database);
+        for (db_index, key) in mem::take(&mut self.shared.transactions.of_mut(database).stalled) {
+            self.shared.key_watch.waiters.touched(database, db_index, &key);
+        }
+        Some(prepared)
+    }
+
+    /// Releases the locks of a transaction's earlier attempts, and returns them.
+    pub(crate) fn unlock_attempts_before(&mut self, id: TransactionId) -> Vec<Prepared> {
+        let earlier = self.locks().map(|locks| locks.attempts_before(id)).unwrap_or_default();
+        earlier.into_iter().filter_map(|id| self.unlock(id)).collect()
+    }
+
+    /// Executes the writes of an unlocked transaction, in the context of its trial.
+    ///
+    /// # Errors
+    /// Fails, with the writes applied, if a reply differs from the trial's. That is a bug.
+    pub(crate) fn commit(&mut self, prepared: Prepared, decision: &Decision) -> Outcome {
+        let Prepared { head, redo, mut context, .. } = prepared;
+        self.begin_part(head.id, decision, redo.bytes());
+        let limits = self.meter.limits();
+        self.meter.set_limits(CommandLimits { memory: context.memory, ..limits });
+        self.exchange(&mut context);
+        let outcome = redo.apply(self);
+        self.exchange(&mut context);
+        self.meter.set_limits(limits);
+        self.shared.changes.enter(self.database, self.time_ms);
+        outcome
+    }
+
+    /// Gives the following change records the transaction's stamp, and no later record of the database an earlier one.
+    fn begin_part(&mut self, id: TransactionId, decision: &Decision, bytes: usize) {
+        self.database.stamp_floor_ms = self.database.stamp_floor_ms.max(decision.stamp_ms);
+        if bytes > 0 && self.is_recording() {
+            self.shared.changes.begin_part(id.number, decision, bytes);
+        }
+    }
+
+    fn exchange(&mut self, context: &mut TrialContext) {
+        mem::swap(&mut self.time_ms, &mut context.time_ms);
+        mem::swap(&mut self.shared.format, &mut context.format);
+        mem::swap(&mut self.shared.settings, &mut context.settings);
+    }
+}

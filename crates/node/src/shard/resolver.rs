@@ -1,0 +1,111 @@
+//! Ends the overdue transactions of the shards that this node leads, and makes them forget their commits. The router has the
+//! rules.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use meridian_command::wire::{PrepareHead, TransactionId};
+use meridian_router::{Router, RouterOptions, local::LocalNode};
+use meridian_rt::net::Dialer;
+use meridian_topology::{ClusterMap, DatabaseId, NodeId, ShardId};
+use tokio::sync::watch;
+
+use super::{Shard, Shards};
+
+/// How often the shards are looked at. A slot move waits for about that long, until the commits are forgotten.
+const INTERVAL: Duration = Duration::from_millis(100);
+/// How long another shard may take to answer.
+const ORDER_TIMEOUT: Duration = Duration::from_secs(3);
+/// The most transactions of a shard that one look resolves, and the most commits that it forgets.
+const RESOLVED_MAX: usize = 1024;
+const FORGOTTEN_MAX: usize = 100_000;
+
+/// The work for one shard.
+enum Task {
+    Resolve(DatabaseId, PrepareHead),
+    Forget(Vec<PrepareHead>),
+}
+
+/// Tells apart the tasks that are running. There is no id in that of [`Task::Forget`].
+type TaskName = (ShardId, Option<TransactionId>);
+
+/// Resolves the transactions of a node's shards, for ever.
+pub async fn resolve_transactions(
+    node: NodeId,
+    shards: Arc<Shards>,
+    map: watch::Receiver<Arc<ClusterMap>>,
+    dialer: Dialer,
+) {
+    // Most nodes never need one.
+    let mut router = None;
+    let new_router = || {
+        let local = Some(LocalNode { id: node, replicas: Arc::clone(&shards) as _ });
+        Router::without_clients(RouterOptions {
+            map: map.clone(),
+            local,
+            dialer: dialer.clone(),
+            deadline: ORDER_TIMEOUT,
+        })
+    };
+    let mut names = BTreeSet::new();
+    let mut running = FuturesUnordered::new();
+    let mut ticks = tokio::time::interval(INTERVAL);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+                   biased;
+                   Some(name) = running.next() => {
+        names.remove(&name);
+        }
+                   _ = ticks.tick() => {
+                       for shard in shards.all() {
+                           for (name, task) in tasks_of(&shard, &names) {
+                               names.insert(name);
+                               running.push(run(Arc::clone(router.get_or_insert_with(new_router)), name, task));
+                           }
+                       }
+                   }
+               }
+    }
+}
+
+/// The work of a shard that is due and not `running`.
+fn tasks_of(shard: &Shard, running: &BTreeSet<TaskName>) -> Vec<(TaskName, Task)> {
+    let tasks = shard.try_with_engine(|engine| {
+        if !engine.has_transactions() || !shard.group.can_propose() {
+            return Vec::new();
+        }
+        let overdue = engine.overdue_transactions(shard.now_ms());
+        let overdue =
+            overdue.filter(|(_, head)| !running.contains(&(shard.id, Some(head.id)))).take(RESOLVED_MAX);
+        let mut tasks: Vec<_> = overdue
+            .map(|(database, head)| ((shard.id, Some(head.id)), Task::Resolve(database, head.clone())))
+            .collect();
+        if !running.contains(&(shard.id, None)) {
+            let commits: Vec<_> = engine.committed_transactions().take(FORGOTTEN_MAX).cloned().collect();
+            tasks.extend((!commits.is_empty()).then_some(((shard.id, None), Task::Forget(commits))));
+        }
+        tasks
+    });
+    tasks.unwrap_or_default()
+}
+
+fn run(router: Arc<Router>, name: TaskName, task: Task) -> BoxFuture<'static, TaskName> {
+    let (shard, _) = name;
+    Box::pin(async move {
+        match task {
+            Task::Resolve(database, head) => {
+                if let Err(error) = router.resolve(shard, database, &head).await {
+                    let shards = &head.shards;
+                    tracing::info!(%shard, %database, ?shards, %error, "keys stay locked until all shards of their transaction answer");
+                }
+            }
+            Task::Forget(commits) => {
+                if let Err(error) = router.forget_commits(shard, &commits).await {
+                    tracing::debug!(%shard, %error, "failed to forget committed transactions; retrying");
+                }
+            }
+        }
+        name
+    })
+}

@@ -1,0 +1,219 @@
+//! Runs a command, a transaction or a script whose keys are on several shards, so that it is strictly serializable.
+//!
+//! This module chooses the path, and retries after conflicts. [`attempt`] has the commit protocol, and the README its rules.
+
+mod attempt;
+mod cut;
+mod pop;
+mod program;
+mod resolver;
+mod turns;
+mod waiting;
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use meridian_command::{
+    EngineCommand, ReplyError, ReplyWriter,
+    wire::{self, Head, PrepareKind, Record, Records, Replies, WatchCondition},
+};
+use meridian_rt::{Backoff, Retry, clock::Instant};
+use meridian_topology::{DatabaseId, slot_of};
+
+use crate::{
+    Router, RoutingTable, deadline, merge,
+    redirect::replan::{Replanned, split_by_shard},
+    with_deadline,
+};
+pub(crate) use attempt::Coordinator;
+use attempt::{Setback, Share};
+pub use program::home_link;
+pub use turns::Turn;
+pub(crate) use turns::Turns;
+pub use waiting::blocks_over_shards;
+
+/// The delay after a conflict. A lock usually lasts about a millisecond.
+const CONFLICT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(20));
+
+/// Returns an error once a transaction must not commit any more, because its client has left.
+type Veto<'a> = &'a (dyn Fn() -> Option<ReplyError> + Sync);
+
+/// The transactions over shards that this process has coordinated.
+#[derive(Debug, Default)]
+pub struct TransactionCounts {
+    /// Those that have run, or whose watched keys had changed.
+    pub executed: AtomicU64,
+    /// Those that have failed with nothing applied.
+    pub refused: AtomicU64,
+    /// Those whose outcome was left to the shards.
+    pub unknown: AtomicU64,
+    /// The attempts that were repeated.
+    pub retries: AtomicU64,
+}
+
+/// Whether this error of [`plan`](crate::plan::plan) only says that a command needs several shards.
+pub fn needs_several_shards(error: &ReplyError) -> bool {
+    [ReplyError::CROSS_SHARD, ReplyError::TRANSACTION_OVER_SHARDS, ReplyError::SORT_BY, ReplyError::SORT_GET]
+        .contains(error)
+}
+
+impl Router {
+    /// This process's counts of transactions over shards.
+    pub fn transaction_counts(&self) -> &TransactionCounts {
+        &self.transaction_counts
+    }
+
+    /// Executes one record atomically on all shards that it needs, and returns its reply. The record may be an `EXECUTE-ALL`,
+    /// whose watches end, and may have an idempotency key. A blocking command does not block.
+    ///
+    /// It ends at the deadline of the surrounding [`with_deadline`], or after the command timeout. A `TIMEOUT` means that all
+    /// of it or nothing is applied.
+    pub async fn transact(&self, database: DatabaseId, record: &[u8]) -> Vec<u8> {
+        self.transact_unless(database, record, &|| None).await
+    }
+
+    async fn transact_unless(&self, database: DatabaseId, record: &[u8], veto: Veto<'_>) -> Vec<u8> {
+        let deadline = deadline::current().unwrap_or_else(|| self.deadline());
+        let outcome =
+            Box::pin(with_deadline(deadline, self.try_transact(database, record, deadline, veto))).await;
+        let counts = &self.transaction_counts;
+        let count = match &outcome {
+            Ok(_) => &counts.executed,
+            Err(error) if error.code() == "TIMEOUT" => &counts.unknown,
+            Err(_) => &counts.refused,
+        };
+        count.fetch_add(1, Relaxed);
+        outcome.unwrap_or_else(|error| {
+            let mut reply = Vec::new();
+            error.write(&mut reply);
+            reply
+        })
+    }
+
+    /// Like [`Router::transact`], with the reply in the form of a part's.
+    pub(crate) async fn transact_framed(
+        &self,
+        database: DatabaseId,
+        record: &[u8],
+        deadline: Option<Instant>,
+    ) -> Bytes {
+        let deadline = deadline.unwrap_or_else(|| self.deadline());
+        let mut framed = Vec::new();
+        Replies::put(&mut framed, &with_deadline(deadline, self.transact(database, record)).await);
+        framed.into()
+    }
+
+    async fn try_transact(
+        &self,
+        database: DatabaseId,
+        record: &[u8],
+        deadline: Instant,
+        veto: Veto<'_>,
+    ) -> Result<Vec<u8>, ReplyError> {
+        let call = Records::new(record).next().and_then(Result::ok).ok_or(ReplyError::INTERNAL_MALFORMED)?;
+        let inner = wire::without_key(call.clone());
+        let is_exec = inner.head.command == EngineCommand::ExecuteAll;
+        let conditions = inner.args().get(0).filter(|_| is_exec).map(WatchCondition::decode_all);
+        let conditions = conditions.unwrap_or(Some(Vec::new())).ok_or(ReplyError::INTERNAL_MALFORMED)?;
+        let mut coordinator = Coordinator::new(self, database, &conditions, veto);
+        // The reply under an idempotency key must be known before the commit.
+        let mut is_program = wire::Once::of(&call).is_some();
+        let mut retry = Retry::until(CONFLICT_BACKOFF, deadline);
+        let outcome = loop {
+            let outcome = coordinator.run(&call, is_program).await;
+            coordinator.release();
+            match outcome {
+                Ok(reply) => break Ok(reply),
+                Err(Setback::Conflict | Setback::NoLeader) if retry.wait().await.is_ok() => {
+                    self.transaction_counts.retries.fetch_add(1, Relaxed);
+                }
+                Err(Setback::Conflict) => break Err(ReplyError::LOCKED),
+                Err(Setback::NoLeader) => break Err(ReplyError::NOT_APPLIED_NO_LEADER),
+                // The other commands of a transaction still run.
+                Err(Setback::Failed(_)) if is_exec && !is_program => is_program = true,
+                Err(Setback::WatchBroken) => {
+                    let mut reply = Vec::new();
+                    ReplyWriter::new(&mut reply, inner.head.protocol).null_array();
+                    break Ok(reply);
+                }
+                Err(Setback::Error(error)) if is_exec && error == ReplyError::OUT_OF_MEMORY => {
+                    break Err(ReplyError::EXEC_OUT_OF_MEMORY);
+                }
+                Err(Setback::Failed(error) | Setback::Error(error)) => break Err(error),
+            }
+        };
+        self.end_watches(database, &conditions);
+        outcome
+    }
+
+    fn end_watches(&self, database: DatabaseId, conditions: &[WatchCondition<'_>]) {
+        let table = self.table();
+        for WatchCondition { db_index, key, .. } in
+            conditions.iter().filter(|condition| condition.moment != 0)
+        {
+            let Some(link) = table.owner(database, slot_of(key)).map(|link| table.link(link)) else { return };
+            let head = Head { db_index: *db_index, ..internal(EngineCommand::UnwatchKeys) };
+            let record = record(head, &[key]);
+            // A watch that does not end only costs memory until it expires.
+            self.submit_unawaited(link, database, table.version_on(database, link.shard()), record.into());
+        }
+    }
+}
+
+impl Coordinator<'_> {
+    /// Makes one attempt with the current routing table.
+    async fn run(&mut self, call: &Record<'_>, is_program: bool) -> Result<Vec<u8>, Setback> {
+        let table = self.refresh_table()?;
+        let is_exec = call.head.command == EngineCommand::ExecuteAll;
+        let records = if is_exec { call.args().get(1).unwrap_or_default() } else { call.bytes };
+        if is_program {
+            return self.run_program(call).await;
+        }
+        let Some(mut planned) = split_by_shard(records, &table, self.database) else {
+            return match pop::is_pop(call.head.command) {
+                true => self.pop(call).await,
+                false => self.run_program(call).await,
+            };
+        };
+        let shares = shares_of(&table, &mut planned);
+        let answers = match self.try_cut(records, &shares).await? {
+            Some(answers) => answers,
+            None => self.commit(PrepareKind::Commands, shares).await?,
+        };
+        let replies = assemble(&planned, answers);
+        let mut reply = Vec::new();
+        if is_exec {
+            ReplyWriter::new(&mut reply, call.head.protocol).array(Replies::new(&replies).count());
+        }
+        Replies::new(&replies).for_each(|one| reply.extend_from_slice(merge::without_mark(one)));
+        Ok(reply)
+    }
+}
+
+/// Takes the commands of each shard out of a plan.
+fn shares_of(table: &RoutingTable, planned: &mut Replanned) -> Vec<Share> {
+    let pieces = planned.take_parts().0.into_iter();
+    pieces.map(|piece| Share::of(Arc::clone(table.link(piece.link)), piece.commands)).collect()
+}
+
+/// The length-prefixed replies to the commands of a plan, from the replies to its shares.
+fn assemble(planned: &Replanned, answers: Vec<Bytes>) -> Vec<u8> {
+    planned.assemble(&answers.into_iter().map(Ok).collect::<Vec<_>>())
+}
+
+/// The head of a command that the coordinator issues.
+fn internal(command: EngineCommand) -> Head {
+    Head { command, protocol: meridian_command::Protocol::Resp2, db_index: 0 }
+}
+
+fn record(head: Head, args: &[&[u8]]) -> Vec<u8> {
+    let mut record = Vec::new();
+    wire::encode(&mut record, head, args.iter().copied());
+    record
+}

@@ -1,0 +1,357 @@
+//! The coordinator's side of the commit protocol: prepares an attempt on its shards, and commits or aborts it.
+//!
+//! A transaction is committed once all its shards have prepared it. The coordinator therefore aborts one that may write only
+//! after a certain refusal. In doubt, it leaves the outcome to the shards' [resolvers](super::resolver).
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::{StreamExt, stream::FuturesUnordered};
+use meridian_command::{
+    EngineCommand, ReplyError,
+    wire::{
+        self, Decision, ParticipantReply, PrepareHead, PrepareKind, PreparePoint, TransactionId,
+        TransactionOrder, WatchCondition,
+    },
+};
+use meridian_rt::random;
+use meridian_topology::{DatabaseId, ShardId, slot_of};
+
+use super::Veto;
+use crate::{Link, Router, RoutingTable, ShardCall, ShardReplies};
+
+/// How long a shard waits for the coordinator at first, and at most, in milliseconds. It doubles whenever that was too short.
+const PATIENCE_MS: u64 = 300;
+const PATIENCE_MS_MAX: u64 = 10_000;
+/// A shard refuses an attempt that is older than this, in milliseconds.
+const ATTEMPT_TTL_MS: u64 = 60_000;
+
+/// The reason why an attempt has no reply.
+#[derive(Debug)]
+pub(super) enum Setback {
+    /// Nothing was applied, and another attempt may succeed.
+    Conflict,
+    /// Like [`Setback::Conflict`], because a shard has no known leader.
+    NoLeader,
+    /// A watched key has changed.
+    WatchBroken,
+    /// One shard's share of a command has failed with this error, so nothing was applied.
+    Failed(ReplyError),
+    /// The error for the client.
+    Error(ReplyError),
+}
+
+impl From<ReplyError> for Setback {
+    fn from(error: ReplyError) -> Setback {
+        if error == ReplyError::TRANSACTION_MOVED { Setback::Conflict } else { Setback::Error(error) }
+    }
+}
+
+/// One shard's arguments of `TX-PREPARE`.
+#[derive(Debug)]
+pub(super) struct Share {
+    pub(super) link: Arc<Link>,
+    pub(super) records: Vec<u8>,
+    pub(super) terms: Vec<u8>,
+    conditions: Vec<u8>,
+}
+
+impl Share {
+    pub(super) fn of(link: Arc<Link>, records: Vec<u8>) -> Share {
+        Share { link, records, terms: Vec::new(), conditions: Vec::new() }
+    }
+}
+
+/// A shard's reply to a prepare that has succeeded.
+#[derive(Debug)]
+pub(super) struct Vote {
+    pub(super) point: PreparePoint,
+    /// The length-prefixed replies to its records.
+    pub(super) replies: Bytes,
+}
+
+/// The state of a transaction over its attempts. Dropping it releases its locks, unless it may commit.
+pub(crate) struct Coordinator<'a> {
+    pub(super) router: &'a Router,
+    pub(super) database: DatabaseId,
+    /// The table with which the current attempt is planned.
+    pub(super) table: Arc<RoutingTable>,
+    pub(super) conditions: &'a [WatchCondition<'a>],
+    veto: Veto<'a>,
+    /// The latest attempt.
+    pub(super) id: TransactionId,
+    /// The number of cuts that have found a key changed.
+    pub(super) failed_cuts: u32,
+    patience_ms: u64,
+    /// The time of the shards minus that of this process, in milliseconds.
+    clock_offset_ms: i64,
+    /// The shards that may hold its locks, and that it may tell to release them.
+    holders: BTreeMap<ShardId, Arc<Link>>,
+}
+
+impl Drop for Coordinator<'_> {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
+
+impl<'a> Coordinator<'a> {
+    pub(super) fn new(
+        router: &'a Router,
+        database: DatabaseId,
+        conditions: &'a [WatchCondition<'a>],
+        veto: Veto<'a>,
+    ) -> Coordinator<'a> {
+        Coordinator {
+            router,
+            database,
+            table: router.table(),
+            conditions,
+            veto,
+            id: TransactionId { age_ms: router.wall_ms(), number: random::next_u64(), expires_ms: 0 },
+            failed_cuts: 0,
+            patience_ms: PATIENCE_MS,
+            clock_offset_ms: 0,
+            holders: BTreeMap::new(),
+        }
+    }
+
+    /// Locks a whole database on all its shards, until the result is dropped or for about `time`. No transaction is half
+    /// applied meanwhile.
+    ///
+    /// # Errors
+    /// Fails if a shard does not answer, or the lock is not free within the command timeout.
+    pub(crate) async fn lock_database(
+        router: &'a Router,
+        database: DatabaseId,
+        time: Duration,
+    ) -> Result<Coordinator<'a>, ReplyError> {
+        let mut coordinator = Coordinator::new(router, database, &[], &|| None);
+        coordinator.patience_ms = time.as_millis() as u64;
+        let mut retry = meridian_rt::Retry::until(super::CONFLICT_BACKOFF, router.deadline());
+        loop {
+            let table = coordinator.refresh_table()?;
+            let shares = table.owners(database).map(|link| whole_database(table.link(link))).collect();
+            match coordinator.prepare(PrepareKind::ExclusiveLocks, shares).await {
+                Ok(_) => return Ok(coordinator),
+                Err(Setback::Conflict) if retry.wait().await.is_ok() => {}
+                Err(Setback::Error(error)) => return Err(error),
+                Err(Setback::NoLeader) => return Err(ReplyError::NOT_APPLIED_NO_LEADER),
+                Err(_) => return Err(ReplyError::LOCKED),
+            }
+        }
+    }
+
+    /// Adopts and returns the router's current table.
+    ///
+    /// # Errors
+    /// Fails if the database no longer exists.
+    pub(super) fn refresh_table(&mut self) -> Result<Arc<RoutingTable>, ReplyError> {
+        self.table = self.router.table();
+        self.table.owners(self.database).next().map(|_| Arc::clone(&self.table)).ok_or(ReplyError::NO_MAP)
+    }
+
+    /// The link to the shard of a key.
+    pub(super) fn link_of(&self, key: &[u8]) -> Result<&Arc<Link>, ReplyError> {
+        Ok(self.table.link(self.table.owner(self.database, slot_of(key)).ok_or(ReplyError::NO_MAP)?))
+    }
+
+    /// Sends records to a shard in a lane of their own, so that they can wait for locks without holding up anything else.
+    pub(super) async fn call(
+        &self,
+        link: &Link,
+        logged: bool,
+        records: Vec<u8>,
+    ) -> Result<ShardReplies, ReplyError> {
+        let count = wire::commands(&records).count() as u32;
+        let call = ShardCall::encoded(self.database, logged, count, records).in_own_lane();
+        self.router.execute(link, call.planned_at(self.table.version_on(self.database, link.shard()))).await
+    }
+
+    /// Notes that a shard has given up waiting for this coordinator.
+    pub(super) fn was_too_slow(&mut self) -> Setback {
+        self.patience_ms = (self.patience_ms * 2).min(PATIENCE_MS_MAX);
+        Setback::Conflict
+    }
+
+    /// Aborts the latest attempt and the earlier ones.
+    pub(super) fn release(&mut self) {
+        self.release_unless(|_| false);
+    }
+
+    fn release_unless(&mut self, is_kept: impl Fn(ShardId) -> bool) {
+        for (_, link) in self.holders.extract_if(.., |shard, _| !is_kept(*shard)) {
+            self.router.order_unawaited(&link, self.database, &TransactionOrder::Abort(self.id));
+        }
+    }
+
+    /// Prepares and commits, and returns the replies to each share. With [`PrepareKind::UnderLocks`], the other shards release
+    /// their locks first: the transaction has taken all that it needs.
+    pub(super) async fn commit(
+        &mut self,
+        kind: PrepareKind,
+        shares: Vec<Share>,
+    ) -> Result<Vec<Bytes>, Setback> {
+        (self.veto)().map_or(Ok(()), Err)?;
+        if kind == PrepareKind::UnderLocks {
+            self.release_unless(|shard| shares.iter().any(|share| share.link.shard() == shard));
+        }
+        let votes = self.prepare(kind, shares).await?;
+        let decision = Decision::of(votes.iter().map(|(shard, vote)| (*shard, vote.point)));
+        if !decision.writers.is_empty() {
+            let order = TransactionOrder::Commit(self.id, decision);
+            for link in std::mem::take(&mut self.holders).values() {
+                self.router.order_unawaited(link, self.database, &order);
+            }
+        }
+        Ok(votes.into_iter().map(|(_, vote)| vote.replies).collect())
+    }
+
+    /// Prepares a new attempt, and returns the votes in the order of the shares. Those of shards that only have watched keys
+    /// follow them. After a setback, the attempt is aborted or left to the resolvers.
+    pub(super) async fn prepare(
+        &mut self,
+        kind: PrepareKind,
+        mut shares: Vec<Share>,
+    ) -> Result<Vec<(ShardId, Vote)>, Setback> {
+        if kind == PrepareKind::UnderLocks {
+            self.id = self.id.successor();
+        } else {
+            let now_ms = self.router.wall_ms().saturating_add_signed(self.clock_offset_ms);
+            self.id.expires_ms = (now_ms + ATTEMPT_TTL_MS).max(self.id.successor().successor().expires_ms);
+            self.add_conditions(&mut shares)?;
+        }
+        // The other shards would keep their keys locked until that shard is back.
+        if let Some(leaderless) = shares.iter().find(|share| share.link.leader().is_none()) {
+            leaderless.link.seek(None);
+            return Err(Setback::NoLeader);
+        }
+        let links = shares.iter().map(|share| (share.link.shard(), Arc::clone(&share.link)));
+        let mut holders = std::mem::take(&mut self.holders);
+        holders.extend(links);
+        let may_write = shares.iter().any(|share| wire::commands(&share.records).any(may_write));
+        if !may_write {
+            // Only such an attempt may be aborted if this future is dropped.
+            self.holders.clone_from(&holders);
+        }
+        let outcome = self.collect_votes(kind, &shares).await;
+        self.holders = holders;
+        let setback = match outcome {
+            Ok(votes) => return Ok(votes),
+            Err(NoVotes::Unknown) if may_write => {
+                self.holders.clear();
+                return Err(Setback::Error(ReplyError::OUTCOME_UNKNOWN));
+            }
+            Err(NoVotes::Unknown) => Setback::Error(ReplyError::NOT_APPLIED_NO_LEADER),
+            Err(NoVotes::Error(error)) => error.into(),
+            Err(NoVotes::Refused(shard, reply)) => {
+                // A refusal has released the earlier attempts.
+                self.holders.remove(&shard);
+                self.release();
+                self.setback_of(&reply)
+            }
+        };
+        self.release();
+        Err(setback)
+    }
+
+    fn add_conditions(&self, shares: &mut Vec<Share>) -> Result<(), ReplyError> {
+        for condition in self.conditions {
+            let link = self.link_of(condition.key)?;
+            let at =
+                shares.iter().position(|share| share.link.shard() == link.shard()).unwrap_or_else(|| {
+                    shares.push(Share::of(Arc::clone(link), Vec::new()));
+                    shares.len() - 1
+                });
+            condition.put(&mut shares[at].conditions);
+        }
+        Ok(())
+    }
+
+    /// Sends the prepares, and returns at the first certain refusal.
+    async fn collect_votes(
+        &self,
+        kind: PrepareKind,
+        shares: &[Share],
+    ) -> Result<Vec<(ShardId, Vote)>, NoVotes> {
+        let shards: Vec<ShardId> = shares.iter().map(|share| share.link.shard()).collect();
+        let head = PrepareHead {
+            id: self.id,
+            kind,
+            patience_ms: self.patience_ms,
+            epoch: self.table.epoch().0,
+            shards,
+        };
+        let encoded = head.encode();
+        let mut pending = FuturesUnordered::new();
+        for (at, share) in shares.iter().enumerate() {
+            let args = [&share.conditions[..], &share.records, &encoded, &share.terms];
+            let record = super::record(super::internal(EngineCommand::TxPrepare), &args);
+            pending.push(async move { (at, self.call(&share.link, true, record).await) });
+        }
+        let mut votes = BTreeMap::new();
+        while let Some((at, answer)) = pending.next().await {
+            match vote_of(head.shards[at], answer) {
+                Ok(vote) => drop(votes.insert(at, (head.shards[at], vote))),
+                Err(NoVotes::Unknown) => {}
+                Err(refusal) => return Err(refusal),
+            }
+        }
+        if votes.len() == shares.len() { Ok(votes.into_values().collect()) } else { Err(NoVotes::Unknown) }
+    }
+
+    fn setback_of(&mut self, refusal: &[u8]) -> Setback {
+        match ParticipantReply::decode(refusal) {
+            Some(ParticipantReply::WatchBroken) => Setback::WatchBroken,
+            Some(ParticipantReply::Failed(line)) => Setback::Failed(ReplyError::from_bytes(line.to_vec())),
+            Some(ParticipantReply::Aborted) => self.was_too_slow(),
+            Some(ParticipantReply::Untimely(time_ms)) => {
+                self.clock_offset_ms = time_ms.wrapping_sub(self.router.wall_ms()).cast_signed();
+                self.id = TransactionId { age_ms: time_ms, number: random::next_u64(), expires_ms: 0 };
+                Setback::Conflict
+            }
+            _ => Setback::Conflict,
+        }
+    }
+}
+
+/// The reason why not all shards are known to have prepared.
+enum NoVotes {
+    /// This shard has refused, with this [`ParticipantReply`].
+    Refused(ShardId, Bytes),
+    /// A shard has certainly not prepared.
+    Error(ReplyError),
+    /// All may have prepared.
+    Unknown,
+}
+
+fn vote_of(shard: ShardId, answer: Result<ShardReplies, ReplyError>) -> Result<Vote, NoVotes> {
+    let replies = answer
+        .map_err(|error| if error.is_not_applied() { NoVotes::Error(error) } else { NoVotes::Unknown })?;
+    let reply = replies.first().map_err(|_| NoVotes::Unknown)?;
+    match ParticipantReply::decode(reply) {
+        Some(ParticipantReply::Prepared(point, own)) => Ok(Vote { point, replies: replies.0.slice_ref(own) }),
+        Some(_) => Err(NoVotes::Refused(shard, replies.0.slice_ref(reply))),
+        None => match error_in(reply) {
+            Some(error) if error.code() != "TIMEOUT" && error != ReplyError::REPLY_TOO_LONG => {
+                Err(NoVotes::Error(error))
+            }
+            _ => Err(NoVotes::Unknown),
+        },
+    }
+}
+
+/// Whether a command may leave something to commit. PFCOUNT stores its result.
+fn may_write(command: EngineCommand) -> bool {
+    command.spec().is_write() || command == EngineCommand::Pfcount
+}
+
+/// The error that a reply is, if any.
+pub(super) fn error_in(reply: &[u8]) -> Option<ReplyError> {
+    reply.strip_prefix(b"-").map(|line| ReplyError::from_bytes(line.to_vec()))
+}
+
+/// A share that locks all keys of its shard.
+pub(super) fn whole_database(link: &Arc<Link>) -> Share {
+    Share::of(Arc::clone(link), super::record(super::internal(EngineCommand::Dbsize), &[]))
+}

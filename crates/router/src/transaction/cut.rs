@@ -1,0 +1,64 @@
+//! Reads keys of several shards without locks: a *cut*.
+//!
+//! Each shard returns the version of its keys with the replies, and is then asked for it again. If no version has changed, all
+//! values stood together between the two rounds. Both rounds wait for exclusive locks, so no transaction is seen in part.
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use meridian_command::{
+    EngineCommand, Flags, ReplyError, Route,
+    wire::{Records, Replies},
+};
+
+use super::{
+    Coordinator,
+    attempt::{Share, error_in},
+    internal, record,
+};
+
+/// After this many cuts, a read takes locks.
+const CUTS_MAX: u32 = 2;
+
+impl Coordinator<'_> {
+    /// Returns the replies to each share. `None` if the records need locks, or their keys change too often.
+    pub(super) async fn try_cut(
+        &mut self,
+        records: &[u8],
+        shares: &[Share],
+    ) -> Result<Option<Vec<Bytes>>, ReplyError> {
+        if !self.conditions.is_empty() || !only_read_named_keys(records) {
+            return Ok(None);
+        }
+        while self.failed_cuts < CUTS_MAX {
+            let read = try_join_all(shares.iter().map(|share| self.read(share, &share.records))).await?;
+            let again = try_join_all(shares.iter().map(|share| self.read(share, &[]))).await?;
+            if read.iter().zip(&again).all(|((first, _), (second, _))| first == second) {
+                return Ok(Some(read.into_iter().map(|(_, replies)| replies).collect()));
+            }
+            self.failed_cuts += 1;
+        }
+        Ok(None)
+    }
+
+    /// The version of a share's keys, and the replies to `reads`, which follow it.
+    async fn read(&self, share: &Share, reads: &[u8]) -> Result<(Bytes, Bytes), ReplyError> {
+        let mut records = record(internal(EngineCommand::TxVersion), &[&[], &share.records]);
+        records.extend_from_slice(reads);
+        let frames = self.call(&share.link, false, records).await?.0;
+        let mut replies = Replies::new(&frames);
+        let version = replies.next().ok_or(ReplyError::INTERNAL_MALFORMED)?;
+        error_in(version)
+            .map_or_else(|| Ok((frames.slice_ref(version), frames.slice_ref(replies.rest()))), Err)
+    }
+}
+
+fn only_read_named_keys(records: &[u8]) -> bool {
+    Records::new(records).flatten().all(|record| {
+        let spec = record.head.command.spec();
+        matches!(spec.route, Route::Keys | Route::SplitKeys)
+            && !spec.is_write()
+            && !spec.flags.contains(Flags::BLOCKING)
+            && record.head.command != EngineCommand::Pfcount
+            && spec.pattern_positions(&record.call().0).is_empty()
+    })
+}

@@ -1,0 +1,184 @@
+//! Coordinates a *program*: a script or a command that needs the keys of several shards at once.
+//!
+//! The coordinator locks the keys that it knows of, fetches them, and has one shard, the *home*, run the program on the copies.
+//! If the run has used other keys, it starts again with them. Otherwise it commits the writes of the run under the same locks.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use futures_util::future::try_join_all;
+use meridian_command::{
+    EngineCommand, ReplyError,
+    wire::{self, Head, KeySelection, ParticipantReply, PrepareKind, ProgramResult, Record, RunHead},
+};
+use meridian_rt::clock::Instant;
+use meridian_topology::{DatabaseId, ShardId};
+
+use super::{
+    Coordinator,
+    attempt::{Setback, Share, error_in, whole_database},
+    internal, record,
+};
+use crate::{Link, RoutingTable, deadline};
+
+/// After this many runs, or with more keys than this, a program locks the whole database. It then meets no more conflicts.
+const RUNS_UNDER_KEY_LOCKS_MAX: u32 = 8;
+const KEY_LOCKS_MAX: usize = 10_000;
+
+/// The most programs of a database for which this process holds copies of keys at one time.
+const RUNS_AT_ONCE_MAX: usize = 4;
+
+/// The link to each shard of a program, and the keys there.
+type ShardSelections = BTreeMap<ShardId, (Arc<Link>, KeySelection)>;
+
+/// The index of the link to the shard that runs a program, and stores the reply under its idempotency key: that of its first
+/// key. The shard must have its scripts.
+pub fn home_link(table: &RoutingTable, database: DatabaseId, call: &Record<'_>) -> Option<usize> {
+    match call.keys().into_iter().find(|key| !key.is_empty()) {
+        Some(key) => table.owner_of_key(database, key),
+        None => table.owners(database).next(),
+    }
+}
+
+/// The answer to `TX-FETCH` or `TX-RUN`.
+enum Answer {
+    Data(Vec<u8>),
+    Missing(KeySelection),
+    LocksLost,
+}
+
+impl Coordinator<'_> {
+    pub(super) async fn run_program(&mut self, call: &Record<'_>) -> Result<Vec<u8>, Setback> {
+        let table = Arc::clone(&self.table);
+        let home = table.link(home_link(&table, self.database, call).ok_or(ReplyError::NO_MAP)?);
+        let keys = call.keys();
+        // Two calls under one idempotency key must conflict at the home.
+        let is_whole = wire::Once::of(call).is_some() && keys.iter().all(|key| key.is_empty());
+        let mut selection = KeySelection { is_whole, ..KeySelection::default() };
+        selection.keys.extend(keys.into_iter().map(<[u8]>::to_vec));
+        let may_write = call.inner().any(|one| one.head.command.spec().is_write());
+        let kind = if may_write { PrepareKind::ExclusiveLocks } else { PrepareKind::SharedLocks };
+        let mut runs = 0;
+        let mut whole: Option<RunHead> = None;
+        let result = loop {
+            selection.is_whole |= runs >= RUNS_UNDER_KEY_LOCKS_MAX || selection.keys.len() > KEY_LOCKS_MAX;
+            runs += 1;
+            let by_shard = self.divide(&selection, home)?;
+            // Under the lock of the whole database, runs differ only in their keys, even if they derive them from the time.
+            let head = match whole.take() {
+                Some(head)
+                    if Instant::now() < deadline::current().unwrap_or_else(|| self.router.deadline()) =>
+                {
+                    head
+                }
+                Some(_) => return Err(deadline::DEADLINE_PASSED.into()),
+                None => self.lock(kind, &by_shard, home.shard(), call.head.db_index).await?,
+            };
+            whole = selection.is_whole.then(|| head.clone());
+            let _turn = self.router.turns.take(self.database, Vec::new(), RUNS_AT_ONCE_MAX).await;
+            let Some(fetched) = self.fetch(&by_shard, home.shard()).await? else {
+                return Err(self.was_too_slow());
+            };
+            let args = [&head.encode()[..], &selection.encode(), &fetched, call.bytes];
+            match self.ask(home, record(internal(EngineCommand::TxRun), &args)).await? {
+                Answer::Data(result) => {
+                    break ProgramResult::decode(&result).ok_or(ReplyError::INTERNAL_MALFORMED)?;
+                }
+                Answer::Missing(missing) => selection.extend(missing),
+                Answer::LocksLost => return Err(self.was_too_slow()),
+            }
+        };
+        let mut shares = Vec::new();
+        for writes in result.writes {
+            let link = table
+                .owners(self.database)
+                .map(|link| table.link(link))
+                .find(|link| link.shard() == writes.shard);
+            let mut share =
+                Share::of(Arc::clone(link.ok_or(ReplyError::INTERNAL_MALFORMED)?), writes.records);
+            share.terms = writes.terms;
+            shares.push(share);
+        }
+        self.commit(PrepareKind::UnderLocks, shares).await?;
+        Ok(result.reply)
+    }
+
+    /// Takes the locks for a run, and returns its head.
+    async fn lock(
+        &mut self,
+        kind: PrepareKind,
+        by_shard: &ShardSelections,
+        home: ShardId,
+        db_index: u8,
+    ) -> Result<RunHead, Setback> {
+        let shares = by_shard.values().map(|(link, own)| lock_share(link, own, db_index)).collect();
+        let votes = self.prepare(kind, shares).await?;
+        let points = || votes.iter().map(|(_, vote)| vote.point);
+        Ok(RunHead {
+            id: self.id,
+            // Every key that a shard may have shown as expired is expired in the run.
+            time_ms: points().map(|point| point.stamp_ms).max().unwrap_or_default(),
+            fill: points().map(|point| point.fill).max().unwrap_or_default(),
+            home,
+            slots: self.table.slot_ends(self.database),
+        })
+    }
+
+    /// The part of a selection that each shard locks.
+    fn divide(&self, selection: &KeySelection, home: &Arc<Link>) -> Result<ShardSelections, ReplyError> {
+        let KeySelection { keys, patterns, is_whole } = selection;
+        let empty = |link: &Arc<Link>| {
+            (
+                Arc::clone(link),
+                KeySelection { patterns: patterns.clone(), is_whole: *is_whole, ..KeySelection::default() },
+            )
+        };
+        let all = self.table.owners(self.database).filter(|_| *is_whole).map(|link| self.table.link(link));
+        let mut by_shard: BTreeMap<_, _> =
+            all.chain([home]).map(|link| (link.shard(), empty(link))).collect();
+        for key in keys {
+            let link = self.link_of(key)?;
+            by_shard.entry(link.shard()).or_insert_with(|| empty(link)).1.keys.insert(key.clone());
+        }
+        Ok(by_shard)
+    }
+
+    /// The selected keys of all shards but the home. `None` if one has released its locks.
+    async fn fetch(&self, by_shard: &ShardSelections, home: ShardId) -> Result<Option<Vec<u8>>, ReplyError> {
+        let mut id = Vec::new();
+        self.id.put(&mut id);
+        let mut asked = Vec::new();
+        for (link, own) in by_shard.values().filter(|(link, _)| link.shard() != home) {
+            asked.push(self.ask(link, record(internal(EngineCommand::TxFetch), &[&id, &own.encode()])));
+        }
+        let mut fetched = Vec::new();
+        for answer in try_join_all(asked).await? {
+            let Answer::Data(records) = answer else { return Ok(None) };
+            fetched.extend(records);
+        }
+        Ok(Some(fetched))
+    }
+
+    async fn ask(&self, link: &Link, record: Vec<u8>) -> Result<Answer, ReplyError> {
+        let replies = self.call(link, false, record).await?;
+        let reply = replies.first()?;
+        match ParticipantReply::decode(reply) {
+            Some(ParticipantReply::Data(data)) => Ok(Answer::Data(data.to_vec())),
+            Some(ParticipantReply::Missing(keys)) => {
+                KeySelection::decode(keys).map(Answer::Missing).ok_or(ReplyError::INTERNAL_MALFORMED)
+            }
+            Some(_) => Ok(Answer::LocksLost),
+            None => Err(error_in(reply).unwrap_or(ReplyError::INTERNAL_MALFORMED)),
+        }
+    }
+}
+
+/// The share that locks a shard's part of a selection. It also counts as the access to the keys, which the run does not make.
+fn lock_share(link: &Arc<Link>, own: &KeySelection, db_index: u8) -> Share {
+    if own.is_whole {
+        return whole_database(link);
+    }
+    let keys: Vec<&[u8]> = own.keys.iter().map(Vec::as_slice).collect();
+    let touch =
+        (!keys.is_empty()).then(|| record(Head { db_index, ..internal(EngineCommand::Touch) }, &keys));
+    Share::of(Arc::clone(link), touch.unwrap_or_default())
+}

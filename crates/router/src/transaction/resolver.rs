@@ -1,0 +1,113 @@
+//! Ends the transactions of a shard whose coordinator is silent, and lets the shard forget its commits.
+//!
+//! A resolver decides only for its own shard. All resolvers reach the same outcome, because asking a shard for the status
+//! forbids a prepare that it has not had yet.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
+use meridian_command::{
+    EngineCommand, ReplyError,
+    wire::{self, Decision, ParticipantReply, PrepareHead, TransactionId, TransactionOrder},
+};
+use meridian_topology::{DatabaseId, ShardId};
+
+use crate::{Link, Router, ShardCall};
+
+impl Router {
+    /// Commits or aborts a transaction that `shard` has prepared.
+    ///
+    /// # Errors
+    /// Fails if a shard whose answer is needed does not give it. The transaction then stays prepared.
+    pub async fn resolve(
+        &self,
+        shard: ShardId,
+        database: DatabaseId,
+        head: &PrepareHead,
+    ) -> Result<(), ReplyError> {
+        let status = &TransactionOrder::Status(head.id);
+        let mut pending = FuturesUnordered::new();
+        for other in head.shards.iter().copied().filter(|other| !self.is_gone(*other, head.epoch)) {
+            pending.push(async move { (other, self.order(other, database, status).await) });
+        }
+        let mut points = Vec::new();
+        let mut failure = None;
+        let order = loop {
+            let Some((other, answer)) = pending.next().await else {
+                failure.map_or(Ok(()), Err)?;
+                // A shard leaves the map only once no participant needs its record of a commit.
+                let is_committed = points.len() == head.shards.len();
+                break match is_committed {
+                    true => TransactionOrder::Commit(head.id, Decision::of(points)),
+                    false => TransactionOrder::Abort(head.id),
+                };
+            };
+            match answer.as_deref().map(ParticipantReply::decode) {
+                Ok(Some(ParticipantReply::Prepared(point, _))) => points.push((other, point)),
+                Ok(Some(ParticipantReply::Committed(decision))) => {
+                    break TransactionOrder::Commit(head.id, decision);
+                }
+                Ok(Some(ParticipantReply::Aborted)) => break TransactionOrder::Abort(head.id),
+                Ok(_) => failure = Some(ReplyError::INTERNAL_MALFORMED),
+                Err(error) => failure = Some(error.clone()),
+            }
+        };
+        tracing::debug!(%shard, %database, ?order, "resolving a transaction whose coordinator is silent");
+        self.order(shard, database, &order).await.map(drop)
+    }
+
+    /// Makes `shard` forget those of its commits that no other participant has still prepared.
+    ///
+    /// # Errors
+    /// Fails if `shard` does not answer.
+    pub async fn forget_commits(&self, shard: ShardId, commits: &[PrepareHead]) -> Result<(), ReplyError> {
+        let others: BTreeSet<ShardId> = commits.iter().flat_map(|head| self.others(shard, head)).collect();
+        let lists = join_all(others.iter().map(|other| self.prepared_at(*other))).await;
+        let prepared: BTreeMap<_, _> =
+            others.into_iter().zip(lists).filter_map(|(other, ids)| Some((other, ids?))).collect();
+        let is_over = |head: &&PrepareHead| {
+            self.others(shard, head)
+                .all(|other| prepared.get(&other).is_some_and(|ids| !ids.contains(&head.id)))
+        };
+        let ids: Vec<TransactionId> = commits.iter().filter(is_over).map(|head| head.id).collect();
+        if !ids.is_empty() {
+            self.order(shard, DatabaseId::DEFAULT, &TransactionOrder::Forget(ids)).await?;
+        }
+        Ok(())
+    }
+
+    /// The participants besides `shard` that still exist.
+    fn others<'a>(&'a self, shard: ShardId, head: &'a PrepareHead) -> impl Iterator<Item = ShardId> + 'a {
+        head.shards.iter().copied().filter(move |other| *other != shard && !self.is_gone(*other, head.epoch))
+    }
+
+    /// The transactions that a shard has prepared; `None` if it does not tell.
+    async fn prepared_at(&self, shard: ShardId) -> Option<BTreeSet<TransactionId>> {
+        let reply = self.order(shard, DatabaseId::DEFAULT, &TransactionOrder::ListPrepared).await.ok()?;
+        let ParticipantReply::List(ids) = ParticipantReply::decode(&reply)? else { return None };
+        Some(ids.into_iter().collect())
+    }
+
+    /// Whether a shard that the map of `epoch` had has been removed since.
+    fn is_gone(&self, shard: ShardId, epoch: u64) -> bool {
+        let map = self.map();
+        map.epoch.0 >= epoch && !map.shards.contains_key(&shard)
+    }
+
+    /// Sends an order, and returns the reply. It has no lane, so it is never deferred.
+    async fn order(
+        &self,
+        shard: ShardId,
+        database: DatabaseId,
+        order: &TransactionOrder,
+    ) -> Result<Vec<u8>, ReplyError> {
+        let link = self.link_to(shard).ok_or(ReplyError::NOT_APPLIED_NO_LEADER)?;
+        let call = ShardCall::of(database, EngineCommand::TxOrder, std::iter::once(&order.encode()[..]));
+        self.execute_as_given(&link, call.planned_at(0)).await?.first().map(<[u8]>::to_vec)
+    }
+
+    /// Sends a coordinator's order ahead of all later commands of this process. If it is lost, a resolver repeats it.
+    pub(super) fn order_unawaited(&self, link: &Link, database: DatabaseId, order: &TransactionOrder) {
+        self.submit_unawaited(link, database, 0, wire::record(EngineCommand::TxOrder, &[&order.encode()]));
+    }
+}

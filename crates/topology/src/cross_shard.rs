@@ -1,0 +1,50 @@
+//! Defines how a spread database treats commands whose keys are on several shards.
+
+use std::{fmt, str::FromStr};
+
+/// The behaviour of commands, transactions and scripts over several shards. Since format 6. Its number is stored.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum CrossShard {
+    /// They are refused with `CROSSSLOT`, or split without atomicity, as MSET is.
+    #[default]
+    Refuse = 0,
+    /// They are atomic. The commands of a pipeline for different shards run in parallel.
+    Unordered = 1,
+    /// They are atomic, and the commands of a pipeline take effect in their order.
+    Atomic = 2,
+}
+
+impl CrossShard {
+    const ALL: [CrossShard; 3] = [CrossShard::Refuse, CrossShard::Unordered, CrossShard::Atomic];
+
+    /// The mode with this number.
+    pub fn from_number(number: u32) -> Option<CrossShard> {
+        CrossShard::ALL.into_iter().find(|mode| *mode as u32 == number)
+    }
+
+    /// Whether commands over several shards run as transactions.
+    pub fn has_transactions(self) -> bool {
+        self != CrossShard::Refuse
+    }
+
+    /// The mode, unless it is the default.
+    pub fn unless_default(self) -> Option<CrossShard> {
+        self.has_transactions().then_some(self)
+    }
+}
+
+impl fmt::Display for CrossShard {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(["refuse", "unordered", "atomic"][*self as usize])
+    }
+}
+
+impl FromStr for CrossShard {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<CrossShard, &'static str> {
+        let found =
+            CrossShard::ALL.into_iter().find(|mode| mode.to_string().eq_ignore_ascii_case(text.trim()));
+        found.ok_or("the cross-shard mode is atomic, unordered or refuse")
+    }
+}

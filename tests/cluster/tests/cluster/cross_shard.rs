@@ -1,0 +1,117 @@
+//! A database with `--cross-shard atomic` on several shards behaves like one on a single shard.
+
+pub(crate) mod bank;
+
+use anyhow::{Context, Result, ensure};
+use meridian_testkit::{Client, Cluster, Setup, Value, until};
+
+use crate::{
+    WITHIN,
+    databases::{Application, db, refused},
+};
+
+/// Each line is a pipeline. On four shards, each of the keys `a`, `b`, `c` and `d` has its own, and so have their hash tags.
+/// A `~` stands for a space within an argument.
+const PIPELINES: &str = "\
+MSET a 1 b 2 c 3; MGET a b c d; EXISTS a b d a; MSETNX d 4 a 9; DEL a d; MSETNX a 5 d 6; DBSIZE
+RENAME a b; RENAMENX b c; COPY b a; COPY b d DB 3; RENAME none c; BITOP XOR d b c; LCS b c; MGET a b c d
+SET a text PX 900000; RENAME a b; PERSIST b; MSET a 1 b; UNLINK a b c d
+RPUSH a 1 2 3 4; LMOVE a b LEFT RIGHT; RPOPLPUSH a c; BLMOVE a b RIGHT LEFT 1; LMOVE a b UP DOWN; LRANGE b 0 -1; LLEN a
+LMPOP 3 d c b LEFT COUNT 5; BRPOP d c b 1; BLMPOP 1 2 d a RIGHT; BLPOP d c 0.01; BLPOP d c soon; LMPOP 2 c d LEFT
+SET d text; LMOVE b d LEFT LEFT; BLPOP d b 1; LRANGE b 0 -1; FLUSHDB; KEYS *
+SADD a 1 2 3; SADD b 2 3 4; SINTERCARD 2 a b; SDIFF a b; SUNIONSTORE c a b; SMOVE c d 4; SINTERSTORE a c d; SCARD c; EXISTS a
+MSET w_1 3 w_2 1 w_3 2 v_1 x v_2 y; SORT c BY w_* GET v_* GET #; SORT c BY w_* STORE a; LRANGE a 0 -1; FLUSHALL
+ZADD a 1 x 2 y; ZADD b 5 y; ZUNIONSTORE c 2 a b; ZINTER 2 a b WITHSCORES; ZRANGESTORE d c 0 0; BZPOPMAX none c a 1; ZMPOP 2 d a MIN
+FLUSHDB; PFADD a x y; PFADD b y z; PFCOUNT a b; PFMERGE c a b; PFCOUNT c; FLUSHDB
+XADD a 1-1 f v; XADD b 2-1 f w; XGROUP CREATE a g 0; XGROUP CREATE b g 0; XREAD STREAMS a b 0 0
+XREADGROUP GROUP g me STREAMS a b > >; XREADGROUP GROUP g me STREAMS a b > >; XPENDING b g; FLUSHDB
+MULTI; SET a 1; INCR b; LPUSH a x; MGET a b; DBSIZE; PING; EXEC
+MULTI; SET c 1; MSET a 1 b; RENAME c d; SELECT 2; SET a 7; SWAPDB 2 0; GET d; SELECT 0; EXEC; MGET a d
+MULTI; GET a; EXISTS b c; BLPOP b c 0; EXEC; MULTI; SET b 1; NOPE; EXEC; FLUSHALL
+WATCH a b; SET b 1; MULTI; SET c 1; SET d 1; EXEC; WATCH a b; MULTI; SET c 2; EXEC; WATCH a; MULTI; RENAME c d; EXEC; MGET c d
+EVAL redis.call('set',KEYS[1],'x')~return~redis.call('append',KEYS[2],redis.call('get',KEYS[1])) 2 a b
+EVAL redis.call('hset','job:'..redis.call('incr',KEYS[1]),'f',1)~return~redis.pcall('incr','c') 1 {a}id; GET c; HGET job:1 f
+EVAL redis.call('set','d','kept')~return~redis.call('lpush','a','x') 0; GET d; EVAL_RO return~redis.call('mget','a','b','d') 1 a
+EVAL local~k='a'~for~i=1,12~do~k=k..i~redis.call('set',k,i)~end~return~#redis.call('keys','a1*') 0
+EVAL for~_,k~in~ipairs(redis.call('scan',0,'match','a1*','count',999)[2])~do~redis.call('del',k)~end~return~redis.call('dbsize') 0
+MULTI; INCR {a}id; EVAL return~redis.call('incr','c') 1 a; INCR {a}id; EXEC; GET c
+SCRIPT LOAD return~redis.call('mset',KEYS[1],1,KEYS[2],2); EVALSHA 0000000000000000000000000000000000000000 2 a b
+CLIENT IDEMPOTENCY once; EVAL return~redis.call('incr',KEYS[1])+redis.call('incr',KEYS[2]) 2 {b}n {c}n
+CLIENT IDEMPOTENCY once; EVAL return~redis.call('incr',KEYS[1])+redis.call('incr',KEYS[2]) 2 {b}n {c}n; MGET {b}n {c}n
+CLIENT IDEMPOTENCY twice; DEL a b; SET a 1; CLIENT IDEMPOTENCY twice; DEL a b; GET a
+EVAL return~redis.call('set','random:'..math.random(1e9)..':'..redis.call('time')[2],1) 2 a b
+EVAL redis.call('flushall')~return~redis.call('set','b',1) 0; KEYS *";
+
+/// Creates a database with this many shards, and waits until every node runs commands over them.
+pub(crate) fn spread(cluster: &Cluster, name: &str, shards: &str) -> Result<Application> {
+    db(cluster, &["create", name, "--spread", shards, "--cross-shard", "atomic"])?;
+    let application = Application::new(cluster, name)?;
+    for node in 0..cluster.len() {
+        until(WITHIN, "the database", || {
+            application.client(cluster, node).is_ok_and(|mut client| client.call(&["DBSIZE"]).is_ok())
+        })?;
+    }
+    Ok(application)
+}
+
+fn pipeline(client: &mut Client, line: &str) -> Result<Vec<Value>> {
+    let commands: Vec<Vec<String>> = line
+        .split("; ")
+        .map(|command| command.split(' ').map(|word| word.replace('~', " ")).collect())
+        .collect();
+    client.pipeline(&commands).with_context(|| line.to_owned())
+}
+
+#[test]
+fn four_shards_behave_like_one() {
+    Setup::new(3).run(|cluster| {
+        let one = spread(cluster, "one", "1")?;
+        let four = spread(cluster, "four", "4")?;
+        let mut clients = [one.client(cluster, 0)?, four.client(cluster, 1)?];
+        for line in ["HELLO 2", "HELLO 3"]
+            .into_iter()
+            .flat_map(|hello| std::iter::once(hello).chain(PIPELINES.lines()))
+        {
+            let [wanted, found] = clients.each_mut().map(|client| pipeline(client, line));
+            let wanted = wanted?;
+            let found = found?;
+            ensure!(line.starts_with("HELLO") || found == wanted, "{line}:\n{found:?}, not\n{wanted:?}");
+        }
+        a_worker_waits_on_all_queues(cluster, &four)?;
+        db(cluster, &["alter", "four", "--cross-shard", "refuse"])?;
+        until(WITHIN, "the refusal", || refused(&clients[1].call(&["COPY", "a", "b"]), "CROSSSLOT").is_ok())
+    });
+}
+
+/// Each element reaches one worker, and none reaches a worker that has left.
+fn a_worker_waits_on_all_queues(cluster: &Cluster, application: &Application) -> Result<()> {
+    let mut producer = application.client(cluster, 0)?;
+    let blocked = |count: usize| {
+        let mut client = application.client(cluster, 1)?;
+        let listed = |client: &mut Client| {
+            client.call(&["INFO", "clients"]).is_ok_and(|info| {
+                info.as_str().is_some_and(|text| text.contains(&format!("\nblocked_clients:{count}\r")))
+            })
+        };
+        until(WITHIN, "blocked clients", || listed(&mut client))
+    };
+    let mut workers = Vec::new();
+    for count in 1..=3 {
+        let mut worker = application.client(cluster, 1)?;
+        worker.send(&["BRPOP", "{a}q", "{b}q", "{c}q", "0"])?;
+        blocked(count)?;
+        workers.push(worker);
+    }
+    drop(workers.remove(0));
+    blocked(2)?;
+    for (worker, queue) in workers.iter_mut().zip(["{c}q", "{a}q"]) {
+        producer.call(&["LPUSH", queue, "job"])?;
+        let popped = worker.read()?;
+        ensure!(
+            popped == Value::Array(vec![Value::Bulk(queue.into()), Value::Bulk("job".into())]),
+            "{popped:?}"
+        );
+    }
+    ensure!(producer.call(&["EXISTS", "{a}q", "{b}q", "{c}q"])? == Value::Integer(0));
+    Ok(())
+}
