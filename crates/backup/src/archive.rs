@@ -13,6 +13,10 @@
 //! follower uploads what its leader lacks. Overlapping batches have the same result, so readers go by log index. A segment
 //! takes precedence over a gap, and entries that no object covers are a gap too.
 //!
+//! Since format 6, `RESOLVED` may be followed by `-OVERLAP`. A prepared transaction over shards holds the resolved time back,
+//! and the segment's own records may then be up to `OVERLAP` milliseconds later. Only the databases in
+//! [`held_back`](SegmentIndex::held_back) are affected: the index has the resolved time of the others.
+//!
 //! A *timeline* is one unbroken history of a shard's log. A new one begins when the archive is switched on or changes its
 //! destination, with `meridian recover`, and when a leader finds a segment of another history in its timeline. Log indexes
 //! of different timelines must never be combined.

@@ -252,6 +252,11 @@ impl Meter {
         self.on_long.get()
     }
 
+    /// The bytes of data that the current command has added so far.
+    pub(crate) fn grown(&self) -> u64 {
+        self.grown.get() as u64
+    }
+
     /// Ends the current command and returns its usage. The next command starts with a full budget.
     pub(crate) fn take(&self) -> Spent {
         let spent = Spent { work: self.work.take(), replied: self.replied.take(), grown: self.grown.take() };

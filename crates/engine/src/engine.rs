@@ -40,7 +40,7 @@ use crate::{
     eviction::{Evictor, MemoryLimit, Victim},
     family::scripting::place::any_text,
     key_watch::Origin,
-    keyspace::{Database, ExpiryIndex, Keyspace, Size, Store, prefetch_keys},
+    keyspace::{Database, Keyspace, Size, Store, prefetch_keys},
     lazy_free::LazyFree,
     observer::Observer,
     running::RunningScripts,
@@ -343,10 +343,11 @@ impl Engine {
     /// The earliest time at which even an empty entry has work: reclaiming expired data, or retrying a blocked client
     /// that has a timer or is suspended. The leader proposes an entry then.
     pub fn next_due_ms(&self) -> Option<u64> {
-        // A locked key stays due until its lock ends, and must not cause one entry after the other.
-        let earliest_ms = if self.store.shared.transactions.has_locks() { self.time_ms } else { 0 };
-        let expiries = self.store.shared.expiries.iter().filter_map(ExpiryIndex::next_ms);
-        let expiries = expiries.map(|at_ms| at_ms.max(earliest_ms));
+        let shared = &self.store.shared;
+        let expiries = shared
+            .expiries
+            .iter()
+            .filter_map(|index| index.next_unheld_ms(|due| shared.transactions.holds(due)));
         expiries.chain(self.store.shared.key_watch.waiters.next_due_ms(self.time_ms)).min()
     }
 

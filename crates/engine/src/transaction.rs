@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_command::wire::{Decision, KeySelection, PrepareHead, TransactionId};
 
+use crate::keyspace::Due;
 pub(crate) use lock_set::{LockSet, Scope, Touch, lock_name, touches, touches_of};
 pub(crate) use locks::{Claimant, DatabaseLocks, Prepared, TrialContext};
 pub(crate) use selection::select;
@@ -82,6 +83,16 @@ impl Transactions {
     /// Whether a commit may yet change the database. The transaction may have been acknowledged.
     pub(crate) fn has_writers(&self, database: u32) -> bool {
         self.of(database).is_some_and(|locks| locks.prepared().any(|prepared| prepared.point.writes))
+    }
+
+    /// The databases for which [`Transactions::has_writers`] holds.
+    pub(crate) fn with_writers(&self) -> impl Iterator<Item = u32> {
+        self.databases.keys().copied().filter(|database| self.has_writers(*database))
+    }
+
+    /// Whether a lock keeps an entry of an expiry index from being reclaimed.
+    pub(crate) fn holds(&self, due: &Due) -> bool {
+        self.of(due.database).is_some_and(|locks| locks.is_locked(lock_name(due.place)))
     }
 
     /// The earliest time that the change records of a prepared transaction may get, in Unix milliseconds.

@@ -110,11 +110,6 @@ pub(crate) trait LeaderFinder: Send + Sync {
     /// Meters the commands and replies of a database that were exchanged with another node.
     fn exchanged(&self, _node: NodeId, _database: DatabaseId, _bytes: usize) {}
 
-    /// Whether a database's commands may wait for the locks of transactions.
-    fn has_transactions(&self, _database: DatabaseId) -> bool {
-        false
-    }
-
     /// Starts a record that needs several shards as a transaction. The result is its length-prefixed reply.
     fn transact(
         &self,
@@ -129,10 +124,6 @@ pub(crate) trait LeaderFinder: Send + Sync {
 struct RouterFinder(Weak<Router>);
 
 impl LeaderFinder for RouterFinder {
-    fn has_transactions(&self, database: DatabaseId) -> bool {
-        self.0.upgrade().is_some_and(|router| router.has_transactions(database))
-    }
-
     fn transact(
         &self,
         database: DatabaseId,

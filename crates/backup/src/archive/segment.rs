@@ -82,6 +82,12 @@ pub struct SegmentIndex {
     /// See [`ArchiveObject::overlap_ms`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub overlap_ms: u64,
+    /// The ids of the databases whose prepared transactions hold `resolved_ms` back. Since format 6.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub held_back: BTreeSet<u32>,
+    /// How much further all other databases are resolved, in milliseconds. At most `overlap_ms`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub lag_ms: u64,
     /// How far the shard's time was ahead of the cluster time at the upload. Usually 0.
     pub clock_ahead_ms: u64,
     /// How far the cluster time was ahead of the nodes' wall clocks at the upload; negative if it was behind.
@@ -402,7 +408,7 @@ impl SegmentDraft {
         run: ChangeRun,
         clock_ahead_ms: u64,
     ) -> Result<SegmentDraft, SegmentError> {
-        let ChangeRun { first, last, time_ms, lag_ms, unrecorded, dropped, batches } = run;
+        let ChangeRun { first, last, time_ms, lag_ms, held_back, unrecorded, dropped, batches } = run;
         let entry_ms = time_ms.saturating_add(lag_ms);
         let mut parts: BTreeMap<DatabaseId, DraftPart> = BTreeMap::new();
         for (_, bytes) in batches {
@@ -420,6 +426,8 @@ impl SegmentDraft {
         let latest = parts.values().filter_map(|part| part.blocks.times_ms).map(|[_, latest]| latest);
         let index = SegmentIndex {
             overlap_ms: latest.fold(entry_ms, u64::max) - time_ms,
+            held_back: held_back.iter().map(|id| id.0).collect(),
+            lag_ms,
             cluster,
             shard: shard.0,
             timeline,

@@ -11,8 +11,8 @@ use meridian_topology::ShardId;
 use parking_lot::Mutex;
 
 use crate::{
-    ARCHIVE_FOLDER, ArchiveEvent, ArchivedFence, BackupError, BackupStore, ListedObject, SegmentIndex,
-    archive::branch_at,
+    ARCHIVE_FOLDER, ArchiveEvent, ArchiveObject, ArchivedFence, BackupError, BackupStore, ListedObject,
+    SegmentIndex, archive::branch_at,
 };
 
 /// How many indexes are read at the same time.
@@ -26,6 +26,8 @@ pub(crate) const PRUNED_PREFIX: &str = "pruned.";
 pub(super) struct Summary {
     pub(super) clock_ahead_ms: u64,
     pub(super) wall_offset_ms: i64,
+    held_back: BTreeSet<u32>,
+    lag_ms: u64,
     branches: Vec<[u64; 2]>,
     pub(super) fences: Vec<ArchivedFence>,
     pub(super) unrecorded: BTreeSet<u32>,
@@ -46,6 +48,8 @@ impl From<SegmentIndex> for Summary {
     fn from(index: SegmentIndex) -> Summary {
         let SegmentIndex {
             first,
+            held_back,
+            lag_ms,
             clock_ahead_ms,
             wall_offset_ms,
             branches,
@@ -54,8 +58,16 @@ impl From<SegmentIndex> for Summary {
             databases,
             ..
         } = index;
-        let mut summary =
-            Summary { clock_ahead_ms, wall_offset_ms, branches, fences, unrecorded, ..Summary::default() };
+        let mut summary = Summary {
+            held_back,
+            lag_ms,
+            clock_ahead_ms,
+            wall_offset_ms,
+            branches,
+            fences,
+            unrecorded,
+            ..Summary::default()
+        };
         let is_unproven = summary.branch_at(first.saturating_sub(1)) == 0;
         for blocks in databases {
             let id = blocks.id;
@@ -75,6 +87,12 @@ impl From<SegmentIndex> for Summary {
 }
 
 impl Summary {
+    /// The resolved time of one database in the segment of this name, in Unix milliseconds.
+    pub(super) fn resolved_ms(&self, name: ArchiveObject, database: u32) -> u64 {
+        let lag_ms = if self.held_back.contains(&database) { 0 } else { self.lag_ms.min(name.overlap_ms) };
+        name.resolved_ms.saturating_add(lag_ms)
+    }
+
     /// The id of the branch that has one of the segment's entries, or the entry before them; 0 before format 6.
     pub(super) fn branch_at(&self, index: u64) -> u64 {
         branch_at(&self.branches, index)

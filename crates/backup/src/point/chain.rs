@@ -444,7 +444,7 @@ impl Tracer<'_> {
         if summary.changed.contains(&id) {
             self.chain.shards.entry(shard).or_default().segments.insert(segment);
         }
-        let resolved_ms = segment.name.resolved_ms;
+        let resolved_ms = summary.resolved_ms(segment.name, id);
         if resolved_ms >= time_ms {
             self.chain.clock_ahead_ms = self.chain.clock_ahead_ms.max(summary.clock_ahead_ms);
             self.chain.wall_offset_ms =
@@ -460,7 +460,8 @@ impl Tracer<'_> {
                 times_ms: [leg.resolved_ms, resolved_ms],
             });
         }
-        let is_newest = self.chain.description.is_none_or(|known| known.name.resolved_ms <= resolved_ms);
+        let is_newest =
+            self.chain.description.is_none_or(|known| known.name.resolved_ms <= segment.name.resolved_ms);
         if summary.described.contains_key(&id) && resolved_ms <= time_ms && is_newest {
             self.chain.description = Some(segment);
         }

@@ -105,6 +105,22 @@ async fn every_second_comes_back_through_a_slot_move_overlaps_and_passes() {
 }
 
 #[tokio::test]
+async fn a_prepared_transaction_holds_back_only_its_own_database() {
+    for is_own in [false, true] {
+        let mut world = counting(1).await;
+        let since_ms = world.time_ms;
+        world.write("SET later x");
+        world.time_ms += 5000;
+        let held_back = [DatabaseId(world.id.0 + u32::from(!is_own))].into();
+        let run = ChangeRun { time_ms: since_ms, lag_ms: 5000, held_back, ..world.take_run(0) };
+        assert_eq!(ChangeRun::decode(&run.encode().into()).unwrap(), run);
+        world.upload_run(0, run).await;
+        assert_eq!(restored(&world, PointInTime::At(since_ms + 4000)).await.is_ok(), !is_own);
+        assert_eq!(names(&world, PointInTime::Latest).await, if is_own { "b" } else { "b later" });
+    }
+}
+
+#[tokio::test]
 async fn a_segment_that_is_missing_damaged_or_foreign_ends_the_chain() {
     let mut world = counting(4).await;
     world.back_up().await;

@@ -9,6 +9,28 @@ const DEFERRED: [u8; 5] = [1, 0, 0, 0, 5];
 /// Like [`DEFERRED`], for a script that has asked for a trial and turns out to need another shard.
 const STRAYS: [u8; 5] = [1, 0, 0, 0, 6];
 
+/// Like [`DEFERRED`], for a command that has met the lock of a transaction.
+const LOCKED: [u8; 5] = [1, 0, 0, 0, 7];
+
+/// The reason why a command was deferred.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reason {
+    /// A budget is used up, or an earlier command was deferred.
+    Budget,
+    /// It needs several shards.
+    Strays,
+    /// It has met a lock.
+    Locked,
+}
+
+const MARKS: [([u8; 5], Reason); 3] =
+    [(DEFERRED, Reason::Budget), (STRAYS, Reason::Strays), (LOCKED, Reason::Locked)];
+
+/// Appends the reply of a command that has met a lock.
+pub fn put_locked(replies: &mut Vec<u8>) {
+    replies.extend(LOCKED);
+}
+
 /// Appends the reply of a command that the proxy must run as a transaction over several shards.
 pub fn put_stray(replies: &mut Vec<u8>) {
     replies.extend(STRAYS);
@@ -26,23 +48,22 @@ pub struct Executed {
     pub count: u32,
     /// The total bytes of their replies, including length prefixes.
     pub bytes: usize,
-    /// The first deferred command needs several shards.
-    pub strays: bool,
+    /// The reason of the first deferred command.
+    pub reason: Reason,
 }
 
 /// Finds the first deferred command among the replies to a batch; `None` if all were executed.
 pub fn find(replies: &[u8]) -> Option<Executed> {
     // Deferred commands are always at the end of a batch. The reply of a blocked command may end in the same bytes, so
     // a match must be confirmed by iterating over the replies.
-    if !replies.ends_with(&DEFERRED) && !replies.ends_with(&STRAYS) {
+    if !MARKS.iter().any(|(mark, _)| replies.ends_with(mark)) {
         return None;
     }
-    let mut executed = Executed { count: 0, bytes: 0, strays: false };
+    let mut executed = Executed { count: 0, bytes: 0, reason: Reason::Budget };
     loop {
         let rest = replies.get(executed.bytes..)?;
-        executed.strays = rest.starts_with(&STRAYS);
-        if executed.strays || rest.starts_with(&DEFERRED) {
-            return Some(executed);
+        if let Some((_, reason)) = MARKS.into_iter().find(|(mark, _)| rest.starts_with(mark)) {
+            return Some(Executed { reason, ..executed });
         }
         executed.bytes += 4 + super::Replies::new(rest).next()?.len();
         executed.count += 1;
@@ -59,8 +80,8 @@ mod tests {
         assert_eq!(find(&replies), None);
         let mut stray = replies.clone();
         put(&mut replies, 2);
-        assert_eq!(find(&replies), Some(Executed { count: 1, bytes: 9, strays: false }));
+        assert_eq!(find(&replies), Some(Executed { count: 1, bytes: 9, reason: Reason::Budget }));
         put_stray(&mut stray);
-        assert_eq!(find(&stray), Some(Executed { count: 1, bytes: 9, strays: true }));
+        assert_eq!(find(&stray), Some(Executed { count: 1, bytes: 9, reason: Reason::Strays }));
     }
 }

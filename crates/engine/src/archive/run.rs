@@ -11,7 +11,7 @@ use crate::{
     snapshot::{Input, put_bytes, put_varint},
 };
 
-/// In place of a batch's log index, it precedes [`ChangeRun::lag_ms`]. Since format 6.
+/// In place of a batch's log index, it precedes [`ChangeRun::lag_ms`] and [`ChangeRun::held_back`]. Since format 6.
 const LAG_MARK: u64 = 0;
 
 /// All change records of consecutive log entries that have one scope.
@@ -25,6 +25,8 @@ pub struct ChangeRun {
     pub time_ms: u64,
     /// How much later the shard's time was as of the last entry, because a transaction was prepared, in milliseconds.
     pub lag_ms: u64,
+    /// The databases of those transactions. No other has a later record before the shard's time.
+    pub held_back: BTreeSet<DatabaseId>,
     /// The databases that were not recorded.
     pub unrecorded: BTreeSet<DatabaseId>,
     /// The databases that the last entry has dropped.
@@ -51,7 +53,7 @@ impl ChangeRun {
             next.first == self.last + 1 && next.unrecorded == self.unrecorded && self.dropped.is_empty();
         if fits {
             (self.last, self.time_ms, self.dropped) = (next.last, next.time_ms, next.dropped);
-            self.lag_ms = next.lag_ms;
+            (self.lag_ms, self.held_back) = (next.lag_ms, next.held_back);
             self.batches.extend(next.batches);
         }
         fits
@@ -65,6 +67,7 @@ impl ChangeRun {
         put_databases(&mut out, &self.dropped);
         if self.lag_ms > 0 {
             put_numbers(&mut out, [LAG_MARK, self.lag_ms]);
+            put_databases(&mut out, &self.held_back);
         }
         for (index, batch) in &self.batches {
             put_varint(&mut out, *index);
@@ -84,13 +87,14 @@ impl ChangeRun {
             last: input.varint()?,
             time_ms: input.varint()?,
             lag_ms: 0,
+            held_back: BTreeSet::new(),
             unrecorded: databases(input)?,
             dropped: databases(input)?,
             batches: Vec::new(),
         };
         while !input.is_empty() {
             match input.varint()? {
-                LAG_MARK => run.lag_ms = input.varint()?,
+                LAG_MARK => (run.lag_ms, run.held_back) = (input.varint()?, databases(input)?),
                 index => run.batches.push((index, bytes.slice_ref(input.bytes()?))),
             }
         }

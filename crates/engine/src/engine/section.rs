@@ -245,7 +245,7 @@ fn defers_for_lock(writer: &mut Writer<'_>, head: &SectionHead, replies: &mut Ve
         }
         (_, Some(_)) => {
             replies.truncate(start);
-            deferred::put(replies, 1);
+            deferred::put_locked(replies);
         }
         (_, None) => {
             replies.truncate(start);

@@ -37,6 +37,11 @@ impl Engine {
         self.store.shared.transactions.earliest_stamp_ms().unwrap_or(self.time_ms)
     }
 
+    /// The databases that keep [`Engine::resolved_ms`] behind the shard's time.
+    pub fn held_back(&self) -> impl Iterator<Item = DatabaseId> {
+        self.store.shared.transactions.with_writers().map(DatabaseId)
+    }
+
     /// Whether reads outside the log would meet a lock.
     #[inline]
     pub fn meets_lock(&self, database: DatabaseId, commands: &[u8]) -> bool {

@@ -168,8 +168,15 @@ impl ExpiryIndex {
     }
 
     /// The time at which the first entry is to be reclaimed.
-    pub(crate) fn next_ms(&self) -> Option<u64> {
+    fn next_ms(&self) -> Option<u64> {
         self.heads.first().map(|(at_ms, _)| *at_ms)
+    }
+
+    /// The time at which [`ExpiryIndex::due_before_held`] has its first entry.
+    pub(crate) fn next_unheld_ms(&self, is_held: impl Fn(&Due) -> bool) -> Option<u64> {
+        let first_of = |space: &Space| Some(self.spaces.get(space)?.first()?.due(*space, self.wait_ms));
+        let is_free = |(_, space): &&(u64, Space)| first_of(space).is_some_and(|due| !is_held(&due));
+        self.heads.iter().find(is_free).map(|(at_ms, _)| *at_ms)
     }
 
     /// Whether anything may have expired by `now_ms`. A `false` is certain.
@@ -181,23 +188,38 @@ impl ExpiryIndex {
 
     /// The entries that are ready to be reclaimed at `now_ms` and are not suspended, earliest first.
     pub(crate) fn due(&self, now_ms: u64) -> impl Iterator<Item = Due> {
+        self.due_before_held(now_ms, |_| false)
+    }
+
+    /// Like [`ExpiryIndex::due`], but each numbered database ends before its first entry that `is_held`.
+    pub(crate) fn due_before_held(
+        &self,
+        now_ms: u64,
+        is_held: impl Fn(&Due) -> bool,
+    ) -> impl Iterator<Item = Due> {
         let mut heads = self.heads.iter().take_while(move |(at_ms, _)| *at_ms <= now_ms).peekable();
         // The numbered databases that the merge has reached, by the time of their next entry.
         let mut begun = BinaryHeap::new();
         let mut rests: Vec<Peekable<btree_set::Iter<'_, ExpiryEntry>>> = Vec::new();
         std::iter::from_fn(move || {
-            let earliest = begun.peek().map(|Reverse((head, _))| *head);
-            let (space, at) = match heads.next_if(|head| earliest.is_none_or(|earliest| **head < earliest)) {
-                Some((_, space)) => {
-                    rests.push(self.spaces.get(space)?.iter().peekable());
-                    (*space, rests.len() - 1)
+            loop {
+                let earliest = begun.peek().map(|Reverse((head, _))| *head);
+                let (space, at) =
+                    match heads.next_if(|head| earliest.is_none_or(|earliest| **head < earliest)) {
+                        Some((_, space)) => {
+                            rests.push(self.spaces.get(space)?.iter().peekable());
+                            (*space, rests.len() - 1)
+                        }
+                        None => begun.pop().map(|Reverse(((_, space), at))| (space, at))?,
+                    };
+                let due = rests[at].next()?.due(space, self.wait_ms);
+                if is_held(&due) {
+                    continue;
                 }
-                None => begun.pop().map(|Reverse(((_, space), at))| (space, at))?,
-            };
-            let entry = rests[at].next()?;
-            let next = rests[at].peek().filter(|next| next.at_ms <= now_ms);
-            begun.extend(next.map(|next| Reverse(((next.at_ms, space), at))));
-            Some(entry.due(space, self.wait_ms))
+                let next = rests[at].peek().filter(|next| next.at_ms <= now_ms);
+                begun.extend(next.map(|next| Reverse(((next.at_ms, space), at))));
+                return Some(due);
+            }
         })
     }
 

@@ -16,7 +16,6 @@ use crate::{
     changes::Recorder,
     effect::{Effect, EventClass, KeyAt},
     slot_move::Change,
-    transaction::lock_name,
     value::ValueRef,
 };
 
@@ -24,16 +23,15 @@ use crate::{
 const TOGETHER: usize = 64;
 
 impl Store {
-    /// Reclaims data that has expired by `now_ms`: at most about `budget` keys and parts of values in total. Locked
-    /// keys stay.
+    /// Reclaims data that has expired by `now_ms`: at most about `budget` keys and parts of values in total. A locked
+    /// key stays, and so do the later ones of its numbered database: passing over them would have no bound.
     pub(crate) fn reclaim(&mut self, now_ms: u64, budget: usize) {
         let mut left = budget;
         for kind in [KEYS, PARTS] {
             while left > 0 {
-                let locks = |due: &Due| self.shared.transactions.of(due.database);
-                let is_free =
-                    |due: &Due| !locks(due).is_some_and(|locks| locks.is_locked(lock_name(due.place)));
-                let due = self.shared.expiries[kind].due(now_ms).filter(is_free).take(left.min(TOGETHER));
+                let is_held = |due: &Due| self.shared.transactions.holds(due);
+                let due =
+                    self.shared.expiries[kind].due_before_held(now_ms, is_held).take(left.min(TOGETHER));
                 let due: SmallVec<[Due; TOGETHER]> = due.collect();
                 if due.is_empty() {
                     break;

@@ -33,6 +33,7 @@ impl Prepared {
             self.point.index,
             self.point.stamp_ms,
             self.since_ms,
+            self.growth,
             *time_ms,
             format.number().into(),
             *memory as u64,
@@ -49,6 +50,7 @@ impl Prepared {
         let index = input.varint()?;
         let stamp_ms = input.varint()?;
         let since_ms = input.varint()?;
+        let growth = input.varint()?;
         let time_ms = input.varint()?;
         let format = Format::from(small(input)?);
         let memory = usize::try_from(input.varint()?).map_err(|_| MALFORMED)?;
@@ -62,6 +64,7 @@ impl Prepared {
             since_ms,
             locks,
             redo,
+            growth,
             context: TrialContext { time_ms, format, settings, memory },
         })
     }

@@ -39,6 +39,8 @@ pub(crate) struct Prepared {
     /// Its scope is [`Scope::Keys`] or [`Scope::WriteAll`].
     pub(crate) locks: LockSet,
     pub(crate) redo: Redo,
+    /// About the bytes of data that its commit adds.
+    pub(crate) growth: u64,
     pub(crate) context: TrialContext,
 }
 
@@ -80,12 +82,13 @@ pub(super) struct Claim {
 pub(crate) struct DatabaseLocks {
     prepared: BTreeMap<TransactionId, Prepared>,
     /// The name of each lock on keys, its holder, and whether it is exclusive. Follows from `prepared`, like the next
-    /// three fields.
+    /// four fields.
     held: BTreeSet<(u64, TransactionId, bool)>,
     /// The transactions that have an exclusive lock.
     exclusive: BTreeSet<TransactionId>,
     whole: Option<TransactionId>,
     bytes: usize,
+    growth: u128,
     pub(super) claims: BTreeMap<Claimant, Claim>,
     /// The ready keys whose blocked clients have met a lock, with their numbered databases.
     pub(crate) stalled: BTreeSet<(u8, Box<[u8]>)>,
@@ -164,6 +167,11 @@ impl DatabaseLocks {
         self.prepared.is_empty() || self.bytes.saturating_add(bytes) <= PREPARED_BYTES_MAX
     }
 
+    /// Whether the prepared transactions and another one add at most `limit` bytes of data, or only one of them adds any.
+    pub(crate) fn may_grow(&self, growth: u64, limit: usize) -> bool {
+        growth == 0 || self.growth == 0 || self.growth + u128::from(growth) <= limit as u128
+    }
+
     /// Begins or renews a claim. It keeps its earlier keys, because a script meets its locks one after the other.
     pub(crate) fn claim(&mut self, claimant: Claimant, wanted: &LockSet, now_ms: u64) {
         let is_full = self.claims.len() >= CLAIMS_MAX && claimant != Claimant::SlotMove;
@@ -196,6 +204,7 @@ impl DatabaseLocks {
             self.whole = Some(id);
         }
         self.bytes += prepared.bytes();
+        self.growth += u128::from(prepared.growth);
         self.prepared.insert(id, prepared);
     }
 
@@ -207,6 +216,7 @@ impl DatabaseLocks {
         self.exclusive.remove(&id);
         self.whole.take_if(|holder| *holder == id);
         self.bytes -= prepared.bytes();
+        self.growth -= u128::from(prepared.growth);
         Some(prepared)
     }
 }

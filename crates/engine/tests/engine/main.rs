@@ -19,6 +19,7 @@ mod growth;
 mod idempotency;
 mod keys;
 mod lenient;
+mod locks;
 mod old_prices;
 mod properties;
 mod scan;

@@ -1,7 +1,11 @@
 //! Ends the overdue transactions of the shards that this node leads, and makes them forget their commits. The router has the
 //! rules.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use meridian_command::wire::{PrepareHead, TransactionId};
@@ -26,8 +30,24 @@ enum Task {
     Forget(Vec<PrepareHead>),
 }
 
-/// Tells apart the tasks that are running. There is no id in that of [`Task::Forget`].
-type TaskName = (ShardId, Option<TransactionId>);
+/// Tells apart the running tasks of a shard.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum TaskKind {
+    Resolve(TransactionId),
+    /// The commits with a participant that did not answer last time have their own task, so that they hold up no others.
+    Forget {
+        is_slow: bool,
+    },
+}
+
+type TaskName = (ShardId, TaskKind);
+
+/// A task that has ended.
+struct Ended {
+    name: TaskName,
+    /// Whether each shard that it has asked has answered.
+    answered: BTreeMap<ShardId, bool>,
+}
 
 /// Resolves the transactions of a node's shards, for ever.
 pub async fn resolve_transactions(
@@ -48,51 +68,67 @@ pub async fn resolve_transactions(
         })
     };
     let mut names = BTreeSet::new();
+    let mut silent = BTreeSet::new();
     let mut running = FuturesUnordered::new();
     let mut ticks = tokio::time::interval(INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        tokio::select! {
-                   biased;
-                   Some(name) = running.next() => {
-        names.remove(&name);
+        let ended = tokio::select! {
+            biased;
+            Some(ended) = running.next() => Some(ended),
+            _ = ticks.tick() => None,
+        };
+        if let Some(Ended { name, answered }) = ended {
+            names.remove(&name);
+            silent.retain(|shard| !answered.contains_key(shard));
+            silent.extend(answered.into_iter().filter(|(_, has)| !has).map(|(shard, _)| shard));
+            continue;
         }
-                   _ = ticks.tick() => {
-                       for shard in shards.all() {
-                           for (name, task) in tasks_of(&shard, &names) {
-                               names.insert(name);
-                               running.push(run(Arc::clone(router.get_or_insert_with(new_router)), name, task));
-                           }
-                       }
-                   }
-               }
+        for shard in shards.all() {
+            for (name, task) in tasks_of(&shard, &names, &silent) {
+                names.insert(name);
+                running.push(run(Arc::clone(router.get_or_insert_with(new_router)), name, task));
+            }
+        }
     }
 }
 
 /// The work of a shard that is due and not `running`.
-fn tasks_of(shard: &Shard, running: &BTreeSet<TaskName>) -> Vec<(TaskName, Task)> {
+fn tasks_of(
+    shard: &Shard,
+    running: &BTreeSet<TaskName>,
+    silent: &BTreeSet<ShardId>,
+) -> Vec<(TaskName, Task)> {
     let tasks = shard.try_with_engine(|engine| {
         if !engine.has_transactions() || !shard.group.can_propose() {
             return Vec::new();
         }
+        let name_of = |head: &PrepareHead| (shard.id, TaskKind::Resolve(head.id));
         let overdue = engine.overdue_transactions(shard.now_ms());
-        let overdue =
-            overdue.filter(|(_, head)| !running.contains(&(shard.id, Some(head.id)))).take(RESOLVED_MAX);
-        let mut tasks: Vec<_> = overdue
-            .map(|(database, head)| ((shard.id, Some(head.id)), Task::Resolve(database, head.clone())))
-            .collect();
-        if !running.contains(&(shard.id, None)) {
-            let commits: Vec<_> = engine.committed_transactions().take(FORGOTTEN_MAX).cloned().collect();
-            tasks.extend((!commits.is_empty()).then_some(((shard.id, None), Task::Forget(commits))));
+        let overdue = overdue.filter(|(_, head)| !running.contains(&name_of(head))).take(RESOLVED_MAX);
+        let mut tasks: Vec<_> =
+            overdue.map(|(database, head)| (name_of(head), Task::Resolve(database, head.clone()))).collect();
+        for is_slow in [false, true] {
+            let name = (shard.id, TaskKind::Forget { is_slow });
+            if running.contains(&name) {
+                continue;
+            }
+            let is_own = |head: &&PrepareHead| {
+                is_slow == head.shards.iter().any(|other| *other != shard.id && silent.contains(other))
+            };
+            let commits: Vec<_> =
+                engine.committed_transactions().filter(is_own).take(FORGOTTEN_MAX).cloned().collect();
+            tasks.extend((!commits.is_empty()).then_some((name, Task::Forget(commits))));
         }
         tasks
     });
     tasks.unwrap_or_default()
 }
 
-fn run(router: Arc<Router>, name: TaskName, task: Task) -> BoxFuture<'static, TaskName> {
+fn run(router: Arc<Router>, name: TaskName, task: Task) -> BoxFuture<'static, Ended> {
     let (shard, _) = name;
     Box::pin(async move {
+        let mut answered = BTreeMap::new();
         match task {
             Task::Resolve(database, head) => {
                 if let Err(error) = router.resolve(shard, database, &head).await {
@@ -100,12 +136,13 @@ fn run(router: Arc<Router>, name: TaskName, task: Task) -> BoxFuture<'static, Ta
                     tracing::info!(%shard, %database, ?shards, %error, "keys stay locked until all shards of their transaction answer");
                 }
             }
-            Task::Forget(commits) => {
-                if let Err(error) = router.forget_commits(shard, &commits).await {
-                    tracing::debug!(%shard, %error, "failed to forget committed transactions; retrying");
+            Task::Forget(commits) => match router.forget_commits(shard, &commits).await {
+                Ok(asked) => answered = asked,
+                Err(error) => {
+                    tracing::debug!(%shard, %error, "failed to forget committed transactions; retrying")
                 }
-            }
+            },
         }
-        name
+        Ended { name, answered }
     })
 }

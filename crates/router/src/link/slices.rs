@@ -8,7 +8,10 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use meridian_command::{
     ReplyError,
-    wire::{self, deferred},
+    wire::{
+        self,
+        deferred::{self, Reason},
+    },
 };
 use meridian_rt::{Backoff, Retry};
 
@@ -34,6 +37,8 @@ enum Progress {
     Made,
     /// The shard has deferred all of it.
     None,
+    /// The first command has met a lock.
+    Locked,
     /// The next command needs several shards.
     Strays,
 }
@@ -87,11 +92,12 @@ async fn send_part(link: &Link, mut part: BatchPart, first: Option<Bytes>) -> Sl
             return SliceOutcome::Answered { was_deferred };
         }
         last = match cut {
-            Some(cut) if cut.strays => Progress::Strays,
+            Some(cut) if cut.reason == Reason::Strays => Progress::Strays,
+            Some(cut) if cut.reason == Reason::Locked && count == 0 => Progress::Locked,
             _ if count == 0 => Progress::None,
             _ => Progress::Made,
         };
-        if last == Progress::None {
+        if matches!(last, Progress::None | Progress::Locked) {
             retry.wait().await;
         } else if count > 0 {
             retry.reset();
@@ -114,8 +120,7 @@ async fn send_slice(
     let target = Arc::clone(&part.waiter.target);
     Arc::clone(&target).room(part.waiter.part).await;
     // Unlike a budget, a lock may never become free.
-    let may_be_locked = last == Progress::None && link.finder.has_transactions(part.database);
-    if target.is_wanted() && !may_be_locked {
+    if target.is_wanted() && last != Progress::Locked {
         part.renew(link.finder.deadline());
     }
     // The writes of a disconnected client are still sent until their deadline, like writes that were never deferred.

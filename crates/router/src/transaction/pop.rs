@@ -44,6 +44,8 @@ impl Coordinator<'_> {
         let mut args = [&words[name..*first], &[key], &words[last + 1..]].concat();
         if counts_keys(call.head.command) {
             args[first - name - 1] = b"1";
+            // A missing end is a syntax error, however few keys remain.
+            args.extend((last + 1 == words.len()).then_some(&b""[..]));
         }
         let mut only = record(call.head, &args);
         call.manner.note(&mut only);

@@ -56,15 +56,20 @@ impl Router {
         self.order(shard, database, &order).await.map(drop)
     }
 
-    /// Makes `shard` forget those of its commits that no other participant has still prepared.
+    /// Makes `shard` forget those of its commits that no other participant has still prepared. Returns the participants that
+    /// it has asked, each with whether it has answered.
     ///
     /// # Errors
     /// Fails if `shard` does not answer.
-    pub async fn forget_commits(&self, shard: ShardId, commits: &[PrepareHead]) -> Result<(), ReplyError> {
+    pub async fn forget_commits(
+        &self,
+        shard: ShardId,
+        commits: &[PrepareHead],
+    ) -> Result<BTreeMap<ShardId, bool>, ReplyError> {
         let others: BTreeSet<ShardId> = commits.iter().flat_map(|head| self.others(shard, head)).collect();
         let lists = join_all(others.iter().map(|other| self.prepared_at(*other))).await;
         let prepared: BTreeMap<_, _> =
-            others.into_iter().zip(lists).filter_map(|(other, ids)| Some((other, ids?))).collect();
+            others.iter().copied().zip(lists).filter_map(|(other, ids)| Some((other, ids?))).collect();
         let is_over = |head: &&PrepareHead| {
             self.others(shard, head)
                 .all(|other| prepared.get(&other).is_some_and(|ids| !ids.contains(&head.id)))
@@ -73,7 +78,7 @@ impl Router {
         if !ids.is_empty() {
             self.order(shard, DatabaseId::DEFAULT, &TransactionOrder::Forget(ids)).await?;
         }
-        Ok(())
+        Ok(others.into_iter().map(|other| (other, prepared.contains_key(&other))).collect())
     }
 
     /// The participants besides `shard` that still exist.

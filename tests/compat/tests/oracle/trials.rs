@@ -1,12 +1,14 @@
 //! A script or a transaction that runs as a trial with a redo does the same as one that runs directly. One that needs another
 //! shard changes nothing.
 
+use std::collections::BTreeSet;
+
 use meridian_command::{
     EngineCommand, Flags, Protocol,
     wire::{self, ExecutionMode},
 };
 use meridian_engine::{
-    Applied, Effect, Engine, SectionResult,
+    Applied, DigestPart, Effect, Engine, SectionResult,
     entry::{Builder, Header, SectionHead},
 };
 use meridian_tests_compat::CHANGING;
@@ -62,14 +64,25 @@ fn transaction(records: &[Vec<u8>]) -> Vec<u8> {
 
 /// A script on a shard that has all slots but that of [`FOREIGN`].
 fn confined(script: &str) -> Vec<u8> {
+    confined_call(EngineCommand::Eval, script)
+}
+
+fn confined_call(command: EngineCommand, script: &str) -> Vec<u8> {
     let slot = slot_of(FOREIGN.as_bytes()).number();
     let slots = format!("0-{},{}-16383", slot - 1, slot + 1);
-    make(EngineCommand::Eval, &[slots.as_bytes(), script.as_bytes(), b"0", FOREIGN.as_bytes()]).1
+    make(command, &[slots.as_bytes(), script.as_bytes(), b"0", FOREIGN.as_bytes()]).1
 }
 
 fn reply(applied: &Applied) -> String {
     let SectionResult::Done(replies) = &applied.sections[0] else { panic!("{applied:?}") };
     String::from_utf8_lossy(&replies[4..]).into_owned()
+}
+
+/// The digest without the account of work, which a trial charges more.
+fn digest(engine: &mut Engine) -> u128 {
+    let (_, others) = engine.begin_digest(1, BTreeSet::new()).expect("no other is running");
+    engine.end_copy(1);
+    engine.digest().wrapping_sub(*others.sums.get(&DigestPart::Other("deferrals".to_owned())).unwrap_or(&0))
 }
 
 impl Pair {
@@ -115,7 +128,7 @@ impl Pair {
         assert_eq!(tried.late, direct.late, "{context}");
         assert_eq!(tried.effects, direct.effects, "{context}");
         assert_eq!(tried.changes, direct.changes, "{context}");
-        assert_eq!(self.tried.digest(), self.direct.digest(), "{context}");
+        assert_eq!(digest(&mut self.tried), digest(&mut self.direct), "{context}");
         assert_eq!(self.tried.key_counts(), self.direct.key_counts(), "{context}");
         assert_eq!(self.tried.next_due_ms(), self.direct.next_due_ms(), "{context}");
         reply(&direct)
@@ -214,7 +227,7 @@ fn every_writing_command_is_undone_and_redone() {
             );
         }
         for line in CHANGING.lines() {
-            let command = plain(&words(line));
+            let command = record(0, Protocol::Resp3, &words(line)).expect("a command of the engine").1;
             pair.stray(&transaction(&[command.clone(), confined("return redis.call('get', ARGV[1])")]));
             assert!(!pair.run(&transaction(&[command])).starts_with("*1\r\n-"), "{line}");
         }
@@ -228,9 +241,9 @@ fn a_script_cannot_catch_the_stop_of_its_trial() {
     pair.run(&plain(&words("SET kept before PX 5000")));
     let script = "redis.call('set', 'kept', 'after') redis.call('rpush', 'list', 'x') redis.call('publish', 'c', 'm') \
         redis.pcall('get', ARGV[1]) redis.pcall('set', 'later', 1) return 'done'";
-    // The script is cached before its trial.
-    pair.run(&plain(&texts(&["SCRIPT", "LOAD", script])));
-    pair.stray(&confined(script));
+    // EVAL would change the script cache before its trial.
+    let loaded = pair.run(&plain(&texts(&["SCRIPT", "LOAD", script])));
+    pair.stray(&confined_call(EngineCommand::Evalsha, loaded.lines().nth(1).expect("a SHA")));
     assert_eq!(pair.run(&plain(&words("MGET kept later"))), "*2\r\n$6\r\nbefore\r\n$-1\r\n");
     assert_eq!(pair.tried.waiters().len(), 1);
 }

@@ -30,6 +30,17 @@ const EXPIRY_AHEAD_MS_MAX: u64 = 600_000;
 const TRANSACTION: u64 = 500;
 const LISTED: usize = 20;
 
+/// The writes that a transaction asks a shard to store.
+pub(super) struct Proposal {
+    pub(super) redo: Redo,
+    /// The time at which they were tried, in Unix milliseconds.
+    pub(super) time_ms: u64,
+    /// About the bytes of data that they add.
+    pub(super) growth: u64,
+    /// The [fill](PreparePoint::fill) with which they were tried.
+    pub(super) fill: u64,
+}
+
 /// `TX-PREPARE conditions records head terms`: locks the keys of the records, and stores their writes.
 pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let head = PrepareHead::decode(&args[2]).ok_or(ReplyError::INTERNAL_MALFORMED)?;
@@ -49,21 +60,33 @@ pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
         return answer(reply, &refusal);
     }
     let mut replies = Vec::new();
-    let (redo, time_ms) = if args[3].is_empty() {
+    let Proposal { redo, time_ms, growth, fill } = if args[3].is_empty() {
         match try_records(writer, &call, head.kind, &mut replies)? {
-            Ok(redo) => (redo, writer.time_ms()),
+            Ok(redo) => Proposal {
+                redo,
+                time_ms: writer.time_ms(),
+                growth: writer.meter().grown(),
+                fill: writer.fill(),
+            },
             Err(None) => return answer(reply, &ParticipantReply::WatchBroken),
             Err(Some(error)) => return answer(reply, &ParticipantReply::Failed(error.line())),
         }
     } else {
         program_writes::admit(writer, &args[1], &args[3])?
     };
+    // A commit is never refused, so this is the last check of the memory. The next attempt sees the current fill.
+    let limit = writer.meter().limits().batch_growth;
+    if growth > 0 && writer.fill() > fill
+        || writer.locks().is_some_and(|locks| !locks.may_grow(growth, limit))
+    {
+        return answer(reply, &ParticipantReply::Busy);
+    }
     let (point, context) = writer.describe_trial(!redo.is_empty());
     let since_ms = context.time_ms;
     // The writes of a program must not precede those that it has read on other shards.
     let point = PreparePoint { stamp_ms: point.stamp_ms.max(time_ms), ..point };
     let context = TrialContext { time_ms, ..context };
-    writer.lock(Prepared { head, point, since_ms, locks, redo, context }, &call);
+    writer.lock(Prepared { head, point, since_ms, locks, redo, growth, context }, &call);
     answer(reply, &ParticipantReply::Prepared(PreparePoint { fill: writer.fill(), ..point }, &replies))
 }
 
@@ -191,8 +214,11 @@ pub(crate) fn order(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
         }
         TransactionOrder::Abort(id) => {
             writer.unlock_attempts_before(id);
-            // A session delivers a prepare only once, so one that has arrived needs no record.
-            if writer.unlock(id).is_none() {
+            // A session delivers a prepare only once, so one that has arrived needs no record. An untimely one is refused
+            // anyway, and its record would stay for as long as the coordinator's clock is ahead.
+            if writer.unlock(id).is_none()
+                && id.expires_ms <= writer.time_ms().saturating_add(EXPIRY_AHEAD_MS_MAX)
+            {
                 writer.transactions().forbid(database, id);
             }
             ParticipantReply::Done

@@ -11,7 +11,7 @@ use meridian_command::{
 };
 use meridian_topology::{ShardId, slot_of};
 
-use super::once;
+use super::{once, participant::Proposal};
 use crate::{
     budget::{Meter, tally},
     effect::{Effect, EventClass},
@@ -58,21 +58,30 @@ pub(super) struct WriteSplitter<'h> {
     value_bytes: usize,
     /// Without it, the program holds shared locks, and may only have updated a cache, as PFCOUNT does.
     may_write: bool,
+    /// The bytes of data that the run has added, on all shards together.
+    growth: u64,
     writes: BTreeMap<ShardId, ProgramWrites>,
 }
 
 impl<'h> WriteSplitter<'h> {
     pub(super) fn new(head: &'h RunHead, meter: &'h Meter, may_write: bool) -> WriteSplitter<'h> {
-        WriteSplitter { head, meter, value_bytes: 0, may_write, writes: BTreeMap::new() }
+        WriteSplitter {
+            head,
+            meter,
+            value_bytes: 0,
+            may_write,
+            growth: meter.grown(),
+            writes: BTreeMap::new(),
+        }
     }
 
     pub(super) fn finish(self) -> Vec<ProgramWrites> {
         self.writes.into_values().collect()
     }
 
-    /// Appends a record. The terms are `time u64`, and `random u64 | hash of the reply u64` for each record.
+    /// Appends a record. The terms are `time u64 | growth u64 | fill u64`, and `random u64 | hash of the reply u64` for each record.
     fn add(&mut self, shard: ShardId, record: &[u8], [random, reply]: [u64; 2]) {
-        let terms = self.head.time_ms.to_le_bytes().to_vec();
+        let terms = [self.head.time_ms, self.growth, self.head.fill].map(u64::to_le_bytes).concat();
         let writes = self.writes.entry(shard).or_insert(ProgramWrites { shard, records: Vec::new(), terms });
         writes.records.extend_from_slice(record);
         writes.terms.extend([random, reply].into_iter().flat_map(u64::to_le_bytes));
@@ -224,19 +233,15 @@ fn bulk(reply: &[u8]) -> Option<&[u8]> {
     reply[start..].strip_suffix(b"\r\n")
 }
 
-/// Checks a shard's share of a program's writes, and returns its redo and its time.
+/// Checks a shard's share of a program's writes.
 ///
 /// # Errors
 /// Fails if it is malformed, or there is no room for its idempotency record.
-pub(super) fn admit(
-    writer: &mut Writer<'_>,
-    records: &[u8],
-    terms: &[u8],
-) -> Result<(Redo, u64), ReplyError> {
+pub(super) fn admit(writer: &mut Writer<'_>, records: &[u8], terms: &[u8]) -> Result<Proposal, ReplyError> {
     use EngineCommand as C;
     let terms = &mut Input::new(terms);
     let mut number = || terms.u64().map_err(|_| MALFORMED);
-    let time_ms = number()?;
+    let [time_ms, growth, fill] = [number()?, number()?, number()?];
     let mut steps = Vec::new();
     for call in Records::new(records) {
         let call = call.map_err(|_| MALFORMED)?;
@@ -250,7 +255,7 @@ pub(super) fn admit(
         steps.push(RedoStep::Call { record: call.bytes.to_vec(), random: number()?, reply: number()? });
     }
     writer.meter().note(tally::copying(records.len()) as u64);
-    Ok((Redo::of(steps), time_ms))
+    Ok(Proposal { redo: Redo::of(steps), time_ms, growth, fill })
 }
 
 /// `TX-PUT key value event…`: an empty value deletes the key.

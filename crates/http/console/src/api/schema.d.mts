@@ -789,6 +789,11 @@ export interface components {
             commands_per_second?: number;
             /** @description Concurrent connections. */
             connections?: number;
+            /**
+             * @description The treatment of commands, transactions and scripts whose keys are on several shards.
+             * @enum {string}
+             */
+            cross_shard?: "atomic" | "unordered" | "refuse";
             /** @description The eviction policy, a value of `maxmemory-policy`. */
             eviction?: string;
             /** @description The limits to set. */
@@ -1561,6 +1566,11 @@ export interface components {
             commands_per_second?: number;
             /** @description Concurrent connections. */
             connections?: number;
+            /**
+             * @description The treatment of commands, transactions and scripts whose keys are on several shards.
+             * @enum {string}
+             */
+            cross_shard?: "atomic" | "unordered" | "refuse";
             /** @description The eviction policy, a value of `maxmemory-policy`. */
             eviction?: string;
             /** @description Bytes of data on each shard, counted for one replica. */
@@ -1648,6 +1658,11 @@ export interface components {
             commands_per_second?: number;
             /** @description Concurrent connections. */
             connections?: number;
+            /**
+             * @description The treatment of commands, transactions and scripts whose keys are on several shards.
+             * @enum {string}
+             */
+            cross_shard?: "atomic" | "unordered" | "refuse";
             /** @description The eviction policy, a value of `maxmemory-policy`. */
             eviction?: string;
             /** @description The limits to set. */

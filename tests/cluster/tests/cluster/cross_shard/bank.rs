@@ -144,6 +144,12 @@ fn the_total_is_exact_through_kills_and_in_backups_and_restores() {
             )?;
             balances(&read_all(&mut Application::new(cluster, name)?.client(cluster, 0)?)?)
         };
+        let end_ms = wall_ms() + 1000;
+        until(WITHIN * 2, "the archive of the last transfer", || {
+            let status = meridian(cluster, 0, &["backup", "status", "--json"]).unwrap_or_default();
+            serde_json::from_str::<serde_json::Value>(&status)
+                .is_ok_and(|status| status["databases"][1]["restorable_ms"][1].as_u64() > Some(end_ms))
+        })?;
         ensure!(restored("latest", &["--at", "latest"])? == last);
         restored("backup", &[])?;
         times

@@ -1,0 +1,78 @@
+//! A prepared transaction that does not end harms no other database of its shard.
+
+use meridian_command::{
+    EngineCommand,
+    wire::{self, ParticipantReply, PrepareHead, PrepareKind, TransactionId, TransactionOrder},
+};
+use meridian_engine::{Engine, SectionResult};
+use meridian_topology::{DatabaseId, ShardId};
+
+use crate::support::{apply, call, entry, restored, set, unframed, words};
+
+const NOW_MS: u64 = 1_000_000;
+
+fn id(number: u64) -> TransactionId {
+    TransactionId { age_ms: NOW_MS, number, expires_ms: NOW_MS + 60_000 }
+}
+
+fn execute(engine: &mut Engine, time_ms: u64, database: u32, record: &[u8]) -> Vec<u8> {
+    let applied = apply(engine, &entry(time_ms, 1, database, &[record.to_vec()]));
+    let [SectionResult::Done(replies)] = &applied.sections[..] else { panic!("{applied:?}") };
+    unframed(replies).remove(0)
+}
+
+/// Returns whether the shard has prepared the line in database 1.
+fn prepare(engine: &mut Engine, number: u64, line: &str) -> bool {
+    let shards = vec![ShardId(1), ShardId(2)];
+    let head =
+        PrepareHead { id: id(number), kind: PrepareKind::Commands, patience_ms: 300, epoch: 1, shards };
+    let record = wire::record(EngineCommand::TxPrepare, &[&[], &call(&words(line)), &head.encode(), &[]]);
+    match ParticipantReply::decode(&execute(engine, NOW_MS, 1, &record)) {
+        Some(ParticipantReply::Prepared(..)) => true,
+        Some(ParticipantReply::Busy) => false,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn abort(engine: &mut Engine, time_ms: u64, id: TransactionId) {
+    execute(
+        engine,
+        time_ms,
+        1,
+        &wire::record(EngineCommand::TxOrder, &[&TransactionOrder::Abort(id).encode()]),
+    );
+}
+
+#[test]
+fn prepared_transactions_add_no_more_data_than_one_entry_may() {
+    let mut engine = Engine::new(1);
+    set(&mut engine, "maxmemory", "10mb");
+    assert!(prepare(&mut engine, 1, "SETRANGE a 3000000 x"));
+    let mut engine = restored(&mut engine);
+    assert!(!prepare(&mut engine, 2, "SETRANGE b 3000000 x"));
+    assert!(prepare(&mut engine, 3, "DEL c"));
+    abort(&mut engine, NOW_MS, id(1));
+    assert!(prepare(&mut engine, 4, "SETRANGE b 3000000 x"));
+}
+
+#[test]
+fn a_locked_key_that_has_expired_causes_no_entries_and_delays_no_other_database() {
+    let mut engine = Engine::new(1);
+    execute(&mut engine, NOW_MS, 1, &call(&words("SET locked x PX 10")));
+    execute(&mut engine, NOW_MS, 2, &call(&words("SET free x PX 20")));
+    assert!(prepare(&mut engine, 1, "DEL locked"));
+    assert_eq!(engine.next_due_ms(), Some(NOW_MS + 20));
+    execute(&mut engine, NOW_MS + 100, 3, &call(&words("DBSIZE")));
+    assert_eq!(engine.next_due_ms(), None);
+    assert_eq!(engine.held_back().collect::<Vec<_>>(), [DatabaseId(1)]);
+    abort(&mut engine, NOW_MS + 100, id(1));
+    assert_eq!(engine.next_due_ms(), Some(NOW_MS + 10));
+}
+
+#[test]
+fn the_abort_of_a_coordinator_whose_clock_is_far_ahead_leaves_no_record() {
+    let [mut engine, mut idle] = [1, 1].map(Engine::new);
+    abort(&mut engine, NOW_MS, TransactionId { expires_ms: NOW_MS * 1000, ..id(1) });
+    execute(&mut idle, NOW_MS, 1, &call(&words("DBSIZE")));
+    assert_eq!(engine.digest(), idle.digest());
+}
