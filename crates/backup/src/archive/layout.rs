@@ -71,7 +71,12 @@ impl ArchiveObject {
 
     /// None of its records or events is later than this, in Unix milliseconds.
     pub fn latest_ms(&self) -> u64 {
-        self.resolved_ms.saturating_add(self.overlap_ms).saturating_add(1)
+        self.end_ms().saturating_add(1)
+    }
+
+    /// Its place in the shard's time, in Unix milliseconds. Unlike `resolved_ms`, it advances while a transaction is stalled.
+    pub(crate) fn end_ms(&self) -> u64 {
+        self.resolved_ms.saturating_add(self.overlap_ms)
     }
 
     /// Whether a log can have its entries, and one after them.

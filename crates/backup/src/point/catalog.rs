@@ -209,24 +209,27 @@ impl Catalog {
         let start = self.objects.partition_point(|object| object.name.shard < shard);
         let names =
             self.objects[start..].iter().map(|object| object.name).take_while(|name| name.shard == shard);
+        let held_back = names.clone().filter(|name| name.timeline == timeline && name.overlap_ms > 0);
+        let end_ms = held_back.map(|name| name.end_ms()).fold(resolved_ms, u64::max);
         names
             .filter(|name| name.timeline != timeline)
-            .any(|name| (name.resolved_ms, name.timeline) > (resolved_ms, timeline))
+            .any(|name| (name.end_ms(), name.timeline) > (end_ms, timeline))
     }
 
-    /// If the shard has left a timeline for another: the last resolved time of the one, and the first of the other.
+    /// If the shard has left a timeline for another: the last [time](ArchiveObject::end_ms) of the one, and the first of
+    /// the other.
     pub(super) fn succession(&self, shard: ShardId, timeline: u64) -> Option<[u64; 2]> {
-        let end_ms = self.timeline(shard, timeline).iter().map(|object| object.name.resolved_ms).max()?;
+        let end_ms = self.timeline(shard, timeline).iter().map(|object| object.name.end_ms()).max()?;
         let start = self.objects.partition_point(|object| object.name.shard < shard);
         let names =
             self.objects[start..].iter().map(|object| object.name).take_while(|name| name.shard == shard);
-        Some([end_ms, names.map(|name| name.resolved_ms).filter(|next_ms| *next_ms > end_ms).min()?])
+        Some([end_ms, names.map(|name| name.end_ms()).filter(|next_ms| *next_ms > end_ms).min()?])
     }
 
     /// Whether the shard had segments in another timeline within these times.
     pub(super) fn has_left(&self, shard: ShardId, timeline: u64, times_ms: RangeInclusive<u64>) -> bool {
         self.objects.iter().any(|ListedObject { name, .. }| {
-            name.shard == shard && name.timeline != timeline && times_ms.contains(&name.resolved_ms)
+            name.shard == shard && name.timeline != timeline && times_ms.contains(&name.end_ms())
         })
     }
 

@@ -143,7 +143,7 @@ impl Search<'_> {
         let until_ms = whole.ends_early().unwrap_or(0);
         // Older data must not pass for the end of the archive.
         if whole.broken.as_ref().is_some_and(|broken| broken.kind != BreakKind::Pending) {
-            let times = self.catalogs[base.cluster()].objects.iter().map(|object| object.name.resolved_ms);
+            let times = self.catalogs[base.cluster()].objects.iter().map(|object| object.name.end_ms());
             let end_ms = times.fold(until_ms.max(alone.time_ms).saturating_add(1), u64::max);
             return Err(self.refusal(end_ms, Some(&whole)).await?);
         }

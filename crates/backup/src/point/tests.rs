@@ -117,6 +117,13 @@ async fn a_prepared_transaction_holds_back_only_its_own_database() {
         world.upload_run(0, run).await;
         assert_eq!(restored(&world, PointInTime::At(since_ms + 4000)).await.is_ok(), !is_own);
         assert_eq!(names(&world, PointInTime::Latest).await, if is_own { "b" } else { "b later" });
+
+        // The end of the old timeline must not pass for the end of the archive.
+        world.shards[0].timeline = 2;
+        world.time_ms += 1000;
+        let run = ChangeRun { time_ms: since_ms, lag_ms: 6000, ..world.take_run(0) };
+        world.upload_run(0, run).await;
+        assert!(restored(&world, PointInTime::Latest).await.is_err());
     }
 }
 

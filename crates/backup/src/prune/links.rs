@@ -15,18 +15,18 @@ pub(super) struct Link {
     /// The names of the two backups.
     from: String,
     to: String,
-    /// The first and the last resolved time of the objects that `digest` covers.
+    /// The first and the last [time](ArchiveObject::end_ms) of the objects that `digest` covers.
     span_ms: [u64; 2],
     digest: u64,
 }
 
-/// The objects of an archive by their resolved times, each with the sum of its hash and all earlier ones.
+/// The objects of an archive by their times, each with the sum of its hash and all earlier ones.
 pub(super) struct Listing(Vec<(ArchiveObject, u64)>);
 
 impl Listing {
     pub(super) fn new(catalog: &Catalog) -> Listing {
         let mut objects = catalog.objects.clone();
-        objects.sort_by_key(|object| object.name.resolved_ms);
+        objects.sort_by_key(|object| object.name.end_ms());
         let sums = objects.into_iter().scan(0_u64, |sum, object| {
             let hash = crc32fast::hash(format!("{} {}", object.name, object.bytes).as_bytes());
             // The upper half counts the objects.
@@ -37,7 +37,7 @@ impl Listing {
     }
 
     fn count_before(&self, time_ms: u64) -> usize {
-        self.0.partition_point(|(name, _)| name.resolved_ms < time_ms)
+        self.0.partition_point(|(name, _)| name.end_ms() < time_ms)
     }
 
     fn digest(&self, [first_ms, last_ms]: [u64; 2]) -> u64 {
@@ -52,7 +52,7 @@ impl Listing {
             let later = self.0[self.count_before(saved.time_ms.saturating_sub(1))..].iter();
             let mut later = later.map(|(name, _)| name);
             let last = later.find(|name| name.shard.0 == saved.shard && name.last >= saved.index);
-            last.map_or(0, |name| name.resolved_ms).max(saved.time_ms)
+            last.map_or(0, |name| name.end_ms()).max(saved.time_ms)
         });
         let span_ms = [from.earliest_ms().saturating_sub(1), ends_ms.max().unwrap_or(0)];
         Link {

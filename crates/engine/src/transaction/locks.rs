@@ -167,9 +167,11 @@ impl DatabaseLocks {
         self.prepared.is_empty() || self.bytes.saturating_add(bytes) <= PREPARED_BYTES_MAX
     }
 
-    /// Whether the prepared transactions and another one add at most `limit` bytes of data, or only one of them adds any.
-    pub(crate) fn may_grow(&self, growth: u64, limit: usize) -> bool {
-        growth == 0 || self.growth == 0 || self.growth + u128::from(growth) <= limit as u128
+    /// Whether another transaction may add data: the prepared ones add less than `limit` bytes, besides the largest. So
+    /// neither a stalled large one keeps out the small ones, nor do they starve a large one.
+    pub(crate) fn may_grow(&self, limit: usize) -> bool {
+        let largest = || self.prepared().map(|prepared| prepared.growth).max().unwrap_or(0);
+        self.growth < limit as u128 || self.growth - u128::from(largest()) < limit as u128
     }
 
     /// Begins or renews a claim. It keeps its earlier keys, because a script meets its locks one after the other.

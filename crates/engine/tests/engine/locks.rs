@@ -44,10 +44,12 @@ fn abort(engine: &mut Engine, time_ms: u64, id: TransactionId) {
 }
 
 #[test]
-fn prepared_transactions_add_no_more_data_than_one_entry_may() {
+fn at_most_two_large_writes_are_prepared() {
     let mut engine = Engine::new(1);
     set(&mut engine, "maxmemory", "10mb");
     assert!(prepare(&mut engine, 1, "SETRANGE a 3000000 x"));
+    assert!(prepare(&mut engine, 5, "SET small x"));
+    assert!(prepare(&mut engine, 6, "SETRANGE d 3000000 x"));
     let mut engine = restored(&mut engine);
     assert!(!prepare(&mut engine, 2, "SETRANGE b 3000000 x"));
     assert!(prepare(&mut engine, 3, "DEL c"));

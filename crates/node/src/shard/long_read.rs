@@ -24,6 +24,13 @@ pub(super) fn all_deferred(count: u32) -> BatchOutcome {
     BatchOutcome::Done(Bytes::from(replies))
 }
 
+/// Like [`all_deferred`], because the batch has met a lock. Its deadline keeps running.
+pub(super) fn all_locked(count: u32) -> BatchOutcome {
+    let mut replies = Vec::new();
+    (0..count).for_each(|_| deferred::put_locked(&mut replies));
+    BatchOutcome::Done(Bytes::from(replies))
+}
+
 /// A long read that holds the engine's read lock.
 pub(super) struct LongRead {
     batch: Batch,
@@ -95,7 +102,7 @@ impl LongRead {
             Some(Err(ReadError::Malformed | ReadError::NotARead)) => BatchOutcome::Malformed,
             Some(Ok(_)) | None => BatchOutcome::NotLeader(None),
             Some(Err(ReadError::Long)) => all_deferred(batch.count),
-            Some(Err(ReadError::Locked)) if batch.lane != 0 => all_deferred(batch.count),
+            Some(Err(ReadError::Locked)) if batch.lane != 0 => all_locked(batch.count),
             Some(Err(ReadError::NeedsTick | ReadError::Moved | ReadError::Locked)) => {
                 needs_tick.store(true, Ordering::Relaxed);
                 BatchOutcome::NotLeader(None)

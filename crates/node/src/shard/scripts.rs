@@ -40,7 +40,7 @@ use super::{
     Shard,
     engine_lock::EngineLock,
     fairness::Fairness,
-    long_read::all_deferred,
+    long_read::{all_deferred, all_locked},
     state::{AppliedEntry, ReplicatedState},
     tracking::{FAILED_LEASE_POLLS_MAX, LEASE_POLL_INTERVAL},
 };
@@ -163,13 +163,12 @@ impl ReadOnlyScripts {
             }
             let (took, replied) = spent.entry(database).or_default();
             let has_had_its_share = *took > ENTRY_READ_TIME_MAX || *replied > ENTRY_REPLY_BYTES_MAX;
+            let reason = deferred::find(learned).map(|cut| cut.reason);
             if may_defer
-                && (is_held_back
-                    || has_had_its_share
-                    || fairness.rests(database)
-                    || deferred::find(learned).is_some())
+                && (is_held_back || has_had_its_share || fairness.rests(database) || reason.is_some())
             {
-                applied.read.push((section, all_deferred(count)));
+                let all = if reason == Some(deferred::Reason::Locked) { all_locked } else { all_deferred };
+                applied.read.push((section, all(count)));
                 continue;
             }
             let mut replies = Vec::new();
@@ -186,7 +185,7 @@ impl ReadOnlyScripts {
                     BatchOutcome::Done(replies.into())
                 }
                 Some(Ok(Err(ReadError::Long))) => all_deferred(count),
-                Some(Ok(Err(ReadError::Locked))) if may_defer => all_deferred(count),
+                Some(Ok(Err(ReadError::Locked))) if may_defer => all_locked(count),
                 Some(Ok(Err(ReadError::Locked))) => BatchOutcome::Busy,
                 Some(Ok(Err(_))) => BatchOutcome::Malformed,
                 // The script changed nothing, so its panic need not stop this replica, and then each next leader on a

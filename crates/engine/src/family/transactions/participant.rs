@@ -76,9 +76,7 @@ pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     };
     // A commit is never refused, so this is the last check of the memory. The next attempt sees the current fill.
     let limit = writer.meter().limits().batch_growth;
-    if growth > 0 && writer.fill() > fill
-        || writer.locks().is_some_and(|locks| !locks.may_grow(growth, limit))
-    {
+    if growth > 0 && (writer.fill() > fill || writer.locks().is_some_and(|locks| !locks.may_grow(limit))) {
         return answer(reply, &ParticipantReply::Busy);
     }
     let (point, context) = writer.describe_trial(!redo.is_empty());
