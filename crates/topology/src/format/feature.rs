@@ -308,6 +308,8 @@ mod tests {
                 LoadReports,
                 Scaling,
                 MapChanges,
+                Trials,
+                Transactions,
             ],
         ),
     ];

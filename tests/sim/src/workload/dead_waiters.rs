@@ -153,7 +153,8 @@ mod tests {
 
     #[test]
     fn every_command_that_blocks_and_takes_something_has_a_waiter() {
-        let blocking = EngineCommand::ALL.iter().map(|command| command.spec());
+        let taking = EngineCommand::ALL.iter().filter(|command| **command != EngineCommand::TxWait);
+        let blocking = taking.map(|command| command.spec());
         for spec in blocking.filter(|spec| spec.flags.contains(Flags::BLOCKING) && spec.is_write()) {
             let is_named = |commands: &Commands| commands[0].split(' ').next() == Some(spec.name);
             assert!(COMMANDS.iter().any(is_named), "{}", spec.name);

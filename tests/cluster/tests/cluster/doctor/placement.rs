@@ -1,10 +1,13 @@
 //! Advice on the placement, from the regions in which the clients are.
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Cluster, Setup};
+use meridian_testkit::{Cluster, Setup, until};
 
 use super::{evidence, finds};
-use crate::databases::{Application, db};
+use crate::{
+    WITHIN,
+    databases::{Application, db},
+};
 
 fn send(cluster: &Cluster, application: &Application, node: usize, command: &[&str]) -> Result<()> {
     application.client(cluster, node)?.pipeline(&vec![command.to_vec(); 1100])?;
@@ -37,11 +40,10 @@ fn clients_in_another_region_get_advice_that_can_be_followed() {
             let command =
                 home["remedy"].as_str().and_then(|text| text.split('`').nth(1)).context("a command")?;
             db(cluster, &command.split(' ').skip(2).collect::<Vec<_>>())?;
-            let explained = db(cluster, &["explain", "moved"])?;
-            ensure!(
-                explained.contains("home west") && explained.contains("0 GB of traffic between regions"),
-                "{explained}"
-            );
-            Ok(())
+            until(WITHIN, "the only copy in the west", || {
+                db(cluster, &["explain", "moved"]).is_ok_and(|explained| {
+                    explained.contains("home west") && explained.contains("0 GB of traffic between regions")
+                })
+            })
         });
 }
