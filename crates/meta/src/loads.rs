@@ -304,7 +304,7 @@ impl DatabaseLoads {
         let is_old = has_history && usage.history().at_ms().abs_diff(at_ms) >= IDLE_RECORD_INTERVAL_MS;
         (is_old || !processes.is_empty() || !sizes.is_empty()).then(|| {
             self.recorded_at = Some(now);
-            RecordUsage { processes, uses: Vec::new(), at_ms, sizes }
+            RecordUsage { processes, at_ms, sizes, ..RecordUsage::default() }
         })
     }
 

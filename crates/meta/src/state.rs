@@ -37,7 +37,7 @@ pub use recovery::adoption;
 use requests::RecentRequests;
 pub use scaling::ScalingLog;
 pub(crate) use scaling::is_at_rest;
-pub(crate) use usage::{UsageByProcess, UserLastUse};
+pub(crate) use usage::{SILENT_COUNTERS_MAX, UsageByProcess, UserLastUse};
 pub use usage::{UsageCounters, UsageLedger};
 
 /// The newest snapshot version that this build can read.

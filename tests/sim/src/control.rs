@@ -8,6 +8,7 @@ mod authors;
 mod comparisons;
 mod host;
 mod image;
+mod metering;
 mod operator;
 mod recovery;
 mod remedies;
@@ -134,6 +135,9 @@ impl Driver {
         match &world.restores {
             Some(shared) => sim.client(OPERATOR, restores::work(Arc::clone(&world), Arc::clone(shared))),
             None => sim.client(OPERATOR, operator::work(Arc::clone(&world))),
+        }
+        if scenario.is_metered() {
+            sim.client(metering::HOST, metering::work(Arc::clone(&world)));
         }
         let due = scenario.actions.clone();
         let strikes = Strikes::new(scenario);

@@ -12,7 +12,7 @@ use meridian_topology::{DatabaseId, DatabasePage, Feature, Limits, Month};
 use super::{Control, ControlContext, ControlError};
 use crate::{
     long_work::on_databases,
-    state::{CommandRejection, UserLastUse},
+    state::{CommandRejection, SILENT_COUNTERS_MAX, UserLastUse},
 };
 
 impl Control {
@@ -159,8 +159,10 @@ impl ControlContext {
             let is_due = map.format.has(Feature::AccessRules) && loads.are_uses_due(Instant::now());
             (record, if is_due { loads.uses.list() } else { Vec::new() }, loads.gone(&map))
         };
-        let record = (record.is_some() || !uses.is_empty())
-            .then(|| Kind::RecordUsage(RecordUsage { uses, at_ms, ..record.unwrap_or_default() }));
+        let silent_counters_max = map.format.has(Feature::LoadReports).then_some(SILENT_COUNTERS_MAX);
+        let record = (record.is_some() || !uses.is_empty()).then(|| {
+            Kind::RecordUsage(RecordUsage { uses, at_ms, silent_counters_max, ..record.unwrap_or_default() })
+        });
         let forget = gone.into_iter().map(|id| Kind::ForgetDatabase(ForgetDatabase { database: id.0 }));
         for kind in record.into_iter().chain(forget) {
             self.propose(kind).await?;

@@ -49,6 +49,7 @@ impl ClusterModel {
                 sizes: vec![DatabaseSize { database, memory_bytes: commands << 20, storage_bytes: 1 << 20 }],
                 at_ms,
                 uses: Vec::new(),
+                silent_counters_max: Some(1),
             })));
             billed(self) - before
         };

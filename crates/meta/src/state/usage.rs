@@ -3,7 +3,7 @@
 //! Processes report cumulative counts since their start, so recording a report twice is idempotent. Since format 5, so
 //! is recording an older one, and every increase also enters the [history](super::history).
 
-use std::collections::BTreeMap;
+use std::{cmp::Reverse, collections::BTreeMap};
 
 use bytes::Bytes;
 use meridian_proto::meta::{self, DatabaseUsage, ProcessUsage, RecordUsage, SeenUsage, TokenUse};
@@ -12,13 +12,15 @@ use meridian_topology::{ClusterMap, Consumption, Database, DatabaseId, Feature};
 use super::history::{GAP_MS_MAX, UsageHistory};
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
-/// A process that was not recorded for this long is assumed to have exited. Live ones are recorded more often, see
-/// [`UsageLedger::due`].
+/// A process that was not recorded for this long is silent: it has exited, or is cut off. Live ones are recorded more often,
+/// see [`UsageLedger::due`].
 const FORGET_AFTER_MS: u64 = 2 * DAY_MS;
+/// The counters of silent processes that a meta leader has the ledger keep, one per process and database.
+pub(crate) const SILENT_COUNTERS_MAX: u32 = 200_000;
 
-/// How long the id of such a process is kept, so that its counts are not added again if it was only cut off.
+/// How long the id of a silent process is kept, so that its counts are not added again if it was only cut off.
 const TOMBSTONE_MS: u64 = 400 * DAY_MS;
-/// How long such a process may take to report all its databases again, which it does in pages.
+/// How long a process whose counters were forgotten may take to report all its databases again, which it does in pages.
 const BASELINE_MS: u64 = 10 * 60_000;
 
 /// The usage counters of one database.
@@ -192,21 +194,42 @@ impl UsageLedger {
                 *total = total.plus(increase);
             }
         }
-        self.seen.retain(|_, (seen, at_ms)| {
-            let age_ms = now_ms.saturating_sub(*at_ms);
-            if age_ms >= FORGET_AFTER_MS {
-                seen.clear();
-            }
-            age_ms < if has_history { TOMBSTONE_MS } else { FORGET_AFTER_MS }
-        });
         if has_history {
-            let seen = self.seen.values_mut().map(|(seen, _)| seen);
-            for used in [&mut self.totals, &mut self.at_midnight].into_iter().chain(seen) {
-                used.retain(|id, _| self.history.is_open(*id));
-            }
+            self.forget_closed(now_ms, record.silent_counters_max.is_some());
         }
+        let ttl_ms = if has_history { TOMBSTONE_MS } else { FORGET_AFTER_MS };
+        self.seen.retain(|_, (_, at_ms)| now_ms.saturating_sub(*at_ms) < ttl_ms);
+        self.forget_silent(now_ms, record.silent_counters_max.unwrap_or(0) as usize);
         self.uses.add(record.uses);
         self.uses.prune(map);
+    }
+
+    /// Drops the counters of databases whose history is closed. With `drops_empty`, a process that is left without counters goes
+    /// too: it has nothing to count twice, and would pass for a forgotten one once it is silent.
+    fn forget_closed(&mut self, now_ms: u64, drops_empty: bool) {
+        for used in [&mut self.totals, &mut self.at_midnight] {
+            used.retain(|id, _| self.history.is_open(*id));
+        }
+        self.seen.retain(|process, (seen, at_ms)| {
+            let is_forgotten = seen.is_empty() && now_ms.saturating_sub(*at_ms) >= FORGET_AFTER_MS;
+            seen.retain(|id, _| self.history.is_open(*id));
+            !drops_empty || !seen.is_empty() || is_forgotten || self.returned.contains_key(process)
+        });
+    }
+
+    /// Forgets the counters of the processes that have been silent longest, until at most `counters_max` are left.
+    fn forget_silent(&mut self, now_ms: u64, counters_max: usize) {
+        let is_silent = |at_ms: u64| now_ms.saturating_sub(at_ms) >= FORGET_AFTER_MS;
+        let mut silent: Vec<_> =
+            self.seen.values_mut().filter(|(seen, at_ms)| !seen.is_empty() && is_silent(*at_ms)).collect();
+        silent.sort_by_key(|(_, at_ms)| Reverse(*at_ms));
+        let mut room = counters_max;
+        for (seen, _) in silent {
+            match room.checked_sub(seen.len()) {
+                Some(left) => room = left,
+                None => seen.clear(),
+            }
+        }
     }
 
     /// Keeps the processes from ageing by an outage of the cluster or a jump of its time.
@@ -412,6 +435,31 @@ mod tests {
         record(&mut usage, &[(1, 6)], DAY_MS + FORGET_AFTER_MS);
         record(&mut usage, &[(1, 8)], DAY_MS + FORGET_AFTER_MS);
         assert_eq!(usage.total(SHOP, NONE).commands, 12);
+    }
+
+    #[test]
+    fn silent_processes_are_billed_exactly_while_their_counters_fit() {
+        let map = ClusterMap { databases: [(SHOP, shop().into())].into(), ..ClusterMap::default() };
+        let mut usage = UsageLedger::default();
+        let report = |usage: &mut UsageLedger, processes: &[(u64, u64)], at_ms| {
+            let record = RecordUsage { silent_counters_max: Some(2), ..command(processes, at_ms) };
+            usage.record(record, &map, at_ms);
+        };
+        for process in 1..=3 {
+            report(&mut usage, &[(process, 5)], DAY_MS + process);
+        }
+        // Its only database is unknown.
+        let databases = vec![DatabaseUsage { database: 9, commands: 1, ..DatabaseUsage::default() }];
+        let processes = vec![ProcessUsage { process: 4, databases }];
+        usage.record(RecordUsage { processes, ..command(&[], DAY_MS + 4) }, &map, DAY_MS + 4);
+        let back_ms = 30 * DAY_MS;
+        (DAY_MS + 5..back_ms).step_by(GAP_MS_MAX as usize).for_each(|at_ms| report(&mut usage, &[], at_ms));
+        let billed = [1, 2, 3, 4].map(|process| {
+            let before = usage.total(SHOP, NONE).commands;
+            report(&mut usage, &[(process, 8)], back_ms);
+            usage.total(SHOP, NONE).commands - before
+        });
+        assert_eq!(billed, [0, 3, 3, 8], "only the one that was silent longest is forgotten");
     }
 
     #[test]

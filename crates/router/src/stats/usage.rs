@@ -157,8 +157,8 @@ impl ServedUsage {
 
     /// Takes a new id, with counters from zero, if the meta leader has long been out of reach.
     ///
-    /// The meta group forgets the counters of a silent process, and then cannot tell its new usage from the billed one. Each
-    /// command counts under one id, so a renewal is right at any time. The wall clock also shows a suspended machine.
+    /// The meta group may forget the counters of a silent process, and then cannot tell its new usage from the billed one.
+    /// Each command counts under one id, so a renewal is right at any time. The wall clock also shows a suspended machine.
     pub(crate) fn renew_id_if_cut_off(&self, now_ms: u64) {
         let reported_ms = self.reported_ms.load(Ordering::Relaxed);
         if reported_ms == 0 || reported_ms.abs_diff(now_ms) < RENEW_ID_AFTER_MS {

@@ -83,6 +83,7 @@ pub(super) async fn work(world: Arc<World>) -> turmoil::Result {
         Ok(()) => writer::verify(&world, &operator.router).await,
         failed => failed,
     };
+    world.has_converged.store(true, Ordering::Relaxed);
     let end = match end {
         Ok(()) => comparisons::verify(&world).await,
         failed => failed,

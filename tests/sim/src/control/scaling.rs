@@ -12,8 +12,7 @@ use crate::draw::Draw;
 /// Proposes one or two scaling commands at the meta leader. `number` is that of the operator's command.
 pub(super) async fn disturb(world: Arc<World>, map: Arc<ClusterMap>, number: usize) {
     let draw = &mut Draw::new(world.scenario.seed, 100 + number as u64);
-    let controls: Vec<_> = world.members.lock().values().filter_map(|member| member.control()).collect();
-    let Some(control) = controls.into_iter().find(|control| control.group().can_propose()) else { return };
+    let Some(control) = world.meta_leader() else { return };
     for kind in [weigh(draw, &map), if draw.percent(25) { set_mode(draw) } else { move_database(draw, &map) }]
     {
         let text = format!("{kind:?}");

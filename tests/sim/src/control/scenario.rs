@@ -109,6 +109,11 @@ impl Scenario {
         (1..=self.nodes + SPARES).map(NodeId)
     }
 
+    /// Whether a process counts usage, and is cut off for days.
+    pub(super) fn is_metered(&self) -> bool {
+        self.restores.is_none() && self.seed % 4 == 1
+    }
+
     /// Whether a fault may begin now, and still end before the calm.
     pub(super) fn is_storm(now: Duration) -> bool {
         now < Duration::from_millis(STORM_MS)

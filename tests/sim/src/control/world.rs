@@ -5,6 +5,7 @@ use std::{
     sync::{Arc, atomic::AtomicBool},
 };
 
+use meridian_meta::Control;
 use meridian_node::Member;
 use meridian_rt::{
     clock::Skew,
@@ -40,6 +41,8 @@ pub(super) struct World {
     pub(super) may_have_few_copies: AtomicBool,
     /// A recovery has warned that acknowledged writes may be lost.
     pub(super) may_have_lost_writes: AtomicBool,
+    /// The operator has followed all remedies.
+    pub(super) has_converged: AtomicBool,
     pub(super) violation: Mutex<Option<Violation>>,
     pub(super) restores: Option<Arc<restores::Shared>>,
     /// The result of the run for people, if it is not the number of acknowledged writes.
@@ -65,6 +68,7 @@ impl World {
             acknowledged: Mutex::default(),
             may_have_few_copies: AtomicBool::new(false),
             may_have_lost_writes: AtomicBool::new(false),
+            has_converged: AtomicBool::new(false),
             violation: Mutex::default(),
             disks: SimDisks::new(Draw::new(scenario.seed, 2).next_u64()),
             scenario,
@@ -87,6 +91,12 @@ impl World {
     /// Ends the run, unless an earlier violation does.
     pub(super) fn fail(&self, violation: Violation) {
         self.violation.lock().get_or_insert(violation);
+    }
+
+    /// The control plane of a node that leads the meta group.
+    pub(super) fn meta_leader(&self) -> Option<Control> {
+        let members = self.members.lock();
+        members.values().filter_map(|member| member.control()).find(|control| control.group().can_propose())
     }
 
     /// The newest map of any running node.

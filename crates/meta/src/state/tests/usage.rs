@@ -26,6 +26,7 @@ fn a_replica_that_restores_a_snapshot_at_any_step_bills_alike_and_never_twice() 
             let create = meta::CreateDatabase { name: name.into(), ..Default::default() };
             state.apply(command(Kind::CreateDatabase(create))).unwrap();
         }
+        let silent_counters_max = [None, Some(0), Some(DATABASES), Some(3 * DATABASES)][seed as usize];
         let mut replica = state.clone();
         let mut used = [[0; DATABASES as usize]; 3];
         let mut silent_until = [0; 3];
@@ -46,7 +47,12 @@ fn a_replica_that_restores_a_snapshot_at_any_step_bills_alike_and_never_twice() 
                     silent_until[process] = step + 600 + draw(300);
                 }
             }
-            let record = meta::RecordUsage { processes, at_ms: step * STEP_MS, ..Default::default() };
+            let record = meta::RecordUsage {
+                processes,
+                at_ms: step * STEP_MS,
+                silent_counters_max,
+                ..Default::default()
+            };
             let command = command(Kind::RecordUsage(record));
             state.apply(command.clone()).unwrap();
             replica.apply(command).unwrap();
@@ -57,6 +63,8 @@ fn a_replica_that_restores_a_snapshot_at_any_step_bills_alike_and_never_twice() 
             for database in 0..DATABASES {
                 let all: u64 = used.iter().map(|counters| counters[database as usize]).sum();
                 assert!(billed(&state, database) <= all, "seed {seed}, step {step}");
+                let keeps_all = silent_counters_max == Some(3 * DATABASES);
+                assert!(!keeps_all || billed(&state, database) == all, "step {step}");
             }
         }
         assert!(billed(&state, 1) > 0);
