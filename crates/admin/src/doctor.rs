@@ -20,6 +20,7 @@ mod service;
 #[cfg(test)]
 mod tests;
 mod tracker;
+mod transactions;
 
 use std::{fmt::Display, sync::Arc, time::Duration};
 
@@ -93,6 +94,7 @@ impl<'p> Evidence<'p> {
             machines::check,
             machines::shortages,
             secrets::check,
+            transactions::check,
         ];
         let of_cluster = checks.into_iter().flat_map(|check| check(self));
         of_cluster.chain(logins::check(self)).chain(databases::check(self, usage)).collect()

@@ -107,9 +107,15 @@ impl ExecutionMode {
 
 /// Encodes a command that the cluster itself issues, with RESP2 and numbered database 0.
 pub fn record(command: EngineCommand, args: &[&[u8]]) -> Bytes {
+    record_as(Head { command, protocol: Protocol::Resp2, db_index: 0 }, ExecutionMode::default(), args).into()
+}
+
+/// Encodes one record.
+pub fn record_as(head: Head, manner: ExecutionMode, args: &[&[u8]]) -> Vec<u8> {
     let mut record = Vec::new();
-    encode(&mut record, Head { command, protocol: Protocol::Resp2, db_index: 0 }, args.iter().copied());
-    record.into()
+    encode(&mut record, head, args.iter().copied());
+    manner.note(&mut record);
+    record
 }
 
 /// Appends one record.

@@ -257,6 +257,11 @@ impl Meter {
         self.grown.get() as u64
     }
 
+    /// The usage of the current command so far.
+    pub(crate) fn spent(&self) -> Spent {
+        Spent { work: self.work(), replied: self.replied.get(), grown: self.grown.get() }
+    }
+
     /// Ends the current command and returns its usage. The next command starts with a full budget.
     pub(crate) fn take(&self) -> Spent {
         let spent = Spent { work: self.work.take(), replied: self.replied.take(), grown: self.grown.take() };

@@ -188,6 +188,18 @@ impl Effects {
         is_wanted(self.events_wanted, class)
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.gathered.len()
+    }
+
+    /// Drops the changes of keys from the effect at `start` on, because client-side caches have learned of them before.
+    pub(crate) fn drop_invalidations_from(&mut self, start: usize) {
+        let is_one = |effect: &mut Effect| {
+            matches!(effect, Effect::Changed(_) | Effect::Removed(_) | Effect::Flushed { .. })
+        };
+        self.gathered.extract_if(start.., is_one).for_each(drop);
+    }
+
     pub(crate) fn take(&mut self) -> Vec<Effect> {
         std::mem::take(&mut self.gathered)
     }

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_command::wire::{Decision, KeySelection, PrepareHead, TransactionId};
 
-use crate::keyspace::Due;
+use crate::{family::transactions::remote::RemoteKeys, keyspace::Due};
 pub(crate) use lock_set::{LockSet, Scope, Touch, lock_name, touches, touches_of};
 pub(crate) use locks::{Claimant, DatabaseLocks, Prepared, TrialContext};
 pub(crate) use selection::select;
@@ -49,6 +49,8 @@ pub(crate) struct Transactions {
     pub(crate) wait: Option<LockWait>,
     /// The keys that a program has used. Set only in the scratch store on which it runs.
     pub(crate) used: Option<KeySelection>,
+    /// The keys that the scratch store lacks because they are large, if there are any.
+    pub(crate) remote: Option<Box<RemoteKeys>>,
     /// The log index of the current entry.
     pub(crate) index: u64,
 }
@@ -67,6 +69,11 @@ impl Transactions {
 
     pub(crate) fn of_mut(&mut self, database: u32) -> &mut DatabaseLocks {
         self.databases.entry(database).or_default()
+    }
+
+    /// The lock table of each database that has one.
+    pub(crate) fn tables(&self) -> impl Iterator<Item = (u32, &DatabaseLocks)> {
+        self.databases.iter().map(|(id, locks)| (*id, locks))
     }
 
     /// The prepared transactions of all databases.

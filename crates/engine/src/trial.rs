@@ -83,17 +83,22 @@ impl Redo {
         self.steps.extend((!effects.is_empty()).then_some(RedoStep::Effects(effects)));
     }
 
-    /// Ends the current command. If it has changed anything, repeating it also repeats its other steps.
-    pub(crate) fn end_call(&mut self, head: Head, manner: ExecutionMode, args: Args<'_>, reply: &[u8]) {
+    /// Ends the current command, and returns whether it has changed anything. Repeating it then also repeats its other steps.
+    pub(crate) fn end_call(
+        &mut self,
+        head: Head,
+        manner: ExecutionMode,
+        args: Args<'_>,
+        reply: &[u8],
+    ) -> bool {
         if !std::mem::take(&mut self.has_changed) {
-            return;
+            return false;
         }
-        let mut record = Vec::new();
-        wire::encode(&mut record, head, args.as_slice().iter().copied());
-        manner.note(&mut record);
+        let record = wire::record_as(head, manner, args.as_slice());
         let reply = xxh3_64(reply);
         self.steps.truncate(self.settled);
         self.steps.push(RedoStep::Call { record, random: self.random, reply });
+        true
     }
 
     /// Reduces the steps to the commands, which are the same on all replicas, and returns the effects of the others.
@@ -115,6 +120,10 @@ impl Redo {
             RedoStep::Call { record, random, reply } => Some((&record[..], [*random, *reply])),
             RedoStep::Reclaim { .. } | RedoStep::Effects(_) => None,
         })
+    }
+
+    pub(crate) fn records(&self) -> impl Iterator<Item = wire::Record<'_>> {
+        self.calls().flat_map(|(record, _)| Records::new(record).flatten())
     }
 
     /// The size of the commands.

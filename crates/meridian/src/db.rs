@@ -143,7 +143,7 @@ struct LimitFlags {
     /// Commands per second that are still allowed once the budget is spent. With 0, the budget only raises an alert
     #[arg(long, value_name = "COUNT", value_parser = count::<u64>)]
     budget_throttle: Option<u64>,
-    /// Commands, transactions and scripts whose keys are on several shards: `atomic` runs them as one Redis would, `unordered`
+    /// Commands, transactions and scripts whose keys are on several shards: `atomic`, the default, runs them as one Redis would, `unordered`
     /// too, but sends a pipeline to its shards in parallel, and `refuse` answers CROSSSLOT
     #[arg(long, value_name = "MODE")]
     cross_shard: Option<meridian_topology::CrossShard>,

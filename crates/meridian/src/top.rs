@@ -106,6 +106,24 @@ fn database_table(load: &Load, databases_max: usize) -> String {
     columns(databases)
 }
 
+/// The databases that have transactions over shards, after an empty line. Empty if there are none.
+fn transaction_table(load: &Load, databases_max: usize) -> String {
+    let mut table = Builder::default();
+    table.push_record(["DATABASE", "OVER SHARDS/S", "RETRIES/S", "LOCK WAITS/S"]);
+    for database in load.databases.iter().take(databases_max) {
+        let rates = &database.rates;
+        let figures = [
+            rates.transactions_per_second,
+            rates.transaction_retries_per_second,
+            rates.lock_waits_per_second,
+        ];
+        if figures.iter().any(|figure| *figure > 0.0) {
+            table.push_record([database.name.clone()].into_iter().chain(figures.map(whole)));
+        }
+    }
+    if table.count_records() > 1 { format!("\n{}", columns(table)) } else { String::new() }
+}
+
 fn node_table(load: &Load) -> String {
     let mut nodes = Builder::default();
     nodes.push_record([
@@ -152,8 +170,9 @@ fn text(load: &Load, databases_max: usize) -> String {
         }
     };
     format!(
-        "{}{more}\n{}\n{incomplete}averages of {} s; QUEUE to APPLY are the stages of the writes that a node leads\n",
+        "{}{more}{}\n{}\n{incomplete}averages of {} s; QUEUE to APPLY are the stages of the writes that a node leads\n",
         database_table(load, databases_max),
+        transaction_table(load, databases_max),
         node_table(load),
         load.seconds
     )

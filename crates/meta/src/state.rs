@@ -519,7 +519,11 @@ impl MetaState {
         if Epoch(command.epoch) != self.map.epoch {
             return Err(CommandRejection::MapChanged);
         }
+        let had_transactions = self.map.format.has(Feature::Transactions);
         self.map.format = self.map.format.raised_to(Format::from(command.format));
+        if !had_transactions && self.map.format.has(Feature::Transactions) {
+            self.keep_spread_databases_refusing();
+        }
         for node in self.map.nodes.values_mut() {
             // The map lacks a node's format if an earlier version led the meta group when the node announced itself.
             node.format = node.format.raised_to(self.map.format);

@@ -39,7 +39,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use meridian_command::{Command, ProxyCommand, ReplyError};
+use meridian_command::{Command, ProxyCommand, ReplyError, Route};
 use meridian_router::with_deadline;
 use meridian_rt::clock::Instant;
 use meridian_topology::ReadLevel;
@@ -471,7 +471,8 @@ impl Connection {
         self.send().await;
         self.settle().await;
         let started = Instant::now();
-        let flight = self.session.begin_flight(reads, false);
+        let is_script = command.spec().route == Route::Script;
+        let flight = self.session.begin_flight(reads, is_script);
         let is_for_shards = matches!(command, Command::Engine(_));
         let reply = match self.refusal_behind_timeout().filter(|_| is_for_shards) {
             None if is_for_shards => {

@@ -353,8 +353,7 @@ impl Transaction {
         if let Some(refusal) = self.refusal {
             return Err(refusal);
         }
-        let mut shards =
-            TransactionShards { link: None, may_cross: setting.may_cross(&self.queued), crosses: false };
+        let mut shards = TransactionShards { link: None, may_cross: setting.crosses, crosses: false };
         let mut conditions = Vec::new();
         for watched in watched {
             let index = table.owner(setting.database, meridian_topology::slot_of(&watched.key));
@@ -422,12 +421,6 @@ impl Transaction {
 }
 
 impl TransactionContext {
-    /// Whether these commands may run over several shards. A script may only if it can run as a trial.
-    fn may_cross(&self, queued: &[QueuedCommand]) -> bool {
-        self.crosses
-            && (self.manner.is_trial || queued.iter().all(|one| one.command.spec().route != Route::Script))
-    }
-
     /// Anticipates the effect of a queued local command (SELECT, HELLO) on the commands after it.
     pub(crate) fn anticipate_local_command(&mut self, command: ProxyCommand, words: &[&[u8]]) {
         let first = words.get(1).copied().and_then(parse_i64);

@@ -95,7 +95,8 @@ impl Router {
             ]);
         }
         if table.cross_shard(call.database).has_transactions() && call.is_of_client() {
-            let reply = self.transact_framed(call.database, &call.commands, deadline::current()).await;
+            let reply =
+                self.transact_framed((call.database, call.client), &call.commands, deadline::current()).await;
             return Ok(vec![reply]);
         }
         let call = match call.client {

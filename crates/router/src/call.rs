@@ -26,7 +26,16 @@ pub struct ShardCall {
     slot_version: Option<u64>,
     count: u32,
     records: Vec<u8>,
+    caller: Caller,
+}
+
+/// The properties of a caller that its [`CallWaiter`] shows to the link.
+#[derive(Clone, Debug, Default)]
+struct Caller {
     has_left: Option<Arc<AtomicBool>>,
+    on_behalf_of: Option<u64>,
+    /// The call is abandoned once the shard defers a part of it behind this many bytes of replies.
+    early_bytes_max: Option<usize>,
 }
 
 impl ShardCall {
@@ -39,7 +48,7 @@ impl ShardCall {
             slot_version: None,
             count: 0,
             records: Vec::new(),
-            has_left: None,
+            caller: Caller::default(),
         }
     }
 
@@ -97,7 +106,18 @@ impl ShardCall {
     /// is that of a copy that was applied before, or else `OK`.
     #[must_use]
     pub fn unless(self, has_left: Arc<AtomicBool>) -> ShardCall {
-        ShardCall { has_left: Some(has_left), ..self }
+        ShardCall { caller: Caller { has_left: Some(has_left), ..self.caller }, ..self }
+    }
+
+    /// Sets the client to which client-side caching attributes the changes, and the limit of buffered replies.
+    #[must_use]
+    pub(crate) fn by(self, on_behalf_of: u64, early_bytes_max: usize) -> ShardCall {
+        let caller = Caller {
+            on_behalf_of: Some(on_behalf_of),
+            early_bytes_max: Some(early_bytes_max),
+            ..self.caller
+        };
+        ShardCall { caller, ..self }
     }
 
     /// Sets the slot version of the table that chose the shard ([`crate::RoutingTable::version_on`]). Commands with keys need it,
@@ -177,13 +197,13 @@ impl Router {
         link: &Link,
         call: ShardCall,
     ) -> Result<ShardReplies, ReplyError> {
-        let ShardCall { database, logged, client, slot_version, count, records, has_left } = call;
+        let ShardCall { database, logged, client, slot_version, count, records, caller } = call;
         let slot_version = slot_version.unwrap_or_else(|| self.table().version_on(database, link.shard()));
         let limit = deadline::current().filter(|_| logged);
         if limit.is_some_and(|limit| limit <= Instant::now()) {
             return Err(deadline::DEADLINE_PASSED);
         }
-        let (waiter, receiver) = CallWaiter::unless(limit, has_left);
+        let (waiter, receiver) = CallWaiter::of(limit, caller);
         let commands = Bytes::from(records);
         let deadline = limit.unwrap_or_else(|| self.deadline());
         link.submit(BatchPart {
@@ -208,7 +228,7 @@ pub(crate) struct CallWaiter {
     sender: Mutex<Option<oneshot::Sender<Result<Bytes, ReplyError>>>>,
     collected: Mutex<CollectedReplies>,
     write_deadline: Option<Instant>,
-    has_left: Option<Arc<AtomicBool>>,
+    caller: Caller,
 }
 
 impl CallWaiter {
@@ -217,19 +237,26 @@ impl CallWaiter {
     pub(crate) fn new(
         write_deadline: Option<Instant>,
     ) -> (PartWaiter, oneshot::Receiver<Result<Bytes, ReplyError>>) {
-        CallWaiter::unless(write_deadline, None)
+        CallWaiter::of(write_deadline, Caller::default())
     }
 
-    fn unless(
+    /// The waiter for one slice of a part.
+    pub(crate) fn for_slice(
+        whole: &dyn WaitFor,
+    ) -> (PartWaiter, oneshot::Receiver<Result<Bytes, ReplyError>>) {
+        CallWaiter::of(None, Caller { on_behalf_of: whole.on_behalf_of(), ..Caller::default() })
+    }
+
+    fn of(
         write_deadline: Option<Instant>,
-        has_left: Option<Arc<AtomicBool>>,
+        caller: Caller,
     ) -> (PartWaiter, oneshot::Receiver<Result<Bytes, ReplyError>>) {
         let (sender, receiver) = oneshot::channel();
         let target = Arc::new(CallWaiter {
             sender: Mutex::new(Some(sender)),
             collected: Mutex::default(),
             write_deadline,
-            has_left,
+            caller,
         });
         (PartWaiter { target, part: 0 }, receiver)
     }
@@ -253,7 +280,14 @@ impl WaitFor for CallWaiter {
 
     fn is_wanted(&self) -> bool {
         self.sender.lock().as_ref().is_some_and(|sender| !sender.is_closed())
-            && !self.collected.lock().is_full()
-            && !self.has_left.as_ref().is_some_and(|has_left| has_left.load(Ordering::Relaxed))
+            && !self
+                .collected
+                .lock()
+                .has_at_least(self.caller.early_bytes_max.unwrap_or(CollectedReplies::BYTES_MAX))
+            && !self.caller.has_left.as_ref().is_some_and(|has_left| has_left.load(Ordering::Relaxed))
+    }
+
+    fn on_behalf_of(&self) -> Option<u64> {
+        self.caller.on_behalf_of
     }
 }

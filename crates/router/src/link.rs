@@ -94,7 +94,7 @@ pub struct BatchPart {
 impl BatchPart {
     /// Postpones the deadline to `wanted`, because the shard is making progress with the client's commands. A part that
     /// writes is not postponed beyond [`WaitFor::write_deadline`].
-    fn renew(&mut self, wanted: Instant) {
+    pub(crate) fn renew(&mut self, wanted: Instant) {
         let writes = |command: EngineCommand| {
             command.spec().is_write() || command.spec().flags.contains(Flags::INTERNAL)
         };
@@ -144,6 +144,11 @@ pub trait WaitFor: Send + Sync + fmt::Debug {
     /// The time after which the recipient's writes must not be applied, because a client may have given up on them.
     /// `None` if they may take as long as the shard makes progress. Called with the link's lock held.
     fn write_deadline(&self) -> Option<Instant> {
+        None
+    }
+
+    /// The client whose changes these are for client-side caching, if the part is not in that client's lane.
+    fn on_behalf_of(&self) -> Option<u64> {
         None
     }
 

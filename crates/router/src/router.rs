@@ -35,7 +35,7 @@ use crate::{
     pubsub::Hub,
     redirect::{Redirects, slot_overrides::SlotOverrides},
     stats::{queries::poll_shard_stats, shards::ShardStatsCache},
-    transaction::{TransactionCounts, Turns},
+    transaction::{TransactionCounts, TransactionGroups, Turns},
 };
 
 /// How often parts are checked for expired deadlines.
@@ -90,6 +90,7 @@ pub struct Router {
     /// Commands whose slots have moved.
     pub(crate) redirects: Redirects,
     pub(crate) turns: Turns,
+    pub(crate) groups: TransactionGroups,
     pub(crate) transaction_counts: TransactionCounts,
 }
 
@@ -110,10 +111,13 @@ pub(crate) trait LeaderFinder: Send + Sync {
     /// Meters the commands and replies of a database that were exchanged with another node.
     fn exchanged(&self, _node: NodeId, _database: DatabaseId, _bytes: usize) {}
 
-    /// Starts a record that needs several shards as a transaction. The result is its length-prefixed reply.
+    /// Counts that a command has met a lock.
+    fn waits_for_lock(&self, _database: DatabaseId) {}
+
+    /// Starts a client's record that needs several shards as a transaction. The result is its length-prefixed reply.
     fn transact(
         &self,
-        _database: DatabaseId,
+        _from: (DatabaseId, u64),
         _record: Bytes,
         _deadline: Instant,
     ) -> Option<BoxFuture<'static, Bytes>> {
@@ -126,12 +130,18 @@ struct RouterFinder(Weak<Router>);
 impl LeaderFinder for RouterFinder {
     fn transact(
         &self,
-        database: DatabaseId,
+        from: (DatabaseId, u64),
         record: Bytes,
         deadline: Instant,
     ) -> Option<BoxFuture<'static, Bytes>> {
         let router = self.0.upgrade()?;
-        Some(Box::pin(async move { router.transact_framed(database, &record, Some(deadline)).await }))
+        Some(Box::pin(async move { router.transact_framed(from, &record, Some(deadline)).await }))
+    }
+
+    fn waits_for_lock(&self, database: DatabaseId) {
+        if let Some(router) = self.0.upgrade() {
+            router.transaction_counts.note_lock_wait(database);
+        }
     }
 
     fn exchanged(&self, node: NodeId, database: DatabaseId, bytes: usize) {
@@ -212,6 +222,7 @@ impl Router {
             served: served.unwrap_or_default(),
             redirects: Redirects::default(),
             turns: Turns::default(),
+            groups: TransactionGroups::default(),
             transaction_counts: TransactionCounts::default(),
         });
         router.rebuild();
@@ -321,6 +332,12 @@ impl Router {
         self.local.as_ref().map(|local| &local.replicas)
     }
 
+    /// The client-side caches of this process, if the database has any.
+    pub(crate) fn caches_of(&self, database: DatabaseId) -> Option<Arc<dyn ClientCaches>> {
+        let is_tracked = self.tracks.lock().ids.contains(&database);
+        self.caches.get().filter(|_| is_tracked)?.upgrade()
+    }
+
     pub(crate) fn this(&self) -> Option<Arc<Router>> {
         self.this.upgrade()
     }
@@ -348,11 +365,6 @@ impl Router {
     pub fn attach(&self, caches: Weak<dyn ClientCaches>) {
         // A process has only one table of tracked keys.
         drop(self.caches.set(caches));
-    }
-
-    /// Invalidates the caches of all tracking clients of this process.
-    pub(crate) fn invalidate_caches(&self) {
-        self.caches.get().and_then(Weak::upgrade).into_iter().for_each(|caches| caches.lost(ShardId::META));
     }
 
     /// Turns the subscription to a database's key changes on or off. It covers all shards, because slots may move.

@@ -42,7 +42,11 @@ struct DatabaseRoutes {
 }
 
 impl DatabaseRoutes {
-    fn new(database: &Database, index: &BTreeMap<ShardId, u16>) -> Option<DatabaseRoutes> {
+    fn new(
+        database: &Database,
+        cross_shard: CrossShard,
+        index: &BTreeMap<ShardId, u16>,
+    ) -> Option<DatabaseRoutes> {
         let Database { slots, version, changed, .. } = database;
         let mut all = Vec::new();
         for (_, shard) in slots.ranges() {
@@ -64,7 +68,7 @@ impl DatabaseRoutes {
             slots: slots.clone(),
             version: *version,
             changed: changed.clone(),
-            cross_shard: if all.len() == 1 { CrossShard::default() } else { database.limits.cross_shard },
+            cross_shard: if all.len() == 1 { CrossShard::Refuse } else { cross_shard },
             by_slot,
             all,
             part: None,
@@ -120,17 +124,18 @@ impl RoutingTable {
         database: &Database,
         index: &BTreeMap<ShardId, u16>,
     ) -> Option<Arc<DatabaseRoutes>> {
+        let cross_shard = database.limits.cross_shard.in_format(self.format);
         let is_same = |known: &&Arc<DatabaseRoutes>| {
             known.version == database.version
                 && known.slots == database.slots
                 && known.changed == database.changed
-                && (known.all.len() == 1 || known.cross_shard == database.limits.cross_shard)
+                && (known.all.len() == 1 || known.cross_shard == cross_shard)
         };
         let key = (database.slots.ranges().first()?.1, database.version);
         if let Some(known) = self.databases.get(&id).into_iter().chain(self.whole.get(&key)).find(is_same) {
             return Some(Arc::clone(known));
         }
-        let routes = Arc::new(DatabaseRoutes::new(database, index)?);
+        let routes = Arc::new(DatabaseRoutes::new(database, cross_shard, index)?);
         if routes.all.len() == 1 {
             self.whole.insert(key, Arc::clone(&routes));
         }
@@ -163,9 +168,9 @@ impl RoutingTable {
         owners.changed.get(&shard).copied().unwrap_or(owners.version)
     }
 
-    /// The treatment of a database's commands over several shards; the default while it has only one.
+    /// The treatment of a database's commands over several shards; [`CrossShard::Refuse`] while it has only one.
     pub fn cross_shard(&self, database: DatabaseId) -> CrossShard {
-        self.databases.get(&database).map(|routes| routes.cross_shard).unwrap_or_default()
+        self.databases.get(&database).map_or(CrossShard::Refuse, |routes| routes.cross_shard)
     }
 
     /// The last slot of each of a database's ranges, with its shard.

@@ -3,24 +3,22 @@
 //! This module chooses the path, and retries after conflicts. [`attempt`] has the commit protocol, and the README its rules.
 
 mod attempt;
+mod counts;
 mod cut;
+mod groups;
+mod pipeline;
 mod pop;
 mod program;
 mod resolver;
+mod streams;
 mod turns;
 mod waiting;
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering::Relaxed},
-    },
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use meridian_command::{
-    EngineCommand, ReplyError, ReplyWriter,
+    EngineCommand, Flags, ReplyError, ReplyWriter,
     wire::{self, Head, PrepareKind, Record, Records, Replies, WatchCondition},
 };
 use meridian_rt::{Backoff, Retry, clock::Instant};
@@ -33,10 +31,12 @@ use crate::{
 };
 pub(crate) use attempt::Coordinator;
 use attempt::{Setback, Share};
+pub use counts::{DatabaseCounts, TransactionCounts};
+use groups::Admission;
+pub(crate) use groups::TransactionGroups;
 pub use program::home_link;
 pub use turns::Turn;
 pub(crate) use turns::Turns;
-pub use waiting::blocks_over_shards;
 
 /// The delay after a conflict. A lock usually lasts about a millisecond.
 const CONFLICT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(20));
@@ -44,18 +44,8 @@ const CONFLICT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duratio
 /// Returns an error once a transaction must not commit any more, because its client has left.
 type Veto<'a> = &'a (dyn Fn() -> Option<ReplyError> + Sync);
 
-/// The transactions over shards that this process has coordinated.
-#[derive(Debug, Default)]
-pub struct TransactionCounts {
-    /// Those that have run, or whose watched keys had changed.
-    pub executed: AtomicU64,
-    /// Those that have failed with nothing applied.
-    pub refused: AtomicU64,
-    /// Those whose outcome was left to the shards.
-    pub unknown: AtomicU64,
-    /// The attempts that were repeated.
-    pub retries: AtomicU64,
-}
+/// A database, and the id of its client in this process; 0 for none.
+type Sender = (DatabaseId, u64);
 
 /// Whether this error of [`plan`](crate::plan::plan) only says that a command needs several shards.
 pub fn needs_several_shards(error: &ReplyError) -> bool {
@@ -74,21 +64,15 @@ impl Router {
     ///
     /// It ends at the deadline of the surrounding [`with_deadline`], or after the command timeout. A `TIMEOUT` means that all
     /// of it or nothing is applied.
-    pub async fn transact(&self, database: DatabaseId, record: &[u8]) -> Vec<u8> {
-        self.transact_unless(database, record, &|| None).await
+    pub async fn transact(&self, from: Sender, record: &[u8]) -> Vec<u8> {
+        self.transact_unless(from, record, &|| None).await
     }
 
-    async fn transact_unless(&self, database: DatabaseId, record: &[u8], veto: Veto<'_>) -> Vec<u8> {
+    async fn transact_unless(&self, from: Sender, record: &[u8], veto: Veto<'_>) -> Vec<u8> {
         let deadline = deadline::current().unwrap_or_else(|| self.deadline());
         let outcome =
-            Box::pin(with_deadline(deadline, self.try_transact(database, record, deadline, veto))).await;
-        let counts = &self.transaction_counts;
-        let count = match &outcome {
-            Ok(_) => &counts.executed,
-            Err(error) if error.code() == "TIMEOUT" => &counts.unknown,
-            Err(_) => &counts.refused,
-        };
-        count.fetch_add(1, Relaxed);
+            Box::pin(with_deadline(deadline, self.try_transact(from, record, deadline, veto))).await;
+        self.transaction_counts.note_end(from.0, outcome.as_ref().err());
         outcome.unwrap_or_else(|error| {
             let mut reply = Vec::new();
             error.write(&mut reply);
@@ -99,19 +83,19 @@ impl Router {
     /// Like [`Router::transact`], with the reply in the form of a part's.
     pub(crate) async fn transact_framed(
         &self,
-        database: DatabaseId,
+        from: Sender,
         record: &[u8],
         deadline: Option<Instant>,
     ) -> Bytes {
         let deadline = deadline.unwrap_or_else(|| self.deadline());
         let mut framed = Vec::new();
-        Replies::put(&mut framed, &with_deadline(deadline, self.transact(database, record)).await);
+        Replies::put(&mut framed, &with_deadline(deadline, self.transact(from, record)).await);
         framed.into()
     }
 
     async fn try_transact(
         &self,
-        database: DatabaseId,
+        from @ (database, _): Sender,
         record: &[u8],
         deadline: Instant,
         veto: Veto<'_>,
@@ -121,9 +105,19 @@ impl Router {
         let is_exec = inner.head.command == EngineCommand::ExecuteAll;
         let conditions = inner.args().get(0).filter(|_| is_exec).map(WatchCondition::decode_all);
         let conditions = conditions.unwrap_or(Some(Vec::new())).ok_or(ReplyError::INTERNAL_MALFORMED)?;
-        let mut coordinator = Coordinator::new(self, database, &conditions, veto);
         // The reply under an idempotency key must be known before the commit.
         let mut is_program = wire::Once::of(&call).is_some();
+        let may_join = conditions.is_empty()
+            && !is_program
+            && !inner.head.command.spec().flags.contains(Flags::BLOCKING);
+        let _in_flight = match may_join {
+            true => match self.join(database, commands_of(&call), deadline).await {
+                Admission::Alone(in_flight) => in_flight,
+                Admission::Joined(replies) => return Ok(reply_to(&call, &replies?)),
+            },
+            false => None,
+        };
+        let mut coordinator = Coordinator::new(self, from, &conditions, veto);
         let mut retry = Retry::until(CONFLICT_BACKOFF, deadline);
         let outcome = loop {
             let outcome = coordinator.run(&call, is_program).await;
@@ -131,7 +125,7 @@ impl Router {
             match outcome {
                 Ok(reply) => break Ok(reply),
                 Err(Setback::Conflict | Setback::NoLeader) if retry.wait().await.is_ok() => {
-                    self.transaction_counts.retries.fetch_add(1, Relaxed);
+                    self.transaction_counts.note_retry(from.0);
                 }
                 Err(Setback::Conflict) => break Err(ReplyError::LOCKED),
                 Err(Setback::NoLeader) => break Err(ReplyError::NOT_APPLIED_NO_LEADER),
@@ -169,31 +163,81 @@ impl Router {
 impl Coordinator<'_> {
     /// Makes one attempt with the current routing table.
     async fn run(&mut self, call: &Record<'_>, is_program: bool) -> Result<Vec<u8>, Setback> {
-        let table = self.refresh_table()?;
-        let is_exec = call.head.command == EngineCommand::ExecuteAll;
-        let records = if is_exec { call.args().get(1).unwrap_or_default() } else { call.bytes };
+        self.refresh_table()?;
         if is_program {
             return self.run_program(call).await;
         }
-        let Some(mut planned) = split_by_shard(records, &table, self.database) else {
-            return match pop::is_pop(call.head.command) {
-                true => self.pop(call).await,
-                false => self.run_program(call).await,
-            };
-        };
-        let shares = shares_of(&table, &mut planned);
+        if let Some(replies) = self.run_split(PrepareKind::Commands, commands_of(call)).await? {
+            return Ok(reply_to(call, &replies));
+        }
+        if let Some(reads) = call.by_stream()
+            && let Some(replies) = self.run_split(PrepareKind::Commands, &reads).await?
+        {
+            return Ok(streams::merge(call.head.protocol, &replies));
+        }
+        match pop::is_pop(call.head.command) {
+            true => self.pop(call).await,
+            false => self.run_program(call).await,
+        }
+    }
+
+    /// Runs commands that each have one shard or split by key, and returns their length-prefixed replies. `None` if there are
+    /// others among them.
+    async fn run_split(&mut self, kind: PrepareKind, records: &[u8]) -> Result<Option<Vec<u8>>, Setback> {
+        let Some(mut planned) = split_by_shard(records, &self.table, self.database) else { return Ok(None) };
+        let shares = shares_of(&self.table, &mut planned);
         let answers = match self.try_cut(records, &shares).await? {
             Some(answers) => answers,
-            None => self.commit(PrepareKind::Commands, shares).await?,
+            None => self.commit(kind, shares).await?,
         };
-        let replies = assemble(&planned, answers);
-        let mut reply = Vec::new();
-        if is_exec {
-            ReplyWriter::new(&mut reply, call.head.protocol).array(Replies::new(&replies).count());
-        }
-        Replies::new(&replies).for_each(|one| reply.extend_from_slice(merge::without_mark(one)));
-        Ok(reply)
+        Ok(Some(assemble(&planned, answers)))
     }
+}
+
+impl Router {
+    /// Runs commands that need not be atomic together as one transaction, in at most `attempts`, and returns their
+    /// length-prefixed replies.
+    async fn run_batch(
+        &self,
+        from: Sender,
+        records: &[u8],
+        deadline: Instant,
+        attempts: u32,
+    ) -> Result<Vec<u8>, Setback> {
+        let mut coordinator = Coordinator::new(self, from, &[], &|| None);
+        let mut retry = Retry::until(CONFLICT_BACKOFF, deadline);
+        let mut left = attempts;
+        loop {
+            coordinator.refresh_table()?;
+            let outcome = with_deadline(deadline, coordinator.run_split(PrepareKind::Batch, records)).await;
+            coordinator.release();
+            left -= 1;
+            match outcome {
+                Err(Setback::Conflict) if left > 0 && retry.wait().await.is_ok() => {
+                    self.transaction_counts.note_retry(from.0);
+                }
+                outcome => return outcome?.ok_or(Setback::Conflict),
+            }
+        }
+    }
+}
+
+/// The records of a transaction's commands, or the record itself.
+fn commands_of<'a>(call: &'a Record<'_>) -> &'a [u8] {
+    match call.head.command {
+        EngineCommand::ExecuteAll => call.args().get(1).unwrap_or_default(),
+        _ => call.bytes,
+    }
+}
+
+/// The reply to a record, from the length-prefixed replies to its [commands](commands_of).
+fn reply_to(call: &Record<'_>, replies: &[u8]) -> Vec<u8> {
+    let mut reply = Vec::new();
+    if call.head.command == EngineCommand::ExecuteAll {
+        ReplyWriter::new(&mut reply, call.head.protocol).array(Replies::new(replies).count());
+    }
+    Replies::new(replies).for_each(|one| reply.extend_from_slice(merge::without_mark(one)));
+    reply
 }
 
 /// Takes the commands of each shard out of a plan.
@@ -213,7 +257,5 @@ fn internal(command: EngineCommand) -> Head {
 }
 
 fn record(head: Head, args: &[&[u8]]) -> Vec<u8> {
-    let mut record = Vec::new();
-    wire::encode(&mut record, head, args.iter().copied());
-    record
+    wire::record_as(head, wire::ExecutionMode::default(), args)
 }

@@ -86,6 +86,7 @@ fn transactions(samples: &mut Samples, counts: &TransactionCounts) {
         samples.add(Metric::Transactions, &[&outcome], count.load(Ordering::Relaxed));
     }
     samples.add(Metric::TransactionRetries, &[], counts.retries.load(Ordering::Relaxed));
+    samples.add(Metric::LockWaits, &[], counts.lock_waits.load(Ordering::Relaxed));
 }
 
 /// Adds the metrics of this process's clients.
@@ -344,6 +345,12 @@ fn replica(samples: &mut Samples, status: &StatusResponse, replica: &ReplicaStat
     samples.add(Metric::Term, &labels, replica.term);
     samples.add(Metric::LastIndex, &labels, replica.last_index);
     samples.add(Metric::AppliedIndex, &labels, replica.applied_index);
+    samples.add(Metric::Prepared, &labels, replica.prepared_transactions);
+    samples.add(
+        Metric::LockAge,
+        &labels,
+        replica.held_locks.first().map_or(0.0, |held| held.age_ms as f64 / 1e3),
+    );
     if let Some(checked) = replica.consistency.as_ref().filter(|_| replica.serves == Some(true)) {
         samples.add(Metric::Diverged, &[&shard], checked.diverged.len() as u64);
         samples.add(Metric::Mismatches, &[&shard], checked.mismatches);

@@ -95,8 +95,10 @@ metrics! {
     /// Commands, transactions and scripts over several shards that this process has coordinated. `outcome` is
     /// `executed`, `refused` with nothing applied, or `unknown`.
     Transactions: Counter "meridian_cross_shard_transactions_total" ["outcome"];
-    /// Their repeated attempts, after a conflict over locks, a slot move or the loss of a leader.
+    /// Their repeated attempts, after a conflict, a slot move or the loss of a leader.
     TransactionRetries: Counter "meridian_cross_shard_retries_total" [];
+    /// How often this process has sent a command again because it had met the lock of such a transaction.
+    LockWaits: Counter "meridian_cross_shard_lock_waits_total" [];
     /// Bytes received from clients.
     Input: Counter "meridian_input_bytes_total" ["database"];
     /// Bytes sent to clients.
@@ -201,6 +203,10 @@ metrics! {
     Term: Gauge "meridian_replica_term" ["node", "shard"];
     /// Index of the last entry in the replica's log.
     LastIndex: Gauge "meridian_replica_last_index" ["node", "shard"];
+    /// Transactions over shards that hold locks in the replica.
+    Prepared: Gauge "meridian_replica_prepared_transactions" ["node", "shard"];
+    /// How long the oldest of them has held its locks; 0 if there is none.
+    LockAge: Gauge "meridian_replica_oldest_lock_seconds" ["node", "shard"];
     /// Size of the replica's latest snapshot on disk.
     SnapshotBytes: Gauge "meridian_replica_snapshot_bytes" ["node", "shard"];
     /// Upper bound on the replica's staleness. Present only while it is a follower that serves reads.

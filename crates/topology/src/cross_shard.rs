@@ -2,15 +2,18 @@
 
 use std::{fmt, str::FromStr};
 
-/// The behaviour of commands, transactions and scripts over several shards. Since format 6. Its number is stored.
+use crate::{Feature, Format};
+
+/// The behaviour of commands, transactions and scripts over several shards. Its number is stored. Before format 6, every
+/// database has the default and behaves as with [`CrossShard::Refuse`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum CrossShard {
     /// They are refused with `CROSSSLOT`, or split without atomicity, as MSET is.
-    #[default]
     Refuse = 0,
     /// They are atomic. The commands of a pipeline for different shards run in parallel.
     Unordered = 1,
     /// They are atomic, and the commands of a pipeline take effect in their order.
+    #[default]
     Atomic = 2,
 }
 
@@ -27,9 +30,15 @@ impl CrossShard {
         self != CrossShard::Refuse
     }
 
+    /// The mode that is in effect in a cluster of this format.
+    #[must_use]
+    pub fn in_format(self, format: Format) -> CrossShard {
+        if format.has(Feature::Transactions) { self } else { CrossShard::Refuse }
+    }
+
     /// The mode, unless it is the default.
     pub fn unless_default(self) -> Option<CrossShard> {
-        self.has_transactions().then_some(self)
+        (self != CrossShard::default()).then_some(self)
     }
 }
 

@@ -55,6 +55,11 @@ pub struct Database {
 }
 
 impl Database {
+    /// Whether it is on several shards, or is to be. A move from one shard to another does not count.
+    pub fn is_spread(&self) -> bool {
+        self.spread > 1 || self.slots.shards().len() > 1
+    }
+
     /// Checks that a database name is valid.
     ///
     /// # Errors

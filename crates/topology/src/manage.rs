@@ -178,7 +178,7 @@ impl DatabaseChange {
             DatabaseChange::Create { limits, .. }
             | DatabaseChange::SetLimits { limits, .. }
             | DatabaseChange::Alter { limits: Some(limits), .. } => {
-                limits.total_memory_bytes > 0 || limits.cross_shard.has_transactions()
+                limits.total_memory_bytes > 0 || limits.cross_shard.unless_default().is_some()
             }
             _ => false,
         }

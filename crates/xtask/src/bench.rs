@@ -23,6 +23,7 @@ mod scaling;
 mod stalls;
 mod table;
 mod throughput;
+mod transactions;
 mod types;
 
 use std::{
@@ -75,6 +76,8 @@ enum Part {
     Scale,
     /// Waits of clients while the cluster moves a database or a replica.
     Scaling,
+    /// Transactions, pipelines and scripts over shards.
+    Transactions,
     /// Reads, writes and drills on nine nodes in three regions.
     Regions,
     /// Clients for Redis Cluster against one process that forwards.
@@ -224,12 +227,27 @@ fn measure_parts(
         table.forwarded("none");
         databases::measure(binary, if options.quick { 50 } else { 1000 }, effort, table)?;
     }
+    measure_features(binary, options, effort, wanted, table)
+}
+
+/// The parts that measure a feature against the same cluster without it, or against its goals.
+fn measure_features(
+    binary: &Path,
+    options: &BenchOptions,
+    effort: Effort,
+    wanted: impl Fn(Part) -> bool,
+    table: &mut ResultTable,
+) -> Result<()> {
     if wanted(Part::Scale) {
         table.forwarded("all");
         scale::measure(binary, if options.quick { 2500 } else { 100_000 }, effort, table)?;
     }
     if wanted(Part::Scaling) {
         scaling::measure(binary, effort, table)?;
+    }
+    if wanted(Part::Transactions) {
+        table.forwarded(FORWARDED);
+        transactions::measure(binary, effort, table)?;
     }
     if wanted(Part::Regions) {
         table.forwarded("if another node of the region leads");

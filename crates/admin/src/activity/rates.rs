@@ -25,6 +25,12 @@ pub struct Rates {
     pub errors_per_second: f64,
     /// Commands and connections that a quota has rejected.
     pub throttled_per_second: f64,
+    /// Commands, transactions, scripts and pipelines that have run over several shards.
+    pub transactions_per_second: f64,
+    /// Their repeated attempts, mostly after a conflict.
+    pub transaction_retries_per_second: f64,
+    /// Resends of commands that had met the lock of such a transaction.
+    pub lock_waits_per_second: f64,
     /// Evicted keys.
     pub evictions_per_second: f64,
     /// New connections.
@@ -69,6 +75,9 @@ impl Rates {
             writes_per_second: per_second(|sample| sample.writes),
             errors_per_second: per_second(|sample| sample.errors),
             throttled_per_second: per_second(|sample| sample.throttled),
+            transactions_per_second: per_second(|sample| sample.transactions),
+            transaction_retries_per_second: per_second(|sample| sample.transaction_retries),
+            lock_waits_per_second: per_second(|sample| sample.lock_waits),
             evictions_per_second: per_second(|sample| sample.evictions),
             connections_per_second: per_second(|sample| sample.connections),
             input_bytes_per_second: per_second(|sample| sample.input_bytes),

@@ -290,7 +290,7 @@ mod tests {
             eviction: String::new(),
             memory_bytes: u64::MAX,
             total_memory_bytes: 9,
-            cross_shard: meridian_topology::CrossShard::Atomic,
+            cross_shard: meridian_topology::CrossShard::Refuse,
             request_bytes: 6,
             rpo_seconds: 7,
             rto_seconds: 8,

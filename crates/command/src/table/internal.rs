@@ -105,7 +105,7 @@ pub(super) const TX_VERSION: Row = Row::read("TX-VERSION", Server, Exactly(3))
     .since(Feature::Transactions)
     .doc("7.0.0", "Returns the version of keys.", "O(1) for each key");
 
-/// Returns the values of a `KeySelection` that a transaction has locked: `id selection`.
+/// Returns the values of a `KeySelection` that a transaction has locked, and tries its calls: `head selection`.
 pub(super) const TX_FETCH: Row = Row::read("TX-FETCH", Server, Exactly(3))
     .flags(Flags::INTERNAL)
     .since(Feature::Transactions)
@@ -127,6 +127,6 @@ pub(super) const TX_ANSWER: Row = Row::internal("TX-ANSWER", Exactly(2)).since(F
 /// Publishes a program's message: `is-shard channel message`.
 pub(super) const TX_PUBLISH: Row = Row::internal("TX-PUBLISH", Exactly(4)).since(Feature::Transactions);
 
-/// Blocks until one of the keys has a type, and takes nothing: `list|zset key…`.
+/// Blocks until one of the keys has an element, and takes nothing: `condition key…`.
 pub(super) const TX_WAIT: Row =
     Row::internal("TX-WAIT", AtLeast(3)).flags(Flags::BLOCKING).since(Feature::Transactions);

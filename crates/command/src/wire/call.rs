@@ -59,6 +59,26 @@ impl<'a> Record<'a> {
         }
     }
 
+    /// For XREAD and XREADGROUP: the arguments before the keys, the keys, and an id for each. `None` for other commands, and
+    /// for some that are malformed.
+    pub fn streams(&self) -> Option<[&[&'a [u8]]; 3]> {
+        if !matches!(self.head.command, EngineCommand::Xread | EngineCommand::Xreadgroup) {
+            return None;
+        }
+        let (call, name) = self.call();
+        let positions = self.head.command.spec().key_positions(&call).ok()?;
+        let (options, streams) = self.parts.split_at_checked(positions.first()? - name)?;
+        let (keys, ids) = streams.split_at_checked(positions.len())?;
+        (keys.len() == ids.len()).then_some([options, keys, ids])
+    }
+
+    /// The records that each read one of the [streams](Record::streams) of this one.
+    pub fn by_stream(&self) -> Option<Vec<u8>> {
+        let [options, keys, ids] = self.streams()?;
+        let read = |(key, id)| super::record_as(self.head, self.manner, &[options, &[key, id]].concat());
+        Some(keys.iter().copied().zip(ids.iter().copied()).flat_map(read).collect())
+    }
+
     /// Whether the record has a command for the whole database: one that runs on all shards, or on a random one.
     pub fn is_about_all(&self) -> bool {
         self.inner().any(|record| record.head.command.spec().route.is_about_all())

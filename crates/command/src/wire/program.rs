@@ -1,7 +1,7 @@
 //! Encodes the messages of *programs*: scripts and commands that need the keys of several shards at once. One shard runs a
 //! program on copies of locked keys. The router's README describes the steps.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_topology::{ShardId, Slot};
 
@@ -19,9 +19,13 @@ pub struct KeySelection {
     pub patterns: BTreeSet<Vec<u8>>,
     /// The whole database is locked. Patterns and flushes need that.
     pub is_whole: bool,
+    /// The keys that are copied even if they are large. The other large ones stay at their shards, as *remote* keys.
+    pub copied: BTreeSet<Vec<u8>>,
+    /// The records of the commands that the last run has called on each remote key.
+    pub calls: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
-/// The first argument of `TX-RUN`.
+/// The first argument of `TX-FETCH` and `TX-RUN`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RunHead {
     /// The attempt that holds the locks.
@@ -57,29 +61,45 @@ pub struct ProgramResult {
 }
 
 impl KeySelection {
-    /// Adds another selection.
+    /// Adds another selection, whose calls replace the earlier ones.
     pub fn extend(&mut self, other: KeySelection) {
         self.keys.extend(other.keys);
         self.patterns.extend(other.patterns);
         self.is_whole |= other.is_whole;
+        self.copied.extend(other.copied);
+        self.calls.extend(other.calls);
+    }
+
+    /// Whether it names anything to lock.
+    pub fn needs_locks(&self) -> bool {
+        self.is_whole || !self.keys.is_empty()
     }
 
     /// Encodes the selection.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        put(&mut out, [self.is_whole.into(), self.patterns.len() as u64]);
-        self.patterns.iter().chain(&self.keys).for_each(|text| Replies::put(&mut out, text));
+        let counts = [self.patterns.len(), self.copied.len(), self.calls.len()];
+        put(&mut out, counts.map(|count| count as u64).into_iter().chain([self.is_whole.into()]));
+        let calls = self.calls.iter().flat_map(|(key, records)| [key, records]);
+        let texts = self.patterns.iter().chain(&self.copied).chain(calls).chain(&self.keys);
+        texts.for_each(|text| Replies::put(&mut out, text));
         out
     }
 
     /// Decodes the output of [`KeySelection::encode`].
     pub fn decode(mut rest: &[u8]) -> Option<KeySelection> {
-        let is_whole = take(&mut rest)? != 0;
-        let count = usize::try_from(take(&mut rest)?).ok()?;
-        let mut texts = Replies::new(rest);
-        let patterns = texts.by_ref().take(count).map(<[u8]>::to_vec).collect();
-        let keys = texts.by_ref().map(<[u8]>::to_vec).collect();
-        texts.rest().is_empty().then_some(KeySelection { keys, patterns, is_whole })
+        let mut count = || usize::try_from(take(&mut rest)?).ok();
+        let [patterns, copied, calls, is_whole] = [count()?, count()?, count()?, count()?];
+        let mut frames = Replies::new(rest);
+        let mut texts = frames.by_ref().map(<[u8]>::to_vec);
+        let selection = KeySelection {
+            is_whole: is_whole != 0,
+            patterns: texts.by_ref().take(patterns).collect(),
+            copied: texts.by_ref().take(copied).collect(),
+            calls: (0..calls).map(|_| texts.next().zip(texts.next())).collect::<Option<_>>()?,
+            keys: texts.collect(),
+        };
+        frames.rest().is_empty().then_some(selection)
     }
 }
 
@@ -151,6 +171,8 @@ mod tests {
             keys: [b"".to_vec(), b"key".to_vec()].into(),
             patterns: [b"a*".to_vec()].into(),
             is_whole: true,
+            copied: [b"key".to_vec()].into(),
+            calls: [(b"list".to_vec(), b"records".to_vec())].into(),
         };
         assert_eq!(KeySelection::decode(&selection.encode()), Some(selection));
         let id = TransactionId { age_ms: 1, number: 2, expires_ms: 3 };

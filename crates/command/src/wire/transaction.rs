@@ -29,6 +29,16 @@ pub enum PrepareKind {
     ExclusiveLocks,
     /// Inherits the locks of the attempt whose [successor](TransactionId::successor) it is, and fails without them.
     UnderLocks,
+    /// Like `Commands`, for commands that need not be one transaction. It fails if they would be deferred outside one, so that
+    /// they do not share the budget of one command.
+    Batch,
+}
+
+impl PrepareKind {
+    /// Whether the prepare ends the transaction on a shard that is its only participant.
+    pub fn is_final(self) -> bool {
+        !matches!(self, PrepareKind::SharedLocks | PrepareKind::ExclusiveLocks)
+    }
 }
 
 /// The third argument of `TX-PREPARE`.
@@ -165,6 +175,7 @@ impl PrepareHead {
             PrepareKind::SharedLocks,
             PrepareKind::ExclusiveLocks,
             PrepareKind::UnderLocks,
+            PrepareKind::Batch,
         ];
         let kind = *kinds.get(usize::try_from(take(&mut rest)?).ok()?)?;
         let patience_ms = take(&mut rest)?;

@@ -9,6 +9,7 @@ use super::serve;
 use crate::{
     budget::{BATCH_REPLY_BYTES, Meter, cost},
     dispatch::{Handler, answer_locally, handler},
+    family::transactions::remote,
     key_watch::{Origin, Rank},
     keyspace::{DB_COUNT, Reader, Writer},
 };
@@ -99,6 +100,11 @@ fn handle(
     }
     let meter = writer.meter();
     let admitted = cost::admit(meter, command, args, is_nested, || writer.reader())?;
+    if writer.has_remote_keys()
+        && let Some(answered) = remote::answer(writer, (call.head, call.manner), args, reply)
+    {
+        return answered;
+    }
     let answered = meter.run(admitted, || match handler(command) {
         Handler::Read(read) => writer.reading(|reader| read(reader, args, reply)),
         Handler::Local(read) => {

@@ -27,6 +27,14 @@ impl Engine {
         })
     }
 
+    /// For each database with prepared transactions: their number, and the one that was prepared first with its time.
+    pub fn held_locks(&self) -> impl Iterator<Item = (DatabaseId, usize, (u64, &PrepareHead))> {
+        self.store.shared.transactions.tables().filter_map(|(database, locks)| {
+            let first = locks.prepared().min_by_key(|prepared| prepared.since_ms)?;
+            Some((DatabaseId(database), locks.prepared().len(), (first.since_ms, &first.head)))
+        })
+    }
+
     /// The commits that are not forgotten yet.
     pub fn committed_transactions(&self) -> impl Iterator<Item = &PrepareHead> {
         self.store.shared.transactions.committed.values().map(|committed| &committed.head)

@@ -12,20 +12,24 @@ use crate::search::first_from;
 
 /// An open-addressing table of records, ordered by hash.
 ///
-/// The highest `PART_BITS` of all hashes in it are the same.
+/// It may be a part of a table, whose hashes then all begin with the same *prefix* bits.
 #[derive(Debug, Default)]
-pub(crate) struct Segment<const PART_BITS: u32> {
+pub(crate) struct Segment {
     entries: Vec<Record>,
-    /// Number of home buckets. The remaining buckets take the collisions that overflow the end.
-    homes: u32,
+    /// The number of prefix bits, and above [`PREFIX_FIELD_BITS`] that of home buckets. The remaining buckets take the
+    /// collisions that overflow the end.
+    shape: u32,
     len: u32,
 }
 
-impl<const PART_BITS: u32> Clone for Segment<PART_BITS> {
+/// A field of its own would make every table larger.
+const PREFIX_FIELD_BITS: u32 = 5;
+
+impl Clone for Segment {
     fn clone(&self) -> Self {
         Segment {
             entries: self.entries.iter().map(Record::duplicate).collect(),
-            homes: self.homes,
+            shape: self.shape,
             len: self.len,
         }
     }
@@ -54,7 +58,16 @@ fn load_limit(places: usize) -> usize {
     (places * 7 / 8).max(1)
 }
 
-impl<const PART_BITS: u32> Segment<PART_BITS> {
+impl Segment {
+    /// An empty part of a table that is split by this many bits.
+    pub(super) fn part(prefix_bits: u32) -> Segment {
+        Segment { shape: prefix_bits, ..Segment::default() }
+    }
+
+    fn prefix_bits(&self) -> u32 {
+        self.shape % (1 << PREFIX_FIELD_BITS)
+    }
+
     pub(super) fn len(&self) -> usize {
         self.len as usize
     }
@@ -69,7 +82,7 @@ impl<const PART_BITS: u32> Segment<PART_BITS> {
     }
 
     fn home(&self, hash: u32) -> usize {
-        ((u64::from(hash << PART_BITS) * u64::from(self.homes)) >> 32) as usize
+        ((u64::from(hash << self.prefix_bits()) * u64::from(self.shape >> PREFIX_FIELD_BITS)) >> 32) as usize
     }
 
     /// The first bucket at or after the home of `hash` that is vacant or has a hash that is not smaller.
@@ -152,7 +165,7 @@ impl<const PART_BITS: u32> Segment<PART_BITS> {
         self.entries[position..end].rotate_left(1);
         self.len -= 1;
         if self.is_empty() {
-            *self = Segment::default();
+            *self = Segment::part(self.prefix_bits());
         } else if self.entries.len() > 8 && self.len() < self.entries.len() / 4 {
             self.resize(places_for(self.len() + self.len() / 4));
         }
@@ -161,7 +174,8 @@ impl<const PART_BITS: u32> Segment<PART_BITS> {
 
     fn resize(&mut self, places: usize) {
         let old = std::mem::take(&mut self.entries);
-        self.homes = (places - places / 16 - usize::from(places > 1)) as u32;
+        let homes = (places - places / 16 - usize::from(places > 1)) as u32;
+        self.shape = homes << PREFIX_FIELD_BITS | self.prefix_bits();
         self.entries.reserve_exact(places);
         for entry in old {
             if entry.hash() != Record::VACANT {
@@ -223,7 +237,7 @@ mod tests {
         record
     }
 
-    fn check(table: &Segment<0>) {
+    fn check(table: &Segment) {
         let mut last = 0;
         let mut count = 0;
         for (at, entry) in table.entries.iter().enumerate() {
@@ -245,7 +259,7 @@ mod tests {
         fn a_table_is_a_map_ordered_by_hash_and_key(
             steps in prop::collection::vec((any::<bool>(), 0_u8..12, 0_u8..12), 1..400),
         ) {
-            let mut table = Segment::<0>::default();
+            let mut table = Segment::default();
             let mut model = BTreeMap::new();
             for (insert, hash, key) in steps {
                 let hash = match hash { 0 => 1, 11 => u32::MAX, n => u32::from(n) << 28 };
@@ -276,7 +290,7 @@ mod tests {
 
     #[test]
     fn a_big_table_finds_everything_and_shrinks() {
-        let mut table = Segment::<0>::default();
+        let mut table = Segment::default();
         let keys: Vec<(u32, [u8; 4])> =
             (1_u32..20_000).map(|n| (n.wrapping_mul(2_654_435_761).max(1), n.to_le_bytes())).collect();
         for (hash, key) in &keys {

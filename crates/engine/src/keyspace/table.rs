@@ -9,25 +9,34 @@ use meridian_topology::CopyOnWrite;
 use super::{record::Record, segment::Segment};
 use crate::budget::tally;
 
-/// The keys of one slot, ordered by hash.
+/// The keys of one slot, ordered by hash. A table that `IS_CLONED` is split early, so that a clone shares most of it.
 #[derive(Debug)]
-pub(crate) enum Table<const PART_BITS: u32 = 10> {
+pub(crate) enum Table<const IS_CLONED: bool = false> {
     /// One key, stored inline.
     Single(Record),
-    One(Segment<0>),
-    Split(Box<Split<PART_BITS>>),
+    One(Segment),
+    Split(Box<Split>),
 }
 
 /// Leaves store their tables contiguously, so a table must stay small.
 const _: () = assert!(size_of::<Table>() == 32);
 
 #[derive(Clone, Debug)]
-pub(crate) struct Split<const PART_BITS: u32> {
+pub(crate) struct Split {
     /// The segments, which clones of the table share until they are written.
-    parts: Vec<CopyOnWrite<Segment<PART_BITS>>>,
+    parts: Vec<CopyOnWrite<Segment>>,
+    /// The number of [steps](Table::STEPS) that the table has taken, and the prefix bits of the last.
+    steps: usize,
+    bits: u32,
     len: usize,
     /// Bytes of the parts on the heap.
     heap: usize,
+}
+
+impl Split {
+    fn part_of(&self, hash: u32) -> usize {
+        (hash >> (u32::BITS - self.bits)) as usize
+    }
 }
 
 /// A position returned by [`Table::locate`]. It is valid until the table changes.
@@ -37,13 +46,13 @@ pub(crate) struct Position {
     at: u32,
 }
 
-impl<const PART_BITS: u32> Default for Table<PART_BITS> {
+impl<const IS_CLONED: bool> Default for Table<IS_CLONED> {
     fn default() -> Self {
         Table::One(Segment::default())
     }
 }
 
-impl<const PART_BITS: u32> Clone for Table<PART_BITS> {
+impl<const IS_CLONED: bool> Clone for Table<IS_CLONED> {
     fn clone(&self) -> Self {
         match self {
             Table::Single(record) => Table::Single(record.duplicate()),
@@ -53,14 +62,34 @@ impl<const PART_BITS: u32> Clone for Table<PART_BITS> {
     }
 }
 
-impl<const PART_BITS: u32> Table<PART_BITS> {
-    /// A table that reaches this many keys is split into 2 to the power of `PART_BITS` parts.
-    const SPLIT_FROM: usize = 32 << PART_BITS;
-    /// A split table with fewer keys than this is merged into one segment again.
-    const ONE_BELOW: usize = 8 << PART_BITS;
+impl<const IS_CLONED: bool> Table<IS_CLONED> {
+    /// From each number of keys on, the table is split by so many bits. It goes back a step below a quarter of that number.
+    const STEPS: &[(usize, u32)] =
+        if IS_CLONED { &[(1 << 9, 4), (1 << 12, 6), (1 << 15, 8), (1 << 19, 14)] } else { &[(1 << 15, 10)] };
 
-    fn part_of(hash: u32) -> usize {
-        (hash >> (u32::BITS - PART_BITS)) as usize
+    /// Moves the keys into the form after this many steps.
+    #[cold]
+    fn regroup(&mut self, steps: usize) {
+        let len = self.len();
+        let segments = match std::mem::take(self) {
+            Table::Single(_) => unreachable!("no step is near one key"),
+            Table::One(segment) => vec![segment.into()],
+            Table::Split(split) => split.parts,
+        };
+        let records = segments.into_iter().flat_map(|part| part.into_inner().into_records());
+        let Some(&(_, bits)) = Self::STEPS[..steps].last() else {
+            let mut one = Segment::default();
+            records.for_each(|record| one.push(record));
+            return *self = Table::One(one);
+        };
+        let parts = (0..1 << bits).map(|_| Segment::part(bits).into()).collect();
+        let mut split = Split { parts, steps, bits, len, heap: 0 };
+        for record in records {
+            let part = split.part_of(record.hash());
+            split.parts[part].push(record);
+        }
+        split.heap = split.parts.iter().map(|part| part.heap_size()).sum();
+        *self = Table::Split(Box::new(split));
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -80,11 +109,7 @@ impl<const PART_BITS: u32> Table<PART_BITS> {
         match self {
             Table::Single(_) => 0,
             Table::One(segment) => segment.heap_size(),
-            Table::Split(split) => {
-                size_of::<Split<PART_BITS>>()
-                    + split.parts.len() * size_of::<Segment<PART_BITS>>()
-                    + split.heap
-            }
+            Table::Split(split) => size_of::<Split>() + split.parts.len() * size_of::<Segment>() + split.heap,
         }
     }
 
@@ -98,7 +123,7 @@ impl<const PART_BITS: u32> Table<PART_BITS> {
             }
             Table::One(segment) => (0, segment.locate(hash, key)),
             Table::Split(split) => {
-                let part = Self::part_of(hash);
+                let part = split.part_of(hash);
                 (part as u32, split.parts[part].locate(hash, key))
             }
         };
@@ -111,7 +136,7 @@ impl<const PART_BITS: u32> Table<PART_BITS> {
         match self {
             Table::Single(record) => Some(record),
             Table::One(segment) => segment.near(hash),
-            Table::Split(split) => split.parts[Self::part_of(hash)].near(hash),
+            Table::Split(split) => split.parts[split.part_of(hash)].near(hash),
         }
     }
 
@@ -120,7 +145,7 @@ impl<const PART_BITS: u32> Table<PART_BITS> {
         match self {
             Table::Single(record) => Some(record).filter(|record| record.hash() == hash),
             Table::One(segment) => segment.first_with(hash),
-            Table::Split(split) => split.parts[Self::part_of(hash)].first_with(hash),
+            Table::Split(split) => split.parts[split.part_of(hash)].first_with(hash),
         }
     }
 
@@ -158,14 +183,8 @@ impl<const PART_BITS: u32> Table<PART_BITS> {
             }
             Table::One(segment) => {
                 segment.insert(position.at as usize, record);
-                if segment.len() >= Self::SPLIT_FROM {
-                    let mut split = Split { parts: Vec::new(), len: segment.len(), heap: 0 };
-                    split.parts.resize_with(1 << PART_BITS, CopyOnWrite::default);
-                    for record in std::mem::take(segment).into_records() {
-                        split.parts[Self::part_of(record.hash())].push(record);
-                    }
-                    split.heap = split.parts.iter().map(|part| part.heap_size()).sum();
-                    *self = Table::Split(Box::new(split));
+                if segment.len() >= Self::STEPS[0].0 {
+                    self.regroup(1);
                 }
             }
             Table::Split(split) => {
@@ -174,6 +193,10 @@ impl<const PART_BITS: u32> Table<PART_BITS> {
                 part.insert(position.at as usize, record);
                 split.heap = split.heap - before + part.heap_size();
                 split.len += 1;
+                let Split { steps, len, .. } = **split;
+                if Self::STEPS.get(steps).is_some_and(|(from, _)| len >= *from) {
+                    self.regroup(steps + 1);
+                }
             }
         }
     }
@@ -200,13 +223,9 @@ impl<const PART_BITS: u32> Table<PART_BITS> {
                 let record = part.remove(position.at as usize);
                 split.heap = split.heap - before + part.heap_size();
                 split.len -= 1;
-                if split.len < Self::ONE_BELOW {
-                    let mut one = Segment::default();
-                    std::mem::take(&mut split.parts)
-                        .into_iter()
-                        .flat_map(|part| part.into_inner().into_records())
-                        .for_each(|record| one.push(record));
-                    *self = Table::One(one);
+                let Split { steps, len, .. } = **split;
+                if len < Self::STEPS[steps - 1].0 / 4 {
+                    self.regroup(steps - 1);
                 }
                 record
             }
@@ -223,7 +242,7 @@ impl<const PART_BITS: u32> Table<PART_BITS> {
         let (single, one, parts) = match self {
             Table::Single(record) => (Some(record), None, &[][..]),
             Table::One(segment) => (None, Some(segment), &[][..]),
-            Table::Split(split) => (None, None, &split.parts[Self::part_of(hash)..]),
+            Table::Split(split) => (None, None, &split.parts[split.part_of(hash)..]),
         };
         let single = single.into_iter().filter(move |record| record.hash() >= hash);
         let one = one.into_iter().flat_map(move |segment| segment.iter_from(hash));
@@ -240,7 +259,7 @@ impl<const PART_BITS: u32> Table<PART_BITS> {
         let (single, one, part) = match self {
             Table::Single(record) => (Some(record), None, None),
             Table::One(segment) => (None, Some(segment), None),
-            Table::Split(split) => (None, None, split.parts.get(Self::part_of(hash))),
+            Table::Split(split) => (None, None, split.parts.get(split.part_of(hash))),
         };
         let single = single.into_iter().filter(move |record| record.hash() == hash);
         let one = one.into_iter().flat_map(move |segment| segment.iter_equal(hash));
@@ -254,7 +273,7 @@ mod tests {
     use crate::value::StringForm;
 
     /// Whether a split table's cached heap size matches its parts.
-    fn is_counted(table: &Table) -> bool {
+    fn is_counted<const IS_CLONED: bool>(table: &Table<IS_CLONED>) -> bool {
         match table {
             Table::Single(_) | Table::One(_) => true,
             Table::Split(split) => {
@@ -265,12 +284,16 @@ mod tests {
 
     #[test]
     fn a_table_stays_ordered_at_any_size() {
+        stays_ordered(Table::<false>::default());
+        stays_ordered(Table::<true>::default());
+    }
+
+    fn stays_ordered<const IS_CLONED: bool>(mut table: Table<IS_CLONED>) {
         const KEYS: u32 = 50_000;
         let keys: Vec<(u32, [u8; 4])> =
             (1..=KEYS).map(|n| (n.wrapping_mul(2_654_435_761).max(1), n.to_le_bytes())).collect();
         let mut sorted = keys.clone();
         sorted.sort_unstable();
-        let mut table = Table::default();
         for (hash, key) in &keys {
             let mut record = Record::string(key, b"", StringForm::Auto, None);
             record.set_hash(*hash);

@@ -19,8 +19,8 @@ use crate::{
 /// A large collection of strings with values and optional expiries, ordered by keyed hash.
 #[derive(Clone, Debug)]
 pub(crate) struct Dictionary {
-    /// Split into many parts, so that a write during a snapshot copies only one of them.
-    table: Table<14>,
+    /// Split into many parts, so that a write during a snapshot or a trial copies only one of them.
+    table: Table<true>,
     /// Bytes of all keys and values.
     text_bytes: usize,
     seed: u64,

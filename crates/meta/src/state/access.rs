@@ -67,6 +67,16 @@ impl MetaState {
         limits.cross_shard = mode.filter(|_| self.map.format.has(Feature::Transactions));
     }
 
+    /// Gives the databases that were spread before format 6 the cross-shard mode that they have behaved as.
+    pub(super) fn keep_spread_databases_refusing(&mut self) {
+        let spread = self.map.databases.iter().filter(|(_, database)| database.is_spread());
+        for id in spread.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.map
+                .databases
+                .update(id, |database| database.limits.cross_shard = meridian_topology::CrossShard::Refuse);
+        }
+    }
+
     /// Sets a database's limits. A command without an allow-list keeps the current one and the other fields of
     /// format 5, because earlier versions send none of them.
     pub(super) fn set_limits(&mut self, command: meta::SetDatabaseLimits) -> Result<(), CommandRejection> {

@@ -560,3 +560,25 @@ fn a_recovered_group_adopts_a_newer_map_and_reuses_none_of_its_ids() {
     let next = |state: &MetaState| (state.next_node, state.next_shard, state.next_database);
     assert_eq!(next(&lagging), next(&newest));
 }
+
+#[test]
+fn only_a_database_that_was_spread_before_format_6_keeps_refusing() {
+    use meridian_topology::CrossShard;
+    let mut state = three_nodes();
+    state.apply(raise(5, state.map.epoch)).unwrap();
+    let create = |name: &str, spread| {
+        command(Kind::CreateDatabase(meta::CreateDatabase {
+            name: name.into(),
+            spread,
+            ..Default::default()
+        }))
+    };
+    state.apply(create("single", 0)).unwrap();
+    state.apply(raise(6, state.map.epoch)).unwrap();
+    state.apply(create("later", 2)).unwrap();
+    state.apply(raise(6, state.map.epoch)).unwrap();
+    let modes = ["default", "single", "later"]
+        .map(|name| state.map.database_named(name).unwrap().1.limits.cross_shard);
+    assert_eq!(modes, [CrossShard::Refuse, CrossShard::Atomic, CrossShard::Atomic]);
+    assert_eq!(MetaState::decode(&state.encode()).unwrap(), state);
+}

@@ -48,6 +48,14 @@ impl ProxyRegistry {
         self.0.borrow().values().filter(is_recent).map(|(proxy, _)| proxy.clone()).collect()
     }
 
+    /// The addresses of the running proxies that would split a command over shards.
+    pub(crate) fn without_transactions(&self) -> Vec<String> {
+        let is_older = |proxy: &ProxyState| {
+            !proxy.ended && proxy.format < meridian_topology::Feature::Transactions.format().number()
+        };
+        self.all().into_iter().filter(is_older).map(|proxy| proxy.address).collect()
+    }
+
     /// Waits until every tracked proxy has acknowledged `epoch` or has shut down.
     pub(crate) async fn confirmed(&self, epoch: u64) {
         let mut changes = self.0.subscribe();

@@ -111,6 +111,7 @@ pub(crate) fn of(process: &NodeProcess, omits_databases: bool) -> StatusResponse
         status.round_trips = times.map(time).collect();
         status.salvage = member.checker.salvage_files();
         status.review = member.review();
+        status.older_proxies = member.proxies.without_transactions();
         status.map = Some(map_message(&member.current_map.map(), omits_databases));
         let groups = member.local_replicas.groups.read().clone();
         status.replicas = groups.iter().map(|(shard, group)| replica(&member, *shard, group)).collect();
@@ -122,6 +123,8 @@ fn replica(member: &Member, shard: ShardId, group: &Group) -> ReplicaStatus {
     let status = group.status();
     let (keys, memory_bytes) =
         member.shards.get(shard).map(|shard| shard.keys_and_memory()).unwrap_or_default();
+    let (prepared_transactions, held_locks) =
+        member.shards.get(shard).map(|shard| shard.held_locks()).unwrap_or_default();
     let progress = |(node, matched): (&NodeId, &u64)| Progress { node: node.0, matched_index: *matched };
     ReplicaStatus {
         shard: shard.0,
@@ -140,6 +143,8 @@ fn replica(member: &Member, shard: ShardId, group: &Group) -> ReplicaStatus {
         forgetful: status.lost_acked_data,
         failure: status.failure.unwrap_or_default(),
         consistency: member.checker.status(shard),
+        prepared_transactions,
+        held_locks,
     }
 }
 

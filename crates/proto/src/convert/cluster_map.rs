@@ -182,7 +182,7 @@ pub(super) mod tests {
             allowed: AllowList::parse(["10.0.0.0/8"]).unwrap(),
             memory_bytes: 1,
             total_memory_bytes: 9,
-            cross_shard: meridian_topology::CrossShard::Atomic,
+            cross_shard: meridian_topology::CrossShard::Refuse,
             eviction: "allkeys-lru".into(),
             connections: 2,
             commands_per_second: 3,

@@ -192,7 +192,9 @@ impl TryFrom<meta::DatabaseLimits> for Limits {
             project: limits.project,
             budget: meridian_topology::Money(limits.budget),
             total_memory_bytes: limits.total_memory_bytes.unwrap_or(0),
-            cross_shard: meridian_topology::CrossShard::from_number(limits.cross_shard.unwrap_or(0))
+            cross_shard: limits
+                .cross_shard
+                .map_or(Some(Default::default()), meridian_topology::CrossShard::from_number)
                 .ok_or(InvalidField::at("DatabaseLimits.cross_shard"))?,
             budget_throttle: limits.budget_throttle,
         })

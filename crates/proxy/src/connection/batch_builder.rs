@@ -23,6 +23,7 @@ use super::{
         BatchOwner, EncodedPart, ExecReply, InFlight, MergedReply, PartResult, PartResults, PartRoute,
         PendingReply, ReadBatch, ReplySource, capitals, link_cell,
     },
+    cross_shard::is_plain,
     follower_read::FollowerReplies,
     output::Output,
 };
@@ -89,6 +90,19 @@ pub(super) struct BatchBuilder {
     pub(super) cross_shard: CrossShard,
     /// With transactions over shards, the only link that the unanswered commands go to, if there is one.
     pub(super) ordered_link: Option<usize>,
+    order: BatchOrder,
+}
+
+/// How the commands of a batch keep their order over shards.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum BatchOrder {
+    /// All are [plain](is_plain), so the batch may yet span shards.
+    #[default]
+    Plain,
+    /// It has others, and each part goes to its link.
+    Mixed,
+    /// It goes to the router as one part.
+    Spanning,
 }
 
 /// The most bytes that are allocated for a part before its commands are known.
@@ -128,6 +142,8 @@ struct OpenPart {
     placed: bool,
     /// The consistency that the reads require of a follower.
     demand: ReadRequirement,
+    /// The commands are for several shards, and the link is that of the first.
+    spans: bool,
 }
 
 /// A part without its commands.
@@ -138,6 +154,7 @@ struct OpenPartHead {
     count: u32,
     placed: bool,
     writes: bool,
+    spans: bool,
 }
 
 impl OpenPart {
@@ -152,8 +169,8 @@ impl OpenPart {
     }
 
     fn close(self) -> (OpenPartHead, Bytes) {
-        let OpenPart { of, database, count, commands, placed, writes, .. } = self;
-        (OpenPartHead { of, database, count, placed, writes }, Bytes::from(commands))
+        let OpenPart { of, database, count, commands, placed, writes, spans, .. } = self;
+        (OpenPartHead { of, database, count, placed, writes, spans }, Bytes::from(commands))
     }
 }
 
@@ -165,6 +182,7 @@ impl BatchBuilder {
         BatchBuilder {
             cross_shard: table.cross_shard(database),
             ordered_link: None,
+            order: BatchOrder::Plain,
             table,
             in_flight: InFlight::new(cells),
             slots: Vec::new(),
@@ -190,6 +208,38 @@ impl BatchBuilder {
             return Some(last);
         }
         self.parts[..last].iter().rposition(|part| part.of.link == link)
+    }
+
+    /// Lets plain commands for any shard follow the collected ones in order, if those allow it.
+    pub(super) fn span_shards(&mut self) -> bool {
+        let may_span = self.order != BatchOrder::Mixed && !self.has_follower_reads();
+        if may_span {
+            (self.order, self.ordered_link) = (BatchOrder::Spanning, None);
+        }
+        may_span
+    }
+
+    /// Puts the commands of all parts into the first, in the client's order.
+    #[cold]
+    fn join_parts(&mut self) {
+        let mut commands = Vec::with_capacity(self.bytes());
+        let mut records: Vec<_> =
+            self.parts.iter().map(|part| wire::Records::new(&part.commands).flatten()).collect();
+        for slot in &mut self.slots {
+            if let ReplySource::Part(part) = &mut slot.source {
+                records[std::mem::take(part)]
+                    .next()
+                    .iter()
+                    .for_each(|record| commands.extend_from_slice(record.bytes));
+            }
+        }
+        drop(records);
+        let count = self.parts.iter().map(|part| part.count).sum();
+        let writes = self.parts.iter().any(|part| part.writes);
+        self.parts.truncate(1);
+        let first = &mut self.parts[0];
+        (first.commands, first.count, first.writes, first.of.logged) = (commands, count, writes, writes);
+        first.spans = true;
     }
 
     /// Whether a follower may answer some of the collected commands.
@@ -316,6 +366,12 @@ impl BatchBuilder {
         account: &UserAccount,
     ) {
         self.is_barrier = command.spec().route.is_about_all();
+        if self.cross_shard == CrossShard::Atomic
+            && self.order == BatchOrder::Plain
+            && !(matches!(plan, Plan::One(_)) && self.once.is_none() && is_plain(command, call))
+        {
+            self.order = BatchOrder::Mixed;
+        }
         // A script that declares `no-writes` is executed like EVAL_RO.
         let reads =
             command == EngineCommand::Eval && call.get(name).is_some_and(|text| declares_no_writes(text));
@@ -383,6 +439,7 @@ impl BatchBuilder {
     /// Adds a transaction for a shard.
     pub(super) fn exec(&mut self, link: usize, prepared: &PreparedTransaction, context: CommandContext) {
         self.is_barrier = prepared.queued.iter().any(|queued| queued.command.spec().route.is_about_all());
+        self.order = BatchOrder::Mixed;
         if context.remembers {
             let (reads, scripts) = prepared.reads(None);
             self.remember(reads, scripts);
@@ -475,6 +532,7 @@ impl BatchBuilder {
             scripts: false,
             placed,
             demand: ReadRequirement::default(),
+            spans: false,
         });
         let part = self.parts.len() - 1;
         let cell = link_cell(of.link, self.newest.len());
@@ -495,6 +553,9 @@ impl BatchBuilder {
     ) {
         if self.slots.is_empty() {
             return;
+        }
+        if std::mem::take(&mut self.order) == BatchOrder::Spanning {
+            self.join_parts();
         }
         let FollowerReplies { since, parts: answered } = std::mem::take(&mut self.answered);
         let started = since.unwrap_or_else(Instant::now);
@@ -556,7 +617,7 @@ impl BatchBuilder {
             if head.writes && deadline <= started {
                 waiter.target.part_done(index, Err(DEADLINE_PASSED));
             } else {
-                self.submit(*head, std::mem::take(commands), deadline, session.id(), waiter);
+                self.submit(*head, std::mem::take(commands), deadline, (db, session.id()), waiter);
             }
         }
     }
@@ -576,28 +637,20 @@ impl BatchBuilder {
         head: OpenPartHead,
         commands: Bytes,
         deadline: Instant,
-        client: u64,
+        (db, client): (&DatabaseState, u64),
         waiter: PartWaiter,
     ) {
         let OpenPartHead { of: PartRoute { link, logged }, database, count, placed, .. } = head;
         let link = self.table.link(link);
         let slot_version = self.table.version_on(database, link.shard());
-        link.submit(BatchPart {
-            database,
-            logged,
-            placed,
-            count,
-            commands,
-            slot_version,
-            deadline,
-            client,
-            waiter,
-        });
+        let part =
+            BatchPart { database, logged, placed, count, commands, slot_version, deadline, client, waiter };
+        if head.spans { db.process.router.submit_in_order(part) } else { link.submit(part) }
     }
 
     /// Answers a part of reads directly from this process, without queueing, if that is possible.
     fn read_here(&self, part: &OpenPart, seen: Option<&SharedPositions>) -> Option<PartResult> {
-        if part.of.logged || part.placed || !self.in_flight.is_idle(part.of.link) {
+        if part.of.logged || part.placed || part.spans || !self.in_flight.is_idle(part.of.link) {
             return None;
         }
         let mut replies = Vec::with_capacity(reply_capacity(part));
@@ -665,6 +718,7 @@ mod tests {
             scripts: false,
             placed: false,
             demand: ReadRequirement::default(),
+            spans: false,
         };
         assert_eq!(part.take_excess(4, 6), None);
         assert_eq!(part.take_excess(4, 5), Some(b"ef".to_vec()));

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use meridian_command::{
-    Command, EngineCommand, ProxyCommand, ReplyError, Route,
+    Command, EngineCommand, Flags, ProxyCommand, ReplyError, Route,
     wire::{self, Head, Records},
 };
 use meridian_router::{
@@ -21,7 +21,7 @@ use crate::{
     admission::gate::AdmittedCall,
     script_sync::ScriptCall,
     session::Session,
-    tracking::{is_script, keys_named, keys_read},
+    tracking::{is_script, keys_read},
     transaction::ALL_SLOTS,
 };
 
@@ -40,7 +40,7 @@ pub(super) fn is_transaction(
             Ok(Plan::Split(_)) => is_strict || command.spec().is_write(),
             Ok(Plan::All) => is_strict && matches!(command, EngineCommand::Dbsize | EngineCommand::Keys),
             Ok(_) => false,
-            Err(error) => needs_several_shards(error) && (context.manner.is_trial || !is_script(command)),
+            Err(error) => needs_several_shards(error),
         }
 }
 
@@ -70,12 +70,8 @@ pub(super) fn begin(
     note_shards(session, table, db, command.spec().is_write());
     let by_sha = matches!(command, EngineCommand::Evalsha | EngineCommand::EvalshaRo);
     let scripts = words.get(name).filter(|_| by_sha).map(|sha| sha.to_vec()).into_iter().collect();
-    let reads = match context.remembers {
-        true if is_script(command) => keys_named(command, words),
-        true => keys_read(command, words),
-        false => Vec::new(),
-    };
-    let reply = transact(Arc::clone(db), Arc::clone(table), record, scripts);
+    let reads = if context.remembers { keys_read(command, words) } else { Vec::new() };
+    let reply = transact(Arc::clone(db), Arc::clone(table), context.client, record, scripts);
     CommandStep::Pending { command: Command::Engine(command), reply, push: false, words: owned(words), reads }
 }
 
@@ -93,6 +89,7 @@ pub(super) fn note_shards(session: &mut Session, table: &RoutingTable, db: &Data
 pub(super) fn transact(
     db: Arc<DatabaseState>,
     table: Arc<RoutingTable>,
+    client: u64,
     record: Vec<u8>,
     scripts: Vec<Vec<u8>>,
 ) -> BoxFuture<'static, Vec<u8>> {
@@ -109,14 +106,30 @@ pub(super) fn transact(
                 }
             }
         }
-        router.transact(db.id, &record).await
+        router.transact((db.id, client), &record).await
     })
+}
+
+/// Whether a command that has one shard may be in a pipeline's transaction. `words` is the whole call.
+pub(super) fn is_plain(command: EngineCommand, words: &[&[u8]]) -> bool {
+    let spec = command.spec();
+    matches!(spec.route, Route::Keys | Route::SplitKeys)
+        && !spec.flags.contains(Flags::BLOCKING)
+        && spec.pattern_positions(words).is_empty()
+        && (spec.single_key().is_some() || spec.key_positions(words).is_ok_and(|keys| !keys.is_empty()))
 }
 
 impl Connection {
     /// Whether a command must wait for the replies to earlier ones, because they may go to another shard and must take effect
     /// first. Without [`CrossShard::Atomic`] that holds only for scripts, which may turn out to use the keys of any shard.
-    pub(super) fn changes_shard(&mut self, call: &AdmittedCall<'_>, words: &[&[u8]]) -> bool {
+    ///
+    /// A [plain](is_plain) command joins a batch of such instead, which the router then keeps in order.
+    pub(super) fn changes_shard(
+        &mut self,
+        call: &AdmittedCall<'_>,
+        words: &[&[u8]],
+        reads: ReadLevel,
+    ) -> bool {
         let is_ordered = self.builder.cross_shard == CrossShard::Atomic;
         let is_script_call = |command: Command| command.spec().route == Route::Script;
         let link = match (call.command, self.session.transaction()) {
@@ -143,6 +156,16 @@ impl Connection {
             _ => return false,
         };
         let earlier = std::mem::replace(&mut self.builder.ordered_link, link);
-        (link.is_none() || link != earlier) && (self.builder.has_parts() || self.output.unfinished() > 0)
+        if link.is_some() && link == earlier || !self.builder.has_parts() && self.output.unfinished() == 0 {
+            return false;
+        }
+        let joins = is_ordered
+            && link.is_some()
+            && reads == ReadLevel::Linearizable
+            && self.output.unfinished() == 0
+            && !self.session.has_key()
+            && matches!(call.command, Command::Engine(command) if is_plain(command, words))
+            && self.builder.span_shards();
+        !joins
     }
 }

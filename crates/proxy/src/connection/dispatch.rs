@@ -54,15 +54,13 @@ impl Connection {
     #[inline]
     pub(super) fn context(&self) -> CommandContext {
         let crosses = self.builder.cross_shard.has_transactions() && !self.session.listener().is_cluster();
-        // A caching client must learn which keys a script has read, and only a shard's log reports that.
-        let is_trial = crosses && self.session.tracked().is_none();
         CommandContext {
             crosses,
             client: self.session.id(),
             database: self.db.id,
             db_index: self.session.db_index(),
             protocol: self.session.protocol(),
-            manner: ExecutionMode { is_trial, ..self.session.manner() },
+            manner: ExecutionMode { is_trial: crosses, ..self.session.manner() },
             remembers: self.session.remembers(),
             monitored: self.db.diagnostics.monitors.any(),
             reads: self.read_level(),
@@ -113,7 +111,8 @@ impl Connection {
             }
             AdmissionDecision::Admit(call, slot) => {
                 if !is_settled
-                    && (self.must_settle(&call) || context.crosses && self.changes_shard(&call, &words))
+                    && (self.must_settle(&call)
+                        || context.crosses && self.changes_shard(&call, &words, context.reads))
                 {
                     return CommandStep::Settle;
                 }

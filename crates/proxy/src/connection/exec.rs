@@ -298,7 +298,8 @@ impl Connection {
         let db = std::sync::Arc::clone(&self.db);
         let record = self.record_of(prepared);
         if prepared.crosses {
-            return self.await_exec(reader, cross_shard::transact(db, table, record, scripts)).await;
+            let reply = cross_shard::transact(db, table, self.session.id(), record, scripts);
+            return self.await_exec(reader, reply).await;
         }
         let logged = !prepared.only_reads;
         if logged {

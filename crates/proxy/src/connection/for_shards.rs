@@ -8,7 +8,7 @@ use meridian_command::{
     wire::{self, Head},
 };
 use meridian_router::{
-    AllShardsCall, RoutingTable, blocks_over_shards,
+    AllShardsCall, RoutingTable,
     plan::{Plan, plan},
 };
 use meridian_topology::ReadLevel;
@@ -219,11 +219,7 @@ fn over_shards(
         return cross_shard::begin(session, db, builder.table(), context, call);
     }
     let head = Head { command, protocol: context.protocol, db_index: context.db_index };
-    let blocking = match blocks_over_shards(command) {
-        true => BlockingCall::new(db, None, head, words, name, context.remembers),
-        false => Err(ReplyError::CROSS_SHARD),
-    };
-    match blocking {
+    match BlockingCall::new(db, None, head, words, name, context.remembers) {
         Ok(blocking) => CommandStep::Block(Box::new(blocking)),
         Err(error) => refused(db, builder, context, command, &error),
     }

@@ -8,6 +8,7 @@ use meridian_proto::{
     activity::{DatabaseSample, NamedCount, Sample, SlowCommand, Source},
     samples::{BUCKET_PARTS, LATENCY_PART_LIMITS},
 };
+use meridian_router::DatabaseCounts;
 use meridian_rt::clock::Instant;
 use meridian_topology::DatabaseId;
 
@@ -67,11 +68,20 @@ impl ActivitySampler {
         sample.add_failed_logins(process.login_throttle.take_recent());
         let mut slow = Vec::new();
         let mut earlier = std::mem::take(&mut self.databases);
+        let mut coordinated = process.router.transaction_counts().take_recent();
         for db in process.databases.all() {
             let SampledCounters { totals: before, next_slow } = earlier.remove(&db.id).unwrap_or_default();
             let totals = totals(&db, &before);
             let client_ms = db.clients.count() as u64 * span_ms;
-            let active = DatabaseSample { client_ms, ..increase(&totals, &before) };
+            let DatabaseCounts { transactions, retries, lock_waits } =
+                coordinated.remove(&db.id).unwrap_or_default();
+            let active = DatabaseSample {
+                client_ms,
+                transactions,
+                transaction_retries: retries,
+                lock_waits,
+                ..increase(&totals, &before)
+            };
             if active != DatabaseSample::default() {
                 sample.database(db.id.0).add(&active);
             }

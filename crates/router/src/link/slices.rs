@@ -97,6 +97,9 @@ async fn send_part(link: &Link, mut part: BatchPart, first: Option<Bytes>) -> Sl
             _ if count == 0 => Progress::None,
             _ => Progress::Made,
         };
+        if last == Progress::Locked {
+            link.finder.waits_for_lock(part.database);
+        }
         if matches!(last, Progress::None | Progress::Locked) {
             retry.wait().await;
         } else if count > 0 {
@@ -129,10 +132,10 @@ async fn send_slice(
     }
     let commands = part.commands.slice(..wire::bytes_of_first(&part.commands, count));
     if last == Progress::Strays {
-        let reply = link.finder.transact(part.database, commands, part.deadline);
+        let reply = link.finder.transact((part.database, part.client), commands, part.deadline);
         return Ok(reply.ok_or(ReplyError::NOT_APPLIED_NO_LEADER)?.await);
     }
-    let (waiter, replies) = CallWaiter::new(None);
+    let (waiter, replies) = CallWaiter::for_slice(&*target);
     let mut answers = CompletedParts::new();
     {
         let mut state = link.state.lock();
@@ -152,14 +155,18 @@ pub(crate) struct CollectedReplies {
 
 impl CollectedReplies {
     /// Once this many bytes are buffered, the rest of the part is abandoned.
-    const BYTES_MAX: usize = 256 << 20;
+    pub(crate) const BYTES_MAX: usize = 256 << 20;
 
     pub(crate) fn push(&mut self, replies: &[u8]) {
         self.replies.extend_from_slice(replies);
     }
 
     pub(crate) fn is_full(&self) -> bool {
-        self.replies.len() >= Self::BYTES_MAX
+        self.has_at_least(Self::BYTES_MAX)
+    }
+
+    pub(crate) fn has_at_least(&self, bytes: usize) -> bool {
+        self.replies.len() >= bytes
     }
 
     /// Returns the result of the whole part. If the rest failed after earlier commands were executed, the error

@@ -250,6 +250,8 @@ impl LinkState {
         let item = logged
             .take_while(|item| item.first_sequence <= sequence)
             .find(|item| holds(item.first_sequence, item.count));
-        item.map_or(0, |item| item.client)
+        item.map_or(0, |item| {
+            item.waiter.as_ref().and_then(|waiter| waiter.target.on_behalf_of()).unwrap_or(item.client)
+        })
     }
 }

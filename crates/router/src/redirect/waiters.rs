@@ -7,10 +7,7 @@ use std::sync::{
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use meridian_command::{
-    ReplyError, Route,
-    wire::{Head, Record, Records},
-};
+use meridian_command::{ReplyError, Route, wire::Head};
 use meridian_rt::clock::Instant;
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
@@ -193,13 +190,9 @@ pub(super) async fn call_all(
 ) {
     let is_for_all = head.command.spec().route == Route::AllShards;
     if !is_for_all {
-        let reply = router.transact_framed(part.database, &record, waiter.target.write_deadline()).await;
-        // The script of a caching client is never a trial, and its reads were not reported this time.
-        let is_script =
-            |one: Record<'_>| one.head.command.spec().route == Route::Script && !one.manner.is_trial;
-        if Records::new(&record).flatten().any(|call| call.inner().any(is_script)) {
-            router.invalidate_caches();
-        }
+        let reply = router
+            .transact_framed((part.database, part.client), &record, waiter.target.write_deadline())
+            .await;
         return waiter.target.part_done(waiter.part, Ok(reply));
     }
     // The redirect queue already keeps the client's order. With the client's id, a call that is redirected again would

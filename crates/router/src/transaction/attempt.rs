@@ -17,7 +17,7 @@ use meridian_command::{
 use meridian_rt::random;
 use meridian_topology::{DatabaseId, ShardId, slot_of};
 
-use super::Veto;
+use super::{Sender, Veto};
 use crate::{Link, Router, RoutingTable, ShardCall, ShardReplies};
 
 /// How long a shard waits for the coordinator at first, and at most, in milliseconds. It doubles whenever that was too short.
@@ -25,6 +25,9 @@ const PATIENCE_MS: u64 = 300;
 const PATIENCE_MS_MAX: u64 = 10_000;
 /// A shard refuses an attempt that is older than this, in milliseconds.
 const ATTEMPT_TTL_MS: u64 = 60_000;
+
+/// Reads whose replies are so large that a shard defers some are given up, because nothing would bound their sum.
+const EARLY_BYTES_MAX: usize = 8 << 20;
 
 /// The reason why an attempt has no reply.
 #[derive(Debug)]
@@ -39,6 +42,17 @@ pub(super) enum Setback {
     Failed(ReplyError),
     /// The error for the client.
     Error(ReplyError),
+}
+
+impl Setback {
+    /// The error for the client, if the attempt may have been applied.
+    pub(super) fn if_unknown(&self) -> Option<&ReplyError> {
+        if let Setback::Error(error) = self {
+            Some(error).filter(|error| error.code() == "TIMEOUT")
+        } else {
+            None
+        }
+    }
 }
 
 impl From<ReplyError> for Setback {
@@ -74,6 +88,7 @@ pub(super) struct Vote {
 pub(crate) struct Coordinator<'a> {
     pub(super) router: &'a Router,
     pub(super) database: DatabaseId,
+    pub(super) client: u64,
     /// The table with which the current attempt is planned.
     pub(super) table: Arc<RoutingTable>,
     pub(super) conditions: &'a [WatchCondition<'a>],
@@ -98,13 +113,14 @@ impl Drop for Coordinator<'_> {
 impl<'a> Coordinator<'a> {
     pub(super) fn new(
         router: &'a Router,
-        database: DatabaseId,
+        (database, client): Sender,
         conditions: &'a [WatchCondition<'a>],
         veto: Veto<'a>,
     ) -> Coordinator<'a> {
         Coordinator {
             router,
             database,
+            client,
             table: router.table(),
             conditions,
             veto,
@@ -126,7 +142,7 @@ impl<'a> Coordinator<'a> {
         database: DatabaseId,
         time: Duration,
     ) -> Result<Coordinator<'a>, ReplyError> {
-        let mut coordinator = Coordinator::new(router, database, &[], &|| None);
+        let mut coordinator = Coordinator::new(router, (database, 0), &[], &|| None);
         coordinator.patience_ms = time.as_millis() as u64;
         let mut retry = meridian_rt::Retry::until(super::CONFLICT_BACKOFF, router.deadline());
         loop {
@@ -164,7 +180,9 @@ impl<'a> Coordinator<'a> {
         records: Vec<u8>,
     ) -> Result<ShardReplies, ReplyError> {
         let count = wire::commands(&records).count() as u32;
-        let call = ShardCall::encoded(self.database, logged, count, records).in_own_lane();
+        let call = ShardCall::encoded(self.database, logged, count, records)
+            .in_own_lane()
+            .by(self.client, EARLY_BYTES_MAX);
         self.router.execute(link, call.planned_at(self.table.version_on(self.database, link.shard()))).await
     }
 
@@ -198,7 +216,10 @@ impl<'a> Coordinator<'a> {
         }
         let votes = self.prepare(kind, shares).await?;
         let decision = Decision::of(votes.iter().map(|(shard, vote)| (*shard, vote.point)));
-        if !decision.writers.is_empty() {
+        if votes.len() == 1 {
+            // The only participant has committed at once.
+            self.holders.clear();
+        } else if !decision.writers.is_empty() {
             let order = TransactionOrder::Commit(self.id, decision);
             for link in std::mem::take(&mut self.holders).values() {
                 self.router.order_unawaited(link, self.database, &order);

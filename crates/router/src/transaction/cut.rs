@@ -6,7 +6,7 @@
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use meridian_command::{
-    EngineCommand, Flags, ReplyError, Route,
+    EngineCommand, ReplyError, Route,
     wire::{Records, Replies},
 };
 
@@ -30,12 +30,17 @@ impl Coordinator<'_> {
             return Ok(None);
         }
         while self.failed_cuts < CUTS_MAX {
-            let read = try_join_all(shares.iter().map(|share| self.read(share, &share.records))).await?;
+            let read = match try_join_all(shares.iter().map(|share| self.read(share, &share.records))).await {
+                // The replies are too large. Under locks they have the budget of one command.
+                Err(error) if error == ReplyError::OUTCOME_UNKNOWN => break,
+                read => read?,
+            };
             let again = try_join_all(shares.iter().map(|share| self.read(share, &[]))).await?;
             if read.iter().zip(&again).all(|((first, _), (second, _))| first == second) {
                 return Ok(Some(read.into_iter().map(|(_, replies)| replies).collect()));
             }
             self.failed_cuts += 1;
+            self.router.transaction_counts.note_retry(self.database);
         }
         Ok(None)
     }
@@ -57,7 +62,6 @@ fn only_read_named_keys(records: &[u8]) -> bool {
         let spec = record.head.command.spec();
         matches!(spec.route, Route::Keys | Route::SplitKeys)
             && !spec.is_write()
-            && !spec.flags.contains(Flags::BLOCKING)
             && record.head.command != EngineCommand::Pfcount
             && spec.pattern_positions(&record.call().0).is_empty()
     })

@@ -1,13 +1,15 @@
 //! Coordinates a *program*: a script or a command that needs the keys of several shards at once.
 //!
 //! The coordinator locks the keys that it knows of, fetches them, and has one shard, the *home*, run the program on the copies.
-//! If the run has used other keys, it starts again with them. Otherwise it commits the writes of the run under the same locks.
+//! Large values stay where they are, and their shards try the run's commands on them. If the run has used other keys or lacked
+//! such replies, it starts again with them. Otherwise the coordinator commits its writes under the same locks.
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use bytes::Bytes;
 use futures_util::future::try_join_all;
 use meridian_command::{
-    EngineCommand, ReplyError,
+    EngineCommand, ReplyError, Route,
     wire::{self, Head, KeySelection, ParticipantReply, PrepareKind, ProgramResult, Record, RunHead},
 };
 use meridian_rt::clock::Instant;
@@ -18,10 +20,12 @@ use super::{
     attempt::{Setback, Share, error_in, whole_database},
     internal, record,
 };
-use crate::{Link, RoutingTable, deadline};
+use crate::{Link, RoutingTable, deadline, local::TouchedKeys};
 
-/// After this many runs, or with more keys than this, a program locks the whole database. It then meets no more conflicts.
-const RUNS_UNDER_KEY_LOCKS_MAX: u32 = 8;
+/// After this many runs, the large values are copied after all.
+const RUNS_WITH_REMOTE_KEYS_MAX: u32 = 32;
+/// After locking this often, or with more keys than this, a program locks the whole database. It then meets no more conflicts.
+const KEY_LOCKINGS_MAX: u32 = 8;
 const KEY_LOCKS_MAX: usize = 10_000;
 
 /// The most programs of a database for which this process holds copies of keys at one time.
@@ -57,25 +61,29 @@ impl Coordinator<'_> {
         selection.keys.extend(keys.into_iter().map(<[u8]>::to_vec));
         let may_write = call.inner().any(|one| one.head.command.spec().is_write());
         let kind = if may_write { PrepareKind::ExclusiveLocks } else { PrepareKind::SharedLocks };
-        let mut runs = 0;
-        let mut whole: Option<RunHead> = None;
+        let mut locked: Option<RunHead> = None;
+        let (mut runs, mut lockings) = (0, 0);
         let result = loop {
-            selection.is_whole |= runs >= RUNS_UNDER_KEY_LOCKS_MAX || selection.keys.len() > KEY_LOCKS_MAX;
+            if runs > 0 && Instant::now() >= deadline::current().unwrap_or_else(|| self.router.deadline()) {
+                return Err(deadline::DEADLINE_PASSED.into());
+            }
             runs += 1;
+            if runs > RUNS_WITH_REMOTE_KEYS_MAX {
+                selection.copied.extend(std::mem::take(&mut selection.calls).into_keys());
+            }
+            let has_grown = lockings >= KEY_LOCKINGS_MAX || selection.keys.len() > KEY_LOCKS_MAX;
+            selection.is_whole |= has_grown && locked.is_none();
             let by_shard = self.divide(&selection, home)?;
-            // Under the lock of the whole database, runs differ only in their keys, even if they derive them from the time.
-            let head = match whole.take() {
-                Some(head)
-                    if Instant::now() < deadline::current().unwrap_or_else(|| self.router.deadline()) =>
-                {
-                    head
+            let head = match locked.take() {
+                Some(head) => head,
+                None => {
+                    lockings += 1;
+                    self.lock(kind, &by_shard, home.shard(), call.head.db_index).await?
                 }
-                Some(_) => return Err(deadline::DEADLINE_PASSED.into()),
-                None => self.lock(kind, &by_shard, home.shard(), call.head.db_index).await?,
             };
-            whole = selection.is_whole.then(|| head.clone());
+            self.track_reads(call, &selection, home.shard());
             let _turn = self.router.turns.take(self.database, Vec::new(), RUNS_AT_ONCE_MAX).await;
-            let Some(fetched) = self.fetch(&by_shard, home.shard()).await? else {
+            let Some(fetched) = self.fetch(&by_shard, &head).await? else {
                 return Err(self.was_too_slow());
             };
             let args = [&head.encode()[..], &selection.encode(), &fetched, call.bytes];
@@ -83,7 +91,11 @@ impl Coordinator<'_> {
                 Answer::Data(result) => {
                     break ProgramResult::decode(&result).ok_or(ReplyError::INTERNAL_MALFORMED)?;
                 }
-                Answer::Missing(missing) => selection.extend(missing),
+                Answer::Missing(missing) => {
+                    // Under the same locks, runs differ only in their inputs, even if they derive keys from the time.
+                    locked = (selection.is_whole || !missing.needs_locks()).then_some(head);
+                    selection.extend(missing);
+                }
                 Answer::LocksLost => return Err(self.was_too_slow()),
             }
         };
@@ -100,6 +112,18 @@ impl Coordinator<'_> {
         }
         self.commit(PrepareKind::UnderLocks, shares).await?;
         Ok(result.reply)
+    }
+
+    /// Tells the client's cache which keys a script may read, before they are read.
+    fn track_reads(&self, call: &Record<'_>, selection: &KeySelection, home: ShardId) {
+        let has_script = || call.inner().any(|one| one.head.command.spec().route == Route::Script);
+        if let Some(caches) = self.router.caches_of(self.database).filter(|_| has_script()) {
+            let read = selection.keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
+            // The keys that match a pattern are not known here.
+            let flushed = !selection.patterns.is_empty();
+            let touched = TouchedKeys { read, flushed, database: self.database, ..TouchedKeys::default() };
+            caches.touched(home, &[self.client], &[touched]);
+        }
     }
 
     /// Takes the locks for a run, and returns its head.
@@ -125,7 +149,7 @@ impl Coordinator<'_> {
 
     /// The part of a selection that each shard locks.
     fn divide(&self, selection: &KeySelection, home: &Arc<Link>) -> Result<ShardSelections, ReplyError> {
-        let KeySelection { keys, patterns, is_whole } = selection;
+        let KeySelection { keys, patterns, is_whole, copied, calls } = selection;
         let empty = |link: &Arc<Link>| {
             (
                 Arc::clone(link),
@@ -137,18 +161,20 @@ impl Coordinator<'_> {
             all.chain([home]).map(|link| (link.shard(), empty(link))).collect();
         for key in keys {
             let link = self.link_of(key)?;
-            by_shard.entry(link.shard()).or_insert_with(|| empty(link)).1.keys.insert(key.clone());
+            let (_, own) = by_shard.entry(link.shard()).or_insert_with(|| empty(link));
+            own.keys.insert(key.clone());
+            own.copied.extend(copied.get(key).cloned());
+            own.calls.extend(calls.get(key).map(|records| (key.clone(), records.clone())));
         }
         Ok(by_shard)
     }
 
     /// The selected keys of all shards but the home. `None` if one has released its locks.
-    async fn fetch(&self, by_shard: &ShardSelections, home: ShardId) -> Result<Option<Vec<u8>>, ReplyError> {
-        let mut id = Vec::new();
-        self.id.put(&mut id);
+    async fn fetch(&self, by_shard: &ShardSelections, head: &RunHead) -> Result<Option<Vec<u8>>, ReplyError> {
+        let encoded = head.encode();
         let mut asked = Vec::new();
-        for (link, own) in by_shard.values().filter(|(link, _)| link.shard() != home) {
-            asked.push(self.ask(link, record(internal(EngineCommand::TxFetch), &[&id, &own.encode()])));
+        for (link, own) in by_shard.values().filter(|(link, _)| link.shard() != head.home) {
+            asked.push(self.ask(link, record(internal(EngineCommand::TxFetch), &[&encoded, &own.encode()])));
         }
         let mut fetched = Vec::new();
         for answer in try_join_all(asked).await? {

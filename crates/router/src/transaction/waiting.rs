@@ -3,35 +3,36 @@
 //! The waiters at the shards take nothing. When one of them replies, the client runs its command again as a transaction. The
 //! clients of a process that wait for the same keys take turns, so that one element does not wake them all.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use meridian_command::{
-    EngineCommand, Flags, Group, ReplyError,
+    EngineCommand, Group, ReplyError,
     wire::{Head, Record},
 };
 use meridian_topology::DatabaseId;
 
-use super::{Turn, Veto, attempt::error_in, internal, record};
+use super::{Sender, Turn, Veto, attempt::error_in, internal, record, streams};
 use crate::{Link, Router, ShardCall, link::parked_origin};
 
-/// Whether a command can block on the keys of several shards. Those of streams cannot.
-pub fn blocks_over_shards(command: EngineCommand) -> bool {
-    command.spec().flags.contains(Flags::BLOCKING) && command.spec().group != Group::Stream
-}
+/// How often XREADGROUP with `CLAIM` looks for entries that have become idle, which no write announces.
+const CLAIM_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Whether a reply is nil, in either protocol.
 pub(super) fn is_null(reply: &[u8]) -> bool {
     matches!(reply, b"*-1\r\n" | b"$-1\r\n" | b"_\r\n")
 }
 
-/// The `TX-WAIT` for some of a command's keys.
-fn wait_record(call: &Record<'_>, keys: &[&[u8]]) -> Vec<u8> {
-    let kind: &[u8] = if call.head.command.spec().group == Group::SortedSet { b"zset" } else { b"list" };
-    record(
-        Head { db_index: call.head.db_index, ..internal(EngineCommand::TxWait) },
-        &[&[kind], keys].concat(),
-    )
+/// The `TX-WAIT` for the [`awaited_keys`] at these positions.
+fn wait_record(call: &Record<'_>, keys: &[&[u8]], positions: &[usize]) -> Vec<u8> {
+    let condition =
+        streams::wait_condition(call, positions).unwrap_or_else(|| match call.head.command.spec().group {
+            Group::SortedSet => b"zset".to_vec(),
+            _ => b"list".to_vec(),
+        });
+    let args: Vec<&[u8]> =
+        std::iter::once(&condition[..]).chain(positions.iter().map(|at| keys[*at])).collect();
+    record(Head { db_index: call.head.db_index, ..internal(EngineCommand::TxWait) }, &args)
 }
 
 fn awaited_keys<'a>(call: &Record<'a>) -> Vec<&'a [u8]> {
@@ -45,8 +46,8 @@ fn awaited_keys<'a>(call: &Record<'a>) -> Vec<&'a [u8]> {
 impl Router {
     /// Runs a blocking command without blocking. `None` if it has found no element. `veto` is asked before an element is taken,
     /// and its error is then the reply.
-    pub async fn try_take(&self, database: DatabaseId, record: &[u8], veto: Veto<'_>) -> Option<Vec<u8>> {
-        Some(self.transact_unless(database, record, veto).await).filter(|reply| !is_null(reply))
+    pub async fn try_take(&self, from: Sender, record: &[u8], veto: Veto<'_>) -> Option<Vec<u8>> {
+        Some(self.transact_unless(from, record, veto).await).filter(|reply| !is_null(reply))
     }
 
     /// Waits until a blocking command may find an element, after waiting for its `turn` unless it has it. Dropping the future
@@ -62,23 +63,26 @@ impl Router {
     ) -> Result<(), ReplyError> {
         let keys = awaited_keys(call);
         if turn.is_none() {
-            *turn = Some(self.turns.take(database, wait_record(call, &keys), 1).await);
+            let all: Vec<usize> = (0..keys.len()).collect();
+            *turn = Some(self.turns.take(database, wait_record(call, &keys, &all), 1).await);
         }
         let table = self.table();
-        let mut by_link: BTreeMap<usize, Vec<&[u8]>> = BTreeMap::new();
-        for key in keys {
-            by_link
-                .entry(table.owner_of_key(database, key).ok_or(ReplyError::NO_MAP)?)
-                .or_default()
-                .push(key);
+        let mut by_link: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+        for (at, key) in keys.iter().enumerate() {
+            by_link.entry(table.owner_of_key(database, key).ok_or(ReplyError::NO_MAP)?).or_default().push(at);
         }
         let mut waits = FuturesUnordered::new();
-        for (link, keys) in by_link {
+        for (link, positions) in by_link {
             let link = table.link(link);
-            let wait = ShardCall::encoded(database, true, 1, wait_record(call, &keys)).in_own_lane();
+            let wait =
+                ShardCall::encoded(database, true, 1, wait_record(call, &keys, &positions)).in_own_lane();
             waits.push(self.wait_at(link, wait.planned_at(table.version_on(database, link.shard()))));
         }
-        waits.next().await.unwrap_or(Err(ReplyError::INTERNAL_MALFORMED))
+        let first = async { waits.next().await.unwrap_or(Err(ReplyError::INTERNAL_MALFORMED)) };
+        match streams::claims(call) {
+            true => tokio::time::timeout(CLAIM_POLL_INTERVAL, first).await.unwrap_or(Ok(())),
+            false => first.await,
+        }
     }
 
     async fn wait_at(&self, link: &Arc<Link>, wait: ShardCall) -> Result<(), ReplyError> {

@@ -1,6 +1,8 @@
-//! A database with `--cross-shard atomic` on several shards behaves like one on a single shard.
+//! A database on several shards behaves like one on a single shard.
 
 pub(crate) mod bank;
+mod clients;
+mod large_values;
 
 use anyhow::{Context, Result, ensure};
 use meridian_testkit::{Client, Cluster, Setup, Value, until};
@@ -24,7 +26,14 @@ MSET w_1 3 w_2 1 w_3 2 v_1 x v_2 y; SORT c BY w_* GET v_* GET #; SORT c BY w_* S
 ZADD a 1 x 2 y; ZADD b 5 y; ZUNIONSTORE c 2 a b; ZINTER 2 a b WITHSCORES; ZRANGESTORE d c 0 0; BZPOPMAX none c a 1; ZMPOP 2 d a MIN
 FLUSHDB; PFADD a x y; PFADD b y z; PFCOUNT a b; PFMERGE c a b; PFCOUNT c; FLUSHDB
 XADD a 1-1 f v; XADD b 2-1 f w; XGROUP CREATE a g 0; XGROUP CREATE b g 0; XREAD STREAMS a b 0 0
-XREADGROUP GROUP g me STREAMS a b > >; XREADGROUP GROUP g me STREAMS a b > >; XPENDING b g; FLUSHDB
+XREADGROUP GROUP g me STREAMS a b > >; XREADGROUP GROUP g me STREAMS a b > >; XPENDING b g
+XADD a 3-1 f x; XREADGROUP GROUP g me STREAMS a c > >; XPENDING a g; XREAD COUNT 1 BLOCK 10 STREAMS c b a 0 + 1-1; XREAD STREAMS a b 0 bad
+XREAD BLOCK 10 STREAMS a b $ $; XREAD BLOCK soon STREAMS a b $ $; XREADGROUP GROUP g me BLOCK 10 STREAMS b a > >; XREAD STREAMS a b 0
+XADD b 4-1 f y; WATCH a b; EVAL return~redis.call('xreadgroup','group','g','me','streams','a','b','>','>') 2 a b; MULTI; XLEN a; EXEC; FLUSHDB
+SET a 1; INCR b; GET a; LPUSH c x; INCR c; APPEND a 2; DEL b; GET b; HSET d f v; PING; GET a; SELECT 1; SET a 3; SELECT 0; HGETALL d
+GET a; GET b; LLEN c; TYPE d; GET c; EXISTS a; FLUSHALL
+SETRANGE a 5000000 x; SETRANGE b 5000000 y; GET a; GET b; GET a; INCR c; GET b; STRLEN a; DEL a; INCR c
+GET b; GET c; GET b; GET a; GET b; GET c; GET b; GET d; FLUSHALL
 MULTI; SET a 1; INCR b; LPUSH a x; MGET a b; DBSIZE; PING; EXEC
 MULTI; SET c 1; MSET a 1 b; RENAME c d; SELECT 2; SET a 7; SWAPDB 2 0; GET d; SELECT 0; EXEC; MGET a d
 MULTI; GET a; EXISTS b c; BLPOP b c 0; EXEC; MULTI; SET b 1; NOPE; EXEC; FLUSHALL
@@ -44,7 +53,7 @@ EVAL redis.call('flushall')~return~redis.call('set','b',1) 0; KEYS *";
 
 /// Creates a database with this many shards, and waits until every node runs commands over them.
 pub(crate) fn spread(cluster: &Cluster, name: &str, shards: &str) -> Result<Application> {
-    db(cluster, &["create", name, "--spread", shards, "--cross-shard", "atomic"])?;
+    db(cluster, &["create", name, "--spread", shards])?;
     let application = Application::new(cluster, name)?;
     for node in 0..cluster.len() {
         until(WITHIN, "the database", || {
@@ -77,24 +86,30 @@ fn four_shards_behave_like_one() {
             let found = found?;
             ensure!(line.starts_with("HELLO") || found == wanted, "{line}:\n{found:?}, not\n{wanted:?}");
         }
+        large_values::scripts_give_the_same_replies(&mut clients)?;
         a_worker_waits_on_all_queues(cluster, &four)?;
+        clients::readers_wait_on_several_streams(cluster, &four)?;
+        clients::a_cache_learns_of_each_change_once(cluster, &four)?;
+        clients::transactions_on_hot_keys_each_get_their_own_reply(cluster, &four)?;
         db(cluster, &["alter", "four", "--cross-shard", "refuse"])?;
         until(WITHIN, "the refusal", || refused(&clients[1].call(&["COPY", "a", "b"]), "CROSSSLOT").is_ok())
     });
 }
 
+/// Waits until so many clients are blocked at the second node.
+fn until_blocked(cluster: &Cluster, application: &Application, count: usize) -> Result<()> {
+    let mut client = application.client(cluster, 1)?;
+    until(WITHIN, "blocked clients", || {
+        client.call(&["INFO", "clients"]).is_ok_and(|info| {
+            info.as_str().is_some_and(|text| text.contains(&format!("\nblocked_clients:{count}\r")))
+        })
+    })
+}
+
 /// Each element reaches one worker, and none reaches a worker that has left.
 fn a_worker_waits_on_all_queues(cluster: &Cluster, application: &Application) -> Result<()> {
     let mut producer = application.client(cluster, 0)?;
-    let blocked = |count: usize| {
-        let mut client = application.client(cluster, 1)?;
-        let listed = |client: &mut Client| {
-            client.call(&["INFO", "clients"]).is_ok_and(|info| {
-                info.as_str().is_some_and(|text| text.contains(&format!("\nblocked_clients:{count}\r")))
-            })
-        };
-        until(WITHIN, "blocked clients", || listed(&mut client))
-    };
+    let blocked = |count| until_blocked(cluster, application, count);
     let mut workers = Vec::new();
     for count in 1..=3 {
         let mut worker = application.client(cluster, 1)?;

@@ -75,8 +75,11 @@ async fn perform(client: &Client, commands: Vec<ListCommand>, as_script: bool) -
     };
     let replies = match &commands[..] {
         _ if as_script => run_script(client, &commands).await,
-        [only] => client.pipeline(&[call_of(only)]).await.into_iter().collect(),
-        all => transact(client, &all.iter().map(call_of).collect::<Vec<_>>()).await.into_iter().collect(),
+        [only] => client.pipeline(&[call_of(client, only)]).await.into_iter().collect(),
+        all => transact(client, &all.iter().map(|command| call_of(client, command)).collect::<Vec<_>>())
+            .await
+            .into_iter()
+            .collect(),
     };
     let mut history = world.lists.lock();
     let transaction = &mut history[index];
@@ -97,9 +100,15 @@ async fn perform(client: &Client, commands: Vec<ListCommand>, as_script: bool) -
     false
 }
 
-fn call_of(command: &ListCommand) -> Call {
+/// With transactions over shards, a list of a few elements is too large to be copied for a script.
+fn text_of(client: &Client, element: u64) -> String {
+    let width = if client.world.scenario.cross_shard().has_transactions() { 1500 } else { 0 };
+    format!("{element:0width$}")
+}
+
+fn call_of(client: &Client, command: &ListCommand) -> Call {
     match command {
-        ListCommand::Append { key, element } => call(["RPUSH", key, &element.to_string()]),
+        ListCommand::Append { key, element } => call(["RPUSH", key, &text_of(client, *element)]),
         ListCommand::Read { key, .. } => call(["LRANGE", key, "0", "-1"]),
     }
 }
@@ -108,7 +117,7 @@ async fn run_script(client: &Client, commands: &[ListCommand]) -> Result<Vec<Val
     let mut script = call(["EVAL", SCRIPT, &commands.len().to_string()]);
     script.extend(call(commands.iter().map(key)));
     script.extend(commands.iter().map(|command| match command {
-        ListCommand::Append { element, .. } => element.to_string().into(),
+        ListCommand::Append { element, .. } => text_of(client, *element).into(),
         ListCommand::Read { .. } => bytes::Bytes::new(),
     }));
     let reply = client.pipeline(&[script]).await.remove(0)?;

@@ -7,7 +7,7 @@ use meridian_command::{
     acl::{Grant, ScriptReport},
     introspect,
     number::parse_i64,
-    wire::Head,
+    wire::{ExecutionMode, Head},
 };
 use meridian_script::{Refused, ScriptHost, charge_run};
 use meridian_topology::{Feature, Format, SLOT_COUNT, slot_of};
@@ -17,7 +17,7 @@ use crate::{
     budget::{Admitted, Meter, cost, tally},
     dispatch::{Handler, answer_locally, handler},
     engine::call::{bounded, exceeds_quota},
-    family::generic::memory,
+    family::{generic::memory, transactions::remote},
     keyspace::{DB_COUNT, Reader, Writer},
 };
 
@@ -277,6 +277,12 @@ impl<'k> ShardHost<'_, 'k> {
         self.note_read(spec, words);
         if let ExecutionTarget::Log(writer) = &mut self.place {
             writer.begin_call();
+            let head = Head { command, protocol: reply.protocol(), db_index: self.db_index };
+            if writer.has_remote_keys()
+                && let Some(answered) = remote::answer(writer, (head, ExecutionMode::default()), args, reply)
+            {
+                return answered;
+            }
         }
         self.meter().run(admitted, || self.dispatch(command, args, reply))
     }

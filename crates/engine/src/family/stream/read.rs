@@ -150,6 +150,20 @@ pub(crate) fn xread_blocking(
     writer.block(reply, Block { keys, awaits, empty, timeout_ms, look_after_ms: None, retry })
 }
 
+/// Whether XREAD from `id` would not block. `+` counts as the lowest id.
+pub(crate) fn has_entries_after(writer: &mut Writer<'_>, key: &[u8], id: &[u8]) -> bool {
+    let after = syntax::id(id).unwrap_or(StreamId::MIN);
+    let stream = writer.collection::<Box<Stream>>(writer.key(key));
+    stream
+        .is_ok_and(|stream| stream.and_then(|stream| stream.last_entry()).is_some_and(|last| last.id > after))
+}
+
+/// Whether XREADGROUP of new entries would not block, also because it would fail.
+pub(crate) fn has_entries_for(writer: &mut Writer<'_>, key: &[u8], group: &[u8]) -> bool {
+    let Ok(Some(stream)) = writer.collection::<Box<Stream>>(writer.key(key)) else { return true };
+    stream.group(group).is_none_or(|group| stream.last_entry().is_some_and(|last| last.id > group.last_id))
+}
+
 /// Reads the streams of XREAD. Returns the number of streams that have entries, and their encoded replies.
 fn read_all(
     reader: &Reader<'_>,

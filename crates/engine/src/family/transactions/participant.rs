@@ -5,8 +5,8 @@ use std::hash::Hasher;
 use meridian_command::{
     Args, EngineCommand, Protocol, ReplyError, ReplyWriter, Route,
     wire::{
-        self, Head, ParticipantReply, PrepareHead, PrepareKind, PreparePoint, Record as Call, Records,
-        Replies, TransactionId, TransactionOrder,
+        self, Decision, Head, ParticipantReply, PrepareHead, PrepareKind, PreparePoint, Record as Call,
+        Records, Replies, TransactionId, TransactionOrder,
     },
 };
 use siphasher::sip::SipHasher13;
@@ -29,6 +29,9 @@ const EXPIRY_AHEAD_MS_MAX: u64 = 600_000;
 /// Units of work to store a transaction and its outcome, and to list or forget one.
 const TRANSACTION: u64 = 500;
 const LISTED: usize = 20;
+
+/// No client gets it.
+const BATCH_TOO_LARGE: ReplyError = ReplyError::new("ERR the commands exceed the budget of a batch");
 
 /// The writes that a transaction asks a shard to store.
 pub(super) struct Proposal {
@@ -84,7 +87,13 @@ pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     // The writes of a program must not precede those that it has read on other shards.
     let point = PreparePoint { stamp_ms: point.stamp_ms.max(time_ms), ..point };
     let context = TrialContext { time_ms, ..context };
-    writer.lock(Prepared { head, point, since_ms, locks, redo, growth, context }, &call);
+    let only = head.shards.first().copied().filter(|_| head.shards.len() == 1 && head.kind.is_final());
+    writer.lock(Prepared { head, point, since_ms, locks, redo, growth, context });
+    // No other shard can ask for the outcome, so it needs no record.
+    if let Some((shard, prepared)) = only.and_then(|shard| Some((shard, writer.unlock(id)?))) {
+        // An error would pass for a refusal.
+        writer.commit(prepared, &Decision::of([(shard, point)])).map_err(|_| ReplyError::OUTCOME_UNKNOWN)?;
+    }
     answer(reply, &ParticipantReply::Prepared(PreparePoint { fill: writer.fill(), ..point }, &replies))
 }
 
@@ -125,10 +134,10 @@ fn try_records(
         return Ok(Err(None));
     }
     writer.begin_trial();
-    *replies = writer.without_blocking(|writer| try_all(writer, &args[1]));
+    *replies = writer.without_blocking(|writer| try_all(writer, &args[1], kind));
     Ok(writer.end_trial().map_err(Some).map(|mut redo| {
         let misses = redo.keep_only_calls();
-        if kind == PrepareKind::Commands {
+        if kind.is_final() {
             writer.note_misses(misses);
         }
         redo
@@ -178,7 +187,7 @@ fn refusal(
 
 /// Runs the records, and returns their length-prefixed replies. A write that may be one shard's share of a command
 /// stops the trial if it fails, because the other shares must not be applied then.
-fn try_all(writer: &mut Writer<'_>, records: &[u8]) -> Vec<u8> {
+fn try_all(writer: &mut Writer<'_>, records: &[u8], kind: PrepareKind) -> Vec<u8> {
     let mut replies = Vec::new();
     let mut one = Vec::new();
     for record in Records::new(records).flatten() {
@@ -187,9 +196,13 @@ fn try_all(writer: &mut Writer<'_>, records: &[u8]) -> Vec<u8> {
         let spec = record.head.command.spec();
         if let Some(line) = one.strip_prefix(b"-")
             && spec.is_write()
-            && matches!(spec.route, Route::SplitKeys | Route::AllShards)
+            && (matches!(spec.route, Route::SplitKeys | Route::AllShards) || record.streams().is_some())
         {
             writer.stop_trial(&ReplyError::from_bytes(line.trim_ascii_end().to_vec()));
+            break;
+        }
+        if kind == PrepareKind::Batch && writer.meter().spent().fills_batch(&writer.meter().limits()) {
+            writer.stop_trial(&BATCH_TOO_LARGE);
             break;
         }
         Replies::put(&mut replies, &one);

@@ -3,15 +3,19 @@
 //! Its coordinator has locked the keys. `TX-FETCH` copies them from each shard, and `TX-RUN` executes the program on a scratch
 //! store at one of them. Both run on the leader alone, and change nothing. A run that has used other keys is discarded.
 
+use std::collections::BTreeSet;
+
 use meridian_command::{
     Args, ReplyError, ReplyWriter,
-    wire::{
-        KeySelection, Once, ParticipantReply, ProgramResult, Record as Call, Records, RunHead, TransactionId,
-    },
+    wire::{KeySelection, Once, ParticipantReply, ProgramResult, Record as Call, Records, RunHead},
 };
 use meridian_topology::{Slot, slot_of};
 
-use super::{participant::answer, program_writes::WriteSplitter};
+use super::{
+    participant::answer,
+    program_writes::WriteSplitter,
+    remote::{self, RemoteKeys},
+};
 use crate::{
     budget::{CommandLimits, Meter, cost, tally},
     engine::call::{nested, refuses},
@@ -29,22 +33,55 @@ use crate::{
 
 const MALFORMED: ReplyError = ReplyError::INTERNAL_MALFORMED;
 
-/// `TX-FETCH id selection`: replies with the selected keys, each as `db_index u8 | record`.
+/// In place of a numbered database in the reply to `TX-FETCH`: a [remote key](remote) follows.
+const REMOTE: u8 = u8::MAX;
+
+/// `TX-FETCH head selection`: replies with the selected keys, each as `db_index u8 | record` or as a remote key.
 pub(crate) fn fetch(_: Local, reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let id = TransactionId::take(&mut &args[0]).ok_or(MALFORMED)?;
+    let head = RunHead::decode(&args[0]).ok_or(MALFORMED)?;
     let selection = KeySelection::decode(&args[1]).ok_or(MALFORMED)?;
-    if !reader.has_locks_of(id) {
+    if !reader.has_locks_of(head.id) {
         return answer(reply, &ParticipantReply::Aborted);
     }
+    let found = selected(reader, &selection, |_| true)?;
+    let large = found.iter().map(|(_, record)| *record).filter(|record| remote::stays(&selection, record));
+    let remote_keys: BTreeSet<&[u8]> = large.map(Record::key).collect();
+    let mut scratch = None;
     let mut out = Vec::new();
-    for (db_index, record) in selected(reader, &selection, |_| true)? {
-        let bytes = record.key().len() + record.value().whole_amount().stored_bytes();
-        reader.meter().reserve(bytes)?;
-        reader.meter().spend(tally::copying(bytes))?;
-        out.push(db_index);
-        encode_record(&mut out, record);
+    for (db_index, record) in found {
+        if !remote_keys.contains(record.key()) {
+            let bytes = record.key().len() + record.value().whole_amount().stored_bytes();
+            reader.meter().reserve(bytes)?;
+            reader.meter().spend(tally::copying(bytes))?;
+            out.push(db_index);
+            encode_record(&mut out, record);
+        } else if selection.calls.contains_key(record.key()) {
+            load(reader, scratch.get_or_insert_with(|| reader.scratch(None)), (db_index, record), &head)?;
+        }
+    }
+    for key in remote_keys {
+        out.push(REMOTE);
+        let calls = scratch.as_mut().zip(selection.calls.get(key).map(Vec::as_slice));
+        remote::try_calls(reader.meter(), &head, key, calls, &mut out)?;
     }
     answer(reply, &ParticipantReply::Data(&out))
+}
+
+/// Adds a copy of one of this shard's keys to a scratch store.
+fn load(
+    reader: &Reader<'_>,
+    scratch: &mut ScratchStore,
+    (db_index, record): (u8, &Record),
+    head: &RunHead,
+) -> Outcome {
+    let value = record.value();
+    // The copies of the other types share the elements with the original.
+    if matches!(value, ValueRef::Str { .. } | ValueRef::Json(_)) {
+        reader.meter().reserve(value.whole_amount().stored_bytes())?;
+    }
+    reader.meter().spend(price_of_copy(&value))?;
+    scratch.load(db_index, record.duplicate(), head.time_ms);
+    Ok(())
 }
 
 /// The records of a selection, with their numbered databases. Expired ones are among them, because the run has its own time.
@@ -110,33 +147,33 @@ pub(crate) fn run(_: Local, reader: &Reader<'_>, args: Args<'_>, reply: &mut Rep
         return answer(reply, &ParticipantReply::Missing(&missing.encode()));
     }
     let mut scratch = reader.scratch(Once::of(&call).map(|once| once.key));
-    for (db_index, record) in selected(reader, &given, |key| head.owner(slot_of(key)) == head.home)? {
-        let value = record.value();
-        // The copies of the other types share the elements with the original.
-        if matches!(value, ValueRef::Str { .. } | ValueRef::Json(_) | ValueRef::Hash(_) | ValueRef::Set(_)) {
-            reader.meter().reserve(value.whole_amount().stored_bytes())?;
-        }
-        reader.meter().spend(price_of_copy(&value))?;
-        scratch.load(db_index, record.duplicate(), head.time_ms);
+    for own in selected(reader, &given, |key| head.owner(slot_of(key)) == head.home)? {
+        load(reader, &mut scratch, own, &head)?;
     }
+    let mut remote_keys = RemoteKeys::new(&head);
     let input = &mut Input::new(&args[2]);
     while !input.is_empty() {
-        let db_index = input.byte().ok().filter(|db_index| *db_index < DB_COUNT).ok_or(MALFORMED)?;
-        scratch.load(db_index, decode_record(input).map_err(|_| MALFORMED)?, head.time_ms);
+        match input.byte().map_err(|_| MALFORMED)? {
+            REMOTE => remote_keys.read_one(input, &given).map_err(|_| MALFORMED)?,
+            db_index @ 0..DB_COUNT => {
+                scratch.load(db_index, decode_record(input).map_err(|_| MALFORMED)?, head.time_ms)
+            }
+            _ => return Err(MALFORMED),
+        }
     }
-    match execute(reader, &mut scratch, &head, &given, &call)? {
+    match execute(reader, (&mut scratch, remote_keys), &head, &given, &call)? {
         Ok(result) => answer(reply, &ParticipantReply::Data(&result.encode())),
         Err(missing) => answer(reply, &ParticipantReply::Missing(&missing.encode())),
     }
 }
 
-/// Executes a program as a trial. The inner error has the keys that it lacks.
+/// Executes a program as a trial. The inner error has the keys and the replies that it lacks.
 ///
 /// # Errors
 /// Fails if the database's fence or its full memory refuses it, or its writes exceed the budget.
 fn execute(
     reader: &Reader<'_>,
-    scratch: &mut ScratchStore,
+    (scratch, remote_keys): (&mut ScratchStore, RemoteKeys),
     head: &RunHead,
     given: &KeySelection,
     call: &Call<'_>,
@@ -152,10 +189,15 @@ fn execute(
     let name = Once::of(call).map(|once| IdempotencyKey::new(writer.database(), once.key));
     let earlier = name.as_ref().and_then(|name| writer.answers().get(name, head.time_ms).cloned());
     let mut reply = Vec::new();
+    writer.transactions().remote = (!remote_keys.is_empty()).then(|| remote_keys.into());
     writer.begin_trial();
     writer.without_blocking(|writer| nested(writer, call, &mut reply));
     let redo = writer.end_trial()?;
-    if let Some(missing) = missing(given, writer.transactions().used.take().unwrap_or_default()) {
+    let mut used = writer.transactions().used.take().unwrap_or_default();
+    if let Some(remote_keys) = writer.transactions().remote.take() {
+        remote_keys.finish(&mut used, reader.meter());
+    }
+    if let Some(missing) = missing(given, used) {
         return Ok(Err(missing));
     }
     let report = writer.take_script_report();

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_command::{
     Args, EngineCommand, Protocol, ReplyError, ReplyWriter, Route,
-    wire::{self, Head, ProgramWrites, Record as Call, Records, RunHead},
+    wire::{self, ExecutionMode, Head, ProgramWrites, Record as Call, Records, RunHead},
 };
 use meridian_topology::{ShardId, slot_of};
 
@@ -81,20 +81,20 @@ impl<'h> WriteSplitter<'h> {
 
     /// Appends a record. The terms are `time u64 | growth u64 | fill u64`, and `random u64 | hash of the reply u64` for each record.
     fn add(&mut self, shard: ShardId, record: &[u8], [random, reply]: [u64; 2]) {
-        let terms = [self.head.time_ms, self.growth, self.head.fill].map(u64::to_le_bytes).concat();
-        let writes = self.writes.entry(shard).or_insert(ProgramWrites { shard, records: Vec::new(), terms });
+        let terms = || [self.head.time_ms, self.growth, self.head.fill].map(u64::to_le_bytes).concat();
+        let writes = self.writes.entry(shard).or_insert_with(|| ProgramWrites {
+            shard,
+            records: Vec::new(),
+            terms: terms(),
+        });
         writes.records.extend_from_slice(record);
         writes.terms.extend([random, reply].into_iter().flat_map(u64::to_le_bytes));
     }
 
     /// Appends a command that the program has not called, at the shard of its first argument.
     fn add_for_key(&mut self, command: EngineCommand, db_index: u8, args: &[&[u8]]) {
-        let mut record = Vec::new();
-        wire::encode(
-            &mut record,
-            Head { command, protocol: Protocol::Resp2, db_index },
-            args.iter().copied(),
-        );
+        let head = Head { command, protocol: Protocol::Resp2, db_index };
+        let record = wire::record_as(head, ExecutionMode::default(), args);
         self.add(self.head.owner(slot_of(args[0])), &record, [0, ANY_REPLY]);
     }
 
@@ -128,6 +128,14 @@ impl<'h> WriteSplitter<'h> {
                     } else if !self.may_write {
                     } else if let Some(shards) = self.shards_of(&call) {
                         shards.into_iter().for_each(|shard| self.add(shard, record, [*random, *reply]));
+                        skipped.push((record.clone(), *random));
+                    } else if let Some(reads) = call.by_stream() {
+                        for read in Records::new(&reads).flatten() {
+                            let shards = self.shards_of(&read).unwrap_or_default();
+                            shards
+                                .into_iter()
+                                .for_each(|shard| self.add(shard, read.bytes, [*random, ANY_REPLY]));
+                        }
                         skipped.push((record.clone(), *random));
                     } else {
                         skipped.drain(..).for_each(|(record, random)| drop(repeat(writer, &record, random)));
@@ -173,21 +181,17 @@ impl<'h> WriteSplitter<'h> {
             }
             (C::Lmove | C::Blmove, &[from, to, pops, pushes, ..]) => (from, to, [pops, pushes].map(is_left)),
             (C::Rpoplpush | C::Brpoplpush, &[from, to, ..]) => (from, to, [false, true]),
-            _ => return self.add_values(writer, call),
+            _ => return self.add_values(writer),
         };
-        let Some(element) = bulk(reply) else { return self.add_values(writer, call) };
+        let Some(element) = bulk(reply) else { return self.add_values(writer) };
         self.add_for_key(if ends[1] { C::Lpush } else { C::Rpush }, db_index, &[to, element]);
         self.add_for_key(if ends[0] { C::Lpop } else { C::Rpop }, db_index, &[from]);
         Ok(())
     }
 
     /// Appends a `TX-PUT` for each key that the last command has changed.
-    fn add_values(&mut self, writer: &mut Writer<'_>, call: &Call<'_>) -> Outcome {
+    fn add_values(&mut self, writer: &mut Writer<'_>) -> Outcome {
         let mut changed: BTreeMap<(u8, Box<[u8]>), Vec<&str>> = BTreeMap::new();
-        // A change of a consumer group has no effect that names its key.
-        if call.head.command == EngineCommand::Xreadgroup {
-            changed.extend(call.keys().into_iter().map(|key| ((call.head.db_index, key.into()), Vec::new())));
-        }
         let effects = writer.take_effects();
         for effect in &effects {
             if let Effect::Changed(at) | Effect::Removed(at) = effect {
@@ -228,7 +232,7 @@ fn repeat(writer: &mut Writer<'_>, record: &[u8], random: u64) -> Vec<u8> {
 }
 
 /// The text of a bulk reply.
-fn bulk(reply: &[u8]) -> Option<&[u8]> {
+pub(super) fn bulk(reply: &[u8]) -> Option<&[u8]> {
     let start = reply.strip_prefix(b"$")?.iter().position(|byte| *byte == b'\n')? + 2;
     reply[start..].strip_suffix(b"\r\n")
 }

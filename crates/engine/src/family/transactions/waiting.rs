@@ -3,7 +3,10 @@
 use meridian_command::{Args, ReplyError, ReplyWriter};
 
 use crate::{
-    family::Outcome,
+    family::{
+        Outcome,
+        stream::read::{has_entries_after, has_entries_for},
+    },
     key_watch::{Awaits, Block, Empty, Origin},
     keyspace::Writer,
 };
@@ -13,12 +16,21 @@ const UNKNOWN: &[u8] = &[1];
 /// Units of work to look up an awaited key.
 const LOOKUP: u64 = 50;
 
-/// `TX-WAIT list|zset key…`: this shard's part of a blocking command over several shards. It replies once a key has the type.
+/// `TX-WAIT condition key…`: this shard's part of a blocking command over several shards. It replies once a key meets the
+/// condition: `list` or `zset` for its type, `after ID…` with an id for each stream, or `group NAME`.
 pub(crate) fn wait(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let awaits = if &args[0] == b"zset" { Awaits::SortedSet } else { Awaits::List };
     let keys = args.as_slice()[1..].to_vec();
     writer.meter().note(keys.len() as u64 * LOOKUP);
-    if keys.iter().any(|key| awaits.wakes(writer.type_of(writer.key(key)))) {
+    let (awaits, is_met) = if let Some(ids) = args[0].strip_prefix(b"after ") {
+        let mut streams = keys.iter().zip(ids.split(|byte| *byte == b' '));
+        (Awaits::Stream, streams.any(|(key, id)| has_entries_after(writer, key, id)))
+    } else if let Some(group) = args[0].strip_prefix(b"group ") {
+        (Awaits::StreamOrGone, keys.iter().any(|key| has_entries_for(writer, key, group)))
+    } else {
+        let awaits = if &args[0] == b"zset" { Awaits::SortedSet } else { Awaits::List };
+        (awaits, keys.iter().any(|key| awaits.wakes(writer.type_of(writer.key(key)))))
+    };
+    if is_met {
         reply.ok();
         return Ok(());
     }

@@ -89,6 +89,12 @@ impl Writer<'_> {
         self.shared.transactions.used.is_some()
     }
 
+    /// Whether this is the scratch store of a program that has remote keys.
+    #[inline]
+    pub(crate) fn has_remote_keys(&self) -> bool {
+        self.shared.transactions.remote.is_some()
+    }
+
     /// Whether the current command has met a lock or strays. It must then leave no trace, because it is sent again.
     #[inline]
     pub(crate) fn waits_for_lock(&self) -> bool {
@@ -184,16 +190,19 @@ impl Writer<'_> {
     }
 
     /// Stores a prepared transaction. Client-side caches learn of its writes now, because its client gets the reply
-    /// before the commit.
-    pub(crate) fn lock(&mut self, prepared: Prepared, prepare: &Call<'_>) {
+    /// before the commit. Until then, the locks keep them from reading those keys again.
+    pub(crate) fn lock(&mut self, prepared: Prepared) {
         let database = DatabaseId(self.database.id);
         let effects = &mut self.shared.effects;
-        if prepared.point.writes && effects.is_wanted() {
-            touches(prepare, false, &mut |touch| match touch {
+        let is_wanted = effects.is_wanted();
+        for call in prepared.redo.records().take_while(|_| is_wanted) {
+            touches(&call, false, &mut |touch| match touch {
                 Touch::Key { db_index, key, writes: true } => {
                     effects.push(|| Effect::Changed(KeyAt { database, db_index, key: key.into() }));
                 }
-                Touch::Beyond(Scope::WriteAll) => effects.push(|| Effect::Flushed { database, db_index: 0 }),
+                Touch::Beyond(Scope::WriteAll) if call.is_about_all() => {
+                    effects.push(|| Effect::Flushed { database, db_index: 0 });
+                }
                 Touch::Key { .. } | Touch::Beyond(_) => {}
             });
         }
@@ -228,7 +237,9 @@ impl Writer<'_> {
         let limits = self.meter.limits();
         self.meter.set_limits(CommandLimits { memory: context.memory, ..limits });
         self.exchange(&mut context);
+        let earlier_effects = self.shared.effects.len();
         let outcome = redo.apply(self);
+        self.shared.effects.drop_invalidations_from(earlier_effects);
         self.exchange(&mut context);
         self.meter.set_limits(limits);
         self.shared.changes.enter(self.database, self.time_ms);

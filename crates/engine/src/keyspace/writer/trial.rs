@@ -38,6 +38,10 @@ pub(crate) struct Trial {
     stop: Option<ReplyError>,
     /// The database's count of changes before the trial.
     changes: u64,
+    /// The [price of unsharing](price_of_unsharing) the copies that is not charged yet.
+    unsharing: u64,
+    /// The work before the current command.
+    work: u64,
 }
 
 /// The parts of a shard that learn of changes. A trial has its own, which it drops.
@@ -65,26 +69,40 @@ impl Bystanders {
     }
 }
 
-/// Units of work to copy a value, and to free the copy. Large collections share their chunks with it, but copy their
-/// lists of chunks and their indexes.
+/// Units of work to copy and free one allocation, and to share and release one chunk.
+const ALLOCATION: usize = 6;
+const SHARED_CHUNK: usize = 2;
+/// A write to a copy also copies the chunks that it changes. That takes at most this many times its own work.
+const UNSHARING_FACTOR: u64 = 64;
+
+/// Units of work to copy a value, and to free the copy. Large collections share their chunks with it.
 pub(crate) fn price_of_copy(value: &ValueRef<'_>) -> usize {
-    /// The table of a hash or a set has chunks only from this many entries on.
-    const UNSHARED_MAX: usize = 1 << 19;
-    const PER_ALLOCATION: usize = 6;
+    /// The table of a hash or a set has chunks from this many entries on, and never more than so many.
+    const UNSHARED_MAX: usize = 1 << 9;
+    const CHUNKS_MAX: usize = 1 << 14;
     let amount = value.whole_amount();
+    let of_nodes = (amount.elements / 100).max(amount.bytes / 2048).min(amount.elements) * SHARED_CHUNK;
     match value {
         ValueRef::Str { .. } => tally::copying(amount.bytes),
-        ValueRef::Json(_) => amount.elements * PER_ALLOCATION + tally::copying(amount.bytes),
-        ValueRef::Stream(stream) => {
-            (amount.elements - stream.amount().elements) * PER_ALLOCATION + amount.elements / 16
-        }
-        ValueRef::List(_) | ValueRef::Array(_) => amount.elements / 16,
-        ValueRef::SortedSet(_) => amount.elements / 2,
+        ValueRef::Json(_) => amount.elements * ALLOCATION + tally::copying(amount.bytes),
+        ValueRef::Stream(stream) => (amount.elements - stream.amount().elements) * ALLOCATION + of_nodes,
+        ValueRef::List(_) => of_nodes,
+        ValueRef::Array(_) => amount.elements / 16,
+        ValueRef::SortedSet(_) => amount.elements / 128 * SHARED_CHUNK,
         ValueRef::Hash(_) | ValueRef::Set(_) => {
             let unshared = amount.elements.min(UNSHARED_MAX);
-            unshared * PER_ALLOCATION + tally::copying(amount.bytes / amount.elements.max(1) * unshared)
+            unshared * ALLOCATION
+                + tally::copying(amount.bytes / amount.elements.max(1) * unshared)
+                + (amount.elements / 8).min(CHUNKS_MAX) * SHARED_CHUNK
         }
     }
+}
+
+/// The most work that writes to a copy of a value may take to unshare its chunks.
+fn price_of_unsharing(value: &ValueRef<'_>) -> u64 {
+    let amount = value.whole_amount();
+    let has_large_chunks = matches!(value, ValueRef::Hash(_) | ValueRef::Set(_) | ValueRef::SortedSet(_));
+    if has_large_chunks { (amount.elements * ALLOCATION + tally::copying(amount.bytes)) as u64 } else { 0 }
 }
 
 impl Writer<'_> {
@@ -130,6 +148,8 @@ impl Writer<'_> {
             scripts: None,
             stop: None,
             changes: self.database.counts.changes,
+            unsharing: 0,
+            work: 0,
         };
         self.shared.trial = Some(Box::new(trial));
     }
@@ -140,7 +160,7 @@ impl Writer<'_> {
     /// Returns the reason for which the trial has stopped.
     pub(crate) fn end_trial(&mut self) -> Result<Redo, ReplyError> {
         let Some(trial) = self.shared.trial.take() else { return Ok(Redo::default()) };
-        let Trial { undo, mut redo, mut real, scripts, stop, changes } = *trial;
+        let Trial { undo, mut redo, mut real, scripts, stop, changes, .. } = *trial;
         redo.note_effects(self.shared.effects.take());
         real.exchange(self.database, self.shared);
         undo.roll_back(self.database, &mut self.shared.lazy_free);
@@ -190,6 +210,7 @@ impl Writer<'_> {
         if let Some(trial) = &mut self.shared.trial {
             trial.redo.note_effects(self.shared.effects.take());
             trial.redo.begin_call(self.random.state());
+            trial.work = self.meter.work();
         }
     }
 
@@ -200,7 +221,12 @@ impl Writer<'_> {
             let manner =
                 ExecutionMode { untouched: self.uses.untouched, lenient: is_lenient, is_trial: false };
             trial.redo.note_effects(self.shared.effects.take());
-            trial.redo.end_call(head, manner, args, reply);
+            if trial.redo.end_call(head, manner, args, reply) {
+                let own = self.meter.work().saturating_sub(trial.work);
+                let due = trial.unsharing.min(own.saturating_mul(UNSHARING_FACTOR));
+                trial.unsharing -= due;
+                self.meter.note(due);
+            }
         }
     }
 
@@ -270,7 +296,7 @@ impl Writer<'_> {
     }
 
     /// In a trial, notes a change that no key's record shows.
-    pub(super) fn try_change(&mut self) {
+    pub(crate) fn try_change(&mut self) {
         if let Some(trial) = &mut self.shared.trial {
             trial.redo.note_change();
         }
@@ -306,6 +332,7 @@ impl Trial {
         tally::aside(|| {
             self.undo.keep_key(database, db_index, key.place, key.bytes, |original| {
                 price = KEEP_KEY + price_of_copy(&original.value());
+                self.unsharing += price_of_unsharing(&original.value());
                 original.duplicate()
             });
         });

@@ -4,18 +4,29 @@ use std::ops::{Index, IndexMut};
 
 use meridian_topology::CopyOnWrite;
 
-/// Elements per chunk, which is how many a write during a snapshot has to copy.
-const CHUNK: usize = 64;
-
+/// `CHUNK` is the number of elements that a write to a clone has to copy.
 #[derive(Clone, Debug)]
-pub(super) struct Chunks<T> {
+pub(super) struct Chunks<T, const CHUNK: usize = 256> {
     /// All chunks except the last are full, and none is empty.
     chunks: Vec<CopyOnWrite<Vec<T>>>,
 }
 
-impl<T: Clone> Chunks<T> {
-    pub(super) fn new() -> Chunks<T> {
+impl<T: Clone, const CHUNK: usize> Chunks<T, CHUNK> {
+    pub(super) fn new() -> Self {
         Chunks { chunks: Vec::new() }
+    }
+
+    pub(super) fn of(elements: &[T]) -> Self {
+        Chunks { chunks: elements.chunks(CHUNK).map(|chunk| chunk.to_vec().into()).collect() }
+    }
+
+    pub(super) fn get(&self, at: usize) -> Option<&T> {
+        self.chunks.get(at / CHUNK)?.get(at % CHUNK)
+    }
+
+    /// The elements from a position on.
+    pub(super) fn iter_from(&self, at: usize) -> impl Iterator<Item = &T> {
+        self.chunks[at / CHUNK..].iter().flat_map(|chunk| chunk.iter()).skip(at % CHUNK)
     }
 
     pub(super) fn len(&self) -> usize {
@@ -48,7 +59,7 @@ impl<T: Clone> Chunks<T> {
     }
 }
 
-impl<T> Index<usize> for Chunks<T> {
+impl<T, const CHUNK: usize> Index<usize> for Chunks<T, CHUNK> {
     type Output = T;
 
     fn index(&self, at: usize) -> &T {
@@ -56,7 +67,7 @@ impl<T> Index<usize> for Chunks<T> {
     }
 }
 
-impl<T: Clone> IndexMut<usize> for Chunks<T> {
+impl<T: Clone, const CHUNK: usize> IndexMut<usize> for Chunks<T, CHUNK> {
     fn index_mut(&mut self, at: usize) -> &mut T {
         &mut self.chunks[at / CHUNK][at % CHUNK]
     }

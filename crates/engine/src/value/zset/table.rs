@@ -1,6 +1,7 @@
 //! The member index of a large sorted set: an open-addressing table whose cells are ordered by keyed hash, like the
 //! keyspace's tables. A scan cursor is therefore a hash, and stays valid across any change to the table.
 
+use super::chunks::Chunks;
 use crate::search::first_from;
 
 /// A member's hash and id. A hash of 0 marks a vacant cell.
@@ -16,7 +17,7 @@ pub(super) struct IndexCell {
 /// and its actual position, and the last cell is always vacant.
 #[derive(Clone, Debug)]
 pub(super) struct MemberIndex {
-    cells: Vec<IndexCell>,
+    cells: Chunks<IndexCell, 1024>,
     homes: usize,
     len: usize,
 }
@@ -25,13 +26,13 @@ const HOMES_MIN: usize = 16;
 
 impl Default for MemberIndex {
     fn default() -> MemberIndex {
-        MemberIndex { cells: vec![IndexCell::default(); HOMES_MIN + 1], homes: HOMES_MIN, len: 0 }
+        MemberIndex { cells: Chunks::of(&[IndexCell::default(); HOMES_MIN + 1]), homes: HOMES_MIN, len: 0 }
     }
 }
 
 impl MemberIndex {
     pub(super) fn heap_size(&self) -> usize {
-        self.cells.capacity() * size_of::<IndexCell>()
+        self.cells.heap_size()
     }
 
     fn home(&self, hash: u32) -> usize {
@@ -64,10 +65,12 @@ impl MemberIndex {
 
     /// Inserts a member at the insertion point that [`MemberIndex::locate`] returned.
     pub(super) fn insert(&mut self, position: usize, cell: IndexCell) {
-        let vacant =
-            self.cells[position..].iter().position(|cell| cell.hash == 0).map_or(0, |run| position + run);
-        self.cells.copy_within(position..vacant, position + 1);
-        self.cells[position] = cell;
+        let mut vacant = position;
+        let mut carried = std::mem::replace(&mut self.cells[position], cell);
+        while carried.hash != 0 {
+            vacant += 1;
+            std::mem::swap(&mut carried, &mut self.cells[vacant]);
+        }
         self.len += 1;
         if vacant + 1 == self.cells.len() {
             self.cells.push(IndexCell::default());
@@ -92,22 +95,22 @@ impl MemberIndex {
     }
 
     fn rebuild(&mut self, homes: usize) {
-        let old = std::mem::take(&mut self.cells);
         self.homes = homes;
-        self.cells = vec![IndexCell::default(); homes + 1];
+        let mut cells = vec![IndexCell::default(); homes + 1];
         let mut next = 0;
-        for cell in old.into_iter().filter(|cell| cell.hash != 0) {
+        for cell in self.cells.iter_from(0).filter(|cell| cell.hash != 0) {
             let at = self.home(cell.hash).max(next);
             next = at + 1;
-            if next >= self.cells.len() {
-                self.cells.resize(next + 1, IndexCell::default());
+            if next >= cells.len() {
+                cells.resize(next + 1, IndexCell::default());
             }
-            self.cells[at] = cell;
+            cells[at] = *cell;
         }
+        self.cells = Chunks::of(&cells);
     }
 
     /// The members whose hash is at least `hash`, in the order of hashes.
     pub(super) fn iter_from(&self, hash: u32) -> impl Iterator<Item = IndexCell> {
-        self.cells[self.home(hash)..].iter().copied().filter(move |cell| cell.hash != 0 && cell.hash >= hash)
+        self.cells.iter_from(self.home(hash)).copied().filter(move |cell| cell.hash != 0 && cell.hash >= hash)
     }
 }

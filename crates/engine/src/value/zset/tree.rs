@@ -22,11 +22,11 @@ pub(super) struct Tree {
     heap: usize,
 }
 
+/// Its contents are shared copy-on-write with clones of the tree.
 #[derive(Clone, Debug)]
 enum TreeNode {
-    /// Shared copy-on-write with clones of the tree.
     Leaf(CopyOnWrite<Vec<TreeEntry>>),
-    Inner(Vec<Branch>),
+    Inner(CopyOnWrite<Vec<Branch>>),
 }
 
 #[derive(Clone, Debug)]
@@ -78,7 +78,8 @@ impl Tree {
         self.len += 1;
         if let Some(right) = self.root.insert(entry, is_before, &mut self.heap) {
             let left = std::mem::replace(&mut self.root, TreeNode::Leaf(CopyOnWrite::default()));
-            self.root = TreeNode::Inner([left, right].into_iter().filter_map(Branch::of).collect());
+            self.root =
+                TreeNode::Inner([left, right].into_iter().filter_map(Branch::of).collect::<Vec<_>>().into());
             self.heap += self.root.own_size();
         }
     }
@@ -87,10 +88,11 @@ impl Tree {
     pub(super) fn remove(&mut self, rank: usize) -> Option<TreeEntry> {
         let removed = self.root.remove(rank, &mut self.heap)?;
         self.len -= 1;
-        while let TreeNode::Inner(branches) = &mut self.root
+        while let TreeNode::Inner(branches) = &self.root
             && branches.len() <= 1
         {
-            let below = branches.pop().map_or(TreeNode::Leaf(CopyOnWrite::default()), |branch| branch.node);
+            let below =
+                branches.first().map_or(TreeNode::Leaf(CopyOnWrite::default()), |branch| branch.node.clone());
             self.heap -= self.root.own_size();
             self.root = below;
         }
@@ -137,13 +139,14 @@ impl TreeNode {
         }
     }
 
-    /// Unshares a leaf's entries before a change. The copy may have a different capacity, so `heap` is adjusted.
+    /// Unshares a node before a change. The copy may have a different capacity, so `heap` is adjusted.
     fn unshare(&mut self, heap: &mut usize) {
-        if let TreeNode::Leaf(entries) = self {
-            let before = entries.capacity();
-            let own: &mut Vec<TreeEntry> = entries;
-            *heap = *heap + own.capacity() * size_of::<TreeEntry>() - before * size_of::<TreeEntry>();
+        let before = self.own_size();
+        match self {
+            TreeNode::Leaf(entries) => _ = entries.as_mut_slice(),
+            TreeNode::Inner(branches) => _ = branches.as_mut_slice(),
         }
+        *heap = *heap + self.own_size() - before;
     }
 
     fn count(&self) -> usize {
@@ -184,6 +187,7 @@ impl TreeNode {
                 })
             }
             TreeNode::Inner(branches) => {
+                let branches = &mut **branches;
                 let at = branch_of(branches, is_before);
                 let branch = &mut branches[at];
                 let right = branch.node.insert(entry, is_before, heap);
@@ -191,7 +195,8 @@ impl TreeNode {
                 if let Some(right) = right.and_then(Branch::of) {
                     branches.insert(at + 1, right);
                 }
-                (branches.len() > INNER_MAX).then(|| TreeNode::Inner(branches.split_off(INNER_MAX / 2)))
+                (branches.len() > INNER_MAX)
+                    .then(|| TreeNode::Inner(branches.split_off(INNER_MAX / 2).into()))
             }
         };
         *heap = *heap - before + self.own_size() + right.as_ref().map_or(0, TreeNode::own_size);
@@ -203,6 +208,7 @@ impl TreeNode {
         match self {
             TreeNode::Leaf(entries) => (rank < entries.len()).then(|| entries.remove(rank)),
             TreeNode::Inner(branches) => {
+                let branches = &mut **branches;
                 let mut at = 0;
                 while rank >= branches.get(at)?.count {
                     rank -= branches[at].count;
@@ -227,7 +233,7 @@ impl TreeNode {
         match self {
             TreeNode::Leaf(entries) => entries[rank].id = id,
             TreeNode::Inner(branches) => {
-                for branch in branches {
+                for branch in branches.iter_mut() {
                     if rank < branch.count {
                         branch.node.renumber(rank, id, heap);
                         branch.note();
@@ -248,7 +254,7 @@ impl TreeNode {
             TreeNode::Inner(branches) => {
                 let mut before = 0;
                 let mut parts = Vec::new();
-                for branch in branches {
+                for branch in branches.iter() {
                     let start = range.start.saturating_sub(before).min(branch.count);
                     let end = range.end.saturating_sub(before).min(branch.count);
                     if start < end {
@@ -310,6 +316,7 @@ mod tests {
             let mut model = Vec::<(u32, u32)>::new();
             for (number, (what, at, score)) in steps.into_iter().enumerate() {
                 let id = number as u32;
+                let _clone = (number % 3 == 0).then(|| tree.clone());
                 match what {
                     0..=4 => {
                         let at = model.partition_point(|(other, _)| *other <= score);

@@ -3,7 +3,6 @@
 use meridian_audit::Event;
 use meridian_meta::{control, state::CommandRejection};
 use meridian_proto::{
-    admin::ProxyState,
     admin::{
         ChangeDatabaseRequest, ChangeDatabaseResponse, ListDatabasesRequest, ListDatabasesResponse,
         MoveDatabaseRequest, MoveDatabaseResponse, ShardFenceRequest, ShardFenceResponse,
@@ -14,8 +13,8 @@ use meridian_proto::{
 };
 use meridian_rt::blocking;
 use meridian_topology::{
-    AdministratorChange, ChangeDatabaseError, ChangeUsersError, ClusterMap, DatabaseId, DatabasePage,
-    Feature, JobId, LiveChange, ScalingMode, ShardId,
+    AdministratorChange, ChangeDatabaseError, ChangeUsersError, ClusterMap, CrossShard, DatabaseId,
+    DatabasePage, Feature, JobId, LiveChange, ScalingMode, ShardId,
 };
 use tonic::Status;
 
@@ -184,24 +183,31 @@ pub(super) async fn change(
     }
 }
 
-/// Refuses to give a database transactions over shards while this node hears from a proxy that would split them.
+/// Refuses to let a database begin transactions over shards while this node hears from a proxy that would split them.
 fn check_proxies(member: &Member, kind: &Kind) -> Result<(), Status> {
-    let (name, limits) = match kind {
-        Kind::CreateDatabase(command) => (&command.name, &command.limits),
-        Kind::SetDatabaseLimits(command) => (&command.name, &command.limits),
-        Kind::AlterDatabase(command) => (&command.name, &command.limits),
+    let (name, limits, spread) = match kind {
+        Kind::CreateDatabase(command) => (&command.name, command.limits.as_ref(), command.spread),
+        Kind::SetDatabaseLimits(command) => (&command.name, command.limits.as_ref(), 0),
+        Kind::SetPlacement(command) => (&command.name, None, command.spread),
+        Kind::AlterDatabase(command) => {
+            (&command.name, command.limits.as_ref(), command.placement.as_ref().map_or(0, |one| one.spread))
+        }
         _ => return Ok(()),
     };
     let map = member.current_map.map();
-    let has_them =
-        map.database_named(name).is_some_and(|(_, database)| database.limits.cross_shard.has_transactions());
-    let turns_on = !has_them && limits.as_ref().is_some_and(|limits| limits.cross_shard > Some(0));
-    let is_older =
-        |proxy: &ProxyState| !proxy.ended && proxy.format < Feature::Transactions.format().number();
-    match member.proxies.all().into_iter().find(is_older).filter(|_| turns_on) {
-        Some(proxy) => Err(Status::failed_precondition(format!(
-            "the proxy at {} runs a version without transactions over shards: upgrade it first",
-            proxy.address.escape_debug()
+    let (mode, is_spread) = map
+        .database_named(name)
+        .map(|(_, one)| (one.limits.cross_shard, one.is_spread()))
+        .unwrap_or_default();
+    let new_mode = limits.and_then(|limits| CrossShard::from_number(limits.cross_shard?)).unwrap_or(mode);
+    let turns_on = map.format.has(Feature::Transactions)
+        && !(mode.has_transactions() && is_spread)
+        && new_mode.has_transactions()
+        && (is_spread || spread > 1);
+    match member.proxies.without_transactions().first().filter(|_| turns_on) {
+        Some(address) => Err(Status::failed_precondition(format!(
+            "the proxy at {} runs a version without transactions over shards: upgrade it first, or pass --cross-shard refuse",
+            address.escape_debug()
         ))),
         None => Ok(()),
     }

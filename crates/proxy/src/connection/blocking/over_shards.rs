@@ -11,10 +11,10 @@ use std::{
 
 use meridian_command::{
     EngineCommand, ReplyError,
-    number::parse_f64,
+    number::{parse_f64, parse_i64},
     wire::{Record, Records},
 };
-use meridian_router::{blocks_over_shards, with_deadline};
+use meridian_router::with_deadline;
 use meridian_rt::clock::Instant;
 
 use super::{
@@ -25,6 +25,11 @@ use crate::{clients::UnblockRequest, connection::cross_shard::note_shards};
 
 /// The timeout of a command whose arguments a shard has accepted; `None` for none.
 fn timeout_of(call: &Record<'_>) -> Option<Duration> {
+    let (words, _) = call.call();
+    if let Some(at) = call.head.command.spec().waits_at(&words).last() {
+        let timeout_ms = u64::try_from(parse_i64(words.get(*at)?)?).ok()?;
+        return (timeout_ms > 0).then(|| Duration::from_millis(timeout_ms));
+    }
     let args = call.args();
     let is_first = matches!(call.head.command, EngineCommand::Blmpop | EngineCommand::Bzmpop);
     let seconds = parse_f64(if is_first { args.iter().next() } else { args.iter().last() }?)?;
@@ -50,7 +55,8 @@ impl Connection {
                 .get(&self.db.id)
                 .map(|database| database.limits.cross_shard)
                 .unwrap_or_default();
-            let may_cross = mode.has_transactions() && blocks_over_shards(blocking.head.command);
+            let may_cross =
+                mode.in_format(map.format).has_transactions() && !self.session.listener().is_cluster();
             if !may_cross || reply != written(ReplyError::CROSS_SHARD) {
                 return Some(reply);
             }
@@ -67,7 +73,13 @@ impl Connection {
     ) -> Option<Vec<u8>> {
         let db = Arc::clone(&self.db);
         let router = &db.process.router;
-        let call = Records::new(&blocking.record).next()?.ok()?;
+        let from = (db.id, self.session.id());
+        let sent = Records::new(&blocking.record).next()?.ok()?;
+        let repeated = match router.repeatable(from, &sent).await {
+            Ok(repeated) => repeated,
+            Err(reply) => return Some(reply),
+        };
+        let call = Records::new(&repeated).next()?.ok()?;
         let protocol = blocking.head.protocol;
         let deadline = timeout_of(&call).and_then(|timeout| started.checked_add(timeout));
         note_shards(&mut self.session, &router.table(), &db, true);
@@ -76,8 +88,7 @@ impl Connection {
             // A command that has blocked gets a new timeout, because its client has asked to wait.
             let until = if waited.since.is_some() { router.deadline() } else { self.deadline() };
             let own_router = Arc::clone(router);
-            let record = blocking.record.clone();
-            let database = db.id;
+            let record = repeated.clone();
             let has_left = Arc::new(AtomicBool::new(false));
             let left = Arc::clone(&has_left);
             // A client that has only closed its sending side gets the first element that is there at once.
@@ -89,7 +100,7 @@ impl Connection {
             let taken =
                 Box::pin(with_deadline(
                     until,
-                    async move { own_router.try_take(database, &record, &veto).await },
+                    async move { own_router.try_take(from, &record, &veto).await },
                 ));
             if let Some(reply) = self.unless_disconnected_noting(reader, taken, Some(&has_left)).await? {
                 return Some(reply);

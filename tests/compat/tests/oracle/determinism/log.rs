@@ -327,9 +327,10 @@ impl Log {
         let policy = ["allkeys-random", "volatile-ttl", "allkeys-lfu", "volatile-lru", "noeviction"];
         let policy = policy[self.random.random_range(0..5)].as_bytes();
         match self.random.random_range(0..24) {
-            23 => {
-                make(EngineCommand::TxWait, &[[&b"list"[..], b"zset"][self.random.random_range(0..2)], &key])
-            }
+            23 => make(
+                EngineCommand::TxWait,
+                &[[&b"list"[..], b"zset", b"after 1-1", b"group g"][self.random.random_range(0..4)], &key],
+            ),
             22 => make(EngineCommand::FollowState, &[&[0, 0]]),
             20 | 21 => make(EngineCommand::Archive, &[&self.archive_order().encode()]),
             13 => make(EngineCommand::Check, &[&self.random.random::<u64>().to_le_bytes()]),

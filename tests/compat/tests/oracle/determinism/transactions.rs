@@ -91,6 +91,9 @@ impl Coordinator {
             let point = self.prepare_program(&mut logs[owners[0]]);
             return self.asked.push((owners[0], point));
         }
+        if self.random.random_bool(0.1) {
+            return self.commit_alone(&mut logs[owners[0]], owners[0]);
+        }
         for (half, shard) in owners.into_iter().enumerate() {
             let append = record(0, Protocol::Resp2, &texts(&["APPEND", JOINT_KEYS[half], "x"]));
             let others: Vec<_> =
@@ -98,7 +101,8 @@ impl Coordinator {
             let records =
                 append.into_iter().chain(others).filter(|(command, _)| command.spec().route != Route::Script);
             let records: Vec<u8> = records.flat_map(|(_, record)| record).collect();
-            let point = self.prepare(&mut logs[shard], PrepareKind::Commands, &records, &[]);
+            let kind = if self.random.random() { PrepareKind::Commands } else { PrepareKind::Batch };
+            let point = self.prepare(&mut logs[shard], kind, &records, &[]);
             self.asked.push((shard, point));
         }
     }
@@ -126,6 +130,15 @@ impl Coordinator {
         Some(point)
     }
 
+    /// Prepares a transaction that has one participant, which commits it at once.
+    fn commit_alone(&self, log: &mut Log, shard: usize) {
+        let kind = PrepareKind::Commands;
+        let head = PrepareHead { id: self.id, kind, patience_ms: 300, epoch: 1, shards: vec![SHARDS[shard]] };
+        let (_, records) = log.any_record();
+        log.propose(&[make(EngineCommand::TxPrepare, &[&[], &records, &head.encode(), &[]])]);
+        assert!(!log.engine.has_prepared_writes(DatabaseId::DEFAULT));
+    }
+
     /// Runs a program on a shard that has all slots as if each half had a shard, and prepares the writes of one half.
     fn prepare_program(&mut self, log: &mut Log) -> Option<PreparePoint> {
         let combining = COMBINING.get(self.random.random_range(0..2 * COMBINING.len()));
@@ -151,14 +164,12 @@ impl Coordinator {
     }
 
     fn run(&self, log: &Log, head: &RunHead, call: &[u8]) -> Option<Vec<ProgramWrites>> {
-        let mut id = Vec::new();
-        self.id.put(&mut id);
         let mut selection = KeySelection { is_whole: true, ..KeySelection::default() };
         // A script may draw its keys at random.
         for _ in 0..10 {
             let mut foreign = selection.clone();
             foreign.keys.retain(|key| have_slot(&runs(Some(1)), slot_of(key)));
-            let fetched = read(log, EngineCommand::TxFetch, &[&id, &foreign.encode()]);
+            let fetched = read(log, EngineCommand::TxFetch, &[&head.encode(), &foreign.encode()]);
             let ParticipantReply::Data(fetched) = ParticipantReply::decode(&fetched)? else { return None };
             let reply =
                 read(log, EngineCommand::TxRun, &[&head.encode(), &selection.encode(), fetched, call]);

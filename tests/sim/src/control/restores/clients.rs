@@ -22,7 +22,7 @@ use tokio::time::sleep;
 
 use super::{
     Run,
-    history::{Entry, FUNCTIONS, Keys},
+    history::{BALANCE, Entry, FUNCTIONS, Keys},
 };
 use crate::draw::Draw;
 
@@ -82,7 +82,8 @@ impl Client {
             self.invoked_ms = wall_ms();
             let stepped = match self.draw.between(0, 99) {
                 0..3 => self.change_all(serial).await,
-                3..35 => self.change_lease(&serial.to_string()).await,
+                3..12 => self.transfer(group, serial as i64).await,
+                12..40 => self.change_lease(&serial.to_string()).await,
                 _ => self.change_value(&serial.to_string()).await,
             };
             if let Err(Stopped::Failed(why)) = stepped {
@@ -142,6 +143,22 @@ impl Client {
                 self.call(command, name, &args).await?;
                 self.record(|keys| insert(keys.entry(name), &field, format!("{field}={value}")));
             }
+        }
+        Ok(())
+    }
+
+    /// Moves an amount to the next group, which may be on another shard.
+    async fn transfer(&mut self, group: u64, amount: i64) -> Result<(), Stopped> {
+        let groups = [group, group % GROUPS + 1].map(|group| self.group_name(group));
+        let changes = [(&groups[0], -amount), (&groups[1], amount)];
+        let queued = changes.map(|(group, amount)| {
+            self.encode(C::Incrby, &[&format!("{{{group}}}{BALANCE}"), &amount.to_string()])
+        });
+        let record = wire::record(C::ExecuteAll, &[b"", &queued.concat()]);
+        let reply = self.run.router.transact((self.database, 0), &record).await;
+        self.judge(&record, &reply)?;
+        for (group, amount) in changes {
+            self.record_in(group, self.window(), |keys| add(keys.entry(BALANCE), amount));
         }
         Ok(())
     }
@@ -297,6 +314,12 @@ impl Client {
         self.run.world.note(format!("{database}/{db_index} {group} {command:?}: {}", reply.escape_ascii()));
         match decode(&Bytes::copy_from_slice(reply)) {
             Ok(Some((value, _))) if !matches!(value, Value::Error(_)) => Ok(value),
+            _ if reply
+                .strip_prefix(b"-")
+                .is_some_and(|line| ReplyError::from_bytes(line.to_vec()).is_not_applied()) =>
+            {
+                Err(Stopped::NotApplied)
+            }
             _ => Err(Stopped::Failed(format!("{command:?}: {}", reply.escape_ascii()))),
         }
     }

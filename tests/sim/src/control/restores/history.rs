@@ -11,6 +11,9 @@ use meridian_engine::{Plain, RdbItem};
 /// The group of the function libraries.
 pub(super) const FUNCTIONS: &str = "functions";
 
+/// The keys of this name sum to zero over all groups, because only transactions change them.
+pub(super) const BALANCE: &str = "balance";
+
 /// A value as a list of texts, which is sorted for sets, hashes and sorted sets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Entry {
@@ -115,6 +118,11 @@ impl History {
     pub(super) fn check(&self, time_ms: u64, contents: &Contents) -> Result<(), String> {
         if let Some(group) = contents.0.keys().find(|group| !self.0.contains_key(*group)) {
             return Err(format!("no client wrote the group {group}"));
+        }
+        let balances = contents.0.values().flatten().filter(|((_, name), _)| name == BALANCE);
+        let total: i64 = balances.filter_map(|(_, entry)| entry.parts.first()?.parse::<i64>().ok()).sum();
+        if total != 0 {
+            return Err(format!("the balances sum to {total}, so a transaction is there in part"));
         }
         for (group, states) in &self.0 {
             let found = contents.0.get(group).cloned().unwrap_or_default();

@@ -18,6 +18,8 @@ interface Definition {
   format: (value: number | null) => string;
   series: Record<string, Figure> | Breakdown;
   max?: number;
+  /** Left out while all its values are zero. */
+  isOptional?: boolean;
 }
 
 /** With the rest, as many as the theme has colours. */
@@ -40,6 +42,16 @@ const CHARTS: Definition[] = [
     series: { Errors: "errors_per_second", Throttled: "throttled_per_second" },
   },
   { title: "Errors by code", format: compact, series: "errors" },
+  {
+    title: "Transactions over shards per second",
+    format: compact,
+    series: {
+      Transactions: "transactions_per_second",
+      Retries: "transaction_retries_per_second",
+      "Lock waits": "lock_waits_per_second",
+    },
+    isOptional: true,
+  },
   { title: "Hit rate", format: percent, series: { Hits: "hit_rate" }, max: 1 },
   { title: "Keys", format: compact, series: { Keys: "keys", "Evicted per second": "evictions_per_second" } },
   {
@@ -111,8 +123,11 @@ export function Charts({ activity, limits, seconds }: { activity: Activity; limi
   }
   return (
     <div class="columns">
-      {CHARTS.map(({ title, series: wanted, format, max }) => {
+      {CHARTS.map(({ title, series: wanted, format, max, isOptional }) => {
         const series = typeof wanted === "string" ? byName(points, wanted) : byFigure(points, wanted, limits);
+        if (isOptional && !series.some(({ values }) => values.some(Boolean))) {
+          return null;
+        }
         return (
           <Card key={title} title={title}>
             {series.length === 0 ? (

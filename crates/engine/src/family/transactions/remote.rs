@@ -1,0 +1,252 @@
+//! Lets a [program](super::program) use a large key of another shard without copying it: a *remote* key.
+//!
+//! A run notes the commands that it calls on such a key. The key's shard tries them on a copy, and the next run gets their
+//! replies for as long as it calls the same commands. Beyond those it guesses that the key is absent, and is then discarded.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use meridian_command::{
+    Args, EngineCommand, ReplyError, ReplyWriter, Route,
+    number::parse_f64,
+    wire::{self, ExecutionMode, Head, KeySelection, Record as Call, Records, Replies, RunHead},
+};
+
+use super::program_writes::bulk;
+use crate::{
+    budget::Meter,
+    dispatch::{Handler, handler},
+    engine::call::nested,
+    family::Outcome,
+    keyspace::{Record, ScratchStore, Writer},
+    random::Random,
+    snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
+};
+
+/// A value of more bytes stays at its shard.
+const COPIED_BYTES_MAX: usize = 4096;
+/// A longer timeout of a blocking command is left for its handler to check, in seconds.
+const TIMEOUT_MAX: f64 = 1e9;
+
+/// The remote keys of a run.
+#[derive(Debug)]
+pub(crate) struct RemoteKeys {
+    keys: BTreeMap<Vec<u8>, RemoteKey>,
+    /// Those of a command that cannot be tried at one shard.
+    to_copy: BTreeSet<Vec<u8>>,
+    seed: u64,
+}
+
+#[derive(Debug, Default)]
+struct RemoteKey {
+    /// The records that its shard has tried, their replies, and the bytes of data that they add.
+    tried: Vec<u8>,
+    replies: Vec<Vec<u8>>,
+    growth: u64,
+    /// The records that this run has called, and their number.
+    called: Vec<u8>,
+    count: usize,
+    has_guessed: bool,
+}
+
+/// Whether a selected key stays at its shard. A scan of the whole database must find all keys in the scratch store.
+pub(super) fn stays(selection: &KeySelection, record: &Record) -> bool {
+    !selection.is_whole
+        && record.value().whole_amount().stored_bytes() > COPIED_BYTES_MAX
+        && !selection.copied.contains(record.key())
+}
+
+/// The state of the random numbers for the call at this position among those on a key.
+fn random_of(seed: u64, position: usize) -> u64 {
+    let random = Random::new(seed);
+    random.begin(seed, position as u64);
+    random.next()
+}
+
+/// Appends a remote key as `key | growth | replies`, after trying its calls on a scratch store that has it.
+///
+/// # Errors
+/// Fails if the calls exceed the budget. Their redo would have none.
+pub(super) fn try_calls(
+    meter: &Meter,
+    head: &RunHead,
+    key: &[u8],
+    calls: Option<(&mut ScratchStore, &[u8])>,
+    out: &mut Vec<u8>,
+) -> Outcome {
+    let grown = meter.grown();
+    let mut replies = Vec::new();
+    if let Some((scratch, records)) = calls {
+        let random = Random::new(0);
+        let mut writer = scratch.writer(&random, meter, head.time_ms);
+        // The trial charges for the chunks that the writes copy.
+        writer.begin_trial();
+        for (position, call) in Records::new(records).flatten().enumerate() {
+            let mut reply = Vec::new();
+            random.restore(random_of(head.id.number, position));
+            writer.without_blocking(|writer| nested(writer, &call, &mut reply));
+            if meter.has_refused() {
+                return Err(meter.exhaust());
+            }
+            Replies::put(&mut replies, &reply);
+        }
+        writer.end_trial()?;
+    }
+    put_bytes(out, key);
+    put_varint(out, meter.grown() - grown);
+    put_bytes(out, &replies);
+    Ok(())
+}
+
+impl RemoteKeys {
+    pub(super) fn new(head: &RunHead) -> RemoteKeys {
+        RemoteKeys { keys: BTreeMap::new(), to_copy: BTreeSet::new(), seed: head.id.number }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    /// Adds a key that [`try_calls`] has written for the selection `given`.
+    pub(super) fn read_one(
+        &mut self,
+        input: &mut Input<'_>,
+        given: &KeySelection,
+    ) -> Result<(), CorruptSnapshot> {
+        let key = input.bytes()?.to_vec();
+        let growth = input.varint()?;
+        let replies = Replies::new(input.bytes()?).map(<[u8]>::to_vec).collect();
+        let tried = given.calls.get(&key).cloned().unwrap_or_default();
+        self.keys.insert(key, RemoteKey { tried, replies, growth, ..RemoteKey::default() });
+        Ok(())
+    }
+
+    /// Ends a run: charges the data that it adds, and puts the copies and tries that it lacks into `used`.
+    pub(super) fn finish(self, used: &mut KeySelection, meter: &Meter) {
+        used.copied = self.to_copy;
+        for (name, key) in self.keys {
+            meter.note_growth(key.growth as usize);
+            used.calls.extend(key.has_guessed.then_some((name, key.called)));
+        }
+    }
+}
+
+/// Answers a command that names a remote key. `None` if its handler must run, on the scratch store.
+#[cold]
+pub(crate) fn answer(
+    writer: &mut Writer<'_>,
+    (head, manner): (Head, ExecutionMode),
+    args: Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> Option<Outcome> {
+    let spec = head.command.spec();
+    if spec.is_internal() || spec.route == Route::Script {
+        return None;
+    }
+    let keys = Call::of(head, args.as_slice()).keys();
+    let remote = writer.transactions().remote.as_deref()?;
+    if !keys.iter().any(|key| remote.keys.contains_key(*key)) {
+        return None;
+    }
+    if keys.iter().all(|key| *key == keys[0]) && !matches!(handler(head.command), Handler::Local(_)) {
+        return call_on(writer, keys[0], (head, &wire::record_as(head, manner, args.as_slice())), reply);
+    }
+    let moved = move_element(writer, head, args.as_slice(), reply);
+    let remote = writer.transactions().remote.as_deref_mut()?;
+    let large = keys.into_iter().filter(|key| moved.is_none() && remote.keys.contains_key(*key));
+    remote.to_copy.extend(large.map(<[u8]>::to_vec));
+    moved
+}
+
+/// Notes a call on a remote key, and gives it the reply of its try if there is one.
+fn call_on(
+    writer: &mut Writer<'_>,
+    name: &[u8],
+    (head, record): (Head, &[u8]),
+    reply: &mut ReplyWriter<'_>,
+) -> Option<Outcome> {
+    if let Err(error) = writer.meter().hold(record.len()) {
+        return Some(Err(error));
+    }
+    let remote = writer.transactions().remote.as_deref_mut()?;
+    let key = remote.keys.get_mut(name)?;
+    let position = key.count;
+    key.has_guessed |= !key.tried.get(key.called.len()..).is_some_and(|rest| rest.starts_with(record));
+    key.called.extend_from_slice(record);
+    key.count += 1;
+    let tried = key.replies.get(position).filter(|_| !key.has_guessed)?;
+    if let Some(line) = tried.strip_prefix(b"-") {
+        return Some(Err(ReplyError::from_bytes(line.to_vec())));
+    }
+    reply.raw(tried);
+    let random = random_of(remote.seed, position);
+    if head.command.spec().is_write() {
+        let own = writer.random().state();
+        writer.random().restore(random);
+        writer.begin_call();
+        writer.try_change();
+        writer.random().restore(own);
+    }
+    Some(Ok(()))
+}
+
+/// Runs LMOVE, SMOVE and the like as commands with one key each. `None` for other commands, and for invalid arguments.
+fn move_element(
+    writer: &mut Writer<'_>,
+    head: Head,
+    args: &[&[u8]],
+    reply: &mut ReplyWriter<'_>,
+) -> Option<Outcome> {
+    use EngineCommand as C;
+    let is_left =
+        |end: &[u8]| [&b"RIGHT"[..], b"LEFT"].iter().position(|name| end.eq_ignore_ascii_case(name));
+    let is_timeout =
+        |text: &[u8]| parse_f64(text).is_some_and(|seconds| (0.0..TIMEOUT_MAX).contains(&seconds));
+    let mut call = |command, args: &[&[u8]]| {
+        let mut reply = Vec::new();
+        nested(writer, &Call::of(Head { command, ..head }, args), &mut reply);
+        reply
+    };
+    let (from, to, ends) = match (head.command, args) {
+        (C::Smove, &[from, to, member]) => {
+            let types = [from, to].map(|key| call(C::Type, &[key]));
+            if types[0] != b"+none\r\n" && types.iter().any(|one| one != b"+set\r\n" && one != b"+none\r\n") {
+                return Some(Err(ReplyError::WRONG_TYPE));
+            }
+            let removed = call(C::Srem, &[from, member]);
+            let added = (removed == b":1\r\n").then(|| call(C::Sadd, &[to, member]));
+            return Some(end_move(writer, &removed, added, reply));
+        }
+        (C::Lmove, &[from, to, pops, pushes]) => (from, to, [is_left(pops)?, is_left(pushes)?]),
+        (C::Blmove, &[from, to, pops, pushes, timeout]) if is_timeout(timeout) => {
+            (from, to, [is_left(pops)?, is_left(pushes)?])
+        }
+        (C::Rpoplpush, &[from, to]) => (from, to, [0, 1]),
+        (C::Brpoplpush, &[from, to, timeout]) if is_timeout(timeout) => (from, to, [0, 1]),
+        _ => return None,
+    };
+    if !matches!(&call(C::Type, &[to])[..], b"+list\r\n" | b"+none\r\n")
+        && call(C::Type, &[from]) != b"+none\r\n"
+    {
+        return Some(Err(ReplyError::WRONG_TYPE));
+    }
+    let popped = call([C::Rpop, C::Lpop][ends[0]], &[from]);
+    let pushed = bulk(&popped).map(|element| call([C::Rpush, C::Lpush][ends[1]], &[to, element]));
+    Some(end_move(writer, &popped, pushed, reply))
+}
+
+/// Replies with the reply to the removal. If the insertion has failed, the trial stops: the element would be lost.
+fn end_move(
+    writer: &mut Writer<'_>,
+    removed: &[u8],
+    inserted: Option<Vec<u8>>,
+    reply: &mut ReplyWriter<'_>,
+) -> Outcome {
+    let error_in = |reply: &[u8]| reply.strip_prefix(b"-").map(|line| ReplyError::from_bytes(line.to_vec()));
+    if let Some(error) = inserted.as_deref().and_then(error_in) {
+        writer.stop_trial(&error);
+        return Err(error);
+    }
+    error_in(removed).map_or(Ok(()), Err)?;
+    reply.raw(removed);
+    Ok(())
+}

@@ -1,0 +1,279 @@
+//! Lets the transactions of this process that write the same keys commit together: *group commit*.
+//!
+//! A lock lasts for a write through the log, which alone would allow a few hundred transactions per second on a key. So a
+//! transaction that would meet the locks of one in flight waits here, and then leaves with the others that have waited. If their
+//! joint attempt is refused, each runs alone.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    hash::{DefaultHasher, Hash, Hasher},
+    sync::Arc,
+};
+
+use meridian_command::{
+    ReplyError, Route,
+    wire::{self, Records, Replies},
+};
+use meridian_rt::clock::Instant;
+use meridian_topology::DatabaseId;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use crate::{Router, redirect::replan::split_by_shard};
+
+/// A transaction with more keys or bytes runs alone, and so does one that finds so many waiting.
+const KEYS_MAX: usize = 256;
+const BYTES_MAX: usize = 16 << 10;
+const WAITING_MAX: usize = 1024;
+/// The most bytes of commands that leave together.
+const GROUP_BYTES_MAX: usize = 256 << 10;
+
+/// The queue of each database that has a transaction in flight.
+#[derive(Debug, Default)]
+pub(crate) struct TransactionGroups(Arc<Queues>);
+
+type Queues = Mutex<BTreeMap<DatabaseId, Queue>>;
+
+#[derive(Debug, Default)]
+struct Queue {
+    /// The hashes of the keys in flight.
+    held: BTreeSet<u64>,
+    waiting: VecDeque<Member>,
+    /// How many of the waiting ones name each key.
+    awaited: BTreeMap<u64, usize>,
+}
+
+#[derive(Debug)]
+struct Member {
+    keys: BTreeSet<u64>,
+    /// Only members with the same links leave together, so that a shard that is down holds up no others.
+    links: BTreeSet<usize>,
+    records: Vec<u8>,
+    deadline: Instant,
+    notice: oneshot::Sender<Notice>,
+}
+
+#[derive(Debug)]
+enum Notice {
+    Admitted(Admission),
+    /// The receiver is to start these others together with itself.
+    Lead(Group),
+}
+
+/// The end of a transaction's wait.
+#[derive(Debug)]
+pub(super) enum Admission {
+    /// It has not run. It keeps the guard until it has.
+    Alone(Option<Arc<InFlight>>),
+    /// Its length-prefixed replies, or the error if the outcome is unknown.
+    Joined(Result<Vec<u8>, ReplyError>),
+}
+
+/// Members that have not started. If it is dropped, they run alone.
+#[derive(Debug)]
+struct Group {
+    members: Vec<Member>,
+    in_flight: Arc<InFlight>,
+}
+
+impl Drop for Group {
+    fn drop(&mut self) {
+        for member in self.members.drain(..) {
+            member.admit(Admission::Alone(Some(Arc::clone(&self.in_flight))));
+        }
+    }
+}
+
+impl Member {
+    fn admit(self, admission: Admission) {
+        // Its client may have left.
+        drop(self.notice.send(Notice::Admitted(admission)));
+    }
+}
+
+/// Holds keys. Dropping it starts the members that have waited for them.
+#[derive(Debug)]
+pub(super) struct InFlight {
+    queues: Arc<Queues>,
+    database: DatabaseId,
+    keys: BTreeSet<u64>,
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        let groups = {
+            let mut queues = self.queues.lock();
+            let Some(queue) = queues.get_mut(&self.database) else { return };
+            self.keys.iter().for_each(|key| _ = queue.held.remove(key));
+            let groups = queue.take_ready();
+            if queue.held.is_empty() {
+                queues.remove(&self.database);
+            }
+            groups
+        };
+        for (keys, mut members) in groups {
+            let in_flight =
+                Arc::new(InFlight { queues: Arc::clone(&self.queues), database: self.database, keys });
+            let leader = members.remove(0);
+            drop(leader.notice.send(Notice::Lead(Group { members, in_flight })));
+        }
+    }
+}
+
+impl Queue {
+    /// Removes the members whose keys are free, in groups, and holds the keys of each group. None overtakes one that names a key
+    /// of its own.
+    fn take_ready(&mut self) -> Vec<(BTreeSet<u64>, Vec<Member>)> {
+        let mut groups: Vec<(BTreeSet<u64>, Vec<Member>, usize)> = Vec::new();
+        let mut passed = BTreeSet::<u64>::new();
+        for member in std::mem::take(&mut self.waiting) {
+            let fits = |(_, members, bytes): &(_, Vec<Member>, usize)| {
+                *bytes < GROUP_BYTES_MAX && members[0].links == member.links
+            };
+            let at = groups.iter().position(fits);
+            let is_free = |key: &u64| {
+                !passed.contains(key)
+                    && (!self.held.contains(key) || at.is_some_and(|at| groups[at].0.contains(key)))
+            };
+            let has_left = member.notice.is_closed();
+            if !has_left && !member.keys.iter().all(is_free) {
+                passed.extend(&member.keys);
+                self.waiting.push_back(member);
+                continue;
+            }
+            for key in &member.keys {
+                self.awaited.entry(*key).and_modify(|count| *count -= 1);
+            }
+            if !has_left {
+                let at = at.unwrap_or(groups.len());
+                groups.resize_with(groups.len().max(at + 1), Default::default);
+                let (keys, members, bytes) = &mut groups[at];
+                self.held.extend(&member.keys);
+                keys.extend(&member.keys);
+                *bytes += member.records.len();
+                members.push(member);
+            }
+        }
+        self.awaited.retain(|_, count| *count > 0);
+        groups.into_iter().map(|(keys, members, _)| (keys, members)).collect()
+    }
+}
+
+fn hash_of(key: &[u8]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    key.hash(&mut hasher);
+    hasher.finish()
+}
+
+impl Router {
+    /// Waits until commands without conditions may run alone, or have run with others.
+    pub(super) async fn join(&self, database: DatabaseId, records: &[u8], deadline: Instant) -> Admission {
+        let Some((keys, links)) = self.keys_to_join(database, records) else { return Admission::Alone(None) };
+        let (notice, noticed) = oneshot::channel();
+        {
+            let mut queues = self.groups.0.lock();
+            let queue = queues.entry(database).or_default();
+            if !keys.iter().any(|key| queue.held.contains(key) || queue.awaited.contains_key(key)) {
+                queue.held.extend(&keys);
+                return Admission::Alone(Some(
+                    InFlight { queues: Arc::clone(&self.groups.0), database, keys }.into(),
+                ));
+            }
+            if queue.waiting.len() >= WAITING_MAX {
+                return Admission::Alone(None);
+            }
+            keys.iter().for_each(|key| *queue.awaited.entry(*key).or_default() += 1);
+            queue.waiting.push_back(Member { keys, links, records: records.to_vec(), deadline, notice });
+        }
+        let mut noticed = noticed.await;
+        if let Ok(Notice::Lead(mut group)) = noticed {
+            let Some(router) = self.this().filter(|_| !group.members.is_empty()) else {
+                return Admission::Alone(Some(Arc::clone(&group.in_flight)));
+            };
+            let (notice, own) = oneshot::channel();
+            let records = records.to_vec();
+            group.members.insert(
+                0,
+                Member { keys: BTreeSet::new(), links: BTreeSet::new(), records, deadline, notice },
+            );
+            // The others need the outcome even if this client leaves.
+            tokio::spawn(async move { router.run_group(database, group).await });
+            noticed = own.await;
+        }
+        match noticed {
+            Ok(Notice::Admitted(admission)) => admission,
+            _ => Admission::Joined(Err(ReplyError::OUTCOME_UNKNOWN)),
+        }
+    }
+
+    /// The hashes of the keys of commands that may join others, and the links to their shards.
+    fn keys_to_join(&self, database: DatabaseId, records: &[u8]) -> Option<(BTreeSet<u64>, BTreeSet<usize>)> {
+        let may_join = records.len() <= BYTES_MAX
+            && wire::commands(records).any(|command| command.spec().is_write())
+            && wire::commands(records).all(|command| matches!(command.spec().route, Route::Keys | Route::SplitKeys))
+            // A client-side cache must know which client has changed a key.
+            && self.caches_of(database).is_none();
+        let planned = may_join.then(|| split_by_shard(records, &self.table(), database))??;
+        let keys: BTreeSet<u64> =
+            Records::new(records).flatten().flat_map(|call| call.keys()).map(hash_of).collect();
+        (1..=KEYS_MAX)
+            .contains(&keys.len())
+            .then(|| (keys, planned.pieces.iter().map(|piece| piece.link).collect()))
+    }
+
+    async fn run_group(&self, database: DatabaseId, mut group: Group) {
+        let members = std::mem::take(&mut group.members);
+        let records: Vec<u8> = members.iter().flat_map(|member| &member.records).copied().collect();
+        let deadline = members.iter().map(|member| member.deadline).fold(self.deadline(), Instant::min);
+        match self.run_batch((database, 0), &records, deadline, u32::MAX).await {
+            Ok(replies) => {
+                let mut frames = Replies::new(&replies);
+                for member in members {
+                    let mut own = Vec::new();
+                    frames
+                        .by_ref()
+                        .take(wire::commands(&member.records).count())
+                        .for_each(|reply| Replies::put(&mut own, reply));
+                    member.admit(Admission::Joined(Ok(own)));
+                }
+            }
+            Err(setback) => match setback.if_unknown() {
+                Some(error) => {
+                    members.into_iter().for_each(|member| member.admit(Admission::Joined(Err(error.clone()))))
+                }
+                None => group.members = members,
+            },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn waiting_transactions_leave_together_unless_they_would_overtake_or_have_other_shards() {
+        let mut queue = Queue { held: [9].into(), ..Queue::default() };
+        let waiting: [(&[u64], usize); 6] =
+            [(&[1, 2], 0), (&[2, 3], 0), (&[1, 4], 1), (&[4, 5], 0), (&[6, 9], 0), (&[7], 1)];
+        let mut receivers = Vec::new();
+        for (number, (keys, link)) in (0..).zip(waiting) {
+            let (notice, noticed) = oneshot::channel();
+            receivers.push(noticed);
+            let keys = keys.iter().copied().collect();
+            queue.waiting.push_back(Member {
+                keys,
+                links: [link].into(),
+                records: vec![number],
+                deadline: Instant::now(),
+                notice,
+            });
+        }
+        let numbers =
+            |members: Vec<Member>| members.into_iter().flat_map(|member| member.records).collect::<Vec<_>>();
+        let groups: Vec<_> = queue.take_ready().into_iter().map(|(_, members)| numbers(members)).collect();
+        assert_eq!(groups, [vec![0, 1], vec![5]]);
+        assert_eq!(queue.held, [1, 2, 3, 7, 9].into());
+        assert_eq!(numbers(queue.waiting.into()), [2, 3, 4]);
+    }
+}

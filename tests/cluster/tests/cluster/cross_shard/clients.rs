@@ -1,0 +1,102 @@
+//! Several clients of a database on four shards.
+
+use std::thread;
+
+use anyhow::{Result, ensure};
+use meridian_testkit::{Client, Cluster, Value};
+
+use super::{pipeline, until_blocked};
+use crate::databases::Application;
+
+/// All readers of a stream get an entry, one consumer of a group does, and the end of the group ends a wait.
+pub(super) fn readers_wait_on_several_streams(cluster: &Cluster, application: &Application) -> Result<()> {
+    let mut producer = application.client(cluster, 0)?;
+    pipeline(
+        &mut producer,
+        "XADD {b}s 1-1 old entry; XGROUP CREATE {a}s g $ MKSTREAM; XGROUP CREATE {b}s g $",
+    )?;
+    let group = "XREADGROUP GROUP g me BLOCK 0 STREAMS {a}s {b}s > >";
+    let mut readers = Vec::new();
+    for line in
+        ["XREAD BLOCK 0 STREAMS {a}s {b}s {c}s $ $ $", "XREAD BLOCK 0 STREAMS {c}s {b}s + 1-1", group, group]
+    {
+        let mut reader = application.client(cluster, 1)?;
+        reader.send(&line.split(' ').collect::<Vec<_>>())?;
+        readers.push(reader);
+        until_blocked(cluster, application, readers.len())?;
+    }
+    producer.call(&["XADD", "{b}s", "2-1", "new", "entry"])?;
+    let wanted = producer.call(&["XREAD", "STREAMS", "{b}s", "1-1"])?;
+    for reader in &mut readers[..3] {
+        let found = reader.read()?;
+        ensure!(found == wanted, "{found:?}");
+    }
+    until_blocked(cluster, application, 1)?;
+    producer.call(&["DEL", "{a}s"])?;
+    let ended = format!("{:?}", readers[3].read());
+    ensure!(ended.contains("NOGROUP"), "{ended}");
+    Ok(())
+}
+
+/// The next messages up to the reply to a write of `sync`, which every shard has had time to precede.
+fn messages(client: &mut Client) -> Result<String> {
+    client.send(&["EVAL", "return redis.call('dbsize') and 'sync'", "0"])?;
+    let mut all = String::new();
+    loop {
+        match client.read()? {
+            reply if reply.as_str() == Some("sync") => return Ok(all),
+            message => all += &format!("{message:?}"),
+        }
+    }
+}
+
+/// A caching client is told of a key that its script has read on another shard, and not again at the commit.
+pub(super) fn a_cache_learns_of_each_change_once(cluster: &Cluster, application: &Application) -> Result<()> {
+    let mut writer = application.client(cluster, 2)?;
+    let mut cache = application.client(cluster, 2)?;
+    cache.call(&["HELLO", "3"])?;
+    cache.call(&["CLIENT", "TRACKING", "ON", "NOLOOP"])?;
+    cache.call(&["EVAL", "return redis.call('get', '{b}cached')", "1", "{a}"])?;
+    writer.call(&["MSET", "{a}other", "1", "{b}cached", "1"])?;
+    let message = format!("{:?}", cache.read()?);
+    ensure!(message.contains("invalidate") && message.contains("{b}cached"), "{message}");
+    ensure!(cache.call(&["GET", "{b}cached"])?.as_str() == Some("1"));
+    cache.call(&["MSET", "{a}other", "2", "{b}cached", "2"])?;
+    let later = messages(&mut cache)?;
+    ensure!(!later.contains("cached"), "{later}");
+    Ok(())
+}
+
+/// Transactions and pipelines that commit together each get the replies to their own commands.
+pub(super) fn transactions_on_hot_keys_each_get_their_own_reply(
+    cluster: &Cluster,
+    application: &Application,
+) -> Result<()> {
+    const CLIENTS: usize = 12;
+    const ROUNDS: i64 = 20;
+    let work = |(number, mut client): (usize, Client)| -> Result<()> {
+        let own = format!("INCRBY {{c}}own{number} {number}");
+        for round in 1..=ROUNDS {
+            let replies = match round % 2 {
+                0 => pipeline(&mut client, &format!("INCR {{a}}hot; {own}; INCR {{b}}hot"))?,
+                _ => pipeline(&mut client, &format!("MULTI; INCR {{a}}hot; {own}; INCR {{b}}hot; EXEC"))?[4]
+                    .as_array()
+                    .unwrap_or_default()
+                    .to_vec(),
+            };
+            ensure!(replies.len() == 3 && replies[1] == Value::Integer(round * number as i64), "{replies:?}");
+        }
+        Ok(())
+    };
+    let clients =
+        (0..CLIENTS).map(|number| application.client(cluster, number % 2)).collect::<Result<Vec<_>>>()?;
+    thread::scope(|scope| {
+        let threads: Vec<_> =
+            clients.into_iter().enumerate().map(|one| scope.spawn(move || work(one))).collect();
+        threads.into_iter().try_for_each(|thread| thread.join().expect("it does not panic"))
+    })?;
+    let totals = application.client(cluster, 2)?.call(&["MGET", "{a}hot", "{b}hot"])?;
+    let total = Value::Bulk((CLIENTS as i64 * ROUNDS).to_string().into());
+    ensure!(totals == Value::Array(vec![total.clone(), total]), "{totals:?}");
+    Ok(())
+}
