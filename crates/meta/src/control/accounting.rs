@@ -148,7 +148,12 @@ impl ControlContext {
             let mut loads = self.loads.lock();
             // Read under the lock, so that the loads never follow an older map after a newer one.
             let map = Arc::clone(&self.machine.map().borrow());
+            let gone = loads.gone(&map);
             let record = self.machine.with_usage(|usage| {
+                // The usage of a database that was dropped long ago stops counting once it is removed.
+                if gone.iter().any(|id| !usage.history().is_open(*id)) {
+                    loads.record_now();
+                }
                 on_databases(&map, || {
                     loads.uses.retain_newer_than(usage.uses());
                     loads.update_costs(usage, &map, Month::at(at_ms));
@@ -157,7 +162,7 @@ impl ControlContext {
             });
             loads.uses.prune(&map);
             let is_due = map.format.has(Feature::AccessRules) && loads.are_uses_due(Instant::now());
-            (record, if is_due { loads.uses.list() } else { Vec::new() }, loads.gone(&map))
+            (record, if is_due { loads.uses.list() } else { Vec::new() }, gone)
         };
         let silent_counters_max = map.format.has(Feature::LoadReports).then_some(SILENT_COUNTERS_MAX);
         let record = (record.is_some() || !uses.is_empty()).then(|| {

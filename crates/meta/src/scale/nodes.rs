@@ -88,6 +88,11 @@ pub(super) fn short_of_memory<'s>(situation: &'s Situation<'_>) -> impl Iterator
     situation.view.present.iter().copied().filter(is_short)
 }
 
+/// Whether the memory of every present node is known. One without a figure may have room.
+fn knows_all_memory(situation: &Situation<'_>) -> bool {
+    situation.view.present.iter().all(|node| situation.memory_permille(*node, 0).is_some())
+}
+
 /// The move of a replica off a node that is short of memory: the smallest that is enough, or else the largest.
 pub(super) fn free_memory(situation: &Situation<'_>, from: NodeId) -> Option<ScalingDecision> {
     let used = situation.memory_permille(from, 0)?;
@@ -97,6 +102,9 @@ pub(super) fn free_memory(situation: &Situation<'_>, from: NodeId) -> Option<Sca
     let state = format!("the replicas on node {from} took {} of its memory", percent(used));
     let best = situation.ways_out(from).min_by_key(|(bytes, ..)| (*bytes < excess, bytes.abs_diff(excess)));
     let Some((memory_bytes, shard, to)) = best else {
+        if !knows_all_memory(situation) {
+            return None;
+        }
         let reason = format!("{state}, but no other node can take one of them");
         let refusal = decision(ScalingAction::MoveReplica, ScalingOutcome::Refused, ShardId::META, reason);
         return Some(ScalingDecision { from_node: from.0, ..refusal });
@@ -109,7 +117,9 @@ pub(super) fn free_memory(situation: &Situation<'_>, from: NodeId) -> Option<Sca
 /// The regions in which some of the `short` nodes can give no replica away, with the number of nodes that each lacks.
 pub(super) fn shortages(situation: &Situation<'_>, short: &[NodeId]) -> Vec<NodeShortage> {
     let mut regions: BTreeMap<&Region, (Vec<u64>, u32)> = BTreeMap::new();
-    for node in short.iter().filter(|node| situation.ways_out(**node).next().is_none()) {
+    for node in
+        short.iter().filter(|node| knows_all_memory(situation) && situation.ways_out(**node).next().is_none())
+    {
         let Some((info, used)) = situation.view.map.nodes.get(node).zip(situation.memory_permille(*node, 0))
         else {
             continue;

@@ -170,6 +170,8 @@ impl UsageLedger {
             self.day = day;
             self.at_midnight.clone_from(&self.totals);
         }
+        // A dropped database stays in the map while a shard is cut off, which may go on serving it.
+        let unremoved = record.silent_counters_max.map(|_| map);
         self.returned.retain(|_, until_ms| until_ms.abs_diff(now_ms) <= BASELINE_MS && now_ms < *until_ms);
         for process in record.processes {
             let has_expired = self.has_expired(process.process);
@@ -182,7 +184,7 @@ impl UsageLedger {
             for usage in &process.databases {
                 let id = DatabaseId(usage.database);
                 let now = UsageCounters::from(usage);
-                if has_history && !self.history.is_open(id) {
+                if has_history && !is_metered(&self.history, unremoved, id) {
                     continue;
                 }
                 let is_billed = !has_expired && (!has_returned || seen.contains_key(&id));
@@ -195,7 +197,7 @@ impl UsageLedger {
             }
         }
         if has_history {
-            self.forget_closed(now_ms, record.silent_counters_max.is_some());
+            self.forget_closed(now_ms, unremoved);
         }
         let ttl_ms = if has_history { TOMBSTONE_MS } else { FORGET_AFTER_MS };
         self.seen.retain(|_, (_, at_ms)| now_ms.saturating_sub(*at_ms) < ttl_ms);
@@ -204,16 +206,16 @@ impl UsageLedger {
         self.uses.prune(map);
     }
 
-    /// Drops the counters of databases whose history is closed. With `drops_empty`, a process that is left without counters goes
-    /// too: it has nothing to count twice, and would pass for a forgotten one once it is silent.
-    fn forget_closed(&mut self, now_ms: u64, drops_empty: bool) {
+    /// Drops the counters of databases that are not [metered](is_metered). Since format 6, a process that is left without counters
+    /// goes too: it has nothing to count twice, and would pass for a forgotten one once it is silent.
+    fn forget_closed(&mut self, now_ms: u64, unremoved: Option<&ClusterMap>) {
         for used in [&mut self.totals, &mut self.at_midnight] {
-            used.retain(|id, _| self.history.is_open(*id));
+            used.retain(|id, _| is_metered(&self.history, unremoved, *id));
         }
         self.seen.retain(|process, (seen, at_ms)| {
             let is_forgotten = seen.is_empty() && now_ms.saturating_sub(*at_ms) >= FORGET_AFTER_MS;
-            seen.retain(|id, _| self.history.is_open(*id));
-            !drops_empty || !seen.is_empty() || is_forgotten || self.returned.contains_key(process)
+            seen.retain(|id, _| is_metered(&self.history, unremoved, *id));
+            unremoved.is_none() || !seen.is_empty() || is_forgotten || self.returned.contains_key(process)
         });
     }
 
@@ -310,6 +312,11 @@ impl UsageLedger {
         let at_midnight = if now_ms / DAY_MS > self.day { &self.totals } else { &self.at_midnight };
         self.total(id, processes).since(at_midnight.get(&id).copied().unwrap_or_default())
     }
+}
+
+/// Whether the usage of a database counts. Since format 6, that includes all databases of the map `unremoved`.
+fn is_metered(history: &UsageHistory, unremoved: Option<&ClusterMap>, id: DatabaseId) -> bool {
+    history.is_open(id) || unremoved.is_some_and(|map| map.databases.contains_key(&id))
 }
 
 fn listed(used: &UsageByDatabase) -> Vec<DatabaseUsage> {
@@ -501,6 +508,26 @@ mod tests {
         record(&mut usage, &[(1, 7)], DAY_MS + 2);
         assert_eq!(usage.total(SHOP, NONE).commands, 7);
         assert_eq!(usage.today(SHOP, NONE, 2 * DAY_MS).commands, 0, "the next day still begins");
+    }
+
+    #[test]
+    fn a_dropped_database_is_billed_for_as_long_as_a_shard_may_serve_it() {
+        let mut usage = UsageLedger::default();
+        record(&mut usage, &[(1, 5)], DAY_MS);
+        let map = ClusterMap {
+            databases: [(SHOP, Database { dropped: true, ..shop() }.into())].into(),
+            ..ClusterMap::default()
+        };
+        for (hours, processes) in [(0, &[][..]), (2, &[]), (3, &[(1, 9)])] {
+            let at_ms = DAY_MS + hours * HOUR_MS;
+            usage.record(
+                RecordUsage { silent_counters_max: Some(0), ..command(processes, at_ms) },
+                &map,
+                at_ms,
+            );
+        }
+        assert_eq!(usage.history.of_month(SHOP, Month(0)).commands, 9);
+        assert_eq!(usage.unrecorded(SHOP, &counters(&[(1, 9)])), UsageCounters::default());
     }
 
     #[test]

@@ -27,6 +27,8 @@ const PUSH_INTERVAL: Duration = Duration::from_millis(100);
 const HEARTBEAT_TTL: Duration = Duration::from_secs(60);
 /// How long counters wait for a meta leader. After two days it could take them for the baseline of a forgotten process.
 const RELAY_TTL: Duration = Duration::from_secs(24 * 3600);
+/// After this long with a relay in its own region, a process tries those of other regions again.
+const NEAR_RELAY_TIME: Duration = Duration::from_secs(30);
 /// Further counters are not relayed.
 const COUNTERS_MAX: usize = 50_000;
 
@@ -84,6 +86,7 @@ pub async fn push_usage(
 ) {
     let mut sent = BTreeMap::new();
     let mut failures = 0_usize;
+    let mut failed_at = Instant::now();
     loop {
         tokio::time::sleep(PUSH_INTERVAL).await;
         let Some(served) = served.upgrade() else { return };
@@ -100,6 +103,13 @@ pub async fn push_usage(
         let mut others: Vec<_> = map.nodes.values().filter(|node| Some(node.id) != own).collect();
         // The order within each group depends on the process, so that no node relays for all.
         others.sort_by_key(|node| (Some(&node.region) == served.region(), mix(all.process ^ node.id.0)));
+        let is_near = |at: usize| Some(&others[at].region) == served.region();
+        if failures.checked_rem(others.len()).is_some_and(|at| is_near(at) && !is_near(0))
+            && failed_at.elapsed() >= NEAR_RELAY_TIME
+        {
+            (failures, sent) = (0, BTreeMap::new());
+            continue;
+        }
         drop(served);
         let Some(usage_relay) = failures.checked_rem(others.len()).map(|at| others[at].id) else { continue };
         match cluster.hand_over_usage(usage_relay, ProcessUsage { process: all.process, databases }).await {
@@ -109,6 +119,7 @@ pub async fn push_usage(
                 // The relay may have died with the counters that it had.
                 sent.clear();
                 failures = failures.wrapping_add(1);
+                failed_at = Instant::now();
             }
         }
     }

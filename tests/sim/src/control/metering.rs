@@ -17,7 +17,10 @@ use meridian_rt::{
     net::Dialer,
 };
 use meridian_topology::DatabaseId;
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep},
+};
 
 use super::{
     operator::{POLL_INTERVAL, ask, look},
@@ -37,6 +40,9 @@ const STEPS: u64 = 230;
 const RENEWAL_MS: i64 = 11 * 60_000;
 /// How long a healthy cluster may take to bill a command.
 const BILLING_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The bill must stay right for this long, in which the meta leader records it.
+const RECORD_TIME: Duration = Duration::from_secs(12);
 
 #[derive(Debug, Default)]
 struct Commands(AtomicU64);
@@ -71,6 +77,8 @@ pub(super) async fn work(world: Arc<World>) -> turmoil::Result {
     let first_id = router.served().process();
     skew.set_ms(RENEWAL_MS);
     until(|| router.served().process() != first_id).await;
+    // The meta leader's lease is read with the clock of this host.
+    skew.set_ms(0);
     let under_first_id = commands.usage().commands;
     let is_forgotten = draw.percent(50);
     pass_two_days(&world, if is_forgotten { 0 } else { u32::MAX }).await;
@@ -121,11 +129,14 @@ async fn pass_two_days(world: &World, silent_counters_max: u32) {
 /// Waits until at least `least` commands are billed, and fails if more than `counted` are.
 async fn verify(world: &World, least: u64, counted: u64) -> Result<(), Violation> {
     let mut retry = Retry::within(Backoff::fixed(POLL_INTERVAL), BILLING_TIMEOUT);
+    let mut in_range_since = None;
     loop {
         let loads = world.meta_leader().map(|control| control.loads([DatabaseId::DEFAULT].into_iter()));
         let billed = loads.and_then(|loads| loads.first()?.total).map_or(0, |total| total.commands);
         let state = format!("{billed} of {counted} commands are billed, and {least} must be");
-        if (least..=counted).contains(&billed) {
+        in_range_since =
+            (least..=counted).contains(&billed).then(|| in_range_since.unwrap_or_else(Instant::now));
+        if in_range_since.is_some_and(|since| since.elapsed() >= RECORD_TIME) {
             world.note(state);
             return Ok(());
         }
