@@ -449,6 +449,11 @@ impl CommandSpec {
             && (!matches!(self.group, Group::Stream) || crate::table::read_waits(call).next().is_some())
     }
 
+    /// Whether the command may change a key. PFCOUNT is a read, but stores its result.
+    pub fn may_change_keys(&self) -> bool {
+        self.is_write() || self.name == "PFCOUNT"
+    }
+
     /// The positions of the `BLOCK` timeouts, in milliseconds, in a call of XREAD or XREADGROUP; empty for other
     /// commands. `call` is the whole call, name first. A position may be past its end.
     pub fn waits_at(&self, call: &[&[u8]]) -> Vec<usize> {

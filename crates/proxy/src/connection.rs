@@ -184,11 +184,16 @@ impl Connection {
     /// Waits until at most `most` batches are in flight. Flushes replies meanwhile, because the remaining commands may
     /// be waiting for output space.
     async fn wait_for_batches(&mut self, most: usize) {
-        while self.output.unfinished() > most && !self.output.is_broken() && !self.exceeds_limit() {
+        while self.output.unfinished() > most {
+            let is_gone = self.output.is_broken() || self.exceeds_limit();
+            // The remaining commands of a client that is gone still run, and over shards only this wait keeps them in order.
+            if is_gone && !self.db.process.router.has_transactions(self.db.id) {
+                return;
+            }
             let output = &self.output;
             tokio::select! {
                 biased;
-                _ = output.flush(), if output.waiting_bytes() > 0 => {}
+                _ = output.flush(), if !is_gone && output.waiting_bytes() > 0 => {}
                 () = output.changed() => {}
             }
         }

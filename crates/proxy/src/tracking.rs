@@ -281,9 +281,9 @@ impl Tracking {
             let own = *id == by;
             if !own || !tracked.mode().contains(TrackingMode::NOLOOP) {
                 self.send(&tracked, &Invalidation::Keys(vec![key.clone()]), own);
-            } else if tracked.is_reading(key) {
-                // The client knows of its own change, but an in-flight reply may hold a newer value, so keep tracking
-                // the key.
+            } else if tracked.is_reading(key) || self.router.has_transactions(self.database) {
+                // The client knows of its own change, but an in-flight reply may hold a newer value, and a transaction over
+                // shards may yet be aborted. So keep tracking the key.
                 self.keys.lock().add(key, *id);
             }
         }

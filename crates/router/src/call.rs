@@ -164,7 +164,7 @@ impl Router {
     }
 
     /// Whether a database runs transactions over several shards, so that its commands may meet locks.
-    pub(crate) fn has_transactions(&self, database: DatabaseId) -> bool {
+    pub fn has_transactions(&self, database: DatabaseId) -> bool {
         self.table().cross_shard(database).has_transactions()
     }
 

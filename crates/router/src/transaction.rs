@@ -110,7 +110,7 @@ impl Router {
         let may_join = conditions.is_empty()
             && !is_program
             && !inner.head.command.spec().flags.contains(Flags::BLOCKING);
-        let _in_flight = match may_join {
+        let mut in_flight = match may_join {
             true => match self.join(database, commands_of(&call), deadline).await {
                 Admission::Alone(in_flight) => in_flight,
                 Admission::Joined(replies) => return Ok(reply_to(&call, &replies?)),
@@ -122,6 +122,8 @@ impl Router {
         let outcome = loop {
             let outcome = coordinator.run(&call, is_program).await;
             coordinator.release();
+            // Without a leader it holds no locks, so nobody needs to wait for it.
+            in_flight.take_if(|_| matches!(outcome, Err(Setback::NoLeader)));
             match outcome {
                 Ok(reply) => break Ok(reply),
                 Err(Setback::Conflict | Setback::NoLeader) if retry.wait().await.is_ok() => {

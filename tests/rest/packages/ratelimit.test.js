@@ -6,8 +6,8 @@ import { Ratelimit } from "@upstash/ratelimit";
 import { unique } from "../app/testing.js";
 import { withEachPackage } from "./versions.js";
 
-// The scripts use several keys of a caller. The braces, a hash tag, keep these on one shard.
-const [ann, bob] = ["{ann}", "{bob}"];
+// The scripts use several keys of a caller. Only those of Bob, who has a hash tag, are on one shard.
+const [ann, bob] = ["ann", "{bob}"];
 const admitted = (answers) => answers.filter(({ success }) => success).length;
 
 await withEachPackage((connect) => {

@@ -111,7 +111,10 @@ impl CheckedSettings {
     }
 
     /// The change that gives a database these settings, unless it has them. It fails after a concurrent change.
-    pub(crate) fn alteration(self, id: DatabaseId, database: &Database) -> Option<DatabaseChange> {
+    pub(crate) fn alteration(mut self, id: DatabaseId, database: &Database) -> Option<DatabaseChange> {
+        // A backup from before the cross-shard mode has the default, and must not change that of a spread database.
+        self.limits.cross_shard =
+            self.limits.cross_shard.unless_default().unwrap_or(database.limits.cross_shard);
         let limits = Some(self.limits).filter(|limits| *limits != database.limits);
         let reads = Some(self.reads).filter(|reads| *reads != database.reads);
         let placement = Some((self.placement, self.spread))

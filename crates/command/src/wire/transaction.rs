@@ -29,8 +29,8 @@ pub enum PrepareKind {
     ExclusiveLocks,
     /// Inherits the locks of the attempt whose [successor](TransactionId::successor) it is, and fails without them.
     UnderLocks,
-    /// Like `Commands`, for commands that need not be one transaction. It fails if they would be deferred outside one, so that
-    /// they do not share the budget of one command.
+    /// Like `Commands`, for commands that need not be one transaction. It fails if they would differ outside one: if some
+    /// would be deferred, or a blocked client would be served between them.
     Batch,
 }
 

@@ -95,7 +95,7 @@ fn effort(local: Local, reader: &mut Reader<'_>, call: &Call<'_>) -> ExpectedCos
             _ => true,
         },
         EngineCommand::FlushSlots => true,
-        EngineCommand::TxRun => return ExpectedCost::Script,
+        EngineCommand::TxFetch | EngineCommand::TxRun => return ExpectedCost::Script,
         // The cost grows with the product of the two lengths.
         EngineCommand::Lcs => true,
         EngineCommand::MoveSlots => call.args().iter().any(|order| {
@@ -128,6 +128,7 @@ fn grows(command: EngineCommand) -> bool {
             | C::Follow
             | C::FlushSlots
             | C::TxPrepare
+            | C::TxFetch
             | C::TxRun
     ) || command.spec().grows()
 }

@@ -356,6 +356,11 @@ impl Waiters {
             .map_or_else(Vec::new, |waiting| waiting.iter().map(|(_, number)| *number).collect())
     }
 
+    /// Whether any client is blocked on a key.
+    pub(crate) fn is_awaited(&self, database: u32, db_index: u8, key: &[u8]) -> bool {
+        self.by_key.get(database, db_index, key).is_some()
+    }
+
     /// The waiter with this number, if it is still blocked.
     pub(crate) fn get(&self, number: u64) -> Option<&Waiter> {
         self.known.get(&number)

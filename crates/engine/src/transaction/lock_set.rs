@@ -41,8 +41,7 @@ pub(crate) fn touches_of<'a>(
     is_tried: bool,
     each: &mut impl FnMut(Touch<'a>),
 ) {
-    // PFCOUNT stores its result in the key.
-    let writes = spec.is_write() || spec.name == EngineCommand::Pfcount.spec().name;
+    let writes = spec.may_change_keys();
     let all = if writes { Scope::WriteAll } else { Scope::ReadAll };
     let scope = match spec.route {
         _ if spec.is_internal() => Scope::Keys,

@@ -225,6 +225,11 @@ fn field<'a>(items: &mut Items<'a>) -> Option<Field<'a>> {
 }
 
 impl Hash {
+    /// The entries of its expiry index, which a clone does not share.
+    pub(crate) fn indexed_expiries(&self) -> usize {
+        if let Hash::Table(table) = self { table.due.len() } else { 0 }
+    }
+
     /// The snapshot encoding tag and the table, if the hash is large.
     pub(super) fn table(&self) -> Option<(u8, &Dictionary)> {
         if let Hash::Table(table) = self { Some((TABLE, &table.fields)) } else { None }

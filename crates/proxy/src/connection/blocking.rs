@@ -106,6 +106,8 @@ struct WaitOutcome {
     /// The channel to the CLIENT UNBLOCK that asked to end the wait, and whether that request ended it.
     unblocking: Option<oneshot::Sender<bool>>,
     ended_by_request: bool,
+    /// The record that a shard has given for resends, in which XREAD has ids in place of `$`.
+    resent: Option<Vec<u8>>,
 }
 
 impl WaitOutcome {
@@ -289,6 +291,7 @@ impl Connection {
                     return Some(wire::Replies::new(&reply).next().unwrap_or_default().to_vec());
                 }
                 WaitEnd::Late(BlockedReply::Lost) => {
+                    waited.resent = Some(parked.record.clone());
                     record = parked.record;
                     continue;
                 }

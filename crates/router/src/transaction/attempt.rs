@@ -250,7 +250,9 @@ impl<'a> Coordinator<'a> {
         let links = shares.iter().map(|share| (share.link.shard(), Arc::clone(&share.link)));
         let mut holders = std::mem::take(&mut self.holders);
         holders.extend(links);
-        let may_write = shares.iter().any(|share| wire::commands(&share.records).any(may_write));
+        let may_write = shares
+            .iter()
+            .any(|share| wire::commands(&share.records).any(|command| command.spec().may_change_keys()));
         if !may_write {
             // Only such an attempt may be aborted if this future is dropped.
             self.holders.clone_from(&holders);
@@ -360,11 +362,6 @@ fn vote_of(shard: ShardId, answer: Result<ShardReplies, ReplyError>) -> Result<V
             _ => Err(NoVotes::Unknown),
         },
     }
-}
-
-/// Whether a command may leave something to commit. PFCOUNT stores its result.
-fn may_write(command: EngineCommand) -> bool {
-    command.spec().is_write() || command == EngineCommand::Pfcount
 }
 
 /// The error that a reply is, if any.

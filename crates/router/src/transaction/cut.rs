@@ -61,8 +61,7 @@ fn only_read_named_keys(records: &[u8]) -> bool {
     Records::new(records).flatten().all(|record| {
         let spec = record.head.command.spec();
         matches!(spec.route, Route::Keys | Route::SplitKeys)
-            && !spec.is_write()
-            && record.head.command != EngineCommand::Pfcount
+            && !spec.may_change_keys()
             && spec.pattern_positions(&record.call().0).is_empty()
     })
 }

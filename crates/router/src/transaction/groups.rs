@@ -213,7 +213,11 @@ impl Router {
             && wire::commands(records).all(|command| matches!(command.spec().route, Route::Keys | Route::SplitKeys))
             // A client-side cache must know which client has changed a key.
             && self.caches_of(database).is_none();
-        let planned = may_join.then(|| split_by_shard(records, &self.table(), database))??;
+        let table = self.table();
+        let planned = may_join.then(|| split_by_shard(records, &table, database))??;
+        if planned.pieces.iter().any(|piece| table.link(piece.link).leader().is_none()) {
+            return None;
+        }
         let keys: BTreeSet<u64> =
             Records::new(records).flatten().flat_map(|call| call.keys()).map(hash_of).collect();
         (1..=KEYS_MAX)

@@ -58,6 +58,9 @@ impl Router {
             if !target.has_room(number) {
                 Arc::clone(&target).room(number).await;
             }
+            if target.is_wanted() {
+                part.renew(self.deadline());
+            }
             if !part.logged && !target.is_wanted() || part.deadline <= Instant::now() {
                 return target.part_done(number, Err(DEADLINE_PASSED));
             }
@@ -84,7 +87,6 @@ impl Router {
                 return target.part_done(number, Ok(replies));
             }
             target.part_advanced(number, replies);
-            part.renew(self.deadline());
         }
     }
 

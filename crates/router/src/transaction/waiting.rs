@@ -62,7 +62,8 @@ impl Router {
         turn: &mut Option<Turn>,
     ) -> Result<(), ReplyError> {
         let keys = awaited_keys(call);
-        if turn.is_none() {
+        // A reader of streams takes nothing from others, and idle entries wake nobody.
+        if turn.is_none() && call.head.command != EngineCommand::Xread && !streams::claims(call) {
             let all: Vec<usize> = (0..keys.len()).collect();
             *turn = Some(self.turns.take(database, wait_record(call, &keys, &all), 1).await);
         }

@@ -31,6 +31,7 @@ XADD a 3-1 f x; XREADGROUP GROUP g me STREAMS a c > >; XPENDING a g; XREAD COUNT
 XREAD BLOCK 10 STREAMS a b $ $; XREAD BLOCK soon STREAMS a b $ $; XREADGROUP GROUP g me BLOCK 10 STREAMS b a > >; XREAD STREAMS a b 0
 XADD b 4-1 f y; WATCH a b; EVAL return~redis.call('xreadgroup','group','g','me','streams','a','b','>','>') 2 a b; MULTI; XLEN a; EXEC; FLUSHDB
 SET a 1; INCR b; GET a; LPUSH c x; INCR c; APPEND a 2; DEL b; GET b; HSET d f v; PING; GET a; SELECT 1; SET a 3; SELECT 0; HGETALL d
+PFADD {b}h x; EVAL for~i=1,9000~do~redis.call('pfadd','{b}h',i)~end 1 {b}h; EVAL redis.call('pfadd','{b}h','y')~redis.call('pfcount','{b}h')~return~#redis.call('getdel','{b}h') 1 a
 GET a; GET b; LLEN c; TYPE d; GET c; EXISTS a; FLUSHALL
 SETRANGE a 5000000 x; SETRANGE b 5000000 y; GET a; GET b; GET a; INCR c; GET b; STRLEN a; DEL a; INCR c
 GET b; GET c; GET b; GET a; GET b; GET c; GET b; GET d; FLUSHALL
@@ -127,6 +128,11 @@ fn a_worker_waits_on_all_queues(cluster: &Cluster, application: &Application) ->
             "{popped:?}"
         );
     }
+    // As on one shard, a blocked client is served before the next command of a pipeline.
+    workers[0].send(&["BRPOP", "{b}q", "0"])?;
+    blocked(1)?;
+    let replies = pipeline(&mut producer, "RPUSH {b}q job; SET {a}between 1; LPOP {b}q")?;
+    ensure!(replies[2] == Value::Null && workers[0].read()?.as_array().is_some(), "{replies:?}");
     ensure!(producer.call(&["EXISTS", "{a}q", "{b}q", "{c}q"])? == Value::Integer(0));
     Ok(())
 }

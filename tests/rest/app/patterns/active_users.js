@@ -2,7 +2,7 @@
 //
 // - Now: a sorted set with the time at which each user was last seen. Whoever is gone is removed on the way.
 // - In a week: a HyperLogLog for each day. It takes 12 KB however many users there are, and is wrong by about
-//   one percent. PFCOUNT of several days counts a user once. For that they have to be on one shard, hence the
+//   one percent. PFCOUNT of several days counts a user once. That is fastest on one shard, hence the
 //   hash tag in braces.
 import { results } from "./batches.js";
 

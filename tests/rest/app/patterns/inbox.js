@@ -2,7 +2,7 @@
 //
 // A list holds a user's latest notifications, and a set holds the ids of the unread ones. The unread count is the
 // size of that set, so it cannot drift as a separate counter would. Marking a notification as read is one SREM, which
-// is idempotent. Both keys share a hash tag, because a script's keys must be on one shard.
+// is idempotent. Both keys share a hash tag, which keeps the script on one shard.
 import { randomUUID } from "node:crypto";
 
 /**

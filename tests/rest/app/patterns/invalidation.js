@@ -5,7 +5,7 @@
 // - By a pattern: for keys that nobody tracks. SCAN goes through the whole database, some keys at a time.
 //   KEYS would do it in one go, while everybody else waits.
 //
-// The braces are a hash tag: all keys with the same text in them are on the same shard. That is what allows a
+// The braces are a hash tag: all keys with the same text in them are on the same shard. That speeds up the
 // transaction over an entry and its tracking set, so that there is never one without the other.
 import { results } from "./batches.js";
 

@@ -2,7 +2,7 @@
 //
 // Sending is one transaction. Whoever hears of a notification finds it in the list, and the number of unread
 // ones fits. The list is trimmed with every notification, so it never grows beyond `keep`. The hash tag
-// {USER} keeps the keys of a user on one shard, which a transaction needs.
+// {USER} keeps the keys of a user on one shard, where a transaction is fastest.
 import { results } from "./batches.js";
 
 const list = (user) => `{${user}}:notifications`;

@@ -100,9 +100,10 @@ async fn perform(client: &Client, commands: Vec<ListCommand>, as_script: bool) -
     false
 }
 
-/// With transactions over shards, a list of a few elements is too large to be copied for a script.
+/// With transactions over shards, some elements make their lists too large to be copied for a script.
 fn text_of(client: &Client, element: u64) -> String {
-    let width = if client.world.scenario.cross_shard().has_transactions() { 1500 } else { 0 };
+    let is_large = client.world.scenario.cross_shard().has_transactions() && element.is_multiple_of(24);
+    let width = if is_large { 4200 } else { 0 };
     format!("{element:0width$}")
 }
 

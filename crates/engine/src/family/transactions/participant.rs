@@ -31,7 +31,7 @@ const TRANSACTION: u64 = 500;
 const LISTED: usize = 20;
 
 /// No client gets it.
-const BATCH_TOO_LARGE: ReplyError = ReplyError::new("ERR the commands exceed the budget of a batch");
+const NO_BATCH: ReplyError = ReplyError::new("ERR the commands cannot run as one batch");
 
 /// The writes that a transaction asks a shard to store.
 pub(super) struct Proposal {
@@ -133,6 +133,9 @@ fn try_records(
     if !conditions_hold(writer, &conditions(&args[0])?) {
         return Ok(Err(None));
     }
+    if kind == PrepareKind::Batch && wakes_before_its_end(writer, &args[1]) {
+        return Ok(Err(Some(NO_BATCH)));
+    }
     writer.begin_trial();
     *replies = writer.without_blocking(|writer| try_all(writer, &args[1], kind));
     Ok(writer.end_trial().map_err(Some).map(|mut redo| {
@@ -142,6 +145,20 @@ fn try_records(
         }
         redo
     }))
+}
+
+/// Whether a record before the last writes a key on which a client is blocked. Outside a transaction, that client would be
+/// served before the next record.
+fn wakes_before_its_end(writer: &mut Writer<'_>, records: &[u8]) -> bool {
+    let database = writer.database();
+    let waiters = &writer.key_watch().waiters;
+    let wakes = |call: &Call<'_>| {
+        call.head.command.spec().is_write()
+            && call
+                .find_map_key(|key| waiters.is_awaited(database, call.head.db_index, key).then_some(()))
+                .is_some()
+    };
+    Records::new(records).flatten().skip_while(|call| !wakes(call)).nth(1).is_some()
 }
 
 /// The reason why a transaction of about `bytes` cannot be prepared, if there is one. `wanted` is `None` if it has
@@ -202,7 +219,7 @@ fn try_all(writer: &mut Writer<'_>, records: &[u8], kind: PrepareKind) -> Vec<u8
             break;
         }
         if kind == PrepareKind::Batch && writer.meter().spent().fills_batch(&writer.meter().limits()) {
-            writer.stop_trial(&BATCH_TOO_LARGE);
+            writer.stop_trial(&NO_BATCH);
             break;
         }
         Replies::put(&mut replies, &one);

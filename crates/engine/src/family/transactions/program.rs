@@ -3,7 +3,7 @@
 //! Its coordinator has locked the keys. `TX-FETCH` copies them from each shard, and `TX-RUN` executes the program on a scratch
 //! store at one of them. Both run on the leader alone, and change nothing. A run that has used other keys is discarded.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, mem};
 
 use meridian_command::{
     Args, ReplyError, ReplyWriter,
@@ -25,7 +25,7 @@ use crate::{
     keyspace::{DB_COUNT, Reader, Record, ScratchStore, price_of_copy},
     local::Local,
     random::Random,
-    snapshot::{Input, decode_record, encode_record},
+    snapshot::{Input, decode_record, encode_record, put_bytes},
     transaction::select,
     trial::REDO_WORK,
     value::ValueRef,
@@ -36,33 +36,47 @@ const MALFORMED: ReplyError = ReplyError::INTERNAL_MALFORMED;
 /// In place of a numbered database in the reply to `TX-FETCH`: a [remote key](remote) follows.
 const REMOTE: u8 = u8::MAX;
 
-/// `TX-FETCH head selection`: replies with the selected keys, each as `db_index u8 | record` or as a remote key.
-pub(crate) fn fetch(_: Local, reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+/// `TX-FETCH head selection`: replies with the selected keys, each as `db_index u8 | record` or as
+/// `REMOTE | key | results`.
+pub(crate) fn fetch(
+    local: Local,
+    reader: &Reader<'_>,
+    args: Args<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> Outcome {
     let head = RunHead::decode(&args[0]).ok_or(MALFORMED)?;
     let selection = KeySelection::decode(&args[1]).ok_or(MALFORMED)?;
     if !reader.has_locks_of(head.id) {
         return answer(reply, &ParticipantReply::Aborted);
     }
     let found = selected(reader, &selection, |_| true)?;
-    let large = found.iter().map(|(_, record)| *record).filter(|record| remote::stays(&selection, record));
+    let large =
+        found.iter().map(|(_, record)| *record).filter(|record| remote::stays(local, &selection, record));
     let remote_keys: BTreeSet<&[u8]> = large.map(Record::key).collect();
     let mut scratch = None;
     let mut out = Vec::new();
     for (db_index, record) in found {
         if !remote_keys.contains(record.key()) {
-            let bytes = record.key().len() + record.value().whole_amount().stored_bytes();
+            let amount = record.value().whole_amount();
+            let bytes = record.key().len() + amount.stored_bytes();
             reader.meter().reserve(bytes)?;
-            reader.meter().spend(tally::copying(bytes))?;
+            // This includes the work of the home, which builds the value again.
+            reader.meter().spend(tally::copying(bytes) + amount.elements * cost::ELEMENT)?;
             out.push(db_index);
             encode_record(&mut out, record);
         } else if selection.calls.contains_key(record.key()) {
             load(reader, scratch.get_or_insert_with(|| reader.scratch(None)), (db_index, record), &head)?;
         }
     }
+    let mut is_first = true;
     for key in remote_keys {
+        let calls = scratch.as_mut().zip(selection.calls.get(key));
+        let results = calls.map(|(scratch, records)| {
+            remote::try_calls(reader.meter(), &head, scratch, records, mem::take(&mut is_first))
+        });
         out.push(REMOTE);
-        let calls = scratch.as_mut().zip(selection.calls.get(key).map(Vec::as_slice));
-        remote::try_calls(reader.meter(), &head, key, calls, &mut out)?;
+        put_bytes(&mut out, key);
+        put_bytes(&mut out, &results.unwrap_or_default());
     }
     answer(reply, &ParticipantReply::Data(&out))
 }
@@ -195,7 +209,7 @@ fn execute(
     let redo = writer.end_trial()?;
     let mut used = writer.transactions().used.take().unwrap_or_default();
     if let Some(remote_keys) = writer.transactions().remote.take() {
-        remote_keys.finish(&mut used, reader.meter());
+        remote_keys.finish(&mut used);
     }
     if let Some(missing) = missing(given, used) {
         return Ok(Err(missing));

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_command::{
     Args, EngineCommand, ReplyError, ReplyWriter, Route,
     number::parse_f64,
-    wire::{self, ExecutionMode, Head, KeySelection, Record as Call, Records, Replies, RunHead},
+    wire::{self, ExecutionMode, Head, KeySelection, Record as Call, Records, RunHead},
 };
 
 use super::program_writes::bulk;
@@ -18,11 +18,12 @@ use crate::{
     engine::call::nested,
     family::Outcome,
     keyspace::{Record, ScratchStore, Writer},
+    local::Local,
     random::Random,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
 };
 
-/// A value of more bytes stays at its shard.
+/// A value of more bytes in memory stays at its shard.
 const COPIED_BYTES_MAX: usize = 4096;
 /// A longer timeout of a blocking command is left for its handler to check, in seconds.
 const TIMEOUT_MAX: f64 = 1e9;
@@ -38,20 +39,28 @@ pub(crate) struct RemoteKeys {
 
 #[derive(Debug, Default)]
 struct RemoteKey {
-    /// The records that its shard has tried, their replies, and the bytes of data that they add.
+    /// The records that its shard was asked to try, and the results of the first ones.
     tried: Vec<u8>,
-    replies: Vec<Vec<u8>>,
-    growth: u64,
+    results: Vec<TriedCall>,
     /// The records that this run has called, and their number.
     called: Vec<u8>,
     count: usize,
     has_guessed: bool,
 }
 
+/// The result of one command on a remote key.
+#[derive(Clone, Debug)]
+struct TriedCall {
+    reply: Vec<u8>,
+    /// Its units of work, and the bytes of data that it adds.
+    work: usize,
+    growth: usize,
+}
+
 /// Whether a selected key stays at its shard. A scan of the whole database must find all keys in the scratch store.
-pub(super) fn stays(selection: &KeySelection, record: &Record) -> bool {
+pub(super) fn stays(local: Local, selection: &KeySelection, record: &Record) -> bool {
     !selection.is_whole
-        && record.value().whole_amount().stored_bytes() > COPIED_BYTES_MAX
+        && record.heap_size().bytes(local) > COPIED_BYTES_MAX
         && !selection.copied.contains(record.key())
 }
 
@@ -62,39 +71,37 @@ fn random_of(seed: u64, position: usize) -> u64 {
     random.next()
 }
 
-/// Appends a remote key as `key | growth | replies`, after trying its calls on a scratch store that has it.
+/// Tries the calls on a remote key, on a scratch store that has it, and returns `work | growth | reply` for each.
 ///
-/// # Errors
-/// Fails if the calls exceed the budget. Their redo would have none.
+/// The calls after a guess may never be made, so one that exceeds the budget only ends the list. Its error is its reply, unless
+/// the calls on another key have used the budget before.
 pub(super) fn try_calls(
     meter: &Meter,
     head: &RunHead,
-    key: &[u8],
-    calls: Option<(&mut ScratchStore, &[u8])>,
-    out: &mut Vec<u8>,
-) -> Outcome {
-    let grown = meter.grown();
-    let mut replies = Vec::new();
-    if let Some((scratch, records)) = calls {
-        let random = Random::new(0);
-        let mut writer = scratch.writer(&random, meter, head.time_ms);
-        // The trial charges for the chunks that the writes copy.
-        writer.begin_trial();
-        for (position, call) in Records::new(records).flatten().enumerate() {
-            let mut reply = Vec::new();
-            random.restore(random_of(head.id.number, position));
-            writer.without_blocking(|writer| nested(writer, &call, &mut reply));
-            if meter.has_refused() {
-                return Err(meter.exhaust());
-            }
-            Replies::put(&mut replies, &reply);
+    scratch: &mut ScratchStore,
+    records: &[u8],
+    is_first: bool,
+) -> Vec<u8> {
+    let mut results = Vec::new();
+    let random = Random::new(0);
+    let mut writer = scratch.writer(&random, meter, head.time_ms);
+    // The trial charges for the chunks that the writes copy.
+    writer.begin_trial();
+    for (position, call) in Records::new(records).flatten().enumerate().take_while(|_| !meter.has_refused()) {
+        let before = meter.spent();
+        let mut reply = Vec::new();
+        random.restore(random_of(head.id.number, position));
+        writer.without_blocking(|writer| nested(writer, &call, &mut reply));
+        let after = meter.spent();
+        if is_first || !meter.has_refused() {
+            put_varint(&mut results, after.work.saturating_sub(before.work));
+            put_varint(&mut results, after.grown.saturating_sub(before.grown) as u64);
+            put_bytes(&mut results, &reply);
         }
-        writer.end_trial()?;
     }
-    put_bytes(out, key);
-    put_varint(out, meter.grown() - grown);
-    put_bytes(out, &replies);
-    Ok(())
+    // Nothing stops a trial on a scratch store that has no remote keys.
+    drop(writer.end_trial());
+    results
 }
 
 impl RemoteKeys {
@@ -106,27 +113,33 @@ impl RemoteKeys {
         self.keys.is_empty()
     }
 
-    /// Adds a key that [`try_calls`] has written for the selection `given`.
+    /// Adds a key, and the results that [`try_calls`] has returned for its calls in `given`.
     pub(super) fn read_one(
         &mut self,
         input: &mut Input<'_>,
         given: &KeySelection,
     ) -> Result<(), CorruptSnapshot> {
-        let key = input.bytes()?.to_vec();
-        let growth = input.varint()?;
-        let replies = Replies::new(input.bytes()?).map(<[u8]>::to_vec).collect();
-        let tried = given.calls.get(&key).cloned().unwrap_or_default();
-        self.keys.insert(key, RemoteKey { tried, replies, growth, ..RemoteKey::default() });
+        let name = input.bytes()?.to_vec();
+        let mut key =
+            RemoteKey { tried: given.calls.get(&name).cloned().unwrap_or_default(), ..RemoteKey::default() };
+        let results = &mut Input::new(input.bytes()?);
+        while !results.is_empty() {
+            let [work, growth] = [results.varint()? as usize, results.varint()? as usize];
+            key.results.push(TriedCall { reply: results.bytes()?.to_vec(), work, growth });
+        }
+        self.keys.insert(name, key);
         Ok(())
     }
 
-    /// Ends a run: charges the data that it adds, and puts the copies and tries that it lacks into `used`.
-    pub(super) fn finish(self, used: &mut KeySelection, meter: &Meter) {
+    /// Ends a run, and puts the copies and tries that it lacks into `used`.
+    pub(super) fn finish(self, used: &mut KeySelection) {
         used.copied = self.to_copy;
-        for (name, key) in self.keys {
-            meter.note_growth(key.growth as usize);
-            used.calls.extend(key.has_guessed.then_some((name, key.called)));
-        }
+        used.calls = self
+            .keys
+            .into_iter()
+            .filter(|(_, key)| key.has_guessed)
+            .map(|(name, key)| (name, key.called))
+            .collect();
     }
 }
 
@@ -170,16 +183,23 @@ fn call_on(
     let remote = writer.transactions().remote.as_deref_mut()?;
     let key = remote.keys.get_mut(name)?;
     let position = key.count;
-    key.has_guessed |= !key.tried.get(key.called.len()..).is_some_and(|rest| rest.starts_with(record));
+    key.has_guessed |= position >= key.results.len()
+        || !key.tried.get(key.called.len()..).is_some_and(|rest| rest.starts_with(record));
     key.called.extend_from_slice(record);
     key.count += 1;
-    let tried = key.replies.get(position).filter(|_| !key.has_guessed)?;
-    if let Some(line) = tried.strip_prefix(b"-") {
+    let tried = key.results.get(position).filter(|_| !key.has_guessed)?.clone();
+    let random = random_of(remote.seed, position);
+    if let Some(line) = tried.reply.strip_prefix(b"-") {
+        writer.meter().note(tried.work as u64);
         return Some(Err(ReplyError::from_bytes(line.to_vec())));
     }
-    reply.raw(tried);
-    let random = random_of(remote.seed, position);
-    if head.command.spec().is_write() {
+    if let Err(error) = writer.meter().spend(tried.work).and_then(|()| writer.meter().grow(tried.growth)) {
+        // The later results assume that this call was applied.
+        writer.stop_trial(&error);
+        return Some(Err(error));
+    }
+    reply.raw(&tried.reply);
+    if head.command.spec().may_change_keys() {
         let own = writer.random().state();
         writer.random().restore(random);
         writer.begin_call();

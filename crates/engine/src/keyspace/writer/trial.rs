@@ -88,11 +88,12 @@ pub(crate) fn price_of_copy(value: &ValueRef<'_>) -> usize {
         ValueRef::Stream(stream) => (amount.elements - stream.amount().elements) * ALLOCATION + of_nodes,
         ValueRef::List(_) => of_nodes,
         ValueRef::Array(_) => amount.elements / 16,
-        ValueRef::SortedSet(_) => amount.elements / 128 * SHARED_CHUNK,
+        // Any chunk may hold most of the bytes.
+        ValueRef::SortedSet(_) => amount.elements / 128 * SHARED_CHUNK + tally::copying(amount.bytes),
         ValueRef::Hash(_) | ValueRef::Set(_) => {
-            let unshared = amount.elements.min(UNSHARED_MAX);
-            unshared * ALLOCATION
-                + tally::copying(amount.bytes / amount.elements.max(1) * unshared)
+            let indexed = if let ValueRef::Hash(hash) = value { hash.indexed_expiries() } else { 0 };
+            (amount.elements.min(UNSHARED_MAX) + indexed) * ALLOCATION
+                + tally::copying(amount.bytes)
                 + (amount.elements / 8).min(CHUNKS_MAX) * SHARED_CHUNK
         }
     }
@@ -102,7 +103,7 @@ pub(crate) fn price_of_copy(value: &ValueRef<'_>) -> usize {
 fn price_of_unsharing(value: &ValueRef<'_>) -> u64 {
     let amount = value.whole_amount();
     let has_large_chunks = matches!(value, ValueRef::Hash(_) | ValueRef::Set(_) | ValueRef::SortedSet(_));
-    if has_large_chunks { (amount.elements * ALLOCATION + tally::copying(amount.bytes)) as u64 } else { 0 }
+    if has_large_chunks { (amount.elements * ALLOCATION) as u64 } else { 0 }
 }
 
 impl Writer<'_> {

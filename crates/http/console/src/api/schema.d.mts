@@ -716,6 +716,11 @@ export interface components {
             keys?: number | null;
             /**
              * Format: double
+             * @description Resends of commands that had met the lock of such a transaction.
+             */
+            lock_waits_per_second: number;
+            /**
+             * Format: double
              * @description The memory of one copy; null if a shard has not reported it.
              */
             memory_bytes?: number | null;
@@ -746,6 +751,16 @@ export interface components {
             throttled_per_second: number;
             /** @description The start of the step, in milliseconds since 1970. */
             time_ms: number;
+            /**
+             * Format: double
+             * @description Their repeated attempts, mostly after a conflict.
+             */
+            transaction_retries_per_second: number;
+            /**
+             * Format: double
+             * @description Commands, transactions, scripts and pipelines that have run over several shards.
+             */
+            transactions_per_second: number;
             /**
              * Format: double
              * @description Commands that may change data.
@@ -1266,6 +1281,11 @@ export interface components {
             keys?: number | null;
             /**
              * Format: double
+             * @description Resends of commands that had met the lock of such a transaction.
+             */
+            lock_waits_per_second: number;
+            /**
+             * Format: double
              * @description The memory of one copy; null if a shard has not reported it.
              */
             memory_bytes?: number | null;
@@ -1298,6 +1318,16 @@ export interface components {
              * @description Commands and connections that a quota has rejected.
              */
             throttled_per_second: number;
+            /**
+             * Format: double
+             * @description Their repeated attempts, mostly after a conflict.
+             */
+            transaction_retries_per_second: number;
+            /**
+             * Format: double
+             * @description Commands, transactions, scripts and pipelines that have run over several shards.
+             */
+            transactions_per_second: number;
             /**
              * Format: double
              * @description Commands that may change data.
@@ -1988,6 +2018,11 @@ export interface components {
             keys?: number | null;
             /**
              * Format: double
+             * @description Resends of commands that had met the lock of such a transaction.
+             */
+            lock_waits_per_second: number;
+            /**
+             * Format: double
              * @description The memory of one copy; null if a shard has not reported it.
              */
             memory_bytes?: number | null;
@@ -2016,6 +2051,16 @@ export interface components {
              * @description Commands and connections that a quota has rejected.
              */
             throttled_per_second: number;
+            /**
+             * Format: double
+             * @description Their repeated attempts, mostly after a conflict.
+             */
+            transaction_retries_per_second: number;
+            /**
+             * Format: double
+             * @description Commands, transactions, scripts and pipelines that have run over several shards.
+             */
+            transactions_per_second: number;
             /**
              * Format: double
              * @description Commands that may change data.

@@ -12,7 +12,7 @@ use std::{
 use meridian_command::{
     EngineCommand, ReplyError,
     number::{parse_f64, parse_i64},
-    wire::{Record, Records},
+    wire::{Record, Records, without_key},
 };
 use meridian_router::with_deadline;
 use meridian_rt::clock::Instant;
@@ -74,7 +74,8 @@ impl Connection {
         let db = Arc::clone(&self.db);
         let router = &db.process.router;
         let from = (db.id, self.session.id());
-        let sent = Records::new(&blocking.record).next()?.ok()?;
+        let resent = waited.resent.take().filter(|_| blocking.head.command == EngineCommand::Xread);
+        let sent = without_key(Records::new(resent.as_ref().unwrap_or(&blocking.record)).next()?.ok()?);
         let repeated = match router.repeatable(from, &sent).await {
             Ok(repeated) => repeated,
             Err(reply) => return Some(reply),

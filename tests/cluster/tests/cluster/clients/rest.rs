@@ -16,13 +16,13 @@ fn patterns_of_applications_on_one_shard() -> Result<()> {
 }
 
 #[test]
-fn patterns_of_applications_on_four_shards() -> Result<()> {
-    with_node("4", "app")
+fn patterns_of_applications_on_eight_shards() -> Result<()> {
+    with_node("8", "app")
 }
 
 #[test]
 fn upstash_and_vercel() -> Result<()> {
-    with_node("4", "packages")
+    with_node("8", "packages")
 }
 
 #[test]
