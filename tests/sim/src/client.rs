@@ -25,6 +25,9 @@ use crate::{
 /// The most words of a command that the trace shows.
 const SHOWN_WORDS_MAX: usize = 100;
 
+/// The errors of a database that is at a limit or closed.
+const REFUSALS: [&str; 4] = ["OOM ", "ERR max requests per second", "LOADING ", "EXECABORT "];
+
 /// Why a command has no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NoReply {
@@ -99,6 +102,19 @@ pub(crate) async fn start(world: &Arc<World>, host: &str, router: &Arc<Router>) 
     }
 }
 
+/// Starts only clients with transactions, on a host that has a proxy. They differ with the host's `number`.
+pub(crate) fn start_transactions(world: &Arc<World>, host: &str, router: &Arc<Router>, number: u64) {
+    let client = || Client::new(world, host, router);
+    tokio::spawn(workload::lists::run(client()));
+    match (world.scenario.seed + number) % 4 {
+        0 if world.scenario.cross_shard() == CrossShard::Atomic => {
+            tokio::spawn(workload::jobs::run(client()))
+        }
+        1 => tokio::spawn(workload::leases::run(client())),
+        _ => tokio::spawn(workload::bank::run(client())),
+    };
+}
+
 impl Client {
     pub(crate) fn new(world: &Arc<World>, host: &str, router: &Arc<Router>) -> Client {
         let number = world.number();
@@ -125,7 +141,7 @@ impl Client {
     }
 
     /// Leaves every database one command in each entry, so that shards defer the others.
-    async fn tighten_budget(self) {
+    pub(crate) async fn tighten_budget(self) {
         let commands = wire::record(EngineCommand::Setting, &[b"batch-max-work", b"1"]);
         let call =
             AllShardsCall { database: DatabaseId::DEFAULT, everywhere: true, client: 0, count: 1, commands };
@@ -235,6 +251,9 @@ impl Client {
         // A workload exceeds the budget on purpose, and judges the refusal itself.
         if call[0] == "BITOP" && text.contains("command-max-work") {
             return Ok(Value::Error(text));
+        }
+        if self.world.scenario.has_limits() && REFUSALS.iter().any(|refusal| text.starts_with(refusal)) {
+            return Err(NoReply::NotApplied);
         }
         match ReplyError::from_text(text).code() {
             "CLUSTERDOWN" => return Err(NoReply::NotApplied),

@@ -38,7 +38,7 @@ use crate::{
     trace::Trace,
 };
 use image::DiskImage;
-pub use restores::FIRST_SEED as FIRST_RESTORE_SEED;
+pub use restores::{FIRST_SEED as FIRST_RESTORE_SEED, combined::FIRST_SEED as FIRST_COMBINED_SEED};
 use scenario::{Action, Scenario};
 use strikes::Strikes;
 use world::World;
@@ -91,6 +91,7 @@ pub fn run(seed: u64) -> Outcome {
     simulation::enter(Draw::new(seed, 3).next_u64());
     let world = World::new(match seed {
         FIRST_LARGE_SEED.. => Scenario::large(seed),
+        FIRST_COMBINED_SEED.. => restores::combined::scenario(seed),
         FIRST_RESTORE_SEED.. => restores::scenario(seed),
         _ => Scenario::new(seed),
     });
@@ -182,6 +183,8 @@ impl Driver {
             Action::CutPower(node) => self.stop(node, SimDisk::crash),
             Action::Cut(a, b) => self.sim.partition(node_name(a), node_name(b)),
             Action::Mend(a, b) => self.sim.repair(node_name(a), node_name(b)),
+            Action::HoldOperator(node, true) => self.sim.hold(OPERATOR, node_name(node)),
+            Action::HoldOperator(node, false) => self.sim.release(OPERATOR, node_name(node)),
             Action::Skew(node, ms) => self.world.skews[&node].set_ms(ms),
             Action::FillDisk(node, is_full) => self.world.disk(node).set_capacity(is_full.then_some(0)),
             Action::Misadvertise(node, is_wrong) => {
@@ -225,6 +228,7 @@ impl Driver {
         if self.sim.is_host_running(node_name(node)) {
             disk(&self.world.disk(node));
             self.world.members.lock().remove(&node);
+            self.world.stopped.lock().insert(node);
             self.sim.crash(node_name(node));
         }
     }

@@ -20,6 +20,7 @@ pub(crate) mod one_map;
 pub(crate) mod one_reader;
 pub(crate) mod progress;
 pub(crate) mod serializable;
+pub(crate) mod whole_copies;
 
 use std::fmt;
 

@@ -15,7 +15,7 @@ use meridian_proxy::{
 use meridian_resp::{Value, decode, write_command};
 use meridian_router::Router;
 use meridian_rt::{Backoff, Retry, net::TcpStream};
-use meridian_topology::ClusterMap;
+use meridian_topology::{ClusterMap, Token, UserChange};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::watch,
@@ -26,7 +26,7 @@ use crate::{draw::Draw, world::World};
 
 const ADDRESS: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 6379);
 /// The user of the database that moves. It has no password.
-pub(crate) const TENANT: &str = "tenant";
+const TENANT: &str = "tenant";
 /// Backoff after a login that has failed because the proxy's map is not confirmed.
 const LOGIN_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(200));
 /// The longest time for which a proxy misses maps, in milliseconds.
@@ -37,6 +37,12 @@ pub(crate) type Call = Vec<Bytes>;
 
 pub(crate) fn call<'w>(words: impl IntoIterator<Item = &'w str>) -> Call {
     words.into_iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
+}
+
+/// The user as which clients log in to the database that moves.
+pub(crate) fn tenant() -> UserChange {
+    let rules = ["on", "nopass", "~*", "&*", "+@all"].map(|rule| rule.as_bytes().to_vec()).to_vec();
+    UserChange { name: TENANT.into(), revision: 0, rules: Some(rules), token: Token::default() }
 }
 
 /// Serves until the host ends. Returns the default database, where callers begin.

@@ -89,7 +89,7 @@ impl fmt::Display for Failure {
 /// What did not hold, and all that happened before.
 pub fn run(scenario: Scenario) -> Result<Report, Box<Failure>> {
     simulation::enter(Draw::new(scenario.seed, 3).next_u64());
-    let world = World::new(scenario);
+    let world = World::new(scenario, Arc::default());
     let mut driver = Driver::new(Arc::clone(&world));
     let result = driver.drive();
     let elapsed = driver.sim.elapsed();
@@ -97,7 +97,7 @@ pub fn run(scenario: Scenario) -> Result<Report, Box<Failure>> {
     drop(driver);
     let result = result.and_then(|()| judge(&world, elapsed));
     let world = Arc::into_inner(world).expect("all hosts are gone");
-    let trace = Arc::new(world.trace);
+    let trace = world.trace;
     match result {
         Ok(report) => Ok(Report { trace, ..report }),
         Err(violation) => Err(Box::new(Failure { scenario: world.scenario, violation, trace })),

@@ -156,6 +156,11 @@ impl Scenario {
         self.seed % 5 == 2
     }
 
+    /// Whether the clients' database is at times full, over its rate, or closed for a restore.
+    pub(crate) fn has_limits(&self) -> bool {
+        self.seed >= crate::control::FIRST_COMBINED_SEED
+    }
+
     /// The mode of the clients' database.
     pub(crate) fn cross_shard(&self) -> CrossShard {
         match self.seed % 7 {

@@ -4,6 +4,7 @@ pub(crate) mod bank;
 pub(crate) mod budgets;
 pub(crate) mod dead_waiters;
 pub(crate) mod jobs;
+pub(crate) mod leases;
 pub(crate) mod lists;
 pub(crate) mod pipelines;
 pub(crate) mod queues;

@@ -89,7 +89,7 @@ impl Running {
 /// Shared by all hosts of a run.
 pub(crate) struct World {
     pub(crate) scenario: Scenario,
-    pub(crate) trace: Trace,
+    pub(crate) trace: Arc<Trace>,
     pub(crate) history: History,
     pub(crate) lists: Mutex<Vec<ListTransaction>>,
     pub(crate) jobs: Mutex<JobLedger>,
@@ -119,10 +119,10 @@ pub(crate) struct World {
 }
 
 impl World {
-    pub(crate) fn new(scenario: Scenario) -> Arc<World> {
+    pub(crate) fn new(scenario: Scenario, trace: Arc<Trace>) -> Arc<World> {
         let map = static_map(&scenario);
         Arc::new(World {
-            trace: Trace::default(),
+            trace,
             history: History::default(),
             lists: Mutex::default(),
             jobs: Mutex::default(),

@@ -2,9 +2,11 @@
 //! [`clients`] write and [`faults`] strike. Then every second of the run is restored and compared with the [`history`].
 //! A fourth database is the target of a live [`migration`] meanwhile. A run ends with a [`rollback`] of all disks,
 //! with requested [`jobs`], or with harm to the [`destination`], and then with the [`refusal`] of a damaged node.
+//! The [`combined`] scenarios use the same cluster and bucket for transactions over shards.
 
 mod bucket;
 mod clients;
+pub(super) mod combined;
 mod destination;
 mod faults;
 mod history;
@@ -93,26 +95,36 @@ impl Plan {
     fn slack_ms(&self) -> u64 {
         50 + self.skew_ms
     }
+
+    fn draw(seed: u64, draw: &mut Draw) -> Plan {
+        let overflows = seed % 5 == 4;
+        Plan {
+            encrypts: seed % 2 == 1,
+            spool_bytes: overflows.then_some(24 << 10),
+            outage_ms: (overflows || draw.percent(50)).then(|| draw.between(8000, 14_000)),
+            skew_ms: if seed % 7 == 3 { 1500 } else { 0 },
+            drops: seed % 3 == 2,
+            ending: [Ending::Rollback, Ending::Jobs, Ending::Destination][(seed % 3) as usize],
+            backup_every_ms: *draw.pick(&[7000, 15_000, HOUR_MS]),
+            archive_interval: *draw.pick(&[ARCHIVE_INTERVAL, Duration::from_secs(2)]),
+        }
+    }
+
+    /// The scenario in which so many nodes start at once.
+    fn on_nodes(self, seed: u64, nodes: u64) -> Scenario {
+        let actions = (1..=nodes).map(|node| (Duration::ZERO, Action::Start(NodeId(node)))).collect();
+        Scenario { seed, nodes, shards: 2, actions, commands: Vec::new(), strikes: 0, restores: Some(self) }
+    }
 }
 
 pub(super) fn scenario(seed: u64) -> Scenario {
     let draw = &mut Draw::new(seed, 1);
-    let overflows = seed % 5 == 4;
-    let plan = Plan {
-        encrypts: seed % 2 == 1,
-        spool_bytes: overflows.then_some(24 << 10),
-        outage_ms: (overflows || draw.percent(50)).then(|| draw.between(8000, 14_000)),
-        skew_ms: if seed % 7 == 3 { 1500 } else { 0 },
-        drops: seed % 3 == 2,
-        ending: [Ending::Rollback, Ending::Jobs, Ending::Destination][(seed % 3) as usize],
-        backup_every_ms: *draw.pick(&[7000, 15_000, HOUR_MS]),
-        archive_interval: *draw.pick(&[ARCHIVE_INTERVAL, Duration::from_secs(2)]),
-    };
+    let plan = Plan::draw(seed, draw);
     let nodes = draw.between(3, 4);
     let skew = Action::Skew(NodeId(draw.between(1, nodes)), plan.skew_ms.cast_signed());
-    let actions = [skew].into_iter().chain((1..=nodes).map(NodeId).map(Action::Start));
-    let actions = actions.map(|action| (Duration::ZERO, action)).collect();
-    Scenario { seed, nodes, shards: 2, actions, commands: Vec::new(), strikes: 0, restores: Some(plan) }
+    let mut scenario = plan.on_nodes(seed, nodes);
+    scenario.actions.insert(0, (Duration::ZERO, skew));
+    scenario
 }
 
 /// The parts of a run that the nodes share with the operator.
@@ -121,11 +133,14 @@ pub(super) struct Shared {
     bucket: Bucket,
     /// Orders for the meta leader: slots of [`MOVED`] go to a shard, or else its move is cancelled.
     moves: broadcast::Sender<Option<(ShardId, Vec<SlotRange>)>>,
+    combined: Option<combined::Clients>,
 }
 
 impl Shared {
     pub(super) fn new(seed: u64, plan: Plan, trace: Arc<Trace>) -> Shared {
-        Shared { plan, bucket: Bucket::new(seed, trace), moves: broadcast::Sender::new(1) }
+        let combined =
+            (seed >= combined::FIRST_SEED).then(|| combined::Clients::new(seed, Arc::clone(&trace)));
+        Shared { plan, bucket: Bucket::new(seed, trace), moves: broadcast::Sender::new(1), combined }
     }
 
     fn store(&self) -> BackupStore {
@@ -135,12 +150,16 @@ impl Shared {
         store.with_keys(self.plan.encrypts.then(master_keys))
     }
 
-    /// Gives a node its [`workers`], and passes the orders for slot moves to it.
+    /// Gives a node its [`workers`] and clients, and passes the orders for slot moves to it.
     pub(super) fn attach(self: &Arc<Shared>, member: &Arc<Member>) {
         workers::attach(self, member);
         let member = Arc::clone(member);
+        let shared = Arc::clone(self);
         let mut moves = self.moves.subscribe();
         tokio::spawn(async move {
+            if let Some(clients) = &shared.combined {
+                clients.start_at(&member, shared.plan.skew_ms).await;
+            }
             loop {
                 // Only the meta leader accepts an order, and only if no slot move is in its way.
                 let outcome = match moves.recv().await {
@@ -177,7 +196,7 @@ pub(super) async fn work(world: Arc<World>, shared: Arc<Shared>) -> turmoil::Res
         outcome = Box::pin(run.load_and_verify()) => outcome,
         violation = run.watch() => Err(violation),
     };
-    if outcome.is_ok() {
+    if outcome.is_ok() && run.shared.combined.is_none() {
         outcome = Box::pin(run.end()).await;
     }
     outcome.unwrap_or_else(|violation| run.world.fail(violation));
@@ -222,6 +241,9 @@ impl Run {
     }
 
     async fn load_and_verify(self: &Arc<Run>) -> Result<(), Violation> {
+        if let Some(clients) = &self.shared.combined {
+            return combined::work(self, clients).await;
+        }
         let databases = self.set_up().await?;
         let clients = databases.values().zip([2, 1, 3]).flat_map(|(id, count)| {
             (0..count).map(move |number| Box::pin(Client::new(self, *id, number, count == 1).work()))
@@ -258,10 +280,14 @@ impl Run {
         refusal::start_without_a_file(self).await
     }
 
+    async fn until_formed(&self) -> Result<(), Violation> {
+        let has_voters = |map: &ClusterMap| map.shards.values().all(|shard| shard.voters().count() == 3);
+        self.until("a cluster", |map| !map.shards.is_empty() && has_voters(map)).await
+    }
+
     /// Waits for the cluster to form, and creates the databases.
     async fn set_up(&self) -> Result<BTreeMap<&'static str, DatabaseId>, Violation> {
-        let has_voters = |map: &ClusterMap| map.shards.values().all(|shard| shard.voters().count() == 3);
-        self.until("a cluster", |map| !map.shards.is_empty() && has_voters(map)).await?;
+        self.until_formed().await?;
         let mut databases = BTreeMap::from([("default", DatabaseId::DEFAULT)]);
         for name in [MOVED, RESHARDED] {
             databases.insert(name, self.create(name, 0).await?);

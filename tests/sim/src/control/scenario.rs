@@ -26,6 +26,8 @@ pub(super) enum Action {
     CutPower(NodeId),
     Cut(NodeId, NodeId),
     Mend(NodeId, NodeId),
+    /// Holds back the messages between the operator and a node, or delivers them.
+    HoldOperator(NodeId, bool),
     /// Sets the error of the clock, in milliseconds.
     Skew(NodeId, i64),
     FillDisk(NodeId, bool),
@@ -106,7 +108,8 @@ impl Scenario {
 
     /// All machines, the spare ones last.
     pub(super) fn hosts(&self) -> impl Iterator<Item = NodeId> + use<> {
-        (1..=self.nodes + SPARES).map(NodeId)
+        // Every host costs time in each step, and only remedies add nodes.
+        (1..=self.nodes + if self.restores.is_some() { 0 } else { SPARES }).map(NodeId)
     }
 
     /// Whether a process counts usage, and is cut off for days.

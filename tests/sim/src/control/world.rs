@@ -29,6 +29,8 @@ pub(super) struct World {
     /// The running nodes that belong to the cluster.
     pub(super) members: Mutex<BTreeMap<NodeId, Arc<Member>>>,
     pub(super) checks_before_start: Mutex<ChecksBeforeStart>,
+    /// The hosts whose process has ended at least once.
+    pub(super) stopped: Mutex<BTreeSet<NodeId>>,
     pub(super) destroyed: Mutex<BTreeSet<NodeId>>,
     pub(super) misadvertised: Mutex<Option<NodeId>>,
     /// A host whose disk is damaged, until it has refused to start.
@@ -61,6 +63,7 @@ impl World {
             skews: scenario.hosts().map(|host| (host, Skew::default())).collect(),
             members: Mutex::default(),
             checks_before_start: Mutex::default(),
+            stopped: Mutex::default(),
             destroyed: Mutex::default(),
             misadvertised: Mutex::default(),
             must_refuse: Mutex::default(),

@@ -15,14 +15,14 @@ use meridian_rt::{
     Backoff, Retry,
     net::{Dialer, TcpListener},
 };
-use meridian_topology::{DatabaseChange, Epoch, Limits, NodeId, Placement, Token, UserChange, Zone};
+use meridian_topology::{DatabaseChange, Epoch, Limits, NodeId, Placement, Zone};
 use tokio::sync::mpsc;
 
 use super::{DATA, Failed, Order, obey, report_homes, report_readers, wired::CACHE_BYTES};
 use crate::{
     client,
     invariants::no_divergence,
-    proxy::TENANT,
+    proxy::tenant,
     scenario::node_name,
     world::{PORT, Running, World, address},
 };
@@ -150,14 +150,12 @@ async fn start(
 
 /// Makes the database that moves, unless an earlier life has.
 async fn create_database(router: &Router) {
-    let rules = ["on", "nopass", "~*", "&*", "+@all"].map(|rule| rule.as_bytes().to_vec()).to_vec();
-    let tenant = UserChange { name: TENANT.into(), revision: 0, rules: Some(rules), token: Token::default() };
     let mut retry = Retry::forever(FOUNDING_BACKOFF);
     while router.map().database_named(DATABASE).is_none() {
         let create = DatabaseChange::Create {
             name: DATABASE.to_owned(),
             limits: Limits::default(),
-            users: vec![tenant.clone()],
+            users: vec![tenant()],
             placement: Placement::default(),
             spread: 0,
             reads: Default::default(),

@@ -18,17 +18,33 @@ const LISTS: u64 = 4;
 /// One of them is replaced after so many microseconds, which keeps the reads short.
 const ROTATION_US: u64 = 500_000;
 const COMMANDS_MAX: u64 = 4;
-/// Reads the keys whose argument is empty, and appends to the others.
-const SCRIPT: &str = "local replies = {} for i, key in ipairs(KEYS) do \
-    replies[i] = ARGV[i] == '' and redis.call('LRANGE', key, 0, -1) or redis.call('RPUSH', key, ARGV[i]) \
+/// Takes pairs of a key and an element. It reads the keys whose element is empty, and appends to the others.
+const SCRIPT: &str = "local replies = {} for i = 1, #ARGV / 2 do local key, element = ARGV[2 * i - 1], ARGV[2 * i] \
+    replies[i] = element == '' and redis.call('LRANGE', key, 0, -1) or redis.call('RPUSH', key, element) \
     end return replies";
+
+/// The way in which a transaction is sent.
+#[derive(Clone, Copy)]
+enum Form {
+    Multi,
+    /// Its first command is a read under `WATCH`, and the others follow in `MULTI`.
+    Watched,
+    /// A script that declares at most so many of its keys.
+    Script(usize),
+}
 
 pub(crate) async fn run(mut client: Client) {
     while !client.world.finishing() {
         client.think().await;
         let commands = (0..client.draw.between(1, COMMANDS_MAX)).map(|_| draw_command(&mut client)).collect();
-        let as_script = client.draw.percent(30);
-        perform(&client, commands, as_script).await;
+        let scenario = &client.world.scenario;
+        let form = match client.draw.between(0, 99) {
+            0..15 if scenario.cross_shard().has_transactions() => Form::Script(1),
+            0..30 => Form::Script(usize::MAX),
+            30..65 if scenario.has_limits() => Form::Watched,
+            _ => Form::Multi,
+        };
+        perform(&client, commands, form).await;
     }
 }
 
@@ -40,7 +56,7 @@ pub(super) async fn audit(client: &Client) {
     };
     let reads: Vec<_> = keys.into_iter().map(|key| ListCommand::Read { key, elements: Vec::new() }).collect();
     while !reads.is_empty()
-        && !perform(client, reads.clone(), false).await
+        && !perform(client, reads.clone(), Form::Multi).await
         && client.world.violation().is_none()
     {}
 }
@@ -55,13 +71,13 @@ fn draw_command(client: &mut Client) -> ListCommand {
     }
 }
 
-fn key(command: &ListCommand) -> &str {
+pub(crate) fn key(command: &ListCommand) -> &str {
     let (ListCommand::Append { key, .. } | ListCommand::Read { key, .. }) = command;
     key
 }
 
 /// Sends a transaction, and enters it in the history. Returns whether it is known to have committed.
-async fn perform(client: &Client, commands: Vec<ListCommand>, as_script: bool) -> bool {
+async fn perform(client: &Client, commands: Vec<ListCommand>, form: Form) -> bool {
     let world = Arc::clone(&client.world);
     let index = {
         // Entered first, because the host may die before the reply.
@@ -73,13 +89,13 @@ async fn perform(client: &Client, commands: Vec<ListCommand>, as_script: bool) -
         });
         history.len() - 1
     };
-    let replies = match &commands[..] {
-        _ if as_script => run_script(client, &commands).await,
-        [only] => client.pipeline(&[call_of(client, only)]).await.into_iter().collect(),
-        all => transact(client, &all.iter().map(|command| call_of(client, command)).collect::<Vec<_>>())
-            .await
-            .into_iter()
-            .collect(),
+    let replies = match (form, &commands[..]) {
+        (Form::Script(declared), all) => run_script(client, all, declared).await,
+        (Form::Watched, [read @ ListCommand::Read { .. }, rest @ ..]) if !rest.is_empty() => {
+            run_watched(client, read, rest).await
+        }
+        (_, [only]) => client.pipeline(&[call_of(client, only)]).await.into_iter().collect(),
+        (_, all) => run_multi(client, all).await,
     };
     let mut history = world.lists.lock();
     let transaction = &mut history[index];
@@ -114,12 +130,34 @@ fn call_of(client: &Client, command: &ListCommand) -> Call {
     }
 }
 
-async fn run_script(client: &Client, commands: &[ListCommand]) -> Result<Vec<Value>, NoReply> {
-    let mut script = call(["EVAL", SCRIPT, &commands.len().to_string()]);
-    script.extend(call(commands.iter().map(key)));
-    script.extend(commands.iter().map(|command| match command {
-        ListCommand::Append { element, .. } => text_of(client, *element).into(),
-        ListCommand::Read { .. } => bytes::Bytes::new(),
+async fn run_multi(client: &Client, commands: &[ListCommand]) -> Result<Vec<Value>, NoReply> {
+    let calls: Vec<Call> = commands.iter().map(|command| call_of(client, command)).collect();
+    transact(client, &calls).await.into_iter().collect()
+}
+
+async fn run_watched(
+    client: &Client,
+    read: &ListCommand,
+    rest: &[ListCommand],
+) -> Result<Vec<Value>, NoReply> {
+    let [Ok(_), Ok(list)] = &client.pipeline(&[call(["WATCH", key(read)]), call_of(client, read)]).await[..]
+    else {
+        client.pipeline(&[call(["UNWATCH"])]).await;
+        return Err(NoReply::NotApplied);
+    };
+    Ok([vec![list.clone()], run_multi(client, rest).await?].concat())
+}
+
+async fn run_script(
+    client: &Client,
+    commands: &[ListCommand],
+    declared: usize,
+) -> Result<Vec<Value>, NoReply> {
+    let mut script = call(["EVAL", SCRIPT, &commands.len().min(declared).to_string()]);
+    script.extend(call(commands.iter().map(key).take(declared)));
+    script.extend(commands.iter().flat_map(|command| match command {
+        ListCommand::Append { key, element } => call([key, &*text_of(client, *element)]),
+        ListCommand::Read { key, .. } => call([key, ""]),
     }));
     let reply = client.pipeline(&[script]).await.remove(0)?;
     Ok(reply.as_array().unwrap_or_default().to_vec())

@@ -74,6 +74,8 @@ pub(super) async fn transact(client: &Client, calls: &[Call]) -> Vec<Result<Valu
         {
             return replies.into_iter().map(Ok).collect();
         }
+        // A watched key has changed.
+        Ok(Value::Null) if client.world.scenario.has_limits() => NoReply::NotApplied,
         Ok(reply) => {
             let what = format!("client {}: {calls:?} -> {reply:?}", client.number);
             client.world.demand(Err(Violation::new("transactions are executed whole", what)));

@@ -20,33 +20,38 @@ pub(super) async fn storm(run: &Arc<Run>) {
     tokio::join!(nodes(run, draw(7), until), bucket(run, draw(8), until), moves(run, draw(9), until));
 }
 
-async fn pause(draw: &mut Draw, least_ms: u64, most_ms: u64) {
+pub(super) async fn pause(draw: &mut Draw, least_ms: u64, most_ms: u64) {
     sleep(Duration::from_millis(draw.between(least_ms, most_ms))).await;
 }
 
-/// Strikes one fault after the other, mostly at leaders. Some last long enough for replicas to be replaced.
+/// Strikes one fault after the other. Some last long enough for replicas to be replaced.
 async fn nodes(run: &Run, mut draw: Draw, until: Instant) {
-    let all: Vec<NodeId> = (1..=run.world.scenario.nodes).map(NodeId).collect();
     while Instant::now() < until {
         pause(&mut draw, 1000, 4000).await;
-        let members = run.world.members.lock().clone();
-        let leaders = members.iter().flat_map(|(host, member)| vec![*host; member.leading().borrow().len()]);
-        let host = *draw.pick(&leaders.chain(all.iter().copied()).collect::<Vec<_>>());
-        let others = all.iter().copied().filter(|other| *other != host);
-        let actions: Vec<(Action, Action)> = match draw.between(0, 4) {
-            0 => vec![(Action::Kill(host), Action::Start(host))],
-            1 => vec![(Action::CutPower(host), Action::Start(host))],
-            2 | 3 => others.map(|other| (Action::Cut(host, other), Action::Mend(host, other))).collect(),
-            _ => all.iter().map(|host| (Action::CutPower(*host), Action::Start(*host))).collect(),
-        };
-        // The members must not outlive their hosts.
-        drop(members);
-        let (begins, ends): (Vec<Action>, Vec<Action>) = actions.into_iter().unzip();
-        let longest_ms = if begins.len() == all.len() { 1000 } else { *draw.pick(&[500, 2500, 6000]) };
-        begins.into_iter().for_each(|action| run.world.request(action));
-        pause(&mut draw, 50, longest_ms).await;
-        ends.into_iter().for_each(|action| run.world.request(action));
+        outage(run, &mut draw, &[500, 2500, 6000]).await;
     }
+}
+
+/// Strikes one node, mostly a leader, for up to one of `lengths_ms`, or briefly all.
+pub(super) async fn outage(run: &Run, draw: &mut Draw, lengths_ms: &[u64]) {
+    let all: Vec<NodeId> = (1..=run.world.scenario.nodes).map(NodeId).collect();
+    let members = run.world.members.lock().clone();
+    let leaders = members.iter().flat_map(|(host, member)| vec![*host; member.leading().borrow().len()]);
+    let host = *draw.pick(&leaders.chain(all.iter().copied()).collect::<Vec<_>>());
+    let others = all.iter().copied().filter(|other| *other != host);
+    let actions: Vec<(Action, Action)> = match draw.between(0, 4) {
+        0 => vec![(Action::Kill(host), Action::Start(host))],
+        1 => vec![(Action::CutPower(host), Action::Start(host))],
+        2 | 3 => others.map(|other| (Action::Cut(host, other), Action::Mend(host, other))).collect(),
+        _ => all.iter().map(|host| (Action::CutPower(*host), Action::Start(*host))).collect(),
+    };
+    // The members must not outlive their hosts.
+    drop(members);
+    let (begins, ends): (Vec<Action>, Vec<Action>) = actions.into_iter().unzip();
+    let longest_ms = if begins.len() == all.len() { 1000 } else { *draw.pick(lengths_ms) };
+    begins.into_iter().for_each(|action| run.world.request(action));
+    pause(draw, 50, longest_ms).await;
+    ends.into_iter().for_each(|action| run.world.request(action));
 }
 
 async fn bucket(run: &Run, mut draw: Draw, until: Instant) {

@@ -87,7 +87,7 @@ async fn write_and_archive(run: &Run, id: DatabaseId) -> Result<u64, Violation> 
 }
 
 /// Runs a job to its end, and returns the actions that end the fault of its first node.
-async fn finish(run: &Run, work: JobWork, draw: &mut Draw) -> Result<Vec<Action>, Violation> {
+pub(super) async fn finish(run: &Run, work: JobWork, draw: &mut Draw) -> Result<Vec<Action>, Violation> {
     let request = JobRequest { destination: DESTINATION.to_owned(), rate: 0, work };
     let admin = run.router.admin();
     let steps: [fn(&Job) -> bool; 4] = [

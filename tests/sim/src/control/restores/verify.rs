@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
 use meridian_backup::{BackupError, keys_at};
-use meridian_engine::RdbFile;
+use meridian_engine::{RdbFile, RdbItem};
 use meridian_router::RdbStream;
 use meridian_rt::{Backoff, Retry, clock::wall_ms, retry::Expired};
 use meridian_topology::{DatabaseChange, DatabaseId};
@@ -13,7 +13,7 @@ use super::{MOVED, Run, SETTLE_TIMEOUT, clients::PLANTED, history::Contents};
 use crate::invariants::Violation;
 
 const EQUAL: &str = "a restore equals the history";
-const RESTORABLE: &str = "every second is restorable";
+pub(super) const RESTORABLE: &str = "every second is restorable";
 /// Every database must be restorable to this many seconds, and to this many if a spool has overflowed.
 const SECONDS_MIN: usize = 20;
 const SECONDS_MIN_AFTER_OVERFLOW: usize = 1;
@@ -111,11 +111,15 @@ fn may_have_gaps(run: &Run) -> bool {
 
 /// The live data. It fails while slots move.
 pub(super) async fn export(run: &Run, id: DatabaseId) -> Result<Contents, String> {
+    Contents::of(export_items(run, id).await?)
+}
+
+pub(super) async fn export_items(run: &Run, id: DatabaseId) -> Result<Vec<RdbItem>, String> {
     let mut stream = RdbStream::begin(&run.router, id).await.map_err(|error| error.to_string())?;
     let mut bytes = Vec::new();
     while let Some(chunk) = stream.next().await.map_err(|error| error.to_string())? {
         bytes.extend(chunk);
     }
     let mut file = RdbFile::open(&bytes[..]).expect("an export has a header");
-    Contents::of(std::iter::from_fn(|| file.next_item().expect("an export is whole")))
+    Ok(std::iter::from_fn(|| file.next_item().expect("an export is whole")).collect())
 }
