@@ -22,7 +22,7 @@ pub use fenced::{HELD_WHILE_CLOSED, fenced, needs_token, unfenced};
 pub use follow::{FollowGroup, FollowHead, FollowPosition, FollowState, REPLICATION_ID_BYTES_MAX};
 use meridian_topology::Format;
 pub use once::{Once, fingerprint};
-pub use program::{KeySelection, ProgramResult, ProgramWrites, RunHead};
+pub use program::{KeySelection, ProgramResult, ProgramWrites, RunHead, prefix_pattern};
 pub use replies::Replies;
 use smallvec::SmallVec;
 pub use transaction::{

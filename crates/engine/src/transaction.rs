@@ -9,12 +9,12 @@ mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_command::wire::{Decision, KeySelection, PrepareHead, TransactionId};
+use meridian_command::wire::{Decision, PrepareHead, TransactionId};
 
 use crate::{family::transactions::remote::RemoteKeys, keyspace::Due};
 pub(crate) use lock_set::{LockSet, Scope, Touch, lock_name, touches, touches_of};
 pub(crate) use locks::{Claimant, DatabaseLocks, Prepared, TrialContext};
-pub(crate) use selection::select;
+pub(crate) use selection::{ProgramKeys, has_match, missing, select};
 pub(crate) use versions::KeyVersions;
 
 /// A commit that another participant may not know of yet.
@@ -47,8 +47,8 @@ pub(crate) struct Transactions {
     /// The transactions that were aborted before their prepare, by their expiry.
     aborted: BTreeSet<(u64, TransactionId)>,
     pub(crate) wait: Option<LockWait>,
-    /// The keys that a program has used. Set only in the scratch store on which it runs.
-    pub(crate) used: Option<KeySelection>,
+    /// Set only in the scratch store on which a program runs.
+    pub(crate) program: Option<Box<ProgramKeys>>,
     /// The keys that the scratch store lacks because they are large, if there are any.
     pub(crate) remote: Option<Box<RemoteKeys>>,
     /// The log index of the current entry.

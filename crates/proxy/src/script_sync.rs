@@ -86,11 +86,9 @@ impl ScriptCall<'_> {
     ) -> Result<(), ReplyError> {
         let here = self.table.link(self.link);
         if fetch_script(router, here, self.database, self.sha).await?.is_none() {
-            // The script of a transaction enters the cache with the commit, which may still be on its way to the log.
-            let logged = self.table.cross_shard(self.database).has_transactions();
             let others = self.table.owners(self.database).filter(|link| *link != self.link);
             let asked =
-                others.map(|link| fetch(router, self.table.link(link), self.database, self.sha, logged));
+                others.map(|link| fetch_script(router, self.table.link(link), self.database, self.sha));
             let mut found = None;
             let mut failed = None;
             for answer in join_all(asked).await {
@@ -123,17 +121,7 @@ pub(crate) async fn fetch_script(
     database: DatabaseId,
     sha: &[u8],
 ) -> Result<Option<(bool, Bytes)>, ReplyError> {
-    fetch(router, link, database, sha, false).await
-}
-
-async fn fetch(
-    router: &Router,
-    link: &Link,
-    database: DatabaseId,
-    sha: &[u8],
-    logged: bool,
-) -> Result<Option<(bool, Bytes)>, ReplyError> {
-    let call = ShardCall::of(database, EngineCommand::ScriptText, std::iter::once(sha)).logged(logged);
+    let call = ShardCall::of(database, EngineCommand::ScriptText, std::iter::once(sha)).logged(false);
     let reply = router.execute(link, call).await?.first()?.to_vec();
     match decode(&Bytes::from(reply)) {
         Ok(Some((Value::Array(parts), _))) => match <[Value; 2]>::try_from(parts) {

@@ -380,9 +380,7 @@ impl Transaction {
             };
             let planned = shards.plan(command, queued, table, setting.database)?;
             let words = queued.words();
-            if let (EngineCommand::Evalsha | EngineCommand::EvalshaRo, Some(sha)) = (command, words.get(1)) {
-                scripts.push(sha.to_vec());
-            }
+            scripts.extend(shas_in(command, &words[queued.name..]).iter().map(|sha| sha.to_vec()));
             let mut args = words[queued.name..].to_vec();
             let added;
             match &planned {
@@ -504,4 +502,16 @@ impl WaitFor for DiscardReply {
             tracing::debug!(error = %error.text(), "could not unwatch keys on a shard");
         }
     }
+}
+
+/// The SHA-1s of the scripts that a command with these arguments looks up.
+fn shas_in<'a>(command: EngineCommand, args: &'a [&'a [u8]]) -> &'a [&'a [u8]] {
+    /// Each costs a read on every shard. Further ones are looked up only where the transaction runs.
+    const ASKED_MAX: usize = 64;
+    let count = match command {
+        EngineCommand::Evalsha | EngineCommand::EvalshaRo => 1,
+        EngineCommand::ScriptExists => ASKED_MAX,
+        _ => 0,
+    };
+    &args[..count.min(args.len())]
 }

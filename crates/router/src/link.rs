@@ -330,6 +330,15 @@ impl Link {
         self.shard
     }
 
+    /// Whether a write for a database that no client has sent, such as a commit, has no answer yet.
+    pub(crate) fn has_own_writes(&self, database: DatabaseId) -> bool {
+        let state = self.state.lock();
+        state
+            .items
+            .iter()
+            .any(|item| item.database == database && item.logged && item.client == 0 && !item.resolved)
+    }
+
     /// Executes reads at once if this process leads the shard. On `false` the caller must submit them instead.
     /// `slot_version` is the version with which they were routed.
     pub fn read_here(

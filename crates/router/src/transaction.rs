@@ -6,6 +6,7 @@ mod attempt;
 mod counts;
 mod cut;
 mod groups;
+mod inputs;
 mod pipeline;
 mod pop;
 mod program;

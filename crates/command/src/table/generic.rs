@@ -348,7 +348,7 @@ pub(super) const SORT: Row = Row::write("SORT", Generic, AtLeast(2))
         Arg::key("destination", 2).token("STORE").optional(),
     ])
     .doc("1.0.0", "Sorts the elements of a list, set or sorted set, and may store them.", SORT_COST)
-    .differs("`BY`, `GET` and `STORE` can use only keys of the same shard.");
+    .differs("With `--cross-shard refuse`, `BY`, `GET` and `STORE` can use only keys of the same shard.");
 
 pub(super) const SORT_RO: Row = Row::read("SORT_RO", Generic, AtLeast(2))
     .keys(&[SORTED_KEY, PATTERN_KEYS])
@@ -356,4 +356,4 @@ pub(super) const SORT_RO: Row = Row::read("SORT_RO", Generic, AtLeast(2))
     .family(SORT_CATEGORIES)
     .args(&[KEY, SORT_BY, SORT_LIMIT, SORT_GET, SORT_ORDER, SORT_ALPHA])
     .doc("7.0.0", "Sorts the elements of a list, set or sorted set.", SORT_COST)
-    .differs("`BY` and `GET` can use only keys of the same shard.");
+    .differs("With `--cross-shard refuse`, `BY` and `GET` can use only keys of the same shard.");

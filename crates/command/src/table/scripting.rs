@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// How EVAL, EVALSHA and FCALL differ from Redis.
-const BOUNDS: &str = "Runs on every replica, can use only keys of one shard, and fails when it exceeds \
+const BOUNDS: &str = "Runs on every replica, and fails when it exceeds \
      `script-max-instructions`.";
 /// How SCRIPT KILL and FUNCTION KILL differ from Redis.
 const KILLED: &str = "Kills only read-only scripts (the `_RO` forms, and `EVAL` with the flag `no-writes`). Other scripts \

@@ -23,6 +23,8 @@ pub struct KeySelection {
     pub copied: BTreeSet<Vec<u8>>,
     /// The records of the commands that the last run has called on each remote key.
     pub calls: BTreeMap<Vec<u8>, Vec<u8>>,
+    /// The idempotency key of a command that splits by key. Each shard may have executed its share under it.
+    pub idempotency_key: Option<Vec<u8>>,
 }
 
 /// The first argument of `TX-FETCH` and `TX-RUN`.
@@ -60,6 +62,11 @@ pub struct ProgramResult {
     pub writes: Vec<ProgramWrites>,
 }
 
+/// The glob pattern for the keys that begin with `prefix`.
+pub fn prefix_pattern(prefix: &[u8]) -> Vec<u8> {
+    prefix.iter().flat_map(|byte| [b'\\', *byte]).chain([b'*']).collect()
+}
+
 impl KeySelection {
     /// Adds another selection, whose calls replace the earlier ones.
     pub fn extend(&mut self, other: KeySelection) {
@@ -78,10 +85,17 @@ impl KeySelection {
     /// Encodes the selection.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
-        let counts = [self.patterns.len(), self.copied.len(), self.calls.len()];
+        let counts =
+            [self.patterns.len(), self.copied.len(), self.calls.len(), self.idempotency_key.iter().len()];
         put(&mut out, counts.map(|count| count as u64).into_iter().chain([self.is_whole.into()]));
         let calls = self.calls.iter().flat_map(|(key, records)| [key, records]);
-        let texts = self.patterns.iter().chain(&self.copied).chain(calls).chain(&self.keys);
+        let texts = self
+            .patterns
+            .iter()
+            .chain(&self.copied)
+            .chain(calls)
+            .chain(&self.idempotency_key)
+            .chain(&self.keys);
         texts.for_each(|text| Replies::put(&mut out, text));
         out
     }
@@ -89,7 +103,7 @@ impl KeySelection {
     /// Decodes the output of [`KeySelection::encode`].
     pub fn decode(mut rest: &[u8]) -> Option<KeySelection> {
         let mut count = || usize::try_from(take(&mut rest)?).ok();
-        let [patterns, copied, calls, is_whole] = [count()?, count()?, count()?, count()?];
+        let [patterns, copied, calls, has_key, is_whole] = [count()?, count()?, count()?, count()?, count()?];
         let mut frames = Replies::new(rest);
         let mut texts = frames.by_ref().map(<[u8]>::to_vec);
         let selection = KeySelection {
@@ -97,6 +111,7 @@ impl KeySelection {
             patterns: texts.by_ref().take(patterns).collect(),
             copied: texts.by_ref().take(copied).collect(),
             calls: (0..calls).map(|_| texts.next().zip(texts.next())).collect::<Option<_>>()?,
+            idempotency_key: texts.by_ref().take(has_key).last(),
             keys: texts.collect(),
         };
         frames.rest().is_empty().then_some(selection)

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use meridian_command::{
-    ReplyError, ReplyWriter,
+    EngineCommand, ReplyError, ReplyWriter,
     wire::{self, Record as Call, Records, Replies},
 };
 use meridian_topology::{Feature, slot_of};
@@ -18,7 +18,7 @@ use super::{LateReply, call::execute, section::EntryRun};
 use crate::{
     budget::tally,
     family::Outcome,
-    key_watch::{Origin, Parking, Waiter, parked_reply},
+    key_watch::{Origin, Parking, Rank, Waiter, parked_reply},
     keyspace::{Database, Placing, Store, Writer},
 };
 
@@ -27,6 +27,9 @@ const VISIT: usize = 8;
 /// After retries by timer, a database's timers rest for a millisecond per this many units of work: four times as long
 /// as the retries took.
 const WORK_PER_REST_MS: u64 = 25_000;
+/// A woken client that is blocked on several shards has this many milliseconds to take its element, before the clients
+/// behind it are served. Otherwise they would starve it.
+const HEAD_START_MS: u64 = 100;
 
 /// If the current command asked to block, registers its client as a waiter, and writes an internal "parked" reply
 /// instead of a real one.
@@ -104,6 +107,7 @@ pub(super) fn ready(writer: &mut Writer<'_>, late: &mut Vec<LateReply>) -> bool 
 
 fn serve_ready(writer: &mut Writer<'_>, late: &mut Vec<LateReply>) {
     let is_metering = writer.meter().is_metering();
+    let now_ms = writer.time_ms();
     let mut work = 0;
     // The clients whose retry has failed. Until another is served, a retry for their other keys would fail too.
     let mut unserved = BTreeSet::new();
@@ -113,6 +117,7 @@ fn serve_ready(writer: &mut Writer<'_>, late: &mut Vec<LateReply>) {
                 continue;
             }
             let mut is_held = false;
+            let mut is_promised = false;
             let mut known_type = None;
             for number in writer.key_watch().waiters.of_key(database, db_index, &key) {
                 work += VISIT;
@@ -128,7 +133,10 @@ fn serve_ready(writer: &mut Writer<'_>, late: &mut Vec<LateReply>) {
                 };
                 let origin = waiter.origin;
                 let record = waiter.record.clone();
-                if waiter.awaits.consumes() && !waiters.claims.covers(origin.session) {
+                let consumes = waiter.awaits.consumes();
+                if is_promised && consumes && !takes_later(&record) {
+                    waiters.keep(origin, Some(now_ms.saturating_add(HEAD_START_MS)));
+                } else if consumes && !waiters.claims.covers(origin.session) {
                     waiters.claims.hold(origin.session, (database, db_index, key.clone()));
                     is_held = true;
                 } else if writer.stalls(db_index, &key, Some(&record)) {
@@ -139,6 +147,7 @@ fn serve_ready(writer: &mut Writer<'_>, late: &mut Vec<LateReply>) {
                     if let Some(reply) = serve(writer, number, origin, &record) {
                         late.push(reply);
                         unserved.clear();
+                        is_promised |= consumes && takes_later(&record);
                     }
                 }
             }
@@ -147,6 +156,13 @@ fn serve_ready(writer: &mut Writer<'_>, late: &mut Vec<LateReply>) {
     if is_metering {
         writer.meter().note(work as u64);
     }
+}
+
+/// Whether a waiter's client is blocked on several shards, and takes its element by a later transaction.
+fn takes_later(record: &[u8]) -> bool {
+    let mut calls = Records::new(record).flatten();
+    calls
+        .any(|call| Rank::unwrap(&call).is_some_and(|(_, inner)| inner.head.command == EngineCommand::TxWait))
 }
 
 /// Serves the clients blocked on keys that became ready through the passing of time or a claim, in all databases.

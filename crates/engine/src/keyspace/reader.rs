@@ -292,6 +292,13 @@ impl<'a> Reader<'a> {
         ScratchStore::new(self.id, self.database, self.shared, idempotency_key, self.now_ms)
     }
 
+    /// Appends the database's record under an idempotency key. Returns whether there is one.
+    pub(crate) fn encode_answer(&self, idempotency_key: &[u8], out: &mut Vec<u8>) -> bool {
+        let name = crate::idempotency::IdempotencyKey::new(self.id, idempotency_key);
+        let answer = self.shared.answers.get(&name, self.now_ms);
+        answer.inspect(|answer| crate::idempotency::encode(out, &name, answer)).is_some()
+    }
+
     /// The [version](crate::transaction::KeyVersions) of a key. It differs between replicas.
     pub(crate) fn version_of(&self, key: &[u8]) -> [u64; 2] {
         self.shared.versions.of(self.shared.placing.of(key))

@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 
-use meridian_command::wire::KeySelection;
 use meridian_topology::slot_of;
 
 use super::{Database, Record, Store, StoreContext, Writer};
-use crate::{budget::Meter, idempotency::IdempotencyKey, random::Random};
+use crate::{
+    budget::Meter,
+    idempotency::{IdempotencyKey, IdempotencyRecord},
+    random::Random,
+};
 
 /// Copies of some keys of one database. Commands behave on them as on the originals.
 pub(crate) struct ScratchStore {
@@ -29,7 +32,7 @@ impl ScratchStore {
         shared.format = real_shared.format;
         shared.follow_settings();
         shared.effects.want(true);
-        shared.transactions.used = Some(KeySelection::default());
+        shared.transactions.program = Some(Box::default());
         if let Some(scripts) = real_shared.scripts.of(id) {
             *shared.scripts.of_mut(id) = scripts.clone();
         }
@@ -51,6 +54,11 @@ impl ScratchStore {
     /// Adds a key, unless the store has it already.
     pub(crate) fn load(&mut self, db_index: u8, record: Record, time_ms: u64) {
         self.store.restore(self.id, db_index, slot_of(record.key()), time_ms, record);
+    }
+
+    /// Adds another shard's idempotency record.
+    pub(crate) fn load_answer(&mut self, name: IdempotencyKey, answer: IdempotencyRecord, time_ms: u64) {
+        self.store.shared.answers.merge(name, answer, time_ms);
     }
 
     pub(crate) fn writer<'a>(&'a mut self, random: &'a Random, meter: &'a Meter, time_ms: u64) -> Writer<'a> {

@@ -44,7 +44,7 @@ pub(crate) fn touches_of<'a>(
     let writes = spec.may_change_keys();
     let all = if writes { Scope::WriteAll } else { Scope::ReadAll };
     let scope = match spec.route {
-        _ if spec.is_internal() => Scope::Keys,
+        _ if spec.is_internal() && spec.group != Group::Scripting => Scope::Keys,
         Route::Script if !is_tried => all,
         _ if spec.group == Group::Scripting => Scope::Scripts,
         Route::Keys | Route::SplitKeys if spec.pattern_positions(words).is_empty() => Scope::Keys,

@@ -1,8 +1,61 @@
 //! Derives from a command the keys that a program must have copies of.
 
-use meridian_command::{CommandSpec, EngineCommand, Route, wire::KeySelection};
+use meridian_command::{
+    CommandSpec, EngineCommand, ReplyError, Route,
+    wire::{KeySelection, prefix_pattern},
+};
 
-use crate::family::scripting::scan_pattern;
+use crate::{budget::Meter, family::scripting::scan_pattern};
+
+/// From this many calls on, a run is checked whenever their number has doubled.
+const UNCHECKED_CALLS: usize = 256;
+/// A run with more calls for each of its keys is not finding further ones.
+const CALLS_PER_KEY_MAX: usize = 16;
+
+/// The keys of one run of a program.
+#[derive(Debug, Default)]
+pub(crate) struct ProgramKeys {
+    pub(crate) given: KeySelection,
+    pub(crate) used: KeySelection,
+    calls: usize,
+}
+
+impl ProgramKeys {
+    /// Notes a call of a script. Returns whether the run should end, because it will be discarded and may be looping over
+    /// data that it lacks: a key, or a reply for which it `has_guessed`.
+    pub(crate) fn note_call(
+        &mut self,
+        spec: &CommandSpec,
+        words: &[&[u8]],
+        has_guessed: impl Fn() -> bool,
+    ) -> bool {
+        select(&mut self.used, spec, words);
+        self.calls += 1;
+        self.calls >= UNCHECKED_CALLS.max(self.used.keys.len() * CALLS_PER_KEY_MAX)
+            && self.calls.is_power_of_two()
+            && (has_guessed() || missing(&self.given, self.used.clone()).is_some())
+    }
+}
+
+/// Whether a key matches a pattern of the selection.
+pub(crate) fn has_match(meter: &Meter, selection: &KeySelection, key: &[u8]) -> Result<bool, ReplyError> {
+    for pattern in &selection.patterns {
+        if pattern == b"*" || meter.glob(pattern, key, false)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// The keys of `used` that are not `given`, or `None` if there are none.
+pub(crate) fn missing(given: &KeySelection, mut used: KeySelection) -> Option<KeySelection> {
+    // The program may have used up its own budget.
+    let meter = Meter::unlimited();
+    used.keys.retain(|key| !given.keys.contains(key) && has_match(&meter, given, key) != Ok(true));
+    used.patterns.retain(|pattern| !given.patterns.contains(pattern));
+    used.is_whole &= !given.is_whole;
+    (used != KeySelection::default()).then_some(used)
+}
 
 /// Adds the keys that a command may use. `words` begin with its name. The calls of a script are added one by one.
 pub(crate) fn select(selection: &mut KeySelection, spec: &CommandSpec, words: &[&[u8]]) {
@@ -23,6 +76,5 @@ pub(crate) fn select(selection: &mut KeySelection, spec: &CommandSpec, words: &[
 
 /// A glob that matches all keys that a pattern of SORT can form.
 fn glob_of_sort(pattern: &[u8]) -> Vec<u8> {
-    let prefix = pattern.iter().take_while(|byte| **byte != b'*');
-    prefix.flat_map(|byte| [b'\\', *byte]).chain([b'*']).collect()
+    prefix_pattern(pattern.split(|byte| *byte == b'*').next().unwrap_or_default())
 }

@@ -416,3 +416,18 @@ fn retries_by_timer_take_a_bounded_share_of_the_time() {
     assert!((1_000_000..20_000_000).contains(&work), "{work}");
     assert!(shard.engine.next_due_ms().unwrap() - begun_ms >= 4 * work / 100_000);
 }
+
+#[test]
+fn a_client_that_is_blocked_on_several_shards_gets_a_head_start_on_those_behind_it() {
+    let mut shard = Shard::new();
+    let wait = wire::record(EngineCommand::TxWait, &[b"list", b"queue"]);
+    shard.apply(&wait, 1);
+    let leaving = shard.park("BLPOP queue 0");
+    shard.park("BLPOP queue 0");
+    assert_eq!(shard.send("RPUSH queue job").2, [(1, "+OK\r\n".to_owned())]);
+    shard.cancel(leaving, "GONE");
+    shard.restored();
+    assert_eq!(shard.engine.next_due_ms(), Some(shard.time_ms + 100));
+    shard.time_ms += 100;
+    assert_eq!(shard.tick(), [(SESSION, "*2\r\n$5\r\nqueue\r\n$3\r\njob\r\n".to_owned())]);
+}

@@ -65,7 +65,7 @@ pub(crate) struct DevArguments {
     #[arg(long, value_delimiter = ',', value_name = "NAME,…", default_values = ["us-east", "us-west", "eu-west"])]
     regions: Vec<String>,
     /// Initial number of shards; change it later with `meridian db alter default --spread`. With more than one,
-    /// commands whose keys are on different shards are rejected
+    /// commands whose keys are on different shards are slower
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
     shards: u32,
     /// Emulate the round-trip times between regions. Times for well-known regions are built in; give others as

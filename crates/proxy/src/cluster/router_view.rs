@@ -228,6 +228,7 @@ impl ClusterView for RouterView {
             let is_wanted = |shard: &ShardStatistics| {
                 only.as_ref().is_none_or(|only| only.contains(&ShardId(shard.shard)))
             };
+            router.await_commits(database).await;
             for shard in router.statistics().await.into_iter().filter(is_wanted) {
                 let own = self::replication(&router, database, &shard);
                 let Some(shard) = seen_from(database, &router, shard) else { continue };

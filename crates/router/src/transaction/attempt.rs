@@ -17,7 +17,7 @@ use meridian_command::{
 use meridian_rt::random;
 use meridian_topology::{DatabaseId, ShardId, slot_of};
 
-use super::{Sender, Veto};
+use super::{Sender, Veto, inputs::ProgramInputs};
 use crate::{Link, Router, RoutingTable, ShardCall, ShardReplies};
 
 /// How long a shard waits for the coordinator at first, and at most, in milliseconds. It doubles whenever that was too short.
@@ -97,6 +97,8 @@ pub(crate) struct Coordinator<'a> {
     pub(super) id: TransactionId,
     /// The number of cuts that have found a key changed.
     pub(super) failed_cuts: u32,
+    /// The inputs that a program has turned out to need.
+    pub(super) inputs: ProgramInputs,
     patience_ms: u64,
     /// The time of the shards minus that of this process, in milliseconds.
     clock_offset_ms: i64,
@@ -126,6 +128,7 @@ impl<'a> Coordinator<'a> {
             veto,
             id: TransactionId { age_ms: router.wall_ms(), number: random::next_u64(), expires_ms: 0 },
             failed_cuts: 0,
+            inputs: ProgramInputs::default(),
             patience_ms: PATIENCE_MS,
             clock_offset_ms: 0,
             holders: BTreeMap::new(),
@@ -313,13 +316,21 @@ impl<'a> Coordinator<'a> {
             pending.push(async move { (at, self.call(&share.link, true, record).await) });
         }
         let mut votes = BTreeMap::new();
+        let mut failures = BTreeMap::new();
         while let Some((at, answer)) = pending.next().await {
             match vote_of(head.shards[at], answer) {
                 Ok(vote) => drop(votes.insert(at, (head.shards[at], vote))),
                 Err(NoVotes::Unknown) => {}
+                // The client gets the error of the first share, as on one shard.
+                Err(NoVotes::Refused(shard, reply))
+                    if matches!(ParticipantReply::decode(&reply), Some(ParticipantReply::Failed(_))) =>
+                {
+                    failures.insert(at, NoVotes::Refused(shard, reply));
+                }
                 Err(refusal) => return Err(refusal),
             }
         }
+        failures.into_values().next().map_or(Ok(()), Err)?;
         if votes.len() == shares.len() { Ok(votes.into_values().collect()) } else { Err(NoVotes::Unknown) }
     }
 

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use meridian_command::{
     EngineCommand, ReplyError, Route,
-    wire::{self, Head, KeySelection, ParticipantReply, PrepareKind, ProgramResult, Record, RunHead},
+    wire::{Head, KeySelection, ParticipantReply, PrepareKind, ProgramResult, Record, RunHead},
 };
 use meridian_rt::clock::Instant;
 use meridian_topology::{DatabaseId, ShardId};
@@ -21,12 +21,6 @@ use super::{
     internal, record,
 };
 use crate::{Link, RoutingTable, deadline, local::TouchedKeys};
-
-/// After this many runs, the large values are copied after all.
-const RUNS_WITH_REMOTE_KEYS_MAX: u32 = 32;
-/// After locking this often, or with more keys than this, a program locks the whole database. It then meets no more conflicts.
-const KEY_LOCKINGS_MAX: u32 = 8;
-const KEY_LOCKS_MAX: usize = 10_000;
 
 /// The most programs of a database for which this process holds copies of keys at one time.
 const RUNS_AT_ONCE_MAX: usize = 4;
@@ -54,49 +48,28 @@ impl Coordinator<'_> {
     pub(super) async fn run_program(&mut self, call: &Record<'_>) -> Result<Vec<u8>, Setback> {
         let table = Arc::clone(&self.table);
         let home = table.link(home_link(&table, self.database, call).ok_or(ReplyError::NO_MAP)?);
-        let keys = call.keys();
-        // Two calls under one idempotency key must conflict at the home.
-        let is_whole = wire::Once::of(call).is_some() && keys.iter().all(|key| key.is_empty());
-        let mut selection = KeySelection { is_whole, ..KeySelection::default() };
-        selection.keys.extend(keys.into_iter().map(<[u8]>::to_vec));
+        self.inputs.begin(call);
         let may_write = call.inner().any(|one| one.head.command.spec().is_write());
         let kind = if may_write { PrepareKind::ExclusiveLocks } else { PrepareKind::SharedLocks };
         let mut locked: Option<RunHead> = None;
-        let (mut runs, mut lockings) = (0, 0);
         let result = loop {
-            if runs > 0 && Instant::now() >= deadline::current().unwrap_or_else(|| self.router.deadline()) {
-                return Err(deadline::DEADLINE_PASSED.into());
-            }
-            runs += 1;
-            if runs > RUNS_WITH_REMOTE_KEYS_MAX {
-                selection.copied.extend(std::mem::take(&mut selection.calls).into_keys());
-            }
-            let has_grown = lockings >= KEY_LOCKINGS_MAX || selection.keys.len() > KEY_LOCKS_MAX;
-            selection.is_whole |= has_grown && locked.is_none();
-            let by_shard = self.divide(&selection, home)?;
-            let head = match locked.take() {
+            let by_shard = self.divide(&self.inputs.selection, home)?;
+            let head = match locked {
                 Some(head) => head,
-                None => {
-                    lockings += 1;
-                    self.lock(kind, &by_shard, home.shard(), call.head.db_index).await?
-                }
+                None => self.lock(kind, &by_shard, home.shard(), call.head.db_index).await?,
             };
-            self.track_reads(call, &selection, home.shard());
-            let _turn = self.router.turns.take(self.database, Vec::new(), RUNS_AT_ONCE_MAX).await;
-            let Some(fetched) = self.fetch(&by_shard, &head).await? else {
-                return Err(self.was_too_slow());
-            };
-            let args = [&head.encode()[..], &selection.encode(), &fetched, call.bytes];
-            match self.ask(home, record(internal(EngineCommand::TxRun), &args)).await? {
-                Answer::Data(result) => {
+            // Under the same locks, runs differ only in their inputs, even if they derive keys from the time.
+            locked = match self.run_once(call, &by_shard, &head, home).await {
+                Ok(Answer::Data(result)) => {
                     break ProgramResult::decode(&result).ok_or(ReplyError::INTERNAL_MALFORMED)?;
                 }
-                Answer::Missing(missing) => {
-                    // Under the same locks, runs differ only in their inputs, even if they derive keys from the time.
-                    locked = (selection.is_whole || !missing.needs_locks()).then_some(head);
-                    selection.extend(missing);
-                }
-                Answer::LocksLost => return Err(self.was_too_slow()),
+                Ok(Answer::Missing(missing)) => (!self.inputs.add(missing)).then_some(head),
+                Ok(Answer::LocksLost) => return Err(self.was_too_slow()),
+                Err(_) if self.inputs.stop_prefetching() => Some(head),
+                Err(error) => return Err(error.into()),
+            };
+            if Instant::now() >= deadline::current().unwrap_or_else(|| self.router.deadline()) {
+                return Err(deadline::DEADLINE_PASSED.into());
             }
         };
         let mut shares = Vec::new();
@@ -112,6 +85,22 @@ impl Coordinator<'_> {
         }
         self.commit(PrepareKind::UnderLocks, shares).await?;
         Ok(result.reply)
+    }
+
+    /// Fetches the inputs, and runs the program on them.
+    async fn run_once(
+        &self,
+        call: &Record<'_>,
+        by_shard: &ShardSelections,
+        head: &RunHead,
+        home: &Link,
+    ) -> Result<Answer, ReplyError> {
+        let selection = &self.inputs.selection;
+        self.track_reads(call, selection, head.home);
+        let _turn = self.router.turns.take(self.database, Vec::new(), RUNS_AT_ONCE_MAX).await;
+        let Some(fetched) = self.fetch(by_shard, head).await? else { return Ok(Answer::LocksLost) };
+        let args = [&head.encode()[..], &selection.encode(), &fetched, call.bytes];
+        self.ask(home, record(internal(EngineCommand::TxRun), &args)).await
     }
 
     /// Tells the client's cache which keys a script may read, before they are read.
@@ -149,11 +138,16 @@ impl Coordinator<'_> {
 
     /// The part of a selection that each shard locks.
     fn divide(&self, selection: &KeySelection, home: &Arc<Link>) -> Result<ShardSelections, ReplyError> {
-        let KeySelection { keys, patterns, is_whole, copied, calls } = selection;
+        let KeySelection { keys, patterns, is_whole, copied, calls, idempotency_key } = selection;
         let empty = |link: &Arc<Link>| {
             (
                 Arc::clone(link),
-                KeySelection { patterns: patterns.clone(), is_whole: *is_whole, ..KeySelection::default() },
+                KeySelection {
+                    patterns: patterns.clone(),
+                    is_whole: *is_whole,
+                    idempotency_key: idempotency_key.clone(),
+                    ..KeySelection::default()
+                },
             )
         };
         let all = self.table.owners(self.database).filter(|_| *is_whole).map(|link| self.table.link(link));

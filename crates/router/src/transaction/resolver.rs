@@ -3,7 +3,10 @@
 //! A resolver decides only for its own shard. All resolvers reach the same outcome, because asking a shard for the status
 //! forbids a prepare that it has not had yet.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
 use meridian_command::{
@@ -13,6 +16,9 @@ use meridian_command::{
 use meridian_topology::{DatabaseId, ShardId};
 
 use crate::{Link, Router, ShardCall};
+
+/// The longest wait of [`Router::await_commits`].
+const COMMITS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Router {
     /// Commits or aborts a transaction that `shard` has prepared.
@@ -109,6 +115,18 @@ impl Router {
         let link = self.link_to(shard).ok_or(ReplyError::NOT_APPLIED_NO_LEADER)?;
         let call = ShardCall::of(database, EngineCommand::TxOrder, std::iter::once(&order.encode()[..]));
         self.execute_as_given(&link, call.planned_at(0)).await?.first().map(<[u8]>::to_vec)
+    }
+
+    /// Waits briefly until the commits that this process has sent for a database are applied. Their clients have their
+    /// replies already, and a report of the shards does not wait for locks.
+    pub async fn await_commits(&self, database: DatabaseId) {
+        let table = self.table();
+        let links = table.owners(database).map(|link| table.link(link));
+        let pending = links.filter(|link| self.has_transactions(database) && link.has_own_writes(database));
+        let nothing = TransactionOrder::Forget(Vec::new());
+        let behind = join_all(pending.map(|link| self.order(link.shard(), database, &nothing)));
+        // A shard that does not answer is missing from the report anyway.
+        drop(tokio::time::timeout(COMMITS_TIMEOUT, behind).await);
     }
 
     /// Sends a coordinator's order ahead of all later commands of this process. If it is lost, a resolver repeats it.

@@ -3,13 +3,14 @@
 pub(crate) mod bank;
 mod clients;
 mod large_values;
+mod tenants;
 
 use anyhow::{Context, Result, ensure};
 use meridian_testkit::{Client, Cluster, Setup, Value, until};
 
 use crate::{
     WITHIN,
-    databases::{Application, db, refused},
+    databases::{Application, db},
 };
 
 /// Each line is a pipeline. On four shards, each of the keys `a`, `b`, `c` and `d` has its own, and so have their hash tags.
@@ -50,6 +51,12 @@ CLIENT IDEMPOTENCY once; EVAL return~redis.call('incr',KEYS[1])+redis.call('incr
 CLIENT IDEMPOTENCY once; EVAL return~redis.call('incr',KEYS[1])+redis.call('incr',KEYS[2]) 2 {b}n {c}n; MGET {b}n {c}n
 CLIENT IDEMPOTENCY twice; DEL a b; SET a 1; CLIENT IDEMPOTENCY twice; DEL a b; GET a
 EVAL return~redis.call('set','random:'..math.random(1e9)..':'..redis.call('time')[2],1) 2 a b
+EVAL for~i=0,299~do~redis.call('set','n'..i,i)~end 0; EVAL local~n=0~for~i=0,299~do~n=n+redis.call('get','n'..i)~end~return~n 0
+EVAL redis.call('rpush',KEYS[1],string.rep('x',9000),'end','more','end') 1 {b}l; EVAL repeat~until~redis.call('lpop',KEYS[2])=='end' 2 a {b}l
+EVAL repeat~until~redis.call('lpop','{b}l')=='end' 1 a; EXISTS {b}l; XREADGROUP GROUP g me STREAMS {c}x {b}x {a}x {d}x > > > >
+SETRANGE b 9000 x; SETRANGE c 9000 x; CLIENT IDEMPOTENCY large; DEL {a}none b b; CLIENT IDEMPOTENCY larger; MSET a 1 c 2; MGET a b c
+EVAL return~redis.call('mset',KEYS[1],8,KEYS[2],9) 2 a b; SCRIPT EXISTS 368c8fa83adf65aa140e6a40263ff6d05afacf95; MULTI; GET c; GET d; SCRIPT EXISTS 368c8fa83adf65aa140e6a40263ff6d05afacf95; EXEC
+MULTI; SCRIPT FLUSH; EVAL return~redis.call('mset',KEYS[1],8,KEYS[2],9) 2 a b; EXEC; EVALSHA 368c8fa83adf65aa140e6a40263ff6d05afacf95 2 a b
 EVAL redis.call('flushall')~return~redis.call('set','b',1) 0; KEYS *";
 
 /// Creates a database with this many shards, and waits until every node runs commands over them.
@@ -92,8 +99,9 @@ fn four_shards_behave_like_one() {
         clients::readers_wait_on_several_streams(cluster, &four)?;
         clients::a_cache_learns_of_each_change_once(cluster, &four)?;
         clients::transactions_on_hot_keys_each_get_their_own_reply(cluster, &four)?;
-        db(cluster, &["alter", "four", "--cross-shard", "refuse"])?;
-        until(WITHIN, "the refusal", || refused(&clients[1].call(&["COPY", "a", "b"]), "CROSSSLOT").is_ok())
+        tenants::info_counts_acknowledged_writes(&mut clients[1])?;
+        tenants::a_retry_in_another_mode_runs_once(cluster, "four", &mut clients[1])?;
+        tenants::renamed_keys_do_not_pass_the_quota(cluster, "four", &mut clients[1])
     });
 }
 

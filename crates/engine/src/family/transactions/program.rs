@@ -7,7 +7,9 @@ use std::{collections::BTreeSet, mem};
 
 use meridian_command::{
     Args, ReplyError, ReplyWriter,
-    wire::{KeySelection, Once, ParticipantReply, ProgramResult, Record as Call, Records, RunHead},
+    wire::{
+        KeySelection, Once, ParticipantReply, ProgramResult, Record as Call, Records, RunHead, without_key,
+    },
 };
 use meridian_topology::{Slot, slot_of};
 
@@ -21,23 +23,24 @@ use crate::{
     engine::call::{nested, refuses},
     family::Outcome,
     fence,
-    idempotency::IdempotencyKey,
+    idempotency::{self, IdempotencyKey},
     keyspace::{DB_COUNT, Reader, Record, ScratchStore, price_of_copy},
     local::Local,
     random::Random,
     snapshot::{Input, decode_record, encode_record, put_bytes},
-    transaction::select,
+    transaction::{has_match, missing, select},
     trial::REDO_WORK,
-    value::ValueRef,
 };
 
 const MALFORMED: ReplyError = ReplyError::INTERNAL_MALFORMED;
 
 /// In place of a numbered database in the reply to `TX-FETCH`: a [remote key](remote) follows.
 const REMOTE: u8 = u8::MAX;
+/// In the same place: an idempotency record follows.
+const ANSWER: u8 = u8::MAX - 1;
 
 /// `TX-FETCH head selection`: replies with the selected keys, each as `db_index u8 | record` or as
-/// `REMOTE | key | results`.
+/// `REMOTE | key | results`, and with the selected idempotency record.
 pub(crate) fn fetch(
     local: Local,
     reader: &Reader<'_>,
@@ -78,6 +81,10 @@ pub(crate) fn fetch(
         put_bytes(&mut out, key);
         put_bytes(&mut out, &results.unwrap_or_default());
     }
+    let mut stored = vec![ANSWER];
+    if selection.idempotency_key.is_some_and(|key| reader.encode_answer(&key, &mut stored)) {
+        out.extend(stored);
+    }
     answer(reply, &ParticipantReply::Data(&out))
 }
 
@@ -88,12 +95,8 @@ fn load(
     (db_index, record): (u8, &Record),
     head: &RunHead,
 ) -> Outcome {
-    let value = record.value();
-    // The copies of the other types share the elements with the original.
-    if matches!(value, ValueRef::Str { .. } | ValueRef::Json(_)) {
-        reader.meter().reserve(value.whole_amount().stored_bytes())?;
-    }
-    reader.meter().spend(price_of_copy(&value))?;
+    // As in a trial, only the work limits the copies: a value may be larger than a command's memory.
+    reader.meter().spend(price_of_copy(&record.value()))?;
     scratch.load(db_index, record.duplicate(), head.time_ms);
     Ok(())
 }
@@ -128,25 +131,6 @@ fn selected<'a>(
     Ok(found)
 }
 
-fn has_match(meter: &Meter, selection: &KeySelection, key: &[u8]) -> Result<bool, ReplyError> {
-    for pattern in &selection.patterns {
-        if pattern == b"*" || meter.glob(pattern, key, false)? {
-            return Ok(true);
-        }
-    }
-    Ok(false)
-}
-
-/// The keys of `used` that are not `given`, or `None` if there are none.
-fn missing(given: &KeySelection, mut used: KeySelection) -> Option<KeySelection> {
-    // The program may have used up its own budget.
-    let meter = Meter::unlimited();
-    used.keys.retain(|key| !given.keys.contains(key) && has_match(&meter, given, key) != Ok(true));
-    used.patterns.retain(|pattern| !given.patterns.contains(pattern));
-    used.is_whole &= !given.is_whole;
-    (used != KeySelection::default()).then_some(used)
-}
-
 /// `TX-RUN head selection fetched record`: runs the record on this shard's selected keys and on the `fetched` ones.
 pub(crate) fn run(_: Local, reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let head = RunHead::decode(&args[0]).ok_or(MALFORMED)?;
@@ -169,6 +153,10 @@ pub(crate) fn run(_: Local, reader: &Reader<'_>, args: Args<'_>, reply: &mut Rep
     while !input.is_empty() {
         match input.byte().map_err(|_| MALFORMED)? {
             REMOTE => remote_keys.read_one(input, &given).map_err(|_| MALFORMED)?,
+            ANSWER => {
+                let (name, stored) = idempotency::decode(input).map_err(|_| MALFORMED)?;
+                scratch.load_answer(name, stored, head.time_ms);
+            }
             db_index @ 0..DB_COUNT => {
                 scratch.load(db_index, decode_record(input).map_err(|_| MALFORMED)?, head.time_ms)
             }
@@ -204,16 +192,18 @@ fn execute(
     let earlier = name.as_ref().and_then(|name| writer.answers().get(name, head.time_ms).cloned());
     let mut reply = Vec::new();
     writer.transactions().remote = (!remote_keys.is_empty()).then(|| remote_keys.into());
+    writer.transactions().program.iter_mut().for_each(|program| program.given.clone_from(given));
     writer.begin_trial();
     writer.without_blocking(|writer| nested(writer, call, &mut reply));
-    let redo = writer.end_trial()?;
-    let mut used = writer.transactions().used.take().unwrap_or_default();
+    let redo = writer.end_trial();
+    let mut used = writer.transactions().program.take().unwrap_or_default().used;
     if let Some(remote_keys) = writer.transactions().remote.take() {
         remote_keys.finish(&mut used);
     }
     if let Some(missing) = missing(given, used) {
         return Ok(Err(missing));
     }
+    let redo = redo?;
     let report = writer.take_script_report();
     if !report.is_empty() {
         reply.splice(..0, report.encode());
@@ -229,7 +219,7 @@ fn execute(
         WriteSplitter::new(head, reader.meter(), call.inner().any(|one| one.head.command.spec().is_write()));
     writer.redoing(|writer| splitter.add_redo(writer, redo, is_new_script))?;
     if let Some((name, stored)) = name.zip(stored.filter(|stored| earlier.as_ref() != Some(stored))) {
-        splitter.add_answer(&name, &stored);
+        splitter.add_answer(&without_key(call.clone()), &name, &stored);
     }
     Ok(Ok(ProgramResult { reply, writes: splitter.finish() }))
 }

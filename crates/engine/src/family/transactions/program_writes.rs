@@ -79,9 +79,9 @@ impl<'h> WriteSplitter<'h> {
         self.writes.into_values().collect()
     }
 
-    /// Appends a record. The terms are `time u64 | growth u64 | fill u64`, and `random u64 | hash of the reply u64` for each record.
+    /// Appends a record. The terms are `arriving u64 | time u64 | growth u64 | fill u64`, and `random u64 | hash of the reply u64` for each record.
     fn add(&mut self, shard: ShardId, record: &[u8], [random, reply]: [u64; 2]) {
-        let terms = || [self.head.time_ms, self.growth, self.head.fill].map(u64::to_le_bytes).concat();
+        let terms = || [0, self.head.time_ms, self.growth, self.head.fill].map(u64::to_le_bytes).concat();
         let writes = self.writes.entry(shard).or_insert_with(|| ProgramWrites {
             shard,
             records: Vec::new(),
@@ -98,10 +98,16 @@ impl<'h> WriteSplitter<'h> {
         self.add(self.head.owner(slot_of(args[0])), &record, [0, ANY_REPLY]);
     }
 
-    pub(super) fn add_answer(&mut self, name: &IdempotencyKey, answer: &IdempotencyRecord) {
+    /// Appends the idempotency record of `call`, for every shard that a retry would ask in any cross-shard mode.
+    pub(super) fn add_answer(&mut self, call: &Call<'_>, name: &IdempotencyKey, answer: &IdempotencyRecord) {
         let mut encoded = Vec::new();
         idempotency::encode(&mut encoded, name, answer);
-        self.add(self.head.home, &wire::record(EngineCommand::TxAnswer, &[&encoded]), [0, ANY_REPLY]);
+        let record = wire::record(EngineCommand::TxAnswer, &[&encoded]);
+        let shards = match call.head.command.spec().route {
+            Route::AllShards | Route::SplitKeys => self.owners(call),
+            _ => [self.head.home].into(),
+        };
+        shards.into_iter().for_each(|shard| self.add(shard, &record, [0, ANY_REPLY]));
     }
 
     /// Appends the steps of a trial. `writer` has the keys as they were before it.
@@ -117,12 +123,14 @@ impl<'h> WriteSplitter<'h> {
         let home = self.head.home;
         // They are executed only once a command needs their results.
         let mut skipped = Vec::new();
+        let mut has_flushed_scripts = false;
         for step in redo.into_steps() {
             match &step {
                 RedoStep::Call { record, random, reply } => {
                     let Some(Ok(call)) = Records::new(record).next() else { continue };
+                    has_flushed_scripts |= call.head.command == EngineCommand::ScriptFlush;
                     if call.head.command == EngineCommand::ScriptLearn {
-                        if is_new_script(&call.args()[1]) {
+                        if has_flushed_scripts || is_new_script(&call.args()[1]) {
                             self.add(home, record, [0, ANY_REPLY]);
                         }
                     } else if !self.may_write {
@@ -141,7 +149,9 @@ impl<'h> WriteSplitter<'h> {
                         skipped.drain(..).for_each(|(record, random)| drop(repeat(writer, &record, random)));
                         writer.take_effects();
                         let reply = repeat(writer, record, *random);
+                        let earlier_bytes = self.value_bytes;
                         self.add_results(writer, &call, &reply)?;
+                        self.note_arrival(&call, self.value_bytes - earlier_bytes);
                     }
                 }
                 RedoStep::Effects(effects) => {
@@ -158,14 +168,33 @@ impl<'h> WriteSplitter<'h> {
         Ok(())
     }
 
+    /// Adds to the bytes that arrive at the target shard of RENAME or SMOVE. The run has not checked the memory for these
+    /// commands, because on one shard they add no data.
+    fn note_arrival(&mut self, call: &Call<'_>, value_bytes: usize) {
+        use EngineCommand as C;
+        if let (C::Rename | C::Renamenx | C::Smove, Some(to)) = (call.head.command, call.args().get(1))
+            && let Some(writes) = self.writes.get_mut(&self.head.owner(slot_of(to)))
+            && let Some(arriving) = writes.terms.first_chunk_mut()
+        {
+            *arriving =
+                (u64::from_le_bytes(*arriving) + (value_bytes + call.bytes.len()) as u64).to_le_bytes();
+        }
+    }
+
     /// The shards that can each repeat a command on their own; `None` if it combines several.
     fn shards_of(&self, call: &Call<'_>) -> Option<BTreeSet<ShardId>> {
         let spec = call.head.command.spec();
-        if spec.route == Route::AllShards {
-            return Some(self.head.slots.iter().map(|(_, shard)| *shard).collect());
+        let shards = self.owners(call);
+        let has_one = shards.len() == 1 && spec.pattern_positions(&call.call().0).is_empty();
+        (has_one || spec.route == Route::AllShards).then_some(shards)
+    }
+
+    /// The shards of a command's keys, or all for a command like FLUSHDB.
+    fn owners(&self, call: &Call<'_>) -> BTreeSet<ShardId> {
+        match call.head.command.spec().route {
+            Route::AllShards => self.head.slots.iter().map(|(_, shard)| *shard).collect(),
+            _ => call.keys().into_iter().map(|key| self.head.owner(slot_of(key))).collect(),
         }
-        let shards: BTreeSet<_> = call.keys().into_iter().map(|key| self.head.owner(slot_of(key))).collect();
-        (shards.len() == 1 && spec.pattern_positions(&call.call().0).is_empty()).then_some(shards)
     }
 
     /// Appends the results of a command that `writer` has just executed.
@@ -240,26 +269,32 @@ pub(super) fn bulk(reply: &[u8]) -> Option<&[u8]> {
 /// Checks a shard's share of a program's writes.
 ///
 /// # Errors
-/// Fails if it is malformed, or there is no room for its idempotency record.
+/// Fails if it is malformed, or there is no room for its idempotency record or for data from another shard.
 pub(super) fn admit(writer: &mut Writer<'_>, records: &[u8], terms: &[u8]) -> Result<Proposal, ReplyError> {
     use EngineCommand as C;
     let terms = &mut Input::new(terms);
     let mut number = || terms.u64().map_err(|_| MALFORMED);
-    let [time_ms, growth, fill] = [number()?, number()?, number()?];
+    let [arriving, time_ms, growth, fill] = [number()?, number()?, number()?, number()?];
     let mut steps = Vec::new();
     for call in Records::new(records) {
         let call = call.map_err(|_| MALFORMED)?;
         let spec = call.head.command.spec();
+        let [random, reply] = [number()?, number()?];
         match call.head.command {
             C::TxAnswer => once::make_room(writer)?,
-            C::TxPut | C::TxPublish | C::ScriptLearn => {}
+            C::TxPut | C::TxPublish => {}
+            // No lock covers the cache, and the client is answered before the commit. The commit repeats this, behind any flush.
+            C::ScriptLearn => nested(writer, &call, &mut Vec::new()),
             _ if spec.is_internal() || spec.route == Route::Script => return Err(MALFORMED),
             _ => {}
         }
-        steps.push(RedoStep::Call { record: call.bytes.to_vec(), random: number()?, reply: number()? });
+        steps.push(RedoStep::Call { record: call.bytes.to_vec(), random, reply });
     }
     writer.meter().note(tally::copying(records.len()) as u64);
-    Ok(Proposal { redo: Redo::of(steps), time_ms, growth, fill })
+    if arriving > 0 && writer.is_full() {
+        return Err(ReplyError::OUT_OF_MEMORY);
+    }
+    Ok(Proposal { redo: Redo::of(steps), time_ms, growth: growth.saturating_add(arriving), fill })
 }
 
 /// `TX-PUT key value event…`: an empty value deletes the key.

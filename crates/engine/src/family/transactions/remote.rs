@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_command::{
-    Args, EngineCommand, ReplyError, ReplyWriter, Route,
+    Args, EngineCommand, Merge, ReplyError, ReplyWriter, Route,
     number::parse_f64,
     wire::{self, ExecutionMode, Head, KeySelection, Record as Call, Records, RunHead},
 };
@@ -113,6 +113,11 @@ impl RemoteKeys {
         self.keys.is_empty()
     }
 
+    /// Whether the run has made a call for which it has no reply.
+    pub(crate) fn has_guessed(&self) -> bool {
+        !self.to_copy.is_empty() || self.keys.values().any(|key| key.has_guessed)
+    }
+
     /// Adds a key, and the results that [`try_calls`] has returned for its calls in `given`.
     pub(super) fn read_one(
         &mut self,
@@ -163,7 +168,8 @@ pub(crate) fn answer(
     if keys.iter().all(|key| *key == keys[0]) && !matches!(handler(head.command), Handler::Local(_)) {
         return call_on(writer, keys[0], (head, &wire::record_as(head, manner, args.as_slice())), reply);
     }
-    let moved = move_element(writer, head, args.as_slice(), reply);
+    let moved = key_by_key(writer, head, args.as_slice(), reply)
+        .or_else(|| move_element(writer, head, args.as_slice(), reply));
     let remote = writer.transactions().remote.as_deref_mut()?;
     let large = keys.into_iter().filter(|key| moved.is_none() && remote.keys.contains_key(*key));
     remote.to_copy.extend(large.map(<[u8]>::to_vec));
@@ -189,9 +195,9 @@ fn call_on(
     key.count += 1;
     let tried = key.results.get(position).filter(|_| !key.has_guessed)?.clone();
     let random = random_of(remote.seed, position);
-    if let Some(line) = tried.reply.strip_prefix(b"-") {
+    if let Some(error) = error_in(&tried.reply) {
         writer.meter().note(tried.work as u64);
-        return Some(Err(ReplyError::from_bytes(line.to_vec())));
+        return Some(Err(error));
     }
     if let Err(error) = writer.meter().spend(tried.work).and_then(|()| writer.meter().grow(tried.growth)) {
         // The later results assume that this call was applied.
@@ -207,6 +213,42 @@ fn call_on(
         writer.random().restore(own);
     }
     Some(Ok(()))
+}
+
+/// Runs MSET, DEL and the other commands that count keys once for each key. `None` for other commands, and for invalid arguments.
+fn key_by_key(
+    writer: &mut Writer<'_>,
+    head: Head,
+    args: &[&[u8]],
+    reply: &mut ReplyWriter<'_>,
+) -> Option<Outcome> {
+    let spec = head.command.spec();
+    let step = match (spec.route, spec.merge) {
+        (Route::SplitKeys, Merge::Sum) => 1,
+        _ if head.command == EngineCommand::Mset && args.len().is_multiple_of(2) => 2,
+        _ => return None,
+    };
+    let mut count = 0;
+    for own in args.chunks(step) {
+        let mut one = Vec::new();
+        nested(writer, &Call::of(head, own), &mut one);
+        if let Some(error) = error_in(&one) {
+            // The earlier keys must not stay changed.
+            writer.stop_trial(&error);
+            return Some(Err(error));
+        }
+        count += i64::from(one == b":1\r\n");
+    }
+    if step == 1 {
+        reply.integer(count)
+    } else {
+        reply.ok()
+    }
+    Some(Ok(()))
+}
+
+fn error_in(reply: &[u8]) -> Option<ReplyError> {
+    reply.strip_prefix(b"-").map(|line| ReplyError::from_bytes(line.to_vec()))
 }
 
 /// Runs LMOVE, SMOVE and the like as commands with one key each. `None` for other commands, and for invalid arguments.
@@ -261,7 +303,6 @@ fn end_move(
     inserted: Option<Vec<u8>>,
     reply: &mut ReplyWriter<'_>,
 ) -> Outcome {
-    let error_in = |reply: &[u8]| reply.strip_prefix(b"-").map(|line| ReplyError::from_bytes(line.to_vec()));
     if let Some(error) = inserted.as_deref().and_then(error_in) {
         writer.stop_trial(&error);
         return Err(error);

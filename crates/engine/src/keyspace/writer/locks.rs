@@ -15,12 +15,15 @@ use crate::{
     family::Outcome,
     transaction::{
         Claimant, DatabaseLocks, LockSet, LockWait, Prepared, Scope, Touch, Transactions, TrialContext,
-        lock_name, select, touches, touches_of,
+        lock_name, touches, touches_of,
     },
 };
 
 /// Units of work to check, take and release the lock of a key.
 const LOCK: usize = 60;
+
+/// Ends a run of a program that is discarded, so no client gets it.
+const LACKS_DATA: ReplyError = ReplyError::new("ERR the script needs data of another shard");
 
 impl Writer<'_> {
     pub(crate) fn transactions(&mut self) -> &mut Transactions {
@@ -62,7 +65,12 @@ impl Writer<'_> {
     }
 
     fn check_locks_in_trial(&mut self, spec: &CommandSpec, words: &[&[u8]]) -> Outcome {
-        self.shared.transactions.used.iter_mut().for_each(|used| select(used, spec, words));
+        let Transactions { program, remote, .. } = &mut self.shared.transactions;
+        let has_guessed = || remote.as_ref().is_some_and(|remote| remote.has_guessed());
+        if program.as_mut().is_some_and(|program| program.note_call(spec, words, has_guessed)) {
+            self.stop_trial(&LACKS_DATA);
+            return Err(LACKS_DATA);
+        }
         let Some(locks) = self.locks() else { return Ok(()) };
         let mut wanted = LockSet::default();
         touches_of(spec, self.db_index, words, true, &mut |touch| wanted.add(touch, &self.shared.placing));
@@ -86,7 +94,7 @@ impl Writer<'_> {
     /// Whether this is the scratch store of a program.
     #[inline]
     pub(crate) fn is_scratch(&self) -> bool {
-        self.shared.transactions.used.is_some()
+        self.shared.transactions.program.is_some()
     }
 
     /// Whether this is the scratch store of a program that has remote keys.

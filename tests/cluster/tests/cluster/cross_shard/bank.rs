@@ -1,6 +1,8 @@
 //! Transfers between accounts on several shards never change their total: in reads, in backups and at restored times.
 
 use std::{
+    collections::BTreeMap,
+    fs,
     net::SocketAddr,
     sync::{
         Arc,
@@ -11,8 +13,10 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use meridian_admin::time::format_time;
+use meridian_engine::{Plain, RdbFile, RdbItem};
 use meridian_rt::clock::wall_ms;
-use meridian_testkit::{CallError, Client, Cluster, Setup, Value, until};
+use meridian_testkit::{CallError, Client, Cluster, Network, Setup, Value, until};
+use serde_json::Value as Json;
 
 use crate::{
     WITHIN,
@@ -97,63 +101,93 @@ impl Tellers {
     }
 }
 
+/// Kills, pauses and cuts off one node each, and makes a backup during each fault.
+fn strike(
+    cluster: &mut Cluster,
+    network: &Network,
+    go_on: impl Fn(&Cluster, usize) -> Result<()>,
+) -> Result<()> {
+    cluster.node(0).kill();
+    go_on(cluster, 1)?;
+    cluster.start_node(0)?;
+    cluster.wait_ready()?;
+    cluster.node(1).pause()?;
+    go_on(cluster, 2)?;
+    cluster.node(1).resume()?;
+    let lines = [(2, 0), (0, 2), (2, 1), (1, 2)];
+    lines.into_iter().try_for_each(|(from, to)| network.cut(from, to))?;
+    go_on(cluster, 0)?;
+    lines.into_iter().try_for_each(|(from, to)| network.mend(from, to))?;
+    cluster.wait_ready()
+}
+
+/// The balances in the RDB file that `backup restore` writes from a source.
+fn restored(cluster: &Cluster, vault: &str, source: &[&str]) -> Result<Vec<i64>> {
+    let folder = tempfile::tempdir()?;
+    let path = folder.path().join("bank.rdb");
+    let target = ["--db", "bank", "--to-file", path.to_str().context("a path")?];
+    meridian(cluster, 0, &[&["backup", "restore", vault], source, &target].concat())?;
+    let bytes = fs::read(&path)?;
+    let mut file = RdbFile::open(&bytes[..])?;
+    let mut accounts = BTreeMap::new();
+    while let Some(item) = file.next_item()? {
+        if let RdbItem::Key { key, payload, .. } = item
+            && let Some(Plain::Text(balance)) = Plain::of_payload(&payload)
+        {
+            accounts.insert(key, Value::Bulk(balance.to_vec().into()));
+        }
+    }
+    ensure!(accounts.len() == ACCOUNTS.len(), "{source:?}: {accounts:?}");
+    balances(&Value::Array(accounts.into_values().collect())).with_context(|| format!("{source:?}"))
+}
+
+fn until_status(cluster: &Cluster, awaited: &str, holds: impl Fn(&Json) -> bool) -> Result<()> {
+    until(WITHIN * 2, awaited, || {
+        let status = meridian(cluster, 0, &["backup", "status", "--json"]).unwrap_or_default();
+        serde_json::from_str::<Json>(&status).is_ok_and(|status| holds(&status["databases"][1]))
+    })
+}
+
 #[test]
-fn the_total_is_exact_through_kills_and_in_backups_and_restores() {
-    Setup::new(3).run(|cluster| {
+fn the_total_is_exact_through_faults_in_every_backup_and_restored_second() -> Result<()> {
+    let Some(network) = Network::new(3)?.map(Arc::new) else { return Ok(()) };
+    Setup::new(3).network(&network).run(|cluster| {
         let bank = super::spread(cluster, "bank", "3")?;
         let folder = tempfile::tempdir()?;
-        let vault = folder.path().join("vault");
-        let vault = vault.to_str().context("a path")?;
+        let [vault, manual] = ["vault", "manual"].map(|name| folder.path().join(name).display().to_string());
         let tellers = Tellers::start(cluster, &bank);
         tellers.go_on()?;
         meridian(
             cluster,
             0,
-            &["backup", "schedule", vault, "--every", "24h", "--keep", "7d", "--archive", "7d"],
+            &["backup", "schedule", &vault, "--every", "24h", "--keep", "7d", "--archive", "7d"],
         )?;
-        until(WITHIN, "the first backup", || {
-            let status = meridian(cluster, 0, &["backup", "status", "--json"]).unwrap_or_default();
-            serde_json::from_str::<serde_json::Value>(&status).is_ok_and(|status| {
-                status["databases"]
-                    .as_array()
-                    .is_some_and(|all| all.len() == 2 && all.iter().all(|one| one["backup"].is_string()))
-            })
+        until_status(cluster, "the first backup", |status| status["backup"].is_string())?;
+        let first_ms = wall_ms();
+        strike(cluster, &network, |cluster, sound| {
+            tellers.go_on()?;
+            meridian(cluster, sound, &["backup", "create", &manual, "--db", "bank"])?;
+            restored(cluster, &manual, &[]).and_then(|_| tellers.go_on())
         })?;
-        let mut times = Vec::new();
-        for node in 0..cluster.len() {
-            tellers.go_on()?;
-            times.push(wall_ms());
-            cluster.node(node).kill();
-            tellers.go_on()?;
-            cluster.start_node(node)?;
-            until(WITHIN, "the node", || {
-                bank.client(cluster, node).is_ok_and(|mut client| read_all(&mut client).is_ok())
-            })?;
-        }
         db(cluster, &["alter", "bank", "--spread", "2"])?;
-        tellers.go_on()?;
-        times.push(wall_ms());
         tellers.go_on()?;
         tellers.finish()?;
         let last = balances(&read_all(&mut bank.client(cluster, 0)?)?)?;
-        let restored = |name: &str, source: &[&str]| {
-            meridian(
-                cluster,
-                0,
-                &[&["backup", "restore", vault, "--db", "bank", "--as", name], source].concat(),
-            )?;
-            balances(&read_all(&mut Application::new(cluster, name)?.client(cluster, 0)?)?)
-        };
         let end_ms = wall_ms() + 1000;
-        until(WITHIN * 2, "the archive of the last transfer", || {
-            let status = meridian(cluster, 0, &["backup", "status", "--json"]).unwrap_or_default();
-            serde_json::from_str::<serde_json::Value>(&status)
-                .is_ok_and(|status| status["databases"][1]["restorable_ms"][1].as_u64() > Some(end_ms))
+        until_status(cluster, "the archive's end", |status| {
+            status["restorable_ms"][1].as_u64() > Some(end_ms)
         })?;
-        ensure!(restored("latest", &["--at", "latest"])? == last);
-        restored("backup", &[])?;
-        times
-            .into_iter()
-            .try_for_each(|time| restored(&format!("at-{time}"), &["--at", &format_time(time)]).map(drop))
+        restored(cluster, &vault, &[])?;
+        for time_ms in (first_ms..end_ms).step_by(1000) {
+            restored(cluster, &vault, &["--at", &format_time(time_ms)])?;
+        }
+        meridian(
+            cluster,
+            0,
+            &["backup", "restore", &vault, "--db", "bank", "--as", "copy", "--at", "latest"],
+        )?;
+        ensure!(balances(&read_all(&mut Application::new(cluster, "copy")?.client(cluster, 0)?)?)? == last);
+        Ok(())
     });
+    Ok(())
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use meridian_command::{
-    Merge, ReplyError, ReplyWriter, Route,
-    wire::{self, Record, Records},
+    EngineCommand, Merge, ReplyError, ReplyWriter, Route,
+    wire::{self, Head, Record, Records},
 };
 
 use crate::{
@@ -54,7 +54,7 @@ pub(super) fn execute(
     results: &mut KeyResults,
 ) -> Result<(), Bytes> {
     writer.select(call.head.db_index);
-    let existed: Vec<bool> = args.iter().step_by(step).map(|key| writer.exists(writer.key(key))).collect();
+    let existed: Vec<bool> = args.iter().step_by(step).map(|key| exists(writer, call.head, key)).collect();
     let mut record = Vec::new();
     let mut answer = Vec::new();
     wire::encode(&mut record, call.head, args.iter().copied());
@@ -65,6 +65,16 @@ pub(super) fn execute(
     }
     args.iter().step_by(step).zip(existed).for_each(|(key, existed)| results.insert(key, existed));
     Ok(())
+}
+
+/// The scratch store of a program lacks its remote keys, which only a command reaches.
+fn exists(writer: &mut Writer<'_>, head: Head, key: &[u8]) -> bool {
+    if !writer.has_remote_keys() {
+        return writer.exists(writer.key(key));
+    }
+    let mut reply = Vec::new();
+    nested(writer, &Record::of(Head { command: EngineCommand::Exists, ..head }, &[key]), &mut reply);
+    reply == b":1\r\n"
 }
 
 /// Writes the command's reply from `results`, which must cover all of its keys.
