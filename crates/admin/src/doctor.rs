@@ -17,6 +17,7 @@ mod placement;
 mod production;
 mod secrets;
 mod service;
+mod splits;
 #[cfg(test)]
 mod tests;
 mod tracker;
@@ -94,6 +95,7 @@ impl<'p> Evidence<'p> {
             machines::check,
             machines::shortages,
             secrets::check,
+            splits::check,
             transactions::check,
         ];
         let of_cluster = checks.into_iter().flat_map(|check| check(self));

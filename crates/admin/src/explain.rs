@@ -9,7 +9,10 @@ use meridian_topology::{ClusterMap, Database, Money, NodeId, Placement, Region, 
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::{AdminError, AdminStub, ClusterClient, regions::RoundTrips, spec::DatabaseSpec, usage::Amount};
+use crate::{
+    AdminError, AdminStub, ClusterClient, regions::RoundTrips, spec::DatabaseSpec, splits::SplitDescription,
+    usage::Amount,
+};
 
 /// The estimated latency of a write apart from the network: syncs on two disks, and processing.
 const WRITE_OVERHEAD: Duration = Duration::from_millis(1);
@@ -26,6 +29,9 @@ pub struct Explanation {
     pub failures: Vec<FailureEffect>,
     /// The copies and the traffic between regions.
     pub cost: PlacementCost,
+    /// With the parameter `spread`, the effect of that many shards on each present one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub splits: Option<Vec<SplitDescription>>,
 }
 
 /// The nodes that hold the replicas of a shard.
@@ -245,6 +251,7 @@ impl<'a> PlacementModel<'a> {
                 .map(|lost| self.failure(lost))
                 .collect(),
             cost: self.cost(),
+            splits: None,
         }
     }
 }

@@ -34,6 +34,7 @@ pub mod regions;
 pub mod scaling;
 pub mod schedule;
 pub mod spec;
+pub mod splits;
 pub mod status;
 pub mod stored;
 pub mod time;

@@ -15,6 +15,7 @@ use crate::{
     AdminError, AdminStub, ClusterClient,
     doctor::size,
     json_fields::{JsonFields, invalid},
+    splits::with_call,
 };
 
 /// The scaling mode, and the latest decisions.
@@ -37,12 +38,17 @@ pub struct DecisionDescription {
     pub time_ms: u64,
     /// When its action ended; null while that runs.
     pub ended_ms: Option<u64>,
-    /// `move_database`, `move_replica`, `move_leader`, `open_shard` or `set_mode`.
+    /// `move_database`, `move_replica`, `move_leader`, `split_shard`, `keep_split`, `undo_split`, `merge_shards`, `open_shard` or
+    /// `set_mode`.
     pub action: &'static str,
     /// `running`, `done`, `cancelled`, `refused`, or `would` in the mode `advise`.
     pub outcome: &'static str,
     /// The action and its reason, for people.
     pub text: String,
+    /// For a refused split, the name of the unmet condition.
+    pub condition: Option<String>,
+    /// The command or script that is its cause, with the key; null for a role that may not see keys.
+    pub call: Option<String>,
     /// The name of the database that it is about.
     pub database: Option<String>,
     /// The shard that it is about, or that the database leaves.
@@ -62,12 +68,15 @@ impl From<ScalingDecision> for DecisionDescription {
         let action = decision.action();
         let outcome = decision.outcome();
         let ScalingDecision { number, time_ms, ended_ms, reason, database_name: name, error, .. } = decision;
-        let ScalingDecision { shard, to_shard, from_node: from, to_node: to, weight, .. } = decision;
+        let ScalingDecision {
+            shard, to_shard, from_node: from, to_node: to, weight, condition, call, ..
+        } = decision;
         let bytes = weight
             .map(|weight| Weight::from(weight).memory_bytes)
             .filter(|_| action != ScalingAction::MoveLeader);
         let copied = bytes.map(|bytes| format!(", {}", size(bytes))).unwrap_or_default();
         let target = if to_shard == 0 { "a new shard".to_owned() } else { format!("shard {to_shard}") };
+        let reason = with_call(reason, &call);
         let text = match action {
             _ if outcome == ScalingOutcome::Refused && name.is_empty() => reason,
             _ if outcome == ScalingOutcome::Refused => format!("{name}: {reason}"),
@@ -80,6 +89,13 @@ impl From<ScalingDecision> for DecisionDescription {
             ScalingAction::MoveLeader => {
                 format!("shard {shard}: the leader from node {from} to node {to}, as {reason}")
             }
+            ScalingAction::SplitShard => {
+                format!("{name}: shard {shard} is split with {target}{copied}, as {reason}")
+            }
+            ScalingAction::KeepSplit => format!("{name}: the split of shard {shard} stays; {reason}"),
+            ScalingAction::MergeShards | ScalingAction::UndoSplit => {
+                format!("{name}: shard {shard} is merged into {target}{copied}, as {reason}")
+            }
             ScalingAction::OpenShard => format!("{name}: the new shared shard {shard}, as {reason}"),
             ScalingAction::SetMode => format!("an administrator set the mode {reason}"),
             ScalingAction::Unspecified => reason,
@@ -88,14 +104,7 @@ impl From<ScalingDecision> for DecisionDescription {
             id: number,
             time_ms,
             ended_ms: (outcome != ScalingOutcome::Running).then_some(ended_ms),
-            action: match action {
-                ScalingAction::MoveDatabase => "move_database",
-                ScalingAction::MoveReplica => "move_replica",
-                ScalingAction::MoveLeader => "move_leader",
-                ScalingAction::OpenShard => "open_shard",
-                ScalingAction::SetMode => "set_mode",
-                ScalingAction::Unspecified => "unknown",
-            },
+            action: name_of(action),
             outcome: match outcome {
                 ScalingOutcome::Running => "running",
                 ScalingOutcome::Done => "done",
@@ -105,6 +114,8 @@ impl From<ScalingDecision> for DecisionDescription {
                 ScalingOutcome::Unspecified => "unknown",
             },
             text: if error.is_empty() { text } else { format!("{text}; {error}") },
+            condition: Some(condition).filter(|name| !name.is_empty()),
+            call: Some(call).filter(|call| !call.is_empty()),
             database: Some(name).filter(|name| !name.is_empty()),
             shard: (shard != 0).then_some(shard),
             to_shard: (to_shard != 0).then_some(to_shard),
@@ -112,6 +123,21 @@ impl From<ScalingDecision> for DecisionDescription {
             to_node: (to != 0).then_some(to),
             bytes,
         }
+    }
+}
+
+fn name_of(action: ScalingAction) -> &'static str {
+    match action {
+        ScalingAction::MoveDatabase => "move_database",
+        ScalingAction::MoveReplica => "move_replica",
+        ScalingAction::MoveLeader => "move_leader",
+        ScalingAction::SplitShard => "split_shard",
+        ScalingAction::KeepSplit => "keep_split",
+        ScalingAction::UndoSplit => "undo_split",
+        ScalingAction::MergeShards => "merge_shards",
+        ScalingAction::OpenShard => "open_shard",
+        ScalingAction::SetMode => "set_mode",
+        ScalingAction::Unspecified => "unknown",
     }
 }
 
@@ -139,6 +165,7 @@ impl ScalingPatch {
 
 impl ClusterClient {
     /// The mode and at most `limit` decisions: those before the id `before`, about the `database`. Needs no meta leader.
+    /// They name keys and scripts only with `shows_keys`, and if the client's role allows it.
     ///
     /// # Errors
     /// If no node with a replica of the meta group answers.
@@ -148,6 +175,7 @@ impl ClusterClient {
         limit: u32,
         before: Option<u64>,
         database: Option<String>,
+        shows_keys: bool,
     ) -> Result<ScalingReport, AdminError> {
         let map = self.any_members().await?;
         if !map.format.has(Feature::Scaling) {
@@ -163,7 +191,8 @@ impl ClusterClient {
         let newest = answers.into_iter().max_by_key(|answer| {
             (answer.epoch, answer.decisions.first().map(|last| (last.number, last.ended_ms)))
         });
-        let newest = newest.unwrap_or_default();
+        let mut newest = newest.unwrap_or_default();
+        newest.decisions.iter_mut().filter(|_| !shows_keys).for_each(|decision| decision.call.clear());
         Ok(ScalingReport {
             mode: ScalingMode::from(newest.mode()).as_str(),
             decisions: newest.decisions.into_iter().map(Into::into).collect(),

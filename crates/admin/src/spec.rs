@@ -47,16 +47,25 @@ impl DatabaseSpec {
     /// These settings, with the fields that the patch sets replaced.
     ///
     /// # Errors
-    /// [`AdminError::Invalid`] if a value of the patch does not parse. That does not depend on `self`.
+    /// [`AdminError::Invalid`] if a value of the patch does not parse, or a setting conflicts with an automatic spread.
     pub fn apply(&self, patch: &DatabasePatch) -> Result<DatabaseSpec, AdminError> {
         let mut limits = apply_limits(&self.limits, &patch.limits)?;
         if let Some(project) = &patch.project {
             limits.project = parse_project(project)?;
         }
+        let PlacementPatch { spread, auto_spread, .. } = &patch.placement;
+        limits.auto_spread = match auto_spread {
+            Some(bounds) => Some(bounds.parse().map_err(AdminError::invalid)?),
+            None => limits.auto_spread.filter(|_| spread.is_none()),
+        };
+        limits.check_auto_spread().map_err(AdminError::invalid)?;
+        // A description that is sent back may have a number that the cluster has changed since.
+        let stays_automatic = self.limits.auto_spread.and(limits.auto_spread).is_some();
+        let spread = spread.filter(|_| !stays_automatic).unwrap_or(self.spread);
         Ok(DatabaseSpec {
             placement: apply_placement(&self.placement, &patch.placement)?,
+            spread: limits.auto_spread.map_or(spread, |bounds| bounds.nearest(spread)),
             limits,
-            spread: patch.placement.spread.unwrap_or(self.spread),
             reads: patch.reads.unwrap_or(self.reads),
         })
     }
@@ -107,6 +116,7 @@ fn apply_limits(before: &Limits, patch: &LimitsPatch) -> Result<Limits, AdminErr
         rto_seconds: patch.rto_seconds.unwrap_or(before.rto_seconds),
         is_unarchived: patch.archive.map_or(before.is_unarchived, |archive| !archive),
         project: before.project.clone(),
+        auto_spread: before.auto_spread,
         budget: patch.budget.map_or(before.budget, |Amount(budget)| budget),
         budget_throttle: patch.budget_throttle.unwrap_or(before.budget_throttle),
         cross_shard: patch

@@ -16,6 +16,8 @@ use meridian_command::{ReplyError, Steps, settings::Settings};
 use meridian_topology::{Feature, Format};
 use tally::{Exceeded, Terms};
 
+use crate::trace::Tracer;
+
 /// Maximum size of a reply in bytes: the largest possible value plus its RESP framing.
 pub(crate) const REPLY_BYTES_MAX: usize = (512 << 20) + 1024;
 /// Reply bytes that one database may produce in one log entry or read batch. The command that crosses this limit is
@@ -165,6 +167,8 @@ pub(crate) struct Meter {
     refused: Cell<bool>,
     /// Called once, when the total work exceeds [`QUICK_WORK`]. It does not affect any result.
     on_long: Cell<Option<fn()>>,
+    /// Like `on_long`, it affects no result.
+    pub(crate) tracer: Tracer,
 }
 
 impl Meter {
@@ -180,6 +184,7 @@ impl Meter {
             earlier: Cell::new(0),
             refused: Cell::new(false),
             on_long: Cell::new(on_long),
+            tracer: Tracer::default(),
         }
     }
 

@@ -34,6 +34,7 @@ mod settings;
 mod slot_move;
 mod snapshot;
 mod stats;
+mod trace;
 mod transaction;
 mod trial;
 #[expect(clippy::disallowed_methods, reason = "values measure and trim their own buffers")]
@@ -62,6 +63,7 @@ pub use fence::encode_fence;
 pub use key_watch::is_resent;
 pub use keyspace::Size;
 pub use lazy_free::LazyFree;
+pub use meridian_script::sha1_hex;
 pub use observer::{Observed, Observer};
 pub use rdb::{
     Dialect, Plain, PlainArray, PlainConsumer, PlainField, PlainGroup, PlainJson, PlainPending,
@@ -71,6 +73,7 @@ pub use running::RunningScripts;
 pub use slot_move::{NoSuchSlotMove, SlotMoveChunk, SlotMoveOrder, SlotMoveReply};
 pub use snapshot::{CorruptSnapshot, Restorer};
 pub use stats::{CallCount, DatabaseStats, KeyspaceStats, ScriptStats, Stats};
+pub use trace::{CallTrace, Hazard, TraceLevel, TracedKey};
 pub use verdict::Verdict;
 
 /// The bits of `notify-keyspace-events`.

@@ -1,10 +1,12 @@
-//! Defines the hook that reports executed commands, for `HOTKEYS`. The engine has no clock, so an observer that
+//! Defines the hook that reports executed commands, for `HOTKEYS` and profiles. The engine has no clock, so an observer that
 //! measures durations reads its own clock in the callbacks.
 
 use std::fmt::Debug;
 
 use meridian_command::wire::Record;
 use meridian_topology::DatabaseId;
+
+use crate::{CallTrace, TraceLevel};
 
 /// Receives commands after they were executed. It cannot affect them, and is optional on every replica.
 pub trait Observer: Send + Sync + Debug {
@@ -17,6 +19,14 @@ pub trait Observer: Send + Sync + Debug {
 pub trait Observed {
     /// Reports the next executed command and its reply.
     fn executed(&mut self, call: &Record<'_>, reply: &[u8]);
+
+    /// The traces that it wants. Asked once, before the first command.
+    fn trace_level(&self) -> Option<TraceLevel> {
+        None
+    }
+
+    /// Reports the trace of the command that was reported last.
+    fn traced(&mut self, _call: &Record<'_>, _trace: CallTrace) {}
 
     /// Confirms the batch. Without this call, the replies were discarded and the commands will be executed again.
     fn end(self: Box<Self>);

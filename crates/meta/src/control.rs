@@ -133,6 +133,8 @@ pub(crate) struct ControlContext {
     history: Mutex<LoadHistory>,
     /// The regions that need more nodes, as the scaler has last found them.
     pub(crate) shortages: Mutex<Vec<admin::NodeShortage>>,
+    /// Likewise, the splits that it refuses.
+    pub(crate) refused_splits: Mutex<Vec<meta::ScalingDecision>>,
 }
 
 impl Control {
@@ -159,6 +161,7 @@ impl Control {
             rebalance_after,
             history: Mutex::new(LoadHistory::new(Periods::of(rebalance_after))),
             shortages: Mutex::default(),
+            refused_splits: Mutex::default(),
         };
         Control { shared: Arc::new(shared), authors: Vec::new() }
     }

@@ -110,7 +110,7 @@ fn event() -> impl Strategy<Value = ClusterEvent> {
         1 => any::<bool>().prop_map(ClusterEvent::Refuse),
         10 => authors::event().prop_map(ClusterEvent::Author),
         4 => usage::event().prop_map(ClusterEvent::Usage),
-        12 => scaling::event().prop_map(ClusterEvent::Scaling),
+        20 => scaling::event().prop_map(ClusterEvent::Scaling),
         4 => journal::event().prop_map(ClusterEvent::Journal),
         1 => (0_usize..3, any::<Option<u16>>()).prop_map(|(region, port)| ClusterEvent::Endpoint(region, port)),
         2 => (0_usize..3, any::<bool>(), any::<bool>()).prop_map(|(name, closes, is_stale)| ClusterEvent::Fence { name, closes, is_stale }),
@@ -615,8 +615,9 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: ProptestConfig::default().cases.max(400), ..ProptestConfig::default() })]
 
     #[test]
-    fn every_desired_state_is_reached_or_has_a_blocker_whose_remedy_works(regions in vec(0_usize..3, 1..7), events in vec(event(), 0..90)) {
+    fn every_desired_state_is_reached_or_has_a_blocker_whose_remedy_works(regions in vec(0_usize..3, 1..7), events in vec(event(), 0..90), resharding in any::<Option<bool>>()) {
         let mut world = ClusterModel::new(&regions);
+        resharding.into_iter().for_each(|is_split| world.begin_resharding(is_split));
         events.into_iter().for_each(|event| world.happen(event));
         world.check_backups();
         world.check_jobs();

@@ -63,6 +63,7 @@ pub(crate) async fn run(shared: &ControlContext, leaders: Arc<dyn Leaders>) {
         *shared.overdue.lock() = OverdueShards::default();
         handover.begin_to_lead();
         shared.shortages.lock().clear();
+        shared.refused_splits.lock().clear();
         let map = Arc::clone(&shared.machine.map().borrow());
         let mut scaler = Scaler::new(Periods::of(shared.rebalance_after), &map);
         scaler.decides = shared.rebalance_after.is_some();

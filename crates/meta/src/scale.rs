@@ -7,29 +7,36 @@
 //! |---|---|---|
 //! | memory | a node's memory is above 80 % | a replica leaves it |
 //! | overload | a shared shard is 60 % busy, or has a quarter of a voter's memory | a database leaves it |
+//! | split | the same for a shard of a database with an automatic spread | it is split in two, if that helps |
+//! | measure | a split has made its database slower | it is undone |
 //! | balance | two nodes differ by 20 points of processor time or memory | a leader moves, or a replica |
 //! | calm | a shard from the overload rule and another are nearly idle | its databases move there |
+//! | merge | two shards of a database with an automatic spread are nearly idle | they are merged |
 
 mod databases;
 mod history;
+mod merges;
 mod nodes;
+mod profiles;
+mod quotas;
+mod splits;
 mod weights;
 
 use std::{collections::BTreeMap, time::Duration};
 
 use meridian_proto::{
     admin::NodeShortage,
-    meta::{CancelScaling, ScalingAction, ScalingDecision, ScalingOutcome, command::Kind},
+    meta::{CancelScaling, RecordWeights, ScalingAction, ScalingDecision, ScalingOutcome, command::Kind},
 };
 use meridian_rt::clock::Instant;
 use meridian_topology::{
-    ClusterMap, DatabaseId, Feature, NODE_MEMORY_PERMILLE_MAX, NodeId, ScalingMode, ShardId, ShardInfo,
-    permille,
+    ClusterMap, Database, DatabaseId, Feature, NODE_MEMORY_PERMILLE_MAX, NodeId, ScalingMode, ShardId,
+    ShardInfo, permille,
 };
 
 use crate::{
     plan::{self, NextStep, View},
-    state::ScalingLog,
+    state::{ScalingLog, may_reshard},
 };
 pub(crate) use history::LoadHistory;
 
@@ -66,6 +73,16 @@ impl Periods {
         self.0.saturating_mul(2)
     }
 
+    /// The effect of a split is measured: 10 minutes, and at least some reports of the proxies.
+    fn measurement(self) -> Duration {
+        self.sustained().max(Duration::from_secs(6))
+    }
+
+    /// A command that rules out a split is remembered: 7 days and an hour, so that a weekly job counts.
+    fn hazard(self) -> Duration {
+        self.hours(7 * 24 + 1)
+    }
+
     /// A database or shard is left alone after a change: 30 minutes.
     fn cooldown(self) -> Duration {
         self.0.saturating_mul(6)
@@ -81,7 +98,7 @@ impl Periods {
     }
 }
 
-/// The figures of single databases, which only the overload rule needs.
+/// The figures of single databases.
 pub(crate) trait DatabaseFigures {
     /// The memory that a database takes in one replica of a shard; `None` if its leader has not reported it.
     fn memory_bytes(&self, database: DatabaseId, shard: ShardId) -> Option<u64>;
@@ -100,6 +117,8 @@ struct Situation<'s> {
     log: &'s ScalingLog,
     /// The databases whose slots or placement have changed within the cooldown.
     changed: &'s BTreeMap<DatabaseId, Instant>,
+    /// The bytes that nodes keep free for undoing splits.
+    reserved: &'s BTreeMap<NodeId, u64>,
     periods: Periods,
     now: Instant,
     /// The cluster time, in Unix milliseconds.
@@ -115,6 +134,14 @@ impl<'s> Situation<'s> {
         used.map(|(id, info)| (*id, info))
     }
 
+    /// The databases with an automatic spread that may be split or merged now.
+    fn automatic(&self) -> impl Iterator<Item = (DatabaseId, &'s Database)> + use<'s> {
+        let map = self.view.map;
+        map.databases
+            .exceptional()
+            .filter(|(id, one)| one.limits.auto_spread.is_some() && may_reshard(map, *id))
+    }
+
     /// The share of a node's memory that its replicas take now, with `more` bytes, in thousandths. `None` if a figure is missing.
     fn memory_permille(&self, node: NodeId, more: u64) -> Option<u32> {
         let held = self.shards().filter(|(_, info)| info.replicas.contains_key(&node));
@@ -124,8 +151,9 @@ impl<'s> Situation<'s> {
         Some(permille(bytes?.into_iter().fold(more, u64::saturating_add), capacity.memory_bytes))
     }
 
-    /// Whether a node stays within its share of memory with `more` bytes.
+    /// Whether a node stays within its share of memory with `more` bytes, and those that it has reserved.
     fn has_room(&self, node: NodeId, more: u64) -> bool {
+        let more = more.saturating_add(self.reserved.get(&node).copied().unwrap_or(0));
         self.view.may_get_replicas(node)
             && self.memory_permille(node, more).is_some_and(|used| used <= NODE_MEMORY_PERMILLE_MAX)
     }
@@ -147,7 +175,7 @@ impl<'s> Situation<'s> {
     /// Whether every node with a replica is present, no node has a fault, and every shard has its members.
     fn is_calm(&self) -> bool {
         let view = &self.view;
-        view.map.shards.values().flat_map(|info| info.replicas.keys()).all(|node| view.present.contains(node))
+        has_all_replicas(view)
             && view.troubles.is_empty()
             && view.stopped.is_empty()
             && view.lost_acked_data.is_empty()
@@ -180,6 +208,8 @@ pub(crate) struct Scaler {
     blocked_since: Option<Instant>,
     /// The regions that need more nodes, as of the last step.
     pub(crate) shortages: Vec<NodeShortage>,
+    /// The splits, and the ways back from one, that are needed and refused, as of the last step.
+    pub(crate) refused_splits: Vec<ScalingDecision>,
 }
 
 impl Scaler {
@@ -193,6 +223,7 @@ impl Scaler {
             uneven_since: None,
             blocked_since: None,
             shortages: Vec::new(),
+            refused_splits: Vec::new(),
         }
     }
 
@@ -205,6 +236,9 @@ impl Scaler {
         (now, now_ms): (Instant, u64),
     ) -> Option<Kind> {
         self.follow(view.map, history, now);
+        if !has_all_replicas(view) {
+            history.profiles.restart_all();
+        }
         history.note_peaks(view.map, now);
         if !view.map.format.has(Feature::Scaling) {
             return None;
@@ -221,6 +255,7 @@ impl Scaler {
             figures,
             log,
             changed: &changed,
+            reserved: &merges::reserved(&map, history, now),
             periods,
             now,
             now_ms,
@@ -237,32 +272,55 @@ impl Scaler {
         if let Some(cancel) = self.cancellation(&situation) {
             return Some(Kind::CancelScaling(cancel));
         }
+        let quotas = quotas::due(&situation);
+        let has_weights = weights.is_none();
+        let records = match quotas.is_empty() {
+            true => weights,
+            false => Some(RecordWeights { quotas, ..weights.unwrap_or_default() }),
+        };
+        self.next_decision(&situation, &short, has_weights)
+            .map(Kind::DecideScaling)
+            .or(records.map(Kind::RecordWeights))
+    }
+
+    /// The most urgent decision of the cluster's mode that the log lacks.
+    fn next_decision(
+        &mut self,
+        situation: &Situation<'_>,
+        short: &[NodeId],
+        has_weights: bool,
+    ) -> Option<ScalingDecision> {
+        let Situation { view, log, .. } = *situation;
+        let mode = view.map.scaling.mode;
+        self.refused_splits.clear();
         if !self.decides || mode == ScalingMode::Paused {
             self.uneven_since = None;
-            return weights.map(Kind::RecordWeights);
+            return None;
         }
         if log.running().is_some() || situation.is_copying() {
-            return weights.map(Kind::RecordWeights);
+            return None;
         }
         let is_new = |decision: &ScalingDecision| {
-            decision.outcome() == ScalingOutcome::Running || !log.repeats(decision)
+            matches!(decision.outcome(), ScalingOutcome::Running | ScalingOutcome::Done)
+                || !log.repeats(decision)
         };
         let basic =
-            (mode != ScalingMode::On && situation.is_calm()).then(|| databases::relieve(&situation, false));
+            (mode != ScalingMode::On && situation.is_calm()).then(|| databases::relieve(situation, false));
         let mut decisions = basic.unwrap_or_default();
         if mode != ScalingMode::Basic {
-            let mut advised = map.clone();
+            let mut advised = view.map.clone();
             advised.scaling.mode = ScalingMode::On;
-            let situation = Situation { view: View { map: &advised, ..*view }, ..situation };
+            let situation = Situation { view: View { map: &advised, ..view }, ..*situation };
             let first = decisions.len();
-            decisions.extend(self.decisions(&situation, &short, weights.is_none()));
+            decisions.extend(self.decisions(&situation, short, has_weights));
             for decision in decisions[first..].iter_mut().filter(|_| mode == ScalingMode::Advise) {
                 if decision.outcome() == ScalingOutcome::Running {
                     decision.set_outcome(ScalingOutcome::Would);
                 }
             }
         }
-        decisions.into_iter().find(is_new).map(Kind::DecideScaling).or(weights.map(Kind::RecordWeights))
+        self.refused_splits.extend(decisions.iter().filter(|one| !one.condition.is_empty()).cloned());
+        decisions.into_iter().find(is_new)
     }
 
     /// The decisions and refusals of the mode `on`, the most urgent first. `has_weights`: those in the map are current.
@@ -278,7 +336,9 @@ impl Scaler {
             self.uneven_since = None;
             return decisions;
         }
+        decisions.extend(merges::measure(situation));
         decisions.extend(databases::relieve(situation, true));
+        decisions.extend(splits::split(situation));
         let balancing = nodes::balance(situation);
         self.uneven_since = balancing.as_ref().map(|_| self.uneven_since.unwrap_or(situation.now));
         if has_weights {
@@ -286,6 +346,7 @@ impl Scaler {
                 self.uneven_since.is_some_and(|since| situation.now >= since + self.periods.sustained());
             decisions.extend(balancing.filter(|_| is_due));
             decisions.extend(databases::bring_back(situation));
+            decisions.extend(merges::merge_calm(situation));
         }
         decisions
     }
@@ -298,6 +359,7 @@ impl Scaler {
                 self.changed.insert(id, now);
             }
             if old.slots != new.slots {
+                history.profiles.restart(id);
                 new.slots.shards().into_iter().for_each(|shard| history.restart(shard));
                 old.slots.shards().into_iter().for_each(|shard| history.forget(shard));
             }
@@ -333,7 +395,10 @@ fn obstacle(situation: &Situation<'_>, decision: &ScalingDecision) -> Option<Str
             is_settled.then(|| format!("node {to} has replaced another replica"))
         }
         ScalingAction::MoveLeader => Some(format!("node {to} has not become the leader")),
-        ScalingAction::MoveDatabase => {
+        ScalingAction::MoveDatabase
+        | ScalingAction::SplitShard
+        | ScalingAction::MergeShards
+        | ScalingAction::UndoSplit => {
             let database =
                 map.databases.get(&DatabaseId(decision.database?)).filter(|one| one.moving.is_none())?;
             Some(
@@ -343,7 +408,10 @@ fn obstacle(situation: &Situation<'_>, decision: &ScalingDecision) -> Option<Str
                     .unwrap_or_else(|| format!("shard {} is not ready", decision.to_shard)),
             )
         }
-        ScalingAction::OpenShard | ScalingAction::SetMode | ScalingAction::Unspecified => None,
+        ScalingAction::KeepSplit
+        | ScalingAction::OpenShard
+        | ScalingAction::SetMode
+        | ScalingAction::Unspecified => None,
     }
 }
 
@@ -366,4 +434,9 @@ fn decision(
 /// Thousandths as a percentage for a sentence.
 fn percent(permille: u32) -> String {
     format!("{} %", permille.saturating_add(5) / 10)
+}
+
+/// Whether every node with a replica is present.
+fn has_all_replicas(view: &View<'_>) -> bool {
+    view.map.shards.values().flat_map(|info| info.replicas.keys()).all(|node| view.present.contains(node))
 }

@@ -5,6 +5,7 @@
 
 mod access;
 mod authors;
+mod auto_spread;
 mod databases;
 mod events;
 mod history;
@@ -31,6 +32,7 @@ use meridian_topology::{
 };
 use prost::Message;
 
+pub(crate) use auto_spread::{is_settled, may_reshard};
 pub(crate) use history::hour_of;
 pub use journal::Journal;
 pub use recovery::adoption;

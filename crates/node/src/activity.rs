@@ -11,16 +11,16 @@ mod slow_log;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use meridian_proto::{
-    activity::ProxyActivity,
+    activity::{BigKey, ProxyActivity},
     admin::{InspectRequest, InspectResponse},
     meta::UnrecordedFindings,
 };
 use meridian_router::local::Replicas;
 use meridian_rt::{clock::Instant, machine};
-use meridian_topology::NodeId;
+use meridian_topology::{DatabaseId, NodeId};
 use parking_lot::Mutex;
 
-use crate::Shards;
+use crate::{Shards, profile::ClientSamples};
 use big_keys::BigKeys;
 use history::ActivityHistory;
 pub(crate) use sampler::run;
@@ -37,10 +37,18 @@ pub(crate) struct NodeActivity {
     /// The commands that have executed for long on this node.
     executions: Mutex<ClusterSlowLog>,
     big_keys: Mutex<BigKeys>,
+    pub(crate) clients: Mutex<ClientSamples>,
     has_webhook: AtomicBool,
     /// When the metrics were last scraped or pushed.
     monitored_at: Mutex<Option<Instant>>,
     unrecorded: Mutex<Option<UnrecordedFindings>>,
+}
+
+impl NodeActivity {
+    /// The largest keys of a database in the shards that this node leads.
+    pub(crate) fn big_keys_of(&self, database: DatabaseId) -> Vec<BigKey> {
+        self.big_keys.lock().list(|id| id == database.0)
+    }
 }
 
 impl Shards {
@@ -52,6 +60,7 @@ impl Shards {
             let sample = one.sample.unwrap_or_default();
             if self.activity().history.lock().add(&source, one.sequence, at_ms, &sample) {
                 self.activity().slow_log.lock().add(&source, at_ms, one.slow);
+                self.activity().clients.lock().add(&source, &sample);
             }
         }
     }

@@ -33,6 +33,7 @@ use meridian_topology::{ClusterMap, DatabaseId, NodeId, slot_of};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use crate::profile::Profiler;
 use call::CommandUsage;
 use executions::TimedBatch;
 
@@ -279,10 +280,11 @@ impl HotKeyCounts {
     }
 }
 
-/// Feeds the commands that one replica executes into the node's counters.
+/// Feeds the commands that one replica executes into the node's counters and the replica's profile.
 pub(crate) struct HotKeysObserver {
     pub(crate) hot_keys: Arc<HotKeys>,
     pub(crate) node: NodeId,
+    pub(crate) profiler: Arc<Profiler>,
     pub(crate) leadership: watch::Receiver<Leadership>,
 }
 
@@ -294,6 +296,19 @@ impl std::fmt::Debug for HotKeysObserver {
 
 impl Observer for HotKeysObserver {
     fn begin(&self, database: DatabaseId, logged: bool) -> Option<Box<dyn Observed + '_>> {
+        let counted = self.count(database, logged);
+        if self.profiler.watches(database) {
+            Some(self.profiler.begin(database, logged, counted))
+        } else {
+            counted
+        }
+    }
+}
+
+impl HotKeysObserver {
+    /// The observer of a batch whose keys are counted, or whose commands are timed.
+    #[inline]
+    fn count(&self, database: DatabaseId, logged: bool) -> Option<Box<dyn Observed + '_>> {
         let is_due = self.hot_keys.sampler.is_due();
         let interest = self.hot_keys.interest.load(Ordering::Relaxed);
         if !is_due && interest == 0 || logged && self.leadership.borrow().leader != Some(self.node) {

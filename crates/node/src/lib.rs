@@ -16,6 +16,7 @@ mod hot_keys;
 mod lifecycle;
 mod member;
 mod node;
+mod profile;
 pub mod shard;
 mod slot_move;
 mod storage;

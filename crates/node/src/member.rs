@@ -242,6 +242,7 @@ impl Member {
             poll::follow(&current_map, &peers, MapPoller::Node(this)).await
         });
         self.tasks.spawn("activity", crate::activity::run(Arc::clone(self)));
+        self.tasks.spawn("profiles", crate::profile::run(Arc::clone(self)));
         let served = Arc::downgrade(&self.shards.served());
         self.tasks
             .spawn("usage", meridian_router::push_usage(served, Some(self.id), self.map(), self.admin()));

@@ -4,6 +4,7 @@
 //! data from the network or a disk is never trusted.
 
 mod access;
+mod auto_spread;
 mod backups;
 mod billing;
 mod cluster_map;

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    AllowList, ClusterMap, CrossShard, DATABASES_MAX, DatabaseId, Fence, LiveMigration, LiveMigrationError,
-    Money, Placement, PlacementError, ReadLevel, ShardId, SlotMap, SlotMove, UserTable,
+    AllowList, AutoSpread, ClusterMap, CrossShard, DATABASES_MAX, DatabaseId, DatabaseScaling, Fence,
+    LiveMigration, LiveMigrationError, Money, Placement, PlacementError, ReadLevel, ShardId, SlotMap,
+    SlotMove, UserTable,
 };
 
 /// A named keyspace, isolated from all other databases.
@@ -52,6 +53,8 @@ pub struct Database {
     pub fence: Fence,
     /// Its migration from a Redis, from the start until it is finished. Since format 5.
     pub live: Option<Box<LiveMigration>>,
+    /// The state of its automatic spread. Since format 6.
+    pub scaling: DatabaseScaling,
 }
 
 impl Database {
@@ -90,6 +93,7 @@ impl Database {
             reopened: BTreeMap::new(),
             fence: Fence::default(),
             live: None,
+            scaling: DatabaseScaling::default(),
         }
     }
 }
@@ -130,6 +134,8 @@ pub struct Limits {
     pub budget_throttle: u64,
     /// The treatment of commands over several shards. Since format 6.
     pub cross_shard: CrossShard,
+    /// If set, the cluster changes [`Database::spread`] within these bounds. Since format 6.
+    pub auto_spread: Option<AutoSpread>,
 }
 
 impl Limits {

@@ -6,6 +6,7 @@
 mod administrators;
 mod allow_list;
 mod authors;
+mod auto_spread;
 mod backups;
 mod billing;
 mod copy_on_write;
@@ -40,6 +41,7 @@ mod users;
 pub use administrators::{AdminRole, Administrator, AdministratorChange, AdministratorError, Administrators};
 pub use allow_list::{AllowList, AllowListError};
 pub use authors::{Author, AuthorError, Dependent};
+pub use auto_spread::{AutoSpread, ClientLatency, DatabaseScaling, Probation, SlotTarget};
 pub use backups::{
     BackupChange, BackupChangeError, BackupJob, BackupOutcome, BackupRecord, BackupResult, BackupSchedule,
     Backups, DestinationCheck, DestinationSurvey, RestorableRange, Retention, TestedBackup,
@@ -64,6 +66,7 @@ pub use live_migration::{
 pub use manage::{DataSize, DatabaseChange, ListedDatabase, Traffic};
 pub use map::{ClusterMap, NODES_MAX, NodeInfo, NodeState, ReplicaRole, ShardInfo};
 pub use measured::Measured;
+pub use memory_limit::WHOLE_QUOTA;
 pub use month::{HOUR_MS, InvalidMonth, Month};
 pub use mutes::{Mute, MuteChange, MuteError};
 pub use page::DatabasePage;

@@ -178,7 +178,9 @@ impl DatabaseChange {
             DatabaseChange::Create { limits, .. }
             | DatabaseChange::SetLimits { limits, .. }
             | DatabaseChange::Alter { limits: Some(limits), .. } => {
-                limits.total_memory_bytes > 0 || limits.cross_shard.unless_default().is_some()
+                limits.total_memory_bytes > 0
+                    || limits.cross_shard.unless_default().is_some()
+                    || limits.auto_spread.is_some()
             }
             _ => false,
         }

@@ -1,9 +1,12 @@
 //! Divides the memory limits of a database among its shards.
 //!
 //! Shards do not ask each other before a write. Each therefore enforces the part of the total limit that corresponds to
-//! its slots, and these parts add up to the total.
+//! its slots, and these parts add up to the total. With an automatic spread, the meta leader divides it by the shards' sizes.
 
 use crate::{Database, Limits, SLOT_COUNT, ShardId, slot_count};
+
+/// The total memory limit in the unit of its shares, which is millionths.
+pub const WHOLE_QUOTA: u32 = 1_000_000;
 
 impl Limits {
     /// The memory limit as it was given, per shard or else in total, for sizing buffers. 0: none.
@@ -26,6 +29,11 @@ impl Limits {
 impl Database {
     /// The bytes that a shard may hold; 0: no limit. The target of a slot move has room for the arriving slots at once.
     pub fn memory_limit_on(&self, shard: ShardId) -> u64 {
+        let total = self.limits.total_memory_bytes;
+        if let Some(share) = self.scaling.quota_shares.get(&shard).filter(|_| total > 0) {
+            let bytes = u128::from(total) * u128::from(*share) / u128::from(WHOLE_QUOTA);
+            return u64::try_from(bytes).unwrap_or(total).max(1);
+        }
         let arriving = self.moving.as_ref().filter(|moving| moving.to == shard);
         let arriving = arriving.map_or(0, |moving| slot_count(&moving.runs));
         self.limits.memory_for((slot_count(&self.slots.runs_of(shard)) + arriving).min(SLOT_COUNT))
@@ -40,9 +48,26 @@ impl Database {
         slots.map(|slots| self.limits.memory_for(slots)).fold(0, u64::saturating_add)
     }
 
-    /// The lowest limit on one of its shards; 0: no limit.
+    /// Whether the total limit is divided by the sizes of the shards. That outlasts the automatic spread, whose end would
+    /// otherwise make a large shard evict.
+    pub fn divides_quota_by_size(&self) -> bool {
+        let has_begun = self.limits.auto_spread.is_some() || !self.scaling.quota_shares.is_empty();
+        has_begun && self.limits.total_memory_bytes > 0 && self.limits.memory_bytes == 0 && self.spread > 0
+    }
+
+    /// A shard's share of the total limit, of [`WHOLE_QUOTA`].
+    pub fn quota_share(&self, shard: ShardId) -> u32 {
+        self.scaling.quota_shares.get(&shard).copied().unwrap_or_else(|| {
+            let slots = u64::from(slot_count(&self.slots.runs_of(shard)));
+            (slots * u64::from(WHOLE_QUOTA) / u64::from(SLOT_COUNT)) as u32
+        })
+    }
+
+    /// The limit to compare its fullest shard with: the lowest, or the highest if the limits follow the sizes. 0: no limit.
     pub fn shard_memory_limit(&self) -> u64 {
-        self.slots.shards().into_iter().map(|shard| self.memory_limit_on(shard)).min().unwrap_or(0)
+        let limits = self.slots.shards().into_iter().map(|shard| self.memory_limit_on(shard));
+        let limit = if self.scaling.quota_shares.is_empty() { limits.min() } else { limits.max() };
+        limit.unwrap_or(0)
     }
 }
 

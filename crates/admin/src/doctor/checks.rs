@@ -45,6 +45,7 @@ const CHECKS: &[(&str, &str)] = &[
     ("unchecked", "some checks could not run: {}"),
     ("not_for_production", "the cluster is not ready for production: {}"),
     ("too_few_nodes", "{} needs more nodes"),
+    ("split_refused", "{} needs another number of shards"),
     ("evictions", "{} evicts keys that expire"),
     ("hot_key", "{} has a hot key"),
     ("lock_conflicts", "transactions of {} conflict"),

@@ -130,6 +130,7 @@ impl DatabaseDescription {
                 read_regions: Some(placement.read_regions.iter().map(ToString::to_string).collect()),
                 voters: Some(placement.voters),
                 spread: Some(database.spread),
+                auto_spread: limits.auto_spread.map(|bounds| bounds.to_string()),
             },
             slots: SlotsDescription {
                 shards: database.slots.shards().len(),

@@ -133,9 +133,13 @@ pub struct PlacementPatch {
     /// The number of voters; 0: derived from `survive`.
     #[schemars(with = "u32")]
     pub voters: Option<u32>,
-    /// The number of exclusive shards; 0: the database shares a shard.
+    /// The number of exclusive shards; 0: the database shares a shard. Without `auto_spread`, it ends an automatic spread.
     #[schemars(with = "u32")]
     pub spread: Option<u32>,
+    /// `auto` or `auto:MIN-MAX`: the cluster splits and merges the database, and `spread` is its present number of shards.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String")]
+    pub auto_spread: Option<String>,
 }
 
 impl PlacementPatch {
@@ -149,6 +153,7 @@ impl PlacementPatch {
             read_regions: fields.take("read_regions")?,
             voters: fields.count("voters")?,
             spread: fields.count("spread")?,
+            auto_spread: fields.take("auto_spread")?,
         };
         fields.finish().map(|()| patch)
     }
@@ -215,7 +220,12 @@ impl DatabasePatch {
                 "the database \"default\" has no total memory limit: `CONFIG SET maxmemory` limits it",
             ));
         }
-        Ok(DatabaseSpec::of(before).apply(self)?.alteration(id, before))
+        let mut spec = DatabaseSpec::of(before);
+        if self.placement.auto_spread.is_some() && spec.spread == 0 {
+            // `init` gives `default` its shards without a spread.
+            spec.spread = before.slots.shards().len() as u32;
+        }
+        Ok(spec.apply(self)?.alteration(id, before))
     }
 }
 
@@ -304,6 +314,22 @@ mod tests {
     }
 
     #[test]
+    fn an_automatic_spread_lasts_until_a_number_replaces_it() {
+        let mut spec = DatabaseSpec::default();
+        for (placement, spread, is_automatic) in [
+            (r#"{"auto_spread":"auto:2-4"}"#, 2, true),
+            (r#"{"voters":3}"#, 2, true),
+            (r#"{"auto_spread":"auto:2-4","spread":4}"#, 2, true),
+            (r#"{"spread":4}"#, 4, false),
+            (r#"{"auto_spread":"auto:1-3"}"#, 3, true),
+        ] {
+            let body = format!(r#"{{"placement":{placement}}}"#);
+            spec = spec.apply(&DatabasePatch::parse(body.as_bytes()).unwrap()).unwrap();
+            assert_eq!((spec.spread, spec.limits.auto_spread.is_some()), (spread, is_automatic), "{body}");
+        }
+    }
+
+    #[test]
     fn null_removes_the_home() {
         let changed = patch(r#"{"placement":{"home":null},"reads":"session"}"#);
         let Ok(Some(DatabaseChange::Alter { placement: Some((placement, 0)), reads, .. })) = changed else {
@@ -341,6 +367,9 @@ mod tests {
             (r#"{"burst":1e30}"#, "`burst`"),
             (r#"{"burst":"1"}"#, "`burst`"),
             (r#"{"placement":{"spread":4294967296}}"#, "`spread`"),
+            (r#"{"placement":{"auto_spread":"auto:3-2"}}"#, "auto:MIN-MAX"),
+            (r#"{"placement":{"auto_spread":"auto"}}"#, "memory limit per shard"),
+            (r#"{"placement":{"auto_spread":"auto"},"cross_shard":"refuse"}"#, "atomic or unordered"),
             (r#"{"reads":5}"#, "`reads`"),
             (r#"{"reads":"strong"}"#, "linearizable"),
             (r#"{"eviction":"lru"}"#, "allkeys-lru"),

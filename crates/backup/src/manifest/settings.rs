@@ -68,6 +68,8 @@ struct SavedLimits {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct SavedPlacement {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    auto_spread: Option<String>,
     home: Option<String>,
     read_regions: BTreeSet<String>,
     spread: u32,
@@ -113,8 +115,10 @@ impl CheckedSettings {
     /// The change that gives a database these settings, unless it has them. It fails after a concurrent change.
     pub(crate) fn alteration(mut self, id: DatabaseId, database: &Database) -> Option<DatabaseChange> {
         // A backup from before the cross-shard mode has the default, and must not change that of a spread database.
-        self.limits.cross_shard =
-            self.limits.cross_shard.unless_default().unwrap_or(database.limits.cross_shard);
+        if self.limits.auto_spread.is_none() {
+            self.limits.cross_shard =
+                self.limits.cross_shard.unless_default().unwrap_or(database.limits.cross_shard);
+        }
         let limits = Some(self.limits).filter(|limits| *limits != database.limits);
         let reads = Some(self.reads).filter(|reads| *reads != database.reads);
         let placement = Some((self.placement, self.spread))
@@ -157,6 +161,7 @@ impl SavedSettings {
             },
             name: database.name.clone(),
             placement: SavedPlacement {
+                auto_spread: limits.auto_spread.map(|bounds| bounds.to_string()),
                 home: placement.home.as_ref().map(ToString::to_string),
                 read_regions: placement.read_regions.iter().map(ToString::to_string).collect(),
                 spread: database.spread,
@@ -229,6 +234,7 @@ impl SavedSettings {
                 rto_seconds: limits.rto_seconds.unwrap_or(0),
                 is_unarchived: limits.archive == Some(false),
                 cross_shard,
+                auto_spread: placement.auto_spread.as_deref().map(str::parse).transpose()?,
                 total_memory_bytes: limits.total_memory_bytes.unwrap_or(0),
                 project: self.project.clone(),
                 budget: meridian_topology::Money(limits.budget_billionths.unwrap_or(0)),
@@ -294,6 +300,7 @@ mod tests {
             memory_bytes: u64::MAX,
             total_memory_bytes: 9,
             cross_shard: meridian_topology::CrossShard::Refuse,
+            auto_spread: meridian_topology::AutoSpread::new(2, 5),
             request_bytes: 6,
             rpo_seconds: 7,
             rto_seconds: 8,

@@ -46,7 +46,9 @@ impl Restore<'_> {
         let map = self.cluster.router.map();
         let name = &task.name;
         let Some((id, database)) = map.database_named(name) else { return Ok(()) };
-        let limit = database.shard_memory_limit();
+        let is_pooled = database.divides_quota_by_size() && task.existing == ExistingKeys::Rewind;
+        let lowest = database.slots.shards().into_iter().map(|shard| database.memory_limit_on(shard)).min();
+        let limit = if is_pooled { database.memory_limit() } else { lowest.unwrap_or(0) };
         let (kept_bytes, node_limit) = match task.existing {
             ExistingKeys::Rewind => (0, self.node_limit(&map).await?),
             ExistingKeys::Keep if limit > 0 && evicts(&database.limits.eviction) => {
@@ -61,10 +63,11 @@ impl Restore<'_> {
             Some(bytes) => bytes,
             None => test_restore(self.store, &self.backup.name, &task.saved).await?,
         };
-        // The limit of a database applies to each of its shards.
+        // The limit of a database applies to each of its shards, unless a rewind gives each of them all of it.
         let mut parts = Box::pin(self.split_by_shard(task, database, needed)).await?;
         let kept = evenly(database, kept_bytes);
-        let needed = parts.iter().map(|(shard, bytes)| bytes.saturating_add(kept[shard])).max().unwrap_or(0);
+        let sizes = parts.iter().map(|(shard, bytes)| bytes.saturating_add(kept[shard]));
+        let needed = sizes.fold(0, if is_pooled { u64::saturating_add } else { u64::max });
         let is_over = limit > 0 && needed > limit;
         if is_over && task.existing == ExistingKeys::Rewind && !makes_room(&database.limits.eviction) {
             return Err(BackupError::TooLarge { database: name.clone(), needed, limit });

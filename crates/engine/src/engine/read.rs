@@ -17,6 +17,7 @@ use crate::{
     keyspace::{Database, LocatedKeys, Reader, prefetch_keys},
     random::Random,
     slot_move::Home,
+    trace,
 };
 
 /// The results of a read besides its replies.
@@ -149,7 +150,7 @@ impl Engine {
         }
         let located = self.prefetch_batch(database, commands);
         let mut located = located.iter().copied().peekable();
-        let mut observed = self.observer.as_ref().and_then(|observer| observer.begin(DatabaseId(id), false));
+        let mut observed = trace::begin(self.observer.as_deref(), &meter, DatabaseId(id), false);
         let mut spent = Spent::default();
         let mut rest = commands;
         for call in Records::new(commands) {
@@ -183,12 +184,10 @@ impl Engine {
             if is_cut_short && (is_quick || meter.limits().work < limits.work) && !reader.was_killed() {
                 return Err(ReadError::Long);
             }
+            trace::executed(&mut observed, &meter, || reader.again(), &call, replies, start);
             spent.add(meter.take());
-            observed.iter_mut().for_each(|observed| observed.executed(&call, &replies[start + 4..]));
         }
-        if let Some(observed) = observed {
-            observed.end();
-        }
+        trace::end(observed, &meter);
         Ok(ReadOutcome {
             effects: reader.take_misses(),
             killed: reader.was_killed(),

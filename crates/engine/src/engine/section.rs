@@ -22,6 +22,7 @@ use crate::{
     keyspace::{Database, StoreContext, Writer},
     random::Random,
     session::{Block, SectionAdmission},
+    trace,
     transaction::{Claimant, LockWait},
 };
 
@@ -161,7 +162,7 @@ impl Engine {
         let mut reply_bytes = 0;
         let mut writer = Writer::new(database, shared, &run.random, &run.meter, self.time_ms);
         let elsewhere = redirect::target(format, head, writer.home(), commands).filter(|_| !defers);
-        let mut observed = self.observer.as_ref().and_then(|observer| observer.begin(head.database, true));
+        let mut observed = trace::begin(self.observer.as_deref(), &run.meter, head.database, true);
         let mut count = 0_u32;
         for call in Records::new(commands) {
             let call = call.map_err(|error| corrupt(format, error))?;
@@ -192,7 +193,7 @@ impl Engine {
                 begin_random(format, &run.random, run.seed, &mut run.position);
                 let parks_as = Some(origin).filter(|_| head.session != 0 && token.is_none());
                 execute_and_enforce(&mut writer, call, parks_as, replies, late);
-                observed.iter_mut().for_each(|observed| observed.executed(call, &replies[start + 4..]));
+                trace::executed(&mut observed, &run.meter, || writer.reader(), call, replies, start);
             }
             defers |=
                 (has_locks || writer.waits_for_lock()) && defers_for_lock(&mut writer, head, replies, start);
@@ -211,7 +212,7 @@ impl Engine {
         if count != head.count {
             return Err(CorruptEntry::Malformed);
         }
-        observed.into_iter().for_each(|observed| observed.end());
+        trace::end(observed, &run.meter);
         if format.has(Feature::Budgets) && count > remembered {
             account.has_overrun |= account.spent.overruns(&limits);
             self.store.shared.throttle.note_section(head, defers, reply_bytes);

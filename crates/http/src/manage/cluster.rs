@@ -56,7 +56,12 @@ pub(super) async fn scaling(request: &ManageRequest) -> Result<ScalingReport, Ad
     request
         .process
         .admin()
-        .scaling(limit(request)?, request.option("before")?, request.option("database")?)
+        .scaling(
+            limit(request)?,
+            request.option("before")?,
+            request.option("database")?,
+            request.principal.sees_keys,
+        )
         .await
 }
 

@@ -126,7 +126,7 @@ pub(super) async fn execute(
         ManageOperation::Backups => json!(reports::all_backups(request).await?),
         ManageOperation::DatabaseBackups => json!(reports::backups(request, name).await?),
         ManageOperation::Usage | ManageOperation::DatabaseUsage => return reports::usage(request).await,
-        ManageOperation::Explain => json!(admin.explain(name, None).await?),
+        ManageOperation::Explain => json!(reports::explain(request, name).await?),
         ManageOperation::ExplainChange => json!(reports::explain_change(admin, body).await?),
         ManageOperation::CreateEnvironment => json!(create_environment(request, name, expires_ms).await?),
         ManageOperation::ShowPrices => json!(reports::prices(admin).await?),

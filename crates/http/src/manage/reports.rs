@@ -189,6 +189,16 @@ pub(super) async fn usage(request: &ManageRequest) -> Result<ManageOutput, Manag
     Ok(if is_csv { ManageOutput::Csv(report.to_csv()) } else { ManageOutput::Json(json!(report)) })
 }
 
+/// Explains the placement of a database, and with the parameter `spread` forecasts a split.
+pub(super) async fn explain(request: &ManageRequest, name: &str) -> Result<Explanation, AdminError> {
+    let admin = request.process.admin();
+    let mut explanation = admin.explain(name, None).await?;
+    if let Some(spread) = request.option("spread")? {
+        explanation.splits = Some(admin.forecast_splits(name, spread, request.principal.sees_keys).await?);
+    }
+    Ok(explanation)
+}
+
 /// Explains the creation of a database, or the change of the database that has the name already.
 pub(super) async fn explain_change(admin: &ClusterClient, body: &[u8]) -> Result<Explanation, AdminError> {
     let NewDatabase { name, patch } = NewDatabase::parse(body)?;

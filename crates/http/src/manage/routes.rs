@@ -263,7 +263,8 @@ pub(super) const ROUTES: &[ManageRoute] = {
             Op::Explain,
             View,
             "Explain the latency, fault tolerance and cost of a database's placement",
-        ),
+        )
+        .with_query(&[("spread", "Also sample its commands for 3 s, and forecast this many shards")]),
         Route::change(
             Method::POST,
             "/v1/explain",

@@ -62,7 +62,7 @@ pub(crate) fn run(arguments: &ScalingArguments) -> Result<(), Failure> {
 
 async fn log(arguments: &LogArguments) -> Result<(), Failure> {
     let admin = ClusterClient::from(arguments.target.connect().await?);
-    let report = admin.scaling(arguments.count, arguments.before, arguments.db.clone()).await?;
+    let report = admin.scaling(arguments.count, arguments.before, arguments.db.clone(), true).await?;
     if arguments.json {
         return output::print_json(&report);
     }

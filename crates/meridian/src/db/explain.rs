@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use meridian_admin::{
-    NodeClient,
+    ClusterClient, NodeClient,
     explain::{Explanation, PlacementCost, PlacementModel, current_layout},
     regions::RoundTrips,
     spec::DatabaseSpec,
@@ -24,6 +24,9 @@ use crate::{
 pub(super) struct ExplainArguments {
     /// Name of the database
     name: String,
+    /// Instead, sample its commands for some seconds, and say whether this many shards would make it faster
+    #[arg(long, value_name = "COUNT")]
+    spread: Option<u32>,
     #[command(flatten)]
     pub(super) target: ClusterTarget,
 }
@@ -34,6 +37,12 @@ pub(super) async fn run(seed: &NodeClient, arguments: &ExplainArguments) -> Resu
         // `find` fails with an error that lists the existing databases.
         return super::find(seed, &arguments.name).await.map(|_| ());
     };
+    if let Some(spread) = arguments.spread {
+        let splits = ClusterClient::from(seed.clone()).forecast_splits(&arguments.name, spread, true).await?;
+        return splits
+            .iter()
+            .try_for_each(|split| output::print(&format!("shard {}: {}\n", split.shard, split.text)));
+    }
     print(seed, &arguments.name, &show::place(&map, database), &map, &current_layout(&map, database)).await
 }
 
@@ -76,7 +85,7 @@ async fn print(
     output::print(&format!("database {name}: {place}\n\n{}", text(map, explanation)))
 }
 
-fn text(map: &ClusterMap, Explanation { shards, latency, failures, cost }: Explanation) -> String {
+fn text(map: &ClusterMap, Explanation { shards, latency, failures, cost, .. }: Explanation) -> String {
     let node = |node: &u64| match map.nodes.get(&NodeId(*node)) {
         Some(info) => format!("{node} ({}/{})", info.region, info.zone),
         None => node.to_string(),

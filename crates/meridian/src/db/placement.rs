@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use meridian_admin::{NodeClient, convergence::ChangeScope, spec::PlacementPatch};
 use meridian_meta::plan;
-use meridian_topology::Survive;
+use meridian_topology::{AutoSpread, Survive};
 
 use crate::{cluster::wait::until_converged, failure::Failure, output};
 
@@ -30,9 +30,21 @@ pub(super) struct PlacementFlags {
     voters: Option<u32>,
     /// Number of dedicated shards to spread the keys across; 0 shares a shard with other databases. With more than
     /// one, --cross-shard decides about commands whose keys span shards. A database
-    /// can be spread while in use, and merged again with 1
-    #[arg(long, value_name = "COUNT")]
-    spread: Option<u32>,
+    /// can be spread while in use, and merged again with 1. With `auto`, the cluster splits and merges it by its load and
+    /// size, by default between 1 and 16 shards
+    #[arg(long, value_name = "COUNT|auto[:MIN-MAX]", value_parser = parse_spread)]
+    spread: Option<Spread>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Spread {
+    Fixed(u32),
+    Auto(AutoSpread),
+}
+
+fn parse_spread(text: &str) -> Result<Spread, String> {
+    let parsed = text.parse().map(Spread::Fixed).or_else(|_| text.parse().map(Spread::Auto));
+    parsed.map_err(|error| format!("it is no number of shards, and {error}"))
 }
 
 impl PlacementFlags {
@@ -42,12 +54,18 @@ impl PlacementFlags {
 
     pub(super) fn patch(&self) -> PlacementPatch {
         let region = |name: &String| Some(name.trim().to_owned()).filter(|name| !name.is_empty());
+        let (spread, auto_spread) = match self.spread {
+            Some(Spread::Fixed(count)) => (Some(count), None),
+            Some(Spread::Auto(bounds)) => (None, Some(bounds.to_string())),
+            None => (None, None),
+        };
         PlacementPatch {
             home: self.home.as_ref().map(region),
             survive: self.survive.map(|survive| survive.to_string()),
             read_regions: self.read_regions.as_ref().map(|names| names.iter().filter_map(region).collect()),
             voters: self.voters,
-            spread: self.spread,
+            spread,
+            auto_spread,
         }
     }
 }

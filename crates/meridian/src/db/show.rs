@@ -253,7 +253,8 @@ fn shards(database: &Database) -> String {
         (None, Some(next)) => format!(", shard {next} is being made for it"),
         (None, None) => String::new(),
     };
-    now + &wanted + &step
+    let bounds = database.limits.auto_spread.map(|bounds| format!(" ({bounds})")).unwrap_or_default();
+    now + &bounds + &wanted + &step
 }
 
 fn limit(value: u64, show: impl Fn(u64) -> String) -> String {

@@ -12,6 +12,11 @@ use super::{Control, ControlContext, ControlError};
 use crate::{plan::View, scale::Scaler};
 
 impl Control {
+    /// The splits, and the ways back from one, that are needed and refused now. Only the meta leader knows any.
+    pub fn refused_splits(&self) -> Vec<meta::ScalingDecision> {
+        self.check_leads().map(|()| self.shared.refused_splits.lock().clone()).unwrap_or_default()
+    }
+
     /// The scaling mode and the decisions that this replica has applied. It needs no leader.
     pub fn decisions(&self, request: &ListDecisionsRequest) -> ListDecisionsResponse {
         let map = Arc::clone(&self.shared.machine.map().borrow());
@@ -39,6 +44,7 @@ impl ControlContext {
                 .with_decisions(|log| scaler.step(view, (&mut self.history.lock(), &*loads), log, now))
         };
         self.shortages.lock().clone_from(&scaler.shortages);
+        self.refused_splits.lock().clone_from(&scaler.refused_splits);
         let Some(kind) = kind else { return Ok(None) };
         let is_decision = matches!(kind, Kind::DecideScaling(_));
         match self.propose(kind).await {

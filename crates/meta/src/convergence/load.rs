@@ -1,5 +1,7 @@
 //! Runs the scaler together with the state machine and the planner against load curves.
 
+mod splits;
+
 use std::{collections::BTreeMap, time::Duration};
 
 use meridian_proto::{
@@ -7,7 +9,9 @@ use meridian_proto::{
     meta::{self, ScalingAction, ScalingDecision, ScalingOutcome, command::Kind},
 };
 use meridian_rt::{clock::Instant, random::mix};
-use meridian_topology::{DatabaseId, NodeId, ScalingMode, ShardId, Weight, permille};
+use meridian_topology::{
+    DatabaseId, DatabaseTable, NodeId, SLOT_COUNT, ScalingMode, ShardId, Weight, permille, slot_count,
+};
 
 use super::{ClusterModel, NodeFault};
 use crate::scale::{DatabaseFigures, LoadHistory, Periods, Scaler};
@@ -17,12 +21,21 @@ const GB: u64 = 1 << 30;
 const PERIODS: Periods = Periods(Duration::from_secs(5));
 const DAY: u64 = 24 * 60;
 
-/// The load of each database now.
-struct Loads(BTreeMap<DatabaseId, Weight>);
+/// The load of each database now, and the databases.
+#[derive(Default)]
+struct Loads(BTreeMap<DatabaseId, Weight>, DatabaseTable);
+
+impl Loads {
+    /// The part of a database's load that corresponds to a shard's slots.
+    fn on(&self, databases: &DatabaseTable, id: DatabaseId, shard: ShardId) -> Option<Weight> {
+        let slots = u64::from(slot_count(&databases.get(&id)?.slots.runs_of(shard)));
+        self.0.get(&id).map(|load| load.combine(*load, |amount, _| amount * slots / u64::from(SLOT_COUNT)))
+    }
+}
 
 impl DatabaseFigures for Loads {
-    fn memory_bytes(&self, database: DatabaseId, _: ShardId) -> Option<u64> {
-        Some(self.0.get(&database).map_or(0, |load| load.memory_bytes))
+    fn memory_bytes(&self, database: DatabaseId, shard: ShardId) -> Option<u64> {
+        Some(self.on(&self.1, database, shard).map_or(0, |load| load.memory_bytes))
     }
 
     fn is_active(&self, database: DatabaseId) -> bool {
@@ -37,6 +50,7 @@ struct LoadModel {
     start: Instant,
     minute: u64,
     loads: Loads,
+    commands: splits::Commands,
     /// The memory of the nodes that do not have 100 GB.
     memory: BTreeMap<NodeId, u64>,
 }
@@ -79,7 +93,8 @@ impl LoadModel {
             scaler,
             start: Instant::now(),
             minute: 0,
-            loads: Loads(BTreeMap::new()),
+            loads: Loads::default(),
+            commands: splits::Commands::default(),
             memory: BTreeMap::new(),
         }
     }
@@ -96,7 +111,8 @@ impl LoadModel {
     }
 
     fn parts(&self, shard: ShardId) -> impl Iterator<Item = (DatabaseId, Weight)> {
-        self.cluster.map().databases.on(shard).filter_map(|(id, _)| Some((id, *self.loads.0.get(&id)?)))
+        let databases = &self.cluster.map().databases;
+        databases.on(shard).filter_map(move |(id, _)| Some((id, self.loads.on(databases, id, shard)?)))
     }
 
     fn capacity(&self, node: NodeId) -> u64 {
@@ -140,6 +156,7 @@ impl LoadModel {
                 read_permille: sum.read_permille,
                 memory_bytes: sum.memory_bytes,
                 busiest: parts.iter().take(16).map(part).collect(),
+                profile: self.profile(*shard),
             }
         });
         ReportRequest {
@@ -147,6 +164,7 @@ impl LoadModel {
             cores: 2,
             memory_limit_bytes: self.capacity(node),
             loads: loads.collect(),
+            clients: self.clients(),
             ..Default::default()
         }
     }
@@ -165,6 +183,7 @@ impl LoadModel {
                 .skip(1)
                 .map(|id| (*id, curve(id.0, self.minute)))
                 .collect();
+            self.loads.1 = self.cluster.map().databases.clone();
             let present = self.cluster.present();
             for node in &present.nodes {
                 self.history.note(&self.report(*node), now);

@@ -1,6 +1,7 @@
 //! Arbitrary modes, weights and decisions among the other events. They are no wiser than chance, so the planner and the state
 //! machine alone must keep the cluster safe.
 
+use ScalingAction::{MergeShards, SplitShard};
 use meridian_proto::meta::{self, ScalingAction, ScalingOutcome, command::Kind};
 use meridian_topology::{ScalingMode, ShardId};
 use proptest::prelude::*;
@@ -18,6 +19,12 @@ pub(super) enum ScalingEvent {
     /// A shard, one of its voters, and a node.
     MoveReplica(usize, usize, usize),
     MoveLeader(usize, usize),
+    /// Gives a database an automatic spread from 1 to this number, or with 0 ends it.
+    Bound(usize, u32),
+    /// A database, one of its shards, and the first slot to move.
+    Split(usize, usize, u32),
+    /// A database, and two of its shards.
+    Merge(usize, usize, usize),
     Cancel,
 }
 
@@ -29,13 +36,27 @@ pub(super) fn event() -> impl Strategy<Value = ScalingEvent> {
         4 => (0_usize..3, index()).prop_map(|(name, to)| ScalingEvent::MoveDatabase(name, to)),
         4 => (index(), index(), index()).prop_map(|(shard, from, to)| ScalingEvent::MoveReplica(shard, from, to)),
         2 => (index(), index()).prop_map(|(shard, to)| ScalingEvent::MoveLeader(shard, to)),
+        6 => (0_usize..3, 0_u32..6).prop_map(|(name, max)| ScalingEvent::Bound(name, max)),
+        6 => (0_usize..3, index(), 0_u32..17_000).prop_map(|(name, shard, slot)| ScalingEvent::Split(name, shard, slot)),
+        4 => (0_usize..3, index(), index()).prop_map(|(name, from, to)| ScalingEvent::Merge(name, from, to)),
         2 => Just(ScalingEvent::Cancel),
     ]
 }
 
 /// Asserts that only the running decision has a relocation, and that a heavy shard names one of its voters as its leader.
+/// A database is within its bounds, and has a target only while its decision runs.
 pub(super) fn check(state: &MetaState) {
     let running = state.decisions().running().map(|decision| ShardId(decision.shard));
+    for (id, database) in state.map().databases.exceptional() {
+        assert!(
+            database
+                .limits
+                .auto_spread
+                .is_none_or(|bounds| bounds.nearest(database.spread) == database.spread)
+        );
+        let is_running = state.decisions().running().is_some_and(|decision| decision.database == Some(id.0));
+        assert!(database.scaling.target.is_none() || is_running, "{database:?}");
+    }
     for (shard, info) in &state.map().shards {
         match (info.scaling.relocation, info.scaling.leader) {
             (Some(_), _) => assert_eq!(Some(*shard), running),
@@ -45,13 +66,64 @@ pub(super) fn check(state: &MetaState) {
     }
 }
 
+fn bound(name: &str, max: u32) -> Kind {
+    let limits = meta::DatabaseLimits {
+        auto_spread: Some(meta::AutoSpread { min: max.min(1), max }),
+        ..Default::default()
+    };
+    Kind::SetDatabaseLimits(meta::SetDatabaseLimits { name: name.to_owned(), limits: Some(limits) })
+}
+
 fn pick<T>(all: impl Iterator<Item = T> + Clone, index: usize) -> Option<T> {
     all.cycle().nth(index)
 }
 
 impl ClusterModel {
+    /// Settles a database with an automatic spread, and begins to split it or to merge it, so that the next events meet that.
+    pub(super) fn begin_resharding(&mut self, is_split: bool) {
+        self.happen(super::ClusterEvent::Create(1, Default::default(), 2));
+        self.settle();
+        self.happen_to_scaling(ScalingEvent::Bound(1, 4));
+        self.happen_to_scaling(if is_split {
+            ScalingEvent::Split(1, 0, 3000)
+        } else {
+            ScalingEvent::Merge(1, 0, 1)
+        });
+        assert!(self.state.decisions().running().is_some());
+    }
+
     pub(super) fn happen_to_scaling(&mut self, event: ScalingEvent) {
+        let is_automatic = |name: &&str| {
+            self.map()
+                .database_named(name)
+                .is_some_and(|(_, one)| one.limits.auto_spread.is_some() || one.scaling.target.is_some())
+        };
+        let automatic: Vec<&str> = NAMES.into_iter().filter(is_automatic).collect();
         self.scaling_command(event).into_iter().for_each(|kind| _ = self.apply(kind));
+        // The number of shards of any other database must stay.
+        for name in automatic {
+            self.desired.get_mut(name).unwrap().1 = self.map().database_named(name).unwrap().1.spread;
+        }
+    }
+
+    fn resharding(
+        &self,
+        action: ScalingAction,
+        name: usize,
+        [from, to]: [usize; 2],
+        first_slot: u32,
+    ) -> Option<Kind> {
+        let (id, database) = self.map().database_named(NAMES[name])?;
+        let shards = database.slots.shards();
+        Some(Kind::DecideScaling(meta::ScalingDecision {
+            action: action.into(),
+            outcome: ScalingOutcome::Running.into(),
+            database: Some(id.0),
+            shard: pick(shards.iter(), from)?.0,
+            to_shard: pick(shards.iter(), to)?.0,
+            first_slot,
+            ..Default::default()
+        }))
     }
 
     fn scaling_command(&self, event: ScalingEvent) -> Option<Kind> {
@@ -77,6 +149,7 @@ impl ClusterModel {
                         .map(|node| meta::NodeCapacity { node: node.0, cores: 2, memory_bytes: 1000 })
                         .collect(),
                     weights: vec![meta::ShardWeight { shard, weight, peak_ms: 0, is_heavy }],
+                    quotas: Vec::new(),
                 })
             }
             ScalingEvent::MoveDatabase(name, to) => {
@@ -108,6 +181,9 @@ impl ClusterModel {
                     ..running(ScalingAction::MoveLeader, shard)
                 })
             }
+            ScalingEvent::Bound(name, max) => bound(NAMES[name], max),
+            ScalingEvent::Split(name, at, slot) => self.resharding(SplitShard, name, [at; 2], slot)?,
+            ScalingEvent::Merge(name, from, to) => self.resharding(MergeShards, name, [from, to], 0)?,
             ScalingEvent::Cancel => Kind::CancelScaling(meta::CancelScaling {
                 number: self.state.decisions().running()?.number,
                 error: "late".to_owned(),

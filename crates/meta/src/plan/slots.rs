@@ -1,15 +1,17 @@
 //! Plans the next step from a database's current shards to its desired number of dedicated shards. Pure.
 //!
 //! A database is spread by creating one shard at a time and moving its share of slots there, and compacted by
-//! moving all slots out of the surplus shards. No slot is moved twice. Only an administrator's request
-//! ([`Database::spread`]) starts this: cross-shard commands are rejected, so a database on one shard never gets more
-//! automatically.
+//! moving all slots out of the surplus shards. No slot is moved twice. A split or a merge by the cluster names its slots itself
+//! ([`SlotTarget`](meridian_topology::SlotTarget)).
 
 use std::collections::BTreeMap;
 
 use meridian_topology::{
     ClusterMap, Database, DatabaseId, Feature, SLOT_COUNT, ShardId, Slot, SlotRange, slot_count,
 };
+
+/// The most slots in one move of a split or a merge. The shard may be busy, and a copy must outrun the writes to its slots.
+const TARGET_STEP_SLOTS: u16 = SLOT_COUNT / 8;
 
 /// The next step in resharding a database.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +36,10 @@ pub fn next_slots(map: &ClusterMap, id: DatabaseId) -> Option<SlotStep> {
     let held = held(database);
     if held.keys().any(|shard| map.is_abandoned(*shard)) {
         return None;
+    }
+    if let Some(target) = database.scaling.target {
+        let runs = last_slots(&target.remaining(&database.slots), TARGET_STEP_SLOTS);
+        return (!runs.is_empty()).then_some(SlotStep::Move { to: target.to, runs });
     }
     let count = |shard: ShardId| held.get(&shard).copied().unwrap_or_default();
     // The database leaves shared shards. It keeps the dedicated ones with the most slots, and the one being filled.

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// A load that has dipped below this is no lasting overload. Merged shards must stay below it at their peaks. In thousandths.
-const NEAR_OVERLOAD_PERMILLE: u32 = 450;
+pub(super) const NEAR_OVERLOAD_PERMILLE: u32 = 450;
 /// Two shards are merged if they have together stayed below these shares of a core and of a voter's memory for a day.
 const CALM_BUSY_PERMILLE: u32 = 200;
 const CALM_MEMORY_PERMILLE: u32 = 100;
@@ -23,33 +23,43 @@ const MERGED_DATABASES_MAX: usize = 16;
 
 /// The resource of which a shard takes too much.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Excess {
+pub(super) enum Excess {
     Time,
     Memory,
+}
+
+/// A lasting excess of a shard.
+pub(super) struct Overload {
+    pub(super) load: RecentLoad,
+    pub(super) excess: Excess,
+    /// A clause that describes it.
+    pub(super) state: String,
+}
+
+/// `None` if the shard is not overloaded, or figures are missing.
+pub(super) fn overload(situation: &Situation<'_>, shard: ShardId, info: &ShardInfo) -> Option<Overload> {
+    let map = situation.view.map;
+    let load = situation.history.recent(shard, situation.now)?;
+    let memory = map.memory_permille(info, load.mean.memory_bytes);
+    // If every node has a replica, the data take the same memory in any shard.
+    let has_spare_node =
+        situation.view.present.iter().any(|node| map.is_active(*node) && !info.replicas.contains_key(node));
+    let busy = load.mean.busy_permille();
+    let (excess, state) = if busy >= BUSY_PERMILLE_MAX && load.least_busy_permille >= NEAR_OVERLOAD_PERMILLE {
+        (Excess::Time, format!("shard {shard} was {} busy", percent(busy)))
+    } else if memory >= SHARD_MEMORY_PERMILLE_MAX && has_spare_node {
+        (Excess::Memory, format!("shard {shard} took {} of a voter's memory", percent(memory)))
+    } else {
+        return None;
+    };
+    Some(Overload { load, excess, state })
 }
 
 /// A decision or a refusal for every overloaded shard. Without `by_weights`, as in the mode `basic`, the target is always a new
 /// shard.
 pub(super) fn relieve(situation: &Situation<'_>, by_weights: bool) -> Vec<ScalingDecision> {
-    let map = situation.view.map;
     let overloaded = situation.shards().filter(|(_, info)| !info.exclusive).filter_map(|(shard, info)| {
-        let load = situation.history.recent(shard, situation.now)?;
-        let memory = map.memory_permille(info, load.mean.memory_bytes);
-        // If every node has a replica, the data take the same memory in any shard.
-        let has_spare_node = situation
-            .view
-            .present
-            .iter()
-            .any(|node| map.is_active(*node) && !info.replicas.contains_key(node));
-        let busy = load.mean.busy_permille();
-        let (excess, state) =
-            if busy >= BUSY_PERMILLE_MAX && load.least_busy_permille >= NEAR_OVERLOAD_PERMILLE {
-                (Excess::Time, format!("shard {shard} was {} busy", percent(busy)))
-            } else if memory >= SHARD_MEMORY_PERMILLE_MAX && has_spare_node {
-                (Excess::Memory, format!("shard {shard} took {} of a voter's memory", percent(memory)))
-            } else {
-                return None;
-            };
+let Overload { load, excess, state } = overload(situation, shard, info)?;
         let refusal = |why: &str| {
             decision(
                 ScalingAction::MoveDatabase,
@@ -61,7 +71,7 @@ pub(super) fn relieve(situation: &Situation<'_>, by_weights: bool) -> Vec<Scalin
         let parts = parts(situation, shard, &load)?;
         let Some((id, share)) = leaving(situation, &parts, &load, excess) else {
             return Some(refusal(
-                "no move would help. If one database causes that, `db alter --spread` gives it more shards",
+                "no move would help. If one database causes that, `db alter --spread auto` gives it more shards",
             ));
         };
         let about =
@@ -187,7 +197,7 @@ fn target(
 }
 
 /// The nodes on which the planner would place a new shard of this weight, with the placement of `like`.
-fn nodes_of_new_shard(view: &View<'_>, like: &ShardInfo, weight: Weight) -> BTreeSet<NodeId> {
+pub(super) fn nodes_of_new_shard(view: &View<'_>, like: &ShardInfo, weight: Weight) -> BTreeSet<NodeId> {
     let mut map = view.map.clone();
     let mut new = ShardInfo { placement: like.placement.clone(), ..ShardInfo::default() };
     new.scaling.weight = weight;
@@ -197,20 +207,32 @@ fn nodes_of_new_shard(view: &View<'_>, like: &ShardInfo, weight: Weight) -> BTre
 }
 
 /// Whether `part` may move between two shards: the target has as many voters, and its nodes have the memory.
-fn can_take(situation: &Situation<'_>, from: &ShardInfo, to: &ShardInfo, part: Weight) -> bool {
+pub(super) fn can_take(situation: &Situation<'_>, from: &ShardInfo, to: &ShardInfo, part: Weight) -> bool {
     to.voters().count() >= from.voters().count()
         && to.replicas.keys().all(|node| situation.has_room(*node, part.memory_bytes))
 }
 
+/// The highest load of two shards together in the last day, in thousandths, if it and their peaks allow `to` to take over `from`.
+pub(super) fn calm_together(situation: &Situation<'_>, from: ShardId, to: ShardId) -> Option<u32> {
+    let Situation { view: View { map, .. }, history, periods, now, .. } = *situation;
+    let of_day = |shard| history.peak(shard, periods.hours(24), now);
+    let day = of_day(from)?.combine(of_day(to)?, u64::saturating_add);
+    let target = map.shards.get(&to)?;
+    let peak = target.scaling.weight.combine(map.shards.get(&from)?.scaling.weight, u64::saturating_add);
+    let is_calm = day.busy_permille() < CALM_BUSY_PERMILLE
+        && peak.busy_permille() < NEAR_OVERLOAD_PERMILLE
+        && map.memory_permille(target, day.combine(peak, u64::max).memory_bytes) < CALM_MEMORY_PERMILLE;
+    is_calm.then_some(day.busy_permille())
+}
+
 /// The move of a database from a calm shard that relief has created, to another calm shard.
 pub(super) fn bring_back(situation: &Situation<'_>) -> Option<ScalingDecision> {
-    let Situation { view: View { map, .. }, history, periods, now, .. } = *situation;
+    let map = situation.view.map;
     let is_small = |shard: ShardId| map.databases.count_using(shard) <= MERGED_DATABASES_MAX;
     let overflows = situation
         .shards()
         .filter(|(shard, info)| info.scaling.is_overflow && !info.exclusive && is_small(*shard));
     overflows.into_iter().find_map(|(from, info)| {
-        let own = history.peak(from, periods.hours(24), now)?;
         let mut there = map.databases.using(from).map(|(id, _)| id);
         let is_free =
             |id: &DatabaseId| is_at_rest(situation.view.map, *id, from) && !situation.is_cooling_down(*id);
@@ -224,13 +246,8 @@ pub(super) fn bring_back(situation: &Situation<'_>) -> Option<ScalingDecision> {
         let others =
             map.shared_shards(&info.placement).filter(|(to, other)| !other.scaling.is_overflow || *to < from);
         let calm = others.filter(|(to, _)| map.databases.count_using(*to) > 0).filter_map(|(to, other)| {
-            let day = history.peak(to, periods.hours(24), now)?.combine(own, u64::saturating_add);
-            let peak = other.scaling.weight.combine(info.scaling.weight, u64::saturating_add);
-            let is_calm = day.busy_permille() < CALM_BUSY_PERMILLE
-                && peak.busy_permille() < NEAR_OVERLOAD_PERMILLE
-                && map.memory_permille(other, day.combine(peak, u64::max).memory_bytes)
-                    < CALM_MEMORY_PERMILLE;
-            (is_calm && can_take(situation, info, other, part)).then_some((day.busy_permille(), to))
+            let busy = calm_together(situation, from, to)?;
+            can_take(situation, info, other, part).then_some((busy, to))
         });
         let (busy, to) = calm.min()?;
         let reason = format!("shards {from} and {to} were together at most {} busy for a day", percent(busy));

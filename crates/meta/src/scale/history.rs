@@ -9,10 +9,11 @@ use meridian_proto::admin::{ReportRequest, ShardLoad};
 use meridian_rt::clock::Instant;
 use meridian_topology::{ClusterMap, DatabaseId, NodeCapacity, NodeId, ShardId, Weight};
 
-use super::Periods;
+use super::{Periods, profiles::Profiles};
 
 /// A report is stale after this time.
-const REPORT_TTL: Duration = Duration::from_secs(10);
+pub(super) const REPORT_TTL: Duration = Duration::from_secs(10);
+const SIZE_SETTLES_AFTER: Duration = Duration::from_secs(15);
 /// The most databases that are taken from one report.
 const PARTS_MAX: usize = 16;
 
@@ -22,6 +23,7 @@ pub(crate) struct LoadHistory {
     periods: Periods,
     shards: BTreeMap<ShardId, ShardHistory>,
     capacities: BTreeMap<NodeId, (NodeCapacity, Instant)>,
+    pub(super) profiles: Profiles,
 }
 
 #[derive(Debug, Default)]
@@ -75,7 +77,12 @@ pub(super) struct RecentLoad {
 
 impl LoadHistory {
     pub(crate) fn new(periods: Periods) -> LoadHistory {
-        LoadHistory { periods, shards: BTreeMap::new(), capacities: BTreeMap::new() }
+        LoadHistory {
+            periods,
+            shards: BTreeMap::new(),
+            capacities: BTreeMap::new(),
+            profiles: Profiles::default(),
+        }
     }
 
     /// Records the figures of a heartbeat. A node that names no cores runs a version that does not measure them all.
@@ -84,6 +91,7 @@ impl LoadHistory {
             let capacity = NodeCapacity { cores: report.cores, memory_bytes: report.memory_limit_bytes };
             self.capacities.insert(NodeId(report.node), (capacity, now));
             report.loads.iter().for_each(|load| self.note_load(load, now));
+            self.profiles.note(report, self.periods, now);
         }
     }
 
@@ -115,6 +123,7 @@ impl LoadHistory {
 
     /// Adds the sustained loads to the peaks, and forgets the shards and nodes that are gone.
     pub(super) fn note_peaks(&mut self, map: &ClusterMap, now: Instant) {
+        self.profiles.follow(map);
         self.capacities.retain(|node, _| map.nodes.contains_key(node));
         self.shards.retain(|shard, _| map.shards.contains_key(shard));
         for shard in map.shards.keys() {
@@ -165,6 +174,11 @@ impl LoadHistory {
     /// The memory of one replica of a shard whose leader reports.
     pub(super) fn memory_bytes(&self, shard: ShardId, now: Instant) -> Option<u64> {
         Some(self.steps(shard, now)?.back()?.sum.memory_bytes)
+    }
+
+    /// Whether a shard has reported for long enough to have freed the slots that it gave up.
+    pub(super) fn has_settled_size(&self, shard: ShardId, now: Instant) -> bool {
+        self.covering(shard, SIZE_SETTLES_AFTER.min(self.periods.overload()), now).is_some()
     }
 
     pub(super) fn recent(&self, shard: ShardId, now: Instant) -> Option<RecentLoad> {

@@ -45,7 +45,11 @@ pub(super) fn due(situation: &Situation<'_>, recorded: &Scaling) -> Option<Recor
         .filter(|(node, now)| is_weighed && recorded.capacities.get(node) != Some(now));
     let capacities: Vec<meta::NodeCapacity> =
         changed.map(|(node, now)| meta::NodeCapacity::of(*node, *now)).collect();
-    (!weights.is_empty() || !capacities.is_empty()).then_some(RecordWeights { capacities, weights })
+    (!weights.is_empty() || !capacities.is_empty()).then_some(RecordWeights {
+        capacities,
+        weights,
+        quotas: Vec::new(),
+    })
 }
 
 /// The weight that a shard should have, and the time of its peak.

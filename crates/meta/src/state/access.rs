@@ -50,8 +50,8 @@ impl MetaState {
         }
     }
 
-    /// Drops the total memory limit and the cross-shard mode before format 6. From then on, fills in the current ones for a
-    /// sender that does not know them.
+    /// Drops the total memory limit, the cross-shard mode and the automatic spread before format 6. From then on, fills in
+    /// the current ones for a sender that does not know them.
     fn fit_to_format_6(&self, kind: &mut Kind) {
         let (name, limits) = match kind {
             Kind::CreateDatabase(command) => (&command.name, &mut command.limits),
@@ -65,6 +65,8 @@ impl MetaState {
         limits.total_memory_bytes = total.filter(|_| self.map.format.has(Feature::TotalMemory));
         let mode = limits.cross_shard.or(current.map(|current| current.cross_shard as u32));
         limits.cross_shard = mode.filter(|_| self.map.format.has(Feature::Transactions));
+        let bounds = limits.auto_spread.or(current.and_then(|current| current.auto_spread).map(Into::into));
+        limits.auto_spread = bounds.filter(|_| self.map.format.has(Feature::Scaling));
     }
 
     /// Gives the databases that were spread before format 6 the cross-shard mode that they have behaved as.
@@ -102,6 +104,8 @@ impl MetaState {
 }
 
 pub(super) fn limits_of(limits: Option<meta::DatabaseLimits>) -> Result<Limits, CommandRejection> {
-    Limits::try_from(limits.unwrap_or_default())
-        .map_err(|_| CommandRejection::Invalid("the allow-list is invalid"))
+    let limits = Limits::try_from(limits.unwrap_or_default())
+        .map_err(|_| CommandRejection::Invalid("the allow-list or another limit is invalid"))?;
+    limits.check_auto_spread().map_err(CommandRejection::Invalid)?;
+    Ok(limits)
 }

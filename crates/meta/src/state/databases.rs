@@ -121,7 +121,7 @@ impl MetaState {
     }
 
     /// The number of shards still to be created for the spread of all databases but `except`. Zero before format 5.
-    fn owed_shards(&self, except: Option<DatabaseId>) -> usize {
+    pub(super) fn owed_shards(&self, except: Option<DatabaseId>) -> usize {
         let is_spread = |database: &Database| self.converges() && database.spread > 0 && !database.dropped;
         let others = self
             .map
@@ -135,7 +135,7 @@ impl MetaState {
 
     /// Checks that `count` more shards fit under the limit, in addition to the `owed` ones reserved for other
     /// databases.
-    fn check_room(&self, count: usize, owed: usize) -> Result<(), CommandRejection> {
+    pub(super) fn check_room(&self, count: usize, owed: usize) -> Result<(), CommandRejection> {
         let (there, most) = self.map.shard_limit();
         let there = there + owed;
         if count > 0 && there.saturating_add(count) > most {
@@ -210,7 +210,7 @@ impl MetaState {
         };
         self.map.databases.update(id, |database| {
             (database.placement, database.spread, database.next) = (placement, command.spread, made);
-            database.refusal = None;
+            (database.refusal, database.scaling.target, database.scaling.probation) = (None, None, None);
         });
         self.advance_resharding(id);
         Ok(())
@@ -320,7 +320,7 @@ impl MetaState {
         let infos: Vec<&ShardInfo> = shards.iter().filter_map(|shard| self.map.shards.get(shard)).collect();
         let is_own = infos.iter().all(|info| info.exclusive);
         self.map.databases.update(id, |database| {
-            (database.next, database.refusal) = (None, None);
+            (database.next, database.refusal, database.scaling.target) = (None, None, None);
             database.spread = if is_own { u32::try_from(shards.len()).unwrap_or(u32::MAX) } else { 0 };
             if let Some(info) = infos.first() {
                 database.placement = info.placement.clone();
@@ -347,6 +347,7 @@ impl MetaState {
             && let Some(gone) = self.map.databases.remove(&id)
         {
             self.usage.forget(id, &gone);
+            self.decisions.forget_calls(id);
             self.remove_shards(gone.uses().collect());
         }
     }

@@ -151,6 +151,7 @@ fn database_settings(Database { limits, placement, spread, reads, .. }: &Databas
         format!("read_regions={}", read_regions.join(",")),
         format!("voters={}", placement.voters),
         format!("spread={spread}"),
+        format!("auto_spread={}", limits.auto_spread.map(|bounds| bounds.to_string()).unwrap_or_default()),
         format!("reads={reads}"),
     ]
 }

@@ -14,6 +14,7 @@ impl MetaState {
         for id in self.databases_where(has_nothing_to_free) {
             self.forget_database(id);
         }
+        self.end_slot_targets();
         for id in self.databases_where(is_pending) {
             self.reserve_shards(id);
             self.advance_resharding(id);
@@ -21,6 +22,7 @@ impl MetaState {
         let abandoned = self.map.shards.iter().filter(|(_, info)| info.abandoned).map(|(shard, _)| *shard);
         self.remove_shards(abandoned.collect());
         for id in self.map.databases.changed_since(&before.databases) {
+            self.tidy_auto_spread(id, before);
             let both = before.databases.get(&id).zip(self.map.databases.get(&id));
             if both.is_some_and(|(before, after)| desired(before) != desired(after)) {
                 self.map.databases.update(id, |database| database.revision += 1);

@@ -9,15 +9,15 @@ use meridian_proto::{
     meta::{CancelScaling, RecordWeights, ScalingAction, ScalingDecision, ScalingOutcome},
 };
 use meridian_topology::{
-    ClusterMap, DatabaseId, NodeId, Relocation, ScalingMode, ShardId, ShardScaling, Weight,
+    ClusterMap, Database, DatabaseId, NodeId, Relocation, ScalingMode, ShardId, ShardScaling, Weight,
 };
 
-use super::{CommandRejection, MetaState, journal::shorten};
+use super::{CommandRejection, MetaState, auto_spread, journal::shorten};
 
 /// Older decisions are forgotten. This is part of the format.
 const DECISIONS_MAX: usize = 1000;
-const OUTDATED: CommandRejection = CommandRejection::MapChanged;
-const BY_ADMINISTRATOR: &str = "an administrator has made another change";
+pub(super) const OUTDATED: CommandRejection = CommandRejection::MapChanged;
+pub(super) const BY_ADMINISTRATOR: &str = "an administrator has made another change";
 
 /// The latest decisions, oldest first. At most one is running.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -50,7 +50,8 @@ impl ScalingLog {
                 || old.outcome() == ScalingOutcome::Done
                     && (old.shard == new.shard || new.from_node != 0 && old.from_node == new.from_node)
         };
-        self.decisions.iter().rev().take_while(|old| !outdates(old)).any(|old| subject(old) == subject(new))
+        let mut current = self.decisions.iter().rev().take_while(|old| !outdates(old));
+        current.any(|old| subject(old) == subject(new) && old.condition == new.condition)
     }
 
     /// When a decision about a shard was last cancelled, in Unix milliseconds.
@@ -65,8 +66,17 @@ impl ScalingLog {
     pub(crate) fn last_moved_ms(&self, id: DatabaseId) -> Option<u64> {
         let mut decisions = self.decisions.iter().rev();
         decisions
-            .find(|one| one.database == Some(id.0) && one.outcome() == ScalingOutcome::Done)
+            .find(|one| {
+                one.database == Some(id.0)
+                    && one.outcome() == ScalingOutcome::Done
+                    && one.action() != ScalingAction::KeepSplit
+            })
             .map(|one| one.ended_ms)
+    }
+
+    /// Removes the key names of a dropped database.
+    pub(super) fn forget_calls(&mut self, id: DatabaseId) {
+        self.decisions.iter_mut().filter(|one| one.database == Some(id.0)).for_each(|one| one.call.clear());
     }
 
     fn add(&mut self, mut decision: ScalingDecision, time_ms: u64) {
@@ -74,7 +84,7 @@ impl ScalingLog {
         decision.number = self.decisions.back().map_or(0, |last| last.number) + 1;
         (decision.time_ms, decision.ended_ms) = (time_ms, if is_running { 0 } else { time_ms });
         decision.error.clear();
-        shorten(&mut decision.reason);
+        [&mut decision.reason, &mut decision.condition, &mut decision.call].into_iter().for_each(shorten);
         if self.decisions.len() >= DECISIONS_MAX {
             self.decisions.remove(usize::from(self.running == Some(0)));
             self.running = self.running.map(|at| at.saturating_sub(1));
@@ -102,15 +112,22 @@ impl From<Vec<ScalingDecision>> for ScalingLog {
     }
 }
 
-/// Whether a database shares only this shard, is open, and has no change requested or in progress.
-pub(crate) fn is_at_rest(map: &ClusterMap, id: DatabaseId, shard: ShardId) -> bool {
+/// Whether a database is open, and no slot move, restore or migration of it is requested or in progress.
+pub(super) fn is_undisturbed(map: &ClusterMap, id: DatabaseId, database: &Database) -> bool {
     let is_restored =
         map.jobs.iter().any(|job| job.is_active() && job.target.is_some_and(|target| target.database == id));
+    let is_idle = !database.dropped && database.moving.is_none() && database.next.is_none();
+    is_idle && database.live.is_none() && !database.fence.is_closed() && !is_restored
+}
+
+/// Whether a database shares only this shard, is open, and has no change requested or in progress.
+pub(crate) fn is_at_rest(map: &ClusterMap, id: DatabaseId, shard: ShardId) -> bool {
     map.databases.get(&id).zip(map.shards.get(&shard)).is_some_and(|(database, info)| {
-        let is_idle = !database.dropped && database.moving.is_none() && database.next.is_none();
-        let is_open = database.live.is_none() && !database.fence.is_closed() && !is_restored;
         let is_shared = database.spread == 0 && !info.exclusive && database.placement == info.placement;
-        is_idle && is_open && is_shared && !info.abandoned && database.slots.shards() == [shard]
+        is_undisturbed(map, id, database)
+            && is_shared
+            && !info.abandoned
+            && database.slots.shards() == [shard]
     })
 }
 
@@ -145,6 +162,7 @@ impl MetaState {
         let capacities = command.capacities.into_iter().map(|capacity| capacity.parsed());
         let known: Vec<_> = capacities.filter(|(node, _)| self.map.nodes.contains_key(node)).collect();
         self.map.scaling.capacities.extend(known);
+        command.quotas.iter().for_each(|division| self.divide_quota(division));
         for weight in command.weights {
             let Some(info) = self.map.shards.get_mut(&ShardId(weight.shard)) else { continue };
             let scaling = &mut info.scaling;
@@ -165,7 +183,12 @@ impl MetaState {
         let database = decision.database.and_then(|id| self.map.databases.get(&DatabaseId(id)));
         decision.database_name = database.map(|database| database.name.clone()).unwrap_or_default();
         match decision.outcome() {
-            ScalingOutcome::Running if self.decisions.running.is_none() => self.begin(&mut decision)?,
+            ScalingOutcome::Running if self.decisions.running.is_none() => {
+                self.begin(&mut decision, time_ms)?
+            }
+            ScalingOutcome::Done if decision.action() == ScalingAction::KeepSplit => {
+                self.keep_split(&decision)?
+            }
             ScalingOutcome::Would | ScalingOutcome::Refused => {}
             _ => return Err(OUTDATED),
         }
@@ -173,11 +196,14 @@ impl MetaState {
         Ok(())
     }
 
-    fn begin(&mut self, decision: &mut ScalingDecision) -> Result<(), CommandRejection> {
+    fn begin(&mut self, decision: &mut ScalingDecision, time_ms: u64) -> Result<(), CommandRejection> {
         let shard = ShardId(decision.shard);
         let mode = self.map.scaling.mode;
         if decision.action() == ScalingAction::MoveDatabase && mode != ScalingMode::Paused {
             return self.begin_database_move(decision);
+        }
+        if let Some(target) = auto_spread::target_of(decision).filter(|_| mode == ScalingMode::On) {
+            return self.begin_resharding(decision, target, time_ms);
         }
         let relocation @ Relocation { from, to } =
             Relocation { from: NodeId(decision.from_node), to: NodeId(decision.to_node) };
@@ -268,17 +294,16 @@ impl MetaState {
                 (ScalingAction::MoveLeader, false) if scaling.leader == Some(to) => {
                     scaling.leader = Some(from)
                 }
-                (ScalingAction::MoveDatabase, true) => {
+                (ScalingAction::MoveDatabase | ScalingAction::SplitShard, true) => {
                     scaling.weight = scaling.weight.combine(moved, u64::saturating_sub)
                 }
                 _ => {}
             }
         }
-        let is_alone = self.map.databases.count_using(ShardId(decision.to_shard)) == 1;
+        let is_merge = matches!(decision.action(), ScalingAction::MergeShards | ScalingAction::UndoSplit);
+        let is_alone = !is_merge && self.map.databases.count_using(ShardId(decision.to_shard)) == 1;
         let target = self.map.shards.get_mut(&ShardId(decision.to_shard));
-        if let Some(info) =
-            target.filter(|_| result.is_ok() && decision.action() == ScalingAction::MoveDatabase)
-        {
+        if let Some(info) = target.filter(|_| result.is_ok() && decision.database.is_some()) {
             // The target has not seen the peak that caused the move. Without it, the database would return before its next one.
             let how = if is_alone { u64::max } else { u64::saturating_add };
             (info.scaling.weight, info.scaling.peak_ms) = (info.scaling.weight.combine(moved, how), time_ms);
@@ -320,6 +345,9 @@ fn outcome(
         let Some(database) = map.databases.get(&id).filter(|database| !database.dropped) else {
             return Some(Err("the database was dropped"));
         };
+        if let Some(target) = auto_spread::target_of(decision) {
+            return auto_spread::outcome(map, database, target);
+        }
         let is_altered = before
             .databases
             .get(&id)

@@ -125,7 +125,7 @@ fn needed(path: &str) -> CallerRank {
         | ("AdminService", "Break")
         | ("AdminService", "KeyStatus")
         | ("AdminService", "ShardFence" | "Inspect" | "ListUsage" | "PredictPlacement")
-| ("AdminService", "PredictDrain" | "ListEvents" | "ListDecisions" | "BrowseBackups")
+        | ("AdminService", "PredictDrain" | "ListEvents" | "ListDecisions" | "BrowseBackups" | "ForecastSplit")
         | ("ExecService", "Statistics") => AdminRole::View,
         // A backup uses `Exec` to find leaders; the handler refuses it everything else.
         ("Copies", "Copy" | "Positions") | ("ExecService", "Exec") => AdminRole::Backup,

@@ -19,18 +19,19 @@ use meridian_proto::{
         AnnounceRequest, AnnounceResponse, AwaitEpochRequest, AwaitEpochResponse, BreakRequest,
         BreakResponse, BrowseBackupsRequest, BrowseBackupsResponse, ChangeDatabaseRequest,
         ChangeDatabaseResponse, ChangeReplicasRequest, ChangeReplicasResponse, ChangeUsersRequest,
-        ChangeUsersResponse, GoOnAloneRequest, GoOnAloneResponse, HealRequest, HealResponse, InitRequest,
-        InitResponse, InspectRequest, InspectResponse, JoinRequest, JoinResponse, KeyStatusRequest,
-        KeyStatusResponse, ListDatabasesRequest, ListDatabasesResponse, ListDecisionsRequest,
-        ListDecisionsResponse, ListEventsRequest, ListEventsResponse, ListNodesRequest, ListNodesResponse,
-        ListReplicasRequest, ListReplicasResponse, ListUsageRequest, ListUsageResponse, MoveDatabaseRequest,
-        MoveDatabaseResponse, PredictDrainRequest, PredictDrainResponse, PredictPlacementRequest,
-        PredictPlacementResponse, ProbeBackupsRequest, ProbeBackupsResponse, ReadAuditRequest,
-        ReadAuditResponse, RecordRestoreRequest, RecordRestoreResponse, ReportLoadRequest,
-        ReportLoadResponse, ReportRequest, ReportResponse, ReportUsageRequest, ReportUsageResponse,
-        RotateKeyRequest, RotateKeyResponse, SetNodeStateRequest, SetNodeStateResponse, ShardFenceRequest,
-        ShardFenceResponse, StatusRequest, StatusResponse, TransferLeaderRequest, TransferLeaderResponse,
-        WatchMapRequest, WatchMapResponse, admin_service_server::AdminService,
+        ChangeUsersResponse, ForecastSplitRequest, ForecastSplitResponse, GoOnAloneRequest,
+        GoOnAloneResponse, HealRequest, HealResponse, InitRequest, InitResponse, InspectRequest,
+        InspectResponse, JoinRequest, JoinResponse, KeyStatusRequest, KeyStatusResponse,
+        ListDatabasesRequest, ListDatabasesResponse, ListDecisionsRequest, ListDecisionsResponse,
+        ListEventsRequest, ListEventsResponse, ListNodesRequest, ListNodesResponse, ListReplicasRequest,
+        ListReplicasResponse, ListUsageRequest, ListUsageResponse, MoveDatabaseRequest, MoveDatabaseResponse,
+        PredictDrainRequest, PredictDrainResponse, PredictPlacementRequest, PredictPlacementResponse,
+        ProbeBackupsRequest, ProbeBackupsResponse, ReadAuditRequest, ReadAuditResponse, RecordRestoreRequest,
+        RecordRestoreResponse, ReportLoadRequest, ReportLoadResponse, ReportRequest, ReportResponse,
+        ReportUsageRequest, ReportUsageResponse, RotateKeyRequest, RotateKeyResponse, SetNodeStateRequest,
+        SetNodeStateResponse, ShardFenceRequest, ShardFenceResponse, StatusRequest, StatusResponse,
+        TransferLeaderRequest, TransferLeaderResponse, WatchMapRequest, WatchMapResponse,
+        admin_service_server::AdminService,
     },
     convert::bytes_of_u128,
     meta::{self, command::Kind},
@@ -400,6 +401,7 @@ impl AdminService for AdminHandler {
             let mut response = member.shards.inspect(member.id, request.get_ref(), shows_keys);
             if request.get_ref().with_details && request.get_ref().database.is_none() {
                 member.add_journal_facts(&mut response);
+                response.refused_splits = reports::refused_splits(&member, shows_keys);
             }
             response
         };
@@ -454,7 +456,16 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<ListDecisionsRequest>,
     ) -> Result<Response<ListDecisionsResponse>, Status> {
-        reports::decisions(&*self.member()?, request.get_ref()).map(Response::new)
+        let shows_keys = GrpcCaller::of(&request).may_read_data();
+        reports::decisions(&*self.member()?, request.get_ref(), shows_keys).map(Response::new)
+    }
+
+    async fn forecast_split(
+        &self,
+        request: Request<ForecastSplitRequest>,
+    ) -> Result<Response<ForecastSplitResponse>, Status> {
+        let shows_keys = GrpcCaller::of(&request).may_read_data();
+        reports::forecast_split(&*self.member()?, request.get_ref(), shows_keys).await.map(Response::new)
     }
 
     async fn read_audit(

@@ -225,7 +225,9 @@ fn group_of(record: Option<GroupRecord>) -> Result<GroupRecord, String> {
 }
 
 impl Leaders for ShardLeaderClient {
-    fn report_decision(&self, decision: meridian_proto::meta::ScalingDecision) {
+    fn report_decision(&self, mut decision: meridian_proto::meta::ScalingDecision) {
+        // Logs have no key names.
+        decision.call.clear();
         let DecisionDescription { outcome, text, database, .. } = decision.into();
         tracing::info!(outcome, text, "a scaling decision");
         let event = Event {

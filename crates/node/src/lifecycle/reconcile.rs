@@ -247,7 +247,8 @@ impl LocalReplicas {
             let group = self.host.open(shard, Arc::<ShardState>::clone(&state)).await?;
             let hot_keys = Arc::clone(self.shards.hot_keys());
             let leadership = group.leadership();
-            state.observe(HotKeysObserver { hot_keys, node: self.node, leadership });
+            let profiler = Arc::clone(&state.profiler);
+            state.observe(HotKeysObserver { hot_keys, node: self.node, profiler, leadership });
             let hub = self.shards.hub();
             let format = self.shards.format().clone();
             let started = Shard::start(shard, self.node, state, group.clone(), hub, format);

@@ -3,13 +3,17 @@
 
 use std::{cell::Cell, cmp::Reverse, collections::BTreeMap, time::Duration};
 
-use meridian_proto::admin::{BusyDatabase, ShardLoad};
+use meridian_proto::{
+    activity::Timing,
+    admin::{BusyDatabase, ShardLoad},
+};
 use meridian_rt::{clock::Instant, machine};
 use meridian_storage::{Latency, Times};
-use meridian_topology::{DatabaseId, ShardId};
+use meridian_topology::{DatabaseId, ShardId, Slot, SlotRange};
 use parking_lot::Mutex;
 
-use super::{Shards, proposer::WriteTimes};
+use super::{Shard, Shards, proposer::WriteTimes};
+use crate::profile::Profiler;
 
 /// The shortest interval over which load is measured.
 const LOAD_WINDOW_MIN: Duration = Duration::from_millis(500);
@@ -91,13 +95,38 @@ impl BusyTime {
             busy_permille: permille(total.0),
             read_permille: permille(total.1),
             busiest,
-            memory_bytes: 0,
+            ..ShardLoad::default()
         }
     }
 }
 
 /// One stage of a write: its name, its latency histogram and its total time.
 pub type WriteStage = (&'static str, Latency, Duration);
+
+impl Shard {
+    pub(crate) fn profiler(&self) -> &Profiler {
+        &self.state.profiler
+    }
+
+    /// See [`Engine::slot_sizes`](meridian_engine::Engine::slot_sizes). Waits for a long command.
+    pub(crate) fn slot_sizes(
+        &self,
+        database: DatabaseId,
+        slots: SlotRange,
+        except: &[&[u8]],
+    ) -> Vec<(Slot, u64)> {
+        self.state.with_engine(|engine| engine.slot_sizes(database, slots, except))
+    }
+
+    /// The total times that the entries of this replica have spent in the queue, on the way to a quorum, and in apply.
+    pub(crate) fn write_times(&self) -> [Timing; 3] {
+        let WriteTimes { queue, majority, apply } = self.proposer.times();
+        [queue, majority, apply].map(|times| Timing {
+            count: times.latency().0.iter().sum(),
+            micros: times.sum().as_micros() as u64,
+        })
+    }
+}
 
 impl Shards {
     /// The latencies of the stages of writes proposed on this node.
@@ -142,7 +171,10 @@ impl Shards {
         // Also of followers, whose time must not count once they lead.
         for shard in self.all() {
             let load = shard.state.busy().take(shard.id(), elapsed.unwrap_or(Duration::MAX));
-            let load = ShardLoad { memory_bytes: shard.state.memory().bytes() as u64, ..load };
+            let memory_bytes = shard.state.memory().bytes() as u64;
+            let profile =
+                shard.profiler().report(load.busy_permille.saturating_add(load.read_permille), memory_bytes);
+            let load = ShardLoad { memory_bytes, profile, ..load };
             loads.extend((elapsed.is_some() && shard.group.can_read()).then_some(load));
         }
         loads

@@ -39,7 +39,7 @@ use super::{
     spooler::{SpoolMemory, Spooler},
     tracking::Trackers,
 };
-use crate::{health::clock::NodeClock, hot_keys::HotKeysObserver};
+use crate::{health::clock::NodeClock, hot_keys::HotKeysObserver, profile::Profiler};
 
 /// How many bytes of a snapshot are produced per acquisition of the lock.
 const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
@@ -77,6 +77,7 @@ pub struct ShardState {
     trackers: Trackers,
     scripts: ReadOnlyScripts,
     busy: BusyTime,
+    pub(crate) profiler: Arc<Profiler>,
     freeing: Arc<LazyFreeCounters>,
     consistency: ReplicaConsistency,
     spooler: OnceLock<Arc<Spooler>>,
@@ -176,6 +177,7 @@ impl ShardState {
             trackers: Trackers::default(),
             scripts,
             busy: BusyTime::default(),
+            profiler: Arc::default(),
             freeing: Arc::default(),
             consistency: ReplicaConsistency::default(),
             spooler: OnceLock::new(),

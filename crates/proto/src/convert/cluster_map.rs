@@ -183,6 +183,7 @@ pub(super) mod tests {
             memory_bytes: 1,
             total_memory_bytes: 9,
             cross_shard: meridian_topology::CrossShard::Refuse,
+            auto_spread: meridian_topology::AutoSpread::new(2, 5),
             eviction: "allkeys-lru".into(),
             connections: 2,
             commands_per_second: 3,

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use meridian_topology::{
-    AllowList, Database, DatabaseId, DatabaseMode, Fence, Limits, Placement, ReadLevel, ShardId, Slot,
-    SlotMap, SlotMove, SlotRange, User, UserChange,
+    AllowList, Database, DatabaseId, DatabaseMode, DatabaseScaling, Fence, Limits, Placement, ReadLevel,
+    ShardId, Slot, SlotMap, SlotMove, SlotRange, User, UserChange,
 };
 
 use super::{InvalidField, placement::unless_default};
@@ -24,6 +24,7 @@ impl meta::Database {
                 // Left out unless it is set, so that the map has the same bytes as on replicas of earlier versions.
                 total_memory_bytes: Some(database.limits.total_memory_bytes).filter(|bytes| *bytes > 0),
                 cross_shard: database.limits.cross_shard.unless_default().map(|mode| mode as u32),
+                auto_spread: database.limits.auto_spread.map(Into::into),
                 ..database.limits.clone().into()
             }),
             dropped: database.dropped,
@@ -35,6 +36,7 @@ impl meta::Database {
             version: if database.version == FIRST_VERSION { 0 } else { database.version },
             placement: unless_default(&database.placement),
             spread: database.spread,
+            scaling: (database.scaling != DatabaseScaling::default()).then(|| (&database.scaling).into()),
             changed: versions_of(&database.changed),
             revision: database.revision,
             refusal: database.refusal.clone().unwrap_or_default(),
@@ -155,6 +157,7 @@ impl From<Limits> for meta::DatabaseLimits {
             memory_bytes: limits.memory_bytes,
             total_memory_bytes: Some(limits.total_memory_bytes),
             cross_shard: Some(limits.cross_shard as u32),
+            auto_spread: Some(limits.auto_spread.map(Into::into).unwrap_or_default()),
             eviction: limits.eviction,
             connections: limits.connections,
             commands_per_second: limits.commands_per_second,
@@ -196,6 +199,7 @@ impl TryFrom<meta::DatabaseLimits> for Limits {
                 .cross_shard
                 .map_or(Some(Default::default()), meridian_topology::CrossShard::from_number)
                 .ok_or(InvalidField::at("DatabaseLimits.cross_shard"))?,
+            auto_spread: limits.auto_spread.unwrap_or_default().parsed()?,
             budget_throttle: limits.budget_throttle,
         })
     }
@@ -269,6 +273,7 @@ impl TryFrom<meta::Database> for Database {
                 .recording
                 .map(|one| meridian_topology::Recording { id: one.id, until_ms: one.until_ms }),
             version: database.version.max(FIRST_VERSION),
+            scaling: database.scaling.unwrap_or_default().try_into()?,
             changed: versions_by_shard(&database.changed),
             revision: database.revision,
             refusal: Some(database.refusal).filter(|why| !why.is_empty()),

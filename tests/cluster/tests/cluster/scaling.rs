@@ -1,5 +1,7 @@
 //! The cluster balances itself by load and memory, and lists many databases in pages.
 
+mod splits;
+
 use std::{
     sync::atomic::{AtomicBool, Ordering},
     thread,

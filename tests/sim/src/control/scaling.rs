@@ -1,5 +1,5 @@
-//! Gives shards weights and moves databases, so that the real scaler and the planner act among the scenario's faults. Simulated
-//! commands take no time, so no load would arise by itself.
+//! Gives shards weights, and moves, splits and merges databases, so that the real scaler and the planner act among the
+//! scenario's faults. Simulated commands take no time, so no load would arise by itself.
 
 use std::sync::Arc;
 
@@ -9,12 +9,16 @@ use meridian_topology::{ClusterMap, ScalingMode, ShardId};
 use super::{operator::ask, world::World};
 use crate::draw::Draw;
 
-/// Proposes one or two scaling commands at the meta leader. `number` is that of the operator's command.
+/// Proposes a few scaling commands at the meta leader. `number` is that of the operator's command.
 pub(super) async fn disturb(world: Arc<World>, map: Arc<ClusterMap>, number: usize) {
     let draw = &mut Draw::new(world.scenario.seed, 100 + number as u64);
     let Some(control) = world.meta_leader() else { return };
-    for kind in [weigh(draw, &map), if draw.percent(25) { set_mode(draw) } else { move_database(draw, &map) }]
-    {
+    let mut kinds =
+        vec![weigh(draw, &map), if draw.percent(25) { set_mode(draw) } else { move_database(draw, &map) }];
+    if world.scenario.seed.is_multiple_of(2) {
+        kinds.insert(1, reshard(draw, &map));
+    }
+    for kind in kinds {
         let text = format!("{kind:?}");
         let outcome = ask(control.propose(kind)).await.map(drop);
         world.note(format!("{text}: {outcome:?}"));
@@ -31,7 +35,38 @@ fn weigh(draw: &mut Draw, map: &ClusterMap) -> Kind {
         };
         meta::ShardWeight { shard: shard.0, weight: Some(weight), peak_ms: 0, is_heavy: true }
     });
-    Kind::RecordWeights(meta::RecordWeights { capacities: Vec::new(), weights: weights.collect() })
+    Kind::RecordWeights(meta::RecordWeights { weights: weights.collect(), ..Default::default() })
+}
+
+/// Creates a database with an automatic spread, or splits or merges it.
+fn reshard(draw: &mut Draw, map: &ClusterMap) -> Kind {
+    let name = "automatic".to_owned();
+    let Some((id, database)) = map.database_named(&name) else {
+        let limits = meta::DatabaseLimits {
+            auto_spread: Some(meta::AutoSpread { min: 1, max: 3 }),
+            total_memory_bytes: Some(1 << 30),
+            ..Default::default()
+        };
+        let spread = draw.between(1, 2) as u32;
+        return Kind::CreateDatabase(meta::CreateDatabase {
+            name,
+            limits: Some(limits),
+            spread,
+            ..Default::default()
+        });
+    };
+    let (run, from) = *draw.pick(database.slots.ranges());
+    let other = database.slots.shards().into_iter().find(|shard| *shard != from).filter(|_| draw.percent(60));
+    Kind::DecideScaling(meta::ScalingDecision {
+        action: if other.is_some() { ScalingAction::MergeShards } else { ScalingAction::SplitShard }.into(),
+        outcome: ScalingOutcome::Running.into(),
+        reason: "of the scenario".to_owned(),
+        database: Some(id.0),
+        shard: from.0,
+        to_shard: other.map_or(0, |shard| shard.0),
+        first_slot: run.first.number().midpoint(run.last.number()).into(),
+        ..Default::default()
+    })
 }
 
 fn set_mode(draw: &mut Draw) -> Kind {

@@ -133,6 +133,9 @@ impl ScriptHost for ShardHost<'_, '_> {
             Command::Engine(command) => {
                 bounded(meter, command, protocol, reply, |writer| self.engine(command, words, args, writer));
                 cost::replied(meter, command, &reply[start..], false);
+                if meter.tracer.is_on() {
+                    self.trace(command, words, meter.work().saturating_sub(before));
+                }
                 if let ExecutionTarget::Log(writer) = &mut self.place {
                     writer.end_call(
                         Head { command, protocol, db_index: self.db_index },
@@ -174,6 +177,15 @@ impl<'k> ShardHost<'_, 'k> {
             ExecutionTarget::Log(writer) => writer.meter(),
             ExecutionTarget::Read(reader) => reader.meter(),
         }
+    }
+
+    #[cold]
+    fn trace(&self, command: EngineCommand, words: &[&[u8]], work: u64) {
+        let reader = match &self.place {
+            ExecutionTarget::Log(writer) => writer.reader(),
+            ExecutionTarget::Read(reader) => reader.again(),
+        };
+        self.meter().tracer.script_call(&reader, self.db_index, command, words, work);
     }
 
     /// Charges a call before it runs.

@@ -1429,6 +1429,8 @@ export interface components {
             latency: components["schemas"]["RegionLatency"][];
             /** @description The nodes of each shard. */
             shards: components["schemas"]["ShardPlacement"][];
+            /** @description With the parameter `spread`, the effect of that many shards on each present one. */
+            splits?: components["schemas"]["SplitForecast"][] | null;
         };
         /** @description The effect of a failure. */
         FailureEffect: {
@@ -1897,11 +1899,13 @@ export interface components {
         };
         /** @description Where the replicas of a database should be. */
         Placement: {
+            /** @description `auto` or `auto:MIN-MAX`: the cluster splits and merges the database, and `spread` is its present number of shards. */
+            auto_spread?: string;
             /** @description The region where writes are fastest; null: none. */
             home?: string | null;
             /** @description Further regions that get a replica for follower reads. */
             read_regions?: string[];
-            /** @description The number of exclusive shards; 0: the database shares a shard. */
+            /** @description The number of exclusive shards; 0: the database shares a shard. Without `auto_spread`, it ends an automatic spread. */
             spread?: number;
             /**
              * @description The failure that the database must survive.
@@ -2153,13 +2157,20 @@ export interface components {
         };
         /** @description A decision of the cluster about load or memory. */
         ScalingDecision: {
-            /** @description `move_database`, `move_replica`, `move_leader`, `open_shard` or `set_mode`. */
+            /**
+             * @description `move_database`, `move_replica`, `move_leader`, `split_shard`, `keep_split`, `undo_split`, `merge_shards`, `open_shard` or
+             *     `set_mode`.
+             */
             action: string;
             /**
              * Format: uint64
              * @description The size of one copy of the data that move.
              */
             bytes?: number | null;
+            /** @description The command or script that is its cause, with the key; null for a role that may not see keys. */
+            call?: string | null;
+            /** @description For a refused split, the name of the unmet condition. */
+            condition?: string | null;
             /** @description The name of the database that it is about. */
             database?: string | null;
             /**
@@ -2361,6 +2372,22 @@ export interface components {
             process: string;
             /** @description When it ended, to a second, in milliseconds since 1970. */
             time_ms: number;
+        };
+        /** @description The predicted effect of splitting one shard, from a sample of its commands. */
+        SplitForecast: {
+            /**
+             * Format: double
+             * @description The work of its busiest part, as a share of its present work; null if it has had too few commands.
+             */
+            busiest_share?: number | null;
+            /** @description The command or script that is the cause, with the key; null for a role that may not see keys. */
+            call?: string | null;
+            /** @description The name of the condition that the split would not meet. */
+            condition?: string | null;
+            /** @description The id of the shard. */
+            shard: number;
+            /** @description The verdict, for people. */
+            text: string;
         };
         /** @description A backup at the destination. */
         StoredBackup: {
@@ -3197,7 +3224,10 @@ export interface operations {
     };
     Explain: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description Also sample its commands for 3 s, and forecast this many shards */
+                spread?: string;
+            };
             header?: never;
             path: {
                 name: string;

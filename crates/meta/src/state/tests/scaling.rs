@@ -4,6 +4,61 @@ use meridian_proto::meta::{ScalingAction, ScalingOutcome};
 
 use super::*;
 
+/// A command about a database with an automatic spread, or the next step of its slots.
+fn random_resharding(state: &MetaState, draw: &mut impl FnMut(u64) -> u64) -> Kind {
+    use ScalingAction::{KeepSplit, MergeShards, SplitShard, UndoSplit};
+    let name = "auto".to_owned();
+    let limits = Some(meta::DatabaseLimits {
+        auto_spread: Some(meta::AutoSpread { min: 1, max: 2 + draw(3) as u32 }),
+        total_memory_bytes: Some(draw(4) << 20),
+        ..Default::default()
+    });
+    let Some((id, known)) = state.map.database_named(&name) else {
+        return Kind::CreateDatabase(meta::CreateDatabase { name, limits, spread: 1, ..Default::default() });
+    };
+    let database = id.0;
+    let shards = known.slots.shards();
+    match (draw(8), &known.moving, next_slots(&state.map, id)) {
+        (0, ..) => Kind::SetDatabaseLimits(meta::SetDatabaseLimits { name, limits }),
+        (_, Some(moving), _) => Kind::EndMove(meta::EndMove {
+            database,
+            version: moving.version,
+            arrived: draw(8) > 0,
+            ..Default::default()
+        }),
+        (_, _, Some(SlotStep::Move { to, runs })) => {
+            let runs = convert::runs_of(&runs, to);
+            Kind::BeginMove(meta::BeginMove { database, to: to.0, runs })
+        }
+        (1, ..) => {
+            let shares = shards
+                .iter()
+                .map(|shard| meta::QuotaShare { shard: shard.0, millionths: draw(600_000) as u32 });
+            let quotas =
+                vec![meta::QuotaDivision { database, version: known.version, shares: shares.collect() }];
+            Kind::RecordWeights(meta::RecordWeights { quotas, ..Default::default() })
+        }
+        _ => {
+            let action = [SplitShard, KeepSplit, UndoSplit, MergeShards][draw(4) as usize];
+            Kind::DecideScaling(meta::ScalingDecision {
+                action: action.into(),
+                outcome: if action == KeepSplit { ScalingOutcome::Done } else { ScalingOutcome::Running }
+                    .into(),
+                database: Some(database),
+                shard: shards[draw(shards.len() as u64) as usize].0,
+                to_shard: shards[0].0,
+                first_slot: draw(17_000) as u32,
+                before: Some(meta::ClientLatency {
+                    commands_per_second: draw(9),
+                    median_micros: 1,
+                    p99_micros: 2,
+                }),
+                ..Default::default()
+            })
+        }
+    }
+}
+
 /// A command about scaling, or about the databases and groups that it moves. Many are refused.
 fn random_command(state: &MetaState, step: u64, draw: &mut impl FnMut(u64) -> u64) -> meta::Command {
     let shard = 1 + draw(state.map.shards.len() as u64) as u32;
@@ -13,11 +68,13 @@ fn random_command(state: &MetaState, step: u64, draw: &mut impl FnMut(u64) -> u6
         apply_permille: draw(900) as u32,
         read_permille: 1,
     });
-    let kind = match draw(10) {
+    let kind = match draw(20) {
+        10.. => random_resharding(state, draw),
         0 => Kind::SetScaling(meta::SetScaling { mode: [0, 1, 2, 2, 2, 3][draw(6) as usize] }),
         1 => Kind::RecordWeights(meta::RecordWeights {
             capacities: vec![meta::NodeCapacity { node: draw(5), cores: 2, memory_bytes: draw(16) << 30 }],
             weights: vec![meta::ShardWeight { shard, weight, peak_ms: step, is_heavy: draw(2) == 0 }],
+            quotas: Vec::new(),
         }),
         2 => {
             Kind::CreateDatabase(meta::CreateDatabase { name: format!("d{database}"), ..Default::default() })
@@ -63,7 +120,7 @@ fn a_replica_that_restores_a_snapshot_at_any_step_has_the_same_scaling_state() {
         let mut state = three_nodes();
         state.apply(raise(Feature::Scaling.format().number(), state.map.epoch)).unwrap();
         let mut replica = MetaState::decode(&state.encode()).unwrap();
-        for step in 1..400 {
+        for step in 1..800 {
             let command = random_command(&state, step, &mut draw);
             assert_eq!(state.apply(command.clone()).is_ok(), replica.apply(command).is_ok());
             assert_eq!(replica, state, "seed {seed}, step {step}");
@@ -72,7 +129,8 @@ fn a_replica_that_restores_a_snapshot_at_any_step_has_the_same_scaling_state() {
         outcomes
             .extend(state.decisions.encode().iter().map(|decision| (decision.action(), decision.outcome())));
     }
-    for action in [ScalingAction::MoveReplica, ScalingAction::MoveLeader] {
+    use ScalingAction as A;
+    for action in [A::MoveReplica, A::MoveLeader, A::SplitShard, A::KeepSplit, A::UndoSplit, A::MergeShards] {
         assert!(outcomes.contains(&(action, ScalingOutcome::Done)), "{outcomes:?}");
     }
     assert!(outcomes.contains(&(ScalingAction::MoveDatabase, ScalingOutcome::Cancelled)), "{outcomes:?}");

@@ -6,15 +6,16 @@ use meridian_admin::ErrorKind;
 use meridian_audit::RecordFilter;
 use meridian_meta::plan;
 use meridian_proto::admin::{
-    BrowseBackupsRequest, BrowseBackupsResponse, ListDecisionsRequest, ListDecisionsResponse,
-    ListEventsRequest, ListEventsResponse, PredictDrainRequest, PredictDrainResponse, ReadAuditRequest,
-    ReadAuditResponse,
+    BrowseBackupsRequest, BrowseBackupsResponse, ForecastSplitRequest, ForecastSplitResponse,
+    ListDecisionsRequest, ListDecisionsResponse, ListEventsRequest, ListEventsResponse, PredictDrainRequest,
+    PredictDrainResponse, ReadAuditRequest, ReadAuditResponse,
 };
+use meridian_proto::meta::ScalingDecision;
 use meridian_rt::blocking;
 use tonic::Status;
 
 use super::nodes::check_cluster;
-use crate::{member::Member, node::NodeProcess};
+use crate::{member::Member, node::NodeProcess, profile};
 
 /// The most audit records in a response.
 const RECORDS_MAX: u32 = 1000;
@@ -37,10 +38,35 @@ pub(super) fn events(member: &Member, request: &ListEventsRequest) -> Result<Lis
 pub(super) fn decisions(
     member: &Member,
     request: &ListDecisionsRequest,
+    shows_keys: bool,
 ) -> Result<ListDecisionsResponse, Status> {
     check_cluster(member, &request.cluster)?;
     let control = member.control().ok_or_else(|| Status::unavailable("this node has no meta replica"))?;
-    Ok(control.decisions(request))
+    let response = control.decisions(request);
+    Ok(ListDecisionsResponse { decisions: redacted(response.decisions, shows_keys), ..response })
+}
+
+pub(super) fn refused_splits(member: &Member, shows_keys: bool) -> Vec<ScalingDecision> {
+    redacted(member.control().map(|control| control.refused_splits()).unwrap_or_default(), shows_keys)
+}
+
+fn redacted(mut decisions: Vec<ScalingDecision>, shows_keys: bool) -> Vec<ScalingDecision> {
+    decisions.iter_mut().filter(|_| !shows_keys).for_each(|decision| decision.call.clear());
+    decisions
+}
+
+pub(super) async fn forecast_split(
+    member: &Member,
+    request: &ForecastSplitRequest,
+    shows_keys: bool,
+) -> Result<ForecastSplitResponse, Status> {
+    check_cluster(member, &request.cluster)?;
+    let mut forecast = profile::on_request(member, request).await?;
+    if let Some(objection) = forecast.as_mut().and_then(|one| one.objection.as_mut()).filter(|_| !shows_keys)
+    {
+        objection.call.clear();
+    }
+    Ok(ForecastSplitResponse { forecast })
 }
 
 pub(super) async fn audit(

@@ -71,7 +71,10 @@ function Overview({ database }: { database: Database }) {
             facts={{
               Placement: visible(describePlacement(placement)),
               "Read consistency": reads,
-              Shards: count(slots.shards) + (slots.moving ? `, ${plural(slots.moving, "slot")} moving` : ""),
+              Shards:
+                count(slots.shards) +
+                (placement.auto_spread ? ` (${placement.auto_spread})` : "") +
+                (slots.moving ? `, ${plural(slots.moving, "slot")} moving` : ""),
             }}
           />
         </Card>

@@ -68,7 +68,12 @@ function PlacementFields(fields: Fields) {
         <div class="field-grid">
           <SelectField label="Read consistency" options={including(READS, draft.reads)} {...bind(fields, "reads")} />
           <TextField label="Voters" placeholder="Automatic" {...bind(fields, "voters")} />
-          <TextField label="Own shards" placeholder="None: shares a shard" {...bind(fields, "spread")} />
+          <TextField
+            label="Own shards"
+            placeholder="None: shares a shard"
+            hint="A number, auto, or bounds such as auto:1-8"
+            {...bind(fields, "spread")}
+          />
         </div>
       </details>
     </>

@@ -49,7 +49,7 @@ export function toDraft(database?: Database): Draft {
     survive: placement?.survive ?? "zone",
     read_regions: placement?.read_regions ?? [],
     voters: String(placement?.voters || ""),
-    spread: String(placement?.spread || ""),
+    spread: placement?.auto_spread ?? String(placement?.spread || ""),
     eviction: limits.eviction ?? "noeviction",
     allowed_ips: limits.allowed_ips?.join(", ") ?? "",
     archive: limits.archive ?? true,
@@ -73,12 +73,13 @@ function toLimits(draft: Draft): Limits {
 }
 
 function toPlacement(draft: Draft) {
+  const spread = draft.spread.trim();
   return {
     home: draft.home || null,
     survive: draft.survive as Placement["survive"],
     read_regions: draft.read_regions,
     voters: readNumber("Voters", draft.voters),
-    spread: readNumber("Own shards", draft.spread),
+    ...(/^auto/i.test(spread) ? { auto_spread: spread } : { spread: readNumber("Own shards", spread) }),
   };
 }
 

@@ -1,0 +1,168 @@
+//! Runs workloads through an engine with a profiler, and checks the forecasts.
+
+use std::sync::Arc;
+
+use meridian_command::{EngineCommand as C, wire};
+use meridian_engine::{
+    Engine, Observer,
+    entry::{Builder, Header, SectionHead},
+    sha1_hex,
+};
+use meridian_proto::admin::SplitForecast;
+use meridian_topology::{SLOT_COUNT, Slot, all_slots};
+
+use super::{gate::Workload, *};
+
+const SHOP: DatabaseId = DatabaseId(1);
+
+impl Observer for Profiler {
+    fn begin(&self, database: DatabaseId, logged: bool) -> Option<Box<dyn Observed + '_>> {
+        self.watches(database).then(|| Profiler::begin(self, database, logged, None))
+    }
+}
+
+fn call(command: C, args: &[&str]) -> Vec<u8> {
+    wire::record(command, &args.iter().map(|arg| arg.as_bytes()).collect::<Vec<_>>()).to_vec()
+}
+
+fn eval(script: &str, key: &str) -> Vec<u8> {
+    call(C::Eval, &["0-16383", script, "1", key])
+}
+
+fn key(number: u64) -> String {
+    format!("key:{}", random::mix(number))
+}
+
+fn set(number: u64) -> Vec<u8> {
+    call(C::Set, &[&key(number), "value"])
+}
+
+/// Executes batches as if in one second, and returns their workload and the last hazard. A replica without a profiler must
+/// give the same replies.
+fn profile(count: u64, batch: impl Fn(u64) -> Vec<u8>) -> (Workload, Option<SplitObjection>) {
+    let profiler = Arc::new(Profiler::default());
+    profiler.update(|profile| *profile = Some(Profile::new(SHOP, SampleWindow::new(Default::default()))));
+    let (mut engine, mut twin) = (Engine::new(1), Engine::new(1));
+    engine.observe(Some(Arc::<Profiler>::clone(&profiler)));
+    for index in 1..=count {
+        let commands = batch(index);
+        let mut entry = Builder::new(Header { time_ms: index, seed: index });
+        let count = wire::commands(&commands).count() as u32;
+        entry.section(SectionHead { database: SHOP, count, ..SectionHead::default() }, &commands);
+        let entry = entry.finish();
+        assert_eq!(
+            engine.apply(index, &entry).unwrap().sections,
+            twin.apply(index, &entry).unwrap().sections
+        );
+    }
+    let mut bytes = vec![0.0; SLOT_COUNT.into()];
+    engine
+        .slot_sizes(SHOP, all_slots(), &[])
+        .into_iter()
+        .for_each(|(slot, size)| bytes[slot.index()] += size as f64);
+    let profile = profiler.update(Option::take).unwrap();
+    let workload = Workload {
+        batches: profile.current.weighted().collect(),
+        span_ms: 1000.0,
+        write_ms: 1.0,
+        waiting_ms: 0.5,
+        slots: Slot::all().collect(),
+        bytes,
+        big_keys: Vec::new(),
+        is_spread: false,
+        is_ordered: true,
+    };
+    (workload, profile.report.hazard)
+}
+
+fn text(objection: Option<SplitObjection>) -> String {
+    objection.map(|one| format!("{}: {}", one.condition, one.call)).unwrap_or_default()
+}
+
+fn verdict(batch: impl Fn(u64) -> Vec<u8>) -> String {
+    text(profile(1000, batch).0.halve_work().unwrap().objection)
+}
+
+#[test]
+fn writes_to_random_keys_are_halved_from_a_bounded_sample() {
+    let (workload, hazard) = profile(20_000, set);
+    let calls: f64 = workload.batches.iter().map(|(_, count)| count).sum();
+    assert!(workload.batches.len() <= 4096 && (17e3..23e3).contains(&calls), "{calls}");
+    let SplitForecast { busiest_permille, moved_memory_permille, objection, .. } =
+        workload.halve_work().unwrap();
+    assert!(busiest_permille <= 520 && moved_memory_permille.abs_diff(500) < 60);
+    assert_eq!([hazard, objection, workload.halve_memory().objection], [None, None, None]);
+    assert!(workload.divide_evenly(4).unwrap().busiest_permille < 320);
+    assert_eq!(profile(5, set).0.halve_work(), None);
+}
+
+#[test]
+fn a_hot_key_is_named_as_bounded_text() {
+    let hot = |name: &str| verdict(|n| if n % 5 == 0 { set(n) } else { call(C::Set, &[name, "value"]) });
+    assert_eq!(hot("visits\x1b"), r"hot_key: SET visits\u{1b}");
+    assert_eq!(hot(&"é".repeat(200)), format!("hot_key: SET {}…", "é".repeat(40)));
+}
+
+#[test]
+fn a_queue_without_a_hash_tag_is_refused_by_the_keys_that_it_really_uses() {
+    const ADD: &str =
+        "redis.call('HSET', KEYS[1], 'data', 1) return redis.call('LPUSH', 'bull:mail:wait', KEYS[1])";
+    assert_eq!(
+        verdict(|n| eval(ADD, &key(n))),
+        format!("locked_key: EVALSHA {} bull:mail:wait", sha1_hex(ADD.as_bytes()))
+    );
+    let enqueue = |n| [set(n), call(C::Rpush, &["rq:queue:default", "job"])].concat();
+    assert_eq!(
+        verdict(|n| wire::record(C::ExecuteAll, &[b"", &enqueue(n)]).to_vec()),
+        "locked_key: EXEC rq:queue:default"
+    );
+    const TAGGED: &str =
+        "for i = 1, 2000 do end redis.call('INCR', KEYS[1]) redis.call('INCR', KEYS[1] .. ':all')";
+    assert_eq!(verdict(|n| eval(TAGGED, &format!("{{{}}}", key(n)))), "");
+}
+
+#[test]
+fn ordered_pipelines_and_reads_of_many_keys_gain_nothing() {
+    let (ordered, _) = profile(200, |n| (0..16).flat_map(|at| set(n * 16 + at)).collect());
+    assert_eq!(text(ordered.halve_work().unwrap().objection), "crossing_work: SET");
+    assert_eq!(Workload { is_ordered: false, ..ordered }.halve_work().unwrap().objection, None);
+    assert_eq!(verdict(|n| call(C::Mget, &[&key(n), &key(n + 1), &key(n + 2)])), "crossing_work: MGET");
+}
+
+#[test]
+fn only_a_frequent_call_must_not_get_slower() {
+    let with_renames =
+        |every| verdict(|n| if n % every == 0 { call(C::Rename, &[&key(n - 1), &key(n)]) } else { set(n) });
+    assert_eq!([25, 200].map(with_renames), ["slower_call: RENAME", ""]);
+}
+
+#[test]
+fn data_under_one_hash_tag_cannot_be_halved() {
+    let (workload, _) = profile(100, |n| call(C::Set, &[&format!("{{cart}}:{n}"), "value"]));
+    assert_eq!(text(workload.halve_memory().objection), "big_key: {cart}:1");
+}
+
+#[test]
+fn a_single_hazard_is_found_although_few_batches_are_sampled() {
+    let hazard = |rare: Vec<u8>| {
+        let batch = |n| match n {
+            1 => call(C::Setrange, &["large", "2000000", "x"]),
+            600 => rare.clone(),
+            _ => set(n).repeat(32),
+        };
+        text(profile(600, batch).1)
+    };
+    for (script, condition, key) in [
+        ("redis.call('SCAN', 0)", "scan", ""),
+        ("for i = 1, 1000 do redis.call('GET', i) end", "long_script", ""),
+        ("redis.call('APPEND', 'large', 'x')", "large_value", " large"),
+    ] {
+        assert_eq!(
+            hazard(eval(script, "key")),
+            format!("{condition}: EVALSHA {}{key}", sha1_hex(script.as_bytes()))
+        );
+    }
+    assert_eq!(hazard(call(C::Rename, &["large", "other"])), "large_value: RENAME other");
+    assert_eq!(hazard(eval("for i = 1, 1000 do redis.call('STRLEN', KEYS[1]) end", "large")), "");
+    assert_eq!(hazard(call(C::Append, &["large", "x"])), "");
+}
