@@ -44,7 +44,7 @@ use meridian_topology::{DatabaseId, Format, NodeId, ShardId, WrittenFormat};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 
-use linger::Linger;
+use linger::{Linger, ORDER_DELAY, awaited_commands, is_order};
 use pacing::{ENTRIES_IN_FLIGHT_MAX, EntryPacer};
 
 use super::{
@@ -162,6 +162,12 @@ impl QueuedBatches {
 
     fn is_held(&self) -> bool {
         self.hold.as_ref().is_some_and(|hold| clock::Instant::now() < hold.until)
+    }
+
+    /// When the batches are proposed without company, if all of them are [orders](is_order).
+    fn orders_due(&self) -> Option<clock::Instant> {
+        let has_only_orders = self.commands == 0 && self.batches.iter().all(is_order);
+        self.since.filter(|_| has_only_orders).map(|since| since + ORDER_DELAY)
     }
 
     fn is_worth_an_entry(&self) -> bool {
@@ -545,7 +551,7 @@ impl ProposalQueue {
         let traced = SampledWrite::at(batch.session, batch.first_sequence);
         waiting.traced.extend(traced.map(|write| (write, write.open_phase("queue"))));
         waiting.bytes += batch.commands.len();
-        waiting.commands += batch.count as usize;
+        waiting.commands += awaited_commands(&batch);
         waiting.scripts += usize::from(is_script_read(&batch));
         waiting.batches.push_back(batch);
         Ok(())
@@ -572,7 +578,7 @@ impl ProposalQueue {
         let commands = waiting.commands;
         let is_time = match in_flight {
             _ if waiting.held_back => true,
-            0 => !waiting.linger.waits(commands, now),
+            0 => waiting.orders_due().map_or_else(|| !waiting.linger.waits(commands, now), |due| due <= now),
             _ => waiting.is_worth_an_entry() || waiting.is_its_turn(now),
         };
         if waiting.batches.is_empty() || !is_time {
@@ -595,7 +601,7 @@ impl ProposalQueue {
         while let Some(batch) = waiting.batches.pop_front() {
             bytes += batch.commands.len();
             waiting.bytes -= batch.commands.len();
-            waiting.commands -= batch.count as usize;
+            waiting.commands -= awaited_commands(&batch);
             if is_script_read(&batch) {
                 waiting.scripts -= 1;
                 lanes.add(&batch);
@@ -638,7 +644,7 @@ impl ProposalQueue {
         }
         match self.in_flight.load(Ordering::Acquire) {
             _ if waiting.batches.is_empty() => None,
-            0 => waiting.linger.until(),
+            0 => waiting.orders_due().or(waiting.linger.until()),
             in_flight => waiting.paced_until().filter(|_| in_flight < ENTRIES_IN_FLIGHT_MAX),
         }
     }
@@ -690,7 +696,7 @@ fn propose_with(
     admitted: u64,
     evictions: Evictions,
 ) {
-    let commands = batches.iter().map(|batch| batch.count as usize).sum();
+    let commands = batches.iter().map(awaited_commands).sum();
     let header = header(state);
     let mut builder = entry::Builder::with_format(queue.format.get(), header);
     builder.admit(admitted);

@@ -11,6 +11,8 @@
 
 use std::time::Duration;
 
+use meridian_command::{EngineCommand, wire};
+use meridian_router::local::Batch;
 use meridian_rt::clock::Instant;
 
 /// Bounds on the wait. Within them it equals the last entry's latency, because clients also take longer to follow up
@@ -21,6 +23,22 @@ const LINGER_MAX: Duration = Duration::from_millis(3);
 const FEW_COMMANDS: std::ops::Range<usize> = 2..8;
 /// The most waits that are skipped before waiting is tried again.
 const SKIPPED_LINGERS_MAX: u32 = 64;
+
+/// How long [orders](is_order) wait for another batch. A command that needs their locks is such a batch.
+pub(super) const ORDER_DELAY: Duration = Duration::from_millis(1);
+
+/// Whether a batch commits or otherwise ends transactions over shards. No client waits for it, and an entry of its own would
+/// delay the client's next write.
+#[inline]
+pub(super) fn is_order(batch: &Batch) -> bool {
+    batch.lane == 0 && wire::commands(&batch.commands).next() == Some(EngineCommand::TxOrder)
+}
+
+/// The commands of a batch whose senders may follow up.
+#[inline]
+pub(super) fn awaited_commands(batch: &Batch) -> usize {
+    if is_order(batch) { 0 } else { batch.count as usize }
+}
 
 /// The adaptive wait for more commands after an entry has completed.
 #[derive(Debug, Default)]
