@@ -122,7 +122,6 @@ impl HeartbeatSender {
             sync_micros: u64::try_from(sync.as_micros()).unwrap_or(u64::MAX),
             loads: self.local_replicas.shards.loads(&mut self.reported.lock().busy),
             memory_limit_bytes: self.local_replicas.shards.memory_limit(),
-            clients: self.local_replicas.shards.activity().clients.lock().take(),
             ..report
         };
         let mut asked = Vec::new();
@@ -237,7 +236,6 @@ impl HeartbeatSender {
         let is_compact = map.format.has(Feature::LoadReports);
         let served = self.local_replicas.shards.served();
         ReportRequest {
-            clients: Vec::new(),
             cluster: bytes_of_u128(self.cluster.0),
             node: self.local_replicas.node.0,
             generation: self.generation,
@@ -264,6 +262,7 @@ impl HeartbeatSender {
             served: if is_compact { Vec::new() } else { served.all() },
             relayed: if is_compact { Vec::new() } else { served.relayed().recent() },
             held: Vec::new(),
+            clients: self.local_replicas.shards.activity().clients.lock().take(),
             sync_micros: 0,
             loads: Vec::new(),
             memory_limit_bytes: 0,

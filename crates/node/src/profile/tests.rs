@@ -42,7 +42,8 @@ fn set(number: u64) -> Vec<u8> {
 fn profile(count: u64, batch: impl Fn(u64) -> Vec<u8>) -> (Workload, Option<SplitObjection>) {
     let profiler = Arc::new(Profiler::default());
     profiler.update(|profile| *profile = Some(Profile::new(SHOP, SampleWindow::new(Default::default()))));
-    let (mut engine, mut twin) = (Engine::new(1), Engine::new(1));
+    let mut engine = Engine::new(1);
+    let mut twin = Engine::new(1);
     engine.observe(Some(Arc::<Profiler>::clone(&profiler)));
     for index in 1..=count {
         let commands = batch(index);

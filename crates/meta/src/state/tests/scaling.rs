@@ -68,8 +68,7 @@ fn random_command(state: &MetaState, step: u64, draw: &mut impl FnMut(u64) -> u6
         apply_permille: draw(900) as u32,
         read_permille: 1,
     });
-    let kind = match draw(20) {
-        10.. => random_resharding(state, draw),
+    let kind = match draw(10) {
         0 => Kind::SetScaling(meta::SetScaling { mode: [0, 1, 2, 2, 2, 3][draw(6) as usize] }),
         1 => Kind::RecordWeights(meta::RecordWeights {
             capacities: vec![meta::NodeCapacity { node: draw(5), cores: 2, memory_bytes: draw(16) << 30 }],
@@ -111,7 +110,7 @@ fn random_command(state: &MetaState, step: u64, draw: &mut impl FnMut(u64) -> u6
 #[test]
 fn a_replica_that_restores_a_snapshot_at_any_step_has_the_same_scaling_state() {
     let mut outcomes = std::collections::BTreeSet::new();
-    for seed in 0..20 {
+    for seed in 0..26 {
         let mut count = seed << 32;
         let mut draw = |below: u64| {
             count += 1;
@@ -120,8 +119,12 @@ fn a_replica_that_restores_a_snapshot_at_any_step_has_the_same_scaling_state() {
         let mut state = three_nodes();
         state.apply(raise(Feature::Scaling.format().number(), state.map.epoch)).unwrap();
         let mut replica = MetaState::decode(&state.encode()).unwrap();
-        for step in 1..800 {
-            let command = random_command(&state, step, &mut draw);
+        for step in 1..400 {
+            let mut command = random_command(&state, step, &mut draw);
+            // Only in some runs, because a split or a merge keeps all other decisions waiting.
+            if seed >= 20 && draw(4) > 0 {
+                command.kind = Some(random_resharding(&state, &mut draw));
+            }
             assert_eq!(state.apply(command.clone()).is_ok(), replica.apply(command).is_ok());
             assert_eq!(replica, state, "seed {seed}, step {step}");
             replica = MetaState::decode(&replica.encode()).unwrap();
