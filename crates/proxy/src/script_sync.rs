@@ -44,6 +44,13 @@ impl ScriptPresence {
         self.known.lock().contains(&(shard, sha.to_ascii_lowercase()))
     }
 
+    /// Forgets all, because scripts have been flushed or evicted.
+    pub(crate) fn clear(&self) {
+        let mut known = self.known.lock();
+        known.clear();
+        self.lease.lock().set(0);
+    }
+
     fn note(&self, shard: ShardId, sha: &[u8]) {
         let mut known = self.known.lock();
         if known.len() >= PRESENCE_ENTRIES_MAX {

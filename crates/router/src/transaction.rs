@@ -19,7 +19,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use meridian_command::{
-    EngineCommand, Flags, ReplyError, ReplyWriter,
+    EngineCommand, Flags, ReplyError, ReplyWriter, Route,
     wire::{self, Head, PrepareKind, Record, Records, Replies, WatchCondition},
 };
 use meridian_rt::{Backoff, Retry, clock::Instant};
@@ -71,14 +71,25 @@ impl Router {
 
     async fn transact_unless(&self, from: Sender, record: &[u8], veto: Veto<'_>) -> Vec<u8> {
         let deadline = deadline::current().unwrap_or_else(|| self.deadline());
-        let outcome =
-            Box::pin(with_deadline(deadline, self.try_transact(from, record, deadline, veto))).await;
-        self.transaction_counts.note_end(from.0, outcome.as_ref().err());
-        outcome.unwrap_or_else(|error| {
+        self.transact_until(from, record, deadline, veto).await.unwrap_or_else(|error| {
             let mut reply = Vec::new();
             error.write(&mut reply);
             reply
         })
+    }
+
+    /// The error is that of the coordinator, not one with which the command has replied.
+    async fn transact_until(
+        &self,
+        from: Sender,
+        record: &[u8],
+        deadline: Instant,
+        veto: Veto<'_>,
+    ) -> Result<Vec<u8>, ReplyError> {
+        let outcome =
+            Box::pin(with_deadline(deadline, self.try_transact(from, record, deadline, veto))).await;
+        self.transaction_counts.note_end(from.0, outcome.as_ref().err());
+        outcome
     }
 
     /// Like [`Router::transact`], with the reply in the form of a part's.
@@ -89,9 +100,7 @@ impl Router {
         deadline: Option<Instant>,
     ) -> Bytes {
         let deadline = deadline.unwrap_or_else(|| self.deadline());
-        let mut framed = Vec::new();
-        Replies::put(&mut framed, &with_deadline(deadline, self.transact(from, record)).await);
-        framed.into()
+        framed(&with_deadline(deadline, self.transact(from, record)).await)
     }
 
     async fn try_transact(
@@ -212,7 +221,10 @@ impl Router {
         let mut left = attempts;
         loop {
             coordinator.refresh_table()?;
-            let outcome = with_deadline(deadline, coordinator.run_split(PrepareKind::Batch, records)).await;
+            let outcome = match has_script(records) {
+                true => with_deadline(deadline, Box::pin(coordinator.run_together(records))).await.map(Some),
+                false => with_deadline(deadline, coordinator.run_split(PrepareKind::Batch, records)).await,
+            };
             coordinator.release();
             left -= 1;
             match outcome {
@@ -223,6 +235,17 @@ impl Router {
             }
         }
     }
+}
+
+/// One reply in the form of a part's.
+fn framed(reply: &[u8]) -> Bytes {
+    let mut framed = Vec::new();
+    Replies::put(&mut framed, reply);
+    framed.into()
+}
+
+fn has_script(records: &[u8]) -> bool {
+    wire::commands(records).any(|command| command.spec().route == Route::Script)
 }
 
 /// The records of a transaction's commands, or the record itself.

@@ -183,6 +183,7 @@ mod tests {
     #[test]
     fn messages_read_back() {
         let selection = KeySelection {
+            idempotency_key: Some(b"once".to_vec()),
             keys: [b"".to_vec(), b"key".to_vec()].into(),
             patterns: [b"a*".to_vec()].into(),
             is_whole: true,

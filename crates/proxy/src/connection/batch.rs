@@ -460,6 +460,7 @@ fn keep_last(bytes: &mut Bytes, length: usize) {
 
 impl WaitFor for ReadBatch {
     fn part_advanced(&self, part: usize, replies: Bytes) {
+        self.note_missing_scripts(&replies);
         self.note_seen(self.parts[part].link);
         {
             let _results = self.results.lock();
@@ -533,6 +534,8 @@ fn is_by_sha(slot: &PendingReply) -> bool {
 /// Locates a call that its shard answered with NOSCRIPT.
 #[derive(Clone, Copy, Debug)]
 struct MissingScript {
+    /// A later command of the client may have been executed.
+    is_overtaken: bool,
     part: usize,
     /// The index of the call's record within the part.
     record: usize,
@@ -554,6 +557,14 @@ impl ReadBatch {
         }
     }
 
+    /// After a NOSCRIPT, the next call of any script checks its shard first.
+    #[inline]
+    fn note_missing_scripts(&self, replies: &[u8]) {
+        if self.by_sha.is_some() && script_sync::may_be_missing(replies) {
+            self.db.known_scripts.clear();
+        }
+    }
+
     /// Marks the batch as complete and writes its replies.
     fn whole(&self) {
         self.missing.store(0, Ordering::Release);
@@ -568,6 +579,7 @@ impl ReadBatch {
     /// Finds the calls that were answered with NOSCRIPT. This is rare, since the shard was believed to have the
     /// script.
     fn missing_scripts(&self) -> Vec<MissingScript> {
+        let has_others = self.output.unfinished() > 1;
         let results = self.results.lock();
         let mut found = Vec::new();
         for (part, (result, text)) in results.iter().zip(&self.texts).enumerate() {
@@ -581,7 +593,10 @@ impl ReadBatch {
                     matches!(call.head.command, EngineCommand::Evalsha | EngineCommand::EvalshaRo)
                 });
                 if by_sha && script_sync::is_missing(reply) {
-                    found.push(MissingScript { part, record, start, end });
+                    found.push(MissingScript { part, record, start, end, is_overtaken: has_others });
+                } else {
+                    let earlier = found.iter_mut().rev().take_while(|one| !one.is_overtaken);
+                    earlier.for_each(|one| one.is_overtaken = true);
                 }
                 start = end;
             }
@@ -589,26 +604,40 @@ impl ReadBatch {
         found
     }
 
+    /// Copies a script to its shard, and returns the reply to another call. `None` if that call would be out of order.
+    async fn retry_script(&self, table: &Arc<RoutingTable>, missing: &MissingScript) -> Option<Vec<u8>> {
+        let call = Records::new(&self.texts[missing.part]).nth(missing.record)?.ok()?;
+        let args = call.args();
+        let sha = args.get(1)?;
+        let PartRoute { link, logged } = self.parts[missing.part];
+        let database = self.db.id;
+        let link = meridian_router::home_link(table, database, &call)
+            .filter(|_| call.manner.is_trial)
+            .unwrap_or(link);
+        let by_sha = ScriptCall { table, database, link, sha };
+        let router = &self.db.process.router;
+        let known = &self.db.known_scripts;
+        let record = call.bytes.to_vec();
+        let reply = if !call.manner.is_trial {
+            script_sync::call_script(router, known, self.client.id, by_sha, logged, record).await
+        } else {
+            by_sha.sync_script(router, known).await.ok().filter(|()| !missing.is_overtaken)?;
+            router.transact((database, self.client.id), &record).await
+        };
+        self.note_seen(link);
+        Some(reply)
+    }
+
     /// Retries the calls whose scripts can be copied from other shards.
     async fn sync_script(self: Arc<Self>, table: Arc<RoutingTable>, all: Vec<MissingScript>) {
+        let mut retried = Vec::new();
+        for missing in all {
+            let reply =
+                meridian_router::with_deadline(self.deadline(), self.retry_script(&table, &missing)).await;
+            retried.extend(reply.map(|reply| (missing, reply)));
+        }
         // Go backwards, so that the offsets of earlier replies stay valid.
-        for missing in all.into_iter().rev() {
-            let text = &self.texts[missing.part];
-            let Some(Ok(call)) = Records::new(text).nth(missing.record) else { continue };
-            let args = call.args();
-            let PartRoute { link, logged } = self.parts[missing.part];
-            let by_sha = ScriptCall {
-                table: &table,
-                database: self.db.id,
-                link,
-                sha: args.get(1).unwrap_or_default(),
-            };
-            let record = call.bytes.to_vec();
-            let router = &self.db.process.router;
-            let known = &self.db.known_scripts;
-            let reply = script_sync::call_script(router, known, self.client.id, by_sha, logged, record);
-            let reply = meridian_router::with_deadline(self.deadline(), reply).await;
-            self.note_seen(link);
+        for (missing, reply) in retried.into_iter().rev() {
             let mut results = self.results.lock();
             if let Some(Ok(replies)) = &mut results[missing.part] {
                 let mut frames = replies[..missing.start].to_vec();

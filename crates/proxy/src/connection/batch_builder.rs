@@ -219,6 +219,11 @@ impl BatchBuilder {
         may_span
     }
 
+    /// Whether [`BatchBuilder::span_shards`] has succeeded for this batch.
+    pub(super) fn spans_shards(&self) -> bool {
+        self.order == BatchOrder::Spanning
+    }
+
     /// Puts the commands of all parts into the first, in the client's order.
     #[cold]
     fn join_parts(&mut self) {

@@ -119,19 +119,52 @@ pub(super) fn is_plain(command: EngineCommand, words: &[&[u8]]) -> bool {
         && (spec.single_key().is_some() || spec.key_positions(words).is_ok_and(|keys| !keys.is_empty()))
 }
 
+/// The link to the shard that runs a script over shards. `words` is the whole call.
+pub(super) fn home_of(
+    table: &RoutingTable,
+    context: CommandContext,
+    command: EngineCommand,
+    words: &[&[u8]],
+) -> Option<usize> {
+    let positions = command.spec().key_positions(words).ok()?;
+    let first = positions.iter().map(|at| words[*at]).find(|key| !key.is_empty())?;
+    table.owner_of_key(context.database, first)
+}
+
+/// Whether a command over shards is a script that may be in a pipeline's transaction.
+pub(super) fn script_may_join(
+    db: &DatabaseState,
+    table: &RoutingTable,
+    context: CommandContext,
+    command: EngineCommand,
+    words: &[&[u8]],
+) -> bool {
+    let is_there = |link| {
+        !matches!(command, EngineCommand::Evalsha | EngineCommand::EvalshaRo)
+            || !ScriptCall { table, database: db.id, link, sha: words[1] }.may_need_copy(&db.known_scripts)
+    };
+    command.spec().route == Route::Script
+        && table.cross_shard(db.id) == CrossShard::Atomic
+        && context.reads == ReadLevel::Linearizable
+        && !context.remembers
+        && !context.monitored
+        && home_of(table, context, command, words).is_some_and(is_there)
+}
+
 impl Connection {
     /// Whether a command must wait for the replies to earlier ones, because they may go to another shard and must take effect
     /// first. Without [`CrossShard::Atomic`] that holds only for scripts, which may turn out to use the keys of any shard.
     ///
-    /// A [plain](is_plain) command joins a batch of such instead, which the router then keeps in order.
+    /// A [plain](is_plain) command or a script over shards joins a batch of such instead, which the router then keeps in order.
     pub(super) fn changes_shard(
         &mut self,
         call: &AdmittedCall<'_>,
         words: &[&[u8]],
-        reads: ReadLevel,
+        context: CommandContext,
     ) -> bool {
         let is_ordered = self.builder.cross_shard == CrossShard::Atomic;
         let is_script_call = |command: Command| command.spec().route == Route::Script;
+        let mut crosses = false;
         let link = match (call.command, self.session.transaction()) {
             (Command::Engine(command), None) if !is_ordered && !is_script(command) => Some(ANY_LINK),
             (Command::Proxy(ProxyCommand::Exec), Some(transaction))
@@ -149,7 +182,10 @@ impl Connection {
                     self.db.id,
                 ) {
                     Ok(Plan::One(link) | Plan::Within { link, .. }) => Some(link),
-                    _ => None,
+                    planned => {
+                        crosses = is_transaction(context, command, &planned);
+                        None
+                    }
                 }
             }
             (Command::Proxy(ProxyCommand::Exec), Some(_)) => None,
@@ -160,11 +196,16 @@ impl Connection {
             return false;
         }
         let joins = is_ordered
-            && link.is_some()
-            && reads == ReadLevel::Linearizable
+            && context.reads == ReadLevel::Linearizable
             && self.output.unfinished() == 0
             && !self.session.has_key()
-            && matches!(call.command, Command::Engine(command) if is_plain(command, words))
+            && match (call.command, link) {
+                (Command::Engine(command), Some(_)) => is_plain(command, words),
+                (Command::Engine(command), None) => {
+                    crosses && script_may_join(&self.db, self.builder.table(), context, command, words)
+                }
+                (Command::Proxy(_), _) => false,
+            }
             && self.builder.span_shards();
         !joins
     }

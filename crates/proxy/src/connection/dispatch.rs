@@ -112,7 +112,7 @@ impl Connection {
             AdmissionDecision::Admit(call, slot) => {
                 if !is_settled
                     && (self.must_settle(&call)
-                        || context.crosses && self.changes_shard(&call, &words, context.reads))
+                        || context.crosses && self.changes_shard(&call, &words, context))
                 {
                     return CommandStep::Settle;
                 }

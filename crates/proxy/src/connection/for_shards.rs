@@ -27,6 +27,7 @@ use crate::{
     session::Session,
     stats::diagnostics::note_refused,
     tracking::keys_named,
+    transaction::ALL_SLOTS,
 };
 
 /// An admitted command for the shards.
@@ -66,6 +67,9 @@ fn on_all_shards(
     call: ShardCommand<'_>,
 ) -> CommandStep {
     let ShardCommand { command, words, name, once } = call;
+    if command == EngineCommand::ScriptFlush {
+        db.known_scripts.clear();
+    }
     table.owners(context.database).for_each(|link| session.note_write(table.link(link).shard()));
     let head = Head { command, protocol: context.protocol, db_index: context.db_index };
     let mut record = Vec::new();
@@ -215,6 +219,19 @@ fn over_shards(
     call: ShardCommand<'_>,
 ) -> CommandStep {
     let ShardCommand { command, words, name, .. } = call;
+    // A batch that spans shards has been sent unless this command was found to fit it.
+    let joins = builder.spans_shards()
+        || call.once.is_none() && cross_shard::script_may_join(db, builder.table(), context, command, words);
+    if joins
+        && command.spec().route == Route::Script
+        && let Some(link) = cross_shard::home_of(builder.table(), context, command, words)
+        && builder.span_shards()
+    {
+        cross_shard::note_shards(session, builder.table(), db, true);
+        let plan = Plan::Within { link, slots: ALL_SLOTS.to_owned() };
+        builder.engine(command, plan, context, words, name, session.account());
+        return CommandStep::Taken;
+    }
     if !command.spec().may_block(words) {
         return cross_shard::begin(session, db, builder.table(), context, call);
     }

@@ -108,7 +108,10 @@ pub(crate) struct Coordinator<'a> {
 
 impl Drop for Coordinator<'_> {
     fn drop(&mut self) {
-        self.release();
+        // A process that is ending can send nothing, and leaves the locks to the resolvers.
+        if tokio::runtime::Handle::try_current().is_ok() {
+            self.release();
+        }
     }
 }
 

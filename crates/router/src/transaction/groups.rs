@@ -19,6 +19,7 @@ use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use super::has_script;
 use crate::{Router, redirect::replan::split_by_shard};
 
 /// A transaction with more keys or bytes runs alone, and so does one that finds so many waiting.
@@ -46,11 +47,19 @@ struct Queue {
 #[derive(Debug)]
 struct Member {
     keys: BTreeSet<u64>,
-    /// Only members with the same links leave together, so that a shard that is down holds up no others.
-    links: BTreeSet<usize>,
+    kind: GroupKind,
     records: Vec<u8>,
     deadline: Instant,
     notice: oneshot::Sender<Notice>,
+}
+
+/// Only members of one kind leave together.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct GroupKind {
+    /// The links of the named keys. A shard that is down must hold up no others.
+    links: BTreeSet<usize>,
+    /// Such a group runs as a program, which would slow down the others.
+    has_script: bool,
 }
 
 #[derive(Debug)]
@@ -128,7 +137,7 @@ impl Queue {
         let mut passed = BTreeSet::<u64>::new();
         for member in std::mem::take(&mut self.waiting) {
             let fits = |(_, members, bytes): &(_, Vec<Member>, usize)| {
-                *bytes < GROUP_BYTES_MAX && members[0].links == member.links
+                *bytes < GROUP_BYTES_MAX && members[0].kind == member.kind
             };
             let at = groups.iter().position(fits);
             let is_free = |key: &u64| {
@@ -168,7 +177,7 @@ fn hash_of(key: &[u8]) -> u64 {
 impl Router {
     /// Waits until commands without conditions may run alone, or have run with others.
     pub(super) async fn join(&self, database: DatabaseId, records: &[u8], deadline: Instant) -> Admission {
-        let Some((keys, links)) = self.keys_to_join(database, records) else { return Admission::Alone(None) };
+        let Some((keys, kind)) = self.keys_to_join(database, records) else { return Admission::Alone(None) };
         let (notice, noticed) = oneshot::channel();
         {
             let mut queues = self.groups.0.lock();
@@ -183,7 +192,7 @@ impl Router {
                 return Admission::Alone(None);
             }
             keys.iter().for_each(|key| *queue.awaited.entry(*key).or_default() += 1);
-            queue.waiting.push_back(Member { keys, links, records: records.to_vec(), deadline, notice });
+            queue.waiting.push_back(Member { keys, kind, records: records.to_vec(), deadline, notice });
         }
         let mut noticed = noticed.await;
         if let Ok(Notice::Lead(mut group)) = noticed {
@@ -194,7 +203,7 @@ impl Router {
             let records = records.to_vec();
             group.members.insert(
                 0,
-                Member { keys: BTreeSet::new(), links: BTreeSet::new(), records, deadline, notice },
+                Member { keys: BTreeSet::new(), kind: GroupKind::default(), records, deadline, notice },
             );
             // The others need the outcome even if this client leaves.
             tokio::spawn(async move { router.run_group(database, group).await });
@@ -206,23 +215,24 @@ impl Router {
         }
     }
 
-    /// The hashes of the keys of commands that may join others, and the links to their shards.
-    fn keys_to_join(&self, database: DatabaseId, records: &[u8]) -> Option<(BTreeSet<u64>, BTreeSet<usize>)> {
+    /// The hashes of the keys of commands that may join others, and their kind.
+    fn keys_to_join(&self, database: DatabaseId, records: &[u8]) -> Option<(BTreeSet<u64>, GroupKind)> {
         let may_join = records.len() <= BYTES_MAX
             && wire::commands(records).any(|command| command.spec().is_write())
-            && wire::commands(records).all(|command| matches!(command.spec().route, Route::Keys | Route::SplitKeys))
+            && wire::commands(records).all(|command| matches!(command.spec().route, Route::Keys | Route::SplitKeys | Route::Script))
             // A client-side cache must know which client has changed a key.
             && self.caches_of(database).is_none();
+        let calls = Records::new(may_join.then_some(records)?).flatten();
+        let names: Vec<&[u8]> = calls.flat_map(|call| call.keys()).filter(|key| !key.is_empty()).collect();
         let table = self.table();
-        let planned = may_join.then(|| split_by_shard(records, &table, database))??;
-        if planned.pieces.iter().any(|piece| table.link(piece.link).leader().is_none()) {
-            return None;
-        }
-        let keys: BTreeSet<u64> =
-            Records::new(records).flatten().flat_map(|call| call.keys()).map(hash_of).collect();
-        (1..=KEYS_MAX)
-            .contains(&keys.len())
-            .then(|| (keys, planned.pieces.iter().map(|piece| piece.link).collect()))
+        let links: BTreeSet<usize> =
+            names.iter().filter_map(|key| table.owner_of_key(database, key)).collect();
+        let keys: BTreeSet<u64> = names.into_iter().map(hash_of).collect();
+        let has_script = has_script(records);
+        let fits = (1..=KEYS_MAX).contains(&keys.len())
+            && links.iter().all(|link| table.link(*link).leader().is_some())
+            && (has_script || split_by_shard(records, &table, database).is_some());
+        fits.then_some((keys, GroupKind { links, has_script }))
     }
 
     async fn run_group(&self, database: DatabaseId, mut group: Group) {
@@ -267,7 +277,7 @@ mod tests {
             let keys = keys.iter().copied().collect();
             queue.waiting.push_back(Member {
                 keys,
-                links: [link].into(),
+                kind: GroupKind { links: [link].into(), has_script: false },
                 records: vec![number],
                 deadline: Instant::now(),
                 notice,

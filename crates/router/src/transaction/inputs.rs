@@ -40,7 +40,8 @@ impl ProgramInputs {
             let splits = wire::without_key(call.clone()).head.command.spec().route == Route::SplitKeys;
             self.selection.idempotency_key = splits.then(|| once.key.to_vec());
         }
-        self.selection.keys.extend(keys.into_iter().map(<[u8]>::to_vec));
+        // Libraries pass an empty name for a key that a script does not use. Its lock would serialize all their calls.
+        self.selection.keys.extend(keys.into_iter().filter(|key| !key.is_empty()).map(<[u8]>::to_vec));
         self.selection.is_whole |= self.selection.keys.len() > KEY_LOCKS_MAX;
         (self.runs, self.discoveries) = (0, 0);
     }

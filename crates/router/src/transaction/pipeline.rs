@@ -1,4 +1,4 @@
-//! Runs a pipeline whose commands each have one shard, so that they take effect in their order.
+//! Runs a pipeline whose commands each have one shard or are scripts, so that they take effect in their order.
 //!
 //! One transaction does that in one round. Without it, each *run* of commands for one shard waits for the one before it. That is
 //! the fallback after any refusal, so each command gets the reply that it would get alone.
@@ -22,7 +22,7 @@ use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::{attempt::Setback, groups::Admission};
+use super::{attempt::Setback, framed, groups::Admission, has_script};
 use crate::{BatchPart, DEADLINE_PASSED, PartWaiter, Router, RoutingTable, WaitFor};
 
 /// Fewer runs are as fast one after the other, and take no locks.
@@ -72,12 +72,14 @@ impl Router {
                 Tried::Answered(Ok(replies)) => replies,
                 // As on one shard, nothing runs behind a timeout.
                 Tried::Answered(Err((error, _)))
-                    if error.code() == "TIMEOUT" || part.deadline <= Instant::now() =>
+                    if matches!(error.code(), "TIMEOUT" | "CLUSTERDOWN")
+                        || part.deadline <= Instant::now() =>
                 {
                     return target.part_done(number, Err(error));
                 }
                 Tried::Answered(Err((error, count))) => {
-                    let (mut line, mut replies) = (Vec::new(), Vec::new());
+                    let mut line = Vec::new();
+                    let mut replies = Vec::new();
                     error.write(&mut line);
                     (0..count).for_each(|_| Replies::put(&mut replies, &line));
                     replies.into()
@@ -99,15 +101,19 @@ impl Router {
             [] => return Tried::Answered(Err((ReplyError::INTERNAL_MALFORMED, count))),
             [(Some(link), _)] => return Tried::Answered(send_run(&table, link, part, commands).await),
             [(None, _)] => {
-                return Tried::Answered(Ok(self.transact_framed(from, &commands, Some(part.deadline)).await));
+                let outcome = self.transact_until(from, &commands, part.deadline, &|| None).await;
+                return Tried::Answered(outcome.map(|reply| framed(&reply)).map_err(|error| (error, 1)));
             }
             _ => {}
         }
-        if may_transact && runs.len() >= RUNS_MIN {
+        // Alone, each script would take locks too.
+        let has_script = has_script(&commands);
+        let attempts = if has_script { u32::MAX } else { ATTEMPTS_MAX };
+        if may_transact && (has_script || runs.len() >= RUNS_MIN) {
             let outcome = match self.join(part.database, &commands, part.deadline).await {
                 Admission::Joined(replies) => replies.map_err(Setback::Error),
                 Admission::Alone(_in_flight) => {
-                    self.run_batch(from, &commands, part.deadline, ATTEMPTS_MAX).await
+                    self.run_batch(from, &commands, part.deadline, attempts).await
                 }
             };
             match outcome {
@@ -134,13 +140,15 @@ impl Router {
     }
 }
 
-/// The runs of commands, each with the link to its shard. A command whose keys a slot move has separated is a run without one.
+/// The runs of commands, each with the link to its shard. A script is a run without one, and so is a command whose keys a slot
+/// move has separated.
 fn runs_of(commands: &Bytes, table: &RoutingTable, database: DatabaseId) -> Vec<(Option<usize>, Bytes)> {
     let mut runs: Vec<(Option<usize>, Range<usize>)> = Vec::new();
     for call in Records::new(commands).flatten() {
         let owner = |key: &[u8]| table.owner_of_key(database, key);
         let link = call
             .find_map_key(owner)
+            .filter(|_| !has_script(call.bytes))
             .filter(|link| call.find_map_key(|key| owner(key).filter(|other| other != link)).is_none());
         let start = runs.last().map_or(0, |(_, bytes)| bytes.end);
         match runs.last_mut().filter(|(last, _)| link.is_some() && *last == link) {

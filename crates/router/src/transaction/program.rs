@@ -10,8 +10,12 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use meridian_command::{
     EngineCommand, ReplyError, Route,
-    wire::{Head, KeySelection, ParticipantReply, PrepareKind, ProgramResult, Record, RunHead},
+    wire::{
+        self, Head, KeySelection, ParticipantReply, PrepareKind, ProgramResult, ProgramWrites, Record,
+        Records, Replies, RunHead,
+    },
 };
+use meridian_resp::elements;
 use meridian_rt::clock::Instant;
 use meridian_topology::{DatabaseId, ShardId};
 
@@ -24,6 +28,9 @@ use crate::{Link, RoutingTable, deadline, local::TouchedKeys};
 
 /// The most programs of a database for which this process holds copies of keys at one time.
 const RUNS_AT_ONCE_MAX: usize = 4;
+
+/// No client gets it.
+const NOT_TOGETHER: ReplyError = ReplyError::new("ERR the scripts cannot run as one program");
 
 /// The link to each shard of a program, and the keys there.
 type ShardSelections = BTreeMap<ShardId, (Arc<Link>, KeySelection)>;
@@ -46,13 +53,41 @@ enum Answer {
 
 impl Coordinator<'_> {
     pub(super) async fn run_program(&mut self, call: &Record<'_>) -> Result<Vec<u8>, Setback> {
+        let ProgramResult { reply, writes } = self.evaluate(call, true).await?;
+        self.commit_writes(writes).await.map(|()| reply)
+    }
+
+    /// Runs scripts and commands that need not be atomic together as one program, and returns their length-prefixed replies.
+    ///
+    /// # Errors
+    /// [`Setback::Failed`] if any might behave otherwise alone. They share a budget, so that holds for every error, also one
+    /// that a script has caught: its report then precedes the replies.
+    pub(super) async fn run_together(&mut self, records: &[u8]) -> Result<Vec<u8>, Setback> {
+        let db_index = Records::new(records).flatten().next().map_or(0, |first| first.head.db_index);
+        let all = record(Head { db_index, ..internal(EngineCommand::ExecuteAll) }, &[&[], records]);
+        let call = Records::new(&all).next().and_then(Result::ok).ok_or(ReplyError::INTERNAL_MALFORMED)?;
+        let ProgramResult { reply, writes } = self.evaluate(&call, false).await?;
+        let mut replies = Vec::new();
+        let succeeded = elements(&reply).into_iter().flatten().filter(|one| error_in(one).is_none());
+        succeeded.for_each(|one| Replies::put(&mut replies, one));
+        if Replies::new(&replies).count() != wire::commands(records).count() {
+            return Err(Setback::Failed(NOT_TOGETHER));
+        }
+        self.commit_writes(writes).await.map(|()| replies)
+    }
+
+    /// Runs a program until it has had all its inputs, and keeps their locks. Nothing is written yet.
+    async fn evaluate(&mut self, call: &Record<'_>, may_lock_all: bool) -> Result<ProgramResult, Setback> {
         let table = Arc::clone(&self.table);
         let home = table.link(home_link(&table, self.database, call).ok_or(ReplyError::NO_MAP)?);
         self.inputs.begin(call);
         let may_write = call.inner().any(|one| one.head.command.spec().is_write());
         let kind = if may_write { PrepareKind::ExclusiveLocks } else { PrepareKind::SharedLocks };
         let mut locked: Option<RunHead> = None;
-        let result = loop {
+        loop {
+            if self.inputs.selection.is_whole && !may_lock_all {
+                return Err(Setback::Failed(NOT_TOGETHER));
+            }
             let by_shard = self.divide(&self.inputs.selection, home)?;
             let head = match locked {
                 Some(head) => head,
@@ -61,7 +96,7 @@ impl Coordinator<'_> {
             // Under the same locks, runs differ only in their inputs, even if they derive keys from the time.
             locked = match self.run_once(call, &by_shard, &head, home).await {
                 Ok(Answer::Data(result)) => {
-                    break ProgramResult::decode(&result).ok_or(ReplyError::INTERNAL_MALFORMED)?;
+                    return Ok(ProgramResult::decode(&result).ok_or(ReplyError::INTERNAL_MALFORMED)?);
                 }
                 Ok(Answer::Missing(missing)) => (!self.inputs.add(missing)).then_some(head),
                 Ok(Answer::LocksLost) => return Err(self.was_too_slow()),
@@ -71,9 +106,13 @@ impl Coordinator<'_> {
             if Instant::now() >= deadline::current().unwrap_or_else(|| self.router.deadline()) {
                 return Err(deadline::DEADLINE_PASSED.into());
             }
-        };
+        }
+    }
+
+    async fn commit_writes(&mut self, by_shard: Vec<ProgramWrites>) -> Result<(), Setback> {
+        let table = &self.table;
         let mut shares = Vec::new();
-        for writes in result.writes {
+        for writes in by_shard {
             let link = table
                 .owners(self.database)
                 .map(|link| table.link(link))
@@ -83,8 +122,7 @@ impl Coordinator<'_> {
             share.terms = writes.terms;
             shares.push(share);
         }
-        self.commit(PrepareKind::UnderLocks, shares).await?;
-        Ok(result.reply)
+        self.commit(PrepareKind::UnderLocks, shares).await.map(drop)
     }
 
     /// Fetches the inputs, and runs the program on them.

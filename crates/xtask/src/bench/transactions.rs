@@ -327,7 +327,8 @@ fn locks_after_kill(cluster: &mut Cluster, login: &(String, String)) -> Result<f
     let has_begun = AtomicBool::new(false);
     thread::scope(|scope| {
         for mut client in doomed {
-            let (transaction, has_begun) = (&transaction, &has_begun);
+            let transaction = &transaction;
+            let has_begun = &has_begun;
             scope.spawn(move || {
                 while send(&mut client, transaction).is_ok() {
                     has_begun.store(true, Relaxed);

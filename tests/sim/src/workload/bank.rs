@@ -40,6 +40,16 @@ pub(crate) async fn run(mut client: Client) {
             10..15 if crosses => {
                 drop(client.pipeline(&[call(["EVAL", EXCHANGE, "2", from, to, "in-transit"])]).await)
             }
+            15..20 if crosses => {
+                let both = [[from, to], [to, &accounts[0]]];
+                drop(
+                    client
+                        .pipeline(
+                            &both.map(|[from, to]| call(["EVAL", TRANSFER, "2", from, to, &text, &lowest])),
+                        )
+                        .await,
+                )
+            }
             0..25 => drop(client.pipeline(&[call(["EVAL", TRANSFER, "2", from, to, &text, &lowest])]).await),
             25..60 => transfer_under_watch(&client, from, to, amount).await,
             choice => read(&client, &accounts, choice < 80).await,

@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, mem};
 
 use meridian_command::{
-    Args, ReplyError, ReplyWriter,
+    Args, ReplyError, ReplyWriter, Route,
     wire::{
         KeySelection, Once, ParticipantReply, ProgramResult, Record as Call, Records, RunHead, without_key,
     },
@@ -140,7 +140,9 @@ pub(crate) fn run(_: Local, reader: &Reader<'_>, args: Args<'_>, reply: &mut Rep
         return answer(reply, &ParticipantReply::Aborted);
     }
     let mut named = KeySelection::default();
-    call.inner().for_each(|one| select(&mut named, one.head.command.spec(), &one.call().0));
+    // A script's calls select their own keys.
+    let commands = call.inner().filter(|one| one.head.command.spec().route != Route::Script);
+    commands.for_each(|one| select(&mut named, one.head.command.spec(), &one.call().0));
     if let Some(missing) = missing(&given, named) {
         return answer(reply, &ParticipantReply::Missing(&missing.encode()));
     }

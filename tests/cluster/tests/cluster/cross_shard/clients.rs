@@ -74,10 +74,24 @@ pub(super) fn transactions_on_hot_keys_each_get_their_own_reply(
 ) -> Result<()> {
     const CLIENTS: usize = 12;
     const ROUNDS: i64 = 20;
+    const SCRIPT: &str = "return {redis.call('incr', KEYS[1]), redis.call('incrby', KEYS[2], ARGV[1]), redis.call('incr', KEYS[3])}";
     let work = |(number, mut client): (usize, Client)| -> Result<()> {
         let own = format!("INCRBY {{c}}own{number} {number}");
         for round in 1..=ROUNDS {
-            let replies = match round % 2 {
+            let replies = match round % 3 {
+                2 => client
+                    .call(&[
+                        "EVAL",
+                        SCRIPT,
+                        "3",
+                        "{a}hot",
+                        &format!("{{c}}own{number}"),
+                        "{b}hot",
+                        &number.to_string(),
+                    ])?
+                    .as_array()
+                    .unwrap_or_default()
+                    .to_vec(),
                 0 => pipeline(&mut client, &format!("INCR {{a}}hot; {own}; INCR {{b}}hot"))?,
                 _ => pipeline(&mut client, &format!("MULTI; INCR {{a}}hot; {own}; INCR {{b}}hot; EXEC"))?[4]
                     .as_array()
@@ -98,5 +112,22 @@ pub(super) fn transactions_on_hot_keys_each_get_their_own_reply(
     let totals = application.client(cluster, 2)?.call(&["MGET", "{a}hot", "{b}hot"])?;
     let total = Value::Bulk((CLIENTS as i64 * ROUNDS).to_string().into());
     ensure!(totals == Value::Array(vec![total.clone(), total]), "{totals:?}");
+    Ok(())
+}
+
+/// Scripts that run as one program see the same time. One after the other, each would take several writes.
+pub(super) fn a_pipeline_of_scripts_is_one_transaction(client: &mut Client) -> Result<()> {
+    let script =
+        "redis.call('incr', KEYS[2]) return {redis.call('incr', KEYS[1]), table.concat(redis.call('time'))}";
+    let sha = client.call(&["SCRIPT", "LOAD", script])?;
+    let call = vec!["EVALSHA", sha.as_str().unwrap_or_default(), "2", "{a}calls", "{b}calls"];
+    let mut times = Vec::new();
+    for (number, reply) in (1..).zip(client.pipeline(&vec![call; 100])?) {
+        let parts = reply.as_array().unwrap_or_default();
+        ensure!(parts.first() == Some(&Value::Integer(number)), "{reply:?}");
+        times.push(parts[1].clone());
+    }
+    times.dedup();
+    ensure!(times.len() <= 10, "{times:?}");
     Ok(())
 }

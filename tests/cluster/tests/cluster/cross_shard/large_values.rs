@@ -65,7 +65,8 @@ pub(super) fn scripts_give_the_same_replies(clients: &mut [Client; 2]) -> Result
         script += "return all";
         let [wanted, found] =
             clients.each_mut().map(|client| client.pipeline(&[vec!["EVAL", &script, "1", "{a}"]]));
-        let (wanted, found) = (wanted?, found?);
+        let wanted = wanted?;
+        let found = found?;
         ensure!(
             found == wanted && !matches!(found[0], Value::Error(_)),
             "{script}:\n{found:?}, not\n{wanted:?}"
