@@ -12,8 +12,8 @@ use std::{
 use bytes::{Buf, Bytes};
 use futures_util::future::BoxFuture;
 use meridian_command::{
-    Command, EngineCommand, Merge, Protocol, ReplyError,
-    wire::{Records, Replies},
+    Command, EngineCommand, Merge, Protocol, ReplyError, Route,
+    wire::{Record, Records, Replies},
 };
 use meridian_router::{RoutingTable, WaitFor, plan::ByKey};
 use meridian_rt::clock::Instant;
@@ -495,7 +495,8 @@ impl WaitFor for ReadBatch {
 
     fn part_done(self: Arc<Self>, part: usize, result: PartResult) {
         let PartRoute { link, logged } = self.parts[part];
-        if result.is_ok() {
+        if let Ok(replies) = &result {
+            self.note_missing_scripts(replies);
             self.note_seen(link);
         } else if self.started.elapsed() >= self.db.process.router.timeout()
             || logged && self.deadline() <= Instant::now()
@@ -531,10 +532,16 @@ fn is_by_sha(slot: &PendingReply) -> bool {
     matches!(slot.command, Some(Command::Engine(EngineCommand::Evalsha | EngineCommand::EvalshaRo)))
 }
 
-/// Locates a call that its shard answered with NOSCRIPT.
+fn sha_of<'a>(call: &'a Record<'_>) -> Option<&'a [u8]> {
+    call.args()
+        .get(1)
+        .filter(|_| matches!(call.head.command, EngineCommand::Evalsha | EngineCommand::EvalshaRo))
+}
+
+/// Locates a call that its shard answered with NOSCRIPT, or a read that must be repeated behind it.
 #[derive(Clone, Copy, Debug)]
 struct MissingScript {
-    /// A later command of the client may have been executed.
+    /// The client may have executed a later command that cannot be repeated.
     is_overtaken: bool,
     part: usize,
     /// The index of the call's record within the part.
@@ -589,10 +596,13 @@ impl ReadBatch {
             for (record, call) in Records::new(text).enumerate() {
                 let Some(reply) = frames.next() else { break };
                 let end = replies.len() - frames.rest().len();
-                let by_sha = call.is_ok_and(|call| {
-                    matches!(call.head.command, EngineCommand::Evalsha | EngineCommand::EvalshaRo)
-                });
-                if by_sha && script_sync::is_missing(reply) {
+                let Ok(call) = call else { break };
+                let spec = call.head.command.spec();
+                let is_early_read = call.manner.is_trial
+                    && spec.route == Route::Keys
+                    && !spec.is_write()
+                    && found.last().is_some_and(|last: &MissingScript| !last.is_overtaken);
+                if is_early_read || sha_of(&call).is_some() && script_sync::is_missing(reply) {
                     found.push(MissingScript { part, record, start, end, is_overtaken: has_others });
                 } else {
                     let earlier = found.iter_mut().rev().take_while(|one| !one.is_overtaken);
@@ -607,8 +617,7 @@ impl ReadBatch {
     /// Copies a script to its shard, and returns the reply to another call. `None` if that call would be out of order.
     async fn retry_script(&self, table: &Arc<RoutingTable>, missing: &MissingScript) -> Option<Vec<u8>> {
         let call = Records::new(&self.texts[missing.part]).nth(missing.record)?.ok()?;
-        let args = call.args();
-        let sha = args.get(1)?;
+        let sha = sha_of(&call).unwrap_or_default();
         let PartRoute { link, logged } = self.parts[missing.part];
         let database = self.db.id;
         let link = meridian_router::home_link(table, database, &call)
@@ -621,7 +630,10 @@ impl ReadBatch {
         let reply = if !call.manner.is_trial {
             script_sync::call_script(router, known, self.client.id, by_sha, logged, record).await
         } else {
-            by_sha.sync_script(router, known).await.ok().filter(|()| !missing.is_overtaken)?;
+            let is_there = sha.is_empty() || by_sha.sync_script(router, known).await.is_ok();
+            if !is_there || missing.is_overtaken {
+                return None;
+            }
             router.transact((database, self.client.id), &record).await
         };
         self.note_seen(link);

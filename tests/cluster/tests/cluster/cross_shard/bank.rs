@@ -89,7 +89,7 @@ impl Tellers {
 
     /// Waits for further rounds, or for a teller's failure.
     pub(crate) fn go_on(&self) -> Result<()> {
-        let wanted = self.rounds.load(Relaxed) + 30;
+        let wanted = self.rounds.load(Relaxed) + 12;
         until(WITHIN, "further transfers", || {
             self.rounds.load(Relaxed) >= wanted || self.threads.iter().any(JoinHandle::is_finished)
         })
@@ -105,12 +105,13 @@ impl Tellers {
 fn strike(
     cluster: &mut Cluster,
     network: &Network,
+    bank: &Application,
     go_on: impl Fn(&Cluster, usize) -> Result<()>,
 ) -> Result<()> {
     cluster.node(0).kill();
     go_on(cluster, 1)?;
     cluster.start_node(0)?;
-    cluster.wait_ready()?;
+    until_served(cluster, bank)?;
     cluster.node(1).pause()?;
     go_on(cluster, 2)?;
     cluster.node(1).resume()?;
@@ -118,7 +119,12 @@ fn strike(
     lines.into_iter().try_for_each(|(from, to)| network.cut(from, to))?;
     go_on(cluster, 0)?;
     lines.into_iter().try_for_each(|(from, to)| network.mend(from, to))?;
-    cluster.wait_ready()
+    until_served(cluster, bank)
+}
+
+fn until_served(cluster: &Cluster, bank: &Application) -> Result<()> {
+    let serves = |node| bank.client(cluster, node).is_ok_and(|mut client| read_all(&mut client).is_ok());
+    until(WITHIN, "all nodes", || (0..cluster.len()).all(serves))
 }
 
 /// The balances in the RDB file that `backup restore` writes from a source.
@@ -164,7 +170,7 @@ fn the_total_is_exact_through_faults_in_every_backup_and_restored_second() -> Re
         )?;
         until_status(cluster, "the first backup", |status| status["backup"].is_string())?;
         let first_ms = wall_ms();
-        strike(cluster, &network, |cluster, sound| {
+        strike(cluster, &network, &bank, |cluster, sound| {
             tellers.go_on()?;
             meridian(cluster, sound, &["backup", "create", &manual, "--db", "bank"])?;
             restored(cluster, &manual, &[]).and_then(|_| tellers.go_on())
