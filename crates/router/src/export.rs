@@ -3,7 +3,11 @@
 //! Every shard first pauses writes and starts its copy, and only then do all of them resume. So every write in one
 //! shard's copy happened before any write that another shard's copy lacks.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures_util::future::{OptionFuture, try_join_all};
@@ -133,8 +137,12 @@ impl Router {
             is_final: |status| !matches!(status.code(), Code::Unavailable | Code::Aborted | Code::Cancelled),
             ..RetryPolicy::new(Resend::Always)
         };
+        // The lock is a write. An idle database needs none, and the next backup then finds it unchanged.
+        let has_tried = &AtomicBool::new(false);
         let attempt = |database| async move {
-            let tried = tokio::time::timeout(ATTEMPT_TIMEOUT, self.try_export(database, options)).await;
+            let locks = has_tried.swap(true, Relaxed) && self.has_transactions(database);
+            let tried =
+                tokio::time::timeout(ATTEMPT_TIMEOUT, self.try_export(database, options, locks)).await;
             tried.unwrap_or_else(|_| Err(Status::unavailable("timed out waiting for a shard")))
         };
         // The only candidate is the database: an attempt calls all of its shards, at the leaders that the links know.
@@ -147,6 +155,7 @@ impl Router {
         &self,
         database: DatabaseId,
         ExportOptions { only, retained_bytes_max }: ExportOptions<'_>,
+        locks: bool,
     ) -> Result<DatabaseExport, Status> {
         let map = self.map();
         let known = map.databases.get(&database);
@@ -158,10 +167,9 @@ impl Router {
             return Err(Status::failed_precondition("slots have migrated since the backup began: retry it"));
         }
         requests.retain(|shard, _| only.is_none_or(|only| only.shards.contains(shard)));
-        // A shard begins no copy while it has prepared writes.
-        let locked = self
-            .has_transactions(database)
-            .then(|| Coordinator::lock_database(self, database, ATTEMPT_TIMEOUT));
+        // A shard begins no copy while it has prepared writes, so paused shards have no part of a transaction. The lock
+        // brings about such a moment.
+        let locked = locks.then(|| Coordinator::lock_database(self, database, ATTEMPT_TIMEOUT));
         let _locked = OptionFuture::from(locked)
             .await
             .transpose()

@@ -127,7 +127,7 @@ fn needed(path: &str) -> CallerRank {
         | ("AdminService", "ShardFence" | "Inspect" | "ListUsage" | "PredictPlacement")
         | ("AdminService", "PredictDrain" | "ListEvents" | "ListDecisions" | "BrowseBackups" | "ForecastSplit")
         | ("ExecService", "Statistics") => AdminRole::View,
-        // A backup uses `Exec` to find leaders; the handler refuses it everything else.
+        // A backup uses `Exec` to find leaders and to lock a database; the handler refuses it everything else.
         ("Copies", "Copy" | "Positions") | ("ExecService", "Exec") => AdminRole::Backup,
         (
             "AdminService",

@@ -5,6 +5,7 @@
 //! sends those replies in one message with the writes that have completed meanwhile. No task is spawned per batch.
 
 mod assembler;
+mod backup_role;
 mod follower_read;
 mod tracking;
 
@@ -17,7 +18,6 @@ use std::{
 };
 
 use futures_util::{Stream, StreamExt, stream::BoxStream};
-use meridian_command::{EngineCommand, wire};
 use meridian_engine::{CallCount, ScriptStats};
 use meridian_proto::HEARTBEATS_HEADER;
 use meridian_proto::exec::{
@@ -286,7 +286,7 @@ pub struct Execution {
     taken: std::vec::IntoIter<ExecRequest>,
     /// Whether the next poll yields to other tasks.
     pauses: bool,
-    /// The caller has only the backup role: see [`is_for_backups`].
+    /// The caller has only the backup role: see [`backup_role`].
     probes_only: bool,
     arriving: RequestAssembler,
     completions: mpsc::UnboundedReceiver<ExecResponse>,
@@ -296,19 +296,6 @@ pub struct Execution {
     tracked: TrackedShards,
     next_clock_report: clock::Instant,
     ended: bool,
-}
-
-/// Whether a request only probes for the leader, or reads the replicated settings.
-fn is_for_backups(request: &ExecRequest) -> bool {
-    let reads_settings = || {
-        // The last piece of a split request would bring the commands of the earlier ones along.
-        (request.count, request.offset, request.rest) == (1, 0, 0)
-            && request.commands == wire::record(EngineCommand::Settings, &[])
-    };
-    request.session == 0
-        && !request.awaits
-        && request.tracking == 0
-        && (request.count == 0 || reads_settings())
 }
 
 impl Execution {
@@ -353,7 +340,7 @@ impl Stream for Execution {
         let mut is_tired = false;
         while bytes < RESPONSE_BYTES && this.large.bytes < LARGE_RESPONSES_BYTES_MAX && !is_tired {
             let Some(request) = this.next_request(cx) else { break };
-            if this.probes_only && !is_for_backups(&request) {
+            if this.probes_only && !backup_role::permits(&request) {
                 return Poll::Ready(Some(Err(Status::unauthenticated(
                     "the role backup executes no commands",
                 ))));

@@ -31,6 +31,10 @@ impl Router {
         database: DatabaseId,
         head: &PrepareHead,
     ) -> Result<(), ReplyError> {
+        // Locks alone commit nothing, and the attempt that would inherit them fails without them.
+        if !head.kind.is_final() {
+            return self.order(shard, database, &TransactionOrder::Abort(head.id)).await.map(drop);
+        }
         let status = &TransactionOrder::Status(head.id);
         let mut pending = FuturesUnordered::new();
         for other in head.shards.iter().copied().filter(|other| !self.is_gone(*other, head.epoch)) {

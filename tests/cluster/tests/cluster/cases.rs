@@ -11,7 +11,10 @@ use meridian_tests_compat::{
     files::{difference, each, each_about_users},
 };
 
-use crate::{WITHIN, databases::db};
+use crate::{
+    WITHIN,
+    databases::{db, refused},
+};
 
 /// When the engine's cases take place; none depends on it.
 const START_MS: u64 = 1_790_000_000_000;
@@ -45,6 +48,9 @@ fn a_cluster_answers_a_sample_of_the_cases() {
 #[test]
 fn four_shards_answer_every_case_as_one_does() {
     Setup::new(3).shards(4).run(|cluster| {
+        db(cluster, &["alter", "default", "--cross-shard", "refuse"])?;
+        let mut client = cluster.client(0)?;
+        until(WITHIN, "the mode", || refused(&client.call(&["COPY", "a", "b"]), "CROSSSLOT").is_ok())?;
         every_case(cluster, 0, Protocol::Resp2, |wanted, came| {
             if one_shard(wanted) {
                 return came.to_owned();
@@ -67,9 +73,6 @@ fn four_shards_answer_every_case_as_one_does() {
 #[test]
 fn four_shards_with_transactions_answer_every_case_whole() {
     Setup::new(3).shards(4).run(|cluster| {
-        db(cluster, &["alter", "default", "--cross-shard", "atomic"])?;
-        let mut client = cluster.client(0)?;
-        until(WITHIN, "the mode", || client.call(&["COPY", "a", "b"]).is_ok())?;
         every_case(cluster, 0, Protocol::Resp2, |wanted, came| {
             // A value that changes its shard counts as new for eviction.
             if one_shard(wanted) || wanted.contains("> OBJECT FREQ m\n") { came } else { wanted }.to_owned()
