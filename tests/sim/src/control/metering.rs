@@ -9,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use meridian_meta::Control;
 use meridian_proto::meta::{DatabaseUsage, RecordUsage, command::Kind};
 use meridian_router::{Router, RouterOptions, UsageMeter};
 use meridian_rt::{
@@ -16,7 +17,7 @@ use meridian_rt::{
     clock::{Skew, wall_ms},
     net::Dialer,
 };
-use meridian_topology::DatabaseId;
+use meridian_topology::{DatabaseId, ShardId};
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
@@ -77,7 +78,7 @@ pub(super) async fn work(world: Arc<World>) -> turmoil::Result {
     let first_id = router.served().process();
     skew.set_ms(RENEWAL_MS);
     until(|| router.served().process() != first_id).await;
-    // The meta leader's lease is read with the clock of this host.
+    // The records below carry the time of this host.
     skew.set_ms(0);
     let under_first_id = commands.usage().commands;
     let is_forgotten = draw.percent(50);
@@ -107,12 +108,22 @@ async fn until(holds: impl Fn() -> bool) {
     }
 }
 
+/// Goes by terms, because the lease of a restarted node cannot be read with this host's clock.
+fn newest_meta_leader(world: &World) -> Option<Control> {
+    let members = world.members.lock();
+    let leaders = members.values().filter_map(|member| {
+        let term = *member.leading().borrow().get(&ShardId::META)?;
+        Some((term, member.control()?))
+    });
+    leaders.max_by_key(|(term, _)| *term).map(|(_, control)| control)
+}
+
 /// Ages the processes in the ledger by empty records, because the cluster time itself cannot be hurried.
 async fn pass_two_days(world: &World, silent_counters_max: u32) {
     let start_ms = wall_ms();
     let mut step = 0;
     while step < STEPS {
-        let Some(control) = world.meta_leader() else {
+        let Some(control) = newest_meta_leader(world) else {
             sleep(POLL_INTERVAL).await;
             continue;
         };
@@ -131,7 +142,7 @@ async fn verify(world: &World, least: u64, counted: u64) -> Result<(), Violation
     let mut retry = Retry::within(Backoff::fixed(POLL_INTERVAL), BILLING_TIMEOUT);
     let mut in_range_since = None;
     loop {
-        let loads = world.meta_leader().map(|control| control.loads([DatabaseId::DEFAULT].into_iter()));
+        let loads = newest_meta_leader(world).map(|control| control.loads([DatabaseId::DEFAULT].into_iter()));
         let billed = loads.and_then(|loads| loads.first()?.total).map_or(0, |total| total.commands);
         let state = format!("{billed} of {counted} commands are billed, and {least} must be");
         in_range_since =
