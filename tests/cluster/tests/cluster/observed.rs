@@ -97,7 +97,10 @@ fn info_and_role_list_the_followers() -> Result<()> {
 fn info_counts_values_that_are_freed_in_the_background() -> Result<()> {
     let dev = dev()?;
     let mut client = dev.client()?;
-    client.call(&["EVAL", "for i = 1, 5000 do redis.call('SADD', KEYS[1], i) end", "1", "large"])?;
+    // A script's trial would free a set of its own.
+    let members: Vec<String> = (1..=5000).map(|member: u32| member.to_string()).collect();
+    client
+        .call(&["SADD", "large"].into_iter().chain(members.iter().map(String::as_str)).collect::<Vec<_>>())?;
     client.call(&["SET", "small", "v"])?;
     client.call(&["UNLINK", "large", "small"])?;
     let memory = within(WITHIN, "nothing to free", || {

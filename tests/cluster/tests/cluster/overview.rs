@@ -5,7 +5,10 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, bail, ensure};
 use meridian_testkit::{Client, Cluster, Dev, Setup, Value, until};
 
-use crate::WITHIN;
+use crate::{
+    WITHIN,
+    databases::{db, refused},
+};
 
 /// Where another node leads than before, and the port of the node that is told to.
 fn leaders(client: &mut Client) -> Result<Vec<(i64, i64)>> {
@@ -73,9 +76,11 @@ fn every_process_learns_the_leaders_of_idle_shards() {
 #[test]
 fn refused_commands_with_keys_of_several_shards_are_counted() {
     Setup::new(3).shards(2).run(|cluster| {
+        db(cluster, &["alter", "default", "--cross-shard", "refuse"])?;
         let mut client = cluster.client(1)?;
         // One key in each shard.
-        for call in [&["SUNION", "a", "b"][..], &["SUNION", "b", "a"], &["EVAL", "return 1", "2", "a", "b"]] {
+        until(WITHIN, "the mode", || refused(&client.call(&["SUNION", "a", "b"]), "CROSSSLOT").is_ok())?;
+        for call in [&["SUNION", "b", "a"][..], &["EVAL", "return 1", "2", "a", "b"]] {
             let refused = client.call(call);
             ensure!(refused.is_err_and(|error| error.to_string().starts_with("CROSSSLOT ")), "{call:?}");
         }

@@ -177,11 +177,12 @@ fn fail_over_and_move_slots(cluster: &mut Cluster, leader: usize, writer: &Write
     cluster.wait_ready()?;
     db(cluster, &["move", "shop", "--to", "2"])?;
     writer.goes_on()?;
-    db(cluster, &["alter", "shop", "--spread", "2"])?;
+    db(cluster, &["alter", "shop", "--spread", "2", "--cross-shard", "refuse"])?;
     let mut client = Application::new(cluster, "shop")?.client(cluster, 0)?;
     until(WITHIN, "two shards", || {
         refused(&client.call(&["COPY", "none{a}", "none{b}"]), "CROSSSLOT").is_ok()
     })?;
+    db(cluster, &["alter", "shop", "--cross-shard", "atomic"])?;
     writer.goes_on()
 }
 

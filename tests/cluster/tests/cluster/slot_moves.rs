@@ -204,6 +204,7 @@ fn a_database_leaves_a_shard_that_holds_too_much() {
 #[test]
 fn idempotency_keys_scripts_and_the_order_of_blocked_clients_survive_a_spread() {
     Setup::new(3).shards(1).run(|cluster| {
+        db(cluster, &["alter", "default", "--cross-shard", "refuse"])?;
         let mut client = cluster.client(0)?;
         let keys: Vec<String> = (0..20).map(|number| format!("key:{number}")).collect();
         let delete = [
