@@ -60,7 +60,7 @@ pub(crate) fn with_call(reason: String, call: &str) -> String {
     if call.is_empty() { reason } else { format!("{reason}: \"{call}\"") }
 }
 
-/// What would meet the condition of this name.
+/// The remedy for the unmet condition of this name.
 pub(crate) fn remedy(condition: &str) -> &'static str {
     match condition {
         "hot_key" | "big_key" | "large_value" => "divide the key or the hash tag into several",

@@ -11,7 +11,7 @@ use super::*;
 
 const SHOP: DatabaseId = DatabaseId(1);
 
-/// What the leaders and proxies report about the commands of such a database.
+/// The reports of leaders and proxies about the commands of such a database.
 #[derive(Default)]
 pub(super) struct Commands {
     objection: Option<SplitObjection>,
@@ -20,7 +20,7 @@ pub(super) struct Commands {
     watched: u64,
     /// The slot version of the forecasts, if it is not the current one.
     version: Option<u64>,
-    /// What each node reports while the database has several shards, if that differs from before.
+    /// The report of each node while the database has several shards, if that differs from before.
     when_spread: Option<DatabaseSample>,
 }
 
