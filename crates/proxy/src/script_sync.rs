@@ -6,7 +6,8 @@
 //! one check per shard and process.
 //!
 //! The script can still be missing, if it was flushed in the meantime and then run on another shard. In that case it
-//! is copied again and the call is retried once. This case is recognized by the shard's exact error text, because a
+//! is copied again and the call is retried once, unless a later write has run.
+//! This case is recognized by the shard's exact error text, because a
 //! script may itself return `NOSCRIPT` and must not run twice.
 //!
 //! A database with a single shard needs none of this.
@@ -162,7 +163,9 @@ pub(crate) async fn call_script(
     record: Vec<u8>,
 ) -> Vec<u8> {
     let answered = async {
-        by_sha.sync_script(router, known).await?;
+        if by_sha.may_be_on_other_shards() {
+            by_sha.sync_script(router, known).await?;
+        }
         let link = by_sha.table.link(by_sha.link);
         let version = by_sha.table.version_on(by_sha.database, link.shard());
         let call =

@@ -53,4 +53,6 @@ pub use stats::usage::{ServedUsage, UsageMeter};
 pub use stats::usage_relay::{RelayedUsage, push_usage};
 pub use stats::warnings::CrossSlotWarnings;
 pub use table::RoutingTable;
-pub use transaction::{DatabaseCounts, TransactionCounts, Turn, home_link, needs_several_shards};
+pub use transaction::{
+    DatabaseCounts, TransactionCounts, Turn, home_link, is_export_lock, needs_several_shards,
+};

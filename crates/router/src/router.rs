@@ -123,6 +123,11 @@ pub(crate) trait LeaderFinder: Send + Sync {
     ) -> Option<BoxFuture<'static, Bytes>> {
         None
     }
+
+    /// Like [`Router::submit_in_order`].
+    fn submit_in_order(&self, part: BatchPart) {
+        part.waiter.target.part_done(part.waiter.part, Err(ReplyError::NOT_APPLIED_NO_LEADER));
+    }
 }
 
 struct RouterFinder(Weak<Router>);
@@ -136,6 +141,13 @@ impl LeaderFinder for RouterFinder {
     ) -> Option<BoxFuture<'static, Bytes>> {
         let router = self.0.upgrade()?;
         Some(Box::pin(async move { router.transact_framed(from, &record, Some(deadline)).await }))
+    }
+
+    fn submit_in_order(&self, part: BatchPart) {
+        match self.0.upgrade() {
+            Some(router) => router.submit_in_order(part),
+            None => part.waiter.target.part_done(part.waiter.part, Err(ReplyError::NOT_APPLIED_NO_LEADER)),
+        }
     }
 
     fn waits_for_lock(&self, database: DatabaseId) {

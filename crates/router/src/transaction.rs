@@ -31,10 +31,12 @@ use crate::{
     with_deadline,
 };
 pub(crate) use attempt::Coordinator;
+pub use attempt::is_export_lock;
 use attempt::{Setback, Share};
 pub use counts::{DatabaseCounts, TransactionCounts};
 use groups::Admission;
 pub(crate) use groups::TransactionGroups;
+pub(crate) use pipeline::RunWaiter;
 pub use program::home_link;
 pub use turns::Turn;
 pub(crate) use turns::Turns;

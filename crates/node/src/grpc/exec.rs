@@ -78,14 +78,14 @@ impl ExecService for ExecHandler {
         let liveness = if has_heartbeats { Liveness::Heartbeats } else { Liveness::OpenStream };
         let opened = clock::Instant::now();
         let sink = Arc::new(StreamSink { sender, pending: Mutex::default(), liveness, opened });
-        let probes_only = !GrpcCaller::of(&request).may_change();
+        let is_backup_role = !GrpcCaller::of(&request).may_change();
         let requests = request.into_inner();
         Ok(Response::new(Execution {
             shards: Arc::clone(&self.shards),
             requests,
             taken: Vec::new().into_iter(),
             pauses: false,
-            probes_only,
+            is_backup_role,
             arriving: RequestAssembler::default(),
             completions,
             sink,
@@ -287,7 +287,7 @@ pub struct Execution {
     /// Whether the next poll yields to other tasks.
     pauses: bool,
     /// The caller has only the backup role: see [`backup_role`].
-    probes_only: bool,
+    is_backup_role: bool,
     arriving: RequestAssembler,
     completions: mpsc::UnboundedReceiver<ExecResponse>,
     sink: Arc<StreamSink>,
@@ -340,7 +340,7 @@ impl Stream for Execution {
         let mut is_tired = false;
         while bytes < RESPONSE_BYTES && this.large.bytes < LARGE_RESPONSES_BYTES_MAX && !is_tired {
             let Some(request) = this.next_request(cx) else { break };
-            if this.probes_only && !backup_role::permits(&request) {
+            if this.is_backup_role && !backup_role::permits(&request) {
                 return Poll::Ready(Some(Err(Status::unauthenticated(
                     "the role backup executes no commands",
                 ))));

@@ -598,8 +598,7 @@ impl ReadBatch {
                 let end = replies.len() - frames.rest().len();
                 let Ok(call) = call else { break };
                 let spec = call.head.command.spec();
-                let is_early_read = call.manner.is_trial
-                    && spec.route == Route::Keys
+                let is_early_read = spec.route == Route::Keys
                     && !spec.is_write()
                     && found.last().is_some_and(|last: &MissingScript| !last.is_overtaken);
                 if is_early_read || sha_of(&call).is_some() && script_sync::is_missing(reply) {
@@ -627,14 +626,13 @@ impl ReadBatch {
         let router = &self.db.process.router;
         let known = &self.db.known_scripts;
         let record = call.bytes.to_vec();
-        let reply = if !call.manner.is_trial {
-            script_sync::call_script(router, known, self.client.id, by_sha, logged, record).await
-        } else {
-            let is_there = sha.is_empty() || by_sha.sync_script(router, known).await.is_ok();
-            if !is_there || missing.is_overtaken {
-                return None;
-            }
-            router.transact((database, self.client.id), &record).await
+        let is_there = sha.is_empty() || by_sha.sync_script(router, known).await.is_ok();
+        if !is_there || missing.is_overtaken {
+            return None;
+        }
+        let reply = match call.manner.is_trial {
+            true => router.transact((database, self.client.id), &record).await,
+            false => script_sync::call_script(router, known, self.client.id, by_sha, logged, record).await,
         };
         self.note_seen(link);
         Some(reply)

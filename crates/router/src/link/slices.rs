@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use meridian_command::{
-    ReplyError,
+    ReplyError, Route,
     wire::{
         self,
         deferred::{self, Reason},
@@ -16,7 +16,7 @@ use meridian_command::{
 use meridian_rt::{Backoff, Retry};
 
 use super::{BatchPart, CompletedParts, Link, hand_out};
-use crate::{DEADLINE_PASSED, call::CallWaiter};
+use crate::{DEADLINE_PASSED, call::CallWaiter, transaction::RunWaiter};
 
 /// Initial and maximum backoff after a slice of which no command was executed.
 const SLICE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
@@ -108,8 +108,17 @@ async fn send_part(link: &Link, mut part: BatchPart, first: Option<Bytes>) -> Sl
             part.count -= count;
             target.part_advanced(part.waiter.part, replies.slice(..bytes));
         }
-        window = if last == Progress::Strays { 1 } else { count.saturating_mul(2).clamp(1, part.count) };
+        window = match last {
+            // The scripts behind it probably need other shards too, and would take several round trips each.
+            Progress::Strays => leading_scripts(&part.commands).max(1),
+            _ => count.saturating_mul(2).clamp(1, part.count),
+        };
     }
+}
+
+/// The number of scripts with which the commands begin.
+fn leading_scripts(commands: &[u8]) -> u32 {
+    wire::commands(commands).take_while(|command| command.spec().route == Route::Script).count() as u32
 }
 
 /// Sends the first `count` commands once their client can accept replies. An empty result means that the shard has
@@ -131,6 +140,11 @@ async fn send_slice(
         return Err(DEADLINE_PASSED);
     }
     let commands = part.commands.slice(..wire::bytes_of_first(&part.commands, count));
+    if last == Progress::Strays && count > 1 {
+        let scripts = BatchPart { count, commands, ..part.clone() };
+        let rest = RunWaiter::execute(scripts, |scripts| link.finder.submit_in_order(scripts)).await;
+        return rest.map_err(|(error, _)| error);
+    }
     if last == Progress::Strays {
         let reply = link.finder.transact((part.database, part.client), commands, part.deadline);
         return Ok(reply.ok_or(ReplyError::NOT_APPLIED_NO_LEADER)?.await);

@@ -29,6 +29,20 @@ const ATTEMPT_TTL_MS: u64 = 60_000;
 /// Reads whose replies are so large that a shard defers some are given up, because nothing would bound their sum.
 const EARLY_BYTES_MAX: usize = 8 << 20;
 
+/// This bit of a transaction's number is set for the lock of an export, and for nothing else.
+const EXPORT_BIT: u64 = 1;
+
+/// Whether an id names the lock of an export. No prepare or abort with such an id affects a client's transaction.
+pub fn is_export_lock(id: TransactionId) -> bool {
+    id.number & EXPORT_BIT != 0
+}
+
+/// The id of a new transaction of this age, in Unix milliseconds. Each attempt sets its expiry.
+fn new_id(age_ms: u64, is_export: bool) -> TransactionId {
+    let number = random::next_u64() & !EXPORT_BIT | if is_export { EXPORT_BIT } else { 0 };
+    TransactionId { age_ms, number, expires_ms: 0 }
+}
+
 /// The reason why an attempt has no reply.
 #[derive(Debug)]
 pub(super) enum Setback {
@@ -129,7 +143,7 @@ impl<'a> Coordinator<'a> {
             table: router.table(),
             conditions,
             veto,
-            id: TransactionId { age_ms: router.wall_ms(), number: random::next_u64(), expires_ms: 0 },
+            id: new_id(router.wall_ms(), false),
             failed_cuts: 0,
             inputs: ProgramInputs::default(),
             patience_ms: PATIENCE_MS,
@@ -138,17 +152,18 @@ impl<'a> Coordinator<'a> {
         }
     }
 
-    /// Locks a whole database on all its shards, until the result is dropped or for about `time`. No transaction is half
+    /// Locks a whole database for an export, until the result is dropped or for about `time`. No transaction is half
     /// applied meanwhile.
     ///
     /// # Errors
     /// Fails if a shard does not answer, or the lock is not free within the command timeout.
-    pub(crate) async fn lock_database(
+    pub(crate) async fn lock_for_export(
         router: &'a Router,
         database: DatabaseId,
         time: Duration,
     ) -> Result<Coordinator<'a>, ReplyError> {
         let mut coordinator = Coordinator::new(router, (database, 0), &[], &|| None);
+        coordinator.id = new_id(coordinator.id.age_ms, true);
         coordinator.patience_ms = time.as_millis() as u64;
         let mut retry = meridian_rt::Retry::until(super::CONFLICT_BACKOFF, router.deadline());
         loop {
@@ -344,7 +359,7 @@ impl<'a> Coordinator<'a> {
             Some(ParticipantReply::Aborted) => self.was_too_slow(),
             Some(ParticipantReply::Untimely(time_ms)) => {
                 self.clock_offset_ms = time_ms.wrapping_sub(self.router.wall_ms()).cast_signed();
-                self.id = TransactionId { age_ms: time_ms, number: random::next_u64(), expires_ms: 0 };
+                self.id = new_id(time_ms, is_export_lock(self.id));
                 Setback::Conflict
             }
             _ => Setback::Conflict,

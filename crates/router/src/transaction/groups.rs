@@ -14,13 +14,13 @@ use meridian_command::{
     ReplyError, Route,
     wire::{self, Records, Replies},
 };
-use meridian_rt::clock::Instant;
+use meridian_rt::{clock::Instant, random};
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::has_script;
-use crate::{Router, redirect::replan::split_by_shard};
+use crate::{DEADLINE_PASSED, Router, redirect::replan::split_by_shard};
 
 /// A transaction with more keys or bytes runs alone, and so does one that finds so many waiting.
 const KEYS_MAX: usize = 256;
@@ -46,6 +46,8 @@ struct Queue {
 
 #[derive(Debug)]
 struct Member {
+    /// Identifies it in the queue.
+    number: u64,
     keys: BTreeSet<u64>,
     kind: GroupKind,
     records: Vec<u8>,
@@ -74,7 +76,7 @@ enum Notice {
 pub(super) enum Admission {
     /// It has not run. It keeps the guard until it has.
     Alone(Option<Arc<InFlight>>),
-    /// Its length-prefixed replies, or the error if the outcome is unknown.
+    /// Its length-prefixed replies, or the error after its deadline.
     Joined(Result<Vec<u8>, ReplyError>),
 }
 
@@ -83,6 +85,17 @@ pub(super) enum Admission {
 struct Group {
     members: Vec<Member>,
     in_flight: Arc<InFlight>,
+}
+
+impl Group {
+    /// Lets the members with less than half of the longest remaining time run alone. The earliest deadline applies to all others.
+    fn release_urgent(&mut self, now: Instant) {
+        let remaining = |member: &Member| member.deadline.saturating_duration_since(now);
+        let longest = self.members.iter().map(remaining).max().unwrap_or_default();
+        for member in self.members.extract_if(.., |member| remaining(member) < longest / 2) {
+            member.admit(Admission::Alone(Some(Arc::clone(&self.in_flight))));
+        }
+    }
 }
 
 impl Drop for Group {
@@ -168,6 +181,20 @@ impl Queue {
     }
 }
 
+impl TransactionGroups {
+    /// Makes a member leave its queue, unless it has started. Returns whether it has left.
+    fn withdraw(&self, database: DatabaseId, number: u64, noticed: &mut oneshot::Receiver<Notice>) -> bool {
+        let queues = self.0.lock();
+        let is_waiting = queues
+            .get(&database)
+            .is_some_and(|queue| queue.waiting.iter().any(|member| member.number == number));
+        if is_waiting {
+            noticed.close();
+        }
+        is_waiting
+    }
+}
+
 fn hash_of(key: &[u8]) -> u64 {
     let mut hasher = DefaultHasher::new();
     key.hash(&mut hasher);
@@ -178,7 +205,8 @@ impl Router {
     /// Waits until commands without conditions may run alone, or have run with others.
     pub(super) async fn join(&self, database: DatabaseId, records: &[u8], deadline: Instant) -> Admission {
         let Some((keys, kind)) = self.keys_to_join(database, records) else { return Admission::Alone(None) };
-        let (notice, noticed) = oneshot::channel();
+        let (notice, mut noticed) = oneshot::channel();
+        let number = random::next_u64();
         {
             let mut queues = self.groups.0.lock();
             let queue = queues.entry(database).or_default();
@@ -192,9 +220,23 @@ impl Router {
                 return Admission::Alone(None);
             }
             keys.iter().for_each(|key| *queue.awaited.entry(*key).or_default() += 1);
-            queue.waiting.push_back(Member { keys, kind, records: records.to_vec(), deadline, notice });
+            queue.waiting.push_back(Member {
+                number,
+                keys,
+                kind,
+                records: records.to_vec(),
+                deadline,
+                notice,
+            });
         }
-        let mut noticed = noticed.await;
+        let mut noticed = match tokio::time::timeout_at(deadline, &mut noticed).await {
+            Ok(notice) => notice,
+            Err(_) if self.groups.withdraw(database, number, &mut noticed) => {
+                return Admission::Joined(Err(DEADLINE_PASSED));
+            }
+            // Its group has started, and has no later deadline.
+            Err(_) => noticed.await,
+        };
         if let Ok(Notice::Lead(mut group)) = noticed {
             let Some(router) = self.this().filter(|_| !group.members.is_empty()) else {
                 return Admission::Alone(Some(Arc::clone(&group.in_flight)));
@@ -203,7 +245,14 @@ impl Router {
             let records = records.to_vec();
             group.members.insert(
                 0,
-                Member { keys: BTreeSet::new(), kind: GroupKind::default(), records, deadline, notice },
+                Member {
+                    number,
+                    keys: BTreeSet::new(),
+                    kind: GroupKind::default(),
+                    records,
+                    deadline,
+                    notice,
+                },
             );
             // The others need the outcome even if this client leaves.
             tokio::spawn(async move { router.run_group(database, group).await });
@@ -236,6 +285,7 @@ impl Router {
     }
 
     async fn run_group(&self, database: DatabaseId, mut group: Group) {
+        group.release_urgent(Instant::now());
         let members = std::mem::take(&mut group.members);
         let records: Vec<u8> = members.iter().flat_map(|member| &member.records).copied().collect();
         let deadline = members.iter().map(|member| member.deadline).fold(self.deadline(), Instant::min);
@@ -263,7 +313,51 @@ impl Router {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+
+    fn member(number: u64, deadline: Instant) -> (Member, oneshot::Receiver<Notice>) {
+        let (notice, noticed) = oneshot::channel();
+        (
+            Member {
+                number,
+                keys: [1].into(),
+                kind: GroupKind::default(),
+                records: Vec::new(),
+                deadline,
+                notice,
+            },
+            noticed,
+        )
+    }
+
+    #[tokio::test]
+    async fn a_member_can_withdraw_only_before_it_has_started() {
+        let groups = TransactionGroups::default();
+        let database = DatabaseId::DEFAULT;
+        let [(first, mut early), (second, mut late)] = [1, 2].map(|number| member(number, Instant::now()));
+        groups.0.lock().insert(
+            database,
+            Queue { held: [1].into(), waiting: [first, second].into(), ..Queue::default() },
+        );
+        assert!(groups.withdraw(database, 1, &mut early));
+        drop(InFlight { queues: Arc::clone(&groups.0), database, keys: [1].into() });
+        assert!(!groups.withdraw(database, 2, &mut late));
+        assert!(matches!(late.await, Ok(Notice::Lead(group)) if group.members.is_empty()));
+    }
+
+    #[tokio::test]
+    async fn a_member_near_its_deadline_does_not_shorten_that_of_its_group() {
+        let now = Instant::now();
+        let (members, mut notices): (Vec<_>, Vec<_>) =
+            [1, 8000, 9000].into_iter().map(|ms| member(ms, now + Duration::from_millis(ms))).unzip();
+        let in_flight = InFlight { queues: Arc::default(), database: DatabaseId::DEFAULT, keys: [1].into() };
+        let mut group = Group { members, in_flight: in_flight.into() };
+        group.release_urgent(now);
+        assert!(group.members.iter().map(|member| member.number).eq([8000, 9000]));
+        assert!(matches!(notices[0].try_recv(), Ok(Notice::Admitted(Admission::Alone(_)))));
+    }
 
     #[tokio::test]
     async fn waiting_transactions_leave_together_unless_they_would_overtake_or_have_other_shards() {
@@ -276,6 +370,7 @@ mod tests {
             receivers.push(noticed);
             let keys = keys.iter().copied().collect();
             queue.waiting.push_back(Member {
+                number: number.into(),
                 keys,
                 kind: GroupKind { links: [link].into(), has_script: false },
                 records: vec![number],

@@ -169,27 +169,41 @@ async fn send_run(
     let link = table.link(link);
     let count = wire::commands(&commands).count();
     let logged = wire::commands(&commands).any(|command| command.spec().is_write());
-    let (sender, rest) = oneshot::channel();
-    let run = Arc::new(RunWaiter {
-        whole: part.waiter.clone(),
-        rest: Mutex::new(Some(sender)),
-        answered: AtomicUsize::new(0),
-    });
-    let waiter = PartWaiter { target: Arc::clone(&run) as _, part: 0 };
     let slot_version = table.version_on(part.database, link.shard());
-    link.submit(BatchPart { logged, count: count as u32, commands, slot_version, waiter, ..part.clone() });
-    rest.await
-        .unwrap_or(Err(ReplyError::OUTCOME_UNKNOWN))
-        .map_err(|error| (error, count - run.answered.load(Relaxed)))
+    let run = BatchPart { logged, count: count as u32, commands, slot_version, ..part.clone() };
+    RunWaiter::execute(run, |run| link.submit(run)).await
 }
 
 /// Stands for the waiter of a pipeline while one of its runs is executed.
 #[derive(Debug)]
-struct RunWaiter {
+pub(crate) struct RunWaiter {
     whole: PartWaiter,
     rest: Mutex<Option<oneshot::Sender<Result<Bytes, ReplyError>>>>,
     /// The number of replies that `whole` has got.
     answered: AtomicUsize,
+}
+
+impl RunWaiter {
+    /// Submits the next commands of a pipeline, and returns the replies that its waiter has not got early.
+    ///
+    /// # Errors
+    /// The error for the commands without a reply, and their number.
+    pub(crate) async fn execute(
+        run: BatchPart,
+        submit: impl FnOnce(BatchPart),
+    ) -> Result<Bytes, (ReplyError, usize)> {
+        let count = run.count as usize;
+        let (sender, rest) = oneshot::channel();
+        let own = Arc::new(RunWaiter {
+            whole: run.waiter,
+            rest: Mutex::new(Some(sender)),
+            answered: AtomicUsize::new(0),
+        });
+        submit(BatchPart { waiter: PartWaiter { target: Arc::clone(&own) as _, part: 0 }, ..run });
+        rest.await
+            .unwrap_or(Err(ReplyError::OUTCOME_UNKNOWN))
+            .map_err(|error| (error, count - own.answered.load(Relaxed)))
+    }
 }
 
 impl WaitFor for RunWaiter {

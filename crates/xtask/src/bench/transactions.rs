@@ -250,7 +250,7 @@ fn queues(four: &Database<'_>, effort: Effort, table: &mut ResultTable) -> Resul
     Ok(())
 }
 
-/// The share of reads over shards whose first attempt succeeds, while other keys are written as fast as possible.
+/// The share of reads over shards whose first attempt succeeds, while keys of the same range are written as fast as possible.
 fn cuts(four: &Database<'_>, effort: Effort, table: &mut ResultTable) -> Result<()> {
     let retries = || -> Result<f64> {
         let page = HttpClient::connect(four.cluster.nodes()[0].metrics_listen(), "", WAIT_TIMEOUT)?
@@ -262,21 +262,20 @@ fn cuts(four: &Database<'_>, effort: Effort, table: &mut ResultTable) -> Result<
             .context("no such metric")?;
         Ok(line.rsplit(' ').next().unwrap_or_default().parse()?)
     };
+    // A pipeline of writes has one shard, so that only the reads are retried.
+    let tagged = |tag: u64, number: u64| format!("{}{}", TAGS[tag as usize % 4], some_key(number));
     let write = |client: &mut Client, round: u64| {
-        let set = |number| {
-            vec![
-                "SET".to_owned(),
-                format!("{}{}", TAGS[round as usize % 4], some_key(number)),
-                "v".to_owned(),
-            ]
-        };
+        let set = |number| vec!["SET".to_owned(), tagged(round, number), "v".to_owned()];
         send(client, &(64 * round..64 * round + 64).map(set).collect())
     };
     let read = |client: &mut Client, round: u64| {
         send(
             client,
             &vec![
-                ["MGET".to_owned()].into_iter().chain((10 * round..10 * round + 10).map(some_key)).collect(),
+                ["MGET".to_owned()]
+                    .into_iter()
+                    .chain((10 * round..10 * round + 10).map(|number| tagged(number, !number)))
+                    .collect(),
             ],
         )
     };

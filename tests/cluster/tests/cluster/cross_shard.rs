@@ -59,6 +59,7 @@ EVAL return~redis.call('mset',KEYS[1],8,KEYS[2],9) 2 a b; SCRIPT EXISTS 368c8fa8
 MULTI; SCRIPT FLUSH; EVAL return~redis.call('mset',KEYS[1],8,KEYS[2],9) 2 a b; EXEC; EVALSHA 368c8fa83adf65aa140e6a40263ff6d05afacf95 2 a b
 DEL a b c; EVAL return~redis.call('append',KEYS[2],redis.call('incr',KEYS[1])) 2 a b; EVAL return~redis.call('append',KEYS[2],redis.call('incr',KEYS[1])) 2 a c; GET b; INCR a; EVAL return~redis.call('append',KEYS[2],redis.call('incr',KEYS[1])) 2 a b; EVAL return~redis.call('append',KEYS[2],redis.call('incr',KEYS[1])) 2 c b; MGET a b c
 EVAL return~redis.call('append',KEYS[2],redis.call('incr',KEYS[1])) 2 a b; EVAL return~redis.call('append',KEYS[2],redis.call('incr',KEYS[1])) 2 {d}none {a}list; LPUSH {c}list x; EVAL return~redis.call('append',KEYS[2],redis.call('incr',KEYS[1])) 2 a {c}list; EVAL return~redis.call('append',KEYS[2],redis.call('incr',KEYS[1])) 2 a b; MGET a b
+EVAL return~redis.call('incr',ARGV[1]) 1 a {b}i; EVAL return~redis.call('incr',ARGV[1]) 1 a {c}list; EVAL return~redis.call('incr',ARGV[1]) 1 a a; EVAL return~redis.call('incr',ARGV[1]) 1 a {b}i; GET a; EVAL return~redis.call('incr',ARGV[1]) 1 a {b}i
 EVAL redis.call('flushall')~return~redis.call('set','b',1) 0; KEYS *";
 
 /// Creates a database with this many shards, and waits until every node runs commands over them.
@@ -101,7 +102,9 @@ fn four_shards_behave_like_one() {
         clients::readers_wait_on_several_streams(cluster, &four)?;
         clients::a_cache_learns_of_each_change_once(cluster, &four)?;
         clients::transactions_on_hot_keys_each_get_their_own_reply(cluster, &four)?;
-        clients::a_pipeline_of_scripts_is_one_transaction(&mut clients[1])?;
+        for declared in ["2", "1"] {
+            clients::a_pipeline_of_scripts_is_one_transaction(&mut clients[1], declared)?;
+        }
         tenants::info_counts_acknowledged_writes(&mut clients[1])?;
         tenants::a_retry_in_another_mode_runs_once(cluster, "four", &mut clients[1])?;
         tenants::renamed_keys_do_not_pass_the_quota(cluster, "four", &mut clients[1])

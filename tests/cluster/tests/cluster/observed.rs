@@ -140,7 +140,12 @@ fn memory_stats_are_broken_down_by_database_and_use() -> Result<()> {
     let mut client = dev.client()?;
     client.call(&["SET", "a", "1"])?;
     client.call(&["SET", "b", "1", "EX", "100"])?;
-    let reply = client.call(&["MEMORY", "STATS"])?;
+    // A slow node is represented by its last report.
+    let mut reply = Value::Null;
+    until(WITHIN, "both keys", || {
+        reply = client.call(&["MEMORY", "STATS"]).unwrap_or(Value::Null);
+        fields(&reply).contains(&("keys.count", &Value::Integer(2)))
+    })?;
     let stats = fields(&reply);
     let number = |fields: &[(&str, &Value)], name: &str| match fields.iter().find(|field| field.0 == name) {
         Some((_, Value::Integer(number))) => Ok(*number),

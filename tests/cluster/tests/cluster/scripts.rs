@@ -84,6 +84,30 @@ fn a_script_that_was_run_once_is_known_to_every_shard_through_every_node() {
     });
 }
 
+#[test]
+fn a_script_that_a_shard_has_lost_never_runs_after_a_later_write() {
+    Setup::new(2).run(|cluster| {
+        for mode in ["refuse", "atomic"] {
+            crate::databases::db(cluster, &["create", mode, "--spread", "4", "--cross-shard", mode])?;
+            let application = crate::databases::Application::new(cluster, mode)?;
+            until(WITHIN, "the database", || (0..2).all(|node| application.client(cluster, node).is_ok()))?;
+            let mut client = application.client(cluster, 0)?;
+            let mut other = application.client(cluster, 1)?;
+            let script = "return redis.call('set', KEYS[1], 'script')";
+            let sha = sha_of(&mut client, script)?;
+            let call = vec!["EVALSHA", &sha, "1", "a"];
+            client.call(&["SCRIPT", "LOAD", script])?;
+            client.call(&call)?;
+            other.call(&["SCRIPT", "FLUSH"])?;
+            other.call(&["EVAL", script, "1", "b"])?;
+            client.pipeline(&[call.clone(), vec!["SET", "a", "later"]])?;
+            ensure!(client.call(&["GET", "a"])?.as_str() == Some("later"), "{mode}");
+            client.call(&call)?;
+        }
+        Ok(())
+    });
+}
+
 /// The channel and payload of the next message.
 fn message(subscriber: &mut Client) -> Result<(String, String)> {
     let came = subscriber.read()?;

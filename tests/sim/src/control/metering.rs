@@ -9,7 +9,6 @@ use std::{
     time::Duration,
 };
 
-use meridian_meta::Control;
 use meridian_proto::meta::{DatabaseUsage, RecordUsage, command::Kind};
 use meridian_router::{Router, RouterOptions, UsageMeter};
 use meridian_rt::{
@@ -17,7 +16,7 @@ use meridian_rt::{
     clock::{Skew, wall_ms},
     net::Dialer,
 };
-use meridian_topology::{DatabaseId, ShardId};
+use meridian_topology::DatabaseId;
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
@@ -108,22 +107,12 @@ async fn until(holds: impl Fn() -> bool) {
     }
 }
 
-/// Goes by terms, because the lease of a restarted node cannot be read with this host's clock.
-fn newest_meta_leader(world: &World) -> Option<Control> {
-    let members = world.members.lock();
-    let leaders = members.values().filter_map(|member| {
-        let term = *member.leading().borrow().get(&ShardId::META)?;
-        Some((term, member.control()?))
-    });
-    leaders.max_by_key(|(term, _)| *term).map(|(_, control)| control)
-}
-
 /// Ages the processes in the ledger by empty records, because the cluster time itself cannot be hurried.
 async fn pass_two_days(world: &World, silent_counters_max: u32) {
     let start_ms = wall_ms();
     let mut step = 0;
     while step < STEPS {
-        let Some(control) = newest_meta_leader(world) else {
+        let Some(control) = world.meta_leader() else {
             sleep(POLL_INTERVAL).await;
             continue;
         };
@@ -142,7 +131,7 @@ async fn verify(world: &World, least: u64, counted: u64) -> Result<(), Violation
     let mut retry = Retry::within(Backoff::fixed(POLL_INTERVAL), BILLING_TIMEOUT);
     let mut in_range_since = None;
     loop {
-        let loads = newest_meta_leader(world).map(|control| control.loads([DatabaseId::DEFAULT].into_iter()));
+        let loads = world.meta_leader().map(|control| control.loads([DatabaseId::DEFAULT].into_iter()));
         let billed = loads.and_then(|loads| loads.first()?.total).map_or(0, |total| total.commands);
         let state = format!("{billed} of {counted} commands are billed, and {least} must be");
         in_range_since =

@@ -99,7 +99,12 @@ impl World {
     /// The control plane of a node that leads the meta group.
     pub(super) fn meta_leader(&self) -> Option<Control> {
         let members = self.members.lock();
-        members.values().filter_map(|member| member.control()).find(|control| control.group().can_propose())
+        // It goes by terms, because the lease of a restarted node cannot be read with this host's clock.
+        let leaders = members.values().filter_map(|member| {
+            let term = *member.leading().borrow().get(&ShardId::META)?;
+            Some((term, member.control()?))
+        });
+        leaders.max_by_key(|(term, _)| *term).map(|(_, control)| control)
     }
 
     /// The newest map of any running node.

@@ -32,11 +32,10 @@ pub(crate) async fn run(mut client: Client) {
         let crosses = client.world.scenario.cross_shard().has_transactions();
         let [text, lowest] = [amount, -OVERDRAFT].map(|number| number.to_string());
         match client.draw.between(0, 99) {
-            0..10 if crosses => drop(
-                client
-                    .pipeline(&[call(["EVAL", TRANSFER_TO_UNDECLARED, "1", from, &text, &lowest, to])])
-                    .await,
-            ),
+            choice @ 0..10 if crosses => {
+                let transfer = call(["EVAL", TRANSFER_TO_UNDECLARED, "1", from, &text, &lowest, to]);
+                drop(client.pipeline(&vec![transfer; 1 + choice as usize % 3]).await);
+            }
             10..15 if crosses => {
                 drop(client.pipeline(&[call(["EVAL", EXCHANGE, "2", from, to, "in-transit"])]).await)
             }

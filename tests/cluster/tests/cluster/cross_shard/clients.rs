@@ -116,11 +116,11 @@ pub(super) fn transactions_on_hot_keys_each_get_their_own_reply(
 }
 
 /// Scripts that run as one program see the same time. One after the other, each would take several writes.
-pub(super) fn a_pipeline_of_scripts_is_one_transaction(client: &mut Client) -> Result<()> {
-    let script =
-        "redis.call('incr', KEYS[2]) return {redis.call('incr', KEYS[1]), table.concat(redis.call('time'))}";
+pub(super) fn a_pipeline_of_scripts_is_one_transaction(client: &mut Client, declared: &str) -> Result<()> {
+    client.call(&["DEL", "{a}calls"])?;
+    let script = "redis.call('incr', '{b}calls') return {redis.call('incr', KEYS[1]), table.concat(redis.call('time'))}";
     let sha = client.call(&["SCRIPT", "LOAD", script])?;
-    let call = vec!["EVALSHA", sha.as_str().unwrap_or_default(), "2", "{a}calls", "{b}calls"];
+    let call = vec!["EVALSHA", sha.as_str().unwrap_or_default(), declared, "{a}calls", "{b}calls"];
     let mut times = Vec::new();
     for (number, reply) in (1..).zip(client.pipeline(&vec![call; 100])?) {
         let parts = reply.as_array().unwrap_or_default();

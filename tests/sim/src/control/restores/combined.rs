@@ -129,8 +129,11 @@ pub(super) async fn work(run: &Arc<Run>, clients: &Clients) -> Result<(), Violat
 async fn load_and_verify(run: &Arc<Run>, clients: &Clients) -> Result<(), Violation> {
     let seed = run.world.scenario.seed;
     set_up(run, clients).await?;
-    if seed.is_multiple_of(8) {
-        schedules::opposite_orders(run).await?;
+    match seed % 16 {
+        0 | 8 => schedules::opposite_orders(run).await?,
+        1 => schedules::pause_after_each_message(run).await?,
+        2 => schedules::timeout_races_with_resolvers(run).await?,
+        _ => {}
     }
     let copies = Copies::new(run, &clients.world);
     let mut replica = Replica::attach(run).await?;

@@ -1,17 +1,95 @@
-//! An order of prepares whose mishandling no client would see, because the resolvers end a deadlock too.
+//! Orders of the commit protocol's messages that random faults hardly ever bring about. No other fault runs meanwhile.
+
+use std::{future::poll_fn, task::Poll, time::Duration};
 
 use meridian_command::{
     EngineCommand, ReplyError,
     wire::{self, ParticipantReply, PrepareHead, PrepareKind, TransactionId},
 };
-use meridian_router::ShardCall;
-use meridian_rt::clock::wall_ms;
+use meridian_router::{ShardCall, with_deadline};
+use meridian_rt::clock::{Instant, wall_ms};
+use meridian_topology::NodeId;
 
 use super::{Run, TENANT};
-use crate::invariants::Violation;
+use crate::{
+    control::{restores::faults::pause, scenario::Action},
+    draw::Draw,
+    invariants::Violation,
+};
 
 /// Keys of the first and the last shard.
 const KEYS: [&str; 2] = ["{b}contested", "{a}contested"];
+
+/// The number of transactions that time out, and their timeout. It ends well before the resolvers begin.
+const RACES: usize = 8;
+const SHORT_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// The reply to a command that the operator's host coordinates.
+async fn transact(run: &Run, command: EngineCommand, args: &[&str]) -> String {
+    let args: Vec<&[u8]> = args.iter().map(|arg| arg.as_bytes()).collect();
+    let reply = run.router.transact((TENANT, 0), &wire::record(command, &args)).await;
+    String::from_utf8_lossy(&reply).into_owned()
+}
+
+/// A program adds one key to another. Its coordinator pauses until its locks have ended, and a rival has changed the sum.
+pub(super) async fn pause_after_each_message(run: &Run) -> Result<(), Violation> {
+    let [sum, one] = KEYS;
+    let increment = async |key| transact(run, EngineCommand::Zincrby, &[key, "1", "member"]).await;
+    increment(one).await;
+    let args = [sum, "2", sum, one];
+    for round in 1.. {
+        let mut program = Box::pin(transact(run, EngineCommand::Zunionstore, &args));
+        let mut polls = 0;
+        let early = poll_fn(|context| {
+            polls += 1;
+            match program.as_mut().poll(context) {
+                Poll::Pending if polls == round => Poll::Ready(None),
+                outcome => outcome.map(Some),
+            }
+        })
+        .await;
+        if early.is_some() {
+            break;
+        }
+        let replies = [
+            increment(sum).await,
+            program.await,
+            transact(run, EngineCommand::Zscore, &[sum, "member"]).await,
+        ];
+        if !replies[2].ends_with(&format!("\n{}\r\n", 2 * round)) {
+            return Err(Violation::new("no update is lost", format!("round {round}: {replies:?}")));
+        }
+    }
+    Ok(())
+}
+
+/// A coordinator is cut off around its prepares, and times out. Its next messages arrive while the resolvers decide.
+pub(super) async fn timeout_races_with_resolvers(run: &Run) -> Result<(), Violation> {
+    let draw = &mut Draw::new(run.world.scenario.seed, 47);
+    let hold = |is_held| {
+        (1..=run.world.scenario.nodes)
+            .for_each(|node| run.world.request(Action::HoldOperator(NodeId(node), is_held)));
+    };
+    for round in 0..RACES {
+        let [first, second] = KEYS.map(|key| format!("{key}{round}"));
+        let pairs = [&first, "1", &second, "1"];
+        let write = with_deadline(Instant::now() + SHORT_TIMEOUT, transact(run, EngineCommand::Mset, &pairs));
+        tokio::join!(write, async {
+            pause(draw, 1, 12).await;
+            hold(true);
+            pause(draw, 330, 400).await;
+            hold(false);
+        });
+        let written = transact(run, EngineCommand::Exists, &[&first, &second]).await;
+        if written != ":0\r\n" && written != ":2\r\n" {
+            return Err(Violation::new(
+                "transactions are executed whole",
+                format!("round {round}: {written:?} of 2 keys exist"),
+            ));
+        }
+    }
+    Ok(())
+}
 
 /// Two transactions lock two shards in opposite orders. The younger must not wait. Both are left to the resolvers.
 pub(super) async fn opposite_orders(run: &Run) -> Result<(), Violation> {
