@@ -147,6 +147,11 @@ impl<'a> ReplyWriter<'a> {
         self.buffer.len()
     }
 
+    /// The bytes after `position`.
+    pub fn since(&self, position: usize) -> &[u8] {
+        self.buffer.get(position..).unwrap_or_default()
+    }
+
     /// Discards the bytes after `position`.
     pub fn rewind(&mut self, position: usize) {
         self.buffer.truncate(position);

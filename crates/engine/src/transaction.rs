@@ -14,7 +14,7 @@ use meridian_command::wire::{Decision, PrepareHead, TransactionId};
 use crate::{family::transactions::remote::RemoteKeys, keyspace::Due};
 pub(crate) use lock_set::{LockSet, Scope, Touch, lock_name, touches, touches_of};
 pub(crate) use locks::{Claimant, DatabaseLocks, Prepared, TrialContext};
-pub(crate) use selection::{ProgramKeys, has_match, missing, select};
+pub(crate) use selection::{ProgramBatch, ProgramKeys, has_match, missing, select};
 pub(crate) use versions::KeyVersions;
 
 /// A commit that another participant may not know of yet.

@@ -7,8 +7,8 @@
 //!
 //! The script can still be missing, if it was flushed in the meantime and then run on another shard. In that case it
 //! is copied again and the call is retried once, unless a later write has run.
-//! This case is recognized by the shard's exact error text, because a
-//! script may itself return `NOSCRIPT` and must not run twice.
+//! This case is recognized by the shard's exact reply. A script that returns the same
+//! error has a report before it, because it must not run twice.
 //!
 //! A database with a single shard needs none of this.
 

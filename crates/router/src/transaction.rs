@@ -44,6 +44,18 @@ pub(crate) use turns::Turns;
 /// The delay after a conflict. A lock usually lasts about a millisecond.
 const CONFLICT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(20));
 
+/// After this many attempts that met locks, a pipeline goes shard by shard.
+const PIPELINE_ATTEMPTS_MAX: u32 = 3;
+
+/// The origin of commands that run as one batch.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BatchSource {
+    /// One client. The batch may end after any command.
+    Pipeline,
+    /// The transactions of a [group](groups). All or none of them run.
+    Group,
+}
+
 /// Returns an error once a transaction must not commit any more, because its client has left.
 type Veto<'a> = &'a (dyn Fn() -> Option<ReplyError> + Sync);
 
@@ -209,22 +221,26 @@ impl Coordinator<'_> {
 }
 
 impl Router {
-    /// Runs commands that need not be atomic together as one transaction, in at most `attempts`, and returns their
-    /// length-prefixed replies.
+    /// Runs commands that need not be atomic together as one transaction, and returns their length-prefixed replies.
     async fn run_batch(
         &self,
         from: Sender,
         records: &[u8],
         deadline: Instant,
-        attempts: u32,
+        source: BatchSource,
     ) -> Result<Vec<u8>, Setback> {
         let mut coordinator = Coordinator::new(self, from, &[], &|| None);
         let mut retry = Retry::until(CONFLICT_BACKOFF, deadline);
-        let mut left = attempts;
+        let has_script = has_script(records);
+        let is_pipeline = source == BatchSource::Pipeline;
+        // Alone, each script or member of a group would take locks too.
+        let mut left = if is_pipeline && !has_script { PIPELINE_ATTEMPTS_MAX } else { u32::MAX };
         loop {
             coordinator.refresh_table()?;
-            let outcome = match has_script(records) {
-                true => with_deadline(deadline, Box::pin(coordinator.run_together(records))).await.map(Some),
+            let outcome = match has_script {
+                true => with_deadline(deadline, Box::pin(coordinator.run_together(records, is_pipeline)))
+                    .await
+                    .map(Some),
                 false => with_deadline(deadline, coordinator.run_split(PrepareKind::Batch, records)).await,
             };
             coordinator.release();

@@ -36,6 +36,11 @@ impl ReplyError {
         self.line().ends_with(NOTHING_APPLIED)
     }
 
+    /// Whether the error says that the command may have been applied.
+    pub fn is_outcome_unknown(&self) -> bool {
+        self.code() == "TIMEOUT"
+    }
+
     /// CONFIG SET has set the password, but not the other settings of the same call.
     pub fn partly_set(reason: &ReplyError) -> ReplyError {
         let text = b"TIMEOUT Only the password is set, the other settings are not: ";

@@ -36,6 +36,9 @@ pub struct RunHead {
     pub time_ms: u64,
     /// The highest [fill](super::PreparePoint::fill) of its shards.
     pub fill: u64,
+    /// The program's commands need not be one transaction. It ends early where a shard would pause between them, and its
+    /// reply is then a shorter array.
+    pub is_batch: bool,
     /// The shard that runs it.
     pub home: ShardId,
     /// The last slot of each range with its shard, in ascending order.
@@ -129,7 +132,7 @@ impl RunHead {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.id.put(&mut out);
-        put(&mut out, [self.time_ms, self.fill, self.home.0.into()]);
+        put(&mut out, [self.time_ms, self.fill, self.is_batch.into(), self.home.0.into()]);
         put(&mut out, self.slots.iter().flat_map(|(last, shard)| [*last, shard.0.into()]));
         out
     }
@@ -139,11 +142,13 @@ impl RunHead {
         let id = TransactionId::take(&mut rest)?;
         let time_ms = take(&mut rest)?;
         let fill = take(&mut rest)?;
+        let is_batch = take(&mut rest)? != 0;
         let home = take_shard(&mut rest)?;
         Some(RunHead {
             id,
             time_ms,
             fill,
+            is_batch,
             home,
             slots: take_all(rest, |rest| Some((take(rest)?, take_shard(rest)?)))?,
         })
@@ -193,6 +198,7 @@ mod tests {
         assert_eq!(KeySelection::decode(&selection.encode()), Some(selection));
         let id = TransactionId { age_ms: 1, number: 2, expires_ms: 3 };
         let head = RunHead {
+            is_batch: true,
             id,
             time_ms: 4,
             fill: 1,

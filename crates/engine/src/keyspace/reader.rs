@@ -282,6 +282,11 @@ impl<'a> Reader<'a> {
         self.database?.stored(db_index, self.shared.placing.of(key), key)
     }
 
+    /// Whether a client is blocked on a key of this name, in any numbered database.
+    pub(crate) fn is_awaited(&self, key: &[u8]) -> bool {
+        (0..super::DB_COUNT).any(|db_index| self.shared.key_watch.waiters.is_awaited(self.id, db_index, key))
+    }
+
     /// Whether this attempt of a transaction holds its locks.
     pub(crate) fn has_locks_of(&self, id: TransactionId) -> bool {
         self.shared.transactions.of(self.id).is_some_and(|locks| locks.get(id).is_some())

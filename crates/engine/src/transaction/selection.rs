@@ -1,5 +1,7 @@
 //! Derives from a command the keys that a program must have copies of.
 
+use std::collections::BTreeSet;
+
 use meridian_command::{
     CommandSpec, EngineCommand, ReplyError, Route,
     wire::{KeySelection, prefix_pattern},
@@ -18,6 +20,28 @@ pub(crate) struct ProgramKeys {
     pub(crate) given: KeySelection,
     pub(crate) used: KeySelection,
     calls: usize,
+    /// Set if the program is a [batch](meridian_command::wire::RunHead::is_batch).
+    pub(crate) batch: Option<ProgramBatch>,
+}
+
+/// Finds the command of a batch after which a blocked client must be served.
+#[derive(Debug, Default)]
+pub(crate) struct ProgramBatch {
+    /// The keys on which clients are blocked, in any numbered database.
+    pub(crate) awaited: BTreeSet<Vec<u8>>,
+    /// Whether a call may have written one of them.
+    pub(crate) wakes: bool,
+}
+
+impl ProgramBatch {
+    /// Notes a command, whose `words` begin with its name. The calls of a script are noted one by one.
+    pub(crate) fn note_call(&mut self, spec: &CommandSpec, words: &[&[u8]]) {
+        if !self.awaited.is_empty() && spec.is_write() && spec.route != Route::Script {
+            let mut keys =
+                spec.key_positions(words).unwrap_or_default().into_iter().filter_map(|at| words.get(at));
+            self.wakes |= keys.any(|key| self.awaited.contains(*key));
+        }
+    }
 }
 
 impl ProgramKeys {
@@ -30,6 +54,7 @@ impl ProgramKeys {
         has_guessed: impl Fn() -> bool,
     ) -> bool {
         select(&mut self.used, spec, words);
+        self.batch.iter_mut().for_each(|batch| batch.note_call(spec, words));
         self.calls += 1;
         self.calls >= UNCHECKED_CALLS.max(self.used.keys.len() * CALLS_PER_KEY_MAX)
             && self.calls.is_power_of_two()

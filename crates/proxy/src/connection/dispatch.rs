@@ -143,12 +143,20 @@ impl Connection {
         step
     }
 
-    /// Whether a whole-keyspace command must wait for earlier commands, which could still be rerouted to another
-    /// shard.
+    /// Whether a command must wait for the replies to earlier ones.
     fn must_settle(&mut self, call: &AdmittedCall<'_>) -> bool {
-        matches!(call.command, Command::Engine(command) if command.spec().route.is_about_all())
-            && self.session.transaction().is_none()
-            && self.builder.commands() + self.output.unfinished() > 0
+        let is_behind = match call.command {
+            // They could still be rerouted to another shard.
+            Command::Engine(command) => {
+                command.spec().route.is_about_all() && self.builder.commands() + self.output.unfinished() > 0
+            }
+            // A subscriber must find their writes.
+            Command::Proxy(ProxyCommand::Publish | ProxyCommand::Spublish) => {
+                self.builder.has_parts() || self.output.unfinished() > 0
+            }
+            Command::Proxy(_) => false,
+        };
+        is_behind && self.session.transaction().is_none()
     }
 
     /// Executes an admitted call, or queues it in the open transaction.

@@ -129,6 +129,13 @@ pub(super) fn begin(
         Ok(mut prepared) => {
             // A tracking client learns through the Raft log which keys its scripts have read.
             prepared.only_reads &= session.tracked().is_none();
+            if prepared
+                .queued
+                .iter()
+                .any(|queued| queued.command == Command::Engine(EngineCommand::ScriptFlush))
+            {
+                db.known_scripts.clear();
+            }
             note_denied(session, db, &prepared);
             show(session, db, setting, &prepared.queued);
             // The shard releases the watches when it executes the transaction.

@@ -200,9 +200,7 @@ impl LinkState {
             let Some(mut part) = lane.held.pop_front() else { return };
             lane.deadline.into_iter().for_each(|renewed| part.renew(renewed));
             if part.deadline <= Instant::now() {
-                let has_leader = lane.deadline.is_some();
-                let error = if has_leader { DEADLINE_PASSED } else { ReplyError::NOT_APPLIED_NO_LEADER };
-                answers.push((part.waiter, Err(error)));
+                answers.push((part.waiter, Err(DEADLINE_PASSED)));
                 continue;
             }
             lane.open(self.first_ticket + self.items.len() as u64, &part);

@@ -62,7 +62,7 @@ impl Setback {
     /// The error for the client, if the attempt may have been applied.
     pub(super) fn if_unknown(&self) -> Option<&ReplyError> {
         if let Setback::Error(error) = self {
-            Some(error).filter(|error| error.code() == "TIMEOUT")
+            Some(error).filter(|error| error.is_outcome_unknown())
         } else {
             None
         }
@@ -385,7 +385,7 @@ fn vote_of(shard: ShardId, answer: Result<ShardReplies, ReplyError>) -> Result<V
         Some(ParticipantReply::Prepared(point, own)) => Ok(Vote { point, replies: replies.0.slice_ref(own) }),
         Some(_) => Err(NoVotes::Refused(shard, replies.0.slice_ref(reply))),
         None => match error_in(reply) {
-            Some(error) if error.code() != "TIMEOUT" && error != ReplyError::REPLY_TOO_LONG => {
+            Some(error) if !error.is_outcome_unknown() && error != ReplyError::REPLY_TOO_LONG => {
                 Err(NoVotes::Error(error))
             }
             _ => Err(NoVotes::Unknown),

@@ -45,7 +45,7 @@ impl TransactionCounts {
     pub(super) fn note_end(&self, database: DatabaseId, error: Option<&ReplyError>) {
         let count = match error {
             None => &self.executed,
-            Some(error) if error.code() == "TIMEOUT" => &self.unknown,
+            Some(error) if error.is_outcome_unknown() => &self.unknown,
             Some(_) => &self.refused,
         };
         count.fetch_add(1, Relaxed);

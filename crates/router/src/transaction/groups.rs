@@ -19,7 +19,7 @@ use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::has_script;
+use super::{BatchSource, has_script};
 use crate::{DEADLINE_PASSED, Router, redirect::replan::split_by_shard};
 
 /// A transaction with more keys or bytes runs alone, and so does one that finds so many waiting.
@@ -289,7 +289,7 @@ impl Router {
         let members = std::mem::take(&mut group.members);
         let records: Vec<u8> = members.iter().flat_map(|member| &member.records).copied().collect();
         let deadline = members.iter().map(|member| member.deadline).fold(self.deadline(), Instant::min);
-        match self.run_batch((database, 0), &records, deadline, u32::MAX).await {
+        match self.run_batch((database, 0), &records, deadline, BatchSource::Group).await {
             Ok(replies) => {
                 let mut frames = Replies::new(&replies);
                 for member in members {

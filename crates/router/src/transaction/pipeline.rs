@@ -22,13 +22,11 @@ use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::{attempt::Setback, framed, groups::Admission, has_script};
+use super::{BatchSource, attempt::Setback, framed, groups::Admission, has_script};
 use crate::{BatchPart, DEADLINE_PASSED, PartWaiter, Router, RoutingTable, WaitFor};
 
 /// Fewer runs are as fast one after the other, and take no locks.
 const RUNS_MIN: usize = 3;
-/// After this many attempts that met locks, the runs go one by one.
-const ATTEMPTS_MAX: u32 = 3;
 
 /// Consecutive commands of a pipeline.
 struct Piece {
@@ -40,6 +38,8 @@ struct Piece {
 enum Tried {
     /// The replies that the waiter lacks, or the error for that many commands.
     Answered(Result<Bytes, (ReplyError, usize)>),
+    /// The replies to its first commands, and the others.
+    Begun(Bytes, Piece),
     /// Nothing was applied, and these pieces take its place.
     Divided(Vec<Piece>),
 }
@@ -68,6 +68,10 @@ impl Router {
                 Tried::Divided(smaller) => {
                     pieces.extend(smaller.into_iter().rev());
                     continue;
+                }
+                Tried::Begun(replies, rest) => {
+                    pieces.push(rest);
+                    replies
                 }
                 Tried::Answered(Ok(replies)) => replies,
                 // As on one shard, nothing runs behind a timeout.
@@ -106,20 +110,22 @@ impl Router {
             }
             _ => {}
         }
-        // Alone, each script would take locks too.
-        let has_script = has_script(&commands);
-        let attempts = if has_script { u32::MAX } else { ATTEMPTS_MAX };
-        if may_transact && (has_script || runs.len() >= RUNS_MIN) {
+        if may_transact && (has_script(&commands) || runs.len() >= RUNS_MIN) {
             let outcome = match self.join(part.database, &commands, part.deadline).await {
                 Admission::Joined(replies) => replies.map_err(Setback::Error),
                 Admission::Alone(_in_flight) => {
-                    self.run_batch(from, &commands, part.deadline, attempts).await
+                    self.run_batch(from, &commands, part.deadline, BatchSource::Pipeline).await
                 }
             };
             match outcome {
                 Ok(replies) => {
                     self.transaction_counts.note_end(part.database, None);
-                    return Tried::Answered(Ok(replies.into()));
+                    let answered = Replies::new(&replies).count();
+                    if answered == count {
+                        return Tried::Answered(Ok(replies.into()));
+                    }
+                    let commands = commands.slice(wire::bytes_of_first(&commands, answered as u32)..);
+                    return Tried::Begun(replies.into(), Piece { commands, may_transact });
                 }
                 Err(Setback::Failed(_)) => {
                     let middle = wire::bytes_of_first(&commands, count as u32 / 2);

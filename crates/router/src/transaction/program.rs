@@ -53,31 +53,47 @@ enum Answer {
 
 impl Coordinator<'_> {
     pub(super) async fn run_program(&mut self, call: &Record<'_>) -> Result<Vec<u8>, Setback> {
-        let ProgramResult { reply, writes } = self.evaluate(call, true).await?;
+        let ProgramResult { reply, writes } = self.evaluate(call, false).await?;
         self.commit_writes(writes).await.map(|()| reply)
     }
 
     /// Runs scripts and commands that need not be atomic together as one program, and returns their length-prefixed replies.
+    /// With `may_end_early`, those may be only the first ones.
     ///
     /// # Errors
     /// [`Setback::Failed`] if any might behave otherwise alone. They share a budget, so that holds for every error, also one
     /// that a script has caught: its report then precedes the replies.
-    pub(super) async fn run_together(&mut self, records: &[u8]) -> Result<Vec<u8>, Setback> {
+    pub(super) async fn run_together(
+        &mut self,
+        records: &[u8],
+        may_end_early: bool,
+    ) -> Result<Vec<u8>, Setback> {
+        // The locks would count as an access to their keys.
+        if wire::commands(records)
+            .any(|command| matches!(command, EngineCommand::ObjectIdletime | EngineCommand::ObjectFreq))
+        {
+            return Err(Setback::Failed(NOT_TOGETHER));
+        }
         let db_index = Records::new(records).flatten().next().map_or(0, |first| first.head.db_index);
         let all = record(Head { db_index, ..internal(EngineCommand::ExecuteAll) }, &[&[], records]);
         let call = Records::new(&all).next().and_then(Result::ok).ok_or(ReplyError::INTERNAL_MALFORMED)?;
-        let ProgramResult { reply, writes } = self.evaluate(&call, false).await?;
+        let ProgramResult { reply, writes } = self.evaluate(&call, true).await?;
         let mut replies = Vec::new();
-        let succeeded = elements(&reply).into_iter().flatten().filter(|one| error_in(one).is_none());
-        succeeded.for_each(|one| Replies::put(&mut replies, one));
-        if Replies::new(&replies).count() != wire::commands(records).count() {
+        for one in elements(&reply).into_iter().flatten() {
+            if error_in(one).is_some() {
+                return Err(Setback::Failed(NOT_TOGETHER));
+            }
+            Replies::put(&mut replies, one);
+        }
+        let count = Replies::new(&replies).count();
+        if count == 0 || count < wire::commands(records).count() && !may_end_early {
             return Err(Setback::Failed(NOT_TOGETHER));
         }
         self.commit_writes(writes).await.map(|()| replies)
     }
 
     /// Runs a program until it has had all its inputs, and keeps their locks. Nothing is written yet.
-    async fn evaluate(&mut self, call: &Record<'_>, may_lock_all: bool) -> Result<ProgramResult, Setback> {
+    async fn evaluate(&mut self, call: &Record<'_>, is_batch: bool) -> Result<ProgramResult, Setback> {
         let table = Arc::clone(&self.table);
         let home = table.link(home_link(&table, self.database, call).ok_or(ReplyError::NO_MAP)?);
         self.inputs.begin(call);
@@ -85,13 +101,13 @@ impl Coordinator<'_> {
         let kind = if may_write { PrepareKind::ExclusiveLocks } else { PrepareKind::SharedLocks };
         let mut locked: Option<RunHead> = None;
         loop {
-            if self.inputs.selection.is_whole && !may_lock_all {
+            if self.inputs.selection.is_whole && is_batch {
                 return Err(Setback::Failed(NOT_TOGETHER));
             }
             let by_shard = self.divide(&self.inputs.selection, home)?;
             let head = match locked {
                 Some(head) => head,
-                None => self.lock(kind, &by_shard, home.shard(), call.head.db_index).await?,
+                None => RunHead { is_batch, ..self.lock(kind, &by_shard, home.shard(), call).await? },
             };
             // Under the same locks, runs differ only in their inputs, even if they derive keys from the time.
             locked = match self.run_once(call, &by_shard, &head, home).await {
@@ -122,7 +138,16 @@ impl Coordinator<'_> {
             share.terms = writes.terms;
             shares.push(share);
         }
-        self.commit(PrepareKind::UnderLocks, shares).await.map(drop)
+        let publishes = shares
+            .iter()
+            .flat_map(|share| wire::commands(&share.records))
+            .any(|command| command == EngineCommand::TxPublish);
+        self.commit(PrepareKind::UnderLocks, shares).await?;
+        if publishes {
+            // The commit sends the messages, and no lock holds back the client's next ones.
+            self.router.await_commits(self.database).await;
+        }
+        Ok(())
     }
 
     /// Fetches the inputs, and runs the program on them.
@@ -159,9 +184,13 @@ impl Coordinator<'_> {
         kind: PrepareKind,
         by_shard: &ShardSelections,
         home: ShardId,
-        db_index: u8,
+        call: &Record<'_>,
     ) -> Result<RunHead, Setback> {
-        let shares = by_shard.values().map(|(link, own)| lock_share(link, own, db_index)).collect();
+        // The lock counts as the access to the keys, which the run does not make.
+        let is_untouched = call.manner.untouched || call.inner().all(|one| one.manner.untouched);
+        let command = if is_untouched { EngineCommand::Exists } else { EngineCommand::Touch };
+        let access = Head { db_index: call.head.db_index, ..internal(command) };
+        let shares = by_shard.values().map(|(link, own)| lock_share(link, own, access)).collect();
         let votes = self.prepare(kind, shares).await?;
         let points = || votes.iter().map(|(_, vote)| vote.point);
         Ok(RunHead {
@@ -169,6 +198,7 @@ impl Coordinator<'_> {
             // Every key that a shard may have shown as expired is expired in the run.
             time_ms: points().map(|point| point.stamp_ms).max().unwrap_or_default(),
             fill: points().map(|point| point.fill).max().unwrap_or_default(),
+            is_batch: false,
             home,
             slots: self.table.slot_ends(self.database),
         })
@@ -230,13 +260,12 @@ impl Coordinator<'_> {
     }
 }
 
-/// The share that locks a shard's part of a selection. It also counts as the access to the keys, which the run does not make.
-fn lock_share(link: &Arc<Link>, own: &KeySelection, db_index: u8) -> Share {
+/// The share that locks a shard's part of a selection. `access` is the command that names its keys.
+fn lock_share(link: &Arc<Link>, own: &KeySelection, access: Head) -> Share {
     if own.is_whole {
         return whole_database(link);
     }
     let keys: Vec<&[u8]> = own.keys.iter().map(Vec::as_slice).collect();
-    let touch =
-        (!keys.is_empty()).then(|| record(Head { db_index, ..internal(EngineCommand::Touch) }, &keys));
+    let touch = (!keys.is_empty()).then(|| record(access, &keys));
     Share::of(Arc::clone(link), touch.unwrap_or_default())
 }

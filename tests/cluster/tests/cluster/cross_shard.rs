@@ -105,6 +105,11 @@ fn four_shards_behave_like_one() {
         for declared in ["2", "1"] {
             clients::a_pipeline_of_scripts_is_one_transaction(&mut clients[1], declared)?;
         }
+        for application in [&one, &four] {
+            clients::a_message_follows_earlier_commands(cluster, application)?;
+        }
+        clients::a_script_that_replies_noscript_runs_once(&mut clients[1])?;
+        tenants::a_script_does_not_lift_the_quota_for_its_pipeline(cluster)?;
         tenants::info_counts_acknowledged_writes(&mut clients[1])?;
         tenants::a_retry_in_another_mode_runs_once(cluster, "four", &mut clients[1])?;
         tenants::renamed_keys_do_not_pass_the_quota(cluster, "four", &mut clients[1])
@@ -147,6 +152,24 @@ fn a_worker_waits_on_all_queues(cluster: &Cluster, application: &Application) ->
     blocked(1)?;
     let replies = pipeline(&mut producer, "RPUSH {b}q job; SET {a}between 1; LPOP {b}q")?;
     ensure!(replies[2] == Value::Null && workers[0].read()?.as_array().is_some(), "{replies:?}");
+    // The same holds among scripts, at the shard that runs them and at another.
+    for home in ["a b", "b a"] {
+        for push in
+            ["RPUSH {b}q job".to_owned(), format!("EVAL return~redis.call('rpush','{{b}}q','job') 2 {home}")]
+        {
+            workers[0].send(&["BRPOP", "{b}q", "0"])?;
+            blocked(1)?;
+            let replies = pipeline(
+                &mut producer,
+                &format!("EVAL return~1 2 {home}; {push}; LPOP {{b}}q; EVAL return~2 2 {home}"),
+            )?;
+            ensure!(
+                replies == [Value::Integer(1), Value::Integer(1), Value::Null, Value::Integer(2)],
+                "{replies:?}"
+            );
+            ensure!(workers[0].read()?.as_array().is_some());
+        }
+    }
     ensure!(producer.call(&["EXISTS", "{a}q", "{b}q", "{c}q"])? == Value::Integer(0));
     Ok(())
 }

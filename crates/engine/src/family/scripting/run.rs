@@ -10,7 +10,7 @@ use meridian_command::{
 use meridian_script::{
     Call, Program, RunOptions, ScriptFlags, call_function, eval as run_script, last_run_work,
 };
-use meridian_topology::Format;
+use meridian_topology::{Feature, Format};
 
 use super::{
     host::{ExecutionTarget, ShardHost},
@@ -206,7 +206,19 @@ fn script(
     let read_only = admitted(flags, only_reads)?;
     let full = refusal(writer, flags)?;
     let call = Call { program, name: program.sha(), keys: parts.keys, args: parts.args, read_only };
-    in_log(writer, parts.bounds, !read_only, full, |host, terms| run_script(host, terms, &call, reply))
+    in_log(writer, parts.bounds, !read_only, full, |host, terms| {
+        let start = reply.position();
+        let outcome = run_script(host, terms, &call, reply);
+        let error =
+            outcome.as_ref().err().map(ReplyError::line).or_else(|| reply.since(start).strip_prefix(b"-"));
+        // A proxy repeats a call whose whole reply is the shard's NOSCRIPT. A report before it shows that the script has run.
+        if error.is_some_and(|line| line.starts_with(ReplyError::NO_SCRIPT.line()))
+            && terms.format.has(Feature::Trials)
+        {
+            host.report.add_errors(ReplyError::NO_SCRIPT.code(), 0);
+        }
+        outcome
+    })
 }
 
 /// Runs a script or function in a log entry, and afterwards restores the writer's selected database.

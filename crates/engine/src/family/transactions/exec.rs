@@ -33,9 +33,10 @@ pub(crate) fn execute_all(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut R
             reply.null_array();
             return Ok(());
         }
+        let header = reply.position();
         reply.array(queued.count);
         trial::if_wanted(writer, |writer| {
-            writer.without_blocking(|writer| execute_each(writer, &args[1], reply))
+            writer.without_blocking(|writer| execute_each(writer, &args[1], header, reply))
         })
     });
     if is_tried && !writer.waits_for_lock() {
@@ -44,17 +45,43 @@ pub(crate) fn execute_all(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut R
     outcome
 }
 
-fn execute_each(writer: &mut Writer<'_>, records: &[u8], reply: &mut ReplyWriter<'_>) -> Outcome {
+/// Appends the replies to the array that begins at the position `header`.
+fn execute_each(
+    writer: &mut Writer<'_>,
+    records: &[u8],
+    header: usize,
+    reply: &mut ReplyWriter<'_>,
+) -> Outcome {
     let mut one = Vec::new();
-    for record in Records::new(records).flatten() {
+    let first = reply.position();
+    for (count, record) in (1..).zip(Records::new(records).flatten()) {
         if let Some(reason) = writer.trial_stop() {
             return Err(reason.clone());
         }
         one.clear();
         nested(writer, &record, &mut one);
         reply.raw(&one);
+        if writer.is_scratch() && ends_batch(writer, &record) {
+            let replies = reply.since(first).to_vec();
+            reply.rewind(header);
+            reply.array(count);
+            reply.raw(&replies);
+            break;
+        }
     }
     Ok(())
+}
+
+/// Whether a program is a batch that must end after `call`, because a shard would now serve a blocked client, check its memory,
+/// or turn to other databases.
+#[cold]
+fn ends_batch(writer: &mut Writer<'_>, call: &Record<'_>) -> bool {
+    let meter = writer.meter();
+    let batch = writer.transactions().program.as_mut().and_then(|program| program.batch.as_mut());
+    batch.is_some_and(|batch| {
+        batch.note_call(call.head.command.spec(), &call.call().0);
+        batch.wakes || meter.spent().overruns(&meter.limits())
+    })
 }
 
 /// Whether no watched key has changed.

@@ -28,7 +28,7 @@ use crate::{
     local::Local,
     random::Random,
     snapshot::{Input, decode_record, encode_record, put_bytes},
-    transaction::{has_match, missing, select},
+    transaction::{ProgramBatch, has_match, missing, select},
     trial::REDO_WORK,
 };
 
@@ -38,9 +38,11 @@ const MALFORMED: ReplyError = ReplyError::INTERNAL_MALFORMED;
 const REMOTE: u8 = u8::MAX;
 /// In the same place: an idempotency record follows.
 const ANSWER: u8 = u8::MAX - 1;
+/// In the same place: a key follows on which a client is blocked.
+const AWAITED: u8 = u8::MAX - 2;
 
 /// `TX-FETCH head selection`: replies with the selected keys, each as `db_index u8 | record` or as
-/// `REMOTE | key | results`, and with the selected idempotency record.
+/// `REMOTE | key | results`, with the selected idempotency record, and for a batch with the awaited keys.
 pub(crate) fn fetch(
     local: Local,
     reader: &Reader<'_>,
@@ -81,11 +83,24 @@ pub(crate) fn fetch(
         put_bytes(&mut out, key);
         put_bytes(&mut out, &results.unwrap_or_default());
     }
+    for key in awaited(reader, &head, &selection) {
+        out.push(AWAITED);
+        put_bytes(&mut out, key);
+    }
     let mut stored = vec![ANSWER];
     if selection.idempotency_key.is_some_and(|key| reader.encode_answer(&key, &mut stored)) {
         out.extend(stored);
     }
     answer(reply, &ParticipantReply::Data(&out))
+}
+
+/// The keys of a batch on which clients are blocked at this shard. No client blocks on a key while it is locked for writing.
+fn awaited<'s>(
+    reader: &Reader<'_>,
+    head: &RunHead,
+    selection: &'s KeySelection,
+) -> impl Iterator<Item = &'s Vec<u8>> {
+    selection.keys.iter().filter(|key| head.is_batch && reader.is_awaited(key))
 }
 
 /// Adds a copy of one of this shard's keys to a scratch store.
@@ -151,10 +166,12 @@ pub(crate) fn run(_: Local, reader: &Reader<'_>, args: Args<'_>, reply: &mut Rep
         load(reader, &mut scratch, own, &head)?;
     }
     let mut remote_keys = RemoteKeys::new(&head);
+    let mut batch = ProgramBatch { awaited: awaited(reader, &head, &given).cloned().collect(), wakes: false };
     let input = &mut Input::new(&args[2]);
     while !input.is_empty() {
         match input.byte().map_err(|_| MALFORMED)? {
             REMOTE => remote_keys.read_one(input, &given).map_err(|_| MALFORMED)?,
+            AWAITED => _ = batch.awaited.insert(input.bytes().map_err(|_| MALFORMED)?.to_vec()),
             ANSWER => {
                 let (name, stored) = idempotency::decode(input).map_err(|_| MALFORMED)?;
                 scratch.load_answer(name, stored, head.time_ms);
@@ -165,7 +182,8 @@ pub(crate) fn run(_: Local, reader: &Reader<'_>, args: Args<'_>, reply: &mut Rep
             _ => return Err(MALFORMED),
         }
     }
-    match execute(reader, (&mut scratch, remote_keys), &head, &given, &call)? {
+    match execute(reader, (&mut scratch, remote_keys), head.is_batch.then_some(batch), &head, &given, &call)?
+    {
         Ok(result) => answer(reply, &ParticipantReply::Data(&result.encode())),
         Err(missing) => answer(reply, &ParticipantReply::Missing(&missing.encode())),
     }
@@ -178,6 +196,7 @@ pub(crate) fn run(_: Local, reader: &Reader<'_>, args: Args<'_>, reply: &mut Rep
 fn execute(
     reader: &Reader<'_>,
     (scratch, remote_keys): (&mut ScratchStore, RemoteKeys),
+    batch: Option<ProgramBatch>,
     head: &RunHead,
     given: &KeySelection,
     call: &Call<'_>,
@@ -194,7 +213,9 @@ fn execute(
     let earlier = name.as_ref().and_then(|name| writer.answers().get(name, head.time_ms).cloned());
     let mut reply = Vec::new();
     writer.transactions().remote = (!remote_keys.is_empty()).then(|| remote_keys.into());
-    writer.transactions().program.iter_mut().for_each(|program| program.given.clone_from(given));
+    if let Some(program) = &mut writer.transactions().program {
+        (program.given, program.batch) = (given.clone(), batch);
+    }
     writer.begin_trial();
     writer.without_blocking(|writer| nested(writer, call, &mut reply));
     let redo = writer.end_trial();

@@ -131,3 +131,38 @@ pub(super) fn a_pipeline_of_scripts_is_one_transaction(client: &mut Client, decl
     ensure!(times.len() <= 10, "{times:?}");
     Ok(())
 }
+
+/// A subscriber finds the writes that precede a message in its pipeline.
+pub(super) fn a_message_follows_earlier_commands(cluster: &Cluster, application: &Application) -> Result<()> {
+    let mut publisher = application.client(cluster, 0)?;
+    let mut subscriber = application.client(cluster, 0)?;
+    let mut reader = application.client(cluster, 1)?;
+    subscriber.call(&["SUBSCRIBE", "news"])?;
+    let mut next =
+        || -> Result<Option<Value>> { Ok(subscriber.read()?.as_array().and_then(<[Value]>::last).cloned()) };
+    for round in 0..10 {
+        thread::scope(|scope| {
+            let sent =
+                scope.spawn(|| pipeline(&mut publisher, &format!("SET c {round}; PUBLISH news {round}")));
+            ensure!(next()? == Some(reader.call(&["GET", "c"])?), "round {round}");
+            sent.join().expect("it does not panic")
+        })?;
+    }
+    Ok(())
+}
+
+/// A script may reply with the very error after which a proxy repeats the call.
+pub(super) fn a_script_that_replies_noscript_runs_once(client: &mut Client) -> Result<()> {
+    let error = "NOSCRIPT No matching script. Please use EVAL.";
+    let script = format!("redis.call('incr', KEYS[1]) return redis.error_reply('{error}')");
+    let sha = client.call(&["SCRIPT", "LOAD", &script])?;
+    for declared in [1, 1, 2, 2] {
+        let replies = pipeline(
+            client,
+            &format!("EVALSHA {} {declared} {{a}}runs b", sha.as_str().unwrap_or_default()),
+        )?;
+        ensure!(replies == [Value::Error(error.into())], "{replies:?}");
+    }
+    ensure!(client.call(&["GET", "{a}runs"])?.as_str() == Some("4"));
+    Ok(())
+}

@@ -54,3 +54,16 @@ pub(super) fn renamed_keys_do_not_pass_the_quota(
     ensure!(client.call(&["EVAL", take, "2", "{a}waiting", "{b}active"])?.as_str() == Some("job"));
     Ok(())
 }
+
+/// Commands that run as one program with a script are refused about as early as they are without it.
+pub(super) fn a_script_does_not_lift_the_quota_for_its_pipeline(cluster: &Cluster) -> Result<()> {
+    let mut client = super::spread(cluster, "small", "2")?.client(cluster, 0)?;
+    db(cluster, &["alter", "small", "--memory", "2MB"])?;
+    until(WITHIN, "the quota", || client.call(&["SETRANGE", "{a}large", "3000000", "x"]).is_err())?;
+    client.call(&["DEL", "{a}large"])?;
+    let writes: Vec<String> = (0..100).map(|number| format!("SETRANGE {{a}}{number} 500000 x")).collect();
+    let replies = pipeline(&mut client, &format!("EVAL return~1 2 a b; {}", writes.join("; ")))?;
+    let accepted = replies.iter().filter_map(Value::as_integer).count();
+    ensure!(accepted < 20, "{accepted} writes");
+    Ok(())
+}

@@ -153,7 +153,7 @@ impl Coordinator {
             .prepare(log, PrepareKind::ExclusiveLocks, &make(EngineCommand::Dbsize, &[]).1, &[])?
             .stamp_ms;
         let slots = [0, 1].map(|half| (runs(Some(half))[0].last.number().into(), SHARDS[half])).into();
-        let head = RunHead { id: self.id, time_ms, fill: 0, home: SHARDS[0], slots };
+        let head = RunHead { id: self.id, time_ms, fill: 0, is_batch: false, home: SHARDS[0], slots };
         let writes = self.run(log, &head, &call)?;
         let ProgramWrites { records, terms, .. } =
             writes.get(self.random.random_range(0..writes.len().max(1)))?;

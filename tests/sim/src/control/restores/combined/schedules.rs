@@ -75,9 +75,9 @@ pub(super) async fn timeout_races_with_resolvers(run: &Run) -> Result<(), Violat
         let pairs = [&first, "1", &second, "1"];
         let write = with_deadline(Instant::now() + SHORT_TIMEOUT, transact(run, EngineCommand::Mset, &pairs));
         tokio::join!(write, async {
-            pause(draw, 1, 12).await;
+            pause(draw, 5, 25).await;
             hold(true);
-            pause(draw, 330, 400).await;
+            pause(draw, 350, 450).await;
             hold(false);
         });
         let written = transact(run, EngineCommand::Exists, &[&first, &second]).await;
