@@ -444,7 +444,15 @@ impl Tracer<'_> {
         if summary.changed.contains(&id) {
             self.chain.shards.entry(shard).or_default().segments.insert(segment);
         }
-        let resolved_ms = summary.resolved_ms(segment.name, id);
+        // These marks wait for the database's transactions, so no later record has an earlier time. After a commit with a faster
+        // shard they lie beyond the segment's resolved time, and the shard may be removed before it uploads another.
+        let marks = summary
+            .events_of(id)
+            .iter()
+            .filter(|event| matches!(event.change, ArchiveChange::Closed { .. } | ArchiveChange::Dropped));
+        let resolved_ms = marks
+            .map(|mark| mark.time_ms.saturating_sub(1))
+            .fold(summary.resolved_ms(segment.name, id), u64::max);
         if resolved_ms >= time_ms {
             self.chain.clock_ahead_ms = self.chain.clock_ahead_ms.max(summary.clock_ahead_ms);
             self.chain.wall_offset_ms =

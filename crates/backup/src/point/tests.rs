@@ -234,6 +234,26 @@ async fn moved_slots_need_the_segments_of_their_new_shard() {
 }
 
 #[tokio::test]
+async fn the_time_before_a_slot_move_is_restored_although_a_transaction_has_stamped_it_ahead() {
+    let mut world = counting(1).await;
+    let now_ms = world.time_ms;
+    let head = wire::PrepareHead {
+        id: wire::TransactionId { age_ms: now_ms, number: 2, expires_ms: now_ms + 60_000 },
+        kind: wire::PrepareKind::Commands,
+        patience_ms: 300,
+        epoch: 1,
+        shards: vec![meridian_topology::ShardId(1)],
+    };
+    // The writes of a program that has run at the time of a faster shard.
+    let terms = [0, now_ms + 500, 0, 0, 0, 0].map(u64::to_le_bytes).concat();
+    let prepare = wire::record(EngineCommand::TxPrepare, &[b"", &call("SET a 1"), &head.encode(), &terms]);
+    world.execute(0, &[prepare.to_vec()]);
+    world.spread();
+    world.upload().await;
+    assert_eq!(names(&world, PointInTime::At(now_ms + 499)).await, "b");
+}
+
+#[tokio::test]
 async fn a_restore_before_an_event_loses_nothing_that_the_event_has_deleted() {
     let mut world = World::new(false, WEEK_MS);
     world.back_up().await;

@@ -132,15 +132,16 @@ impl<'c> Database<'c> {
         Ok(())
     }
 
-    /// The jobs per second that so many clients add, take and finish in the queue whose keys begin with `prefix`.
-    fn jobs(&self, prefix: &str, clients: u64, effort: Effort) -> Result<f64> {
+    /// The jobs per second in the queue whose keys begin with `prefix`. A client at each of `nodes` adds, takes and finishes them.
+    fn jobs(&self, prefix: &str, nodes: &[usize], effort: Effort) -> Result<f64> {
         let keys = QUEUE_KEYS.map(|key| format!("{prefix}{key}"));
         let call = |client: &mut Client, script: &str, job: &str| {
             let keys = keys.iter().map(String::as_str);
             client
                 .call(&["EVAL", script, "5"].into_iter().chain(keys).chain([prefix, job]).collect::<Vec<_>>())
         };
-        let run = self.run(clients, effort, |client, _| {
+        let clients = nodes.iter().map(|node| self.client(*node)).collect::<Result<_>>()?;
+        let run = Run::of(clients, effort, |client, _| {
             call(client, ADD_JOB, "")?;
             let job = call(client, TAKE_JOB, "")?;
             call(client, FINISH_JOB, job.as_str().context("no job")?)?;
@@ -232,21 +233,24 @@ fn hot_keys(four: &Database<'_>, effort: Effort, table: &mut ResultTable) -> Res
 fn queues(four: &Database<'_>, effort: Effort, table: &mut ResultTable) -> Result<()> {
     let one = Database::create(four.cluster, "one", 1, "atomic")?;
     let count = effort.keys;
+    // The two queues may have their leaders on different nodes.
+    let all = &[0, 1, 2].repeat(3);
     for database in [four, &one] {
         database
             .fill(&["ZADD", "{q}completed"], count, |number| vec!["0".to_owned(), format!("old{number}")])?;
     }
     let (ratio, [ours, theirs]) =
-        ratios(&effort.in_turns(|| four.jobs("{q}", 8, effort), || one.jobs("{q}", 8, effort))?);
+        ratios(&effort.in_turns(|| four.jobs("{q}", all, effort), || one.jobs("{q}", all, effort))?);
     let name = format!("a queue with a hash tag and {count} finished jobs, four shards against one");
     table.noted(&name, Goal::at_least(0.75, 0.75), ratio, format!("{ours:.0}/s against {theirs:.0}/s"));
     four.fill(&["LPUSH", "bull:q:wait"], count, |number| vec![(count + number).to_string()])?;
-    let rates = (0..effort.rounds).map(|_| four.jobs("bull:q:", 1, effort)).collect::<Result<_>>()?;
-    table.add(
-        &format!("a queue without one, with {count} waiting jobs: per second"),
-        Goal::at_least(100.0, 100.0),
-        Spread::of(rates),
-    );
+    for (clients, name) in [(8, "8 clients"), (1, "one client")] {
+        let rates = (0..effort.rounds)
+            .map(|_| four.jobs("bull:q:", &vec![0; clients], effort))
+            .collect::<Result<_>>()?;
+        let name = format!("a queue without one, with {count} waiting jobs and {name}: per second");
+        table.add(&name, Goal::at_least(100.0, 100.0), Spread::of(rates));
+    }
     Ok(())
 }
 
