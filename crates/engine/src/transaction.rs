@@ -30,6 +30,8 @@ pub(crate) struct Committed {
 pub(crate) enum LockWait {
     /// It has met one of these locks.
     Command(LockSet),
+    /// The same for an `XREAD` from `$`, which would miss the entries of every transaction that overtakes it.
+    Urgent(LockSet),
     /// It is the prepare of this transaction, and has met a younger one.
     Prepare(LockSet, TransactionId),
     /// It is a script that needs another shard.

@@ -189,6 +189,11 @@ impl DatabaseLocks {
         }
     }
 
+    /// Like [`DatabaseLocks::claim`], but transactions yield to it from now on.
+    pub(crate) fn claim_at_once(&mut self, claimant: Claimant, wanted: &LockSet, now_ms: u64) {
+        self.claim(claimant, wanted, now_ms.saturating_sub(CLAIM_AFTER_MS));
+    }
+
     pub(crate) fn end_claim(&mut self, claimant: Claimant) {
         self.claims.remove(&claimant);
     }

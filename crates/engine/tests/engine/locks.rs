@@ -4,7 +4,10 @@ use meridian_command::{
     EngineCommand,
     wire::{self, ParticipantReply, PrepareHead, PrepareKind, TransactionId, TransactionOrder},
 };
-use meridian_engine::{Engine, SectionResult};
+use meridian_engine::{
+    Engine, SectionResult,
+    entry::{Builder, Header, SectionHead},
+};
 use meridian_topology::{DatabaseId, ShardId};
 
 use crate::support::{apply, call, entry, restored, set, unframed, words};
@@ -41,6 +44,27 @@ fn abort(engine: &mut Engine, time_ms: u64, id: TransactionId) {
         1,
         &wire::record(EngineCommand::TxOrder, &[&TransactionOrder::Abort(id).encode()]),
     );
+}
+
+#[test]
+fn no_transaction_overtakes_a_reader_of_new_entries() {
+    for (line, is_overtaken) in [("XREAD STREAMS s 0", true), ("XREAD BLOCK 0 STREAMS s $", false)] {
+        let mut engine = Engine::new(1);
+        assert!(prepare(&mut engine, 1, "XADD s * f v"));
+        let mut entry = Builder::new(Header { time_ms: NOW_MS, seed: 1 });
+        let head = SectionHead {
+            database: DatabaseId(1),
+            session: 9,
+            first_sequence: 1,
+            lane: 1,
+            count: 1,
+            ..SectionHead::default()
+        };
+        entry.section(head, &call(&words(line)));
+        apply(&mut engine, &entry.finish());
+        abort(&mut engine, NOW_MS, id(1));
+        assert_eq!(prepare(&mut restored(&mut engine), 2, "XADD s * f v"), is_overtaken, "{line}");
+    }
 }
 
 #[test]

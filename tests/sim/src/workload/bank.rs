@@ -49,6 +49,10 @@ pub(crate) async fn run(mut client: Client) {
                         .await,
                 )
             }
+            // The key exists only within an exchange, whose locks this read claims at once.
+            20..22 if crosses => {
+                drop(client.pipeline(&[call(["XREAD", "STREAMS", "in-transit", "$"])]).await)
+            }
             0..25 => drop(client.pipeline(&[call(["EVAL", TRANSFER, "2", from, to, &text, &lowest])]).await),
             25..60 => transfer_under_watch(&client, from, to, amount).await,
             choice => read(&client, &accounts, choice < 80).await,

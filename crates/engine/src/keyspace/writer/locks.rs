@@ -25,6 +25,12 @@ const LOCK: usize = 60;
 /// Ends a run of a program that is discarded, so no client gets it.
 const LACKS_DATA: ReplyError = ReplyError::new("ERR the script needs data of another shard");
 
+/// Whether a record has an `XREAD` from `$`.
+fn reads_new_entries(call: &Call<'_>) -> bool {
+    call.inner()
+        .any(|one| one.head.command == EngineCommand::Xread && one.args().iter().any(|arg| arg == b"$"))
+}
+
 impl Writer<'_> {
     pub(crate) fn transactions(&mut self) -> &mut Transactions {
         &mut self.shared.transactions
@@ -51,7 +57,10 @@ impl Writer<'_> {
     /// Whether a command must wait for a lock instead of running. A prepare decides that itself.
     pub(crate) fn meets_lock(&mut self, call: &Call<'_>) -> bool {
         let wanted = (call.head.command != EngineCommand::TxPrepare).then(|| self.contested(call)).flatten();
-        self.shared.transactions.wait = wanted.map(LockWait::Command);
+        self.shared.transactions.wait = wanted.map(|wanted| match reads_new_entries(call) {
+            true => LockWait::Urgent(wanted),
+            false => LockWait::Command(wanted),
+        });
         self.waits_for_lock()
     }
 
@@ -116,6 +125,9 @@ impl Writer<'_> {
         let locks = self.shared.transactions.of_mut(self.database.id);
         match (client, &wait) {
             (Some(client), Some(LockWait::Command(wanted))) => locks.claim(client, wanted, self.time_ms),
+            (Some(client), Some(LockWait::Urgent(wanted))) => {
+                locks.claim_at_once(client, wanted, self.time_ms)
+            }
             (Some(_), Some(LockWait::Prepare(wanted, id))) => {
                 locks.claim(Claimant::Transaction(*id), wanted, self.time_ms);
             }

@@ -580,9 +580,14 @@ impl Log {
 
     /// Applies an entry with these records, and returns the first reply, if they were executed.
     pub(super) fn propose(&mut self, records: &[(EngineCommand, Vec<u8>)]) -> Vec<u8> {
+        self.propose_in_lane(0, records)
+    }
+
+    /// Like [`Log::propose`]. In a lane other than 0, a command that meets a lock leaves a claim.
+    pub(super) fn propose_in_lane(&mut self, lane: u32, records: &[(EngineCommand, Vec<u8>)]) -> Vec<u8> {
         let (names, records): (Vec<EngineCommand>, Vec<Vec<u8>>) = records.iter().cloned().unzip();
         let mut builder = self.builder();
-        builder.section(self.own_head(names.len() as u32), &records.concat());
+        builder.section(SectionHead { lane, ..self.own_head(names.len() as u32) }, &records.concat());
         let applied = self.apply(builder);
         self.learn(&applied, &[names], None);
         replies(&applied.sections[0]).first().map(|reply| reply.to_vec()).unwrap_or_default()

@@ -104,6 +104,12 @@ impl Coordinator {
             let kind = if self.random.random() { PrepareKind::Commands } else { PrepareKind::Batch };
             let point = self.prepare(&mut logs[shard], kind, &records, &[]);
             self.asked.push((shard, point));
+            if self.id.number.is_multiple_of(8) {
+                logs[shard].propose_in_lane(
+                    1,
+                    &[make(EngineCommand::Xread, &[b"STREAMS", JOINT_KEYS[half].as_bytes(), b"$"])],
+                );
+            }
         }
     }
 
