@@ -105,7 +105,9 @@ impl Connection {
             AdmissionDecision::Refuse(refusal) => {
                 (refusal.command, answer_refusal(session, db, builder, context, refusal, &words))
             }
-            AdmissionDecision::Admit(call, _) if output.has_timed_out() && is_for_shards(call.command) => {
+            AdmissionDecision::Admit(call, _)
+                if output.has_timed_out() && fails_behind_timeout(call.command) =>
+            {
                 let refusal = GateRefusal::of(ReplyError::NOT_APPLIED_BEHIND_TIMEOUT, Some(call.command));
                 (Some(call.command), answer_refusal(session, db, builder, context, refusal, &words))
             }
@@ -198,9 +200,16 @@ impl Connection {
     }
 }
 
-/// Whether a command is sent to shards. The others may change the connection's mode, so they run even behind a timeout.
-fn is_for_shards(command: Command) -> bool {
-    matches!(command, Command::Engine(_) | Command::Proxy(ProxyCommand::Exec | ProxyCommand::Watch))
+/// Whether a command is sent to shards, or may announce a write. The others may change the connection's mode, so they run even
+/// behind a timeout.
+fn fails_behind_timeout(command: Command) -> bool {
+    matches!(
+        command,
+        Command::Engine(_)
+            | Command::Proxy(
+                ProxyCommand::Exec | ProxyCommand::Watch | ProxyCommand::Publish | ProxyCommand::Spublish
+            )
+    )
 }
 
 /// Appends the messages that the client has published to itself, after the reply.

@@ -68,13 +68,15 @@ impl Coordinator<'_> {
         records: &[u8],
         may_end_early: bool,
     ) -> Result<Vec<u8>, Setback> {
-        // The locks would count as an access to their keys.
-        if wire::commands(records)
-            .any(|command| matches!(command, EngineCommand::ObjectIdletime | EngineCommand::ObjectFreq))
-        {
+        let db_index = Records::new(records).flatten().next().map_or(0, |first| first.head.db_index);
+        // The locks count as the access to the keys, before the run and in one numbered database.
+        let is_misjudged = |call: Record<'_>| {
+            call.head.db_index != db_index
+                || matches!(call.head.command, EngineCommand::ObjectIdletime | EngineCommand::ObjectFreq)
+        };
+        if Records::new(records).flatten().any(is_misjudged) {
             return Err(Setback::Failed(NOT_TOGETHER));
         }
-        let db_index = Records::new(records).flatten().next().map_or(0, |first| first.head.db_index);
         let all = record(Head { db_index, ..internal(EngineCommand::ExecuteAll) }, &[&[], records]);
         let call = Records::new(&all).next().and_then(Result::ok).ok_or(ReplyError::INTERNAL_MALFORMED)?;
         let ProgramResult { reply, writes } = self.evaluate(&call, true).await?;
