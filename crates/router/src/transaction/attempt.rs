@@ -14,7 +14,7 @@ use meridian_command::{
         TransactionOrder, WatchCondition,
     },
 };
-use meridian_rt::random;
+use meridian_rt::{clock::Instant, random};
 use meridian_topology::{DatabaseId, ShardId, slot_of};
 
 use super::{Sender, Veto, inputs::ProgramInputs};
@@ -114,6 +114,8 @@ pub(crate) struct Coordinator<'a> {
     /// The inputs that a program has turned out to need.
     pub(super) inputs: ProgramInputs,
     patience_ms: u64,
+    /// The start of the latest attempt.
+    prepared_at: Instant,
     /// The time of the shards minus that of this process, in milliseconds.
     clock_offset_ms: i64,
     /// The shards that may hold its locks, and that it may tell to release them.
@@ -147,6 +149,7 @@ impl<'a> Coordinator<'a> {
             failed_cuts: 0,
             inputs: ProgramInputs::default(),
             patience_ms: PATIENCE_MS,
+            prepared_at: Instant::now(),
             clock_offset_ms: 0,
             holders: BTreeMap::new(),
         }
@@ -263,6 +266,22 @@ impl<'a> Coordinator<'a> {
             self.id.expires_ms = (now_ms + ATTEMPT_TTL_MS).max(self.id.successor().successor().expires_ms);
             self.add_conditions(&mut shares)?;
         }
+        self.prepared_at = Instant::now();
+        self.prepare_again(kind, shares).await
+    }
+
+    /// Whether the locks of the latest attempt are young enough to keep, while some shards [prepare it again](Self::prepare_again).
+    pub(super) fn may_keep_locks(&self) -> bool {
+        self.conditions.is_empty() && self.prepared_at.elapsed() < Duration::from_millis(self.patience_ms / 3)
+    }
+
+    /// Like [`Coordinator::prepare`], under the id of the latest attempt and without conditions. A shard that has the locks of
+    /// that id replaces them.
+    pub(super) async fn prepare_again(
+        &mut self,
+        kind: PrepareKind,
+        shares: Vec<Share>,
+    ) -> Result<Vec<(ShardId, Vote)>, Setback> {
         // The other shards would keep their keys locked until that shard is back.
         if let Some(leaderless) = shares.iter().find(|share| share.link.leader().is_none()) {
             leaderless.link.seek(None);

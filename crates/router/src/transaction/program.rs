@@ -21,7 +21,7 @@ use meridian_topology::{DatabaseId, ShardId};
 
 use super::{
     Coordinator,
-    attempt::{Setback, Share, error_in, whole_database},
+    attempt::{Setback, Share, Vote, error_in, whole_database},
     internal, record,
 };
 use crate::{Link, RoutingTable, deadline, local::TouchedKeys};
@@ -34,6 +34,9 @@ const NOT_TOGETHER: ReplyError = ReplyError::new("ERR the scripts cannot run as 
 
 /// The link to each shard of a program, and the keys there.
 type ShardSelections = BTreeMap<ShardId, (Arc<Link>, KeySelection)>;
+
+/// The records with which a program has locked each shard.
+type LockedShares = BTreeMap<ShardId, Vec<u8>>;
 
 /// The index of the link to the shard that runs a program, and stores the reply under its idempotency key: that of its first
 /// key. The shard must have its scripts.
@@ -101,24 +104,37 @@ impl Coordinator<'_> {
         self.inputs.begin(call);
         let may_write = call.inner().any(|one| one.head.command.spec().is_write());
         let kind = if may_write { PrepareKind::ExclusiveLocks } else { PrepareKind::SharedLocks };
-        let mut locked: Option<RunHead> = None;
+        let mut head = RunHead {
+            id: self.id,
+            time_ms: 0,
+            fill: 0,
+            is_batch,
+            home: home.shard(),
+            slots: table.slot_ends(self.database),
+        };
+        let mut locked = LockedShares::new();
+        let mut needs_locks = true;
         loop {
             if self.inputs.selection.is_whole && is_batch {
                 return Err(Setback::Failed(NOT_TOGETHER));
             }
             let by_shard = self.divide(&self.inputs.selection, home)?;
-            let head = match locked {
-                Some(head) => head,
-                None => RunHead { is_batch, ..self.lock(kind, &by_shard, home.shard(), call).await? },
-            };
+            if needs_locks {
+                for (_, Vote { point, .. }) in self.lock(kind, &by_shard, call, &mut locked).await? {
+                    // Every key that a shard may have shown as expired is expired in the run.
+                    head.time_ms = head.time_ms.max(point.stamp_ms);
+                    head.fill = head.fill.max(point.fill);
+                }
+                head.id = self.id;
+            }
             // Under the same locks, runs differ only in their inputs, even if they derive keys from the time.
-            locked = match self.run_once(call, &by_shard, &head, home).await {
+            needs_locks = match self.run_once(call, &by_shard, &head, home).await {
                 Ok(Answer::Data(result)) => {
                     return Ok(ProgramResult::decode(&result).ok_or(ReplyError::INTERNAL_MALFORMED)?);
                 }
-                Ok(Answer::Missing(missing)) => (!self.inputs.add(missing)).then_some(head),
+                Ok(Answer::Missing(missing)) => self.inputs.add(missing),
                 Ok(Answer::LocksLost) => return Err(self.was_too_slow()),
-                Err(_) if self.inputs.stop_prefetching() => Some(head),
+                Err(_) if self.inputs.stop_prefetching() => false,
                 Err(error) => return Err(error.into()),
             };
             if Instant::now() >= deadline::current().unwrap_or_else(|| self.router.deadline()) {
@@ -180,30 +196,30 @@ impl Coordinator<'_> {
         }
     }
 
-    /// Takes the locks for a run, and returns its head.
+    /// Takes the locks for a run, and returns the votes of the shards that it has asked.
     async fn lock(
         &mut self,
         kind: PrepareKind,
         by_shard: &ShardSelections,
-        home: ShardId,
         call: &Record<'_>,
-    ) -> Result<RunHead, Setback> {
+        locked: &mut LockedShares,
+    ) -> Result<Vec<(ShardId, Vote)>, Setback> {
         // The lock counts as the access to the keys, which the run does not make.
         let is_untouched = call.manner.untouched || call.inner().all(|one| one.manner.untouched);
         let command = if is_untouched { EngineCommand::Exists } else { EngineCommand::Touch };
         let access = Head { db_index: call.head.db_index, ..internal(command) };
-        let shares = by_shard.values().map(|(link, own)| lock_share(link, own, access)).collect();
-        let votes = self.prepare(kind, shares).await?;
-        let points = || votes.iter().map(|(_, vote)| vote.point);
-        Ok(RunHead {
-            id: self.id,
-            // Every key that a shard may have shown as expired is expired in the run.
-            time_ms: points().map(|point| point.stamp_ms).max().unwrap_or_default(),
-            fill: points().map(|point| point.fill).max().unwrap_or_default(),
-            is_batch: false,
-            home,
-            slots: self.table.slot_ends(self.database),
-        })
+        let mut shares: Vec<Share> =
+            by_shard.values().map(|(link, own)| lock_share(link, own, access)).collect();
+        let earlier = std::mem::replace(
+            locked,
+            shares.iter().map(|share| (share.link.shard(), share.records.clone())).collect(),
+        );
+        if earlier.is_empty() || !self.may_keep_locks() {
+            return self.prepare(kind, shares).await;
+        }
+        // The next fetch shows that the other shards still have their locks.
+        shares.retain(|share| earlier.get(&share.link.shard()) != Some(&share.records));
+        self.prepare_again(kind, shares).await
     }
 
     /// The part of a selection that each shard locks.

@@ -183,12 +183,13 @@ fn ratios(rounds: &[[f64; 2]]) -> (Spread, [f64; 2]) {
 
 fn latency(four: &Database<'_>, effort: Effort, table: &mut ResultTable) -> Result<()> {
     for (name, text) in [("MSET", "MSET @x 1 #y 1"), ("MULTI", "MULTI; INCR @x; INCR #y; EXEC")] {
-        // Both sides take turns over all shards, because the client's node leads only some.
+        // Both sides take turns over all shards, because the client's node leads only some. A turn is long, so that the
+        // commits at the shards of the last one rarely compete for the cores.
         let median = |apart: usize| {
             let of_tag =
                 |at: usize| commands(&text.replace('@', TAGS[at]).replace('#', TAGS[(at + apart) % 4]));
             let all = [0, 1, 2, 3].map(of_tag);
-            let run = four.run(1, effort, |client, number| send(client, &all[number as usize % 4]))?;
+            let run = four.run(1, effort, |client, number| send(client, &all[number as usize / 50 % 4]))?;
             Ok(run.millis[run.millis.len() / 2])
         };
         let (ratio, [two, one]) = ratios(&effort.in_turns(|| median(1), || median(0))?);

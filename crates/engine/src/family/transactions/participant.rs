@@ -53,6 +53,12 @@ pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     let id = head.id;
     // A coordinator begins an attempt only when the earlier ones cannot commit any write.
     let earlier = writer.unlock_attempts_before(id);
+    // A program that needs further keys here takes its locks anew.
+    if !head.kind.is_final()
+        && writer.locks().and_then(|locks| locks.get(id)).is_some_and(|own| own.head.kind == head.kind)
+    {
+        writer.unlock(id);
+    }
     let is_inherited = head.kind == PrepareKind::UnderLocks;
     let locks = match is_inherited {
         true => earlier.into_iter().find(|one| one.head.id.successor() == id).map(|one| one.locks),

@@ -155,6 +155,15 @@ impl Coordinator {
         if self.random.random_bool(0.3) {
             wire::put_under_key(&mut call, 0, KEYS[self.random.random_range(0..KEYS.len())].as_bytes(), 300);
         }
+        if self.id.number.is_multiple_of(2) {
+            // The next prepare replaces these locks.
+            self.prepare(
+                log,
+                PrepareKind::ExclusiveLocks,
+                &make(EngineCommand::Touch, &[b"{a}joint"]).1,
+                &[],
+            )?;
+        }
         let time_ms = self
             .prepare(log, PrepareKind::ExclusiveLocks, &make(EngineCommand::Dbsize, &[]).1, &[])?
             .stamp_ms;
