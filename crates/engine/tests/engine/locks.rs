@@ -1,4 +1,4 @@
-//! A prepared transaction that does not end harms no other database of its shard.
+//! Trials and prepared transactions hold up other commands no more than they must.
 
 use meridian_command::{
     EngineCommand,
@@ -46,22 +46,45 @@ fn abort(engine: &mut Engine, time_ms: u64, id: TransactionId) {
     );
 }
 
+/// Applies a client's first records in database 1, and returns whether any is deferred.
+fn is_deferred(engine: &mut Engine, records: &[u8]) -> bool {
+    let mut entry = Builder::new(Header { time_ms: NOW_MS, seed: 1 });
+    let count = wire::commands(records).count() as u32;
+    entry.section(
+        SectionHead {
+            database: DatabaseId(1),
+            session: 9,
+            first_sequence: 1,
+            lane: 1,
+            count,
+            ..SectionHead::default()
+        },
+        records,
+    );
+    let applied = apply(engine, &entry.finish());
+    let [SectionResult::Done(replies)] = &applied.sections[..] else { panic!("{applied:?}") };
+    wire::deferred::find(replies).is_some()
+}
+
+#[test]
+fn many_trials_of_a_small_write_to_a_large_value_fit_in_one_entry() {
+    let mut engine = Engine::new(1);
+    for first in (0..100_000).step_by(1000) {
+        let members: Vec<String> = (first..first + 1000).map(|number| format!("0 member{number}")).collect();
+        execute(&mut engine, NOW_MS, 1, &call(&words(&format!("ZADD z {}", members.join(" ")))));
+    }
+    let mut record =
+        wire::record(EngineCommand::ExecuteAll, &[&[], &call(&words("ZINCRBY z 1 new"))]).to_vec();
+    wire::ExecutionMode { is_trial: true, ..Default::default() }.note(&mut record);
+    assert!(!is_deferred(&mut engine, &record.repeat(50)));
+}
+
 #[test]
 fn no_transaction_overtakes_a_reader_of_new_entries() {
     for (line, is_overtaken) in [("XREAD STREAMS s 0", true), ("XREAD BLOCK 0 STREAMS s $", false)] {
         let mut engine = Engine::new(1);
         assert!(prepare(&mut engine, 1, "XADD s * f v"));
-        let mut entry = Builder::new(Header { time_ms: NOW_MS, seed: 1 });
-        let head = SectionHead {
-            database: DatabaseId(1),
-            session: 9,
-            first_sequence: 1,
-            lane: 1,
-            count: 1,
-            ..SectionHead::default()
-        };
-        entry.section(head, &call(&words(line)));
-        apply(&mut engine, &entry.finish());
+        assert!(is_deferred(&mut engine, &call(&words(line))));
         abort(&mut engine, NOW_MS, id(1));
         assert_eq!(prepare(&mut restored(&mut engine), 2, "XADD s * f v"), is_overtaken, "{line}");
     }

@@ -40,7 +40,7 @@ pub(crate) struct Trial {
     changes: u64,
     /// The [price of unsharing](price_of_unsharing) the copies that is not charged yet.
     unsharing: u64,
-    /// The work before the current command.
+    /// The work before the current command, and that of its copies. Only its other work unshares chunks.
     work: u64,
 }
 
@@ -338,5 +338,6 @@ impl Trial {
             });
         });
         tally::charge_unavoidable(price);
+        self.work += price as u64;
     }
 }
