@@ -354,8 +354,9 @@ pub(crate) async fn copy_settings(db: Arc<DatabaseState>, links: Vec<Arc<Link>>)
 
 /// Sends a shard the settings that differ. Returns `true` if none did.
 async fn copy_settings_to(db: &Arc<DatabaseState>, link: &Link) -> Result<bool, ReplyError> {
-    let wanted = values_of_any_shard(db).await?;
+    // This waits for the new shard's election. Values from before that wait would undo a CONFIG SET that has come meanwhile.
     let there = values_of_shard(db, link).await?;
+    let wanted = values_of_any_shard(db).await?;
     let missing: Vec<_> = wanted.into_iter().filter(|pair| !there.contains(pair)).collect();
     if missing.is_empty() {
         return Ok(true);
