@@ -254,6 +254,10 @@ impl SlotMoveTarget {
     /// Copies the next chunk, and cuts over to the target once almost nothing is left.
     async fn copy(&mut self, position: Vec<u8>, have: u64, is_whole: bool) -> Result<(), Status> {
         let begun = Instant::now();
+        // A new shard must record the arrival of the slots, or no later time can be restored until the next backup.
+        if self.acked.is_none() && !self.shard.configure_archive(&self.member.current_map.map()).await {
+            return Err(Status::unavailable("the target shard has not begun its archive"));
+        }
         if self.acked.is_none_or(|acked| have >= acked + CHANGES_PER_ACK) {
             self.lend(have).await?;
         }

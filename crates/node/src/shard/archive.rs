@@ -55,7 +55,7 @@ impl Shard {
     }
 
     /// Proposes the scope that the map asks for. Returns `true` if the shard has it, or another node is responsible.
-    pub(super) async fn configure_archive(&self, map: &ClusterMap) -> bool {
+    pub(crate) async fn configure_archive(&self, map: &ClusterMap) -> bool {
         let state = self.spool_progress().state;
         let scope =
             wanted_scope(map, self.id, |id| self.state.with_engine(|engine| engine.has_prepared_writes(id)));

@@ -187,7 +187,18 @@ impl Client {
                 let lease = self.key("lease");
                 let span = span_ms.to_string();
                 let record = self.encode(C::Eval, &["0-16383", SCRIPT, "2", &count, &lease, value, &span]);
+                let version = || {
+                    self.run
+                        .router
+                        .map()
+                        .databases
+                        .get(&self.database)
+                        .map(|one| (one.version, one.moving.is_some()))
+                };
+                let before = version();
                 let reply = self.send(record).await?;
+                // A redirected script may run as a program, which commits later than the time that it sees.
+                let may_be_redirected = version() != before || before.is_some_and(|(_, is_moving)| is_moving);
                 let time_ms = if let Value::Integer(time_ms) = reply { time_ms.unsigned_abs() } else { 0 };
                 if !self.window().contains(&time_ms) {
                     return Err(Stopped::Failed(format!(
@@ -195,7 +206,8 @@ impl Client {
                         self.window()
                     )));
                 }
-                self.record_in(&self.group, time_ms..=time_ms, |keys| {
+                let latest_ms = if may_be_redirected { *self.window().end() } else { time_ms };
+                self.record_in(&self.group, time_ms..=latest_ms, |keys| {
                     add(keys.entry("count"), 1);
                     *keys.entry("lease") = Entry { parts, expiry_ms: Some(time_ms + span_ms) };
                 });
