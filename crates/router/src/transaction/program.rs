@@ -84,14 +84,17 @@ impl Coordinator<'_> {
         let call = Records::new(&all).next().and_then(Result::ok).ok_or(ReplyError::INTERNAL_MALFORMED)?;
         let ProgramResult { reply, writes } = self.evaluate(&call, true).await?;
         let mut replies = Vec::new();
-        for one in elements(&reply).into_iter().flatten() {
+        let parsed = elements(&reply).ok_or(Setback::Failed(NOT_TOGETHER))?;
+        let executed = parsed.left();
+        for one in parsed {
             if error_in(one).is_some() {
                 return Err(Setback::Failed(NOT_TOGETHER));
             }
             Replies::put(&mut replies, one);
         }
         let count = Replies::new(&replies).count();
-        if count == 0 || count < wire::commands(records).count() && !may_end_early {
+        // A reply that cannot be parsed must not pass for an early end: its command would run again.
+        if count as u64 != executed.max(1) || count < wire::commands(records).count() && !may_end_early {
             return Err(Setback::Failed(NOT_TOGETHER));
         }
         self.commit_writes(writes).await.map(|()| replies)
