@@ -301,6 +301,8 @@ fn admit(
         }
         DataChange::Opened { version, slots } if tenures.open(source.shard, *version, slots) => Ok(false),
         DataChange::Opened { .. } => Err(Stop::Opened),
+        // A shard that gets slots again is read from an earlier opening. Its transactions up to the new one are merged.
+        DataChange::Part { .. } if !tenures.has_slots(source.shard) => Ok(false),
         DataChange::Part { transaction, writers } => Err(Stop::Part(*transaction, writers.clone())),
         DataChange::Gap => return Err(FeedError::Gap),
     })

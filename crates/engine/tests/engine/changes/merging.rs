@@ -173,3 +173,28 @@ proptest! {
         prop_assert_eq!(merged.of_key("{a}2"), "SET {a}2 2;SET {a}2 4");
     }
 }
+
+#[test]
+fn a_shard_that_gets_slots_again_repeats_no_transaction() {
+    let mut shards = [Shard::new(), Shard::new()];
+    shards[0].run("SET a 0");
+    move_slots(&mut shards, 0, 2);
+    let lines = ["SET b 1", "SET a 1"];
+    let decision = wire::Decision::of([0, 1].map(|at| (SHARDS[at], prepare(&mut shards[at], 1, lines[at]))));
+    let commit = wire::TransactionOrder::Commit(id(1), decision).encode();
+    for shard in &mut shards {
+        shard.execute(&[internal(EngineCommand::TxOrder, &[&commit])]);
+    }
+    move_slots(&mut shards, 1, 3);
+    shards[0].run("SET a 2");
+    move_slots(&mut shards, 0, 4);
+    shards[1].run("SET a 3");
+    let mut merged = Merged::new(&[base(0, all_slots())]);
+    for number in [0, 1].repeat(30) {
+        if matches!(merged.merger.wait(), Some(FeedWait::Opening { version: 2 | 4, .. })) {
+            merged.merger.follow(SHARDS[1], 0);
+        }
+        merged.step(number, &shards[number]).unwrap();
+    }
+    assert_eq!(merged.of_key("a"), "SET a 0;SET a 1;SET a 2;SET a 3");
+}
