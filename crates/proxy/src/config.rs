@@ -12,6 +12,7 @@ mod table;
 use std::{net::IpAddr, path::PathBuf, sync::Arc};
 
 use meridian_command::{ReplyError, glob_match};
+use meridian_router::SettingValues;
 use meridian_router::limits::PART_BYTES;
 use parking_lot::{Mutex, RwLock};
 
@@ -185,9 +186,6 @@ pub(crate) struct Config {
 /// A cache of the replicated settings, with a generation number that guards against stale updates.
 #[derive(Debug, Default)]
 pub(crate) struct CachedShardSettings(Mutex<(u64, Option<SettingValues>)>);
-
-/// Pairs of setting name and value.
-pub(crate) type SettingValues = Vec<(String, String)>;
 
 impl CachedShardSettings {
     /// Returns the current generation, under which a fresh answer is to be stored, and the cached values.

@@ -27,6 +27,7 @@ mod rate_shares;
 mod rdb_stream;
 mod redirect;
 mod router;
+mod settings;
 mod stats;
 mod table;
 mod transaction;
@@ -47,6 +48,7 @@ pub use meridian_proto::{
 pub use rate_shares::{LimitShare, RateLimited, RateShares};
 pub use rdb_stream::RdbStream;
 pub use router::{Router, RouterOptions};
+pub use settings::SettingValues;
 pub use stats::activity::ActivityOutbox;
 pub use stats::load_report::{LoadReporter, ShardSizes};
 pub use stats::usage::{ServedUsage, UsageMeter};

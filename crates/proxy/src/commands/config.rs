@@ -7,7 +7,6 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures_util::future::select_ok;
 use meridian_command::{
     Args, EngineCommand, ProxyCommand, ReplyError, ReplyWriter,
     acl::{User, password_hash},
@@ -15,7 +14,7 @@ use meridian_command::{
     settings::{self, SETTINGS, Setting},
     wire,
 };
-use meridian_router::{AllShardsCall, Link, ShardCall};
+use meridian_router::{Link, SettingValues};
 
 use super::{HandlerContext, HandlerOutcome, HandlerResult};
 use crate::{
@@ -25,15 +24,13 @@ use crate::{
         change::{Requester, change},
     },
     clients::survey::spans_processes,
-    config::{SettingChange, SettingValues, ShownSetting, yes_or_no},
+    config::{SettingChange, ShownSetting, yes_or_no},
     stats::gathering::{reset_everywhere, reset_here},
 };
 
 /// How long CONFIG GET waits for a shard before it falls back to cached values. The cache may be stale, since another
 /// process may have changed a setting, so the fallback is meant for an unresponsive shard rather than a slow one.
 const SHARD_TIMEOUT: Duration = Duration::from_millis(1500);
-/// How long CONFIG GET waits for the first shard before it also asks the others.
-const HEDGE_DELAY: Duration = Duration::from_millis(100);
 /// The process settings that are visible to users of every database, because client libraries ask for them.
 const SHOWN_TO_ALL: [&[u8]; 5] = [b"appendonly", b"databases", b"proto-max-bulk-len", b"save", b"timeout"];
 /// The only setting that users of every database may change, because it is per database.
@@ -148,12 +145,12 @@ fn write_pairs(pairs: &[ShownSetting], reply: &mut ReplyWriter<'_>) {
 async fn values_of_shards(db: &Arc<DatabaseState>) -> Result<SettingValues, ReplyError> {
     if !db.is_first() {
         // Only the first database's values are cached.
-        return values_of_any_shard(db).await;
+        return db.process.router.settings(db.id).await;
     }
     let (mark, known) = db.process.config.of_shards.load();
     let asking = Arc::clone(db);
     let asked = tokio::spawn(async move {
-        let values = values_of_any_shard(&asking).await;
+        let values = asking.process.router.settings(asking.id).await;
         if let Ok(values) = &values {
             asking.process.config.of_shards.keep(mark, values);
         }
@@ -164,38 +161,6 @@ async fn values_of_shards(db: &Arc<DatabaseState>) -> Result<SettingValues, Repl
         Ok(Ok(Ok(values))) => Ok(values),
         _ => Ok(known),
     }
-}
-
-/// Fetches the replicated settings. All shards have the same, so the others are asked too if the first is slow.
-async fn values_of_any_shard(db: &DatabaseState) -> Result<SettingValues, ReplyError> {
-    let table = db.process.router.table();
-    let mut asked = Vec::new();
-    for (place, link) in table.owners(db.id).enumerate() {
-        let link = Arc::clone(table.link(link));
-        asked.push(Box::pin(async move {
-            if place > 0 {
-                tokio::time::sleep(HEDGE_DELAY).await;
-            }
-            values_of_shard(db, &link).await
-        }));
-    }
-    if asked.is_empty() {
-        return Err(ReplyError::NO_MAP);
-    }
-    let (values, _) = select_ok(asked).await?;
-    Ok(values)
-}
-
-async fn values_of_shard(db: &DatabaseState, link: &Link) -> Result<SettingValues, ReplyError> {
-    let call = ShardCall::of(db.id, EngineCommand::Settings, std::iter::empty()).logged(false);
-    let replies = db.process.router.execute(link, call).await?;
-    let text = std::str::from_utf8(replies.first()?).unwrap_or_default();
-    if let Some(error) = text.strip_prefix('-') {
-        return Err(ReplyError::from_text(error));
-    }
-    // Names and values contain no line breaks, so every second line of the array of bulk strings is one of them.
-    let texts: Vec<&str> = text.split("\r\n").skip(2).step_by(2).collect();
-    Ok(texts.chunks_exact(2).map(|pair| (pair[0].to_owned(), pair[1].to_owned())).collect())
 }
 
 /// CONFIG SET. Sets all of the named settings, or none. Process-local settings are applied last, because the others
@@ -248,7 +213,6 @@ pub(super) fn set(
     let own: Vec<(Vec<u8>, Vec<u8>)> =
         own.into_iter().map(|change| (change.name.to_vec(), change.value.to_vec())).collect();
     let calls = setting_records(&replicated);
-    let count = replicated.len() as u32;
     let db = Arc::clone(context.db);
     let protocol = reply.protocol();
     Ok(HandlerOutcome::Async(Box::pin(async move {
@@ -258,7 +222,7 @@ pub(super) fn set(
             if let Some((password, requester)) = &password {
                 set_password(&db, requester, password).await?;
             }
-            let set = if count > 0 { set_on_all_shards(&db, calls, count).await } else { Ok(()) };
+            let set = if calls.is_empty() { Ok(()) } else { set_on_all_shards(&db, calls).await };
             if let Err(error) = &set
                 && error.is_not_applied()
             {
@@ -310,63 +274,21 @@ fn set_here(db: &DatabaseState, own: &[SettingChange<'_>]) -> Result<(), ReplyEr
     Ok(())
 }
 
-async fn set_on_all_shards(db: &DatabaseState, commands: Bytes, count: u32) -> Result<(), ReplyError> {
-    let set = try_set_on_all_shards(db, commands, count).await;
+async fn set_on_all_shards(db: &DatabaseState, commands: Bytes) -> Result<(), ReplyError> {
+    let refusal = db.process.router.change_settings(db.id, commands).await;
     // Invalidate the cache even after a failure: some shards may have applied the change.
     db.process.config.of_shards.forget();
-    set
+    refusal?.map_or(Ok(()), Err)
 }
 
-async fn try_set_on_all_shards(db: &DatabaseState, commands: Bytes, count: u32) -> Result<(), ReplyError> {
-    // The first database's settings also go to shards that hold none of its data.
-    let everywhere = db.is_first();
-    let call = AllShardsCall { database: db.id, everywhere, client: 0, count, commands };
-    for replies in Arc::clone(&db.process.router).call_all(call).await? {
-        for reply in wire::Replies::new(&replies) {
-            if let Some(error) = reply.strip_prefix(b"-") {
-                return Err(ReplyError::from_bytes(error.to_vec()));
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Copies the first database's settings to shards that were created for other databases. Repeats until both sides are
-/// equal, since the settings may change meanwhile.
+/// Copies the first database's settings to shards that were created for other databases, with retries.
 pub(crate) async fn copy_settings(db: Arc<DatabaseState>, links: Vec<Arc<Link>>) {
     for link in links {
-        loop {
-            match copy_settings_to(&db, &link).await {
-                Ok(true) => break,
-                Ok(false) => {}
-                // The shard, or the first database, has no leader yet.
-                Err(error) => {
-                    tracing::debug!(shard = %link.shard(), error = %error.text(), "failed to copy the settings to a new shard");
-                    if !db.process.router.map().shards.contains_key(&link.shard()) {
-                        break;
-                    }
-                    tokio::time::sleep(SHARD_TIMEOUT).await;
-                }
-            }
+        while let Err(error) = db.process.router.copy_settings(&link).await {
+            tracing::debug!(shard = %link.shard(), error = %error.text(), "failed to copy the settings to a new shard");
+            tokio::time::sleep(SHARD_TIMEOUT).await;
         }
     }
-}
-
-/// Sends a shard the settings that differ. Returns `true` if none did.
-async fn copy_settings_to(db: &Arc<DatabaseState>, link: &Link) -> Result<bool, ReplyError> {
-    // This waits for the new shard's election. Values from before that wait would undo a CONFIG SET that has come meanwhile.
-    let there = values_of_shard(db, link).await?;
-    let wanted = values_of_any_shard(db).await?;
-    let missing: Vec<_> = wanted.into_iter().filter(|pair| !there.contains(pair)).collect();
-    if missing.is_empty() {
-        return Ok(true);
-    }
-    let mut calls = Vec::new();
-    for (name, value) in &missing {
-        calls.extend_from_slice(&wire::record(EngineCommand::Setting, &[name.as_bytes(), value.as_bytes()]));
-    }
-    db.process.router.execute(link, ShardCall::encoded(db.id, true, missing.len() as u32, calls)).await?;
-    Ok(false)
 }
 
 /// CONFIG RESETSTAT resets the counters that INFO shows to the caller.
