@@ -11,6 +11,7 @@ use tonic::{Response, Status};
 use crate::{
     grpc::peers::{PeerClients, within},
     lifecycle::reconcile::LocalReplicas,
+    shard::databases::FAILOVER_QUIET_PERIOD,
 };
 
 /// The timeout of one page.
@@ -23,7 +24,17 @@ pub(crate) async fn run(
     mut accepted_by: watch::Receiver<Option<NodeId>>,
 ) {
     let mut reporter = LoadReporter::default();
+    let mut reported = None;
     while accepted_by.changed().await.is_ok() {
+        let mut has_new_leader = || {
+            let now = Some((*accepted_by.borrow(), local.leading.borrow().clone()));
+            std::mem::replace(&mut reported, now) != reported
+        };
+        // The report then has every database of a shard, or of this node.
+        if has_new_leader() && local.current_map.map().databases.is_large() {
+            tokio::time::sleep(FAILOVER_QUIET_PERIOD).await;
+            has_new_leader();
+        }
         let Some(leader) = *accepted_by.borrow_and_update() else { continue };
         let map = local.current_map.map();
         let measure = || local.shards.held(&map);

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use meridian_command::{EngineCommand, Protocol, settings::Settings, wire};
 use meridian_engine::{Engine, MemoryLimit, encode_fence, entry::SectionHead};
 use meridian_raft::{ProposalReply, ProposeError};
-use meridian_rt::{Backoff, Retry};
+use meridian_rt::{Backoff, Retry, clock::Instant};
 use meridian_topology::{ClusterMap, Database, DatabaseId, DatabaseMode, Feature, Fence, ShardId, SlotRange};
 use tokio::sync::watch;
 
@@ -23,6 +23,9 @@ use crate::shard::notifications;
 
 /// Delay before comparing and proposing again.
 const PROPOSE_BACKOFF: Backoff = Backoff::fixed(Duration::from_secs(1));
+/// In a cluster with very many databases, a new leader waits this long before it visits them all. The elections of the other
+/// shards of a failed node, and the commands that have waited, need the processors first.
+pub(crate) const FAILOVER_QUIET_PERIOD: Duration = Duration::from_secs(1);
 /// The maximum number of databases updated by one entry.
 const DATABASES_PER_ENTRY: usize = 100;
 
@@ -33,6 +36,7 @@ pub(crate) async fn follow(shard: Weak<Shard>, mut maps: watch::Receiver<Arc<Clu
     // The databases that may differ from the map. A new leader checks all of the shard's.
     let mut unchecked = BTreeSet::new();
     let mut checked_term = None;
+    let mut check_all_at = None;
     let mut retry = Retry::forever(PROPOSE_BACKOFF);
     loop {
         let map = Arc::clone(&maps.borrow_and_update());
@@ -43,9 +47,16 @@ pub(crate) async fn follow(shard: Weak<Shard>, mut maps: watch::Receiver<Arc<Clu
         let changed = held.changed_databases(&seen, &map);
         held.describe(&seen, &map, &changed);
         match (term, std::mem::replace(&mut checked_term, term) == term) {
-            (None, _) => unchecked.clear(),
+            (None, _) => (unchecked, check_all_at) = (BTreeSet::new(), None),
             (Some(_), true) => unchecked.extend(changed),
-            (Some(_), false) => unchecked.extend(map.databases.on(held.id).map(|(id, _)| id)),
+            (Some(_), false) => {
+                unchecked.extend(map.databases.exceptional().map(|(id, _)| id));
+                let delay = if map.databases.is_large() { FAILOVER_QUIET_PERIOD } else { Duration::ZERO };
+                check_all_at = Some(Instant::now() + delay);
+            }
+        }
+        if check_all_at.take_if(|at| *at <= Instant::now()).is_some() {
+            unchecked.extend(map.databases.on(held.id).map(|(id, _)| id));
         }
         seen = Arc::clone(&map);
         held.meter.follow(&map, held.id, held.node);
@@ -55,6 +66,7 @@ pub(crate) async fn follow(shard: Weak<Shard>, mut maps: watch::Receiver<Arc<Clu
             changed = maps.changed() => if changed.is_err() { return },
             changed = leadership.changed() => if changed.is_err() { return },
             () = retry.wait(), if !is_done => {}
+            () = super::proposer::sleep_until(check_all_at) => {}
         }
     }
 }
@@ -112,7 +124,8 @@ impl Shard {
         }
         let mut missing = Vec::new();
         let scope = &self.spool_progress().state.scope;
-        self.state.with_engine(|engine| {
+        let is_long = unchecked.len() > DATABASES_PER_ENTRY;
+        let compare = |engine: &Engine| {
             unchecked.retain(|id| {
                 let database = &map.databases[id];
                 if database.dropped && scope.generation != 0 && !scope.dropped.contains(id) {
@@ -129,7 +142,11 @@ impl Shard {
                     database.limits.total_memory_bytes > 0 && leaving(engine).any(|leaving| leaving == *id);
                 !matches || database.dropped || is_leaving || database.moving.is_some()
             });
-        });
+        };
+        match is_long {
+            true => meridian_rt::blocking::in_place(|| self.state.with_engine(compare)),
+            false => self.state.with_engine(compare),
+        }
         if missing.is_empty() {
             return unchecked.is_empty();
         }

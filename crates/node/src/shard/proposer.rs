@@ -519,7 +519,7 @@ fn propose_evictions(queue: &Arc<ProposalQueue>, state: &ShardState, group: &Gro
     );
 }
 
-async fn sleep_until(due: Option<clock::Instant>) {
+pub(super) async fn sleep_until(due: Option<clock::Instant>) {
     match due {
         Some(due) => tokio::time::sleep_until(due).await,
         None => std::future::pending().await,

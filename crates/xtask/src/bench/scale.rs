@@ -23,7 +23,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const NODES: usize = 3;
 const PROXIES: usize = 2;
 /// Connections that create databases at the same time.
-const CREATORS: usize = 16;
+const CREATORS: usize = 256;
 /// The creations, and the new tokens, that are measured one by one.
 const SAMPLES: usize = 100;
 /// The requests of the console's first page.
