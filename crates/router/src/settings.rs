@@ -1,7 +1,7 @@
 //! Reads and writes the [replicated settings](meridian_command::settings).
 //!
-//! The settings of the default database apply on every shard. Its own shards are the source, and the others get copies. A copy
-//! can cross a change, so every writer compares the two sides after its last write.
+//! The settings of the default database apply on every shard. Its own shards are the source, and the others get copies.
+//! Changes and copies can cross, so every writer compares the shards after its last write. A database's first shard decides.
 
 use std::{sync::Arc, time::Duration};
 
@@ -64,15 +64,60 @@ impl Router {
     ) -> Result<Option<ReplyError>, ReplyError> {
         let everywhere = database == DatabaseId::DEFAULT;
         let count = wire::commands(&commands).count() as u32;
+        let names: Vec<Vec<u8>> = wire::Records::new(&commands)
+            .flatten()
+            .filter_map(|call| call.args().get(0).map(<[u8]>::to_vec))
+            .collect();
         let call = AllShardsCall { database, everywhere, client: 0, count, commands };
         let replies = Arc::clone(self).call_all(call).await?;
         let refusal = replies.iter().find_map(|replies| refusal_in(replies));
-        if everywhere && refusal.is_none() {
-            let links = self.data_links();
-            let copied = try_join_all(links.iter().map(|link| self.copy_settings(link))).await;
-            copied.map_err(|_| ReplyError::OUTCOME_UNKNOWN)?;
+        if refusal.is_none() {
+            self.reconcile_settings(database, &names).await.map_err(|_| ReplyError::OUTCOME_UNKNOWN)?;
         }
         Ok(refusal)
+    }
+
+    /// Gives all shards the first one's values of these settings.
+    async fn reconcile_settings(&self, database: DatabaseId, names: &[Vec<u8>]) -> Result<(), ReplyError> {
+        let is_changed = |name: &str| names.iter().any(|one| one.eq_ignore_ascii_case(name.as_bytes()));
+        loop {
+            let table = self.table();
+            let mut owners = table.owners(database).map(|link| table.link(link));
+            let first = owners.next().ok_or(ReplyError::NO_MAP)?;
+            let written = try_join_all(owners.map(|link| async move {
+                let there = self.settings_at(database, link).await?;
+                let mut wanted = self.settings_at(database, first).await?;
+                wanted.retain(|(name, _)| is_changed(name));
+                self.write_differences(database, link, &there, wanted).await
+            }));
+            if !written.await?.contains(&true) {
+                break;
+            }
+        }
+        if database == DatabaseId::DEFAULT {
+            try_join_all(self.data_links().iter().map(|link| self.copy_settings(link))).await?;
+        }
+        Ok(())
+    }
+
+    /// Writes the wanted values that differ from those `there`. Returns whether there were any.
+    async fn write_differences(
+        &self,
+        database: DatabaseId,
+        link: &Link,
+        there: &SettingValues,
+        mut wanted: SettingValues,
+    ) -> Result<bool, ReplyError> {
+        // The leader of an older version lists fewer settings.
+        wanted.retain(|(name, value)| there.iter().any(|own| own.0 == *name && own.1 != *value));
+        if wanted.is_empty() {
+            return Ok(false);
+        }
+        let records = wanted.iter().flat_map(|(name, value)| {
+            wire::record(EngineCommand::Setting, &[name.as_bytes(), value.as_bytes()])
+        });
+        let call = ShardCall::encoded(database, true, wanted.len() as u32, records.collect());
+        refusal_in(&self.execute(link, call).await?.0).map_or(Ok(true), Err)
     }
 
     /// Makes a shard's settings equal to those of the default database. A shard of that database is left alone: its settings
@@ -90,17 +135,10 @@ impl Router {
         while needs_copy() {
             // This may wait for a new shard's election, so the source is read afterwards.
             let there = self.settings_at(database, link).await?;
-            let mut missing = self.settings(database).await?;
-            // The leader of an older version lists fewer settings.
-            missing.retain(|(name, value)| there.iter().any(|own| own.0 == *name && own.1 != *value));
-            if missing.is_empty() || !needs_copy() {
+            let wanted = self.settings(database).await?;
+            if !needs_copy() || !self.write_differences(database, link, &there, wanted).await? {
                 break;
             }
-            let records = missing.iter().flat_map(|(name, value)| {
-                wire::record(EngineCommand::Setting, &[name.as_bytes(), value.as_bytes()])
-            });
-            let call = ShardCall::encoded(database, true, missing.len() as u32, records.collect());
-            refusal_in(&self.execute(link, call).await?.0).map_or(Ok(()), Err)?;
         }
         Ok(())
     }

@@ -200,6 +200,7 @@ fn execute_records(keys: &mut Keys, commands: &[u8], replies: &mut Vec<u8>) {
                 reply.ok();
             }
             EngineCommand::WatchKeys => reply.integer(1),
+            EngineCommand::Settings => reply.array(0),
             EngineCommand::UnwatchKeys | EngineCommand::Setting => reply.ok(),
             // The mock ignores WATCH conditions: watched keys never change in these tests.
             EngineCommand::ExecuteAll => {

@@ -378,3 +378,25 @@ pub(crate) fn around(
     let gap = record.longest_gap(&all, from, to);
     Ok((record, gap))
 }
+
+#[test]
+fn concurrent_changes_of_a_setting_leave_all_shards_with_one_value() {
+    Setup::new(3).shards(4).run(|cluster| {
+        let mut clients = [cluster.client(0)?, cluster.client(1)?];
+        for _ in 0..20 {
+            for (client, value) in clients.iter_mut().zip([1, 500]) {
+                client.send_raw(format!("CONFIG SET set-max-intset-entries {value}\r\n").as_bytes())?;
+            }
+            for client in &mut clients {
+                ensure!(client.read()?.as_str() == Some("OK"));
+            }
+            let encoding = |key| -> Result<Value> {
+                clients[0].pipeline(&[vec!["DEL", key], vec!["SADD", key, "1", "2"]])?;
+                Ok(clients[0].call(&["OBJECT", "ENCODING", key])?)
+            };
+            let encodings = ["a", "b", "c", "d"].into_iter().map(encoding).collect::<Result<Vec<_>>>()?;
+            ensure!(encodings.iter().all(|one| *one == encodings[0]), "{encodings:?}");
+        }
+        Ok(())
+    });
+}
