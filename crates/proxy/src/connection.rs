@@ -518,7 +518,10 @@ impl Connection {
 
     /// Notes if a command outside a batch has timed out. `took` excludes the time that the client asked to wait.
     fn note_timeout(&self, reply: &[u8], took: Duration) {
-        if reply.starts_with(b"-") && took >= self.db.process.router.timeout() {
+        // The wait for earlier commands counts towards the deadline too.
+        let is_late = (reply.starts_with(b"-TIMEOUT") || reply.starts_with(b"-CLUSTERDOWN"))
+            && self.deadline() <= Instant::now();
+        if is_late || reply.starts_with(b"-") && took >= self.db.process.router.timeout() {
             self.output.set_timed_out(true);
         }
     }

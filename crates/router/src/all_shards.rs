@@ -97,7 +97,7 @@ impl Router {
         if table.cross_shard(call.database).has_transactions() && call.is_of_client() {
             let reply =
                 self.transact_framed((call.database, call.client), &call.commands, deadline::current()).await;
-            return Ok(vec![reply]);
+            return Ok(vec![reply?]);
         }
         let call = match call.client {
             0 if self.has_transactions(call.database) => AllShardsCall { client: own_lane(), ..call },

@@ -120,7 +120,7 @@ pub(crate) trait LeaderFinder: Send + Sync {
         _from: (DatabaseId, u64),
         _record: Bytes,
         _deadline: Instant,
-    ) -> Option<BoxFuture<'static, Bytes>> {
+    ) -> Option<BoxFuture<'static, Result<Bytes, ReplyError>>> {
         None
     }
 
@@ -138,7 +138,7 @@ impl LeaderFinder for RouterFinder {
         from: (DatabaseId, u64),
         record: Bytes,
         deadline: Instant,
-    ) -> Option<BoxFuture<'static, Bytes>> {
+    ) -> Option<BoxFuture<'static, Result<Bytes, ReplyError>>> {
         let router = self.0.upgrade()?;
         Some(Box::pin(async move { router.transact_framed(from, &record, Some(deadline)).await }))
     }

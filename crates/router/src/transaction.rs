@@ -106,15 +106,23 @@ impl Router {
         outcome
     }
 
-    /// Like [`Router::transact`], with the reply in the form of a part's.
+    /// Like [`Router::transact`], with the reply in the form of a part's. Like a part, it fails if it times out.
     pub(crate) async fn transact_framed(
         &self,
         from: Sender,
         record: &[u8],
         deadline: Option<Instant>,
-    ) -> Bytes {
+    ) -> Result<Bytes, ReplyError> {
         let deadline = deadline.unwrap_or_else(|| self.deadline());
-        framed(&with_deadline(deadline, self.transact(from, record)).await)
+        let mut reply = Vec::new();
+        match self.transact_until(from, record, deadline, &|| None).await {
+            Ok(own) => reply = own,
+            Err(error) if deadline <= Instant::now() && matches!(error.code(), "TIMEOUT" | "CLUSTERDOWN") => {
+                return Err(error);
+            }
+            Err(error) => error.write(&mut reply),
+        }
+        Ok(framed(&reply))
     }
 
     async fn try_transact(

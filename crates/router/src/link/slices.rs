@@ -147,7 +147,7 @@ async fn send_slice(
     }
     if last == Progress::Strays {
         let reply = link.finder.transact((part.database, part.client), commands, part.deadline);
-        return Ok(reply.ok_or(ReplyError::NOT_APPLIED_NO_LEADER)?.await);
+        return reply.ok_or(ReplyError::NOT_APPLIED_NO_LEADER)?.await;
     }
     let (waiter, replies) = CallWaiter::for_slice(&*target);
     let mut answers = CompletedParts::new();

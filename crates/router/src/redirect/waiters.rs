@@ -193,7 +193,7 @@ pub(super) async fn call_all(
         let reply = router
             .transact_framed((part.database, part.client), &record, waiter.target.write_deadline())
             .await;
-        return waiter.target.part_done(waiter.part, Ok(reply));
+        return waiter.target.part_done(waiter.part, reply);
     }
     // The redirect queue already keeps the client's order. With the client's id, a call that is redirected again would
     // wait for itself in that queue.
