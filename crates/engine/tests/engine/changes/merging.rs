@@ -184,6 +184,10 @@ fn a_shard_that_gets_slots_again_repeats_no_transaction() {
     let commit = wire::TransactionOrder::Commit(id(1), decision).encode();
     for shard in &mut shards {
         shard.execute(&[internal(EngineCommand::TxOrder, &[&commit])]);
+        shard.execute(&[internal(
+            EngineCommand::TxOrder,
+            &[&wire::TransactionOrder::Forget(vec![id(1)]).encode()],
+        )]);
     }
     move_slots(&mut shards, 1, 3);
     shards[0].run("SET a 2");
