@@ -17,9 +17,7 @@ jobs:
       - uses: actions/checkout@v4
       - name: Check that the tag is the version
         run: grep --line-regexp --fixed-strings "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
-      # The profile-guided build needs llvm-tools and redis-benchmark.
-      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component llvm-tools
-      - run: sudo apt-get update && sudo apt-get install --yes redis-tools
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - uses: azure/setup-helm@v4
       - run: cargo xtask package
       # The chart is the same for both architectures.

@@ -1,6 +1,6 @@
-//! `cargo xtask release`: the binary for production, laid out by what it does under load.
+//! `cargo xtask release`: the binary for production.
 //!
-//! Profile-guided optimization, as the rustc book describes it: a build that counts where it comes by, the commands that
+//! Profile-guided optimization is optional, and as the rustc book describes it: a build that counts where it comes by, the commands that
 //! `cargo xtask bench` measures, and a second build that knows the counts. Without them the compiler cannot tell the few
 //! paths of a command from all that could happen instead.
 
@@ -11,7 +11,7 @@ use std::{
     time::SystemTime,
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, anyhow};
 
 use crate::{
     bench,
@@ -29,6 +29,9 @@ pub(crate) struct ReleaseOptions {
     /// One that needs no C library of the system, as for an image without one.
     #[arg(long = "static")]
     is_static: bool,
+    /// Builds twice, with a minute of load in between.
+    #[arg(long)]
+    profile_guided: bool,
 }
 
 /// Builds it and says where it is.
@@ -36,29 +39,30 @@ pub(crate) struct ReleaseOptions {
 /// # Errors
 /// As [`build`].
 pub(crate) fn run(options: &ReleaseOptions) -> Result<()> {
+    let build = if options.profile_guided { build_with_profile } else { build };
     eprintln!("=== it is {}", build(options.is_static)?.display());
     Ok(())
 }
 
-/// Builds the binary, with the C library inside if `is_static`, and returns its path. If a tool for profile guidance is missing,
-/// says so first and builds without it.
+/// Builds the binary, with the C library inside if `is_static`, and returns its path.
 ///
 /// # Errors
-/// If it does not build, or fails under load.
+/// If it does not build.
 pub(crate) fn build(is_static: bool) -> Result<PathBuf> {
+    let flags = if is_static { STATIC } else { "" };
+    compile("build", &target_directory()?.join("tuned/plain"), &rustc(&["--print", "host-tuple"])?, flags)
+}
+
+/// Like [`build`]. Also fails if a tool is missing, or the binary fails under load.
+fn build_with_profile(is_static: bool) -> Result<PathBuf> {
     let folder = target_directory()?.join("tuned");
     let counts = folder.join("counts");
     let profile = folder.join("meridian.profdata");
     let tuned = [folder.join("build"), folder.join("static")];
     let host = rustc(&["--print", "host-tuple"])?;
     let static_flag = is_static.then(|| STATIC.to_owned());
-    let merger = match profiling_tools(&host) {
-        Ok(merger) => merger,
-        Err(missing) => {
-            eprintln!("=== building without profile guidance, which needs:\n{}", missing.join("\n"));
-            return compile("build", &folder.join("plain"), &host, &static_flag.unwrap_or_default());
-        }
-    };
+    let merger = profiling_tools(&host)
+        .map_err(|missing| anyhow!("profile guidance needs:\n{}", missing.join("\n")))?;
     let counting =
         compile("build that counts", &folder.join("counting"), &host, &flag("generate", &counts)?)?;
     if changed(&profile)? <= changed(&counting)? {
