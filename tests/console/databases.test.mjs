@@ -97,3 +97,16 @@ test("the memory of a spread database is compared with the limit of all its shar
   await sees(tile(page, "Memory"), "Limit 2.86 MB");
   assert.equal((await api("GET", "databases/wide")).memory_limit_bytes, 3_000_000);
 });
+
+test("lowering the durability names the risk and needs the database's name", async (t) => {
+  await createDatabase("cache");
+  const page = await open(t, devToken, "databases/cache");
+  await button(page, "Alter").click();
+  const dialog = page.getByRole("dialog");
+  await field(dialog, "Durability").selectOption("memory");
+  await sees(dialog, "may be lost if a majority");
+  assert.ok(await button(page, "Save").isDisabled());
+  await confirm(page, "Save", "cache");
+  await sees(page, "Memory. The writes of the last 100 ms");
+  assert.equal((await api("GET", "databases/cache")).placement.durability, "memory");
+});

@@ -79,6 +79,14 @@ impl From<Event> for EventDescription {
     }
 }
 
+/// Describes a loss of writes. `kept_ms` is the time of the last entry that has survived.
+pub fn loss_text(kept_ms: u64) -> String {
+    format!(
+        "a majority of the voters has crashed, and up to 100 ms of writes after {} may be lost",
+        format_time(kept_ms)
+    )
+}
+
 fn text(event: &Event) -> String {
     let detail = |at: usize| event.details.get(at).map_or("", String::as_str);
     let node = |at: usize| event.nodes.get(at).copied().unwrap_or_default();
@@ -98,6 +106,9 @@ fn text(event: &Event) -> String {
         EventKind::LeaderChanged => format!("node {} leads {shards} instead of node {}", node(0), node(1)),
         EventKind::ReplicasChanged => {
             format!("the voters of {shards} are now on {}", named("node", &event.nodes))
+        }
+        EventKind::WritesLost => {
+            format!("{shards}{of}: {}", loss_text(first.parse().unwrap_or_default()))
         }
         EventKind::DatabaseCreated => format!("{databases} was created"),
         EventKind::DatabaseChanged => format!("{databases} was changed: {}", event.details.join(", ")),

@@ -5,7 +5,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use meridian_proto::admin::{PredictPlacementRequest, ShardLayout};
-use meridian_topology::{ClusterMap, Database, Money, NodeId, Placement, Region, ReplicaRole};
+use meridian_topology::{ClusterMap, Database, Durability, Money, NodeId, Placement, Region, ReplicaRole};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -16,6 +16,7 @@ use crate::{
 
 /// The estimated latency of a write apart from the network: syncs on two disks, and processing.
 const WRITE_OVERHEAD: Duration = Duration::from_millis(1);
+const CRASH_LOSS: &str = "a crash may lose the writes of the last 100 ms";
 const HOURS_PER_MONTH: u64 = 730;
 
 /// The consequences of a placement.
@@ -63,7 +64,7 @@ pub struct RegionLatency {
 /// The effect of a failure.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct FailureEffect {
-    /// `any one node`, or `region NAME`.
+    /// `any one node`, `region NAME`, or with the durability `memory` also `a majority of voters`.
     pub loss: String,
     /// The database stays available.
     pub available: bool,
@@ -92,6 +93,7 @@ pub fn current_layout(map: &ClusterMap, database: &Database) -> Vec<ShardLayout>
         database.slots.shards().into_iter().filter_map(|shard| Some((shard, map.shards.get(&shard)?)));
     let layouts = shards.map(|(shard, info)| ShardLayout {
         shard: shard.0,
+        in_memory: info.guaranteed_durability() == Durability::Memory,
         leader: info.leader_hint.map(|node| node.0),
         voters: info.voters().map(|node| node.0).collect(),
         readers: info
@@ -140,7 +142,8 @@ impl<'a> PlacementModel<'a> {
     /// The latency of a write for the clients in a region.
     pub fn write(&self, clients: &Region) -> Option<Duration> {
         self.worst(|shard| {
-            Some(self.distance(clients, shard.leader?)? + self.quorum_round_trip(shard)? + WRITE_OVERHEAD)
+            let overhead = if shard.in_memory { WRITE_OVERHEAD / 2 } else { WRITE_OVERHEAD };
+            Some(self.distance(clients, shard.leader?)? + self.quorum_round_trip(shard)? + overhead)
         })
     }
 
@@ -203,7 +206,9 @@ impl<'a> PlacementModel<'a> {
             shard.voters.len().saturating_sub(lost) > shard.voters.len() / 2
         };
         let available = self.shards.iter().all(has_quorum);
-        let effect = if !available {
+        let effect = if !available && self.is_in_memory() {
+            format!("unavailable until it returns; {CRASH_LOSS}")
+        } else if !available {
             "unavailable until it returns; no data is lost".to_owned()
         } else if self
             .shards
@@ -224,6 +229,10 @@ impl<'a> PlacementModel<'a> {
         FailureEffect { loss, available, effect }
     }
 
+    fn is_in_memory(&self) -> bool {
+        self.shards.iter().any(|shard| shard.in_memory)
+    }
+
     /// All estimates.
     pub fn explain(&self) -> Explanation {
         let millis = |time: Option<Duration>| time.map(|time| time.as_micros() as f64 / 1e3);
@@ -237,7 +246,7 @@ impl<'a> PlacementModel<'a> {
         let shards = self.shards.iter().cloned();
         Explanation {
             shards: shards
-                .map(|ShardLayout { shard, leader, voters, readers }| ShardPlacement {
+                .map(|ShardLayout { shard, leader, voters, readers, .. }| ShardPlacement {
                     shard,
                     leader,
                     voters,
@@ -249,6 +258,11 @@ impl<'a> PlacementModel<'a> {
                 .into_iter()
                 .chain(regions.into_iter().map(Some))
                 .map(|lost| self.failure(lost))
+                .chain(self.is_in_memory().then(|| FailureEffect {
+                    loss: "a majority of voters".to_owned(),
+                    available: false,
+                    effect: format!("unavailable until they return; {CRASH_LOSS}"),
+                }))
                 .collect(),
             cost: self.cost(),
             splits: None,

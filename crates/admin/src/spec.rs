@@ -143,6 +143,11 @@ fn apply_placement(before: &Placement, patch: &PlacementPatch) -> Result<Placeme
             None => before.read_regions.clone(),
         },
         voters: patch.voters.unwrap_or(before.voters),
+        durability: patch
+            .durability
+            .as_deref()
+            .map_or(Ok(before.durability), str::parse)
+            .map_err(AdminError::invalid)?,
     })
 }
 

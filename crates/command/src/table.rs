@@ -330,6 +330,7 @@ commands!(
         HoldSlots = 436 => internal::HOLD_SLOTS,
         SetFence = 500 => internal::SET_FENCE,
         ExecuteFenced = 501 => internal::EXECUTE_FENCED,
+        Durability = 502 => internal::DURABILITY,
         Follow = 510 => internal::FOLLOW,
         FollowBegin = 511 => internal::FOLLOW_BEGIN,
         FollowState = 512 => internal::FOLLOW_STATE,

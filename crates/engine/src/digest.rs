@@ -220,6 +220,9 @@ fn other_parts(store: &Store, sessions: &Sessions, time_ms: u64, mut each: impl 
     if !shared.throttle.is_empty() {
         part("deferrals", &|out| shared.throttle.encode(out));
     }
+    if !shared.durability.is_default() {
+        part("durability", &|out| shared.durability.encode(out));
+    }
     if shared.archive.timeline != 0 {
         part("archive", &|out| shared.archive.encode(out));
     }

@@ -63,6 +63,7 @@ pub(crate) fn handler(command: EngineCommand) -> Handler {
         C::Throttle => Write(internal::throttle),
         C::Check => Write(internal::check),
         C::Archive => Write(internal::archive),
+        C::Durability => Write(internal::durability),
         C::Verdict => Write(internal::verdict),
         C::MoveSlots => Write(slot_move::order),
         C::WhereSlots => Read(slot_move::where_slots),

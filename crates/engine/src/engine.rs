@@ -173,7 +173,7 @@ impl Engine {
         let had_hash = self.store.shared.chain.get().is_some();
         self.begin_entry(&entry, last_ms);
         self.look_ahead_in(&entry);
-        let _scripts = meridian_script::RunBatch::begin();
+        let _scripts = meridian_script::RunBatch::begin(self.on_long);
         let meter = Meter::new(entry.format, CommandLimits::NONE, self.on_long);
         let mut run = EntryRun::new(entry.format, entry.header.seed, meter);
         let mut applied = Applied::default();
@@ -452,6 +452,12 @@ impl Engine {
     /// The result of the shard's consistency checks.
     pub fn verdict(&self) -> &Verdict {
         &self.store.shared.verdict
+    }
+
+    /// The shard's durability, and its last loss of writes.
+    #[inline]
+    pub fn durability(&self) -> crate::DurabilityState {
+        self.store.shared.durability
     }
 
     /// The state of the shard's archive. [`Applied::changes`] has the changes of the databases in its scope.

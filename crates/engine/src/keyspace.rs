@@ -110,6 +110,7 @@ pub(crate) struct StoreContext {
     pub(crate) versions: KeyVersions,
     pub(crate) chain: Chain,
     pub(crate) verdict: Verdict,
+    pub(crate) durability: crate::DurabilityState,
     pub(crate) archive: ArchiveState,
     /// The current entry's orders for the archive. They take effect when it ends.
     pub(crate) archive_orders: Vec<ArchiveOrder>,
@@ -212,6 +213,7 @@ impl Store {
             versions: KeyVersions::default(),
             chain: Chain::default(),
             verdict: Verdict::default(),
+            durability: crate::DurabilityState::default(),
             archive: ArchiveState::default(),
             fence_changes: Vec::new(),
             archive_orders: Vec::new(),

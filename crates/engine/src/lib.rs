@@ -11,6 +11,7 @@ mod chain;
 mod changes;
 mod digest;
 mod dispatch;
+mod durability;
 mod effect;
 mod engine;
 pub mod entry;
@@ -51,6 +52,7 @@ pub use changes::{
     FeedWait, KeyChange, RedisFeed, Replay, ReplayBase, ReplayError, ReplayStep,
 };
 pub use digest::{Digest, DigestPart, RUN_SLOTS};
+pub use durability::{DurabilityOrder, DurabilityState};
 pub use effect::{Effect, EventClass, KeyAt};
 pub use engine::{
     Applied, Engine, ExpectedCost, ExportChunk, ExportHandle, ExportLost, ImportState, KeySize, LateReply,

@@ -158,7 +158,8 @@ impl DatabaseScripts {
     }
 
     fn known(&self, sha: &[u8]) -> Option<&Script> {
-        self.scripts.get(&std::str::from_utf8(sha).ok()?.to_ascii_lowercase())
+        let sha = std::str::from_utf8(sha).ok()?;
+        self.scripts.get(sha).or_else(|| self.scripts.get(&sha.to_ascii_lowercase()))
     }
 
     /// Caches a script that was loaded, or run from its source code.
@@ -167,15 +168,13 @@ impl DatabaseScripts {
         let run = self.runs;
         match self.scripts.get_mut(program.sha()) {
             Some(script) => {
-                if !script.loaded {
-                    self.run_only.remove(&script.run);
-                }
+                let sha = if script.loaded { None } else { self.run_only.remove(&script.run) };
                 script.loaded |= loaded;
                 if !loaded {
                     script.run = run;
                 }
                 if !script.loaded {
-                    self.run_only.insert(run, program.sha().to_owned());
+                    self.run_only.insert(run, sha.unwrap_or_else(|| program.sha().to_owned()));
                 }
             }
             None => {

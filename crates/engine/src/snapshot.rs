@@ -60,3 +60,5 @@ const LINEAGE: u8 = 41;
 const HELD_KEYS: u8 = 48;
 /// Prepared transactions with their locks, claims and outcomes; omitted if there are none. Since format 6.
 const TRANSACTIONS: u8 = 49;
+/// The durability and the last loss; omitted if the shard has always had the default. Since format 6.
+const DURABILITY: u8 = 50;

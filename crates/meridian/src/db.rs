@@ -13,7 +13,7 @@ use meridian_admin::{
     spec::{DatabasePatch, DatabaseSpec, LimitsPatch, parse_eviction},
 };
 use meridian_topology::{
-    AllowList, Database, DatabaseChange, DatabaseMode, DatabasePage, ListedDatabase, ReadLevel,
+    AllowList, Database, DatabaseChange, DatabaseMode, DatabasePage, Durability, ListedDatabase, ReadLevel,
 };
 
 use crate::{
@@ -42,7 +42,13 @@ enum DbVerb {
     /// Show a database's limits and usage
     Show(ShowArguments),
     /// Change a database's limits, placement or read consistency. Omitted options keep their values
-    Alter(ChangeArguments),
+    Alter {
+        #[command(flatten)]
+        arguments: ChangeArguments,
+        /// Confirm that the durability is lowered
+        #[arg(long)]
+        yes: bool,
+    },
     /// Show a database's placement, its expected read and write latency, the impact of each failure, and its cost
     Explain(explain::ExplainArguments),
     /// Permanently delete a database and all of its data
@@ -229,7 +235,7 @@ struct NameArguments {
 impl DbVerb {
     fn target(&self) -> &ClusterTarget {
         match self {
-            DbVerb::Create(arguments) | DbVerb::Alter(arguments) => &arguments.target,
+            DbVerb::Create(arguments) | DbVerb::Alter { arguments, .. } => &arguments.target,
             DbVerb::List(arguments) => &arguments.target,
             DbVerb::Show(arguments) => &arguments.target,
             DbVerb::Explain(arguments) => &arguments.target,
@@ -247,7 +253,7 @@ pub(crate) fn run(DbArguments { verb }: &DbArguments) -> Result<(), Failure> {
         DbVerb::Create(arguments) => create(seed, arguments).await,
         DbVerb::List(arguments) => list(seed, arguments).await,
         DbVerb::Show(arguments) => show_one(seed, arguments).await,
-        DbVerb::Alter(arguments) => alter(seed, arguments).await,
+        DbVerb::Alter { arguments, yes } => alter(seed, arguments, *yes).await,
         DbVerb::Explain(arguments) => explain::run(seed, arguments).await,
         DbVerb::Drop(arguments) => delete(seed, arguments).await,
         DbVerb::AcceptLoss(arguments) => accept_loss(seed, arguments).await,
@@ -302,12 +308,18 @@ async fn create(seed: &NodeClient, arguments: &ChangeArguments) -> Result<(), Fa
     ))
 }
 
-async fn alter(seed: &NodeClient, arguments: &ChangeArguments) -> Result<(), Failure> {
+async fn alter(seed: &NodeClient, arguments: &ChangeArguments, yes: bool) -> Result<(), Failure> {
     let name = &arguments.name;
     let patch = arguments.patch()?;
     let found = find(seed, name).await?;
     if arguments.dry_run {
         return explain::dry_run(seed, name, &DatabaseSpec::of(&found.database).apply(&patch)?).await;
+    }
+    if arguments.placement.durability > Some(found.database.placement.durability) && !yes {
+        return Err(Failure::usage(format!(
+            "this lowers the durability of \"{name}\", so {}: repeat it with --yes",
+            Durability::RISK
+        )));
     }
     let line = match ClusterClient::from(seed.clone()).alter_database(name, &patch).await? {
         AlterOutcome::Unchanged => "nothing to change\n",
@@ -319,6 +331,11 @@ async fn alter(seed: &NodeClient, arguments: &ChangeArguments) -> Result<(), Fai
     // Wait even if nothing changed: an earlier command may have requested the same placement and been blocked.
     if arguments.placement.is_given() {
         placement::settle(seed, name, "the change is recorded, but").await?;
+    }
+    if let Some(wanted) = arguments.placement.durability
+        && find(seed, name).await?.database.placement.durability != wanted
+    {
+        return Err(Failure::blocked("another command has reverted the durability"));
     }
     output::print(line)
 }

@@ -85,6 +85,12 @@ pub enum ControlError {
 /// The feature without which some nodes cannot read this database command.
 fn needed_feature(kind: &Kind) -> Feature {
     match kind {
+        Kind::CreateDatabase(meta::CreateDatabase { placement: Some(placement), .. })
+        | Kind::SetPlacement(meta::SetPlacement { placement: Some(placement), .. })
+        | Kind::AlterDatabase(meta::AlterDatabase {
+            placement: Some(meta::SetPlacement { placement: Some(placement), .. }),
+            ..
+        }) if placement.in_memory => Feature::Durability,
         Kind::ChangeAdministrators(_) => Feature::Administrators,
         Kind::ChangeUsers(change) if change.dependent => Feature::Authors,
         Kind::SetEndpoints(_) => Feature::Endpoints,

@@ -17,8 +17,8 @@ use meridian_proto::{
     meta::{self, command::Kind},
 };
 use meridian_topology::{
-    ClusterMap, Database, DatabaseMode, Fence, Format, NodeId, NodeState, Placement, Region, ShardId,
-    ShardInfo, Survive,
+    ClusterMap, Database, DatabaseMode, Durability, Fence, Format, NodeId, NodeState, Placement, Region,
+    ShardId, ShardInfo, Survive,
 };
 use proptest::{collection::vec, prelude::*};
 
@@ -84,6 +84,7 @@ fn event() -> impl Strategy<Value = ClusterEvent> {
                     survive,
                     voters,
                     read_regions: named(read).into_iter().collect(),
+                    durability: if read == 5 { Durability::Memory } else { Durability::Disk },
                 }
             },
         )
@@ -229,7 +230,8 @@ impl ClusterModel {
         let assessment = plan::assess(&view);
         let mut due = Vec::new();
         for (shard, info) in &map.shards {
-            let is_led = info.leader_hint.is_some_and(|leader| self.is_up(leader));
+            let is_led =
+                info.leader_hint.is_some_and(|leader| self.is_up(leader)) && info.durability.is_confirmed();
             if let Some(heir) =
                 info.voters().find(|node| self.is_up(*node)).filter(|_| !is_led && self.has_quorum(info))
             {
@@ -309,6 +311,7 @@ impl ClusterModel {
                     voters,
                     learners,
                     only: true,
+                    ..Default::default()
                 }))
             }
             Step::MoveLeader { target, .. } => Some(elected(shard, info, target)),
@@ -356,6 +359,7 @@ impl ClusterModel {
                         voters: vec![leader],
                         learners: Vec::new(),
                         only: true,
+                        ..Default::default()
                     })
                 }
                 None => Kind::AbandonShards(meta::AbandonShards { shards: vec![shard.0] }),
@@ -607,7 +611,8 @@ fn elected(shard: ShardId, info: &ShardInfo, leader: NodeId) -> Kind {
         term: info.leader_term + 1,
         voters,
         learners,
-        only: false,
+        durability_epoch: info.durability.changed_at.0,
+        ..Default::default()
     })
 }
 

@@ -325,7 +325,10 @@ fn next_of_shard(view: &View<'_>, shard: ShardId, wanted: &Members) -> NextStep<
                 bootstrap::blocker(view, shard).map_or(NextStep::Waiting("an election"), NextStep::Blocked)
             }
         },
-        Some(_) if settled(view, shard, wanted) => NextStep::Done,
+        Some(_) if settled(view, shard, wanted) => match info.durability.is_confirmed() {
+            true => NextStep::Done,
+            false => NextStep::Waiting("its leader to commit the durability"),
+        },
         Some(leader) => change_members(view, shard, leader, wanted),
     }
 }

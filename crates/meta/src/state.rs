@@ -7,6 +7,7 @@ mod access;
 mod authors;
 mod auto_spread;
 mod databases;
+mod durability;
 mod events;
 mod history;
 mod journal;
@@ -306,6 +307,7 @@ impl MetaState {
             self.reconcile(&before);
             self.follow_scaling(&before, command.time_ms);
             self.map.epoch = self.next_epoch(&before);
+            self.follow_durability(&before, command.time_ms);
             self.map.update_backup_records(&before, command.time_ms);
             self.note_new_replicas(&before);
             self.journal.note_changes(&before, &self.map, command.time_ms);
@@ -648,6 +650,7 @@ impl MetaState {
 
 /// Applies a leader's report on its group, unless the map has a later term or the shard is abandoned.
 fn record(shard: &mut ShardInfo, group: &meta::GroupRecord) {
+    durability::record(&mut shard.durability, group);
     if group.term < shard.leader_term || shard.abandoned {
         return;
     }

@@ -317,7 +317,10 @@ impl ShardArchiver {
         time_ms: u64,
         has_gap: bool,
     ) -> Result<(), StepError> {
-        if has_gap || state.needs_base {
+        // The report of a loss requests the backup for the timeline that begins with it.
+        let loss = self.shard.durability().loss;
+        let follows_loss = loss.term > 0 && loss.kept_ms == state.archived_ms;
+        if has_gap || state.needs_base && !follows_loss {
             self.report_gap().await?;
         }
         self.shard

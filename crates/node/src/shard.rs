@@ -13,6 +13,7 @@ mod clock;
 pub(crate) mod consistency;
 mod corruption;
 pub(crate) mod databases;
+mod durability;
 mod engine_lock;
 mod evictions;
 pub(crate) mod export;

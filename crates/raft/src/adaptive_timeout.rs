@@ -11,8 +11,8 @@ use std::{
 };
 
 use crate::{
-    deferred_replication::DeferredReplication, leader_sync::LeaderSyncNotifier, pending_syncs::PendingSyncs,
-    timing::Timing, voter_logs::VoterLogs,
+    amnesia::Amnesia, deferred_replication::DeferredReplication, leader_sync::LeaderSyncNotifier,
+    pending_syncs::PendingSyncs, timing::Timing, voter_logs::VoterLogs,
 };
 
 /// Smaller changes of the round-trip time are ignored: a busy machine also answers late.
@@ -34,6 +34,7 @@ pub(crate) struct AdaptiveTimeouts {
     pub(crate) pending_syncs: PendingSyncs,
     /// The ends of the followers' logs, from their votes.
     pub(crate) voter_logs: VoterLogs,
+    pub(crate) amnesia: Amnesia,
 }
 
 impl AdaptiveTimeouts {
@@ -47,6 +48,7 @@ impl AdaptiveTimeouts {
             leader_sync: LeaderSyncNotifier::default(),
             pending_syncs: PendingSyncs::default(),
             voter_logs: VoterLogs::default(),
+            amnesia: Amnesia::default(),
         };
         timeouts.set(timing.round_trip());
         timeouts

@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use meridian_rt::clock::Moment;
-use meridian_topology::{NodeId, ShardId};
+use meridian_topology::{Durability, NodeId, ShardId};
 use openraft::{
     EmptyNode, EntryPayload, ServerState,
     errors::{ClientWriteError, ForwardReason, InitializeError, RaftError},
@@ -162,6 +162,12 @@ impl Group {
     ///
     /// Those proposals of one task that are logged keep the order in which they were made.
     pub fn propose(&self, payload: Bytes, done: ProposalCallback) {
+        self.propose_with(Durability::Disk, payload, done);
+    }
+
+    /// Like [`Group::propose`]. With [`Durability::Memory`] the entry is *volatile*: replicas that
+    /// [allow it](Group::allow_volatile) acknowledge it before its sync.
+    pub fn propose_with(&self, durability: Durability, payload: Bytes, done: ProposalCallback) {
         thread_local! {
             static IS_PROPOSING: Cell<bool> = const { Cell::new(false) };
         }
@@ -177,8 +183,28 @@ impl Group {
         });
         // If the queue is full or the replica has stopped the completion is dropped, which reports an unknown outcome.
         IS_PROPOSING.set(true);
-        send_now(self.0.raft.client_write_ff(Proposal(payload), Some(completion)));
+        send_now(self.0.raft.client_write_ff(Proposal(payload, durability), Some(completion)));
         IS_PROPOSING.set(false);
+    }
+
+    /// Sets whether this replica may acknowledge volatile entries before their sync. At first it may not.
+    pub fn allow_volatile(&self, is_allowed: bool) {
+        self.0.volatile.allow(is_allowed);
+    }
+
+    /// See [`Group::allow_volatile`].
+    pub fn allows_volatile(&self) -> bool {
+        self.0.volatile.is_allowed()
+    }
+
+    /// Whether the replica has crashed after acknowledging entries from memory, and has not caught up since.
+    pub fn has_amnesia(&self) -> bool {
+        self.0.timeouts.amnesia.lasts()
+    }
+
+    /// The term of the last applied entry.
+    pub fn applied_term(&self) -> u64 {
+        self.0.progress.term()
     }
 
     /// Whether this node may serve linearizable reads from its local state.
@@ -279,7 +305,7 @@ impl Group {
         }
     }
 
-    /// How many voters other than this node have the entry at `index` on disk. Known only to the leader; 0 elsewhere.
+    /// How many voters other than this node have acknowledged the entry at `index`. Known only to the leader; 0 elsewhere.
     pub fn replicated_to(&self, index: u64) -> usize {
         self.0.with_metrics(|metrics| {
             let voters: BTreeSet<u64> = metrics.membership_config.membership().voter_ids().collect();

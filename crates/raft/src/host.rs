@@ -32,6 +32,7 @@ use crate::{
     lease::LeaderLease,
     link::{AddressBook, MESSAGE_BYTES_MAX, PeerLinks},
     log_store::LogStore,
+    lost_history::HistoryCheck,
     machine::{Applier, StateMachine},
     network::ReplicaNetwork,
     pre_vote::PreVote,
@@ -122,6 +123,8 @@ impl HostOptions {
 pub(crate) struct OpenReplicas {
     replicas: RwLock<BTreeMap<u32, Arc<RaftReplica>>>,
     pub(crate) changed: Notify,
+    /// The last votes of the replicas with volatile entries that are too damaged to open.
+    pub(crate) damaged: Mutex<BTreeMap<u32, Vote>>,
 }
 
 impl OpenReplicas {
@@ -143,6 +146,7 @@ impl OpenReplicas {
     }
 
     fn insert(&self, replica: Arc<RaftReplica>) {
+        self.damaged.lock().remove(&replica.shard.0);
         self.replicas.write().insert(replica.shard.0, replica);
         self.changed.notify_one();
     }
@@ -260,7 +264,6 @@ impl RaftHost {
         shard: ShardId,
         machine: Arc<dyn StateMachine>,
     ) -> Result<Group, OpenReplicaError> {
-        let failed = |error: std::io::Error| OpenReplicaError::Restore(error.to_string());
         let log = self.log.group(shard.0);
         let snapshots = SnapshotStore::new(self.snapshots.clone(), shard.0);
         let (vote, record) = self.last_vote(shard, &snapshots).await?;
@@ -277,8 +280,14 @@ impl RaftHost {
             progress: Arc::clone(&progress),
             snapshot_bytes_per_second: self.snapshot_bytes_per_second,
         };
-        let store =
-            LogStore::new(log.clone(), Arc::clone(&machine), Arc::clone(&record), Arc::clone(&timeouts));
+        let store = LogStore::new(
+            self.node,
+            log.clone(),
+            Arc::clone(&machine),
+            Arc::clone(&record),
+            Arc::clone(&timeouts),
+        );
+        let volatile = Arc::clone(&store.volatile);
         // Skip only entries that are already logged: the proposer of a new entry waits for its reply.
         let last = log.state().last.map_or(0, |last| last.index);
         let mark = self.applying.mark(shard);
@@ -311,10 +320,18 @@ impl RaftHost {
             reopened: vote.is_some(),
             was_empty: last == 0,
             record,
+            volatile,
+            history: HistoryCheck::default(),
             rollback_detector: Arc::clone(&self.rollback_detector),
             failure: watch::Sender::new(None),
             stop: self.stop.child_token(),
         });
+        self.register(replica).await
+    }
+
+    /// Makes an opened replica reachable for its peers.
+    async fn register(&self, replica: Arc<RaftReplica>) -> Result<Group, OpenReplicaError> {
+        let failed = |error: std::io::Error| OpenReplicaError::Restore(error.to_string());
         tokio::spawn(compaction::supervise(Arc::clone(&replica), self.limit));
         self.groups.insert(Arc::clone(&replica));
         // A rollback detected since the record was loaded is either in the log by now, or will be applied to the open
@@ -323,7 +340,7 @@ impl RaftHost {
             replica.record.mark_lost_acked_data();
         }
         if self.stop.is_cancelled() {
-            self.groups.remove(shard);
+            self.groups.remove(replica.shard);
             halt(&replica).await;
             return Err(OpenReplicaError::ShuttingDown);
         }
@@ -342,10 +359,10 @@ impl RaftHost {
             // The process ended in the middle of removing an earlier replica.
             tombstone::write_tombstone(&self.log, snapshots, shard.0).await.map_err(failed)?;
         }
-        match self.snapshots.damage(shard.0) {
-            Some(why) => Err(OpenReplicaError::Damaged(why)),
-            None => VoteRecord::load(&log).map_err(failed),
-        }
+        let (vote, record) = VoteRecord::load(&log).map_err(failed)?;
+        let Some(why) = self.snapshots.damage(shard.0) else { return Ok((vote, record)) };
+        self.groups.damaged.lock().extend(vote.filter(|_| record.was_volatile()).map(|vote| (shard.0, vote)));
+        Err(OpenReplicaError::Damaged(why))
     }
 
     fn turn(&self, shard: ShardId) -> Arc<tokio::sync::Mutex<()>> {
@@ -501,6 +518,7 @@ fn halt(replica: &RaftReplica) -> BoxFuture<'_, ()> {
         if let Err(error) = replica.raft.try_shutdown().await {
             tracing::error!(shard = %replica.shard, %error, "the replica had failed");
         }
+        replica.volatile.close();
     }
     .boxed()
 }

@@ -7,6 +7,7 @@
 //! logged; [`Group::can_read`] is never true on two nodes at once for one shard.
 
 mod adaptive_timeout;
+mod amnesia;
 mod applying;
 mod bootstrap;
 mod compaction;
@@ -18,6 +19,7 @@ mod leader_sync;
 mod lease;
 mod link;
 mod log_store;
+mod lost_history;
 mod machine;
 mod membership;
 mod network;
@@ -35,11 +37,13 @@ mod ticker;
 mod timing;
 mod tombstone;
 mod types;
+mod volatile;
 mod vote_record;
 mod voter_logs;
 mod watch;
 mod wire;
 
+pub use amnesia::UNCLEAN_ELECTION_DELAY;
 pub use applying::Applying;
 pub use bootstrap::bootstrap_closed;
 pub use error::{BootstrapError, LeaderTransferError, MembershipError, OpenReplicaError, ProposeError};

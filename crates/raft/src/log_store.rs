@@ -4,13 +4,14 @@ use std::{
     fmt::Debug,
     io, mem,
     ops::{Bound, RangeBounds},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     time::Duration,
     vec,
 };
 
 use futures_util::{Stream, StreamExt, stream};
 use meridian_storage::{GroupLog, LogPosition, SyncCallback};
+use meridian_topology::{Durability, NodeId};
 use openraft::{
     EntryPayload, LogState, RaftLogReader,
     entry::RaftEntry,
@@ -21,7 +22,8 @@ use tokio::sync::oneshot;
 use crate::{
     adaptive_timeout::AdaptiveTimeouts,
     machine::StateMachine,
-    types::{Entry, LogId, RaftTypeConfig, Vote},
+    types::{Entry, LogId, Proposal, RaftTypeConfig, Vote, is_volatile},
+    volatile::VolatileAppends,
     vote_record::VoteRecord,
     wire,
 };
@@ -47,16 +49,43 @@ pub(crate) struct LogStore {
     committed: u64,
     record: Arc<VoteRecord>,
     timeouts: Arc<AdaptiveTimeouts>,
+    pub(crate) volatile: Arc<VolatileAppends>,
+    node: NodeId,
+    /// The term of the last saved vote, if that is for this node.
+    own_term: Option<u64>,
 }
 
 impl LogStore {
     pub(crate) fn new(
+        node: NodeId,
         log: GroupLog,
         machine: Arc<dyn StateMachine>,
         record: Arc<VoteRecord>,
         timeouts: Arc<AdaptiveTimeouts>,
     ) -> Self {
-        LogStore { log, machine, committed: 0, record, timeouts }
+        timeouts.amnesia.set(record.may_forget());
+        let volatile =
+            Arc::new(VolatileAppends::new(log.clone(), Arc::clone(&record), Arc::clone(&timeouts)));
+        LogStore { log, machine, committed: 0, record, timeouts, volatile, node, own_term: None }
+    }
+
+    /// Replaces this leader's blank first entry after an unclean election, and returns whether it was one. Replication and
+    /// apply read entries from the log.
+    fn mark_unclean(&self, first: &mut Entry) -> bool {
+        let term = wire::term_of(&first.log_id);
+        let amnesia = &self.timeouts.amnesia;
+        let is_unclean = self.own_term == Some(term) && (amnesia.is_unclean(term) || amnesia.lasts());
+        if is_unclean {
+            tracing::warn!(
+                shard = self.log.id(),
+                term,
+                "elected after the crash of a majority: the last writes may be lost"
+            );
+            if let Some(proposal) = self.machine.resumption(term) {
+                first.payload = EntryPayload::Normal(Proposal(proposal, Durability::Disk));
+            }
+        }
+        is_unclean
     }
 
     fn read(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
@@ -183,8 +212,8 @@ impl RaftLogStorage<RaftTypeConfig> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        let saved = self.record.encode(vote);
-        wait(|done| self.log.save_vote(saved, done)).await
+        self.own_term = (vote.leader_id.voted_for == self.node.0).then_some(vote.leader_id.term);
+        wait(|done| self.record.save(&self.log, vote, done)).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
@@ -209,7 +238,16 @@ impl RaftLogStorage<RaftTypeConfig> for LogStore {
         let mut some = Vec::new();
         let mut bytes = 0;
         let mut all_may_wait = true;
-        for entry in entries {
+        let mut all_are_volatile = true;
+        let mut is_unclean = false;
+        for mut entry in entries {
+            if matches!(entry.payload, EntryPayload::Blank) {
+                is_unclean |= self.mark_unclean(&mut entry);
+            }
+            match is_volatile(&entry) {
+                true => self.volatile.note_use(),
+                false => all_are_volatile = false,
+            }
             all_may_wait &= self.may_wait(&entry);
             let entry = wire::entry_to_log(entry);
             bytes += entry.data.len();
@@ -225,14 +263,24 @@ impl RaftLogStorage<RaftTypeConfig> for LogStore {
         let last = some.last().map_or((0, 0), |last| (last.term, last.index));
         let timeouts = Arc::clone(&self.timeouts);
         timeouts.pending_syncs.begin();
-        let done = move |result: io::Result<()>| {
-            timeouts.pending_syncs.end();
-            match result {
-                Ok(()) => timeouts.leader_sync.done(last.0, last.1, callback),
-                Err(_) => callback.io_completed(result),
-            }
+        let acknowledge = move |timeouts: &AdaptiveTimeouts, result: io::Result<()>| match result {
+            Ok(()) => timeouts.leader_sync.done(last.0, last.1, callback),
+            Err(_) => callback.io_completed(result),
         };
-        self.log.append_within(some, sync_delay, Box::new(done));
+        if self.record.was_volatile() {
+            timeouts.amnesia.last_index.store(last.1, Ordering::Release);
+            let done = Box::new(move |result| acknowledge(&timeouts, result));
+            self.volatile.append(some, all_are_volatile, sync_delay, done);
+        } else {
+            let done = move |result| {
+                timeouts.pending_syncs.end();
+                acknowledge(&timeouts, result);
+            };
+            self.log.append_within(some, sync_delay, Box::new(done));
+        }
+        if is_unclean {
+            self.timeouts.amnesia.set(false);
+        }
         Ok(())
     }
 

@@ -51,6 +51,13 @@ pub trait StateMachine: Send + Sync + 'static {
         false
     }
 
+    /// The first proposal of the leader of an unclean election in `term`: earlier entries that were proposed with
+    /// [`Durability::Memory`](meridian_topology::Durability::Memory) may be lost. A machine that has such entries must return one.
+    fn resumption(&self, term: u64) -> Option<Bytes> {
+        let _ = term;
+        None
+    }
+
     /// Notes an entry at `index` that applies no proposal: a leader's first entry, a membership change, or a skipped
     /// entry.
     fn applied_other(&self, index: u64) {

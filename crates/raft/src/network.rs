@@ -129,19 +129,31 @@ impl ReplicaConnection {
         preliminary: bool,
         option: &RPCOption,
     ) -> Result<VoteResponse, RpcError> {
-        ask(&self.links, &self.peer, self.shard, request, preliminary, option.soft_ttl()).await
+        let unclean = self.timeouts.amnesia.is_unclean(request.vote.leader_id.term);
+        if self.timeouts.amnesia.lasts() && !unclean {
+            return Err(unreachable("a replica with amnesia cannot be elected"));
+        }
+        let kind = VoteKind { preliminary, unclean };
+        Ok(ask(&self.links, &self.peer, self.shard, request, kind, option.soft_ttl()).await?.0)
     }
 }
 
-/// Sends a vote request to a voter, or a pre-vote request if `preliminary` is set.
+/// The flags of a [`pb::VoteRequest`].
+#[derive(Clone, Copy)]
+pub(crate) struct VoteKind {
+    pub(crate) preliminary: bool,
+    pub(crate) unclean: bool,
+}
+
+/// Sends a vote or pre-vote request to a voter. Also returns whether that has [amnesia](crate::amnesia).
 pub(crate) async fn ask(
     links: &PeerLinks,
     peer: &RaftPeer,
     shard: u32,
     request: VoteRequest,
-    preliminary: bool,
+    VoteKind { preliminary, unclean }: VoteKind,
     limit: Duration,
-) -> Result<VoteResponse, RpcError> {
+) -> Result<(VoteResponse, bool), RpcError> {
     let channel = links.channel(peer).ok_or_else(|| unreachable("the node has no address"))?;
     let request = pb::VoteRequest {
         envelope: Some(links.envelope(peer.node)),
@@ -150,13 +162,17 @@ pub(crate) async fn ask(
         last: request.last_log_id.as_ref().map(wire::position_to_wire),
         leadership_transfer: request.leadership_transfer_from.is_some(),
         preliminary,
+        unclean,
     };
     let response = in_time(limit, link::client(channel).vote(request)).await?;
     if !links.rollback_detector.observe_all([response.mark, response.known]) {
         return Err(unreachable("the voter or this node has lost acknowledged data"));
     }
     let vote = wire::vote_from_wire(response.vote).map_err(malformed)?;
-    Ok(VoteResponse::new(vote, response.last.map(wire::position_from_wire), response.granted))
+    Ok((
+        VoteResponse::new(vote, response.last.map(wire::position_from_wire), response.granted),
+        response.amnesia,
+    ))
 }
 
 async fn in_time<T>(

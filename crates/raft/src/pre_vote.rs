@@ -16,12 +16,14 @@ use std::{
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use meridian_rt::clock::Instant;
+use meridian_topology::NodeId;
 use parking_lot::Mutex;
 
 use crate::{
-    network,
+    amnesia::PreVoteTally,
+    network::{self, VoteKind},
     replica::{RaftReplica, send_now},
-    types::{LogId, RpcError, Vote, VoteRequest, VoteResponse},
+    types::{LogId, Vote, VoteRequest},
 };
 
 /// A replica's pre-vote state.
@@ -64,6 +66,7 @@ async fn ask(replica: &RaftReplica) {
     let (own, voter_sets) = replica.with_metrics(|metrics| {
         (metrics.vote, metrics.membership_config.membership().get_joint_config().clone())
     });
+    let kind = VoteKind { preliminary: true, unclean: replica.timeouts.amnesia.lasts() };
     let last = replica.progress.last_logged();
     let question = VoteRequest::new(Vote::new(own.leader_id.term + 1, replica.node.0), last);
     let asked = Instant::now();
@@ -76,26 +79,41 @@ async fn ask(replica: &RaftReplica) {
             let peer = replica.links.peer(*voter);
             let question = question.clone();
             async move {
-                let answer = network::ask(&replica.links, &peer, replica.shard.0, question, true, wait).await;
+                let answer = network::ask(&replica.links, &peer, replica.shard.0, question, kind, wait).await;
                 (*voter, answer)
             }
         })
         .collect();
-    let mut granted = BTreeSet::from([replica.node.0]);
-    let mut newer = None;
-    while !is_majority(&voter_sets, &granted) {
-        let Some((voter, answer)) = answers.next().await else {
-            return adopt(replica, newer).await;
-        };
-        note(voter, answer, &own, &mut granted, &mut newer);
+    let mut tally = PreVoteTally::default();
+    tally.granted.insert(replica.node.0);
+    tally.forgetful.extend(kind.unclean.then_some(replica.node.0));
+    let mut newest = own;
+    while !tally.is_clean_quorum(&voter_sets, replica.node.0)
+        && let Some((voter, answer)) = answers.next().await
+    {
+        match answer {
+            Ok((answer, has_amnesia)) => {
+                tally.add(voter, &answer, has_amnesia, last);
+                if !answer.vote_granted && answer.vote.leader_id.term > newest.leader_id.term {
+                    newest = Vote::new(answer.vote.leader_id.term, answer.vote.leader_id.voted_for);
+                }
+            }
+            // A voter that does not respond counts as a refusal.
+            Err(error) => tracing::debug!(voter, %error, "the pre-vote request failed"),
+        }
     }
-    replica.timeouts.granted_after(asked.elapsed());
+    let is_clean = tally.is_clean_quorum(&voter_sets, replica.node.0);
+    if is_clean {
+        replica.timeouts.granted_after(asked.elapsed());
+    } else if !may_elect_unclean(replica, &voter_sets, tally) {
+        return adopt(replica, Some(newest).filter(|newest| *newest != own)).await;
+    }
     replica.wait_out_lease(Duration::ZERO).await;
     let has_voted_since = synced_term(replica).await.is_none_or(|term| term > own.leader_id.term);
     if has_voted_since || replica.pre_vote.yields(question.vote.leader_id.term) {
         return;
     }
-    elect(replica);
+    elect(replica, if is_clean { 0 } else { question.vote.leader_id.term });
     // On a slow disk, further elections would otherwise queue up behind this one's sync, and each supersede the last.
     synced_term(replica).await;
 }
@@ -106,12 +124,13 @@ async fn synced_term(replica: &RaftReplica) -> Option<u64> {
     replica.raft.with_raft_state(|state| state.vote_ref().leader_id.term).await.ok()
 }
 
-fn elect(replica: &RaftReplica) {
+fn elect(replica: &RaftReplica, unclean_term: u64) {
     let _turn = replica.pre_vote.turn.lock();
     if replica.is_promised() {
         // The leader renewed its lease with this replica during the pre-vote.
         return;
     }
+    replica.timeouts.amnesia.unclean_term.fetch_max(unclean_term, Ordering::AcqRel);
     if send_now(replica.raft.trigger().elect(false)).is_none() {
         tracing::warn!(shard = %replica.shard, "election not started: the replica is overloaded");
     }
@@ -126,32 +145,20 @@ pub(crate) fn note_rival(replica: &RaftReplica, candidate: u64, last: Option<Log
     }
 }
 
-fn is_majority(voter_sets: &[BTreeSet<u64>], granted: &BTreeSet<u64>) -> bool {
+pub(crate) fn is_majority(voter_sets: &[BTreeSet<u64>], granted: &BTreeSet<u64>) -> bool {
     let majority = |voters: &BTreeSet<u64>| voters.intersection(granted).count() > voters.len() / 2;
     !voter_sets.is_empty() && voter_sets.iter().all(majority)
 }
 
-fn note(
-    voter: u64,
-    answer: Result<VoteResponse, RpcError>,
-    own: &Vote,
-    granted: &mut BTreeSet<u64>,
-    newer: &mut Option<Vote>,
-) {
-    match answer {
-        Ok(answer) if answer.vote_granted => {
-            granted.insert(voter);
-        }
-        Ok(answer) => {
-            let vote = Vote::new(answer.vote.leader_id.term, answer.vote.leader_id.voted_for);
-            let newest = newer.as_ref().unwrap_or(own);
-            if vote.leader_id.term > newest.leader_id.term {
-                *newer = Some(vote);
-            }
-        }
-        // A voter that does not respond counts as a refusal.
-        Err(error) => tracing::debug!(voter, %error, "the pre-vote request failed"),
-    }
+/// Whether the time for an [unclean election](crate::amnesia) has come.
+fn may_elect_unclean(replica: &RaftReplica, voter_sets: &[BTreeSet<u64>], mut tally: PreVoteTally) -> bool {
+    let is_declared_lost = |voter: &&u64| replica.links.addresses.refuses(NodeId(**voter)).is_some();
+    tally.forgetful.extend(voter_sets.iter().flatten().filter(is_declared_lost));
+    let replicas = replica.with_metrics(|metrics| metrics.membership_config.membership().nodes().count());
+    replica
+        .timeouts
+        .amnesia
+        .has_waited(tally.unclean_delay(voter_sets, replicas), replica.leader_contact.at())
 }
 
 /// Adopts the newest term that a voter reported: in an older one this replica could never be elected.

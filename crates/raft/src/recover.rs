@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, io};
 
 use bytes::Bytes;
 use meridian_storage::{Log, LogPosition};
-use meridian_topology::{NodeId, ShardId};
+use meridian_topology::{Durability, NodeId, ShardId};
 use openraft::{EmptyNode, EntryPayload, entry::RaftEntry};
 
 use crate::{
@@ -37,17 +37,17 @@ pub async fn force_single_voter(
     let group = log.group(shard.0);
     let state = group.state();
     let last = state.last.ok_or_else(|| io::Error::other("the replica has received nothing yet"))?;
-    let (vote, _) = VoteRecord::load(&group)?;
+    let (vote, record) = VoteRecord::load(&group)?;
     let term = last.term.max(vote.map_or(0, |vote| vote.leader_id.term)).max(known_term) + 1;
     // Save the vote first: without the entry it is harmless, as no other node has seen it. The rest of the record is
     // reset, since it holds only obligations to nodes that are gone.
-    let vote = VoteRecord::default().encode(&Vote::new(term, node.0));
+    let vote = record.of_recovered().encode(&Vote::new(term, node.0));
     wait(|done| group.save_vote(vote, done)).await?;
     let nodes = BTreeMap::from([(node.0, EmptyNode::new())]);
     let alone = Membership::new(vec![[node.0].into()], nodes);
     let alone = alone.map_err(|error| io::Error::other(error.to_string()))?;
     let position = LogPosition { term, index: last.index + 1 };
-    let first = first.map(|proposal| EntryPayload::Normal(Proposal(proposal)));
+    let first = first.map(|proposal| EntryPayload::Normal(Proposal(proposal, Durability::Disk)));
     let payloads = [EntryPayload::Membership(alone)].into_iter().chain(first);
     let entries =
         payloads.zip(position.index..).map(|(payload, index)| Entry::new(wire::log_id(term, index), payload));

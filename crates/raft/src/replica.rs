@@ -24,6 +24,7 @@ use crate::{
     group::Leadership,
     lease::LeaderLease,
     link::PeerLinks,
+    lost_history::HistoryCheck,
     pre_vote::PreVote,
     progress::ApplyProgress,
     rollback_detector::RollbackDetector,
@@ -31,6 +32,7 @@ use crate::{
     staleness::Staleness,
     ticker::rank,
     types::{Metrics, Raft, RaftTypeConfig, VoteRequest, VoteResponse},
+    volatile::VolatileAppends,
     vote_record::VoteRecord,
 };
 
@@ -61,6 +63,8 @@ pub(crate) struct RaftReplica {
     /// See [`crate::GroupStatus::held_back`].
     pub(crate) held_back: AtomicU64,
     pub(crate) record: Arc<VoteRecord>,
+    pub(crate) volatile: Arc<VolatileAppends>,
+    pub(crate) history: HistoryCheck,
     pub(crate) rollback_detector: Arc<RollbackDetector>,
     /// The reason, once the replica has stopped on an error.
     pub(crate) failure: watch::Sender<Option<String>>,

@@ -21,7 +21,7 @@ use crate::{
     replica::RaftReplica,
     rollback_detector::RollbackDetector,
     snapshot,
-    types::{VoteRequest, VoteResponse},
+    types::{Vote, VoteRequest, VoteResponse},
     wire,
 };
 
@@ -90,6 +90,55 @@ fn stopped(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("the replica has stopped: {error}"))
 }
 
+async fn answer_vote(
+    replica: &RaftReplica,
+    candidate: u64,
+    vote: Vote,
+    request: &pb::VoteRequest,
+    has_amnesia: bool,
+) -> Result<VoteResponse, Status> {
+    let last = request.last.map(wire::position_from_wire);
+    // A pre-vote promises nothing, so it is granted before the lease ends. The vote waits for that end.
+    let ahead = if request.preliminary { replica.timeouts.timing().pre_vote_lead() } else { Duration::ZERO };
+    // A candidate with amnesia only polls the voters, and must not hold up one without.
+    let is_poll = request.preliminary && request.unclean;
+    let abstains = !replica.is_participating() || has_amnesia && !request.preliminary && !request.unclean;
+    let note_rival = || {
+        if request.preliminary && !is_poll {
+            pre_vote::note_rival(replica, candidate, last);
+        }
+    };
+    if !request.leadership_transfer {
+        note_rival();
+        // A candidate closer to the old leader times out slightly earlier than this voter.
+        replica.wait_out_lease(ahead).await;
+        // This replica's own pre-vote may have begun meanwhile.
+        note_rival();
+    }
+    let may_be_led = || !request.leadership_transfer && (replica.owes_a_lease(ahead) || replica.is_leading());
+    let mut response = if abstains || may_be_led() || last < replica.record.removed {
+        VoteResponse::new(replica.with_metrics(|metrics| metrics.vote), None, false)
+    } else {
+        let question = VoteRequest::new(vote, last);
+        match request.preliminary {
+            true => replica.would_vote(&question),
+            false => replica.vote(question).await.map_err(stopped)?,
+        }
+    };
+    // The old leader may have renewed its lease while the vote was being synced. The vote is then withheld.
+    response.vote_granted &= request.preliminary || !may_be_led();
+    if response.vote_granted && !is_poll {
+        // Give the candidate time to finish its election: two simultaneous candidates would split the vote.
+        let timing = replica.timeouts.timing();
+        replica.leader_contact.suppress_elections(if request.preliminary {
+            timing.stagger * 2
+        } else {
+            timing.retry(0)
+        });
+    }
+    Ok(response)
+}
+
 type ReplicateResponses<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 #[tonic::async_trait]
@@ -112,55 +161,34 @@ impl RaftService for RaftPeerService {
             let known = self.0.rollback_detector.known(candidate);
             return Ok(Response::new(pb::VoteResponse { known, ..Default::default() }));
         }
-        let replica = self.0.replica(request.shard)?;
+        // Damaged and rolled-back replicas refuse every vote, but candidates must learn that no clean quorum can include them.
+        if let Some(vote) = self.0.groups.damaged.lock().get(&request.shard).map(wire::vote_to_wire) {
+            return Ok(Response::new(pb::VoteResponse {
+                vote: Some(vote),
+                amnesia: true,
+                ..Default::default()
+            }));
+        }
+        let lost = self
+            .0
+            .groups
+            .get(request.shard)
+            .filter(|one| one.record.was_volatile() && !one.is_participating());
+        let replica = lost.map_or_else(|| self.0.replica(request.shard), Ok)?;
         let vote = wire::vote_from_wire(request.vote)?;
         if vote.is_committed() {
             return Err(Status::invalid_argument("a vote request with a committed vote"));
         }
-        let last = request.last.map(wire::position_from_wire);
-        // A pre-vote promises nothing, so it is granted before the lease ends. The vote waits for that end.
-        let ahead =
-            if request.preliminary { replica.timeouts.timing().pre_vote_lead() } else { Duration::ZERO };
-        let note_rival = || {
-            if request.preliminary {
-                pre_vote::note_rival(&replica, candidate, last);
-            }
-        };
-        if !request.leadership_transfer {
-            note_rival();
-            // A candidate closer to the old leader times out slightly earlier than this voter.
-            replica.wait_out_lease(ahead).await;
-            // This replica's own pre-vote may have begun meanwhile.
-            note_rival();
-        }
-        let may_be_led =
-            || !request.leadership_transfer && (replica.owes_a_lease(ahead) || replica.is_leading());
-        let mut response = if may_be_led() || last < replica.record.removed {
-            VoteResponse::new(replica.with_metrics(|metrics| metrics.vote), None, false)
-        } else {
-            let question = VoteRequest::new(vote, last);
-            match request.preliminary {
-                true => replica.would_vote(&question),
-                false => replica.vote(question).await.map_err(stopped)?,
-            }
-        };
-        // The old leader may have renewed its lease while the vote was being synced. The vote is then withheld.
-        response.vote_granted &= request.preliminary || !may_be_led();
-        if response.vote_granted {
-            // Give the candidate time to finish its election: two simultaneous candidates would split the vote.
-            let timing = replica.timeouts.timing();
-            replica.leader_contact.suppress_elections(if request.preliminary {
-                timing.stagger * 2
-            } else {
-                timing.retry(0)
-            });
-        }
+        // Read before the log is compared: the amnesia may end meanwhile.
+        let amnesia = replica.timeouts.amnesia.lasts() || !replica.is_participating();
+        let response = answer_vote(&replica, candidate, vote, &request, amnesia).await?;
         Ok(Response::new(pb::VoteResponse {
             vote: Some(wire::vote_to_wire(&response.vote)),
             granted: response.vote_granted,
             last: response.last_log_id.as_ref().map(wire::position_to_wire),
             mark: Some(self.0.rollback_detector.own()),
             known: self.0.rollback_detector.known(candidate),
+            amnesia,
         }))
     }
 
@@ -173,7 +201,7 @@ impl RaftService for RaftPeerService {
         let replica = self.0.replica(request.shard)?;
         let vote = wire::vote_from_wire(request.vote)?;
         let last = request.last.map(wire::position_from_wire);
-        if !replica.may_start_election() {
+        if !replica.may_start_election() || replica.timeouts.amnesia.lasts() {
             return Err(Status::unavailable("the replica is not ready to lead"));
         }
         let transfer = TransferLeaderRequest::new(vote, request.target, last);

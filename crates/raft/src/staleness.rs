@@ -58,7 +58,8 @@ impl Staleness {
     /// Records that the leader was at `index` at some moment after `asked_at`.
     fn observe(&self, index: u64, asked_at: Moment) {
         let ahead = &mut self.known.lock().ahead;
-        // The indexes stay sorted: even under a new leader, a later query never gets a lower one.
+        // The indexes stay sorted. Only after an unclean election does a later query get a lower one.
+        ahead.truncate(ahead.partition_point(|(earlier, _)| *earlier <= index));
         if ahead.len() == UNAPPLIED_REPLIES_MAX {
             ahead.pop_back();
         }
@@ -157,7 +158,10 @@ impl StalenessProbes {
             return;
         };
         for shard in reached {
-            if let Some(replica) = groups.get(shard.shard) {
+            // Until it has applied an entry of that leader, the replica may have a lost history at that index.
+            if let Some(replica) = groups.get(shard.shard)
+                && (!replica.record.was_volatile() || replica.progress.term() >= shard.term)
+            {
                 replica.age.observe(shard.index, asked_at);
             }
         }
@@ -169,10 +173,11 @@ pub(crate) fn reached(groups: &OpenReplicas, shards: impl IntoIterator<Item = u3
     let shards: BTreeSet<u32> = shards.into_iter().collect();
     let reached = shards.into_iter().filter_map(|shard| {
         let replica = groups.get(shard)?;
+        let term = replica.progress.term();
         let index = replica.progress.shown();
         // Check the lease after reading the index: a deposed leader may lack writes that its successor has
         // acknowledged.
-        replica.can_read().then_some(pb::Reached { shard, index })
+        replica.can_read().then_some(pb::Reached { shard, index, term })
     });
     reached.collect()
 }
@@ -215,7 +220,7 @@ mod tests {
         let groups = OpenReplicas::default();
         let mut questions = StalenessProbes::default();
         assert_eq!((questions.ask(), questions.ask()), (1, 0), "not twice at once");
-        questions.answered(7, &[pb::Reached { shard: 1, index: 1 }], &groups);
+        questions.answered(7, &[pb::Reached { shard: 1, index: 1, term: 1 }], &groups);
         assert!(questions.asked.is_empty());
     }
 }

@@ -96,6 +96,7 @@ pub(crate) async fn run(groups: Arc<OpenReplicas>, links: Arc<PeerLinks>, stop: 
             }
             if beats {
                 replica.timeouts.leader_sync.beat(replica.leads_others_in());
+                replica.volatile.settle_if_idle(now);
             }
             if beats && leads(replica) {
                 replica.adapt_timeouts(&round_trips);

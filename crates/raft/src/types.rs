@@ -6,6 +6,7 @@
 use std::{any::Any, fmt};
 
 use bytes::Bytes;
+use meridian_topology::Durability;
 use openraft::{EmptyNode, EntryPayload, impls, raft::responder::Responder, vote::RaftLeaderId};
 use parking_lot::Mutex;
 
@@ -54,9 +55,13 @@ pub(crate) type AppendResult = openraft::raft::AppendResult<RaftTypeConfig>;
 pub(crate) type VoteRequest = openraft::raft::VoteRequest<RaftTypeConfig>;
 pub(crate) type VoteResponse = openraft::raft::VoteResponse<RaftTypeConfig>;
 
-/// The payload of an entry, as the proposer encoded it.
+/// The payload of an entry, as the proposer encoded it. With [`Durability::Memory`] the entry is [volatile](crate::volatile).
 #[derive(Clone, PartialEq, Eq)]
-pub(crate) struct Proposal(pub(crate) Bytes);
+pub(crate) struct Proposal(pub(crate) Bytes, pub(crate) Durability);
+
+pub(crate) fn is_volatile(entry: &Entry) -> bool {
+    matches!(entry.payload, EntryPayload::Normal(Proposal(_, Durability::Memory)))
+}
 
 impl fmt::Debug for Proposal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

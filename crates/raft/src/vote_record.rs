@@ -8,7 +8,8 @@ use std::{
 
 use bytes::Bytes;
 use meridian_proto::raft as pb;
-use meridian_storage::GroupLog;
+use meridian_storage::{GroupLog, SyncCallback};
+use parking_lot::Mutex;
 use prost::Message;
 
 use crate::{
@@ -27,6 +28,10 @@ pub(crate) struct VoteRecord {
     lease_ms: AtomicU64,
     /// See [`crate::rollback_detector`].
     has_lost_acked_data: AtomicBool,
+    may_forget: AtomicBool,
+    was_volatile: AtomicBool,
+    /// Keeps a record that is saved again from replacing a newer vote.
+    saving: Mutex<()>,
 }
 
 impl VoteRecord {
@@ -41,6 +46,9 @@ impl VoteRecord {
             has_leftovers: saved.leftovers,
             lease_ms: saved.lease_ms.into(),
             has_lost_acked_data: saved.forgetful.into(),
+            may_forget: saved.may_forget.into(),
+            was_volatile: saved.was_volatile.into(),
+            saving: Mutex::default(),
         };
         Ok((Some(vote), record))
     }
@@ -52,8 +60,41 @@ impl VoteRecord {
             removed,
             has_leftovers: true,
             lease_ms: self.lease_ms.load(Ordering::Relaxed).into(),
-            has_lost_acked_data: false.into(),
+            may_forget: self.may_forget().into(),
+            ..self.of_recovered()
         }
+    }
+
+    /// The record without any promises to other nodes.
+    pub(crate) fn of_recovered(&self) -> VoteRecord {
+        VoteRecord { was_volatile: self.was_volatile().into(), ..VoteRecord::default() }
+    }
+
+    /// Saves the record with a new vote.
+    pub(crate) fn save(&self, log: &GroupLog, vote: &Vote, done: SyncCallback) {
+        let _saving = self.saving.lock();
+        log.save_vote(self.encode(vote), done);
+    }
+
+    /// Marks the replica as one with [volatile](crate::volatile) entries. Without a vote, the first one saves that.
+    pub(crate) fn save_volatile(&self, log: &GroupLog, may_forget: bool, done: SyncCallback) {
+        let _saving = self.saving.lock();
+        self.may_forget.store(may_forget, Ordering::Release);
+        self.was_volatile.store(true, Ordering::Release);
+        match VoteRecord::load(log) {
+            Ok((Some(vote), _)) => log.save_vote(self.encode(&vote), done),
+            loaded => done(loaded.map(drop)),
+        }
+    }
+
+    /// Whether the replica may have acknowledged entries that are not on its disk.
+    pub(crate) fn may_forget(&self) -> bool {
+        self.may_forget.load(Ordering::Acquire)
+    }
+
+    /// Whether the replica's state may come from volatile entries.
+    pub(crate) fn was_volatile(&self) -> bool {
+        self.was_volatile.load(Ordering::Acquire)
     }
 
     /// Encodes the record and a vote for the log.
@@ -67,6 +108,8 @@ impl VoteRecord {
             lease_ms: self.lease_ms.load(Ordering::Relaxed),
             forgetful: self.has_lost_acked_data(),
             leftovers: self.has_leftovers,
+            may_forget: self.may_forget(),
+            was_volatile: self.was_volatile(),
         };
         saved.encode_to_vec().into()
     }

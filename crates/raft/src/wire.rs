@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use meridian_proto::raft as pb;
 use meridian_storage::LogEntry;
+use meridian_topology::Durability;
 use openraft::{EmptyNode, EntryPayload, entry::RaftEntry};
 use prost::Message;
 
@@ -88,7 +89,8 @@ pub(crate) fn entry_to_wire(entry: Entry) -> pb::Entry {
     let index = entry.log_id.index();
     let (kind, data) = match entry.payload {
         EntryPayload::Blank => (pb::EntryKind::Blank, Bytes::new()),
-        EntryPayload::Normal(proposal) => (pb::EntryKind::Normal, proposal.0),
+        EntryPayload::Normal(Proposal(data, Durability::Disk)) => (pb::EntryKind::Normal, data),
+        EntryPayload::Normal(Proposal(data, Durability::Memory)) => (pb::EntryKind::Volatile, data),
         EntryPayload::Membership(membership) => {
             (pb::EntryKind::Membership, membership_to_wire(&membership).encode_to_vec().into())
         }
@@ -105,7 +107,8 @@ fn entry_from_parts(
     let payload = match kind {
         pb::EntryKind::Unspecified => return Err(MalformedMessage("an entry of an unknown kind")),
         pb::EntryKind::Blank => EntryPayload::Blank,
-        pb::EntryKind::Normal => EntryPayload::Normal(Proposal(data)),
+        pb::EntryKind::Normal => EntryPayload::Normal(Proposal(data, Durability::Disk)),
+        pb::EntryKind::Volatile => EntryPayload::Normal(Proposal(data, Durability::Memory)),
         pb::EntryKind::Membership => {
             let membership = pb::Membership::decode(data)
                 .map_err(|_| MalformedMessage("an entry without a membership"))?;
@@ -277,7 +280,7 @@ mod tests {
 
         #[test]
         fn entries_survive_the_log(term in 1_u64..9, index in any::<u64>(), data in proptest::collection::vec(any::<u8>(), 0..64)) {
-            let entry = Entry::new(log_id(term, index), EntryPayload::Normal(Proposal(data.into())));
+            let entry = Entry::new(log_id(term, index), EntryPayload::Normal(Proposal(data.into(), Durability::Memory)));
             prop_assert_eq!(entry_from_log(entry_to_log(entry.clone())), Ok(entry));
         }
     }

@@ -14,14 +14,34 @@
 
 #define NEVER	(~0ULL)
 
-__thread luai_Work luai_work = {0, NEVER, NULL, 0, 0, NEVER, 0};
+__thread luai_Work luai_work = {0, NEVER, NULL, 0, 0, NEVER, 0, NEVER};
 
 /* The counts of the thread while the compiler has its own. */
 static __thread luai_Work suspended;
 
+/* Called once, when a run has done `long_work`. It changes no count. */
+static __thread void (*on_long) (void) = NULL;
+static __thread unsigned long long long_work;
+
+
+void luai_onlong (void (*callback) (void), unsigned long long work) {
+  on_long = callback;
+  long_work = work;
+  luai_stopat(luai_work.stop);
+}
+
+
+void luai_reportlong (void) {
+  void (*callback) (void) = on_long;
+  luai_onlong(NULL, NEVER);
+  if (callback != NULL)
+    callback();
+}
+
 
 void luai_stop (void) {
-  if (luai_work.running != NULL)
+  luai_reportlong();
+  if (luai_work.running != NULL && luai_work.done >= luai_work.stop)
     luai_work.running->hookcount = 1;
 }
 
@@ -45,13 +65,14 @@ void luai_setfullprices (int full) {
 
 
 void luai_endwork (void) {
-  luai_work.stop = NEVER;
+  luai_stopat(NEVER);
   luai_work.running = NULL;
 }
 
 
 void luai_stopat (unsigned long long stop) {
   luai_work.stop = stop;
+  luai_work.check = on_long != NULL && long_work < stop ? long_work : stop;
 }
 
 
@@ -95,7 +116,7 @@ void luai_setserial (unsigned int serial) {
 
 /* Replicas compile a script at different times, so compiling starts from nothing and leaves nothing. */
 void luai_begincompile (unsigned long long stop) {
-  luai_Work fresh = {0, NEVER, NULL, 0, 0, stop};
+  luai_Work fresh = {0, NEVER, NULL, 0, 0, stop, 0, NEVER};
   suspended = luai_work;
   luai_work = fresh;
 }

@@ -14,6 +14,7 @@ typedef struct luai_Work {
   unsigned int serial;      /* of the next table, function, coroutine or userdata: their hash as keys */
   unsigned long long compile_stop;  /* where the compiler gives up */
   int full_prices;          /* entries before format 5 pay less for numbers as texts and for comparing texts */
+  unsigned long long check;  /* `stop`, or less while the host waits to hear of a long run */
 } luai_Work;
 
 /*
@@ -27,7 +28,7 @@ extern __thread luai_Work luai_work __attribute__((tls_model("initial-exec")));
 
 /* Counts. Past the end the hook is called before the next instruction. */
 #define luai_did(n) \
-  ((void)(__builtin_expect((luai_work.done += (unsigned long long)(n)) >= luai_work.stop, 0) && \
+  ((void)(__builtin_expect((luai_work.done += (unsigned long long)(n)) >= luai_work.check, 0) && \
           (luai_stop(), 0)))
 
 /* Counts work of the compiler outside runs. */
@@ -48,6 +49,8 @@ void luai_beginwork (void);
 void luai_setfullprices (int full);
 void luai_endwork (void);
 void luai_stopat (unsigned long long stop);
+void luai_onlong (void (*callback) (void), unsigned long long work);
+void luai_reportlong (void);
 void luai_runin (lua_State *L);
 void luai_addwork (unsigned long long n);
 unsigned long long luai_workdone (void);

@@ -113,7 +113,15 @@ pub(crate) fn weigh(lua: &Lua, budget: &Budget, name: &str, args: &MultiValue) -
     };
     // Every step is executed twice: here, and by Lua.
     let price = if work::has_full_prices() { 2 } else { 1 };
-    match steps(&text, &pattern, search, budget.left() / price) {
+    let steps_max = budget.left() / price;
+    let counted = steps(&text, &pattern, search, steps_max.min(work::LONG)).or_else(|refusal| {
+        if refusal != Refusal::Steps {
+            return Err(refusal);
+        }
+        work::report_long();
+        steps(&text, &pattern, search, steps_max)
+    });
+    match counted {
         Ok(steps) => budget.charge(steps * price),
         Err(Refusal::Steps) => budget.charge(u64::MAX),
         Err(Refusal::Pattern(text)) => Err(problem(lua, behind, text)),

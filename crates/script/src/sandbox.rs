@@ -114,7 +114,10 @@ pub struct RunBatch {
 
 impl RunBatch {
     /// Begins a batch on this thread. Batches must not be nested.
-    pub fn begin() -> RunBatch {
+    ///
+    /// `on_long` is called at most once, when a run or a compilation may take milliseconds. It affects no result.
+    pub fn begin(on_long: Option<fn()>) -> RunBatch {
+        work::on_long(on_long);
         BATCH.set(Some(Runs::None));
         RunBatch { _here: PhantomData }
     }
@@ -122,6 +125,7 @@ impl RunBatch {
 
 impl Drop for RunBatch {
     fn drop(&mut self) {
+        work::on_long(None);
         if BATCH.take() == Some(Runs::Some)
             && let Some(sandbox) = IDLE.take()
         {
@@ -595,7 +599,7 @@ mod tests {
     #[test]
     fn a_batch_is_independent_of_earlier_runs() {
         let all = || {
-            let _batch = RunBatch::begin();
+            let _batch = RunBatch::begin(None);
             TEXTS.iter().cycle().take(3 * TEXTS.len()).map(|text| run(text)).collect::<Vec<_>>()
         };
         let on_new_states = std::thread::spawn(all).join().unwrap();

@@ -88,6 +88,34 @@ fn run_endless(text: &str) {
 }
 
 #[test]
+fn only_a_long_run_is_reported_and_its_work_stays_the_same() {
+    thread_local!(static REPORTS: std::cell::Cell<u32> = const { std::cell::Cell::new(0) });
+    let scripts = [
+        ("return redis.call('get', KEYS[1])", 0),
+        ("for i = 1, 1e6 do end", 1),
+        ("return #string.rep('x', 4e6):upper()", 1),
+        ("return string.rep('a', 200):find('a*a*b')", 1),
+    ];
+    for (text, reports) in scripts {
+        let program = Program::script(text.as_bytes());
+        let call = Call { program: &program, name: "", keys: &[b"k"], args: &[], read_only: false };
+        let work = |on_long| {
+            let _batch = crate::RunBatch::begin(on_long);
+            eval(
+                &mut Keys::default(),
+                &terms(),
+                &call,
+                &mut ReplyWriter::new(&mut Vec::new(), Protocol::Resp2),
+            )
+            .unwrap();
+            crate::last_run_work()
+        };
+        assert_eq!(work(None), work(Some(|| REPORTS.set(REPORTS.get() + 1))), "{text}");
+        assert_eq!(REPORTS.take(), reports, "{text}");
+    }
+}
+
+#[test]
 fn the_version_follows_the_format_of_the_entry() {
     let text = "return redis.REDIS_VERSION .. ' ' .. redis.REDIS_VERSION_NUM";
     let newest = RunOptions { format: meridian_topology::Feature::ScriptVersion.format(), ..terms() };

@@ -24,6 +24,8 @@ unsafe extern "C" {
     fn luai_setfullprices(full: c_int);
     fn luai_endwork();
     fn luai_stopat(stop: c_ulonglong);
+    fn luai_onlong(callback: Option<extern "C" fn()>, work: c_ulonglong);
+    fn luai_reportlong();
     fn luai_runin(state: *mut lua_State);
     fn luai_addwork(count: c_ulonglong);
     fn luai_workdone() -> c_ulonglong;
@@ -40,6 +42,9 @@ pub(crate) const VALUE: usize = 12;
 
 /// The cost of formatting a number.
 pub(crate) const NUMBER: usize = 40;
+
+/// A run with this much work takes a few milliseconds.
+pub(crate) const LONG: u64 = 200_000;
 
 /// The run has exhausted its budget. However the caller handles this error, the script stops before its next
 /// instruction.
@@ -68,6 +73,23 @@ pub(crate) fn begin() {
 
 thread_local! {
     static FULL_PRICES: Cell<bool> = const { Cell::new(false) };
+    static ON_LONG: Cell<Option<fn()>> = const { Cell::new(None) };
+}
+
+/// Has `callback` called once, as soon as a run on this thread has done [`LONG`] work. It must not panic.
+pub(crate) fn on_long(callback: Option<fn()>) {
+    extern "C" fn call() {
+        ON_LONG.take().into_iter().for_each(|callback| callback());
+    }
+    ON_LONG.set(callback);
+    // SAFETY: see `begin`.
+    unsafe { luai_onlong(callback.and(Some(call)), LONG) };
+}
+
+/// Calls the callback of [`on_long`] now, before long work that is only counted afterwards.
+pub(crate) fn report_long() {
+    // SAFETY: see `begin`.
+    unsafe { luai_reportlong() };
 }
 
 /// Whether the run's log entry has a format with full prices.
@@ -169,6 +191,7 @@ pub(crate) fn number_objects_from(first: u32) {
 
 /// Runs the compiler with a separate counter, and aborts it at `limit`. Returns its result and the counted work.
 pub(crate) fn compiling<T>(limit: u64, compile: impl FnOnce() -> T) -> (T, u64) {
+    report_long();
     // SAFETY: see `begin`. The compiler runs no script, so calls do not nest.
     unsafe { luai_begincompile(limit) };
     let compiled = compile();

@@ -112,8 +112,16 @@ impl Process {
     /// # Errors
     /// If it does not run, or does not end within `limit`.
     pub fn stop(&mut self, limit: Duration) -> Result<Exit> {
-        self.signal(Signal::TERM)?;
+        self.terminate()?;
         self.wait_exit(limit)
+    }
+
+    /// Sends SIGTERM without waiting.
+    ///
+    /// # Errors
+    /// If the process does not run.
+    pub fn terminate(&self) -> Result<()> {
+        self.signal(Signal::TERM)
     }
 
     /// Asks the process to end as Ctrl-C does, and waits until it has.

@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::{Context, Result};
 
-use crate::preload::compile;
+use crate::{Cluster, preload::compile};
 
 /// Makes syncs slow for the processes that are started with its environment.
 #[derive(Debug)]
@@ -40,6 +40,20 @@ impl SlowSync {
         let new = self.delay.with_extension("new");
         fs::write(&new, delay.as_millis().to_string())?;
         fs::rename(&new, &self.delay).context("the delay of syncs")
+    }
+
+    /// Restarts the nodes of a cluster that is not formed yet on this disk, and forms it.
+    ///
+    /// # Errors
+    /// If it does not become ready.
+    pub fn form(&self, cluster: &mut Cluster) -> Result<()> {
+        for node in 0..cluster.len() {
+            cluster.node(node).kill();
+            cluster.node(node).set_environment(self.environment());
+            cluster.start_node(node)?;
+        }
+        cluster.init()?;
+        cluster.wait_ready()
     }
 
     /// What a process has to be started with.

@@ -192,6 +192,8 @@ pub struct ShardInfo {
     pub abandoned: bool,
     /// Its weight, and the decisions about it. Since format 6.
     pub scaling: crate::ShardScaling,
+    /// The state of its durability. Since format 6.
+    pub durability: crate::ShardDurability,
 }
 
 impl ShardInfo {

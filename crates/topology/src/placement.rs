@@ -6,7 +6,9 @@ use std::{
     str::FromStr,
 };
 
-use crate::{ClusterMap, Database, DatabaseId, Feature, NodeId, NodeState, Region, ShardId, ShardInfo};
+use crate::{
+    ClusterMap, Database, DatabaseId, Durability, Feature, NodeId, NodeState, Region, ShardId, ShardInfo,
+};
 
 /// The number of voters needed to survive the loss of a zone, and of a region (two in each of two regions, one in a
 /// third).
@@ -65,6 +67,8 @@ pub struct Placement {
     pub read_regions: BTreeSet<Region>,
     /// The number of voters; 0: derived from `survive`.
     pub voters: u32,
+    /// When a write is acknowledged. Since format 6.
+    pub durability: Durability,
 }
 
 impl Placement {
@@ -101,6 +105,9 @@ impl fmt::Display for Placement {
             let regions: Vec<&str> = self.read_regions.iter().map(|region| &*region.0).collect();
             write!(f, ", read in {}", regions.join(", "))?;
         }
+        if let Some(durability) = self.durability.unless_default() {
+            write!(f, ", durability {durability}")?;
+        }
         if self.voters > 0 { write!(f, ", {} voters", self.voters) } else { Ok(()) }
     }
 }
@@ -111,6 +118,9 @@ pub enum PlacementError {
     /// The text is neither `zone` nor `region`.
     #[error("\"{0}\" is not a failure domain to survive: write zone or region")]
     Survive(String),
+    /// The text is neither `disk` nor `memory`.
+    #[error("\"{0}\" is not a durability: write disk or memory")]
+    Durability(String),
     /// The region has no active node.
     #[error("there is no node in the region \"{region}\", only in {there}")]
     UnknownRegion {
@@ -215,8 +225,12 @@ impl ClusterMap {
         &'m self,
         placement: &'m Placement,
     ) -> impl Iterator<Item = (ShardId, &'m ShardInfo)> {
-        let is_open =
-            |shard: &ShardInfo| !shard.exclusive && !shard.abandoned && shard.placement == *placement;
+        let is_open = |shard: &ShardInfo| {
+            !shard.exclusive
+                && !shard.abandoned
+                && shard.placement == *placement
+                && shard.guaranteed_durability() == placement.durability
+        };
         let fits = self.shards.iter().filter(move |(id, shard)| **id != ShardId::META && is_open(shard));
         fits.map(|(id, shard)| (*id, shard))
     }

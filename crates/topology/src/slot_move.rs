@@ -62,6 +62,11 @@ pub enum SlotMoveError {
     /// The slots are already on the target shard.
     #[error("the database \"{0}\" is on shard {1} already")]
     AlreadyOnTarget(String, ShardId),
+    /// Only a change of the placement changes the durability.
+    #[error(
+        "the database \"{0}\" has another durability than shard {1}: change it with `meridian db alter --durability`"
+    )]
+    Durability(String, ShardId),
     /// The target is unknown, abandoned, or the meta group.
     #[error("shard {0} does not exist or cannot hold databases")]
     Shard(ShardId),
@@ -181,6 +186,12 @@ impl ClusterMap {
         };
         if from == to {
             return Err(SlotMoveError::AlreadyOnTarget(name(), to));
+        }
+        let target = &self.shards[&to];
+        let durability =
+            self.shards.get(&from).map_or(database.placement.durability, |info| info.placement.durability);
+        if target.placement.durability != durability || target.guaranteed_durability() != durability {
+            return Err(SlotMoveError::Durability(name(), to));
         }
         let version = database.version + 1;
         let moving = SlotMove { version, from, to, runs, given_up: false };

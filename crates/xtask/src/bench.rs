@@ -9,10 +9,12 @@ mod archive;
 mod backup;
 mod cluster;
 mod databases;
+mod durability;
 mod encryption;
 mod expiry;
 mod faults;
 pub(crate) mod http;
+mod leader;
 mod memory;
 mod migration;
 mod one_shard;
@@ -36,10 +38,7 @@ use anyhow::{Context, Result, bail, ensure};
 use clap::{Args, ValueEnum};
 use meridian_testkit::{Cluster, RedisServer, Setup};
 
-use crate::{
-    process::{cargo, output, root, step, target_directory},
-    release,
-};
+use crate::process::{cargo, output, root, step, target_directory};
 use table::{Goal, ResultTable};
 use throughput::{Endpoint, Workload};
 
@@ -54,6 +53,10 @@ enum Part {
     Types,
     /// SET without pipelines at the leader of one shard, against a peer.
     OneShard,
+    /// Reads, pipelined writes and scripts at the leader of one shard, against redis.
+    Leader,
+    /// The durability `memory` against `disk`, and against redis.
+    Durability,
     /// SET over 64 shards against 4.
     Shards,
     /// Latency at 1000 SET/s.
@@ -107,7 +110,7 @@ pub(crate) struct BenchOptions {
     /// Shards that commands of every data type are measured over; the default is that of `meridian init`.
     #[arg(long, value_name = "COUNT", default_value_t = 1)]
     shards: u32,
-    /// The binary to measure, instead of what `cargo xtask release` builds of this checkout.
+    /// The binary to measure, instead of a release build of this checkout.
     #[arg(long, value_name = "PATH")]
     binary: Option<PathBuf>,
     /// Compares SET and GET with another meridian binary, such as a release. Other parts then run only if `--only` names them.
@@ -160,8 +163,7 @@ pub(crate) fn run(options: &BenchOptions) -> Result<()> {
     let other = options.against.as_ref().map(resolve).transpose()?;
     let binary = match &options.binary {
         Some(path) => resolve(path)?,
-        None if options.quick => quick_build()?,
-        None => release::build(false)?,
+        None => build(if options.quick { "quick" } else { "release" })?,
     };
     let effort = match options.quick {
         true => Effort { rounds: options.rounds.min(2), seconds: 0.3, keys: 100_000 },
@@ -198,6 +200,10 @@ fn measure_parts(
     if wanted(Part::OneShard) {
         table.forwarded("none");
         one_shard::measure(binary, &options.peer, effort, table)?;
+    }
+    if wanted(Part::Leader) {
+        table.forwarded("none");
+        leader::measure(binary, effort, table)?;
     }
     if wanted(Part::Memory) {
         table.forwarded("none");
@@ -257,6 +263,10 @@ fn measure_features(
         table.forwarded("none, against 2 of 3");
         cluster::measure(binary, effort, table)?;
     }
+    if wanted(Part::Durability) {
+        table.forwarded("none");
+        durability::measure(binary, effort, table)?;
+    }
     if wanted(Part::Encryption) {
         table.forwarded("none");
         encryption::measure(binary, effort, table)?;
@@ -286,9 +296,9 @@ pub(crate) fn exercise(binary: &Path) -> Result<()> {
     (0..cluster.len()).try_for_each(|node| faults::stop(&mut cluster, node))
 }
 
-fn quick_build() -> Result<PathBuf> {
-    step("build", &mut cargo(&["build", "--locked", "--profile", "quick", "--package", "meridian"])?)?;
-    Ok(target_directory()?.join("quick/meridian"))
+fn build(profile: &str) -> Result<PathBuf> {
+    step("build", &mut cargo(&["build", "--locked", "--profile", profile, "--package", "meridian"])?)?;
+    Ok(target_directory()?.join(profile).join("meridian"))
 }
 
 /// How many commands go to another process first: clients connect to one of three, and each leads about as many shards.

@@ -38,7 +38,10 @@ use crate::{
     trace::Trace,
 };
 use image::DiskImage;
-pub use restores::{FIRST_SEED as FIRST_RESTORE_SEED, combined::FIRST_SEED as FIRST_COMBINED_SEED};
+pub use restores::{
+    FIRST_SEED as FIRST_RESTORE_SEED, combined::FIRST_SEED as FIRST_COMBINED_SEED,
+    power::FIRST_SEED as FIRST_POWER_SEED,
+};
 use scenario::{Action, Scenario};
 use strikes::Strikes;
 use world::World;
@@ -91,6 +94,7 @@ pub fn run(seed: u64) -> Outcome {
     simulation::enter(Draw::new(seed, 3).next_u64());
     let world = World::new(match seed {
         FIRST_LARGE_SEED.. => Scenario::large(seed),
+        FIRST_POWER_SEED.. => restores::power::scenario(seed),
         FIRST_COMBINED_SEED.. => restores::combined::scenario(seed),
         FIRST_RESTORE_SEED.. => restores::scenario(seed),
         _ => Scenario::new(seed),

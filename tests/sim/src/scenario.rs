@@ -262,6 +262,7 @@ impl Scenario {
                 survive: if draw.percent(40) { Survive::Region } else { Survive::Zone },
                 read_regions: REGIONS.into_iter().filter(|_| draw.percent(40)).map(region).collect(),
                 voters: *draw.pick(&[0, 0, 1, 3]),
+                ..Placement::default()
             };
             let at = FAULTS_BEGIN + Duration::from_millis(draw.between(0, 10_000));
             (at, Fault::Place(placement))

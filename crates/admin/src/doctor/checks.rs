@@ -13,6 +13,7 @@ const CHECKS: &[(&str, &str)] = &[
     ("replica_stopped", "a replica on {} has stopped"),
     ("shard_down", "no leader serves {}"),
     ("diverged_replicas", "the replicas of {} differ"),
+    ("writes_lost", "{} may have lost its last writes"),
     ("slow_disk", "the disk of {} is slow"),
     ("slow_link", "the {} is slow"),
     ("lossy_link", "the {} loses packets"),

@@ -1,13 +1,17 @@
 //! The checks of the cluster's state: replicas, migrations, certificates and access.
 
-use meridian_topology::{Feature, NodeId};
+use meridian_rt::clock::wall_ms;
+use meridian_topology::{Feature, NodeId, ShardId};
 
 use super::{
     Evidence, Finding,
     Severity::{Critical, Warning},
     named,
 };
-use crate::status::{NodeSummary, ShardSummary};
+use crate::{
+    events::loss_text,
+    status::{NodeSummary, ShardSummary},
+};
 
 /// A certificate that expires within this many days is critical.
 const URGENT_DAYS: i64 = 3;
@@ -16,6 +20,8 @@ const LAG_ENTRIES_MAX: u64 = 10_000;
 /// Replicas are compared daily. A leader has this long for a comparison that is overdue.
 const COMPARED_AGE_MS_MAX: u64 = 48 * 3_600_000;
 const COMPARISON_GRACE_MS: u64 = 2 * 3_600_000;
+/// A loss of writes is a finding for this long. Its event stays.
+const LOSS_SHOWN_MS: u64 = 15 * 60_000;
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     let status = &evidence.status;
@@ -34,6 +40,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     findings.extend(access(evidence));
     findings.extend(not_compared(evidence));
     findings.extend(modes(evidence));
+    findings.extend(status.shards.iter().filter_map(|shard| lost_writes(evidence, shard)));
     findings
 }
 
@@ -112,6 +119,17 @@ fn not_compared(evidence: &Evidence<'_>) -> Option<Finding> {
     let remedy = "`meridian check` compares them now, and names a replica that does not answer";
     (!shards.is_empty())
         .then(|| Finding::new("replicas_not_compared", Warning, subject, text, remedy).affecting(shards))
+}
+
+fn lost_writes(evidence: &Evidence<'_>, shard: &ShardSummary) -> Option<Finding> {
+    let durability = evidence.poll.map.shards.get(&ShardId(shard.id))?.durability;
+    let is_recent =
+        durability.loss.term > 0 && wall_ms() < durability.reported_ms.saturating_add(LOSS_SHOWN_MS);
+    let remedy = "reload the affected keys. `meridian db alter NAME --durability disk` prevents such losses";
+    is_recent.then(|| {
+        let text = loss_text(durability.loss.kept_ms);
+        Finding::new("writes_lost", Warning, named("shard", &[&shard.name]), text, remedy).affecting([shard])
+    })
 }
 
 fn modes(Evidence { status, .. }: &Evidence<'_>) -> Vec<Finding> {

@@ -6,7 +6,7 @@ use std::{
 };
 
 use meridian_proto::admin::HeldReplica;
-use meridian_topology::{ClusterMap, NodeId, ShardId};
+use meridian_topology::{ClusterMap, Durability, NodeId, ShardId};
 
 /// The replicas that each surviving node reports.
 pub(super) type SurvivingReplicas = BTreeMap<NodeId, Vec<HeldReplica>>;
@@ -30,6 +30,8 @@ pub struct LeaderlessGroup {
     lost: BTreeSet<NodeId>,
     /// Whether every acknowledged write is on at least one surviving replica.
     has_all_writes: bool,
+    /// A survivor that has crashed may lack writes that it had acknowledged.
+    is_in_memory: bool,
     /// Whether the survivors form a quorum. `None`: unknown, because a membership change was in flight.
     pub(super) can_elect: Option<bool>,
     /// A surviving node that has not opened its replica, which may hold data.
@@ -77,7 +79,10 @@ pub(super) fn leaderless_groups(
             // Every quorum that acknowledged a write includes a survivor.
             present + voters.len() / 2 + 1 > voters.len()
         };
-        let present = by_log.iter().filter(|node| held.contains_key(node)).count();
+        let is_in_memory = info.guaranteed_durability() == Durability::Memory;
+        // A replica that was reset after a loss votes only for the new history, which the lost nodes may have held alone.
+        let is_reset = |node: NodeId| is_in_memory && logs.iter().all(|log| log.node != node);
+        let present = by_log.iter().filter(|node| held.contains_key(node) && !is_reset(**node)).count();
         let changing = best.is_some_and(|(_, replica)| replica.changing);
         let settled = best.is_some() && !changing && by_map == by_log;
         let is_closed =
@@ -85,7 +90,8 @@ pub(super) fn leaderless_groups(
         leaderless.push(LeaderlessGroup {
             closed: info.replicas.keys().copied().find(is_closed).filter(|_| logs.is_empty()),
             shard,
-            has_all_writes: settled && meets_every_quorum(&by_map),
+            is_in_memory,
+            has_all_writes: settled && !is_in_memory && meets_every_quorum(&by_map),
             can_elect: (!changing).then_some(present > by_log.len() / 2),
             lost: by_map.union(&by_log).filter(|node| lost.contains(node)).copied().collect(),
             logs,
@@ -118,6 +124,12 @@ impl fmt::Display for LeaderlessGroup {
             return write!(
                 f,
                 "node {node} has not opened its copy, and its log says why. The shard is left as it is"
+            );
+        }
+        if !self.is_explained() && self.is_in_memory && !self.lost.is_empty() {
+            return write!(
+                f,
+                "elects a leader once the nodes are declared lost, and may lose the writes of the last 100 ms"
             );
         }
         if !self.is_explained() {

@@ -27,6 +27,9 @@ pub struct DatabaseDescription {
     memory_limit_bytes: Option<u64>,
     reads: String,
     placement: PlacementPatch,
+    /// Present and true until a change to the durability `disk` has taken effect.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    durability_pending: Option<bool>,
     slots: SlotsDescription,
     usage: UsageDescription,
 }
@@ -96,6 +99,13 @@ impl DatabaseDescription {
         self
     }
 
+    /// Adds whether the shards of `database` have its durability yet.
+    #[must_use]
+    pub fn placed_in(self, map: &meridian_topology::ClusterMap, database: &Database) -> DatabaseDescription {
+        let is_pending = map.guaranteed_durability(database) > database.placement.durability;
+        DatabaseDescription { durability_pending: is_pending.then_some(true), ..self }
+    }
+
     /// Describes a database while no meta leader tells its usage.
     pub fn without_usage(database: &Database) -> DatabaseDescription {
         let limits = &database.limits;
@@ -130,8 +140,10 @@ impl DatabaseDescription {
                 read_regions: Some(placement.read_regions.iter().map(ToString::to_string).collect()),
                 voters: Some(placement.voters),
                 spread: Some(database.spread),
+                durability: placement.durability.unless_default().map(|level| level.to_string()),
                 auto_spread: limits.auto_spread.map(|bounds| bounds.to_string()),
             },
+            durability_pending: None,
             slots: SlotsDescription {
                 shards: database.slots.shards().len(),
                 moving: database.moving.as_ref().map_or(0, |slot_move| slot_count(&slot_move.runs).into()),

@@ -140,6 +140,10 @@ pub struct PlacementPatch {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String")]
     pub auto_spread: Option<String>,
+    /// With `memory`, a crash of a majority of the voters may lose the writes of the last 100 ms. Descriptions omit `disk`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "String", extend("enum" = ["disk", "memory"]))]
+    pub durability: Option<String>,
 }
 
 impl PlacementPatch {
@@ -154,6 +158,7 @@ impl PlacementPatch {
             voters: fields.count("voters")?,
             spread: fields.count("spread")?,
             auto_spread: fields.take("auto_spread")?,
+            durability: fields.take("durability")?,
         };
         fields.finish().map(|()| patch)
     }

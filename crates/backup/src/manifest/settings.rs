@@ -70,6 +70,8 @@ struct SavedLimits {
 struct SavedPlacement {
     #[serde(skip_serializing_if = "Option::is_none")]
     auto_spread: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    durability: Option<String>,
     home: Option<String>,
     read_regions: BTreeSet<String>,
     spread: u32,
@@ -165,6 +167,7 @@ impl SavedSettings {
                 home: placement.home.as_ref().map(ToString::to_string),
                 read_regions: placement.read_regions.iter().map(ToString::to_string).collect(),
                 spread: database.spread,
+                durability: placement.durability.unless_default().map(|level| level.to_string()),
                 survive: Some(placement.survive.to_string()),
                 voters: placement.voters,
                 unknown: BTreeMap::new(),
@@ -244,6 +247,7 @@ impl SavedSettings {
                 home: placement.home.as_ref().filter(|home| !home.is_empty()).map(region),
                 read_regions: placement.read_regions.iter().map(region).collect(),
                 survive: parse_or(placement.survive.as_deref(), Placement::default().survive)?,
+                durability: parse_or(placement.durability.as_deref(), Placement::default().durability)?,
                 voters: placement.voters,
             },
             spread: placement.spread,
@@ -314,6 +318,7 @@ mod tests {
             read_regions: [Region("iad".into())].into(),
             survive: "region".parse().unwrap(),
             voters: 5,
+            durability: "memory".parse().unwrap(),
         };
         database.reads = ReadLevel::Session;
         let text = serde_json::to_string(&SavedSettings::of(&database)).unwrap();

@@ -572,5 +572,5 @@ fn two_histories(shard: ShardId) -> String {
 }
 
 fn new_timeline(shard: ShardId) -> String {
-    format!("the archive has a gap: shard {shard} was recovered, or the archive was off")
+    format!("the archive has a gap: shard {shard} was recovered or has lost writes, or the archive was off")
 }

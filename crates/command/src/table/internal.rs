@@ -41,6 +41,9 @@ pub(super) const VERDICT: Row = Row::internal("VERDICT", Exactly(2)).since(Featu
 /// Changes the state of the shard's archive: `order`, the engine's `ArchiveOrder`. Proposed by the leader.
 pub(super) const ARCHIVE: Row = Row::internal("ARCHIVE", Exactly(2)).since(Feature::Archive);
 
+/// Changes the shard's durability, or notes a loss of writes: `order`, the engine's `DurabilityOrder`. Proposed by the leader.
+pub(super) const DURABILITY: Row = Row::internal("DURABILITY", Exactly(2)).since(Feature::Durability);
+
 /// Performs one step of a slot move: `order`, the engine's `SlotMoveOrder`. Proposed by the leader.
 pub(super) const MOVE_SLOTS: Row = Row::internal("MOVE-SLOTS", Exactly(2));
 

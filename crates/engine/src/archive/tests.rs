@@ -78,3 +78,23 @@ fn the_lineage_has_the_fences_until_they_are_archived_and_is_limited() {
     let state = engine.archive();
     assert!(state.needs_base && state.timeline > before.timeline && state.lineage.len() < 4, "{state:?}");
 }
+
+#[test]
+fn a_loss_of_writes_begins_a_timeline_and_an_older_map_cannot_lower_the_durability() {
+    use meridian_topology::{Durability, Epoch, WriteLoss};
+
+    use crate::{
+        DurabilityOrder::{Resume, Set},
+        DurabilityState,
+    };
+    let mut engine = recording(Format::NEWEST, 1);
+    let timeline = engine.archive().timeline;
+    for (index, order) in
+        (2..).zip([Set(Durability::Disk, Epoch(9)), Set(Durability::Memory, Epoch(8)), Resume(4)])
+    {
+        apply(&mut engine, Format::NEWEST, index, 1, Some((EngineCommand::Durability, order.encode())));
+    }
+    let loss = WriteLoss { term: 4, kept_ms: 1000 };
+    assert_eq!(engine.durability(), DurabilityState { level: Durability::Disk, epoch: Epoch(9), loss });
+    assert!(engine.archive().timeline > timeline && engine.archive().needs_base);
+}

@@ -50,7 +50,9 @@ pub(super) fn execute(
     // Blocked clients that are woken together share a budget, like the commands of a transaction.
     let is_nested = writer.meter().work() > 0;
     framed(writer.meter(), call, replies, |reply| handle(writer, call, is_nested, reply));
-    tell(&writer.take_script_report(), start, replies);
+    if let Some(report) = writer.take_script_report() {
+        tell(&report, start, replies);
+    }
     writer.chain().add_reply(&replies[start + 4..]);
     writer.key_watch().waiters.may_park = None;
     writer.end_group();

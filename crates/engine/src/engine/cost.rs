@@ -62,6 +62,11 @@ impl Engine {
         if !wire::commands(commands).any(grows) {
             return ExpectedCost::Short;
         }
+        if wire::commands(commands)
+            .all(|command| matches!(command, EngineCommand::Eval | EngineCommand::Evalsha))
+        {
+            return ExpectedCost::Script;
+        }
         let random = Random::new(0);
         let meter = Meter::unlimited();
         let id = database.0;

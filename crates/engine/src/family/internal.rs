@@ -1,14 +1,16 @@
 //! Handlers of internal commands, which only the cluster itself sends: SETTING, SETTINGS, EVICT, MEMORY-FULL,
-//! THROTTLE, CHECK, VERDICT, ARCHIVE.
+//! THROTTLE, CHECK, VERDICT, ARCHIVE, DURABILITY.
 
 use meridian_command::{
     Args, ReplyError, ReplyWriter,
     settings::{SETTINGS, Setting, events::UNKNOWN_CLASS, find},
 };
+use meridian_topology::WriteLoss;
 
 use super::Outcome;
 use crate::{
     archive::ArchiveOrder,
+    durability::DurabilityOrder,
     keyspace::{Fill, Reader, Writer},
     snapshot::Input,
     verdict::Verdict,
@@ -82,6 +84,26 @@ pub(crate) fn check(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
 pub(crate) fn verdict(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let verdict = Verdict::decode(&mut Input::new(&args[0])).map_err(|_| ReplyError::INTERNAL_MALFORMED)?;
     writer.set_verdict(verdict);
+    reply.ok();
+    Ok(())
+}
+
+pub(crate) fn durability(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    match DurabilityOrder::decode(&mut Input::new(&args[0])).map_err(|_| ReplyError::INTERNAL_MALFORMED)? {
+        DurabilityOrder::Set(level, epoch) => {
+            let state = writer.durability();
+            if epoch > state.epoch {
+                (state.level, state.epoch) = (level, epoch);
+            }
+        }
+        DurabilityOrder::Resume(term) => {
+            writer.durability().loss = WriteLoss { term, kept_ms: writer.time_ms() };
+            writer.key_watch().watched.break_all();
+            if writer.is_archived() {
+                writer.order_archive(ArchiveOrder::Recover { epoch: 0 });
+            }
+        }
+    }
     reply.ok();
     Ok(())
 }

@@ -9,6 +9,8 @@ use crate::snapshot::{CorruptSnapshot, Input, put_bytes, put_varint};
 
 /// A watch that is neither renewed nor ended for this long is dropped, and its EXEC returns nil.
 const WATCH_MS_MAX: u64 = 60 * 60 * 1000;
+/// More moments than the entries of one loss can have used.
+const LOST_MOMENTS_MAX: u64 = 1 << 32;
 
 /// The state of one watched key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -95,6 +97,12 @@ impl Watched {
     /// Advances the counter to at least `moment`, which another shard has reached.
     pub(crate) fn pass(&mut self, moment: u64) {
         self.moment = self.moment.max(moment);
+    }
+
+    /// Fails every watch, also those that began in lost entries: their moments are skipped.
+    pub(crate) fn break_all(&mut self) {
+        self.names.retain(|_| false);
+        self.moment += LOST_MOMENTS_MAX;
     }
 
     /// Whether nothing was ever watched.

@@ -112,12 +112,15 @@ impl<'a> Writer<'a> {
 
     /// Records a script's ACL denials.
     pub(crate) fn tell(&mut self, report: ScriptReport) {
-        self.report.merge(report);
+        if !report.is_empty() {
+            self.report.merge(report);
+        }
     }
 
     /// Takes the recorded ACL denials of scripts.
-    pub(crate) fn take_script_report(&mut self) -> ScriptReport {
-        std::mem::take(&mut self.report)
+    #[inline]
+    pub(crate) fn take_script_report(&mut self) -> Option<ScriptReport> {
+        (!self.report.is_empty()).then(|| std::mem::take(&mut self.report))
     }
 
     /// Switches to another numbered database.
@@ -677,6 +680,15 @@ impl<'a> Writer<'a> {
         // A backup may hold the data of a diverged replica, under the same revisions as those of the others.
         self.shared.revises_all |= verdict.quarantined != self.shared.verdict.quarantined;
         self.shared.verdict = verdict;
+    }
+
+    pub(crate) fn durability(&mut self) -> &mut crate::DurabilityState {
+        &mut self.shared.durability
+    }
+
+    /// Whether the shard has an archive.
+    pub(crate) fn is_archived(&self) -> bool {
+        self.shared.archive.is_on()
     }
 
     pub(crate) fn order_archive(&mut self, order: ArchiveOrder) {

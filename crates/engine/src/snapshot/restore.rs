@@ -149,6 +149,9 @@ impl Restorer {
                 (RestoreState::Records, LINEAGE) => {
                     self.store.shared.archive.lineage = Lineage::decode(&mut input)?
                 }
+                (RestoreState::Records, super::DURABILITY) => {
+                    self.store.shared.durability = crate::DurabilityState::decode(&mut input)?
+                }
                 (RestoreState::Records, PIECE) => self.piece(&mut input)?,
                 (RestoreState::Records, IDEMPOTENCY_RECORDS) => {
                     for _ in 0..input.varint()? {

@@ -160,6 +160,10 @@ impl Walk {
             ready.extend_from_slice(&hash.to_le_bytes());
             ready.extend_from_slice(&shared.verdict.encode());
         }
+        if !shared.durability.is_default() {
+            ready.push(super::DURABILITY);
+            shared.durability.encode(&mut ready);
+        }
         if shared.archive.timeline != 0 {
             ready.push(ARCHIVE);
             shared.archive.encode(&mut ready);

@@ -97,6 +97,7 @@ fn reachable(
     database: &Database,
     description: DatabaseDescription,
 ) -> ReachableDatabase {
+    let description = description.placed_in(map, database);
     let endpoints = EndpointsDescription::of(map, map.client_region(database));
     ReachableDatabase {
         database: description.checked_by(diagnosis),

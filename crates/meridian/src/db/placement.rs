@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use meridian_admin::{NodeClient, convergence::ChangeScope, spec::PlacementPatch};
 use meridian_meta::plan;
-use meridian_topology::{AutoSpread, Survive};
+use meridian_topology::{AutoSpread, Durability, Survive};
 
 use crate::{cluster::wait::until_converged, failure::Failure, output};
 
@@ -34,6 +34,10 @@ pub(super) struct PlacementFlags {
     /// size, by default between 1 and 16 shards
     #[arg(long, value_name = "COUNT|auto[:MIN-MAX]", value_parser = parse_spread)]
     spread: Option<Spread>,
+    /// Acknowledge a write when a majority of the voters has it on `disk`, the default, or in `memory`. With `memory`, writes
+    /// are faster, and those of the last 100 ms may be lost if a majority crashes
+    #[arg(long, value_name = "disk|memory")]
+    pub(super) durability: Option<Durability>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -66,6 +70,7 @@ impl PlacementFlags {
             voters: self.voters,
             spread,
             auto_spread,
+            durability: self.durability.map(|level| level.to_string()),
         }
     }
 }
@@ -73,8 +78,9 @@ impl PlacementFlags {
 /// Waits until a database's replicas match its placement. On timeout, prints a note and succeeds.
 ///
 /// # Errors
-/// Fails on a blocker, with a message prefixed by `unfinished`.
+/// Fails on a blocker or while the durability is too low, with a message prefixed by `unfinished`.
 pub(super) async fn settle(seed: &NodeClient, name: &str, unfinished: &str) -> Result<(), Failure> {
+    let mut is_at_risk = false;
     let settled = until_converged(seed, unfinished, Some(PLACEMENT_TIMEOUT), |map, review| {
         let Some((id, database)) = map.database_named(name) else {
             return Ok((ChangeScope::default(), true));
@@ -82,10 +88,16 @@ pub(super) async fn settle(seed: &NodeClient, name: &str, unfinished: &str) -> R
         let moves =
             database.next.is_some() || database.moving.is_some() || plan::next_slots(map, id).is_some();
         let scope = ChangeScope::of_database(database);
-        let is_done = !moves && scope.is_settled(review);
+        is_at_risk = map.guaranteed_durability(database) > database.placement.durability;
+        let is_done = !moves && !is_at_risk && scope.is_settled(review);
         Ok((scope, is_done))
     });
     if !settled.await? {
+        if is_at_risk {
+            return Err(Failure::blocked(format!(
+                "{unfinished} its writes are not synced yet: repeat the command to wait for that"
+            )));
+        }
         output::note(&format!(
             "its replicas are still on their way, `meridian db explain {name}` shows where they are"
         ));

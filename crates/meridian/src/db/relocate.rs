@@ -2,7 +2,7 @@
 
 use meridian_admin::{NodeClient, convergence::ChangeScope};
 use meridian_proto::admin::MoveDatabaseRequest;
-use meridian_topology::ShardId;
+use meridian_topology::{Durability, ShardId};
 
 use crate::{
     cluster::{
@@ -35,13 +35,17 @@ pub(super) async fn run(seed: &NodeClient, arguments: &MoveArguments) -> Result<
     let request = MoveDatabaseRequest { name: name.clone(), to, give_up, ..Default::default() };
     let begun = seed.call(RPC_TIMEOUT, |mut stub| async move { stub.move_database(request).await }).await?;
     let mut shards = Vec::new();
+    let mut durability = Durability::Disk;
     let over = until_converged(seed, "the move has not finished:", None, |map, _| {
         let (_, database) =
             map.database_named(name).ok_or_else(|| Failure::running(format!("\"{name}\" was dropped")))?;
-        shards = database.slots.shards();
+        (shards, durability) = (database.slots.shards(), database.placement.durability);
         Ok((ChangeScope::of_database(database), map.epoch.0 >= begun.epoch && database.moving.is_none()))
     });
     over.await?;
+    if give_up && durability == Durability::Memory {
+        output::note("its durability remains memory");
+    }
     let place = format!(
         "\"{name}\" is on shard {}",
         shards.iter().map(ShardId::to_string).collect::<Vec<_>>().join(", ")

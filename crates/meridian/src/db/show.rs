@@ -11,7 +11,8 @@ use meridian_admin::{
 };
 use meridian_command::quotes::printable;
 use meridian_topology::{
-    ClusterMap, Database, DatabaseMode, ListedDatabase, LiveStep, SLOT_COUNT, SlotMove, slot_count,
+    ClusterMap, Database, DatabaseMode, Durability, ListedDatabase, LiveStep, SLOT_COUNT, SlotMove,
+    slot_count,
 };
 use tabled::builder::Builder;
 
@@ -142,6 +143,9 @@ pub(super) fn one(
         ChangeScope::of_database(&listed.database).blockers(&review).map(describe_blocker).collect();
     if json {
         let mut shown = json_of(listed, diagnosis);
+        if leader_view.map.guaranteed_durability(&listed.database) > listed.database.placement.durability {
+            shown["durability_pending"] = true.into();
+        }
         shown["blockers"] = blockers.into();
         return Ok(shown.to_string() + "\n");
     }
@@ -149,13 +153,23 @@ pub(super) fn one(
     let blockers: String =
         blockers.iter().map(|line| format!("\n{}\n", printable(line.as_bytes()))).collect();
     Ok(format!(
-        "database {}: {}\nstate: {}\n\n{}{}{blockers}",
+        "database {}: {}\nstate: {}\n{}\n{}{}{blockers}",
         database.name,
         place(&leader_view.map, database),
         state(listed, diagnosis),
+        durability(&leader_view.map, database),
         columns(usage_table(listed, diagnosis)),
         notes(std::slice::from_ref(listed))
     ))
+}
+
+/// A line on the writes that can be lost; empty if none can.
+fn durability(map: &ClusterMap, database: &Database) -> String {
+    match (database.placement.durability, map.guaranteed_durability(database)) {
+        (Durability::Disk, Durability::Disk) => String::new(),
+        (Durability::Disk, _) => format!("durability: changing to disk; until then, {}\n", Durability::RISK),
+        (Durability::Memory, _) => format!("durability: memory; {}\n", Durability::RISK),
+    }
 }
 
 fn usage_table(listed: &ListedDatabase, diagnosis: &Diagnosis) -> Builder {

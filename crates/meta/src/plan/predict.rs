@@ -58,6 +58,7 @@ pub fn predict(
             |node: &&NodeId| map.nodes.get(node).map(|node| &node.region) != placement.home.as_ref();
         let ids = |nodes: &BTreeSet<NodeId>| nodes.iter().map(|node| node.0).collect();
         ShardLayout {
+            in_memory: placement.durability == meridian_topology::Durability::Memory,
             shard: shard.0,
             leader: members.voters.iter().min_by_key(is_away).map(|node| node.0),
             voters: ids(&members.voters),

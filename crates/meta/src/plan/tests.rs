@@ -413,7 +413,7 @@ fn at(home: &str, survive: Survive, read: &[&str]) -> Placement {
         home: Some(region(home)),
         survive,
         read_regions: read.iter().map(|name| region(name)).collect(),
-        voters: 0,
+        ..Placement::default()
     }
 }
 

@@ -72,11 +72,16 @@ fn shards(before: &ClusterMap, after: &ClusterMap) -> Vec<Event> {
         if let Some((to, from)) = new.leader_hint.zip(old.leader_hint).filter(|(to, from)| to != from) {
             alike.entry((EventKind::LeaderChanged, vec![to, from])).or_default().insert(*id);
         }
+        if old.durability.loss != new.durability.loss {
+            alike.entry((EventKind::WritesLost, Vec::new())).or_default().insert(*id);
+        }
         if !old.replicas.is_empty() && !old.voters().eq(new.voters()) {
             alike.entry((EventKind::ReplicasChanged, new.voters().collect())).or_default().insert(*id);
         }
     }
     let events = alike.into_iter().map(|((kind, nodes), shards)| {
+        let kept_ms = shards.iter().map(|shard| after.shards[shard].durability.loss.kept_ms).min();
+        let detail = kept_ms.filter(|_| kind == EventKind::WritesLost).map(|kept_ms| kept_ms.to_string());
         let first_on =
             |shard: &ShardId| after.databases.on(*shard).filter(|(_, one)| !one.dropped).take(NAMES_MAX);
         let databases: BTreeMap<_, _> = shards.iter().flat_map(first_on).collect();
@@ -84,7 +89,7 @@ fn shards(before: &ClusterMap, after: &ClusterMap) -> Vec<Event> {
             nodes: nodes.iter().map(|node| node.0).collect(),
             databases: databases.values().map(|database| database.name.clone()).collect(),
             shards: shards.iter().map(|shard| shard.0).collect(),
-            ..event(kind, Vec::new())
+            ..event(kind, Vec::from_iter(detail))
         }
     });
     events.collect()
@@ -150,6 +155,7 @@ fn database_settings(Database { limits, placement, spread, reads, .. }: &Databas
         format!("survive={}", placement.survive),
         format!("read_regions={}", read_regions.join(",")),
         format!("voters={}", placement.voters),
+        format!("durability={}", placement.durability),
         format!("spread={spread}"),
         format!("auto_spread={}", limits.auto_spread.map(|bounds| bounds.to_string()).unwrap_or_default()),
         format!("reads={reads}"),

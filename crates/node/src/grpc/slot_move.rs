@@ -100,6 +100,8 @@ pub(crate) async fn read(member: &Member, request: ReadRequest) -> Result<ReadRe
     let (shard, database, version) = led(member, request.r#move)?;
     let lent = shard.slot_move_chunk(database, version, &request.position, CHUNK_BYTES);
     let lent = lent.map_err(|error| Status::failed_precondition(error.to_string()))?;
+    // The target must not get writes that this shard can still lose.
+    shard.sync().await.map_err(|_| status(SlotMoveOrderError::Unsure))?;
     Ok(ReadResponse { chunk: lent.chunk.into(), last: lent.is_last })
 }
 

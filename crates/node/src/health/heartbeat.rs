@@ -195,6 +195,16 @@ impl HeartbeatSender {
         self.local_replicas.shards.clock()
     }
 
+    fn record(&self, shard: ShardId, group: &Group) -> GroupRecord {
+        let state = self.local_replicas.shards.get(shard).map(|shard| shard.durability()).unwrap_or_default();
+        GroupRecord {
+            durability_epoch: state.epoch.0,
+            loss_term: state.loss.term,
+            kept_ms: state.loss.kept_ms,
+            ..record(self.local_replicas.node, shard, group)
+        }
+    }
+
     fn build(&self) -> ReportRequest {
         // Read the epoch before listing the open replicas, so that none of those listed is still to be closed for that
         // epoch's map.
@@ -240,7 +250,7 @@ impl HeartbeatSender {
             node: self.local_replicas.node.0,
             generation: self.generation,
             draining: *self.draining.borrow() || self.clock().standing().borrow().wrong,
-            groups: groups.map(|(shard, group)| record(self.local_replicas.node, shard, &group)).collect(),
+            groups: groups.map(|(shard, group)| self.record(shard, &group)).collect(),
             open,
             forgetful: lost_acked_data,
             stopped,
@@ -368,6 +378,6 @@ pub(crate) fn record(leader: NodeId, shard: ShardId, group: &Group) -> GroupReco
         term: status.term,
         voters: status.voters.difference(&status.half).map(|node| node.0).collect(),
         learners: status.learners.union(&status.half).map(|node| node.0).collect(),
-        only: false,
+        ..GroupRecord::default()
     }
 }

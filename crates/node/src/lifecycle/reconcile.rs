@@ -320,9 +320,14 @@ impl LocalReplicas {
         map.shards.get(&shard).is_some_and(|info| info.replicas.contains_key(&self.node))
     }
 
-    /// Closes a replica that has failed, keeping its data. The next reconciliation reopens it immediately.
+    /// Closes a replica that has failed, keeping its data unless that is a lost history. The next reconciliation reopens it
+    /// immediately.
     async fn close_stopped(&self, shard: ShardId) {
         let _guard = self.open_close_lock.lock().await;
+        if self.group(shard).is_some_and(|group| *group.holds_lost_history().borrow()) {
+            tracing::warn!(%shard, "the replica has writes that its shard has lost: resetting it");
+            return self.remove(shard).await;
+        }
         if self.group(shard).is_none_or(|group| group.status().failure.is_none()) {
             return;
         }
@@ -334,6 +339,10 @@ impl LocalReplicas {
 
     async fn close(&self, shard: ShardId) {
         tracing::info!(%shard, "the replica is no longer placed here: removing it");
+        self.remove(shard).await;
+    }
+
+    async fn remove(&self, shard: ShardId) {
         self.leave(shard);
         self.unfit.lock().remove(&shard);
         if let Err(error) = self.delete(shard).await {

@@ -30,19 +30,26 @@ pub(crate) struct ReplicaRestarts {
 }
 
 impl ReplicaRestarts {
-    /// Watches a replica until it is closed. If it fails instead, schedules its reopening.
+    /// Watches a replica until it is closed. If it fails or must be reset, schedules its reopening.
     pub(crate) fn supervise(self: &Arc<Self>, group: &Group) {
         let this = Arc::clone(self);
         let shard = group.shard();
         let stopped = group.stopped();
+        let mut holds_lost_history = group.holds_lost_history();
         let opened_at = Instant::now();
         tokio::spawn(async move {
-            if stopped.await.is_none() {
-                return;
+            tokio::select! {
+                biased;
+                true = async { holds_lost_history.wait_for(|holds| *holds).await.is_ok() } => {}
+                failure = stopped => {
+                    if failure.is_none() {
+                        return;
+                    }
+                    let pause = this.next_delay(shard, opened_at.elapsed());
+                    tracing::warn!(%shard, ?pause, "the replica will be opened again");
+                    tokio::time::sleep(pause).await;
+                }
             }
-            let pause = this.next_delay(shard, opened_at.elapsed());
-            tracing::warn!(%shard, ?pause, "the replica will be opened again");
-            tokio::time::sleep(pause).await;
             this.due.lock().insert(shard);
             this.changed.notify_one();
         });

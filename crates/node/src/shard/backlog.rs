@@ -46,6 +46,8 @@ struct Backlogs {
 #[derive(Debug, Default)]
 struct Backlog {
     recording: u64,
+    /// The last loss of the shard in a map that has the recording. A later one ends the recording.
+    loss_term: u64,
     /// The backlog has all batches after this log index.
     since: u64,
     batches: VecDeque<(u64, Bytes)>,
@@ -191,13 +193,18 @@ impl ReplicaBacklogs {
     }
 
     /// Whether there are backlogs for exactly the recordings of `map`.
-    pub(super) fn agree_with(&self, map: &ClusterMap) -> bool {
-        let wanted: Vec<(DatabaseId, u64)> = recordings(map).collect();
-        self.node.0.lock().of(self.number).map(|(database, backlog)| (database, backlog.recording)).eq(wanted)
+    pub(super) fn agree_with(&self, map: &ClusterMap, loss_term: u64) -> bool {
+        let wanted: Vec<_> = recordings(map).map(|(database, id)| (database, id, loss_term)).collect();
+        self.node
+            .0
+            .lock()
+            .of(self.number)
+            .map(|(database, backlog)| (database, backlog.recording, backlog.loss_term))
+            .eq(wanted)
     }
 
     /// Begins and ends backlogs, and makes the engine record their databases.
-    pub(super) fn follow(&self, map: &ClusterMap, engine: &mut Engine) {
+    pub(super) fn follow(&self, map: &ClusterMap, loss_term: u64, engine: &mut Engine) {
         let wanted: BTreeMap<DatabaseId, u64> = recordings(map).collect();
         self.has_any.store(!wanted.is_empty(), Ordering::Relaxed);
         let backlogs = &mut *self.node.0.lock();
@@ -208,7 +215,7 @@ impl ReplicaBacklogs {
         for (database, recording) in wanted {
             engine.record_changes(database, true);
             let begun = || Backlog { recording, since: engine.index(), ..Backlog::default() };
-            backlogs.all.entry((self.number, database)).or_insert_with(begun);
+            backlogs.all.entry((self.number, database)).or_insert_with(begun).loss_term = loss_term;
         }
     }
 
@@ -265,8 +272,9 @@ impl Shard {
         if self.verdict().quarantined.contains(&self.node) {
             return Err(BacklogError::Diverged);
         }
+        let look = |backlog: &Backlog| self.is_in_history_of(backlog.loss_term).then(|| look(backlog));
         let looked = self.state.backlogs().and_then(|backlogs| backlogs.with(database, recording, look));
-        looked.ok_or(BacklogError::NotRecorded)
+        looked.flatten().ok_or(BacklogError::NotRecorded)
     }
 
     /// Reads the next batches of a database. If there are none, a leader waits briefly.

@@ -103,7 +103,10 @@ impl Shard {
     /// Proposes the commands needed to match the map, and removes the databases that match it from `unchecked`. Returns
     /// `true` if none are needed, or another node is responsible.
     async fn carry_out(&self, map: &ClusterMap, unchecked: &mut BTreeSet<DatabaseId>) -> bool {
-        // First, so that the archive does not record the flush of a dropped database.
+        if !self.configure_durability(map).await {
+            return false;
+        }
+        // Before the databases, so that the archive does not record the flush of a dropped database.
         if !self.configure_archive(map).await {
             return false;
         }

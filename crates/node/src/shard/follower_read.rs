@@ -9,8 +9,9 @@ use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use meridian_command::wire::deferred;
 use meridian_engine::{Moment, ReadError};
+use meridian_raft::UNCLEAN_ELECTION_DELAY;
 use meridian_router::local::{FollowerReadReply, ReadBound, ReadPoint};
-use meridian_topology::DatabaseId;
+use meridian_topology::{DatabaseId, Durability};
 
 use super::{Shard, state::ReadAttempt};
 use crate::shard::notifications;
@@ -33,6 +34,11 @@ impl Shard {
         // Determine the staleness before reading: the state read afterwards can only be newer.
         let age = self.group().age(self.state.index())?;
         let is_fresh = wanted.max_age.is_none_or(|most| age <= most);
+        // The reader's index may belong to a history that has begun without this replica.
+        if wanted.index > 0 && age >= UNCLEAN_ELECTION_DELAY && self.durability().level == Durability::Memory
+        {
+            return None;
+        }
         // A process that has just started does not know which keys have expired.
         (is_fresh && self.state.clock().is_known()).then_some(age)
     }

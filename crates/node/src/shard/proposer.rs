@@ -61,6 +61,8 @@ use crate::shard::notifications;
 /// a sixteenth more.
 const COMMANDS_WORTH_AN_ENTRY: usize = 128;
 const BYTES_WORTH_AN_ENTRY: usize = 64 << 10;
+/// Each entry in flight, up to this many, raises the number of commands: the replicas are busy, and larger entries cost less.
+const FULL_PIPELINE: usize = 3;
 /// The target size of an entry. A single larger batch still forms one entry.
 const ENTRY_TARGET_BYTES: usize = 1 << 20;
 /// Evictions share an entry with commands if their keys total at most this many bytes.
@@ -113,7 +115,7 @@ struct ProposalQueue {
 pub(super) struct WriteTimes {
     /// From the arrival of an entry's first command to its proposal.
     pub(super) queue: Times,
-    /// From the proposal until a quorum has the entry on disk.
+    /// From the proposal until a quorum has acknowledged the entry.
     pub(super) majority: Times,
     /// The time taken to apply the entry.
     pub(super) apply: Times,
@@ -170,8 +172,9 @@ impl QueuedBatches {
         self.since.filter(|_| has_only_orders).map(|since| since + ORDER_DELAY)
     }
 
-    fn is_worth_an_entry(&self) -> bool {
-        self.commands >= COMMANDS_WORTH_AN_ENTRY || self.bytes >= BYTES_WORTH_AN_ENTRY
+    fn is_worth_an_entry(&self, in_flight: usize) -> bool {
+        self.commands >= COMMANDS_WORTH_AN_ENTRY * in_flight.min(FULL_PIPELINE)
+            || self.bytes >= BYTES_WORTH_AN_ENTRY
     }
 
     /// When the next entry may be proposed, however small, while others are in flight.
@@ -465,7 +468,8 @@ fn propose_tick(queue: &Arc<ProposalQueue>, state: &ShardState, group: &Group) {
     queue.ticking.store(true, Ordering::Release);
     let queue = Arc::clone(queue);
     let entry = own_entry(queue.format.get(), state).finish();
-    group.propose(
+    group.propose_with(
+        state.durability.of_entry(group, &[]),
         entry,
         Box::new(move |result| {
             *queue.tick_refused.lock() = result.is_err().then(clock::Instant::now);
@@ -508,7 +512,8 @@ fn propose_evictions(queue: &Arc<ProposalQueue>, state: &ShardState, group: &Gro
     let mut builder = own_entry(queue.format.get(), state);
     evictions.begin(&mut builder);
     let queue = Arc::clone(queue);
-    group.propose(
+    group.propose_with(
+        state.durability.of_entry(group, &[]),
         builder.finish(),
         Box::new(move |result| {
             if let Ok(reply) = result {
@@ -579,7 +584,7 @@ impl ProposalQueue {
         let is_time = match in_flight {
             _ if waiting.held_back => true,
             0 => waiting.orders_due().map_or_else(|| !waiting.linger.waits(commands, now), |due| due <= now),
-            _ => waiting.is_worth_an_entry() || waiting.is_its_turn(now),
+            _ => waiting.is_worth_an_entry(in_flight) || waiting.is_its_turn(now),
         };
         if waiting.batches.is_empty() || !is_time {
             return None;
@@ -730,8 +735,10 @@ fn propose_with(
     queue.in_flight.fetch_add(1, Ordering::AcqRel);
     let queue = Arc::clone(queue);
     let state = Arc::clone(state);
+    let durability = state.durability.of_entry(group, &batches);
     let tickets: Vec<BatchTicket> = batches.into_iter().map(|batch| batch.ticket).collect();
-    group.propose(
+    group.propose_with(
+        durability,
         builder.finish(),
         Box::new(move |result| {
             let took = proposed_at.elapsed();

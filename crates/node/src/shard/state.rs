@@ -30,6 +30,7 @@ use super::{
     clock::ShardClock,
     consistency::ReplicaConsistency,
     corruption::corrupted,
+    durability::{self, AppliedDurability},
     engine_lock::{EngineLock, OwnedReadGuard},
     fairness::Fairness,
     lazy_free::LazyFreeCounters,
@@ -80,6 +81,7 @@ pub struct ShardState {
     pub(crate) profiler: Arc<Profiler>,
     freeing: Arc<LazyFreeCounters>,
     consistency: ReplicaConsistency,
+    pub(super) durability: AppliedDurability,
     spooler: OnceLock<Arc<Spooler>>,
     backlogs: OnceLock<ReplicaBacklogs>,
 }
@@ -180,6 +182,7 @@ impl ShardState {
             profiler: Arc::default(),
             freeing: Arc::default(),
             consistency: ReplicaConsistency::default(),
+            durability: AppliedDurability::default(),
             spooler: OnceLock::new(),
             backlogs: OnceLock::new(),
         });
@@ -207,8 +210,9 @@ impl ShardState {
 
     /// Records the databases that `map` asks for, from the next entry on.
     pub(crate) fn follow_recordings(&self, map: &ClusterMap) {
-        if let Some(backlogs) = self.backlogs().filter(|backlogs| !backlogs.agree_with(map)) {
-            backlogs.follow(map, &mut self.engine.write().engine);
+        let loss_term = map.shards.get(&self.shard).map_or(0, |info| info.durability.loss.term);
+        if let Some(backlogs) = self.backlogs().filter(|backlogs| !backlogs.agree_with(map, loss_term)) {
+            backlogs.follow(map, loss_term, &mut self.engine.write().engine);
         }
     }
 
@@ -497,6 +501,12 @@ impl ShardState {
     }
 }
 
+fn warn_if_slow(shard: ShardId, index: u64, payload: &Bytes, took: Duration) {
+    if took > SLOW_ENTRY_THRESHOLD {
+        tracing::warn!(%shard, index, ?took, commands = entry::describe(payload), "slow log entry");
+    }
+}
+
 impl StateMachine for ShardState {
     fn apply(&self, index: u64, payload: &Bytes) -> ProposalReply {
         let corrupted = corrupted(payload);
@@ -513,14 +523,16 @@ impl StateMachine for ShardState {
             // A tracker added after this point needs no invalidations for this entry: its reads already see the
             // effects.
             engine.collect_effects(self.trackers.any());
+            let durability = engine.durability();
             let mut long = None;
             let applied = match engine.effort_of_entry(payload) {
                 ExpectedCost::Short => engine.apply(index, payload),
-                ExpectedCost::Script | ExpectedCost::Long => {
+                cost => {
                     // Timed from here: the wait for the lock is the cost of another command.
                     long = engine.costliest_database(payload).map(|database| (database, Instant::now()));
-                    self.engine
-                        .take_long(|| self.fairness.long_commands.timed(|| engine.apply(index, payload)))
+                    let mut apply = || self.fairness.long_commands.timed(|| engine.apply(index, payload));
+                    // Most scripts are shorter than a change of threads. The others leave the worker by themselves.
+                    if cost == ExpectedCost::Script { apply() } else { self.engine.take_long(apply) }
                 }
             };
             let applied = match applied {
@@ -534,6 +546,9 @@ impl StateMachine for ShardState {
             }
             if let Some((database, since)) = long {
                 self.fairness.long_commands.note(database, true, since.elapsed());
+            }
+            if engine.durability() != durability {
+                self.durability.set(engine.durability());
             }
             self.consistency.applied(index, engine);
             if let Some(id) = applied.check {
@@ -570,11 +585,7 @@ impl StateMachine for ShardState {
         }
         outcome.took = begun.elapsed();
         self.busy.add(outcome.took, &work);
-        if outcome.took > SLOW_ENTRY_THRESHOLD {
-            let shard = self.shard;
-            let commands = entry::describe(payload);
-            tracing::warn!(%shard, index, took = ?outcome.took, commands, "slow log entry");
-        }
+        warn_if_slow(self.shard, index, payload, outcome.took);
         Box::new(outcome)
     }
 
@@ -582,6 +593,10 @@ impl StateMachine for ShardState {
     /// longer.
     fn may_wait(&self, payload: &Bytes) -> bool {
         entry::is_tick(payload)
+    }
+
+    fn resumption(&self, term: u64) -> Option<Bytes> {
+        Some(durability::resumption(term))
     }
 
     fn applied_other(&self, index: u64) {
@@ -614,6 +629,7 @@ impl StateMachine for ShardState {
             let index = restored.applied;
             restored.engine.succeed(&state.engine);
             self.note_memory(&restored.engine);
+            self.durability.set(restored.engine.durability());
             self.consistency.restored(&restored.engine);
             if let Some(spooler) = self.spooler() {
                 spooler.restored(&restored.engine);

@@ -131,6 +131,7 @@ pub(super) mod tests {
             home: Some(Region("us-east".into())),
             survive: Survive::Region,
             read_regions: [Region("eu-west".into())].into(),
+            durability: meridian_topology::Durability::Memory,
             voters: 3,
         }
     }
@@ -155,6 +156,14 @@ pub(super) mod tests {
             (NodeId(5), ReplicaRole::Placed),
         ];
         let shard = ShardInfo {
+            durability: meta::ShardDurability {
+                changed_at: 5,
+                confirmed_at: 4,
+                loss_term: 3,
+                kept_ms: 2,
+                reported_ms: 1,
+            }
+            .into(),
             replicas: replicas.into(),
             leader_hint: Some(NodeId(3)),
             leader_term: 7,

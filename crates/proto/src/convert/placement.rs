@@ -1,6 +1,6 @@
 //! Converts [`Placement`] to and from its message.
 
-use meridian_topology::{Placement, Region, Survive};
+use meridian_topology::{Durability, Placement, Region, Survive};
 
 use crate::meta;
 
@@ -14,6 +14,7 @@ impl From<&Placement> for meta::Placement {
             home: placement.home.as_ref().map_or_else(String::new, Region::to_string),
             survive: survive.into(),
             read_regions: placement.read_regions.iter().map(Region::to_string).collect(),
+            in_memory: placement.durability == Durability::Memory,
             voters: placement.voters,
         }
     }
@@ -30,6 +31,7 @@ impl From<meta::Placement> for Placement {
             home: (!placement.home.is_empty()).then(|| region(placement.home)),
             survive,
             read_regions: placement.read_regions.into_iter().map(region).collect(),
+            durability: if placement.in_memory { Durability::Memory } else { Durability::Disk },
             voters: placement.voters,
         }
     }

@@ -1,6 +1,8 @@
 //! Converts [`ShardInfo`] to and from its message.
 
-use meridian_topology::{Epoch, NodeId, Placement, ReplicaRole, ShardId, ShardInfo, ShardScaling};
+use meridian_topology::{
+    Epoch, NodeId, Placement, ReplicaRole, ShardDurability, ShardId, ShardInfo, ShardScaling, WriteLoss,
+};
 
 use super::{InvalidField, placement::unless_default};
 use crate::meta;
@@ -26,6 +28,7 @@ impl meta::Shard {
             exclusive: shard.exclusive,
             abandoned: shard.abandoned,
             scaling: (shard.scaling != ShardScaling::default()).then(|| shard.scaling.into()),
+            durability: (shard.durability != ShardDurability::default()).then(|| shard.durability.into()),
         }
     }
 }
@@ -42,6 +45,7 @@ impl TryFrom<meta::Shard> for ShardInfo {
             exclusive: shard.exclusive,
             abandoned: shard.abandoned,
             scaling: shard.scaling.map(Into::into).unwrap_or_default(),
+            durability: shard.durability.map(Into::into).unwrap_or_default(),
             ..ShardInfo::default()
         };
         for replica in shard.replicas {
@@ -54,5 +58,29 @@ impl TryFrom<meta::Shard> for ShardInfo {
             known.replicas.insert(NodeId(replica.node), role);
         }
         Ok(known)
+    }
+}
+
+impl From<ShardDurability> for meta::ShardDurability {
+    fn from(ShardDurability { changed_at, confirmed_at, loss, reported_ms }: ShardDurability) -> Self {
+        let WriteLoss { term: loss_term, kept_ms } = loss;
+        meta::ShardDurability {
+            changed_at: changed_at.0,
+            confirmed_at: confirmed_at.0,
+            loss_term,
+            kept_ms,
+            reported_ms,
+        }
+    }
+}
+
+impl From<meta::ShardDurability> for ShardDurability {
+    fn from(message: meta::ShardDurability) -> Self {
+        ShardDurability {
+            changed_at: Epoch(message.changed_at),
+            confirmed_at: Epoch(message.confirmed_at),
+            loss: WriteLoss { term: message.loss_term, kept_ms: message.kept_ms },
+            reported_ms: message.reported_ms,
+        }
     }
 }

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use futures_util::future::BoxFuture;
 use meridian_command::{Args, ReplyError, ReplyWriter, Wait};
 
-use meridian_topology::ShardId;
+use meridian_topology::{Durability, ShardId};
 
 use super::{HandlerContext, HandlerOutcome};
 use crate::clients::{ConnectedClient, Interruption, UnblockMode, UnblockRequest};
@@ -19,7 +19,16 @@ pub(super) fn wait_on_disk(
     context: &HandlerContext<'_>,
     args: &Args<'_>,
 ) -> Result<HandlerOutcome, ReplyError> {
-    Ok(until_replicated(context, Wait::on_disk(args)?, |replicas, reply| {
+    let wait = Wait::on_disk(args)?;
+    let map = context.db.process.router.map();
+    if map
+        .databases
+        .get(&context.db.id)
+        .is_some_and(|one| map.guaranteed_durability(one) == Durability::Memory)
+    {
+        return Err(ReplyError::new("ERR WAITAOF cannot be used in a database with the durability memory"));
+    }
+    Ok(until_replicated(context, wait, |replicas, reply| {
         reply.array(2);
         reply.integer(1);
         reply.integer(replicas);

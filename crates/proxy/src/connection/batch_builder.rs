@@ -585,6 +585,7 @@ impl BatchBuilder {
             output.write(flight, |out| assemble(&slots, &here, &mut results, db, client, took, out));
             db.diagnostics.monitors.show_scripts();
             note_slow(&slots, &|part| &parts[part].commands[..], db, client, took);
+            self.recycle(slots, parts);
             return;
         }
         let pending: SmallVec<[usize; 4]> =
@@ -624,6 +625,16 @@ impl BatchBuilder {
             } else {
                 self.submit(*head, std::mem::take(commands), deadline, (db, session.id()), waiter);
             }
+        }
+    }
+
+    /// Keeps the buffers of a small batch for the next one. An idle connection holds on to them.
+    #[inline]
+    fn recycle(&mut self, mut slots: Vec<PendingReply>, mut parts: Vec<OpenPart>) {
+        if slots.capacity() <= VECTOR_START && parts.capacity() <= VECTOR_START {
+            slots.clear();
+            parts.clear();
+            (self.slots, self.parts) = (slots, parts);
         }
     }
 

@@ -6,7 +6,7 @@
 use std::{
     collections::VecDeque,
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
     task::{Context, Poll},
     time::Duration,
 };
@@ -194,6 +194,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> ReplicationSession<S> {
             entries,
             partial: false,
             lease_ms,
+            last_index: self.timeouts.amnesia.last_index.load(Ordering::Acquire),
         };
         if !attached.link.send(OutgoingAppend { request: wire, urgency, bytes, started: false }) {
             return false;

@@ -337,6 +337,7 @@ fn cut(outgoing: &mut OutgoingAppend) -> pb::AppendRequest {
         entries,
         partial: true,
         lease_ms: rest.lease_ms,
+        last_index: rest.last_index,
     }
 }
 
@@ -363,6 +364,7 @@ mod tests {
             sizes.iter().zip(after + 1..).map(|(size, index)| entry(index, *size)).collect();
         let bytes = entries.iter().map(entry_bytes).sum();
         let request = pb::AppendRequest {
+            last_index: 0,
             shard: session as u32,
             session,
             sequence,

@@ -80,6 +80,7 @@ fn head(piece: &pb::AppendRequest) -> pb::AppendRequest {
         entries: Vec::new(),
         partial: piece.partial,
         lease_ms: piece.lease_ms,
+        last_index: piece.last_index,
     }
 }
 

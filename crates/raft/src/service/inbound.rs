@@ -14,7 +14,12 @@ use tokio::sync::watch;
 use tonic::{Status, Streaming};
 
 use super::{AppendAssembler, ServiceContext};
-use crate::{replica::RaftReplica, staleness::StalenessProbes, types::AppendRequest, wire};
+use crate::{
+    replica::RaftReplica,
+    staleness::StalenessProbes,
+    types::{AppendRequest, Entry, LogId, is_volatile},
+    wire,
+};
 
 /// If no response has confirmed the receipt of a message by this time, an empty one does.
 const RECEIPT_DELAY: Duration = Duration::from_millis(100);
@@ -159,6 +164,7 @@ impl InboundLink {
         let session = request.session;
         let sequence = request.sequence;
         let lease = Duration::from_millis(request.lease_ms);
+        let last_index = request.last_index;
         let append = match wire::append_from_wire(request) {
             Ok(append) => append,
             // Fail only this request, so that the other shards continue.
@@ -178,7 +184,7 @@ impl InboundLink {
         };
         let term = append.vote.leader_id.term;
         let mut answering: AppendFuture =
-            Box::pin(answer_append(Arc::clone(&replica), append, session, sequence));
+            Box::pin(answer_append(Arc::clone(&replica), append, last_index, session, sequence));
         let waker = futures_util::task::noop_waker();
         let mut context = std::task::Context::from_waker(&waker);
         let polled = {
@@ -198,19 +204,38 @@ fn answer(session: u64, sequence: u64, status: pb::AppendStatus) -> pb::AppendAn
     pb::AppendAnswer { session, sequence, status: status.into(), vote: None, restoring: false }
 }
 
+fn id_of_entry(entry: &Entry) -> LogId {
+    entry.log_id
+}
+
 async fn answer_append(
     replica: Arc<RaftReplica>,
     append: AppendRequest,
+    last_index: u64,
     session: u64,
     sequence: u64,
 ) -> pb::AppendAnswer {
+    let leader_last = wire::log_id(append.vote.leader_id.term, last_index);
+    if append.entries.iter().any(is_volatile) {
+        replica.volatile.note_use();
+    }
+    if replica.record.was_volatile() {
+        let named = append.prev_log_id.into_iter().chain(append.entries.iter().map(id_of_entry));
+        if tokio::task::unconstrained(replica.meets_other_history(append.vote, named)).await {
+            return answer(session, sequence, pb::AppendStatus::Unavailable);
+        }
+    }
     // Unconstrained: the request must be in the replica's queue after one poll.
     let response = tokio::task::unconstrained(replica.raft.append_entries(append)).await;
     match response {
         Ok(Ok(_)) => {
             replica.leader_contact.now();
             replica.timeouts.pending_syncs.until_responsive().await;
-            let restoring = !replica.progress.is_restored();
+            let amnesia = &replica.timeouts.amnesia;
+            if amnesia.lasts() {
+                amnesia.follow(leader_last, replica.progress.last_logged());
+            }
+            let restoring = !replica.progress.is_restored() || amnesia.lasts();
             pb::AppendAnswer { restoring, ..answer(session, sequence, pb::AppendStatus::Ok) }
         }
         Ok(Err(AppendError::Conflict { .. })) => {

@@ -9,6 +9,7 @@ use tonic::{Status, Streaming};
 
 use super::store::SnapshotHandle;
 use crate::{
+    log_store::wait,
     replica::RaftReplica,
     types::{Snapshot, SnapshotMeta, Vote},
     wire,
@@ -52,6 +53,13 @@ pub(crate) async fn receive(
     mut chunks: Streaming<pb::SnapshotChunk>,
 ) -> Result<Vote, Status> {
     let (vote, meta) = checked(&offer)?;
+    if offer.was_volatile {
+        wait(|done| replica.volatile.save_use(done)).await.map_err(disk)?;
+    }
+    if replica.record.was_volatile() && replica.meets_other_history(vote, meta.last_log_id.into_iter()).await
+    {
+        return Err(Status::unavailable("the replica has to be reset"));
+    }
     let mut writer = resume(replica, &offer)?;
     let mut next = Some(first);
     while let Some(chunk) = next {

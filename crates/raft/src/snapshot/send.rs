@@ -33,6 +33,8 @@ pub(crate) async fn send(
         return Err(unreachable("a snapshot that is not finished").into());
     };
     let shard = file.group();
+    let was_volatile = links.groups.get(shard).map(|replica| replica.record.was_volatile());
+    let was_volatile = was_volatile.ok_or_else(|| unreachable("the replica is closed"))?;
     let offer = pb::SnapshotOffer {
         envelope: Some(links.envelope(target)),
         shard,
@@ -41,6 +43,7 @@ pub(crate) async fn send(
         length: file.bytes(),
         id_high: (file.id() >> 64) as u64,
         id_low: file.id() as u64,
+        was_volatile,
     };
     let channel = links.separate_channel(target).ok_or_else(|| unreachable("the node has no address"))?;
     let mut client = link::client(channel);

@@ -55,6 +55,7 @@ fn snapshot() -> (pb::SnapshotOffer, Vec<u8>) {
         length: data.len() as u64,
         id_high: 5,
         id_low: 6,
+        was_volatile: false,
     };
     (offer, data)
 }

@@ -12,7 +12,7 @@ static void wait_first(void)
     int file = path ? open(path, O_RDONLY | O_CLOEXEC) : -1;
     if (file < 0)
         return;
-    if (read(file, text, sizeof text - 1) > 0)
+    if (read(file, text, sizeof text - 1) > 0 && atoi(text) > 0)
         usleep((useconds_t)atoi(text) * 1000);
     close(file);
 }

@@ -203,6 +203,8 @@ features! {
     LoadReports = 6,
     /// The cluster balances itself by weights, and limits its nodes, databases and users; older formats balance by numbers.
     Scaling = 6,
+    /// A placement has a durability, and a log has volatile entries; older formats sync every entry.
+    Durability = 6,
     /// A process appends changes to its saved map; older formats write the whole map.
     MapChanges = 6,
     /// A record can ask that its script or transaction runs as a trial; older formats ignore that.
@@ -307,6 +309,7 @@ mod tests {
                 TotalMemory,
                 LoadReports,
                 Scaling,
+                Durability,
                 MapChanges,
                 Trials,
                 Transactions,

@@ -75,7 +75,12 @@ impl ResultTable {
     /// Adds how fast one server is against another.
     pub(super) fn ratio(&mut self, name: &str, goal: impl Into<Option<Goal>>, pair: &Pair) {
         let [ours, theirs] = pair.rates();
-        self.noted(name, goal, pair.ratio(), format!("{ours:.0}/s against {theirs:.0}/s"));
+        let mut note = format!("{ours:.0}/s against {theirs:.0}/s");
+        let [ours, theirs] = pair.cpu_micros().map(|cpu| cpu.median);
+        if theirs > 0.0 {
+            note += &format!("; CPU {} against {} µs", short(ours), short(theirs));
+        }
+        self.noted(name, goal, pair.ratio(), note);
     }
 
     /// Adds a figure with what has to be known about it. Without a goal, nothing is demanded.

@@ -47,6 +47,7 @@ const fn read(name: &'static str, command: &'static [&'static str]) -> Workload 
     Workload { name, write: false, command }
 }
 
+pub(super) const SCRIPT: &[&str] = &["EVAL", "return redis.call('incr', KEYS[1])", "1", "count:__rand_int__"];
 const R: &str = "k:__rand_int__";
 
 const WORKLOADS: &[Workload] = &[
@@ -56,7 +57,7 @@ const WORKLOADS: &[Workload] = &[
     write("HSET", &["HSET", "hash:__rand_int__", "field:__rand_int__", "xxxxxxxx"]),
     write("ZADD", &["ZADD", "zset:__rand_int__", "__rand_int__", "member:__rand_int__"]),
     write("XADD", &["XADD", "stream:__rand_int__", "MAXLEN", "~", "1000", "*", "field", "xxxxxxxx"]),
-    write("EVAL", &["EVAL", "return redis.call('incr', KEYS[1])", "1", "count:__rand_int__"]),
+    write("EVAL", SCRIPT),
     write(
         "MSET of 10",
         &["MSET", R, "x", R, "x", R, "x", R, "x", R, "x", R, "x", R, "x", R, "x", R, "x", R, "x"],

@@ -37,6 +37,7 @@ const LOCAL_WALK: &[&str] = &[
     "docs/operate/consistency-checks.md",
     "docs/operate/doctor.md",
     "docs/operate/events.md",
+    "docs/operate/durability.md",
     "docs/operate/usage.md",
     // Leaves a backup schedule behind.
     "docs/troubleshoot/deleted-data.md",

@@ -26,6 +26,7 @@ mod dev;
 mod doctor;
 mod documents;
 mod drills;
+mod durability;
 mod elsewhere;
 mod encryption;
 mod endpoints;

@@ -79,13 +79,7 @@ fn voters_whose_syncs_outlast_an_election_still_elect_a_leader() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let slow = SlowSync::new(folder.path())?;
     Setup::new(3).shards(1).run_unformed(|cluster| {
-        for node in 0..3 {
-            cluster.node(node).kill();
-            cluster.node(node).set_environment(slow.environment());
-            cluster.start_node(node)?;
-        }
-        cluster.init()?;
-        cluster.wait_ready()?;
+        slow.form(cluster)?;
         let leader = *cluster.leaders()?.last().context("a shard")?;
         let mut client = cluster.client((leader + 1) % 3)?;
         slow.set(Duration::from_millis(250))?;

@@ -33,7 +33,14 @@ pub(super) async fn live(world: Arc<World>, host: NodeId) -> turmoil::Result {
     world.skews[&host].use_here();
     let listener = TcpListener::bind(("0.0.0.0", PORT)).await?;
     let next = match Node::start(options(&world, host), listener).await {
-        Ok(node) => Box::pin(serve(&world, host, &node)).await,
+        Ok(node) => match Box::pin(serve(&world, host, &node)).await {
+            // The power goes after a graceful stop.
+            next @ Action::CutPower(_) => {
+                Box::pin(node.shutdown()).await;
+                next
+            }
+            next => next,
+        },
         Err(StartError::Storage(error)) if !matches!(error, OpenError::Io { .. }) => {
             let refusal = format!("host {host} refuses: {error}");
             match world.must_refuse.lock().take_if(|damaged| *damaged == host) {
@@ -69,7 +76,9 @@ async fn serve(world: &World, host: NodeId, node: &Node) -> Action {
     if let Some(restores) = &world.restores {
         restores.attach(&member);
     }
+    let mut stopping = world.stopping.subscribe();
     tokio::select! {
+        _ = stopping.wait_for(|hosts| hosts.contains(&host)) => Action::CutPower(host),
         () = member.to_restart() => Action::Start(host),
         reason = member.incompatibility() => {
             world.note(format!("host {host} ends: {reason}"));

@@ -2,7 +2,8 @@
 //! [`clients`] write and [`faults`] strike. Then every second of the run is restored and compared with the [`history`].
 //! A fourth database is the target of a live [`migration`] meanwhile. A run ends with a [`rollback`] of all disks,
 //! with requested [`jobs`], or with harm to the [`destination`], and then with the [`refusal`] of a damaged node.
-//! The [`combined`] scenarios use the same cluster and bucket for transactions over shards.
+//! The [`combined`] scenarios use the same cluster and bucket for transactions over shards, and those of [`power`] for
+//! the durability `memory`.
 
 mod bucket;
 mod clients;
@@ -12,6 +13,7 @@ mod faults;
 mod history;
 mod jobs;
 mod migration;
+pub(super) mod power;
 mod refusal;
 mod rollback;
 mod verify;
@@ -138,8 +140,9 @@ pub(super) struct Shared {
 
 impl Shared {
     pub(super) fn new(seed: u64, plan: Plan, trace: Arc<Trace>) -> Shared {
-        let combined =
-            (seed >= combined::FIRST_SEED).then(|| combined::Clients::new(seed, Arc::clone(&trace)));
+        let combined = (combined::FIRST_SEED..power::FIRST_SEED)
+            .contains(&seed)
+            .then(|| combined::Clients::new(seed, Arc::clone(&trace)));
         Shared { plan, bucket: Bucket::new(seed, trace), moves: broadcast::Sender::new(1), combined }
     }
 
@@ -196,7 +199,7 @@ pub(super) async fn work(world: Arc<World>, shared: Arc<Shared>) -> turmoil::Res
         outcome = Box::pin(run.load_and_verify()) => outcome,
         violation = run.watch() => Err(violation),
     };
-    if outcome.is_ok() && run.shared.combined.is_none() {
+    if outcome.is_ok() && run.world.scenario.seed < combined::FIRST_SEED {
         outcome = Box::pin(run.end()).await;
     }
     outcome.unwrap_or_else(|violation| run.world.fail(violation));
@@ -243,6 +246,9 @@ impl Run {
     async fn load_and_verify(self: &Arc<Run>) -> Result<(), Violation> {
         if let Some(clients) = &self.shared.combined {
             return combined::work(self, clients).await;
+        }
+        if self.world.scenario.seed >= power::FIRST_SEED {
+            return power::work(self).await;
         }
         let databases = self.set_up().await?;
         let clients = databases.values().zip([2, 1, 3]).flat_map(|(id, count)| {

@@ -185,5 +185,6 @@ fn placement(draw: &mut Draw) -> Placement {
         read_regions: some_region(30).into_iter().collect(),
         survive: if draw.percent(40) { Survive::Region } else { Survive::Zone },
         voters: *draw.pick(&[0, 0, 0, 1, 3]),
+        ..Placement::default()
     }
 }

@@ -31,6 +31,8 @@ pub(super) struct World {
     pub(super) checks_before_start: Mutex<ChecksBeforeStart>,
     /// The hosts whose process has ended at least once.
     pub(super) stopped: Mutex<BTreeSet<NodeId>>,
+    /// The hosts that are to stop gracefully.
+    pub(super) stopping: tokio::sync::watch::Sender<BTreeSet<NodeId>>,
     pub(super) destroyed: Mutex<BTreeSet<NodeId>>,
     pub(super) misadvertised: Mutex<Option<NodeId>>,
     /// A host whose disk is damaged, until it has refused to start.
@@ -64,6 +66,7 @@ impl World {
             members: Mutex::default(),
             checks_before_start: Mutex::default(),
             stopped: Mutex::default(),
+            stopping: Default::default(),
             destroyed: Mutex::default(),
             misadvertised: Mutex::default(),
             must_refuse: Mutex::default(),

@@ -92,7 +92,7 @@ async fn expect(
 }
 
 /// The reply to a command whose first argument is its key, and the shard that was asked.
-async fn call(
+pub(super) async fn call(
     router: &Router,
     id: DatabaseId,
     command: EngineCommand,

@@ -227,7 +227,7 @@ fn execute(
         return Ok(Err(missing));
     }
     let redo = redo?;
-    let report = writer.take_script_report();
+    let report = writer.take_script_report().unwrap_or_default();
     if !report.is_empty() {
         reply.splice(..0, report.encode());
     }

@@ -1008,6 +1008,8 @@ export interface components {
         CreatedDatabase: {
             /** @description The lines of a `.env` file with these credentials; null if no address for clients is known. */
             dotenv?: string | null;
+            /** @description Present and true until a change to the durability `disk` has taken effect. */
+            durability_pending?: boolean | null;
             /** @description The public endpoints of its home region. Without a home, those of the first region that has any. */
             endpoints: components["schemas"]["Endpoints"];
             limits: components["schemas"]["Limits"];
@@ -1110,6 +1112,8 @@ export interface components {
         };
         /** @description A database with its settings and its usage. */
         Database: {
+            /** @description Present and true until a change to the durability `disk` has taken effect. */
+            durability_pending?: boolean | null;
             /** @description The public endpoints of its home region. Without a home, those of the first region that has any. */
             endpoints: components["schemas"]["Endpoints"];
             limits: components["schemas"]["Limits"];
@@ -1438,7 +1442,7 @@ export interface components {
             available: boolean;
             /** @description The effect in words. */
             effect: string;
-            /** @description `any one node`, or `region NAME`. */
+            /** @description `any one node`, `region NAME`, or with the durability `memory` also `a majority of voters`. */
             loss: string;
         };
         /** @description A problem, with its evidence and its remedy. */
@@ -1901,6 +1905,11 @@ export interface components {
         Placement: {
             /** @description `auto` or `auto:MIN-MAX`: the cluster splits and merges the database, and `spread` is its present number of shards. */
             auto_spread?: string;
+            /**
+             * @description With `memory`, a crash of a majority of the voters may lose the writes of the last 100 ms. Descriptions omit `disk`.
+             * @enum {string}
+             */
+            durability?: "disk" | "memory";
             /** @description The region where writes are fastest; null: none. */
             home?: string | null;
             /** @description Further regions that get a replica for follower reads. */

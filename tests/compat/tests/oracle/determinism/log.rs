@@ -326,7 +326,11 @@ impl Log {
         let name = name[self.random.random_range(0..3)].as_bytes();
         let policy = ["allkeys-random", "volatile-ttl", "allkeys-lfu", "volatile-lru", "noeviction"];
         let policy = policy[self.random.random_range(0..5)].as_bytes();
-        match self.random.random_range(0..24) {
+        match self.random.random_range(0..25) {
+            24 => make(
+                EngineCommand::Durability,
+                &[&[self.random.random_range(0..4), self.random.random_range(0..100)]],
+            ),
             23 => make(
                 EngineCommand::TxWait,
                 &[[&b"list"[..], b"zset", b"after 1-1", b"group g"][self.random.random_range(0..4)], &key],
@@ -554,6 +558,10 @@ impl Log {
         }
         let applied = self.apply(builder);
         self.learn(&applied, &called, watches);
+        // A random offset can make a huge string, which every later entry would hash and copy.
+        if self.engine.data_bytes() > 8 << 20 {
+            self.propose(&[make(EngineCommand::Flushall, &[])]);
+        }
     }
 
     fn builder(&mut self) -> Builder {

@@ -15,7 +15,7 @@ import { RecentEvents } from "../history/events";
 import { ConnectCard } from "./connect";
 import { Explained } from "./explanation";
 import { DatabaseForm } from "./form";
-import { describePlacement, NUMERIC_LIMITS } from "./settings";
+import { describePlacement, MEMORY_RISK, NUMERIC_LIMITS } from "./settings";
 import { Tokens } from "./tokens";
 
 const MODES: Record<string, string> = {
@@ -70,6 +70,12 @@ function Overview({ database }: { database: Database }) {
           <Facts
             facts={{
               Placement: visible(describePlacement(placement)),
+              Durability:
+                placement.durability === "memory"
+                  ? `Memory. ${MEMORY_RISK}`
+                  : database.durability_pending
+                    ? `Changing to disk. ${MEMORY_RISK}`
+                    : "Disk",
               "Read consistency": reads,
               Shards:
                 count(slots.shards) +

@@ -7,7 +7,7 @@ import { Checkbox, SelectField, TextField } from "../../ui/fields";
 import { usePoll, useSettled } from "../../ui/hooks";
 import { Loaded, Notice } from "../../ui/states";
 import { Explained } from "./explanation";
-import { type Draft, evicts, NUMERIC_LIMITS, placementChanges, toDraft, toRequest } from "./settings";
+import { type Draft, evicts, MEMORY_RISK, NUMERIC_LIMITS, placementChanges, toDraft, toRequest } from "./settings";
 
 const EVICTION = [
   "noeviction",
@@ -18,6 +18,10 @@ const READS = ["linearizable", "session", "bounded=500ms", "bounded=5s", "eventu
 const SURVIVE = [
   ["zone", "A zone"],
   ["region", "A region"],
+] as const;
+const DURABILITY = [
+  ["disk", "Disk"],
+  ["memory", "Memory: faster, for caches"],
 ] as const;
 /** The name of an existing database would have a change to that one explained, whatever is typed so far. */
 const UNUSED_NAME = `new-${Date.now().toString(36)}`;
@@ -49,6 +53,7 @@ function PlacementFields(fields: Fields) {
           onChange={(home) => change({ home, read_regions: without(home), ...(!home && { survive: "zone" }) })}
         />
         {draft.home && <SelectField label="Survives the loss of" options={SURVIVE} {...bind(fields, "survive")} />}
+        <SelectField label="Durability" options={DURABILITY} {...bind(fields, "durability")} />
       </div>
       {others.length > 0 && (
         <fieldset>
@@ -109,8 +114,8 @@ function LimitFields({ before, ...fields }: Fields & { before: Draft }) {
 
 function Preview({ before, draft }: { before: Draft; draft: Draft }) {
   const { call } = useAccount();
-  const { home, survive, read_regions, voters, spread } = draft;
-  const placement = useSettled(JSON.stringify([home, survive, read_regions, voters, spread]), 200);
+  const { home, survive, read_regions, voters, spread, durability } = draft;
+  const placement = useSettled(JSON.stringify([home, survive, read_regions, voters, spread, durability]), 200);
   const poll = usePoll(
     async () =>
       call("POST /v1/explain", {
@@ -136,7 +141,9 @@ export function DatabaseForm(props: {
   const [draft, setDraft] = useState(before);
   const [typed, setTyped] = useState("");
   const fields: Fields = { draft, change: (part) => setDraft((old) => ({ ...old, ...part })) };
-  const isDestructive = database !== undefined && evicts(database, before, draft);
+  const lowersDurability = before.durability === "disk" && draft.durability === "memory";
+  const evictsKeys = database !== undefined && evicts(database, before, draft);
+  const isDestructive = database !== undefined && (evictsKeys || lowersDurability);
   return (
     <FormDialog
       title={database ? `Alter ${database.name}` : "Create a database"}
@@ -166,12 +173,11 @@ export function DatabaseForm(props: {
             <summary>Limits and budget</summary>
             <LimitFields before={before} {...fields} />
           </details>
-          {isDestructive && (
-            <>
-              <Notice tone="warning">Keys that do not fit into this memory limit will be evicted at once.</Notice>
-              <NameField database={database.name} value={typed} onChange={setTyped} />
-            </>
+          {lowersDurability && <Notice tone="warning">{MEMORY_RISK}</Notice>}
+          {evictsKeys && (
+            <Notice tone="warning">Keys that do not fit into this memory limit will be evicted at once.</Notice>
           )}
+          {isDestructive && <NameField database={database.name} value={typed} onChange={setTyped} />}
         </div>
         <Preview before={before} draft={draft} />
       </div>

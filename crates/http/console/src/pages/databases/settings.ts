@@ -17,6 +17,8 @@ export const NUMERIC_LIMITS = [
   { field: "rto_seconds", title: "RTO in seconds", kind: "whole" },
 ] as const;
 
+export const MEMORY_RISK = "The writes of the last 100 ms may be lost if a majority of the voters crashes.";
+
 type NumericLimit = (typeof NUMERIC_LIMITS)[number];
 
 export interface Draft extends Record<NumericLimit["field"], string> {
@@ -25,6 +27,7 @@ export interface Draft extends Record<NumericLimit["field"], string> {
   reads: string;
   home: string;
   survive: string;
+  durability: string;
   read_regions: string[];
   voters: string;
   spread: string;
@@ -47,6 +50,7 @@ export function toDraft(database?: Database): Draft {
     reads: database?.reads ?? "linearizable",
     home: placement?.home ?? "",
     survive: placement?.survive ?? "zone",
+    durability: placement?.durability ?? "disk",
     read_regions: placement?.read_regions ?? [],
     voters: String(placement?.voters || ""),
     spread: placement?.auto_spread ?? String(placement?.spread || ""),
@@ -77,6 +81,7 @@ function toPlacement(draft: Draft) {
   return {
     home: draft.home || null,
     survive: draft.survive as Placement["survive"],
+    durability: draft.durability as Placement["durability"],
     read_regions: draft.read_regions,
     voters: readNumber("Voters", draft.voters),
     ...(/^auto/i.test(spread) ? { auto_spread: spread } : { spread: readNumber("Own shards", spread) }),

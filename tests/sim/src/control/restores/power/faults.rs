@@ -1,0 +1,108 @@
+//! Cuts the power of one, some or all nodes: at once, one after the other, beside a partition, and again during the recovery.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use meridian_rt::clock::wall_ms;
+use meridian_topology::NodeId;
+use tokio::time::{sleep, timeout};
+
+use super::{CACHE, Run, pause};
+use crate::{
+    control::{TICK, scenario::Action, world::host_of},
+    draw::Draw,
+};
+
+/// The power failures of a round.
+#[derive(Debug, Default)]
+pub(super) struct Crashes {
+    pub(super) hosts: BTreeSet<NodeId>,
+    /// In ascending order.
+    pub(super) times_ms: Vec<u64>,
+}
+
+impl Crashes {
+    async fn cut_power(&mut self, run: &Run, draw: &mut Draw, hosts: &[NodeId]) {
+        self.hosts.extend(hosts);
+        self.times_ms.push(wall_ms());
+        hosts.iter().for_each(|host| run.world.request(Action::CutPower(*host)));
+        for host in hosts {
+            let longest_ms = *draw.pick(&[20, 20, 20, 500, 500, 5000]);
+            pause(draw, 10, longest_ms).await;
+            run.world.request(Action::Start(*host));
+        }
+    }
+}
+
+/// Returns when all nodes are started and connected again.
+pub(super) async fn strike(run: &Run, draw: &mut Draw) -> Crashes {
+    let hosts = shuffled(run, draw);
+    for host in &hosts {
+        run.world.disk(*host).set_sync_delay(Duration::from_millis(*draw.pick(&[0, 5, 30])));
+    }
+    pause(draw, 300, 1800).await;
+    let count = draw.between(1, hosts.len() as u64) as usize;
+    let mut crashes = Crashes::default();
+    match draw.between(0, 7) {
+        0 => stop_gracefully(run, &hosts[..count]).await,
+        1 => {
+            for host in &hosts {
+                crashes.cut_power(run, draw, &[*host]).await;
+                pause(draw, 0, 150).await;
+            }
+        }
+        2..5 => {
+            let (cut_off, others) = hosts.split_first().expect("a cluster has nodes");
+            // Only the cut-off node and the crashed ones then have the last writes.
+            let (crashed, running) = others.split_at(count.min(others.len()));
+            running.iter().for_each(|other| run.world.request(Action::Cut(*cut_off, *other)));
+            pause(draw, 0, 200).await;
+            crashed.iter().for_each(|other| run.world.request(Action::Cut(*cut_off, *other)));
+            crashes.cut_power(run, draw, crashed).await;
+            pause(draw, 1000, 7000).await;
+            others.iter().for_each(|other| run.world.request(Action::Mend(*cut_off, *other)));
+        }
+        _ => crashes.cut_power(run, draw, &hosts[..count]).await,
+    }
+    while draw.percent(30) {
+        // Without an election, the next failure simply comes later.
+        let _ = timeout(Duration::from_secs(3), next_election(run)).await;
+        pause(draw, 0, 150).await;
+        let hosts = shuffled(run, draw);
+        let count = draw.between(1, hosts.len() as u64) as usize;
+        crashes.cut_power(run, draw, &hosts[..count]).await;
+    }
+    crashes
+}
+
+/// All hosts, often with a leader of the cache first.
+fn shuffled(run: &Run, draw: &mut Draw) -> Vec<NodeId> {
+    let map = run.router.map();
+    let shard = *draw.pick(&map.databases[&CACHE].slots.shards());
+    let leader =
+        map.shards[&shard].leader_hint.and_then(|node| host_of(&map, node)).filter(|_| draw.percent(60));
+    let mut hosts: Vec<NodeId> = run.world.scenario.hosts().collect();
+    hosts.sort_by_cached_key(|host| (Some(*host) != leader, draw.next_u64()));
+    hosts
+}
+
+async fn stop_gracefully(run: &Run, hosts: &[NodeId]) {
+    run.world.stopping.send_replace(hosts.iter().copied().collect());
+    while hosts.iter().any(|host| run.world.members.lock().contains_key(host)) {
+        sleep(TICK).await;
+    }
+    run.world.stopping.send_replace(BTreeSet::new());
+    hosts.iter().for_each(|host| run.world.request(Action::Start(*host)));
+}
+
+/// Waits until a replica of the cache has a later term than the map.
+async fn next_election(run: &Run) {
+    let map = run.router.map();
+    let has_begun = |shard| {
+        let members = run.world.members.lock();
+        let mut replicas = members.values().filter_map(|member| member.shards.get(shard));
+        replicas.any(|replica| replica.group().leadership().borrow().term > map.shards[&shard].leader_term)
+    };
+    while !map.databases[&CACHE].uses().any(has_begun) {
+        sleep(TICK).await;
+    }
+}
