@@ -205,19 +205,21 @@ fn has_inner_records(command: EngineCommand) -> bool {
     matches!(command, EngineCommand::ExecuteAll | EngineCommand::TxPrepare | EngineCommand::TxVersion)
 }
 
+/// The batch of records that a command wraps, if it has one.
+pub fn inner_batch<'a>(record: &Record<'a>) -> Option<&'a [u8]> {
+    let place = match record.head.command {
+        command if has_inner_records(command) => 1,
+        EngineCommand::ExecuteOnce => 2,
+        _ => return None,
+    };
+    record.parts.get(place).copied()
+}
+
 /// The first cluster format whose replicas know all commands of a batch, including nested ones.
 pub fn format(batch: &[u8]) -> Format {
-    let inner = |record: &Record<'_>| {
-        let place = match record.head.command {
-            command if has_inner_records(command) => 1,
-            EngineCommand::ExecuteOnce => 2,
-            _ => return Format::FIRST,
-        };
-        record.parts.get(place).map_or(Format::FIRST, |batch| format(batch))
-    };
-    let formats = Records::new(batch)
-        .flatten()
-        .map(|record| record.head.command.spec().format.raised_to(inner(&record)));
+    let formats = Records::new(batch).flatten().map(|record| {
+        record.head.command.spec().format.raised_to(inner_batch(&record).map_or(Format::FIRST, format))
+    });
     formats.fold(Format::FIRST, Format::raised_to)
 }
 

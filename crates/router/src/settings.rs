@@ -14,6 +14,8 @@ use crate::{AllShardsCall, Link, Router, ShardCall};
 
 /// How long a read waits for the first shard before it also asks the others.
 const HEDGE_DELAY: Duration = Duration::from_millis(100);
+/// Only concurrent changes of the same setting make a second round necessary.
+const RECONCILE_ROUNDS_MAX: u32 = 100;
 
 /// The name and the value of each setting.
 pub type SettingValues = Vec<(String, String)>;
@@ -80,7 +82,7 @@ impl Router {
     /// Gives all shards the first one's values of these settings.
     async fn reconcile_settings(&self, database: DatabaseId, names: &[Vec<u8>]) -> Result<(), ReplyError> {
         let is_changed = |name: &str| names.iter().any(|one| one.eq_ignore_ascii_case(name.as_bytes()));
-        loop {
+        for round in 1.. {
             let table = self.table();
             let mut owners = table.owners(database).map(|link| table.link(link));
             let first = owners.next().ok_or(ReplyError::NO_MAP)?;
@@ -92,6 +94,8 @@ impl Router {
             }));
             if !written.await?.contains(&true) {
                 break;
+            } else if round == RECONCILE_ROUNDS_MAX {
+                return Err(ReplyError::OUTCOME_UNKNOWN);
             }
         }
         if database == DatabaseId::DEFAULT {

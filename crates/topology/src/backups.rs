@@ -279,6 +279,8 @@ pub struct BackupRecord {
     pub is_archived: bool,
     /// Its range in the archive, as of the last job that has made a backup, or of a survey since.
     pub restorable: Option<RestorableRange>,
+    /// When one of its shards has last reported lost writes, which leave a gap in its archive. Since format 6.
+    pub loss_ms: Option<u64>,
 }
 
 /// The schedule and the state of its jobs.
@@ -375,13 +377,37 @@ impl Backups {
     }
 
     /// Notes a gap in the archive, if there is one.
-    pub fn note_gap(&mut self, time_ms: u64) {
+    fn note_gap(&mut self, time_ms: u64) {
         if self.archive_generation != 0 {
-            (self.needs_base, self.gap_ms) = (true, Some(time_ms));
-            if self.schedule.as_ref().is_some_and(|schedule| schedule.marker.is_some()) {
-                self.whole_job = self.last_job + 1;
-            }
+            self.gap_ms = Some(time_ms);
+            self.request_base();
         }
+    }
+
+    /// Notes a gap in the archives of the `databases` of a shard that has lost writes.
+    pub fn note_loss(&mut self, databases: impl Iterator<Item = DatabaseId>, time_ms: u64) {
+        if self.archive_generation != 0 {
+            for id in databases {
+                if let Some(record) = self.databases.get_mut(&id) {
+                    record.loss_ms = Some(time_ms);
+                }
+            }
+            // The job copies all databases, because one may have left the shard since its last upload.
+            self.request_base();
+        }
+    }
+
+    fn request_base(&mut self) {
+        self.needs_base = true;
+        if self.schedule.as_ref().is_some_and(|schedule| schedule.marker.is_some()) {
+            self.whole_job = self.last_job + 1;
+        }
+    }
+
+    /// Whether a database's archive has a gap after its last good backup.
+    pub fn has_gap(&self, record: &BackupRecord) -> bool {
+        record.is_archived
+            && self.gap_ms.max(record.loss_ms) > record.tested.as_ref().map(|tested| tested.taken_ms)
     }
 
     fn note_check(&mut self, DestinationCheck { destination, marker, error }: DestinationCheck) {
@@ -535,6 +561,23 @@ mod tests {
     use super::*;
 
     const AT_MS: u64 = 5 * HOUR_MS / 2;
+
+    #[test]
+    fn a_loss_leaves_a_gap_for_its_databases_until_their_next_backup() {
+        let tested =
+            |taken_ms| Some(TestedBackup { name: String::new(), taken_ms, test_ms: 1, archive_error: None });
+        let mut backups = Backups { archive_generation: 1, ..Backups::default() };
+        let ids = [DatabaseId(1), DatabaseId(2)];
+        for id in ids {
+            backups
+                .databases
+                .insert(id, BackupRecord { tested: tested(1), is_archived: true, ..BackupRecord::default() });
+        }
+        backups.note_loss([ids[0]].into_iter(), 2);
+        let [lost, other] = ids.map(|id| backups.databases.get(&id).unwrap().clone());
+        assert!(backups.needs_base && backups.has_gap(&lost) && !backups.has_gap(&other));
+        assert!(!backups.has_gap(&BackupRecord { tested: tested(3), ..lost }));
+    }
 
     fn schedule(every_ms: u64, at_ms: Option<u64>) -> BackupSchedule {
         BackupSchedule {

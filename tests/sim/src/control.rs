@@ -39,8 +39,9 @@ use crate::{
 };
 use image::DiskImage;
 pub use restores::{
-    FIRST_SEED as FIRST_RESTORE_SEED, combined::FIRST_SEED as FIRST_COMBINED_SEED,
-    power::FIRST_SEED as FIRST_POWER_SEED,
+    FIRST_SEED as FIRST_RESTORE_SEED,
+    combined::FIRST_SEED as FIRST_COMBINED_SEED,
+    power::{FIRST_SEED as FIRST_POWER_SEED, FIRST_SWEEP_SEED},
 };
 use scenario::{Action, Scenario};
 use strikes::Strikes;
@@ -63,6 +64,7 @@ pub struct Outcome {
     pub violation: Option<Violation>,
     /// All events.
     pub trace: Arc<Trace>,
+    seed: u64,
     elapsed: Duration,
     summary: String,
     scenario: Scenario,
@@ -77,7 +79,7 @@ impl Outcome {
 
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let seed = self.scenario.seed;
+        let seed = self.seed;
         let seconds = self.elapsed.as_secs_f32();
         let hash = self.trace.hash();
         match &self.violation {
@@ -91,14 +93,15 @@ impl fmt::Display for Outcome {
 
 /// Runs the scenario of a seed.
 pub fn run(seed: u64) -> Outcome {
-    simulation::enter(Draw::new(seed, 3).next_u64());
-    let world = World::new(match seed {
+    let scenario = match seed {
         FIRST_LARGE_SEED.. => Scenario::large(seed),
         FIRST_POWER_SEED.. => restores::power::scenario(seed),
         FIRST_COMBINED_SEED.. => restores::combined::scenario(seed),
         FIRST_RESTORE_SEED.. => restores::scenario(seed),
         _ => Scenario::new(seed),
-    });
+    };
+    simulation::enter(Draw::new(scenario.seed, 3).next_u64());
+    let world = World::new(scenario);
     let mut driver = Driver::new(Arc::clone(&world));
     let violation = driver.drive().err();
     let elapsed = driver.sim.elapsed();
@@ -106,7 +109,14 @@ pub fn run(seed: u64) -> Outcome {
     drop(driver);
     let summary = world.summary.lock().take();
     let summary = summary.unwrap_or_else(|| format!("{} acknowledged", world.acknowledged.lock().len()));
-    Outcome { violation, trace: Arc::clone(&world.trace), elapsed, summary, scenario: world.scenario.clone() }
+    Outcome {
+        seed,
+        violation,
+        trace: Arc::clone(&world.trace),
+        elapsed,
+        summary,
+        scenario: world.scenario.clone(),
+    }
 }
 
 struct Driver {

@@ -18,7 +18,10 @@ use std::{
 
 use meridian_tests_sim::{
     FIRST_CROSS_SHARD_SEED,
-    control::{FIRST_COMBINED_SEED, FIRST_LARGE_SEED, FIRST_POWER_SEED, FIRST_RESTORE_SEED, FIRST_SEED},
+    control::{
+        FIRST_COMBINED_SEED, FIRST_LARGE_SEED, FIRST_POWER_SEED, FIRST_RESTORE_SEED, FIRST_SEED,
+        FIRST_SWEEP_SEED,
+    },
 };
 
 /// Seeds that run unless told otherwise.
@@ -141,6 +144,7 @@ fn requested_seeds() -> Vec<u64> {
         seeds.extend(FIRST_SEED + first..FIRST_SEED + first + count);
         seeds.extend((FIRST_COMBINED_SEED + first..).take(count as usize));
         seeds.extend((FIRST_POWER_SEED + first..).take(count as usize));
+        seeds.extend((FIRST_SWEEP_SEED + first..).take(count as usize));
         seeds.extend((FIRST_RESTORE_SEED + first..).take(count.div_ceil(SEEDS_PER_RESTORE) as usize));
     }
     seeds

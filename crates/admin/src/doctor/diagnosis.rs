@@ -18,8 +18,9 @@ pub struct Diagnosis {
     findings: Vec<Finding>,
     /// Whether each shard has a leader.
     is_led: BTreeMap<ShardId, bool>,
-    /// The map that was checked, and the names of the databases that a problem affects.
-    map: ClusterMap,
+    /// The map that was checked.
+    pub map: ClusterMap,
+    /// The names of the databases that a problem affects.
     degraded: BTreeSet<String>,
     at: Instant,
     /// The cluster time of the checks, in milliseconds since 1970.

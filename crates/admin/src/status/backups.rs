@@ -173,13 +173,6 @@ impl BackupStatus {
         let archive_of = |shard: &ShardId| archives.iter().find(|archive| archive.shard == shard.0);
         // The map does not say which shards a database has left, and one of them may not have uploaded its last changes.
         let all_ms = uploaded_everywhere_ms(archives, now_ms);
-        let precedes_gap = |record: &BackupRecord, database: &Database| {
-            let shards =
-                database.uses().filter_map(|shard| map.shards.get(&shard)).map(|info| info.durability);
-            let loss_ms = shards.filter(|one| one.loss.term > 0).map(|one| one.reported_ms).max();
-            record.is_archived
-                && backups.gap_ms.max(loss_ms) > record.tested.as_ref().map(|tested| tested.taken_ms)
-        };
         let databases = existing
             .map(|(id, database)| {
                 let record = backups.databases.get(id);
@@ -192,7 +185,7 @@ impl BackupStatus {
                     resolved_ms: own_ms
                         .map(|own_ms| if database.version > 1 { own_ms.min(all_ms) } else { own_ms }),
                     last_open_ms: reports.as_ref().and_then(|reports| last_open_ms(*id, database, reports)),
-                    has_gap: record.is_some_and(|record| precedes_gap(record, database)),
+                    has_gap: record.is_some_and(|record| backups.has_gap(record)),
                 };
                 let mut found = DatabaseBackups::new(database, record.zip(every_ms), archive, now_ms);
                 if backups.destination_error.is_some() {
@@ -214,9 +207,7 @@ impl BackupStatus {
             error: backups.error.clone(),
             destination_error: backups.destination_error.clone(),
             archive_error: archives.iter().find_map(|archive| archive.error.clone()),
-            archive_gap: backups.databases.iter().any(|(id, record)| {
-                map.databases.get(id).is_some_and(|database| precedes_gap(record, database))
-            }),
+            archive_gap: backups.databases.iter().any(|(_, record)| backups.has_gap(record)),
             databases: databases.collect(),
         }
     }

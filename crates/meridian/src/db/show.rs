@@ -23,7 +23,8 @@ use crate::{
 };
 
 fn json_of(listed: &ListedDatabase, diagnosis: &Diagnosis) -> serde_json::Value {
-    let mut shown = serde_json::json!(DatabaseDescription::of(listed).checked_by(diagnosis));
+    let description = DatabaseDescription::of(listed).checked_by(diagnosis);
+    let mut shown = serde_json::json!(description.placed_in(&diagnosis.map, &listed.database));
     shown["state"] = diagnosis.state_of(&listed.database).as_str().into();
     shown
 }
@@ -143,9 +144,6 @@ pub(super) fn one(
         ChangeScope::of_database(&listed.database).blockers(&review).map(describe_blocker).collect();
     if json {
         let mut shown = json_of(listed, diagnosis);
-        if leader_view.map.guaranteed_durability(&listed.database) > listed.database.placement.durability {
-            shown["durability_pending"] = true.into();
-        }
         shown["blockers"] = blockers.into();
         return Ok(shown.to_string() + "\n");
     }

@@ -26,10 +26,7 @@ impl MetaState {
             }
             if info.durability.loss != loss {
                 info.durability.reported_ms = time_ms;
-                // A backup is due, but the archives of other shards have no gap.
-                let gap_ms = backups.gap_ms;
-                backups.note_gap(time_ms);
-                backups.gap_ms = gap_ms;
+                backups.note_loss(before.databases.using(*shard).map(|(id, _)| id), time_ms);
                 // The position of a feed may name lost entries.
                 for (id, _) in before.databases.using(*shard).filter(|(_, one)| one.recording.is_some()) {
                     databases.update(id, |database| database.recording = None);

@@ -45,16 +45,13 @@ impl AppliedDurability {
 
 /// [`may_be_lost`] for all commands of a batch, including nested ones.
 fn all_may_be_lost(batch: &[u8]) -> bool {
-    let nested_at = |command| match command {
-        EngineCommand::ExecuteAll => Some(1),
-        EngineCommand::ExecuteOnce => Some(2),
-        _ => None,
-    };
     // Most batches need not be parsed.
     wire::commands(batch).all(may_be_lost)
-        || wire::Records::new(batch).flatten().all(|call| match nested_at(call.head.command) {
-            Some(place) => call.args().get(place).is_some_and(all_may_be_lost),
-            None => may_be_lost(call.head.command),
+        || wire::Records::new(batch).flatten().all(|call| match call.head.command {
+            EngineCommand::ExecuteAll | EngineCommand::ExecuteOnce => {
+                wire::inner_batch(&call).is_some_and(all_may_be_lost)
+            }
+            command => may_be_lost(command),
         })
 }
 

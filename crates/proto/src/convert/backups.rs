@@ -26,7 +26,8 @@ impl From<Backups> for meta::Backups {
             destination_error,
         } = backups;
         let databases = databases.iter().map(|(id, record)| (*id, record.clone())).map(|(id, record)| {
-            let BackupRecord { since_ms, tested, copy_error, test_error, is_archived, restorable } = record;
+            let BackupRecord { since_ms, tested, copy_error, test_error, is_archived, restorable, loss_ms } =
+                record;
             meta::BackupRecord {
                 database: id.0,
                 since_ms,
@@ -35,6 +36,7 @@ impl From<Backups> for meta::Backups {
                 test_error,
                 is_archived,
                 restorable: restorable.map(Into::into),
+                loss_ms,
             }
         });
         let schedule = schedule.map(Into::into);
@@ -86,6 +88,7 @@ impl TryFrom<meta::Backups> for Backups {
                 test_error,
                 is_archived,
                 restorable,
+                loss_ms,
             } = record;
             (
                 DatabaseId(database),
@@ -96,6 +99,7 @@ impl TryFrom<meta::Backups> for Backups {
                     test_error,
                     is_archived,
                     restorable: restorable.map(Into::into),
+                    loss_ms,
                 },
             )
         });

@@ -33,6 +33,7 @@ pub(super) fn measure(binary: &Path, effort: Effort, table: &mut ResultTable) ->
     let goal = || Goal::at_most(100.0, 50.0);
     table.add("longest wait while a heavy database moves: ms", goal(), waits(move_database)?);
     table.add("longest wait while a new node takes a replica: ms", goal(), waits(move_replica)?);
+    table.add("longest wait while a busy database splits: ms", goal(), waits(split)?);
     Ok(())
 }
 
@@ -44,12 +45,12 @@ fn json(cluster: &Cluster, arguments: &[&str]) -> Result<serde_json::Value> {
     Ok(serde_json::from_slice(&output.stdout)?)
 }
 
-/// Creates and fills a database. Returns a client of it for each of the first nodes.
+/// Creates and fills a database. Returns clients of it, at the nodes in turn.
 fn database<const CLIENTS: usize>(cluster: &Cluster, name: &str, spread: u32) -> Result<[Client; CLIENTS]> {
     let body = serde_json::json!({"name": name, "placement": {"spread": spread}});
     let (user, password) = scale::create_as(&mut scale::administrator(cluster)?, &body)?;
     let log_in = |node| {
-        let mut client = cluster.client(node)?;
+        let mut client = cluster.client(node % cluster.nodes().len())?;
         client.call(&["AUTH", &user, &password])?;
         anyhow::Ok(client)
     };
@@ -81,6 +82,7 @@ fn longest_wait(
     let stop = &AtomicBool::new(false);
     let work = move |mut client: Client, is_paced: bool| {
         let mut longest = Duration::ZERO;
+        let mut calls = 0_u64;
         while !stop.load(Ordering::Relaxed) {
             if is_paced {
                 let begun = Instant::now();
@@ -88,7 +90,8 @@ fn longest_wait(
                 longest = longest.max(begun.elapsed());
                 thread::sleep(PACE);
             } else {
-                client.call(&["EVAL_RO", HEAVY, "1", "heavy"])?;
+                client.call(&["EVAL_RO", HEAVY, "1", &format!("heavy:{}", calls % 500)])?;
+                calls += 1;
             }
         }
         anyhow::Ok(longest)
@@ -123,4 +126,13 @@ fn move_replica(binary: &Path) -> Result<Duration> {
         cluster.add_node("local")?;
         until_done(&cluster, "move_replica")
     })
+}
+
+fn split(binary: &Path) -> Result<Duration> {
+    let cluster = setup(binary, 3, 1).http().setting("rebalance_after = \"100ms\"").start()?;
+    let [paced, heavy @ ..] = database::<7>(&cluster, "busy", 1)?;
+    let address = cluster.nodes()[0].listen().to_string();
+    let output = cluster.command(&["db", "alter", "busy", "--spread", "auto:1-2", "--address", &address])?;
+    ensure!(output.status.success(), "{output:?}");
+    longest_wait(vec![paced], heavy.into(), || until_done(&cluster, "split_shard"))
 }

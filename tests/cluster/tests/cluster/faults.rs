@@ -275,6 +275,8 @@ fn a_pipeline_is_not_resumed_after_one_of_its_commands_has_timed_out() {
             "SET a old\r\nDBSIZE\r\n".repeat(20) + "SET last old\r\n",
             "SET a old\r\nWATCH w\r\nMULTI\r\nSET last old\r\nEXEC\r\nSET last old\r\n".to_owned(),
             "SET a old\r\nPUBLISH changed a\r\n".to_owned(),
+            "MSET a old b old c old\r\nPUBLISH changed a\r\n".to_owned(),
+            "MULTI\r\nSET a old\r\nSET b old\r\nEXEC\r\nPUBLISH changed a\r\n".to_owned(),
             "SET a old\r\nBLMOVE list last LEFT LEFT 0\r\n".to_owned(),
         ];
         let mut clients = pipelines.iter().map(|_| cluster.client(0)).collect::<Result<Vec<_>>>()?;

@@ -90,6 +90,8 @@ pub(super) struct Plan {
     ending: Ending,
     backup_every_ms: u64,
     archive_interval: Duration,
+    /// In a sweep of power failures, the number of ticks by which each one is delayed.
+    sweep_step: Option<u32>,
 }
 
 impl Plan {
@@ -109,6 +111,7 @@ impl Plan {
             ending: [Ending::Rollback, Ending::Jobs, Ending::Destination][(seed % 3) as usize],
             backup_every_ms: *draw.pick(&[7000, 15_000, HOUR_MS]),
             archive_interval: *draw.pick(&[ARCHIVE_INTERVAL, Duration::from_secs(2)]),
+            sweep_step: None,
         }
     }
 

@@ -30,6 +30,10 @@ use crate::{
 
 /// Seeds from this one on stand for these scenarios.
 pub const FIRST_SEED: u64 = 2_750_000;
+/// From this seed on, each [`SWEEP_STEPS`] seeds share one round, and cut the power at its consecutive ticks.
+pub const FIRST_SWEEP_SEED: u64 = 2_900_000;
+/// More ticks than a write takes from its proposal to its last sync.
+const SWEEP_STEPS: u64 = 25;
 
 /// The first database that a cluster creates.
 const CACHE: DatabaseId = DatabaseId(1);
@@ -38,7 +42,10 @@ const ROUNDS: u64 = 4;
 const SLACK_MS: u64 = 50;
 
 pub(in crate::control) fn scenario(seed: u64) -> Scenario {
+    let sweep_step = seed.checked_sub(FIRST_SWEEP_SEED).map(|number| number % SWEEP_STEPS);
+    let seed = seed - sweep_step.unwrap_or(0);
     let plan = Plan {
+        sweep_step: sweep_step.map(|step| step as u32),
         spool_bytes: None,
         outage_ms: None,
         skew_ms: 0,
@@ -82,7 +89,8 @@ pub(super) async fn work(run: &Run) -> Result<(), Violation> {
         run.schedule(HOUR_MS).await?;
     }
     let mut lost = 0;
-    for number in 0..ROUNDS {
+    let rounds = if run.shared.plan.sweep_step.is_some() { 1 } else { ROUNDS };
+    for number in 0..rounds {
         let spread = run.router.map().databases[&CACHE].spread;
         run.change(place(placement.clone(), spread)).await?;
         until_settled(run, Some(&placement)).await?;

@@ -22,6 +22,9 @@ pub(super) struct Crashes {
 
 impl Crashes {
     async fn cut_power(&mut self, run: &Run, draw: &mut Draw, hosts: &[NodeId]) {
+        if let Some(step) = run.shared.plan.sweep_step {
+            sleep(TICK * step).await;
+        }
         self.hosts.extend(hosts);
         self.times_ms.push(wall_ms());
         hosts.iter().for_each(|host| run.world.request(Action::CutPower(*host)));
