@@ -82,6 +82,11 @@ pub fn parse_f64(text: &[u8]) -> Option<f64> {
 
 /// Appends a double with 17 significant digits, like C's `%.17g`, which Redis 7.0 uses.
 pub fn write_f64(buffer: &mut Vec<u8>, value: f64) {
+    write_digits(buffer, value, 17);
+}
+
+/// Like [`write_f64`], rounded to 1 to 17 significant digits.
+pub fn write_digits(buffer: &mut Vec<u8>, value: f64, digits: u8) {
     if !value.is_finite() {
         buffer.extend_from_slice(if value.is_nan() {
             b"nan"
@@ -92,7 +97,7 @@ pub fn write_f64(buffer: &mut Vec<u8>, value: f64) {
         });
         return;
     }
-    let scientific = format!("{value:.16e}");
+    let scientific = format!("{value:.*e}", usize::from(digits - 1));
     let (mantissa, exponent) = scientific.split_once('e').expect("the format has an exponent");
     let exponent: i32 = exponent.parse().expect("the format's exponent is a number");
     if value.is_sign_negative() {

@@ -21,6 +21,7 @@ mod json;
 mod list;
 mod pubsub;
 mod scripting;
+mod search;
 mod sentinel;
 mod server;
 mod set;
@@ -344,6 +345,11 @@ commands!(
         TxAnswer = 526 => internal::TX_ANSWER,
         TxPublish = 527 => internal::TX_PUBLISH,
         TxWait = 528 => internal::TX_WAIT,
+        QueryIndex = 530 => search::QUERY_INDEX,
+        SetCatalog = 531 => search::SET_CATALOG,
+        CopyCatalog = 532 => search::COPY_CATALOG,
+        RestoreCatalog = 533 => search::RESTORE_CATALOG,
+        UnlinkDocuments = 534 => search::UNLINK_DOCUMENTS,
         RestorePiece = 488 => internal::RESTORE_PIECE,
         Throttle = 489 => internal::THROTTLE,
         Check = 490 => internal::CHECK,
@@ -593,6 +599,23 @@ commands!(
         SentinelHelp = 306 => sentinel::SENTINEL_HELP,
         SentinelCkquorum = 307 => sentinel::SENTINEL_CKQUORUM,
         SentinelMyid = 308 => sentinel::SENTINEL_MYID,
+
+        // Search.
+        FtCreate = 310 => search::CREATE,
+        FtAlter = 311 => search::ALTER,
+        FtDropindex = 312 => search::DROPINDEX,
+        FtAliasadd = 313 => search::ALIASADD,
+        FtAliasupdate = 314 => search::ALIASUPDATE,
+        FtAliasdel = 315 => search::ALIASDEL,
+        FtList = 316 => search::LIST,
+        FtInfo = 317 => search::INFO,
+        FtSearch = 318 => search::SEARCH,
+        FtAggregate = 319 => search::AGGREGATE,
+        FtHybrid = 320 => search::HYBRID,
+        FtTagvals = 321 => search::TAGVALS,
+        FtCursorRead = 322 => search::CURSOR_READ,
+        FtCursorDel = 323 => search::CURSOR_DEL,
+        FtCursorHelp = 324 => search::CURSOR_HELP,
     }
 );
 
@@ -613,6 +636,7 @@ commands!(
         Acl = 29 => administration::ACL,
         Hotkeys = 30 => introspection::HOTKEYS,
         Sentinel = 36 => sentinel::SENTINEL,
+        FtCursor = 37 => search::CURSOR,
         Xgroup = 20 => stream::XGROUP,
         Xinfo = 21 => stream::XINFO,
         Script = 22 => scripting::SCRIPT,

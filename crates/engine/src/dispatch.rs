@@ -4,8 +4,8 @@ use meridian_command::{Args, EngineCommand, ReplyWriter};
 
 use crate::{
     family::{
-        Outcome, array, bitmap, generic, geo, hash, hyperloglog, internal, json, list, scripting, set,
-        slot_move, stream, string, transactions, zset,
+        Outcome, array, bitmap, catalog, generic, geo, hash, hyperloglog, internal, json, list, scripting,
+        set, slot_move, stream, string, transactions, zset,
     },
     keyspace::{Reader, Writer},
     local,
@@ -64,6 +64,11 @@ pub(crate) fn handler(command: EngineCommand) -> Handler {
         C::Check => Write(internal::check),
         C::Archive => Write(internal::archive),
         C::Durability => Write(internal::durability),
+        C::QueryIndex => Read(catalog::query),
+        C::SetCatalog => Write(catalog::replace::<true>),
+        C::CopyCatalog => Write(catalog::replace::<false>),
+        C::RestoreCatalog => Write(catalog::restore),
+        C::UnlinkDocuments => Write(catalog::unlink_documents),
         C::Verdict => Write(internal::verdict),
         C::MoveSlots => Write(slot_move::order),
         C::WhereSlots => Read(slot_move::where_slots),

@@ -39,6 +39,7 @@ use crate::{
     entry::{CorruptEntry, Entry},
     eviction::{Evictor, MemoryLimit, Victim},
     family::scripting::place::any_text,
+    indexes::DocumentView,
     key_watch::Origin,
     keyspace::{Database, Keyspace, Size, Store, prefetch_keys},
     lazy_free::LazyFree,
@@ -94,6 +95,8 @@ pub struct Applied {
     pub check: Option<u64>,
     /// One batch for each [recorded](Engine::record_changes) database that the entry has changed.
     pub changes: Vec<ChangeBatch>,
+    /// The databases whose search indexes have work to do.
+    pub reindex: Vec<DatabaseId>,
 }
 
 /// The reply to a command that had blocked.
@@ -221,6 +224,7 @@ impl Engine {
         {
             self.update_archive(&ended);
         }
+        applied.reindex = std::mem::take(&mut self.store.shared.catalogs.changed);
         applied.lazy_free = self.store.shared.lazy_free.take();
         Ok(applied)
     }
@@ -310,6 +314,21 @@ impl Engine {
     /// users in bytes, which counts against its memory limit. Neither is replicated state.
     pub fn describe(&mut self, database: DatabaseId, name: &str, user_bytes: usize) {
         self.store.describe(database.0, name, user_bytes);
+    }
+
+    /// A database's catalog and documents, for its search indexes.
+    pub fn documents(&self, database: DatabaseId) -> DocumentView<'_> {
+        DocumentView::new(&self.store, database, self.time_ms)
+    }
+
+    /// The databases that have search indexes.
+    pub fn indexed_databases(&self) -> impl Iterator<Item = DatabaseId> {
+        self.store.shared.catalogs.databases()
+    }
+
+    /// Counts the memory that a database's indexes have [reported](crate::Marks::report). An entry that writes to it does too.
+    pub fn count_indexes(&mut self, database: DatabaseId) {
+        self.store.resize(database.0);
     }
 
     /// Copies the non-replicated state from the engine that this one replaces: the observer, the database descriptions
@@ -413,12 +432,15 @@ impl Engine {
         MemoryLimit { bytes: (bytes != 0).then_some(bytes), policy: own.eviction() }
     }
 
-    /// Whether a database has keys, scripts, settings or transactions here.
+    /// Whether a database has keys, scripts, indexes, settings or transactions here.
     pub fn holds(&self, database: DatabaseId) -> bool {
         let keys = self.store.sizes().get(&database.0).is_some_and(|size| size.keys > 0);
         let scripts = self.store.shared.scripts.of(database.0).is_some_and(|known| !known.is_empty());
         let settings = self.store.databases.get(&database.0).and_then(Database::own_settings);
-        keys || scripts || settings.is_some() || self.store.shared.transactions.has_any(database.0)
+        keys || scripts
+            || self.store.shared.catalogs.of(database.0).is_some()
+            || settings.is_some()
+            || self.store.shared.transactions.has_any(database.0)
     }
 
     /// Chooses up to `count_max` keys to evict in order to free `bytes`. Chooses none if the policy forbids eviction,

@@ -162,8 +162,9 @@ impl Evictor {
                 Order::Lru | Order::Lfu | Order::Ttl => self.next_pooled(store, policy, now_ms),
             };
             let Some((name, size)) = next else { break };
-            freed += size;
             let Name { database, db_index, key } = name.clone();
+            let size = size + store.shared.catalogs.bytes_of_key(database, db_index, &key, Local::of(store));
+            freed += size;
             victims.push(Victim { database: DatabaseId(database), db_index, key, bytes: size });
             self.in_flight.insert(name);
             self.in_flight_bytes += size;

@@ -57,6 +57,7 @@ use crate::{
     changes::Recorder,
     effect::Effects,
     idempotency::IdempotencyRecords,
+    indexes::Catalogs,
     key_watch::KeyWatch,
     lazy_free::LazyFree,
     local::Footprint,
@@ -102,6 +103,7 @@ pub(crate) struct StoreContext {
     pub(crate) key_watch: KeyWatch,
     /// The cached scripts and loaded functions.
     pub(crate) scripts: Scripts,
+    pub(crate) catalogs: Catalogs,
     /// The stored replies to commands with idempotency keys.
     pub(crate) answers: IdempotencyRecords,
     /// The databases and sessions whose commands are deferred.
@@ -207,6 +209,7 @@ impl Store {
             access: Arc::new(Access::new(seed as u64)),
             key_watch: KeyWatch::default(),
             scripts: Scripts::default(),
+            catalogs: Catalogs::default(),
             answers: IdempotencyRecords::default(),
             throttle: Throttle::default(),
             transactions: Transactions::default(),

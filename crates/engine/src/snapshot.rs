@@ -62,3 +62,5 @@ const HELD_KEYS: u8 = 48;
 const TRANSACTIONS: u8 = 49;
 /// The durability and the last loss; omitted if the shard has always had the default. Since format 6.
 const DURABILITY: u8 = 50;
+/// The catalogs of search indexes. Since format 6.
+const CATALOGS: u8 = 51;

@@ -31,11 +31,12 @@ bitflags! {
         const SCRIPTING = 1 << 20;
         const JSON = 1 << 21;
         const ARRAY = 1 << 22;
+        const SEARCH = 1 << 23;
     }
 }
 
 /// Category names without `@`, in bit order.
-const NAMES: [(Categories, &str); 23] = [
+const NAMES: [(Categories, &str); 24] = [
     (Categories::KEYSPACE, "keyspace"),
     (Categories::READ, "read"),
     (Categories::WRITE, "write"),
@@ -59,6 +60,7 @@ const NAMES: [(Categories, &str); 23] = [
     (Categories::SCRIPTING, "scripting"),
     (Categories::JSON, "json"),
     (Categories::ARRAY, "array"),
+    (Categories::SEARCH, "search"),
 ];
 
 impl Categories {
@@ -109,6 +111,7 @@ impl Categories {
             Group::HyperLogLog => Categories::HYPERLOGLOG,
             Group::Json => Categories::JSON,
             Group::Array => Categories::ARRAY,
+            Group::Search => Categories::SEARCH,
             Group::PubSub => Categories::PUBSUB,
             Group::Transactions => Categories::TRANSACTION,
             Group::Scripting => Categories::SCRIPTING,

@@ -42,6 +42,20 @@ pub struct KeyPattern {
 }
 
 impl KeyPattern {
+    /// The text before the pattern's only wildcard, if that is a final `*`.
+    fn prefix(&self) -> Option<Vec<u8>> {
+        let mut prefix = Vec::new();
+        let mut bytes = self.pattern.iter();
+        loop {
+            match bytes.next()? {
+                b'*' => return bytes.all(|byte| *byte == b'*').then_some(prefix),
+                b'?' | b'[' => return None,
+                b'\\' => prefix.push(*bytes.next()?),
+                byte => prefix.push(*byte),
+            }
+        }
+    }
+
     /// The pattern as an ACL rule, such as `%R~key*`.
     fn rule(&self) -> Vec<u8> {
         let prefix: &[u8] = match self.access {
@@ -192,6 +206,12 @@ impl Selector {
     /// Whether the selector permits reading every possible key.
     pub(super) fn reads_all_keys(&self) -> bool {
         self.permits_all(KeyAccess::READ)
+    }
+
+    /// The prefixes under which every possible key has this access.
+    pub(super) fn prefixes(&self, access: KeyAccess) -> impl Iterator<Item = Vec<u8>> {
+        let patterns = self.keys.iter().filter(move |keys| keys.access.contains(access));
+        patterns.filter_map(|keys| keys.prefix()).chain(self.all_keys.then(Vec::new))
     }
 
     fn permits_all(&self, access: KeyAccess) -> bool {

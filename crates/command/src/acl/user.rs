@@ -5,7 +5,7 @@ use sha2::{Digest as _, Sha256};
 use super::{
     AclDenial, Denial, RuleError,
     rules::has_space,
-    selector::{CallOrigin, Keys, Selector},
+    selector::{CallOrigin, KeyAccess, Keys, Selector},
 };
 use crate::{Command, Steps};
 
@@ -57,6 +57,17 @@ pub fn is_word(name: &[u8]) -> bool {
 }
 
 impl User {
+    /// The prefixes under which a call without keys may access every key, for a search index.
+    pub fn permitted_prefixes(&self, command: Command, words: &[&[u8]], name: usize) -> Vec<Vec<u8>> {
+        let access = if command.spec().is_write() { KeyAccess::WRITE } else { KeyAccess::READ };
+        let mut keys = Keys::new(CallOrigin::Client);
+        let mut steps = Steps::for_call(words.len());
+        let selectors = std::iter::once(self.root()).chain(self.selectors());
+        let permitting =
+            selectors.filter(|one| one.check(command, words, name, &mut keys, &mut steps).is_ok());
+        permitting.flat_map(|selector| selector.prefixes(access)).collect()
+    }
+
     /// A user without rules. `all_channels` is the value of `acl-pubsub-default`.
     pub fn new(all_channels: bool) -> User {
         let mut user = User::default();

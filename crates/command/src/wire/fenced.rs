@@ -35,6 +35,9 @@ pub fn needs_token(command: EngineCommand) -> bool {
             C::ExecuteAll
                 | C::ExecuteOnce
                 | C::RestorePiece
+                | C::SetCatalog
+                | C::RestoreCatalog
+                | C::UnlinkDocuments
                 | C::Follow
                 | C::FollowBegin
                 | C::FlushSlots

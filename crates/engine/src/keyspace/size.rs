@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use meridian_topology::DatabaseId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{DB_COUNT, Database, Fill, Store, StoreContext};
+use super::{DB_COUNT, Database, Fill, Keyspace, Store, StoreContext};
 use crate::{local::Local, scripts::DatabaseScripts};
 
 /// The size of one or more databases.
@@ -23,11 +23,13 @@ impl Size {
     fn of(database: &Database, shared: &StoreContext, local: Local) -> Size {
         let mut size = Size::default();
         let expiries = &shared.expiries;
-        // The default database has no limit of its own, and the node's `maxmemory` counts only its keys.
+        // The default database has no limit of its own, and the node's `maxmemory` counts only its keys and indexes.
         if database.id != DatabaseId::DEFAULT.0 {
             let scripts = shared.scripts.of(database.id).map_or(0, DatabaseScripts::bytes);
             size.bytes = scripts + shared.answers.bytes_of(database.id) + database.user_bytes;
         }
+        size.bytes +=
+            shared.catalogs.settle(database.id, database.keyspace(0).map_or(0, Keyspace::keys), local);
         for db_index in 0..DB_COUNT {
             let Some(keyspace) = database.keyspace(db_index) else { continue };
             let indexes = expiries.iter().map(|index| index.bytes_of(database.id, db_index));
@@ -96,7 +98,12 @@ impl Store {
         let database = self.databases.entry(id).or_insert_with(|| Database::new(id));
         database.script_log.set_name(name);
         database.user_bytes = user_bytes;
-        let revision = database.revision;
+        self.resize(id);
+    }
+
+    /// Updates a database's size after a change outside the log.
+    pub(crate) fn resize(&mut self, id: u32) {
+        let revision = self.databases.entry(id).or_insert_with(|| Database::new(id)).revision;
         self.shared.note_writer(id);
         self.settle();
         // Its size has changed, and its data has not.

@@ -4,6 +4,7 @@
 //! effects, or to end the time in which its command can be aborted. An expired key is reclaimed as soon as a command looks it up. Each change happens in this order: snapshots
 //! in progress copy the old contents, then the table changes, then the expiry index.
 
+mod catalog;
 mod changes;
 mod follow;
 mod key_watch;
@@ -14,7 +15,7 @@ mod trial;
 
 use std::sync::Arc;
 
-use meridian_command::{EngineCommand, ReplyError, acl::ScriptReport};
+use meridian_command::{EngineCommand, ReplyError, acl::ScriptReport, search::Catalog};
 use meridian_topology::{DatabaseId, Feature, Format};
 pub(super) use trial::Trial;
 pub(crate) use trial::price_of_copy;
@@ -718,12 +719,15 @@ impl<'a> Writer<'a> {
         Some(record)
     }
 
-    /// Drops all keys of the numbered database.
+    /// Drops all keys of the numbered database, and with those of database 0 the search indexes.
     pub(crate) fn flush(&mut self) {
         tally::commit();
         self.record_flush(Some(self.db_index));
         if self.try_flush() {
             return;
+        }
+        if self.db_index == 0 {
+            self.set_catalog(Catalog::default());
         }
         self.shared.versions.note_all();
         let id = self.database.id;
@@ -866,10 +870,11 @@ impl<'a> Writer<'a> {
 }
 
 impl StoreContext {
-    /// Notifies WATCH and blocked clients. Every change, removal and expiry of a key goes through here, except a
+    /// Notifies WATCH, blocked clients and indexes. Every change, removal and expiry of a key goes through here, except a
     /// flush, which handles all keys at once.
     pub(super) fn key_changed(&mut self, database: u32, db_index: u8, key: &[u8]) {
         self.key_watch.touched(database, db_index, key);
+        self.catalogs.mark(database, db_index, key);
     }
 }
 

@@ -42,6 +42,8 @@ pub(crate) struct SlotMoveTail<'a> {
     pub(crate) items: &'a [u8],
     /// The source's fence. Omitted from the encoding if the database has never had one, as before format 5.
     pub(crate) fence: Fence,
+    /// The encoded catalog of search indexes. Omitted if it is empty, as before format 6.
+    pub(crate) catalog: &'a [u8],
 }
 
 impl<'a> SlotMoveTail<'a> {
@@ -54,6 +56,7 @@ impl<'a> SlotMoveTail<'a> {
             scripts: input.bytes()?,
             items: input.bytes()?,
             fence: if input.is_empty() { Fence::default() } else { fence::decode(&mut input)? },
+            catalog: if input.is_empty() { &[] } else { input.bytes()? },
         };
         if input.is_empty() { Ok(rest) } else { Err(CorruptSnapshot::Malformed) }
     }
@@ -65,8 +68,11 @@ impl<'a> SlotMoveTail<'a> {
         put_bytes(&mut out, self.settings);
         put_bytes(&mut out, self.scripts);
         put_bytes(&mut out, self.items);
-        if self.fence.token > 0 {
+        if self.fence.token > 0 || !self.catalog.is_empty() {
             out.extend(encode_fence(self.fence));
+        }
+        if !self.catalog.is_empty() {
+            put_bytes(&mut out, self.catalog);
         }
         out
     }

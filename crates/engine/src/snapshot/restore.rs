@@ -3,8 +3,8 @@
 use meridian_topology::Slot;
 
 use super::{
-    ARCHIVE, CONSISTENCY, END, FENCES, HEAD, HELD_KEYS, HOMES, IDEMPOTENCY_RECORDS, KEY_WATCH, LINEAGE,
-    MAGIC, OWN_SETTINGS, PIECE, RECORDS, SCRIPTS, THROTTLE, TRANSACTIONS, VERSION, WAITER_RETRIES,
+    ARCHIVE, CATALOGS, CONSISTENCY, END, FENCES, HEAD, HELD_KEYS, HOMES, IDEMPOTENCY_RECORDS, KEY_WATCH,
+    LINEAGE, MAGIC, OWN_SETTINGS, PIECE, RECORDS, SCRIPTS, THROTTLE, TRANSACTIONS, VERSION, WAITER_RETRIES,
     WITHOUT_SETTINGS,
     codec::{self, Input},
 };
@@ -134,6 +134,7 @@ impl Restorer {
                 (RestoreState::Records, SCRIPTS) => self.scripts(&mut input)?,
                 (RestoreState::Records, OWN_SETTINGS) => self.store.decode_own_settings(&mut input)?,
                 (RestoreState::Records, HOMES) => self.store.decode_homes(&mut input)?,
+                (RestoreState::Records, CATALOGS) => self.store.shared.catalogs.decode(&mut input)?,
                 (RestoreState::Records, FENCES) => self.store.decode_fences(&mut input)?,
                 (RestoreState::Records, TRANSACTIONS) => self.store.decode_transactions(&mut input)?,
                 (RestoreState::Records, THROTTLE) => {

@@ -14,9 +14,9 @@ use std::{
 use meridian_topology::{SLOT_COUNT, Slot};
 
 use super::{
-    ARCHIVE, CONSISTENCY, END, FENCES, HEAD, HELD_KEYS, HOMES, IDEMPOTENCY_RECORDS, KEY_WATCH, LINEAGE,
-    MAGIC, OWN_SETTINGS, PIECE, RECORDS, SCRIPTS, THROTTLE, TRANSACTIONS, VERSION, WAITER_RETRIES, codec,
-    put_bytes,
+    ARCHIVE, CATALOGS, CONSISTENCY, END, FENCES, HEAD, HELD_KEYS, HOMES, IDEMPOTENCY_RECORDS, KEY_WATCH,
+    LINEAGE, MAGIC, OWN_SETTINGS, PIECE, RECORDS, SCRIPTS, THROTTLE, TRANSACTIONS, VERSION, WAITER_RETRIES,
+    codec, put_bytes,
 };
 use crate::{
     idempotency::RecordsSnapshot,
@@ -149,6 +149,7 @@ impl Walk {
         }
         put_item(&mut ready, OWN_SETTINGS, |out| Store::encode_own_settings(databases, out));
         put_item(&mut ready, HOMES, |out| Store::encode_homes(databases, out));
+        put_item(&mut ready, CATALOGS, |out| shared.catalogs.encode(out));
         put_item(&mut ready, FENCES, |out| Store::encode_fences(databases, out));
         put_item(&mut ready, TRANSACTIONS, |out| shared.transactions.encode(databases, time_ms, out));
         if !shared.throttle.is_empty() {

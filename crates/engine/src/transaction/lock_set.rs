@@ -19,7 +19,7 @@ use crate::{
 pub(crate) enum Scope {
     #[default]
     Keys,
-    /// Its scripts and functions, which only the lock of the whole database covers.
+    /// Its scripts, functions and catalog, which only the lock of the whole database covers.
     Scripts,
     ReadAll,
     WriteAll,
@@ -66,6 +66,10 @@ pub(crate) fn touches(call: &Call<'_>, may_try: bool, each: &mut impl FnMut(Touc
         EngineCommand::WatchKeys | EngineCommand::TxWait => {
             let keys = args.iter().skip(usize::from(whole.head.command == EngineCommand::TxWait));
             return keys.for_each(|key| each(Touch::Key { db_index, key, writes: false }));
+        }
+        // A prepared flush would drop the new catalog.
+        EngineCommand::SetCatalog | EngineCommand::CopyCatalog | EngineCommand::RestoreCatalog => {
+            return each(Touch::Beyond(Scope::Scripts));
         }
         EngineCommand::ExecuteAll | EngineCommand::TxPrepare => {
             let conditions = args.get(0).and_then(WatchCondition::decode_all).unwrap_or_default();

@@ -205,6 +205,10 @@ features! {
     Scaling = 6,
     /// A placement has a durability, and a log has volatile entries; older formats sync every entry.
     Durability = 6,
+    /// A database has a catalog of search indexes.
+    Search = 6,
+    /// Bloom filters.
+    BloomFilters = 6,
     /// A process appends changes to its saved map; older formats write the whole map.
     MapChanges = 6,
     /// A record can ask that its script or transaction runs as a trial; older formats ignore that.
@@ -310,6 +314,8 @@ mod tests {
                 LoadReports,
                 Scaling,
                 Durability,
+                Search,
+                BloomFilters,
                 MapChanges,
                 Trials,
                 Transactions,

@@ -23,6 +23,7 @@ const LAYERS: &[&[&str]] = &[
     &[
         "meridian-script",
         "meridian-engine",
+        "meridian-search",
         "meridian-storage",
         "meridian-proto",
         "meridian-audit",

@@ -125,6 +125,7 @@ impl Writer<'_> {
         for db_index in [one, other] {
             self.database.home.note(|| Change::Space { db_index });
             self.database.home.begin_again(db_index);
+            self.shared.catalogs.mark_all(id, db_index);
             self.shared.touch_contents(id, db_index, &contents);
         }
         self.shared.walks.swapped(id, one, other);

@@ -1,7 +1,8 @@
 //! Implements the writer's operations for slots that move to or from another shard. They raise no events or
 //! effects, because the database is unchanged for clients.
 
-use meridian_topology::{DatabaseId, Feature, Fence, SlotRange, have_slot, slot_of};
+use meridian_command::search::Catalog;
+use meridian_topology::{DatabaseId, Feature, Fence, Slot, SlotRange, have_slot, slot_of};
 
 use super::{KeyLocation, Record, Writer, dues};
 use crate::{
@@ -128,6 +129,7 @@ impl Writer<'_> {
             let taken = found.and_then(|position| keyspace?.take(place.slot, position));
             let Some(record) = taken else { break };
             self.reindex(place, dues(&record), [None; 2]);
+            self.shared.catalogs.mark(id, db_index, record.key());
             self.shared.lazy_free.add(record);
         }
         for record in records {
@@ -136,6 +138,7 @@ impl Writer<'_> {
             let position =
                 table.map_or(Err(Default::default()), |table| table.locate(place.hash, record.key()));
             let Err(position) = position else { continue };
+            self.shared.catalogs.mark(id, db_index, record.key());
             self.access.put_in(&record, self.time_ms);
             self.database.keyspace_or_new(db_index).put(place, position, record);
             self.reindex(place, [None; 2], dues);
@@ -146,6 +149,7 @@ impl Writer<'_> {
     fn empty(&mut self) {
         let id = self.database.id;
         let db_index = self.db_index;
+        self.shared.catalogs.mark_all(id, db_index);
         let Some(keyspace) = self.database.keyspaces[usize::from(db_index)].take() else { return };
         self.shared.forget_expiries(id, db_index);
         if let Some(unneeded) = self.shared.walks.detach(id, db_index, keyspace) {
@@ -163,6 +167,7 @@ impl Writer<'_> {
         }
         self.select(selected);
         self.shared.scripts.forget(id);
+        self.shared.catalogs.set(id, Catalog::default());
         self.shared.answers.forget(id);
         self.shared.key_watch.forget(id, 0);
         if id != DatabaseId::DEFAULT.0 {
@@ -203,8 +208,17 @@ impl Writer<'_> {
         let moment = self.shared.key_watch.watched.moment();
         let time_ms = self.time_ms.max(self.database.stamp_floor_ms);
         let fence = self.fence();
-        SlotMoveTail { time_ms, moment, settings: &settings, scripts: &scripts, items: &items, fence }
-            .encode()
+        let catalog = self.shared.catalogs.encoded(id);
+        SlotMoveTail {
+            catalog,
+            time_ms,
+            moment,
+            settings: &settings,
+            scripts: &scripts,
+            items: &items,
+            fence,
+        }
+        .encode()
     }
 
     /// Imports the output of [`Writer::rest`]. If this shard serves other slots of the database (`joins`), it already
@@ -217,6 +231,10 @@ impl Writer<'_> {
     ) -> Result<(), CorruptSnapshot> {
         let id = self.database.id;
         self.raise_fence(rest.fence);
+        // The shard of slot 0 decides on the catalog, and the source may have an older copy.
+        if !joins || self.database.home.lacks(Slot::default()) {
+            self.shared.catalogs.set(id, Catalog::decode(rest.catalog).ok_or(CorruptSnapshot::Malformed)?);
+        }
         if joins {
             if self.format().has(Feature::SafeSlotMoves) {
                 self.shared.scripts.merge_of(id, &mut Input::new(rest.scripts))?;

@@ -1,0 +1,152 @@
+//! Stores the catalogs of search indexes, and marks the keys that their indexes must read again.
+//!
+//! Only a catalog is replicated state. Apply writes [`Marks`], and never reads them.
+
+mod marks;
+mod projection;
+mod view;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use meridian_command::search::{Catalog, CatalogStamp};
+use meridian_topology::DatabaseId;
+
+use crate::{
+    budget::tally,
+    local::Local,
+    snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
+};
+pub use marks::Marks;
+pub use projection::{Projection, check_json_path};
+pub use view::{DocumentView, ScanCursor};
+
+/// Units of work to mark a key for one index.
+const MARK: usize = 20;
+/// Comparing so many bytes of prefixes is a unit of work.
+const BYTES_PER_UNIT: usize = 64;
+
+/// The catalog of a database that has indexes.
+#[derive(Debug)]
+pub struct IndexedDatabase {
+    pub catalog: Catalog,
+    pub stamp: CatalogStamp,
+    /// One for each index. A changed definition gets new marks.
+    pub marks: Vec<Arc<Marks>>,
+    pub encoded: Vec<u8>,
+    /// Units of work to compare a key with all prefixes.
+    price: usize,
+}
+
+/// The catalogs of all databases. An empty catalog is absent.
+#[derive(Debug, Default)]
+pub(crate) struct Catalogs {
+    databases: BTreeMap<u32, Arc<IndexedDatabase>>,
+    /// The databases whose catalogs or marks the current entry may have changed.
+    pub(crate) changed: Vec<DatabaseId>,
+}
+
+impl Catalogs {
+    pub(crate) fn of(&self, database: u32) -> Option<&Arc<IndexedDatabase>> {
+        self.databases.get(&database)
+    }
+
+    pub(crate) fn databases(&self) -> impl Iterator<Item = DatabaseId> {
+        self.databases.keys().copied().map(DatabaseId)
+    }
+
+    pub(crate) fn encoded(&self, database: u32) -> &[u8] {
+        self.of(database).map_or(&[], |indexed| &indexed.encoded)
+    }
+
+    /// Replaces a catalog. Returns whether it has changed.
+    pub(crate) fn set(&mut self, database: u32, catalog: Catalog) -> bool {
+        let encoded = catalog.encode();
+        if encoded == self.encoded(database) {
+            return false;
+        }
+        self.changed.push(DatabaseId(database));
+        let before = self.databases.remove(&database);
+        let marks = catalog.indexes().iter().map(|index| {
+            let mut known =
+                before.iter().flat_map(|before| before.catalog.indexes().iter().zip(&before.marks));
+            let kept = known.find(|(old, _)| old.name == index.name && old.arguments == index.arguments);
+            kept.map_or_else(Arc::default, |(_, marks)| Arc::clone(marks))
+        });
+        let marks: Vec<_> = marks.collect();
+        if !marks.is_empty() {
+            let prefixes = catalog.indexes().iter().flat_map(|index| &index.prefixes);
+            let price = prefixes.map(|prefix| 1 + prefix.len() / BYTES_PER_UNIT).sum();
+            let stamp = Catalog::stamp_of(&encoded);
+            self.databases
+                .insert(database, Arc::new(IndexedDatabase { catalog, stamp, marks, encoded, price }));
+        }
+        true
+    }
+
+    /// Notes that a key has changed, or is gone.
+    #[inline]
+    pub(crate) fn mark(&mut self, database: u32, db_index: u8, key: &[u8]) {
+        if !self.databases.is_empty() && db_index == 0 {
+            self.mark_covered(database, key);
+        }
+    }
+
+    fn mark_covered(&mut self, database: u32, key: &[u8]) {
+        let Some(indexed) = self.databases.get(&database) else { return };
+        let mut name: Option<Arc<[u8]>> = None;
+        let mut units = indexed.price;
+        for (_, marks) in
+            indexed.catalog.indexes().iter().zip(&indexed.marks).filter(|(index, _)| index.covers(key))
+        {
+            marks.add(name.get_or_insert_with(|| key.into()));
+            units += MARK + key.len() / BYTES_PER_UNIT;
+        }
+        tally::charge_unavoidable(units);
+        if name.is_some() && self.changed.last() != Some(&DatabaseId(database)) {
+            self.changed.push(DatabaseId(database));
+        }
+    }
+
+    /// Notes that any key of a numbered database may have changed.
+    pub(crate) fn mark_all(&mut self, database: u32, db_index: u8) {
+        if let Some(indexed) = self.databases.get(&database).filter(|_| db_index == 0) {
+            tally::charge_unavoidable(indexed.price);
+            indexed.marks.iter().for_each(|marks| marks.demand_rebuild());
+            self.changed.push(DatabaseId(database));
+        }
+    }
+
+    /// The memory of a database's indexes and marks, while its numbered database 0 has so many keys. Drops marks that
+    /// outnumber them by far.
+    pub(crate) fn settle(&self, database: u32, keys: usize, _: Local) -> usize {
+        self.of(database).map_or(0, |indexed| {
+            2 * indexed.encoded.len() + indexed.marks.iter().map(|marks| marks.settle(keys)).sum::<usize>()
+        })
+    }
+
+    /// About the memory that a key takes in indexes.
+    pub(crate) fn bytes_of_key(&self, database: u32, db_index: u8, key: &[u8], _: Local) -> usize {
+        let indexed = self.of(database).filter(|_| db_index == 0);
+        let indexes = indexed.iter().flat_map(|indexed| indexed.catalog.indexes().iter().zip(&indexed.marks));
+        indexes.filter(|(index, _)| index.covers(key)).map(|(_, marks)| marks.bytes_per_document()).sum()
+    }
+
+    /// Appends a count, then each database's id and catalog. Appends nothing if there are none.
+    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
+        if !self.databases.is_empty() {
+            put_varint(out, self.databases.len() as u64);
+        }
+        for (id, indexed) in &self.databases {
+            put_varint(out, u64::from(*id));
+            put_bytes(out, &indexed.encoded);
+        }
+    }
+
+    pub(crate) fn decode(&mut self, input: &mut Input<'_>) -> Result<(), CorruptSnapshot> {
+        for _ in 0..input.varint()? {
+            let id = u32::try_from(input.varint()?).map_err(|_| CorruptSnapshot::Malformed)?;
+            self.set(id, Catalog::decode(input.bytes()?).ok_or(CorruptSnapshot::Malformed)?);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,144 @@
+//! Copies parts of hashes and JSON documents for an index or a query.
+
+use meridian_command::{
+    ReplyError,
+    search::{Column, ColumnForm, Datum, DocumentType},
+};
+
+use crate::{
+    budget::Meter,
+    keyspace::Record,
+    value::{
+        Hash,
+        json::{Document, Json, Layout, path::Path},
+    },
+};
+
+/// Copying so many bytes is a unit of work.
+const BYTES_PER_UNIT: usize = 32;
+
+/// # Errors
+/// If the text is no JSON path.
+pub fn check_json_path(text: &[u8]) -> Result<(), ReplyError> {
+    Path::read(text)
+        .map(drop)
+        .map_err(|_| ReplyError::from_bytes([b"Invalid JSONPath '", text, b"'"].concat()))
+}
+
+/// Columns with their parsed paths. A malformed path matches nothing.
+#[derive(Debug)]
+pub struct Projection {
+    document_type: DocumentType,
+    columns: Vec<(Column, Option<Path>)>,
+}
+
+/// The limits of one document's copy.
+struct Allowance<'m> {
+    meter: &'m Meter,
+    bytes: usize,
+}
+
+impl Allowance<'_> {
+    fn take(&mut self, bytes: usize) -> Result<(), ReplyError> {
+        self.bytes =
+            self.bytes.checked_sub(size_of::<Datum>() + bytes).ok_or_else(|| self.meter.out_of_memory())?;
+        self.meter.spend(2 + bytes / BYTES_PER_UNIT)
+    }
+
+    fn text(&mut self, text: &[u8]) -> Result<Datum, ReplyError> {
+        self.take(text.len()).map(|()| Datum::Text(text.to_vec()))
+    }
+
+    fn value(&mut self, value: &Json) -> Result<Datum, ReplyError> {
+        self.take(0)?;
+        Ok(match value {
+            Json::Null => Datum::Null,
+            Json::Bool(value) => Datum::Bool(*value),
+            Json::Int(number) => Datum::Integer((*number).into()),
+            Json::BigInt(number) => Datum::Integer((*number).into()),
+            Json::Float(number) => Datum::Float(*number),
+            Json::Text(text) => self.text(text.as_bytes())?,
+            Json::Object(_) => Datum::Object,
+            Json::Array(elements) => {
+                self.take(elements.len() * size_of::<f64>())?;
+                match elements.iter().map(Json::number).collect::<Option<Vec<f64>>>() {
+                    Some(numbers) if !numbers.is_empty() => Datum::Numbers(numbers),
+                    _ => Datum::List(elements.iter().map(|one| self.value(one)).collect::<Result<_, _>>()?),
+                }
+            }
+        })
+    }
+
+    fn serialize(&mut self, value: &Json, out: &mut Vec<u8>) -> Result<(), ReplyError> {
+        let start = out.len();
+        value.write(out, &Layout { bytes_max: start.saturating_add(self.bytes), ..Layout::default() }, 0);
+        self.meter.spend((out.len() - start) / 4)?;
+        self.take(out.len() - start)
+    }
+
+    fn matches(&mut self, found: &[&Json], form: ColumnForm) -> Result<Datum, ReplyError> {
+        let mut text = Vec::new();
+        match (form, found) {
+            (_, []) | (ColumnForm::Fields, _) => return Ok(Datum::Missing),
+            (ColumnForm::Values, _) => {
+                return found.iter().map(|one| self.value(one)).collect::<Result<_, _>>().map(Datum::List);
+            }
+            (ColumnForm::First, [first @ (Json::Array(_) | Json::Object(_)), ..]) => {
+                self.serialize(first, &mut text)?
+            }
+            (ColumnForm::First, [first, ..]) => return self.value(first),
+            (ColumnForm::Serialized, _) => {
+                for value in found {
+                    text.push(if text.is_empty() { b'[' } else { b',' });
+                    self.serialize(value, &mut text)?;
+                }
+                text.push(b']');
+            }
+        }
+        Ok(Datum::Text(text))
+    }
+
+    fn field(&mut self, hash: &Hash, column: &Column, at_ms: u64) -> Result<Datum, ReplyError> {
+        if column.form != ColumnForm::Fields {
+            self.meter.spend(5 + column.path.len() / BYTES_PER_UNIT)?;
+            return hash.get(&column.path, at_ms).map_or(Ok(Datum::Missing), |field| self.text(&field.value));
+        }
+        let texts = hash.fields(at_ms).flat_map(|field| [field.name, field.value]);
+        texts.map(|text| self.text(&text)).collect::<Result<_, _>>().map(Datum::List)
+    }
+}
+
+impl Projection {
+    pub fn new(document_type: DocumentType, columns: Vec<Column>) -> Projection {
+        let parsed = |column: Column| {
+            let path = if document_type == DocumentType::Json { Path::read(&column.path).ok() } else { None };
+            (column, path)
+        };
+        Projection { document_type, columns: columns.into_iter().map(parsed).collect() }
+    }
+
+    /// Copies the columns as of `at_ms`, within the limits of `meter`. `None` for a key of another type.
+    pub(super) fn copy(
+        &self,
+        record: &Record,
+        at_ms: u64,
+        meter: &Meter,
+    ) -> Option<Result<Vec<Datum>, ReplyError>> {
+        let mut allowance = Allowance { meter, bytes: meter.limits().memory };
+        let columns = self.columns.iter();
+        Some(match self.document_type {
+            DocumentType::Hash => {
+                let hash = record.collection::<Hash>()?;
+                columns.map(|(column, _)| allowance.field(&hash, column, at_ms)).collect()
+            }
+            DocumentType::Json => {
+                let document = record.collection::<Document>()?;
+                let copy = |(column, path): &(Column, Option<Path>)| match path {
+                    Some(path) => allowance.matches(&path.values(document.root(), meter)?, column.form),
+                    None => Ok(Datum::Missing),
+                };
+                columns.map(copy).collect()
+            }
+        })
+    }
+}

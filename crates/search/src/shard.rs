@@ -1,0 +1,99 @@
+//! The messages between a proxy and the indexes of a shard.
+
+use bytes::Bytes;
+use meridian_command::{EngineCommand, ReplyError, search::CatalogStamp, wire};
+
+use crate::Value;
+
+/// A question to a shard. The numbers are sent, so they are never reused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Operation {
+    /// The encoded catalog. The arguments are JSON paths to check.
+    Catalog = 0,
+    /// These five have the arguments of their commands.
+    Search = 1,
+    Aggregate = 2,
+    Hybrid = 3,
+    TagValues = 4,
+    Info = 5,
+    /// Like `Info`, without waiting for the index.
+    Status = 6,
+    /// Some keys of an index's documents, and then whether there are more.
+    Keys = 7,
+}
+
+/// The arguments of `QUERY-INDEX`: `operation u8`, the number of prefixes (u32, little endian), those, and the arguments.
+#[derive(Clone, Copy, Debug)]
+pub struct ShardRequest<'a> {
+    pub operation: Operation,
+    /// The user may access all keys under these prefixes.
+    pub permitted: &'a [&'a [u8]],
+    pub args: &'a [&'a [u8]],
+}
+
+impl<'a> ShardRequest<'a> {
+    /// Encodes it as a record.
+    pub fn record(&self) -> Vec<u8> {
+        let head: [&[u8]; 2] = [&[self.operation as u8], &(self.permitted.len() as u32).to_le_bytes()];
+        wire::record(EngineCommand::QueryIndex, &[&head, self.permitted, self.args].concat())
+    }
+
+    pub fn decode(args: &'a [&'a [u8]]) -> Option<ShardRequest<'a>> {
+        use Operation as O;
+        let [[number], count, rest @ ..] = args else { return None };
+        let all = [O::Catalog, O::Search, O::Aggregate, O::Hybrid, O::TagValues, O::Info, O::Status, O::Keys];
+        let (permitted, args) = rest.split_at_checked(u32::from_le_bytes((*count).try_into().ok()?) as usize)?;
+        Some(ShardRequest { operation: *all.get(usize::from(*number))?, permitted, args })
+    }
+}
+
+/// A shard's answer. It counts only if all shards name the same catalog.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ShardReply {
+    /// The result, and the units of work and the bytes that merging may take.
+    Done(Value, (u64, usize)),
+    NoIndex,
+    Refused(ReplyError),
+    /// The proxy asks again until its deadline, and then reports this error.
+    Later(ReplyError),
+}
+
+impl ShardReply {
+    /// Encodes it as one reply of a batch. Links take it for a bulk string.
+    pub fn encode(self, stamp: CatalogStamp) -> Vec<u8> {
+        let (kind, value) = match self {
+            ShardReply::Done(value, (work, bytes)) => (0, Value::List(vec![value, Value::Number(work as f64), bytes.into()])),
+            ShardReply::NoIndex => (1, Value::Null),
+            ShardReply::Refused(error) => (2, error.line().into()),
+            ShardReply::Later(error) => (3, error.line().into()),
+        };
+        let mut out = Vec::with_capacity(256);
+        out.extend([b'$', kind].iter().chain(&stamp));
+        value.encode(&mut out);
+        out
+    }
+
+    /// # Errors
+    /// The error that a link has put in its place.
+    pub fn decode(reply: &[u8]) -> Result<(CatalogStamp, ShardReply), ReplyError> {
+        let decode = |kind: u8, rest: &[u8]| {
+            let (stamp, rest) = rest.split_first_chunk()?;
+            let reply = match (kind, Value::decode(&mut Bytes::copy_from_slice(rest), 0)?) {
+                (0, value) => {
+                    let [value, work, bytes] = value.into_array()?;
+                    ShardReply::Done(value, (work.number()? as u64, bytes.number()? as usize))
+                }
+                (1, _) => ShardReply::NoIndex,
+                (2, Value::Text(line)) => ShardReply::Refused(ReplyError::from_bytes(line.into())),
+                (3, Value::Text(line)) => ShardReply::Later(ReplyError::from_bytes(line.into())),
+                _ => return None,
+            };
+            Some((*stamp, reply))
+        };
+        match reply {
+            [b'$', kind, rest @ ..] => decode(*kind, rest).ok_or(ReplyError::INTERNAL_MALFORMED),
+            [b'-', line @ ..] => Err(ReplyError::from_bytes(line.to_vec())),
+            _ => Err(ReplyError::INTERNAL_MALFORMED),
+        }
+    }
+}
