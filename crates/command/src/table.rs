@@ -654,6 +654,12 @@ pub enum Command {
 }
 
 impl Command {
+    /// Whether it is a command on the shards' data.
+    #[inline]
+    pub fn is_for_shards(self) -> bool {
+        matches!(self, Command::Engine(_)) || self.spec().group == crate::Group::Search
+    }
+
     /// The command's row in the table.
     #[inline]
     pub const fn spec(self) -> &'static CommandSpec {

@@ -38,3 +38,4 @@ pub use shard::{Shard, Shards, WriteStage, backlog::NodeBacklogs};
 
 /// The version of the program.
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub use shard::search::IndexState;

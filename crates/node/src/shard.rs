@@ -29,6 +29,7 @@ mod notifications;
 mod proposer;
 mod resolver;
 mod scripts;
+pub(crate) mod search;
 mod sizes;
 pub(crate) mod slot_move;
 pub(crate) mod spooler;
@@ -38,7 +39,7 @@ mod tracking;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
@@ -75,6 +76,7 @@ const UNLIMITED_ROOM: u64 = u64::MAX;
 
 /// A replica with its Raft group and its queue.
 pub struct Shard {
+    this: Weak<Shard>,
     id: ShardId,
     node: NodeId,
     state: Arc<ShardState>,
@@ -131,7 +133,8 @@ impl Shard {
             format.clone(),
         ));
         let leadership = group.leadership();
-        let shard = Arc::new(Shard {
+        let shard = Arc::new_cyclic(|this| Shard {
+            this: Weak::clone(this),
             id,
             node,
             state,
@@ -154,6 +157,7 @@ impl Shard {
         tokio::spawn(tracking::while_leading(Arc::downgrade(&shard)));
         tokio::spawn(blocked_clients::supervise(Arc::downgrade(&shard)));
         tokio::spawn(scripts::end_without_lease(Arc::downgrade(&shard)));
+        tokio::spawn(search::keep_current(Arc::downgrade(&shard.state)));
         shard
     }
 
@@ -306,6 +310,9 @@ impl Replica for Shard {
         if !self.group.can_read() || !clock.is_known() {
             return LocalReadReply::Queue;
         }
+        if search::is_query(commands) {
+            return self.query_inline(database, slot_version, commands, replies);
+        }
         let start = replies.len();
         let answer =
             match self.state.read(database, slot_version, Moment::Now(clock.now_ms()), commands, replies) {
@@ -380,6 +387,13 @@ impl Replica for Shard {
             // that stops their retries.
             tracing::warn!(bytes = batch.commands.len(), "refused a batch too large for a log entry");
             return Err(BatchOutcome::DiskFull);
+        }
+        match wire::commands(&batch.commands).next() {
+            Some(EngineCommand::QueryIndex) => return self.spawn_query(batch),
+            Some(EngineCommand::SetCatalog | EngineCommand::CopyCatalog) => {
+                self.state.indexes.note_edit(batch.database)
+            }
+            _ => {}
         }
         if batch.session != 0 {
             self.check_room(&batch.commands)?;

@@ -23,6 +23,7 @@ mod pubsub;
 mod remote_clients;
 mod saving;
 mod script;
+pub(crate) mod search;
 mod sentinel;
 mod slot_stats;
 mod slow_log;
@@ -128,6 +129,20 @@ fn answer(
         C::CommandGetkeysandflags => introspect::keys_and_flags(*args, reply)?,
         C::Info => return Ok(info::info(context, args, reply)),
         C::ScriptDebug => script::debug(args, reply)?,
+        C::FtCreate
+        | C::FtAlter
+        | C::FtDropindex
+        | C::FtAliasadd
+        | C::FtAliasupdate
+        | C::FtAliasdel
+        | C::FtList
+        | C::FtInfo
+        | C::FtSearch
+        | C::FtAggregate
+        | C::FtHybrid
+        | C::FtTagvals
+        | C::FtCursorRead
+        | C::FtCursorDel => return search::execute(context, command, args, reply.protocol()),
         C::Time => time::time(reply)?,
         C::ConfigGet => return Ok(config::get(context, args, reply)),
         C::ConfigSet => return config::set(context, args, reply),
@@ -240,7 +255,7 @@ fn answer(
         | C::ClusterReset
         | C::ClusterSetConfigEpoch
         | C::ClusterSetslot => return Err(administration::unsupported(command)),
-        C::ModuleList => administration::modules(reply),
+        C::ModuleList => administration::modules(context.db, reply),
         // There is no cluster bus, so there are no links to show.
         C::ClusterLinks => {
             reply.array(0);
@@ -268,6 +283,7 @@ fn answer(
         | C::XgroupHelp
         | C::XinfoHelp
         | C::JsonDebugHelp
+        | C::FtCursorHelp
         | C::PubsubHelp
         | C::ClientHelp
         | C::CommandHelp

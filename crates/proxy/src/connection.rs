@@ -60,6 +60,7 @@ use batch_builder::BatchBuilder;
 use blocking::BlockingCall;
 pub use caller::{CallError, Caller, Calls, LoginOutcome};
 use dispatch::{SLOW_WORDS, note_denial, owned, refuse};
+pub(crate) use follower_read::read_level;
 pub(crate) use output::Output;
 use output_limit::OutputGuard;
 use requests::{InputFill, Requests};
@@ -478,7 +479,7 @@ impl Connection {
         let started = Instant::now();
         let is_script = command.spec().route == Route::Script;
         let flight = self.session.begin_flight(reads, is_script);
-        let is_for_shards = matches!(command, Command::Engine(_));
+        let is_for_shards = command.is_for_shards();
         let reply = match self.refusal_behind_timeout().filter(|_| is_for_shards) {
             None if is_for_shards => {
                 let reply = Box::pin(with_deadline(self.deadline(), reply));

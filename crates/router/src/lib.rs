@@ -27,6 +27,7 @@ mod rate_shares;
 mod rdb_stream;
 mod redirect;
 mod router;
+pub mod search;
 mod settings;
 mod stats;
 mod table;

@@ -80,7 +80,8 @@ impl Step {
     pub(crate) fn run(&self, mut rows: Vec<Row>, budget: &Budget<'_>) -> Result<Vec<Row>, SearchError> {
         match self {
             Step::Apply(..) | Step::Filter(_) => {
-                let kept = |mut row| self.transform(&mut row, budget).map(|stays| stays.then_some(row)).transpose();
+                let kept =
+                    |mut row| self.transform(&mut row, budget).map(|stays| stays.then_some(row)).transpose();
                 rows.into_iter().filter_map(kept).collect()
             }
             Step::Group(grouping) => {
@@ -89,10 +90,13 @@ impl Step {
                 groups.finish(budget)
             }
             Step::Sort(fields) => {
-                let compared = rows.iter().map(Row::bytes).sum::<usize>() / (4 * BYTES_PER_UNIT) * fields.len();
+                let compared =
+                    rows.iter().map(Row::bytes).sum::<usize>() / (4 * BYTES_PER_UNIT) * fields.len();
                 budget.spend(compared * rows.len().max(1).ilog2() as usize)?;
                 rows.sort_by(|one, other| {
-                    let mut orders = fields.iter().map(|(name, is_descending)| one.get(name).order(other.get(name), *is_descending));
+                    let mut orders = fields
+                        .iter()
+                        .map(|(name, is_descending)| one.get(name).order(other.get(name), *is_descending));
                     orders.find(|order| order.is_ne()).unwrap_or(std::cmp::Ordering::Equal)
                 });
                 Ok(rows)

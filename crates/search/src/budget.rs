@@ -69,7 +69,11 @@ impl<'a> Budget<'a> {
     #[inline]
     pub fn spend(&self, units: usize) -> Result<(), SearchError> {
         self.work.set(self.work.get().saturating_add(units as u64));
-        if self.work.get() > self.work_max.min(self.checked_at.get() + CHECK_EVERY) { self.check() } else { Ok(()) }
+        if self.work.get() > self.work_max.min(self.checked_at.get() + CHECK_EVERY) {
+            self.check()
+        } else {
+            Ok(())
+        }
     }
 
     fn check(&self) -> Result<(), SearchError> {

@@ -11,7 +11,8 @@ use crate::{
 };
 
 /// The error for an index that covers keys which the user may not access.
-pub const NO_PERMISSION: ReplyError = ReplyError::new("NOPERM No permissions to access all keys under the prefixes of the index");
+pub const NO_PERMISSION: ReplyError =
+    ReplyError::new("NOPERM No permissions to access all keys under the prefixes of the index");
 
 /// The definition that `FT.CREATE name arguments…` stores.
 ///
@@ -27,10 +28,17 @@ pub fn define(name: &[u8], arguments: &[&[u8]]) -> Result<IndexDefinition, Reply
 ///
 /// # Errors
 /// The command's reply.
-pub fn apply(mut catalog: Catalog, command: ProxyCommand, args: &[&[u8]], permitted: &[Vec<u8>]) -> Result<Catalog, ReplyError> {
+pub fn apply(
+    mut catalog: Catalog,
+    command: ProxyCommand,
+    args: &[&[u8]],
+    permitted: &[Vec<u8>],
+) -> Result<Catalog, ReplyError> {
     use ProxyCommand as C;
-    let checked = |index: IndexDefinition| Some(index).filter(|index| index.is_within(permitted)).ok_or(NO_PERMISSION);
-    let known = |index: Option<&IndexDefinition>, error| checked(index.cloned().ok_or(ReplyError::new(error))?);
+    let checked =
+        |index: IndexDefinition| Some(index).filter(|index| index.is_within(permitted)).ok_or(NO_PERMISSION);
+    let known =
+        |index: Option<&IndexDefinition>, error| checked(index.cloned().ok_or(ReplyError::new(error))?);
     let mut words = Words(args);
     let name = words.text("the index")?;
     let found = catalog.find(name);

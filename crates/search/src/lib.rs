@@ -24,7 +24,7 @@ mod vector;
 mod words;
 
 pub use budget::{Budget, SearchError};
-pub use execute::Source;
+pub use execute::{Receiver, Source};
 pub use index::Index;
 pub use info::IndexInfo;
 pub use merge::{Merged, write_rows};

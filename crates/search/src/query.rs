@@ -51,7 +51,8 @@ impl Node {
     pub(crate) fn range(field: &[u8], words: &mut Words<'_>) -> Result<Node, ReplyError> {
         let mut bound = |side: &str, inwards: fn(f64) -> f64| {
             let text = words.pop().unwrap_or_default();
-            let bound = text.strip_prefix(b"(").map_or_else(|| number(text), |text| number(text).map(inwards));
+            let bound =
+                text.strip_prefix(b"(").map_or_else(|| number(text), |text| number(text).map(inwards));
             bound.ok_or_else(|| refusal!("Syntax error: Bad {side} range: {}", quoted(text)))
         };
         Ok(Node::Range(field.to_vec(), bound("lower", f64::next_up)?, bound("upper", f64::next_down)?))
@@ -61,8 +62,13 @@ impl Node {
     pub(crate) fn circle(field: &[u8], words: &mut Words<'_>) -> Result<Node, ReplyError> {
         let centre = Point::new(words.number("longitude")?, words.number("latitude")?);
         let radius = words.within("radius", 0.0, f64::INFINITY)?;
-        let unit = words.choice("The unit", &[("m", 1.0), ("km", 1000.0), ("mi", 1609.34), ("ft", 0.3048)])?;
-        Ok(Node::Circle(field.to_vec(), centre.ok_or(ReplyError::new("Invalid GeoFilter lat/lon"))?, radius * unit))
+        let unit =
+            words.choice("The unit", &[("m", 1.0), ("km", 1000.0), ("mi", 1609.34), ("ft", 0.3048)])?;
+        Ok(Node::Circle(
+            field.to_vec(),
+            centre.ok_or(ReplyError::new("Invalid GeoFilter lat/lon"))?,
+            radius * unit,
+        ))
     }
 }
 
@@ -108,10 +114,22 @@ impl Probe {
     pub(crate) fn set(&mut self, name: &[u8], value: &[u8]) -> Result<(), ReplyError> {
         match keyword(name).as_str() {
             "AS" | "YIELD_DISTANCE_AS" => self.alias = Some(Bytes::copy_from_slice(value)),
-            name @ ("EF_RUNTIME" | "SEARCH_WINDOW_SIZE") => self.ef_runtime = Some(Words(&[value]).within(name, 1, 1 << 20)?),
+            name @ ("EF_RUNTIME" | "SEARCH_WINDOW_SIZE") => {
+                self.ef_runtime = Some(Words(&[value]).within(name, 1, 1 << 20)?)
+            }
             // These trade recall for speed in RediSearch. Here the result is as good without them.
-            "EPSILON" | "HYBRID_POLICY" | "BATCH_SIZE" | "SHARD_K_RATIO" | "USE_SEARCH_HISTORY" | "SEARCH_BUFFER_CAPACITY" => {}
-            _ => return Err(refusal!("Error parsing vector similarity parameters: Invalid option {}", quoted(name))),
+            "EPSILON"
+            | "HYBRID_POLICY"
+            | "BATCH_SIZE"
+            | "SHARD_K_RATIO"
+            | "USE_SEARCH_HISTORY"
+            | "SEARCH_BUFFER_CAPACITY" => {}
+            _ => {
+                return Err(refusal!(
+                    "Error parsing vector similarity parameters: Invalid option {}",
+                    quoted(name)
+                ));
+            }
         }
         Ok(())
     }

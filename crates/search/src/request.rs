@@ -96,24 +96,37 @@ impl<'a> Request<'a> {
         let words = &mut Words(args.get(1..).unwrap_or_default());
         let mut request = Request { loads_all: operation == Operation::Search, ..Request::default() };
         let mut deferred = Deferred::default();
-        let head = (operation == Operation::Hybrid).then(|| hybrid::Head::parse(words, &mut request.scorer)).transpose()?;
+        let head = (operation == Operation::Hybrid)
+            .then(|| hybrid::Head::parse(words, &mut request.scorer))
+            .transpose()?;
         let text = if head.is_none() { words.text("the query")? } else { &[] };
-        let mut page = (operation == Operation::Search).then(|| Page { count: 10, has_content: true, ..Page::default() });
+        let mut page = (operation == Operation::Search).then(|| Page {
+            count: 10,
+            has_content: true,
+            ..Page::default()
+        });
         while let Some(word) = words.pop() {
             let name = &keyword(word);
             let is_known = request.common_option(name, words, &mut deferred)?
                 || match &mut page {
                     Some(page) => request.search_option(name, words, page, &mut deferred)?,
-                    None => request.aggregate_option(name, words, &mut deferred)? || head.is_some() && name == "NOSORT",
+                    None => {
+                        request.aggregate_option(name, words, &mut deferred)?
+                            || head.is_some() && name == "NOSORT"
+                    }
                 };
             if !is_known {
                 return Err(unknown(word));
             }
         }
-        if request.steps.len() > STEPS_MAX || request.loads.len() + request.steps.iter().map(Step::width).sum::<usize>() > FIELDS_MAX {
+        if request.steps.len() > STEPS_MAX
+            || request.loads.len() + request.steps.iter().map(Step::width).sum::<usize>() > FIELDS_MAX
+        {
             return Err(refusal!("ERR A query can have at most {STEPS_MAX} steps and {FIELDS_MAX} fields"));
         }
-        for (expression, text) in request.steps.iter_mut().filter_map(Step::expression).zip(deferred.expressions) {
+        for (expression, text) in
+            request.steps.iter_mut().filter_map(Step::expression).zip(deferred.expressions)
+        {
             *expression = Expression::parse(text, &deferred.parameters)?;
         }
         request.page = page;
@@ -129,7 +142,12 @@ impl<'a> Request<'a> {
         Ok(request)
     }
 
-    fn common_option(&mut self, name: &str, words: &mut Words<'a>, deferred: &mut Deferred<'a>) -> Result<bool, ReplyError> {
+    fn common_option(
+        &mut self,
+        name: &str,
+        words: &mut Words<'a>,
+        deferred: &mut Deferred<'a>,
+    ) -> Result<bool, ReplyError> {
         match name {
             "DIALECT" => self.dialect = Some(words.within(name, 1, 4)?),
             "SCORER" => self.scorer = words.choice(name, SCORERS)?,
@@ -140,7 +158,9 @@ impl<'a> Request<'a> {
             "INORDER" => self.proximity.is_ordered = Some(true),
             "INKEYS" => self.in_keys = Some(words.counted(name)?.0),
             "INFIELDS" => self.in_fields = Some(words.counted(name)?.0).filter(|fields| !fields.is_empty()),
-            "TIMEOUT" => self.timeout = Some(Duration::from_millis(words.number(name)?)).filter(|time| !time.is_zero()),
+            "TIMEOUT" => {
+                self.timeout = Some(Duration::from_millis(words.number(name)?)).filter(|time| !time.is_zero())
+            }
             "FORMAT" => words.choice(name, &[("STRING", ())])?,
             // The total is always exact.
             "WITHCOUNT" | "WITHOUTCOUNT" => {}
@@ -152,20 +172,31 @@ impl<'a> Request<'a> {
                     }
                 }
             }
-            "HIGHLIGHT" | "SUMMARIZE" | "WITHPAYLOADS" | "PAYLOAD" | "EXPANDER" | "EXPLAINSCORE" => return Err(unsupported(name)),
+            "HIGHLIGHT" | "SUMMARIZE" | "WITHPAYLOADS" | "PAYLOAD" | "EXPANDER" | "EXPLAINSCORE" => {
+                return Err(unsupported(name));
+            }
             _ => return Ok(false),
         }
         Ok(true)
     }
 
-    fn search_option(&mut self, name: &str, words: &mut Words<'a>, page: &mut Page, deferred: &mut Deferred<'a>) -> Result<bool, ReplyError> {
+    fn search_option(
+        &mut self,
+        name: &str,
+        words: &mut Words<'a>,
+        page: &mut Page,
+        deferred: &mut Deferred<'a>,
+    ) -> Result<bool, ReplyError> {
         match name {
             "NOCONTENT" => page.has_content = false,
             "WITHSCORES" => self.with_scores = true,
             "WITHSORTKEYS" => page.with_sort_keys = true,
             "FILTER" => deferred.filters.push(Node::range(words.text(name)?, words)?),
             "GEOFILTER" => deferred.filters.push(Node::circle(words.text(name)?, words)?),
-            "SORTBY" => (page.sort_by, page.is_descending) = (Some(property(words.text(name)?)), words.is_descending()),
+            "SORTBY" => {
+                (page.sort_by, page.is_descending) =
+                    (Some(property(words.text(name)?)), words.is_descending())
+            }
             "RETURN" => {
                 self.parse_loads(words.counted(name)?, Bytes::copy_from_slice)?;
                 self.loads_all = false;
@@ -182,14 +213,22 @@ impl<'a> Request<'a> {
         Ok(true)
     }
 
-    fn aggregate_option(&mut self, name: &str, words: &mut Words<'a>, deferred: &mut Deferred<'a>) -> Result<bool, ReplyError> {
+    fn aggregate_option(
+        &mut self,
+        name: &str,
+        words: &mut Words<'a>,
+        deferred: &mut Deferred<'a>,
+    ) -> Result<bool, ReplyError> {
         match (name, &mut self.cursor) {
             ("ADDSCORES", _) => self.with_scores = true,
             ("LOAD", _) if words.eat("*") => self.loads_all = true,
             ("LOAD", _) => self.parse_loads(words.counted(name)?, property)?,
             ("WITHCURSOR", _) => self.cursor = Some(CursorOptions { count: 1000, idle_max: CURSOR_IDLE_MAX }),
             ("COUNT", Some(cursor)) => cursor.count = words.within(name, 1, usize::MAX)?,
-            ("MAXIDLE", Some(cursor)) => cursor.idle_max = CURSOR_IDLE_MAX.min(Duration::from_millis(words.within(name, 1, u64::MAX)?)),
+            ("MAXIDLE", Some(cursor)) => {
+                cursor.idle_max =
+                    CURSOR_IDLE_MAX.min(Duration::from_millis(words.within(name, 1, u64::MAX)?))
+            }
             ("GROUPBY", _) => self.steps.push(Step::Group(Grouping::parse(words)?)),
             ("SORTBY", _) => {
                 let sort = parse_sort(words.counted(name)?);
@@ -197,7 +236,9 @@ impl<'a> Request<'a> {
                 let limit = self.steps.pop_if(|step| matches!(step, Step::Limit(..)));
                 self.steps.extend(std::iter::once(sort).chain(limit));
                 if words.eat("MAX") {
-                    self.steps.extend(Some(words.number("MAX")?).filter(|most| *most > 0).map(|most| Step::Limit(0, most)));
+                    self.steps.extend(
+                        Some(words.number("MAX")?).filter(|most| *most > 0).map(|most| Step::Limit(0, most)),
+                    );
                 }
             }
             ("LIMIT", _) => {
@@ -211,7 +252,10 @@ impl<'a> Request<'a> {
             ("APPLY", _) => {
                 let text = words.text(name)?;
                 deferred.expressions.push(text);
-                self.steps.push(Step::Apply(Expression::NULL, Bytes::copy_from_slice(words.optional("AS")?.unwrap_or(text))));
+                self.steps.push(Step::Apply(
+                    Expression::NULL,
+                    Bytes::copy_from_slice(words.optional("AS")?.unwrap_or(text)),
+                ));
             }
             _ => return Ok(false),
         }

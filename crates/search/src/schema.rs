@@ -106,7 +106,9 @@ impl Field {
         };
         let mut field = Field { path: path.to_vec(), name: name.to_vec(), kind, flags: 0 };
         while field.parse_option(words)? {}
-        let is_literal = document_type == DocumentType::Json || matches!(field.kind, FieldKind::Numeric) || field.has(Flag::CaseSensitive);
+        let is_literal = document_type == DocumentType::Json
+            || matches!(field.kind, FieldKind::Numeric)
+            || field.has(Flag::CaseSensitive);
         if field.has(Flag::Sortable) && is_literal {
             field.flags |= 1 << Flag::Unnormalized as u8;
         }
@@ -115,18 +117,24 @@ impl Field {
 
     fn parse_option(&mut self, words: &mut Words<'_>) -> Result<bool, ReplyError> {
         // The next field may be called `weight`.
-        let is_type = |word: &&[u8]| matches!(keyword(word).as_str(), "TAG" | "TEXT" | "NUMERIC" | "GEO" | "VECTOR" | "AS");
+        let is_type = |word: &&[u8]| {
+            matches!(keyword(word).as_str(), "TAG" | "TEXT" | "NUMERIC" | "GEO" | "VECTOR" | "AS")
+        };
         if let Some((_, flag)) = FLAGS.iter().find(|(name, flag)| self.takes(*flag) && words.eat(name)) {
             self.flags |= 1 << *flag as u8;
             return Ok(true);
         }
         match &mut self.kind {
             _ if words.0.get(1).is_some_and(is_type) => return Ok(false),
-            FieldKind::Text { weight } if words.eat("WEIGHT") => *weight = words.within("WEIGHT", 0.0, 1e9)?,
+            FieldKind::Text { weight } if words.eat("WEIGHT") => {
+                *weight = words.within("WEIGHT", 0.0, 1e9)?
+            }
             FieldKind::Text { .. } if words.eat("PHONETIC") => return Err(unsupported("PHONETIC")),
             FieldKind::Tag { separator } if words.eat("SEPARATOR") => match words.text("SEPARATOR")? {
                 text @ ([] | [_]) => *separator = text.first().copied(),
-                text => return Err(refusal!("Tag separator must be a single character. Got `{}`", quoted(text))),
+                text => {
+                    return Err(refusal!("Tag separator must be a single character. Got `{}`", quoted(text)));
+                }
             },
             _ => return Ok(false),
         }
@@ -173,24 +181,36 @@ impl Schema {
             schema.prefixes.push(Vec::new());
         }
         schema.stop_words.sort();
-        if schema.fields.is_empty() { Err(ReplyError::new("Fields arguments are missing")) } else { Ok(schema) }
+        if schema.fields.is_empty() {
+            Err(ReplyError::new("Fields arguments are missing"))
+        } else {
+            Ok(schema)
+        }
     }
 
     fn parse_option(&mut self, words: &mut Words<'_>) -> Result<(), ReplyError> {
         let word = words.pop().ok_or(ReplyError::new("No schema found"))?;
         match keyword(word).as_str() {
-            "ON" => self.document_type = words.choice("ON", &[("HASH", DocumentType::Hash), ("JSON", DocumentType::Json)])?,
-            "PREFIX" => self.prefixes = words.counted("PREFIX")?.0.iter().map(|prefix| prefix.to_vec()).collect(),
+            "ON" => {
+                self.document_type =
+                    words.choice("ON", &[("HASH", DocumentType::Hash), ("JSON", DocumentType::Json)])?
+            }
+            "PREFIX" => {
+                self.prefixes = words.counted("PREFIX")?.0.iter().map(|prefix| prefix.to_vec()).collect()
+            }
             "LANGUAGE" => self.language = words.choice("LANGUAGE", LANGUAGES)?,
             "SCORE" => self.score = words.within("SCORE", 0.0, 1.0)?,
             "STOPWORDS" => {
                 self.stop_words = words.counted("STOPWORDS")?.0.iter().map(|word| folded(word)).collect();
                 self.has_own_stop_words = true;
             }
-            name @ ("FILTER" | "TEMPORARY" | "SKIPINITIALSCAN" | "LANGUAGE_FIELD" | "SCORE_FIELD" | "PAYLOAD_FIELD" | "INDEXALL") => {
+            name @ ("FILTER" | "TEMPORARY" | "SKIPINITIALSCAN" | "LANGUAGE_FIELD" | "SCORE_FIELD"
+            | "PAYLOAD_FIELD" | "INDEXALL") => {
                 return Err(unsupported(name));
             }
-            name => self.options.push(ACCEPTED_OPTIONS.iter().find(|one| **one == name).ok_or_else(|| unknown(word))?),
+            name => self
+                .options
+                .push(ACCEPTED_OPTIONS.iter().find(|one| **one == name).ok_or_else(|| unknown(word))?),
         }
         Ok(())
     }
@@ -206,6 +226,9 @@ impl Schema {
 
     /// The parts of a document that the index needs.
     pub fn columns(&self) -> Vec<Column> {
-        self.fields.iter().map(|field| Column { path: field.path.clone(), form: ColumnForm::Values }).collect()
+        self.fields
+            .iter()
+            .map(|field| Column { path: field.path.clone(), form: ColumnForm::Values })
+            .collect()
     }
 }

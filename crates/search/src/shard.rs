@@ -5,6 +5,9 @@ use meridian_command::{EngineCommand, ReplyError, search::CatalogStamp, wire};
 
 use crate::Value;
 
+/// Lists in a reply nest at most this deep.
+const DEPTH_MAX: usize = 16;
+
 /// A question to a shard. The numbers are sent, so they are never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
@@ -33,7 +36,7 @@ pub struct ShardRequest<'a> {
 
 impl<'a> ShardRequest<'a> {
     /// Encodes it as a record.
-    pub fn record(&self) -> Vec<u8> {
+    pub fn record(&self) -> Bytes {
         let head: [&[u8]; 2] = [&[self.operation as u8], &(self.permitted.len() as u32).to_le_bytes()];
         wire::record(EngineCommand::QueryIndex, &[&head, self.permitted, self.args].concat())
     }
@@ -42,7 +45,8 @@ impl<'a> ShardRequest<'a> {
         use Operation as O;
         let [[number], count, rest @ ..] = args else { return None };
         let all = [O::Catalog, O::Search, O::Aggregate, O::Hybrid, O::TagValues, O::Info, O::Status, O::Keys];
-        let (permitted, args) = rest.split_at_checked(u32::from_le_bytes((*count).try_into().ok()?) as usize)?;
+        let (permitted, args) =
+            rest.split_at_checked(u32::from_le_bytes((*count).try_into().ok()?) as usize)?;
         Some(ShardRequest { operation: *all.get(usize::from(*number))?, permitted, args })
     }
 }
@@ -62,7 +66,9 @@ impl ShardReply {
     /// Encodes it as one reply of a batch. Links take it for a bulk string.
     pub fn encode(self, stamp: CatalogStamp) -> Vec<u8> {
         let (kind, value) = match self {
-            ShardReply::Done(value, (work, bytes)) => (0, Value::List(vec![value, Value::Number(work as f64), bytes.into()])),
+            ShardReply::Done(value, (work, bytes)) => {
+                (0, Value::List(vec![value, Value::Number(work as f64), bytes.into()]))
+            }
             ShardReply::NoIndex => (1, Value::Null),
             ShardReply::Refused(error) => (2, error.line().into()),
             ShardReply::Later(error) => (3, error.line().into()),
@@ -78,7 +84,7 @@ impl ShardReply {
     pub fn decode(reply: &[u8]) -> Result<(CatalogStamp, ShardReply), ReplyError> {
         let decode = |kind: u8, rest: &[u8]| {
             let (stamp, rest) = rest.split_first_chunk()?;
-            let reply = match (kind, Value::decode(&mut Bytes::copy_from_slice(rest), 0)?) {
+            let reply = match (kind, Value::decode(&mut Bytes::copy_from_slice(rest), DEPTH_MAX)?) {
                 (0, value) => {
                     let [value, work, bytes] = value.into_array()?;
                     ShardReply::Done(value, (work.number()? as u64, bytes.number()? as usize))

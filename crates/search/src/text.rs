@@ -9,24 +9,24 @@ pub(crate) const STOP_WORDS: &str = "a an and are as at be but by for if in into
                                      then there these they this to was will with";
 
 pub(crate) const LANGUAGES: &[(&str, Algorithm)] = &[
-("arabic", Algorithm::Arabic),
-("danish", Algorithm::Danish),
-("dutch", Algorithm::Dutch),
-("english", Algorithm::English),
-("finnish", Algorithm::Finnish),
-("french", Algorithm::French),
-("german", Algorithm::German),
-("greek", Algorithm::Greek),
-("hungarian", Algorithm::Hungarian),
-("italian", Algorithm::Italian),
-("norwegian", Algorithm::Norwegian),
-("portuguese", Algorithm::Portuguese),
-("romanian", Algorithm::Romanian),
-("russian", Algorithm::Russian),
-("spanish", Algorithm::Spanish),
-("swedish", Algorithm::Swedish),
-("tamil", Algorithm::Tamil),
-("turkish", Algorithm::Turkish),
+    ("arabic", Algorithm::Arabic),
+    ("danish", Algorithm::Danish),
+    ("dutch", Algorithm::Dutch),
+    ("english", Algorithm::English),
+    ("finnish", Algorithm::Finnish),
+    ("french", Algorithm::French),
+    ("german", Algorithm::German),
+    ("greek", Algorithm::Greek),
+    ("hungarian", Algorithm::Hungarian),
+    ("italian", Algorithm::Italian),
+    ("norwegian", Algorithm::Norwegian),
+    ("portuguese", Algorithm::Portuguese),
+    ("romanian", Algorithm::Romanian),
+    ("russian", Algorithm::Russian),
+    ("spanish", Algorithm::Spanish),
+    ("swedish", Algorithm::Swedish),
+    ("tamil", Algorithm::Tamil),
+    ("turkish", Algorithm::Turkish),
 ];
 
 /// Whether a byte belongs to a word without a backslash before it.
@@ -71,7 +71,9 @@ pub(crate) fn split(text: &[u8], mut each: impl FnMut(&[u8])) {
 
 pub(crate) fn stem(word: &[u8], language: Algorithm) -> Vec<u8> {
     match str::from_utf8(word) {
-        Ok(word) if word.len() <= STEMMED_BYTES_MAX => Stemmer::create(language).stem(word).into_owned().into_bytes(),
+        Ok(word) if word.len() <= STEMMED_BYTES_MAX => {
+            Stemmer::create(language).stem(word).into_owned().into_bytes()
+        }
         _ => word.to_vec(),
     }
 }

@@ -11,8 +11,6 @@ use crate::words::number;
 
 /// Replies show numbers with so many significant digits, unless they are integers.
 const DIGITS: u8 = 12;
-/// Lists in a message nest at most this deep.
-const DEPTH_MAX: usize = 16;
 
 /// A field of a row. Numbers sort before texts, those before lists, and null last.
 #[derive(Clone, Debug, Default)]
@@ -27,7 +25,9 @@ pub enum Value {
 impl Ord for Value {
     fn cmp(&self, other: &Value) -> Ordering {
         match (self, other) {
-            (Value::Number(one), Value::Number(other)) => one.partial_cmp(other).unwrap_or(one.is_nan().cmp(&other.is_nan())),
+            (Value::Number(one), Value::Number(other)) => {
+                one.partial_cmp(other).unwrap_or(one.is_nan().cmp(&other.is_nan()))
+            }
             (Value::Text(one), Value::Text(other)) => one.cmp(other),
             (Value::List(one), Value::List(other)) => one.cmp(other),
             _ => self.tag().cmp(&other.tag()),
@@ -91,7 +91,11 @@ impl Value {
 
     /// The order of `SORTBY`, in which null comes last in both directions.
     pub(crate) fn order(&self, other: &Value, is_descending: bool) -> Ordering {
-        if is_descending && *self != Value::Null && *other != Value::Null { other.cmp(self) } else { self.cmp(other) }
+        if is_descending && *self != Value::Null && *other != Value::Null {
+            other.cmp(self)
+        } else {
+            self.cmp(other)
+        }
     }
 
     /// A number, or a text that spells one.
@@ -169,12 +173,15 @@ impl Value {
         }
     }
 
+    /// `None` if it is malformed, or its lists nest deeper than `depth`.
     pub(crate) fn decode(input: &mut Bytes, depth: usize) -> Option<Value> {
-        let length = |input: &mut Bytes| Some(input.try_get_u32_le().ok()? as usize).filter(|length| *length <= input.len());
+        let length = |input: &mut Bytes| {
+            Some(input.try_get_u32_le().ok()? as usize).filter(|length| *length <= input.len())
+        };
         match input.try_get_u8().ok()? {
             0 => input.try_get_f64_le().ok().map(Value::Number),
             1 => length(input).map(|length| Value::Text(input.split_to(length))),
-            2 if depth < DEPTH_MAX => (0..length(input)?).map(|_| Value::decode(input, depth + 1)).collect(),
+            2 if depth > 0 => (0..length(input)?).map(|_| Value::decode(input, depth - 1)).collect(),
             3 => Some(Value::Null),
             _ => None,
         }
@@ -214,9 +221,21 @@ impl Row {
         size_of::<Row>() + self.key.len() + self.sort_key.bytes() + fields.sum::<usize>()
     }
 
+    /// Copies its texts, which may keep a shard's whole reply in memory.
+    pub fn detach(&mut self) {
+        let mut encoded = Vec::new();
+        std::mem::take(self).into_value().encode(&mut encoded);
+        *self = Value::decode(&mut encoded.into(), usize::MAX)
+            .and_then(Row::from_value)
+            .expect("a row decodes as it was encoded");
+    }
+
     pub(crate) fn into_value(self) -> Value {
-        let head = [Value::Text(self.key), Value::Number(self.score), Value::Number(self.distance), self.sort_key];
-        head.into_iter().chain(self.fields.into_iter().flat_map(|(name, value)| [Value::Text(name), value])).collect()
+        let head =
+            [Value::Text(self.key), Value::Number(self.score), Value::Number(self.distance), self.sort_key];
+        head.into_iter()
+            .chain(self.fields.into_iter().flat_map(|(name, value)| [Value::Text(name), value]))
+            .collect()
     }
 
     pub(crate) fn from_value(value: Value) -> Option<Row> {

@@ -46,12 +46,14 @@ impl<'a> Words<'a> {
 
     /// Skips the next word if it is this keyword.
     pub(crate) fn eat(&mut self, keyword: &str) -> bool {
-        self.0.first().is_some_and(|word| word.eq_ignore_ascii_case(keyword.as_bytes())) && self.pop().is_some()
+        self.0.first().is_some_and(|word| word.eq_ignore_ascii_case(keyword.as_bytes()))
+            && self.pop().is_some()
     }
 
     /// The value of `option`.
     pub(crate) fn text(&mut self, option: &str) -> Result<&'a [u8], ReplyError> {
-        self.pop().ok_or_else(|| refusal!("Bad arguments for {option}: Expected an argument, but none provided"))
+        self.pop()
+            .ok_or_else(|| refusal!("Bad arguments for {option}: Expected an argument, but none provided"))
     }
 
     /// The value of `option`, if that is the next word.
@@ -60,20 +62,29 @@ impl<'a> Words<'a> {
     }
 
     pub(crate) fn number<T: FromStr + PartialOrd>(&mut self, option: &str) -> Result<T, ReplyError> {
-        number(self.text(option)?)
-            .ok_or_else(|| refusal!("Bad arguments for {option}: Could not convert argument to expected type"))
+        number(self.text(option)?).ok_or_else(|| {
+            refusal!("Bad arguments for {option}: Could not convert argument to expected type")
+        })
     }
 
-    pub(crate) fn within<T: FromStr + PartialOrd + std::fmt::Debug>(&mut self, option: &str, least: T, most: T) -> Result<T, ReplyError> {
-        Some(self.number(option)?)
-            .filter(|number| least <= *number && *number <= most)
-            .ok_or_else(|| refusal!("Bad arguments for {option}: Value must be between {least:?} and {most:?}"))
+    pub(crate) fn within<T: FromStr + PartialOrd + std::fmt::Debug>(
+        &mut self,
+        option: &str,
+        least: T,
+        most: T,
+    ) -> Result<T, ReplyError> {
+        Some(self.number(option)?).filter(|number| least <= *number && *number <= most).ok_or_else(|| {
+            refusal!("Bad arguments for {option}: Value must be between {least:?} and {most:?}")
+        })
     }
 
     /// A count, and so many words.
     pub(crate) fn counted(&mut self, option: &str) -> Result<Words<'a>, ReplyError> {
         let count: usize = self.number(option)?;
-        self.0.split_off(..count).map(Words).ok_or_else(|| refusal!("Bad arguments for {option}: Expected {count} arguments"))
+        self.0
+            .split_off(..count)
+            .map(Words)
+            .ok_or_else(|| refusal!("Bad arguments for {option}: Expected {count} arguments"))
     }
 
     /// The choice that the value of `option` names.

@@ -477,7 +477,8 @@ fn execute(shards: &Shards, sink: &Arc<StreamSink>, request: ExecRequest) -> Opt
         ticket: number,
         shard: shard_id,
         attempt: request.attempt,
-        reads: request.session == 0,
+        // A search is ordered with nothing, and must not send the reads behind it through the log.
+        reads: request.session == 0 && !crate::shard::search::is_query(&request.commands),
     });
     let batch = Batch {
         database,

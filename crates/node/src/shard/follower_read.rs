@@ -10,10 +10,10 @@ use futures_util::{FutureExt, future::BoxFuture};
 use meridian_command::wire::deferred;
 use meridian_engine::{Moment, ReadError};
 use meridian_raft::UNCLEAN_ELECTION_DELAY;
-use meridian_router::local::{FollowerReadReply, ReadBound, ReadPoint};
+use meridian_router::local::{BatchOutcome, FollowerReadReply, ReadBound, ReadPoint};
 use meridian_topology::{DatabaseId, Durability};
 
-use super::{Shard, state::ReadAttempt};
+use super::{Shard, search::is_query, state::ReadAttempt};
 use crate::shard::notifications;
 
 /// How long a read waits for an entry that the reader has already seen elsewhere. The entry is usually in flight, and
@@ -73,6 +73,9 @@ impl Shard {
         if !self.serves_since(database, wanted) {
             return FollowerReadReply::Behind;
         }
+        if is_query(commands) {
+            return FollowerReadReply::Later;
+        }
         let start = replies.len();
         match self.state.read(database, wanted.slot_version, self.moment(wanted, age), commands, replies) {
             ReadAttempt::Answered(Ok(looked)) if !looked.is_closed => {
@@ -101,10 +104,30 @@ impl Shard {
             match self.answer_follower_read(database, wanted, &commands, &mut replies) {
                 FollowerReadReply::Done(shown) => Some((replies.into(), shown)),
                 FollowerReadReply::Behind => None,
+                FollowerReadReply::Later if is_query(&commands) => {
+                    self.answer_query(database, wanted, commands).await
+                }
                 FollowerReadReply::Later => self.answer_blocking(database, wanted, commands).await,
             }
         }
         .boxed()
+    }
+
+    async fn answer_query(
+        &self,
+        database: DatabaseId,
+        wanted: ReadBound,
+        commands: Bytes,
+    ) -> Option<(Bytes, ReadPoint)> {
+        // Only the leader knows that a database is still closed.
+        let age = self
+            .fresh(wanted)
+            .filter(|_| !self.state.with_engine(|engine| engine.documents(database).is_closed()))?;
+        let BatchOutcome::Done(replies) = self.query(database, wanted.slot_version, commands, false).await
+        else {
+            return None;
+        };
+        Some((replies, ReadPoint { index: self.state.index(), age }))
     }
 
     /// Runs a long follower read on a thread of its own.

@@ -709,8 +709,8 @@ fn propose_with(
     let traced = queue.take_traced(&batches);
     refuse_stale(&mut batches, state.questions().claims(), proposed_at);
     state.questions().claims().stamp(&mut builder);
-    let own_sections =
-        evictions.begin(&mut builder) + throttle(&mut builder, &state.fairness().begin_entry());
+    let own_sections = evictions.begin(&mut builder)
+        + throttle(&mut builder, &state.indexes.with_lagging(state.fairness().begin_entry()));
     let reads = take_out(&mut batches, own_sections);
     let has_reads = !reads.is_empty();
     if has_reads {

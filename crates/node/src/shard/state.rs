@@ -37,6 +37,7 @@ use super::{
     load::BusyTime,
     memory::{NodeMemory, ReplicaMemory},
     scripts::ReadOnlyScripts,
+    search::ShardIndexes,
     spooler::{SpoolMemory, Spooler},
     tracking::Trackers,
 };
@@ -58,7 +59,7 @@ pub struct ShardState {
     this: Weak<ShardState>,
     shard: ShardId,
     hash_seed: u128,
-    engine: EngineLock<ReplicatedState>,
+    pub(super) engine: EngineLock<ReplicatedState>,
     /// The index of the last applied entry. Set before any of its replies is sent.
     index: AtomicU64,
     /// Signalled when `index` advances.
@@ -82,6 +83,7 @@ pub struct ShardState {
     freeing: Arc<LazyFreeCounters>,
     consistency: ReplicaConsistency,
     pub(super) durability: AppliedDurability,
+    pub(super) indexes: ShardIndexes,
     spooler: OnceLock<Arc<Spooler>>,
     backlogs: OnceLock<ReplicaBacklogs>,
 }
@@ -107,7 +109,7 @@ pub(super) enum ReadAttempt {
 
 #[derive(Debug)]
 pub(super) struct ReplicatedState {
-    engine: Engine,
+    pub(super) engine: Engine,
     applied: u64,
 }
 
@@ -183,6 +185,7 @@ impl ShardState {
             freeing: Arc::default(),
             consistency: ReplicaConsistency::default(),
             durability: AppliedDurability::default(),
+            indexes: ShardIndexes::default(),
             spooler: OnceLock::new(),
             backlogs: OnceLock::new(),
         });
@@ -426,6 +429,13 @@ impl ShardState {
         self.note_memory(engine);
     }
 
+    /// See [`Engine::count_indexes`].
+    pub(super) fn count_indexes(&self, database: DatabaseId) {
+        let engine = &mut self.engine.write().engine;
+        engine.count_indexes(database);
+        self.note_memory(engine);
+    }
+
     /// Keys to evict, and the policy they were chosen by.
     pub(super) fn victims(
         &self,
@@ -553,7 +563,9 @@ impl StateMachine for ShardState {
             self.consistency.applied(index, engine);
             if let Some(id) = applied.check {
                 self.consistency.begin_check(id, engine);
+                self.indexes.audit();
             }
+            self.indexes.wake(applied.reindex);
             if let Some(backlogs) = self.backlogs().filter(|_| !applied.changes.is_empty()) {
                 backlogs.applied(engine, &applied.changes);
             }
@@ -628,6 +640,7 @@ impl StateMachine for ShardState {
             let mut state = self.engine.write();
             let index = restored.applied;
             restored.engine.succeed(&state.engine);
+            self.indexes.wake(state.engine.indexed_databases().chain(restored.engine.indexed_databases()));
             self.note_memory(&restored.engine);
             self.durability.set(restored.engine.durability());
             self.consistency.restored(&restored.engine);

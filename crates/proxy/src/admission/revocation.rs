@@ -22,9 +22,9 @@ pub(crate) fn is_confirmed(db: &DatabaseState) -> bool {
 pub(crate) fn must_wait(session: &Session, command: Command, reads: ReadLevel) -> bool {
     let may_be_old = matches!(reads, ReadLevel::Eventual | ReadLevel::Session);
     let reaches_others = match command {
-        Command::Engine(command) => command.spec().access != Access::Read || !may_be_old,
+        _ if command.is_for_shards() => command.spec().access != Access::Read || !may_be_old,
         Command::Proxy(ProxyCommand::Exec | ProxyCommand::Publish | ProxyCommand::Spublish) => true,
-        Command::Proxy(command) => command.spec().is_administration(),
+        _ => command.spec().is_administration(),
     };
     reaches_others && (is_revocable(session) && command.spec().is_administration() || !is_default(session))
 }

@@ -34,6 +34,11 @@ struct RegistryState {
 }
 
 impl ClientRegistry {
+    /// An id that names this process, and no client.
+    pub(crate) fn draw_id(&self) -> u64 {
+        self.inner.ids.draw()
+    }
+
     /// Creates an empty registry.
     pub(crate) fn new() -> ClientRegistry {
         ClientRegistry::default()

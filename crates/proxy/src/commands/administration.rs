@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use meridian_command::{Args, MODULES, ProxyCommand, REDIS_VERSION, ReplyError, ReplyWriter};
+use meridian_command::{Args, ProxyCommand, REDIS_VERSION, ReplyError, ReplyWriter};
 
 use super::{HandlerContext, HandlerOutcome, HandlerResult};
 use crate::{Replication, cluster::nodes::ClusterNodes};
@@ -59,9 +59,10 @@ pub(super) fn replica_of(
 }
 
 /// Lists the modules whose commands are built in, the way Redis lists modules that were not loaded from a file.
-pub(super) fn modules(reply: &mut ReplyWriter<'_>) {
-    reply.array(MODULES.len());
-    for module in MODULES {
+pub(super) fn modules(db: &crate::DatabaseState, reply: &mut ReplyWriter<'_>) {
+    let modules: Vec<_> = meridian_command::modules(db.process.router.table().format()).collect();
+    reply.array(modules.len());
+    for module in modules {
         reply.map(4);
         reply.bulk(b"name");
         reply.bulk(module.name.as_bytes());

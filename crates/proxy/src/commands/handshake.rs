@@ -247,7 +247,7 @@ fn greet(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) {
         writer.bulk(b"role");
         writer.bulk(if is_replica { b"replica".as_slice() } else { b"master" });
         writer.bulk(b"modules");
-        modules(&mut writer);
+        modules(db, &mut writer);
     }
     reply.raw(&bytes);
 }

@@ -19,6 +19,7 @@ use tokio::task::yield_now;
 use super::{
     client::line,
     kill::{KILL_ALL, PendingKill, parse},
+    search::cursors::CURSOR,
 };
 use crate::{
     DatabaseState,
@@ -69,6 +70,7 @@ impl DatabaseState {
                 let kind = kind.first().and_then(|kind| ClientKind::named(kind));
                 self.aside(move |db| async move { lines(&db.clients, kind) })
             }
+            [CURSOR, request @ ..] => answer(self.cursors.answer(request)),
             [STATS] => self.aside(|db| async move { ClientStats::of(&db).encode() }),
             [RESET_STATS] => self.aside(|db| async move {
                 reset_here(&db).await;

@@ -63,7 +63,7 @@ impl Connection {
             manner: ExecutionMode { is_trial: crosses, ..self.session.manner() },
             remembers: self.session.remembers(),
             monitored: self.db.diagnostics.monitors.any(),
-            reads: self.read_level(),
+            reads: super::read_level(&self.session, &self.db),
             slot: None,
         }
     }
@@ -203,13 +203,13 @@ impl Connection {
 /// Whether a command is sent to shards, or may announce a write. The others may change the connection's mode, so they run even
 /// behind a timeout.
 fn fails_behind_timeout(command: Command) -> bool {
-    matches!(
-        command,
-        Command::Engine(_)
-            | Command::Proxy(
+    command.is_for_shards()
+        || matches!(
+            command,
+            Command::Proxy(
                 ProxyCommand::Exec | ProxyCommand::Watch | ProxyCommand::Publish | ProxyCommand::Spublish
             )
-    )
+        )
 }
 
 /// Appends the messages that the client has published to itself, after the reply.

@@ -17,7 +17,7 @@ use super::{
     batch::PartResult,
     batch_builder::{BatchBuilder, FollowerReadPart},
 };
-use crate::{DatabaseState, follower_read::level::SharedPositions};
+use crate::{DatabaseState, follower_read::level::SharedPositions, session::Session};
 
 /// The replies that follower reads have produced before a batch is sent.
 #[derive(Debug, Default)]
@@ -28,22 +28,20 @@ pub(super) struct FollowerReplies {
     pub(super) parts: Vec<Option<PartResult>>,
 }
 
-impl Connection {
-    /// The read consistency level of the next command.
-    #[inline]
-    pub(super) fn read_level(&self) -> ReadLevel {
-        let session = &self.session;
-        let db = &self.db;
-        let level = session.read_level(db.read_level());
-        // A tracking client would cache a stale value forever, and a watching client would overwrite a newer one.
-        let needs_newest = || session.tracked().is_some() || !session.watched().is_empty();
-        match level {
-            ReadLevel::Linearizable => level,
-            _ if needs_newest() || !db.process.router.allows_follower_reads() => ReadLevel::Linearizable,
-            _ => level,
-        }
+/// The read consistency level of the next command.
+#[inline]
+pub(crate) fn read_level(session: &Session, db: &DatabaseState) -> ReadLevel {
+    let level = session.read_level(db.read_level());
+    // A tracking client would cache a stale value forever, and a watching client would overwrite a newer one.
+    let needs_newest = || session.tracked().is_some() || !session.watched().is_empty();
+    match level {
+        ReadLevel::Linearizable => level,
+        _ if needs_newest() || !db.process.router.allows_follower_reads() => ReadLevel::Linearizable,
+        _ => level,
     }
+}
 
+impl Connection {
     /// Lets replicas answer the eligible reads of the current batch.
     pub(super) async fn read_from_followers(&mut self) {
         let Some(seen) = self.session.reads().seen() else { return };

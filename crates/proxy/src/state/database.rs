@@ -17,6 +17,7 @@ use crate::{
     auth::{acl_log::AclLog, users::Users},
     clients::{ClientRegistry, RemoteClients},
     cluster::departure,
+    commands::search::cursors::Cursors,
     follower_read::{access_samples::AccessSamples, session_token::TokenScope},
     pubsub::PubSub,
     replicas::SnapshotPlaces,
@@ -38,6 +39,9 @@ pub struct DatabaseState {
     reads: RwLock<ReadLevel>,
     /// Keys sampled from follower reads, to be reported to the leaders.
     pub(crate) access_samples: AccessSamples,
+    pub(crate) cursors: Cursors,
+    /// Limits the threads that merge its aggregations.
+    pub(crate) merges: tokio::sync::Semaphore,
 
     pub(crate) clients: ClientRegistry,
     /// The clients of other processes.
@@ -142,6 +146,8 @@ impl DatabaseState {
             limiter: Arc::clone(&pubsub.table.limiter),
             reads: RwLock::default(),
             access_samples: AccessSamples::default(),
+            cursors: Cursors::default(),
+            merges: tokio::sync::Semaphore::new(2),
             tracking: Tracking::new(
                 &process,
                 id,

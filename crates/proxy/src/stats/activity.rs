@@ -146,9 +146,9 @@ fn totals(db: &DatabaseState, before: &DatabaseSample) -> DatabaseSample {
     for (command, count) in db.stats.commands() {
         by_command.push(NamedCount { name: command.spec().name.to_ascii_uppercase(), count: count.calls });
         match command {
-            Command::Engine(_) if command.spec().is_write() => totals.writes += count.calls,
-            Command::Engine(_) => totals.reads += count.calls,
-            Command::Proxy(_) => {}
+            _ if command.is_for_shards() && command.spec().is_write() => totals.writes += count.calls,
+            _ if command.is_for_shards() => totals.reads += count.calls,
+            _ => {}
         }
     }
     for (_, histogram) in db.stats.histograms() {

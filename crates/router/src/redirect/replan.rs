@@ -128,6 +128,10 @@ fn where_to(record: &Record<'_>, table: &RoutingTable, database: DatabaseId) -> 
         // The other participants would ask the wrong shard for the outcome.
         return Err(ReplyError::TRANSACTION_MOVED);
     }
+    if matches!(command, C::QueryIndex | C::SetCatalog | C::CopyCatalog | C::UnlinkDocuments) {
+        // Their caller starts again on all shards.
+        return Err(ReplyError::TRANSACTION_MOVED);
+    }
     let is_of_keys =
         matches!(command, EngineCommand::ExecuteAll | EngineCommand::WatchKeys | EngineCommand::UnwatchKeys);
     if !is_of_keys {

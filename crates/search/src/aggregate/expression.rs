@@ -83,7 +83,10 @@ impl Operator {
             Operator::Order(holds) => truth(compare(one, other).is_some_and(holds)),
             Operator::Arithmetic(_) if *one == Value::Null || *other == Value::Null => Value::Null,
             Operator::Arithmetic(compute) => {
-                let (one, other) = one.number().zip(other.number()).ok_or(ReplyError::new("Could not convert value to a number"))?;
+                let (one, other) = one
+                    .number()
+                    .zip(other.number())
+                    .ok_or(ReplyError::new("Could not convert value to a number"))?;
                 Value::Number(compute(one, other))
             }
         })
@@ -109,7 +112,9 @@ impl Expression {
                 first.properties(names);
                 rest.iter().for_each(|(_, operand)| operand.properties(names));
             }
-            Expression::Call(_, arguments) => arguments.iter().for_each(|argument| argument.properties(names)),
+            Expression::Call(_, arguments) => {
+                arguments.iter().for_each(|argument| argument.properties(names))
+            }
         }
     }
 
@@ -120,24 +125,28 @@ impl Expression {
             Expression::Literal(value) => copy(value),
             Expression::Property(name) => copy(row.get(name)),
             Expression::Not(inner) => Ok(truth(!is_true(&inner.evaluate(row, budget)?))),
-            Expression::Chain(first, rest) => rest.iter().try_fold(first.evaluate(row, budget)?, |value, (operator, operand)| {
-                budget.spend(1)?;
-                match operator {
-                    Operator::Until(last) if is_true(&value) == *last => Ok(truth(*last)),
-                    _ => {
-                        budget.hold(value.bytes())?;
-                        let other = operand.evaluate(row, budget)?;
-                        budget.release(value.bytes());
-                        Ok(operator.apply(&value, &other)?)
+            Expression::Chain(first, rest) => {
+                rest.iter().try_fold(first.evaluate(row, budget)?, |value, (operator, operand)| {
+                    budget.spend(1)?;
+                    match operator {
+                        Operator::Until(last) if is_true(&value) == *last => Ok(truth(*last)),
+                        _ => {
+                            budget.hold(value.bytes())?;
+                            let other = operand.evaluate(row, budget)?;
+                            budget.release(value.bytes());
+                            Ok(operator.apply(&value, &other)?)
+                        }
                     }
-                }
-            }),
+                })
+            }
             Expression::Call(Function::Case, arguments) => {
                 let holds = is_true(&arguments[0].evaluate(row, budget)?);
                 arguments[if holds { 1 } else { 2 }].evaluate(row, budget)
             }
             Expression::Call(function, arguments) => {
-                let held = |one: &Expression| one.evaluate(row, budget).and_then(|value| budget.hold(value.bytes()).map(|()| value));
+                let held = |one: &Expression| {
+                    one.evaluate(row, budget).and_then(|value| budget.hold(value.bytes()).map(|()| value))
+                };
                 let values = arguments.iter().map(held).collect::<Result<Vec<_>, _>>()?;
                 let value = function.call(&values, budget);
                 budget.release(values.iter().map(Value::bytes).sum());
@@ -152,7 +161,9 @@ fn chain(input: &mut Scanner<'_>, least: u8) -> Result<Expression, ReplyError> {
     input.descend()?;
     let first = operand(input)?;
     let mut rest = Vec::new();
-    while let Some((token, precedence, operator)) = OPERATORS.iter().find(|(token, precedence, _)| *precedence >= least && input.eat(token)) {
+    while let Some((token, precedence, operator)) =
+        OPERATORS.iter().find(|(token, precedence, _)| *precedence >= least && input.eat(token))
+    {
         rest.push((*operator, chain(input, precedence + u8::from(*token != "^"))?));
     }
     input.depth -= 1;
@@ -167,7 +178,10 @@ fn operand(input: &mut Scanner<'_>) -> Result<Expression, ReplyError> {
     } else if input.eat("!") {
         Ok(Expression::Not(Box::new(chain(input, UNARY_PRECEDENCE)?)))
     } else if input.eat("-") {
-        Ok(Expression::Chain(Box::new(Expression::Literal(0.into())), vec![(MINUS, chain(input, UNARY_PRECEDENCE)?)]))
+        Ok(Expression::Chain(
+            Box::new(Expression::Literal(0.into())),
+            vec![(MINUS, chain(input, UNARY_PRECEDENCE)?)],
+        ))
     } else if input.eat("+") {
         chain(input, UNARY_PRECEDENCE)
     } else if input.eat("@") {

@@ -39,7 +39,10 @@ impl Function {
             "UPPER" => (Textual(upper), 1..=1),
             "STRLEN" => (Textual(|text, _| Some(text.len().into())), 1..=1),
             "STARTSWITH" => (Textual(|text, rest| Some(truth(text.starts_with(&rest[0].text()?)))), 2..=2),
-            "CONTAINS" => (Textual(|text, rest| Some(memchr::memmem::find_iter(&text, &rest[0].text()?).count().into())), 2..=2),
+            "CONTAINS" => (
+                Textual(|text, rest| Some(memchr::memmem::find_iter(&text, &rest[0].text()?).count().into())),
+                2..=2,
+            ),
             "SUBSTR" => (Textual(substring), 3..=3),
             "EXISTS" => (Function::Exists, 1..=1),
             "CASE" => (Function::Case, 3..=3),
@@ -47,7 +50,11 @@ impl Function {
             "SPLIT" => (Function::Split, 1..=3),
             _ => return Err(unsupported(&format!("The function {}", quoted(name)))),
         };
-        if counts.contains(&count) { Ok(function) } else { Err(refusal!("Invalid arguments for function '{}'", quoted(name))) }
+        if counts.contains(&count) {
+            Ok(function)
+        } else {
+            Err(refusal!("Invalid arguments for function '{}'", quoted(name)))
+        }
     }
 
     pub(super) fn call(self, arguments: &[Value], budget: &Budget<'_>) -> Result<Value, SearchError> {
@@ -57,7 +64,9 @@ impl Function {
             (Function::Exists, _) => truth(*first != Value::Null),
             (Function::Case, _) | (_, Value::Null) => Value::Null,
             (Function::Numeric(compute), _) => Value::Number(first.number().map_or(f64::NAN, compute)),
-            (Function::Textual(compute), _) => first.text().and_then(|text| compute(text, rest)).unwrap_or_default(),
+            (Function::Textual(compute), _) => {
+                first.text().and_then(|text| compute(text, rest)).unwrap_or_default()
+            }
             (Function::Format, _) => format(&first.text().unwrap_or_default(), rest)?,
             (Function::Split, _) => split(&first.text().unwrap_or_default(), rest, budget)?,
         })
@@ -65,12 +74,17 @@ impl Function {
 }
 
 fn upper(text: Bytes, _: &[Value]) -> Option<Value> {
-    Some(Value::Text(str::from_utf8(&text).map_or_else(|_| text.to_ascii_uppercase().into(), |text| text.to_uppercase().into())))
+    Some(Value::Text(
+        str::from_utf8(&text)
+            .map_or_else(|_| text.to_ascii_uppercase().into(), |text| text.to_uppercase().into()),
+    ))
 }
 
 /// A negative offset counts from the end, and a negative count leaves out so many bytes there.
 fn substring(text: Bytes, rest: &[Value]) -> Option<Value> {
-    let within = |number: f64, length: usize| ((if number < 0.0 { number + length as f64 } else { number }) as usize).min(length);
+    let within = |number: f64, length: usize| {
+        ((if number < 0.0 { number + length as f64 } else { number }) as usize).min(length)
+    };
     let tail = &text[within(rest[0].number()?, text.len())..];
     Some(tail[..within(rest[1].number()?, tail.len())].into())
 }
@@ -102,6 +116,7 @@ fn split(text: &[u8], rest: &[Value], budget: &Budget<'_>) -> Result<Value, Sear
     });
     budget.borrow(text.len() + text.split(separates).count() * size_of::<Value>())?;
     let stays = |byte: &u8| !strips(byte);
-    let stripped = |part: &[u8]| Some(Value::from(&part[part.iter().position(stays)?..=part.iter().rposition(stays)?]));
+    let stripped =
+        |part: &[u8]| Some(Value::from(&part[part.iter().position(stays)?..=part.iter().rposition(stays)?]));
     Ok(text.split(separates).filter_map(stripped).collect())
 }

@@ -62,7 +62,9 @@ impl Grouping {
     }
 
     pub(super) fn inputs(&self) -> impl Iterator<Item = &Bytes> {
-        self.keys.iter().chain(self.reducers.iter().flat_map(|reducer| reducer.field.iter().chain(&reducer.order)))
+        self.keys
+            .iter()
+            .chain(self.reducers.iter().flat_map(|reducer| reducer.field.iter().chain(&reducer.order)))
     }
 
     pub(super) fn outputs(&self) -> impl Iterator<Item = &Bytes> {
@@ -94,29 +96,47 @@ impl Reducer {
         match &mut kind {
             Kind::Quantile(share) => *share = arguments.within("QUANTILE", 0.0, 1.0)?,
             Kind::Sample(size) => *size = arguments.within("RANDOM_SAMPLE", 0, 1000)?,
-            Kind::First { is_descending } => (order, *is_descending) = (arguments.optional("BY")?.map(property), arguments.is_descending()),
+            Kind::First { is_descending } => {
+                (order, *is_descending) = (arguments.optional("BY")?.map(property), arguments.is_descending())
+            }
             _ => {}
         }
         arguments.end()?;
-        Ok(Reducer { kind, field, order, name: words.optional("AS")?.map_or(generated.into(), Bytes::copy_from_slice) })
+        Ok(Reducer {
+            kind,
+            field,
+            order,
+            name: words.optional("AS")?.map_or(generated.into(), Bytes::copy_from_slice),
+        })
     }
 
     /// The partial result of a single row, which has this place in the order of all.
     fn lift(&self, row: &Row, place: &Value) -> Vec<Value> {
-        let [value, order] = [&self.field, &self.order].map(|name| name.as_ref().map_or(Value::Null, |name| row.get(name).clone()));
+        let [value, order] = [&self.field, &self.order]
+            .map(|name| name.as_ref().map_or(Value::Null, |name| row.get(name).clone()));
         let number = || value.number().map(Value::Number);
         match self.kind {
             Kind::Count => vec![1.into()],
-            Kind::Sum | Kind::Average | Kind::Deviation => number().map_or_else(Vec::new, |number| vec![1.into(), number]),
+            Kind::Sum | Kind::Average | Kind::Deviation => {
+                number().map_or_else(Vec::new, |number| vec![1.into(), number])
+            }
             Kind::Least | Kind::Most | Kind::Quantile(_) => number().into_iter().collect(),
             Kind::CountDistinct | Kind::ToList => value.into_list(),
             Kind::Sample(_) if value == Value::Null => Vec::new(),
-            Kind::Sample(_) => vec![Value::List(vec![Value::Number(xxh3_64(&place.text().unwrap_or_default()) as f64), value])],
+            Kind::Sample(_) => vec![Value::List(vec![
+                Value::Number(xxh3_64(&place.text().unwrap_or_default()) as f64),
+                value,
+            ])],
             Kind::First { .. } => vec![order, place.clone(), value],
         }
     }
 
-    fn merge(&self, Partial { list, set }: &mut Partial, more: Vec<Value>, budget: &Budget<'_>) -> Result<(), SearchError> {
+    fn merge(
+        &self,
+        Partial { list, set }: &mut Partial,
+        more: Vec<Value>,
+        budget: &Budget<'_>,
+    ) -> Result<(), SearchError> {
         let bytes = |values: &[Value]| values.iter().map(Value::bytes).sum::<usize>();
         let replacement = match self.kind {
             _ if more.is_empty() => None,
@@ -133,13 +153,20 @@ impl Reducer {
             }
             _ if list.is_empty() => Some(more),
             Kind::Count | Kind::Sum | Kind::Average | Kind::Deviation => {
-                let ([count, sum, squares], [added, added_sum, added_squares]) = (moments(list), moments(&more));
+                let ([count, sum, squares], [added, added_sum, added_squares]) =
+                    (moments(list), moments(&more));
                 let between = (sum / count - added_sum / added).powi(2) * count * added / (count + added);
-                Some([count + added, sum + added_sum, squares + added_squares + between].map(Value::Number).into())
+                Some(
+                    [count + added, sum + added_sum, squares + added_squares + between]
+                        .map(Value::Number)
+                        .into(),
+                )
             }
             Kind::Least => (more < *list).then_some(more),
             Kind::Most => (more > *list).then_some(more),
-            Kind::First { is_descending } => more[0].order(&list[0], is_descending).then_with(|| more.cmp(list)).is_lt().then_some(more),
+            Kind::First { is_descending } => {
+                more[0].order(&list[0], is_descending).then_with(|| more.cmp(list)).is_lt().then_some(more)
+            }
         };
         if let Some(replacement) = replacement {
             budget.release(bytes(list));
@@ -163,7 +190,9 @@ impl Reducer {
                 let rank = ((share * list.len() as f64).ceil() as usize).max(1);
                 list.select_nth_unstable(rank - 1).1.clone()
             }
-            Kind::Least | Kind::Most | Kind::Quantile(_) | Kind::First { .. } => list.pop().unwrap_or(0.into()),
+            Kind::Least | Kind::Most | Kind::Quantile(_) | Kind::First { .. } => {
+                list.pop().unwrap_or(0.into())
+            }
         }
     }
 }
@@ -195,7 +224,8 @@ impl<'g> Groups<'g> {
             value => std::slice::from_ref(value),
         });
         let choices: Vec<&[Value]> = choices.collect();
-        for mut number in 0..choices.iter().fold(1_usize, |count, choice| count.saturating_mul(choice.len())) {
+        for mut number in 0..choices.iter().fold(1_usize, |count, choice| count.saturating_mul(choice.len()))
+        {
             budget.spend((keys.len() + reducers.len()) * (10 + row.bytes() / 128))?;
             let chosen = choices.iter().map(|choice| {
                 let value = choice[number % choice.len()].clone();
@@ -215,7 +245,12 @@ impl<'g> Groups<'g> {
         self.merge(key, values.map(Value::into_list), budget)
     }
 
-    fn merge(&mut self, key: Vec<Value>, more: impl Iterator<Item = Vec<Value>>, budget: &Budget<'_>) -> Result<(), SearchError> {
+    fn merge(
+        &mut self,
+        key: Vec<Value>,
+        more: impl Iterator<Item = Vec<Value>>,
+        budget: &Budget<'_>,
+    ) -> Result<(), SearchError> {
         let reducers = &self.grouping.reducers;
         budget.spend(20)?;
         if !self.groups.contains_key(&key) {
@@ -223,13 +258,21 @@ impl<'g> Groups<'g> {
             budget.hold(size_of::<Row>() + names + key.iter().map(Value::bytes).sum::<usize>())?;
         }
         let partials = self.groups.entry(key).or_insert_with(|| vec![Partial::default(); reducers.len()]);
-        reducers.iter().zip(partials).zip(more).try_for_each(|((reducer, partial), more)| reducer.merge(partial, more, budget))
+        reducers
+            .iter()
+            .zip(partials)
+            .zip(more)
+            .try_for_each(|((reducer, partial), more)| reducer.merge(partial, more, budget))
     }
 
     fn into_rows(self, value: fn(&Reducer, Partial) -> Value) -> Vec<Row> {
         let row = |(key, partials): (Vec<Value>, Vec<Partial>)| {
-            let reduced = self.grouping.reducers.iter().zip(partials).map(|(reducer, partial)| value(reducer, partial));
-            Row { fields: self.grouping.outputs().cloned().zip(key.into_iter().chain(reduced)).collect(), ..Row::default() }
+            let reduced =
+                self.grouping.reducers.iter().zip(partials).map(|(reducer, partial)| value(reducer, partial));
+            Row {
+                fields: self.grouping.outputs().cloned().zip(key.into_iter().chain(reduced)).collect(),
+                ..Row::default()
+            }
         };
         self.groups.into_iter().map(row).collect()
     }

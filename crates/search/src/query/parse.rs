@@ -18,8 +18,16 @@ use crate::{
 const IGNORED: &[u8] = b",.!?'#&+/^`<>";
 
 /// Parses a query. Without a `dialect`, it is 2 for a vector query and otherwise 1.
-pub(crate) fn parse(text: &[u8], parameters: &Parameters<'_>, dialect: Option<u8>) -> Result<Query, ReplyError> {
-    let mut parser = Parser { input: Scanner::new(text, parameters), is_legacy: dialect.unwrap_or(1) == 1, has_vector: false };
+pub(crate) fn parse(
+    text: &[u8],
+    parameters: &Parameters<'_>,
+    dialect: Option<u8>,
+) -> Result<Query, ReplyError> {
+    let mut parser = Parser {
+        input: Scanner::new(text, parameters),
+        is_legacy: dialect.unwrap_or(1) == 1,
+        has_vector: false,
+    };
     let query = parser.query()?;
     if parser.has_vector && dialect.is_none() { parse(text, parameters, Some(2)) } else { Ok(query) }
 }
@@ -62,7 +70,11 @@ impl Parser<'_> {
         loop {
             match (self.input.peek(), self.input.rest) {
                 (next, [b'=', b'>', ..]) => return next,
-                (_, [byte, rest @ ..]) if IGNORED.contains(byte) || *byte == b'=' || byte.is_ascii_control() => self.input.rest = rest,
+                (_, [byte, rest @ ..])
+                    if IGNORED.contains(byte) || *byte == b'=' || byte.is_ascii_control() =>
+                {
+                    self.input.rest = rest
+                }
                 (next, _) => return next,
             }
         }
@@ -136,7 +148,9 @@ impl Parser<'_> {
             return Ok(Node::Phrase(words));
         } else if let Some(mark) = ["%%%", "%%", "%"].into_iter().find(|mark| input.eat(mark)) {
             let text = input.value(is_letter)?;
-            return input.expect(mark).map(|()| Node::Word(Pattern { kind: PatternKind::Fuzzy(mark.len()), text }));
+            return input
+                .expect(mark)
+                .map(|()| Node::Word(Pattern { kind: PatternKind::Fuzzy(mark.len()), text }));
         }
         let before = input.eat("*");
         if before && !input.rest.first().is_some_and(|byte| is_letter(*byte) || b"\\$".contains(byte)) {
@@ -170,7 +184,9 @@ impl Parser<'_> {
     /// Everything after an `@`.
     fn field(&mut self) -> Parsed {
         let field = self.input.name()?;
-        if let Some(operator) = ["==", "!=", ">=", "<=", ">", "<"].into_iter().find(|operator| self.input.eat(operator)) {
+        if let Some(operator) =
+            ["==", "!=", ">=", "<=", ">", "<"].into_iter().find(|operator| self.input.eat(operator))
+        {
             let value: f64 = Words(&[&self.argument()?]).number(operator)?;
             let (least, most) = match operator {
                 ">=" => (value, f64::INFINITY),
@@ -279,7 +295,10 @@ impl Parser<'_> {
     }
 
     /// Calls `each` for the attributes in `=>{$name: value; …}`, if those follow.
-    fn attributes(&mut self, mut each: impl FnMut(&[u8], &[u8]) -> Result<(), ReplyError>) -> Result<(), ReplyError> {
+    fn attributes(
+        &mut self,
+        mut each: impl FnMut(&[u8], &[u8]) -> Result<(), ReplyError>,
+    ) -> Result<(), ReplyError> {
         if self.input.eat_all(&["=>", "{"]) {
             while !self.input.eat("}") {
                 self.input.expect("$")?;
@@ -307,6 +326,10 @@ impl Parser<'_> {
             }
             Ok(())
         })?;
-        Ok(if attributes == Attributes::default() { node } else { Node::Attributed(attributes, Box::new(node)) })
+        Ok(if attributes == Attributes::default() {
+            node
+        } else {
+            Node::Attributed(attributes, Box::new(node))
+        })
     }
 }

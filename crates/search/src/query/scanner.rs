@@ -38,7 +38,11 @@ impl<'a> Scanner<'a> {
     /// Enters a level of nesting.
     pub(crate) fn descend(&mut self) -> Result<(), ReplyError> {
         self.depth += 1;
-        if self.depth > DEPTH_MAX { Err(refusal!("Syntax error: more than {DEPTH_MAX} levels of nesting")) } else { Ok(()) }
+        if self.depth > DEPTH_MAX {
+            Err(refusal!("Syntax error: more than {DEPTH_MAX} levels of nesting"))
+        } else {
+            Ok(())
+        }
     }
 
     /// Skips white space, and returns the next byte.
@@ -97,10 +101,13 @@ impl<'a> Scanner<'a> {
     }
 
     pub(crate) fn parameter(&mut self, name: &[u8]) -> Result<Vec<u8>, ReplyError> {
-        let value = self.parameters.get(name).ok_or_else(|| refusal!("No such parameter `{}`", quoted(name)))?;
+        let value =
+            self.parameters.get(name).ok_or_else(|| refusal!("No such parameter `{}`", quoted(name)))?;
         self.substituted_bytes += value.len();
         match self.substituted_bytes > SUBSTITUTED_BYTES_MAX {
-            true => Err(ReplyError::new("ERR The parameters of a query can take at most 1 MB, counted at each use")),
+            true => Err(ReplyError::new(
+                "ERR The parameters of a query can take at most 1 MB, counted at each use",
+            )),
             false => Ok(value.to_vec()),
         }
     }
@@ -126,5 +133,6 @@ impl<'a> Scanner<'a> {
 
 pub(super) fn unescaped(raw: &[u8]) -> Vec<u8> {
     let mut bytes = raw.iter().copied();
-    std::iter::from_fn(|| bytes.next().and_then(|byte| if byte == b'\\' { bytes.next() } else { Some(byte) })).collect()
+    std::iter::from_fn(|| bytes.next().and_then(|byte| if byte == b'\\' { bytes.next() } else { Some(byte) }))
+        .collect()
 }

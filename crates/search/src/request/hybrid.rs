@@ -105,7 +105,9 @@ impl<'a> Head<'a> {
             match (name, &mut *fusion) {
                 ("WINDOW", _) => *window = options.within(name, 1, RESULTS_MAX)?,
                 (YIELD, _) => aliases[2] = Some(Bytes::copy_from_slice(options.text(name)?)),
-                ("CONSTANT", Fusion::Ranks(value)) | ("ALPHA", Fusion::Linear([value, _])) | ("BETA", Fusion::Linear([_, value])) => {
+                ("CONSTANT", Fusion::Ranks(value))
+                | ("ALPHA", Fusion::Linear([value, _]))
+                | ("BETA", Fusion::Linear([_, value])) => {
                     *value = options.within(name, 0.0, 1e9)?;
                 }
                 _ => return Err(unknown(word)),
@@ -114,7 +116,11 @@ impl<'a> Head<'a> {
         self.alias(2, words).map(drop)
     }
 
-    pub(super) fn finish(self, mut request: Request<'a>, parameters: &Parameters<'_>) -> Result<Request<'a>, ReplyError> {
+    pub(super) fn finish(
+        self,
+        mut request: Request<'a>,
+        parameters: &Parameters<'_>,
+    ) -> Result<Request<'a>, ReplyError> {
         let Head { text, filter, mut probe, mut count, radius, hybrid } = self;
         let text = query::parse(text, parameters, Some(2))?;
         let Query { mut filter, nearest } = query::parse(filter, parameters, Some(2))?;

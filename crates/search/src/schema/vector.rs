@@ -36,7 +36,8 @@ pub(crate) enum Metric {
     Cosine,
 }
 
-pub(crate) const METRICS: &[(&str, Metric)] = &[("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
+pub(crate) const METRICS: &[(&str, Metric)] =
+    &[("L2", Metric::L2), ("IP", Metric::InnerProduct), ("COSINE", Metric::Cosine)];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum VectorAlgorithm {
@@ -46,8 +47,11 @@ pub(crate) enum VectorAlgorithm {
     Vamana,
 }
 
-const ALGORITHMS: &[(&str, VectorAlgorithm)] =
-    &[("FLAT", VectorAlgorithm::Flat), ("HNSW", VectorAlgorithm::Hnsw), ("SVS-VAMANA", VectorAlgorithm::Vamana)];
+const ALGORITHMS: &[(&str, VectorAlgorithm)] = &[
+    ("FLAT", VectorAlgorithm::Flat),
+    ("HNSW", VectorAlgorithm::Hnsw),
+    ("SVS-VAMANA", VectorAlgorithm::Vamana),
+];
 
 impl VectorAlgorithm {
     pub(crate) fn name(self) -> &'static str {
@@ -82,10 +86,16 @@ impl VectorOptions {
                 ("DISTANCE_METRIC", _) => metric = Some(words.choice(name, METRICS)?),
                 ("M", Hnsw) => degree = words.within(name, 2, 512)?,
                 ("GRAPH_MAX_DEGREE", Vamana) => degree = words.within(name, 4, 1024)? / 2,
-                ("EF_CONSTRUCTION", Hnsw) | ("CONSTRUCTION_WINDOW_SIZE", Vamana) => ef_construction = words.within(name, 1, 4096)?,
-                ("EF_RUNTIME", Hnsw) | ("SEARCH_WINDOW_SIZE", Vamana) => ef_runtime = words.within(name, 1, 1 << 20)?,
+                ("EF_CONSTRUCTION", Hnsw) | ("CONSTRUCTION_WINDOW_SIZE", Vamana) => {
+                    ef_construction = words.within(name, 1, 4096)?
+                }
+                ("EF_RUNTIME", Hnsw) | ("SEARCH_WINDOW_SIZE", Vamana) => {
+                    ef_runtime = words.within(name, 1, 1 << 20)?
+                }
                 // Ranges are exact, memory grows by itself, and all codes are compressed alike.
-                ("INITIAL_CAP" | "BLOCK_SIZE", _) | ("EPSILON", Hnsw | Vamana) | ("TRAINING_THRESHOLD" | "REDUCE", Vamana) => {
+                ("INITIAL_CAP" | "BLOCK_SIZE", _)
+                | ("EPSILON", Hnsw | Vamana)
+                | ("TRAINING_THRESHOLD" | "REDUCE", Vamana) => {
                     words.number::<f64>(name)?;
                 }
                 ("COMPRESSION", Vamana) => _ = words.text(name)?,
@@ -93,7 +103,10 @@ impl VectorOptions {
             }
         }
         let missing = |name| {
-            refusal!("Missing mandatory parameter: cannot create {} index without specifying {name} argument", algorithm.name())
+            refusal!(
+                "Missing mandatory parameter: cannot create {} index without specifying {name} argument",
+                algorithm.name()
+            )
         };
         Ok(VectorOptions {
             algorithm,

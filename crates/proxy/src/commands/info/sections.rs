@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use meridian_command::{MODULES, Module, REDIS_VERSION, lookup};
+use meridian_command::{Module, REDIS_VERSION, lookup};
 use meridian_rt::clock::wall_micros;
 
 use super::{InfoReport, InfoSection, SectionVisibility};
@@ -367,8 +367,8 @@ fn cpu(report: &InfoReport, out: &mut String) {
     );
 }
 
-fn modules(_: &InfoReport, out: &mut String) {
-    for Module { name, version } in MODULES {
+fn modules(report: &InfoReport, out: &mut String) {
+    for Module { name, version } in meridian_command::modules(report.db.process.router.table().format()) {
         // Writing to a String cannot fail.
         let _ = write!(
             out,

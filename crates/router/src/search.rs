@@ -1,0 +1,342 @@
+//! Asks the search indexes of all shards of a database, and changes their catalog.
+//!
+//! The shard of slot 0 decides on the catalog, and the others have copies. Every answer names its catalog, and counts only if
+//! all name the same. A caller that finds a difference repairs it, so one that dies halfway through a change leaves no harm.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+use meridian_command::{
+    EngineCommand, ProxyCommand, ReplyError,
+    search::{Catalog, CatalogStamp, DocumentType},
+    wire::Replies,
+};
+use meridian_rt::{Backoff, Retry, blocking, clock::Instant};
+use meridian_search::{Operation, Schema, ShardReply, ShardRequest, Value, edit};
+use meridian_topology::{DatabaseId, ShardId, Slot};
+
+use crate::{
+    Link, Router, ShardCall,
+    local::{ReadBound, ReadPoint},
+};
+
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(20));
+/// A longer reply is not decoded on a runtime's thread.
+const QUICK_REPLY_BYTES: usize = 256 << 10;
+const CONTENDED: ReplyError =
+    ReplyError::new("TRYAGAIN The indexes or the slots of the database keep changing");
+const PARTLY_DROPPED: ReplyError =
+    ReplyError::new("TIMEOUT Some documents of the index may be deleted: repeat the command");
+
+/// A client's demands on the freshness of its reads.
+pub trait Freshness: Sync {
+    /// The bound for a follower of a shard whose slots have this version; `None` if only the leader may answer.
+    fn bound(&self, shard: ShardId, slot_version: u64) -> Option<ReadBound>;
+
+    /// Notes the state from which a shard has answered.
+    fn note(&self, shard: ShardId, point: ReadPoint);
+}
+
+/// The indexes of a database, as one user may use them.
+#[derive(Clone, Copy)]
+pub struct SearchClient<'a> {
+    pub router: &'a Router,
+    pub database: DatabaseId,
+    /// The user may access all keys under these prefixes.
+    pub permitted: &'a [Vec<u8>],
+    /// Without it, the leaders answer.
+    pub freshness: Option<&'a dyn Freshness>,
+}
+
+/// The parts of a result, one from each shard.
+#[derive(Debug, Default)]
+pub struct SearchParts {
+    pub values: Vec<Value>,
+    /// The units of work and the bytes that merging may take.
+    pub limits: (u64, usize),
+    /// The shards of the values.
+    shards: Vec<Asked>,
+}
+
+/// A shard, as of an answer.
+#[derive(Debug)]
+struct Asked {
+    link: Arc<Link>,
+    slot_version: u64,
+    stamp: CatalogStamp,
+}
+
+/// Takes the failure of a call whose slots have moved for `fallback`. The routing table then has their new place.
+fn unless_moved<T>(outcome: Result<T, ReplyError>, fallback: T) -> Result<T, ReplyError> {
+    outcome.or_else(|error| if error == ReplyError::TRANSACTION_MOVED { Ok(fallback) } else { Err(error) })
+}
+
+impl SearchClient<'_> {
+    /// Runs an operation on all shards. `None` if there is no such index.
+    ///
+    /// # Errors
+    /// If a shard refuses it or does not answer, or its index is not ready at `deadline`.
+    #[meridian_rt::boxed]
+    pub async fn ask(
+        &self,
+        operation: Operation,
+        args: &[&[u8]],
+        deadline: Instant,
+    ) -> Result<Option<SearchParts>, ReplyError> {
+        let mut retry = Retry::until(BACKOFF, deadline);
+        let mut may_follow = true;
+        loop {
+            let answers = unless_moved(
+                self.ask_once(operation, args, std::mem::take(&mut may_follow), usize::MAX).await,
+                Vec::new(),
+            )?;
+            let later = answers.iter().find_map(|(_, reply)| {
+                if let ShardReply::Later(error) = reply { Some(error.clone()) } else { None }
+            });
+            if later.is_none()
+                && let [(first, _), others @ ..] = &answers[..]
+            {
+                if others.iter().all(|(other, _)| other.stamp == first.stamp) {
+                    return SearchParts::of(answers);
+                }
+                self.copy_catalog().await?;
+            }
+            if retry.wait().await.is_err() {
+                return Err(later.unwrap_or(CONTENDED));
+            }
+        }
+    }
+
+    /// The answers of the first `count` shards. That of slot 0 is the first.
+    async fn ask_once(
+        &self,
+        operation: Operation,
+        args: &[&[u8]],
+        may_follow: bool,
+        count: usize,
+    ) -> Result<Vec<(Asked, ShardReply)>, ReplyError> {
+        let permitted: Vec<&[u8]> = self.permitted.iter().map(Vec::as_slice).collect();
+        let record = ShardRequest { operation, permitted: &permitted, args }.record();
+        let table = self.router.table();
+        let first = table.owner(self.database, Slot::default()).ok_or(ReplyError::NO_MAP)?;
+        let mut asked = Vec::new();
+        for link in std::iter::once(first)
+            .chain(table.owners(self.database).filter(|link| *link != first))
+            .take(count)
+        {
+            let link = Arc::clone(table.link(link));
+            asked.push(self.ask_shard(
+                table.version_on(self.database, link.shard()),
+                link,
+                &record,
+                may_follow,
+            ));
+        }
+        try_join_all(asked).await
+    }
+
+    async fn ask_shard(
+        &self,
+        slot_version: u64,
+        link: Arc<Link>,
+        record: &Bytes,
+        may_follow: bool,
+    ) -> Result<(Asked, ShardReply), ReplyError> {
+        let mut followed = None;
+        if let Some(bound) = self
+            .freshness
+            .filter(|_| may_follow)
+            .and_then(|freshness| freshness.bound(link.shard(), slot_version))
+        {
+            followed =
+                Box::pin(self.router.read_nearest_replica(&link, self.database, bound, 1, record.clone()))
+                    .await;
+        }
+        let (replies, point) = match followed {
+            Some(followed) => followed,
+            None => {
+                let call = ShardCall::encoded(self.database, false, 1, record.to_vec())
+                    .planned_at(slot_version)
+                    .in_own_lane();
+                (self.router.execute(&link, call).await?.0, ReadPoint::default())
+            }
+        };
+        if let Some(freshness) = self.freshness {
+            freshness.note(
+                link.shard(),
+                if point.index == 0 { ReadPoint { index: link.index(), ..point } } else { point },
+            );
+        }
+        if replies.len() > QUICK_REPLY_BYTES {
+            blocking::leave_worker();
+        }
+        let (stamp, reply) = ShardReply::decode(Replies::new(&replies).next().unwrap_or_default())?;
+        Ok((Asked { link, slot_version, stamp }, reply))
+    }
+
+    /// Logs a command that applies only if the shard still has the catalog of its answer. Returns whether it has applied.
+    async fn order(&self, shard: &Asked, command: EngineCommand, args: &[&[u8]]) -> Result<bool, ReplyError> {
+        let call = ShardCall::of(self.database, command, [&[&shard.stamp[..]], args].concat().into_iter());
+        let replies =
+            self.router.execute(&shard.link, call.planned_at(shard.slot_version).in_own_lane()).await;
+        let applied = replies.and_then(|replies| match replies.first()? {
+            [b'-', line @ ..] => Err(ReplyError::from_bytes(line.to_vec())),
+            reply => Ok(reply == b":1\r\n"),
+        });
+        if let Some(freshness) = self.freshness {
+            freshness
+                .note(shard.link.shard(), ReadPoint { index: shard.link.index(), ..ReadPoint::default() });
+        }
+        unless_moved(applied, false)
+    }
+
+    /// Gives the other shards the catalog of the deciding one.
+    #[meridian_rt::boxed]
+    async fn copy_catalog(&self) -> Result<(), ReplyError> {
+        let answers =
+            unless_moved(self.ask_once(Operation::Catalog, &[], false, usize::MAX).await, Vec::new())?;
+        // The original is read last, so that it is no older than the copies that it replaces.
+        let (first, catalog) = self.read_catalog(&[]).await?;
+        let encoded = catalog.encode();
+        let args = [&encoded[..]];
+        let mut copies = Vec::new();
+        for (other, _) in answers.iter().skip(1).filter(|(other, _)| other.stamp != first.stamp) {
+            copies.push(self.order(other, EngineCommand::CopyCatalog, &args));
+        }
+        try_join_all(copies).await.map(drop)
+    }
+
+    /// The catalog, with the indexes that the user may not access.
+    ///
+    /// # Errors
+    /// If the shard of slot 0 does not answer.
+    pub async fn catalog(&self) -> Result<Catalog, ReplyError> {
+        Ok(self.read_catalog(&[]).await?.1)
+    }
+
+    /// Reads the catalog at the deciding shard, which also checks the JSON `paths`.
+    #[meridian_rt::boxed]
+    async fn read_catalog(&self, paths: &[&[u8]]) -> Result<(Asked, Catalog), ReplyError> {
+        let mut retry = Retry::until(BACKOFF, self.router.deadline());
+        loop {
+            let error =
+                match unless_moved(self.ask_once(Operation::Catalog, paths, false, 1).await, Vec::new())?
+                    .pop()
+                {
+                    Some((shard, ShardReply::Done(Value::Text(encoded), _))) => {
+                        return Ok((shard, Catalog::decode(&encoded).ok_or(ReplyError::INTERNAL_MALFORMED)?));
+                    }
+                    Some((_, ShardReply::Refused(error))) => return Err(error),
+                    Some((_, ShardReply::Later(error))) => error,
+                    _ => CONTENDED,
+                };
+            if retry.wait().await.is_err() {
+                return Err(error);
+            }
+        }
+    }
+
+    /// Executes a command that changes the catalog.
+    ///
+    /// # Errors
+    /// Its reply.
+    #[meridian_rt::boxed]
+    pub async fn change(&self, command: ProxyCommand, args: &[&[u8]]) -> Result<(), ReplyError> {
+        let mut has_unlinked = false;
+        let mut retry = Retry::until(BACKOFF, self.router.deadline());
+        loop {
+            let error = match self.try_change(command, args, &mut has_unlinked).await {
+                Ok(true) => break,
+                Ok(false) if retry.wait().await.is_ok() => continue,
+                Ok(false) => CONTENDED,
+                Err(error) => error,
+            };
+            return Err(if has_unlinked && matches!(error.code(), "CLUSTERDOWN" | "TRYAGAIN" | "LOADING") {
+                PARTLY_DROPPED
+            } else {
+                error
+            });
+        }
+        if self.router.table().owners(self.database).len() > 1
+            && let Err(error) = self.copy_catalog().await
+        {
+            tracing::warn!(database = self.database.0, error = %error.text(), "a shard gets the search catalog only with the next query");
+        }
+        Ok(())
+    }
+
+    /// Returns false after a conflict.
+    async fn try_change(
+        &self,
+        command: ProxyCommand,
+        args: &[&[u8]],
+        has_unlinked: &mut bool,
+    ) -> Result<bool, ReplyError> {
+        let (shard, before) = self.read_catalog(&[]).await?;
+        let after = edit::apply(before, command, args, self.permitted)?;
+        match (command, args) {
+            (ProxyCommand::FtCreate | ProxyCommand::FtAlter, [name, ..]) => {
+                if let Some(index) =
+                    after.find(name).filter(|index| index.document_type == DocumentType::Json)
+                {
+                    let columns = Schema::of(index)?.columns();
+                    let paths: Vec<&[u8]> = columns.iter().map(|column| &column.path[..]).collect();
+                    self.read_catalog(&paths).await?;
+                }
+            }
+            // The definition goes last, so that a retry completes the command.
+            (ProxyCommand::FtDropindex, [name, [_, ..]])
+                if !self.unlink_documents(name, shard.stamp, has_unlinked).await? =>
+            {
+                return Ok(false);
+            }
+            _ => {}
+        }
+        self.order(&shard, EngineCommand::SetCatalog, &[&after.encode()]).await
+    }
+
+    /// Deletes the documents of an index in batches. Returns false if the catalog or the slots change meanwhile.
+    async fn unlink_documents(
+        &self,
+        name: &[u8],
+        stamp: CatalogStamp,
+        has_unlinked: &mut bool,
+    ) -> Result<bool, ReplyError> {
+        let leaders = SearchClient { freshness: None, ..*self };
+        let mut has_more = true;
+        while std::mem::take(&mut has_more) {
+            let parts = leaders.ask(Operation::Keys, &[name], self.router.deadline()).await?;
+            let Some(parts) = parts.filter(|parts| parts.shards[0].stamp == stamp) else { return Ok(false) };
+            for (shard, value) in parts.shards.iter().zip(parts.values) {
+                let mut keys = value.into_list();
+                has_more |= keys.pop() != Some(Value::Null);
+                let keys: Vec<Bytes> = keys.iter().filter_map(Value::text).collect();
+                let args: Vec<&[u8]> = std::iter::once(name).chain(keys.iter().map(|key| &key[..])).collect();
+                if !keys.is_empty() && !self.order(shard, EngineCommand::UnlinkDocuments, &args).await? {
+                    return Ok(false);
+                }
+                *has_unlinked |= !keys.is_empty();
+            }
+        }
+        Ok(true)
+    }
+}
+
+impl SearchParts {
+    fn of(answers: Vec<(Asked, ShardReply)>) -> Result<Option<SearchParts>, ReplyError> {
+        let mut parts = SearchParts::default();
+        for (shard, reply) in answers {
+            match reply {
+                ShardReply::Done(value, limits) => {
+                    parts.values.push(value);
+                    parts.limits = limits;
+                }
+                ShardReply::NoIndex => return Ok(None),
+                ShardReply::Refused(error) | ShardReply::Later(error) => return Err(error),
+            }
+            parts.shards.push(shard);
+        }
+        Ok(Some(parts))
+    }
+}

@@ -1,0 +1,361 @@
+//! Finds the documents that match a query.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use meridian_command::{
+    ReplyError,
+    search::{Column, ColumnForm},
+};
+use roaring::{MultiOps, RoaringBitmap};
+
+use crate::{
+    Budget, Index, Request, SearchError, Source,
+    index::{GAP, Structure},
+    query::{Attributes, Node, Pattern, PatternKind, Probe},
+    schema::{Field, Flag},
+    score::{Matches, Scoring, TermSet},
+    text::{folded, stem},
+    vector::{Vectors, distance, query_vector, vectors_in},
+    words::{quoted, refusal},
+};
+
+const NO_EMPTY: ReplyError =
+    ReplyError::new("Use `INDEXEMPTY` in field creation in order to index and query for empty strings");
+
+/// `None` for a part of a query that has only stop words, and so does not count.
+type Found = Result<Option<Matches>, SearchError>;
+
+/// The state of one query on one shard.
+pub(crate) struct Evaluator<'a> {
+    pub(crate) index: &'a Index,
+    pub(crate) request: &'a Request<'a>,
+    pub(crate) source: &'a dyn Source,
+    pub(crate) budget: &'a Budget<'a>,
+    /// The distances that the query yields, each with its name.
+    pub(crate) distances: Vec<(Bytes, BTreeMap<u32, f32>)>,
+}
+
+/// The context that a part of a query inherits.
+#[derive(Clone, Copy)]
+struct Scope<'s> {
+    /// The numbers of the text fields for words.
+    fields: &'s [usize],
+    proximity: Attributes,
+    /// Other documents may be left out.
+    among: &'s RoaringBitmap,
+}
+
+impl<'a> Evaluator<'a> {
+    /// The visible documents that match.
+    pub(crate) fn filter(&mut self, node: &Node) -> Result<Matches, SearchError> {
+        let Evaluator { index, request, .. } = *self;
+        let fields = self.text_fields(request.in_fields)?;
+        let scope = Scope { fields: &fields, proximity: request.proximity, among: &index.visible };
+        let mut matches = self.evaluate(node, scope)?.unwrap_or_default();
+        if !index.hidden.is_empty() {
+            matches.ids &= &index.visible;
+        }
+        if let Some(keys) = request.in_keys {
+            self.budget.spend(10 * keys.len())?;
+            matches.ids &= keys.iter().filter_map(|key| index.id_of(key)).collect::<RoaringBitmap>();
+        }
+        Ok(matches)
+    }
+
+    fn text_fields(&self, names: Option<&[impl AsRef<[u8]>]>) -> Result<Vec<usize>, SearchError> {
+        let Index { schema, fields, .. } = self.index;
+        self.budget.spend(fields.len() * names.map_or(1, <[_]>::len))?;
+        let is_named = |at: usize| {
+            names.is_none_or(|names| names.iter().any(|name| name.as_ref() == schema.fields[at].name))
+        };
+        Ok((0..fields.len()).filter(|at| fields[*at].text().is_some() && is_named(*at)).collect())
+    }
+
+    /// A field that can be searched.
+    fn field(&self, name: &[u8]) -> Option<(&'a Field, &'a Structure)> {
+        let Index { schema, fields, .. } = self.index;
+        schema
+            .position(name)
+            .map(|at| (&schema.fields[at], &fields[at].structure))
+            .filter(|(field, _)| !field.has(Flag::NoIndex))
+    }
+
+    fn evaluate(&mut self, node: &Node, scope: Scope<'_>) -> Found {
+        self.budget.spend(10 + self.index.fields.len() / 2)?;
+        let found = match node {
+            Node::All => Some(Matches::new(scope.among.clone(), Scoring::Constant(1.0))),
+            Node::Word(Pattern { kind, text }) => self.word(*kind, text, !self.request.is_verbatim, scope)?,
+            Node::Phrase(words) => {
+                let words = words
+                    .iter()
+                    .filter_map(|word| self.word(PatternKind::Exact, word, false, scope).transpose());
+                self.intersect(
+                    words.collect::<Result<_, _>>()?,
+                    Attributes { slop: Some(0), is_ordered: Some(true), weight: None },
+                )?
+            }
+            Node::Scoped(names, inner) => {
+                return self.evaluate(inner, Scope { fields: &self.text_fields(Some(names))?, ..scope });
+            }
+            Node::Attributed(Attributes { weight, slop, is_ordered }, inner) => {
+                let outer = scope.proximity;
+                let proximity = Attributes {
+                    slop: slop.or(outer.slop),
+                    is_ordered: is_ordered.or(outer.is_ordered),
+                    ..outer
+                };
+                let found = self.evaluate(inner, Scope { proximity, ..scope })?;
+                return Ok(found.map(|matches| matches.weighted(weight.unwrap_or(1.0))));
+            }
+            Node::And(nodes) => self.all(nodes, scope)?,
+            Node::Or(nodes) => {
+                let parts: Vec<_> = nodes
+                    .iter()
+                    .filter_map(|node| self.evaluate(node, scope).transpose())
+                    .collect::<Result<_, _>>()?;
+                let ids = parts.iter().map(|part| &part.ids).union();
+                (nodes.is_empty() || !parts.is_empty()).then(|| Matches::new(ids, Scoring::Any(parts)))
+            }
+            Node::Not(inner) => self
+                .evaluate(inner, scope)?
+                .map(|inner| Matches::new(scope.among - inner.ids, Scoring::Constant(0.0))),
+            Node::Optional(inner) => self
+                .evaluate(inner, scope)?
+                .map(|inner| Matches::new(scope.among.clone(), Scoring::Optional(Box::new(inner)))),
+            Node::Tags(name, patterns) => {
+                Some(Matches::new(self.tags(name, patterns)?, Scoring::Constant(1.0)))
+            }
+            _ => Some(Matches::new(self.condition(node, scope.among)?, Scoring::Constant(0.0))),
+        };
+        self.budget.hold(found.as_ref().map_or(0, |matches| matches.ids.serialized_size()))?;
+        Ok(found)
+    }
+
+    /// An intersection. Its vector ranges come last, so that they scan only the documents that are left.
+    fn all(&mut self, nodes: &[Node], scope: Scope<'_>) -> Found {
+        let (ranges, others): (Vec<&Node>, Vec<&Node>) =
+            nodes.iter().partition(|node| matches!(node, Node::VectorRange(..)));
+        let mut parts: Vec<Matches> = others
+            .iter()
+            .filter_map(|node| self.evaluate(node, scope).transpose())
+            .collect::<Result<_, _>>()?;
+        if !ranges.is_empty() {
+            let among =
+                parts.iter().map(|part| &part.ids).fold(scope.among.clone(), |among, ids| among & ids);
+            for range in ranges {
+                parts.extend(self.evaluate(range, Scope { among: &among, ..scope })?);
+            }
+        }
+        self.intersect(parts, scope.proximity)
+    }
+
+    fn intersect(&self, parts: Vec<Matches>, Attributes { slop, is_ordered, .. }: Attributes) -> Found {
+        let mut ids = parts.iter().map(|part| &part.ids).intersection();
+        let is_ordered = is_ordered == Some(true);
+        let positioned = parts.iter().filter(|_| slop.is_some() || is_ordered).map(Matches::term_sets);
+        let words: Vec<Vec<&TermSet>> = positioned.filter(|sets| !sets.is_empty()).collect();
+        if words.len() > 1 {
+            let span = slop.map_or(usize::MAX, |slop| slop.saturating_add(words.len()));
+            let kept = ids.iter().filter_map(|id| {
+                self.are_near(id, &words, span, is_ordered).map(|are| are.then_some(id)).transpose()
+            });
+            ids = kept.collect::<Result<_, _>>()?;
+        }
+        Ok((!parts.is_empty()).then(|| Matches::new(ids, Scoring::All(parts))))
+    }
+
+    /// Whether one value of a document has all words within `span` positions.
+    fn are_near(
+        &self,
+        id: u32,
+        words: &[Vec<&TermSet>],
+        span: usize,
+        is_ordered: bool,
+    ) -> Result<bool, SearchError> {
+        let sets: usize = words.iter().map(Vec::len).sum();
+        for field in words[0].iter().map(|set| set.field) {
+            let terms = self.index.fields[field].text().map_or(&[][..], |text| text.terms_of(id));
+            self.budget.spend(5 + terms.len() * sets / 2)?;
+            for value in terms.split(|term| *term == GAP) {
+                // In order: the latest start of a run of the words up to each. Otherwise the last position of each.
+                let mut starts = vec![None; words.len()];
+                for (position, term) in value.iter().enumerate() {
+                    for at in (0..words.len())
+                        .rev()
+                        .filter(|at| words[*at].iter().any(|set| set.field == field && set.has(*term)))
+                    {
+                        starts[at] = if is_ordered && at > 0 { starts[at - 1] } else { Some(position) };
+                    }
+                    if starts.iter().min().copied().flatten().is_some_and(|start| position - start < span) {
+                        return Ok(true);
+                    }
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    fn word(&self, kind: PatternKind, text: &[u8], is_stemmed: bool, scope: Scope<'_>) -> Found {
+        let Evaluator { index, request, budget, .. } = *self;
+        let text = folded(text);
+        let is_exact = kind == PatternKind::Exact;
+        if is_exact && !request.keeps_stop_words && index.schema.is_stop_word(&text) {
+            return Ok(None);
+        } else if text.is_empty()
+            && !scope.fields.iter().any(|at| index.schema.fields[*at].has(Flag::IndexEmpty))
+        {
+            return Err(NO_EMPTY.into());
+        }
+        budget.spend(100)?;
+        let stem =
+            (is_exact && is_stemmed).then(|| stem(&text, request.language.unwrap_or(index.schema.language)));
+        let mut ids = RoaringBitmap::new();
+        let mut sets = Vec::new();
+        for (field, dictionary) in scope.fields.iter().filter_map(|at| Some((*at, index.fields[*at].text()?)))
+        {
+            let mut terms = dictionary.matching(kind, &text, budget)?;
+            terms.extend(stem.iter().flat_map(|stem| dictionary.with_stem(stem)));
+            terms.sort_unstable();
+            terms.dedup();
+            if !terms.is_empty() {
+                ids |= dictionary.documents(&terms, budget)?;
+                sets.push(TermSet { field, terms });
+            }
+        }
+        budget.hold(ids.serialized_size() + size_of_val(&sets[..]))?;
+        let rarity = request.scorer.rarity(ids.len(), index);
+        Ok(Some(Matches::new(ids, Scoring::Word { sets, rarity })))
+    }
+
+    fn tags(&self, name: &[u8], patterns: &[Pattern]) -> Result<RoaringBitmap, SearchError> {
+        let Some((field, Structure::Tags(dictionary))) = self.field(name) else {
+            return Ok(RoaringBitmap::new());
+        };
+        let mut terms = Vec::new();
+        for Pattern { kind, text } in patterns {
+            if text.is_empty() && !field.has(Flag::IndexEmpty) {
+                return Err(NO_EMPTY.into());
+            }
+            let text = if field.has(Flag::CaseSensitive) { text } else { &folded(text) };
+            terms.extend(dictionary.matching(*kind, text, self.budget)?);
+        }
+        dictionary.documents(&terms, self.budget)
+    }
+
+    /// A part that adds nothing to a score.
+    fn condition(&mut self, node: &Node, among: &RoaringBitmap) -> Result<RoaringBitmap, SearchError> {
+        let Evaluator { index, budget, .. } = *self;
+        match node {
+            Node::Range(name, least, most)
+                if let Some((_, Structure::Numbers(numbers))) = self.field(name) =>
+            {
+                numbers.between(*least, *most, budget)
+            }
+            Node::Circle(name, centre, metres)
+                if let Some((_, Structure::Points(points))) = self.field(name) =>
+            {
+                let (south, north) = centre.latitudes(*metres);
+                let band = points.between(south, north, budget)?;
+                budget.spend(band.iter().map(|id| 10 * points.values_of(id).len()).sum())?;
+                Ok(band
+                    .iter()
+                    .filter(|id| {
+                        points.values_of(*id).iter().any(|point| centre.metres_to(*point) <= *metres)
+                    })
+                    .collect())
+            }
+            Node::Missing(name) => match index
+                .schema
+                .position(name)
+                .filter(|at| index.schema.fields[*at].has(Flag::IndexMissing))
+            {
+                Some(at) => Ok(among - &index.fields[at].present),
+                None => Err(refusal!(
+                    "'ismissing' requires field '{}' to be defined with 'INDEXMISSING'",
+                    quoted(name)
+                )
+                .into()),
+            },
+            Node::VectorRange(radius, probe) => {
+                let mut found =
+                    self.measure(probe, |vectors, query| vectors.within(query, *radius, among, budget))?;
+                found.retain(|(_, distance)| *distance <= *radius as f32);
+                self.yield_distances(probe, &found)?;
+                Ok(found.iter().map(|(id, _)| *id).collect())
+            }
+            _ => Ok(RoaringBitmap::new()),
+        }
+    }
+
+    /// The nearest documents with their distances, in order.
+    pub(crate) fn nearest(
+        &mut self,
+        count: usize,
+        probe: &Probe,
+        among: &RoaringBitmap,
+    ) -> Result<Vec<(u32, f32)>, SearchError> {
+        let Evaluator { index, budget, .. } = *self;
+        let mut found = self.measure(probe, |vectors, query| {
+            vectors.nearest(query, count, probe.ef_runtime, among, budget)
+        })?;
+        found.sort_unstable_by(|one, other| {
+            one.1.total_cmp(&other.1).then_with(|| index.key(one.0).cmp(index.key(other.0)))
+        });
+        found.truncate(count);
+        self.yield_distances(probe, &found).map(|()| found)
+    }
+
+    pub(crate) fn vectors(&self, probe: &Probe) -> Result<(&'a Field, &'a Vectors), ReplyError> {
+        match self.field(&probe.field) {
+            Some((field, Structure::Vectors(vectors))) => Ok((field, vectors)),
+            _ => Err(refusal!("Expected a VECTOR field, not `{}`", quoted(&probe.field))),
+        }
+    }
+
+    /// The exact distances of the candidates that `choose` gives.
+    fn measure(
+        &self,
+        probe: &Probe,
+        choose: impl FnOnce(&Vectors, &[f64]) -> Result<Vec<u32>, SearchError>,
+    ) -> Result<Vec<(u32, f32)>, SearchError> {
+        let (field, vectors) = self.vectors(probe)?;
+        let options = &vectors.options;
+        let query = query_vector(&probe.blob, options)?;
+        let ids = choose(vectors, &query)?;
+        self.budget.hold(ids.len() * 4 * size_of::<(u32, f32)>())?;
+        let mut found = Vec::with_capacity(ids.len());
+        self.fetch(
+            &ids,
+            vec![Column { path: field.path.clone(), form: ColumnForm::Values }],
+            false,
+            &mut |at, mut values| {
+                let stored = values
+                    .pop()
+                    .and_then(|datum| vectors_in(datum, options).ok())
+                    .ok_or(SearchError::Stale)?;
+                found.push((
+                    ids[at],
+                    stored
+                        .iter()
+                        .map(|vector| distance(options.metric, &query, vector))
+                        .fold(f32::INFINITY, f32::min),
+                ));
+                self.budget.spend(30 + stored.len() * options.dimensions / 8)
+            },
+        )?;
+        Ok(found)
+    }
+
+    fn yield_distances(&mut self, probe: &Probe, found: &[(u32, f32)]) -> Result<(), SearchError> {
+        let Some(alias) = &probe.alias else { return Ok(()) };
+        self.budget.spend(self.distances.len())?;
+        if self.index.schema.position(alias).is_some() {
+            return Err(refusal!("Property `{}` already exists in schema", quoted(alias)).into());
+        } else if self.distances.iter().any(|(name, _)| name == alias) {
+            return Err(refusal!("Property `{}` specified more than once", quoted(alias)).into());
+        }
+        self.distances.push((alias.clone(), found.iter().copied().collect()));
+        Ok(())
+    }
+}

@@ -1,0 +1,177 @@
+//! The structures of one field.
+
+use bytes::Bytes;
+use roaring::RoaringBitmap;
+
+use super::{Dictionary, GAP, Paged, Point, dictionary::Terms, ordered::Ordered, prepare::Prepared};
+use crate::{
+    Schema, Value,
+    schema::{Field, FieldKind, Flag},
+    text::{fold, folded, split},
+    vector::Vectors,
+};
+
+#[derive(Debug)]
+pub(crate) enum Structure {
+    Tags(Dictionary),
+    Text(Dictionary),
+    Numbers(Ordered<f64>),
+    Points(Ordered<Point>),
+    Vectors(Box<Vectors>),
+}
+
+#[derive(Debug)]
+pub(crate) struct FieldIndex {
+    pub(crate) structure: Structure,
+    /// The documents that have the field.
+    pub(crate) present: RoaringBitmap,
+    /// How often a value has not fitted.
+    pub(crate) failures: usize,
+    fingerprints: Paged<u64>,
+    /// The first value of a sortable tag or text.
+    sort_texts: Paged<Option<Bytes>>,
+    sort_bytes: usize,
+}
+
+impl FieldIndex {
+    pub(super) fn new(field: &Field, schema: &Schema) -> FieldIndex {
+        let structure = match field.kind {
+            FieldKind::Tag { .. } => Structure::Tags(Dictionary::new(None)),
+            FieldKind::Text { .. } => {
+                Structure::Text(Dictionary::new(Some(schema.language).filter(|_| !field.has(Flag::NoStem))))
+            }
+            FieldKind::Numeric => Structure::Numbers(Ordered::new()),
+            FieldKind::Geo => Structure::Points(Ordered::new()),
+            FieldKind::Vector(options) => Structure::Vectors(Box::new(Vectors::new(options))),
+        };
+        let present = RoaringBitmap::new();
+        FieldIndex {
+            structure,
+            present,
+            failures: 0,
+            fingerprints: Paged::new(1),
+            sort_texts: Paged::new(1),
+            sort_bytes: 0,
+        }
+    }
+
+    pub(crate) fn text(&self) -> Option<&Dictionary> {
+        if let Structure::Text(dictionary) = &self.structure { Some(dictionary) } else { None }
+    }
+
+    pub(crate) fn vectors(&self) -> Option<&Vectors> {
+        if let Structure::Vectors(vectors) = &self.structure { Some(vectors) } else { None }
+    }
+
+    pub(super) fn fingerprint(&self, id: u32) -> u64 {
+        *self.fingerprints.get(id)
+    }
+
+    /// Whether [`FieldIndex::sort_value`] knows the values of this field.
+    pub(crate) fn keeps_values(field: &Field) -> bool {
+        match field.kind {
+            FieldKind::Numeric => true,
+            FieldKind::Tag { .. } | FieldKind::Text { .. } => field.has(Flag::Sortable),
+            FieldKind::Geo | FieldKind::Vector(_) => false,
+        }
+    }
+
+    pub(crate) fn sort_value(&self, id: u32) -> Value {
+        match &self.structure {
+            Structure::Numbers(numbers) => {
+                numbers.values_of(id).first().map_or(Value::Null, |number| Value::Number(*number))
+            }
+            _ => self.sort_texts.get(id).clone().map_or(Value::Null, Value::Text),
+        }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        let own = size_of::<FieldIndex>()
+            + size_of::<Field>()
+            + self.present.len() as usize * (1 + size_of::<u64>());
+        own + self.sort_bytes
+            + match &self.structure {
+                Structure::Tags(dictionary) | Structure::Text(dictionary) => dictionary.bytes(),
+                Structure::Numbers(numbers) => numbers.bytes,
+                Structure::Points(points) => points.bytes,
+                Structure::Vectors(vectors) => vectors.bytes(),
+            }
+    }
+
+    /// Adds a document that it does not have.
+    pub(super) fn insert(
+        &mut self,
+        id: u32,
+        fingerprint: u64,
+        prepared: Prepared,
+        field: &Field,
+        schema: &Schema,
+    ) {
+        match (&mut self.structure, prepared) {
+            (Structure::Tags(dictionary) | Structure::Text(dictionary), Prepared::Texts(texts)) => {
+                if let Some(first) = texts.first().filter(|_| field.has(Flag::Sortable)) {
+                    let text = if field.has(Flag::Unnormalized) { first.clone() } else { folded(first) };
+                    self.sort_bytes += 2 * size_of::<Bytes>() + text.len();
+                    *self.sort_texts.get_mut(id) = Some(text.into());
+                }
+                let mut terms = Terms::new();
+                for text in texts.into_iter().filter(|_| !field.has(Flag::NoIndex)) {
+                    terms.extend(terms.first().map(|_| GAP));
+                    tokenize(text, field, schema, |term| terms.push(dictionary.intern(term)));
+                }
+                dictionary.insert(id, terms);
+            }
+            (Structure::Numbers(numbers), Prepared::Numbers(values)) => numbers.insert(id, values),
+            (Structure::Points(points), Prepared::Points(values)) => points.insert(id, values),
+            (Structure::Vectors(vectors), Prepared::Vectors(values)) => vectors.insert(id, values),
+            _ => return,
+        }
+        self.present.insert(id);
+        *self.fingerprints.get_mut(id) = fingerprint;
+    }
+
+    pub(super) fn remove(&mut self, id: u32) {
+        if !self.present.remove(id) {
+            return;
+        }
+        *self.fingerprints.get_mut(id) = 0;
+        if let Some(text) = self.sort_texts.get(id) {
+            self.sort_bytes -= 2 * size_of::<Bytes>() + text.len();
+            *self.sort_texts.get_mut(id) = None;
+        }
+        match &mut self.structure {
+            Structure::Tags(dictionary) | Structure::Text(dictionary) => dictionary.remove(id),
+            Structure::Numbers(numbers) => numbers.remove(id),
+            Structure::Points(points) => points.remove(id),
+            Structure::Vectors(vectors) => vectors.remove(id),
+        }
+    }
+}
+
+/// Calls `each` with the tags or the words of a value.
+fn tokenize(mut text: Vec<u8>, field: &Field, schema: &Schema, mut each: impl FnMut(&[u8])) {
+    let keeps_empty = field.has(Flag::IndexEmpty);
+    match field.kind {
+        FieldKind::Tag { separator: Some(separator) } => {
+            for tag in text
+                .split(|byte| *byte == separator)
+                .map(<[u8]>::trim_ascii)
+                .filter(|tag| keeps_empty || !tag.is_empty())
+            {
+                if field.has(Flag::CaseSensitive) { each(tag) } else { each(&folded(tag)) }
+            }
+        }
+        _ if text.is_empty() && !keeps_empty => {}
+        FieldKind::Text { .. } if !text.is_empty() => split(&text, |word| {
+            if !schema.is_stop_word(word) {
+                each(word);
+            }
+        }),
+        _ => {
+            if !field.has(Flag::CaseSensitive) {
+                fold(&mut text);
+            }
+            each(&text);
+        }
+    }
+}
