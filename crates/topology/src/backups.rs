@@ -377,7 +377,7 @@ impl Backups {
     }
 
     /// Notes a gap in the archive, if there is one.
-    fn note_gap(&mut self, time_ms: u64) {
+    pub fn note_gap(&mut self, time_ms: u64) {
         if self.archive_generation != 0 {
             self.gap_ms = Some(time_ms);
             self.request_base();

@@ -3,7 +3,6 @@
 use std::{collections::BTreeMap, sync::atomic::Ordering};
 
 use bytes::Bytes;
-use meridian_command::Command;
 use meridian_proto::{
     activity::{DatabaseSample, NamedCount, Sample, SlowCommand, Source},
     samples::{BUCKET_PARTS, LATENCY_PART_LIMITS},
