@@ -19,6 +19,7 @@ const MODULES: &[(Module, Format)] = &[
     (Module { name: "ReJSON", version: 20_800 }, Format::FIRST),
     // Libraries compare error texts with those of this version.
     (Module { name: "search", version: 21_005 }, Feature::Search.format()),
+    (Module { name: "bf", version: 20_802 }, Feature::BloomFilters.format()),
 ];
 
 /// The modules of a cluster with this format.

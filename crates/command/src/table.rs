@@ -8,6 +8,7 @@
 mod administration;
 mod array;
 mod bitmap;
+mod bloom;
 mod cluster;
 mod connection;
 mod generic;
@@ -350,6 +351,16 @@ commands!(
         CopyCatalog = 532 => search::COPY_CATALOG,
         RestoreCatalog = 533 => search::RESTORE_CATALOG,
         UnlinkDocuments = 534 => search::UNLINK_DOCUMENTS,
+        BfReserve = 540 => bloom::RESERVE,
+        BfAdd = 541 => bloom::ADD,
+        BfMadd = 542 => bloom::MADD,
+        BfInsert = 543 => bloom::INSERT,
+        BfExists = 544 => bloom::EXISTS,
+        BfMexists = 545 => bloom::MEXISTS,
+        BfCard = 546 => bloom::CARD,
+        BfInfo = 547 => bloom::INFO,
+        BfScandump = 548 => bloom::SCANDUMP,
+        BfLoadchunk = 549 => bloom::LOADCHUNK,
         RestorePiece = 488 => internal::RESTORE_PIECE,
         Throttle = 489 => internal::THROTTLE,
         Check = 490 => internal::CHECK,

@@ -4,8 +4,8 @@ use meridian_command::{Args, EngineCommand, ReplyWriter};
 
 use crate::{
     family::{
-        Outcome, array, bitmap, catalog, generic, geo, hash, hyperloglog, internal, json, list, scripting,
-        set, slot_move, stream, string, transactions, zset,
+        Outcome, array, bitmap, bloom, catalog, generic, geo, hash, hyperloglog, internal, json, list,
+        scripting, set, slot_move, stream, string, transactions, zset,
     },
     keyspace::{Reader, Writer},
     local,
@@ -69,6 +69,16 @@ pub(crate) fn handler(command: EngineCommand) -> Handler {
         C::CopyCatalog => Write(catalog::replace::<false>),
         C::RestoreCatalog => Write(catalog::restore),
         C::UnlinkDocuments => Write(catalog::unlink_documents),
+        C::BfReserve => Write(bloom::reserve),
+        C::BfAdd => Write(bloom::add),
+        C::BfMadd => Write(bloom::madd),
+        C::BfInsert => Write(bloom::insert),
+        C::BfExists => Read(bloom::exists),
+        C::BfMexists => Read(bloom::mexists),
+        C::BfCard => Read(bloom::card),
+        C::BfInfo => Read(bloom::info),
+        C::BfScandump => Read(bloom::scandump),
+        C::BfLoadchunk => Write(bloom::loadchunk),
         C::Verdict => Write(internal::verdict),
         C::MoveSlots => Write(slot_move::order),
         C::WhereSlots => Read(slot_move::where_slots),

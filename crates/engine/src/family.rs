@@ -4,6 +4,7 @@
 pub(crate) mod array;
 pub(crate) mod bitmap;
 mod blocking;
+pub(crate) mod bloom;
 pub(crate) mod catalog;
 pub(crate) mod collection_scan;
 pub(crate) mod generic;

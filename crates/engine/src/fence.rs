@@ -24,12 +24,13 @@ use crate::{
 const RESTRICTED: u8 = 0x80;
 
 /// Encodes a fence as the argument of `SET-FENCE`: `mode u8 | token (LEB128)`, and for a restriction `is_valkey u8 |
-/// major u8 | minor u8 | has_json u8`.
+/// major u8 | minor u8 | modules u8`. Bit 0 of the modules is JSON, and bit 1 Bloom filters.
 pub fn encode_fence(fence: Fence) -> Vec<u8> {
     let mut out = vec![fence.mode as u8 | fence.restriction.map_or(0, |_| RESTRICTED)];
     put_varint(&mut out, fence.token);
-    if let Some(ServerVersion { is_valkey, version: [major, minor], has_json }) = fence.restriction {
-        out.extend([is_valkey.into(), major, minor, has_json.into()]);
+    if let Some(ServerVersion { is_valkey, version: [major, minor], has_json, has_bloom }) = fence.restriction
+    {
+        out.extend([is_valkey.into(), major, minor, u8::from(has_json) | u8::from(has_bloom) << 1]);
     }
     out
 }
@@ -41,7 +42,13 @@ pub(crate) fn decode(input: &mut Input<'_>) -> Result<Fence, CorruptSnapshot> {
     if first & RESTRICTED != 0 {
         let is_valkey = input.byte()? != 0;
         let version = [input.byte()?, input.byte()?];
-        fence.restriction = Some(ServerVersion { is_valkey, version, has_json: input.byte()? != 0 });
+        let modules = input.byte()?;
+        fence.restriction = Some(ServerVersion {
+            is_valkey,
+            version,
+            has_json: modules & 1 != 0,
+            has_bloom: modules & 2 != 0,
+        });
     }
     Ok(fence)
 }

@@ -78,6 +78,7 @@ pub use slot_move::{NoSuchSlotMove, SlotMoveChunk, SlotMoveOrder, SlotMoveReply}
 pub use snapshot::{CorruptSnapshot, Restorer};
 pub use stats::{CallCount, DatabaseStats, KeyspaceStats, ScriptStats, Stats};
 pub use trace::{CallTrace, Hazard, TraceLevel, TracedKey};
+pub use value::bloom::BloomFilter;
 pub use verdict::Verdict;
 
 /// The bits of `notify-keyspace-events`.

@@ -5,6 +5,7 @@
 //! them. No memory is allocated based on a length that a payload declares, and inconsistent data is [`Corrupt`].
 
 mod array;
+mod bloom;
 mod export;
 mod file;
 mod input;
@@ -80,6 +81,8 @@ pub enum Plain {
     Array(PlainArray),
     /// A JSON document.
     Json(PlainJson),
+    /// A Bloom filter.
+    Bloom(crate::BloomFilter),
 }
 
 /// An array.
@@ -138,17 +141,20 @@ mod kind {
     pub(super) const ARRAY: u8 = 28;
 }
 
-/// The RDB encoding of module values, as used by RedisJSON. A module id consists of nine 6-bit characters and an
+/// The RDB encoding of module values. A module id consists of nine 6-bit characters and an
 /// encoding version.
 mod module {
     const LETTERS: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     const NAME: &[u8; 9] = b"ReJSON-RL";
 
+    /// The module id of Bloom filters: `MBbloom--`, encoding version 4.
+    pub(super) const BLOOM: u64 = 0x3016_e5a2_89be_f804;
     /// The RedisJSON encoding version that is written, which holds only the JSON text.
     pub(super) const FORM: u64 = 3;
-    /// The opcode that ends a module value. `UNSIGNED` and `STRING` each precede a part of that type.
+    /// The opcode that ends a module value. The others each precede a part of that type.
     pub(super) const END: u64 = 0;
     pub(super) const UNSIGNED: u64 = 2;
+    pub(super) const DOUBLE: u64 = 4;
     pub(super) const STRING: u64 = 5;
 
     /// Decodes the module name from a module id.

@@ -7,6 +7,7 @@
 //! macro generates the dispatch for type name, copying, snapshots, digest and size.
 
 pub(crate) mod array;
+pub(crate) mod bloom;
 mod dictionary;
 mod frozen;
 mod hash;
@@ -14,6 +15,7 @@ pub(crate) mod hyperloglog;
 mod intset;
 pub(crate) mod json;
 mod list;
+mod murmur;
 mod packed;
 mod set;
 pub(crate) mod stream;
@@ -365,6 +367,7 @@ collections! {
     Stream(Box<stream::Stream>) Borrowed = 6, "stream";
     Json(Document) Borrowed = 7, "ReJSON-RL";
     Array(Box<array::Array>) Borrowed = 8, "array";
+    Bloom(Box<bloom::BloomFilter>) Borrowed = 9, "MBbloom--";
 }
 
 /// Every value is as large as the largest variant, so a larger type must be boxed.

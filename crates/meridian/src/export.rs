@@ -34,6 +34,9 @@ pub(crate) struct ExportArguments {
     /// Assume that the --for server has a JSON module
     #[arg(long, requires = "reader")]
     with_json: bool,
+    /// Assume that the --for server has RedisBloom
+    #[arg(long, requires = "reader")]
+    with_bloom: bool,
     #[command(flatten)]
     target: ClusterTarget,
 }
@@ -85,9 +88,11 @@ pub(crate) fn run(arguments: &ExportArguments) -> Result<(), Failure> {
         ));
     }
     let format = match format {
-        FormatArgument::Rdb => {
-            ExportFormat::Rdb { consumer: arguments.reader.map(Into::into), with_json: arguments.with_json }
-        }
+        FormatArgument::Rdb => ExportFormat::Rdb {
+            consumer: arguments.reader.map(Into::into),
+            with_json: arguments.with_json,
+            with_bloom: arguments.with_bloom,
+        },
         FormatArgument::Jsonl => ExportFormat::JsonLines,
     };
     let out = match to {

@@ -85,11 +85,14 @@ impl Source {
             client.call(0, RoutedRequest::keyed(&[b"JSON.TYPE", b"meridian-probe"]))?,
             Value::Error(error) if error.starts_with("ERR")
         );
+        let bloom_probe = client.call(0, RoutedRequest::keyed(&[b"BF.EXISTS", b"meridian-probe", b""]))?;
         let valkey = client.field("valkey_version");
+        // Valkey's filters have another layout.
+        let has_bloom = valkey.is_none() && bloom_probe.as_integer().is_some();
         let mut numbers = valkey.or(client.field("redis_version")).unwrap_or_default().split('.');
         let version = [(); 2].map(|()| numbers.next().and_then(|number| number.parse().ok()).unwrap_or(0));
         Ok(Source {
-            version: ServerVersion { is_valkey: valkey.is_some(), version, has_json },
+            version: ServerVersion { is_valkey: valkey.is_some(), version, has_json, has_bloom },
             is_cluster: !client.slots.is_empty(),
             is_service: client.field("master_replid").is_none(),
             run_id: client.field("run_id").unwrap_or_default().to_owned(),

@@ -47,6 +47,8 @@ pub struct ServerVersion {
     pub version: [u8; 2],
     /// Whether it has the JSON commands.
     pub has_json: bool,
+    /// Whether it has the Bloom filters of RedisBloom. Never set before format 6.
+    pub has_bloom: bool,
 }
 
 impl fmt::Display for ServerVersion {

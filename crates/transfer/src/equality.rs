@@ -142,7 +142,7 @@ pub fn normalized(mut value: Plain, soon: u64) -> Plain {
             fields.sort_unstable();
         }
         Plain::Array(array) => array.elements.sort_unstable(),
-        Plain::Stream(_) | Plain::Text(_) | Plain::List(_) | Plain::Json(_) => {}
+        Plain::Stream(_) | Plain::Text(_) | Plain::List(_) | Plain::Json(_) | Plain::Bloom(_) => {}
     }
     value
 }

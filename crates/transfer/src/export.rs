@@ -20,8 +20,8 @@ use crate::{
 /// The format of an export.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExportFormat {
-    /// An RDB file. Keys that `consumer` cannot load are left out; `with_json` means that it has a module for JSON documents.
-    Rdb { consumer: Option<RdbConsumer>, with_json: bool },
+    /// An RDB file. Keys that `consumer` cannot load are left out; `with_json` and `with_bloom` name its modules.
+    Rdb { consumer: Option<RdbConsumer>, with_json: bool, with_bloom: bool },
     /// JSON Lines.
     JsonLines,
 }
@@ -41,9 +41,10 @@ pub enum RdbConsumer {
 
 impl RdbConsumer {
     /// The reason why this server cannot load a value, if any.
-    fn refusal(self, value: &Plain, with_json: bool) -> Option<&'static str> {
+    fn refusal(self, value: &Plain, with_json: bool, with_bloom: bool) -> Option<&'static str> {
         match value {
             Plain::Json(_) if !with_json => Some("a JSON document needs a module (--with-json)"),
+            Plain::Bloom(_) if !with_bloom => Some("a Bloom filter needs RedisBloom (--with-bloom)"),
             Plain::Array(_) if self != RdbConsumer::Redis88 => Some("an array needs Redis 8.8"),
             Plain::Stream(stream) if stream.needs_redis_8() && self != RdbConsumer::Redis88 => {
                 Some("a stream with the state of XADD IDMP or XNACK needs Redis 8.8")
@@ -179,7 +180,9 @@ impl ExportEncoder<'_> {
         mut take: impl FnMut(&DumpedKey, Plain) -> Result<(), TransferError>,
     ) -> Result<(), TransferError> {
         let refusal = |value: &Plain| match self.format {
-            ExportFormat::Rdb { consumer, with_json } => consumer?.refusal(value, with_json),
+            ExportFormat::Rdb { consumer, with_json, with_bloom } => {
+                consumer?.refusal(value, with_json, with_bloom)
+            }
             ExportFormat::JsonLines => None,
         };
         self.report.keys = 0;

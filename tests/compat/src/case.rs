@@ -75,7 +75,9 @@ pub fn run(text: &str, target: &mut impl Target) -> Result<String, String> {
             let call: Vec<&[u8]> = call.iter().map(Vec::as_slice).collect();
             let shown =
                 show(&target.call(&call), std::mem::take(&mut sorted)).ok_or_else(|| fault("no reply"))?;
-            let recorded = lines.next_if(|(_, next)| !next.is_empty() && !next.starts_with(['>', '@', '#']));
+            let recorded = lines.next_if(|(_, next)| {
+                matches!(*next, "#t" | "#f") || !next.is_empty() && !next.starts_with(['>', '@', '#'])
+            });
             let drifted = recorded.map(|(_, recorded)| recorded).filter(|recorded| {
                 target.has_real_clock() && has_drifted(command, recorded, &shown, began.elapsed())
             });

@@ -28,7 +28,11 @@ use meridian_command::CommandSpec;
 /// Whether the installed Redis (7.0) has a command. The cases of others are blessed by the engine and read by people.
 fn redis_knows(spec: &CommandSpec) -> bool {
     let is_own = spec.docs.since == "none";
-    spec.group.redis() != "json" && !is_own && is_of_redis(spec.docs.since)
+    !is_of_module(spec) && !is_own && is_of_redis(spec.docs.since)
+}
+
+fn is_of_module(spec: &CommandSpec) -> bool {
+    matches!(spec.group.redis(), "json" | "search" | "bloom")
 }
 
 /// Whether the installed Redis has all options of a command.

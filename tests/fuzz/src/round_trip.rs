@@ -31,7 +31,9 @@ pub(crate) fn export(data: &VerifiedSnapshot, format: ExportFormat) -> Vec<u8> {
 /// Panics unless both formats of an export give the same keys and functions back.
 pub(crate) fn check(data: &VerifiedSnapshot) {
     let expected = keys(data);
-    for format in [ExportFormat::JsonLines, ExportFormat::Rdb { consumer: None, with_json: true }] {
+    for format in
+        [ExportFormat::JsonLines, ExportFormat::Rdb { consumer: None, with_json: true, with_bloom: true }]
+    {
         let read =
             VerifiedSnapshot::from_bytes(&export(data, format), &[]).expect("an export can be imported");
         assert_eq!(keys(&read), expected, "{format:?}");

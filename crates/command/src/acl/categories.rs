@@ -32,11 +32,12 @@ bitflags! {
         const JSON = 1 << 21;
         const ARRAY = 1 << 22;
         const SEARCH = 1 << 23;
+        const BLOOM = 1 << 24;
     }
 }
 
 /// Category names without `@`, in bit order.
-const NAMES: [(Categories, &str); 24] = [
+const NAMES: [(Categories, &str); 25] = [
     (Categories::KEYSPACE, "keyspace"),
     (Categories::READ, "read"),
     (Categories::WRITE, "write"),
@@ -61,6 +62,7 @@ const NAMES: [(Categories, &str); 24] = [
     (Categories::JSON, "json"),
     (Categories::ARRAY, "array"),
     (Categories::SEARCH, "search"),
+    (Categories::BLOOM, "bloom"),
 ];
 
 impl Categories {
@@ -112,6 +114,7 @@ impl Categories {
             Group::Json => Categories::JSON,
             Group::Array => Categories::ARRAY,
             Group::Search => Categories::SEARCH,
+            Group::Bloom => Categories::BLOOM,
             Group::PubSub => Categories::PUBSUB,
             Group::Transactions => Categories::TRANSACTION,
             Group::Scripting => Categories::SCRIPTING,

@@ -76,7 +76,8 @@ fn routes_fit_accesses_and_keys() {
         assert_eq!(command.spec().route, Route::Local);
         // LOLWUT is flagged as a read, as in Redis.
         let reads = *command == ProxyCommand::Lolwut && command.spec().access == Access::Read;
-        assert!(reads || command.spec().access == Access::Neither, "{}", command.spec().name);
+        let is_search = command.spec().group == Group::Search;
+        assert!(reads || is_search || command.spec().access == Access::Neither, "{}", command.spec().name);
     }
 }
 

@@ -31,6 +31,7 @@ fn is_self_contained(command: EngineCommand) -> bool {
             | C::JsonSet | C::JsonMerge | C::JsonDel | C::JsonForget | C::JsonClear | C::JsonToggle
             | C::JsonNumincrby | C::JsonNummultby | C::JsonNumpowby | C::JsonStrappend
             | C::JsonArrappend | C::JsonArrinsert | C::JsonArrpop | C::JsonArrtrim
+            | C::BfReserve | C::BfAdd | C::BfMadd | C::BfInsert | C::BfLoadchunk
     )
 }
 

@@ -3,7 +3,7 @@
 use meridian_command::rdb::{opcode, put_length, put_text};
 
 use super::{
-    array, kind, stream,
+    array, bloom, kind, module, stream,
     value::{plain_entries, plain_stream_without_entries},
 };
 use crate::{
@@ -28,6 +28,7 @@ pub(crate) struct LargeKeyExport {
 enum ExportCursor {
     Element(Cursor),
     Entry(StreamId),
+    BloomOffset(u64),
 }
 
 impl LargeKeyExport {
@@ -56,8 +57,12 @@ impl LargeKeyExport {
         Some((head, export))
     }
 
-    /// Scans the value, and returns its RDB type and its number of elements (of nodes, for a stream).
+    /// Scans the value, and returns its RDB type and its number of elements (of nodes, for a stream), or its module id.
     fn survey(&mut self) -> Option<(u8, u64)> {
+        if self.value.bloom().is_some() {
+            self.next = Some(ExportCursor::BloomOffset(0));
+            return Some((kind::MODULE_2, module::BLOOM));
+        }
         if let Some(entries) = self.value.stream() {
             let mut nodes = 0;
             let mut next = Some(StreamId::MIN);
@@ -135,6 +140,9 @@ impl Iterator for LargeKeyExport {
         self.next = match self.next? {
             ExportCursor::Element(cursor) => {
                 self.value.visit(cursor, |element| self.put(&mut out, element)).map(ExportCursor::Element)
+            }
+            ExportCursor::BloomOffset(offset) => {
+                bloom::write_piece(&mut out, self.value.bloom()?, offset).map(ExportCursor::BloomOffset)
             }
             ExportCursor::Entry(from) => {
                 self.put_entries(&mut out, self.value.stream()?, from).map(ExportCursor::Entry)

@@ -106,7 +106,7 @@ impl Plain {
                 stream.producers.take_if(|producers| *producers == PlainProducers::UNUSED);
             }
             Plain::Array(array) => array.elements.sort_unstable(),
-            Plain::Text(_) | Plain::List(_) | Plain::Json(_) => {}
+            Plain::Text(_) | Plain::List(_) | Plain::Json(_) | Plain::Bloom(_) => {}
         }
         self
     }

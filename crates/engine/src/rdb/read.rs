@@ -7,7 +7,7 @@ use meridian_topology::{Feature, Format};
 
 use super::{
     Corrupt, FOOTER, Plain, PlainField, PlainJson, VERSION_MAX, VERSION_MAX_BEFORE_ARRAYS, VERSION_VALKEY,
-    array, input::Input, kind, listpack, module, old, stream,
+    array, bloom, input::Input, kind, listpack, module, old, stream,
 };
 use crate::{
     budget::Meter,
@@ -33,6 +33,11 @@ pub(crate) fn read(payload: &[u8], format: Format, meter: &Meter) -> Result<Plai
     let kind = input.byte()?;
     let value = match kind {
         kind::ARRAY if newest == VERSION_MAX => Plain::Array(array::read(&mut input)?),
+        kind::MODULE_2
+            if format.has(Feature::BloomFilters) && input.clone().length() == Ok(module::BLOOM) =>
+        {
+            Plain::Bloom(bloom::read(&mut input)?)
+        }
         kind::HASH_VALKEY if is_valkey => valkey_table(&mut input)?,
         kind::HASH_METADATA_EARLY if format.has(Feature::MoreDumpTypes) => expiring_table(&mut input, 1)?,
         kind::HASH_LISTPACK_EX_EARLY if format.has(Feature::MoreDumpTypes) => expiring_listpack(&mut input)?,
@@ -252,6 +257,6 @@ fn json_value(input: &mut Input<'_>) -> Result<Plain, Corrupt> {
     json::parse(&text).map(|json| Plain::Json(PlainJson(json))).map_err(|_| Corrupt::Value)
 }
 
-fn module_text(input: &mut Input<'_>) -> Result<Vec<u8>, Corrupt> {
+pub(super) fn module_text(input: &mut Input<'_>) -> Result<Vec<u8>, Corrupt> {
     if input.length()? == module::STRING { input.text() } else { Err(Corrupt::Value) }
 }

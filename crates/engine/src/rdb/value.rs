@@ -70,6 +70,7 @@ pub(crate) fn plain(value: ValueRef<'_>, now_ms: u64) -> Plain {
             next: array.next().unwrap_or(u64::MAX),
             elements: array.range(0, INDEX_MAX).map(|(index, item)| (index, item.text().to_vec())).collect(),
         }),
+        ValueRef::Bloom(filter) => Plain::Bloom((**filter).clone()),
         ValueRef::Json(document) => Plain::Json(PlainJson(document.root().clone())),
     }
 }
@@ -80,6 +81,7 @@ pub(crate) fn restored(plain: Plain, now_ms: u64, settings: &EngineSettings) -> 
         Plain::Text(text) => return Ok(Value::Str(StringValue::new(text, StringForm::Auto))),
         Plain::Json(json) if json.0.depth() > DEPTH_MAX => return Err(NotRestored::Corrupt),
         Plain::Json(json) => return Ok(Document::new(json.0).into_value()),
+        Plain::Bloom(filter) => return Ok(Box::new(filter).into_value()),
         Plain::List(_) => List::default().into_value(),
         Plain::Set(_) => Set::default().into_value(),
         Plain::Hash(_) => Hash::default().into_value(),
@@ -122,7 +124,7 @@ pub(crate) fn extend(writer: &mut Writer<'_>, key: Key<'_>, piece: &Plain) -> Re
             writer.change(key, |stream: &mut Box<Stream>, settings| extend_stream(stream, plain, settings))?
         }
         Plain::Array(plain) => writer.change(key, |array: &mut Box<Array>, _| extend_array(array, plain))?,
-        Plain::Text(_) | Plain::Json(_) => None,
+        Plain::Text(_) | Plain::Json(_) | Plain::Bloom(_) => None,
     };
     extended.and_then(Result::ok).ok_or(ReplyError::PAYLOAD)
 }

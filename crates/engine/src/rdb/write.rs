@@ -3,7 +3,7 @@
 
 use meridian_command::rdb::{put_length, put_text, sealed};
 
-use super::{Dialect, Plain, PlainField, array, kind, module, stream};
+use super::{Dialect, Plain, PlainField, array, bloom, kind, module, stream};
 
 /// Encodes a value as a payload, including the footer.
 pub(crate) fn write(value: &Plain) -> Vec<u8> {
@@ -52,6 +52,12 @@ pub(crate) fn write(value: &Plain) -> Vec<u8> {
         Plain::Array(elements) => {
             out.push(kind::ARRAY);
             array::write(&mut out, elements);
+        }
+        Plain::Bloom(filter) => {
+            out.push(kind::MODULE_2);
+            put_length(&mut out, module::BLOOM);
+            std::iter::successors(Some(0), |offset| bloom::write_piece(&mut out, filter, *offset))
+                .for_each(drop);
         }
         Plain::Json(json) => {
             out.push(kind::MODULE_2);

@@ -6,6 +6,7 @@
 use super::{
     List, Value, ValueRef,
     array::{Array, INDEX_MAX},
+    bloom::BloomFilter,
     dictionary::{Dictionary, encode_field, text},
     stream::Stream,
     zset::Ranked,
@@ -39,6 +40,7 @@ enum FrozenBody {
     SortedSet(Ranked),
     Stream(Box<Stream>),
     Array(Box<Array>),
+    Bloom(Box<BloomFilter>),
 }
 
 /// The position of the next piece: a rank, an index or a hash. The first piece is at 0.
@@ -72,6 +74,7 @@ impl Frozen {
                 hash.table().map(|(form, table)| FrozenBody::Hash(form, table.clone()))?
             }
             ValueRef::SortedSet(set) => FrozenBody::SortedSet(set.freeze()?),
+            ValueRef::Bloom(filter) => FrozenBody::Bloom(Box::clone(filter)),
             ValueRef::Str { .. } | ValueRef::Json(_) => return None,
             ValueRef::List(_) | ValueRef::Stream(_) | ValueRef::Array(_) => match value.into_value() {
                 Value::List(list) => FrozenBody::List(list),
@@ -91,6 +94,11 @@ impl Frozen {
     /// The array, if the value is one.
     pub(crate) fn array(&self) -> Option<&Array> {
         if let FrozenBody::Array(array) = &self.body { Some(array) } else { None }
+    }
+
+    /// The Bloom filter, if the value is one. It yields no [`Element`]s.
+    pub(crate) fn bloom(&self) -> Option<&BloomFilter> {
+        if let FrozenBody::Bloom(filter) = &self.body { Some(filter) } else { None }
     }
 
     /// Calls `each` for every element of one piece. Returns the cursor of the next piece, if any.
@@ -128,7 +136,7 @@ impl Frozen {
                     .for_each(|(index, item)| each(Element::Indexed(index, &item.text())));
                 elements.next().map(|(index, _)| index)
             }
-            FrozenBody::Stream(_) => None,
+            FrozenBody::Stream(_) | FrozenBody::Bloom(_) => None,
         }
     }
 
@@ -140,6 +148,7 @@ impl Frozen {
                 return stream.encode_piece(cursor as usize, PIECE_BYTES, out).map(|node| node as u64);
             }
             FrozenBody::Array(array) => return array.encode_piece(cursor, self.piece, out),
+            FrozenBody::Bloom(filter) => return filter.encode_piece(cursor, PIECE_BYTES, out),
             _ if cursor != 0 => {}
             FrozenBody::List(list) => list.encode_head(out),
             FrozenBody::Set(form, table) | FrozenBody::Hash(form, table) => {

@@ -7,7 +7,6 @@
 
 mod dense;
 mod estimate;
-mod hash;
 mod sparse;
 
 use crate::budget::tally;
@@ -64,7 +63,8 @@ pub(crate) fn encoding(bytes: &[u8]) -> Result<Encoding, Fault> {
 
 /// The index of an element's register, and the value that the element raises it to.
 pub(crate) fn place(element: &[u8]) -> (usize, u8) {
-    let hash = hash::murmur(element);
+    const SEED: u64 = 0xadc8_3b19;
+    let hash = super::murmur::murmur(element, SEED);
     let zeroes = (hash >> REGISTER_BITS | 1 << ZEROES_BITS).trailing_zeros();
     (hash as usize % REGISTERS, zeroes as u8 + 1)
 }

@@ -268,8 +268,13 @@ fn read_bytes(engine: &Engine, line: &str) -> Vec<u8> {
 
 #[test]
 fn after_a_cutover_the_writes_that_the_source_lacks_are_refused() {
-    let redis = |version| ServerVersion { is_valkey: false, version, has_json: version == [8, 8] };
-    let valkey = |version| ServerVersion { is_valkey: true, version, has_json: false };
+    let redis = |version| ServerVersion {
+        is_valkey: false,
+        version,
+        has_json: version == [8, 8],
+        has_bloom: version == [8, 8],
+    };
+    let valkey = |version| ServerVersion { is_valkey: true, version, has_json: false, has_bloom: false };
     let servers = [redis([6, 2]), redis([7, 0]), redis([8, 8]), valkey([8, 1]), valkey([9, 1])];
     // For each of the servers, whether it has the write.
     let cases = [
@@ -280,6 +285,7 @@ fn after_a_cutover_the_writes_that_the_source_lacks_are_refused() {
         ("-yyyy", "LMPOP 1 l LEFT;EXPIRE k 9 GT;FUNCTION FLUSH;XGROUP CREATE x g 0 ENTRIESREAD 1"),
         ("--yyy", "SET k 1 ifeq 2"),
         ("--y-y", "HEXPIRE h 9 FIELDS 1 f;HGETDEL h FIELDS 1 f;MSETEX 1 k 1"),
+        ("--y--", "BF.ADD b x"),
         ("----y", "DELIFEQ k 1"),
         (
             "--y--",

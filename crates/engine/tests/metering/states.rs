@@ -187,6 +187,11 @@ pub(crate) static STATES: &[State] = &[
         filled("ARINSERT k", 60, |n| format!("{}{n}", "x".repeat(100_000)))
     }),
     state("a sparse array", &[G::Array], || filled("ARMSET k", ELEMENTS, |n| format!("{} 1", n << 24))),
+    state("a Bloom filter", &[G::Bloom], || lines(&["BF.RESERVE k 0.01 3000000", "BF.ADD k 7"])),
+    state("a Bloom filter of many layers", &[G::Bloom], || {
+        [lines(&["BF.RESERVE k 0.01 20 EXPANSION 1"]), each(2 * MANY, |n| format!("BF.ADD k {n}"))].concat()
+    }),
+    state("no Bloom filter", &[G::Bloom], || lines(&["BF.ADD j 7"])),
     state("a document", &[G::Json], || {
         let members: Vec<String> = (0..ELEMENTS / 2).map(|n| format!("\"m{n}\":{n}")).collect();
         let elements = vec!["true"; ELEMENTS].join(",");

@@ -101,12 +101,12 @@ mod tests {
     fn commands_are_sorted_into_writes_lacking_ones_and_those_with_several_keys() {
         let mut counts = CommandCounts::default();
         let calls =
-            "set 5,get 9,mset 1,rename 2,evalsha 3,BF.ADD 7,client 1,client|list 1,cluster|meet 1,vadd 0";
+            "set 5,get 9,mset 1,rename 2,evalsha 3,CF.ADD 7,client 1,client|list 1,cluster|meet 1,vadd 0";
         for (name, calls) in calls.split(',').filter_map(|pair| pair.split_once(' ')) {
             counts.add(&format!("cmdstat_{name}:calls={calls},usec=1\r\n"));
         }
         assert_eq!(counts.writes(), Some(8));
-        assert!(counts.lacking().unwrap().ends_with("in use: BF.ADD (7 calls)"));
+        assert!(counts.lacking().unwrap().ends_with("in use: CF.ADD (7 calls)"));
         assert!(counts.crossing_shards().unwrap().ends_with(": EVALSHA (3 calls), RENAME (2 calls)"));
     }
 }

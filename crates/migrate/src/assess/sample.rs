@@ -19,8 +19,8 @@ use crate::{
 /// The keys whose values are read, in each numbered database.
 const SAMPLE_KEYS: u64 = 1000;
 /// The types that meridian has, as TYPE names them. `none` is a key that was deleted meanwhile.
-const TYPES: [&str; 10] =
-    ["none", "string", "list", "set", "zset", "hash", "stream", "array", "ReJSON-RL", "json"];
+const TYPES: [&str; 11] =
+    ["none", "string", "list", "set", "zset", "hash", "stream", "array", "ReJSON-RL", "json", "MBbloom--"];
 /// Modules that add no type which meridian lacks.
 const HARMLESS_MODULES: [&str; 4] = ["ReJSON", "json", "lua", "search"];
 /// The memory of a key besides its name and its value, in bytes.

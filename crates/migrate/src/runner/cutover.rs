@@ -8,7 +8,7 @@
 
 use std::time::{Duration, Instant};
 
-use meridian_topology::LiveStep;
+use meridian_topology::{Feature, LiveStep, ServerVersion};
 use meridian_transfer::Difference;
 
 use super::{
@@ -227,7 +227,7 @@ impl Runner {
     ) -> Result<Duration> {
         let record = self.session.record.clone();
         let freeze = plan.freeze.clone();
-        let restriction = (plan.way_back != WayBackKind::None).then_some(switch.source.version);
+        let restriction = (plan.way_back != WayBackKind::None).then(|| self.restriction(&switch.source));
         if restriction.is_some() {
             record
                 .cluster
@@ -292,6 +292,12 @@ impl Runner {
         self.set_activity(task.map_or(Activity::Idle, Activity::WayBack));
         opened?;
         self.session.folder.remove_streams().map(|()| pause)
+    }
+
+    /// The source's version, as far as all nodes can store it.
+    fn restriction(&self, source: &Source) -> ServerVersion {
+        let is_known = self.session.record.cluster.router.map().format.has(Feature::BloomFilters);
+        ServerVersion { has_bloom: source.version.has_bloom && is_known, ..source.version }
     }
 
     /// Checks that the source takes the writes of a way back as a client, and prepares its guard.

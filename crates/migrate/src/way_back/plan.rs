@@ -269,7 +269,7 @@ fn split(words: Words) -> Vec<Words> {
     let head = match &words[0][..] {
         _ if words.len() <= ELEMENTS_MAX => return vec![words],
         b"RPUSH" | b"LPUSH" | b"RPUSHX" | b"LPUSHX" | b"SADD" | b"SREM" | b"HSET" | b"HMSET" | b"HDEL"
-        | b"ZREM" | b"PFADD" | b"XDEL" | b"ARMSET" => 2,
+        | b"ZREM" | b"PFADD" | b"XDEL" | b"ARMSET" | b"BF.MADD" => 2,
         b"XACK" | b"JSON.ARRAPPEND" => 3,
         b"ZADD" | b"GEOADD" => 2 + words[2..].iter().take_while(is_option).count(),
         _ => return vec![words],

@@ -192,7 +192,8 @@ mod tests {
             let is_runnable = matches!(meridian_command::resolve(&[name.as_bytes()]), Ok((command, _)) if command.spec().arity.admits(1));
             assert!(meridian_command::rows().any(|row| row.name == name) && !is_runnable, "{name}");
         }
-        let server = |is_valkey, version| ServerVersion { is_valkey, version, has_json: false };
+        let server =
+            |is_valkey, version| ServerVersion { is_valkey, version, has_json: false, has_bloom: false };
         assert!(
             is_expected("XSETID", server(false, [6, 2])) && is_expected("HPERSIST", server(false, [7, 4]))
         );

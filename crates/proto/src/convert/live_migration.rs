@@ -16,8 +16,10 @@ fn numbered<T: Copy>(all: &[T], number: i32, field: &'static str) -> Result<T, I
 }
 
 impl From<ServerVersion> for meta::ServerVersion {
-    fn from(ServerVersion { is_valkey, version: [major, minor], has_json }: ServerVersion) -> Self {
-        meta::ServerVersion { is_valkey, major: major.into(), minor: minor.into(), has_json }
+    fn from(
+        ServerVersion { is_valkey, version: [major, minor], has_json, has_bloom }: ServerVersion,
+    ) -> Self {
+        meta::ServerVersion { is_valkey, major: major.into(), minor: minor.into(), has_json, has_bloom }
     }
 }
 
@@ -25,10 +27,10 @@ impl TryFrom<meta::ServerVersion> for ServerVersion {
     type Error = InvalidField;
 
     fn try_from(server: meta::ServerVersion) -> Result<Self, InvalidField> {
-        let meta::ServerVersion { is_valkey, major, minor, has_json } = server;
+        let meta::ServerVersion { is_valkey, major, minor, has_json, has_bloom } = server;
         let byte = |number: u32, field| u8::try_from(number).map_err(|_| InvalidField::at(field));
         let version = [byte(major, "ServerVersion.major")?, byte(minor, "ServerVersion.minor")?];
-        Ok(ServerVersion { is_valkey, version, has_json })
+        Ok(ServerVersion { is_valkey, version, has_json, has_bloom })
     }
 }
 
@@ -137,7 +139,12 @@ mod tests {
             };
             let live = LiveMigration {
                 step,
-                restriction: Some(ServerVersion { is_valkey: true, version: [9, 1], has_json: false }),
+                restriction: Some(ServerVersion {
+                    is_valkey: true,
+                    version: [9, 1],
+                    has_json: false,
+                    has_bloom: false,
+                }),
                 runner: Some(LiveRunner { address: "b:2".into(), secret: "s".into() }),
                 streams: vec![stream],
                 details: [("user".into(), "app".into())].into(),

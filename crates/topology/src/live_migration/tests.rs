@@ -2,7 +2,8 @@ use super::*;
 use crate::{ShardId, ShardInfo, SlotMap, SlotMoveError};
 
 const SHOP: DatabaseId = DatabaseId(1);
-const REDIS_7: ServerVersion = ServerVersion { is_valkey: false, version: [7, 0], has_json: false };
+const REDIS_7: ServerVersion =
+    ServerVersion { is_valkey: false, version: [7, 0], has_json: false, has_bloom: false };
 
 fn map() -> ClusterMap {
     let shop = Database::new("shop", SlotMap::spread(&[ShardId(1)]));

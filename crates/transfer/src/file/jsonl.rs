@@ -71,6 +71,8 @@ enum JsonlLine {
     Array(KeyLine<Array>),
     /// The document as a string, which keeps the order of its members.
     Json(KeyLine<String>),
+    /// The payload of DUMP.
+    Bloom(KeyLine<Text>),
 }
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -195,6 +197,7 @@ pub(crate) fn write(out: &mut dyn Write, key: &super::DumpedKey, value: Plain) -
             let elements = elements.into_iter().map(|(index, text)| (index, text.into())).collect();
             JsonlLine::Array(keyed(key, Array { next, elements }))
         }
+        filter @ Plain::Bloom(_) => JsonlLine::Bloom(keyed(key, filter.payload(Dialect::Redis).into())),
         Plain::Json(document) => {
             JsonlLine::Json(keyed(key, String::from_utf8_lossy(&document.text()).into_owned()))
         }
@@ -260,6 +263,11 @@ fn array(Array { next, elements }: Array) -> Result<Plain, String> {
     Ok(Plain::Array(PlainArray { next, elements }))
 }
 
+fn bloom(payload: Text) -> Result<Plain, String> {
+    let filter = Plain::of_payload(&payload.bytes()?).filter(|value| matches!(value, Plain::Bloom(_)));
+    filter.ok_or_else(|| "the value is not a Bloom filter".to_owned())
+}
+
 /// The state of reading a file.
 #[derive(Default)]
 struct JsonlReader {
@@ -287,6 +295,7 @@ impl JsonlReader {
             JsonlLine::Zset(key) => return item(key, sorted_set),
             JsonlLine::Stream(key) => return item(key, stream),
             JsonlLine::Array(key) => return item(key, array),
+            JsonlLine::Bloom(key) => return item(key, bloom),
             JsonlLine::Json(key) => {
                 return item(key, |text| {
                     PlainJson::parse(text.as_bytes())

@@ -88,6 +88,11 @@ pub fn commands(key: &[u8], value: &Plain, piece: usize) -> Vec<Vec<Vec<u8>>> {
             commands
         }
         Plain::Stream(value) => stream(key, value),
+        Plain::Bloom(filter) => std::iter::successors(filter.dump_chunk(0, piece), |(cursor, _)| {
+            filter.dump_chunk(*cursor, piece.max(1))
+        })
+        .map(|(cursor, data)| words!["BF.LOADCHUNK", key, cursor.to_string(), data])
+        .collect(),
         Plain::Json(document) => {
             let mut commands = Vec::new();
             json(&mut commands, key, "$", document, piece);
@@ -234,6 +239,6 @@ pub(super) fn length_check(value: &Plain) -> Option<(&'static str, usize)> {
         Plain::Hash(fields) if fields.iter().all(|(.., expiry)| expiry.is_none()) => ("HLEN", fields.len()),
         Plain::Stream(stream) => ("XLEN", stream.entries.len()),
         Plain::Array(array) => ("ARCOUNT", array.elements.len()),
-        Plain::Hash(_) | Plain::Json(_) => return None,
+        Plain::Hash(_) | Plain::Json(_) | Plain::Bloom(_) => return None,
     })
 }

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_client::{ErrorClass, RoutedRequest, ServerClient, TimedReply, Words, bytes_of, reply_bytes};
-use meridian_engine::{Dialect, Plain, PlainArray, PlainJson, PlainStream};
+use meridian_engine::{BloomFilter, Dialect, Plain, PlainArray, PlainJson, PlainStream};
 use meridian_resp::Value;
 
 use super::{
@@ -304,6 +304,10 @@ enum PagedValue {
     Text,
     TextParts(Vec<u8>),
     Json,
+    Bloom {
+        cursor: u64,
+        filter: Option<BloomFilter>,
+    },
     List(Words),
     Set {
         cursor: Vec<u8>,
@@ -346,6 +350,7 @@ impl PagedValue {
             (_, "none") => PagedValue::Done(Ok(None)),
             (_, "string") => PagedValue::Text,
             (_, "ReJSON-RL" | "json") => PagedValue::Json,
+            (_, "MBbloom--") => PagedValue::Bloom { cursor: 0, filter: None },
             (_, "list") => PagedValue::List(Vec::new()),
             (_, "set") => PagedValue::Set { cursor, members: BTreeSet::new() },
             (_, "zset") => PagedValue::SortedSet { cursor, members: BTreeMap::new() },
@@ -374,6 +379,7 @@ impl PagedValue {
                 words!["GETRANGE", key, read.len().to_string(), last.to_string()]
             }
             PagedValue::Json => words!["JSON.GET", key],
+            PagedValue::Bloom { cursor, .. } => words!["BF.SCANDUMP", key, cursor.to_string()],
             PagedValue::List(read) => {
                 words!["LRANGE", key, read.len().to_string(), (read.len() + page_elements - 1).to_string()]
             }
@@ -408,6 +414,7 @@ impl PagedValue {
                 }
             }
             PagedValue::Json => PagedValue::done(false, Plain::Json(PlainJson::parse(bytes_of(page)?)?)),
+            PagedValue::Bloom { filter, .. } => PagedValue::with_chunk(filter, page)?,
             PagedValue::List(mut read) => {
                 let elements = each(page, text)?;
                 let is_last = elements.len() < page_elements;
@@ -458,6 +465,20 @@ impl PagedValue {
                 scanned.with_scanned(text(cursor)?, each(found, text)?, has_field_expiry)?
             }
         })
+    }
+
+    fn with_chunk(filter: Option<BloomFilter>, page: &Value) -> Option<PagedValue> {
+        let [cursor, data] = page.as_array()? else { return None };
+        let cursor = u64::try_from(cursor.as_integer()?).ok()?;
+        let filter = match filter {
+            None => BloomFilter::from_header(bytes_of(data)?)?,
+            Some(filter) if cursor == 0 => return Some(PagedValue::done(false, Plain::Bloom(filter))),
+            Some(mut filter) => {
+                filter.load_chunk(cursor, bytes_of(data)?).ok()?;
+                filter
+            }
+        };
+        Some(PagedValue::Bloom { cursor, filter: Some(filter) })
     }
 
     fn with_scanned(self, cursor: Vec<u8>, found: Words, has_field_expiry: bool) -> Option<PagedValue> {

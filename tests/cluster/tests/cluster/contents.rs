@@ -119,6 +119,7 @@ fn content(client: &mut Client, kind: &str, key: &str) -> Result<String> {
         "set" => &[&["SMEMBERS", key]],
         "zset" => &[&["ZRANGE", key, "0", "-1", "WITHSCORES"]],
         "stream" => &[&["XRANGE", key, "-", "+"], &["XINFO", "GROUPS", key], &["XPENDING", key, "g1"]],
+        "MBbloom--" => &[&["BF.INFO", key], &["BF.SCANDUMP", key, "1"]],
         "ReJSON-RL" => &[&["JSON.GET", key]],
         other => bail!("a key of type {other}"),
     };

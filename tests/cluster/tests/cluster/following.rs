@@ -179,7 +179,7 @@ fn a_database_follows_exactly_once_and_switches_its_mode_with_each_step() {
         let values = ["GET a", "GET b", "GET lease", "TTL large"].map(|line| shown(&mut client, line));
         ensure!(values.into_iter().collect::<Result<Vec<_>>>()? == ["3", "2", "held", "-1"]);
 
-        let source = ServerVersion { is_valkey: false, version: [7, 0], has_json: false };
+        let source = ServerVersion { is_valkey: false, version: [7, 0], has_json: false, has_bloom: false };
         migration.change(|live| (live.step, live.restriction) = (LiveStep::Pausing, Some(source)))?;
         [LiveStep::Demoting, LiveStep::CutOver]
             .into_iter()

@@ -13,7 +13,7 @@ use meridian_tests_compat::{
     files::{compare, difference, each, each_about_users, with_shortest_doubles},
 };
 
-use crate::{INSTALLED, redis_knows, version_of};
+use crate::{INSTALLED, is_of_module, redis_knows, version_of};
 
 /// When the engine's cases take place.
 const START_MS: u64 = 1_790_000_000_000;
@@ -52,7 +52,7 @@ fn redis_answers_every_case() {
     let mut check = |spec: &CommandSpec, path: &Path, text: &str| {
         let needed = version_of(since(text).unwrap_or(spec.docs.since));
         let is_own = spec.docs.since == "none";
-        let comparable = spec.group.redis() != "json" && spec.group != Group::Cluster && !is_own;
+        let comparable = !is_of_module(spec) && spec.group != Group::Cluster && !is_own;
         if !comparable || needed > version || (needed > INSTALLED) != (version > INSTALLED) {
             return;
         }

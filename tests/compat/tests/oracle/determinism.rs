@@ -48,7 +48,8 @@ const PER_BACKUP: usize = 40;
 const HASH_SEED: u128 = 11;
 
 /// The commands that are not generated, and why.
-const EXCUSED: [(&str, &str); 10] = [
+const EXCUSED: [(&str, &str); 11] = [
+    ("QUERY-INDEX", "the node answers it outside the log"),
     ("OBJECT|IDLETIME", "each replica answers its own access time; scripts call it"),
     ("OBJECT|FREQ", "each replica answers its own counter"),
     ("MEMORY|USAGE", "each replica answers its own footprint"),

@@ -72,6 +72,13 @@ pub(crate) fn restore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     integer(&args[1])?;
     let ttl = parse_u64(&args[1]).ok_or(ReplyError::RESTORE_TTL)?;
     let plain = read(writer, &args[2])?;
+    // The fence cannot tell: before format 6, such a payload is malformed.
+    if let rdb::Plain::Bloom(_) = plain
+        && writer.fence().is_open()
+        && let Some(server) = writer.fence().restriction.filter(|server| !server.has_bloom)
+    {
+        return Err(ReplyError::source_lacks(&server.to_string(), "this type of value"));
+    }
     let now_ms = writer.time_ms();
     let expired_ms = writer.expired_ms();
     let value = match rdb::restored(plain, expired_ms, writer.settings()) {

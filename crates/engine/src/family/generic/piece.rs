@@ -44,7 +44,7 @@ pub(super) fn record_piece(writer: &mut Writer<'_>, key: Key<'_>, piece: &Plain)
         Plain::Stream(piece) => {
             writer.record_from::<Box<Stream>>(key, |form, stream| record_entries(form, stream, piece));
         }
-        Plain::Text(_) | Plain::Json(_) => {}
+        Plain::Text(_) | Plain::Json(_) | Plain::Bloom(_) => {}
     }
 }
 

@@ -94,7 +94,7 @@ fn held_bytes(reader: &Reader<'_>, spec: &CommandSpec, words: &[&[u8]]) -> usize
         ValueRef::SortedSet(set) => set.len() * ELEMENT,
         ValueRef::Stream(stream) => stream.len() * ELEMENT,
         ValueRef::Array(array) => array.data_bytes(),
-        ValueRef::Json(_) => 0,
+        ValueRef::Json(_) | ValueRef::Bloom(_) => 0,
     };
     let positions = spec.specified_key_positions(words).unwrap_or_default();
     positions.into_iter().filter_map(|at| reader.peek(words[at])).map(held).sum()

@@ -86,6 +86,7 @@ pub(crate) fn price_of_copy(value: &ValueRef<'_>) -> usize {
         ValueRef::Str { .. } => tally::copying(amount.bytes),
         ValueRef::Json(_) => amount.elements * ALLOCATION + tally::copying(amount.bytes),
         ValueRef::Stream(stream) => (amount.elements - stream.amount().elements) * ALLOCATION + of_nodes,
+        ValueRef::Bloom(_) => amount.elements * ALLOCATION + amount.bytes / 2048 * SHARED_CHUNK,
         ValueRef::List(_) => of_nodes,
         ValueRef::Array(_) => amount.elements / 16,
         // Any chunk may hold most of the bytes.

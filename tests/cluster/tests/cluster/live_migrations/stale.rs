@@ -34,6 +34,7 @@ XADD wide 1-1 | f# # |, XGROUP CREATE x g 0 MKSTREAM, *N XADD x #-1 f v, XREADGR
 XCLAIM x g d 0 | #-1 | JUSTID, XNACK x g FAIL IDS 10000 | 1#-1 |, XACK x g | 1#-1 |, XACKDEL x g IDS 10000 | 2#-1 |
 XDELEX x IDS 10000 | 3#-1 |, XDEL x | 4#-1 |
 ARSET a 0 | # |, ARMSET a | 1# v |, ARDEL a | 2# |, ARDELRANGE a | 3# 3# |, ARINSERT b | # |, ARRING r 50 | # |
+BF.MADD bf | # |, BF.INSERT bi ITEMS | # |
 JSON.MSET | j% $ [] |, JSON.ARRAPPEND j1 $ | # |, JSON.ARRINSERT j1 $ 0 | # |";
 
 fn wide_calls() -> Vec<Vec<String>> {

@@ -65,7 +65,7 @@ impl Server {
 
     /// Whether the server can hold the results of a command. It need not have those that only set strings, for example.
     pub(super) fn can_follow(&self, spec: &CommandSpec) -> bool {
-        !matches!(spec.group, Group::Hash | Group::Stream | Group::Array | Group::Json)
+        !matches!(spec.group, Group::Hash | Group::Stream | Group::Array | Group::Json | Group::Bloom)
             || self.commands.contains(spec.name)
     }
 

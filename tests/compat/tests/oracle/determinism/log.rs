@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use meridian_command::{
     Command, EngineCommand, Flags, Protocol, Route, resolve,
+    search::{Catalog, IndexDefinition},
     wire::{self, ExecutionMode, FollowGroup, FollowHead, FollowState},
 };
 use meridian_engine::{
@@ -434,8 +435,12 @@ impl Log {
             0 => next.mode = DatabaseMode::ReadOnly,
             1 => {
                 let version = [self.random.random_range(6..10), self.random.random_range(0..5)];
-                next.restriction =
-                    Some(ServerVersion { is_valkey: self.random.random(), version, has_json: false });
+                next.restriction = Some(ServerVersion {
+                    is_valkey: self.random.random(),
+                    version,
+                    has_json: false,
+                    has_bloom: false,
+                });
             }
             // A migration begins with an empty database, so it never revives data that the last backup omitted.
             2 if !self.engine.may_be_due(self.engine.time_ms()) => next.mode = DatabaseMode::Following,
@@ -521,10 +526,34 @@ impl Log {
         SectionHead { session: self.session, first_sequence: first, watermark, lane, ..head }
     }
 
+    /// Defines a search index, deletes one of its documents, and replaces the definition.
+    fn change_catalog(&mut self) {
+        let [first, second] = [String::new(), self.key()].map(|prefix| {
+            let mut catalog = Catalog::default();
+            catalog.insert(IndexDefinition {
+                name: b"index".to_vec(),
+                prefixes: vec![prefix.into_bytes()],
+                ..IndexDefinition::default()
+            });
+            catalog.encode()
+        });
+        let stamp = Catalog::stamp_of(&first);
+        let policy = ["KEEP", "REPLACE", "ONLY"][self.random.random_range(0..3)];
+        self.propose(&[
+            make(EngineCommand::RestoreCatalog, &[&first, policy.as_bytes()]),
+            make(EngineCommand::UnlinkDocuments, &[&stamp, b"index", b"h"]),
+            make(EngineCommand::SetCatalog, &[&stamp, &second]),
+            make(EngineCommand::CopyCatalog, &[&stamp, &second]),
+        ]);
+    }
+
     /// Makes an entry of a few sections and applies it.
     pub(super) fn step(&mut self) {
         if self.format.has(Feature::MeteredData) && self.random.random_bool(0.005) {
             self.exceed_budget();
+        }
+        if self.format.has(Feature::Search) && self.random.random_bool(0.01) {
+            self.change_catalog();
         }
         self.time_ms += match self.random.random_range(0..100) {
             0 => 20 * 60_000,

@@ -84,7 +84,7 @@ fn parts(value: Plain) -> Option<Vec<String>> {
         Plain::SortedSet(members) => {
             members.iter().map(|(name, score)| format!("{}={score}", text(name))).collect()
         }
-        Plain::Array(_) | Plain::Json(_) => return None,
+        Plain::Array(_) | Plain::Json(_) | Plain::Bloom(_) => return None,
     };
     parts.sort();
     Some(parts)

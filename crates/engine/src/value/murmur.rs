@@ -1,11 +1,10 @@
-//! The hash function for HyperLogLog elements: MurmurHash64A with the same seed as Redis.
+//! MurmurHash64A, with which Redis hashes the elements of HyperLogLogs and Bloom filters.
 
-const SEED: u64 = 0xadc8_3b19;
 const FACTOR: u64 = 0xc6a4_a793_5bd1_e995;
 const SHIFT: u32 = 47;
 
-pub(super) fn murmur(bytes: &[u8]) -> u64 {
-    let mut hash = SEED ^ (bytes.len() as u64).wrapping_mul(FACTOR);
+pub(super) fn murmur(bytes: &[u8], seed: u64) -> u64 {
+    let mut hash = seed ^ (bytes.len() as u64).wrapping_mul(FACTOR);
     let (words, rest) = bytes.as_chunks::<8>();
     for word in words {
         let mut mixed = u64::from_le_bytes(*word).wrapping_mul(FACTOR);
