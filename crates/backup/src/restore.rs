@@ -272,6 +272,7 @@ impl Restore<'_> {
         });
         read.await?;
         writer.finish().await?;
+        writer.restore_catalog().await?;
         let (fence, users) = match closed {
             Some((fence, users)) => (Some(fence), users),
             // Users come last, so that applications cannot log in before all their data is there.

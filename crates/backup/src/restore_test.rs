@@ -86,6 +86,9 @@ impl Scratch {
                 let db_index = u8::try_from(number).ok().filter(|number| *number < DB_INDEX_COUNT);
                 self.db_index = db_index.ok_or_else(|| format!("there is no numbered database {number}"))?;
             }
+            RdbItem::Catalog(encoded) => {
+                drop(self.call(EngineCommand::RestoreCatalog, &[&encoded, b"ONLY"])?)
+            }
             RdbItem::Library(code) => drop(self.call(EngineCommand::FunctionLoad, &[&code])?),
             RdbItem::Key { key, payload, expires_at } => {
                 self.restore_key(&key, &payload, expires_at)?;

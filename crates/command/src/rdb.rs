@@ -7,7 +7,7 @@ mod file;
 pub mod lzf;
 
 pub use checksum::{ChecksumReader, crc64};
-pub use file::RdbWriter;
+pub use file::{CATALOG_FIELD, RdbWriter, catalog_field};
 
 /// The bytes that introduce the records of a file other than keys.
 pub mod opcode {

@@ -59,7 +59,7 @@ impl FullSync {
         only: Option<&DatabasePart>,
     ) -> Result<FullSync, DatabaseExportError> {
         let options = ExportOptions { only, retained_bytes_max: retained_bytes_max(router, database) };
-        let snapshot = RdbStream::with_options(router, database, options).await?;
+        let snapshot = RdbStream::with_options(router, database, options).await?.without_catalog();
         Ok(FullSync { snapshot, is_for_valkey: false, mark: random_id() })
     }
 
@@ -83,7 +83,7 @@ impl FullSync {
         // The leaders must record before the snapshot begins.
         let recording = FeedHead::find(router, database, keep).await?.recording();
         let options = ExportOptions { only: None, retained_bytes_max: retained_bytes_max(router, database) };
-        let snapshot = RdbStream::with_options(router, database, options).await?;
+        let snapshot = RdbStream::with_options(router, database, options).await?.without_catalog();
         let is_for_valkey = dialect == Dialect::Valkey && snapshot.rdb_version() >= VERSION_FIELD_EXPIRY;
         if is_for_valkey && snapshot.rdb_version() > VERSION_FIELD_EXPIRY {
             return Err(FeedFailure::Unavailable(
@@ -185,7 +185,9 @@ fn convert(from: impl Read, mut emit: impl FnMut(Vec<u8>) -> io::Result<()>) -> 
                 let value = Plain::of_payload(&payload).ok_or(io::ErrorKind::InvalidData)?;
                 out.extend(value.item(Dialect::Valkey, db_index, &key, expires_at));
             }
-            RdbItem::Library(_) | RdbItem::Piece { .. } => return Err(io::ErrorKind::InvalidData.into()),
+            RdbItem::Library(_) | RdbItem::Catalog(_) | RdbItem::Piece { .. } => {
+                return Err(io::ErrorKind::InvalidData.into());
+            }
         }
         item = next()?;
         if out.len() >= PIECE_BYTES || item.is_none() {

@@ -114,9 +114,8 @@ pub fn assess(
     if listed.database.slots.shards().len() > 1 && !source.is_cluster {
         warnings.extend(counts.crossing_shards());
     }
-    warnings.extend(
-        sample.modules.iter().map(|module| format!("the indexes of the module {module} are not migrated")),
-    );
+    warnings.extend(sample.indexes.omitted.iter().map(|line| format!("not migrated: {line}")));
+    warnings.extend(sample.indexes.caveat());
     if method != LiveMethod::Scan {
         let stream_rate =
             per_second(counts.stream_bytes.saturating_sub(before.stream_bytes)) / nodes.len() as u64;

@@ -4,6 +4,7 @@
 mod begin;
 mod corrections;
 mod cutover;
+mod indexes;
 mod progress;
 mod repair;
 mod rollback;

@@ -18,7 +18,7 @@ use meridian_proto::{
     copies::{self, CopyRequest, CopyResponse, PositionsRequest},
 };
 use meridian_rt::{Backoff, Retry};
-use meridian_topology::{ClusterMap, Database, DatabaseId, ShardId, SlotRange};
+use meridian_topology::{ClusterMap, Database, DatabaseId, ShardId, Slot, SlotRange, have_slot};
 use tokio::sync::mpsc;
 use tonic::{Code, Status, Streaming};
 
@@ -41,6 +41,8 @@ pub struct DatabaseExportError(String);
 pub struct DatabaseExport {
     /// The source code of the database's function libraries.
     pub libraries: Vec<Bytes>,
+    /// The encoded catalog of search indexes; empty for a part without slot 0.
+    pub catalog: Bytes,
     /// The lowest RDB version that can hold the database's keys; 0 if no shard has reported one.
     pub rdb_version: u32,
     /// The point in the log of each shard at which it was copied.
@@ -108,6 +110,7 @@ fn reason(status: &Status) -> DatabaseExportError {
 struct PausedShard {
     go_on: mpsc::Sender<CopyRequest>,
     libraries: Vec<Bytes>,
+    catalog: Bytes,
     rdb_version: u32,
     position: ShardPosition,
     rest: Streaming<CopyResponse>,
@@ -185,9 +188,12 @@ impl Router {
         // All shards have the same libraries.
         let libraries =
             begun.first_mut().map(|first| std::mem::take(&mut first.libraries)).unwrap_or_default();
+        // The other shards' copies of the catalog may be stale.
+        let deciding = begun.iter().find(|one| have_slot(&one.position.slots, Slot::default()));
+        let catalog = deciding.map(|one| one.catalog.clone()).unwrap_or_default();
         let rdb_version = begun.iter().map(|one| one.rdb_version).max().unwrap_or(0);
         let (positions, rest) = begun.into_iter().map(|one| (one.position, one.rest)).unzip();
-        Ok(DatabaseExport { libraries, rdb_version, positions, rest })
+        Ok(DatabaseExport { libraries, catalog, rdb_version, positions, rest })
     }
 
     async fn begin_export(&self, shard: ShardId, request: CopyRequest) -> Result<PausedShard, Status> {
@@ -203,8 +209,8 @@ impl Router {
             copies::Client::new(channel, MessageLimits::DEFAULT).copy(requests).await?.into_inner();
         let begun = answer(&mut rest).await?;
         let position = self.position(&request, &begun);
-        let CopyResponse { libraries, rdb_version, .. } = begun;
-        Ok(PausedShard { go_on, libraries, rdb_version, position, rest })
+        let CopyResponse { libraries, catalog, rdb_version, .. } = begun;
+        Ok(PausedShard { go_on, libraries, catalog, rdb_version, position, rest })
     }
 
     fn position(&self, request: &CopyRequest, begun: &CopyResponse) -> ShardPosition {

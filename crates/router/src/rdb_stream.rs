@@ -1,7 +1,10 @@
 //! An export of a database as the bytes of an RDB file, for SAVE, SYNC, backups and `meridian export`.
 
 use bytes::Bytes;
-use meridian_command::{REDIS_VERSION, rdb::RdbWriter};
+use meridian_command::{
+    REDIS_VERSION,
+    rdb::{RdbWriter, catalog_field},
+};
 use meridian_rt::clock::wall_ms;
 use meridian_topology::DatabaseId;
 
@@ -51,6 +54,13 @@ impl RdbStream {
         self.copy.rdb_version
     }
 
+    /// Omits the definitions of search indexes.
+    #[must_use]
+    pub fn without_catalog(mut self) -> RdbStream {
+        self.copy.catalog.clear();
+        self
+    }
+
     /// Omits the keys, so that the snapshot contains only function libraries.
     pub fn omit_keys(&mut self) {
         self.without_keys = true;
@@ -64,7 +74,10 @@ impl RdbStream {
         let Some(writer) = &mut self.writer else { return Ok(None) };
         if !self.begun {
             self.begun = true;
-            return Ok(Some(writer.begin(wall_ms() / 1000, REDIS_VERSION, &self.copy.libraries).into()));
+            let head = writer.begin(wall_ms() / 1000, REDIS_VERSION, &self.copy.libraries);
+            let catalog = catalog_field(&self.copy.catalog);
+            writer.add(&catalog);
+            return Ok(Some([head, catalog].concat().into()));
         }
         if !self.without_keys
             && let Some((items, keys)) = self.copy.next().await?

@@ -9,6 +9,7 @@ use std::{
 };
 
 use flate2::{Compression, write::GzEncoder};
+use meridian_command::rdb::catalog_field;
 use meridian_engine::{Dialect, Plain};
 use tempfile::NamedTempFile;
 
@@ -155,9 +156,10 @@ impl ExportEncoder<'_> {
     fn write(&mut self, out: &mut dyn Write) -> Result<(), TransferError> {
         let name = self.name;
         let libraries = &self.data.contents.libraries;
+        let catalog = &self.data.contents.indexes.catalog;
         let failed = |cause| TransferError::Output { name: name.to_owned(), cause };
         let ExportFormat::Rdb { consumer, .. } = self.format else {
-            jsonl::begin(out, libraries).map_err(failed)?;
+            jsonl::begin(out, libraries, catalog).map_err(failed)?;
             self.each(|key, value| jsonl::write(out, key, value).map_err(failed))?;
             return jsonl::end(out).map_err(failed);
         };
@@ -168,6 +170,7 @@ impl ExportEncoder<'_> {
             Ok(())
         })?;
         let mut file = RdbFileWriter::begin(out, version.into(), libraries).map_err(failed)?;
+        file.add(&catalog_field(&catalog.encode())).map_err(failed)?;
         self.each(|key, value| {
             file.add(&value.item(dialect, key.db, &key.name, key.expires_at)).map_err(failed)
         })?;

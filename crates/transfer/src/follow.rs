@@ -30,6 +30,7 @@ use meridian_topology::{DatabaseId, SlotRange, are_valid_ranges};
 use crate::{DatabaseError, DatabaseHandle};
 use shard::ShardWriter;
 pub use translate::changes_nothing;
+pub(crate) use translate::is_search_command;
 use translate::{Translator, db_index_of};
 
 /// [`FollowWriter::is_full`] from this many bytes on. A commit of this size takes some tens of milliseconds.
@@ -200,6 +201,9 @@ impl FollowWriter {
         let translator = &mut self.translator;
         match item {
             RdbItem::Database(number) => self.item_db = db_index_of(number.to_string().as_bytes())?,
+            RdbItem::Catalog(encoded) => {
+                translator.on_all(EngineCommand::RestoreCatalog, 0, &[encoded, b"ONLY"])
+            }
             RdbItem::Library(code) => translator.command(0, &[b"FUNCTION", b"LOAD", code])?,
             // A master of a Redis Cluster may hold keys of a slot that it has lost. It does not serve them.
             RdbItem::Key { key, .. } | RdbItem::Piece { key, .. } if !translator.owns(key) => {}

@@ -5,6 +5,7 @@
 
 mod compare;
 pub(crate) mod guard;
+pub(crate) mod indexes;
 pub(crate) mod pieces;
 pub(crate) mod scan;
 mod source;
@@ -219,6 +220,7 @@ impl KeyCopier {
             }
             Ok(())
         })?;
+        self.indexes(contents, omissions)?;
         let mut slots = MastersBySlots::new();
         if let SourceReader::Server(server) = source
             && !server.slots.is_empty()
@@ -237,6 +239,25 @@ impl KeyCopier {
         } else {
             Ok(())
         }
+    }
+
+    /// Creates the search indexes, which belong to numbered database 0.
+    fn indexes(&mut self, contents: &Inventory, omissions: &mut Omissions) -> Result<(), TransferError> {
+        if self.only.is_some_and(|db| db != 0) {
+            return Ok(());
+        }
+        let mut omitted = contents.indexes.omitted.clone();
+        for index in contents.indexes.catalog.indexes() {
+            omitted.extend(match self.into {
+                None | Some(0) => indexes::create(&mut self.target, index, self.replace)?,
+                Some(_) => Some(indexes::omission(&index.name, "only database 0 can have indexes")),
+            });
+        }
+        omitted.into_iter().for_each(|line| omissions.other(line));
+        if let Some(caveat) = contents.indexes.caveat() {
+            (self.reporter)(TransferEvent::Note(caveat));
+        }
+        Ok(())
     }
 
     fn libraries(&mut self, libraries: &[Bytes], omissions: &mut Omissions) -> Result<(), TransferError> {

@@ -31,6 +31,7 @@ pub use follow::{
     FollowError, FollowPosition, FollowTarget, FollowWriter, changes_nothing, count_keys, followed_position,
 };
 pub use import::building_commands;
+pub use import::indexes::SearchIndexes;
 pub use import::{Import, ImportCounts, ImportOptions, ImportReport, ImportSource};
 pub use meridian_resp::Value as DatabaseReply;
 pub use omissions::Omissions;

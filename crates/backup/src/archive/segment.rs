@@ -362,7 +362,10 @@ impl DatabaseBlocks {
             (self.records, self.times_ms) =
                 (self.records + 1, Some([earliest.min(time_ms), latest.max(time_ms)]));
             let change = match record.change {
-                DataChange::Key { .. } | DataChange::Functions(_) | DataChange::Part { .. } => continue,
+                DataChange::Key { .. }
+                | DataChange::Functions(_)
+                | DataChange::Catalog(_)
+                | DataChange::Part { .. } => continue,
                 DataChange::Flush { .. } | DataChange::Swap { .. } if self.events.len() >= EVENTS_MAX => {
                     self.events_omitted += 1;
                     continue;

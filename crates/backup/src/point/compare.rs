@@ -171,7 +171,7 @@ impl ArchiveTester<'_> {
     }
 }
 
-/// A digest of keys and libraries that depends neither on their order nor on their encoding.
+/// A digest of keys, libraries and the catalog that depends neither on their order nor on their encoding.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct DataDigest {
     keys: u64,
@@ -212,6 +212,7 @@ impl Digester {
         let is_live = |expiry: Option<u64>| expiry.is_none_or(|at_ms| at_ms > self.time_ms);
         let hash = match item {
             RdbItem::Database(db_index) => return Digester { db_index, ..self },
+            RdbItem::Catalog(encoded) => Sha256::digest(encoded),
             RdbItem::Library(code) if self.has_libraries => Sha256::digest(code),
             RdbItem::Key { key, payload, expires_at } if is_live(expires_at) => {
                 let mut value = Plain::of_payload(&payload);

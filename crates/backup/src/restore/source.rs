@@ -18,7 +18,7 @@ pub struct KeySource<'s> {
     pub saved: &'s SavedDatabase,
     /// The point in time, whose base is that backup.
     pub point: Option<&'s mut RestorePoint>,
-    /// Selects keys as the pattern of `SCAN` does, and no function libraries.
+    /// Selects keys as the pattern of `SCAN` does, and no function libraries or search indexes.
     pub pattern: Option<&'s [u8]>,
     /// Limits the bytes that are read.
     pub throttle: &'s mut ByteThrottle,
@@ -95,6 +95,6 @@ fn is_selected(item: &RdbItem, pattern: &[u8]) -> bool {
             pattern == b"*" || Steps(u64::MAX).glob(pattern, key, false)
         }
         RdbItem::Database(_) => true,
-        RdbItem::Library(_) => false,
+        RdbItem::Library(_) | RdbItem::Catalog(_) => false,
     }
 }

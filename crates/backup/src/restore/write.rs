@@ -15,7 +15,7 @@ use meridian_command::{
 use meridian_engine::RdbItem;
 use meridian_router::{Link, Router, ShardCall};
 use meridian_rt::{Backoff, Retry, random, retry::Expired};
-use meridian_topology::{DatabaseId, ExistingKeys, ShardId, slot_of};
+use meridian_topology::{DatabaseId, ExistingKeys, Feature, ShardId, slot_of};
 use meridian_transfer::{DB_INDEX_COUNT, DatabaseError, DatabaseHandle, DatabaseReply, name_in_slot};
 
 use super::{RestoreTask, clock::ClusterClock};
@@ -60,6 +60,8 @@ pub(super) struct KeyWriter<'r> {
     in_flight: FuturesUnordered<BoxFuture<'r, Result<(u64, u64), BackupError>>>,
     /// The large key that is being built.
     staged: Option<StagedKey>,
+    /// The encoded catalog of search indexes, until the keys are written.
+    catalog: Option<Vec<u8>>,
     pub(super) counts: RestoreCounts,
 }
 
@@ -111,6 +113,7 @@ impl<'r> KeyWriter<'r> {
             batches: BTreeMap::new(),
             in_flight: FuturesUnordered::new(),
             staged: None,
+            catalog: None,
             counts: RestoreCounts::default(),
         }
     }
@@ -125,6 +128,13 @@ impl<'r> KeyWriter<'r> {
                 let db_index = u8::try_from(number).ok().filter(|number| *number < DB_INDEX_COUNT);
                 let unknown = || BackupError::Shard(format!("there is no numbered database {number}"));
                 self.db_index = db_index.ok_or_else(unknown)?;
+                Ok(())
+            }
+            RdbItem::Catalog(_) if !self.router.map().format.has(Feature::Search) => {
+                Err(BackupError::Shard("the backup has search indexes: upgrade all nodes first".to_owned()))
+            }
+            RdbItem::Catalog(encoded) => {
+                self.catalog = Some(encoded);
                 Ok(())
             }
             RdbItem::Library(code) => self.load_library(&code).await,
@@ -172,6 +182,19 @@ impl<'r> KeyWriter<'r> {
             self.send(route).await?;
         }
         self.wait_for_fewer_than(1).await
+    }
+
+    /// Defines the file's search indexes. Existing ones of the same names are treated like libraries.
+    ///
+    /// # Errors
+    /// As [`KeyWriter::write`].
+    pub(super) async fn restore_catalog(&mut self) -> Result<(), BackupError> {
+        let Some(encoded) = self.catalog.take() else { return Ok(()) };
+        let policy: &[u8] = if self.replaces_libraries { b"REPLACE" } else { b"KEEP" };
+        match self.call_all(EngineCommand::RestoreCatalog, &[&encoded, policy]).await?.pop() {
+            Some(error) => Err(BackupError::Shard(format!("the search indexes were not restored: {error}"))),
+            None => Ok(()),
+        }
     }
 
     async fn wait_for_fewer_than(&mut self, batches: usize) -> Result<(), BackupError> {

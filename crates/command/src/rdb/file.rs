@@ -56,6 +56,20 @@ impl RdbWriter {
     }
 }
 
+/// The name of the auxiliary field with the catalog of search indexes. Redis ignores it.
+pub const CATALOG_FIELD: &[u8] = b"meridian-search-indexes";
+
+/// The auxiliary field for an encoded catalog. An empty catalog has none.
+pub fn catalog_field(encoded: &[u8]) -> Vec<u8> {
+    let mut out = Vec::new();
+    if !encoded.is_empty() {
+        out.push(opcode::NOTE);
+        put_wide_text(&mut out, CATALOG_FIELD);
+        put_wide_text(&mut out, encoded);
+    }
+    out
+}
+
 /// Appends a string with a length prefix in RDB's 64-bit form.
 fn put_wide_text(out: &mut Vec<u8>, text: &[u8]) {
     out.push(0x81);

@@ -16,7 +16,7 @@ use crate::{
     snapshot::{CorruptSnapshot, Input},
 };
 
-/// The version of a batch without a [`DataChange::Part`], which all releases read.
+/// The version of a batch without a [`DataChange::Part`] or a [`DataChange::Catalog`], which all releases read.
 pub(super) const VERSION_WITHOUT_PARTS: u8 = 1;
 /// The version of the other batches. Since format 6.
 pub(super) const VERSION: u8 = 2;
@@ -50,6 +50,8 @@ pub(super) mod kind {
     pub(crate) const GAP: u8 = 12;
     /// `transaction | count | (shard | log index)…`
     pub(crate) const PART: u8 = 13;
+    /// `catalog`
+    pub(crate) const CATALOG: u8 = 14;
 }
 
 /// Flag for [`ChangeRecord::continues_group`].
@@ -144,6 +146,8 @@ pub enum DataChange<'a> {
     },
     /// The source code of all function libraries, which replace the earlier ones.
     Functions(ChangeArgs<'a>),
+    /// The encoded catalog of search indexes, which replaces the earlier one. A flush of database 0 also empties it.
+    Catalog(&'a [u8]),
     /// The shard has stopped serving slots.
     Closed {
         /// The move's slot version.
@@ -340,6 +344,7 @@ impl<'a> Decoder<'a> {
                 DataChange::Swap { db_indexes, keys: self.number()?, slots: self.slots()? }
             }
             kind::FUNCTIONS => DataChange::Functions(ChangeArgs::read(&mut self.input)?.0),
+            kind::CATALOG => DataChange::Catalog(self.input.bytes()?),
             kind::CLOSED => DataChange::Closed { version: self.number()?, slots: self.slots()? },
             kind::OPENED => DataChange::Opened { version: self.number()?, slots: self.slots()? },
             kind::GAP => DataChange::Gap,

@@ -143,7 +143,8 @@ impl RedisFeed {
                 emit(&[b"FUNCTION", b"FLUSH"]);
                 libraries.for_each(|text| emit(&[b"FUNCTION", b"LOAD", text]));
             }
-            DataChange::Closed { .. }
+            DataChange::Catalog(_)
+            | DataChange::Closed { .. }
             | DataChange::Opened { .. }
             | DataChange::Part { .. }
             | DataChange::Gap => {}

@@ -295,6 +295,8 @@ fn admit(
         DataChange::Swap { db_indexes, slots, .. } => whole(tenures, WholeChange::Swap(*db_indexes), slots),
         // Every shard's record counts, because an export may have taken the libraries from any of them.
         DataChange::Functions(_) => Ok(tenures.has_slots(source.shard)),
+        // The receiver may lack search.
+        DataChange::Catalog(_) => Ok(false),
         DataChange::Closed { version, slots } => {
             tenures.close(source, *version, slots).map_err(|_| FeedError::MissingMark)?;
             Ok(false)

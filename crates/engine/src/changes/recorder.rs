@@ -485,6 +485,12 @@ impl Recorder {
         put_runs(out, slots);
     }
 
+    pub(crate) fn catalog(&mut self, encoded: &[u8]) {
+        let Some(out) = self.begin(kind::CATALOG, 0, encoded.len()) else { return };
+        out[0] = VERSION;
+        put_bytes(out, encoded);
+    }
+
     pub(crate) fn functions<'t>(&mut self, libraries: impl Iterator<Item = &'t [u8]>) {
         self.begin(kind::FUNCTIONS, 0, 0);
         libraries.for_each(|text| self.put_arg(text));

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use meridian_command::{Args, Protocol, ReplyError, ReplyWriter};
-use meridian_topology::{DatabaseId, Format, ShardId, SlotRange, are_valid_ranges, slot_of};
+use meridian_topology::{DatabaseId, Format, ShardId, Slot, SlotRange, are_valid_ranges, slot_of};
 use smallvec::SmallVec;
 
 use super::{
@@ -105,6 +105,8 @@ pub struct Replay {
     until_ms: u64,
     store: Store,
     libraries: Vec<Vec<u8>>,
+    /// Encoded. It is kept outside the store, so that no key is marked for an index.
+    catalog: Vec<u8>,
     tenures: Tenures,
     shards: BTreeMap<ShardId, Progress>,
     /// The numbered database that the backup has selected.
@@ -140,6 +142,7 @@ impl Replay {
             until_ms,
             store,
             libraries: Vec::new(),
+            catalog: Vec::new(),
             tenures,
             shards: shards.collect(),
             db_index: 0,
@@ -158,6 +161,10 @@ impl Replay {
             RdbItem::Database(number) => {
                 let db_index = u8::try_from(*number).ok().filter(|db_index| *db_index < DB_COUNT);
                 self.db_index = db_index.ok_or(ReplayError::Numbered(*number))?;
+                return Ok(());
+            }
+            RdbItem::Catalog(encoded) => {
+                self.catalog.clone_from(encoded);
                 return Ok(());
             }
             RdbItem::Library(text) => {
@@ -207,6 +214,7 @@ impl Replay {
             is_in_backup: index <= progress.base_index,
             tenures: &mut self.tenures,
             libraries: &mut self.libraries,
+            catalog: &mut self.catalog,
             replies: Vec::new(),
         };
         let waits_at = with_writer(&mut self.store, |writer| {
@@ -264,8 +272,8 @@ impl Replay {
         self.store.size().bytes
     }
 
-    /// The libraries, then the keys of each numbered database, without the data that has expired by `time_ms`. Values
-    /// are encoded one at a time, each as a whole.
+    /// The libraries and the catalog, then the keys of each numbered database, without the data that has expired by
+    /// `time_ms`. Values are encoded one at a time, each as a whole.
     pub fn items(&self, time_ms: u64) -> impl Iterator<Item = RdbItem> {
         let keys = self.store.keyspaces().flat_map(move |(_, db_index, keyspace)| {
             let records = keyspace.tables().flat_map(|(_, table)| table.iter()).map(|(_, record)| record);
@@ -279,7 +287,10 @@ impl Replay {
             });
             std::iter::once(RdbItem::Database(db_index.into())).chain(keys)
         });
-        self.libraries.iter().cloned().map(RdbItem::Library).chain(keys)
+        // Only the shard of slot 0 has a catalog that is never stale.
+        let has_catalog = !self.catalog.is_empty() && self.tenures.is_wanted(Slot::default());
+        let catalog = has_catalog.then(|| RdbItem::Catalog(self.catalog.clone()));
+        self.libraries.iter().cloned().map(RdbItem::Library).chain(catalog).chain(keys)
     }
 }
 
@@ -312,6 +323,7 @@ struct Target<'a> {
     is_in_backup: bool,
     tenures: &'a mut Tenures,
     libraries: &'a mut Vec<Vec<u8>>,
+    catalog: &'a mut Vec<u8>,
     /// A buffer for the replies of commands, which are discarded.
     replies: Vec<u8>,
 }
@@ -339,6 +351,9 @@ impl Target<'_> {
                 }
             }
             DataChange::Flush { db_index, slots, .. } => {
+                if matches!(db_index, None | Some(0)) && self.tenures.admits_functions(source) {
+                    self.catalog.clear();
+                }
                 let (slots, is_all) = self.tenures.served(source, &slots);
                 for db_index in db_index.map_or(0..DB_COUNT, |db_index| db_index..db_index + 1) {
                     writer.select(db_index);
@@ -352,6 +367,9 @@ impl Target<'_> {
             DataChange::Functions(libraries) if self.tenures.admits_functions(source) => {
                 *self.libraries = libraries.map(<[u8]>::to_vec).collect();
             }
+            DataChange::Catalog(encoded) if self.tenures.admits_functions(source) => {
+                *self.catalog = encoded.to_vec()
+            }
             DataChange::Closed { version, slots } => {
                 self.tenures.close(source, version, &slots).map_err(missing)?
             }
@@ -361,7 +379,8 @@ impl Target<'_> {
                 }
             }
             DataChange::Gap if !self.is_in_backup => return Err(ReplayError::Gap { shard, index, time_ms }),
-            DataChange::Functions(_) | DataChange::Part { .. } | DataChange::Gap => {}
+            DataChange::Functions(_) | DataChange::Catalog(_) | DataChange::Part { .. } | DataChange::Gap => {
+            }
         }
         Ok(ReplayStep::Done)
     }

@@ -96,7 +96,7 @@ impl Tenures {
         }
     }
 
-    /// Whether to apply a record of functions. Every shard has its own copy of them, and the first slot's shard counts.
+    /// Whether to apply a record of functions or of the catalog. Every shard has a copy, and the first slot's shard counts.
     pub(super) fn admits_functions(&self, source: Source) -> bool {
         self.0.iter().next().is_some_and(|(_, tenure)| tenure.includes(source))
     }

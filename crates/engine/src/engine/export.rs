@@ -35,6 +35,8 @@ pub struct ExportHandle {
     pub revision: u64,
     /// The source code of the database's function libraries.
     pub libraries: Vec<Vec<u8>>,
+    /// This shard's encoded catalog of search indexes.
+    pub catalog: Vec<u8>,
     /// The lowest RDB version that can represent the database's keys.
     pub rdb_version: u16,
 }
@@ -119,7 +121,14 @@ impl Engine {
         let libraries = libraries.map(|(_, library)| library.program.text().to_vec()).collect();
         let is_begun = self.store.shared.walks.begin(number, Walk::of_database(database.0));
         let rdb_version = self.rdb_version(database);
-        is_begun.then_some(ExportHandle { number, libraries, rdb_version, ..self.position(database) })
+        let catalog = self.store.shared.catalogs.encoded(database.0).to_vec();
+        is_begun.then_some(ExportHandle {
+            number,
+            libraries,
+            catalog,
+            rdb_version,
+            ..self.position(database)
+        })
     }
 
     /// The position at which [`Engine::begin_copy`] would begin now. No export begins.
@@ -146,6 +155,7 @@ impl Engine {
             time_ms: self.time_ms,
             expired_ms: if self.fence(database).mode == DatabaseMode::Following { 0 } else { self.time_ms },
             libraries: Vec::new(),
+            catalog: Vec::new(),
             rdb_version: rdb::VERSION,
         }
     }

@@ -48,6 +48,8 @@ fn has_command(server: ServerVersion, command: EngineCommand) -> bool {
     let valkey = match command {
         _ if spec.group == Group::Json => return server.has_json,
         _ if spec.group == Group::Bloom => return server.has_bloom,
+        // The source gets no definitions of indexes, and deleted documents as DEL.
+        C::SetCatalog | C::RestoreCatalog | C::UnlinkDocuments => return true,
         C::Delifeq => return server.is_valkey && server.version >= [9, 0],
         C::Hexpire | C::Hpexpire | C::Hexpireat | C::Hpexpireat | C::Hpersist | C::Hgetex | C::Hsetex => {
             Some([9, 0])

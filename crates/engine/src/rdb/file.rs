@@ -9,7 +9,7 @@ mod stream;
 
 use std::io::{self, Read};
 
-use meridian_command::rdb::{self, ChecksumReader, lzf, opcode};
+use meridian_command::rdb::{self, CATALOG_FIELD, ChecksumReader, lzf, opcode};
 
 use super::{VERSION_ARRAY, VERSION_FIELD_EXPIRY, VERSION_VALKEY, kind, module};
 
@@ -43,6 +43,8 @@ pub enum RdbItem {
     Database(u64),
     /// The source code of a function library.
     Library(Vec<u8>),
+    /// The encoded [catalog](meridian_command::search::Catalog) of search indexes.
+    Catalog(Vec<u8>),
     /// A key with its whole value.
     Key {
         /// The name of the key.
@@ -157,13 +159,11 @@ impl<R: Read> RdbFile<R> {
                 opcode::SLOT_INFO => self.counts(3)?,
                 opcode::IDLE | opcode::FLASH_USE => self.counts(1)?,
                 opcode::FREQUENCY => drop(self.byte()?),
-                opcode::NOTE => {
-                    if self.text()? == b"repl-stream-db" {
-                        self.stream_db = String::from_utf8_lossy(&self.text()?).parse().ok();
-                    } else {
-                        self.skip_text()?;
-                    }
-                }
+                opcode::NOTE => match &self.text()?[..] {
+                    b"repl-stream-db" => self.stream_db = String::from_utf8_lossy(&self.text()?).parse().ok(),
+                    CATALOG_FIELD => return Ok(Some(RdbItem::Catalog(self.text()?))),
+                    _ => self.skip_text()?,
+                },
                 opcode::MODULE => {
                     let id = self.count()?;
                     self.counts(2)?;
@@ -460,6 +460,15 @@ mod tests {
         );
         assert!(matches!(second, RdbItem::Key { key, expires_at: None, .. } if key == b"-1"));
         assert_eq!(*library, RdbItem::Library(b"fnc".to_vec()));
+    }
+
+    #[test]
+    fn the_catalog_is_an_auxiliary_field() {
+        let catalog = RdbItem::Catalog(b"encoded".to_vec());
+        let mut field = Vec::new();
+        catalog.encode(&mut field);
+        assert_eq!(field[0], opcode::NOTE);
+        assert_eq!(items(&file(b"REDIS0010", &[&field])), [catalog]);
     }
 
     #[test]

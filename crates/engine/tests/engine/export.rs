@@ -59,7 +59,7 @@ fn read(file: &[u8]) -> Keys {
     while let Some(item) = rdb.next_item().unwrap() {
         match item {
             RdbItem::Database(number) => db_index = number,
-            RdbItem::Library(_) | RdbItem::Piece { .. } => {
+            RdbItem::Library(_) | RdbItem::Catalog(_) | RdbItem::Piece { .. } => {
                 panic!("libraries stand beside the copy, and keys are whole")
             }
             RdbItem::Key { key, payload, expires_at } => {

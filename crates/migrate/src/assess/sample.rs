@@ -7,7 +7,10 @@ use std::{
 
 use meridian_client::RoutedRequest;
 use meridian_topology::LiveMethod;
-use meridian_transfer::server::{PageScan, contents};
+use meridian_transfer::{
+    SearchIndexes,
+    server::{PageScan, contents},
+};
 
 use crate::{
     MigrateEvent, MigrateReporter,
@@ -31,8 +34,8 @@ const KEY_OVERHEAD_BYTES: u64 = 64;
 pub(super) struct Sample {
     /// The number of all keys of the source.
     pub(super) keys: u64,
-    /// Modules with data besides keys.
-    pub(super) modules: Vec<String>,
+    /// The definitions of its search indexes.
+    pub(super) indexes: SearchIndexes,
     /// The keys whose types were read, by type, each with the first name.
     types: BTreeMap<String, (u64, Vec<u8>)>,
     /// The number of keys whose values were read, their bytes, and the time that this took.
@@ -61,7 +64,7 @@ impl Sample {
             method != LiveMethod::Scan && modules.any(|module| !HARMLESS_MODULES.contains(&module));
         let mut sample = Sample {
             keys: inventory.databases.values().sum(),
-            modules: inventory.modules,
+            indexes: inventory.indexes,
             ..Sample::default()
         };
         for db in inventory.databases.into_keys() {

@@ -61,8 +61,8 @@ struct Switch<'s> {
 }
 
 impl Switch<'_> {
-    fn note(&self, line: Option<String>) {
-        line.into_iter().for_each(|line| (self.reporter)(MigrateEvent::Note(line)));
+    fn note(&self, lines: impl IntoIterator<Item = String>) {
+        lines.into_iter().for_each(|line| (self.reporter)(MigrateEvent::Note(line)));
     }
 }
 
@@ -82,6 +82,8 @@ impl Runner {
         match &self.activity {
             Activity::Streams(streams) if streams.is_complete() => {
                 let copies = streams.copies();
+                // The indexes are built during the comparison. The cutover reports omissions.
+                self.copy_indexes(&mut source.client()?)?;
                 let mut masters = Masters::connect(&source, streams, self.session.record.token())?;
                 streams.written.begin();
                 masters.catch_up(Instant::now() + CATCH_UP_TIMEOUT)?;
@@ -91,6 +93,7 @@ impl Runner {
                 check_no_copy(streams, copies).map(|()| (comparison, copies))
             }
             Activity::Scanner(scanner) if scanner.is_complete() => {
+                self.copy_indexes(&mut source.client()?)?;
                 let _held = scanner.hold();
                 let mut copy =
                     |_: &Sides, db, pairs: &[&KeyPair]| scanner.copy(db, pairs, &|| caller.check());
@@ -246,6 +249,7 @@ impl Runner {
                 return Err(MigrateError::failed("the source is not followed"));
             }
         };
+        let mut client = switch.source.only_master()?.client()?;
         switch.caller.check()?;
         self.session.may_open = false;
         record.change(|migration| migration.restriction = restriction)?;
@@ -282,7 +286,9 @@ impl Runner {
             let begun = task.insert(begun);
             begun.await_connected(deadline.min(Instant::now() + PATIENCE), advice)?;
         }
-        let stopped = stopper.stop_following(deadline);
+        // A source that has become a replica may answer only once it is connected.
+        let copied = self.copy_indexes(&mut client).map(|omissions| switch.note(omissions));
+        let stopped = copied.and_then(|()| stopper.stop_following(deadline));
         drop(stopper);
         let opened = stopped.and_then(|()| {
             self.session.may_open = true;

@@ -184,6 +184,7 @@ impl Runner {
         let losses = way.losses();
         let (mut sides, report) = self.compare_and_repair(source, repair, &progress)?;
         refuse(report)?;
+        self.report_lost_indexes(&mut sides.source, reporter);
         await_short_lag(until)?;
         let mut catch_up = |_: &Sides, _, _: &[&KeyPair]| catch_up();
         let mut resolve = |sides: &mut Sides, db, differing, changing: &[Vec<u8>]| {

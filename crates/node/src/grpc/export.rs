@@ -93,6 +93,7 @@ impl Copies for ExportHandler {
         let position = position(copy.position(), copy.has_diverged());
         let begun = CopyResponse {
             rdb_version: copy.rdb_version().into(),
+            catalog: copy.position().catalog.clone().into(),
             libraries: copy.take_libraries().into_iter().map(Into::into).collect(),
             ..position
         };

@@ -138,8 +138,12 @@ pub(super) fn replay(
     parts: &[InputFile],
     settings: &[ReplaySetting],
 ) -> Result<VerifiedSnapshot, TransferError> {
-    let mut replay =
-        AofReplay { bare: BareEngine { engine: Engine::new(0) }, db: 0, is_in_transaction: false };
+    let mut replay = AofReplay {
+        bare: BareEngine { engine: Engine::new(0) },
+        db: 0,
+        is_in_transaction: false,
+        has_search: false,
+    };
     let now = wall_ms();
     replay.bare.engine.load_foreign_log(now);
     for ReplaySetting { name, value } in NO_LIMITS.iter().chain(settings) {
@@ -174,6 +178,7 @@ pub(super) fn replay(
         replay.db = 0;
         replay.commands(reader).map_err(|error| part.failed(error))?;
     }
+    modules.extend(replay.has_search.then(|| "search".to_owned()));
     let mut state = replay.into_snapshot(scratch)?.with_relative_times(RELATIVE_BELOW_MS, now);
     state.contents.modules = modules;
     Ok(state)
@@ -183,6 +188,8 @@ struct AofReplay {
     bare: BareEngine,
     db: u8,
     is_in_transaction: bool,
+    /// Whether a command about search indexes was skipped.
+    has_search: bool,
 }
 
 impl AofReplay {
@@ -224,6 +231,7 @@ impl AofReplay {
             }
             (b"MULTI", []) => self.is_in_transaction = true,
             (b"EXEC", []) => self.is_in_transaction = false,
+            _ if crate::follow::is_search_command(words) => self.has_search = true,
             _ if crate::changes_nothing(words) => {}
             _ => match resolve(words).map_err(|error| error.text().into_owned())? {
                 (Command::Engine(command), name_len) => return self.execute(command, &words[name_len..]),

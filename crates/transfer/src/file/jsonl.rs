@@ -1,4 +1,4 @@
-//! JSON Lines: one object for each key or library of functions, between a first and a last line that show a file to be whole.
+//! JSON Lines: one object for each key, library or search index, between a first and a last line that show a file to be whole.
 
 use std::{
     collections::BTreeMap,
@@ -7,11 +7,12 @@ use std::{
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
 use bytes::Bytes;
+use meridian_command::search::Catalog;
 use meridian_engine::{Dialect, Plain, PlainArray, PlainJson, PlainStream};
 use serde::{Deserialize, Serialize};
 
 use super::snapshot::{InputFile, VerifiedSnapshot, spool};
-use crate::TransferError;
+use crate::{SearchIndexes, TransferError, import::indexes::define};
 
 pub(super) const BOM: &[u8] = b"\xef\xbb\xbf";
 const VERSION: u32 = 1;
@@ -61,6 +62,13 @@ enum JsonlLine {
     End,
     Function {
         value: Text,
+    },
+    /// The value has the arguments of FT.CREATE after the name.
+    Index {
+        name: Text,
+        #[serde(default)]
+        aliases: Vec<Text>,
+        value: Vec<Text>,
     },
     String(KeyLine<Text>),
     List(KeyLine<Vec<Text>>),
@@ -130,9 +138,19 @@ fn put(out: &mut dyn Write, line: &JsonlLine) -> io::Result<()> {
     out.write_all(b"\n")
 }
 
-/// Writes the first line and the libraries of functions.
-pub(crate) fn begin(out: &mut dyn Write, libraries: &[Bytes]) -> io::Result<()> {
+/// Writes the first line, the search indexes and the libraries of functions.
+pub(crate) fn begin(out: &mut dyn Write, libraries: &[Bytes], catalog: &Catalog) -> io::Result<()> {
     put(out, &JsonlLine::Begin { version: VERSION })?;
+    for index in catalog.indexes().iter().cloned() {
+        put(
+            out,
+            &JsonlLine::Index {
+                name: index.name.into(),
+                aliases: texts(index.aliases),
+                value: texts(index.arguments),
+            },
+        )?;
+    }
     libraries.iter().try_for_each(|library| put(out, &JsonlLine::Function { value: library.to_vec().into() }))
 }
 
@@ -272,6 +290,7 @@ fn bloom(payload: Text) -> Result<Plain, String> {
 #[derive(Default)]
 struct JsonlReader {
     libraries: Vec<Bytes>,
+    indexes: SearchIndexes,
     needs_end: bool,
 }
 
@@ -288,6 +307,9 @@ impl JsonlReader {
             JsonlLine::Begin { version } => return Err(format!("version {version} needs a later meridian")),
             JsonlLine::End => self.needs_end = false,
             JsonlLine::Function { value } => self.libraries.push(value.bytes()?.into()),
+            JsonlLine::Index { name, aliases, value } => {
+                self.indexes.add(define(&name.bytes()?, &bytes(value)?, bytes(aliases)?)?)?
+            }
             JsonlLine::String(key) => return item(key, |text| text.bytes().map(Plain::Text)),
             JsonlLine::List(key) => return item(key, |elements| bytes(elements).map(Plain::List)),
             JsonlLine::Set(key) => return item(key, |members| bytes(members).map(Plain::Set)),
@@ -338,6 +360,7 @@ pub(super) fn read(input: &InputFile) -> Result<VerifiedSnapshot, TransferError>
         return Err(input.failed("the file is cut short: its last line {\"type\":\"end\"} is missing"));
     }
     keys.contents.libraries = reading.libraries;
+    keys.contents.indexes = reading.indexes;
     Ok(keys)
 }
 

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use flate2::bufread::MultiGzDecoder;
 use meridian_command::REDIS_VERSION;
 use meridian_command::rdb::RdbWriter;
+use meridian_command::search::Catalog;
 use meridian_engine::{RdbError, RdbFile, RdbItem};
 use meridian_rt::clock::wall_ms;
 
@@ -95,6 +96,10 @@ impl InputFile {
         while let Some(item) = file.next_item().map_err(failed)? {
             match item {
                 RdbItem::Database(number) => db = number,
+                RdbItem::Catalog(encoded) => {
+                    let unknown = || self.failed("its search indexes are damaged, or need a later meridian");
+                    contents.indexes.catalog = Catalog::decode(&encoded).ok_or_else(unknown)?;
+                }
                 RdbItem::Library(text) => contents.libraries.push(text.into()),
                 RdbItem::Key { key, payload, expires_at } => {
                     *contents.databases.entry(db).or_default() += 1;
@@ -115,6 +120,8 @@ pub struct Inventory {
     pub databases: BTreeMap<u64, u64>,
     /// The source code of each library of functions.
     pub libraries: Vec<Bytes>,
+    /// The definitions of search indexes.
+    pub indexes: crate::SearchIndexes,
     /// Modules with data besides keys, such as search indexes.
     pub modules: Vec<String>,
 }

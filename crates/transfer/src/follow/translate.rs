@@ -154,7 +154,7 @@ impl Translator {
         self.on_all(EngineCommand::FlushSlots, db_index.unwrap_or(0), &[scope, &ranges]);
     }
 
-    fn on_all(&mut self, command: EngineCommand, db_index: u8, args: &[&[u8]]) {
+    pub(super) fn on_all(&mut self, command: EngineCommand, db_index: u8, args: &[&[u8]]) {
         for records in &mut self.records {
             wire::encode(records, head(command, db_index), args.iter().copied());
         }
@@ -183,9 +183,16 @@ pub fn changes_nothing(words: &[&[u8]]) -> bool {
     let is = |at: usize, word: &[u8]| words.get(at).is_some_and(|own| own.eq_ignore_ascii_case(word));
     words.is_empty()
         || IGNORED.iter().any(|name| is(0, name))
+|| is_search_command(words)
         // It reports on an atomic slot migration, whose keys come as ordinary commands.
         || is(0, b"CLUSTER") && is(1, b"SYNCSLOTS")
         || is(0, b"XADD") && is_duplicate(words.get(2..).unwrap_or_default())
+}
+
+/// Whether a command concerns search indexes. Their changes to documents are replicated as ordinary commands.
+pub(crate) fn is_search_command(words: &[&[u8]]) -> bool {
+    let name = words.first().copied().unwrap_or_default();
+    name.strip_prefix(b"_").unwrap_or(name).get(..3).is_some_and(|start| start.eq_ignore_ascii_case(b"FT."))
 }
 
 /// Whether the arguments of XADD after its key are those of a duplicate. A master replaces the `*` of every entry that it
@@ -254,6 +261,13 @@ fn shown(word: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn search_commands_are_skipped() {
+        for name in ["FT._CREATEIFNX", "ft.aliasadd", "_FT.ALTER"] {
+            assert!(changes_nothing(&[name.as_bytes(), b"index"]), "{name}");
+        }
+    }
 
     #[test]
     fn only_an_entry_with_a_producer_and_without_an_id_is_a_duplicate() {

@@ -5,7 +5,7 @@ use meridian_client::{RoutedRequest, ServerAddress, ServerClient, TimedReply, by
 use meridian_resp::Value;
 
 use super::values::{ReadKey, ValueReader};
-use crate::{DumpedKey, Inventory, TransferError};
+use crate::{DumpedKey, Inventory, SearchIndexes, TransferError};
 
 /// The COUNT of each SCAN.
 const SCAN_COUNT: usize = 200;
@@ -98,12 +98,7 @@ pub fn contents(server: &mut ServerClient) -> Result<Inventory, TransferError> {
             *contents.databases.entry(count.db).or_default() += count.keys;
         }
     }
-    if server.info.as_ref().is_ok_and(|info| info.contains("module:name=search")) {
-        let indexes = server.call(0, RoutedRequest::at(&server.entry, &[b"FT._LIST"]))?;
-        contents.modules.extend(
-            indexes.as_array().is_none_or(|indexes| !indexes.is_empty()).then(|| "search".to_owned()),
-        );
-    }
+    contents.indexes = SearchIndexes::read(server)?.unwrap_or_default();
     Ok(contents)
 }
 

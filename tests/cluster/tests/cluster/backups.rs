@@ -2,6 +2,7 @@
 
 mod archive;
 mod faults;
+pub(crate) mod indexes;
 mod jobs;
 mod point_in_time;
 mod races;

@@ -1,5 +1,6 @@
 //! Data comes along from a Redis, out of its snapshot file and while it runs, and goes back to one.
 
+mod indexes;
 mod sources;
 mod targets;
 

@@ -5,6 +5,7 @@ mod contents;
 mod digests;
 mod fences;
 mod identity;
+mod indexes;
 mod living;
 mod relay;
 mod rig;

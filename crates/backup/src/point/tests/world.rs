@@ -48,6 +48,7 @@ pub(super) fn data(items: Vec<RdbItem>, time_ms: u64) -> Data {
                 selected = number;
                 continue;
             }
+            RdbItem::Catalog(encoded) => (16, Vec::new(), (Plain::Text(encoded), None)),
             RdbItem::Library(code) => (16, code, (Plain::Text(Vec::new()), None)),
             RdbItem::Key { expires_at: Some(at_ms), .. } if at_ms <= time_ms => continue,
             RdbItem::Key { key, payload, expires_at } => {

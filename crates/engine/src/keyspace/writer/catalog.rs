@@ -16,6 +16,7 @@ impl Writer<'_> {
         tally::commit();
         if self.shared.catalogs.set(self.database.id, catalog) {
             self.shared.changed = true;
+            self.record_catalog();
         }
     }
 }

@@ -181,6 +181,14 @@ impl Writer<'_> {
         }
     }
 
+    /// Records the database's catalog of search indexes after a change.
+    pub(super) fn record_catalog(&mut self) {
+        if self.is_recording() {
+            let encoded = self.shared.catalogs.encoded(self.database.id).to_vec();
+            self.recording(|changes, _, _| changes.catalog(&encoded));
+        }
+    }
+
     /// Records that the move with this version has closed slots.
     pub(crate) fn record_closed(&mut self, version: u64, slots: &[SlotRange]) {
         if self.is_recording() {
@@ -193,8 +201,11 @@ impl Writer<'_> {
         if self.is_recording() {
             let time_ms = self.time_ms.max(self.shared.time_min_ms).max(self.database.stamp_floor_ms);
             self.shared.changes.opened(version, slots, time_ms);
-            // A replay takes the libraries from the shard of one slot, which may now be this shard.
+            // A replay takes the libraries and the catalog from the shard of one slot, which may now be this shard.
             self.record_functions();
+            if self.indexed().is_some() {
+                self.record_catalog();
+            }
         }
     }
 

@@ -1,6 +1,6 @@
 //! Encodes the items of an RDB file, for keys that do not come from a file.
 
-use meridian_command::rdb::{opcode, put_length, put_text};
+use meridian_command::rdb::{catalog_field, opcode, put_length, put_text};
 
 use super::{RdbError, RdbFile, RdbItem, pieces::PIECE_ELEMENTS};
 use crate::rdb::{VERSION_ARRAY, portable::put_item};
@@ -20,6 +20,7 @@ impl RdbItem {
                 out.push(opcode::FUNCTION);
                 put_text(out, code);
             }
+            RdbItem::Catalog(encoded) => out.extend(catalog_field(encoded)),
             RdbItem::Key { key, payload, expires_at } => put_item(out, key, payload, *expires_at),
             RdbItem::Piece { .. } => panic!("a file holds whole values"),
         }

@@ -17,7 +17,7 @@ const LONG: usize = 9000;
 /// The keys of `shop` before the mistake: the orders, `long`, `other-long` and `late`.
 const KEYS: i64 = 203;
 
-fn connect(dev: &Dev, database: &str) -> Result<Client> {
+pub(super) fn connect(dev: &Dev, database: &str) -> Result<Client> {
     let (user, password) = login(&dev.ask(&["db", "env", database])?)?;
     let mut client = dev.client()?;
     client.call(&["AUTH", &user, &password])?;
@@ -28,12 +28,12 @@ fn number(client: &mut Client, words: &[&str]) -> Result<i64> {
     client.call(words)?.as_integer().with_context(|| format!("{words:?}"))
 }
 
-fn json_of(dev: &Dev, arguments: &[&str]) -> Result<Json> {
+pub(super) fn json_of(dev: &Dev, arguments: &[&str]) -> Result<Json> {
     Ok(serde_json::from_str(&backup(dev, &[arguments, &["--json"]].concat())?)?)
 }
 
 /// Waits until a database's event with this position satisfies the condition.
-fn event(
+pub(super) fn event(
     dev: &Dev,
     place: &str,
     database: &str,
@@ -45,7 +45,7 @@ fn event(
     })
 }
 
-fn text(value: &Json) -> Result<&str> {
+pub(super) fn text(value: &Json) -> Result<&str> {
     value.as_str().with_context(|| format!("{value} is no text"))
 }
 

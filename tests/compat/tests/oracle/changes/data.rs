@@ -49,6 +49,7 @@ impl Data {
         for item in items {
             match item {
                 RdbItem::Database(number) => selected = number,
+                RdbItem::Catalog(_) => {}
                 RdbItem::Library(text) => drop(data.libraries.insert(text)),
                 RdbItem::Key { key, payload, expires_at } => {
                     let value = Plain::of_payload(&payload);

@@ -39,6 +39,7 @@ impl Contents {
                     db_index = number as u8;
                     continue;
                 }
+                RdbItem::Catalog(_) => continue,
                 RdbItem::Library(code) => (
                     FUNCTIONS.to_owned(),
                     (0, String::new()),

@@ -1,0 +1,68 @@
+//! Copies the definitions of search indexes, which neither the source's stream nor the way back carries.
+
+use meridian_client::ServerClient;
+use meridian_command::search::Catalog;
+use meridian_engine::RdbItem;
+use meridian_router::ExportOptions;
+use meridian_topology::Feature;
+use meridian_transfer::SearchIndexes;
+
+use super::Runner;
+use crate::{
+    MigrateEvent, MigrateReporter,
+    error::{MigrateError, Result},
+    target::Correction,
+};
+
+impl Runner {
+    /// Replaces the database's definitions with the source's. Returns a line for each omission.
+    pub(super) fn copy_indexes(&self, source: &mut ServerClient) -> Result<Vec<String>> {
+        let Some(SearchIndexes { catalog, mut omitted, is_incomplete, .. }) = SearchIndexes::read(source)?
+        else {
+            return Ok(Vec::new());
+        };
+        let record = &self.session.record;
+        // A refusal does not show that the definitions of an earlier copy are gone.
+        let is_unknown = is_incomplete && catalog.indexes().is_empty();
+        if !is_unknown && record.cluster.router.map().format.has(Feature::Search) {
+            self.target().correct(
+                record.token(),
+                0,
+                vec![Correction::Item(RdbItem::Catalog(catalog.encode()))],
+            )?;
+        } else if !catalog.indexes().is_empty() {
+            omitted.push("search indexes, because some nodes are not upgraded".to_owned());
+        }
+        Ok(omitted.iter().map(|line| format!("not migrated: {line}")).collect())
+    }
+
+    /// Names the definitions that a rollback loses. A failure to compare them does not prevent it.
+    pub(super) fn report_lost_indexes(&self, source: &mut ServerClient, reporter: &MigrateReporter) {
+        let lines = self
+            .lost_indexes(source)
+            .unwrap_or_else(|error| vec![format!("the search indexes were not compared: {error}")]);
+        lines.into_iter().for_each(|line| reporter(MigrateEvent::Note(line)));
+    }
+
+    fn lost_indexes(&self, source: &mut ServerClient) -> Result<Vec<String>> {
+        let record = &self.session.record;
+        // An export begins with the catalog, and ends when it is dropped.
+        let export = record.cluster.router.export_database(record.database(), ExportOptions::default());
+        let encoded = record
+            .cluster
+            .runtime
+            .block_on(Box::pin(export))
+            .map_err(|error| MigrateError::server("meridian", error))?
+            .catalog;
+        let own =
+            Catalog::decode(&encoded).ok_or_else(|| MigrateError::failed("they need a later meridian"))?;
+        let there = SearchIndexes::read(source)?.unwrap_or_default().catalog;
+        let lost = own.indexes().iter().filter(|index| there.find(&index.name) != Some(*index));
+        Ok(lost
+            .map(|index| {
+                let name = index.name.escape_ascii();
+                format!("the search index \"{name}\" is new or has changed, and is not copied to the source")
+            })
+            .collect())
+    }
+}
