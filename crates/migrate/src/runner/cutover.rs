@@ -8,7 +8,7 @@
 
 use std::time::{Duration, Instant};
 
-use meridian_topology::LiveStep;
+use meridian_topology::{Feature, LiveStep, ServerVersion};
 use meridian_transfer::Difference;
 
 use super::{
@@ -61,8 +61,8 @@ struct Switch<'s> {
 }
 
 impl Switch<'_> {
-    fn note(&self, line: Option<String>) {
-        line.into_iter().for_each(|line| (self.reporter)(MigrateEvent::Note(line)));
+    fn note(&self, lines: impl IntoIterator<Item = String>) {
+        lines.into_iter().for_each(|line| (self.reporter)(MigrateEvent::Note(line)));
     }
 }
 
@@ -82,6 +82,8 @@ impl Runner {
         match &self.activity {
             Activity::Streams(streams) if streams.is_complete() => {
                 let copies = streams.copies();
+                // The indexes are built during the comparison. The cutover reports omissions.
+                self.copy_indexes(&mut source.client()?)?;
                 let mut masters = Masters::connect(&source, streams, self.session.record.token())?;
                 streams.written.begin();
                 masters.catch_up(Instant::now() + CATCH_UP_TIMEOUT)?;
@@ -91,6 +93,7 @@ impl Runner {
                 check_no_copy(streams, copies).map(|()| (comparison, copies))
             }
             Activity::Scanner(scanner) if scanner.is_complete() => {
+                self.copy_indexes(&mut source.client()?)?;
                 let _held = scanner.hold();
                 let mut copy =
                     |_: &Sides, db, pairs: &[&KeyPair]| scanner.copy(db, pairs, &|| caller.check());
@@ -227,7 +230,7 @@ impl Runner {
     ) -> Result<Duration> {
         let record = self.session.record.clone();
         let freeze = plan.freeze.clone();
-        let restriction = (plan.way_back != WayBackKind::None).then_some(switch.source.version);
+        let restriction = (plan.way_back != WayBackKind::None).then(|| self.restriction(&switch.source));
         if restriction.is_some() {
             record
                 .cluster
@@ -246,6 +249,7 @@ impl Runner {
                 return Err(MigrateError::failed("the source is not followed"));
             }
         };
+        let mut client = switch.source.only_master()?.client()?;
         switch.caller.check()?;
         self.session.may_open = false;
         record.change(|migration| migration.restriction = restriction)?;
@@ -282,7 +286,9 @@ impl Runner {
             let begun = task.insert(begun);
             begun.await_connected(deadline.min(Instant::now() + PATIENCE), advice)?;
         }
-        let stopped = stopper.stop_following(deadline);
+        // A source that has become a replica may answer only once it is connected.
+        let copied = self.copy_indexes(&mut client).map(|omissions| switch.note(omissions));
+        let stopped = copied.and_then(|()| stopper.stop_following(deadline));
         drop(stopper);
         let opened = stopped.and_then(|()| {
             self.session.may_open = true;
@@ -292,6 +298,12 @@ impl Runner {
         self.set_activity(task.map_or(Activity::Idle, Activity::WayBack));
         opened?;
         self.session.folder.remove_streams().map(|()| pause)
+    }
+
+    /// The source's version, as far as all nodes can store it.
+    fn restriction(&self, source: &Source) -> ServerVersion {
+        let is_known = self.session.record.cluster.router.map().format.has(Feature::BloomFilters);
+        ServerVersion { has_bloom: source.version.has_bloom && is_known, ..source.version }
     }
 
     /// Checks that the source takes the writes of a way back as a client, and prepares its guard.
