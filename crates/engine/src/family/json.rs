@@ -10,6 +10,8 @@ pub(crate) mod length;
 pub(crate) mod number;
 pub(crate) mod set;
 
+use std::{borrow::Cow, ops::Deref};
+
 use meridian_command::{ReplyError, ReplyWriter, number::parse_i64};
 
 use crate::{
@@ -62,7 +64,11 @@ fn document<'w>(writer: &'w mut Writer<'_>, key: Key<'_>) -> Result<Option<&'w D
 }
 
 /// The values that a path selects.
-fn select<'d>(meter: &'d Meter, document: &'d Document, path: &Path) -> Result<Vec<&'d Json>, ReplyError> {
+fn select<'d>(
+    meter: &'d Meter,
+    document: &'d Document,
+    path: &Path,
+) -> Result<Vec<Cow<'d, Json>>, ReplyError> {
     path.values(document.root(), meter)
 }
 
@@ -70,18 +76,18 @@ fn select<'d>(meter: &'d Meter, document: &'d Document, path: &Path) -> Result<V
 enum PathMatches<'d> {
     NoKey,
     /// The first value that a legacy path selects, if any.
-    First(Option<&'d Json>),
-    All(Vec<&'d Json>),
+    First(Option<Cow<'d, Json>>),
+    All(Vec<Cow<'d, Json>>),
 }
 
-impl<'d> PathMatches<'d> {
-    fn values(&self) -> impl Iterator<Item = &'d Json> {
+impl PathMatches<'_> {
+    fn values(&self) -> impl Iterator<Item = &Json> {
         let values = match self {
             PathMatches::NoKey => &[],
             PathMatches::First(first) => first.as_slice(),
             PathMatches::All(all) => &all[..],
         };
-        values.iter().copied()
+        values.iter().map(Cow::as_ref)
     }
 }
 
@@ -89,7 +95,7 @@ fn find<'a>(reader: &Reader<'a>, key: &[u8], path: &Path) -> Result<PathMatches<
     let document = reader.collection::<Document>(key).map_err(other_type)?;
     let Some(document) = document else { return Ok(PathMatches::NoKey) };
     let values = select(reader.meter(), document, path)?;
-    Ok(if path.is_legacy() { PathMatches::First(values.first().copied()) } else { PathMatches::All(values) })
+    Ok(if path.is_legacy() { PathMatches::First(values.first().cloned()) } else { PathMatches::All(values) })
 }
 
 /// Whether a path selects any value that satisfies `kind`. Fails if the key does not exist.
@@ -101,7 +107,7 @@ fn selects(
 ) -> Result<bool, ReplyError> {
     let meter = writer.meter();
     let document = document(writer, key)?.ok_or(ReplyError::JSON_NO_KEY)?;
-    Ok(select(meter, document, path)?.into_iter().any(kind))
+    Ok(select(meter, document, path)?.iter().any(|value| kind(value)))
 }
 
 /// Returns the locations of the values that a path selects. Fails if the key does not exist.
@@ -113,7 +119,7 @@ fn locations(writer: &mut Writer<'_>, key: Key<'_>, path: &Path) -> Result<Vec<L
 
 /// Charges for traversing each of these values. Computing the price takes the same traversal, so this stops as soon as
 /// the budget is exceeded.
-fn pay_walks<'j>(meter: &Meter, mut values: impl Iterator<Item = &'j Json>) -> Outcome {
+fn pay_walks(meter: &Meter, mut values: impl Iterator<Item: Deref<Target = Json>>) -> Outcome {
     if meter.is_enforced() { values.try_for_each(|value| meter.spend(2 * value.weight())) } else { Ok(()) }
 }
 
@@ -141,7 +147,7 @@ fn change_each<R>(
     let document = document(writer, key)?.ok_or(ReplyError::JSON_NO_KEY)?;
     for location in &locations {
         if let Some(value) = document.root().at(location) {
-            check(value, location)?;
+            check(&value, location)?;
         }
     }
     let changed = writer.change_if::<Document, _>(key, |document, _| {

@@ -1,5 +1,7 @@
 //! Copies parts of hashes and JSON documents for an index or a query.
 
+use std::borrow::Cow;
+
 use meridian_command::{
     ReplyError,
     search::{Column, ColumnForm, Datum, DocumentType},
@@ -61,9 +63,9 @@ impl Allowance<'_> {
             Json::Object(_) => Datum::Object,
             Json::Array(elements) => {
                 self.take(elements.len() * size_of::<f64>())?;
-                match elements.iter().map(Json::number).collect::<Option<Vec<f64>>>() {
+                match elements.numbers() {
                     Some(numbers) if !numbers.is_empty() => Datum::Numbers(numbers),
-                    _ => Datum::List(elements.iter().map(|one| self.value(one)).collect::<Result<_, _>>()?),
+                    _ => Datum::List(elements.iter().map(|one| self.value(&one)).collect::<Result<_, _>>()?),
                 }
             }
         })
@@ -76,14 +78,14 @@ impl Allowance<'_> {
         self.take(out.len() - start)
     }
 
-    fn matches(&mut self, found: &[&Json], form: ColumnForm) -> Result<Datum, ReplyError> {
+    fn matches(&mut self, found: &[Cow<'_, Json>], form: ColumnForm) -> Result<Datum, ReplyError> {
         let mut text = Vec::new();
         match (form, found) {
             (_, []) | (ColumnForm::Fields, _) => return Ok(Datum::Missing),
             (ColumnForm::Values, _) => {
                 return found.iter().map(|one| self.value(one)).collect::<Result<_, _>>().map(Datum::List);
             }
-            (ColumnForm::First, [first @ (Json::Array(_) | Json::Object(_)), ..]) => {
+            (ColumnForm::First, [Cow::Borrowed(first @ (Json::Array(_) | Json::Object(_))), ..]) => {
                 self.serialize(first, &mut text)?
             }
             (ColumnForm::First, [first, ..]) => return self.value(first),

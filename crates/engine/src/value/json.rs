@@ -5,10 +5,13 @@
 //! a document is bounded by [`DEPTH_MAX`], so all code that changes a document must enforce that limit. A key holds a
 //! [`Document`].
 
+use std::borrow::Cow;
+
 use super::Amount;
 use crate::{budget::tally, local::Footprint};
 
 mod document;
+mod elements;
 mod number;
 mod object;
 mod parse;
@@ -16,6 +19,7 @@ pub(crate) mod path;
 mod write;
 
 pub(crate) use document::Document;
+pub(crate) use elements::JsonElements;
 pub(crate) use number::Arithmetic;
 pub(crate) use object::{Object, ObjectMember};
 pub(crate) use parse::parse;
@@ -35,7 +39,7 @@ pub(crate) enum Json {
     /// Always finite.
     Float(f64),
     Text(Box<str>),
-    Array(Vec<Json>),
+    Array(JsonElements),
     Object(Box<Object>),
 }
 
@@ -84,7 +88,7 @@ impl Json {
     /// The nesting depth of arrays and objects in this value; 0 for a scalar.
     pub(crate) fn depth(&self) -> usize {
         match self {
-            Json::Array(elements) => 1 + elements.iter().map(Json::depth).max().unwrap_or(0),
+            Json::Array(elements) => 1 + elements.iter().map(|one| one.depth()).max().unwrap_or(0),
             Json::Object(object) => 1 + object.iter().map(|member| member.value.depth()).max().unwrap_or(0),
             _ => 0,
         }
@@ -95,7 +99,7 @@ impl Json {
         match self {
             Json::Null | Json::Bool(_) | Json::Int(_) | Json::BigInt(_) | Json::Float(_) => 0,
             Json::Text(text) => text.len(),
-            Json::Array(elements) => elements.capacity() * size_of::<Json>(),
+            Json::Array(elements) => elements.own_size(),
             Json::Object(object) => size_of::<Object>() + object.own_size(),
         }
     }
@@ -104,7 +108,7 @@ impl Json {
     pub(super) fn heap_size(&self) -> usize {
         tally::charge(1);
         let inner: usize = match self {
-            Json::Array(elements) => elements.iter().map(Json::heap_size).sum(),
+            Json::Array(elements) => elements.iter().map(|one| one.heap_size()).sum(),
             Json::Object(object) => object.iter().map(|member| member.value.heap_size()).sum(),
             _ => 0,
         };
@@ -120,7 +124,7 @@ impl Json {
     pub(crate) fn weight(&self) -> usize {
         match self {
             Json::Text(text) => 4 + text.len() / 64,
-            Json::Array(elements) => 4 + elements.iter().map(Json::weight).sum::<usize>(),
+            Json::Array(elements) => 4 + elements.iter().map(|one| one.weight()).sum::<usize>(),
             Json::Object(object) => 4 + object.iter().map(|member| 4 + member.value.weight()).sum::<usize>(),
             _ => 4,
         }
@@ -137,7 +141,7 @@ impl Json {
         };
         match self {
             Json::Text(text) => own(text.len()),
-            Json::Array(elements) => elements.iter().map(|element| (0, element)).fold(own(0), add),
+            Json::Array(elements) => elements.iter().fold(own(0), |sum, one| add(sum, (0, &one))),
             Json::Object(object) => {
                 object.iter().map(|member| (member.name.len(), &member.value)).fold(own(0), add)
             }
@@ -145,31 +149,43 @@ impl Json {
         }
     }
 
-    /// The element or member at a position.
-    pub(crate) fn child(&self, position: usize) -> Option<&Json> {
-        match self {
-            Json::Array(elements) => elements.get(position),
-            Json::Object(object) => object.at(position).map(|member| &member.value),
+    /// The element or member at a position. An owned parent is a packed float, which has none.
+    fn child<'j>(parent: &Cow<'j, Json>, position: usize) -> Option<Cow<'j, Json>> {
+        match parent {
+            Cow::Borrowed(Json::Array(elements)) => elements.get(position),
+            Cow::Borrowed(Json::Object(object)) => {
+                object.at(position).map(|member| Cow::Borrowed(&member.value))
+            }
             _ => None,
         }
     }
 
     /// The value at a location.
-    pub(crate) fn at(&self, location: &[u32]) -> Option<&Json> {
-        location.iter().try_fold(self, |value, position| value.child(*position as usize))
+    pub(crate) fn at(&self, location: &[u32]) -> Option<Cow<'_, Json>> {
+        location
+            .iter()
+            .try_fold(Cow::Borrowed(self), |value, position| Json::child(&value, *position as usize))
+    }
+
+    /// The array or object at a location.
+    pub(crate) fn container_at(&self, location: &[u32]) -> Option<&Json> {
+        match self.at(location)? {
+            Cow::Borrowed(value @ (Json::Array(_) | Json::Object(_))) => Some(value),
+            _ => None,
+        }
     }
 
     /// Converts a location into steps that identify object members by name.
     fn steps_to(&self, location: &[u32]) -> Vec<LocationStep> {
-        let mut value = Some(self);
+        let mut value = Some(Cow::Borrowed(self));
         let step = |position: &u32| {
-            let step = match value {
+            let step = match value.as_deref() {
                 Some(Json::Object(object)) => {
                     object.at(*position as usize).map(|member| LocationStep::Name(member.name.clone()))
                 }
                 _ => None,
             };
-            value = value.and_then(|value| value.child(*position as usize));
+            value = value.take().and_then(|value| Json::child(&value, *position as usize));
             step.unwrap_or(LocationStep::Element(*position))
         };
         location.iter().map(step).collect()
@@ -177,26 +193,32 @@ impl Json {
 
     /// Resolves steps to a location, or returns `None` if the value no longer exists.
     fn location_of(&self, steps: &[LocationStep]) -> Option<Location> {
-        let mut value = self;
+        let mut value = Cow::Borrowed(self);
         let mut location = Location::new();
         for step in steps {
-            let position = match (step, value) {
+            let position = match (step, &*value) {
                 (LocationStep::Name(name), Json::Object(object)) => {
                     u32::try_from(object.position(name)?).ok()?
                 }
                 (LocationStep::Element(position), Json::Array(_)) => *position,
                 _ => return None,
             };
-            value = value.child(position as usize)?;
+            value = Json::child(&value, position as usize)?;
             location.push(position);
         }
         Some(location)
     }
 
-    /// The value at a previously found location, or `None` if a later change has removed it.
-    pub(crate) fn at_mut(&mut self, location: &[u32]) -> Option<&mut Json> {
+    /// The value at a previously found location, or `None` if a later change has removed it. Unpacks the array
+    /// that holds the value, and adds the growth to `heap_size`.
+    fn at_mut(&mut self, location: &[u32], heap_size: &mut usize) -> Option<&mut Json> {
         location.iter().try_fold(self, |value, position| match value {
-            Json::Array(elements) => elements.get_mut(*position as usize),
+            Json::Array(elements) => {
+                let before = elements.own_size();
+                elements.unpack();
+                *heap_size += elements.own_size() - before;
+                elements.unpack().get_mut(*position as usize)
+            }
             Json::Object(object) => object.at_mut(*position as usize),
             _ => None,
         })
@@ -231,7 +253,7 @@ impl Json {
     /// Empties a container or sets a number to 0. Returns false if it was already empty or 0, or is of another type.
     pub(crate) fn clear(&mut self) -> bool {
         match self {
-            Json::Array(elements) if !elements.is_empty() => *elements = Vec::new(),
+            Json::Array(elements) if elements.len() > 0 => *elements = JsonElements::new(Vec::new()),
             Json::Object(object) if !object.is_empty() => object.clear(),
             Json::Int(value) if *value != 0 => *value = 0,
             Json::BigInt(_) => *self = Json::Int(0),

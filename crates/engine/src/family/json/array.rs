@@ -10,7 +10,7 @@ use crate::{
     effect::EventClass,
     family::Outcome,
     keyspace::{Reader, Writer},
-    value::json::{Json, Layout},
+    value::json::{Json, JsonElements, Layout},
 };
 
 /// The end of the error message for a legacy path that selects no array.
@@ -60,7 +60,7 @@ fn insert(
             _ => Ok(()),
         },
         |document, location| {
-            let Some(Json::Array(elements)) = document.root().at(location) else { return None };
+            let Some(Json::Array(elements)) = document.root().container_at(location) else { return None };
             let position = position(elements.len())?;
             document.insert(location, position, &values)
         },
@@ -113,7 +113,7 @@ pub(crate) fn arrpop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
             if index == -1 { Ok(()) } else { meter.spend(elements.len()) }
         },
         |document, location| {
-            let Some(Json::Array(elements)) = document.root().at(location) else { return None };
+            let Some(Json::Array(elements)) = document.root().container_at(location) else { return None };
             let position = position(elements.len());
             Some(document.pop(location, position))
         },
@@ -139,7 +139,7 @@ pub(crate) fn arrtrim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
         &path,
         |value, _| pay_walks(meter, std::iter::once(value)),
         |document, location| {
-            let Some(Json::Array(elements)) = document.root().at(location) else { return None };
+            let Some(Json::Array(elements)) = document.root().container_at(location) else { return None };
             document.trim(location, kept(start, stop, elements.len()))
         },
     )?;
@@ -178,12 +178,12 @@ pub(crate) fn arrindex(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWri
         PathMatches::NoKey => return Err(ReplyError::json_no_path(text(&args[1])?)),
         PathMatches::First(value) => {
             let value = value.ok_or_else(|| ReplyError::json_no_path(path.text()))?;
-            reply.integer(place(value).ok_or_else(|| ReplyError::json_wrong_kind("array", value.kind()))?);
+            reply.integer(place(&value).ok_or_else(|| ReplyError::json_wrong_kind("array", value.kind()))?);
         }
         PathMatches::All(values) => {
             reply.array(values.len());
             for value in values {
-                match place(value) {
+                match place(&value) {
                     Some(place) => reply.integer(place),
                     None => reply.null(),
                 }
@@ -195,12 +195,13 @@ pub(crate) fn arrindex(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWri
 
 /// Returns the first index of `wanted` in `start..stop`, or -1 if it is not there. A `stop` of 0 means the end of the
 /// array.
-fn index_of(elements: &[Json], wanted: &Json, start: i64, stop: i64) -> i64 {
+fn index_of(elements: &JsonElements, wanted: &Json, start: i64, stop: i64) -> i64 {
     let length = elements.len() as i64;
     let from_either_end =
         |index: i64| if index < 0 { length.saturating_add(index).max(0) } else { index.min(length) };
     let start = from_either_end(start).min((length - 1).max(0)) as usize;
     let stop = if stop == 0 { elements.len() } else { from_either_end(stop) as usize };
-    let range = elements.get(start..stop).unwrap_or_default();
-    range.iter().position(|element| element == wanted).map_or(-1, |place| (start + place) as i64)
+    (start..stop)
+        .find(|place| elements.get(*place).as_deref() == Some(wanted))
+        .map_or(-1, |place| place as i64)
 }

@@ -22,7 +22,8 @@ pub(crate) fn del(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWrit
     };
     let locations = path.locations(document.root(), meter)?;
     // Removing a value moves its siblings.
-    let parent = locations.first().and_then(|location| document.root().at(location.split_last()?.1));
+    let parent =
+        locations.first().and_then(|location| document.root().container_at(location.split_last()?.1));
     meter.spend(match parent {
         Some(Json::Array(elements)) => elements.len(),
         Some(Json::Object(object)) => object.len() * 4,

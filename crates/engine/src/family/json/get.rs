@@ -1,6 +1,6 @@
 //! Commands that return values: JSON.GET, JSON.MGET, JSON.RESP, JSON.TYPE.
 
-use std::collections::BTreeMap;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use meridian_command::{Args, EngineCommand, Protocol, ReplyError, ReplyWriter};
 
@@ -170,7 +170,7 @@ fn write_expanded(
     for values in all {
         reply.array(values.len());
         for value in values {
-            request.format.write(value, &request.layout, reply);
+            request.format.write(&value, &request.layout, reply);
         }
     }
     Ok(())
@@ -186,8 +186,8 @@ fn expand(value: &Json, reply: &mut ReplyWriter<'_>) {
         Json::Text(text) => reply.bulk(text.as_bytes()),
         Json::Array(elements) => {
             reply.array(elements.len());
-            for element in elements {
-                expand(element, reply);
+            for element in elements.iter() {
+                expand(&element, reply);
             }
         }
         Json::Object(object) => {
@@ -202,7 +202,7 @@ fn expand(value: &Json, reply: &mut ReplyWriter<'_>) {
 
 /// Serializes the first selected value if `first` is set, otherwise an array of all of them.
 fn write_selected(
-    values: Vec<&Json>,
+    values: Vec<Cow<'_, Json>>,
     quoted: &str,
     first: bool,
     layout: &Layout<'_>,
@@ -248,14 +248,14 @@ pub(crate) fn resp(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
     match find(reader, &args[0], &path)? {
         PathMatches::NoKey => reply.null(),
         PathMatches::First(None) => return Err(ReplyError::json_no_path(path.text())),
-        PathMatches::First(Some(value)) => write_resp(value, reply),
+        PathMatches::First(Some(value)) => write_resp(&value, reply),
         PathMatches::All(values) => {
             reply.array(values.len());
             for value in values {
                 if reply.is_over() {
                     break;
                 }
-                write_resp(value, reply);
+                write_resp(&value, reply);
             }
         }
     }
@@ -274,8 +274,8 @@ fn write_resp(value: &Json, reply: &mut ReplyWriter<'_>) {
         Json::Array(elements) => {
             reply.array(elements.len() + 1);
             reply.simple("[");
-            for element in elements {
-                write_resp(element, reply);
+            for element in elements.iter() {
+                write_resp(&element, reply);
             }
         }
         Json::Object(object) => {

@@ -1,5 +1,7 @@
 //! Commands that report sizes and object keys: JSON.STRLEN, JSON.ARRLEN, JSON.OBJLEN, JSON.OBJKEYS, JSON.DEBUG MEMORY.
 
+use std::borrow::Cow;
+
 use meridian_command::{Args, ReplyError, ReplyWriter};
 
 use super::{PathMatches, find, path_or_root, text};
@@ -21,7 +23,8 @@ pub(crate) fn strlen(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrite
         PathMatches::NoKey => return Err(ReplyError::JSON_NO_KEY),
         PathMatches::First(value) => {
             let value = value.ok_or_else(|| ReplyError::json_no_path(path.text()))?;
-            reply.integer(measure(value).ok_or_else(|| ReplyError::json_wrong_kind("string", value.kind()))?);
+            reply
+                .integer(measure(&value).ok_or_else(|| ReplyError::json_wrong_kind("string", value.kind()))?);
         }
         PathMatches::All(values) => reply_with_sizes(&values, measure, reply),
     }
@@ -41,14 +44,18 @@ pub(crate) fn arrlen(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrite
             // The error messages quote the path exactly as the client sent it.
             let sent = args.get(1).map_or(Ok("."), |sent| text(sent))?;
             let value = value.ok_or_else(|| ReplyError::json_no_path(sent))?;
-            reply.integer(measure(value).ok_or_else(|| ReplyError::json_no_path_or(sent, "not an array"))?);
+            reply.integer(measure(&value).ok_or_else(|| ReplyError::json_no_path_or(sent, "not an array"))?);
         }
         PathMatches::All(values) => reply_with_sizes(&values, measure, reply),
     }
     Ok(())
 }
 
-fn reply_with_sizes(values: &[&Json], measure: fn(&Json) -> Option<i64>, reply: &mut ReplyWriter<'_>) {
+fn reply_with_sizes(
+    values: &[Cow<'_, Json>],
+    measure: fn(&Json) -> Option<i64>,
+    reply: &mut ReplyWriter<'_>,
+) {
     reply.array(values.len());
     for value in values {
         match measure(value) {
@@ -95,12 +102,12 @@ fn of_objects(
         PathMatches::NoKey if path.is_legacy() => reply.null(),
         PathMatches::NoKey => return Err((refusals.no_key)(&path)),
         PathMatches::First(None) => reply.null(),
-        PathMatches::First(Some(Json::Object(object))) => write(object, reply),
-        PathMatches::First(Some(other)) => return Err((refusals.wrong_kind)(&path, other)),
+        PathMatches::First(Some(Cow::Borrowed(Json::Object(object)))) => write(object, reply),
+        PathMatches::First(Some(other)) => return Err((refusals.wrong_kind)(&path, &other)),
         PathMatches::All(values) => {
             reply.array(values.len());
             for value in values {
-                match value {
+                match &*value {
                     _ if reply.is_over() => break,
                     Json::Object(object) => write(object, reply),
                     _ => reply.null(),
@@ -125,11 +132,11 @@ pub(crate) fn memory(
         PathMatches::NoKey if path.is_legacy() => reply.integer(0),
         PathMatches::NoKey => reply.array(0),
         PathMatches::First(None) => return Err(ReplyError::json_no_path(path.text())),
-        PathMatches::First(Some(value)) => reply.integer(size(value)),
+        PathMatches::First(Some(value)) => reply.integer(size(&value)),
         PathMatches::All(values) => {
             reply.array(values.len());
             for value in values {
-                reply.integer(size(value));
+                reply.integer(size(&value));
             }
         }
     }

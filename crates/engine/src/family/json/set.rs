@@ -82,7 +82,7 @@ fn target(
         Last::Name(name) => name,
     };
     let mut parents = path.parents(document.root(), meter)?;
-    parents.retain(|parent| match document.root().at(parent) {
+    parents.retain(|parent| match document.root().container_at(parent) {
         Some(Json::Object(object)) => object.get(name).is_none(),
         _ => false,
     });

@@ -3,7 +3,10 @@
 //! Only the changed part is measured, never the whole document, so the cost of a change is proportional to the data
 //! that it touches.
 
-use super::{Arithmetic, DEPTH_MAX, Json, Location, LocationStep, Object, ObjectMember, object::take_each};
+use super::{
+    Arithmetic, DEPTH_MAX, Json, JsonElements, Location, LocationStep, Object, ObjectMember,
+    object::take_each,
+};
 use crate::{
     budget::tally,
     local::Footprint,
@@ -49,7 +52,7 @@ impl Document {
 
     /// Replaces the value at a location. Returns false if it no longer exists.
     pub(crate) fn replace(&mut self, location: &[u32], value: Json) -> bool {
-        let Some(old) = self.root.at_mut(location) else { return false };
+        let Some(old) = self.root.at_mut(location, &mut self.heap_size) else { return false };
         let added = value.heap_size();
         let removed = old.heap_size();
         *old = value;
@@ -60,7 +63,9 @@ impl Document {
     /// Adds a member to the object at a location, or replaces the member's value. Returns false if there is no object
     /// at the location.
     pub(crate) fn set_member(&mut self, location: &[u32], name: &str, value: Json) -> bool {
-        let Some(Json::Object(object)) = self.root.at_mut(location) else { return false };
+        let Some(Json::Object(object)) = self.root.at_mut(location, &mut self.heap_size) else {
+            return false;
+        };
         let removed = object.own_size() + object.get(name).map_or(0, Json::heap_size);
         let added = value.heap_size();
         object.set(name, value);
@@ -72,10 +77,10 @@ impl Document {
     /// Removes the values at the ascending `positions` from the container at a location, and returns how many it
     /// removed. Makes a single pass over the container, regardless of their number.
     pub(crate) fn remove_each(&mut self, location: &[u32], positions: &[u32]) -> usize {
-        let Some(parent) = self.root.at_mut(location) else { return 0 };
+        let Some(parent) = self.root.at_mut(location, &mut self.heap_size) else { return 0 };
         let before = parent.own_size();
         let removed: Vec<Json> = match parent {
-            Json::Array(elements) => take_each(elements, positions),
+            Json::Array(elements) => take_each(elements.unpack(), positions),
             Json::Object(object) => {
                 object.remove_each(positions).into_iter().map(|member| member.value).collect()
             }
@@ -99,21 +104,21 @@ impl Document {
 
     /// Negates the boolean at a location, and returns the new value.
     pub(crate) fn toggle(&mut self, location: &[u32]) -> Option<bool> {
-        let Some(Json::Bool(value)) = self.root.at_mut(location) else { return None };
+        let Some(Json::Bool(value)) = self.root.at_mut(location, &mut self.heap_size) else { return None };
         *value = !*value;
         Some(*value)
     }
 
     /// Applies an arithmetic operation to the number at a location, and returns the new value.
     pub(crate) fn compute(&mut self, location: &[u32], how: Arithmetic, operand: &Json) -> Option<&Json> {
-        let value = self.root.at_mut(location)?;
+        let value = self.root.at_mut(location, &mut self.heap_size)?;
         *value = value.computed(how, operand)?;
         Some(value)
     }
 
     /// Appends to the string at a location, and returns its new length in bytes.
     pub(crate) fn append_text(&mut self, location: &[u32], tail: &str) -> Option<usize> {
-        let Some(Json::Text(text)) = self.root.at_mut(location) else { return None };
+        let Some(Json::Text(text)) = self.root.at_mut(location, &mut self.heap_size) else { return None };
         tally::charge(tally::copying(text.len() + tail.len()));
         let mut longer = String::with_capacity(text.len() + tail.len());
         longer.extend([&**text, tail]);
@@ -126,11 +131,11 @@ impl Document {
 
     /// Inserts values at `position` in the array at a location, and returns the new length.
     pub(crate) fn insert(&mut self, location: &[u32], position: usize, values: &[Json]) -> Option<usize> {
-        let array = self.root.at_mut(location)?;
+        let array = self.root.at_mut(location, &mut self.heap_size)?;
         let before = array.own_size();
         let Json::Array(elements) = array else { return None };
         let position = position.min(elements.len());
-        elements.splice(position..position, values.iter().cloned());
+        elements.unpack().splice(position..position, values.iter().cloned());
         let length = elements.len();
         let added: usize = values.iter().map(Json::heap_size).sum();
         let after = array.own_size();
@@ -140,9 +145,11 @@ impl Document {
 
     /// Removes and returns an element of the array at a location.
     pub(crate) fn pop(&mut self, location: &[u32], position: usize) -> Option<Json> {
-        let Json::Array(elements) = self.root.at_mut(location)? else { return None };
-        let popped = (position < elements.len()).then(|| elements.remove(position))?;
-        self.resized(popped.heap_size(), 0);
+        let Json::Array(elements) = self.root.at_mut(location, &mut self.heap_size)? else { return None };
+        let before = elements.own_size();
+        let popped = (position < elements.len()).then(|| elements.unpack().remove(position))?;
+        let after = elements.own_size();
+        self.resized(before + popped.heap_size(), after);
         Some(popped)
     }
 
@@ -150,6 +157,7 @@ impl Document {
     pub(crate) fn trim(&mut self, location: &[u32], range: std::ops::Range<usize>) -> Option<usize> {
         self.remeasured(location, |value| {
             let Json::Array(elements) = value else { return None };
+            let elements = elements.unpack();
             elements.truncate(range.end);
             elements.drain(..range.start.min(elements.len()));
             elements.shrink_to_fit();
@@ -159,7 +167,7 @@ impl Document {
     }
 
     fn remeasured<R>(&mut self, location: &[u32], change: impl FnOnce(&mut Json) -> R) -> Option<R> {
-        let value = self.root.at_mut(location)?;
+        let value = self.root.at_mut(location, &mut self.heap_size)?;
         let before = value.heap_size();
         let outcome = change(value);
         let after = value.heap_size();
@@ -240,8 +248,8 @@ fn encode(value: &Json, out: &mut Vec<u8>) {
         Json::Array(elements) => {
             out.push(ARRAY);
             put_varint(out, elements.len() as u64);
-            for element in elements {
-                encode(element, out);
+            for element in elements.iter() {
+                encode(&element, out);
             }
         }
         Json::Object(object) => {
@@ -277,7 +285,7 @@ fn decode(input: &mut Input<'_>, depth: usize) -> Result<Json, CorruptSnapshot> 
             for _ in 0..input.varint()? {
                 elements.push(decode(input, depth + 1)?);
             }
-            Json::Array(elements)
+            Json::Array(JsonElements::new(elements))
         }
         OBJECT => {
             let mut members = Vec::new();
@@ -315,6 +323,7 @@ mod tests {
             any::<i64>().prop_map(|value| value.to_string()),
             any::<u64>().prop_map(|value| value.to_string()),
             (-1e9..1e9_f64).prop_map(|value| format!("{value:?}")),
+            prop::collection::vec(-1.0..1.0_f64, 14..20).prop_map(|floats| format!("{floats:?}")),
             "[a-c]{0,3}".prop_map(|value| format!("{value:?}")),
         ];
         leaf.prop_recursive(4, 40, 5, |inner| {
@@ -341,7 +350,7 @@ mod tests {
         assert_eq!(document.root().text(), br#"{"a":[1,3,4],"o":{"m7":7,"m27":27}}"#);
         assert_eq!(document.remove_each(&[0, 0], &[0]), 0);
         assert_eq!(document.heap_size, document.root.heap_size());
-        let Some(Json::Object(object)) = document.root().at(&[1]) else { panic!("an object") };
+        let Some(Json::Object(object)) = document.root().container_at(&[1]) else { panic!("an object") };
         assert_eq!(object.position("m27"), Some(1));
     }
 

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 
-use super::{Json, Object, ObjectMember};
+use super::{Json, JsonElements, Object, ObjectMember};
 
 /// Parses a text that holds exactly one JSON value, or returns the error message.
 pub(crate) fn parse(text: &[u8]) -> Result<Json, String> {
@@ -55,8 +55,7 @@ impl<'de> Visitor<'de> for Build {
         while let Some(element) = elements.next_element()? {
             array.push(element);
         }
-        array.shrink_to_fit();
-        Ok(Json::Array(array))
+        Ok(Json::Array(JsonElements::new(array)))
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Json, A::Error> {

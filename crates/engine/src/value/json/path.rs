@@ -9,6 +9,8 @@ mod evaluate;
 mod filter;
 mod parse;
 
+use std::borrow::Cow;
+
 use evaluate::{VISITS_LOCATED_MAX, VISITS_MAX, Walk};
 use filter::Filter;
 use meridian_command::ReplyError;
@@ -101,16 +103,16 @@ impl Path {
         &self,
         document: &'j Json,
         meter: &'j Meter,
-    ) -> Result<Vec<&'j Json>, ReplyError> {
+    ) -> Result<Vec<Cow<'j, Json>>, ReplyError> {
         let walk = Walk::new(document, VISITS_MAX, meter);
-        let found = walk.steps(&self.steps, vec![(document, ())])?;
+        let found = walk.steps(&self.steps, vec![(Cow::Borrowed(document), ())])?;
         Ok(found.into_iter().map(|(value, ())| value).collect())
     }
 
     /// The locations of the matching values, in order and without duplicates.
     pub(crate) fn locations(&self, document: &Json, meter: &Meter) -> Result<Vec<Location>, ReplyError> {
         let walk = Walk::new(document, VISITS_LOCATED_MAX, meter);
-        let found = walk.steps(&self.steps, vec![(document, Location::new())])?;
+        let found = walk.steps(&self.steps, vec![(Cow::Borrowed(document), Location::new())])?;
         // Charges in advance for looking up and changing each match.
         meter.spend(found.len() * 10)?;
         let mut locations: Vec<Location> = found.into_iter().map(|(_, location)| location).collect();
@@ -139,7 +141,7 @@ impl Path {
     pub(crate) fn parents(&self, document: &Json, meter: &Meter) -> Result<Vec<Location>, ReplyError> {
         let walk = Walk::new(document, VISITS_LOCATED_MAX, meter);
         let (_, steps) = self.steps.split_last().unwrap_or((&PathStep::ALL, &[]));
-        let found = walk.steps(steps, vec![(document, Location::new())])?;
+        let found = walk.steps(steps, vec![(Cow::Borrowed(document), Location::new())])?;
         Ok(found.into_iter().map(|(_, location)| location).collect())
     }
 

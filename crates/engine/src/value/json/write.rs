@@ -1,5 +1,7 @@
 //! Serializes JSON values, compactly or pretty-printed.
 
+use std::ops::Deref;
+
 use super::Json;
 use crate::budget::tally;
 
@@ -58,11 +60,11 @@ impl Json {
 
 impl Layout<'_> {
     /// Appends an array of values, at nesting depth `level`.
-    pub(crate) fn array<'v>(
+    pub(crate) fn array(
         &self,
         out: &mut Vec<u8>,
         level: usize,
-        elements: impl ExactSizeIterator<Item = &'v Json>,
+        elements: impl ExactSizeIterator<Item: Deref<Target = Json>>,
     ) {
         out.push(b'[');
         let any = elements.len() > 0;

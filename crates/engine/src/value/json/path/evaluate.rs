@@ -1,6 +1,6 @@
 //! Evaluates a JSON path against a document.
 
-use std::cell::Cell;
+use std::{borrow::Cow, cell::Cell};
 
 use meridian_command::ReplyError;
 
@@ -18,6 +18,9 @@ pub(super) const VISITS_LOCATED_MAX: usize = 1 << 22;
 
 /// Work units charged per visited value.
 const VISIT: usize = 4;
+
+/// A value in the document, or a copy of a packed float.
+type Visited<'j> = Cow<'j, Json>;
 
 /// The record kept of the way to a value: its location, or `()` if only the value is needed.
 pub(super) trait Trail: Clone {
@@ -62,15 +65,15 @@ impl<'j> Walk<'j> {
     pub(super) fn steps<T: Trail>(
         &self,
         steps: &[PathStep],
-        mut found: Vec<(&'j Json, T)>,
-    ) -> Result<Vec<(&'j Json, T)>, ReplyError> {
+        mut found: Vec<(Visited<'j>, T)>,
+    ) -> Result<Vec<(Visited<'j>, T)>, ReplyError> {
         for step in steps {
             let mut next = Vec::new();
             for (value, trail) in found {
                 if step.deep {
-                    self.deep(&step.selector, value, &trail, &mut next)?;
+                    self.deep(&step.selector, &value, &trail, &mut next)?;
                 } else {
-                    self.select(&step.selector, value, &trail, &mut next)?;
+                    self.select(&step.selector, &value, &trail, &mut next)?;
                 }
             }
             found = next;
@@ -88,15 +91,15 @@ impl<'j> Walk<'j> {
     fn deep<T: Trail>(
         &self,
         selector: &Selector,
-        value: &'j Json,
+        value: &Visited<'j>,
         trail: &T,
-        found: &mut Vec<(&'j Json, T)>,
+        found: &mut Vec<(Visited<'j>, T)>,
     ) -> Result<(), ReplyError> {
         self.select(selector, value, trail, found)?;
         for (position, child) in children(value).enumerate() {
             self.visit(1)?;
-            if matches!(child, Json::Array(_) | Json::Object(_)) {
-                self.deep(selector, child, &trail.to(position), found)?;
+            if matches!(*child, Json::Array(_) | Json::Object(_)) {
+                self.deep(selector, &child, &trail.to(position), found)?;
             }
         }
         Ok(())
@@ -105,9 +108,9 @@ impl<'j> Walk<'j> {
     /// Adds a value to the matches, and charges for it.
     fn keep<T: Trail>(
         &self,
-        value: &'j Json,
+        value: Visited<'j>,
         trail: T,
-        found: &mut Vec<(&'j Json, T)>,
+        found: &mut Vec<(Visited<'j>, T)>,
     ) -> Result<(), ReplyError> {
         self.meter.spend(trail.steps() * 4)?;
         // Short lists are not charged for memory: filters create many of them, but free each immediately.
@@ -126,14 +129,14 @@ impl<'j> Walk<'j> {
     fn select<T: Trail>(
         &self,
         selector: &Selector,
-        value: &'j Json,
+        value: &Visited<'j>,
         trail: &T,
-        found: &mut Vec<(&'j Json, T)>,
+        found: &mut Vec<(Visited<'j>, T)>,
     ) -> Result<(), ReplyError> {
         self.visit(1)?;
         let mut add = |position: Option<usize>| {
             let Some(position) = position else { return Ok(()) };
-            let Some(child) = value.child(position) else { return Ok(()) };
+            let Some(child) = Json::child(value, position) else { return Ok(()) };
             self.visit(1)?;
             self.keep(child, trail.to(position), found)
         };
@@ -156,17 +159,17 @@ impl<'j> Walk<'j> {
     fn filter<T: Trail>(
         &self,
         filter: &Filter,
-        value: &'j Json,
+        value: &Visited<'j>,
         trail: &T,
-        found: &mut Vec<(&'j Json, T)>,
+        found: &mut Vec<(Visited<'j>, T)>,
     ) -> Result<(), ReplyError> {
         // A scalar has no children, so the filter tests the scalar itself, as in RedisJSON.
-        if !matches!(value, Json::Array(_) | Json::Object(_)) && filter.admits(self, value)? {
-            self.keep(value, trail.clone(), found)?;
+        if !matches!(**value, Json::Array(_) | Json::Object(_)) && filter.admits(self, value)? {
+            self.keep(value.clone(), trail.clone(), found)?;
         }
         for (position, child) in children(value).enumerate() {
             self.visit(1)?;
-            if filter.admits(self, child)? {
+            if filter.admits(self, &child)? {
                 self.keep(child, trail.to(position), found)?;
             }
         }
@@ -175,13 +178,13 @@ impl<'j> Walk<'j> {
 }
 
 /// The elements of an array or the values of an object, in order.
-fn children(value: &Json) -> impl ExactSizeIterator<Item = &Json> {
-    let length = match value {
+fn children<'j>(value: &Visited<'j>) -> impl ExactSizeIterator<Item = Visited<'j>> {
+    let length = match &**value {
         Json::Array(elements) => elements.len(),
         Json::Object(object) => object.len(),
         _ => 0,
     };
-    (0..length).map(move |position| value.child(position).unwrap_or(&Json::Null))
+    (0..length).map(move |position| Json::child(value, position).unwrap_or(Cow::Borrowed(&Json::Null)))
 }
 
 fn named(value: &Json, name: &str) -> Option<usize> {

@@ -1,6 +1,6 @@
 //! Filter expressions in JSON paths, such as `[?(@.price < 10 && @.name =~ "^a")]`.
 
-use std::cmp::Ordering;
+use std::{borrow::Cow, cmp::Ordering};
 
 use meridian_command::ReplyError;
 use regex::{Regex, RegexBuilder};
@@ -97,7 +97,7 @@ impl Filter {
                 let texts = text.values(walk, value)?;
                 for source in from.values(walk, value)? {
                     walk.visit(PATTERN_VISITS)?;
-                    let Json::Text(source) = source else { continue };
+                    let Json::Text(source) = &*source else { continue };
                     walk.meter.spend(regex_work(source.as_bytes()))?;
                     if let Some(pattern) = pattern(source)
                         && any_match(walk, &pattern, &texts)?
@@ -112,23 +112,27 @@ impl Filter {
 }
 
 impl Operand {
-    fn values<'a, 'j: 'a>(&'a self, walk: &Walk<'j>, value: &'j Json) -> Result<Vec<&'a Json>, ReplyError> {
+    fn values<'a, 'j: 'a>(
+        &'a self,
+        walk: &Walk<'j>,
+        value: &'j Json,
+    ) -> Result<Vec<Cow<'a, Json>>, ReplyError> {
         let (steps, from) = match self {
-            Operand::Literal(literal) => return Ok(vec![literal]),
+            Operand::Literal(literal) => return Ok(vec![Cow::Borrowed(literal)]),
             Operand::Pattern(_) => return Ok(Vec::new()),
             Operand::Here(steps) => (steps, value),
             Operand::Root(steps) => (steps, walk.root),
         };
-        let found = walk.steps(steps, vec![(from, ())])?;
+        let found = walk.steps(steps, vec![(Cow::Borrowed(from), ())])?;
         Ok(found.into_iter().map(|(value, ())| value).collect())
     }
 }
 
-fn any_match(walk: &Walk<'_>, pattern: &Regex, values: &[&Json]) -> Result<bool, ReplyError> {
+fn any_match(walk: &Walk<'_>, pattern: &Regex, values: &[Cow<'_, Json>]) -> Result<bool, ReplyError> {
     let width = regex_width(pattern.as_str().as_bytes());
     walk.meter.spend(pattern.as_str().len())?;
     for value in values {
-        let Json::Text(text) = value else { continue };
+        let Json::Text(text) = &**value else { continue };
         walk.meter.spend(4 + text.len().saturating_mul(width) / 6)?;
         if pattern.is_match(text) {
             return Ok(true);

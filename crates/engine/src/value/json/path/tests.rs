@@ -169,7 +169,7 @@ proptest! {
             let values = path.values(&document, &meter);
             let mut copy = document.clone();
             for location in path.locations(&document, &Meter::unlimited()).unwrap_or_default() {
-                prop_assert!(copy.at_mut(&location).is_some());
+                prop_assert!(copy.at_mut(&location, &mut 0).is_some());
             }
             prop_assert!(values.is_ok() || path.text().contains(".."));
         }
@@ -180,13 +180,14 @@ proptest! {
         let path = ["$..*", "$..price", "$..book[*]", "$.store.book[1:3]", "$..[?(@.price)]", "$"][which];
         let document = parse(STORE.as_bytes()).expect("a JSON text");
         let path = Path::read(path.as_bytes()).expect("a path");
-        let values: Vec<Json> = path.values(&document, &Meter::unlimited()).expect("few").into_iter().cloned().collect();
+        let values: Vec<Json> =
+            path.values(&document, &Meter::unlimited()).expect("few").into_iter().map(Cow::into_owned).collect();
         let mut copy = document.clone();
         let located: Vec<Json> = path
             .locations(&document, &Meter::unlimited())
             .expect("few")
             .iter()
-            .map(|location| copy.at_mut(location).expect("it was found").clone())
+            .map(|location| copy.at_mut(location, &mut 0).expect("it was found").clone())
             .collect();
         prop_assert_eq!(values, located);
     }
