@@ -121,7 +121,32 @@ impl Libraries {
     }
 }
 
+/// A script by its SHA-1, or a library by its name.
+#[derive(Debug)]
+pub(crate) enum Loadable {
+    Script(String),
+    Library(String),
+}
+
 impl DatabaseScripts {
+    pub(crate) fn has(&self, loadable: &Loadable) -> bool {
+        match loadable {
+            Loadable::Script(sha) => self.scripts.contains_key(sha),
+            Loadable::Library(name) => self.libraries.contains(name),
+        }
+    }
+
+    /// Undoes the loading of something new.
+    pub(crate) fn unload(&mut self, loadable: &Loadable) {
+        match loadable {
+            Loadable::Script(sha) => {
+                self.script_bytes -= self.scripts.remove(sha).map_or(0, |script| script.program.text().len());
+                self.latest = None;
+            }
+            Loadable::Library(name) => _ = self.libraries.remove(name),
+        }
+    }
+
     /// Bytes that count against the memory limit of the database.
     pub(crate) fn bytes(&self) -> usize {
         let frames = self.scripts.len() + self.libraries.function_count();

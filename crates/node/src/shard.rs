@@ -388,7 +388,8 @@ impl Replica for Shard {
             tracing::warn!(bytes = batch.commands.len(), "refused a batch too large for a log entry");
             return Err(BatchOutcome::DiskFull);
         }
-        match wire::commands(&batch.commands).next() {
+        let first = wire::commands(&batch.commands).next();
+        match first {
             Some(EngineCommand::QueryIndex) => return self.spawn_query(batch),
             Some(EngineCommand::SetCatalog | EngineCommand::CopyCatalog) => {
                 self.state.indexes.note_edit(batch.database)

@@ -26,8 +26,6 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_m
 const QUICK_REPLY_BYTES: usize = 256 << 10;
 const CONTENDED: ReplyError =
     ReplyError::new("TRYAGAIN The indexes or the slots of the database keep changing");
-const PARTLY_DROPPED: ReplyError =
-    ReplyError::new("TIMEOUT Some documents of the index may be deleted: repeat the command");
 
 /// A client's demands on the freshness of its reads.
 pub trait Freshness: Sync {
@@ -252,7 +250,7 @@ impl SearchClient<'_> {
                 Ok(false) => CONTENDED,
                 Err(error) => error,
             };
-            return Err(if has_unlinked && matches!(error.code(), "CLUSTERDOWN" | "TRYAGAIN" | "LOADING") {
+            return Err(if has_unlinked {
                 PARTLY_DROPPED
             } else {
                 error

@@ -1,1 +1,218 @@
+//! Runs queries on indexes over plain maps, and compares the results with those of naive evaluation.
 
+mod naive;
+mod vectors;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use meridian_command::{
+    ReplyError,
+    search::{Column, ColumnForm, Datum, DocumentContents, DocumentCopy},
+};
+
+use crate::*;
+
+type Hash = BTreeMap<String, Vec<u8>>;
+
+/// Hashes, and an index of them on each of some shards.
+struct Database {
+    hashes: BTreeMap<Vec<u8>, Hash>,
+    shards: Vec<Index>,
+    limits: (u64, usize),
+}
+
+fn project(hash: &Hash, columns: &[Column]) -> Vec<Datum> {
+    let copy = |column: &Column| match column.form {
+        ColumnForm::Fields => Datum::List(
+            hash.iter()
+                .flat_map(|(name, value)| [name.clone().into(), value.clone()])
+                .map(Datum::Text)
+                .collect(),
+        ),
+        _ => hash.get(str::from_utf8(&column.path).unwrap()).cloned().map_or(Datum::Missing, Datum::Text),
+    };
+    columns.iter().map(copy).collect()
+}
+
+impl Source for Database {
+    fn fetch(
+        &self,
+        keys: &[&[u8]],
+        columns: Vec<Column>,
+        _: bool,
+        _: &Budget<'_>,
+        each: Receiver<'_>,
+    ) -> Result<(), SearchError> {
+        keys.iter().enumerate().try_for_each(|(at, key)| each(at, project(&self.hashes[*key], &columns)))
+    }
+}
+
+fn words(line: &str) -> Vec<&[u8]> {
+    line.split_whitespace().map(str::as_bytes).collect()
+}
+
+fn shown(value: &Value) -> String {
+    match value {
+        Value::List(list) => format!("[{}]", list.iter().map(shown).collect::<Vec<_>>().join(" ")),
+        _ => value.text().map_or("null".to_owned(), |text| String::from_utf8_lossy(&text).into_owned()),
+    }
+}
+
+impl Database {
+    fn new(fields: &str, shards: usize) -> Database {
+        let schema = Arc::new(Schema::parse(&words(&format!("SCHEMA {fields}"))).unwrap());
+        let shards = (0..shards).map(|_| Index::new(Arc::clone(&schema))).collect();
+        Database { hashes: BTreeMap::new(), shards, limits: (u64::MAX, usize::MAX) }
+    }
+
+    /// The keys are `a`, `b` and so on, and a document is `field=value;…`.
+    fn of(fields: &str, shards: usize, documents: &[&str]) -> Database {
+        let mut database = Database::new(fields, shards);
+        for (key, document) in ('a'..).zip(documents) {
+            let pairs = document.split(';').filter_map(|pair| pair.split_once('='));
+            database.set(
+                &key.to_string(),
+                Some(pairs.map(|(name, value)| (name.into(), value.into())).collect()),
+            );
+        }
+        database
+    }
+
+    fn set(&mut self, key: &str, hash: Option<Hash>) {
+        let shard = key.bytes().map(usize::from).sum::<usize>() % self.shards.len();
+        let index = &mut self.shards[shard];
+        let contents =
+            hash.as_ref().map(|hash| DocumentContents::Fields(project(hash, &index.schema.columns())));
+        let copy = DocumentCopy {
+            key: key.as_bytes().into(),
+            due_ms: None,
+            contents: contents.unwrap_or(DocumentContents::Absent),
+        };
+        index.put(copy.clone());
+        assert!(!index.put(copy), "an audit would report {key}");
+        self.hashes.remove(key.as_bytes());
+        self.hashes.extend(hash.map(|hash| (key.into(), hash)));
+    }
+
+    fn run(&self, operation: Operation, args: &[&[u8]]) -> Result<Merged, ReplyError> {
+        let args = [&[&b"index"[..]], args].concat();
+        let request = Request::parse(operation, &args)?;
+        let budget = || Budget::new(self.limits, &|| false);
+        let parts = self.shards.iter().map(|index| {
+            let reply = ShardReply::Done(index.execute(&request, self, &budget())?, (0, 0));
+            let (_, ShardReply::Done(value, _)) = ShardReply::decode(&reply.encode([0; 16]))? else {
+                panic!("another kind")
+            };
+            Ok(value)
+        });
+        Ok(request.merge(parts.collect::<Result<_, ReplyError>>()?, &budget())?)
+    }
+
+    /// The keys of a search, the values of any other query, or the error.
+    fn show(&self, operation: Operation, query: &str, options: &str) -> String {
+        let row = |row: &Row| match operation {
+            Operation::Search => String::from_utf8_lossy(&row.key).into_owned(),
+            _ => row.fields.iter().map(|(_, value)| shown(value)).collect::<Vec<_>>().join(","),
+        };
+        match self.run(operation, &[vec![query.as_bytes()], words(options)].concat()) {
+            Ok(merged) => merged.rows.iter().map(row).collect::<Vec<_>>().join(" "),
+            Err(error) => error.text().into_owned(),
+        }
+    }
+}
+
+#[test]
+fn queries_find_and_rank_their_documents() {
+    let documents = [
+        "t=Running with the red foxes;g=Dark Blue, x-y;p=13.40,52.52",
+        r"t=fox fox app\.users ÄPFEL;u=walked red;g=;p=2.35 48.86",
+        "t=red old fast car;u=fox;p=-179.99,0",
+        "t=fox;p=nowhere",
+    ];
+    let database =
+        Database::of("t TEXT u TEXT NOSTEM WEIGHT 9 g TAG INDEXEMPTY INDEXMISSING p GEO", 1, &documents);
+    for (query, options, wanted) in [
+        ("fox", "", "c b a"),
+        ("fox", "VERBATIM INFIELDS 1 t", "b"),
+        ("fox", "SCORER DOCSCORE INKEYS 3 c a z", "a c"),
+        ("fox ~run=>{$weight: 50}", "LIMIT 0 1", "a"),
+        ("the", "", ""),
+        ("@u:walk", "", ""),
+        (r#""running red" | "app\.users äpfel" | "old red""#, "SORTBY t DESC", "b a"),
+        ("car red", "SLOP 2", "c"),
+        ("car red", "SLOP 1", ""),
+        ("car red", "INORDER", ""),
+        ("(red (car|bus))=>{$slop: 2; $inorder: true}", "", "c"),
+        ("%cat% *ast *l* w'r?d' ol*", "", "c"),
+        ("@t:car fox", "", ""),
+        ("@t:car fox", "DIALECT 2", "c"),
+        ("-car fox", "", "a b"),
+        (r#"@g:{dark blue} @g:{x\-y} @g:{"x-"*} @g:{$g}"#, "PARAMS 2 g X-Y", "a"),
+        (r#"@g:{""} | ismissing(@g)"#, "", "b c"),
+        ("@p:[13 52 100 km] | @p:[180 0 2 km]", "", "a c"),
+        ("*", "GEOFILTER p 13 52 600 mi", "a b"),
+        ("@g:{a", "", "Syntax error at offset 5 near "),
+        ("*", "HIGHLIGHT", "ERR HIGHLIGHT is not supported"),
+    ] {
+        assert_eq!(database.show(Operation::Search, query, options), wanted, "{query} {options}");
+    }
+}
+
+#[test]
+fn aggregations_are_the_same_on_any_number_of_shards() {
+    let documents = ["g=x;n=1;o=p,q", "g=y;n=10;o=q", "g=x;n=3", "g=x;n=8", "g=y"];
+    for (steps, wanted) in [
+        (
+            "GROUPBY 1 @g REDUCE COUNT 0 REDUCE AVG 1 @n REDUCE MIN 1 n REDUCE MAX 1 n",
+            "x,3,4,1,8 y,2,10,10,10",
+        ),
+        ("GROUPBY 0 REDUCE STDDEV 1 n REDUCE QUANTILE 2 n 0.5 REDUCE TOLIST 1 g", "4.20317340431,3,[x y]"),
+        ("GROUPBY 1 g REDUCE FIRST_VALUE 4 __key BY n DESC REDUCE FIRST_VALUE 1 n", "x,d,1 y,b,10"),
+        ("SORTBY 2 n DESC GROUPBY 1 g REDUCE FIRST_VALUE 1 n", "x,8 y,10"),
+        ("LOAD 1 o APPLY split(@o) AS o GROUPBY 1 o REDUCE SUM 1 n AS s FILTER @s>1", "q,11 null,11"),
+        ("SORTBY 4 @g DESC @n ASC LIMIT 1 2", "y x,1"),
+        ("FILTER @n>1&&!(@g=='y') APPLY 1+@n*2^2-6/4 AS m LIMIT 1 5", "8,x,31.5"),
+        ("APPLY format('%s:%s',upper(@g),substr('hello',1,-2)) AS f LIMIT 0 1", "x,X:el"),
+        ("GROUPBY 1 g SORTBY 1 n", "Property `n` not loaded nor in schema"),
+        ("APPLY day(@n) AS d", "ERR The function day is not supported"),
+    ] {
+        for shards in 1..4 {
+            assert_eq!(
+                Database::of("g TAG n NUMERIC", shards, &documents).show(Operation::Aggregate, "*", steps),
+                wanted,
+                "{steps}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_hybrid_query_fuses_two_rankings() {
+    let fields = "t TEXT v VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2";
+    let database = Database::of(fields, 2, &["t=red red;v=9", "t=red;v=1", "v=0"]);
+    let show = |fusion| {
+        database.show(
+            Operation::Hybrid,
+            "SEARCH",
+            &format!("red SCORER DISMAX VSIM @v $q KNN 2 K 2 {fusion} PARAMS 2 q 0"),
+        )
+    };
+    assert_eq!(show("COMBINE RRF 2 CONSTANT 3"), "b,0.4 a,0.25 c,0.25");
+    assert_eq!(show("COMBINE LINEAR 4 ALPHA 1 BETA 4"), "c,4 b,3 a,2");
+}
+
+#[test]
+fn a_query_beyond_a_limit_fails() {
+    let mut database = Database::of("t TEXT", 1, &["t=word"; 20]);
+    for open in ["(", "-", "~", "@t:"] {
+        assert!(database.show(Operation::Search, &open.repeat(100_000), "").contains("nesting"), "{open}");
+    }
+    database.limits = (1 << 30, 1 << 20);
+    let doubling = "APPLY format('%s%s',@t,@t) AS t ".repeat(60);
+    assert_eq!(
+        database.show(Operation::Aggregate, "*", &doubling),
+        ReplyError::too_much_memory(1 << 20).text()
+    );
+    database.limits.0 = 200;
+    assert_eq!(database.show(Operation::Search, "word", ""), ReplyError::too_much_work(200).text());
+}

@@ -36,7 +36,7 @@ impl PlainJson {
     /// The elements of an array.
     pub fn elements(&self) -> Option<impl Iterator<Item = PlainJson>> {
         let Json::Array(elements) = &self.0 else { return None };
-        Some(elements.iter().cloned().map(PlainJson))
+        Some(elements.iter().map(|element| PlainJson(element.into_owned())))
     }
 }
 

@@ -1,9 +1,8 @@
 //! Copies the definitions of search indexes, which neither the source's stream nor the way back carries.
 
 use meridian_client::ServerClient;
-use meridian_command::search::Catalog;
 use meridian_engine::RdbItem;
-use meridian_router::ExportOptions;
+use meridian_router::search::SearchClient;
 use meridian_topology::Feature;
 use meridian_transfer::SearchIndexes;
 
@@ -46,16 +45,16 @@ impl Runner {
 
     fn lost_indexes(&self, source: &mut ServerClient) -> Result<Vec<String>> {
         let record = &self.session.record;
-        // An export begins with the catalog, and ends when it is dropped.
-        let export = record.cluster.router.export_database(record.database(), ExportOptions::default());
-        let encoded = record
+        let router = &record.cluster.router;
+        if !router.map().format.has(Feature::Search) {
+            return Ok(Vec::new());
+        }
+        let client = SearchClient { router, database: record.database(), permitted: &[], freshness: None };
+        let own = record
             .cluster
             .runtime
-            .block_on(Box::pin(export))
-            .map_err(|error| MigrateError::server("meridian", error))?
-            .catalog;
-        let own =
-            Catalog::decode(&encoded).ok_or_else(|| MigrateError::failed("they need a later meridian"))?;
+            .block_on(client.catalog())
+            .map_err(|error| MigrateError::server("meridian", error.text()))?;
         let there = SearchIndexes::read(source)?.unwrap_or_default().catalog;
         let lost = own.indexes().iter().filter(|index| there.find(&index.name) != Some(*index));
         Ok(lost

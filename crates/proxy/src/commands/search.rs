@@ -153,7 +153,7 @@ impl SearchCall {
         let deadline = client.router.deadline();
         let parts =
             match client.ask(Operation::Info, args, deadline.min(Instant::now() + FIRST_BUILD_WAIT)).await {
-                Err(_) if Instant::now() < deadline => client.ask(Operation::Status, args, deadline).await,
+                Err(error) if matches!(error.code(), "LOADING" | "TRYAGAIN") || error == ReplyError::LOCKED => client.ask(Operation::Status, args, deadline).await,
                 parts => parts,
             };
         let parts = parts?.ok_or_else(|| {

@@ -15,7 +15,7 @@ use crate::{
     family::Outcome,
     keyspace::{Reader, Writer},
     local::Local,
-    scripts::{Libraries, Library},
+    scripts::{Libraries, Library, Loadable},
 };
 
 /// The instruction limit for a library's code while it registers its functions. `LOAD_BYTES` is the memory limit.
@@ -51,7 +51,8 @@ pub(crate) fn load(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWri
     let loader = Loader::of(writer);
     // The budget must not refuse the command once it counts as a change.
     let library = prepare(writer.scripts().libraries(), text, replace, &loader, ReplyError::library_exists)?;
-    let name = library.add_to(writer.scripts_mut().libraries_mut())?;
+    let scripts = writer.scripts_to_load(Loadable::Library(library.info.name.clone()));
+    let name = library.add_to(scripts.libraries_mut())?;
     writer.record_functions();
     reply.bulk(name.as_bytes());
     Ok(())

@@ -12,6 +12,7 @@ use crate::{
     family::Outcome,
     keyspace::{Reader, Writer},
     local::Local,
+    scripts::Loadable,
 };
 
 /// The cost of creating the compiler's Lua state, in units of work.
@@ -41,7 +42,7 @@ pub(super) fn remember(
         }
     };
     if loaded {
-        writer.scripts_mut().learn(&program, true);
+        writer.scripts_to_load(Loadable::Script(program.sha().to_owned())).learn(&program, true);
     } else {
         // A redo repeats the commands of a script, but not the EVAL that has cached it.
         writer.begin_call();

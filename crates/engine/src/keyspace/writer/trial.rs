@@ -15,7 +15,7 @@ use crate::{
     effect::Effects,
     key_watch::KeyWatch,
     keyspace::{ExpiryIndex, undo::UndoLog},
-    scripts::DatabaseScripts,
+    scripts::{DatabaseScripts, Loadable},
     snapshot::Walks,
     trial::Redo,
     value::{Collection, StringForm, ValueRef},
@@ -34,6 +34,8 @@ pub(crate) struct Trial {
     real: Bystanders,
     /// The database's scripts and functions, once the trial has changed them.
     scripts: Option<DatabaseScripts>,
+    /// The new ones that it has loaded before that. They need no copy of all others.
+    loaded: Vec<Loadable>,
     /// The reason why the trial cannot go on.
     stop: Option<ReplyError>,
     /// The database's count of changes before the trial.
@@ -148,6 +150,7 @@ impl Writer<'_> {
             redo: Redo::default(),
             real,
             scripts: None,
+            loaded: Vec::new(),
             stop: None,
             changes: self.database.counts.changes,
             unsharing: 0,
@@ -162,13 +165,14 @@ impl Writer<'_> {
     /// Returns the reason for which the trial has stopped.
     pub(crate) fn end_trial(&mut self) -> Result<Redo, ReplyError> {
         let Some(trial) = self.shared.trial.take() else { return Ok(Redo::default()) };
-        let Trial { undo, mut redo, mut real, scripts, stop, changes, .. } = *trial;
+        let Trial { undo, mut redo, mut real, scripts, loaded, stop, changes, .. } = *trial;
         redo.note_effects(self.shared.effects.take());
         real.exchange(self.database, self.shared);
         undo.roll_back(self.database, &mut self.shared.lazy_free);
         if let Some(scripts) = scripts {
             *self.shared.scripts.of_mut(self.database.id) = scripts;
         }
+        loaded.iter().for_each(|one| self.shared.scripts.of_mut(self.database.id).unload(one));
         let Some(reason) = stop else { return Ok(redo) };
         (self.shared.changed, self.database.counts.changes) = (false, changes);
         self.take_script_report();
@@ -302,6 +306,21 @@ impl Writer<'_> {
         if let Some(trial) = &mut self.shared.trial {
             trial.redo.note_change();
         }
+    }
+
+    /// Like [`Writer::scripts_mut`], only to load one script or library.
+    pub(crate) fn scripts_to_load(&mut self, loadable: Loadable) -> &mut DatabaseScripts {
+        match &mut self.shared.trial {
+            Some(trial)
+                if trial.scripts.is_none()
+                    && !self.shared.scripts.of_mut(self.database.id).has(&loadable) =>
+            {
+                trial.redo.note_change();
+                trial.loaded.push(loadable);
+            }
+            _ => self.try_scripts(),
+        }
+        self.shared.scripts.of_mut(self.database.id)
     }
 
     /// In a trial, prepares the database's scripts and functions for a change.
