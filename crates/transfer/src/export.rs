@@ -9,6 +9,7 @@ use std::{
 };
 
 use flate2::{Compression, write::GzEncoder};
+use meridian_command::rdb::catalog_field;
 use meridian_engine::{Dialect, Plain};
 use tempfile::NamedTempFile;
 
@@ -20,8 +21,8 @@ use crate::{
 /// The format of an export.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExportFormat {
-    /// An RDB file. Keys that `consumer` cannot load are left out; `with_json` means that it has a module for JSON documents.
-    Rdb { consumer: Option<RdbConsumer>, with_json: bool },
+    /// An RDB file. Keys that `consumer` cannot load are left out; `with_json` and `with_bloom` name its modules.
+    Rdb { consumer: Option<RdbConsumer>, with_json: bool, with_bloom: bool },
     /// JSON Lines.
     JsonLines,
 }
@@ -41,9 +42,10 @@ pub enum RdbConsumer {
 
 impl RdbConsumer {
     /// The reason why this server cannot load a value, if any.
-    fn refusal(self, value: &Plain, with_json: bool) -> Option<&'static str> {
+    fn refusal(self, value: &Plain, with_json: bool, with_bloom: bool) -> Option<&'static str> {
         match value {
             Plain::Json(_) if !with_json => Some("a JSON document needs a module (--with-json)"),
+            Plain::Bloom(_) if !with_bloom => Some("a Bloom filter needs RedisBloom (--with-bloom)"),
             Plain::Array(_) if self != RdbConsumer::Redis88 => Some("an array needs Redis 8.8"),
             Plain::Stream(stream) if stream.needs_redis_8() && self != RdbConsumer::Redis88 => {
                 Some("a stream with the state of XADD IDMP or XNACK needs Redis 8.8")
@@ -154,9 +156,10 @@ impl ExportEncoder<'_> {
     fn write(&mut self, out: &mut dyn Write) -> Result<(), TransferError> {
         let name = self.name;
         let libraries = &self.data.contents.libraries;
+        let catalog = &self.data.contents.indexes.catalog;
         let failed = |cause| TransferError::Output { name: name.to_owned(), cause };
         let ExportFormat::Rdb { consumer, .. } = self.format else {
-            jsonl::begin(out, libraries).map_err(failed)?;
+            jsonl::begin(out, libraries, catalog).map_err(failed)?;
             self.each(|key, value| jsonl::write(out, key, value).map_err(failed))?;
             return jsonl::end(out).map_err(failed);
         };
@@ -167,6 +170,7 @@ impl ExportEncoder<'_> {
             Ok(())
         })?;
         let mut file = RdbFileWriter::begin(out, version.into(), libraries).map_err(failed)?;
+        file.add(&catalog_field(&catalog.encode())).map_err(failed)?;
         self.each(|key, value| {
             file.add(&value.item(dialect, key.db, &key.name, key.expires_at)).map_err(failed)
         })?;
@@ -179,7 +183,9 @@ impl ExportEncoder<'_> {
         mut take: impl FnMut(&DumpedKey, Plain) -> Result<(), TransferError>,
     ) -> Result<(), TransferError> {
         let refusal = |value: &Plain| match self.format {
-            ExportFormat::Rdb { consumer, with_json } => consumer?.refusal(value, with_json),
+            ExportFormat::Rdb { consumer, with_json, with_bloom } => {
+                consumer?.refusal(value, with_json, with_bloom)
+            }
             ExportFormat::JsonLines => None,
         };
         self.report.keys = 0;

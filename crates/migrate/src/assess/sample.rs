@@ -7,7 +7,10 @@ use std::{
 
 use meridian_client::RoutedRequest;
 use meridian_topology::LiveMethod;
-use meridian_transfer::server::{PageScan, contents};
+use meridian_transfer::{
+    SearchIndexes,
+    server::{PageScan, contents},
+};
 
 use crate::{
     MigrateEvent, MigrateReporter,
@@ -19,8 +22,8 @@ use crate::{
 /// The keys whose values are read, in each numbered database.
 const SAMPLE_KEYS: u64 = 1000;
 /// The types that meridian has, as TYPE names them. `none` is a key that was deleted meanwhile.
-const TYPES: [&str; 10] =
-    ["none", "string", "list", "set", "zset", "hash", "stream", "array", "ReJSON-RL", "json"];
+const TYPES: [&str; 11] =
+    ["none", "string", "list", "set", "zset", "hash", "stream", "array", "ReJSON-RL", "json", "MBbloom--"];
 /// Modules that add no type which meridian lacks.
 const HARMLESS_MODULES: [&str; 4] = ["ReJSON", "json", "lua", "search"];
 /// The memory of a key besides its name and its value, in bytes.
@@ -31,8 +34,8 @@ const KEY_OVERHEAD_BYTES: u64 = 64;
 pub(super) struct Sample {
     /// The number of all keys of the source.
     pub(super) keys: u64,
-    /// Modules with data besides keys.
-    pub(super) modules: Vec<String>,
+    /// The definitions of its search indexes.
+    pub(super) indexes: SearchIndexes,
     /// The keys whose types were read, by type, each with the first name.
     types: BTreeMap<String, (u64, Vec<u8>)>,
     /// The number of keys whose values were read, their bytes, and the time that this took.
@@ -61,7 +64,7 @@ impl Sample {
             method != LiveMethod::Scan && modules.any(|module| !HARMLESS_MODULES.contains(&module));
         let mut sample = Sample {
             keys: inventory.databases.values().sum(),
-            modules: inventory.modules,
+            indexes: inventory.indexes,
             ..Sample::default()
         };
         for db in inventory.databases.into_keys() {
