@@ -267,3 +267,18 @@ test("deleting by pattern removes the keys of the preview, and no others", async
   await confirm(page, "Delete 451 keys", "pattern");
   assert.deepEqual((await run("KEYS", "*")).sort(), ["kept", "old:later"]);
 });
+
+test("indexes are listed and queried, and their names and contents stay text", async (t) => {
+  const { page, run } = await browse(t, "indexes");
+  await run("FT.CREATE", "<b>items</b>", "SCHEMA", "price", "NUMERIC");
+  await run("HSET", "cheap", "price", "1", "note", "<i>new</i>");
+  await run("HSET", "dear", "price", "9");
+  await run("HSET", "invalid", "price", "none");
+  await button(page, "Indexes").press("Enter");
+  await sees(row(page, "<b>items</b>"), "price NUMERIC");
+  assert.match(await row(page, "<b>items</b>").innerText(), /<\/b>\s+2\s+1\s/);
+  await field(page, "Query").fill("@price:[0 5]");
+  await page.keyboard.press("Enter");
+  await sees(page, "1 of 1 document");
+  await sees(row(page, "cheap"), "note: <i>new</i>");
+});

@@ -10,6 +10,7 @@ mod databases;
 mod diagnosis;
 mod faults;
 mod finding;
+mod indexes;
 mod links;
 mod logins;
 mod machines;
@@ -92,6 +93,7 @@ impl<'p> Evidence<'p> {
             faults::check,
             cluster::check,
             backups::check,
+            indexes::check,
             machines::check,
             machines::shortages,
             secrets::check,

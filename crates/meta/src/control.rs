@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, pin::Pin, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use meridian_proto::{
-    admin::{self, ClusterTime, NodeClocks, ReportRequest},
+    admin::{self, ClusterTime, IndexingReplica, NodeClocks, ReportRequest},
     convert,
     meta::{
         self, BeginMove, Command, GiveUpMove, GroupRecord, RaiseFormat, RecordGroups, SetNodeState,
@@ -240,6 +240,7 @@ impl Control {
             wrong_clock: verdict.wrong,
             epoch: Epoch(report.epoch),
             open: report.open,
+            indexing: report.indexing,
             lost_acked_data: report.forgetful,
             stopped: report.stopped,
             logged_voters: report
@@ -269,6 +270,13 @@ impl Control {
             self.shared.account().await;
         }
         Ok(self.shared.clocks.lock().answer(verdict, received, clock::steady_micros()))
+    }
+
+    /// The replicas of these shards that are building search indexes.
+    pub fn indexing(&self, shards: &[u32]) -> Vec<IndexingReplica> {
+        let all = self.shared.liveness.lock().indexing();
+        let wanted = all.into_iter().filter(|(_, shard)| shards.contains(&shard.0));
+        wanted.map(|(node, shard)| IndexingReplica { node: node.0, shard: shard.0 }).collect()
     }
 
     /// Whether a node keeps failing the probes at its advertised address, and so must give up its leaderships.

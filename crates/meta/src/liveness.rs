@@ -66,6 +66,8 @@ pub(crate) struct NodeHeartbeat {
     pub(crate) epoch: Epoch,
     /// The shards of which the node has a replica open.
     pub(crate) open: Vec<u32>,
+    /// The shards whose replica on the node is building search indexes.
+    pub(crate) indexing: Vec<u32>,
     /// The shards whose replica on the node has lost data that it had acknowledged.
     pub(crate) lost_acked_data: Vec<u32>,
     /// The shards whose replica on the node has stopped on an error.
@@ -87,6 +89,7 @@ pub(crate) struct LiveNodes {
     pub(crate) stalled_slot_moves: BTreeMap<DatabaseId, String>,
     /// Replicas that are open on live nodes and will be closed only if a later map removes them.
     pub(crate) open: BTreeSet<(NodeId, ShardId)>,
+    pub(crate) indexing: BTreeSet<(NodeId, ShardId)>,
     /// Replicas that have lost data that they had acknowledged.
     pub(crate) lost_acked_data: BTreeSet<(NodeId, ShardId)>,
     /// Nodes that have been silent for so long that their replicas are to be replaced.
@@ -109,12 +112,25 @@ impl LiveNodes {
             stopped,
             logged_voters,
             open,
+            indexing,
             lost_acked_data,
             lost,
             slow,
             ..
         } = self;
-        View { map, present, troubles, stopped, logged_voters, open, lost_acked_data, lost, slow, busy }
+        View {
+            map,
+            present,
+            troubles,
+            stopped,
+            logged_voters,
+            open,
+            indexing,
+            lost_acked_data,
+            lost,
+            slow,
+            busy,
+        }
     }
 }
 
@@ -250,6 +266,14 @@ impl Liveness {
         }
     }
 
+    /// The replicas that were building search indexes at their nodes' last reports.
+    pub(crate) fn indexing(&self) -> BTreeSet<(NodeId, ShardId)> {
+        let replicas = self.nodes.iter().flat_map(|(node, contact)| {
+            contact.heartbeat.indexing.iter().map(move |shard| (*node, ShardId(*shard)))
+        });
+        replicas.collect()
+    }
+
     /// The nodes and replicas of `map` that the planner can rely on now.
     pub(crate) fn present(&self, map: &ClusterMap, now: Instant) -> LiveNodes {
         let mut present = LiveNodes::default();
@@ -294,6 +318,7 @@ impl Liveness {
             let open = heartbeat.open.iter().map(|shard| ShardId(*shard)).filter(stays);
             present.open.extend(open.map(|shard| (*node, shard)));
         }
+        present.indexing = self.indexing();
         present.slow = map.nodes.keys().copied().filter(|node| self.disks.is_slow(*node)).collect();
         let (lost, next) = self.lost(map, now);
         present.lost = lost;

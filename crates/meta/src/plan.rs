@@ -58,6 +58,8 @@ pub struct View<'a> {
     pub logged_voters: &'a LoggedVoters,
     /// Placed replicas that their nodes have opened.
     pub open: &'a BTreeSet<(NodeId, ShardId)>,
+    /// Replicas that are building search indexes. Their nodes report them for a limited time.
+    pub indexing: &'a BTreeSet<(NodeId, ShardId)>,
     /// Replicas that have lost acknowledged data. They grant no votes until their group has removed them.
     pub lost_acked_data: &'a BTreeSet<(NodeId, ShardId)>,
     /// Nodes that have been silent for so long that their replicas are to be replaced.
@@ -262,6 +264,7 @@ pub fn with_view<R>(map: &ClusterMap, present: &BTreeSet<NodeId>, look: impl FnO
         stopped: &BTreeSet::new(),
         logged_voters: &BTreeMap::new(),
         open: &replicas.filter(|(node, _)| present.contains(node)).collect(),
+        indexing: &BTreeSet::new(),
         lost_acked_data: &BTreeSet::new(),
         lost: &BTreeSet::new(),
         slow: &BTreeSet::new(),
@@ -378,7 +381,13 @@ fn change_members(view: &View<'_>, shard: ShardId, leader: NodeId, wanted: &Memb
     if !voters.contains(&leader) {
         // The leader is removed last, after a leadership transfer.
         let successors = voters.iter().filter(|node| view.present.contains(node) && is_open(node));
-        let best = successors.min_by_key(|node| (!view.may_lead(**node), !view.is_at_home(shard, **node)));
+        let best = successors.min_by_key(|node| {
+            (
+                !view.may_lead(**node),
+                view.indexing.contains(&(**node, shard)),
+                !view.is_at_home(shard, **node),
+            )
+        });
         if let Some(target) = best.filter(|_| voters.iter().all(votes)) {
             return NextStep::Step(Step::MoveLeader { shard, leader, target: *target });
         }

@@ -20,6 +20,7 @@ pub(crate) mod export;
 mod fairness;
 mod follower_read;
 pub(crate) mod hashes;
+mod index_status;
 mod lazy_free;
 pub(crate) mod load;
 mod long_read;

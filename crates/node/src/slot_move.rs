@@ -45,6 +45,9 @@ const CHANGES_PER_ACK: u64 = 20_000;
 const CLOSE_ATTEMPTS_MAX: u32 = 100;
 /// A move whose steps have been failing for this long is reported as stalled.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
+/// The cutover waits for the target's search indexes at most so many times, each for this long.
+const INDEX_WAITS_MAX: u32 = 600;
+const INDEX_WAIT: Duration = Duration::from_millis(50);
 
 /// Runs the moves that the map assigns to shards led by this node, and frees slots that have moved away. Ends
 /// with the member.
@@ -124,6 +127,9 @@ struct SlotMoveTarget {
     acked: Option<u64>,
     /// How many attempts to close the slots found too many changes left.
     closes: u32,
+    /// How often the cutover may still wait for search indexes. 0 whenever the source may have closed the slots, so also
+    /// if another leader has begun the move.
+    index_waits: u32,
     /// Why this leader has refused the slots; empty if it has not.
     refusal: &'static str,
 }
@@ -153,6 +159,7 @@ async fn run_slot_move(
         source,
         acked: None,
         closes: 0,
+        index_waits: 0,
         refusal: "",
     };
     let local_replicas = Arc::clone(&target.member.local_replicas);
@@ -219,6 +226,7 @@ impl SlotMoveTarget {
         let joins = self.joins;
         match self.shard.arrival(self.database, version) {
             ImportState::Unknown if !given_up && !self.is_memory_full() => {
+                self.index_waits = INDEX_WAITS_MAX;
                 let expected = self.order(SlotMoveOrder::Expect { version, from, runs, joins }).await;
                 // Stray keys may block the move. Removing them needs a newer format, which the cluster will not
                 // adopt during a move, so cancel it.
@@ -272,13 +280,18 @@ impl SlotMoveTarget {
             }
         };
         let version = self.in_flight.version;
-        if read.last && is_whole && self.close(have).await? {
+        let is_copied = read.last && is_whole;
+        let awaits_indexes = is_copied && self.index_waits > 0 && !self.shard.has_indexed(self.database);
+        if is_copied && !awaits_indexes && self.close(have).await? {
             return Ok(());
         }
         self.order(SlotMoveOrder::Take { version, chunk: &read.chunk }).await?;
         let share = Duration::from_secs_f64(read.chunk.len() as f64 / COPY_BYTES_PER_SECOND as f64);
         if !read.last {
             tokio::time::sleep_until(begun + share).await;
+        } else if awaits_indexes {
+            self.index_waits -= 1;
+            tokio::time::sleep_until(begun + INDEX_WAIT).await;
         }
         Ok(())
     }
@@ -297,6 +310,7 @@ impl SlotMoveTarget {
     async fn close(&mut self, have: u64) -> Result<bool, Status> {
         let begun = Instant::now();
         let version = self.in_flight.version;
+        self.index_waits = 0;
         let closed = self.source.ask(CloseRequest { r#move: Some(self.moving()), have }).await?;
         if closed.left_bytes > 0 {
             self.closes += 1;

@@ -418,10 +418,13 @@ impl Group {
         })
     }
 
-    /// The best target for a leadership transfer: the eligible voter with the longest log.
+    /// The best target for a leadership transfer: the eligible voter with the longest log, preferably a ready one.
     pub fn transfer_target(&self) -> Option<NodeId> {
         let mut candidates: Vec<(u64, u64)> = self.0.with_metrics(|metrics| matched(metrics).collect());
-        candidates.sort_unstable_by_key(|(node, index)| (std::cmp::Reverse(*index), *node));
+        let unready = self.0.unready.read().clone();
+        candidates.sort_unstable_by_key(|(node, index)| {
+            (unready.contains(&NodeId(*node)), std::cmp::Reverse(*index), *node)
+        });
         candidates.into_iter().map(|(node, _)| NodeId(node)).find(|node| self.check_transfer(*node).is_ok())
     }
 
@@ -452,6 +455,11 @@ impl Group {
             EntryPayload::Normal(proposal) => (term, Some(proposal.0)),
             _ => (term, None),
         }))
+    }
+
+    /// Sets the voters that are the last choice for a leadership transfer. Elections ignore this.
+    pub fn set_unready(&self, nodes: BTreeSet<NodeId>) {
+        *self.0.unready.write() = nodes;
     }
 
     /// Sets the voters in the home region. They start elections before the others.

@@ -313,6 +313,7 @@ impl RaftHost {
             timeouts,
             pre_vote: PreVote::default(),
             at_home: RwLock::default(),
+            unready: RwLock::default(),
             leader_contact: LeaderContact::new(),
             age: Staleness::default(),
             held_back: AtomicU64::new(0),

@@ -51,6 +51,8 @@ pub(crate) struct RaftReplica {
     pub(crate) pre_vote: PreVote,
     /// The voters in the home region, which start elections first.
     pub(crate) at_home: RwLock<BTreeSet<u64>>,
+    /// The voters that are the last choice for a leadership transfer.
+    pub(crate) unready: RwLock<BTreeSet<NodeId>>,
     pub(crate) leader_contact: LeaderContact,
     pub(crate) age: Staleness,
     /// The last term in which this node began a leadership transfer. It must serve no more lease reads in that term,

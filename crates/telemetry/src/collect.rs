@@ -14,7 +14,7 @@ use meridian_admin::{
     doctor::HealthCheck,
     status::{BackupProblem, BackupStatus, MigrationSummary},
 };
-use meridian_node::{Latency, Member, NodeObserver};
+use meridian_node::{IndexState, Latency, Member, NodeObserver};
 use meridian_proto::admin::{Blocker, ReplicaStatus, StatusResponse, blocker::Subject};
 use meridian_proxy::{
     DatabaseMetrics, DatabaseState, LATENCY_LIMITS, OTHER_DATABASES, ProcessMetrics, REPLICA_TIMEOUT,
@@ -206,6 +206,7 @@ pub(super) fn node(samples: &mut Samples, observer: &NodeObserver) {
     for shard in member.shards.all() {
         let labels: [&dyn std::fmt::Display; 2] = [&node, &shard.id()];
         samples.add(Metric::SnapshotBytes, &labels, shard.snapshot_bytes());
+        indexes(samples, &labels, &shard.index_states());
         if let Some(age) = shard.age_of_reads() {
             samples.add(Metric::Age, &labels, age.as_secs_f64());
         }
@@ -239,6 +240,22 @@ pub(super) fn node(samples: &mut Samples, observer: &NodeObserver) {
         }
     }
     sizes(samples, &map, &member);
+}
+
+fn indexes(samples: &mut Samples, labels: &[&dyn std::fmt::Display], states: &[IndexState]) {
+    if states.is_empty() {
+        return;
+    }
+    let sum = |figure: fn(&IndexState) -> usize| states.iter().map(figure).sum::<usize>() as u64;
+    samples.add(Metric::Indexes, labels, states.len() as u64);
+    samples.add(Metric::IndexesBuilding, labels, sum(|state| usize::from(state.progress < 1.0)));
+    samples.add(Metric::IndexesPaused, labels, sum(|state| usize::from(state.is_paused)));
+    samples.add(Metric::IndexDocuments, labels, sum(|state| state.documents));
+    samples.add(Metric::IndexBytes, labels, sum(|state| state.bytes));
+    samples.add(Metric::IndexMarks, labels, sum(|state| state.marks));
+    samples.add(Metric::UnlinkedVectors, labels, sum(|state| state.unlinked));
+    samples.add(Metric::IndexMismatches, labels, sum(|state| state.mismatches));
+    samples.add(Metric::IndexCrashes, labels, sum(|state| state.crashes as usize));
 }
 
 fn sizes(samples: &mut Samples, map: &ClusterMap, member: &Member) {

@@ -207,6 +207,24 @@ metrics! {
     Prepared: Gauge "meridian_replica_prepared_transactions" ["node", "shard"];
     /// How long the oldest of them has held its locks; 0 if there is none.
     LockAge: Gauge "meridian_replica_oldest_lock_seconds" ["node", "shard"];
+    /// Search indexes of the replica, in all databases. The search metrics are absent if it has none.
+    Indexes: Gauge "meridian_search_indexes" ["node", "shard"];
+    /// Search indexes that are not built yet, including paused ones.
+    IndexesBuilding: Gauge "meridian_search_indexes_building" ["node", "shard"];
+    /// Search indexes whose build waits for memory.
+    IndexesPaused: Gauge "meridian_search_indexes_paused" ["node", "shard"];
+    /// Documents in search indexes, including those that do not fit the schema.
+    IndexDocuments: Gauge "meridian_search_documents" ["node", "shard"];
+    /// Memory of search indexes.
+    IndexBytes: Gauge "meridian_search_memory_bytes" ["node", "shard"];
+    /// Changed keys that search indexes have yet to read.
+    IndexMarks: Gauge "meridian_search_pending_keys" ["node", "shard"];
+    /// Vectors that are not in their HNSW graph yet. Queries scan them.
+    UnlinkedVectors: Gauge "meridian_search_unlinked_vectors" ["node", "shard"];
+    /// Documents of the existing indexes that have differed from their keys, and were repaired.
+    IndexMismatches: Gauge "meridian_search_mismatches" ["node", "shard"];
+    /// Internal errors that have caused a rebuild of one of the existing indexes.
+    IndexCrashes: Gauge "meridian_search_crashes" ["node", "shard"];
     /// Size of the replica's latest snapshot on disk.
     SnapshotBytes: Gauge "meridian_replica_snapshot_bytes" ["node", "shard"];
     /// Upper bound on the replica's staleness. Present only while it is a follower that serves reads.

@@ -169,6 +169,10 @@ fn take(writer: &mut Writer<'_>, version: u64, chunk: &[u8]) -> Outcome {
     }
     let next = ImportPosition::decode(input.bytes().map_err(malformed)?).map_err(malformed)?;
     let items = items(&mut Input::new(input.bytes().map_err(malformed)?)).map_err(malformed)?;
+    // The first chunk brings the catalog, if there is one, so that keys are indexed as they arrive.
+    if !importing.joins && !input.is_empty() {
+        writer.take_catalog(input.bytes().map_err(malformed)?).map_err(malformed)?;
+    }
     writer.take_over(items);
     if let HostingState::Importing(importing) = &mut writer.home().standing {
         importing.position = next;

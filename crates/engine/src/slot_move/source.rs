@@ -235,6 +235,7 @@ impl Store {
             return Err(NoSuchSlotMove);
         }
         let mut next = ImportPosition::decode(position).map_err(|_| NoSuchSlotMove)?;
+        let is_first = next == ImportPosition::beginning();
         let mut found = Vec::new();
         let mut is_last = false;
         while found.len() < budget && !is_last {
@@ -271,6 +272,9 @@ impl Store {
         put_bytes(&mut chunk, position);
         put_bytes(&mut chunk, &next.encode());
         put_bytes(&mut chunk, &found);
+        if let Some(indexed) = self.shared.catalogs.of(id).filter(|_| is_first) {
+            put_bytes(&mut chunk, &indexed.encoded);
+        }
         Ok(SlotMoveChunk { chunk, is_last })
     }
 }

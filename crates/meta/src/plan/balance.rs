@@ -5,6 +5,8 @@
 //! home. Any other leader moves only from a node that leads at least two more shards than the target. Each such
 //! transfer lowers the sum of the squared counts, so balancing terminates, and small differences cause no transfer.
 //!
+//! A transfer to a replica that is building search indexes is postponed.
+//!
 //! A heavy shard is led by the node that the map names, whenever that node is as close to home and as fast as any other.
 //!
 //! Among equally good transfers, the one is chosen that best spreads the leaders of the shard's own databases. Otherwise
@@ -127,11 +129,13 @@ fn best_transfers(
         let pinned = view.map.scaling_of(*shard).leader.filter(|node| may_pin_leader(view, *shard, *node));
         let is_away = |node: &NodeId| !view.is_at_home(*shard, *node);
         let is_slow = |node: &NodeId| view.slow.contains(node);
-        let rank = |node: &NodeId| (drawbacks(view, *shard, *node), counts[node], *node);
+        let is_indexing = |node: &NodeId| view.indexing.contains(&(*node, *shard));
+        let rank = |node: &NodeId| (drawbacks(view, *shard, *node), is_indexing(node), counts[node], *node);
         let Some(target) = pinned.or_else(|| candidates(view, *shard).min_by_key(rank)) else {
             continue;
         };
         let gain = match (is_away(leader), is_away(&target)) {
+            _ if is_indexing(&target) => 0,
             (true, false) => GAIN_OF_GOING_HOME,
             (false, true) => 0,
             _ if is_slow(leader) && !is_slow(&target) => GAIN_OF_LEAVING_SLOW_DISK,

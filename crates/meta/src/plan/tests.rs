@@ -70,6 +70,7 @@ impl NodeFacts {
             stopped: &BTreeSet::new(),
             logged_voters: &BTreeMap::new(),
             open,
+            indexing: &BTreeSet::new(),
             lost_acked_data,
             lost,
             slow,

@@ -255,6 +255,7 @@ pub fn statistics(shard: &Shard, databases: &[DatabaseId]) -> ShardStatistics {
         freed_values,
         values_to_free,
         followers: followers.collect(),
+        indexes: shard.index_statistics(),
     }
 }
 

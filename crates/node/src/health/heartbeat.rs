@@ -13,7 +13,7 @@ use std::{
 
 use meridian_meta::control::{Control, ControlError, REPORT_INTERVAL};
 use meridian_proto::{
-    admin::{HeldDatabase, LoggedVoters, ReportRequest, ReportResponse, StalledMove},
+    admin::{HeldDatabase, IndexingReplica, LoggedVoters, ReportRequest, ReportResponse, StalledMove},
     convert::bytes_of_u128,
     meta::{ClusterMap, GroupRecord},
 };
@@ -40,6 +40,8 @@ use crate::{
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before retrying a heartbeat that no meta leader accepted.
 const HEARTBEAT_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Leadership transfers avoid a replica that builds search indexes for at most this long.
+const INDEXING_WAIT_MAX: Duration = Duration::from_secs(600);
 
 /// Sends heartbeats for as long as the node runs.
 pub(crate) struct HeartbeatSender {
@@ -63,6 +65,8 @@ pub(crate) struct SentHeartbeat {
     syncs: Latency,
     /// When the load of the shards was last taken.
     busy: Option<Instant>,
+    /// Since when each replica has been building search indexes.
+    indexing: BTreeMap<ShardId, Instant>,
 }
 
 impl SentHeartbeat {
@@ -160,6 +164,7 @@ impl HeartbeatSender {
                         self.local_replicas.current_map.note_fresh();
                     }
                     self.note_unreachable(answer.unreachable);
+                    self.note_indexing(&answer.indexing);
                     let map = self.local_replicas.current_map.map();
                     self.local_replicas.conditions.take(answer.conditions, &map, Instant::now());
                     return Some(node);
@@ -180,6 +185,26 @@ impl HeartbeatSender {
                     next = None;
                 }
             }
+        }
+    }
+
+    /// The shards whose replicas here should not be made leaders yet.
+    fn indexing(&self) -> Vec<u32> {
+        let mut shards = self.local_replicas.shards.all();
+        shards.retain(|shard| shard.is_indexing());
+        let mut reported = self.reported.lock();
+        let before = std::mem::take(&mut reported.indexing);
+        for shard in shards.iter().map(|shard| shard.id()) {
+            reported.indexing.insert(shard, before.get(&shard).copied().unwrap_or_else(Instant::now));
+        }
+        let recent = reported.indexing.iter().filter(|(_, since)| since.elapsed() < INDEXING_WAIT_MAX);
+        recent.map(|(shard, _)| shard.0).collect()
+    }
+
+    fn note_indexing(&self, replicas: &[IndexingReplica]) {
+        for (shard, group) in &*self.local_replicas.groups.read() {
+            let own = replicas.iter().filter(|replica| replica.shard == shard.0);
+            group.set_unready(own.map(|replica| NodeId(replica.node)).collect());
         }
     }
 
@@ -278,6 +303,7 @@ impl HeartbeatSender {
             memory_limit_bytes: 0,
             cores: machine::cores(),
             archives: self.local_replicas.shards.archives(),
+            indexing: self.indexing(),
         }
     }
 
@@ -331,6 +357,7 @@ pub(crate) async fn answer(
 ) -> Result<Response<ReportResponse>, Status> {
     let ReportRequest { epoch, is_compact, .. } = report;
     let unreachable = control.is_unreachable(NodeId(report.node));
+    let indexing = control.indexing(&report.open);
     let leadership = *control.group().leadership().borrow();
     if leadership.ready {
         conditions.note(leadership.term, &report, Instant::now());
@@ -354,6 +381,7 @@ pub(crate) async fn answer(
                 loads,
                 unreachable,
                 epoch: newest,
+                indexing,
             }))
         }
         Err(ControlError::NotLeader(leader)) => Ok(not_here(leader, clock)),

@@ -145,6 +145,7 @@ fn replica(member: &Member, shard: ShardId, group: &Group) -> ReplicaStatus {
         consistency: member.checker.status(shard),
         prepared_transactions,
         held_locks,
+        index_problems: member.shards.get(shard).map(|shard| shard.index_problems()).unwrap_or_default(),
     }
 }
 

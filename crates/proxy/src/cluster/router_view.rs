@@ -139,6 +139,17 @@ fn seen_from(database: DatabaseId, router: &Router, shard: ShardStatistics) -> O
     })
 }
 
+/// See [`KeyspaceContents::indexes`]. The shard of slot 0 decides which indexes exist.
+fn indexes(map: &ClusterMap, database: DatabaseId, shards: &[ShardStatistics]) -> Option<(u64, u64)> {
+    let of = |id: ShardId| {
+        let shard = shards.iter().find(|shard| shard.shard == id.0)?;
+        Some(shard.indexes.iter().find(|one| one.database == database.0).copied().unwrap_or_default())
+    };
+    let slots = &map.databases.get(&database)?.slots;
+    let bytes: Option<u64> = slots.shards().into_iter().map(|id| of(id).map(|own| own.memory_bytes)).sum();
+    Some((of(slots.shard_of(Slot::default())?)?.count, bytes?))
+}
+
 impl ClusterView for RouterView {
     fn of(&self, database: DatabaseId) -> Arc<dyn ClusterView> {
         Arc::new(RouterView { router: Arc::clone(&self.router), database })
@@ -229,7 +240,9 @@ impl ClusterView for RouterView {
                 only.as_ref().is_none_or(|only| only.contains(&ShardId(shard.shard)))
             };
             router.await_commits(database).await;
-            for shard in router.statistics().await.into_iter().filter(is_wanted) {
+            let shards = router.statistics().await;
+            let indexes = indexes(&router.map(), database, &shards);
+            for shard in shards.into_iter().filter(is_wanted) {
                 let own = self::replication(&router, database, &shard);
                 let Some(shard) = seen_from(database, &router, shard) else { continue };
                 if replication.as_ref().is_none_or(|least| own.replicas.len() < least.replicas.len()) {
@@ -281,6 +294,7 @@ impl ClusterView for RouterView {
                 memory,
                 scripts,
                 replication: replication.unwrap_or_default(),
+                indexes,
             }
         })
     }

@@ -33,6 +33,8 @@ pub struct KeyspaceContents {
     pub memory: MemoryUse,
     pub scripts: ScriptTotals,
     pub replication: Replication,
+    /// The number of the database's search indexes, and their bytes on all its leaders. `None` if one has not reported.
+    pub indexes: Option<(u64, u64)>,
 }
 
 /// The replication state of one shard: the one with the fewest live followers.

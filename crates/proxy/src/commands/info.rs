@@ -52,7 +52,8 @@ enum SectionVisibility {
 }
 
 /// The sections that need statistics from the shards.
-const ASKS_SHARDS: [&str; 6] = ["memory", "persistence", "stats", "replication", "commandstats", "keyspace"];
+const ASKS_SHARDS: [&str; 7] =
+    ["memory", "persistence", "stats", "replication", "commandstats", "keyspace", "search"];
 /// The sections that need the statistics of clients.
 const COUNTS_CLIENTS: [&str; 4] = ["clients", "stats", "commandstats", "errorstats"];
 

@@ -221,6 +221,13 @@ impl Writer<'_> {
         .encode()
     }
 
+    /// Replaces the catalog with the source's. Indexes whose definitions are unchanged are kept.
+    pub(crate) fn take_catalog(&mut self, encoded: &[u8]) -> Result<(), CorruptSnapshot> {
+        let catalog = Catalog::decode(encoded).ok_or(CorruptSnapshot::Malformed)?;
+        self.shared.catalogs.set(self.database.id, catalog);
+        Ok(())
+    }
+
     /// Imports the output of [`Writer::rest`]. If this shard serves other slots of the database (`joins`), it already
     /// has the settings and functions, because they are the same on all shards.
     pub(crate) fn take_rest(
@@ -233,7 +240,7 @@ impl Writer<'_> {
         self.raise_fence(rest.fence);
         // The shard of slot 0 decides on the catalog, and the source may have an older copy.
         if !joins || self.database.home.lacks(Slot::default()) {
-            self.shared.catalogs.set(id, Catalog::decode(rest.catalog).ok_or(CorruptSnapshot::Malformed)?);
+            self.take_catalog(rest.catalog)?;
         }
         if joins {
             if self.format().has(Feature::SafeSlotMoves) {

@@ -51,6 +51,7 @@ pub(super) const SECTIONS: &[InfoSection] = &[
     },
     InfoSection { name: "cluster", title: "Cluster", shown: SectionVisibility::Default, write: cluster },
     InfoSection { name: "keyspace", title: "Keyspace", shown: SectionVisibility::Default, write: keyspace },
+    InfoSection { name: "search", title: "Search", shown: SectionVisibility::All, write: search },
 ];
 
 /// Writes `name:value` lines.
@@ -464,6 +465,14 @@ fn keyspace(report: &InfoReport, out: &mut String) {
             one.db_index, one.keys, one.expires, one.avg_ttl_ms, one.subexpiry
         );
     }
+}
+
+fn search(report: &InfoReport, out: &mut String) {
+    let Some((count, bytes)) = report.contents.indexes else { return };
+    fields!(out,
+        "search_number_of_indexes" => count,
+        "search_used_memory_indexes" => bytes,
+    );
 }
 
 /// The ratio and the difference between two sizes.

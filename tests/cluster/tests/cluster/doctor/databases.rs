@@ -5,7 +5,10 @@ use meridian_testkit::{Client, Cluster, Setup};
 use serde_json::Value as Json;
 
 use super::{evidence, findings, finds, report};
-use crate::databases::{Application, db, meridian};
+use crate::{
+    databases::{Application, db, meridian},
+    metrics::{ask, values},
+};
 
 fn tenant(cluster: &Cluster, name: &str, flags: &[&str]) -> Result<Client> {
     db(cluster, &[&["create", name], flags].concat())?;
@@ -21,6 +24,34 @@ fn fill(client: &mut Client) -> Result<()> {
         client.pipeline(write)?;
     }
     Ok(())
+}
+
+#[test]
+fn an_index_that_does_not_fit_shows_in_findings_metrics_and_info() {
+    Setup::new(1).metrics().run(|cluster| {
+        let mut shop = tenant(cluster, "shop", &["--memory", "2mb"])?;
+        // Unique words take far more memory in an index than in their keys.
+        for key in 0..200 {
+            let words: Vec<String> = (0..600).map(|word| format!("k{key}w{word}")).collect();
+            shop.call(&["HSET", &key.to_string(), "text", &words.join(" ")])?;
+        }
+        shop.call(&["FT.CREATE", "words\x1b", "SCHEMA", "text", "TEXT"])?;
+        let paused = finds(cluster, "index_paused", "database shop", || Ok(()))?;
+        ensure!(!evidence(&paused).contains('\x1b'), "{paused}");
+        let status = meridian(cluster, 0, &["status"])?;
+        ensure!(status.contains("a search index of database shop waits for memory"), "{status}");
+        let page = ask(cluster, 0, "/metrics")?.body;
+        ensure!(values(&page, "meridian_search_indexes_paused", &[]) == [1.0], "{page}");
+        let bytes: f64 = values(&page, "meridian_search_memory_bytes", &[]).iter().sum();
+        ensure!(bytes > 0.0, "{page}");
+        for (mut client, count, bytes) in [(shop, 1, bytes), (cluster.client(0)?, 0, 0.0)] {
+            let info = client.call(&["INFO", "search"])?;
+            let fields =
+                format!("search_number_of_indexes:{count}\r\nsearch_used_memory_indexes:{bytes}\r\n");
+            ensure!(info.as_str().is_some_and(|text| text.contains(&fields)), "{info:?}");
+        }
+        Ok(())
+    });
 }
 
 #[test]

@@ -15,6 +15,7 @@ import { Empty, Failure } from "../../ui/states";
 import { CommandLine } from "./command-line";
 import { type Connection, ConnectionContext } from "./context";
 import { DeleteMatches } from "./delete-matches";
+import { Indexes } from "./indexes";
 import { CreateKey } from "./key-dialogs";
 import { KeyList } from "./key-list";
 import { KeyView } from "./key-view";
@@ -24,6 +25,7 @@ const TITLE = "Data browser";
 function Browser({ connection, selected }: { connection: Connection; selected: Bytes | null }) {
   const [isDeleting, setDeleting] = useState(false);
   const [isCreating, setCreating] = useState(false);
+  const [showsIndexes, setShowsIndexes] = useState(false);
   // Editing a value does not repeat the search, which can take seconds.
   const [keysVersion, setKeysVersion] = useState(0);
   const [valueVersion, setValueVersion] = useState(0);
@@ -44,6 +46,9 @@ function Browser({ connection, selected }: { connection: Connection; selected: B
   const actions = (
     <>
       <DatabasePicker page="data" database={connection.database} single />
+      <button type="button" onClick={() => setShowsIndexes(true)}>
+        Indexes
+      </button>
       {connection.mayWrite && connection.mayScan && (
         <button type="button" class="destructive" onClick={() => setDeleting(true)}>
           Delete by pattern
@@ -78,6 +83,7 @@ function Browser({ connection, selected }: { connection: Connection; selected: B
           )}
         </div>
         <CommandLine onRun={reloadAll} />
+        {showsIndexes && <Indexes onClose={() => setShowsIndexes(false)} />}
         {isDeleting && <DeleteMatches onChange={reloadAll} onClose={() => setDeleting(false)} />}
         {isCreating && <CreateKey onCreated={moveTo} onClose={() => setCreating(false)} />}
       </Page>
