@@ -39,6 +39,7 @@ impl Contents {
                     db_index = number as u8;
                     continue;
                 }
+                RdbItem::Catalog(_) => continue,
                 RdbItem::Library(code) => (
                     FUNCTIONS.to_owned(),
                     (0, String::new()),
@@ -84,7 +85,7 @@ fn parts(value: Plain) -> Option<Vec<String>> {
         Plain::SortedSet(members) => {
             members.iter().map(|(name, score)| format!("{}={score}", text(name))).collect()
         }
-        Plain::Array(_) | Plain::Json(_) => return None,
+        Plain::Array(_) | Plain::Json(_) | Plain::Bloom(_) => return None,
     };
     parts.sort();
     Some(parts)
