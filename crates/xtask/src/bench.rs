@@ -22,11 +22,13 @@ mod open_loop;
 mod regions;
 mod scale;
 mod scaling;
+mod search;
 mod stalls;
 mod table;
 mod throughput;
 mod transactions;
 mod types;
+mod vectors;
 
 use std::{
     fs,
@@ -93,6 +95,10 @@ enum Part {
     Archive,
     /// Following a redis-server, and the pauses of cutover and rollback.
     Migration,
+    /// Writes, queries, builds and a failover with search indexes.
+    Search,
+    /// Vector search against faiss; needs `--vectors`.
+    Vectors,
 }
 
 /// What `cargo xtask bench` takes.
@@ -121,6 +127,8 @@ pub(crate) struct BenchOptions {
     write: Option<PathBuf>,
     #[command(flatten)]
     peer: one_shard::Peer,
+    #[command(flatten)]
+    vectors: vectors::VectorOptions,
 }
 
 /// How long and how often things are measured.
@@ -278,6 +286,14 @@ fn measure_features(
     if wanted(Part::Migration) {
         table.forwarded("none");
         migration::measure(binary, effort, table)?;
+    }
+    if wanted(Part::Search) {
+        table.forwarded("none");
+        search::measure(binary, effort, table)?;
+    }
+    if wanted(Part::Vectors) {
+        table.forwarded("none");
+        vectors::measure(binary, &options.vectors, effort, table)?;
     }
     if wanted(Part::Backup) {
         table.forwarded("none");

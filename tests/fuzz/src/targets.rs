@@ -18,6 +18,9 @@ mod rdb_file;
 mod request;
 mod restore;
 mod script;
+mod search_aggregation;
+mod search_query;
+mod search_schema;
 mod session_token;
 mod snapshot_file;
 mod stream_id;
@@ -59,6 +62,9 @@ pub const TARGETS: &[FuzzTarget] = targets![
     request,
     restore,
     script,
+    search_aggregation,
+    search_query,
+    search_schema,
     session_token,
     snapshot_file,
     stream_id

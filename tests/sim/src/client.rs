@@ -90,6 +90,9 @@ pub(crate) async fn start(world: &Arc<World>, host: &str, router: &Arc<Router>) 
     if world.scenario.seed % 4 == 1 {
         tokio::spawn(workload::budgets::run(client()));
     }
+    if world.scenario.searches() {
+        tokio::spawn(workload::search::run(client()));
+    }
     let runs = |remainder| mode.has_transactions() || world.scenario.seed % 3 == remainder;
     if runs(0) {
         tokio::spawn(workload::bank::run(client()));
@@ -106,6 +109,9 @@ pub(crate) async fn start(world: &Arc<World>, host: &str, router: &Arc<Router>) 
 pub(crate) fn start_transactions(world: &Arc<World>, host: &str, router: &Arc<Router>, number: u64) {
     let client = || Client::new(world, host, router);
     tokio::spawn(workload::lists::run(client()));
+    if world.scenario.searches() {
+        tokio::spawn(workload::search::run(client()));
+    }
     match (world.scenario.seed + number) % 4 {
         0 if world.scenario.cross_shard() == CrossShard::Atomic => {
             tokio::spawn(workload::jobs::run(client()))
@@ -251,6 +257,12 @@ impl Client {
         // A workload exceeds the budget on purpose, and judges the refusal itself.
         if call[0] == "BITOP" && text.contains("command-max-work") {
             return Ok(Value::Error(text));
+        }
+        if workload::search::ANSWERS.contains(&text.as_str()) {
+            return Ok(Value::Error(text));
+        }
+        if call[0].starts_with(b"FT.") && (text.starts_with("LOADING ") || text.starts_with("TRYAGAIN ")) {
+            return Err(NoReply::NotApplied);
         }
         if self.world.scenario.has_limits() && REFUSALS.iter().any(|refusal| text.starts_with(refusal)) {
             return Err(NoReply::NotApplied);

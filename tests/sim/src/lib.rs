@@ -24,5 +24,5 @@ mod world;
 
 pub use blows::{Blow, Planned, Step};
 pub use run::{Failure, Report, run};
-pub use scenario::{FIRST_CROSS_SHARD_SEED, Fault, Scenario, Stop};
+pub use scenario::{FIRST_CROSS_SHARD_SEED, Fault, SEARCH_SEEDS, Scenario, Stop};
 pub use trace::Trace;

@@ -2,7 +2,7 @@
 //!
 //! Each seed allows only some kinds of faults: many runs with few kinds find more than all runs with all of them.
 
-use std::{collections::BTreeSet, fmt::Display, time::Duration};
+use std::{collections::BTreeSet, fmt::Display, ops::Range, time::Duration};
 
 use meridian_topology::{
     CrossShard, DatabaseId, NodeId, Placement, Region, ShardId, SlotMap, SlotRange, Survive,
@@ -15,6 +15,10 @@ const REGIONS: [&str; 3] = ["a", "b", "c"];
 
 /// From this seed on, the database is on several shards, and has transactions over them.
 pub const FIRST_CROSS_SHARD_SEED: u64 = 500_000;
+
+/// With these seeds, clients also use search indexes: in scenarios of this kind, and in combined ones.
+pub const SEARCH_SEEDS: [Range<u64>; 2] =
+    [400_000..FIRST_CROSS_SHARD_SEED, 2_700_000..crate::control::FIRST_POWER_SEED];
 
 /// Faults begin when the cluster has had time to start.
 const FAULTS_BEGIN: Duration = Duration::from_secs(2);
@@ -159,6 +163,11 @@ impl Scenario {
     /// Whether the clients' database is at times full, over its rate, or closed for a restore.
     pub(crate) fn has_limits(&self) -> bool {
         self.seed >= crate::control::FIRST_COMBINED_SEED
+    }
+
+    /// Whether clients use search indexes.
+    pub(crate) fn searches(&self) -> bool {
+        SEARCH_SEEDS.iter().any(|seeds| seeds.contains(&self.seed))
     }
 
     /// The mode of the clients' database.

@@ -8,6 +8,7 @@ pub(crate) mod leases;
 pub(crate) mod lists;
 pub(crate) mod pipelines;
 pub(crate) mod queues;
+pub(crate) mod search;
 pub(crate) mod transactions;
 
 use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};

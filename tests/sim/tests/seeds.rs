@@ -1,7 +1,7 @@
 //! Runs seeds, each in a process of its own: those asked for, and those that once failed.
 //!
 //! `MERIDIAN_SIM_SEEDS` is how many, `MERIDIAN_SIM_FIRST` the first of them. Several seeds bring as many scenarios of the
-//! control plane, of power failures and combined ones along, and fewer of point-in-time restore and of transactions over shards.
+//! control plane, of power failures and combined ones along, and fewer of point-in-time restore, search and transactions over shards.
 
 use std::{
     fs, io,
@@ -17,7 +17,7 @@ use std::{
 };
 
 use meridian_tests_sim::{
-    FIRST_CROSS_SHARD_SEED,
+    FIRST_CROSS_SHARD_SEED, SEARCH_SEEDS,
     control::{
         FIRST_COMBINED_SEED, FIRST_LARGE_SEED, FIRST_POWER_SEED, FIRST_RESTORE_SEED, FIRST_SEED,
         FIRST_SWEEP_SEED,
@@ -32,6 +32,8 @@ const TWICE_EVERY: u64 = 10;
 const SEEDS_PER_RESTORE: u64 = 4;
 /// As many, for a scenario with transactions over shards.
 const SEEDS_PER_CROSS_SHARD: u64 = 3;
+/// As many, for a scenario of each kind with search indexes.
+const SEEDS_PER_SEARCH: u64 = 4;
 /// A run takes seconds. One that takes so long goes in circles without simulated time passing.
 const LIMIT: Duration = Duration::from_secs(180);
 /// A run on the largest cluster takes minutes.
@@ -139,7 +141,10 @@ fn requested_seeds() -> Vec<u64> {
     let first = variable("MERIDIAN_SIM_FIRST").unwrap_or(0);
     let count = variable("MERIDIAN_SIM_SEEDS").unwrap_or(SEEDS);
     let mut seeds: Vec<u64> = (first..first + count).collect();
-    if count > 1 && first < FIRST_CROSS_SHARD_SEED {
+    if count > 1 && first < SEARCH_SEEDS[0].start {
+        for range in SEARCH_SEEDS {
+            seeds.extend((range.start + first..range.end).take(count.div_ceil(SEEDS_PER_SEARCH) as usize));
+        }
         seeds.extend((FIRST_CROSS_SHARD_SEED + first..).take(count.div_ceil(SEEDS_PER_CROSS_SHARD) as usize));
         seeds.extend(FIRST_SEED + first..FIRST_SEED + first + count);
         seeds.extend((FIRST_COMBINED_SEED + first..).take(count as usize));

@@ -71,6 +71,7 @@ mod rights;
 mod scaling;
 mod scans;
 mod scripts;
+mod search;
 mod secrets;
 mod slot_moves;
 mod slow_disk;

@@ -27,7 +27,7 @@ use crate::{
     client::{self, Client},
     control::{OPERATOR, operator::POLL_INTERVAL, scenario::Scenario},
     draw::Draw,
-    invariants::{Violation, serializable},
+    invariants::{Violation, linearizable, serializable},
     proxy,
     scenario::node_name,
     trace::Trace,
@@ -143,6 +143,10 @@ async fn load_and_verify(run: &Arc<Run>, clients: &Clients) -> Result<(), Violat
     if clients.world.scenario.defers() {
         client().tighten_budget().await;
     }
+    let searches = clients.world.scenario.searches();
+    if searches {
+        in_time("the index", Box::pin(workload::search::create_index(&mut client()))).await?;
+    }
     let begun_ms = wall_ms();
     clients.have_begun.send_replace(true);
     client::start_transactions(&clients.world, OPERATOR, &router, 0);
@@ -159,14 +163,18 @@ async fn load_and_verify(run: &Arc<Run>, clients: &Clients) -> Result<(), Violat
     // It needs the lock of the whole database, so all other locks have ended.
     let last = in_time("the last export", copies.last_export()).await??;
     serializable::judge(&clients.world.lists.lock())?;
+    linearizable::judge(&clients.world.history.registers())?;
     in_time("the replica", replica.catch_up(&copies, &last)).await??;
     in_time("the archive", copies.restore_between(begun_ms, ended_ms)).await??;
     let judged = copies.judge(&last)?;
     let moves = run.router.map().databases[&TENANT].version - 1;
     *run.world.summary.lock() = Some(format!("{judged}, {moves} slot moves"));
-    if seed % 16 == 5 {
+    if seed % 16 == 5 || searches && seed % 2 == 1 {
         rewind_under_load(run, clients, [client(), client()], begun_ms.midpoint(ended_ms)).await?;
         in_time("an export", Copies::new(run, &clients.world).last_export()).await??;
+    }
+    if searches {
+        in_time("the queries", Box::pin(workload::search::audit(client()))).await??;
     }
     Ok(())
 }

@@ -1,0 +1,207 @@
+//! Search indexes on running clusters: rights, limits, and the ways by which a query arrives.
+
+mod random;
+
+use std::{process::Command, thread};
+
+use anyhow::{Context, Result, ensure};
+use meridian_testkit::{
+    CallError, Client, Cluster, External, Setup, Value, client_folder, skip, until, within,
+};
+
+use crate::{
+    WITHIN,
+    cross_shard::spread,
+    databases::{Application, db, refused},
+};
+
+const CREATE: &str = "FT.CREATE books PREFIX 1 book: SCHEMA text TEXT";
+const BOOKS: i64 = 100;
+
+/// The words of a line, in which `^` stands for a space within a word.
+fn words(line: &str) -> Vec<String> {
+    line.split(' ').map(|word| word.replace('^', " ")).collect()
+}
+
+fn call(client: &mut Client, line: &str) -> Result<Value, CallError> {
+    client.call(&words(line))
+}
+
+fn items(reply: &Value) -> &[Value] {
+    reply.as_array().unwrap_or_default()
+}
+
+/// A connection in RESP2.
+fn connect(cluster: &Cluster, application: &Application, node: usize) -> Result<Client> {
+    let mut client = within(WITHIN, "the login", || application.client(cluster, node).ok())?;
+    call(&mut client, "HELLO 2")?;
+    Ok(client)
+}
+
+fn count(client: &mut Client) -> Result<i64> {
+    items(&call(client, "FT.SEARCH books * LIMIT 0 0")?)[0].as_integer().context("no total")
+}
+
+/// Creates the index, and books of `length` words that no other book has.
+fn fill(mut client: Client, length: usize) -> Result<Client> {
+    call(&mut client, CREATE)?;
+    let write = |book| {
+        let text: Vec<String> = (0..length).map(|word| format!("b{book}w{word}")).collect();
+        words(&format!("HSET book:{book} text {}", text.join("^")))
+    };
+    client.pipeline(&(0..BOOKS).map(write).collect::<Vec<_>>())?;
+    ensure!(count(&mut client)? == BOOKS);
+    Ok(client)
+}
+
+#[test]
+fn rights_and_limits_hold_for_indexes() {
+    Setup::new(1).http().run_each(&[
+        &a_user_needs_all_keys_under_the_prefixes,
+        &a_read_only_token_queries_over_resp_and_http,
+        &databases_have_their_own_indexes,
+        &transactions_and_scripts_refuse_queries,
+        &an_index_counts_as_memory_until_its_drop,
+        &a_query_has_a_budget,
+    ]);
+}
+
+fn a_user_needs_all_keys_under_the_prefixes(cluster: &mut Cluster) -> Result<()> {
+    let mut client = fill(cluster.client(0)?, 1)?;
+    call(&mut client, "ACL SETUSER reader on >secret %R~book:* +@all")?;
+    call(&mut client, "ACL SETUSER narrow on >secret ~book:1* +@all")?;
+    call(&mut client, "AUTH reader secret")?;
+    ensure!(count(&mut client)? == BOOKS);
+    refused(&call(&mut client, "FT.DROPINDEX books"), "NOPERM")?;
+    call(&mut client, "AUTH narrow secret")?;
+    for line in ["FT.SEARCH books *", "FT.AGGREGATE books *", "FT.INFO books", "FT.CREATE all SCHEMA t TAG"] {
+        refused(&call(&mut client, line), "NOPERM").context(line)?;
+    }
+    ensure!(items(&call(&mut client, "FT._LIST")?).is_empty());
+    call(&mut client, "FT.CREATE own PREFIX 1 book:1 SCHEMA t TAG")?;
+    Ok(())
+}
+
+fn a_read_only_token_queries_over_resp_and_http(cluster: &mut Cluster) -> Result<()> {
+    db(cluster, &["create", "shop"])?;
+    let [writer, reader] = Application::pair(cluster, "shop")?;
+    fill(connect(cluster, &writer, 0)?, 1)?;
+    let mut client = connect(cluster, &reader, 0)?;
+    for line in ["FT.DROPINDEX books DD", "FT.ALIASADD shelf books", "FT.CREATE more SCHEMA t TAG"] {
+        refused(&call(&mut client, line), "NOPERM").context(line)?;
+    }
+    ensure!(count(&mut client)? == BOOKS);
+    let reply = reader.http(cluster, 0)?.post("/", &[], r#"["FT.SEARCH","books","b7w0"]"#)?;
+    ensure!(reply.body == r#"{"result":[1,"book:7",["text","b7w0"]]}"#, "{reply:?}");
+    Ok(())
+}
+
+fn databases_have_their_own_indexes(cluster: &mut Cluster) -> Result<()> {
+    let mut one = fill(cluster.client(0)?, 1)?;
+    db(cluster, &["create", "other"])?;
+    let mut other = connect(cluster, &Application::new(cluster, "other")?, 0)?;
+    call(&mut other, CREATE)?;
+    call(&mut other, "HSET book:1 text own")?;
+    ensure!(count(&mut other)? == 1);
+    call(&mut other, "FT.DROPINDEX books DD")?;
+    ensure!(count(&mut one)? == BOOKS);
+    Ok(())
+}
+
+fn transactions_and_scripts_refuse_queries(cluster: &mut Cluster) -> Result<()> {
+    let mut client = fill(cluster.client(0)?, 1)?;
+    let reply = call(&mut client, "EVAL return^redis.call('FT.SEARCH','books','*') 0");
+    refused(&reply, "ERR This Redis command is not allowed from script")?;
+    client.pipeline(&["MULTI", "DEL book:1"].map(words))?;
+    refused(&call(&mut client, "FT.SEARCH books *"), "ERR")?;
+    refused(&call(&mut client, "EXEC"), "EXECABORT")?;
+    ensure!(count(&mut client)? == BOOKS);
+    Ok(())
+}
+
+fn an_index_counts_as_memory_until_its_drop(cluster: &mut Cluster) -> Result<()> {
+    db(cluster, &["create", "small"])?;
+    let mut client = fill(connect(cluster, &Application::new(cluster, "small")?, 0)?, 200)?;
+    // The keys take less than half of it.
+    db(cluster, &["alter", "small", "--memory", "400KB"])?;
+    until(WITHIN, "the limit", || refused(&call(&mut client, "SET key 1"), "OOM").is_ok())?;
+    call(&mut client, "FT.DROPINDEX books")?;
+    until(WITHIN, "room", || call(&mut client, "SET key 1").is_ok())
+}
+
+fn a_query_has_a_budget(cluster: &mut Cluster) -> Result<()> {
+    let mut client = fill(cluster.client(0)?, 200)?;
+    // Each infix reads all words.
+    let infixes: Vec<String> = (0..60).map(|number| format!("*x{number}*")).collect();
+    let query = format!("FT.SEARCH books {} DIALECT 2", infixes.join("|"));
+    call(&mut client, "CONFIG SET command-max-work 1000000")?;
+    refused(&call(&mut client, &query), "ERR the command exceeds the limit of 1000000 units of work")?;
+    ensure!(count(&mut client)? == BOOKS);
+    Ok(())
+}
+
+#[test]
+fn indexes_serve_all_nodes_and_shards() {
+    Setup::new(3).run_each(&[
+        &a_follower_finds_the_writes_of_a_session,
+        &a_cursor_is_read_at_another_node,
+        &one_creation_wins_and_a_drop_deletes_on_all_shards,
+    ]);
+}
+
+fn a_follower_finds_the_writes_of_a_session(cluster: &mut Cluster) -> Result<()> {
+    fill(cluster.client(0)?, 1)?;
+    let mut books = BOOKS;
+    let mut attempt = || -> Result<Option<i64>> {
+        books += 1;
+        let mut client = cluster.client(books as usize % 3)?;
+        call(&mut client, "CLIENT CONSISTENCY SESSION")?;
+        call(&mut client, &format!("HSET book:{books} text new"))?;
+        ensure!(count(&mut client)? == books);
+        Ok(items(&call(&mut client, "CLIENT CONSISTENCY GET")?)[3].as_integer().filter(|age| *age > 0))
+    };
+    within(WITHIN, "a query that a follower answers", || attempt().transpose())?.map(drop)
+}
+
+fn a_cursor_is_read_at_another_node(cluster: &mut Cluster) -> Result<()> {
+    let mut client = fill(cluster.client(0)?, 1)?;
+    let all = call(&mut client, "FT.AGGREGATE books * LOAD 1 @text")?;
+    let first = call(&mut client, "FT.AGGREGATE books * LOAD 1 @text WITHCURSOR COUNT 60")?;
+    let read = format!("FT.CURSOR READ books {}", items(&first)[1].as_integer().context("no cursor")?);
+    let rest = call(&mut cluster.client(1)?, &read)?;
+    let rows = [&first, &rest].map(|page| &items(&items(page)[0])[1..]).concat();
+    ensure!(rows == items(&all)[1..] && items(&rest)[1] == Value::Integer(0), "{first:?}, {rest:?}");
+    refused(&call(&mut cluster.client(2)?, &read), "Cursor not found")
+}
+
+fn one_creation_wins_and_a_drop_deletes_on_all_shards(cluster: &mut Cluster) -> Result<()> {
+    let wide = spread(cluster, "wide", "3")?;
+    let rivals = (0..6).map(|rival| connect(cluster, &wide, rival % 3)).collect::<Result<Vec<_>>>()?;
+    let create = |mut rival: Client| thread::spawn(move || call(&mut rival, "FT.CREATE all SCHEMA t TAG"));
+    let creations: Vec<_> = rivals.into_iter().map(create).collect();
+    let lost: Vec<_> =
+        creations.into_iter().map(|one| one.join().expect("no panic")).filter(Result::is_err).collect();
+    ensure!(lost.len() == 5, "{lost:?}");
+    lost.iter().try_for_each(|reply| refused(reply, "Index already exists"))?;
+
+    let mut client = fill(connect(cluster, &wide, 0)?, 1)?;
+    client.pipeline(&["SET book:string 1", "HSET other text 1"].map(words))?;
+    call(&mut client, "FT.DROPINDEX books DD")?;
+    ensure!(call(&mut client, "DBSIZE")? == Value::Integer(2));
+    refused(&call(&mut client, "FT.SEARCH books *"), "books: no such index")
+}
+
+#[test]
+fn examples_for_agents_work() -> Result<()> {
+    let python = client_folder()?.with_file_name("agents").join("python/bin/python");
+    if !python.exists() {
+        return skip("RedisVL and LangGraph are not installed: run scripts/setup --full");
+    }
+    Setup::new(1).run(|cluster| {
+        let mut command = Command::new(python);
+        command.args(["-B", concat!(env!("CARGO_MANIFEST_DIR"), "/../agents/examples_test.py")]);
+        command.env("REDIS_URL", format!("redis://{}", cluster.client_addresses()[0]));
+        External::start(command.env("LANGSMITH_TRACING", "false"))?.finish(WITHIN).map(drop)
+    });
+    Ok(())
+}
