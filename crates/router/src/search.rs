@@ -251,7 +251,10 @@ impl SearchClient<'_> {
                 Err(error) => error,
             };
             return Err(if has_unlinked {
-                PARTLY_DROPPED
+                ReplyError::from_text(format!(
+                    "TIMEOUT Some documents of the index are deleted, so repeat the command: {}",
+                    error.text()
+                ))
             } else {
                 error
             });

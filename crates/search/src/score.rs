@@ -93,7 +93,8 @@ impl Matches {
 impl Scorer {
     /// The inverse document frequency of a word in `count` documents.
     pub(crate) fn rarity(self, count: u64, index: &Index) -> f64 {
-        let (count, all) = (count as f64, index.keys() as f64);
+        let count = count as f64;
+        let all = index.keys() as f64;
         match self {
             Scorer::Bm25 | Scorer::Bm25Tanh => ((all - count + 0.5) / (count + 0.5)).ln_1p(),
             Scorer::TfIdf | Scorer::TfIdfByLength => (1.0 + all / count.max(1.0)).log2(),

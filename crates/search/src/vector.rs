@@ -135,7 +135,8 @@ impl Vectors {
                 self.codes.prefetch(node);
             }
             let Some(first) = *self.first_nodes.get(id) else { continue };
-            let (mut least, mut most) = (f32::INFINITY, f32::INFINITY);
+            let mut least = f32::INFINITY;
+            let mut most = f32::INFINITY;
             for node in std::iter::successors(Some(first), |node| self.owners.get(*node).next) {
                 budget.spend(price)?;
                 let (lower, upper) = self.codes.bounds(query, node);

@@ -61,8 +61,6 @@ use crate::shard::notifications;
 /// a sixteenth more.
 const COMMANDS_WORTH_AN_ENTRY: usize = 128;
 const BYTES_WORTH_AN_ENTRY: usize = 64 << 10;
-/// Each entry in flight, up to this many, raises the number of commands: the replicas are busy, and larger entries cost less.
-const FULL_PIPELINE: usize = 3;
 /// The target size of an entry. A single larger batch still forms one entry.
 const ENTRY_TARGET_BYTES: usize = 1 << 20;
 /// Evictions share an entry with commands if their keys total at most this many bytes.
@@ -172,9 +170,8 @@ impl QueuedBatches {
         self.since.filter(|_| has_only_orders).map(|since| since + ORDER_DELAY)
     }
 
-    fn is_worth_an_entry(&self, in_flight: usize) -> bool {
-        self.commands >= COMMANDS_WORTH_AN_ENTRY * in_flight.min(FULL_PIPELINE)
-            || self.bytes >= BYTES_WORTH_AN_ENTRY
+    fn is_worth_an_entry(&self) -> bool {
+        self.commands >= COMMANDS_WORTH_AN_ENTRY || self.bytes >= BYTES_WORTH_AN_ENTRY
     }
 
     /// When the next entry may be proposed, however small, while others are in flight.
@@ -584,7 +581,7 @@ impl ProposalQueue {
         let is_time = match in_flight {
             _ if waiting.held_back => true,
             0 => waiting.orders_due().map_or_else(|| !waiting.linger.waits(commands, now), |due| due <= now),
-            _ => waiting.is_worth_an_entry(in_flight) || waiting.is_its_turn(now),
+            _ => waiting.is_worth_an_entry() || waiting.is_its_turn(now),
         };
         if waiting.batches.is_empty() || !is_time {
             return None;

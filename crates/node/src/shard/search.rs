@@ -92,7 +92,8 @@ impl Shard {
                 break ShardReply::Later(BUSY);
             };
             let applied = self.state.index();
-            let (state, commands) = (Arc::clone(&self.state), commands.clone());
+            let state = Arc::clone(&self.state);
+            let commands = commands.clone();
             let outcome;
             (outcome, query) = blocking::offload(move || {
                 let _permits = permits;

@@ -151,11 +151,15 @@ impl SearchCall {
     async fn info(&self, args: &[&[u8]], reply: &mut ReplyWriter<'_>) -> Result<(), ReplyError> {
         let client = self.client();
         let deadline = client.router.deadline();
-        let parts =
-            match client.ask(Operation::Info, args, deadline.min(Instant::now() + FIRST_BUILD_WAIT)).await {
-                Err(error) if matches!(error.code(), "LOADING" | "TRYAGAIN") || error == ReplyError::LOCKED => client.ask(Operation::Status, args, deadline).await,
-                parts => parts,
-            };
+        let parts = match client
+            .ask(Operation::Info, args, deadline.min(Instant::now() + FIRST_BUILD_WAIT))
+            .await
+        {
+            Err(error) if matches!(error.code(), "LOADING" | "TRYAGAIN") || error == ReplyError::LOCKED => {
+                client.ask(Operation::Status, args, deadline).await
+            }
+            parts => parts,
+        };
         let parts = parts?.ok_or_else(|| {
             ReplyError::from_bytes([b"Unknown index name: ", args[0], b" not found"].concat())
         })?;

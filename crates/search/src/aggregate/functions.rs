@@ -58,7 +58,8 @@ impl Function {
     }
 
     pub(super) fn call(self, arguments: &[Value], budget: &Budget<'_>) -> Result<Value, SearchError> {
-        let (first, rest) = (&arguments[0], &arguments[1..]);
+        let first = &arguments[0];
+        let rest = &arguments[1..];
         budget.spend(first.bytes() / 2)?;
         Ok(match (self, first) {
             (Function::Exists, _) => truth(*first != Value::Null),

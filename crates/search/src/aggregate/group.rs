@@ -153,8 +153,8 @@ impl Reducer {
             }
             _ if list.is_empty() => Some(more),
             Kind::Count | Kind::Sum | Kind::Average | Kind::Deviation => {
-                let ([count, sum, squares], [added, added_sum, added_squares]) =
-                    (moments(list), moments(&more));
+                let [count, sum, squares] = moments(list);
+                let [added, added_sum, added_squares] = moments(&more);
                 let between = (sum / count - added_sum / added).powi(2) * count * added / (count + added);
                 Some(
                     [count + added, sum + added_sum, squares + added_squares + between]

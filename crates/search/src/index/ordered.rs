@@ -122,7 +122,8 @@ impl<T: Ranked> Ordered<T> {
         most: f64,
         budget: &Budget<'_>,
     ) -> Result<RoaringBitmap, SearchError> {
-        let (first, last) = (entry(least, 0), entry(most, u32::MAX));
+        let first = entry(least, 0);
+        let last = entry(most, u32::MAX);
         if first > last {
             return Ok(RoaringBitmap::new());
         }

@@ -72,7 +72,8 @@ impl<T: Clone + Default> Paged<T> {
     }
 
     pub(crate) fn row_mut(&mut self, id: u32) -> &mut [T] {
-        let (page, row) = (id as usize / PAGE_ROWS, id as usize % PAGE_ROWS);
+        let page = id as usize / PAGE_ROWS;
+        let row = id as usize % PAGE_ROWS;
         if self.pages.len() <= page {
             self.pages.resize_with(page + 1, Vec::new);
         }

@@ -76,7 +76,9 @@ impl VectorOptions {
         use VectorAlgorithm::{Hnsw, Vamana};
         let algorithm = words.choice("VECTOR", ALGORITHMS)?;
         let mut words = words.counted("vector similarity")?;
-        let (mut element, mut dimensions, mut metric) = (None, None, None);
+        let mut element = None;
+        let mut dimensions = None;
+        let mut metric = None;
         let [mut degree, mut ef_construction, mut ef_runtime] = [16, 200, 64];
         while let Some(word) = words.pop() {
             let name = &keyword(word)[..];

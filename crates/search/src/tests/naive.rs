@@ -22,7 +22,8 @@ fn word(random: &mut StdRng) -> String {
 fn document(random: &mut StdRng) -> Hash {
     let mut list =
         |separator| (0..random.random_range(1..6)).map(|_| word(random)).collect::<Vec<_>>().join(separator);
-    let (words, tags) = (list(" "), list(","));
+    let words = list(" ");
+    let tags = list(",");
     let number =
         if random.random_bool(0.02) { "bad".to_owned() } else { random.random_range(-50..50).to_string() };
     let fields = [("t", words), ("g", tags), ("n", number)].into_iter().filter(|_| random.random_bool(0.9));
@@ -30,7 +31,8 @@ fn document(random: &mut StdRng) -> Hash {
 }
 
 fn query(random: &mut StdRng, depth: u32) -> (String, Condition) {
-    let (one, other) = (word(random), word(random));
+    let one = word(random);
+    let other = word(random);
     let [least, most] = [(); 2].map(|()| random.random_range(-60..60));
     match random.random_range(0..if depth == 0 { 5 } else { 11 }) {
         0 => (

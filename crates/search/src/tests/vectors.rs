@@ -84,7 +84,8 @@ fn the_graph_keeps_its_recall_and_its_size_while_all_vectors_are_replaced() {
         (0..steps).for_each(|_| _ = database.shards[0].link());
         if step % 250 == 249 {
             let hits = (0..20).map(|round| {
-                let (query, below) = (blob(random, 8, 0.0, 1.0), [10, 3][round % 2]);
+                let query = blob(random, 8, 0.0, 1.0);
+                let below = [10, 3][round % 2];
                 let found = search(&database, &format!("@n<{below}=>[KNN 10 @v $q]"), &query).rows;
                 measured(&database, &query, below)[..10]
                     .iter()

@@ -176,7 +176,8 @@ impl Codes {
                 + (dot(high, other_low) + dot(low, other_high) + dot(low, other_low) / PLANE_RATIO)
                     / PLANE_RATIO
         };
-        let (one, other) = (one.header, other.header);
+        let one = one.header;
+        let other = other.header;
         f64::from(one.offset) + f64::from(other.offset)
             - self.factor * f64::from(one.scale) * f64::from(other.scale) * product
     }
@@ -195,8 +196,8 @@ impl Codes {
         let widen = |header: &Header| {
             (f64::from(header.offset.abs()), f64::from(header.length), f64::from(header.error))
         };
-        let ((offset, length, error), (other_offset, other_length, other_error)) =
-            (widen(query.header), widen(code.header));
+        let (offset, length, error) = widen(query.header);
+        let (other_offset, other_length, other_error) = widen(code.header);
         let rounding = SLACK * (offset + other_offset + length * other_length) + f64::from(f32::MIN_POSITIVE);
         let margin = self.factor * (length * other_error + error * (other_length + other_error)) + rounding;
         match margin.is_finite() {

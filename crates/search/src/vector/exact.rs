@@ -15,7 +15,8 @@ const SQUARED_NORM_MAX: f64 = 1e300;
 /// The sum of `term` over the components of two vectors.
 #[inline]
 pub(super) fn sum(one: &[f64], other: &[f64], term: impl Fn(f64, f64) -> f64) -> f64 {
-    let ((one, one_rest), (other, other_rest)) = (one.as_chunks::<LANES>(), other.as_chunks::<LANES>());
+    let (one, one_rest) = one.as_chunks::<LANES>();
+    let (other, other_rest) = other.as_chunks::<LANES>();
     let mut sums = [0.0; LANES];
     for (one, other) in one.iter().zip(other) {
         sums = std::array::from_fn(|lane| sums[lane] + term(one[lane], other[lane]));
@@ -117,7 +118,8 @@ pub(crate) fn vectors_in(datum: Datum, options: &VectorOptions) -> Result<Vec<Ve
 }
 
 pub(crate) fn query_vector(blob: &[u8], options: &VectorOptions) -> Result<Vec<f64>, ReplyError> {
-    let (size, expected) = (blob.len(), options.dimensions * options.element.bytes());
+    let size = blob.len();
+    let expected = options.dimensions * options.element.bytes();
     let vector = match size == expected {
         true => checked(options.element.decode(blob), options).map_err(str::to_owned),
         false => {

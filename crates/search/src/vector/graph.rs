@@ -134,7 +134,8 @@ impl Graph {
     ) -> Result<Vec<Near>, SearchError> {
         let mut seen = vec![0_u64; self.end.div_ceil(u64::BITS) as usize];
         let mut is_new = |node: u32| {
-            let (word, bit) = (&mut seen[(node / u64::BITS) as usize], 1 << (node % u64::BITS));
+            let word = &mut seen[(node / u64::BITS) as usize];
+            let bit = 1 << (node % u64::BITS);
             std::mem::replace(word, *word | bit) & bit == 0
         };
         let mut open = BinaryHeap::new();

@@ -100,7 +100,8 @@ mod tests {
                     .map(|_| Block(std::array::from_fn(|_| random.random_range(range.clone()))))
                     .collect()
             };
-            let (one, other) = (draw(), draw());
+            let one = draw();
+            let other = draw();
             let pairs = one.iter().zip(&other).flat_map(|(one, other)| one.0.into_iter().zip(other.0));
             let wanted: i32 = pairs.map(|(one, other)| i32::from(one) * i32::from(other)).sum();
             for level in [Level::baseline(), Level::new()] {

@@ -38,6 +38,7 @@ const LOCAL_WALK: &[&str] = &[
     "docs/operate/doctor.md",
     "docs/operate/events.md",
     "docs/operate/durability.md",
+    "docs/reference/search.md",
     "docs/operate/usage.md",
     // Leaves a backup schedule behind.
     "docs/troubleshoot/deleted-data.md",

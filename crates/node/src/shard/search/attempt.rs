@@ -95,7 +95,8 @@ impl PendingQuery {
             .as_deref()
             .and_then(|indexes| Some((indexes, indexes.indexed.catalog.position(asked.args.first()?)?)));
         let Some((indexes, at)) = found else { return Ok(ShardReply::NoIndex) };
-        let (definition, local) = (&indexes.indexed.catalog.indexes()[at], &indexes.locals[at]);
+        let definition = &indexes.indexed.catalog.indexes()[at];
+        let local = &indexes.locals[at];
         if !definition.is_within(asked.permitted) {
             return Ok(ShardReply::Refused(NO_PERMISSION));
         }

@@ -217,7 +217,8 @@ async fn serve(state: &Arc<ShardState>, database: DatabaseId) -> Next {
     let mut bytes = 0;
     for local in indexes.iter().flat_map(|indexes| &indexes.locals) {
         let _permit = permit(|threads| &threads.indexing).await;
-        let (state, own) = (Arc::clone(state), Arc::clone(local));
+        let state = Arc::clone(state);
+        let own = Arc::clone(local);
         let wanted = blocking::offload(move || own.guarded(&state.indexes, || turn(&state, &own))).await;
         next = next.max(wanted.unwrap_or(Next::Later));
         lag += local.lag();
