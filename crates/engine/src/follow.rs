@@ -143,7 +143,12 @@ fn check(writer: &mut Writer<'_>, records: &[u8]) -> Outcome {
         let call = call.map_err(|_| ReplyError::INTERNAL_MALFORMED)?;
         let command = call.head.command;
         let spec = call.head.command.spec();
-        if spec.is_internal() && !matches!(command, EngineCommand::RestorePiece | EngineCommand::FlushSlots) {
+        if spec.is_internal()
+            && !matches!(
+                command,
+                EngineCommand::RestorePiece | EngineCommand::FlushSlots | EngineCommand::RestoreCatalog
+            )
+        {
             return Err(ReplyError::INTERNAL_MALFORMED);
         }
         let may_grow = spec.flags.contains(Flags::DENYOOM) || spec.route == Route::Script;

@@ -17,7 +17,7 @@ use crate::{
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
 };
 pub use marks::Marks;
-pub use projection::{Projection, check_json_path};
+pub use projection::{Projection, check_json_paths};
 pub use view::{DocumentView, ScanCursor};
 
 /// Units of work to mark a key for one index.
@@ -81,6 +81,16 @@ impl Catalogs {
                 .insert(database, Arc::new(IndexedDatabase { catalog, stamp, marks, encoded, price }));
         }
         true
+    }
+
+    /// Aborts a command with many arguments unless it can afford to mark a key for each in all indexes.
+    #[inline]
+    pub(crate) fn afford_marks(&self, database: u32) {
+        if !self.databases.is_empty() {
+            tally::afford_arguments(|| {
+                self.of(database).map_or(0, |indexed| indexed.price + indexed.marks.len() * MARK)
+            });
+        }
     }
 
     /// Notes that a key has changed, or is gone.

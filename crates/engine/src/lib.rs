@@ -63,7 +63,7 @@ pub use entry::CorruptEntry;
 pub use eviction::{Evictor, MemoryLimit, Victim};
 pub use family::scripting::place::{in_place_of_reads, runs_on_leader_alone};
 pub use fence::encode_fence;
-pub use indexes::{DocumentView, IndexedDatabase, Marks, Projection, ScanCursor, check_json_path};
+pub use indexes::{DocumentView, IndexedDatabase, Marks, Projection, ScanCursor, check_json_paths};
 pub use key_watch::is_resent;
 pub use keyspace::Size;
 pub use lazy_free::LazyFree;

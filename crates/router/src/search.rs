@@ -51,6 +51,8 @@ pub struct SearchClient<'a> {
 #[derive(Debug, Default)]
 pub struct SearchParts {
     pub values: Vec<Value>,
+    /// Their size in memory.
+    pub bytes: usize,
     /// The units of work and the bytes that merging may take.
     pub limits: (u64, usize),
     /// The shards of the values.
@@ -84,15 +86,21 @@ impl SearchClient<'_> {
     ) -> Result<Option<SearchParts>, ReplyError> {
         let mut retry = Retry::until(BACKOFF, deadline);
         let mut may_follow = true;
+        // While one shard is not ready, the others need not repeat the query.
+        let mut asked = operation;
         loop {
             let answers = unless_moved(
-                self.ask_once(operation, args, std::mem::take(&mut may_follow), usize::MAX).await,
+                self.ask_once(asked, args, std::mem::take(&mut may_follow), usize::MAX).await,
                 Vec::new(),
             )?;
             let later = answers.iter().find_map(|(_, reply)| {
                 if let ShardReply::Later(error) = reply { Some(error.clone()) } else { None }
             });
-            if later.is_none()
+            if later.as_ref().is_some_and(|error| error.code() == "LOADING") && operation != Operation::Status
+            {
+                asked = Operation::Info;
+            } else if std::mem::replace(&mut asked, operation) == operation
+                && later.is_none()
                 && let [(first, _), others @ ..] = &answers[..]
             {
                 if others.iter().all(|(other, _)| other.stamp == first.stamp) {
@@ -330,6 +338,10 @@ impl SearchParts {
         for (shard, reply) in answers {
             match reply {
                 ShardReply::Done(value, limits) => {
+                    parts.bytes += value.bytes();
+                    if parts.bytes > limits.1 {
+                        return Err(ReplyError::too_much_memory(limits.1));
+                    }
                     parts.values.push(value);
                     parts.limits = limits;
                 }

@@ -52,8 +52,13 @@ pub fn apply(
             } else if !words.eat("SCHEMA") || !words.eat("ADD") {
                 return Err(ReplyError::new("ALTER must be followed by SCHEMA ADD"));
             }
+            // The new words must not pass for options of the last field.
+            let added = Schema::parse(&[&[&b"SCHEMA"[..]], words.0].concat())?.fields.len();
+            let before = Schema::of(&index)?.fields.len();
             index.arguments.extend(words.0.iter().map(|word| word.to_vec()));
-            Schema::of(&index)?;
+            if Schema::of(&index)?.fields.len() != before + added {
+                return Err(ReplyError::SYNTAX);
+            }
             catalog.insert(index);
         }
         C::FtDropindex => {

@@ -236,7 +236,7 @@ impl Index {
 
     /// Its memory, without the room that removed documents have left for later ones.
     pub fn bytes(&self) -> usize {
-        let fields: usize = self.fields.iter().map(FieldIndex::bytes).sum();
+        let fields: usize = self.fields.iter().map(|field| field.bytes(self.keys())).sum();
         size_of::<Index>()
             + self.keys() * DOCUMENT_BYTES
             + self.key_bytes
@@ -259,7 +259,7 @@ impl Index {
         self.vectors().map(Vectors::unlinked).sum()
     }
 
-    /// Does a step of the work on its graphs, which takes up to about a millisecond. Returns whether there was any.
+    /// Does a step of the work on its graphs, which usually takes under a millisecond. Returns whether there was any.
     pub fn link(&mut self) -> bool {
         self.fields.iter_mut().any(|field| match &mut field.structure {
             Structure::Vectors(vectors) => vectors.link(),

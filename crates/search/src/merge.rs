@@ -59,7 +59,7 @@ impl Request<'_> {
             }
         }
         let mut merged = match (&self.hybrid, results) {
-            (Some(hybrid), results) => self.fuse(hybrid, results),
+            (Some(hybrid), results) => self.fuse(hybrid, results, budget)?,
             (None, [only, _]) => only,
         };
         let Some(page) = &self.page else { return self.finish_steps(merged, budget) };
@@ -94,12 +94,18 @@ impl Request<'_> {
         Ok(Merged { total, rows })
     }
 
-    fn fuse(&self, Hybrid { fusion, window, aliases }: &Hybrid, mut results: [Merged; 2]) -> Merged {
+    fn fuse(
+        &self,
+        Hybrid { fusion, window, aliases }: &Hybrid,
+        mut results: [Merged; 2],
+        budget: &Budget<'_>,
+    ) -> Result<Merged, SearchError> {
         results[0].sort_by_score();
         let mut by_key: BTreeMap<Bytes, Row> = BTreeMap::new();
         for (which, result) in results.into_iter().enumerate() {
             for (rank, row) in result.rows.into_iter().take(*window).enumerate() {
                 let own = row.score;
+                budget.release(row.bytes());
                 let fused = by_key.entry(row.key.clone()).or_insert(Row { score: 0.0, ..row });
                 fused.score += match fusion {
                     Fusion::Ranks(constant) => 1.0 / (constant + 1.0 + rank as f64),
@@ -114,10 +120,12 @@ impl Request<'_> {
             loaded.chain(&aliases[2]).chain(inputs.into_iter().filter(|name| **name == SCORE)).collect();
         let mut merged = Merged { total: by_key.len(), rows: by_key.into_values().collect() };
         for row in &mut merged.rows {
+            budget.spend(names.len() * (names.len() + row.fields.len()) / 4)?;
             names.iter().for_each(|name| row.set(name, Value::Number(row.score)));
+            budget.hold(row.bytes())?;
         }
         merged.sort_by_score();
-        merged
+        Ok(merged)
     }
 
     /// Writes the reply to a request without a cursor, which `took` so long.

@@ -137,7 +137,7 @@ impl Value {
     }
 
     /// Its approximate size in memory.
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         size_of::<Value>()
             + match self {
                 Value::Text(text) => text.len(),

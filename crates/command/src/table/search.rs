@@ -119,10 +119,13 @@ pub(super) const QUERY_INDEX: Row = Row::read("QUERY-INDEX", Server, AtLeast(3))
     .doc("7.0.0", "Returns a shard's part of a search.", MATCHES);
 
 /// Replaces the catalog at the shard of slot 0, if it has this stamp: `stamp catalog`. Replies with 1 if so, else with 0.
-pub(super) const SET_CATALOG: Row = Row::internal("SET-CATALOG", Exactly(3)).since(Feature::Search);
+/// Its route makes a shard refuse it after any change of its slots.
+pub(super) const SET_CATALOG: Row =
+    Row::internal("SET-CATALOG", Exactly(3)).route(Route::AllShards, Merge::Sum).since(Feature::Search);
 
 /// Like SET-CATALOG, at any other shard. It passes every fence.
-pub(super) const COPY_CATALOG: Row = Row::internal("COPY-CATALOG", Exactly(3)).since(Feature::Search);
+pub(super) const COPY_CATALOG: Row =
+    Row::internal("COPY-CATALOG", Exactly(3)).route(Route::AllShards, Merge::Sum).since(Feature::Search);
 
 /// Adds the indexes of a catalog: `catalog KEEP|REPLACE|ONLY`. Existing ones of the same name are kept or replaced; `ONLY`
 /// also drops all others. Replies with OK.

@@ -120,7 +120,15 @@ pub(crate) fn whole(reader: &Reader<'_>, key: Option<&[u8]>) -> Amount {
 
 /// Charges for parsing JSON values and paths. A parsed value takes far more memory than its text.
 pub(super) fn pay_json_arguments(meter: &Meter, args: Args<'_>) -> Result<(), ReplyError> {
-    for text in args.iter().skip(1) {
+    pay_json_texts(meter, args.iter().skip(1))
+}
+
+/// Like [`pay_json_arguments`], without a key.
+pub(crate) fn pay_json_texts<'t>(
+    meter: &Meter,
+    texts: impl Iterator<Item = &'t [u8]>,
+) -> Result<(), ReplyError> {
+    for text in texts {
         meter.spend(text.len() / 2)?;
         let values = memchr::memchr3_iter(b',', b'[', b'{', text).count();
         meter.reserve(text.len() + values * ELEMENT_BYTES)?;

@@ -4,7 +4,6 @@ use meridian_command::{
     Args, ReplyError, ReplyWriter,
     search::{Catalog, DocumentType},
 };
-use meridian_topology::Slot;
 
 use super::Outcome;
 use crate::{
@@ -24,15 +23,11 @@ fn decode(writer: &Writer<'_>, encoded: &[u8]) -> Result<Catalog, ReplyError> {
     Catalog::decode(encoded).ok_or(ReplyError::INTERNAL_MALFORMED)
 }
 
-/// SET-CATALOG if `DECIDES`, else COPY-CATALOG.
-pub(crate) fn replace<const DECIDES: bool>(
-    writer: &mut Writer<'_>,
-    args: Args<'_>,
-    reply: &mut ReplyWriter<'_>,
-) -> Outcome {
+/// SET-CATALOG and COPY-CATALOG.
+pub(crate) fn replace(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let catalog = decode(writer, &args[1])?;
     let stamp = writer.indexed().map(|indexed| indexed.stamp).unwrap_or_default();
-    let applies = stamp == args[0] && writer.home().lacks(Slot::default()) != DECIDES;
+    let applies = stamp == args[0];
     if applies {
         writer.set_catalog(catalog);
     }

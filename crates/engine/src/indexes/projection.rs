@@ -8,7 +8,7 @@ use meridian_command::{
 };
 
 use crate::{
-    budget::Meter,
+    budget::{Meter, cost::pay_json_texts},
     keyspace::Record,
     value::{
         Hash,
@@ -19,12 +19,27 @@ use crate::{
 /// Copying so many bytes is a unit of work.
 const BYTES_PER_UNIT: usize = 32;
 
+/// The limit of the work to parse the paths of a schema or a query. It also bounds the memory of their regular expressions.
+const PARSE_WORK_MAX: u64 = 2_000_000;
+
+/// The units of work to parse JSON paths.
+///
 /// # Errors
-/// If the text is no JSON path.
-pub fn check_json_path(text: &[u8]) -> Result<(), ReplyError> {
-    Path::read(text)
-        .map(drop)
-        .map_err(|_| ReplyError::from_bytes([b"Invalid JSONPath '", text, b"'"].concat()))
+/// If those exceed the limit.
+fn price_json_paths<'p>(paths: impl Iterator<Item = &'p [u8]>) -> Result<u64, ReplyError> {
+    let meter = super::view::meter(PARSE_WORK_MAX, usize::MAX);
+    // The first byte must not make a path pass for a value, which has no regular expressions.
+    let paths: Vec<Vec<u8>> = paths.map(|path| [b"$", path].concat()).collect();
+    let paid = pay_json_texts(&meter, paths.iter().map(Vec::as_slice));
+    paid.map(|()| meter.work()).map_err(|_| ReplyError::new("ERR The JSON paths are too complex"))
+}
+
+/// # Errors
+/// If a text is no JSON path, or they are too complex together.
+pub fn check_json_paths(paths: &[&[u8]]) -> Result<(), ReplyError> {
+    price_json_paths(paths.iter().copied())?;
+    let invalid = paths.iter().find(|path| Path::read(path).is_err());
+    invalid.map_or(Ok(()), |path| Err(ReplyError::from_bytes([b"Invalid JSONPath '", *path, b"'"].concat())))
 }
 
 /// Columns with their parsed paths. A malformed path matches nothing.
@@ -111,12 +126,23 @@ impl Allowance<'_> {
 }
 
 impl Projection {
-    pub fn new(document_type: DocumentType, columns: Vec<Column>) -> Projection {
+    /// `pay` takes the units of work of parsing, before that begins.
+    ///
+    /// # Errors
+    /// If the paths are too complex, or `pay` fails.
+    pub fn new<E: From<ReplyError>>(
+        document_type: DocumentType,
+        columns: Vec<Column>,
+        pay: impl FnOnce(u64) -> Result<(), E>,
+    ) -> Result<Projection, E> {
+        if document_type == DocumentType::Json {
+            pay(price_json_paths(columns.iter().map(|column| &column.path[..]))?)?;
+        }
         let parsed = |column: Column| {
             let path = if document_type == DocumentType::Json { Path::read(&column.path).ok() } else { None };
             (column, path)
         };
-        Projection { document_type, columns: columns.into_iter().map(parsed).collect() }
+        Ok(Projection { document_type, columns: columns.into_iter().map(parsed).collect() })
     }
 
     /// Copies the columns as of `at_ms`, within the limits of `meter`. `None` for a key of another type.

@@ -143,6 +143,6 @@ impl<'e> DocumentView<'e> {
     }
 }
 
-fn meter(work: u64, memory: usize) -> Meter {
+pub(super) fn meter(work: u64, memory: usize) -> Meter {
     Meter::new(Format::NEWEST, CommandLimits { work, memory, ..CommandLimits::NONE }, None)
 }

@@ -262,6 +262,7 @@ impl<'a> Writer<'a> {
     /// Computes a key's location.
     pub(crate) fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
         tally::charge(Placing::price(bytes));
+        self.shared.catalogs.afford_marks(self.database.id);
         Key { bytes, place: self.shared.placing.of(bytes) }
     }
 

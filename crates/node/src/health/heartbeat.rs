@@ -150,8 +150,7 @@ impl HeartbeatSender {
             let bytes = report.encoded_len();
             match self.send(node, report).await {
                 Ok(answer) if answer.accepted => {
-                    let bytes = bytes + answer.encoded_len();
-                    self.local_replicas.heartbeat_bytes.store(bytes, Ordering::Relaxed);
+                    self.note_traffic(bytes + answer.encoded_len());
                     let held = held.into_iter().map(|one| ((one.database, one.shard), one)).collect();
                     self.reported.lock().take(held, syncs);
                     self.clock().take(sent, answer.time.as_ref());
@@ -206,6 +205,10 @@ impl HeartbeatSender {
             let own = replicas.iter().filter(|replica| replica.shard == shard.0);
             group.set_unready(own.map(|replica| NodeId(replica.node)).collect());
         }
+    }
+
+    fn note_traffic(&self, bytes: usize) {
+        self.local_replicas.heartbeat_bytes.store(bytes, Ordering::Relaxed);
     }
 
     fn note_unreachable(&self, unreachable: bool) {

@@ -23,7 +23,7 @@ use attempt::{Interruption, PendingQuery};
 pub(super) use indexer::{ShardIndexes, keep_current};
 pub use local::IndexState;
 
-/// The longest wait for a thread, or for transactions.
+/// The longest wait for a thread, an index or transactions.
 const WAIT_MAX: Duration = Duration::from_millis(250);
 const BUSY: ReplyError =
     ReplyError::new("TRYAGAIN The query has waited too long for the database's other queries");

@@ -511,6 +511,11 @@ impl ShardState {
     }
 }
 
+/// Skipping an entry is safe only if every replica skips it, which none can know. This stops before the replicas diverge.
+fn stop_at(shard: ShardId, index: u64, error: &entry::CorruptEntry) -> ! {
+    panic!("shard {shard}: entry {index} cannot be applied: {error}")
+}
+
 fn warn_if_slow(shard: ShardId, index: u64, payload: &Bytes, took: Duration) {
     if took > SLOW_ENTRY_THRESHOLD {
         tracing::warn!(%shard, index, ?took, commands = entry::describe(payload), "slow log entry");
@@ -545,12 +550,7 @@ impl StateMachine for ShardState {
                     if cost == ExpectedCost::Script { apply() } else { self.engine.take_long(apply) }
                 }
             };
-            let applied = match applied {
-                Ok(applied) => applied,
-                // Skipping is safe only if every replica skips it, which none can know. Stop before the replicas
-                // diverge.
-                Err(error) => panic!("shard {}: entry {index} cannot be applied: {error}", self.shard),
-            };
+            let applied = applied.unwrap_or_else(|error| stop_at(self.shard, index, &error));
             if applied.overrun && long.is_none() {
                 long = engine.costliest_database(payload).map(|database| (database, begun));
             }

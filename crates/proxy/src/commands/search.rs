@@ -132,7 +132,8 @@ impl SearchCall {
         reply: &mut ReplyWriter<'_>,
     ) -> Result<(), ReplyError> {
         let begun = Instant::now();
-        let SearchParts { values, limits, .. } = self.ask(operation, args).await?;
+        let SearchParts { values, bytes, limits, .. } = self.ask(operation, args).await?;
+        let _lease = self.db.stats.pools.running.charge(bytes);
         // Steps can take a whole budget, however few the rows are.
         let _permit = if operation == Operation::Search { None } else { self.db.merges.acquire().await.ok() };
         let request = Request::parse(operation, args)?;

@@ -119,12 +119,7 @@ async fn clients_of_a_cluster_find_the_leaders_that_they_can_reach() {
 async fn modules_are_listed_like_the_built_in_modules_of_redis() {
     let running = Running::start(ProcessSettings::default()).await;
     let mut peer = running.connect().await;
-    let modules = [("ReJSON", 20800), ("search", 21005), ("bf", 20802)].map(|(name, version)| {
-        let rest = "$4\r\npath\r\n$0\r\n\r\n$4\r\nargs\r\n*0\r\n";
-        format!("*8\r\n$4\r\nname\r\n${}\r\n{name}\r\n$3\r\nver\r\n:{version}\r\n{rest}", name.len())
-    });
-    let list = format!("*3\r\n{}", modules.concat());
-    let list = list.as_bytes();
+    let list = b"*1\r\n*8\r\n$4\r\nname\r\n$6\r\nReJSON\r\n$3\r\nver\r\n:20800\r\n$4\r\npath\r\n$0\r\n\r\n$4\r\nargs\r\n*0\r\n";
     assert_eq!(peer.call("MODULE LIST").await.expect("a reply"), list);
     let hello = peer.call("HELLO 2").await.expect("a reply");
     assert!(hello.ends_with(list), "{}", hello.escape_ascii());

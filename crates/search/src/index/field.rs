@@ -11,6 +11,9 @@ use crate::{
     vector::Vectors,
 };
 
+/// The memory of an unused fingerprint with its values, or of an unused text for sorting.
+const GAP_BYTES: usize = 32;
+
 #[derive(Debug)]
 pub(crate) enum Structure {
     Tags(Dictionary),
@@ -85,11 +88,15 @@ impl FieldIndex {
         }
     }
 
-    pub(crate) fn bytes(&self) -> usize {
+    /// Its memory in an index of so many documents. Those without the field leave gaps in its arrays.
+    pub(crate) fn bytes(&self, documents: usize) -> usize {
+        let gaps = |allocated: usize| allocated.min(documents).saturating_sub(self.present.len() as usize);
+        let gaps = (gaps(self.fingerprints.allocated) + gaps(self.sort_texts.allocated)) * GAP_BYTES;
         let own = size_of::<FieldIndex>()
             + size_of::<Field>()
             + self.present.len() as usize * (1 + size_of::<u64>());
-        own + self.sort_bytes
+        own + gaps
+            + self.sort_bytes
             + match &self.structure {
                 Structure::Tags(dictionary) | Structure::Text(dictionary) => dictionary.bytes(),
                 Structure::Numbers(numbers) => numbers.bytes,

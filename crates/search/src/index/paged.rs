@@ -47,13 +47,15 @@ impl Ids {
 pub(crate) struct Paged<T> {
     pages: Vec<Vec<T>>,
     width: usize,
+    /// The number of allocated values.
+    pub(crate) allocated: usize,
     /// The value of a row that was never written.
     blank: T,
 }
 
 impl<T: Clone + Default> Paged<T> {
     pub(crate) fn new(width: usize) -> Paged<T> {
-        Paged { pages: Vec::new(), width, blank: T::default() }
+        Paged { pages: Vec::new(), width, allocated: 0, blank: T::default() }
     }
 
     /// The memory of a row.
@@ -80,6 +82,7 @@ impl<T: Clone + Default> Paged<T> {
         let page = &mut self.pages[page];
         if page.len() <= row * self.width {
             let length = (row + 1).next_power_of_two() * self.width;
+            self.allocated += length - page.len();
             page.reserve_exact(length - page.len());
             page.resize(length, T::default());
         }

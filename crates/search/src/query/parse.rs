@@ -69,7 +69,7 @@ impl Parser<'_> {
     fn peek(&mut self) -> Option<u8> {
         loop {
             match (self.input.peek(), self.input.rest) {
-                (next, [b'=', b'>', ..]) => return next,
+                (next, [b'=', b'>', ..] | [b'\'', b'\'', ..]) => return next,
                 (_, [byte, rest @ ..])
                     if IGNORED.contains(byte) || *byte == b'=' || byte.is_ascii_control() =>
                 {
@@ -141,6 +141,8 @@ impl Parser<'_> {
         if input.eat_all(&["ismissing", "(", "@"]) {
             let field = input.name()?;
             return input.expect(")").map(|()| Node::Missing(field));
+        } else if input.eat("''") {
+            return Ok(Node::Phrase(vec![Vec::new()]));
         } else if input.eat("\"") {
             let text = input.until(b'"')?;
             let mut words = Vec::from_iter(text.is_empty().then(Vec::new));

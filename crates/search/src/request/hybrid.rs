@@ -136,7 +136,8 @@ impl<'a> Head<'a> {
         }
         request.queries = vec![text, Query { filter, nearest: Some((count.min(hybrid.window), probe)) }];
         if request.loads.is_empty() && !request.loads_all {
-            request.loads.extend([KEY, SCORE].map(|name| Load { source: name.clone(), name }));
+            let names = [KEY].into_iter().chain(hybrid.aliases[2].is_none().then_some(SCORE));
+            request.loads.extend(names.map(|name| Load { source: name.clone(), name }));
         }
         if !request.steps.iter().any(|step| matches!(step, Step::Limit(..))) {
             request.steps.push(Step::Limit(0, 10));

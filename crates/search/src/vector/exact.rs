@@ -28,11 +28,16 @@ pub(super) fn dot(one: &[f64], other: &[f64]) -> f64 {
     sum(one, other, |one, other| one * other)
 }
 
-/// The distance of two decoded vectors, rounded as replies show it.
+fn is_zero(vector: &[f64]) -> bool {
+    vector.iter().all(|component| *component == 0.0)
+}
+
+/// The distance of a query from a stored vector, rounded as replies show it. A zero query is orthogonal to all.
 pub(crate) fn distance(metric: Metric, one: &[f64], other: &[f64]) -> f32 {
     let squared = || sum(one, other, |one, other| (one - other) * (one - other));
     (match metric {
         Metric::L2 => squared(),
+        Metric::Cosine if is_zero(one) => 1.0,
         // Unlike one minus the product, this is exactly 0 for equal vectors.
         Metric::Cosine => squared() / 2.0,
         Metric::InnerProduct => 1.0 - dot(one, other),
@@ -120,8 +125,10 @@ pub(crate) fn vectors_in(datum: Datum, options: &VectorOptions) -> Result<Vec<Ve
 pub(crate) fn query_vector(blob: &[u8], options: &VectorOptions) -> Result<Vec<f64>, ReplyError> {
     let size = blob.len();
     let expected = options.dimensions * options.element.bytes();
+    let vector = options.element.decode(blob);
     let vector = match size == expected {
-        true => checked(options.element.decode(blob), options).map_err(str::to_owned),
+        true if is_zero(&vector) => Ok(vector),
+        true => checked(vector, options).map_err(str::to_owned),
         false => {
             Err(format!("query vector blob size ({size}) does not match index's expected size ({expected})."))
         }

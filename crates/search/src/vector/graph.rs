@@ -22,6 +22,9 @@ use crate::{
 
 /// A sweep begins when there is a deleted node for so many live ones.
 const SWEEP_SHARE: u64 = 10;
+/// The limits of `M` and of `EF_CONSTRUCTION`, each times the dimensions.
+const DEGREE_DIMENSIONS_MAX: usize = 100_000;
+const BREADTH_DIMENSIONS_MAX: usize = 2_000_000;
 /// The nodes that a sweep repairs in one step.
 const SWEEP_STEP: u32 = 16;
 /// The memory of the upper levels of a node that has any, besides its links.
@@ -47,7 +50,10 @@ pub(super) struct Graph {
 }
 
 impl Graph {
-    pub(super) fn new(options: VectorOptions, unlinked: RoaringBitmap) -> Graph {
+    pub(super) fn new(mut options: VectorOptions, unlinked: RoaringBitmap) -> Graph {
+        // Linking a node cannot be interrupted, and its work grows with the cube of the degree.
+        options.degree = options.degree.min((DEGREE_DIMENSIONS_MAX / options.dimensions).clamp(16, 64));
+        options.ef_construction = options.ef_construction.min(BREADTH_DIMENSIONS_MAX / options.dimensions);
         let (upper, live, deleted) = Default::default();
         let base = Paged::new(1 + 2 * options.degree);
         Graph {

@@ -239,7 +239,7 @@ impl Writer<'_> {
         let id = self.database.id;
         self.raise_fence(rest.fence);
         // The shard of slot 0 decides on the catalog, and the source may have an older copy.
-        if !joins || self.database.home.lacks(Slot::default()) {
+        if !joins || self.database.home.hides(Slot::default()) {
             self.take_catalog(rest.catalog)?;
         }
         if joins {

@@ -10,7 +10,7 @@ use meridian_command::{
     search::{CatalogStamp, IndexDefinition},
     wire::{Records, TransactionId},
 };
-use meridian_engine::{Allowance, Engine, check_json_path};
+use meridian_engine::{Allowance, Engine, check_json_paths};
 use meridian_rt::clock::Instant;
 use meridian_search::{
     Budget, Operation, Request, SearchError, ShardReply, ShardRequest, Value, edit::NO_PERMISSION,
@@ -19,6 +19,7 @@ use meridian_topology::{DatabaseId, SlotOwner};
 use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
 
 use super::{
+    WAIT_MAX,
     indexer::DatabaseIndexes,
     local::{Built, LocalIndex, Obstacle},
     source::{EngineAccess, EngineSource},
@@ -86,7 +87,7 @@ impl PendingQuery {
             return Ok(ShardReply::Refused(ReplyError::LOADING));
         } else if asked.operation == Operation::Catalog {
             let encoded = indexes.as_ref().map_or(&[][..], |indexes| &indexes.indexed.encoded);
-            let checked = asked.args.iter().try_for_each(|path| check_json_path(path));
+            let checked = check_json_paths(asked.args);
             return Ok(
                 checked.map_or_else(ShardReply::Refused, |()| ShardReply::Done(encoded.into(), limits[1]))
             );
@@ -183,7 +184,8 @@ impl<'a> Run<'a> {
     fn patiently(&self, indexes: &DatabaseIndexes) -> Outcome {
         for run in 0..=OPTIMISTIC_RUNS {
             let holds = run == OPTIMISTIC_RUNS;
-            if holds && !indexes.is_rested() {
+            let turn = holds.then(|| indexes.claim_engine()).flatten();
+            if holds && turn.is_none() {
                 break;
             }
             let mut engine = EngineAccess::free(self.state);
@@ -193,8 +195,8 @@ impl<'a> Run<'a> {
             };
             let begun = Instant::now();
             let answer = self.answer(&current, &engine, self.limits[1])?;
-            if holds {
-                indexes.rest(begun.elapsed());
+            if let Some(mut rests_until) = turn {
+                *rests_until = Some(Instant::now() + begun.elapsed());
             }
             if answer != Err(SearchError::Stale) {
                 return Ok(self.reply(answer));
@@ -208,10 +210,13 @@ impl<'a> Run<'a> {
 
     /// With `holds`, `engine` is locked from the last slice on.
     fn catch_up(&self, engine: &mut EngineAccess<'_>, holds: bool) -> Result<Current<'a>, Obstacle> {
-        if !holds && let Some(current) = self.if_current(self.local.built.read(), engine) {
+        if !holds
+            && let Some(current) =
+                self.if_current(self.local.built.try_read_for(WAIT_MAX).ok_or(Obstacle::Behind)?, engine)
+        {
             return Ok(current);
         }
-        let mut built = self.local.built.write();
+        let mut built = self.local.built.try_write_for(WAIT_MAX).ok_or(Obstacle::Behind)?;
         let deadline = Instant::now() + CATCH_UP_MAX;
         self.state.indexes.wake([self.query.database]);
         loop {
@@ -226,11 +231,15 @@ impl<'a> Run<'a> {
 
     fn without_index(&self, obstacle: Obstacle) -> Outcome {
         let state = self.local.state();
+        if matches!(obstacle, Obstacle::Behind) && state.progress >= 1.0 {
+            // Otherwise a fast writer could keep the index behind for good.
+            self.state.indexes.throttle(self.query.database);
+        }
         // Clients number new keys from `num_docs`, so only an index that they have just created may report too few.
         if self.asked.operation == Operation::Status
             && state.is_first_build
             && matches!(obstacle, Obstacle::Behind)
-            && let Some(built) = &*self.local.built.read()
+            && let Some(Some(built)) = self.local.built.try_read_for(WAIT_MAX).as_deref()
         {
             return Ok(self.reply(Ok(built.index.info(self.definition, state.progress, self.local.uses()))));
         }

@@ -2,17 +2,14 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{
-        Arc, LazyLock, Weak,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::{Arc, LazyLock, Weak},
     time::Duration,
 };
 
 use meridian_engine::{DocumentView, IndexedDatabase};
 use meridian_rt::{blocking, clock::Instant};
 use meridian_topology::DatabaseId;
-use parking_lot::{Mutex, RwLockWriteGuard};
+use parking_lot::{Mutex, MutexGuard, RwLockWriteGuard};
 use tokio::{
     sync::{Notify, Semaphore, SemaphorePermit},
     time::{sleep, timeout_at},
@@ -33,6 +30,10 @@ const SLOW_INTERVAL: Duration = Duration::from_millis(100);
 const LAG_MAX: Duration = Duration::from_millis(200);
 /// The indexer works on a graph for so long at a time, or so many steps.
 const LINK_TURN: (Duration, usize) = (Duration::from_millis(2), 64);
+/// Such growth of an index is counted at once, so that the next index sees it.
+const COUNTED_BYTES: usize = 64 << 10;
+/// With less work left, a throttled database writes again.
+const LAG_MIN: Duration = Duration::from_millis(1);
 /// It waits so long for the queries of an index, and then turns to the others.
 const LOCK_TIMEOUT: Duration = Duration::from_millis(20);
 /// Databases whose ids differ by a multiple of this share their threads.
@@ -69,19 +70,13 @@ pub(super) async fn query_permits(database: DatabaseId) -> [Option<SemaphorePerm
 pub(super) struct DatabaseIndexes {
     pub(super) indexed: Arc<IndexedDatabase>,
     pub(super) locals: Vec<Arc<LocalIndex>>,
-    /// The memory that the engine was last asked to count.
-    counted_bytes: AtomicUsize,
     rests_until: Mutex<Option<Instant>>,
 }
 
 impl DatabaseIndexes {
-    /// Whether a query may hold the engine. Together they hold it for at most half the time.
-    pub(super) fn is_rested(&self) -> bool {
-        self.rests_until.lock().is_none_or(|until| until <= Instant::now())
-    }
-
-    pub(super) fn rest(&self, held: Duration) {
-        *self.rests_until.lock() = Some(Instant::now() + held);
+    /// Lets one query hold the engine. It must set the end of an equally long rest.
+    pub(super) fn claim_engine(&self) -> Option<MutexGuard<'_, Option<Instant>>> {
+        self.rests_until.try_lock().filter(|until| until.is_none_or(|until| until <= Instant::now()))
     }
 }
 
@@ -120,15 +115,22 @@ impl ShardIndexes {
                     .flat_map(|before| &before.locals)
                     .find(|local| Arc::ptr_eq(&local.marks, marks));
                 kept.cloned().unwrap_or_else(|| {
-                    Arc::new(LocalIndex::new(database, definition.clone(), Arc::clone(marks), is_edited))
+                    let is_new = before
+                        .as_ref()
+                        .is_none_or(|before| before.indexed.catalog.find(&definition.name).is_none());
+                    Arc::new(LocalIndex::new(
+                        database,
+                        definition.clone(),
+                        Arc::clone(marks),
+                        is_edited && is_new,
+                    ))
                 })
             });
-            let (counted_bytes, rests_until) = Default::default();
+
             Arc::new(DatabaseIndexes {
                 indexed: Arc::clone(indexed),
                 locals: locals.collect(),
-                counted_bytes,
-                rests_until,
+                rests_until: Mutex::default(),
             })
         });
         databases.extend(indexes.clone().map(|indexes| (database, indexes)));
@@ -161,6 +163,12 @@ impl ShardIndexes {
         let databases = self.databases.lock();
         databases.values().flat_map(|indexes| &indexes.locals).for_each(|local| local.begin_audit());
         self.wake(databases.keys().copied());
+    }
+
+    /// Delays a database's writes until its indexes have caught up.
+    pub(super) fn throttle(&self, database: DatabaseId) {
+        self.lagging.lock().insert(database);
+        self.wake([database]);
     }
 
     /// Adds the databases whose writes must wait for their indexes.
@@ -214,25 +222,26 @@ async fn serve(state: &Arc<ShardState>, database: DatabaseId) -> Next {
     let indexes = state.with_engine(|engine| state.indexes.of(database, &engine.documents(database)));
     let mut next = Next::OnChange;
     let mut lag = Duration::ZERO;
-    let mut bytes = 0;
     for local in indexes.iter().flat_map(|indexes| &indexes.locals) {
         let _permit = permit(|threads| &threads.indexing).await;
-        let state = Arc::clone(state);
+        let before = local.state().bytes;
+        let shared = Arc::clone(state);
         let own = Arc::clone(local);
-        let wanted = blocking::offload(move || own.guarded(&state.indexes, || turn(&state, &own))).await;
+        let wanted = blocking::offload(move || own.guarded(&shared.indexes, || turn(&shared, &own))).await;
         next = next.max(wanted.unwrap_or(Next::Later));
         lag += local.lag();
-        bytes += local.state().bytes;
-    }
-    if let Some(indexes) = indexes {
-        if indexes.counted_bytes.swap(bytes, Ordering::Relaxed) != bytes || next != Next::Now {
+        if local.state().bytes > before + COUNTED_BYTES {
             state.count_indexes(database);
         }
-        // Its catalog may have been replaced meanwhile.
-        Arc::into_inner(indexes).into_iter().for_each(blocking::discard);
     }
-    let mut lagging = state.indexes.lagging.lock();
-    _ = if lag > LAG_MAX { lagging.insert(database) } else { lagging.remove(&database) };
+    state.count_indexes(database);
+    // Its catalog may have been replaced meanwhile.
+    indexes.and_then(Arc::into_inner).into_iter().for_each(blocking::discard);
+    if lag > LAG_MAX {
+        state.indexes.throttle(database);
+    } else if lag < LAG_MIN {
+        state.indexes.lagging.lock().remove(&database);
+    }
     next
 }
 

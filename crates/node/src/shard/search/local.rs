@@ -11,7 +11,7 @@ use std::{
 
 use meridian_command::{
     ReplyError,
-    search::{DocumentCopy, IndexDefinition},
+    search::{Datum, DocumentContents, DocumentCopy, IndexDefinition},
 };
 use meridian_engine::{DocumentView, Engine, Marks, Projection, ScanCursor};
 use meridian_rt::{blocking, clock::Instant};
@@ -29,6 +29,8 @@ use crate::shard::ShardState;
 const SCANNED_KEY: u64 = 10;
 /// A build may exceed a memory limit by one part in so many, so that a full database gets its indexes back after a restart.
 const OVERDRAFT_SHARE: usize = 4;
+/// Beyond that, an index that changed keys would grow by more than this is discarded.
+const OVERDRAWN_GROWTH_MAX: usize = 256 << 10;
 /// The delay of the rebuild after the first crash. It doubles with each further one, six times.
 const CRASH_DELAY: Duration = Duration::from_secs(1);
 const NO_ROOM: ReplyError = ReplyError::new("OOM The index does not fit into the database's memory");
@@ -82,6 +84,8 @@ pub(super) struct Built {
     /// The rest of the build, and the number of keys before it.
     scan: Option<ScanCursor>,
     scanned: usize,
+    /// Its memory when the database was last within its overdraft.
+    covered_bytes: usize,
 }
 
 #[derive(Debug, Default)]
@@ -108,6 +112,15 @@ impl Slice<'_> {
         self.copies.push(copy);
         self.work += units + key.len() as u64 / 32;
         self.work < SLICE_WORK
+    }
+
+    /// The size of the copied fields.
+    fn bytes(&self) -> usize {
+        let bytes = |copy: &DocumentCopy| match &copy.contents {
+            DocumentContents::Fields(values) => values.iter().map(Datum::bytes).sum(),
+            _ => 0,
+        };
+        self.copies.iter().map(bytes).sum()
     }
 
     fn scan(
@@ -240,13 +253,15 @@ impl LocalIndex {
 
     fn begin(&self) -> Result<Built, Obstacle> {
         let schema = Arc::new(Schema::of(&self.definition).map_err(Obstacle::Unusable)?);
-        let projection = Projection::new(self.definition.document_type, schema.columns());
+        let projection = Projection::new(self.definition.document_type, schema.columns(), |_| Ok(()))
+            .map_err(Obstacle::Unusable)?;
         Ok(Built {
             index: Index::new(Arc::clone(&schema)),
             schema,
             projection,
             scan: Some(ScanCursor::default()),
             scanned: 0,
+            covered_bytes: 0,
         })
     }
 
@@ -256,28 +271,34 @@ impl LocalIndex {
         access: &EngineAccess<'_>,
         condition: impl Fn(&Engine) -> bool,
     ) -> Result<Option<u64>, Obstacle> {
-        let Built { index, schema, projection, scan, scanned } = built;
+        let Built { index, schema, projection, scan, scanned, covered_bytes } = built;
         let (copies, hidden, keys, outcome, begun) = access.with(|engine| {
             let begun = Instant::now();
             let view = &self.view(engine).filter(|_| condition(engine)).ok_or(Obstacle::Replaced)?;
             if self.marks.begin_tracking() {
                 blocking::discard(std::mem::replace(index, Index::new(Arc::clone(schema))));
-                (*scan, *scanned) = (Some(ScanCursor::default()), 0);
+                (*scan, *scanned, *covered_bytes) = (Some(ScanCursor::default()), 0, 0);
             }
             let mut slice = Slice { view, projection, copies: Vec::new(), work: 0 };
             let has_room = std::iter::from_fn(|| self.marks.take()).all(|key| slice.add(&key))
                 && index.due(view.time_ms).all(|key| slice.add(key));
-            let outcome = match *scan {
-                Some(_) if has_room && is_overdrawn(access.state, engine, self.database) => {
-                    Err(Obstacle::Unusable(NO_ROOM))
-                }
-                Some(from) if has_room => {
-                    *scan = slice.scan(from, &self.definition, scanned);
-                    Ok(scan.is_none())
-                }
-                _ => Ok(scan.is_none()
-                    && (has_room
-                        || self.marks.count() == Some(0) && index.due(view.time_ms).next().is_none())),
+            let is_caught_up =
+                has_room || self.marks.count() == Some(0) && index.due(view.time_ms).next().is_none();
+            let outcome = if !is_overdrawn(access.state, engine, self.database) {
+                *covered_bytes = index.bytes();
+                // A build gets its share however many marks there are.
+                slice.work /= 2;
+                *scan = scan.and_then(|from| slice.scan(from, &self.definition, scanned));
+                Ok(is_caught_up && scan.is_none())
+            } else if slice.bytes() > 0
+                && index.bytes() + slice.bytes() > *covered_bytes + OVERDRAWN_GROWTH_MAX
+            {
+                self.rebuild(&access.state.indexes);
+                return Err(Obstacle::Unusable(NO_ROOM));
+            } else if is_caught_up && scan.is_some() {
+                Err(Obstacle::Unusable(NO_ROOM))
+            } else {
+                Ok(is_caught_up)
             };
             Ok((
                 slice.copies,

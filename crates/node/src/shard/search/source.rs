@@ -56,7 +56,9 @@ impl Source for EngineSource<'_> {
         budget: &Budget<'_>,
         each: Receiver<'_>,
     ) -> Result<(), SearchError> {
-        let projection = Projection::new(self.local.definition.document_type, columns);
+        let projection = Projection::new(self.local.definition.document_type, columns, |units| {
+            budget.spend(units as usize)
+        })?;
         let now_ms = self.engine.state.clock().now_ms();
         let mut keys = keys.iter().enumerate();
         let mut fetched = Vec::new();
