@@ -142,7 +142,7 @@ fn answer(
         | C::FtHybrid
         | C::FtTagvals
         | C::FtCursorRead
-        | C::FtCursorDel => return search::execute(context, command, args, reply.protocol()),
+        | C::FtCursorDel => return search::execute(context, command, args, reply),
         C::Time => time::time(reply)?,
         C::ConfigGet => return Ok(config::get(context, args, reply)),
         C::ConfigSet => return config::set(context, args, reply),

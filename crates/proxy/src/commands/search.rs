@@ -4,7 +4,8 @@ pub(crate) mod cursors;
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use meridian_command::{Args, Command, Protocol, ProxyCommand, ReplyError, ReplyWriter};
+use futures_util::FutureExt;
+use meridian_command::{Args, Command, ProxyCommand, ReplyError, ReplyWriter};
 use meridian_router::{
     local::{ReadBound, ReadPoint},
     search::{Freshness, SearchClient, SearchParts},
@@ -20,6 +21,8 @@ use crate::{
     follower_read::level::{ReadRequirement, SharedPositions},
 };
 
+/// After a longer command, the other tasks of its thread get a turn.
+const YIELD_AFTER: Duration = Duration::from_micros(100);
 /// `FT.INFO` waits so long for the first build of an index, and then reports its progress.
 const FIRST_BUILD_WAIT: Duration = Duration::from_secs(1);
 
@@ -36,7 +39,7 @@ pub(super) fn execute(
     context: &mut HandlerContext<'_>,
     command: ProxyCommand,
     args: &Args<'_>,
-    protocol: Protocol,
+    reply: &mut ReplyWriter<'_>,
 ) -> Result<HandlerOutcome, ReplyError> {
     let HandlerContext { session, db, .. } = context;
     if args.iter().map(|word| word.len() + 1).sum::<usize>() > Request::BYTES_MAX {
@@ -54,15 +57,26 @@ pub(super) fn execute(
     let call =
         SearchCall { db: Arc::clone(db), command, permitted, demand, seen: session.reads().seen().cloned() };
     let args: Vec<Vec<u8>> = args.iter().map(<[u8]>::to_vec).collect();
-    Ok(HandlerOutcome::Async(Box::pin(async move {
+    let protocol = reply.protocol();
+    let mut answer = Box::pin(async move {
+        let begun = Instant::now();
         let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
         let mut reply = Vec::with_capacity(256);
         if let Err(error) = call.answer(&args, &mut ReplyWriter::new(&mut reply, protocol)).await {
             reply.clear();
             error.write(&mut reply);
         }
+        if begun.elapsed() > YIELD_AFTER {
+            tokio::task::yield_now().await;
+        }
         reply
-    })))
+    });
+    // A leader in this process answers a small query at once, so a pipeline of them needs only one write.
+    let ready = if command == ProxyCommand::FtSearch { answer.as_mut().now_or_never() } else { None };
+    Ok(ready.map_or(HandlerOutcome::Async(answer), |ready| {
+        reply.raw(&ready);
+        HandlerOutcome::Done
+    }))
 }
 
 impl Freshness for SearchCall {

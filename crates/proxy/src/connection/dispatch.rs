@@ -152,8 +152,8 @@ impl Connection {
             Command::Engine(command) => {
                 command.spec().route.is_about_all() && self.builder.commands() + self.output.unfinished() > 0
             }
-            // A subscriber must find their writes.
-            Command::Proxy(ProxyCommand::Publish | ProxyCommand::Spublish) => {
+            // A subscriber must find their writes, and so must a search, which starts at once.
+            Command::Proxy(ProxyCommand::Publish | ProxyCommand::Spublish | ProxyCommand::FtSearch) => {
                 self.builder.has_parts() || self.output.unfinished() > 0
             }
             Command::Proxy(_) => false,

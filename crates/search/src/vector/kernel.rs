@@ -21,7 +21,7 @@ pub(super) fn dot(level: Level, one: &[Block], other: &[Block]) -> i32 {
 /// Starts to load values into the cache.
 #[inline]
 pub(super) fn prefetch<T: Copy>(values: &[T]) {
-    for value in values.iter().step_by(64_usize.div_ceil(size_of::<T>())) {
+    for value in values.iter().step_by(64_usize.div_ceil(size_of::<T>())).chain(values.last()) {
         #[cfg(target_arch = "x86_64")]
         if let Some(sse2) = Level::baseline().as_sse2() {
             x86::prefetch(sse2, std::ptr::from_ref(value).cast());

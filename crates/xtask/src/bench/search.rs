@@ -109,11 +109,11 @@ fn tags(binary: &Path, effort: Effort, table: &mut ResultTable) -> Result<()> {
     fill(client, count, |at| words(&format!("HSET doc:{at:012} id {at:012} kind k{} n {at}", at % 10)))?;
     table.add("build with tags, documents/s", Goal::at_least(1e5, 1e5), once(build(client, TAGS, count)?));
     let requests = 100_000.0 * effort.seconds;
-    let run = |line: &str| -> Result<ThroughputRun> {
+    let run = |depth, line: &str| -> Result<ThroughputRun> {
         let line = format!("-r {count} {}", line.replace('#', "__rand_int__"));
         let rate = benchmark(
             cluster.client_addresses()[0],
-            [50, 16],
+            [50, depth],
             requests as u64,
             &line.split(' ').collect::<Vec<_>>(),
         )?;
@@ -122,15 +122,18 @@ fn tags(binary: &Path, effort: Effort, table: &mut ResultTable) -> Result<()> {
         settle(&mut cluster.client(0)?, count)?;
         Ok(at_rate(requests / (requests / rate + ended.elapsed().as_secs_f64())))
     };
-    let rounds = effort.in_turns(|| run("FT.SEARCH index @id:{#}"), || run("HGETALL doc:#"))?;
-    table.ratio(
-        "a tag query with one hit at 16, against HGETALL",
-        Goal::at_least(0.5, 0.5),
-        &Pair::of(rounds),
-    );
+    for depth in [1, 16] {
+        let rounds =
+            effort.in_turns(|| run(depth, "FT.SEARCH index @id:{#}"), || run(depth, "HGETALL doc:#"))?;
+        table.ratio(
+            &format!("a tag query with one hit at {depth}, against HGETALL"),
+            Goal::at_least(0.5, 0.5),
+            &Pair::of(rounds),
+        );
+    }
     fill(client, count, |at| words(&format!("HSET raw:{at:012} id {at:012} kind k{} n {at}", at % 10)))?;
-    let rounds =
-        effort.in_turns(|| run("HSET doc:# id # kind k0 n #"), || run("HSET raw:# id # kind k0 n #"))?;
+    let rounds = effort
+        .in_turns(|| run(16, "HSET doc:# id # kind k0 n #"), || run(16, "HSET raw:# id # kind k0 n #"))?;
     table.ratio("HSET at 16, indexed against not", Goal::at_least(0.7, 0.7), &Pair::of(rounds));
     Ok(())
 }

@@ -135,7 +135,10 @@ fn rounds(pair: &mut Pair) -> Vec<Vec<Call>> {
     // Redis 8.8 accepts an LSET at the largest index, which is out of range.
     let overflows =
         |call: &Call| call[0].eq_ignore_ascii_case(b"LSET") && call.get(2).is_some_and(|at| at.len() > 9);
-    let generated = (0..CALLS).map(|_| pair.any_call()).filter(|call| !overflows(call)).collect();
+    // Only newer servers limit this count to the stream's entries, and comparisons allow for that.
+    let overcounts = |call: &Call| call.iter().any(|word| word.eq_ignore_ascii_case(b"ENTRIESREAD"));
+    let generated =
+        (0..CALLS).map(|_| pair.any_call()).filter(|call| !overflows(call) && !overcounts(call)).collect();
     vec![once.clone(), flushes.into_iter().map(split).chain(twice).collect(), malformed, once, generated]
 }
 
