@@ -2,7 +2,11 @@
 
 pub(crate) mod cursors;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    sync::{Arc, Once},
+    time::Duration,
+};
 
 use futures_util::FutureExt;
 use meridian_command::{Args, Command, ProxyCommand, ReplyError, ReplyWriter};
@@ -151,8 +155,9 @@ impl SearchCall {
         // Steps can take a whole budget, however few the rows are.
         let _permit = if operation == Operation::Search { None } else { self.db.merges.acquire().await.ok() };
         let request = Request::parse(operation, args)?;
+        let has_left = Once::new();
         let is_late = || {
-            blocking::leave_worker();
+            has_left.call_once(blocking::leave_worker);
             request.timeout.is_some_and(|timeout| begun.elapsed() > timeout)
         };
         let merged = request.merge(values, &Budget::new(limits, &is_late))?;

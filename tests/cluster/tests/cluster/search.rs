@@ -63,6 +63,8 @@ fn rights_and_limits_hold_for_indexes() {
         &transactions_and_scripts_refuse_queries,
         &an_index_counts_as_memory_until_its_drop,
         &a_query_has_a_budget,
+        &bad_definitions_change_nothing,
+        &a_large_write_does_not_grow_every_index,
     ]);
 }
 
@@ -127,6 +129,34 @@ fn an_index_counts_as_memory_until_its_drop(cluster: &mut Cluster) -> Result<()>
     until(WITHIN, "the limit", || refused(&call(&mut client, "SET key 1"), "OOM").is_ok())?;
     call(&mut client, "FT.DROPINDEX books")?;
     until(WITHIN, "room", || call(&mut client, "SET key 1").is_ok())
+}
+
+fn bad_definitions_change_nothing(cluster: &mut Cluster) -> Result<()> {
+    let mut client = fill(cluster.client(0)?, 1)?;
+    let patterns = vec![r#"@=~"\\w{15}""#; 50].join("||");
+    refused(
+        &call(&mut client, &format!("FT.CREATE j ON JSON SCHEMA $[?({patterns})] TAG")),
+        "ERR The JSON paths",
+    )?;
+    refused(&call(&mut client, "FT.CREATE j ON JSON SCHEMA $.[ TAG"), "Invalid JSONPath")?;
+    refused(&call(&mut client, "FT.ALTER books SCHEMA ADD SORTABLE NOINDEX"), "Invalid field type")?;
+    ensure!(items(&call(&mut client, "FT._LIST")?).len() == 1);
+    Ok(())
+}
+
+fn a_large_write_does_not_grow_every_index(cluster: &mut Cluster) -> Result<()> {
+    db(cluster, &["create", "many", "--memory", "2MB"])?;
+    let mut client = connect(cluster, &Application::new(cluster, "many")?, 0)?;
+    for index in 0..10 {
+        call(&mut client, &format!("FT.CREATE i{index} SCHEMA text TEXT"))?;
+    }
+    let text: Vec<String> = (0..60_000).map(|word| format!("w{word}")).collect();
+    client.call(&["HSET", "large", "text", &text.join(" ")])?;
+    let status = || crate::databases::meridian(cluster, 0, &["status"]);
+    until(WITHIN, "a paused index", || status().is_ok_and(|status| status.contains("waits for memory")))?;
+    refused(&call(&mut client, "FT.SEARCH i9 *"), "OOM")?;
+    call(&mut client, "DEL large")?;
+    until(WITHIN, "the rebuild", || call(&mut client, "FT.SEARCH i9 *").is_ok())
 }
 
 fn a_query_has_a_budget(cluster: &mut Cluster) -> Result<()> {
