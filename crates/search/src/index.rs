@@ -2,6 +2,7 @@
 
 mod dictionary;
 mod field;
+mod name;
 mod ordered;
 mod paged;
 mod point;
@@ -22,6 +23,7 @@ use smallvec::SmallVec;
 use crate::{Schema, vector::Vectors};
 pub(crate) use dictionary::{Dictionary, GAP};
 pub(crate) use field::{FieldIndex, Structure};
+use name::Name;
 pub(crate) use paged::{Ids, Paged};
 pub(crate) use point::Point;
 use prepare::{Prepared, fingerprint, prepare};
@@ -34,7 +36,7 @@ const UNUSED_IDS_MIN: usize = 10_000;
 
 #[derive(Clone, Debug, Default)]
 struct Document {
-    key: Box<[u8]>,
+    key: Name,
     /// 0 if nothing of it expires.
     due_ms: u64,
     slot: Slot,
@@ -109,7 +111,7 @@ impl Index {
         if contents == DocumentContents::Absent {
             return known.inspect(|id| self.remove(*id)).is_some();
         }
-        let id = known.unwrap_or_else(|| self.add(key));
+        let id = known.unwrap_or_else(|| self.add(&key));
         let is_changed = known.is_none() | self.set_due(id, due_ms.unwrap_or(0));
         let updated = match contents {
             DocumentContents::Fields(values) => self.update(id, values),
@@ -133,10 +135,10 @@ impl Index {
         }
     }
 
-    fn add(&mut self, key: Box<[u8]>) -> u32 {
+    fn add(&mut self, key: &[u8]) -> u32 {
         let id = self.ids.take();
         self.key_bytes += key.len();
-        *self.documents.get_mut(id) = Document { slot: slot_of(&key), key, ..Document::default() };
+        *self.documents.get_mut(id) = Document { slot: slot_of(key), key: key.into(), ..Document::default() };
         let hash = |id: &u32| self.hasher.hash_one(&self.documents.get(*id).key[..]);
         self.by_key.insert_unique(hash(&id), id, hash);
         id

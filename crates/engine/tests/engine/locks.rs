@@ -91,6 +91,22 @@ fn no_transaction_overtakes_a_reader_of_new_entries() {
 }
 
 #[test]
+fn an_aborted_load_leaves_the_scripts_as_they_were() {
+    let [mut engine, mut other] = [1, 1].map(Engine::new);
+    for (engine, lines) in
+        [(&mut engine, ["SCRIPT LOAD return(1)", "SCRIPT LOAD return(2)"]), (&mut other, ["DEL a"; 2])]
+    {
+        execute(engine, NOW_MS, 1, &call(&words("SCRIPT LOAD return(1)")));
+        for (number, line) in (1..).zip(lines) {
+            assert!(prepare(engine, number, line));
+            abort(engine, NOW_MS, id(number));
+        }
+    }
+    assert_eq!(engine.digest(), other.digest());
+    assert_eq!(engine.database_size(DatabaseId(1)).bytes, other.database_size(DatabaseId(1)).bytes);
+}
+
+#[test]
 fn at_most_two_large_writes_are_prepared() {
     let mut engine = Engine::new(1);
     set(&mut engine, "maxmemory", "10mb");

@@ -57,12 +57,13 @@ struct NodeFacts {
     lost: BTreeSet<NodeId>,
     lost_acked_data: BTreeSet<(NodeId, ShardId)>,
     slow: BTreeSet<NodeId>,
+    indexing: BTreeSet<(NodeId, ShardId)>,
     busy: BTreeMap<ShardId, Option<NodeId>>,
 }
 
 impl NodeFacts {
     fn plan(&self, map: &ClusterMap, open: &BTreeSet<(NodeId, ShardId)>) -> Vec<Step> {
-        let NodeFacts { present, troubles, lost, lost_acked_data, slow, busy } = self;
+        let NodeFacts { present, troubles, lost, lost_acked_data, slow, indexing, busy } = self;
         plan(&View {
             map,
             present,
@@ -70,7 +71,7 @@ impl NodeFacts {
             stopped: &BTreeSet::new(),
             logged_voters: &BTreeMap::new(),
             open,
-            indexing: &BTreeSet::new(),
+            indexing,
             lost_acked_data,
             lost,
             slow,
@@ -306,6 +307,9 @@ fn leaders_come_back_to_a_node_that_has_returned() {
     let without = BTreeSet::from([NodeId(1), NodeId(2)]);
     assert!(settle(&mut map, &without) <= 1);
     assert_eq!(leaders(&map)[&NodeId(3)], 0);
+    let indexing = map.shards.keys().map(|shard| (NodeId(3), *shard)).collect();
+    let building = NodeFacts { present: present.clone(), indexing, ..NodeFacts::default() };
+    assert_eq!(building.plan(&map, &open(&map, &present)), [], "its indexes are not built yet");
     settle(&mut map, &present);
     assert_eq!(leaders(&map)[&NodeId(3)], 2);
 }

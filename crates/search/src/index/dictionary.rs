@@ -1,20 +1,20 @@
 //! The tags or words of one field, with the documents of each, and each document's in their order.
 
-use std::{collections::BTreeMap, ops::Bound, sync::Arc};
+use std::{collections::BTreeMap, ops::Bound};
 
 use meridian_command::Steps;
 use roaring::{MultiOps, RoaringBitmap};
 use rust_stemmers::Algorithm;
 use smallvec::SmallVec;
 
-use super::{Ids, Paged};
+use super::{Ids, Paged, name::Name};
 use crate::{Budget, SearchError, budget::BYTES_PER_UNIT, query::PatternKind, text::stem};
 
 /// Stands between the values of one document, so that no phrase spans two.
 pub(crate) const GAP: u32 = u32::MAX;
 
 /// The memory of a term, a stem, a bitmap and a document in it, each without its text.
-const TERM_BYTES: usize = 88;
+const TERM_BYTES: usize = 96;
 const STEM_BYTES: usize = 64;
 const BITMAP_BYTES: usize = 96;
 const POSTING_BYTES: usize = 4;
@@ -32,13 +32,13 @@ enum Postings {
 
 #[derive(Clone, Debug, Default)]
 struct Term {
-    text: Arc<[u8]>,
+    text: Name,
     postings: Postings,
 }
 
 #[derive(Debug)]
 pub(crate) struct Dictionary {
-    by_text: BTreeMap<Arc<[u8]>, u32>,
+    by_text: BTreeMap<Name, u32>,
     /// The terms that differ from their stems.
     by_stem: BTreeMap<Box<[u8]>, Terms>,
     language: Option<Algorithm>,
@@ -94,8 +94,8 @@ impl Dictionary {
             self.by_stem.entry(stem.into()).or_default().push(term);
         }
         self.bytes += TERM_BYTES + text.len();
-        let text: Arc<[u8]> = text.into();
-        self.terms.get_mut(term).text = Arc::clone(&text);
+        let text = Name::from(text);
+        self.terms.get_mut(term).text = text.clone();
         self.by_text.insert(text, term);
         term
     }

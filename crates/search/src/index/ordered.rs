@@ -8,9 +8,9 @@ use smallvec::SmallVec;
 use super::{Paged, Point};
 use crate::{Budget, SearchError};
 
-const BLOCK_ENTRIES_MAX: usize = 2048;
+const BLOCK_ENTRIES_MAX: usize = 1024;
 /// The memory of an entry, with its bit and the slack of its block.
-const ENTRY_BYTES: usize = 22;
+const ENTRY_BYTES: usize = 23;
 
 /// A number as two halves that sort like it, and a document.
 type Entry = [u32; 3];

@@ -224,7 +224,8 @@ impl<'a> Run<'a> {
                 Some(_) if holds && engine.hold() => {}
                 Some(time_ms) => return Ok((RwLockWriteGuard::downgrade(built), time_ms)),
                 None if Instant::now() > deadline => return Err(Obstacle::Behind),
-                None => {}
+                // On a busy machine, the threads of other databases would wait for the scheduler's time slice.
+                None => std::thread::yield_now(),
             }
         }
     }
