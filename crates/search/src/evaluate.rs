@@ -39,7 +39,7 @@ pub(crate) struct Evaluator<'a> {
 /// The context that a part of a query inherits.
 #[derive(Clone, Copy)]
 struct Scope<'s> {
-    /// The numbers of the text fields for words.
+    /// The numbers of the text fields for words, in order.
     fields: &'s [usize],
     proximity: Attributes,
     /// Other documents may be left out.
@@ -96,7 +96,9 @@ impl<'a> Evaluator<'a> {
                 )?
             }
             Node::Scoped(names, inner) => {
-                return self.evaluate(inner, Scope { fields: &self.text_fields(Some(names))?, ..scope });
+                let mut fields = self.text_fields(Some(names))?;
+                fields.retain(|at| scope.fields.binary_search(at).is_ok());
+                return self.evaluate(inner, Scope { fields: &fields, ..scope });
             }
             Node::Attributed(Attributes { weight, slop, is_ordered }, inner) => {
                 let outer = scope.proximity;

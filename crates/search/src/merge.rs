@@ -103,10 +103,14 @@ impl Request<'_> {
         results[0].sort_by_score();
         let mut by_key: BTreeMap<Bytes, Row> = BTreeMap::new();
         for (which, result) in results.into_iter().enumerate() {
-            for (rank, row) in result.rows.into_iter().take(*window).enumerate() {
+            for (rank, mut row) in result.rows.into_iter().take(*window).enumerate() {
                 let own = row.score;
                 budget.release(row.bytes());
+                let fields = std::mem::take(&mut row.fields);
+                budget.spend(fields.len() * fields.len() / 4)?;
                 let fused = by_key.entry(row.key.clone()).or_insert(Row { score: 0.0, ..row });
+                // Each ranking yields distances of its own.
+                fields.into_iter().for_each(|(name, value)| fused.set(&name, value));
                 fused.score += match fusion {
                     Fusion::Ranks(constant) => 1.0 / (constant + 1.0 + rank as f64),
                     Fusion::Linear(weights) => weights[which] * own,

@@ -221,6 +221,9 @@ impl<'a> Request<'a> {
     ) -> Result<bool, ReplyError> {
         match (name, &mut self.cursor) {
             ("ADDSCORES", _) => self.with_scores = true,
+            ("LOAD", _) if self.steps.iter().any(|step| matches!(step, Step::Group(_))) => {
+                return Err(ReplyError::new("LOAD cannot be applied after projectors or reducers"));
+            }
             ("LOAD", _) if words.eat("*") => self.loads_all = true,
             ("LOAD", _) => self.parse_loads(words.counted(name)?, property)?,
             ("WITHCURSOR", _) => self.cursor = Some(CursorOptions { count: 1000, idle_max: CURSOR_IDLE_MAX }),
@@ -234,6 +237,11 @@ impl<'a> Request<'a> {
                 let sort = parse_sort(words.counted(name)?);
                 // A `LIMIT` just before it applies to the sorted rows.
                 let limit = self.steps.pop_if(|step| matches!(step, Step::Limit(..)));
+                if matches!(self.steps.last(), Some(Step::Sort(_))) {
+                    return Err(ReplyError::new(
+                        "Multiple SORTBY steps are not allowed. Sort multiple fields in a single step",
+                    ));
+                }
                 self.steps.extend(std::iter::once(sort).chain(limit));
                 if words.eat("MAX") {
                     self.steps.extend(

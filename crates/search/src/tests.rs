@@ -137,6 +137,8 @@ fn queries_find_and_rank_their_documents() {
         ("fox", "SCORER DOCSCORE INKEYS 3 c a z", "a c"),
         ("fox ~run=>{$weight: 50}", "LIMIT 0 1", "a"),
         ("the", "", ""),
+        ("@u:fox", "INFIELDS 1 t", ""),
+        ("@t:(@u:fox)", "", ""),
         ("@u:walk", "", ""),
         (r#""running red" | "app\.users äpfel" | "old red""#, "SORTBY t DESC", "b a"),
         ("car red", "SLOP 2", "c"),
@@ -173,6 +175,11 @@ fn aggregations_are_the_same_on_any_number_of_shards() {
         ("SORTBY 4 @g DESC @n ASC LIMIT 1 2", "y x,1"),
         ("FILTER @n>1&&!(@g=='y') APPLY 1+@n*2^2-6/4 AS m LIMIT 1 5", "8,x,31.5"),
         ("APPLY format('%s:%s',upper(@g),substr('hello',1,-2)) AS f LIMIT 0 1", "x,X:el"),
+        ("GROUPBY 1 g LOAD 1 o", "LOAD cannot be applied after projectors or reducers"),
+        (
+            "SORTBY 1 n MAX 2 SORTBY 1 g",
+            "Multiple SORTBY steps are not allowed. Sort multiple fields in a single step",
+        ),
         ("GROUPBY 1 g SORTBY 1 n", "Property `n` not loaded nor in schema"),
         ("APPLY day(@n) AS d", "ERR The function day is not supported"),
     ] {
@@ -199,6 +206,15 @@ fn a_hybrid_query_fuses_two_rankings() {
     };
     assert_eq!(show("COMBINE RRF 2 CONSTANT 3"), "b,0.4 a,0.25 c,0.25");
     assert_eq!(show("COMBINE LINEAR 4 ALPHA 1 BETA 4"), "c,4 b,3 a,2");
+    assert_eq!(show("COMBINE RRF 2 CONSTANT 3 LOAD 1 __key ADDSCORES"), "0.4,b 0.25,a 0.25,c");
+    let distances = "red VSIM @v $q KNN 4 K 2 YIELD_DISTANCE_AS d LOAD 1 __key LIMIT 0 1 PARAMS 2 q 0";
+    assert_eq!(database.show(Operation::Hybrid, "SEARCH", distances), "b,1");
+}
+
+#[test]
+fn a_loaded_text_keeps_its_case() {
+    let database = Database::of("s TAG SORTABLE", 1, &["s=Foo"]);
+    assert_eq!(database.show(Operation::Aggregate, "*", "LOAD * FILTER @s=='Foo'"), "Foo");
 }
 
 #[test]

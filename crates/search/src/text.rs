@@ -1,5 +1,7 @@
 //! Splits text into words, and reduces them to lower case and to their stems.
 
+use std::panic::catch_unwind;
+
 use rust_stemmers::{Algorithm, Stemmer};
 
 /// A longer word is its own stem.
@@ -8,6 +10,7 @@ const STEMMED_BYTES_MAX: usize = 128;
 pub(crate) const STOP_WORDS: &str = "a an and are as at be but by for if in into is it no not of on or such that the their \
                                      then there these they this to was will with";
 
+/// Without Greek, whose stemmer panics on ordinary words such as αντιθετε.
 pub(crate) const LANGUAGES: &[(&str, Algorithm)] = &[
     ("arabic", Algorithm::Arabic),
     ("danish", Algorithm::Danish),
@@ -16,7 +19,6 @@ pub(crate) const LANGUAGES: &[(&str, Algorithm)] = &[
     ("finnish", Algorithm::Finnish),
     ("french", Algorithm::French),
     ("german", Algorithm::German),
-    ("greek", Algorithm::Greek),
     ("hungarian", Algorithm::Hungarian),
     ("italian", Algorithm::Italian),
     ("norwegian", Algorithm::Norwegian),
@@ -69,11 +71,20 @@ pub(crate) fn split(text: &[u8], mut each: impl FnMut(&[u8])) {
     }
 }
 
+/// A word on which the library panics is its own stem, or one document would fail every build of its index.
 pub(crate) fn stem(word: &[u8], language: Algorithm) -> Vec<u8> {
-    match str::from_utf8(word) {
-        Ok(word) if word.len() <= STEMMED_BYTES_MAX => {
-            Stemmer::create(language).stem(word).into_owned().into_bytes()
-        }
-        _ => word.to_vec(),
+    let text = str::from_utf8(word).ok().filter(|text| text.len() <= STEMMED_BYTES_MAX);
+    let stem = text.and_then(|text| catch_unwind(|| Stemmer::create(language).stem(text)).ok());
+    stem.map_or_else(|| word.to_vec(), |stem| stem.into_owned().into_bytes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_word_that_breaks_its_stemmer_is_its_own_stem() {
+        let word = "αντιθετε".as_bytes();
+        assert_eq!(stem(word, Algorithm::Greek), word);
     }
 }

@@ -24,9 +24,11 @@ const CENTRE_SAMPLE: usize = 256;
 const GRAPH_VECTORS_MIN: usize = if cfg!(test) { 500 } else { 5000 };
 /// The documents of a filter are scanned if it passes at most one in so many.
 const SCANNED_SHARE: usize = 10;
+/// A scan of more than one in so many vectors reads all of them, in the order of memory.
+const SWEPT_SHARE: usize = 3;
 const EF_RUNTIME_MIN: usize = 32;
-/// A scan prefetches the code of the document so many places ahead.
-const PREFETCH_AHEAD: usize = 8;
+/// Codes are prefetched so many places ahead.
+const PREFETCH_AHEAD: usize = 6;
 
 /// A document's vectors are a list of nodes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -118,31 +120,53 @@ impl Vectors {
         }
     }
 
-    /// Calls `each` with every document of `among` that has a vector, and with the bounds of its distance.
+    /// Calls `each` once with documents of `among` and the bounds of their distances. It returns a limit that never grows,
+    /// and misses no document whose lower bound is within that.
     fn scan(
         &self,
         query: Code<'_>,
         among: &RoaringBitmap,
         budget: &Budget<'_>,
-        mut each: impl FnMut(u32, f32, f32),
+        mut each: impl FnMut(u32, f32, f32) -> f32,
     ) -> Result<(), SearchError> {
         let price = self.codes.price();
         budget.expect(self.count.min(among.len() as usize) * price)?;
+        let mut visit = |id| -> Result<Option<f32>, SearchError> {
+            let first = *self.first_nodes.get(id);
+            let mut least = f32::INFINITY;
+            let mut most = f32::INFINITY;
+            for node in std::iter::successors(first, |node| self.owners.get(*node).next) {
+                budget.spend(price)?;
+                let (lower, upper) = self.codes.bounds(query, node);
+                (least, most) = (least.min(lower), most.min(upper));
+            }
+            Ok(first.map(|_| each(id, least, most)))
+        };
+        if among.len() as usize > self.nodes.end() / SWEPT_SHARE {
+            let mut visited = RoaringBitmap::new();
+            let mut limit = f32::INFINITY;
+            return self.codes.sweep(query, |first, lowers| {
+                for (node, lower) in (first..).zip(lowers) {
+                    if *lower > limit {
+                        continue;
+                    }
+                    // An unused node names any document, which only costs a visit.
+                    let id = self.owners.get(node).id;
+                    if among.contains(id) && visited.insert(id) {
+                        limit = visit(id)?.unwrap_or(limit);
+                    }
+                }
+                budget.spend(lowers.len() * price)
+            });
+        }
         budget.spend(among.len() as usize)?;
         let mut ahead = among.iter().skip(PREFETCH_AHEAD);
         for id in among {
             if let Some(node) = ahead.next().and_then(|id| *self.first_nodes.get(id)) {
                 self.codes.prefetch(node);
+                kernel::prefetch(self.owners.row(node));
             }
-            let Some(first) = *self.first_nodes.get(id) else { continue };
-            let mut least = f32::INFINITY;
-            let mut most = f32::INFINITY;
-            for node in std::iter::successors(Some(first), |node| self.owners.get(*node).next) {
-                budget.spend(price)?;
-                let (lower, upper) = self.codes.bounds(query, node);
-                (least, most) = (least.min(lower), most.min(upper));
-            }
-            each(id, least, most);
+            visit(id)?;
         }
         Ok(())
     }
@@ -158,7 +182,8 @@ impl Vectors {
         let mut found = Vec::new();
         let query = self.codes.encode(query);
         self.scan(query.code(), among, budget, |id, least, _| {
-            found.extend((least <= radius as f32).then_some(id))
+            found.extend((least <= radius as f32).then_some(id));
+            radius as f32
         })?;
         Ok(found)
     }
@@ -187,6 +212,7 @@ impl Vectors {
                     limit = uppers.peek().map_or(limit, |worst| worst.distance());
                 }
             }
+            limit
         })?;
         Ok(found.into_iter().filter(|(least, _)| *least <= limit).map(|(_, id)| id).collect())
     }

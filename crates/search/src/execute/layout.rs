@@ -46,7 +46,7 @@ impl<'a> Layout<'a> {
 
     pub(super) fn of_sort_key(evaluator: &'a Evaluator<'_>, name: &Bytes) -> Result<Layout<'a>, ReplyError> {
         let mut layout = Layout::of_distances(evaluator, |other| other == name);
-        if layout.has(name) || layout.add_implied(name) { Ok(layout) } else { Err(not_loaded(name)) }
+        if layout.has(name) || layout.add_implied(name, false) { Ok(layout) } else { Err(not_loaded(name)) }
     }
 
     pub(super) fn of_rows(evaluator: &'a Evaluator<'_>) -> Result<Layout<'a>, ReplyError> {
@@ -98,7 +98,7 @@ impl<'a> Layout<'a> {
         };
         for name in inputs {
             let is_loaded = request.loads_all || request.loads.iter().any(|load| load.name == name);
-            if !(layout.has(name) || is_fused(name) || layout.add_implied(name) || is_loaded) {
+            if !(layout.has(name) || is_fused(name) || layout.add_implied(name, is_loaded) || is_loaded) {
                 return Err(not_loaded(name));
             }
         }
@@ -118,11 +118,14 @@ impl<'a> Layout<'a> {
         if form == ColumnForm::Fields { Origin::Hash } else { Origin::Stored }
     }
 
-    /// Adds a field that needs no `LOAD`. Returns whether it is one.
-    fn add_implied(&mut self, name: &Bytes) -> bool {
+    /// Adds a field that needs no `LOAD`. Returns whether it is one. If it `is_loaded` all the same, a text keeps its case.
+    fn add_implied(&mut self, name: &Bytes, is_loaded: bool) -> bool {
         let Index { schema, fields, .. } = self.index;
         let origin = match schema.position(name) {
-            Some(at) if FieldIndex::keeps_values(&schema.fields[at]) => Origin::Index(&fields[at]),
+            Some(at) if matches!(schema.fields[at].kind, FieldKind::Numeric) => Origin::Index(&fields[at]),
+            Some(at) if !is_loaded && FieldIndex::keeps_values(&schema.fields[at]) => {
+                Origin::Index(&fields[at])
+            }
             Some(at) => self.stored(&schema.fields[at].path, ColumnForm::First),
             None if *name == KEY => Origin::Key,
             None => return false,

@@ -73,6 +73,11 @@ impl<T: Clone + Default> Paged<T> {
             .unwrap_or_default()
     }
 
+    /// Runs of consecutive rows, each with its first id. They include rows that were never written.
+    pub(crate) fn pages(&self) -> impl Iterator<Item = (u32, &[T])> {
+        (0..).step_by(PAGE_ROWS).zip(self.pages.iter().map(Vec::as_slice))
+    }
+
     pub(crate) fn row_mut(&mut self, id: u32) -> &mut [T] {
         let page = id as usize / PAGE_ROWS;
         let row = id as usize % PAGE_ROWS;

@@ -122,8 +122,9 @@ impl<'a> Head<'a> {
         parameters: &Parameters<'_>,
     ) -> Result<Request<'a>, ReplyError> {
         let Head { text, filter, mut probe, mut count, radius, hybrid } = self;
-        let text = query::parse(text, parameters, Some(2))?;
-        let Query { mut filter, nearest } = query::parse(filter, parameters, Some(2))?;
+        let dialect = request.dialect.or(Some(2));
+        let text = query::parse(text, parameters, dialect)?;
+        let Query { mut filter, nearest } = query::parse(filter, parameters, dialect)?;
         if text.nearest.is_some() || nearest.is_some() {
             return Err(ReplyError::new("Vector expressions are not allowed in FT.HYBRID"));
         } else if request.cursor.is_some() {
@@ -131,13 +132,17 @@ impl<'a> Head<'a> {
         }
         probe.blob = Scanner::new(&[], parameters).substituted(&probe.blob)?;
         if let Some(radius) = radius {
-            filter = Node::And(vec![filter, Node::VectorRange(radius, probe.clone())]);
+            filter =
+                Node::And(vec![filter, Node::VectorRange(radius, Probe { alias: None, ..probe.clone() })]);
             count = hybrid.window;
         }
         request.queries = vec![text, Query { filter, nearest: Some((count.min(hybrid.window), probe)) }];
         if request.loads.is_empty() && !request.loads_all {
             let names = [KEY].into_iter().chain(hybrid.aliases[2].is_none().then_some(SCORE));
             request.loads.extend(names.map(|name| Load { source: name.clone(), name }));
+        }
+        if request.with_scores {
+            request.loads.push(Load { source: SCORE, name: SCORE });
         }
         if !request.steps.iter().any(|step| matches!(step, Step::Limit(..))) {
             request.steps.push(Step::Limit(0, 10));

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use fearless_simd::Level;
 
 use super::{
+    PREFETCH_AHEAD,
     exact::dot,
     kernel::{self, BLOCK, Block},
 };
@@ -164,20 +165,21 @@ impl Codes {
         kernel::prefetch(self.blocks.row(node));
     }
 
-    #[inline]
-    fn estimate(&self, one: Code<'_>, other: Code<'_>) -> f64 {
+    /// The product of two codes, without their scales.
+    #[inline(always)]
+    fn product(&self, one: &[Block], other: &[Block]) -> f64 {
         let dot = |one, other| f64::from(kernel::dot(self.level, one, other));
-        let product = if self.planes == 1 {
-            dot(one.blocks, other.blocks)
-        } else {
-            let [(high, low), (other_high, other_low)] =
-                [one, other].map(|code| code.blocks.split_at(self.plane_blocks));
-            dot(high, other_high)
-                + (dot(high, other_low) + dot(low, other_high) + dot(low, other_low) / PLANE_RATIO)
-                    / PLANE_RATIO
-        };
-        let one = one.header;
-        let other = other.header;
+        if self.planes == 1 {
+            return dot(one, other);
+        }
+        let [(high, low), (other_high, other_low)] =
+            [one, other].map(|code| code.split_at(self.plane_blocks));
+        dot(high, other_high)
+            + (dot(high, other_low) + dot(low, other_high) + dot(low, other_low) / PLANE_RATIO) / PLANE_RATIO
+    }
+
+    #[inline(always)]
+    fn estimate(&self, one: &Header, other: &Header, product: f64) -> f64 {
         f64::from(one.offset) + f64::from(other.offset)
             - self.factor * f64::from(one.scale) * f64::from(other.scale) * product
     }
@@ -185,19 +187,66 @@ impl Codes {
     /// A node with its approximate distance.
     #[inline]
     pub(super) fn near(&self, query: Code<'_>, node: u32) -> Near {
-        Near::new(self.estimate(query, self.of(node)) as f32, node)
+        let code = self.of(node);
+        Near::new(
+            self.estimate(query.header, code.header, self.product(query.blocks, code.blocks)) as f32,
+            node,
+        )
+    }
+
+    /// Appends nodes with their approximate distances. The next codes load while one is compared.
+    pub(super) fn rank(&self, query: Code<'_>, nodes: &[u32], ranked: &mut Vec<Near>) {
+        let mut ahead = nodes.iter();
+        ahead.by_ref().take(PREFETCH_AHEAD).for_each(|node| self.prefetch(*node));
+        for node in nodes {
+            if let Some(later) = ahead.next() {
+                self.prefetch(*later);
+            }
+            ranked.push(self.near(query, *node));
+        }
     }
 
     /// The least and the most that the exact distance of a node can be.
     #[inline]
     pub(super) fn bounds(&self, query: Code<'_>, node: u32) -> (f32, f32) {
         let code = self.of(node);
-        let estimate = self.estimate(query, code);
+        self.bounds_of(query.header, code.header, self.product(query.blocks, code.blocks))
+    }
+
+    /// Calls `each` with the lower [bounds](Codes::bounds) of runs of nodes, and with the first node of each. Unused nodes
+    /// have any bound.
+    pub(super) fn sweep<E>(
+        &self,
+        query: Code<'_>,
+        mut each: impl FnMut(u32, &[f32]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut products = Vec::new();
+        let mut lowers = Vec::new();
+        let lower = |(header, product)| self.bounds_of(query.header, header, product).0;
+        for ((first, headers), (_, blocks)) in self.headers.pages().zip(self.blocks.pages()) {
+            lowers.clear();
+            if self.planes == 1 {
+                products.resize(headers.len(), 0);
+                kernel::dots(self.level, query.blocks, blocks, &mut products);
+                lowers.extend(headers.iter().zip(products.iter().copied().map(f64::from)).map(lower));
+            } else {
+                let products =
+                    blocks.chunks_exact(query.blocks.len()).map(|code| self.product(query.blocks, code));
+                lowers.extend(headers.iter().zip(products).map(lower));
+            }
+            each(first, &lowers)?;
+        }
+        Ok(())
+    }
+
+    #[inline(always)]
+    fn bounds_of(&self, one: &Header, other: &Header, product: f64) -> (f32, f32) {
+        let estimate = self.estimate(one, other, product);
         let widen = |header: &Header| {
             (f64::from(header.offset.abs()), f64::from(header.length), f64::from(header.error))
         };
-        let (offset, length, error) = widen(query.header);
-        let (other_offset, other_length, other_error) = widen(code.header);
+        let (offset, length, error) = widen(one);
+        let (other_offset, other_length, other_error) = widen(other);
         let rounding = SLACK * (offset + other_offset + length * other_length) + f64::from(f32::MIN_POSITIVE);
         let margin = self.factor * (length * other_error + error * (other_length + other_error)) + rounding;
         match margin.is_finite() {

@@ -144,6 +144,7 @@ impl Graph {
             let bit = 1 << (node % u64::BITS);
             std::mem::replace(word, *word | bit) & bit == 0
         };
+        let mut ranked = Vec::new();
         let mut open = BinaryHeap::new();
         let mut found: BinaryHeap<Near> = BinaryHeap::new();
         let is_beyond =
@@ -151,7 +152,9 @@ impl Graph {
         let mut next = Vec::from_iter(is_new(start.node()).then_some(start.node()));
         loop {
             budget.spend(5 + 2 * next.len() * codes.price())?;
-            for near in next.drain(..).map(|node| codes.near(query, node)) {
+            codes.rank(query, &next, &mut ranked);
+            next.clear();
+            for near in ranked.drain(..) {
                 if is_beyond(&found, near) {
                     continue;
                 }
@@ -168,7 +171,6 @@ impl Graph {
                 return Ok(found.into_sorted_vec());
             };
             next.extend(self.links(nearest.node(), level).iter().filter(|node| is_new(**node)));
-            next.iter().for_each(|node| codes.prefetch(*node));
         }
     }
 
@@ -189,7 +191,9 @@ impl Graph {
                     self.explore(codes, query, (start, level), breadth, |_| true, &Budget::unlimited());
                 let found = found.expect("the budget has no limit");
                 start = found.first().copied().unwrap_or(start);
-                let links = diversify(codes, Vec::new(), &found, self.links_max(level));
+                let mut links = diversify(codes, Vec::new(), &found, self.links_max(level));
+                // Searches would miss a node with few links.
+                top_up(&mut links, found, self.links_max(level) / 3);
                 self.set_links(node, level, &links);
                 links.iter().for_each(|neighbour| self.add_link(codes, *neighbour, level, node));
             }
@@ -265,8 +269,7 @@ impl Graph {
         let mut ranked = self.ranked(codes, node, beyond.copied().collect());
         ranked.truncate(self.options.ef_construction.max(count));
         let mut links = diversify(codes, kept, &ranked, count);
-        ranked.retain(|near| !links.contains(&near.node()));
-        links.extend(ranked.iter().map(|near| near.node()).take(count - links.len()));
+        top_up(&mut links, ranked, count);
         self.set_links(node, level, &links);
     }
 
@@ -286,6 +289,12 @@ impl Graph {
                 .or(self.live.min());
         }
     }
+}
+
+/// Extends `links` up to `count` with the nearest other candidates.
+fn top_up(links: &mut Vec<u32>, mut candidates: Vec<Near>, count: usize) {
+    candidates.retain(|near| !links.contains(&near.node()));
+    links.extend(candidates.iter().map(|near| near.node()).take(count.saturating_sub(links.len())));
 }
 
 /// Extends `links` up to `count` with the candidates, nearest first, that no link already leads towards.

@@ -18,6 +18,17 @@ pub(super) fn dot(level: Level, one: &[Block], other: &[Block]) -> i32 {
     portable(level, one, other)
 }
 
+/// The products of a vector with consecutive vectors of its length.
+pub(super) fn dots(level: Level, one: &[Block], others: &[Block], products: &mut [i32]) {
+    #[cfg(target_arch = "x86_64")]
+    if let Some(avx2) = level.as_avx2() {
+        return x86::dots(avx2, one, others, products);
+    }
+    for (product, other) in products.iter_mut().zip(others.chunks_exact(one.len())) {
+        *product = portable(level, one, other);
+    }
+}
+
 /// Starts to load values into the cache.
 #[inline]
 pub(super) fn prefetch<T: Copy>(values: &[T]) {
@@ -59,6 +70,20 @@ mod x86 {
     use fearless_simd::{i8x32, i32x8, kernel, prelude::*};
 
     use super::Block;
+
+    /// The CPU's own prefetcher stops at the end of each page of memory.
+    const PREFETCH_BLOCKS_AHEAD: usize = 96;
+
+    kernel!(
+        pub(super) fn dots(avx2: Avx2, one: &[Block], others: &[Block], products: &mut [i32]) {
+            for (product, other) in products.iter_mut().zip(others.chunks_exact(one.len())) {
+                for line in other.chunks(2) {
+                    _mm_prefetch::<_MM_HINT_T0>(line.as_ptr().wrapping_add(PREFETCH_BLOCKS_AHEAD).cast());
+                }
+                *product = dot(avx2, one, other);
+            }
+        }
+    );
 
     kernel!(
         #[inline]

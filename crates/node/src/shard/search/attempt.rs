@@ -3,7 +3,11 @@
 //! The state at which the index has caught up is the query's linearization point. The query keeps the index's lock from then on,
 //! so no mark is removed, and a key without one is still as it was then.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind},
+    sync::Arc,
+    time::Duration,
+};
 
 use meridian_command::{
     ReplyError,
@@ -32,6 +36,8 @@ const CATCH_UP_MAX: Duration = Duration::from_millis(20);
 const INLINE_BYTES_MAX: usize = 32 << 10;
 /// After so many runs whose documents have changed, a query holds the engine.
 const OPTIMISTIC_RUNS: usize = 2;
+const QUERY_FAILED: ReplyError =
+    ReplyError::new("ERR The query has met an internal error, which the node has logged");
 const CRASHED: ReplyError = ReplyError::new("ERR The index has failed, and is being rebuilt");
 
 /// Why an attempt has no reply.
@@ -269,7 +275,10 @@ impl<'a> Run<'a> {
         let budget = &Budget::new(limits, &is_late);
         Ok(match (&self.request, self.asked.operation, self.asked.args) {
             (Some(request), ..) => {
-                index.execute(request, &EngineSource { engine, local: self.local, time_ms: *time_ms }, budget)
+                let source = &EngineSource { engine, local: self.local, time_ms: *time_ms };
+                // A query changes nothing, so its panic must not take the index from other clients.
+                catch_unwind(AssertUnwindSafe(|| index.execute(request, source, budget)))
+                    .unwrap_or_else(|_| Err(QUERY_FAILED.into()))
             }
             (_, Operation::TagValues, [_, field]) => index.tag_values(field, budget),
             (_, Operation::Keys, _) => Ok(index.some_keys()),
