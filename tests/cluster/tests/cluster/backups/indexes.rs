@@ -62,6 +62,9 @@ fn indexes_and_filters_are_restored_from_a_backup_and_to_a_point_in_time() -> Re
         &["restore", &archive, "--db", "shop", "--before", text(&flush["event"])?, "--as", "before"],
     )?;
     check(&mut connect(&dev, "before")?)?;
+    // The millisecond of an upload's last entry is complete only with the next upload.
+    shop.call(&["SWAPDB", "1", "2"])?;
+    event(&dev, &archive, "shop", 1, |event| event["what"] == "swapdb")?;
     backup(&dev, &["restore", &archive, "--db", "shop", "--at", "latest", "--as", "after"])?;
     ensure!(connect(&dev, "after")?.call(&["FT._LIST"])? == Value::Array(Vec::new()));
     Ok(())
