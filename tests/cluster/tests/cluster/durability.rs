@@ -140,7 +140,10 @@ fn a_voter_that_never_returns_is_awaited_until_it_is_declared_lost() {
         cluster.client(leader)?.pipeline(&[vec!["INCR", "count"], vec!["WAIT", "2", "0"]])?;
         cluster.node(leader).kill();
         restart(cluster, &[(leader + 2) % 3])?;
-        let (code, plan) = ask(cluster, survivor, &format!("recover --lost {id}"))?;
+        let (code, plan) = within(WITHIN, "the restarted node's answer", || {
+            let planned = ask(cluster, survivor, &format!("recover --lost {id}")).ok();
+            planned.filter(|(_, plan)| !plan.contains("nobody answers"))
+        })?;
         ensure!(code == Some(0) && plan.contains(RISK), "{plan}");
         let confirmation = plan.split_whitespace().last().unwrap_or_default();
         let recovered = ask(cluster, survivor, &format!("recover --lost {id} --confirm {confirmation}"))?;
