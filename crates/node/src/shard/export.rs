@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use meridian_engine::{ExportChunk, ExportHandle};
+use meridian_engine::{Engine, ExportChunk, ExportHandle};
 use meridian_topology::{DatabaseId, SLOT_COUNT, Slot, SlotRange};
 
 use super::{Shard, proposer::WriteHoldGuard};
@@ -63,6 +63,8 @@ impl Shard {
 #[derive(Debug)]
 pub(crate) struct Export {
     shard: Arc<Shard>,
+    database: DatabaseId,
+    slot_version: u64,
     copying: ExportHandle,
     /// The chunk that is being encoded.
     part: Option<ExportChunk>,
@@ -101,7 +103,7 @@ impl Export {
             Some(fence) if fence.is_closed() => ExportError::Closed,
             _ => ExportError::Again,
         })?;
-        Ok(Export { shard, copying, part: None, slots, term, held })
+        Ok(Export { shard, database, slot_version, copying, part: None, slots, term, held })
     }
 
     /// The point in the log that the export reflects.
@@ -127,9 +129,15 @@ impl Export {
     /// Resumes writes. Call it once the exports of all shards have started.
     ///
     /// # Errors
-    /// If a write may have happened since this export started.
+    /// If a write may have happened, or slots have left, since this export started.
     pub(crate) fn release(&mut self) -> Result<(), ExportError> {
-        let was_held = self.held.take().is_none_or(|held| held.release());
+        // A slot move passes the hold. Other shards may then have been copied after writes to those slots at their target.
+        let has_moved = |engine: &Engine| {
+            engine.redirect_target(self.database, self.slot_version, &[]).is_some()
+                || self.slots.iter().any(|slot| !engine.serves(self.database, *slot))
+        };
+        let was_held =
+            self.held.take().is_none_or(|held| held.release() && !self.shard.state.with_engine(has_moved));
         // While this node holds its lease, no other leader can have accepted writes.
         let leads = self.shard.group.can_read();
         if was_held && leads { Ok(()) } else { Err(ExportError::TooLate) }
