@@ -13,7 +13,10 @@ use meridian_command::{
 use meridian_topology::DatabaseId;
 
 use super::{Sender, Turn, Veto, attempt::error_in, internal, record, streams};
-use crate::{Link, Router, ShardCall, link::parked_origin};
+use crate::{
+    Link, Router, ShardCall,
+    link::{BlockedReplyFuture, parked_origin},
+};
 
 /// How often XREADGROUP with `CLAIM` looks for entries that have become idle, which no write announces.
 const CLAIM_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -56,7 +59,7 @@ impl Router {
     /// # Errors
     /// Fails, with nothing applied, if a shard refuses the wait or does not answer.
     pub async fn await_element(
-        &self,
+        self: &Arc<Self>,
         database: DatabaseId,
         call: &Record<'_>,
         turn: &mut Option<Turn>,
@@ -86,13 +89,26 @@ impl Router {
         }
     }
 
-    async fn wait_at(&self, link: &Arc<Link>, wait: ShardCall) -> Result<(), ReplyError> {
-        let replies = self.execute(link, wait).await.map_err(|_| ReplyError::NOT_APPLIED_NO_LEADER)?;
-        let reply = replies.first()?;
-        if let Some((session, sequence)) = parked_origin(reply) {
+    async fn wait_at(self: &Arc<Self>, link: &Arc<Link>, wait: ShardCall) -> Result<(), ReplyError> {
+        // If the caller leaves, the task's result is dropped, which cancels the waiter. An unread reply would leave it at the
+        // shard, where it would hold up the clients behind it.
+        let parked = tokio::spawn(Arc::clone(self).park(Arc::clone(link), wait)).await;
+        if let Some(mut poll) = parked.map_err(|_| ReplyError::NOT_APPLIED_NO_LEADER)?? {
             // Any end of the wait is a reason to run the command again.
-            link.await_reply(0, session, sequence).reply().await;
+            poll.reply().await;
         }
-        error_in(reply).filter(|error| *error != ReplyError::TRANSACTION_MOVED).map_or(Ok(()), Err)
+        Ok(())
+    }
+
+    /// Sends a `TX-WAIT`. `None` if it has not blocked.
+    async fn park(
+        self: Arc<Self>,
+        link: Arc<Link>,
+        wait: ShardCall,
+    ) -> Result<Option<BlockedReplyFuture>, ReplyError> {
+        let replies = self.execute(&link, wait).await.map_err(|_| ReplyError::NOT_APPLIED_NO_LEADER)?;
+        let reply = replies.first()?;
+        error_in(reply).filter(|error| *error != ReplyError::TRANSACTION_MOVED).map_or(Ok(()), Err)?;
+        Ok(parked_origin(reply).map(|(session, sequence)| link.await_reply(0, session, sequence)))
     }
 }
