@@ -26,6 +26,8 @@ const GRAPH_VECTORS_MIN: usize = if cfg!(test) { 500 } else { 5000 };
 const SCANNED_SHARE: usize = 10;
 /// A scan of more than one in so many vectors reads all of them, in the order of memory.
 const SWEPT_SHARE: usize = 3;
+/// A scan of fewer compares so many at a time.
+const GATHERED_MAX: usize = 256;
 const EF_RUNTIME_MIN: usize = 32;
 /// Codes are prefetched so many places ahead.
 const PREFETCH_AHEAD: usize = 6;
@@ -46,6 +48,8 @@ pub(crate) struct Vectors {
     first_nodes: Paged<Option<u32>>,
     /// The number of nodes that have a document.
     count: usize,
+    /// Some document has had several vectors. Otherwise a scan need not read the owners.
+    has_lists: bool,
     /// The vectors themselves, until there are enough for a centre.
     sample: Option<BTreeMap<u32, Vec<f64>>>,
     graph: Option<Graph>,
@@ -60,6 +64,7 @@ impl Vectors {
             owners: Paged::new(1),
             first_nodes: Paged::new(1),
             count: 0,
+            has_lists: false,
             sample: Some(BTreeMap::new()),
             graph: None,
         }
@@ -86,6 +91,7 @@ impl Vectors {
     }
 
     pub(crate) fn insert(&mut self, id: u32, vectors: Vec<Vec<f64>>) {
+        self.has_lists |= vectors.len() > 1;
         for vector in vectors {
             let node = self.nodes.take();
             *self.owners.get_mut(node) = Owner { id, next: self.first_nodes.get_mut(id).replace(node) };
@@ -135,40 +141,53 @@ impl Vectors {
             let first = *self.first_nodes.get(id);
             let mut least = f32::INFINITY;
             let mut most = f32::INFINITY;
-            for node in std::iter::successors(first, |node| self.owners.get(*node).next) {
+            for node in self.nodes_of(id) {
                 budget.spend(price)?;
                 let (lower, upper) = self.codes.bounds(query, node);
                 (least, most) = (least.min(lower), most.min(upper));
             }
             Ok(first.map(|_| each(id, least, most)))
         };
+        let mut visited = RoaringBitmap::new();
+        let mut limit = f32::INFINITY;
+        let mut sift = |node: u32, lower: f32| -> Result<(), SearchError> {
+            if lower > limit {
+                return Ok(());
+            }
+            // An unused node names any document, which only costs a visit.
+            let id = self.owners.get(node).id;
+            if among.contains(id) && visited.insert(id) {
+                limit = visit(id)?.unwrap_or(limit);
+            }
+            Ok(())
+        };
         if among.len() as usize > self.nodes.end() / SWEPT_SHARE {
-            let mut visited = RoaringBitmap::new();
-            let mut limit = f32::INFINITY;
             return self.codes.sweep(query, |first, lowers| {
-                for (node, lower) in (first..).zip(lowers) {
-                    if *lower > limit {
-                        continue;
-                    }
-                    // An unused node names any document, which only costs a visit.
-                    let id = self.owners.get(node).id;
-                    if among.contains(id) && visited.insert(id) {
-                        limit = visit(id)?.unwrap_or(limit);
-                    }
-                }
+                (first..).zip(lowers).try_for_each(|(node, lower)| sift(node, *lower))?;
                 budget.spend(lowers.len() * price)
             });
         }
         budget.spend(among.len() as usize)?;
-        let mut ahead = among.iter().skip(PREFETCH_AHEAD);
-        for id in among {
-            if let Some(node) = ahead.next().and_then(|id| *self.first_nodes.get(id)) {
-                self.codes.prefetch(node);
-                kernel::prefetch(self.owners.row(node));
+        let mut all = among.iter().flat_map(|id| self.nodes_of(id));
+        let mut nodes = Vec::new();
+        loop {
+            nodes.clear();
+            nodes.extend(all.by_ref().take(GATHERED_MAX));
+            if nodes.is_empty() {
+                return Ok(());
             }
-            visit(id)?;
+            budget.spend(nodes.len() * price)?;
+            nodes
+                .iter()
+                .zip(self.codes.gather(query, &nodes))
+                .try_for_each(|(node, lower)| sift(*node, lower))?;
         }
-        Ok(())
+    }
+
+    fn nodes_of(&self, id: u32) -> impl Iterator<Item = u32> {
+        std::iter::successors(*self.first_nodes.get(id), |node| {
+            self.has_lists.then(|| self.owners.get(*node).next)?
+        })
     }
 
     /// The documents that may be within `radius` of the query.

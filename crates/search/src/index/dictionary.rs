@@ -1,6 +1,9 @@
 //! The tags or words of one field, with the documents of each, and each document's in their order.
 
-use std::{collections::BTreeMap, ops::Bound};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    ops::Bound,
+};
 
 use meridian_command::Steps;
 use roaring::{MultiOps, RoaringBitmap};
@@ -85,18 +88,18 @@ impl Dictionary {
 
     /// The id of a term, which must be inserted with a document next.
     pub(super) fn intern(&mut self, text: &[u8]) -> u32 {
-        if let Some(term) = self.by_text.get(text) {
-            return *term;
-        }
+        let place = match self.by_text.entry(text.into()) {
+            Entry::Occupied(known) => return *known.get(),
+            Entry::Vacant(place) => place,
+        };
         let term = self.ids.take();
+        self.terms.get_mut(term).text = place.key().clone();
+        place.insert(term);
         if let Some(stem) = self.other_stem(text) {
             self.bytes += STEM_BYTES + stem.len();
             self.by_stem.entry(stem.into()).or_default().push(term);
         }
         self.bytes += TERM_BYTES + text.len();
-        let text = Name::from(text);
-        self.terms.get_mut(term).text = text.clone();
-        self.by_text.insert(text, term);
         term
     }
 
@@ -171,7 +174,9 @@ impl Dictionary {
     ) -> Result<Vec<u32>, SearchError> {
         budget.spend(30 + pattern.len() / BYTES_PER_UNIT)?;
         let prefix = match kind {
-            PatternKind::Exact => return Ok(self.by_text.get(pattern).into_iter().copied().collect()),
+            PatternKind::Exact => {
+                return Ok(self.by_text.get(&Name::from(pattern)).into_iter().copied().collect());
+            }
             PatternKind::Prefix => pattern,
             PatternKind::Wildcard => pattern.split(|byte| b"*?\\".contains(byte)).next().unwrap_or_default(),
             _ => &[],

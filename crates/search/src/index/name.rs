@@ -49,7 +49,20 @@ impl Borrow<[u8]> for Name {
 impl Ord for Name {
     #[inline]
     fn cmp(&self, other: &Name) -> Ordering {
-        self[..].cmp(&other[..])
+        // The padding sorts first, and the length tells it from zeros.
+        let key = |length: u8, bytes: &[u8; INLINE_BYTES]| {
+            (
+                bytes.first_chunk().copied().map(u128::from_be_bytes),
+                bytes.last_chunk().copied().map(u64::from_be_bytes),
+                length,
+            )
+        };
+        match (self, other) {
+            (Name::Short(length, bytes), Name::Short(other_length, other)) => {
+                key(*length, bytes).cmp(&key(*other_length, other))
+            }
+            _ => self[..].cmp(&other[..]),
+        }
     }
 }
 

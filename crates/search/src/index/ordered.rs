@@ -1,16 +1,18 @@
-//! Finds documents by ranges of numbers. Each block of neighbouring numbers has a bitmap of its documents.
+//! Finds documents by ranges of numbers. Neighbouring numbers share a sorted block.
 
 use std::collections::BTreeMap;
 
-use roaring::{MultiOps, RoaringBitmap};
+use roaring::RoaringBitmap;
 use smallvec::SmallVec;
 
 use super::{Paged, Point};
 use crate::{Budget, SearchError};
 
-const BLOCK_ENTRIES_MAX: usize = 1024;
-/// The memory of an entry, with its bit and the slack of its block.
-const ENTRY_BYTES: usize = 23;
+const BLOCK_ENTRIES_MAX: usize = 128;
+/// A range with more than one in so many ids sets bits instead of sorting its documents.
+const DENSE_SHARE: usize = 512;
+/// The memory of an entry, with the slack of its block.
+const ENTRY_BYTES: usize = 21;
 
 /// A number as two halves that sort like it, and a document.
 type Entry = [u32; 3];
@@ -39,29 +41,19 @@ impl Ranked for Point {
     }
 }
 
-#[derive(Debug, Default)]
-struct Block {
-    entries: Vec<Entry>,
-    documents: RoaringBitmap,
-}
-
-fn documents_of(entries: &[Entry]) -> RoaringBitmap {
-    let mut ids: Vec<u32> = entries.iter().map(|[.., id]| *id).collect();
-    ids.sort_unstable();
-    ids.into_iter().collect()
-}
-
 #[derive(Debug)]
 pub(crate) struct Ordered<T: Ranked> {
     /// By a lower bound of their entries.
-    blocks: BTreeMap<Entry, Block>,
+    blocks: BTreeMap<Entry, Vec<Entry>>,
     values: Paged<SmallVec<[T; 1]>>,
+    /// One more than the highest id so far.
+    end: usize,
     pub(super) bytes: usize,
 }
 
 impl<T: Ranked> Ordered<T> {
     pub(super) fn new() -> Ordered<T> {
-        Ordered { blocks: BTreeMap::new(), values: Paged::new(1), bytes: 0 }
+        Ordered { blocks: BTreeMap::new(), values: Paged::new(1), end: 0, bytes: 0 }
     }
 
     pub(crate) fn values_of(&self, id: u32) -> &[T] {
@@ -83,16 +75,15 @@ impl<T: Ranked> Ordered<T> {
     pub(super) fn insert(&mut self, id: u32, values: SmallVec<[T; 1]>) {
         for entry in values.iter().map(|value| entry(value.rank(), id)) {
             let block = self.blocks.entry(self.bound_of(entry)).or_default();
-            let Err(at) = block.entries.binary_search(&entry) else { continue };
-            block.entries.insert(at, entry);
-            block.documents.insert(id);
-            if block.entries.len() == BLOCK_ENTRIES_MAX {
-                let entries = block.entries.split_off(BLOCK_ENTRIES_MAX / 2);
-                block.entries.shrink_to_fit();
-                block.documents = documents_of(&block.entries);
-                self.blocks.insert(entries[0], Block { documents: documents_of(&entries), entries });
+            let Err(at) = block.binary_search(&entry) else { continue };
+            block.insert(at, entry);
+            if block.len() == BLOCK_ENTRIES_MAX {
+                let entries = block.split_off(BLOCK_ENTRIES_MAX / 2);
+                block.shrink_to_fit();
+                self.blocks.insert(entries[0], entries);
             }
         }
+        self.end = self.end.max(id as usize + 1);
         *self.values.get_mut(id) = values;
         self.bytes += self.bytes_of(id);
     }
@@ -103,14 +94,12 @@ impl<T: Ranked> Ordered<T> {
         {
             let bound = self.bound_of(entry);
             let Some(block) = self.blocks.get_mut(&bound) else { continue };
-            let Ok(at) = block.entries.binary_search(&entry) else { continue };
-            block.entries.remove(at);
-            block.documents.remove(id);
-            if block.entries.is_empty() {
+            let Ok(at) = block.binary_search(&entry) else { continue };
+            block.remove(at);
+            if block.is_empty() {
                 self.blocks.remove(&bound);
-            } else if block.entries.len() < block.entries.capacity() / 4 {
-                block.entries.shrink_to_fit();
-                block.documents = block.documents.clone();
+            } else if block.len() < block.capacity() / 4 {
+                block.shrink_to_fit();
             }
         }
     }
@@ -127,19 +116,46 @@ impl<T: Ranked> Ordered<T> {
         if first > last {
             return Ok(RoaringBitmap::new());
         }
-        let mut whole = Vec::new();
-        let mut edges = Vec::new();
-        for (_, Block { entries, documents }) in self.blocks.range(self.bound_of(first)..=last) {
-            let inside = &entries
-                [entries.partition_point(|one| *one < first)..entries.partition_point(|one| *one <= last)];
-            if inside.len() == entries.len() {
-                budget.spend(10 + inside.len() / 4)?;
-                whole.push(documents);
-            } else {
-                budget.spend(10 + 2 * inside.len())?;
-                edges.push(documents_of(inside));
-            }
+        let blocks = self.blocks.range(self.bound_of(first)..=last);
+        let mut runs: Vec<&[Entry]> = blocks.map(|(_, block)| &block[..]).collect();
+        if let Some(run) = runs.first_mut() {
+            *run = &run[run.partition_point(|one| *one < first)..];
         }
-        Ok(whole.into_iter().chain(&edges).union())
+        if let Some(run) = runs.last_mut() {
+            *run = &run[..run.partition_point(|one| *one <= last)];
+        }
+        let count: usize = runs.iter().map(|run| run.len()).sum();
+        budget.spend(10 + 4 * runs.len() + count / 4 + 2 * count.min(self.end / DENSE_SHARE))?;
+        let ids = runs.into_iter().flatten().map(|[.., id]| *id);
+        if count <= self.end / DENSE_SHARE {
+            let mut ids: Vec<u32> = ids.collect();
+            ids.sort_unstable();
+            return Ok(ids.into_iter().collect());
+        }
+        let mut bits = vec![0_u8; self.end.div_ceil(8)];
+        ids.for_each(|id| bits[id as usize / 8] |= 1 << (id % 8));
+        Ok(RoaringBitmap::from_lsb0_bytes(0, &bits))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sparse_and_dense_ranges_have_their_documents() {
+        const COUNT: u32 = 70_001;
+        let number_of = |id: u32| f64::from(id * 7919 % COUNT);
+        let mut ordered = Ordered::new();
+        (0..COUNT).for_each(|id| ordered.insert(id, [number_of(id)].into()));
+        (0..COUNT).step_by(3).for_each(|id| ordered.remove(id));
+        // The bitmap changes its layout at 4,096 ids.
+        for width in [0, 1, 100, 300, COUNT].into_iter().chain(6540..6590) {
+            let range = 50.0..=f64::from(50 + width);
+            let found =
+                ordered.between(*range.start(), *range.end(), &Budget::new((1 << 40, 1 << 30), &|| false));
+            let wanted = (0..COUNT).filter(|id| id % 3 != 0 && range.contains(&number_of(*id)));
+            assert!(found.unwrap().into_iter().eq(wanted), "{width}");
+        }
     }
 }

@@ -213,6 +213,22 @@ impl Codes {
         self.bounds_of(query.header, code.header, self.product(query.blocks, code.blocks))
     }
 
+    /// The lower [bounds](Codes::bounds) of scattered nodes. Each step has a loop of its own, so that its cache misses overlap.
+    pub(super) fn gather(&self, query: Code<'_>, nodes: &[u32]) -> Vec<f32> {
+        if self.planes > 1 {
+            return nodes.iter().map(|node| self.bounds(query, *node).0).collect();
+        }
+        let headers: Vec<Header> = nodes.iter().map(|node| *self.headers.get(*node)).collect();
+        let rows: Vec<&[Block]> = nodes.iter().map(|node| self.blocks.row(*node)).collect();
+        let mut products = vec![0; nodes.len()];
+        kernel::scattered_dots(self.level, query.blocks, &rows, &mut products);
+        headers
+            .iter()
+            .zip(products)
+            .map(|(header, product)| self.bounds_of(query.header, header, product.into()).0)
+            .collect()
+    }
+
     /// Calls `each` with the lower [bounds](Codes::bounds) of runs of nodes, and with the first node of each. Unused nodes
     /// have any bound.
     pub(super) fn sweep<E>(

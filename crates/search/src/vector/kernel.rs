@@ -29,6 +29,17 @@ pub(super) fn dots(level: Level, one: &[Block], others: &[Block], products: &mut
     }
 }
 
+/// The products of a vector with vectors anywhere in memory.
+pub(super) fn scattered_dots(level: Level, one: &[Block], others: &[&[Block]], products: &mut [i32]) {
+    #[cfg(target_arch = "x86_64")]
+    if let Some(avx2) = level.as_avx2() {
+        return x86::scattered_dots(avx2, one, others, products);
+    }
+    for (product, other) in products.iter_mut().zip(others) {
+        *product = portable(level, one, other);
+    }
+}
+
 /// Starts to load values into the cache.
 #[inline]
 pub(super) fn prefetch<T: Copy>(values: &[T]) {
@@ -70,6 +81,7 @@ mod x86 {
     use fearless_simd::{i8x32, i32x8, kernel, prelude::*};
 
     use super::Block;
+    use crate::vector::PREFETCH_AHEAD;
 
     /// The CPU's own prefetcher stops at the end of each page of memory.
     const PREFETCH_BLOCKS_AHEAD: usize = 96;
@@ -79,6 +91,21 @@ mod x86 {
             for (product, other) in products.iter_mut().zip(others.chunks_exact(one.len())) {
                 for line in other.chunks(2) {
                     _mm_prefetch::<_MM_HINT_T0>(line.as_ptr().wrapping_add(PREFETCH_BLOCKS_AHEAD).cast());
+                }
+                *product = dot(avx2, one, other);
+            }
+        }
+    );
+
+    kernel!(
+        pub(super) fn scattered_dots(avx2: Avx2, one: &[Block], others: &[&[Block]], products: &mut [i32]) {
+            for (at, (product, other)) in products.iter_mut().zip(others).enumerate() {
+                if let Some([first, rest @ ..]) = others.get(at + PREFETCH_AHEAD) {
+                    // The first block may be in the middle of a cache line.
+                    _mm_prefetch::<_MM_HINT_T0>(first.0.as_ptr());
+                    for line in rest.chunks(2) {
+                        _mm_prefetch::<_MM_HINT_T0>(line.as_ptr().cast());
+                    }
                 }
                 *product = dot(avx2, one, other);
             }
