@@ -136,11 +136,13 @@ impl Export {
             engine.redirect_target(self.database, self.slot_version, &[]).is_some()
                 || self.slots.iter().any(|slot| !engine.serves(self.database, *slot))
         };
-        let was_held =
-            self.held.take().is_none_or(|held| held.release() && !self.shard.state.with_engine(has_moved));
+        let was_held = self.held.take().map(|held| held.release());
+        if was_held.is_some() && self.shard.state.with_engine(has_moved) {
+            return Err(ExportError::Again);
+        }
         // While this node holds its lease, no other leader can have accepted writes.
         let leads = self.shard.group.can_read();
-        if was_held && leads { Ok(()) } else { Err(ExportError::TooLate) }
+        if was_held != Some(false) && leads { Ok(()) } else { Err(ExportError::TooLate) }
     }
 
     /// Verifies that everything read so far, including the end of the data, belongs to this export.
