@@ -34,6 +34,7 @@ use crate::{
     peer::{ExecStream, PeerEvents},
     pubsub::Hub,
     redirect::{Redirects, slot_overrides::SlotOverrides},
+    search::Pauses,
     stats::{queries::poll_shard_stats, shards::ShardStatsCache},
     transaction::{TransactionCounts, TransactionGroups, Turns},
 };
@@ -90,6 +91,7 @@ pub struct Router {
     /// Commands whose slots have moved.
     pub(crate) redirects: Redirects,
     pub(crate) turns: Turns,
+    pub(crate) pauses: Pauses,
     pub(crate) groups: TransactionGroups,
     pub(crate) transaction_counts: TransactionCounts,
 }
@@ -234,6 +236,7 @@ impl Router {
             served: served.unwrap_or_default(),
             redirects: Redirects::default(),
             turns: Turns::default(),
+            pauses: Pauses::default(),
             groups: TransactionGroups::default(),
             transaction_counts: TransactionCounts::default(),
         });

@@ -3,6 +3,9 @@
 //! The shard of slot 0 decides on the catalog, and the others have copies. Every answer names its catalog, and counts only if
 //! all name the same. A caller that finds a difference repairs it, so one that dies halfway through a change leaves no harm.
 
+mod cut;
+mod pause;
+
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
@@ -13,13 +16,15 @@ use meridian_command::{
     wire::Replies,
 };
 use meridian_rt::{Backoff, Retry, blocking, clock::Instant};
-use meridian_search::{Operation, Schema, ShardReply, ShardRequest, Value, edit};
+use meridian_search::{IndexPoint, Operation, Schema, ShardReply, ShardRequest, Value, edit};
 use meridian_topology::{DatabaseId, ShardId, Slot};
 
 use crate::{
     Link, Router, ShardCall,
     local::{ReadBound, ReadPoint},
 };
+use cut::FailedCuts;
+pub(crate) use pause::Pauses;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(20));
 /// A longer reply is not decoded on a runtime's thread.
@@ -29,6 +34,9 @@ const CONTENDED: ReplyError =
 
 /// A client's demands on the freshness of its reads.
 pub trait Freshness: Sync {
+    /// Whether its level is below `linearizable`.
+    fn allows_follower(&self) -> bool;
+
     /// The bound for a follower of a shard whose slots have this version; `None` if only the leader may answer.
     fn bound(&self, shard: ShardId, slot_version: u64) -> Option<ReadBound>;
 
@@ -39,7 +47,7 @@ pub trait Freshness: Sync {
 /// The indexes of a database, as one user may use them.
 #[derive(Clone, Copy)]
 pub struct SearchClient<'a> {
-    pub router: &'a Router,
+    pub router: &'a Arc<Router>,
     pub database: DatabaseId,
     /// The user may access all keys under these prefixes.
     pub permitted: &'a [Vec<u8>],
@@ -65,6 +73,7 @@ struct Asked {
     link: Arc<Link>,
     slot_version: u64,
     stamp: CatalogStamp,
+    point: IndexPoint,
 }
 
 /// Takes the failure of a call whose slots have moved for `fallback`. The routing table then has their new place.
@@ -86,13 +95,15 @@ impl SearchClient<'_> {
     ) -> Result<Option<SearchParts>, ReplyError> {
         let mut retry = Retry::until(BACKOFF, deadline);
         let mut may_follow = true;
+        let mut failed_cuts = FailedCuts::default();
         // While one shard is not ready, the others need not repeat the query.
         let mut asked = operation;
         loop {
-            let answers = unless_moved(
-                self.ask_once(asked, args, std::mem::take(&mut may_follow), usize::MAX).await,
-                Vec::new(),
-            )?;
+            let answers = match self.needs_cut(asked) {
+                true => self.ask_at_one_moment(asked, args, &mut failed_cuts, deadline).await,
+                false => self.ask_once(asked, args, std::mem::take(&mut may_follow), usize::MAX).await,
+            };
+            let answers = unless_moved(answers, Vec::new())?;
             let later = answers.iter().find_map(|(_, reply)| {
                 if let ShardReply::Later(error) = reply { Some(error.clone()) } else { None }
             });
@@ -177,8 +188,8 @@ impl SearchClient<'_> {
         if replies.len() > QUICK_REPLY_BYTES {
             blocking::leave_worker();
         }
-        let (stamp, reply) = ShardReply::decode(Replies::new(&replies).next().unwrap_or_default())?;
-        Ok((Asked { link, slot_version, stamp }, reply))
+        let (stamp, point, reply) = ShardReply::decode(Replies::new(&replies).next().unwrap_or_default())?;
+        Ok((Asked { link, slot_version, stamp, point }, reply))
     }
 
     /// Logs a command that applies only if the shard still has the catalog of its answer. Returns whether it has applied.

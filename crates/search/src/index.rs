@@ -211,6 +211,11 @@ impl Index {
         self.dues.range(..=(time_ms, u32::MAX)).map(|(_, id)| self.key(*id))
     }
 
+    /// The earliest time at which a key is [due](Index::due), in Unix milliseconds.
+    pub fn next_due_ms(&self) -> Option<u64> {
+        self.dues.first().map(|(due_ms, _)| *due_ms)
+    }
+
     /// The slots whose documents no query sees.
     pub fn hidden(&self) -> &[SlotRange] {
         &self.hidden

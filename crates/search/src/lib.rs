@@ -30,5 +30,5 @@ pub use info::IndexInfo;
 pub use merge::{Merged, write_rows};
 pub use request::{CursorOptions, Request};
 pub use schema::Schema;
-pub use shard::{Operation, ShardReply, ShardRequest};
+pub use shard::{IndexPoint, Operation, ShardReply, ShardRequest};
 pub use value::{Row, Value};

@@ -23,6 +23,8 @@ pub enum Operation {
     Status = 6,
     /// Some keys of an index's documents, and then whether there are more.
     Keys = 7,
+    /// Only the [`IndexPoint`], without waiting for the index.
+    Version = 8,
 }
 
 /// The arguments of `QUERY-INDEX`: `operation u8`, the number of prefixes (u32, little endian), those, and the arguments.
@@ -44,10 +46,56 @@ impl<'a> ShardRequest<'a> {
     pub fn decode(args: &'a [&'a [u8]]) -> Option<ShardRequest<'a>> {
         use Operation as O;
         let [[number], count, rest @ ..] = args else { return None };
-        let all = [O::Catalog, O::Search, O::Aggregate, O::Hybrid, O::TagValues, O::Info, O::Status, O::Keys];
+        let all = [
+            O::Catalog,
+            O::Search,
+            O::Aggregate,
+            O::Hybrid,
+            O::TagValues,
+            O::Info,
+            O::Status,
+            O::Keys,
+            O::Version,
+        ];
         let (permitted, args) =
             rest.split_at_checked(u32::from_le_bytes((*count).try_into().ok()?) as usize)?;
         Some(ShardRequest { operation: *all.get(usize::from(*number))?, permitted, args })
+    }
+}
+
+/// The state of an index's documents from which a shard has answered.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct IndexPoint {
+    /// It differs after any write to a document, and between replicas.
+    pub version: u64,
+    /// The shard's time, in Unix milliseconds.
+    pub now_ms: u64,
+    /// The next expiry of a document or a field, in Unix milliseconds.
+    pub due_ms: u64,
+    /// The [name](IndexPoint::name_of) of the database's oldest prepared transaction just after that state; zeros for none.
+    pub lock: [u64; 2],
+}
+
+impl IndexPoint {
+    /// Tells an attempt of a transaction from all others.
+    pub fn name_of(id: wire::TransactionId) -> [u64; 2] {
+        [id.number, id.expires_ms]
+    }
+
+    /// Whether no document has changed or expired by a later point.
+    pub fn lasts_until(self, later: IndexPoint) -> bool {
+        self.version == later.version && later.now_ms < self.due_ms
+    }
+
+    fn encode(self, out: &mut Vec<u8>) {
+        let numbers = [self.version, self.now_ms, self.due_ms, self.lock[0], self.lock[1]];
+        out.extend_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
+    }
+
+    fn decode(bytes: &[u8]) -> Option<(IndexPoint, &[u8])> {
+        let numbers: &[[u8; 8]; 5] = bytes.as_chunks().0.first_chunk()?;
+        let [version, now_ms, due_ms, lock @ ..] = numbers.map(u64::from_le_bytes);
+        Some((IndexPoint { version, now_ms, due_ms, lock }, &bytes[size_of_val(numbers)..]))
     }
 }
 
@@ -64,7 +112,7 @@ pub enum ShardReply {
 
 impl ShardReply {
     /// Encodes it as one reply of a batch. Links take it for a bulk string.
-    pub fn encode(self, stamp: CatalogStamp) -> Vec<u8> {
+    pub fn encode(self, stamp: CatalogStamp, point: IndexPoint) -> Vec<u8> {
         let (kind, value) = match self {
             ShardReply::Done(value, (work, bytes)) => {
                 (0, Value::List(vec![value, Value::Number(work as f64), bytes.into()]))
@@ -75,15 +123,17 @@ impl ShardReply {
         };
         let mut out = Vec::with_capacity(256);
         out.extend([b'$', kind].iter().chain(&stamp));
+        point.encode(&mut out);
         value.encode(&mut out);
         out
     }
 
     /// # Errors
     /// The error that a link has put in its place.
-    pub fn decode(reply: &[u8]) -> Result<(CatalogStamp, ShardReply), ReplyError> {
+    pub fn decode(reply: &[u8]) -> Result<(CatalogStamp, IndexPoint, ShardReply), ReplyError> {
         let decode = |kind: u8, rest: &[u8]| {
             let (stamp, rest) = rest.split_first_chunk()?;
+            let (point, rest) = IndexPoint::decode(rest)?;
             let reply = match (kind, Value::decode(&mut Bytes::copy_from_slice(rest), DEPTH_MAX)?) {
                 (0, value) => {
                     let [value, work, bytes] = value.into_array()?;
@@ -94,7 +144,7 @@ impl ShardReply {
                 (3, Value::Text(line)) => ShardReply::Later(ReplyError::from_bytes(line.into())),
                 _ => return None,
             };
-            Some((*stamp, reply))
+            Some((*stamp, point, reply))
         };
         match reply {
             [b'$', kind, rest @ ..] => decode(*kind, rest).ok_or(ReplyError::INTERNAL_MALFORMED),

@@ -100,7 +100,9 @@ impl Database {
         let budget = || Budget::new(self.limits, &|| false);
         let parts = self.shards.iter().map(|index| {
             let reply = ShardReply::Done(index.execute(&request, self, &budget())?, (0, 0));
-            let (_, ShardReply::Done(value, _)) = ShardReply::decode(&reply.encode([0; 16]))? else {
+            let (.., ShardReply::Done(value, _)) =
+                ShardReply::decode(&reply.encode([0; 16], crate::IndexPoint::default()))?
+            else {
                 panic!("another kind")
             };
             Ok(value)

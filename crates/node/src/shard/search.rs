@@ -51,7 +51,7 @@ impl Shard {
         let mut query = PendingQuery::new(database, slot_version, self.now_ms());
         match query.attempt(&self.state, commands, true) {
             Ok(reply) if self.group.can_read() => {
-                wire::Replies::put(replies, &reply.encode(query.stamp));
+                wire::Replies::put(replies, &reply.encode(query.stamp, query.point.get()));
                 LocalReadReply::Done
             }
             _ => LocalReadReply::Queue,
@@ -116,7 +116,7 @@ impl Shard {
             }
         };
         let mut replies = Vec::new();
-        wire::Replies::put(&mut replies, &reply.encode(query.stamp));
+        wire::Replies::put(&mut replies, &reply.encode(query.stamp, query.point.get()));
         BatchOutcome::Done(replies.into())
     }
 }

@@ -84,6 +84,10 @@ pub(super) fn execute(
 }
 
 impl Freshness for SearchCall {
+    fn allows_follower(&self) -> bool {
+        self.demand.allows_follower()
+    }
+
     fn bound(&self, shard: ShardId, slot_version: u64) -> Option<ReadBound> {
         let seen = self.seen.as_ref().filter(|_| self.demand.allows_follower())?;
         let router = &self.db.process.router;

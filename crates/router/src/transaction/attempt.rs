@@ -29,7 +29,7 @@ const ATTEMPT_TTL_MS: u64 = 60_000;
 /// Reads whose replies are so large that a shard defers some are given up, because nothing would bound their sum.
 const EARLY_BYTES_MAX: usize = 8 << 20;
 
-/// This bit of a transaction's number is set for the lock of an export, and for nothing else.
+/// This bit of a transaction's number is set for the lock of an export or of queries, and for nothing else.
 const EXPORT_BIT: u64 = 1;
 
 /// Whether an id names the lock of an export. No prepare or abort with such an id affects a client's transaction.
@@ -108,7 +108,7 @@ pub(crate) struct Coordinator<'a> {
     pub(super) conditions: &'a [WatchCondition<'a>],
     veto: Veto<'a>,
     /// The latest attempt.
-    pub(super) id: TransactionId,
+    pub(crate) id: TransactionId,
     /// The number of cuts that have found a key changed.
     pub(super) failed_cuts: u32,
     /// The inputs that a program has turned out to need.
@@ -155,8 +155,8 @@ impl<'a> Coordinator<'a> {
         }
     }
 
-    /// Locks a whole database for an export, until the result is dropped or for about `time`. No transaction is half
-    /// applied meanwhile.
+    /// Locks a whole database for an export or for queries, until the result is dropped or for about `time`. No transaction
+    /// is half applied meanwhile.
     ///
     /// # Errors
     /// Fails if a shard does not answer, or the lock is not free within the command timeout.

@@ -52,7 +52,7 @@ impl TransactionCounts {
         self.recent.lock().entry(database).or_default().transactions += 1;
     }
 
-    pub(super) fn note_retry(&self, database: DatabaseId) {
+    pub(crate) fn note_retry(&self, database: DatabaseId) {
         self.retries.fetch_add(1, Relaxed);
         self.recent.lock().entry(database).or_default().retries += 1;
     }

@@ -1,6 +1,7 @@
 //! Hashes whose tag is a register. Queries read it, so the history checks their linearizability.
 //!
 //! The index `kept` stays. The index `passing` is created and dropped all the time, and must be complete whenever it answers.
+//! Further hashes are funds, whose total every query must find exact.
 
 use bytes::Bytes;
 use meridian_resp::Value;
@@ -8,13 +9,16 @@ use meridian_testkit::Operation;
 
 use super::{conclude, finish, transactions::transact};
 use crate::{
-    client::Client,
-    invariants::Violation,
+    client::{Client, number},
+    invariants::{Violation, bank},
     proxy::{Call, call},
     world::now,
 };
 
 const DOCUMENTS: usize = 6;
+const FUNDS: u64 = 4;
+/// The `id` of all funds.
+const FUND_ID: usize = 100;
 /// The errors that are answers.
 pub(crate) const ANSWERS: [&str; 3] =
     ["Index already exists", "Unknown Index name", "passing: no such index"];
@@ -71,10 +75,12 @@ pub(crate) async fn run(mut client: Client) {
         client.think().await;
         let id = client.draw.between(1, DOCUMENTS as u64) as usize;
         let index = *client.draw.pick(&["kept", "kept", "passing"]);
-        match client.draw.between(0, 99) {
+        match client.draw.between(0, 159) {
             0..8 => drop(client.pipeline(&[creation("passing")]).await),
             8..12 => drop(client.pipeline(&[call(["FT.DROPINDEX", "passing"])]).await),
             12..45 => read(&client, index, id, None).await,
+            100..130 => transfer(&mut client).await,
+            130.. => count_funds(&client, index).await,
             choice => {
                 let tag = client.unique();
                 write(&client, id, &tag, choice < 65).await;
@@ -82,6 +88,26 @@ pub(crate) async fn run(mut client: Client) {
             }
         }
     }
+}
+
+/// Sets all funds to new balances whose total is 0.
+async fn transfer(client: &mut Client) {
+    let mut balances: Vec<i64> = (1..FUNDS).map(|_| client.draw.between(0, 30) as i64).collect();
+    balances.push(-balances.iter().sum::<i64>());
+    let set = |(fund, balance): (usize, &i64)| {
+        let key = client.world.scenario.joint_key("fund", fund);
+        call(["HSET", &key, "id", &FUND_ID.to_string(), "balance", &balance.to_string()])
+    };
+    let writes: Vec<Call> = balances.iter().enumerate().map(set).collect();
+    transact(client, &writes).await;
+}
+
+async fn count_funds(client: &Client, index: &str) {
+    let Ok(reply) = client.pipeline(&[query(index, FUND_ID)]).await.remove(0) else { return };
+    let Some(hits @ [_, ..]) = field(&reply, "results").and_then(Value::as_array) else { return };
+    let balances =
+        hits.iter().filter_map(|hit| field(field(hit, "extra_attributes")?, "balance")).map(number);
+    client.world.demand(bank::judge(&balances.collect::<Vec<_>>(), FUNDS as usize));
 }
 
 /// Sets a tag. If `deletes`, that is a transaction which also deletes the next document.

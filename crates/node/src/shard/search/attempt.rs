@@ -4,6 +4,7 @@
 //! so no mark is removed, and a key without one is still as it was then.
 
 use std::{
+    cell::Cell,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::Arc,
     time::Duration,
@@ -17,7 +18,7 @@ use meridian_command::{
 use meridian_engine::{Allowance, Engine, check_json_paths};
 use meridian_rt::clock::Instant;
 use meridian_search::{
-    Budget, Operation, Request, SearchError, ShardReply, ShardRequest, Value, edit::NO_PERMISSION,
+    Budget, IndexPoint, Operation, Request, SearchError, ShardReply, ShardRequest, Value, edit::NO_PERMISSION,
 };
 use meridian_topology::{DatabaseId, SlotOwner};
 use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
@@ -61,12 +62,21 @@ pub(super) struct PendingQuery {
     pub(super) now_ms: u64,
     /// The catalog of the last attempt.
     pub(super) stamp: CatalogStamp,
+    /// The state from which the last attempt has answered.
+    pub(super) point: Cell<IndexPoint>,
     awaited: Option<Vec<TransactionId>>,
 }
 
 impl PendingQuery {
     pub(super) fn new(database: DatabaseId, slot_version: u64, now_ms: u64) -> PendingQuery {
-        PendingQuery { database, slot_version, now_ms, stamp: CatalogStamp::default(), awaited: None }
+        PendingQuery {
+            database,
+            slot_version,
+            now_ms,
+            stamp: CatalogStamp::default(),
+            point: Cell::default(),
+            awaited: None,
+        }
     }
 
     /// With `is_inline`, it waits for no lock, and has the budget of a quick read.
@@ -106,6 +116,10 @@ impl PendingQuery {
         let local = &indexes.locals[at];
         if !definition.is_within(asked.permitted) {
             return Ok(ShardReply::Refused(NO_PERMISSION));
+        } else if asked.operation == Operation::Version {
+            let now_ms = state.clock().now_ms();
+            self.point.set(IndexPoint { version: local.version_of_keys(), now_ms, ..IndexPoint::default() });
+            return Ok(ShardReply::Done(Value::Null, limits[1]));
         }
         let is_query =
             matches!(asked.operation, Operation::Search | Operation::Aggregate | Operation::Hybrid);
@@ -270,6 +284,12 @@ impl<'a> Run<'a> {
         if index.due(self.query.now_ms).next().is_some() {
             return Err(Interruption::Expired);
         }
+        let lock = engine.with(|engine| {
+            let own = engine.held_locks().find(|(database, ..)| *database == self.query.database);
+            own.map(|(.., (_, oldest))| IndexPoint::name_of(oldest.id)).unwrap_or_default()
+        });
+        let due_ms = index.next_due_ms().unwrap_or(u64::MAX);
+        self.query.point.set(IndexPoint { version: self.local.version(), now_ms: *time_ms, due_ms, lock });
         let timeout = self.request.as_ref().and_then(|request| request.timeout);
         let is_late = || timeout.is_some_and(|timeout| self.begun.elapsed() > timeout);
         let budget = &Budget::new(limits, &is_late);

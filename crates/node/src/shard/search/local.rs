@@ -4,7 +4,7 @@ use std::{
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -14,7 +14,7 @@ use meridian_command::{
     search::{Datum, DocumentContents, DocumentCopy, IndexDefinition},
 };
 use meridian_engine::{DocumentView, Engine, Marks, Projection, ScanCursor};
-use meridian_rt::{blocking, clock::Instant};
+use meridian_rt::{blocking, clock::Instant, random};
 use meridian_search::{Index, Schema};
 use meridian_topology::DatabaseId;
 use parking_lot::{Mutex, RwLock};
@@ -147,6 +147,8 @@ pub(super) struct LocalIndex {
     pub(super) built: RwLock<Option<Built>>,
     status: Mutex<Status>,
     uses: AtomicUsize,
+    /// Begins at random, and grows before marks are removed or a build begins.
+    version: AtomicU64,
 }
 
 impl LocalIndex {
@@ -166,6 +168,7 @@ impl LocalIndex {
             built: RwLock::default(),
             status,
             uses: AtomicUsize::default(),
+            version: random::next_u64().into(),
         }
     }
 
@@ -180,6 +183,18 @@ impl LocalIndex {
     /// About the time that its marks will take.
     pub(super) fn lag(&self) -> Duration {
         self.status.lock().pace.mul_f64(self.marks.count().unwrap_or(0) as f64)
+    }
+
+    /// The version of the documents that the index has. It stands still while `built` is locked.
+    pub(super) fn version(&self) -> u64 {
+        self.version.load(Ordering::SeqCst)
+    }
+
+    /// Equals an earlier [version](LocalIndex::version) only if no document has been written since.
+    pub(super) fn version_of_keys(&self) -> u64 {
+        // The marks come first, so that no slice removes them unnoticed.
+        let is_behind = self.marks.count() != Some(0);
+        self.version().wrapping_add(is_behind.into())
     }
 
     pub(super) fn uses(&self) -> usize {
@@ -275,6 +290,7 @@ impl LocalIndex {
         let (copies, hidden, keys, outcome, begun) = access.with(|engine| {
             let begun = Instant::now();
             let view = &self.view(engine).filter(|_| condition(engine)).ok_or(Obstacle::Replaced)?;
+            self.version.store(self.version_of_keys(), Ordering::SeqCst);
             if self.marks.begin_tracking() {
                 blocking::discard(std::mem::replace(index, Index::new(Arc::clone(schema))));
                 (*scan, *scanned, *covered_bytes) = (Some(ScanCursor::default()), 0, 0);

@@ -1,0 +1,95 @@
+//! Pauses a database for the queries whose index changes too often for a cut.
+//!
+//! The queries of a process share one lock of the database. After each pause, its other commands get as much time.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use meridian_command::{ReplyError, wire::TransactionId};
+use meridian_rt::clock::Instant;
+use meridian_topology::DatabaseId;
+use parking_lot::Mutex;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::{Router, transaction::Coordinator};
+
+/// The bounds of the time after which the shards end a pause by themselves.
+const PAUSE_MIN: Duration = Duration::from_millis(300);
+const PAUSE_MAX: Duration = Duration::from_secs(5);
+
+/// A query's share of a pause, which ends when all shares are dropped. A shard may end it earlier.
+#[derive(Debug)]
+pub(super) struct Pause {
+    /// All shards have had this lock at once.
+    pub(super) lock: TransactionId,
+    _share: mpsc::Sender<()>,
+}
+
+/// The queries that wait for a database's next pause.
+#[derive(Debug, Default)]
+struct Queue {
+    waiters: Vec<oneshot::Sender<Result<Pause, ReplyError>>>,
+    /// The longest time that one of them needs.
+    needed: Duration,
+}
+
+/// A database has a queue exactly while a task serves it.
+#[derive(Debug, Default)]
+pub(crate) struct Pauses(Mutex<BTreeMap<DatabaseId, Queue>>);
+
+impl Pauses {
+    /// The limit of the next pause. Removes the queue if no query waits.
+    fn next(&self, database: DatabaseId) -> Option<Duration> {
+        let mut queues = self.0.lock();
+        let queue = queues.get(&database)?;
+        if queue.waiters.iter().all(oneshot::Sender::is_closed) {
+            queues.remove(&database);
+            return None;
+        }
+        Some(queue.needed.clamp(PAUSE_MIN, PAUSE_MAX))
+    }
+}
+
+impl Router {
+    /// Waits for the next pause of a database, for a query that takes at most `needed`.
+    ///
+    /// # Errors
+    /// If a shard does not answer, or the lock is not free by `deadline`.
+    pub(super) async fn pause(
+        self: &Arc<Self>,
+        database: DatabaseId,
+        needed: Duration,
+        deadline: Instant,
+    ) -> Result<Pause, ReplyError> {
+        let (sender, pause) = oneshot::channel();
+        {
+            let mut queues = self.pauses.0.lock();
+            let queue = queues.entry(database).or_insert_with(|| {
+                tokio::spawn(Arc::clone(self).serve_pauses(database));
+                Queue::default()
+            });
+            queue.waiters.push(sender);
+            queue.needed = queue.needed.max(needed);
+        }
+        let pause = tokio::time::timeout_at(deadline, pause).await;
+        pause.ok().and_then(Result::ok).unwrap_or(Err(ReplyError::LOCKED))
+    }
+
+    async fn serve_pauses(self: Arc<Self>, database: DatabaseId) {
+        while let Some(limit) = self.pauses.next(database) {
+            let locked = Coordinator::lock_for_export(&self, database, limit).await;
+            let begun = Instant::now();
+            let (share, mut shares) = mpsc::channel(1);
+            let queue = self.pauses.0.lock().get_mut(&database).map(std::mem::take).unwrap_or_default();
+            for waiter in queue.waiters {
+                let pause = locked.as_ref().map(|locked| Pause { lock: locked.id, _share: share.clone() });
+                // The query may have timed out.
+                drop(waiter.send(pause.map_err(ReplyError::clone)));
+            }
+            drop(share);
+            // The answers tell a query if it has come too late.
+            _ = tokio::time::timeout(limit, shares.recv()).await;
+            drop(locked);
+            tokio::time::sleep(begun.elapsed()).await;
+        }
+    }
+}
