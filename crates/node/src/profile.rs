@@ -73,6 +73,15 @@ impl Profiler {
         Box::new(ProfiledBatch { profiler: self, database, sample, hazard: None, inner })
     }
 
+    /// Notes that a key of an index was written while a query ran.
+    pub(crate) fn note_contended_query(&self, database: DatabaseId, index: &[u8]) {
+        if self.watches(database) {
+            let reason = "queries beside writes to their index would lock the whole database".to_owned();
+            let hazard = Some(gate::objection("busy_index", reason, "FT.SEARCH", Some(index)));
+            Box::new(ProfiledBatch { profiler: self, database, sample: None, hazard, inner: None }).end();
+        }
+    }
+
     /// The conclusions for a heartbeat, if the database has an automatic spread. Notes the load of that heartbeat.
     pub(crate) fn report(&self, busy_permille: u32, memory_bytes: u64) -> Option<ShardProfile> {
         let mut profile = self.profile.lock();

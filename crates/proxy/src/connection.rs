@@ -61,6 +61,7 @@ use blocking::BlockingCall;
 pub use caller::{CallError, Caller, Calls, LoginOutcome};
 use dispatch::{SLOW_WORDS, note_denial, owned, refuse};
 pub(crate) use follower_read::read_level;
+pub(crate) use for_shards::note_seen;
 pub(crate) use output::Output;
 use output_limit::OutputGuard;
 use requests::{InputFill, Requests};

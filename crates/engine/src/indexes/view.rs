@@ -57,11 +57,12 @@ impl<'e> DocumentView<'e> {
         self.database.map_or(&[], |database| database.home.hidden())
     }
 
-    /// The prepared transactions that write. Their clients may have their replies already.
-    pub fn prepared_writes(&self) -> impl Iterator<Item = TransactionId> {
+    /// The transactions with an exclusive lock. Their clients may have their replies already, or other shards may have
+    /// released the keys that they have read.
+    pub fn possible_writers(&self) -> impl Iterator<Item = TransactionId> {
         let prepared =
             self.store.shared.transactions.of(self.id).into_iter().flat_map(|locks| locks.prepared());
-        prepared.filter(|one| one.point.writes).map(|one| one.head.id)
+        prepared.filter(|one| one.point.writes || one.locks.has_exclusive()).map(|one| one.head.id)
     }
 
     /// The units of work and the bytes of memory that a query may use.

@@ -140,7 +140,7 @@ impl LockSet {
         self.keys.is_empty() && self.scope == Scope::Keys
     }
 
-    pub(super) fn has_exclusive(&self) -> bool {
+    pub(crate) fn has_exclusive(&self) -> bool {
         self.scope == Scope::WriteAll || self.keys.values().any(|is_exclusive| *is_exclusive)
     }
 

@@ -141,3 +141,15 @@ fn the_abort_of_a_coordinator_whose_clock_is_far_ahead_leaves_no_record() {
     execute(&mut idle, NOW_MS, 1, &call(&words("DBSIZE")));
     assert_eq!(engine.digest(), idle.digest());
 }
+
+#[test]
+fn a_query_waits_for_a_program_that_has_only_taken_its_locks() {
+    for (kind, awaited) in [(PrepareKind::SharedLocks, None), (PrepareKind::ExclusiveLocks, Some(id(2)))] {
+        let mut engine = Engine::new(1);
+        let head = PrepareHead { id: id(2), kind, patience_ms: 300, epoch: 1, shards: vec![ShardId(1)] };
+        let record =
+            wire::record(EngineCommand::TxPrepare, &[&[], &call(&words("EXISTS a")), &head.encode(), &[]]);
+        execute(&mut engine, NOW_MS, 1, &record);
+        assert_eq!(engine.documents(DatabaseId(1)).possible_writers().next(), awaited);
+    }
+}

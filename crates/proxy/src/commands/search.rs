@@ -21,7 +21,7 @@ use meridian_topology::ShardId;
 use super::{HandlerContext, HandlerOutcome};
 use crate::{
     DatabaseState,
-    connection::read_level,
+    connection::{note_seen, read_level},
     follower_read::level::{ReadRequirement, SharedPositions},
 };
 
@@ -57,7 +57,9 @@ pub(super) fn execute(
     let permitted =
         session.account().rules.permitted_prefixes(Command::Proxy(command), &words, words.len() - args.len());
     let mut demand = ReadRequirement::default();
-    demand.add(read_level(session, db));
+    let level = read_level(session, db);
+    demand.add(level);
+    note_seen(session, &db.process.router.table(), db.id, level);
     let call =
         SearchCall { db: Arc::clone(db), command, permitted, demand, seen: session.reads().seen().cloned() };
     let args: Vec<Vec<u8>> = args.iter().map(<[u8]>::to_vec).collect();

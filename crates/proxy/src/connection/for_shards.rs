@@ -11,7 +11,7 @@ use meridian_router::{
     AllShardsCall, RoutingTable,
     plan::{Plan, plan},
 };
-use meridian_topology::ReadLevel;
+use meridian_topology::{DatabaseId, ReadLevel};
 
 use super::{
     CommandStep, all_shards,
@@ -148,7 +148,7 @@ pub(super) fn take(
         && let Some(link) = builder.table().owner_of_key(context.database, words[position])
         && (context.slot.is_some() || !session.listener().is_cluster())
     {
-        note_seen(session, builder.table(), context);
+        note_seen(session, builder.table(), context.database, context.reads);
         builder.single_key(command, link, context, words, name);
         return CommandStep::Taken;
     }
@@ -193,7 +193,7 @@ fn take_any(
         }
         (plan, _) => plan,
     });
-    note_seen(session, builder.table(), context);
+    note_seen(session, builder.table(), context.database, context.reads);
     let noted =
         session.reads().seen().and_then(|seen| Some((Arc::clone(seen), planned.as_ref().ok()?.clone())));
 
@@ -325,9 +325,10 @@ fn refused(
 
 /// A connection that switches to follower reads inherits this process's log positions, so it still sees its earlier
 /// writes.
-fn note_seen(session: &mut Session, table: &RoutingTable, context: CommandContext) {
-    if context.reads != ReadLevel::Linearizable && session.reads().seen().is_none() {
-        let links = table.owners(context.database).map(|link| table.link(link));
+#[inline]
+pub(crate) fn note_seen(session: &mut Session, table: &RoutingTable, database: DatabaseId, level: ReadLevel) {
+    if level != ReadLevel::Linearizable && session.reads().seen().is_none() {
+        let links = table.owners(database).map(|link| table.link(link));
         session.reads_mut().begin().lock().touch_answered(links);
     }
 }

@@ -6,14 +6,14 @@
 use std::time::Duration;
 
 use meridian_command::ReplyError;
-use meridian_rt::clock::Instant;
+use meridian_rt::{Retry, clock::Instant};
 use meridian_search::{IndexPoint, Operation, ShardReply};
 
-use super::{Asked, SearchClient, unless_moved};
+use super::{Asked, BACKOFF, SearchClient, pause::PAUSE_MIN};
 
 /// After this many cuts, a query pauses its database.
 const CUTS_MAX: u32 = 2;
-/// A pause may last so many times as long as the query's last run.
+/// A pause may last so many times as long as the query's last run. That doubles whenever one has lapsed.
 const PAUSE_FACTOR: u32 = 4;
 
 /// The runs of a query that were not of one moment.
@@ -41,9 +41,12 @@ impl SearchClient<'_> {
         failed: &mut FailedCuts,
         deadline: Instant,
     ) -> Result<Vec<(Asked, ShardReply)>, ReplyError> {
-        let pause = match failed.count < CUTS_MAX {
-            true => None,
-            false => Some(self.router.pause(self.database, failed.last_took * PAUSE_FACTOR, deadline).await?),
+        let pause = match failed.count.checked_sub(CUTS_MAX) {
+            None => None,
+            Some(lapsed) => {
+                let needed = (failed.last_took * PAUSE_FACTOR).max(PAUSE_MIN) * (1 << lapsed.min(5));
+                Some(self.router.pause(self.database, needed, deadline).await?)
+            }
         };
         let begun = Instant::now();
         let answers = self.ask_once(operation, args, false, usize::MAX).await?;
@@ -55,7 +58,7 @@ impl SearchClient<'_> {
             Some(pause) => {
                 answers.iter().all(|(shard, _)| shard.point.lock == IndexPoint::name_of(pause.lock))
             }
-            None => self.is_unchanged(&args[..1], &answers).await?,
+            None => self.is_unchanged(&args[..1], &answers, deadline).await?,
         };
         if is_one_moment {
             return Ok(answers);
@@ -69,9 +72,16 @@ impl SearchClient<'_> {
         &self,
         name: &[&[u8]],
         answers: &[(Asked, ShardReply)],
+        deadline: Instant,
     ) -> Result<bool, ReplyError> {
-        let again =
-            unless_moved(self.ask_once(Operation::Version, name, false, usize::MAX).await, Vec::new())?;
+        let mut retry = Retry::until(BACKOFF, deadline);
+        let again = loop {
+            let again = self.ask_once(Operation::Version, name, false, usize::MAX).await?;
+            let is_busy = again.iter().any(|(_, reply)| matches!(reply, ShardReply::Later(_)));
+            if !is_busy || retry.wait().await.is_err() {
+                break again;
+            }
+        };
         Ok(again.len() == answers.len()
             && answers.iter().zip(&again).all(|((first, _), (second, reply))| {
                 matches!(reply, ShardReply::Done(..))

@@ -13,8 +13,10 @@ use tokio::sync::{mpsc, oneshot};
 use crate::{Router, transaction::Coordinator};
 
 /// The bounds of the time after which the shards end a pause by themselves.
-const PAUSE_MIN: Duration = Duration::from_millis(300);
+pub(super) const PAUSE_MIN: Duration = Duration::from_millis(300);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
+/// The commands that have met the lock need this long to come back from their backoff.
+const REST_MIN: Duration = Duration::from_millis(10);
 
 /// A query's share of a pause, which ends when all shares are dropped. A shard may end it earlier.
 #[derive(Debug)]
@@ -77,7 +79,7 @@ impl Router {
     async fn serve_pauses(self: Arc<Self>, database: DatabaseId) {
         while let Some(limit) = self.pauses.next(database) {
             let locked = Coordinator::lock_for_export(&self, database, limit).await;
-            let begun = Instant::now();
+            let begun = locked.as_ref().map_or_else(|_| Instant::now(), |locked| locked.prepared_at);
             let (share, mut shares) = mpsc::channel(1);
             let queue = self.pauses.0.lock().get_mut(&database).map(std::mem::take).unwrap_or_default();
             for waiter in queue.waiters {
@@ -89,7 +91,7 @@ impl Router {
             // The answers tell a query if it has come too late.
             _ = tokio::time::timeout(limit, shares.recv()).await;
             drop(locked);
-            tokio::time::sleep(begun.elapsed()).await;
+            tokio::time::sleep(begun.elapsed().clamp(REST_MIN, limit)).await;
         }
     }
 }

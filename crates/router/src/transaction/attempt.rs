@@ -115,7 +115,7 @@ pub(crate) struct Coordinator<'a> {
     pub(super) inputs: ProgramInputs,
     patience_ms: u64,
     /// The start of the latest attempt.
-    prepared_at: Instant,
+    pub(crate) prepared_at: Instant,
     /// The time of the shards minus that of this process, in milliseconds.
     clock_offset_ms: i64,
     /// The shards that may hold its locks, and that it may tell to release them.
@@ -174,7 +174,7 @@ impl<'a> Coordinator<'a> {
             let shares = table.owners(database).map(|link| whole_database(table.link(link))).collect();
             match coordinator.prepare(PrepareKind::ExclusiveLocks, shares).await {
                 Ok(_) => return Ok(coordinator),
-                Err(Setback::Conflict) if retry.wait().await.is_ok() => {}
+                Err(Setback::Conflict | Setback::NoLeader) if retry.wait().await.is_ok() => {}
                 Err(Setback::Error(error)) => return Err(error),
                 Err(Setback::NoLeader) => return Err(ReplyError::NOT_APPLIED_NO_LEADER),
                 Err(_) => return Err(ReplyError::LOCKED),

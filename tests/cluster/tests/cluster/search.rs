@@ -174,6 +174,7 @@ fn a_query_has_a_budget(cluster: &mut Cluster) -> Result<()> {
 fn indexes_serve_all_nodes_and_shards() {
     Setup::new(3).run_each(&[
         &a_follower_finds_the_writes_of_a_session,
+        &a_connection_that_only_searches_has_its_read_level,
         &a_cursor_is_read_at_another_node,
         &a_query_over_shards_shows_whole_transactions,
         &one_creation_wins_and_a_drop_deletes_on_all_shards,
@@ -197,8 +198,8 @@ fn a_follower_finds_the_writes_of_a_session(cluster: &mut Cluster) -> Result<()>
 fn a_query_over_shards_shows_whole_transactions(cluster: &mut Cluster) -> Result<()> {
     let bank = spread(cluster, "bank", "3")?;
     call(&mut connect(cluster, &bank, 0)?, "FT.CREATE funds SCHEMA n NUMERIC")?;
-    let write = |node: usize| -> Result<()> {
-        let mut client = connect(cluster, &bank, node)?;
+    let write = |node: usize, client: Result<Client>| -> Result<()> {
+        let mut client = client?;
         for turn in 0..100 {
             let [from, to] =
                 [(turn, -1), (turn + 1, 1)].map(|(fund, by)| format!("HINCRBY {node}:{} n {by}", fund % 7));
@@ -210,13 +211,27 @@ fn a_query_over_shards_shows_whole_transactions(cluster: &mut Cluster) -> Result
     let mut reader = connect(cluster, &bank, 1)?;
     call(&mut reader, "HSET first n 0")?;
     thread::scope(|scope| {
-        let writers = [0, 1, 2].map(|node| scope.spawn(move || write(node)));
+        let writers = [0, 1, 2].map(|node| {
+            let client = connect(cluster, &bank, node);
+            scope.spawn(move || write(node, client))
+        });
         while !writers.iter().all(thread::ScopedJoinHandle::is_finished) {
             let reply = call(&mut reader, "FT.AGGREGATE funds * GROUPBY 0 REDUCE SUM 1 @n AS total")?;
             ensure!(items(&items(&reply)[1])[1].as_str() == Some("0"), "{reply:?}");
         }
         writers.into_iter().try_for_each(|writer| writer.join().expect("no panic"))
     })
+}
+
+fn a_connection_that_only_searches_has_its_read_level(cluster: &mut Cluster) -> Result<()> {
+    fill(cluster.client(0)?, 1)?;
+    let attempt = || -> Result<Option<i64>> {
+        let mut client = cluster.client((cluster.leaders()?[1] + 1) % 3)?;
+        call(&mut client, "CLIENT CONSISTENCY EVENTUAL")?;
+        count(&mut client)?;
+        Ok(items(&call(&mut client, "CLIENT CONSISTENCY GET")?)[3].as_integer().filter(|age| *age > 0))
+    };
+    within(WITHIN, "a query that a follower answers", || attempt().ok().flatten()).map(drop)
 }
 
 fn a_cursor_is_read_at_another_node(cluster: &mut Cluster) -> Result<()> {

@@ -16,6 +16,7 @@ use meridian_command::{
     wire::{Records, TransactionId},
 };
 use meridian_engine::{Allowance, Engine, check_json_paths};
+use meridian_router::is_export_lock;
 use meridian_rt::clock::Instant;
 use meridian_search::{
     Budget, IndexPoint, Operation, Request, SearchError, ShardReply, ShardRequest, Value, edit::NO_PERMISSION,
@@ -147,9 +148,11 @@ impl PendingQuery {
         if let Some(owner) = engine.redirect_target(self.database, self.slot_version, commands) {
             return Err(Interruption::Moved(owner));
         }
-        let prepared: Vec<_> = engine.documents(self.database).prepared_writes().collect();
+        let view = engine.documents(self.database);
+        let prepared: Vec<_> = view.possible_writers().filter(|id| !is_export_lock(*id)).collect();
         let awaited = self.awaited.get_or_insert_with(|| prepared.clone());
-        awaited.retain(|id| prepared.contains(id));
+        // A program passes its locks on to its next attempt.
+        awaited.retain(|id| prepared.iter().any(|other| other.number == id.number));
         if awaited.is_empty() { Ok(()) } else { Err(Interruption::Locked) }
     }
 }
@@ -215,6 +218,9 @@ impl<'a> Run<'a> {
             };
             let begun = Instant::now();
             let answer = self.answer(&current, &engine, self.limits[1])?;
+            if self.request.is_some() && self.local.version_of_keys() != self.local.version() {
+                self.state.profiler.note_contended_query(self.query.database, &self.definition.name);
+            }
             if let Some(mut rests_until) = turn {
                 *rests_until = Some(Instant::now() + begun.elapsed());
             }
