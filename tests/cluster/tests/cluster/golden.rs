@@ -5,6 +5,7 @@
 //! same version made of that directory.
 
 mod encrypted;
+mod spread;
 
 use std::{env, fmt::Write as _, fs, path::Path, process::Command};
 
@@ -122,7 +123,7 @@ fn everything(dev: &Dev) -> Result<String> {
             listed.split_whitespace().filter(|word| word.contains("://")).collect::<Vec<_>>()
         )?;
     }
-    Ok(text)
+    Ok(text + &spread::contents(dev)?)
 }
 
 #[test]
@@ -180,6 +181,7 @@ fn a_directory_of_this_version_opens_whole() -> Result<()> {
     fill(&mut dev.client()?)?;
     fill_other(&dev)?;
     fill_usage(&dev)?;
+    spread::fill(&dev)?;
     let wanted = everything(&dev)?;
     dev.interrupt(WITHIN)?;
     if let Some(kept) = env::var_os("MERIDIAN_GOLDEN") {
