@@ -73,7 +73,7 @@ impl Profiler {
         Box::new(ProfiledBatch { profiler: self, database, sample, hazard: None, inner })
     }
 
-    /// Notes that a key of an index was written while a query ran.
+    /// Notes that a key of an index was written while a query ran, or just before.
     pub(crate) fn note_contended_query(&self, database: DatabaseId, index: &[u8]) {
         if self.watches(database) {
             let reason = "queries beside writes to their index would lock the whole database".to_owned();

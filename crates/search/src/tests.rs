@@ -101,7 +101,7 @@ impl Database {
         let parts = self.shards.iter().map(|index| {
             let reply = ShardReply::Done(index.execute(&request, self, &budget())?, (0, 0));
             let (.., ShardReply::Done(value, _)) =
-                ShardReply::decode(&reply.encode([0; 16], crate::IndexPoint::default()))?
+                ShardReply::decode(&reply.encode([0; 16], IndexPoint::default()))?
             else {
                 panic!("another kind")
             };

@@ -205,6 +205,7 @@ impl<'a> Run<'a> {
     }
 
     fn patiently(&self, indexes: &DatabaseIndexes) -> Outcome {
+        let version = self.local.version();
         for run in 0..=OPTIMISTIC_RUNS {
             let holds = run == OPTIMISTIC_RUNS;
             let turn = holds.then(|| indexes.claim_engine()).flatten();
@@ -218,7 +219,7 @@ impl<'a> Run<'a> {
             };
             let begun = Instant::now();
             let answer = self.answer(&current, &engine, self.limits[1])?;
-            if self.request.is_some() && self.local.version_of_keys() != self.local.version() {
+            if self.request.is_some() && self.local.version_of_keys() != version {
                 self.state.profiler.note_contended_query(self.query.database, &self.definition.name);
             }
             if let Some(mut rests_until) = turn {
