@@ -158,6 +158,7 @@ impl Router {
             in_flight.take_if(|_| matches!(outcome, Err(Setback::NoLeader)));
             match outcome {
                 Ok(reply) => break Ok(reply),
+                Err(Setback::Conflict | Setback::NoLeader) if let Some(error) = veto() => break Err(error),
                 Err(Setback::Conflict | Setback::NoLeader) if retry.wait().await.is_ok() => {
                     self.transaction_counts.note_retry(from.0);
                 }

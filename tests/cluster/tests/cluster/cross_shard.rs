@@ -99,6 +99,7 @@ fn four_shards_behave_like_one() {
         }
         large_values::scripts_give_the_same_replies(&mut clients)?;
         a_worker_waits_on_all_queues(cluster, &four)?;
+        clients::ended_waits_leave_nothing_behind(cluster, &four)?;
         clients::readers_wait_on_several_streams(cluster, &four)?;
         clients::a_cache_learns_of_each_change_once(cluster, &four)?;
         clients::transactions_on_hot_keys_each_get_their_own_reply(cluster, &four)?;

@@ -18,8 +18,8 @@ use meridian_router::with_deadline;
 use meridian_rt::clock::Instant;
 
 use super::{
-    BlockingCall, Connection, HALF_CLOSE_TIME, INPUT_ENDED, ROLE_CHANGED, Requests, WaitEnd, WaitOutcome,
-    ending, timeout_reply, written,
+    BlockingCall, Connection, INPUT_ENDED, ROLE_CHANGED, Requests, WaitEnd, WaitOutcome, ending,
+    timeout_reply, written,
 };
 use crate::{clients::UnblockRequest, connection::cross_shard::note_shards};
 
@@ -92,12 +92,9 @@ impl Connection {
             let record = repeated.clone();
             let has_left = Arc::new(AtomicBool::new(false));
             let left = Arc::clone(&has_left);
-            // A client that has only closed its sending side gets the first element that is there at once.
-            let has_waited = waited.since.is_some();
-            let veto = move || {
-                (left.load(Ordering::Relaxed) && (has_waited || started.elapsed() > HALF_CLOSE_TIME))
-                    .then_some(INPUT_ENDED)
-            };
+            // Even the first run may wait for locks, and then find an element that was pushed after the disconnect.
+            let takes = blocking.head.command != EngineCommand::Xread;
+            let veto = move || (takes && left.load(Ordering::Relaxed)).then_some(INPUT_ENDED);
             let taken =
                 Box::pin(with_deadline(
                     until,

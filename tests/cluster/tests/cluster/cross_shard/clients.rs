@@ -166,3 +166,24 @@ pub(super) fn a_script_that_replies_noscript_runs_once(client: &mut Client) -> R
     ensure!(client.call(&["GET", "{a}runs"])?.as_str() == Some("4"));
     Ok(())
 }
+
+/// A wait over shards that has been served, or whose client has left, takes no later element.
+pub(super) fn ended_waits_leave_nothing_behind(cluster: &Cluster, application: &Application) -> Result<()> {
+    let mut producer = application.client(cluster, 0)?;
+    let mut worker = application.client(cluster, 1)?;
+    for round in 0..10 {
+        let [first, second] = ["a", "b"].map(|tag| format!("{{{tag}}}round{round}"));
+        let wait = ["BRPOP", &first, &second, "0"];
+        worker.send(&wait)?;
+        until_blocked(cluster, application, 1)?;
+        producer.call(&["LPUSH", &first, "job"])?;
+        worker.read()?;
+        let leavers = (0..4).map(|_| application.client(cluster, 1)).collect::<Result<Vec<_>>>()?;
+        leavers.into_iter().try_for_each(|mut leaver| leaver.send(&wait))?;
+        worker.send(&["BRPOP", &second, "0"])?;
+        until_blocked(cluster, application, 1)?;
+        producer.call(&["LPUSH", &second, "job"])?;
+        ensure!(worker.read()?.as_array().is_some());
+    }
+    Ok(())
+}
