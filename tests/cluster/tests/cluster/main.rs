@@ -44,6 +44,7 @@ mod hostile;
 mod hot_keys;
 mod http;
 mod imports;
+mod interfaces;
 mod invocation;
 mod large;
 mod late_writes;
