@@ -202,11 +202,22 @@ impl Coordinator<'_> {
         if is_program {
             return self.run_program(call).await;
         }
-        if let Some(replies) = self.run_split(PrepareKind::Commands, commands_of(call)).await? {
+        let spec = call.head.command.spec();
+        let reads = call.by_stream();
+        let mut kind = PrepareKind::Commands;
+        // A prepare may wait for locks, and the veto must come after that. Pops and programs take their locks themselves.
+        if spec.flags.contains(Flags::BLOCKING)
+            && spec.is_write()
+            && split_by_shard(reads.as_deref().unwrap_or(call.bytes), &self.table, self.database).is_some()
+        {
+            self.lock_keys(call).await?;
+            kind = PrepareKind::UnderLocks;
+        }
+        if let Some(replies) = self.run_split(kind, commands_of(call)).await? {
             return Ok(reply_to(call, &replies));
         }
-        if let Some(reads) = call.by_stream()
-            && let Some(replies) = self.run_split(PrepareKind::Commands, &reads).await?
+        if let Some(reads) = reads
+            && let Some(replies) = self.run_split(kind, &reads).await?
         {
             return Ok(streams::merge(call.head.protocol, &replies));
         }

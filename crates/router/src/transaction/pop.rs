@@ -27,17 +27,22 @@ fn counts_keys(command: EngineCommand) -> bool {
 }
 
 impl Coordinator<'_> {
+    /// Locks the keys of a command, and returns the length-prefixed replies to `TYPE` for each.
+    pub(super) async fn lock_keys(&mut self, call: &Record<'_>) -> Result<Vec<u8>, Setback> {
+        let type_of = |key: &[u8]| record(Head { command: EngineCommand::Type, ..call.head }, &[key]);
+        let records: Vec<u8> = call.keys().into_iter().flat_map(type_of).collect();
+        let mut planned = split_by_shard(&records, &self.table, self.database).ok_or(ReplyError::NO_MAP)?;
+        let shares = shares_of(&self.table, &mut planned);
+        let votes = self.prepare(PrepareKind::ExclusiveLocks, shares).await?;
+        Ok(assemble(&planned, votes.into_iter().map(|(_, vote)| vote.replies).collect()))
+    }
+
     /// Locks all keys and reads their types, and then runs the command on one key.
     pub(super) async fn pop(&mut self, call: &Record<'_>) -> Result<Vec<u8>, Setback> {
         let (words, name) = call.call();
         let positions = call.head.command.spec().key_positions(&words).unwrap_or_default();
         let (first, last) = positions.first().zip(positions.last()).ok_or(ReplyError::INTERNAL_MALFORMED)?;
-        let type_of = |at: &usize| record(Head { command: EngineCommand::Type, ..call.head }, &[words[*at]]);
-        let records: Vec<u8> = positions.iter().flat_map(type_of).collect();
-        let mut planned = split_by_shard(&records, &self.table, self.database).ok_or(ReplyError::NO_MAP)?;
-        let shares = shares_of(&self.table, &mut planned);
-        let votes = self.prepare(PrepareKind::ExclusiveLocks, shares).await?;
-        let types = assemble(&planned, votes.into_iter().map(|(_, vote)| vote.replies).collect());
+        let types = self.lock_keys(call).await?;
         let found = Replies::new(&types).position(|reply| reply != b"+none\r\n");
         // Without any key, the command still checks its arguments.
         let key = words[positions[found.unwrap_or(0)]];
