@@ -181,13 +181,16 @@ impl Survivors {
 
     async fn leaderless(&self) -> Result<Vec<LeaderlessGroup>, AdminError> {
         let mut replicas = SurvivingReplicas::new();
+        let mut opening = BTreeMap::new();
         for (node, client) in &self.clients {
             let request = ListReplicasRequest { cluster: self.cluster_id() };
             let answer = client
                 .call(SURVIVOR_CALL_TIMEOUT, |mut stub| async move { stub.list_replicas(request).await });
-            replicas.insert(*node, answer.await?.replicas);
+            let answer = answer.await?;
+            opening.extend(answer.opening.into_iter().map(|shard| (ShardId(shard), *node)));
+            replicas.insert(*node, answer.replicas);
         }
-        Ok(leaderless_groups(&self.map, &replicas, &self.lost))
+        Ok(leaderless_groups(&self.map, &replicas, &opening, &self.lost))
     }
 
     /// Makes the replica with the most recent log the only voter of its group.

@@ -23,6 +23,8 @@ pub enum DurabilityOrder {
     Set(Durability, Epoch),
     /// Begins a new history after the unclean election of this term.
     Resume(u64),
+    /// Breaks all watches after a forced recovery, which may have lost the entries that began them.
+    Recover,
 }
 
 impl DurabilityOrder {
@@ -32,6 +34,7 @@ impl DurabilityOrder {
             DurabilityOrder::Set(Durability::Disk, epoch) => (0, epoch.0),
             DurabilityOrder::Set(Durability::Memory, epoch) => (1, epoch.0),
             DurabilityOrder::Resume(term) => (2, term),
+            DurabilityOrder::Recover => (3, 0),
         };
         let mut out = vec![tag];
         put_varint(&mut out, number);
@@ -43,6 +46,7 @@ impl DurabilityOrder {
             (0, epoch) => Ok(DurabilityOrder::Set(Durability::Disk, Epoch(epoch))),
             (1, epoch) => Ok(DurabilityOrder::Set(Durability::Memory, Epoch(epoch))),
             (2, term) => Ok(DurabilityOrder::Resume(term)),
+            (3, 0) => Ok(DurabilityOrder::Recover),
             _ => Err(CorruptSnapshot::Malformed),
         }
     }

@@ -32,16 +32,18 @@ pub struct LeaderlessGroup {
     has_all_writes: bool,
     /// A survivor that has crashed may lack writes that it had acknowledged.
     is_in_memory: bool,
-    /// Whether the survivors form a quorum. `None`: unknown, because a membership change was in flight.
+    /// Whether the survivors form a quorum. `None`: unknown, because a membership change was in flight or a replica is
+    /// not open yet.
     pub(super) can_elect: Option<bool>,
     /// A surviving node that has not opened its replica, which may hold data.
     closed: Option<NodeId>,
 }
 
-/// The groups that have no leader.
+/// The groups that have no leader. `opening` names a survivor that has a log of the shard, and has not opened it yet.
 pub(super) fn leaderless_groups(
     map: &ClusterMap,
     held: &SurvivingReplicas,
+    opening: &BTreeMap<ShardId, NodeId>,
     lost: &BTreeSet<NodeId>,
 ) -> Vec<LeaderlessGroup> {
     // A shard without replicas is not bootstrapped yet, or already abandoned.
@@ -75,7 +77,9 @@ pub(super) fn leaderless_groups(
             |(_, replica)| replica.voters.iter().map(|node| NodeId(*node)).collect(),
         );
         let meets_every_quorum = |voters: &BTreeSet<NodeId>| {
-            let present = logs.iter().filter(|log| voters.contains(&log.node)).count();
+            let intact =
+                replicas.iter().filter(|(_, replica)| replica.last_index > 0 && !replica.lost_acked_data);
+            let present = intact.filter(|(node, _)| voters.contains(node)).count();
             // Every quorum that acknowledged a write includes a survivor.
             present + voters.len() / 2 + 1 > voters.len()
         };
@@ -87,12 +91,13 @@ pub(super) fn leaderless_groups(
         let settled = best.is_some() && !changing && by_map == by_log;
         let is_closed =
             |node: &NodeId| held.contains_key(node) && !replicas.iter().any(|(holder, _)| holder == node);
+        let opening = opening.get(&shard).copied();
         leaderless.push(LeaderlessGroup {
-            closed: info.replicas.keys().copied().find(is_closed).filter(|_| logs.is_empty()),
+            closed: info.replicas.keys().copied().find(is_closed).filter(|_| logs.is_empty()).or(opening),
             shard,
             is_in_memory,
             has_all_writes: settled && !is_in_memory && meets_every_quorum(&by_map),
-            can_elect: (!changing).then_some(present > by_log.len() / 2),
+            can_elect: (!changing && opening.is_none()).then_some(present > by_log.len() / 2),
             lost: by_map.union(&by_log).filter(|node| lost.contains(node)).copied().collect(),
             logs,
         });
@@ -123,7 +128,7 @@ impl fmt::Display for LeaderlessGroup {
         if let Some(node) = self.closed {
             return write!(
                 f,
-                "node {node} has not opened its copy, and its log says why. The shard is left as it is"
+                "node {node} has not opened its copy: it is still starting, or its log says why. The shard is left as it is"
             );
         }
         if !self.is_explained() && self.is_in_memory && !self.lost.is_empty() {
@@ -163,7 +168,14 @@ mod tests {
     use super::*;
 
     fn replica(last_term: u64, last_index: u64, voters: &[u64], leads: bool) -> HeldReplica {
-        HeldReplica { shard: 1, last_term, last_index, voters: voters.to_vec(), changing: false, leads }
+        HeldReplica {
+            shard: 1,
+            last_term,
+            last_index,
+            voters: voters.to_vec(),
+            leads,
+            ..HeldReplica::default()
+        }
     }
 
     fn assess(voters: &[u64], held: &[(u64, HeldReplica)]) -> Vec<LeaderlessGroup> {
@@ -173,7 +185,7 @@ mod tests {
         let held: SurvivingReplicas =
             held.iter().map(|(node, replica)| (NodeId(*node), vec![replica.clone()])).collect();
         let lost = voters.iter().map(|node| NodeId(*node)).filter(|node| !held.contains_key(node)).collect();
-        leaderless_groups(&map, &held, &lost)
+        leaderless_groups(&map, &held, &BTreeMap::new(), &lost)
     }
 
     #[test]
@@ -219,6 +231,25 @@ mod tests {
     }
 
     #[test]
+    fn a_survivor_from_a_disk_image_may_lack_acknowledged_writes() {
+        let held = [(1, HeldReplica { lost_acked_data: true, ..replica(4, 9, &[1, 2], false) })];
+        assert!(assess(&[1, 2], &held)[0].to_string().contains("even acknowledged ones"));
+    }
+
+    #[test]
+    fn a_group_is_not_recovered_while_a_survivor_replays_its_log() {
+        let voters = [1, 2, 3, 4, 5];
+        let replicas = voters.map(|node| (NodeId(node), ReplicaRole::Voter)).into();
+        let shards = [(ShardId(1), ShardInfo { replicas, ..ShardInfo::default() })].into();
+        let map = ClusterMap { shards, ..ClusterMap::default() };
+        let held = [(NodeId(1), vec![replica(4, 9, &voters, false)]), (NodeId(2), Vec::new())].into();
+        for opening in [BTreeMap::new(), [(ShardId(1), NodeId(2))].into()] {
+            let found = leaderless_groups(&map, &held, &opening, &[3, 4, 5].map(NodeId).into());
+            assert_eq!(found[0].is_explained(), opening.is_empty());
+        }
+    }
+
+    #[test]
     fn a_group_that_only_takes_its_time_is_not_recovered() {
         let voters = [1, 2, 3];
         let held = [(1, replica(4, 9, &voters, false)), (2, replica(4, 9, &voters, false))];
@@ -231,7 +262,7 @@ mod tests {
         let shards = [(ShardId(1), ShardInfo { replicas, ..ShardInfo::default() })].into();
         let map = ClusterMap { shards, ..ClusterMap::default() };
         let held = [(NodeId(2), vec![HeldReplica { changing: true, ..replica(1, 9, &[2, 4], false) }])];
-        let found = leaderless_groups(&map, &held.into(), &[NodeId(4)].into());
+        let found = leaderless_groups(&map, &held.into(), &BTreeMap::new(), &[NodeId(4)].into());
         assert!(found[0].is_explained());
         assert_eq!(found[0].logs, [LogEnd { term: 1, index: 9, node: NodeId(2) }]);
     }

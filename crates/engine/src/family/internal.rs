@@ -96,6 +96,7 @@ pub(crate) fn durability(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Re
                 (state.level, state.epoch) = (level, epoch);
             }
         }
+        DurabilityOrder::Recover => writer.key_watch().watched.break_all(),
         DurabilityOrder::Resume(term) => {
             writer.durability().loss = WriteLoss { term, kept_ms: writer.time_ms() };
             writer.key_watch().watched.break_all();

@@ -316,7 +316,7 @@ impl LocalReplicas {
         true
     }
 
-    fn placed(&self, map: &ClusterMap, shard: ShardId) -> bool {
+    pub(crate) fn placed(&self, map: &ClusterMap, shard: ShardId) -> bool {
         map.shards.get(&shard).is_some_and(|info| info.replicas.contains_key(&self.node))
     }
 

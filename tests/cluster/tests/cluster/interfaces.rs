@@ -45,8 +45,12 @@ impl Observations {
         self.0.insert(path.to_owned());
         match json {
             // They depend on the machine's speed.
-            _ if ["findings", "slow", "executions", "hot_keys"].iter().any(|name| path.ends_with(&format!(".{name}"))) => {}
-            Json::Object(members) => members.iter().for_each(|(name, value)| self.fields(&format!("{path}.{name}"), value)),
+            _ if ["findings", "slow", "executions", "hot_keys"]
+                .iter()
+                .any(|name| path.ends_with(&format!(".{name}"))) => {}
+            Json::Object(members) => {
+                members.iter().for_each(|(name, value)| self.fields(&format!("{path}.{name}"), value))
+            }
             Json::Array(items) => items.iter().for_each(|item| self.fields(&format!("{path}[]"), item)),
             Json::Null => {}
             Json::Bool(_) => _ = self.0.insert(format!("{path}: boolean")),
@@ -61,9 +65,12 @@ impl Observations {
         let flags = help.lines().filter(|line| line.starts_with("  -") || line.starts_with("      --"));
         let flags = flags.flat_map(|line| line.split_whitespace().take_while(|word| word.starts_with('-')));
         self.0.extend(flags.map(|flag| format!("{command:?} {flag}")));
-        let listed = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+        let listed =
+            help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
         let names = listed.filter_map(|line| line[2..].split(' ').next());
-        names.filter(|name| !matches!(*name, "" | "help")).try_for_each(|name| self.flags(cluster, &[command, &[name]].concat()))
+        names
+            .filter(|name| !matches!(*name, "" | "help"))
+            .try_for_each(|name| self.flags(cluster, &[command, &[name]].concat()))
     }
 
     fn command(&mut self, cluster: &Cluster, name: &str, line: &str) -> Result<()> {
@@ -76,14 +83,19 @@ impl Observations {
 
     fn request(&mut self, http: &mut HttpClient, (method, path, body): (&str, &str, &str)) -> Result<()> {
         let reply = http.request(method, path, &[], body)?;
-        self.fields(&format!("{method} {path} {body} {}", reply.status), &serde_json::from_str(&reply.body).unwrap_or_default());
+        self.fields(
+            &format!("{method} {path} {body} {}", reply.status),
+            &serde_json::from_str(&reply.body).unwrap_or_default(),
+        );
         Ok(())
     }
 
     fn routes(&mut self, http: &mut HttpClient) -> Result<()> {
         let description: Json = serde_json::from_str(&http.get("/v1/openapi.json")?.body)?;
         for (path, methods) in description["paths"].as_object().context("no paths")? {
-            self.0.extend(methods.as_object().into_iter().flatten().map(|(method, _)| format!("{method} {path}")));
+            self.0.extend(
+                methods.as_object().into_iter().flatten().map(|(method, _)| format!("{method} {path}")),
+            );
             if methods.get("get").is_some() && path != "/v1/openapi.json" {
                 self.request(http, ("GET", &path.replace("{name}", "shop"), ""))?;
             }
@@ -95,7 +107,8 @@ impl Observations {
     fn metrics(&mut self, http: &mut HttpClient) -> Result<()> {
         ["/healthz", "/readyz"].into_iter().try_for_each(|path| self.request(http, ("GET", path, "")))?;
         for line in http.get("/metrics")?.body.lines().filter(|line| !line.starts_with("# HELP")) {
-            let series = line.rsplit_once(' ').filter(|_| !line.starts_with('#')).map_or(line, |(series, _)| series);
+            let series =
+                line.rsplit_once(' ').filter(|_| !line.starts_with('#')).map_or(line, |(series, _)| series);
             self.0.insert(series.split('"').step_by(2).collect());
         }
         Ok(())
@@ -103,7 +116,9 @@ impl Observations {
 
     fn redis(&mut self, cluster: &Cluster) -> Result<()> {
         let mut client = cluster.client(0)?;
-        for (call, step) in [(&["COMMAND", "LIST"][..], 1), (&["CONFIG", "GET", "*"], 2), (&["ACL", "CAT"], 1)] {
+        for (call, step) in
+            [(&["COMMAND", "LIST"][..], 1), (&["CONFIG", "GET", "*"], 2), (&["ACL", "CAT"], 1)]
+        {
             let reply = client.call(call)?;
             let names = reply.as_array().context("no list")?.iter().step_by(step).filter_map(Value::as_str);
             self.0.extend(names.map(|name| format!("{call:?} {name}")));
@@ -133,13 +148,16 @@ fn observe(binary: PathBuf, wanted: &BTreeSet<String>) -> Result<BTreeSet<String
     cluster.client(0)?.call(&["INCR", "key"])?;
     let mut seen = Observations::default();
     seen.flags(cluster, &[])?;
-    lines(CHANGES).enumerate().try_for_each(|(at, line)| seen.command(cluster, &format!("{at}. {line}"), line))?;
+    lines(CHANGES)
+        .enumerate()
+        .try_for_each(|(at, line)| seen.command(cluster, &format!("{at}. {line}"), line))?;
     let token = meridian(cluster, 0, &["admin", "token", "create", "ci", "--role", "admin"])?;
     let http = &mut HttpClient::connect(cluster.nodes()[0].http_listen(), token.trim(), WITHIN)?;
     REQUESTS.into_iter().try_for_each(|request| seen.request(http, request))?;
     until(WITHIN, "the scheduled backup", || {
         let status = meridian(cluster, 0, &["backup", "status", "--json"]).unwrap_or_default();
-        serde_json::from_str::<Json>(&status).is_ok_and(|status| status["databases"][0]["restorable_ms"].is_array())
+        serde_json::from_str::<Json>(&status)
+            .is_ok_and(|status| status["databases"][0]["restorable_ms"].is_array())
     })?;
     seen.reports(cluster, token.trim())?;
     until(WITHIN, "all lines", || wanted.is_subset(&seen.0) || seen.reports(cluster, token.trim()).is_err())

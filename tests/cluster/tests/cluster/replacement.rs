@@ -178,6 +178,8 @@ pub(crate) fn recover(cluster: &Cluster, node: usize, expected: &str) -> Result<
 #[test]
 fn one_of_three_goes_on_and_the_others_do_not_come_back() {
     Setup::new(3).shards(2).setting("command_timeout = \"2s\"").run(|cluster| {
+        let mut watcher = cluster.client(0)?;
+        crate::call_until_acknowledged(&mut watcher, &["WATCH", "watched"])?;
         let load = Load::start(LoadOptions::new(cluster.client_addresses()));
         load.wait_acknowledged(AROUND, WITHIN)?;
         let before = load.stop()?;
@@ -189,6 +191,8 @@ fn one_of_three_goes_on_and_the_others_do_not_come_back() {
         cluster.node(1).kill();
         cluster.node(2).kill();
         recover(cluster, 0, "are lost, even acknowledged ones")?;
+        let replies = watcher.pipeline(&[vec!["MULTI"], vec!["INCR", "watched"], vec!["EXEC"]])?;
+        ensure!(replies[2].as_array().is_none(), "a watch has outlived the recovery: {replies:?}");
         before.verify(&mut cluster.client(0)?)?;
         crate::call_until_acknowledged(&mut cluster.client(0)?, &["SET", "after", "1"])?;
         // With their old data they are a majority of the groups as they knew them.

@@ -10,6 +10,14 @@ use crate::member::Member;
 /// Lists this node's replicas with their last log positions and voters.
 pub(super) fn replicas(member: &Member) -> ListReplicasResponse {
     let groups = member.local_replicas.groups.read().clone();
+    let map = member.current_map.map();
+    let is_opening = |shard: &&ShardId| {
+        member.local_replicas.placed(&map, **shard)
+            && !groups.contains_key(shard)
+            && !member.local_replicas.unfit.lock().contains(shard)
+            && member.log.group(shard.0).state().last.is_some()
+    };
+    let opening = map.shards.keys().filter(is_opening).map(|shard| shard.0).collect();
     let replicas = groups.into_iter().map(|(shard, group)| {
         let last = member.log.group(shard.0).state().last;
         let status = group.status();
@@ -20,9 +28,10 @@ pub(super) fn replicas(member: &Member) -> ListReplicasResponse {
             voters: status.voters.iter().map(|node| node.0).collect(),
             changing: status.changing,
             leads: group.can_propose(),
+            lost_acked_data: status.lost_acked_data,
         }
     });
-    ListReplicasResponse { replicas: replicas.collect() }
+    ListReplicasResponse { replicas: replicas.collect(), opening }
 }
 
 /// Makes this node the only voter of a group that has lost its quorum, after the safety checks that are possible

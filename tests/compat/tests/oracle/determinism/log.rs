@@ -330,7 +330,7 @@ impl Log {
         match self.random.random_range(0..25) {
             24 => make(
                 EngineCommand::Durability,
-                &[&[self.random.random_range(0..4), self.random.random_range(0..100)]],
+                &[&[self.random.random_range(0..4), self.random.random_range(0..100_u8).saturating_sub(30)]],
             ),
             23 => make(
                 EngineCommand::TxWait,
