@@ -10,16 +10,16 @@ use serde_json::Value as Json;
 
 use crate::{WITHIN, databases::meridian};
 
-/// They run once, in this order. `DIR` is a temporary folder.
+/// They run once, in this order. `DIR` is a temporary folder, and `URL` the node's.
 const CHANGES: &str = "db create shop --memory 10mb --project web --budget 5; db create shop; db create bad/name
 db alter shop --reads session; db alter none --reads session; db token create shop --label ci --expires 1h; db env shop
 db drop none --yes; node remove 9 --yes; prices set --currency EUR --million-commands 2
 endpoint set local redis://kv.example.com:6379 https://kv.example.com; backup create DIR/manual --json
-backup restore DIR/manual --db default --as copy --json; backup restore DIR/none; export DIR/keys.rdb --json
-import DIR/keys.rdb --db shop --json; backup schedule DIR/vault --every 24h --keep 7d --archive 7d; check --json; status --wrong";
+backup restore DIR/manual --db default --as copy --json; backup restore DIR/none; export DIR/keys.rdb; db explain shop
+import DIR/keys.rdb --to URL --replace; backup schedule DIR/vault --every 24h --keep 7d --archive 7d; check --json; status --wrong";
 /// They are repeated with `--json`.
 const REPORTS: &str = "status; status --strict; doctor; top --once; slowlog; usage; prices show; db list; db show shop; db show none
-db explain shop; db token list shop; node list; endpoint list; admin token list; key status; backup status";
+db token list shop; node list; endpoint list; admin token list; key status; backup status";
 const DESTINATION_REPORTS: [&str; 3] = ["list", "verify", "events"];
 const REQUESTS: [(&str, &str, &str); 8] = [
     ("POST", "/v1/databases", r#"{"name": "api"}"#),
@@ -75,8 +75,10 @@ impl Observations {
 
     fn command(&mut self, cluster: &Cluster, name: &str, line: &str) -> Result<()> {
         let line = line.replace("DIR", &cluster.nodes()[0].folder().to_string_lossy());
+        let line = line.replace("URL", &format!("redis://{}", cluster.client_addresses()[0]));
         let output = cluster.command(&line.split(' ').collect::<Vec<_>>())?;
-        self.0.insert(format!("{name}: {}", output.status));
+        // A slow disk would be a finding.
+        self.0.extend((name != "doctor").then(|| format!("{name}: {}", output.status)));
         self.fields(name, &serde_json::from_slice(&output.stdout).unwrap_or_default());
         Ok(())
     }
@@ -104,9 +106,12 @@ impl Observations {
     }
 
     /// Notes each metric with its type and the names of its labels.
-    fn metrics(&mut self, http: &mut HttpClient) -> Result<()> {
-        ["/healthz", "/readyz"].into_iter().try_for_each(|path| self.request(http, ("GET", path, "")))?;
-        for line in http.get("/metrics")?.body.lines().filter(|line| !line.starts_with("# HELP")) {
+    fn metrics(&mut self, cluster: &Cluster) -> Result<()> {
+        let connect = || HttpClient::connect(cluster.nodes()[0].metrics_listen(), "", WITHIN);
+        ["/healthz", "/readyz"]
+            .into_iter()
+            .try_for_each(|path| self.request(&mut connect()?, ("GET", path, "")))?;
+        for line in connect()?.get("/metrics")?.body.lines().filter(|line| !line.starts_with("# HELP")) {
             let series =
                 line.rsplit_once(' ').filter(|_| !line.starts_with('#')).map_or(line, |(series, _)| series);
             self.0.insert(series.split('"').step_by(2).collect());
@@ -136,7 +141,7 @@ impl Observations {
             self.command(cluster, line, &format!("{line} --json"))?;
         }
         self.routes(&mut HttpClient::connect(cluster.nodes()[0].http_listen(), token, WITHIN)?)?;
-        self.metrics(&mut HttpClient::connect(cluster.nodes()[0].metrics_listen(), "", WITHIN)?)?;
+        self.metrics(cluster)?;
         self.redis(cluster)
     }
 }
@@ -170,7 +175,6 @@ fn observe(binary: PathBuf, wanted: &BTreeSet<String>) -> Result<BTreeSet<String
 fn the_interfaces_of_the_last_release_remain() -> Result<()> {
     let Some(release) = Release::find("eb39ebb")? else { return Ok(()) };
     let released = observe(release.binary().to_owned(), &BTreeSet::new())?;
-    eprintln!("{released:#?}");
     ensure!(released.len() > 3000, "only {} lines were observed", released.len());
     observe(binary()?, &released).map(drop)
 }
