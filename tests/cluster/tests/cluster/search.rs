@@ -183,14 +183,16 @@ fn indexes_serve_all_nodes_and_shards() {
 
 fn a_follower_finds_the_writes_of_a_session(cluster: &mut Cluster) -> Result<()> {
     fill(cluster.client(0)?, 1)?;
-    let mut books = BOOKS;
+    let mut clients = [cluster.client(0)?, cluster.client(1)?];
+    for client in &mut clients {
+        call(client, "CLIENT CONSISTENCY SESSION")?;
+        call(client, "HSET book:new text new")?;
+    }
+    // The leader answers until the follower has applied the write.
     let mut attempt = || -> Result<Option<i64>> {
-        books += 1;
-        let mut client = cluster.client(books as usize % 3)?;
-        call(&mut client, "CLIENT CONSISTENCY SESSION")?;
-        call(&mut client, &format!("HSET book:{books} text new"))?;
-        ensure!(count(&mut client)? == books);
-        Ok(items(&call(&mut client, "CLIENT CONSISTENCY GET")?)[3].as_integer().filter(|age| *age > 0))
+        clients.reverse();
+        ensure!(count(&mut clients[0])? == BOOKS + 1);
+        Ok(items(&call(&mut clients[0], "CLIENT CONSISTENCY GET")?)[3].as_integer().filter(|age| *age > 0))
     };
     within(WITHIN, "a query that a follower answers", || attempt().transpose())?.map(drop)
 }
