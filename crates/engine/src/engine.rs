@@ -41,7 +41,7 @@ use crate::{
     family::scripting::place::any_text,
     indexes::DocumentView,
     key_watch::Origin,
-    keyspace::{Database, Keyspace, Size, Store, prefetch_keys},
+    keyspace::{Database, Keyspace, LocatedKeys, Size, Store, prefetch_keys},
     lazy_free::LazyFree,
     observer::Observer,
     running::RunningScripts,
@@ -175,7 +175,8 @@ impl Engine {
         let first = std::mem::replace(&mut self.index, index).wrapping_add(1);
         let had_hash = self.store.shared.chain.get().is_some();
         self.begin_entry(&entry, last_ms);
-        self.look_ahead_in(&entry);
+        let located = self.look_ahead_in(&entry);
+        let located = &mut &located[..];
         let _scripts = meridian_script::RunBatch::begin(self.on_long);
         let meter = Meter::new(entry.format, CommandLimits::NONE, self.on_long);
         let mut run = EntryRun::new(entry.format, entry.header.seed, meter);
@@ -185,7 +186,7 @@ impl Engine {
         let mut sections = entry.sections();
         while let Some((head, commands)) = sections.next()? {
             self.store.shared.changes.declare(sections.is_recorded());
-            let section = self.section(&mut run, &head, commands, &mut applied.late)?;
+            let section = self.section(&mut run, &head, commands, located, &mut applied.late)?;
             applied.sections.push(section);
         }
         self.store.shared.changes.declare(false);
@@ -264,12 +265,12 @@ impl Engine {
     }
 
     /// Prefetches the keys of all sections together, because most sections have few commands.
-    fn look_ahead_in(&self, entry: &Entry<'_>) {
+    fn look_ahead_in<'e>(&self, entry: &Entry<'e>) -> LocatedKeys<'e> {
         let mut sections = entry.sections();
         let sections = std::iter::from_fn(move || sections.next().ok().flatten());
         let keys = sections
             .flat_map(|(head, commands)| keys_of(self.store.databases.get(&head.database.0), commands));
-        prefetch_keys(&self.store.shared.placing, keys);
+        prefetch_keys(&self.store.shared.placing, keys)
     }
 
     /// Whether a batch runs a script whose source is not cached yet. Only a log entry can cache it.
@@ -574,10 +575,10 @@ impl Engine {
 }
 
 /// The first key of each command in a batch, with its numbered database.
-fn keys_of<'a>(
+fn keys_of<'a, 'k>(
     database: Option<&'a Database>,
-    commands: &'a [u8],
-) -> impl Iterator<Item = (&'a Keyspace, &'a [u8])> {
+    commands: &'k [u8],
+) -> impl Iterator<Item = (&'a Keyspace, &'k [u8])> {
     first_keys(commands).filter_map(move |(db_index, key)| Some((database?.keyspace(db_index)?, key)))
 }
 

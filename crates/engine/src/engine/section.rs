@@ -19,7 +19,7 @@ use crate::{
     family::transactions::exec,
     fence,
     key_watch::Origin,
-    keyspace::{Database, StoreContext, Writer},
+    keyspace::{Database, KeyLocation, StoreContext, Writer},
     random::Random,
     session::{Block, SectionAdmission},
     trace,
@@ -104,11 +104,13 @@ impl EntryRun {
 }
 
 impl Engine {
+    /// `located` has the entry's prefetched keys that no earlier section has passed.
     pub(super) fn section(
         &mut self,
         run: &mut EntryRun,
         head: &SectionHead,
         commands: &[u8],
+        located: &mut &[(&[u8], KeyLocation)],
         late: &mut Vec<LateReply>,
     ) -> Result<SectionResult, CorruptEntry> {
         let remembered = match self.sessions.admit(head, self.time_ms) {
@@ -124,7 +126,7 @@ impl Engine {
             self.sessions.answer(head.session, sequence, &mut replies);
         }
         let new_from = replies.len();
-        self.execute_new(run, head, commands, remembered, &mut replies, late)?;
+        self.execute_new(run, head, (commands, located), remembered, &mut replies, late)?;
         let replies = Bytes::from(replies);
         let block = Block {
             first: head.first_sequence + u64::from(remembered),
@@ -143,7 +145,7 @@ impl Engine {
         &mut self,
         run: &mut EntryRun,
         head: &SectionHead,
-        commands: &[u8],
+        (commands, located): (&[u8], &mut &[(&[u8], KeyLocation)]),
         remembered: u32,
         replies: &mut Vec<u8>,
         late: &mut Vec<LateReply>,
@@ -169,6 +171,12 @@ impl Engine {
             count += 1;
             if count <= remembered {
                 continue;
+            }
+            while let [own @ (key, _), later @ ..] = *located
+                && key.as_ptr() < call.bytes.as_ptr_range().end
+            {
+                writer.expect_key(*own);
+                *located = later;
             }
             let unfenced = wire::unfenced(&call);
             let (token, call) = unfenced.as_ref().map_or((None, &call), |(token, call)| (Some(*token), call));

@@ -11,7 +11,7 @@ use smallvec::SmallVec;
 use super::{KeyLocation, Keyspace, Placing, Record, table::Table};
 
 /// Maximum number of keys prefetched per batch. More might evict each other from the L2 cache.
-const KEYS: usize = 512;
+const KEYS: usize = 1024;
 
 /// Keys with their locations.
 pub(crate) type LocatedKeys<'k> = SmallVec<[(&'k [u8], KeyLocation); 16]>;

@@ -83,6 +83,8 @@ pub(crate) struct Writer<'a> {
     report: ScriptReport,
     /// The record of the current command asks for a trial, which has not begun.
     wants_trial: bool,
+    /// A key whose location is already known, see [`Writer::expect_key`].
+    expected: Option<(&'a [u8], KeyLocation)>,
 }
 
 impl<'a> Writer<'a> {
@@ -108,7 +110,13 @@ impl<'a> Writer<'a> {
             uses: Uses::default(),
             report: ScriptReport::default(),
             wants_trial: false,
+            expected: None,
         }
+    }
+
+    /// Supplies the location of a key, so that [`Writer::key`] need not hash this very slice again.
+    pub(crate) fn expect_key(&mut self, located: (&'a [u8], KeyLocation)) {
+        self.expected = Some(located);
     }
 
     /// Records a script's ACL denials.
@@ -263,7 +271,10 @@ impl<'a> Writer<'a> {
     pub(crate) fn key<'k>(&self, bytes: &'k [u8]) -> Key<'k> {
         tally::charge(Placing::price(bytes));
         self.shared.catalogs.afford_marks(self.database.id);
-        Key { bytes, place: self.shared.placing.of(bytes) }
+        match self.expected {
+            Some((expected, place)) if std::ptr::eq(expected, bytes) => Key { bytes, place },
+            _ => Key { bytes, place: self.shared.placing.of(bytes) },
+        }
     }
 
     /// Looks up a key and records the access. An expired key is reclaimed.
