@@ -156,12 +156,26 @@ impl<T> Endpoint<T> {
 
     /// One run of so many requests.
     fn run(&mut self, workload: Workload, requests: u64) -> Result<ThroughputRun> {
+        let begun = self.begin(workload)?;
+        let rate = self.rate(workload, requests)?;
+        Ok(ThroughputRun { rate, cpu_micros: self.end(begun, workload, requests)? })
+    }
+
+    /// Prepares a run. Returns the value of all keys, and the CPU time so far.
+    fn begin(&mut self, workload: Workload) -> Result<(String, Duration)> {
         let value = self.fill()?;
         if workload.write {
             self.filled = None;
         }
-        let before = cpu_time(&self.processes)?;
-        let rate = redis_benchmark(self.address, workload, requests).with_context(|| self.name)?;
+        Ok((value, cpu_time(&self.processes)?))
+    }
+
+    fn rate(&self, workload: Workload, requests: u64) -> Result<f64> {
+        redis_benchmark(self.address, workload, requests).with_context(|| self.name)
+    }
+
+    /// Checks that the requests of a run have had their effect, and returns the CPU time of each in microseconds.
+    fn end(&self, (value, before): (String, Duration), workload: Workload, requests: u64) -> Result<f64> {
         let cpu = cpu_time(&self.processes)?.saturating_sub(before);
         let (same, other) = self.sample(&value)?;
         if same + other != SAMPLE {
@@ -176,7 +190,7 @@ impl<T> Endpoint<T> {
             "{}: {workload}: {found:.3} of the keys were written, {written:.3} expected",
             self.name
         );
-        Ok(ThroughputRun { rate, cpu_micros: cpu.as_secs_f64() * 1e6 / requests as f64 })
+        Ok(cpu.as_secs_f64() * 1e6 / requests as f64)
     }
 }
 
@@ -230,6 +244,25 @@ pub(super) fn compare<A, B>(
     let counts = [pilot(ours, workload, effort)?, pilot(theirs, workload, effort)?];
     let rounds = effort.in_turns(|| ours.run(workload, counts[0]), || theirs.run(workload, counts[1]))?;
     Ok(Pair { rounds })
+}
+
+/// One round in which both take many short turns, so that a change of the machine's speed affects them alike. Background work
+/// may fall into the other's turn, so this is fair only between servers of one kind.
+pub(super) fn interleave<T>(
+    ours: &mut Endpoint<T>,
+    theirs: &mut Endpoint<T>,
+    workload: Workload,
+    effort: Effort,
+) -> Result<[ThroughputRun; 2]> {
+    const TURNS: usize = 12;
+    let turn = Effort { rounds: TURNS, seconds: effort.seconds / TURNS as f64, ..effort };
+    let each = pilot(ours, workload, turn)?.max(pilot(theirs, workload, turn)?);
+    let [our_start, their_start] = [ours.begin(workload)?, theirs.begin(workload)?];
+    let rates = turn.in_turns(|| ours.rate(workload, each), || theirs.rate(workload, each))?;
+    let requests = each * TURNS as u64;
+    let cpu = [ours.end(our_start, workload, requests)?, theirs.end(their_start, workload, requests)?];
+    let rate = |side: usize| TURNS as f64 / rates.iter().map(|pair| pair[side].recip()).sum::<f64>();
+    Ok([0, 1].map(|side| ThroughputRun { rate: rate(side), cpu_micros: cpu[side] }))
 }
 
 /// How many requests take about as long as a run shall.
