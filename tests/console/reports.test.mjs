@@ -30,6 +30,19 @@ test("activity has charts, the slow log and big keys", async (t) => {
   await page.getByRole("heading", { name: "<i>big</i>" }).waitFor();
 });
 
+test("a spread database has a chart of its transactions, retries and waits for locks", async (t) => {
+  const spread = await createDatabase("locking", { placement: { spread: 2 } });
+  await eventually(async () => {
+    await spread.run("MSET", "a", 1, "b", 1, "c", 1, "d", 1);
+    const { points } = await api("GET", "databases/locking/activity");
+    assert.ok(points.some((point) => point.transactions_per_second > 0));
+  });
+  const page = await open(t, devToken, "activity/locking");
+  const chart = page.getByRole("region", { name: "Transactions over shards per second" });
+  for (const series of [/Transactions \d/, /Retries \d/, /Lock waits \d/]) await sees(chart, series);
+  await api("DELETE", "databases/locking");
+});
+
 test("a full database has a finding, which is muted, and charts with its limit and its errors", async (t) => {
   const full = await createDatabase("full", { limits: { total_memory_bytes: 100_000 } });
   await full.run("SET", "filler", "x".repeat(150_000));

@@ -5,7 +5,7 @@
 
 mod assess;
 
-pub use assess::{LeaderlessGroup, group_name, node_list};
+pub use assess::{LeaderlessGroup, group_name, node_list, with_partial_transactions};
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -71,7 +71,9 @@ pub(crate) fn remedy(condition: &str) -> &'static str {
             "give keys that are used together one hash tag, or for pipelines set `--cross-shard unordered`"
         }
         "scan" => "let the client scan, outside a script",
-        "busy_index" => "give the documents of that index a database of their own",
+        "busy_index" => {
+            "keep that index and its documents in a database on one shard, and move other keys out of it"
+        }
         "weak_reads" => "read at the level `linearizable`",
         "most_shards" => "raise MAX in `--spread auto:MIN-MAX`",
         "no_room" => "add nodes, or larger ones",

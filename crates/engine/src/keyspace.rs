@@ -165,6 +165,12 @@ impl Lookups {
         counter.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// Adds hits and misses that were counted on copies of the keys.
+    pub(crate) fn add(&self, (hits, misses): (u64, u64)) {
+        self.hits.fetch_add(hits, Ordering::Relaxed);
+        self.misses.fetch_add(misses, Ordering::Relaxed);
+    }
+
     /// The numbers of hits and misses.
     pub(crate) fn counts(&self) -> (u64, u64) {
         (self.hits.load(Ordering::Relaxed), self.misses.load(Ordering::Relaxed))

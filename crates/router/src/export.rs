@@ -172,7 +172,7 @@ impl Router {
         requests.retain(|shard, _| only.is_none_or(|only| only.shards.contains(shard)));
         // A shard begins no copy while it has prepared writes, so paused shards have no part of a transaction. The lock
         // brings about such a moment.
-        let locked = locks.then(|| Coordinator::lock_for_export(self, database, ATTEMPT_TIMEOUT));
+        let locked = locks.then(|| Coordinator::lock_database(self, database, ATTEMPT_TIMEOUT));
         let _locked = OptionFuture::from(locked)
             .await
             .transpose()

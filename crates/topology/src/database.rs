@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    AllowList, AutoSpread, ClusterMap, CrossShard, DATABASES_MAX, DatabaseId, DatabaseScaling, Fence,
+    AllowList, AutoSpread, ClusterMap, CrossShard, DATABASES_MAX, DatabaseId, DatabaseScaling, Fence, Format,
     LiveMigration, LiveMigrationError, Money, Placement, PlacementError, ReadLevel, ShardId, SlotMap,
     SlotMove, UserTable,
 };
@@ -61,6 +61,11 @@ impl Database {
     /// Whether it is on several shards, or is to be. A move from one shard to another does not count.
     pub fn is_spread(&self) -> bool {
         self.spread > 1 || self.slots.shards().len() > 1
+    }
+
+    /// Whether it has transactions over shards in a cluster of this format.
+    pub fn has_transactions(&self, format: Format) -> bool {
+        self.is_spread() && self.limits.cross_shard.in_format(format).has_transactions()
     }
 
     /// Checks that a database name is valid.

@@ -56,12 +56,9 @@ fn conflicts(database: &Database, minute: &DatabaseSample) -> Option<Finding> {
 fn older_proxies(Evidence { poll, .. }: &Evidence<'_>) -> Vec<Finding> {
     let addresses: BTreeSet<&String> =
         poll.statuses.values().flatten().flat_map(|status| &status.older_proxies).collect();
-    let has_transactions = |database: &Database| {
-        database.is_spread() && database.limits.cross_shard.in_format(poll.map.format).has_transactions()
-    };
-    let affected = addresses
-        .first()
-        .and_then(|_| poll.map.databases.values().find(|one| !one.dropped && has_transactions(one)));
+    let affected = addresses.first().and_then(|_| {
+        poll.map.databases.values().find(|one| !one.dropped && one.has_transactions(poll.map.format))
+    });
     let Some(database) = affected else { return Vec::new() };
     let finding = |address: &String| {
         let text = format!(

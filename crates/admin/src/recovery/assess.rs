@@ -112,6 +112,20 @@ impl LeaderlessGroup {
     }
 }
 
+/// The names of the databases whose transactions over shards may lose a part with the writes of these groups.
+pub fn with_partial_transactions<'m>(map: &'m ClusterMap, groups: &[LeaderlessGroup]) -> Vec<&'m str> {
+    let lossy: BTreeSet<ShardId> = groups
+        .iter()
+        .filter(|group| group.is_explained() && !group.has_all_writes)
+        .map(|group| group.shard)
+        .collect();
+    let spread = map.databases.values().filter(|one| !one.dropped && one.has_transactions(map.format));
+    spread
+        .filter(|one| one.slots.shards().iter().any(|shard| lossy.contains(shard)))
+        .map(|one| one.name.as_str())
+        .collect()
+}
+
 /// `shard 2`, or `meta`.
 pub fn group_name(shard: ShardId) -> String {
     if shard == ShardId::META { "meta".to_owned() } else { format!("shard {shard}") }

@@ -1,6 +1,6 @@
 //! Shows a shard's transactions to its node, which resolves those whose coordinator is silent.
 
-use meridian_command::wire::{PrepareHead, Records};
+use meridian_command::wire::{PrepareHead, Records, TransactionId};
 use meridian_topology::DatabaseId;
 
 use super::Engine;
@@ -33,6 +33,12 @@ impl Engine {
             let first = locks.prepared().min_by_key(|prepared| prepared.since_ms)?;
             Some((DatabaseId(database), locks.prepared().len(), (first.since_ms, &first.head)))
         })
+    }
+
+    /// The transaction of a database that was prepared first.
+    pub fn oldest_lock(&self, database: DatabaseId) -> Option<TransactionId> {
+        let locks = self.store.shared.transactions.of(database.0)?;
+        locks.prepared().min_by_key(|prepared| prepared.since_ms).map(|first| first.head.id)
     }
 
     /// The commits that are not forgotten yet.

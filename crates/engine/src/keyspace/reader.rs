@@ -334,6 +334,11 @@ impl<'a> Reader<'a> {
         found
     }
 
+    /// Counts the hits and misses of commands that have run on copies of the keys.
+    pub(crate) fn add_lookups(&self, counts: (u64, u64)) {
+        self.database.inspect(|database| database.counts.lookups.add(counts));
+    }
+
     fn count_lookup(&self, found: bool) {
         if let Some(database) = self.database {
             database.counts.lookups.count(found);

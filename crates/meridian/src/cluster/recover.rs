@@ -5,6 +5,7 @@
 
 use meridian_admin::recovery::{
     LeaderlessGroup, RecoveryError, RecoveryEvent, Survivors, group_name, node_list,
+    with_partial_transactions,
 };
 use meridian_meta::plan::data_loss_remedy;
 use meridian_topology::{ClusterId, NodeId};
@@ -69,6 +70,11 @@ fn report(survivors: &Survivors, groups: &[LeaderlessGroup]) -> String {
         text += "Every shard still has a majority. Nothing is lost.\n";
     }
     groups.iter().for_each(|group| text += &format!("{group}.\n"));
+    for name in with_partial_transactions(&survivors.map, groups) {
+        text += &format!(
+            "database {name}: a transaction over shards may keep its writes on one shard and lose them on another. A backup from before the loss has only whole ones.\n"
+        );
+    }
     text
 }
 

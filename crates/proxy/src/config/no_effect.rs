@@ -47,7 +47,7 @@ const MEMORY: ValueShape = ValueShape::Memory { least: 0 };
 /// All settings without effect.
 pub(super) const NO_EFFECT: &[NoEffectGroup] = &[
     NoEffectGroup {
-        why: "Every write is synced to the Raft log on a majority of replicas before it is acknowledged. There is \
+        why: "Every write goes to the Raft log, and the database's durability decides when that is synced. There is \
               no separate append-only file.",
         settings: &[
             stored("appendfsync", "always", ValueShape::Word(&["everysec", "always", "no"])),

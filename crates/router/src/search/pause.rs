@@ -78,7 +78,7 @@ impl Router {
 
     async fn serve_pauses(self: Arc<Self>, database: DatabaseId) {
         while let Some(limit) = self.pauses.next(database) {
-            let locked = Coordinator::lock_for_export(&self, database, limit).await;
+            let locked = Coordinator::lock_database(&self, database, limit).await;
             let begun = locked.as_ref().map_or_else(|_| Instant::now(), |locked| locked.prepared_at);
             let (share, mut shares) = mpsc::channel(1);
             let queue = self.pauses.0.lock().get_mut(&database).map(std::mem::take).unwrap_or_default();

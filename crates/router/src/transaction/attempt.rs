@@ -160,7 +160,7 @@ impl<'a> Coordinator<'a> {
     ///
     /// # Errors
     /// Fails if a shard does not answer, or the lock is not free within the command timeout.
-    pub(crate) async fn lock_for_export(
+    pub(crate) async fn lock_database(
         router: &'a Router,
         database: DatabaseId,
         time: Duration,

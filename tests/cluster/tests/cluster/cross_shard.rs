@@ -74,7 +74,7 @@ pub(crate) fn spread(cluster: &Cluster, name: &str, shards: &str) -> Result<Appl
     Ok(application)
 }
 
-fn pipeline(client: &mut Client, line: &str) -> Result<Vec<Value>> {
+pub(crate) fn pipeline(client: &mut Client, line: &str) -> Result<Vec<Value>> {
     let commands: Vec<Vec<String>> = line
         .split("; ")
         .map(|command| command.split(' ').map(|word| word.replace('~', " ")).collect())
@@ -108,6 +108,7 @@ fn four_shards_behave_like_one() {
         }
         for application in [&one, &four] {
             clients::a_message_follows_earlier_commands(cluster, application)?;
+            tenants::a_script_counts_the_lookups_that_it_makes(cluster, application)?;
         }
         clients::a_script_that_replies_noscript_runs_once(&mut clients[1])?;
         tenants::a_script_does_not_lift_the_quota_for_its_pipeline(cluster)?;

@@ -3,6 +3,7 @@
 mod agreement;
 mod databases;
 mod healthy;
+mod locks;
 mod machines;
 mod placement;
 mod way;

@@ -35,7 +35,7 @@ pub(crate) fn values(text: &str, name: &str, labels: &[&str]) -> Vec<f64> {
 }
 
 /// The number behind `name` and a colon or an equals sign, wherever it stands.
-fn number(info: &str, name: &str) -> Result<f64> {
+pub(crate) fn number(info: &str, name: &str) -> Result<f64> {
     let (_, rest) = info.split_once(name).with_context(|| format!("{name} in {info}"))?;
     let end = rest.find(|character: char| !character.is_ascii_digit()).unwrap_or(rest.len());
     Ok(rest[..end].parse()?)

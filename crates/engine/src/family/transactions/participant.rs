@@ -143,10 +143,14 @@ fn try_records(
         return Ok(Err(Some(NO_BATCH)));
     }
     writer.begin_trial();
-    *replies = writer.without_blocking(|writer| try_all(writer, &args[1], kind));
+    let (own, lookups) =
+        writer.with_own_lookups(|writer| writer.without_blocking(|writer| try_all(writer, &args[1], kind)));
+    *replies = own;
     Ok(writer.end_trial().map_err(Some).map(|mut redo| {
         let misses = redo.keep_only_calls();
+        // The records of the other kinds only name the keys to lock.
         if kind.is_final() {
+            writer.reader().add_lookups(lookups);
             writer.note_misses(misses);
         }
         redo

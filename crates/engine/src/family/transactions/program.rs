@@ -217,7 +217,8 @@ fn execute(
         (program.given, program.batch) = (given.clone(), batch);
     }
     writer.begin_trial();
-    writer.without_blocking(|writer| nested(writer, call, &mut reply));
+    let ((), lookups) =
+        writer.with_own_lookups(|writer| writer.without_blocking(|writer| nested(writer, call, &mut reply)));
     let redo = writer.end_trial();
     let mut used = writer.transactions().program.take().unwrap_or_default().used;
     if let Some(remote_keys) = writer.transactions().remote.take() {
@@ -227,6 +228,8 @@ fn execute(
         return Ok(Err(missing));
     }
     let redo = redo?;
+    reader.add_lookups(lookups);
+    reader.note(redo.key_misses());
     let report = writer.take_script_report().unwrap_or_default();
     if !report.is_empty() {
         reply.splice(..0, report.encode());

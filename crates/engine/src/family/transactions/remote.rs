@@ -55,6 +55,8 @@ struct TriedCall {
     /// Its units of work, and the bytes of data that it adds.
     work: usize,
     growth: usize,
+    /// Its keyspace hits and misses.
+    lookups: (u64, u64),
 }
 
 /// Whether a selected key stays at its shard. A scan of the whole database must find all keys in the scratch store.
@@ -71,7 +73,7 @@ fn random_of(seed: u64, position: usize) -> u64 {
     random.next()
 }
 
-/// Tries the calls on a remote key, on a scratch store that has it, and returns `work | growth | reply` for each.
+/// Tries the calls on a remote key, on a scratch store that has it, and returns `work | growth | hits | misses | reply` for each.
 ///
 /// The calls after a guess may never be made, so one that exceeds the budget only ends the list. Its error is its reply, unless
 /// the calls on another key have used the budget before.
@@ -91,11 +93,14 @@ pub(super) fn try_calls(
         let before = meter.spent();
         let mut reply = Vec::new();
         random.restore(random_of(head.id.number, position));
-        writer.without_blocking(|writer| nested(writer, &call, &mut reply));
+        let ((), (hits, misses)) = writer
+            .with_own_lookups(|writer| writer.without_blocking(|writer| nested(writer, &call, &mut reply)));
         let after = meter.spent();
         if is_first || !meter.has_refused() {
             put_varint(&mut results, after.work.saturating_sub(before.work));
             put_varint(&mut results, after.grown.saturating_sub(before.grown) as u64);
+            put_varint(&mut results, hits);
+            put_varint(&mut results, misses);
             put_bytes(&mut results, &reply);
         }
     }
@@ -130,7 +135,8 @@ impl RemoteKeys {
         let results = &mut Input::new(input.bytes()?);
         while !results.is_empty() {
             let [work, growth] = [results.varint()? as usize, results.varint()? as usize];
-            key.results.push(TriedCall { reply: results.bytes()?.to_vec(), work, growth });
+            let lookups = (results.varint()?, results.varint()?);
+            key.results.push(TriedCall { reply: results.bytes()?.to_vec(), work, growth, lookups });
         }
         self.keys.insert(name, key);
         Ok(())
@@ -195,6 +201,7 @@ fn call_on(
     key.count += 1;
     let tried = key.results.get(position).filter(|_| !key.has_guessed)?.clone();
     let random = random_of(remote.seed, position);
+    writer.reader().add_lookups(tried.lookups);
     if let Some(error) = error_in(&tried.reply) {
         writer.meter().note(tried.work as u64);
         return Some(Err(error));

@@ -183,13 +183,20 @@ impl Writer<'_> {
     pub(crate) fn redoing<R>(&mut self, run: impl FnOnce(&mut Self) -> R) -> R {
         let db_index = self.db_index;
         let fill = mem::replace(&mut self.database.fill, Fill::Room);
-        let lookups = mem::take(&mut self.database.counts.lookups);
         let changes = self.database.counts.changes;
-        let outcome = self.uncounted(|writer| writer.without_blocking(run));
+        let (outcome, _) =
+            self.with_own_lookups(|writer| writer.uncounted(|writer| writer.without_blocking(run)));
         self.database.counts.changes = changes;
-        (self.database.fill, self.database.counts.lookups) = (fill, lookups);
+        self.database.fill = fill;
         self.select(db_index);
         outcome
+    }
+
+    /// Returns the hits and misses of `run` instead of adding them to the database's.
+    pub(crate) fn with_own_lookups<R>(&mut self, run: impl FnOnce(&mut Self) -> R) -> (R, (u64, u64)) {
+        let earlier = mem::take(&mut self.database.counts.lookups);
+        let outcome = run(self);
+        (outcome, mem::replace(&mut self.database.counts.lookups, earlier).counts())
     }
 
     /// Whether a trial is running.

@@ -291,10 +291,10 @@ impl<'a> Run<'a> {
         if index.due(self.query.now_ms).next().is_some() {
             return Err(Interruption::Expired);
         }
-        let lock = engine.with(|engine| {
-            let own = engine.held_locks().find(|(database, ..)| *database == self.query.database);
-            own.map(|(.., (_, oldest))| IndexPoint::name_of(oldest.id)).unwrap_or_default()
-        });
+        let lock = engine
+            .with(|engine| engine.oldest_lock(self.query.database))
+            .map(IndexPoint::name_of)
+            .unwrap_or_default();
         let due_ms = index.next_due_ms().unwrap_or(u64::MAX);
         self.query.point.set(IndexPoint { version: self.local.version(), now_ms: *time_ms, due_ms, lock });
         let timeout = self.request.as_ref().and_then(|request| request.timeout);

@@ -3,10 +3,10 @@
 use std::thread;
 
 use anyhow::{Result, ensure};
-use meridian_testkit::{Client, Cluster, Value};
+use meridian_testkit::{Client, Cluster, Value, until};
 
 use super::{pipeline, until_blocked};
-use crate::databases::Application;
+use crate::{WITHIN, databases::Application};
 
 /// All readers of a stream get an entry, one consumer of a group does, and the end of the group ends a wait.
 pub(super) fn readers_wait_on_several_streams(cluster: &Cluster, application: &Application) -> Result<()> {
@@ -178,8 +178,16 @@ pub(super) fn ended_waits_leave_nothing_behind(cluster: &Cluster, application: &
         until_blocked(cluster, application, 1)?;
         producer.call(&["LPUSH", &first, "job"])?;
         worker.read()?;
-        let leavers = (0..4).map(|_| application.client(cluster, 1)).collect::<Result<Vec<_>>>()?;
-        leavers.into_iter().try_for_each(|mut leaver| leaver.send(&wait))?;
+        for _ in 0..4 {
+            let mut leaver = application.client(cluster, 1)?;
+            leaver.call(&["CLIENT", "SETNAME", "leaver"])?;
+            leaver.send(&wait)?;
+        }
+        until(WITHIN, "the disconnects", || {
+            worker
+                .call(&["CLIENT", "LIST"])
+                .is_ok_and(|list| list.as_str().is_some_and(|list| !list.contains("leaver")))
+        })?;
         worker.send(&["BRPOP", &second, "0"])?;
         until_blocked(cluster, application, 1)?;
         producer.call(&["LPUSH", &second, "job"])?;

@@ -6,7 +6,8 @@ use meridian_testkit::{Client, Cluster, Value, until};
 use super::pipeline;
 use crate::{
     WITHIN,
-    databases::{db, refused},
+    databases::{Application, db, refused},
+    metrics::number,
 };
 
 pub(super) fn info_counts_acknowledged_writes(client: &mut Client) -> Result<()> {
@@ -15,6 +16,36 @@ pub(super) fn info_counts_acknowledged_writes(client: &mut Client) -> Result<()>
         ensure!(info.as_str().is_some_and(|text| text.contains("db0:keys=4,")), "{info:?}");
     }
     Ok(())
+}
+
+/// Neither a key that a script only names nor a run that is discarded counts as a hit or a miss.
+pub(super) fn a_script_counts_the_lookups_that_it_makes(
+    cluster: &Cluster,
+    application: &Application,
+) -> Result<()> {
+    let client = &mut application.client(cluster, 0)?;
+    let mut subscriber = application.client(cluster, 0)?;
+    pipeline(client, "FLUSHDB; SET b 1; SETRANGE c 9000 x; CONFIG SET notify-keyspace-events Em")?;
+    subscriber.call(&["SUBSCRIBE", "__keyevent@0__:keymiss"])?;
+    let lookups = |client: &mut Client| -> Result<[f64; 2]> {
+        let info = client.call(&["INFO", "stats"])?;
+        let info = info.as_str().unwrap_or_default();
+        Ok([number(info, "keyspace_hits:")?, number(info, "keyspace_misses:")?])
+    };
+    let script = "for _, key in ipairs{'b', 'b', 'c', ARGV[1]} do redis.call('strlen', key) end";
+    // A new leader or a retry changes the counts.
+    until(WITHIN, "three hits and a miss", || {
+        let mut added = || -> Result<bool> {
+            let [hits, misses] = lookups(client)?;
+            client.call(&["EVAL", script, "3", "a", "{b}unused", "b", "d"])?;
+            Ok(lookups(client)? == [hits + 3.0, misses + 1.0])
+        };
+        added().is_ok_and(|is_exact| is_exact)
+    })?;
+    let event = subscriber.read()?;
+    ensure!(event.as_array().and_then(<[Value]>::last).and_then(Value::as_str) == Some("d"), "{event:?}");
+    client.call(&["CONFIG", "SET", "notify-keyspace-events", ""])?;
+    pipeline(client, "FLUSHDB").map(drop)
 }
 
 pub(super) fn a_retry_in_another_mode_runs_once(

@@ -22,7 +22,7 @@ fn named(list: &Json, name: &str) -> Json {
     list.as_array().and_then(|list| list.iter().find(|one| one["name"] == name)).cloned().unwrap_or_default()
 }
 
-fn scrape(cluster: &Cluster, node: usize) -> Result<String> {
+pub(super) fn scrape(cluster: &Cluster, node: usize) -> Result<String> {
     Ok(HttpClient::connect(cluster.nodes()[node].metrics_listen(), "", WITHIN)?.get("/metrics")?.body)
 }
 
