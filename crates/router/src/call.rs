@@ -34,6 +34,8 @@ pub struct ShardCall {
 struct Caller {
     has_left: Option<Arc<AtomicBool>>,
     on_behalf_of: Option<u64>,
+    /// The waiter of the part of which this call is a slice, if that is a blocking command.
+    blocking: Option<Arc<dyn WaitFor>>,
     /// The call is abandoned once the shard defers a part of it behind this many bytes of replies.
     early_bytes_max: Option<usize>,
 }
@@ -241,10 +243,10 @@ impl CallWaiter {
     }
 
     /// The waiter for one slice of a part.
-    pub(crate) fn for_slice(
-        whole: &dyn WaitFor,
-    ) -> (PartWaiter, oneshot::Receiver<Result<Bytes, ReplyError>>) {
-        CallWaiter::of(None, Caller { on_behalf_of: whole.on_behalf_of(), ..Caller::default() })
+    pub(crate) fn for_slice(whole: &BatchPart) -> (PartWaiter, oneshot::Receiver<Result<Bytes, ReplyError>>) {
+        let target = &whole.waiter.target;
+        let blocking = crate::local::may_block(whole.count, &whole.commands).then(|| Arc::clone(target));
+        CallWaiter::of(None, Caller { on_behalf_of: target.on_behalf_of(), blocking, ..Caller::default() })
     }
 
     fn of(
@@ -285,6 +287,7 @@ impl WaitFor for CallWaiter {
                 .lock()
                 .has_at_least(self.caller.early_bytes_max.unwrap_or(CollectedReplies::BYTES_MAX))
             && !self.caller.has_left.as_ref().is_some_and(|has_left| has_left.load(Ordering::Relaxed))
+            && self.caller.blocking.as_ref().is_none_or(|whole| whole.is_wanted())
     }
 
     fn on_behalf_of(&self) -> Option<u64> {

@@ -149,7 +149,7 @@ async fn send_slice(
         let reply = link.finder.transact((part.database, part.client), commands, part.deadline);
         return reply.ok_or(ReplyError::NOT_APPLIED_NO_LEADER)?.await;
     }
-    let (waiter, replies) = CallWaiter::for_slice(&*target);
+    let (waiter, replies) = CallWaiter::for_slice(part);
     let mut answers = CompletedParts::new();
     {
         let mut state = link.state.lock();

@@ -57,6 +57,9 @@ fn lasting_locks_are_reported_and_a_client_that_leaves_behind_them_takes_nothing
             until(WITHIN, "the locks", || total(cluster, "meridian_replica_prepared_transactions") > 0.0)?;
             let read: Vec<_> = "XREADGROUP GROUP g me BLOCK 0 STREAMS a b c d > > > >".split(' ').collect();
             shop.client(cluster, 0)?.send(&read)?;
+            for key in ["a", "b", "c", "d"] {
+                shop.client(cluster, 0)?.send(&[&read[..7], &[key, ">"]].concat())?;
+            }
 
             until(WITHIN, "their age", || total(cluster, "meridian_replica_oldest_lock_seconds") > 5.0)?;
             let finding = finds(cluster, "keys_locked", "shop", || Ok(()))?;
@@ -65,7 +68,8 @@ fn lasting_locks_are_reported_and_a_client_that_leaves_behind_them_takes_nothing
             cluster.node(2).resume()?;
             ensure!(writer.read()?.as_array().is_some());
             until(WITHIN, "no locks", || total(cluster, "meridian_replica_prepared_transactions") == 0.0)?;
-            ensure!(writer.call(&read)?.as_array().map(<[Value]>::len) == Some(4));
+            let unread = writer.call(&read)?;
+            ensure!(matches!(&unread, Value::Map(streams) if streams.len() == 4), "{unread:?}");
 
             cluster.node(2).kill();
             let address = cluster.nodes()[2].listen().to_string();
