@@ -20,6 +20,7 @@ pub mod search;
 pub mod settings;
 pub mod shebang;
 mod spec;
+pub mod staging;
 pub mod table;
 pub mod token;
 mod wait;

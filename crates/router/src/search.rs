@@ -12,7 +12,7 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 use meridian_command::{
     EngineCommand, ProxyCommand, ReplyError,
-    search::{Catalog, CatalogStamp, DocumentType},
+    search::{Catalog, CatalogStamp, DocumentType, IndexDefinition},
     wire::Replies,
 };
 use meridian_rt::{Backoff, Retry, blocking, clock::Instant};
@@ -31,6 +31,8 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_m
 const QUICK_REPLY_BYTES: usize = 256 << 10;
 const CONTENDED: ReplyError =
     ReplyError::new("TRYAGAIN The indexes or the slots of the database keep changing");
+const DROPPED_MEANWHILE: ReplyError =
+    ReplyError::new("ERR Another client has dropped the index after some of its documents were deleted");
 
 /// A client's demands on the freshness of its reads.
 pub trait Freshness: Sync {
@@ -260,18 +262,19 @@ impl SearchClient<'_> {
     /// Its reply.
     #[meridian_rt::boxed]
     pub async fn change(&self, command: ProxyCommand, args: &[&[u8]]) -> Result<(), ReplyError> {
-        let mut has_unlinked = false;
+        let mut emptied = None;
         let mut retry = Retry::until(BACKOFF, self.router.deadline());
         loop {
-            let error = match self.try_change(command, args, &mut has_unlinked).await {
+            let error = match self.try_change(command, args, &mut emptied).await {
                 Ok(true) => break,
                 Ok(false) if retry.wait().await.is_ok() => continue,
                 Ok(false) => CONTENDED,
                 Err(error) => error,
             };
-            return Err(if has_unlinked {
+            return Err(if let Some(index) = emptied {
                 ReplyError::from_text(format!(
-                    "TIMEOUT Some documents of the index are deleted, so repeat the command: {}",
+                    "TIMEOUT Some documents of the index {} are deleted, so drop it again: {}",
+                    index.name.escape_ascii(),
                     error.text()
                 ))
             } else {
@@ -286,16 +289,31 @@ impl SearchClient<'_> {
         Ok(())
     }
 
-    /// Returns false after a conflict.
+    /// Returns false after a conflict. `emptied` is the index whose documents a drop has begun to delete.
     async fn try_change(
         &self,
         command: ProxyCommand,
         args: &[&[u8]],
-        has_unlinked: &mut bool,
+        emptied: &mut Option<IndexDefinition>,
     ) -> Result<bool, ReplyError> {
         let (shard, before) = self.read_catalog(&[]).await?;
-        let after = edit::apply(before, command, args, self.permitted)?;
-        match (command, args) {
+        // An alias or a name may have been given to another index, whose documents must stay.
+        let begun = emptied.clone();
+        let mut args = args.to_vec();
+        if let Some(begun) = &begun {
+            let is_same = |index: &&IndexDefinition| {
+                (&index.name, &index.prefixes, index.document_type)
+                    == (&begun.name, &begun.prefixes, begun.document_type)
+            };
+            if before.find(&begun.name).filter(is_same).is_none() {
+                *emptied = None;
+                return Err(DROPPED_MEANWHILE);
+            }
+            args[0] = &begun.name;
+        }
+        let named = args.first().and_then(|name| before.find(name)).cloned();
+        let after = edit::apply(before, command, &args, self.permitted)?;
+        match (command, &args[..]) {
             (ProxyCommand::FtCreate | ProxyCommand::FtAlter, [name, ..]) => {
                 if let Some(index) =
                     after.find(name).filter(|index| index.document_type == DocumentType::Json)
@@ -306,8 +324,9 @@ impl SearchClient<'_> {
                 }
             }
             // The definition goes last, so that a retry completes the command.
-            (ProxyCommand::FtDropindex, [name, [_, ..]])
-                if !self.unlink_documents(name, shard.stamp, has_unlinked).await? =>
+            (ProxyCommand::FtDropindex, [_, [_, ..]])
+                if let Some(index) = &named
+                    && !self.unlink_documents(index, shard.stamp, emptied).await? =>
             {
                 return Ok(false);
             }
@@ -319,10 +338,11 @@ impl SearchClient<'_> {
     /// Deletes the documents of an index in batches. Returns false if the catalog or the slots change meanwhile.
     async fn unlink_documents(
         &self,
-        name: &[u8],
+        index: &IndexDefinition,
         stamp: CatalogStamp,
-        has_unlinked: &mut bool,
+        emptied: &mut Option<IndexDefinition>,
     ) -> Result<bool, ReplyError> {
+        let name = &index.name[..];
         let leaders = SearchClient { freshness: None, ..*self };
         let mut has_more = true;
         while std::mem::take(&mut has_more) {
@@ -336,7 +356,9 @@ impl SearchClient<'_> {
                 if !keys.is_empty() && !self.order(shard, EngineCommand::UnlinkDocuments, &args).await? {
                     return Ok(false);
                 }
-                *has_unlinked |= !keys.is_empty();
+                if !keys.is_empty() {
+                    emptied.get_or_insert_with(|| index.clone());
+                }
             }
         }
         Ok(true)

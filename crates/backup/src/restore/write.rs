@@ -10,6 +10,7 @@ use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use meridian_admin::ClosedDatabase;
 use meridian_command::{
     EngineCommand, Protocol, ReplyError,
+    staging::RESTORE_PREFIX,
     wire::{Head, encode},
 };
 use meridian_engine::RdbItem;
@@ -90,7 +91,7 @@ struct StagedKey {
 
 impl StagedKey {
     fn for_key(key: &[u8]) -> StagedKey {
-        let prefix = format!("meridian-restore:{:016x}:", random::next_u64());
+        let prefix = format!("{RESTORE_PREFIX}{:016x}:", random::next_u64());
         StagedKey { name: name_in_slot(prefix.as_bytes(), slot_of(key)), length: 0 }
     }
 }

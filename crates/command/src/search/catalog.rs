@@ -26,10 +26,10 @@ pub struct IndexDefinition {
 }
 
 impl IndexDefinition {
-    /// Whether a key has one of the prefixes.
+    /// Whether a key has one of the prefixes, and is no staging key.
     #[inline]
     pub fn covers(&self, key: &[u8]) -> bool {
-        self.prefixes.iter().any(|prefix| key.starts_with(prefix))
+        self.prefixes.iter().any(|prefix| key.starts_with(prefix)) && !crate::staging::is_staging_key(key)
     }
 
     /// Whether every key that it covers begins with one of the `permitted` prefixes.

@@ -10,7 +10,7 @@ use crate::{
 /// How SAVE and BGSAVE differ from Redis.
 const SAVED: &str = "Writes a point-in-time snapshot of all shards to `dump.rdb` in the data directory (`CONFIG GET dir`) \
      of the node that the caller is connected to. Durability does not depend on this file: every write is \
-     on disk before its reply. Only for users of the database `default`. Refused by a process with an encrypted \
+     in the replicated log. Only for users of the database `default`. Refused by a process with an encrypted \
      data directory.";
 /// How SYNC differs from Redis.
 const SENT: &str = "Only fetches a snapshot, as `redis-cli --rdb` does. A replica needs `PSYNC`.";

@@ -193,7 +193,7 @@ pub(super) const CLUSTER_SETSLOT: Row = elsewhere("CLUSTER|SETSLOT", AtLeast(4),
 pub(super) const CLUSTER_SAVECONFIG: Row = Row::local("CLUSTER|SAVECONFIG", Cluster, Exactly(2))
     .flags(CHANGES)
     .doc("3.0.0", "Saves the cluster map to disk, where it always is.", "O(1)")
-    .differs("Does nothing: every write is on disk before its reply.");
+    .differs("Does nothing: every write is in the replicated log.");
 
 pub(super) const ASKING: Row = Row::local("ASKING", Cluster, Exactly(1))
     .family(Categories::CONNECTION)

@@ -39,7 +39,7 @@ pub(crate) struct InitArguments {
     #[command(flatten)]
     target: ClusterTarget,
     /// Initial number of shards; change it later with `meridian db alter default --spread`. With more than one,
-    /// commands whose keys span shards are rejected
+    /// commands whose keys span shards are slower
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1024))]
     shards: u32,
     /// Number of replicas per shard: 1, 3, 5 or 7. A cluster with fewer nodes keeps fewer replicas until more nodes

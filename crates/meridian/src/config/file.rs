@@ -108,7 +108,7 @@ fn redis_conf_hint(key: &str) -> Option<String> {
             return Some(format!("; this setting is stored in the cluster, use `CONFIG SET {key}`"));
         }
         "save" | "appendonly" | "appendfsync" => {
-            return Some("; leave it out, every write is on disk before its reply".to_owned());
+            return Some("; leave it out, every write is in the replicated log".to_owned());
         }
         _ => return None,
     };

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use meridian_command::{EngineCommand, Route, wire};
+use meridian_command::{EngineCommand, Route, staging::is_staging_key, wire};
 use meridian_engine::{
     DurabilityOrder, DurabilityState,
     entry::{Builder, Header, SectionHead},
@@ -43,8 +43,11 @@ impl AppliedDurability {
     }
 }
 
-/// [`may_be_lost`] for all commands of a batch, including nested ones.
+/// [`may_be_lost`] for all commands of a batch, including nested ones. None may name a staging key.
 fn all_may_be_lost(batch: &[u8]) -> bool {
+    if wire::first_keys(batch).any(|(_, key)| is_staging_key(key)) {
+        return false;
+    }
     // Most batches need not be parsed.
     wire::commands(batch).all(may_be_lost)
         || wire::Records::new(batch).flatten().all(|call| match call.head.command {
@@ -134,8 +137,14 @@ mod tests {
         ];
         assert!(!synced.into_iter().any(may_be_lost));
         assert!([C::Set, C::Get, C::Eval, C::Dbsize].into_iter().all(may_be_lost));
-        for (command, is_volatile) in [(C::Set, true), (C::Flushdb, false), (C::Restore, false)] {
-            let exec = wire::record(C::ExecuteAll, &[b"", &wire::record(command, &[])]);
+        for (command, key, is_volatile) in [
+            (C::Rename, "a", true),
+            (C::Flushdb, "", false),
+            (C::Restore, "a", false),
+            (C::Rename, "meridian-restore:1:{2}", false),
+            (C::Hset, "a:meridian-import:{2}", false),
+        ] {
+            let exec = wire::record(C::ExecuteAll, &[b"", &wire::record(command, &[key.as_bytes()])]);
             assert_eq!(all_may_be_lost(&exec), is_volatile);
             assert_eq!(all_may_be_lost(&wire::record(C::ExecuteOnce, &[b"", b"", &exec])), is_volatile);
         }

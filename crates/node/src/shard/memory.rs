@@ -18,7 +18,7 @@ pub struct NodeMemory {
     peak: AtomicUsize,
     keys: AtomicUsize,
     expiring: AtomicUsize,
-    /// Changes whenever a replica has found the limit exceeded.
+    /// Changes whenever a replica has found a limit exceeded.
     pressure: watch::Sender<()>,
 }
 
@@ -48,6 +48,11 @@ impl NodeMemory {
     /// The number of keys; with `expiring`, only of those that have an expiry.
     pub(super) fn keys(&self, expiring: bool) -> usize {
         if expiring { &self.expiring } else { &self.keys }.load(Ordering::Relaxed)
+    }
+
+    /// Wakes the proposers to evict.
+    pub(super) fn signal_pressure(&self) {
+        self.pressure.send_replace(());
     }
 
     /// Subscribes to notifications that the limit is exceeded.
@@ -91,7 +96,7 @@ impl ReplicaMemory {
         replace(&self.node.keys, &self.keys, keys);
         replace(&self.node.expiring, &self.expiring, expiring);
         if limit.is_some_and(|limit| self.node.bytes() > limit) {
-            self.node.pressure.send_replace(());
+            self.node.signal_pressure();
         }
     }
 }

@@ -434,6 +434,10 @@ impl ShardState {
         let engine = &mut self.engine.write().engine;
         engine.count_indexes(database);
         self.note_memory(engine);
+        // A build grows without any entry, whose proposal would evict.
+        if engine.over_limit().any(|over| over == database) {
+            self.memory.node().signal_pressure();
+        }
     }
 
     /// Keys to evict, and the policy they were chosen by.

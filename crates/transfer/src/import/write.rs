@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use meridian_client::{ErrorClass, RoutedRequest, ServerClient};
+use meridian_command::staging::IMPORT_SUFFIX;
 use meridian_engine::{Dialect, Plain};
 use meridian_resp::Value;
 use meridian_topology::{hash_tag, slot_of};
@@ -215,20 +216,25 @@ pub fn replace_keys(
 /// the pieces of an interrupted run.
 fn staging_name(key: &[u8]) -> Vec<u8> {
     if hash_tag(key).is_some() {
-        return [key, b":meridian-import:"].concat();
+        return [key, IMPORT_SUFFIX].concat();
     }
     let prefix = key.split(|byte| *byte == b'{').next().unwrap_or_default();
-    name_in_slot(&[prefix, b":meridian-import:"].concat(), slot_of(key))
+    name_in_slot(&[prefix, IMPORT_SUFFIX].concat(), slot_of(key))
 }
 
 #[cfg(test)]
 mod tests {
+    use meridian_command::staging::is_staging_key;
+    use meridian_topology::Slot;
+
     use super::*;
 
     #[test]
     fn a_staging_key_is_in_the_slot_of_its_key() {
         for key in ["", "app:1", "{user}:1", "a{}b", "a{b", "a}b", "{}{c}"].map(str::as_bytes) {
             assert_eq!(slot_of(&staging_name(key)), slot_of(key), "{}", key.escape_ascii());
+            assert!(is_staging_key(&staging_name(key)) && !is_staging_key(key), "{}", key.escape_ascii());
         }
+        assert!(Slot::all().all(|slot| is_staging_key(&name_in_slot(IMPORT_SUFFIX, slot))));
     }
 }

@@ -65,6 +65,9 @@ fn rights_and_limits_hold_for_indexes() {
         &a_query_has_a_budget,
         &bad_definitions_change_nothing,
         &a_large_write_does_not_grow_every_index,
+        &a_build_evicts_without_a_write,
+        &a_staging_key_is_no_document,
+        &a_drop_stays_with_its_index_when_the_alias_moves,
     ]);
 }
 
@@ -157,6 +160,38 @@ fn a_large_write_does_not_grow_every_index(cluster: &mut Cluster) -> Result<()> 
     refused(&call(&mut client, "FT.SEARCH i9 *"), "OOM")?;
     call(&mut client, "DEL large")?;
     until(WITHIN, "the rebuild", || call(&mut client, "FT.SEARCH i9 *").is_ok())
+}
+
+fn a_build_evicts_without_a_write(cluster: &mut Cluster) -> Result<()> {
+    db(cluster, &["create", "cache"])?;
+    let mut client = fill(connect(cluster, &Application::new(cluster, "cache")?, 0)?, 200)?;
+    call(&mut client, "FT.DROPINDEX books")?;
+    db(cluster, &["alter", "cache", "--memory", "400KB", "--eviction", "allkeys-lru"])?;
+    call(&mut client, CREATE)?;
+    until(WITHIN, "a smaller index", || count(&mut client).is_ok_and(|count| (1..BOOKS).contains(&count)))
+}
+
+fn a_staging_key_is_no_document(cluster: &mut Cluster) -> Result<()> {
+    let mut client = fill(cluster.client(0)?, 1)?;
+    call(&mut client, "HSET book:new:meridian-import:{7} text half")?;
+    ensure!(count(&mut client)? == BOOKS);
+    call(&mut client, "RENAME book:new:meridian-import:{7} book:new")?;
+    ensure!(count(&mut client)? == BOOKS + 1);
+    Ok(())
+}
+
+fn a_drop_stays_with_its_index_when_the_alias_moves(cluster: &mut Cluster) -> Result<()> {
+    let mut client = fill(cluster.client(0)?, 1)?;
+    client.pipeline(&(0..30_000).map(|at| words(&format!("HSET old:{at} t 1"))).collect::<Vec<_>>())?;
+    client.pipeline(&["FT.CREATE old PREFIX 1 old: SCHEMA t TAG", "FT.ALIASADD live old"].map(words))?;
+    let all = call(&mut client, "DBSIZE")?;
+    let mut dropper = cluster.client(0)?;
+    dropper.send(&words("FT.DROPINDEX live DD"))?;
+    until(WITHIN, "the first deletion", || call(&mut client, "DBSIZE").is_ok_and(|left| left != all))?;
+    call(&mut client, "FT.ALIASUPDATE live books")?;
+    ensure!(dropper.read()?.as_str() == Some("OK"));
+    ensure!(call(&mut client, "DBSIZE")? == Value::Integer(BOOKS) && count(&mut client)? == BOOKS);
+    Ok(())
 }
 
 fn a_query_has_a_budget(cluster: &mut Cluster) -> Result<()> {

@@ -33,7 +33,9 @@ const OVERDRAFT_SHARE: usize = 4;
 const OVERDRAWN_GROWTH_MAX: usize = 256 << 10;
 /// The delay of the rebuild after the first crash. It doubles with each further one, six times.
 const CRASH_DELAY: Duration = Duration::from_secs(1);
-const NO_ROOM: ReplyError = ReplyError::new("OOM The index does not fit into the database's memory");
+const NO_ROOM: ReplyError = ReplyError::new(
+    "OOM The index does not fit into the database's memory: raise the limit, or drop the index without DD",
+);
 
 /// The state of one index on one replica.
 #[derive(Clone, Debug, Default, PartialEq)]
