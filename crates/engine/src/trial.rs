@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::{
     budget::{CommandLimits, Spent},
-    effect::{Effect, EventClass},
+    effect::Effect,
     engine::call::nested,
     family::Outcome,
     keyspace::Writer,
@@ -107,18 +107,6 @@ impl Redo {
         let others = self.steps.extract_if(.., |step| !matches!(step, RedoStep::Call { .. }));
         others
             .flat_map(|step| if let RedoStep::Effects(effects) = step { effects } else { Vec::new() })
-            .collect()
-    }
-
-    /// The `keymiss` events of the commands that have changed nothing.
-    pub(crate) fn key_misses(&self) -> Vec<Effect> {
-        let effects = self
-            .steps
-            .iter()
-            .flat_map(|step| if let RedoStep::Effects(effects) = step { &effects[..] } else { &[] });
-        effects
-            .filter(|effect| matches!(effect, Effect::Event { class: EventClass::Missed, .. }))
-            .cloned()
             .collect()
     }
 

@@ -229,7 +229,6 @@ fn execute(
     }
     let redo = redo?;
     reader.add_lookups(lookups);
-    reader.note(redo.key_misses());
     let report = writer.take_script_report().unwrap_or_default();
     if !report.is_empty() {
         reply.splice(..0, report.encode());
@@ -247,5 +246,7 @@ fn execute(
     if let Some((name, stored)) = name.zip(stored.filter(|stored| earlier.as_ref() != Some(stored))) {
         splitter.add_answer(&without_key(call.clone()), &name, &stored);
     }
-    Ok(Ok(ProgramResult { reply, writes: splitter.finish() }))
+    let (writes, misses) = splitter.finish();
+    reader.note(misses);
+    Ok(Ok(ProgramResult { reply, writes }))
 }

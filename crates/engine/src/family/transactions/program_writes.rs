@@ -61,6 +61,8 @@ pub(super) struct WriteSplitter<'h> {
     /// The bytes of data that the run has added, on all shards together.
     growth: u64,
     writes: BTreeMap<ShardId, ProgramWrites>,
+    /// The `keymiss` events of the commands that no shard repeats.
+    misses: Vec<Effect>,
 }
 
 impl<'h> WriteSplitter<'h> {
@@ -72,11 +74,18 @@ impl<'h> WriteSplitter<'h> {
             may_write,
             growth: meter.grown(),
             writes: BTreeMap::new(),
+            misses: Vec::new(),
         }
     }
 
-    pub(super) fn finish(self) -> Vec<ProgramWrites> {
-        self.writes.into_values().collect()
+    /// The writes, and the `keymiss` events that they do not raise.
+    pub(super) fn finish(self) -> (Vec<ProgramWrites>, Vec<Effect>) {
+        (self.writes.into_values().collect(), self.misses)
+    }
+
+    fn note_misses(&mut self, effects: &[Effect]) {
+        let is_miss = |effect: &&Effect| matches!(effect, Effect::Event { class: EventClass::Missed, .. });
+        self.misses.extend(effects.iter().filter(is_miss).cloned());
     }
 
     /// Appends a record. The terms are `arriving u64 | time u64 | growth u64 | fill u64`, and `random u64 | hash of the reply u64` for each record.
@@ -155,6 +164,7 @@ impl<'h> WriteSplitter<'h> {
                     }
                 }
                 RedoStep::Effects(effects) => {
+                    self.note_misses(effects);
                     for effect in effects {
                         if let Effect::Published { shard, channel, payload, .. } = effect {
                             let args = [&[u8::from(*shard)][..], channel, payload];
@@ -222,6 +232,7 @@ impl<'h> WriteSplitter<'h> {
     fn add_values(&mut self, writer: &mut Writer<'_>) -> Outcome {
         let mut changed: BTreeMap<(u8, Box<[u8]>), Vec<&str>> = BTreeMap::new();
         let effects = writer.take_effects();
+        self.note_misses(&effects);
         for effect in &effects {
             if let Effect::Changed(at) | Effect::Removed(at) = effect {
                 changed.entry((at.db_index, at.key.clone())).or_default();

@@ -271,8 +271,15 @@ fn move_element(
     let is_timeout =
         |text: &[u8]| parse_f64(text).is_some_and(|seconds| (0.0..TIMEOUT_MAX).contains(&seconds));
     let mut call = |command, args: &[&[u8]]| {
+        // The client's command counts no hit or miss, and raises no `keymiss` event.
+        let is_remote =
+            writer.transactions().remote.as_ref().is_some_and(|remote| remote.keys.contains_key(args[0]));
+        if command == C::Type && !is_remote && writer.reader().peek(args[0]).is_none() {
+            return b"+none\r\n".to_vec();
+        }
         let mut reply = Vec::new();
-        nested(writer, &Call::of(Head { command, ..head }, args), &mut reply);
+        writer
+            .with_own_lookups(|writer| nested(writer, &Call::of(Head { command, ..head }, args), &mut reply));
         reply
     };
     let (from, to, ends) = match (head.command, args) {
