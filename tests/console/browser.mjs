@@ -1,6 +1,6 @@
 // Opens the console in Chromium. Every test also fails on a script error, a violation of the
 // Content-Security-Policy, a script dialog or a request to another origin.
-/* global addEventListener, reportViolation */
+/* global addEventListener */
 import assert from "node:assert/strict";
 import { chromium } from "playwright-core";
 import { devUrl } from "./cluster.mjs";
@@ -19,9 +19,10 @@ export async function openUrl(test, url) {
   page.on("pageerror", (error) => faults.push(error.message));
   page.on("dialog", (dialog) => faults.push(`dialog: ${dialog.message()}`) && dialog.dismiss());
   page.on("request", (request) => new URL(request.url()).origin === new URL(url).origin || faults.push(request.url()));
-  await page.exposeFunction("reportViolation", (directive) => faults.push(`violates ${directive}`));
   await page.addInitScript(() =>
-    addEventListener("securitypolicyviolation", (event) => reportViolation(event.violatedDirective)),
+    addEventListener("securitypolicyviolation", (event) => {
+      throw new Error(`violates ${event.violatedDirective}`);
+    }),
   );
   test.after(async () => {
     await page.close();
