@@ -44,8 +44,8 @@ impl ClusterClient {
             cluster: bytes_of_u128(map.cluster.0),
             epoch,
             timeout_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
-            proxy: None,
             with_proxies: true,
+            ..AwaitEpochRequest::default()
         };
         let nodes = map.nodes.keys().copied().filter(|node| !map.is_decommissioned(*node));
         let calls = nodes.map(|node| {

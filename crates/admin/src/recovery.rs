@@ -14,12 +14,15 @@ use std::{
 
 use bytes::Bytes;
 use meridian_proto::{
-    admin::{GoOnAloneRequest, ListReplicasRequest, SetNodeStateRequest, change_database_request::Change},
+    admin::{
+        GoOnAloneRequest, ListReplicasRequest, ListReplicasResponse, MoveDatabaseRequest,
+        SetNodeStateRequest, change_database_request::Change,
+    },
     convert::bytes_of_u128,
     meta,
 };
 use meridian_rt::{Backoff, Retry};
-use meridian_topology::{ClusterMap, Format, NodeId, NodeInfo, ShardId};
+use meridian_topology::{ClusterMap, Format, NodeId, NodeInfo, ShardId, SlotMove};
 
 use crate::{AdminError, NodeClient};
 use assess::{SurvivingReplicas, leaderless_groups};
@@ -66,8 +69,10 @@ pub enum RecoveryEvent {
     Reactivated(Vec<NodeId>),
     /// The database of this name had slots on a shard without a surviving replica.
     KeysLost(String),
-    /// The database of this name was moving to a shard without a surviving replica.
+    /// The database of this name was moving from a recovered shard, or to one without a surviving replica.
     SlotMoveCancelled(String),
+    /// A node has these files, with keys of slots that a recovered shard no longer owns.
+    KeysSaved(NodeId, Vec<String>),
 }
 
 /// The nodes that are left of a cluster.
@@ -157,6 +162,9 @@ impl Survivors {
         let (explained, unexplained): (Vec<_>, Vec<_>) =
             groups.iter().partition(|group| group.is_explained());
         let (dead, alive): (Vec<_>, Vec<_>) = explained.into_iter().partition(|group| group.logs.is_empty());
+        for name in self.give_up_moves(&alive, &dead).await? {
+            report(RecoveryEvent::SlotMoveCancelled(name))?;
+        }
         for group in alive.iter().filter(|group| group.shard != ShardId::META) {
             report(self.force_single_voter(group).await?)?;
         }
@@ -179,14 +187,64 @@ impl Survivors {
         bytes_of_u128(self.map.cluster.0)
     }
 
+    async fn replicas_of(&self, client: &NodeClient) -> Result<ListReplicasResponse, AdminError> {
+        let request = ListReplicasRequest { cluster: self.cluster_id() };
+        client.call(SURVIVOR_CALL_TIMEOUT, |mut stub| async move { stub.list_replicas(request).await }).await
+    }
+
+    /// Gives up the slot moves from the groups that are `alive`, because those close the moving slots when they recover. A move to
+    /// a `dead` one ends when that is abandoned. Returns the names of the databases.
+    async fn give_up_moves(
+        &self,
+        alive: &[&LeaderlessGroup],
+        dead: &[&LeaderlessGroup],
+    ) -> Result<Vec<String>, RecoveryError> {
+        let has = |groups: &[&LeaderlessGroup], shard| groups.iter().any(|group| group.shard == shard);
+        let is_affected = &|moving: &SlotMove| has(alive, moving.from) && !has(dead, moving.to);
+        let attempt = |client: NodeClient| async move {
+            let map = client.leader_view(SURVIVOR_CALL_TIMEOUT).await?.map;
+            let moving = map
+                .databases
+                .values()
+                .filter(|one| !one.dropped && one.moving.as_ref().is_some_and(is_affected));
+            let names: Vec<String> = moving.map(|database| database.name.clone()).collect();
+            for name in &names {
+                let request = MoveDatabaseRequest { name: name.clone(), give_up: true, ..Default::default() };
+                client
+                    .call(SURVIVOR_CALL_TIMEOUT, |mut stub| async move { stub.move_database(request).await })
+                    .await?;
+            }
+            Ok(names)
+        };
+        self.at_any_node("a slot move cannot be cancelled", attempt).await
+    }
+
+    /// Waits until the shards have saved and removed their keys in the slots of others.
+    ///
+    /// # Errors
+    /// If that times out, as on a full disk.
+    #[meridian_rt::boxed]
+    pub async fn await_salvage(&self) -> Result<Vec<RecoveryEvent>, RecoveryError> {
+        let attempt = || async {
+            let mut events = Vec::new();
+            for (node, client) in &self.clients {
+                if self.replicas_of(client).await?.replicas.iter().any(|replica| replica.has_strays) {
+                    return Err(AdminError::Invalid(format!("keep node {node} running, and see its log")));
+                }
+                let mut files = client.status(SURVIVOR_CALL_TIMEOUT).await?.salvage;
+                files.retain(|file| file.contains("stray-shard-"));
+                events.extend((!files.is_empty()).then_some(RecoveryEvent::KeysSaved(*node, files)));
+            }
+            Ok(events)
+        };
+        retry_step("the keys of moved slots are not saved yet", attempt).await
+    }
+
     async fn leaderless(&self) -> Result<Vec<LeaderlessGroup>, AdminError> {
         let mut replicas = SurvivingReplicas::new();
         let mut opening = BTreeMap::new();
         for (node, client) in &self.clients {
-            let request = ListReplicasRequest { cluster: self.cluster_id() };
-            let answer = client
-                .call(SURVIVOR_CALL_TIMEOUT, |mut stub| async move { stub.list_replicas(request).await });
-            let answer = answer.await?;
+            let answer = self.replicas_of(client).await?;
             opening.extend(answer.opening.into_iter().map(|shard| (ShardId(shard), *node)));
             replicas.insert(*node, answer.replicas);
         }

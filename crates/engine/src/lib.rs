@@ -74,7 +74,7 @@ pub use rdb::{
     PlainProducers, PlainStream, RdbError, RdbFile, RdbItem,
 };
 pub use running::RunningScripts;
-pub use slot_move::{NoSuchSlotMove, SlotMoveChunk, SlotMoveOrder, SlotMoveReply};
+pub use slot_move::{NoSuchSlotMove, SlotAssignment, SlotMoveChunk, SlotMoveOrder, SlotMoveReply};
 pub use snapshot::{CorruptSnapshot, Restorer};
 pub use stats::{CallCount, DatabaseStats, KeyspaceStats, ScriptStats, Stats};
 pub use trace::{CallTrace, Hazard, TraceLevel, TracedKey};

@@ -13,6 +13,7 @@
 //!
 //! All of this is replicated state, and part of snapshots and of the digest.
 
+mod assignment;
 mod change_log;
 mod home;
 mod importing;
@@ -20,6 +21,7 @@ mod items;
 mod order;
 mod source;
 
+pub use assignment::SlotAssignment;
 pub(crate) use change_log::{Change, ChangeLog};
 pub(crate) use home::{Home, HostingState, SlotHold};
 pub(crate) use importing::{ImportPosition, Importing};

@@ -161,6 +161,7 @@ impl Member {
             replace_after: options.replace_after,
             rebalance_after: options.rebalance_after,
             heartbeat_bytes: Default::default(),
+            forgotten: tokio::sync::Notify::new(),
             open_close_lock: tokio::sync::Mutex::default(),
             conditions: ConditionTracker::new(id),
             log: log.clone(),

@@ -28,6 +28,7 @@ mod memory;
 mod meter;
 mod notifications;
 mod proposer;
+pub(crate) mod recovery;
 mod resolver;
 mod scripts;
 pub(crate) mod search;

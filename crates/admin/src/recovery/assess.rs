@@ -6,7 +6,7 @@ use std::{
 };
 
 use meridian_proto::admin::HeldReplica;
-use meridian_topology::{ClusterMap, Durability, NodeId, ShardId};
+use meridian_topology::{ClusterMap, DatabaseId, Durability, NodeId, ShardId};
 
 /// The replicas that each surviving node reports.
 pub(super) type SurvivingReplicas = BTreeMap<NodeId, Vec<HeldReplica>>;
@@ -37,6 +37,8 @@ pub struct LeaderlessGroup {
     pub(super) can_elect: Option<bool>,
     /// A surviving node that has not opened its replica, which may hold data.
     closed: Option<NodeId>,
+    /// The names of the databases with a slot move that the best replica has not applied.
+    missed_moves: Vec<String>,
 }
 
 /// The groups that have no leader. `opening` names a survivor that has a log of the shard, and has not opened it yet.
@@ -92,7 +94,11 @@ pub(super) fn leaderless_groups(
         let is_closed =
             |node: &NodeId| held.contains_key(node) && !replicas.iter().any(|(holder, _)| holder == node);
         let opening = opening.get(&shard).copied();
+        let missed = best.iter().flat_map(|(_, replica)| &replica.missed_moves);
         leaderless.push(LeaderlessGroup {
+            missed_moves: missed
+                .filter_map(|id| Some(map.databases.get(&DatabaseId(*id))?.name.clone()))
+                .collect(),
             closed: info.replicas.keys().copied().find(is_closed).filter(|_| logs.is_empty()).or(opening),
             shard,
             is_in_memory,
@@ -171,6 +177,14 @@ impl fmt::Display for LeaderlessGroup {
             f,
             "Later writes that only nodes {} had are lost, even acknowledged ones",
             node_list(&self.lost)
+        )?;
+        if self.missed_moves.is_empty() {
+            return Ok(());
+        }
+        write!(
+            f,
+            ". The copy predates a slot move of {}: the slots that have moved to it lack even older keys",
+            self.missed_moves.join(", ")
         )
     }
 }
@@ -183,6 +197,8 @@ mod tests {
 
     fn replica(last_term: u64, last_index: u64, voters: &[u64], leads: bool) -> HeldReplica {
         HeldReplica {
+            missed_moves: Vec::new(),
+            has_strays: false,
             shard: 1,
             last_term,
             last_index,

@@ -172,12 +172,7 @@ impl Engine {
             if count <= remembered {
                 continue;
             }
-            while let [own @ (key, _), later @ ..] = *located
-                && key.as_ptr() < call.bytes.as_ptr_range().end
-            {
-                writer.expect_key(*own);
-                *located = later;
-            }
+            expect_key_of(&mut writer, &call, located);
             let unfenced = wire::unfenced(&call);
             let (token, call) = unfenced.as_ref().map_or((None, &call), |(token, call)| (Some(*token), call));
             let origin =
@@ -226,6 +221,21 @@ impl Engine {
             self.store.shared.throttle.note_section(head, defers, reply_bytes);
         }
         Ok(())
+    }
+}
+
+/// Passes the prefetched keys up to that of `call`, and gives the writer its location.
+#[inline]
+fn expect_key_of<'w, 'k: 'w>(
+    writer: &mut Writer<'w>,
+    call: &Call<'_>,
+    located: &mut &[(&'k [u8], KeyLocation)],
+) {
+    while let [own @ (key, _), later @ ..] = *located
+        && key.as_ptr() < call.bytes.as_ptr_range().end
+    {
+        writer.expect_key(*own);
+        *located = later;
     }
 }
 

@@ -5,7 +5,7 @@ use meridian_topology::{DatabaseId, Feature, Fence, Slot, SlotOwner, SlotRange};
 use super::{Engine, redirect};
 use crate::{
     keyspace::DB_COUNT,
-    slot_move::{HostingState, NoSuchSlotMove, SlotMoveChunk},
+    slot_move::{Home, HostingState, NoSuchSlotMove, SlotAssignment, SlotMoveChunk},
 };
 
 /// The state of a move according to the target shard's log.
@@ -103,12 +103,22 @@ impl Engine {
     }
 
     /// The databases with stray keys, each with the slots that other shards serve. Before format 5, a proxy with a
-    /// stale map could write to such slots.
+    /// stale map could write to such slots. A recovered shard has them if it has missed a move.
     pub fn strays(&self) -> impl Iterator<Item = (DatabaseId, Vec<SlotRange>)> {
         self.store.moved().filter_map(|(id, database)| {
             let away = Some(database.home.settled_away()).filter(|away| !away.is_empty())?;
             let mut keyspaces = (0..DB_COUNT).filter_map(|db_index| database.keyspace(db_index));
             keyspaces.any(|keyspace| keyspace.keys_in(&away) > 0).then_some((DatabaseId(id), away))
+        })
+    }
+
+    /// Whether a database has stray keys, also during a move.
+    pub fn has_strays(&self) -> bool {
+        self.store.moved().any(|(_, database)| {
+            let foreign = database.home.foreign();
+            (0..DB_COUNT)
+                .filter_map(|db_index| database.keyspace(db_index))
+                .any(|keyspace| keyspace.keys_in(&foreign) > 0)
         })
     }
 
@@ -137,6 +147,15 @@ impl Engine {
             Some(database) => database.home.is_served() && database.home.changed.max(1) >= version,
             None => version <= 1,
         }
+    }
+
+    /// Whether this shard's log lacks a step of a move that has ended.
+    pub fn is_behind(&self, database: DatabaseId, assigned: &SlotAssignment) -> bool {
+        let Some(database) = self.store.databases.get(&database.0) else {
+            return Home::default().is_behind(assigned, false);
+        };
+        let mut keyspaces = (0..DB_COUNT).filter_map(|db_index| database.keyspace(db_index));
+        database.home.is_behind(assigned, keyspaces.any(|keyspace| keyspace.keys() > 0))
     }
 
     /// The fence that this shard enforces on a database.

@@ -2,7 +2,7 @@
 //! [`crate::slot_move`] describes how the steps fit together.
 
 use meridian_command::{Args, ReplyError, ReplyWriter, wire::HELD_WHILE_CLOSED};
-use meridian_topology::{SlotOwner, SlotRange, all_slots, are_valid_ranges};
+use meridian_topology::{Feature, SlotOwner, SlotRange, all_slots, are_valid_ranges};
 
 use super::Outcome;
 use crate::{
@@ -58,6 +58,20 @@ pub(crate) fn order(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
             writer.home().standing = HostingState::Freeing(runs);
         }
         SlotMoveOrder::Sweep { .. } => return Err(CHANGED),
+        SlotMoveOrder::Assign(assigned) => {
+            let has_keys = writer.has_keys(&[all_slots()]);
+            if writer.home().is_behind(&assigned, has_keys) {
+                // Such keys are older than any move that has brought their slots back.
+                writer.free_hidden(usize::MAX);
+                *writer.home() = Home::assigned(&assigned);
+            }
+        }
+        SlotMoveOrder::Suspend { version, to, runs } => {
+            check_runs(&runs)?;
+            writer.free_hidden(usize::MAX);
+            lend(writer.home(), SlotOwner { shard: to, version }, runs, 0)?;
+            close_slots(writer);
+        }
         SlotMoveOrder::Free => {
             let left = writer.free_hidden(KEYS_FREED);
             if left > 0 {
@@ -262,22 +276,8 @@ fn close(writer: &mut Writer<'_>, version: u64, have: u64, reply: &mut ReplyWrit
     if is_source && left <= CLOSE_BYTES && !writer.drains_transactions() {
         return Err(ReplyError::LOCKED);
     }
-    let home = writer.home();
-    let mut closed = None;
-    home.standing = match std::mem::take(&mut home.standing) {
-        HostingState::Moving(change_log) if is_source && left <= CLOSE_BYTES => {
-            if !change_log.is_all() {
-                // Reject all commands planned before this version, even for the remaining slots: an earlier command of
-                // the same client may be redirected from now on, and must not be overtaken.
-                (home.since, home.changed) = (version, version);
-            }
-            closed = Some(change_log.runs.clone());
-            HostingState::Closed(change_log)
-        }
-        other => other,
-    };
-    if let Some(runs) = closed {
-        writer.record_closed(version, &runs);
+    if is_source && left <= CLOSE_BYTES {
+        close_slots(writer);
     }
     match &writer.home().standing {
         HostingState::Closed(change_log) if change_log.to.version == version => {
@@ -289,6 +289,28 @@ fn close(writer: &mut Writer<'_>, version: u64, have: u64, reply: &mut ReplyWrit
         _ => return Err(NO_SUCH_SLOT_MOVE),
     }
     Ok(())
+}
+
+/// Stops serving the slots that are moving away, if there are any.
+fn close_slots(writer: &mut Writer<'_>) {
+    let home = writer.home();
+    let mut closed = None;
+    home.standing = match std::mem::take(&mut home.standing) {
+        HostingState::Moving(change_log) => {
+            let version = change_log.to.version;
+            if !change_log.is_all() {
+                // Reject all commands planned before this version, even for the remaining slots: an earlier command of
+                // the same client may be redirected from now on, and must not be overtaken.
+                (home.since, home.changed) = (version, version);
+            }
+            closed = Some((version, change_log.runs.clone()));
+            HostingState::Closed(change_log)
+        }
+        other => other,
+    };
+    if let Some((version, runs)) = closed {
+        writer.record_closed(version, &runs);
+    }
 }
 
 fn reopen(writer: &mut Writer<'_>, version: u64) -> Outcome {
@@ -324,6 +346,9 @@ fn reopen(writer: &mut Writer<'_>, version: u64) -> Outcome {
 }
 
 fn drop_slots(writer: &mut Writer<'_>, version: u64, keeps: bool) -> Outcome {
+    // Stray keys stay until the leader has saved them.
+    let foreign = writer.home().foreign();
+    let keeps = keeps || writer.format().has(Feature::StaleSurvivors) && writer.has_keys(&foreign);
     let home = writer.home();
     let (to, runs) = match &home.standing {
         HostingState::Closed(change_log) if change_log.to.version == version => {

@@ -219,6 +219,16 @@ impl Home {
         away.map(|(run, _)| run).collect()
     }
 
+    /// The slots of other shards in which no move explains a key.
+    pub(crate) fn foreign(&self) -> Vec<SlotRange> {
+        let mut away = self.away.clone();
+        match &self.standing {
+            HostingState::Importing(importing) => away.clear(&importing.runs),
+            _ => away.clear(self.hidden()),
+        }
+        away.iter().map(|(run, _)| run).collect()
+    }
+
     /// A number for the rolling hash that changes with every step of a move.
     pub(crate) fn progress(&self) -> u64 {
         let (standing, changes) = match &self.standing {

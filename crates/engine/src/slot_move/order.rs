@@ -2,6 +2,7 @@
 
 use meridian_topology::{ShardId, Slot, SlotRange, all_slots, are_all_slots};
 
+use super::SlotAssignment;
 use crate::snapshot::{CorruptSnapshot, Input, put_bytes, put_varint};
 
 /// One step of a move: the argument of `MOVE-SLOTS`, which a shard's leader proposes for the moving database.
@@ -82,6 +83,17 @@ pub enum SlotMoveOrder<'a> {
         /// All slots that other shards own.
         runs: Vec<SlotRange>,
     },
+    /// Gives a recovered shard these slots, if its log lacks a move that has ended. Since format 6, like the next one.
+    Assign(SlotAssignment),
+    /// Closes the moving slots at a recovered source, because the target may have opened them already.
+    Suspend {
+        /// The move's slot version.
+        version: u64,
+        /// The target shard.
+        to: ShardId,
+        /// The slots that move.
+        runs: Vec<SlotRange>,
+    },
 }
 
 /// A shard's reply to an order of a slot move.
@@ -129,6 +141,8 @@ const REFUSE_SOME: u8 = 10;
 const DROP_SOME: u8 = 11;
 const FREE: u8 = 12;
 const SWEEP: u8 = 13;
+const ASSIGN: u8 = 14;
+const SUSPEND: u8 = 15;
 
 impl<'a> SlotMoveOrder<'a> {
     /// Encodes the order as `kind u8 | version`, followed by its other fields.
@@ -178,6 +192,16 @@ impl<'a> SlotMoveOrder<'a> {
                 begin(SWEEP, 0);
                 put_runs(&mut out, runs);
             }
+            SlotMoveOrder::Assign(SlotAssignment { runs, version, settled }) => {
+                begin(ASSIGN, *version);
+                put_varint(&mut out, *settled);
+                put_runs(&mut out, runs);
+            }
+            SlotMoveOrder::Suspend { version, to, runs } => {
+                begin(SUSPEND, *version);
+                put_varint(&mut out, to.0.into());
+                put_runs(&mut out, runs);
+            }
         }
         out
     }
@@ -214,6 +238,12 @@ impl<'a> SlotMoveOrder<'a> {
             DROP | DROP_SOME => SlotMoveOrder::Drop { version, keeps: what == DROP_SOME },
             FREE => SlotMoveOrder::Free,
             SWEEP => SlotMoveOrder::Sweep { runs: runs(&mut input)? },
+            ASSIGN => SlotMoveOrder::Assign(SlotAssignment {
+                version,
+                settled: input.varint()?,
+                runs: runs(&mut input)?,
+            }),
+            SUSPEND => SlotMoveOrder::Suspend { version, to: shard(&mut input)?, runs: runs(&mut input)? },
             _ => return Err(CorruptSnapshot::Malformed),
         };
         if input.is_empty() { Ok(order) } else { Err(CorruptSnapshot::Malformed) }
@@ -262,6 +292,8 @@ mod tests {
             SlotMoveOrder::Open { version, rest: b"" },
             SlotMoveOrder::Refuse { version, from: shard, runs: runs.clone(), joins: false },
             SlotMoveOrder::Refuse { version, from: shard, runs: runs.clone(), joins: true },
+            SlotMoveOrder::Assign(SlotAssignment { runs: runs.clone(), version, settled: 301 }),
+            SlotMoveOrder::Suspend { version, to: shard, runs: runs.clone() },
             SlotMoveOrder::TrackChanges { version, to: shard, runs, have: 9 },
             SlotMoveOrder::Close { version, have: 1 << 40 },
             SlotMoveOrder::Reopen { version },

@@ -48,7 +48,9 @@ pub(crate) fn run(arguments: &RecoverArguments) -> Result<(), Failure> {
             output::print(
                 "Every surviving shard has a leader. The lost nodes are refused if they come back.\n",
             )?;
-            return lost_writes.advise(&seed, &arguments.target.flags()).await;
+            let advised = lost_writes.advise(&seed, &arguments.target.flags()).await;
+            survivors.await_salvage().await?.into_iter().try_for_each(print_event)?;
+            return advised;
         }
         output::print(&format!(
             "\nNothing was changed. To recover without the lost nodes, run:\n  {} recover{} --lost {} --confirm {cluster}\n",
@@ -93,8 +95,12 @@ fn print_event(event: RecoveryEvent) -> Result<(), Failure> {
             format!("database {name}: commands on its lost keys return errors. {}\n", data_loss_remedy(&name))
         }
         RecoveryEvent::SlotMoveCancelled(name) => {
-            format!("database {name}: its move is cancelled; writes that only the target had are lost\n")
+            format!("database {name}: its move is cancelled; writes that only the lost nodes had are lost\n")
         }
+        RecoveryEvent::KeysSaved(node, files) => format!(
+            "node {node}: has saved keys that their databases may lack. `meridian import` adds the absent ones: {}\n",
+            files.join(" ").escape_debug()
+        ),
     })
 }
 

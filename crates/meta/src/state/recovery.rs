@@ -11,6 +11,9 @@ use prost::Message;
 
 use super::{AppliedMetaCommand, CommandRejection, MetaState};
 
+/// The lost entries may have given ids to nodes that still exist. This is twice the size of the largest cluster.
+const SKIPPED_NODE_IDS: u64 = 100;
+
 /// The log entry that makes a recovered meta group continue from `known`; `None` before format 5.
 pub fn adoption(known: &ClusterMap) -> Option<Bytes> {
     known.format.has(Feature::LossRecovery).then(|| {
@@ -46,6 +49,9 @@ impl MetaState {
             self.next_database = map.databases.keys().map(|id| id.0 + 1).fold(self.next_database, u32::max);
             self.tokens.retain(|_, node| map.nodes.contains_key(node));
             self.map = map;
+        }
+        if self.map.format.has(Feature::StaleSurvivors) {
+            self.next_node += SKIPPED_NODE_IDS;
         }
         Ok(AppliedMetaCommand { epoch: self.map.epoch, changed, node: None })
     }

@@ -103,6 +103,25 @@ pub(crate) async fn leave(current_map: &CurrentMap, peers: &PeerClients, proxy: 
     }
 }
 
+/// Fetches the map of a polling node that is ahead, and that this node does not know. All nodes that it knows may be gone.
+pub(crate) async fn learn_from(current_map: &CurrentMap, peers: &PeerClients, poll: &AwaitEpochRequest) {
+    let address = &poll.node_address;
+    let is_ahead = || {
+        let map = current_map.map();
+        poll.epoch > map.epoch.0 + 1
+            && !address.is_empty()
+            && !map.nodes.values().any(|node| node.address == *address)
+    };
+    if is_ahead() {
+        tokio::time::sleep(FETCH_TURN_TIMEOUT).await;
+    }
+    if is_ahead()
+        && let Err(status) = Box::pin(MapStream::open(current_map, peers, address)).await
+    {
+        tracing::debug!(address, status = status.message(), "fetching the map of an unknown node failed");
+    }
+}
+
 fn sources(map: &ClusterMap, asker: &MapPoller) -> Vec<String> {
     let is_other =
         |id: NodeId| !matches!(asker, MapPoller::Node(this) if *this == id) && !map.is_decommissioned(id);
@@ -145,6 +164,10 @@ async fn ask(
             MapPoller::Node(_) | MapPoller::Other => None,
         },
         with_proxies: false,
+        node_address: match asker {
+            MapPoller::Node(id) => map.nodes.get(id).map(|node| node.address.clone()).unwrap_or_default(),
+            MapPoller::Proxy(_) | MapPoller::Other => String::new(),
+        },
     };
     drop(map);
     let theirs = Epoch(

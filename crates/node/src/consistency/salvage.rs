@@ -160,7 +160,7 @@ impl Checker {
             })?;
             tracing::warn!(
                 shard = %id, database = name, keys, file,
-                "stray keys are exported and removed: an earlier version wrote them after the shard had handed their slots over"
+                "stray keys are exported and removed: their slots belong to another shard"
             );
             shard
                 .order(database, SlotMoveOrder::Sweep { runs })

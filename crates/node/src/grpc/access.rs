@@ -282,6 +282,11 @@ impl GrpcCaller {
         self.author.as_deref()
     }
 
+    /// Whether the caller has the credentials of a node.
+    pub(crate) fn is_node(&self) -> bool {
+        self.rank == CallerRank::Node
+    }
+
     /// Whether the caller may change the cluster and its data.
     pub(crate) fn may_change(&self) -> bool {
         self.rank >= CallerRank::Administrator(AdminRole::Admin)

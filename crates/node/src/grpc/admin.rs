@@ -44,7 +44,7 @@ use tonic::{Code, Request, Response, Status};
 
 use crate::{
     InitError,
-    cluster_map::serve,
+    cluster_map::{poll, serve},
     drills,
     grpc::{
         access::GrpcCaller,
@@ -317,6 +317,10 @@ impl AdminService for AdminHandler {
         let caller = GrpcCaller::of(&request);
         let request = request.into_inner();
         known_cluster(&member, &request.cluster)?;
+        // The fetch presents the cluster's credentials, so only their holder may name its address.
+        if caller.is_node() {
+            poll::learn_from(&member.current_map, &member.peers, &request).await;
+        }
         if let Some(proxy) = request.proxy.filter(|_| caller.may_change()) {
             member.proxies.record_poll(proxy, caller.remote().address);
         }

@@ -52,7 +52,8 @@ impl ActiveAlerts {
         let mut changes = AlertChanges::default();
         self.nodes.retain(|node, since| {
             // The alert for a node that was removed from the cluster is dropped without a message.
-            let is_back = map.nodes.contains_key(node) && !silent.contains(node);
+            let is_back =
+                map.nodes.contains_key(node) && !map.is_decommissioned(*node) && !silent.contains(node);
             if is_back {
                 changes.back.push((*node, now.saturating_duration_since(*since).as_secs()));
             }

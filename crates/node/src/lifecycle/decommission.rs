@@ -9,7 +9,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use futures_util::future::join_all;
 use meridian_proto::{admin::AnnounceRequest, convert::bytes_of_u128, meta};
 use meridian_rt::{Backoff, Retry};
-use meridian_topology::{ClusterMap, NodeId};
+use meridian_topology::{ClusterMap, Epoch, NodeId};
 use tonic::{Code, Status};
 
 use crate::{grpc::peers::within, member::Member};
@@ -26,6 +26,14 @@ pub(crate) fn reason(map: &ClusterMap, node: NodeId) -> Option<String> {
             "node {node} was permanently removed from the cluster: remove the data directory, and the process joins as a new node"
         )
     })
+}
+
+/// Whether the cluster was recovered from a map that is older than the join of `node`. Its copies may be the newest.
+pub(crate) fn is_forgotten(earlier: &ClusterMap, map: &ClusterMap, node: NodeId) -> bool {
+    earlier.epoch > Epoch(0)
+        && earlier.nodes.contains_key(&node)
+        && !map.nodes.contains_key(&node)
+        && !map.is_decommissioned(node)
 }
 
 /// Fails with `PERMISSION_DENIED` if `node` was removed or declared lost.
@@ -46,6 +54,10 @@ pub(crate) async fn watch(member: Arc<Member>) -> String {
     };
     tokio::select! {
         reason = reported => reason,
+        () = member.local_replicas.forgotten.notified() => format!(
+            "the cluster was recovered without node {}, whose data directory may hold newer writes: move it away, and the process joins as a new node",
+            member.id
+        ),
         reason = ask_everybody(&member) => reason,
     }
 }

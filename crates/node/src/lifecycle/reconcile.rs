@@ -30,8 +30,8 @@ use crate::{
     },
     health::conditions::ConditionTracker,
     hot_keys::HotKeysObserver,
-    lifecycle::{membership::MembershipLocks, restart::ReplicaRestarts},
-    shard::{Shard, ShardState, Shards, archive::recovery_entry, databases},
+    lifecycle::{decommission::is_forgotten, membership::MembershipLocks, restart::ReplicaRestarts},
+    shard::{Shard, ShardState, Shards, databases, recovery::recovery_entry},
     tasks::MemberTasks,
 };
 
@@ -73,6 +73,8 @@ pub(crate) struct LocalReplicas {
     pub(crate) rebalance_after: Option<Duration>,
     /// The size of the last accepted heartbeat with its response.
     pub(crate) heartbeat_bytes: std::sync::atomic::AtomicUsize,
+    /// Signalled when a map has [forgotten](is_forgotten) this node.
+    pub(crate) forgotten: tokio::sync::Notify,
     /// Held while replicas are opened and closed.
     pub(crate) open_close_lock: tokio::sync::Mutex<()>,
     /// The liveness and disk state of all nodes.
@@ -103,6 +105,11 @@ impl LocalReplicas {
         let mut retry = Retry::forever(DISK_BACKOFF);
         loop {
             let map = Arc::clone(&maps.borrow_and_update());
+            if is_forgotten(&saved.map, &map, self.node) {
+                // Without this map on its disk, the process also exits after a restart.
+                self.forgotten.notify_one();
+                return std::future::pending().await;
+            }
             let guard = self.open_close_lock.lock().await;
             let mut done = self.take_over(&map, &mut saved).await;
             let is_saved = SaveUrgency::of(&saved.map, &map) == SaveUrgency::Nothing;
@@ -186,7 +193,12 @@ impl LocalReplicas {
         let mut held: BTreeSet<ShardId> = self.groups.read().keys().copied().collect();
         held.extend(self.unfit.lock().iter());
         for shard in held.into_iter().filter(|shard| !self.placed(map, *shard)) {
-            self.close(shard).await;
+            // No other shard has these keys. A later map removes the replica, once its leader has saved them.
+            if map.shards.contains_key(&shard)
+                || !self.shards.get(shard).is_some_and(|replica| replica.has_strays())
+            {
+                self.close(shard).await;
+            }
         }
     }
 
@@ -369,7 +381,7 @@ impl LocalReplicas {
         let info = info.ok_or_else(|| io::Error::other("no replica is placed here"))?;
         self.leave(shard);
         self.host.close(shard, false).await?;
-        let first = if shard == ShardId::META { adoption(&map) } else { recovery_entry(&map) };
+        let first = if shard == ShardId::META { adoption(&map) } else { recovery_entry(&map, shard) };
         let begun = meridian_raft::force_single_voter(log, shard, self.node, info.leader_term, first).await;
         self.open(&map, shard, info).await.map_err(io::Error::other)?;
         begun

@@ -2,15 +2,11 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use meridian_command::{EngineCommand, wire};
-use meridian_engine::{
-    ArchiveOrder, ArchiveScope, DurabilityOrder,
-    entry::{Builder, Header, SectionHead},
-};
+use meridian_command::EngineCommand;
+use meridian_engine::{ArchiveOrder, ArchiveScope};
 use meridian_proto::admin::{ClosedArchive, ShardArchive};
 use meridian_raft::ProposeError;
-use meridian_rt::{clock::wall_ms, random};
+use meridian_rt::clock::wall_ms;
 use meridian_topology::{ClusterMap, DatabaseId, Feature, ShardId};
 
 use super::{
@@ -31,26 +27,6 @@ fn wanted_scope(map: &ClusterMap, shard: ShardId, may_change: impl Fn(DatabaseId
         scope.unrecorded.extend(map.databases.unarchived().chain(scope.dropped.iter().copied()));
     }
     scope
-}
-
-/// The log entry with which a recovered shard begins a new timeline of its archive, and breaks all watches.
-pub(crate) fn recovery_entry(map: &ClusterMap) -> Option<Bytes> {
-    let mut records = Vec::new();
-    if map.backups.archive_generation != 0 {
-        records.push(wire::record(
-            EngineCommand::Archive,
-            &[&ArchiveOrder::Recover { epoch: map.epoch.0 }.encode()],
-        ));
-    }
-    if map.format.has(Feature::Durability) {
-        records.push(wire::record(EngineCommand::Durability, &[&DurabilityOrder::Recover.encode()]));
-    }
-    // A time of 0 leaves the shard's time as it is.
-    let mut builder = Builder::with_format(map.format, Header { time_ms: 0, seed: random::next_u64() });
-    for record in &records {
-        builder.section(SectionHead { count: 1, ..SectionHead::default() }, record);
-    }
-    (!records.is_empty()).then(|| builder.finish())
 }
 
 impl Shard {

@@ -205,6 +205,8 @@ features! {
     Scaling = 6,
     /// A placement has a durability, and a log has volatile entries; older formats sync every entry.
     Durability = 6,
+    /// A recovered shard takes its slots from the map, and a recovered meta group skips node ids; older formats follow their logs.
+    StaleSurvivors = 6,
     /// A database has a catalog of search indexes.
     Search = 6,
     /// Bloom filters.
@@ -314,6 +316,7 @@ mod tests {
                 LoadReports,
                 Scaling,
                 Durability,
+                StaleSurvivors,
                 Search,
                 BloomFilters,
                 MapChanges,

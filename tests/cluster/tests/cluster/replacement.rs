@@ -1,5 +1,7 @@
 //! Machines die for good, are replaced, drained and taken out, while clients write.
 
+mod stale;
+
 use std::{fs, path::Path, process::Output};
 
 use anyhow::{Context, Result, ensure};

@@ -21,7 +21,14 @@ pub(super) fn replicas(member: &Member) -> ListReplicasResponse {
     let replicas = groups.into_iter().map(|(shard, group)| {
         let last = member.log.group(shard.0).state().last;
         let status = group.status();
+        let replica = member.shards.get(shard);
         HeldReplica {
+            missed_moves: replica
+                .iter()
+                .flat_map(|replica| replica.missed_moves(&map))
+                .map(|id| id.0)
+                .collect(),
+            has_strays: replica.is_some_and(|replica| replica.has_strays()),
             shard: shard.0,
             last_term: last.map_or(0, |last| last.term),
             last_index: last.map_or(0, |last| last.index),

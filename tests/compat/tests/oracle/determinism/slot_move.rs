@@ -2,8 +2,8 @@
 //! failover, moves are given up, and chunks come from any replica.
 
 use meridian_command::EngineCommand;
-use meridian_engine::{Engine, ImportState, SlotMoveOrder, SlotMoveReply};
-use meridian_topology::{DatabaseId, ShardId, SlotMap, SlotRange, all_slots};
+use meridian_engine::{Engine, ImportState, SlotAssignment, SlotMoveOrder, SlotMoveReply};
+use meridian_topology::{DatabaseId, Feature, ShardId, SlotMap, SlotRange, all_slots, other_slots};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::log::{Log, make};
@@ -58,6 +58,14 @@ fn done(log: &mut Log, step: &SlotMoveOrder<'_>) {
     assert_eq!(String::from_utf8_lossy(&order(log, step)), "+OK\r\n", "{step:?}");
 }
 
+/// Takes the slots from a source as a recovery does. One entry does it all, because no entry may leave stray keys.
+fn drop_by_recovery(source: &mut Log, version: u64, runs: Vec<SlotRange>) -> Stage {
+    let assigned = SlotAssignment { runs: other_slots(&runs), version, settled: version };
+    let orders = [SlotMoveOrder::Assign(assigned), SlotMoveOrder::Sweep { runs }];
+    source.propose(&orders.map(|order| make(EngineCommand::MoveSlots, &[&order.encode()])));
+    Stage::Free
+}
+
 impl Mover {
     pub(super) fn new(seed: u64) -> Mover {
         let random = StdRng::seed_from_u64(seed);
@@ -76,7 +84,13 @@ impl Mover {
         let keeps = other_owner == Some(from);
         let runs = runs(half);
         let gives_up = self.random.random_bool(0.05);
+        let recovers = source.format.has(Feature::StaleSurvivors) && self.random.random_bool(0.3);
         current.stage = match current.stage.clone() {
+            Stage::Copy if gives_up && recovers => {
+                done(source, &SlotMoveOrder::Suspend { version, to: SHARDS[1 - from], runs });
+                Stage::Refuse
+            }
+            Stage::Drop if keeps && recovers => drop_by_recovery(source, version, runs),
             Stage::Copy | Stage::Open(_) if gives_up => Stage::Refuse,
             Stage::Expect => {
                 done(target, &SlotMoveOrder::Expect { version, from: SHARDS[from], runs, joins });

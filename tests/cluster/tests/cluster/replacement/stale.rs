@@ -1,0 +1,100 @@
+//! `recover` with a survivor that was down while the cluster changed.
+
+use anyhow::{Context, Result, ensure};
+use meridian_testkit::{Cluster, Setup, Value, until};
+
+use super::{recover, text, wait_voters};
+use crate::{WITHIN, call_until_acknowledged, databases::meridian};
+
+fn id_of(cluster: &Cluster, node: usize, asked: usize) -> Result<String> {
+    let address = cluster.nodes()[node].listen().to_string();
+    Ok(cluster.status(asked)?.node(&address).context("no such node")?.0.to_string())
+}
+
+/// Writes four keys, and kills the first node once it has them.
+fn leave_behind(cluster: &mut Cluster) -> Result<()> {
+    let mut client = cluster.client(0)?;
+    client.call(&["CLIENT", "CONSISTENCY", "EVENTUAL"])?;
+    for key in ["a", "b", "c", "d"] {
+        call_until_acknowledged(&mut client, &["SET", key, "old"])?;
+        until(WITHIN, key, || client.call(&["GET", key]).is_ok_and(|value| value != Value::Null))?;
+    }
+    wait_voters(cluster, &[0, 1, 2])?;
+    cluster.node(0).kill();
+    Ok(())
+}
+
+/// Leaves only the fourth node with the newest value, and the first without any knowledge of it.
+fn with_unknown_survivor(cluster: &mut Cluster) -> Result<()> {
+    leave_behind(cluster)?;
+    call_until_acknowledged(&mut cluster.client(1)?, &["SET", "a", "new"])?;
+    cluster.add_node("local")?;
+    until(WITHIN, "the join", || id_of(cluster, 3, 1).is_ok())?;
+    meridian(cluster, 1, &["node", "drain", &id_of(cluster, 0, 1)?])?;
+    wait_voters(cluster, &[1, 2, 3])?;
+    (1..3).for_each(|node| cluster.node(node).kill());
+    cluster.node(0).join(Vec::new());
+    Ok(())
+}
+
+#[test]
+fn a_survivor_that_has_joined_later_is_found() {
+    Setup::new(3).run(|cluster| {
+        with_unknown_survivor(cluster)?;
+        cluster.start_node(0)?;
+        until(WITHIN, "the newer map", || id_of(cluster, 3, 0).is_ok())?;
+        recover(cluster, 0, "continues with the copy of node 4")?;
+        ensure!(cluster.client(0)?.call(&["GET", "a"])?.as_str() == Some("new"));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_node_that_a_recovery_has_missed_keeps_its_data() {
+    Setup::new(3).run(|cluster| {
+        with_unknown_survivor(cluster)?;
+        cluster.node(3).kill();
+        cluster.start_node(0)?;
+        until(WITHIN, "the survivor", || cluster.status(0).is_ok())?;
+        recover(cluster, 0, "continues with the copy of node 1")?;
+        cluster.add_node("local")?;
+        until(WITHIN, "a node with a new id", || id_of(cluster, 4, 0).is_ok_and(|id| id != "4"))?;
+        for _ in 0..2 {
+            cluster.start_node(3)?;
+            let exit = cluster.node(3).wait_exit(WITHIN)?;
+            // The new map may arrive first, or the refusal of its announcement.
+            let has_reason =
+                ["recovered without node 4", "has no node 4"].iter().any(|text| exit.log.contains(text));
+            ensure!(exit.code == Some(2) && has_reason, "{exit:?}");
+            ensure!(!exit.log.contains("removing"), "{exit:?}");
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn copies_from_before_a_slot_move_are_reported_and_their_keys_saved() {
+    Setup::new(3).shards(2).run(|cluster| {
+        // It holds only the map.
+        cluster.add_node("local")?;
+        until(WITHIN, "the join", || id_of(cluster, 3, 1).is_ok())?;
+        meridian(cluster, 1, &["node", "drain", "4"])?;
+        leave_behind(cluster)?;
+        meridian(cluster, 3, &["db", "alter", "default", "--spread", "1"])?;
+        (1..3).for_each(|node| cluster.node(node).kill());
+        cluster.start_node(0)?;
+        let epoch = cluster.status(3)?.epoch();
+        until(WITHIN, "the map", || cluster.status(0).is_ok_and(|status| status.epoch() >= epoch))?;
+        recover(cluster, 0, "predates a slot move of default")?;
+
+        let mut client = cluster.client(0)?;
+        ensure!(client.call(&["DBSIZE"])? == Value::Integer(2));
+        let file = cluster.node(0).data().join("salvage").read_dir()?.next().context("no file")??.path();
+        let target = format!("redis://{}", cluster.client_addresses()[0]);
+        let imported = cluster.command(&["import", &file.to_string_lossy(), "--to", &target])?;
+        ensure!(imported.status.success(), "{}", text(&imported));
+        meridian(cluster, 0, &["db", "alter", "default", "--spread", "2"])?;
+        ensure!(client.call(&["EXISTS", "a", "b", "c", "d"])? == Value::Integer(4));
+        Ok(())
+    });
+}
