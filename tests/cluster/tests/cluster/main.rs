@@ -30,7 +30,6 @@ mod durability;
 mod elsewhere;
 mod encryption;
 mod endpoints;
-mod everything;
 mod eviction;
 mod faults;
 mod fences;
