@@ -49,8 +49,13 @@ pub(crate) fn run(options: &ReleaseOptions) -> Result<()> {
 /// # Errors
 /// If it does not build.
 pub(crate) fn build(is_static: bool) -> Result<PathBuf> {
-    let flags = if is_static { STATIC } else { "" };
-    compile("build", &target_directory()?.join("tuned/plain"), &rustc(&["--print", "host-tuple"])?, flags)
+    let flags = is_static.then(|| STATIC.to_owned());
+    compile(
+        "build",
+        &target_directory()?.join("tuned/plain"),
+        &rustc(&["--print", "host-tuple"])?,
+        flags.as_slice(),
+    )
 }
 
 /// Like [`build`]. Also fails if a tool is missing, or the binary fails under load.
@@ -64,7 +69,7 @@ fn build_with_profile(is_static: bool) -> Result<PathBuf> {
     let merger = profiling_tools(&host)
         .map_err(|missing| anyhow!("profile guidance needs:\n{}", missing.join("\n")))?;
     let counting =
-        compile("build that counts", &folder.join("counting"), &host, &flag("generate", &counts)?)?;
+        compile("build that counts", &folder.join("counting"), &host, &[flag("generate", &counts)?])?;
     if changed(&profile)? <= changed(&counting)? {
         remove(&counts)?;
         bench::exercise(&counting)?;
@@ -73,8 +78,7 @@ fn build_with_profile(is_static: bool) -> Result<PathBuf> {
         step("counts", Command::new(merger).arg("merge").arg("--output").arg(&profile).arg(&counts))?;
     }
     let flags: Vec<String> = [flag("use", &profile)?].into_iter().chain(static_flag).collect();
-    // The separator of `CARGO_ENCODED_RUSTFLAGS`.
-    compile("build that knows the counts", &tuned[usize::from(is_static)], &host, &flags.join("\x1f"))
+    compile("build that knows the counts", &tuned[usize::from(is_static)], &host, &flags)
 }
 
 /// The trimmed output of the compiler.
@@ -109,7 +113,7 @@ fn flag(verb: &str, path: &Path) -> Result<String> {
 
 /// A build for production with further flags for the compiler. With its target named, Cargo keeps them from what only runs
 /// while building.
-fn compile(name: &str, into: &Path, host: &str, flags: &str) -> Result<PathBuf> {
+fn compile(name: &str, into: &Path, host: &str, flags: &[String]) -> Result<PathBuf> {
     let mut cargo = cargo(&[
         "build",
         "--locked",
@@ -121,7 +125,9 @@ fn compile(name: &str, into: &Path, host: &str, flags: &str) -> Result<PathBuf> 
         host,
         "--target-dir",
     ])?;
-    step(name, cargo.arg(into).env("CARGO_ENCODED_RUSTFLAGS", flags))?;
+    // Cargo adds these to the flags in `.cargo/config.toml`. Either variable would replace both.
+    cargo.arg(into).arg(format!("--config=target.{host}.rustflags={}", serde_json::to_string(flags)?));
+    step(name, cargo.env_remove("RUSTFLAGS").env_remove("CARGO_ENCODED_RUSTFLAGS"))?;
     Ok(into.join(host).join(PROFILE).join("meridian").with_extension(env::consts::EXE_EXTENSION))
 }
 
