@@ -20,6 +20,8 @@ struct MarkSet {
     is_tracking: bool,
     keys: BTreeSet<Arc<[u8]>>,
     key_bytes: usize,
+    /// The marks that were taken since the last report, which still counts their documents.
+    taken: usize,
     index_bytes: usize,
     bytes_per_document: usize,
     /// The number of keys when the index last had no marks.
@@ -63,12 +65,16 @@ impl Marks {
     /// Removes a mark.
     pub fn take(&self) -> Option<Arc<[u8]>> {
         let mut set = self.lock();
-        set.keys.pop_first().inspect(|key| set.key_bytes -= MARK_BYTES + key.len())
+        let key = set.keys.pop_first()?;
+        set.key_bytes -= MARK_BYTES + key.len();
+        set.taken += 1;
+        Some(key)
     }
 
-    /// Sets the memory of the index. `keys` is the size of numbered database 0, if the index has caught up with it.
+    /// Sets the memory of the index. `keys` is the size of numbered database 0, if the index has read all marks, also during a build.
     pub fn report(&self, bytes: usize, documents: usize, keys: Option<usize>) {
         let mut set = self.lock();
+        set.taken = 0;
         set.index_bytes = bytes;
         set.bytes_per_document = bytes / documents.max(1);
         set.indexed_keys = keys.unwrap_or(set.indexed_keys);
@@ -84,7 +90,25 @@ impl Marks {
         if set.keys.len() > 2 * keys + SURPLUS_MAX {
             *set = MarkSet::default();
         }
-        let removed = set.indexed_keys.saturating_sub(keys).min(set.keys.len());
+        let removed = set.indexed_keys.saturating_sub(keys).min(set.keys.len() + set.taken);
         (set.index_bytes + set.key_bytes).saturating_sub(removed * (set.bytes_per_document + MARK_BYTES))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removed_document_stays_freed_while_the_index_removes_it() {
+        let marks = Marks::default();
+        marks.begin_tracking();
+        marks.report(10_000, 10, Some(10));
+        marks.add(&Arc::from(&b""[..]));
+        assert_eq!(marks.settle(9), 9_000);
+        marks.take().unwrap();
+        assert!(marks.settle(9) <= 9_000);
+        marks.report(9_000, 9, Some(9));
+        assert_eq!(marks.settle(9), 9_000);
     }
 }

@@ -289,6 +289,7 @@ impl LocalIndex {
         condition: impl Fn(&Engine) -> bool,
     ) -> Result<Option<u64>, Obstacle> {
         let Built { index, schema, projection, scan, scanned, covered_bytes } = built;
+        let mut is_caught_up = false;
         let (copies, hidden, keys, outcome, begun) = access.with(|engine| {
             let begun = Instant::now();
             let view = &self.view(engine).filter(|_| condition(engine)).ok_or(Obstacle::Replaced)?;
@@ -300,7 +301,7 @@ impl LocalIndex {
             let mut slice = Slice { view, projection, copies: Vec::new(), work: 0 };
             let has_room = std::iter::from_fn(|| self.marks.take()).all(|key| slice.add(&key))
                 && index.due(view.time_ms).all(|key| slice.add(key));
-            let is_caught_up =
+            is_caught_up =
                 has_room || self.marks.count() == Some(0) && index.due(view.time_ms).next().is_none();
             let outcome = if !is_overdrawn(access.state, engine, self.database) {
                 *covered_bytes = index.bytes();
@@ -331,7 +332,7 @@ impl LocalIndex {
         let pace = begun.elapsed().checked_div(count);
         index.hide(hidden);
         let bytes = index.bytes();
-        self.marks.report(bytes, index.keys(), matches!(outcome, Ok(Some(_))).then_some(keys));
+        self.marks.report(bytes, index.keys(), is_caught_up.then_some(keys));
         let Status { shown, pace: recent, .. } = &mut *self.status.lock();
         *recent = pace.map_or(*recent, |pace| (*recent * 3 + pace) / 4);
         shown.progress = if scan.is_some() { (*scanned as f64 / keys.max(1) as f64).min(0.99) } else { 1.0 };
