@@ -69,8 +69,8 @@ pub enum RecoveryEvent {
     Reactivated(Vec<NodeId>),
     /// The database of this name had slots on a shard without a surviving replica.
     KeysLost(String),
-    /// The database of this name was moving from a recovered shard, or to one without a surviving replica.
-    SlotMoveCancelled(String),
+    /// The database of this name was moving from or to a recovered shard, or to one without a surviving replica.
+    SlotMoveInterrupted(String),
     /// A node has these files, with keys of slots that a recovered shard no longer owns.
     KeysSaved(NodeId, Vec<String>),
 }
@@ -143,15 +143,16 @@ impl Survivors {
         }
     }
 
-    /// Recovers the groups that [`Survivors::assess`] has returned, and bars the lost nodes from the cluster.
+    /// Recovers the groups that [`Survivors::assess`] has returned, and bars the lost nodes from the cluster. Returns a group
+    /// that remains without a leader for another reason.
     ///
     /// # Errors
-    /// If a step times out, a group remains without a leader, or `report` fails.
+    /// If a step times out, or `report` fails.
     pub async fn recover<E: From<RecoveryError>>(
         &self,
         groups: &[LeaderlessGroup],
         mut report: impl FnMut(RecoveryEvent) -> Result<(), E>,
-    ) -> Result<(), E> {
+    ) -> Result<Option<LeaderlessGroup>, E> {
         // The meta group comes first, because its map tells all nodes to reject the lost ones.
         if let Some(meta) = groups.iter().find(|group| group.shard == ShardId::META) {
             report(self.force_single_voter(meta).await?)?;
@@ -163,7 +164,7 @@ impl Survivors {
             groups.iter().partition(|group| group.is_explained());
         let (dead, alive): (Vec<_>, Vec<_>) = explained.into_iter().partition(|group| group.logs.is_empty());
         for name in self.give_up_moves(&alive, &dead).await? {
-            report(RecoveryEvent::SlotMoveCancelled(name))?;
+            report(RecoveryEvent::SlotMoveInterrupted(name))?;
         }
         for group in alive.iter().filter(|group| group.shard != ShardId::META) {
             report(self.force_single_voter(group).await?)?;
@@ -174,13 +175,7 @@ impl Survivors {
         }
         // A new shard may only have waited for the meta group.
         let remaining = if unexplained.is_empty() { Vec::new() } else { self.assess().await? };
-        match remaining
-            .into_iter()
-            .find(|group| unexplained.iter().any(|earlier| earlier.shard == group.shard))
-        {
-            Some(group) => Err(RecoveryError::Incomplete(group).into()),
-            None => Ok(()),
-        }
+        Ok(remaining.into_iter().find(|group| unexplained.iter().any(|earlier| earlier.shard == group.shard)))
     }
 
     fn cluster_id(&self) -> Bytes {
@@ -193,23 +188,30 @@ impl Survivors {
     }
 
     /// Gives up the slot moves from the groups that are `alive`, because those close the moving slots when they recover. A move to
-    /// a `dead` one ends when that is abandoned. Returns the names of the databases.
+    /// a `dead` one ends when that is abandoned, and one to an `alive` one when that refuses it. Returns the databases whose move
+    /// touches an `alive` group.
     async fn give_up_moves(
         &self,
         alive: &[&LeaderlessGroup],
         dead: &[&LeaderlessGroup],
     ) -> Result<Vec<String>, RecoveryError> {
         let has = |groups: &[&LeaderlessGroup], shard| groups.iter().any(|group| group.shard == shard);
-        let is_affected = &|moving: &SlotMove| has(alive, moving.from) && !has(dead, moving.to);
+        let is_affected =
+            &|moving: &SlotMove| has(alive, moving.from) && !has(dead, moving.to) || has(alive, moving.to);
         let attempt = |client: NodeClient| async move {
             let map = client.leader_view(SURVIVOR_CALL_TIMEOUT).await?.map;
             let moving = map
                 .databases
                 .values()
                 .filter(|one| !one.dropped && one.moving.as_ref().is_some_and(is_affected));
-            let names: Vec<String> = moving.map(|database| database.name.clone()).collect();
-            for name in &names {
-                let request = MoveDatabaseRequest { name: name.clone(), give_up: true, ..Default::default() };
+            let mut names = Vec::new();
+            for database in moving.collect::<Vec<_>>() {
+                names.push(database.name.clone());
+                if !database.moving.as_ref().is_some_and(|moving| has(alive, moving.from)) {
+                    continue;
+                }
+                let request =
+                    MoveDatabaseRequest { name: database.name.clone(), give_up: true, ..Default::default() };
                 client
                     .call(SURVIVOR_CALL_TIMEOUT, |mut stub| async move { stub.move_database(request).await })
                     .await?;
@@ -228,7 +230,8 @@ impl Survivors {
         let attempt = || async {
             let mut events = Vec::new();
             for (node, client) in &self.clients {
-                if self.replicas_of(client).await?.replicas.iter().any(|replica| replica.has_strays) {
+                let held = self.replicas_of(client).await?;
+                if held.is_retiring || held.replicas.iter().any(|replica| replica.has_strays) {
                     return Err(AdminError::Invalid(format!("keep node {node} running, and see its log")));
                 }
                 let mut files = client.status(SURVIVOR_CALL_TIMEOUT).await?.salvage;
@@ -328,7 +331,7 @@ impl Survivors {
             }
             let is_cancelled =
                 database.moving.as_ref().is_some_and(|slot_move| shards.contains(&slot_move.to));
-            is_cancelled.then(|| RecoveryEvent::SlotMoveCancelled(database.name.clone()))
+            is_cancelled.then(|| RecoveryEvent::SlotMoveInterrupted(database.name.clone()))
         });
         Ok(events.collect())
     }

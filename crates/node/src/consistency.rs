@@ -44,8 +44,7 @@ use crate::{
 use hashes::PolledHashes;
 use judge::CheckCause;
 use restarts::{ComparedProcesses, Generations};
-pub(crate) use salvage::SALVAGE_FOLDER;
-use salvage::SalvageFolder;
+pub(crate) use salvage::{SALVAGE_FOLDER, SalvageFolder};
 
 /// How often rolling hashes are compared.
 const HASH_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -132,16 +131,15 @@ impl Checker {
         options: &NodeOptions,
         cluster: ClusterId,
         local_replicas: &Arc<LocalReplicas>,
-        peers: &Arc<PeerClients>,
     ) -> Arc<Checker> {
         Arc::new(Checker {
             cluster,
             node: local_replicas.node,
             shards: Arc::clone(&local_replicas.shards),
             current_map: Arc::clone(&local_replicas.current_map),
-            peers: Arc::clone(peers),
+            peers: Arc::clone(&local_replicas.peers),
             local_replicas: Arc::downgrade(local_replicas),
-            salvage: SalvageFolder::new(Arc::clone(&options.disk), &options.data, options.keys.clone()),
+            salvage: local_replicas.salvage.clone(),
             audit: options.audit.clone(),
             tracked: Mutex::default(),
             routine: Semaphore::new(ROUTINE_CHECKS_MAX),

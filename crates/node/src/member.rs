@@ -38,7 +38,7 @@ use crate::{
         proxies::ProxyRegistry,
         watch::follow,
     },
-    consistency::Checker,
+    consistency::{Checker, SalvageFolder},
     encryption,
     grpc::peers::PeerClients,
     health::{alerts, conditions::ConditionTracker, disk, heartbeat::HeartbeatSender},
@@ -124,68 +124,33 @@ impl Member {
 
     /// Starts the member's background tasks on the node's open storage.
     ///
-    /// Starts from the map saved on disk, so that replicas open and elect leaders without the meta group. The parts are
-    /// built bottom up: map, peer clients, Raft host, [`LocalReplicas`]. No replica is open on return;
-    /// the reconciler task opens them.
+    /// Starts from the map saved on disk, so that replicas open and elect leaders without the meta group. No replica is
+    /// open on return; the reconciler task opens them.
     pub(crate) fn start(
         options: &NodeOptions,
-        Storage { log, snapshots, spool }: Storage,
+        storage: Storage,
         cluster: ClusterId,
         id: NodeId,
     ) -> Result<Arc<Member>, StartError> {
         let cache = MapFile::of(options);
         let saved = cache.load().map_err(StartError::Disk)?;
         let (generation, current_map) = begin_generation(options, id, saved.clone());
-        let peers = Arc::new(PeerClients::new(Arc::clone(&current_map), options.dialer.clone()));
-        let raft = start_raft(options, cluster, id, &current_map, &log, &snapshots);
-        let leaders =
-            Arc::new(ShardLeaderClient::new(cluster, id, Arc::clone(&peers), options.audit.clone()));
-        let shards = Arc::new(Shards::new(options.limits.backlog_bytes, options.limits.spool_bytes));
-        let local_replicas = Arc::new(LocalReplicas {
-            node: id,
-            current_map: Arc::clone(&current_map),
-            host: Arc::clone(&raft),
-            shards: Arc::clone(&shards),
-            leaders: Arc::<ShardLeaderClient>::clone(&leaders),
-            cache,
-            control: watch::Sender::new(None),
-            driver: Mutex::default(),
-            tasks: MemberTasks::new(),
-            groups: RwLock::default(),
-            opened: watch::Sender::new(Epoch(0)),
-            restarts: Arc::default(),
-            unfit: Mutex::default(),
-            unopened: Mutex::default(),
-            stalled_slot_moves: Mutex::default(),
-            unreachable: watch::Sender::new(false),
-            replace_after: options.replace_after,
-            rebalance_after: options.rebalance_after,
-            heartbeat_bytes: Default::default(),
-            forgotten: tokio::sync::Notify::new(),
-            open_close_lock: tokio::sync::Mutex::default(),
-            conditions: ConditionTracker::new(id),
-            log: log.clone(),
-            snapshots,
-            spool,
-            membership_locks: MembershipLocks::default(),
-            leading: Arc::new(watch::Sender::new(BTreeMap::new())),
-        });
-        // The two refer to each other, so the client gets its reference last.
-        leaders.attach(&local_replicas);
+        let local_replicas = local_replicas(options, storage, cluster, id, Arc::clone(&current_map), cache);
+        let shards = Arc::clone(&local_replicas.shards);
         let member = Arc::new(Member {
             id,
             cluster,
-            checker: Checker::of_member(options, cluster, &local_replicas, &peers),
+            checker: Checker::of_member(options, cluster, &local_replicas),
             format: shards.format().clone(),
             logins: Default::default(),
             map_lease: Default::default(),
             shards,
             current_map,
             tasks: local_replicas.tasks.clone(),
+            peers: Arc::clone(&local_replicas.peers),
+            raft: Arc::clone(&local_replicas.host),
+            log: local_replicas.log.clone(),
             local_replicas,
-            peers,
-            raft,
-            log,
             keys: options.keys.clone(),
             reencryption_error: Mutex::default(),
             draining: watch::Sender::new(false),
@@ -506,4 +471,54 @@ fn open_applying_file(options: &NodeOptions) -> Applying {
             Applying::default()
         }
     }
+}
+
+/// Builds the peer clients, the Raft host and the set of replicas, of which none is open.
+fn local_replicas(
+    options: &NodeOptions,
+    Storage { log, snapshots, spool }: Storage,
+    cluster: ClusterId,
+    id: NodeId,
+    current_map: Arc<CurrentMap>,
+    cache: MapFile,
+) -> Arc<LocalReplicas> {
+    let peers = Arc::new(PeerClients::new(Arc::clone(&current_map), options.dialer.clone()));
+    let raft = start_raft(options, cluster, id, &current_map, &log, &snapshots);
+    let leaders = Arc::new(ShardLeaderClient::new(cluster, id, Arc::clone(&peers), options.audit.clone()));
+    let shards = Arc::new(Shards::new(options.limits.backlog_bytes, options.limits.spool_bytes));
+    let local_replicas = Arc::new(LocalReplicas {
+        node: id,
+        current_map,
+        host: raft,
+        shards,
+        leaders: Arc::<ShardLeaderClient>::clone(&leaders),
+        peers,
+        salvage: SalvageFolder::new(Arc::clone(&options.disk), &options.data, options.keys.clone()),
+        retiring: Mutex::default(),
+        cache,
+        control: watch::Sender::new(None),
+        driver: Mutex::default(),
+        tasks: MemberTasks::new(),
+        groups: RwLock::default(),
+        opened: watch::Sender::new(Epoch(0)),
+        restarts: Arc::default(),
+        unfit: Mutex::default(),
+        unopened: Mutex::default(),
+        stalled_slot_moves: Mutex::default(),
+        unreachable: watch::Sender::new(false),
+        replace_after: options.replace_after,
+        rebalance_after: options.rebalance_after,
+        heartbeat_bytes: Default::default(),
+        forgotten: tokio::sync::Notify::new(),
+        open_close_lock: tokio::sync::Mutex::default(),
+        conditions: ConditionTracker::new(id),
+        log,
+        snapshots,
+        spool,
+        membership_locks: MembershipLocks::default(),
+        leading: Arc::new(watch::Sender::new(BTreeMap::new())),
+    });
+    // The two refer to each other, so the client gets its reference last.
+    leaders.attach(&local_replicas);
+    local_replicas
 }

@@ -209,7 +209,11 @@ impl Shard {
 
     /// The shard's time as this replica knows it, in milliseconds since 1970.
     pub fn now_ms(&self) -> u64 {
-        self.state.clock().now_ms()
+        self.state.now_ms()
+    }
+
+    pub(crate) fn state(&self) -> &Arc<ShardState> {
+        &self.state
     }
 
     /// Bytes of data in all replicas on this node.

@@ -216,6 +216,11 @@ impl Group {
         self.0.can_read()
     }
 
+    /// Whether another node has led this replica in the last `period`.
+    pub fn was_led_within(&self, period: Duration) -> bool {
+        self.0.leader_contact.is_within(period)
+    }
+
     /// Whether this node leads and accepts proposals: it holds a lease from a majority and is not transferring
     /// leadership.
     ///

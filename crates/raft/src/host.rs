@@ -37,6 +37,7 @@ use crate::{
     network::ReplicaNetwork,
     pre_vote::PreVote,
     progress::ApplyProgress,
+    recover::apply_rest,
     replica::{LeaderContact, RaftReplica, send_now},
     rollback_detector::{self, RollbackDetector},
     service::{RaftPeerService, ServiceContext},
@@ -251,7 +252,7 @@ impl RaftHost {
             if self.groups.get(shard.0).is_some() {
                 return Err(OpenReplicaError::AlreadyOpen);
             }
-            let opened = self.open_locked(shard, machine).await;
+            let opened = async { self.register(self.load(shard, machine).await?).await }.await;
             opened.map_err(
                 |error| if self.stop.is_cancelled() { OpenReplicaError::ShuttingDown } else { error },
             )
@@ -259,11 +260,35 @@ impl RaftHost {
         .boxed()
     }
 
-    async fn open_locked(
+    /// Gives `machine` the state of a closed replica with its whole log, also the entries that may not be committed.
+    ///
+    /// # Errors
+    /// As [`RaftHost::open`].
+    pub fn replay_all(
         &self,
         shard: ShardId,
         machine: Arc<dyn StateMachine>,
-    ) -> Result<Group, OpenReplicaError> {
+    ) -> BoxFuture<'_, Result<(), OpenReplicaError>> {
+        async move {
+            let turn = self.turn(shard);
+            let _turn = turn.lock().await;
+            if self.groups.get(shard.0).is_some() {
+                return Err(OpenReplicaError::AlreadyOpen);
+            }
+            let replica = self.load(shard, Arc::clone(&machine)).await?;
+            halt(&replica).await;
+            let is_skipped = |index| self.skipped.contains(&(shard, index));
+            Ok(apply_rest(&self.log.group(shard.0), replica.progress.index(), &*machine, is_skipped)?)
+        }
+        .boxed()
+    }
+
+    /// Restores a replica, which gets no messages until it is registered.
+    async fn load(
+        &self,
+        shard: ShardId,
+        machine: Arc<dyn StateMachine>,
+    ) -> Result<Arc<RaftReplica>, OpenReplicaError> {
         let log = self.log.group(shard.0);
         let snapshots = SnapshotStore::new(self.snapshots.clone(), shard.0);
         let (vote, record) = self.last_vote(shard, &snapshots).await?;
@@ -300,7 +325,7 @@ impl RaftHost {
             self.stop.run_until_cancelled(open.boxed()).await.ok_or(OpenReplicaError::ShuttingDown)?;
         let raft = restored(opened.map_err(|fatal| fatal.to_string()), &progress, &self.stop).await;
         let raft = raft.map_err(|why| not_restored(why, &progress, &log, &snapshots))?;
-        let replica = Arc::new(RaftReplica {
+        Ok(Arc::new(RaftReplica {
             shard,
             node: self.node,
             metrics: raft.metrics(),
@@ -326,8 +351,7 @@ impl RaftHost {
             rollback_detector: Arc::clone(&self.rollback_detector),
             failure: watch::Sender::new(None),
             stop: self.stop.child_token(),
-        });
-        self.register(replica).await
+        }))
     }
 
     /// Makes an opened replica reachable for its peers.

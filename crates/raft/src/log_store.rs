@@ -148,7 +148,7 @@ pub(crate) async fn wait(operation: impl FnOnce(SyncCallback)) -> io::Result<()>
     receiver.await.unwrap_or_else(|_| Err(io::Error::other("the log has stopped")))
 }
 
-fn lost(index: u64) -> io::Error {
+pub(crate) fn lost(index: u64) -> io::Error {
     io::Error::other(format!("the log has lost entry {index}"))
 }
 

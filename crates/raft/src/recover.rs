@@ -5,15 +5,20 @@
 //! up-to-date survivor. The other survivors then follow it like any lagging replica: of two logs, the one with the
 //! later last term, or the longer one in the same term, holds everything that the other knows to be committed.
 
-use std::{collections::BTreeMap, io};
+use std::{
+    collections::BTreeMap,
+    io,
+    panic::{AssertUnwindSafe, catch_unwind},
+};
 
 use bytes::Bytes;
-use meridian_storage::{Log, LogPosition};
+use meridian_storage::{GroupLog, Log, LogPosition};
 use meridian_topology::{Durability, NodeId, ShardId};
 use openraft::{EmptyNode, EntryPayload, entry::RaftEntry};
 
 use crate::{
-    log_store::wait,
+    log_store::{lost, wait},
+    machine::StateMachine,
     types::{Entry, Membership, Proposal, Vote},
     vote_record::VoteRecord,
     wire,
@@ -53,4 +58,25 @@ pub async fn force_single_voter(
         payloads.zip(position.index..).map(|(payload, index)| Entry::new(wire::log_id(term, index), payload));
     wait(|done| group.append(entries.map(wire::entry_to_log).collect(), done)).await?;
     Ok(position)
+}
+
+/// Applies the entries after the index `applied`, as a recovered replica would.
+pub(crate) fn apply_rest(
+    log: &GroupLog,
+    applied: u64,
+    machine: &dyn StateMachine,
+    is_skipped: impl Fn(u64) -> bool,
+) -> io::Result<()> {
+    for index in applied + 1..=log.state().last.map_or(0, |last| last.index) {
+        let entry =
+            log.entries(index..index + 1, usize::MAX)?.into_iter().next().ok_or_else(|| lost(index))?;
+        match wire::entry_from_log(entry)?.payload {
+            EntryPayload::Normal(proposal) if !is_skipped(index) => {
+                catch_unwind(AssertUnwindSafe(|| drop(machine.apply(index, &proposal.0))))
+                    .map_err(|_| io::Error::other(format!("entry {index} cannot be applied")))?;
+            }
+            _ => machine.applied_other(index),
+        }
+    }
+    Ok(())
 }

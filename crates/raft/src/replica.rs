@@ -300,6 +300,11 @@ impl LeaderContact {
         self.epoch + Duration::from_nanos(self.at.load(Ordering::Relaxed))
     }
 
+    /// Whether there was a contact in the last `period`.
+    pub(crate) fn is_within(&self, period: Duration) -> bool {
+        self.at() > self.epoch && self.at().elapsed() < period
+    }
+
     /// Extends the granted lease to at least `lease` from now.
     fn led_for(&self, lease: Duration) {
         self.led_until.fetch_max(self.nanos(Instant::now() + lease), Ordering::AcqRel);

@@ -183,7 +183,7 @@ impl fmt::Display for LeaderlessGroup {
         }
         write!(
             f,
-            ". The copy predates a slot move of {}: the slots that have moved to it lack even older keys",
+            ". The copy may predate a slot move of {}: slots that have moved to it would lack even older keys",
             self.missed_moves.join(", ")
         )
     }

@@ -44,13 +44,14 @@ pub(crate) fn run(arguments: &RecoverArguments) -> Result<(), Failure> {
         if arguments.confirm.is_some() {
             let shards = groups.iter().map(|group| group.shard).collect();
             let lost_writes = Box::pin(LostWrites::before(&seed, cluster, shards)).await;
-            survivors.recover(&groups, print_event).await?;
+            if let Some(left) = survivors.recover(&groups, print_event).await? {
+                return report_salvage(&survivors).await.and(Err(RecoveryError::Incomplete(left).into()));
+            }
             output::print(
                 "Every surviving shard has a leader. The lost nodes are refused if they come back.\n",
             )?;
             let advised = lost_writes.advise(&seed, &arguments.target.flags()).await;
-            survivors.await_salvage().await?.into_iter().try_for_each(print_event)?;
-            return advised;
+            return report_salvage(&survivors).await.and(advised);
         }
         output::print(&format!(
             "\nNothing was changed. To recover without the lost nodes, run:\n  {} recover{} --lost {} --confirm {cluster}\n",
@@ -59,6 +60,10 @@ pub(crate) fn run(arguments: &RecoverArguments) -> Result<(), Failure> {
             node_list(&survivors.lost),
         ))
     })
+}
+
+async fn report_salvage(survivors: &Survivors) -> Result<(), Failure> {
+    survivors.await_salvage().await?.into_iter().try_for_each(print_event)
 }
 
 fn report(survivors: &Survivors, groups: &[LeaderlessGroup]) -> String {
@@ -94,8 +99,10 @@ fn print_event(event: RecoveryEvent) -> Result<(), Failure> {
         RecoveryEvent::KeysLost(name) => {
             format!("database {name}: commands on its lost keys return errors. {}\n", data_loss_remedy(&name))
         }
-        RecoveryEvent::SlotMoveCancelled(name) => {
-            format!("database {name}: its move is cancelled; writes that only the lost nodes had are lost\n")
+        RecoveryEvent::SlotMoveInterrupted(name) => {
+            format!(
+                "database {name}: its move is cancelled, unless the slots have arrived; writes that only the lost nodes had are lost\n"
+            )
         }
         RecoveryEvent::KeysSaved(node, files) => format!(
             "node {node}: has saved keys that their databases may lack. `meridian import` adds the absent ones: {}\n",

@@ -21,7 +21,7 @@ use tonic::Status;
 use super::Checker;
 use crate::{
     Shard,
-    shard::{consistency::DatabaseRuns, export::ReplicaExport},
+    shard::{ShardState, consistency::DatabaseRuns, export::ReplicaExport},
 };
 
 /// The name of the folder, inside the data directory.
@@ -32,14 +32,14 @@ const FREE_BYTES_MIN: u64 = 256 << 20;
 
 /// A node's folder of salvage files.
 #[derive(Clone)]
-pub(super) struct SalvageFolder {
+pub(crate) struct SalvageFolder {
     disk: Arc<dyn Disk>,
     folder: PathBuf,
     keys: Keyring,
 }
 
 impl SalvageFolder {
-    pub(super) fn new(disk: Arc<dyn Disk>, data: &Path, keys: Keyring) -> SalvageFolder {
+    pub(crate) fn new(disk: Arc<dyn Disk>, data: &Path, keys: Keyring) -> SalvageFolder {
         SalvageFolder { disk, folder: data.join(SALVAGE_FOLDER), keys }
     }
 
@@ -68,25 +68,26 @@ impl SalvageFolder {
         }
         let mut files = Vec::new();
         for (database, slots) in databases {
-            files.push(self.save(shard, "differing", database, slots).await?.0);
+            files.push(self.save(shard.state(), "differing", database, slots).await?.0);
         }
         Ok(files)
     }
 
     /// Writes the keys of a database in these slots, durably. Returns the path and the number of keys.
-    async fn save(
+    pub(crate) async fn save(
         &self,
-        shard: &Arc<Shard>,
+        state: &Arc<ShardState>,
         kind: &str,
         database: DatabaseId,
         slots: BTreeSet<Slot>,
     ) -> Result<(String, u64), Status> {
-        let now_ms = shard.now_ms();
+        let now_ms = state.now_ms();
         let masters = self.keys.wrapping();
         let extension = if masters.is_some() { "rdb.enc" } else { "rdb" };
-        let path =
-            self.folder.join(format!("{kind}-shard-{}-database-{database}-{now_ms}.{extension}", shard.id()));
-        let export = ReplicaExport::begin(Arc::clone(shard), database, slots)
+        let path = self
+            .folder
+            .join(format!("{kind}-shard-{}-database-{database}-{now_ms}.{extension}", state.shard));
+        let export = ReplicaExport::begin(Arc::clone(state), database, slots)
             .map_err(|error| Status::aborted(error.to_string()))?;
         let this = self.clone();
         let name = path.display().to_string();
@@ -155,7 +156,7 @@ impl Checker {
             let id = shard.id();
             let name = map.databases.get(&database).map(|database| database.name.as_str());
             let slots = Slot::all().filter(|slot| have_slot(&runs, *slot)).collect();
-            let (file, keys) = self.salvage.save(shard, "stray", database, slots).await.inspect_err(|status| {
+            let (file, keys) = self.salvage.save(shard.state(), "stray", database, slots).await.inspect_err(|status| {
                 tracing::warn!(shard = %id, database = name, reason = status.message(), "stray keys are kept because they cannot be exported");
             })?;
             tracing::warn!(

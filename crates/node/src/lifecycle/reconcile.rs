@@ -5,6 +5,7 @@
 //! map only after its Raft group has removed it.
 
 mod bootstrap;
+mod retirement;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -28,6 +29,8 @@ use crate::{
         current::CurrentMap,
         file::{MapFile, SAVE_DELAY_MAX, SaveUrgency},
     },
+    consistency::SalvageFolder,
+    grpc::peers::PeerClients,
     health::conditions::ConditionTracker,
     hot_keys::HotKeysObserver,
     lifecycle::{decommission::is_forgotten, membership::MembershipLocks, restart::ReplicaRestarts},
@@ -45,6 +48,10 @@ pub(crate) struct LocalReplicas {
     pub(crate) host: Arc<RaftHost>,
     pub(crate) shards: Arc<Shards>,
     pub(crate) leaders: Arc<dyn Leaders>,
+    pub(crate) peers: Arc<PeerClients>,
+    pub(crate) salvage: SalvageFolder,
+    /// The replicas that are removed and closed, until their keys are safe.
+    pub(crate) retiring: Mutex<BTreeSet<ShardId>>,
     pub(crate) cache: MapFile,
     /// The meta group's replica, if one is placed here.
     pub(crate) control: watch::Sender<Option<Control>>,
@@ -182,23 +189,19 @@ impl LocalReplicas {
         *self.unopened.lock() = unopened;
         self.set_homes(map);
         self.close_unplaced(map).await;
-        done
+        // A replica that is placed here again waits for the deletion of the old one.
+        done && !self.retiring.lock().iter().any(|shard| self.placed(map, *shard))
     }
 
     /// Removes the replicas that a map does not place here.
-    async fn close_unplaced(&self, map: &ClusterMap) {
+    async fn close_unplaced(self: &Arc<Self>, map: &Arc<ClusterMap>) {
         if map.epoch == Epoch(0) || map.is_decommissioned(self.node) {
             return;
         }
         let mut held: BTreeSet<ShardId> = self.groups.read().keys().copied().collect();
         held.extend(self.unfit.lock().iter());
         for shard in held.into_iter().filter(|shard| !self.placed(map, *shard)) {
-            // No other shard has these keys. A later map removes the replica, once its leader has saved them.
-            if map.shards.contains_key(&shard)
-                || !self.shards.get(shard).is_some_and(|replica| replica.has_strays())
-            {
-                self.close(shard).await;
-            }
+            self.retire(map, shard).await;
         }
     }
 
@@ -210,8 +213,11 @@ impl LocalReplicas {
         self: &Arc<Self>,
         map: &Arc<ClusterMap>,
     ) -> Vec<Result<(), (ShardId, OpenReplicaError)>> {
-        let open =
-            |shard: &ShardId| self.groups.read().contains_key(shard) || self.unfit.lock().contains(shard);
+        let open = |shard: &ShardId| {
+            self.groups.read().contains_key(shard)
+                || self.unfit.lock().contains(shard)
+                || self.retiring.lock().contains(shard)
+        };
         let missing = map.shards.keys().copied().filter(|shard| self.placed(map, *shard) && !open(shard));
         let mut missing: Vec<(u64, ShardId)> =
             missing.map(|shard| (self.bytes_to_replay(shard), shard)).collect();
@@ -313,9 +319,12 @@ impl LocalReplicas {
     }
 
     /// Deletes the leftover data of replicas in `found` that are not placed here. Returns whether that succeeded.
-    async fn forget(&self, map: &ClusterMap, found: &mut Vec<ShardId>) -> bool {
+    async fn forget(self: &Arc<Self>, map: &Arc<ClusterMap>, found: &mut Vec<ShardId>) -> bool {
         while let Some(shard) = found.pop() {
             if self.placed(map, shard) {
+                continue;
+            } else if !self.is_expendable(map, shard) {
+                self.retire(map, shard).await;
                 continue;
             }
             tracing::info!(%shard, "removing the leftover data of a replica that is no longer placed here");
@@ -343,6 +352,11 @@ impl LocalReplicas {
         if self.group(shard).is_none_or(|group| group.status().failure.is_none()) {
             return;
         }
+        self.halt(shard).await;
+    }
+
+    /// Closes a replica, and keeps its data.
+    async fn halt(&self, shard: ShardId) {
         self.leave(shard);
         if let Err(error) = self.host.close(shard, false).await {
             tracing::error!(%shard, %error, "the replica could not be closed");

@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use meridian_engine::{Engine, ExportChunk, ExportHandle};
 use meridian_topology::{DatabaseId, SLOT_COUNT, Slot, SlotRange};
 
-use super::{Shard, proposer::WriteHoldGuard};
+use super::{Shard, ShardState, proposer::WriteHoldGuard};
 
 /// The longest that writes are paused while the exports of all shards start. Starting takes one log entry plus the
 /// round trip to the shards.
@@ -167,7 +167,7 @@ impl Export {
     /// If the replica has restored a snapshot, the export has exceeded its limit, or this build cannot read its own
     /// encoding.
     pub(crate) fn next(&mut self) -> Result<Option<(Vec<u8>, u64)>, ExportError> {
-        match next_items(&self.shard, &self.copying, &mut self.part, &self.slots) {
+        match next_items(&self.shard.state, &self.copying, &mut self.part, &self.slots) {
             // A leader restores no snapshot.
             Err(ExportError::Lost) if self.check().is_ok() => Err(ExportError::TooSlow),
             next => next,
@@ -184,7 +184,7 @@ impl Drop for Export {
 /// A point-in-time export of this replica's keys, whether or not it leads or serves their slots.
 #[derive(Debug)]
 pub(crate) struct ReplicaExport {
-    shard: Arc<Shard>,
+    state: Arc<ShardState>,
     copying: ExportHandle,
     part: Option<ExportChunk>,
     slots: BTreeSet<Slot>,
@@ -192,12 +192,12 @@ pub(crate) struct ReplicaExport {
 
 impl ReplicaExport {
     pub(crate) fn begin(
-        shard: Arc<Shard>,
+        state: Arc<ShardState>,
         database: DatabaseId,
         slots: BTreeSet<Slot>,
     ) -> Result<ReplicaExport, ExportError> {
-        let copying = shard.state.begin_export(database).ok_or(ExportError::Again)?;
-        Ok(ReplicaExport { shard, copying, part: None, slots })
+        let copying = state.begin_export(database).ok_or(ExportError::Again)?;
+        Ok(ReplicaExport { state, copying, part: None, slots })
     }
 
     /// The lowest RDB version that can hold the keys.
@@ -207,18 +207,18 @@ impl ReplicaExport {
 
     /// As [`Export::next`].
     pub(crate) fn next(&mut self) -> Result<Option<(Vec<u8>, u64)>, ExportError> {
-        next_items(&self.shard, &self.copying, &mut self.part, &self.slots)
+        next_items(&self.state, &self.copying, &mut self.part, &self.slots)
     }
 }
 
 impl Drop for ReplicaExport {
     fn drop(&mut self) {
-        self.shard.state.end_copy(self.copying.number);
+        self.state.end_copy(self.copying.number);
     }
 }
 
 fn next_items(
-    shard: &Shard,
+    state: &ShardState,
     copying: &ExportHandle,
     part: &mut Option<ExportChunk>,
     slots: &BTreeSet<Slot>,
@@ -227,7 +227,7 @@ fn next_items(
         if let Some(items) = part.as_mut().and_then(|part| part.next_items(slots)) {
             return items.map(Some).map_err(|_| ExportError::Unreadable);
         }
-        *part = shard.state.copied(copying).map_err(|_| ExportError::Lost)?;
+        *part = state.copied(copying).map_err(|_| ExportError::Lost)?;
         if part.is_none() {
             return Ok(None);
         }

@@ -1,4 +1,6 @@
-//! Builds the first entry of a shard that `meridian recover` continues from one replica.
+//! Builds the first entry of a shard that `meridian recover` continues from one replica, and tells how that differs from the map.
+
+use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use meridian_command::{EngineCommand, wire};
@@ -9,7 +11,7 @@ use meridian_engine::{
 use meridian_rt::random;
 use meridian_topology::{ClusterMap, Database, DatabaseId, Feature, ShardId, SlotMove};
 
-use super::Shard;
+use super::{Shard, ShardState};
 
 /// The databases that have had or have a slot move.
 fn moved_databases(map: &ClusterMap) -> impl Iterator<Item = (DatabaseId, &Database)> {
@@ -74,5 +76,13 @@ impl Shard {
     /// Whether keys in the slots of other shards wait to be saved and removed.
     pub(crate) fn has_strays(&self) -> bool {
         self.format.get().has(Feature::StaleSurvivors) && self.state.with_engine(Engine::has_strays)
+    }
+}
+
+impl ShardState {
+    /// The databases that still exist, and have keys here.
+    pub(crate) fn databases_with_keys(&self, map: &ClusterMap) -> BTreeSet<DatabaseId> {
+        let existing = map.databases.iter().filter(|(_, database)| !database.dropped).map(|(id, _)| *id);
+        self.with_engine(|engine| existing.filter(|id| engine.database_size(*id).keys > 0).collect())
     }
 }

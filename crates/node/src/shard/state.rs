@@ -57,7 +57,7 @@ const NEVER_DUE: u64 = u64::MAX;
 #[derive(Debug)]
 pub struct ShardState {
     this: Weak<ShardState>,
-    shard: ShardId,
+    pub(crate) shard: ShardId,
     hash_seed: u128,
     pub(super) engine: EngineLock<ReplicatedState>,
     /// The index of the last applied entry. Set before any of its replies is sent.
@@ -288,7 +288,7 @@ impl ShardState {
     }
 
     /// The index of the last entry that is applied. Takes no lock.
-    pub(super) fn index(&self) -> u64 {
+    pub(crate) fn index(&self) -> u64 {
         self.index.load(Ordering::Acquire)
     }
 
@@ -388,6 +388,10 @@ impl ShardState {
     /// The shard's time.
     pub(super) fn clock(&self) -> &ShardClock {
         &self.clock
+    }
+
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.clock.now_ms()
     }
 
     /// The memory used by this replica, with access to the node's totals.

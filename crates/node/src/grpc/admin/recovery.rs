@@ -38,7 +38,8 @@ pub(super) fn replicas(member: &Member) -> ListReplicasResponse {
             lost_acked_data: status.lost_acked_data,
         }
     });
-    ListReplicasResponse { replicas: replicas.collect(), opening }
+    let is_retiring = !member.local_replicas.retiring.lock().is_empty();
+    ListReplicasResponse { replicas: replicas.collect(), opening, is_retiring }
 }
 
 /// Makes this node the only voter of a group that has lost its quorum, after the safety checks that are possible

@@ -1,10 +1,14 @@
 //! `recover` with a survivor that was down while the cluster changed.
 
+use std::{fs, ops::Range, time::Duration};
+
 use anyhow::{Context, Result, ensure};
 use meridian_testkit::{Cluster, Setup, Value, until};
 
 use super::{recover, text, wait_voters};
 use crate::{WITHIN, call_until_acknowledged, databases::meridian};
+
+const REMOVAL: &str = "the replica is no longer placed here";
 
 fn id_of(cluster: &Cluster, node: usize, asked: usize) -> Result<String> {
     let address = cluster.nodes()[node].listen().to_string();
@@ -72,29 +76,96 @@ fn a_node_that_a_recovery_has_missed_keeps_its_data() {
     });
 }
 
+/// It holds only the map.
+fn add_drained_node(cluster: &mut Cluster) -> Result<()> {
+    cluster.add_node("local")?;
+    until(WITHIN, "the join", || id_of(cluster, 3, 1).is_ok())?;
+    meridian(cluster, 1, &["node", "drain", "4"]).map(drop)
+}
+
+/// Merges two shards while the first node is down.
+fn merge_without_first(cluster: &mut Cluster) -> Result<()> {
+    add_drained_node(cluster)?;
+    leave_behind(cluster)?;
+    meridian(cluster, 3, &["db", "alter", "default", "--spread", "1"]).map(drop)
+}
+
+fn leave_only_first(cluster: &mut Cluster) -> Result<()> {
+    (1..3).for_each(|node| cluster.node(node).kill());
+    cluster.start_node(0)?;
+    let epoch = cluster.status(3)?.epoch();
+    until(WITHIN, "the map", || cluster.status(0).is_ok_and(|status| status.epoch() >= epoch))
+}
+
+fn until_logged(cluster: &Cluster, nodes: Range<usize>, text: &str) -> Result<()> {
+    // An unused shard stays for a minute.
+    until(WITHIN + Duration::from_mins(1), text, || {
+        nodes
+            .clone()
+            .any(|node| fs::read_to_string(cluster.nodes()[node].log()).is_ok_and(|log| log.contains(text)))
+    })
+}
+
+fn recover_and_import(cluster: &mut Cluster) -> Result<()> {
+    recover(cluster, 0, "may predate a slot move of default")?;
+    let mut client = cluster.client(0)?;
+    ensure!(client.call(&["DBSIZE"])? == Value::Integer(2));
+    let file = cluster.node(0).data().join("salvage").read_dir()?.next().context("no file")??.path();
+    let target = format!("redis://{}", cluster.client_addresses()[0]);
+    let imported = cluster.command(&["import", &file.to_string_lossy(), "--to", &target])?;
+    ensure!(imported.status.success(), "{}", text(&imported));
+    meridian(cluster, 0, &["db", "alter", "default", "--spread", "2"])?;
+    ensure!(client.call(&["EXISTS", "a", "b", "c", "d"])? == Value::Integer(4));
+    Ok(())
+}
+
 #[test]
 fn copies_from_before_a_slot_move_are_reported_and_their_keys_saved() {
     Setup::new(3).shards(2).run(|cluster| {
-        // It holds only the map.
-        cluster.add_node("local")?;
-        until(WITHIN, "the join", || id_of(cluster, 3, 1).is_ok())?;
-        meridian(cluster, 1, &["node", "drain", "4"])?;
-        leave_behind(cluster)?;
-        meridian(cluster, 3, &["db", "alter", "default", "--spread", "1"])?;
-        (1..3).for_each(|node| cluster.node(node).kill());
-        cluster.start_node(0)?;
-        let epoch = cluster.status(3)?.epoch();
-        until(WITHIN, "the map", || cluster.status(0).is_ok_and(|status| status.epoch() >= epoch))?;
-        recover(cluster, 0, "predates a slot move of default")?;
+        merge_without_first(cluster)?;
+        leave_only_first(cluster)?;
+        recover_and_import(cluster)
+    });
+}
 
-        let mut client = cluster.client(0)?;
-        ensure!(client.call(&["DBSIZE"])? == Value::Integer(2));
-        let file = cluster.node(0).data().join("salvage").read_dir()?.next().context("no file")??.path();
-        let target = format!("redis://{}", cluster.client_addresses()[0]);
-        let imported = cluster.command(&["import", &file.to_string_lossy(), "--to", &target])?;
-        ensure!(imported.status.success(), "{}", text(&imported));
-        meridian(cluster, 0, &["db", "alter", "default", "--spread", "2"])?;
-        ensure!(client.call(&["EXISTS", "a", "b", "c", "d"])? == Value::Integer(4));
+#[test]
+fn the_last_copy_of_a_removed_shard_is_kept_until_its_keys_are_saved() {
+    Setup::new(3).shards(2).run(|cluster| {
+        merge_without_first(cluster)?;
+        until_logged(cluster, 1..3, REMOVAL)?;
+        let obstacle = cluster.node(0).data().join("salvage");
+        fs::write(&obstacle, "no folder")?;
+        leave_only_first(cluster)?;
+        until_logged(cluster, 0..1, "its keys cannot be saved")?;
+        cluster.node(0).kill();
+        fs::remove_file(obstacle)?;
+        leave_only_first(cluster)?;
+        recover_and_import(cluster)
+    });
+}
+
+#[test]
+fn a_removed_shard_leaves_no_file_in_a_healthy_cluster() {
+    Setup::new(3).shards(2).run(|cluster| {
+        merge_without_first(cluster)?;
+        until_logged(cluster, 1..3, REMOVAL)?;
+        cluster.start_node(0)?;
+        until_logged(cluster, 0..1, REMOVAL)?;
+        ensure!(!cluster.node(0).data().join("salvage").exists());
+        Ok(())
+    });
+}
+
+#[test]
+fn a_replaced_replica_saves_the_last_copy() {
+    Setup::new(3).run(|cluster| {
+        add_drained_node(cluster)?;
+        leave_behind(cluster)?;
+        meridian(cluster, 3, &["node", "drain", &id_of(cluster, 0, 1)?])?;
+        wait_voters(cluster, &[1, 2])?;
+        leave_only_first(cluster)?;
+        until_logged(cluster, 0..1, "they may be the last copy")?;
+        ensure!(fs::read_to_string(cluster.nodes()[0].log())?.contains("keys=4"));
         Ok(())
     });
 }
