@@ -23,6 +23,7 @@ use tempfile::TempDir;
 
 use crate::{Addresses, CallError, Client, Network, wait::within};
 
+pub use log::complaints as log_complaints;
 pub use node::Node;
 pub use status::{Shard, Status};
 

@@ -31,7 +31,7 @@ mod wall_clock;
 
 pub use address::Addresses;
 pub use client::{CallError, Client};
-pub use cluster::{Cluster, Node, Setup, Shard, SharedTest, Status, binary};
+pub use cluster::{Cluster, Node, Setup, Shard, SharedTest, Status, binary, log_complaints};
 pub use dev::Dev;
 pub use external::{External, client_folder};
 pub use history::{Event, History, Operation, Recorded};
@@ -49,5 +49,5 @@ pub use skip::{SKIP_REPORT_VARIABLE, skip};
 pub use slow_sync::SlowSync;
 pub use tmpfs::Tmpfs;
 pub use usage::{allow_many_files, cpu_time, memory};
-pub use wait::{lasts, until, within};
+pub use wait::{lasts, until, within, within_every};
 pub use wall_clock::WallClock;

@@ -14,7 +14,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 ///
 /// # Errors
 /// If it has not within `limit`; the error says `what` was waited for.
-pub fn within<T>(limit: Duration, what: &str, mut condition: impl FnMut() -> Option<T>) -> Result<T> {
+pub fn within<T>(limit: Duration, what: &str, condition: impl FnMut() -> Option<T>) -> Result<T> {
+    within_every(POLL_INTERVAL, limit, what, condition)
+}
+
+/// [`within`] for a condition that is expensive to check.
+///
+/// # Errors
+/// As [`within`].
+pub fn within_every<T>(
+    interval: Duration,
+    limit: Duration,
+    what: &str,
+    mut condition: impl FnMut() -> Option<T>,
+) -> Result<T> {
     let deadline = Instant::now() + limit;
     loop {
         if let Some(value) = condition() {
@@ -23,7 +36,7 @@ pub fn within<T>(limit: Duration, what: &str, mut condition: impl FnMut() -> Opt
         if Instant::now() >= deadline {
             bail!("{what}: not within {limit:?}");
         }
-        thread::sleep(POLL_INTERVAL);
+        thread::sleep(interval);
     }
 }
 

@@ -26,9 +26,12 @@ const SIMULATED: u32 = 500;
 /// What `cargo xtask soak` takes.
 #[derive(Args)]
 pub(crate) struct SoakOptions {
-    /// About how long it may take, in hours, on two cores.
+    /// About how long the seeds may take, in hours, on two cores.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=1000))]
     hours: u32,
+    /// Runs only the hour with all features on five nodes.
+    #[arg(long, conflicts_with = "hours")]
+    together: bool,
 }
 
 /// Runs it all, the quickest first.
@@ -36,6 +39,15 @@ pub(crate) struct SoakOptions {
 /// # Errors
 /// If a step fails.
 pub(crate) fn run(options: &SoakOptions) -> Result<()> {
+    if !options.together {
+        seeds(options)?;
+    }
+    let mut runner = runner::command(&["everything_runs_together", "--no-capture"].map(str::to_owned))?;
+    // Without root it fails, instead of being skipped.
+    step("an hour with all features", runner.env("MERIDIAN_MINUTES", "60").env("CI", "true"))
+}
+
+fn seeds(options: &SoakOptions) -> Result<()> {
     builds_agree()?;
     let growth = ["--package", "meridian-engine", "--test", "engine", "growth", "--", "--nocapture"];
     let mut growth = release_test(&growth)?;

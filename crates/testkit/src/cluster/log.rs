@@ -9,7 +9,7 @@ const TAIL_LINES: usize = 60;
 const ABOUT_OTHERS: &str = "meridian_node::health::alerts";
 
 /// The lines that must not be there: panics, and errors that nobody expected.
-pub(super) fn complaints(log: &Path, expected: &[&str]) -> Vec<String> {
+pub fn complaints(log: &Path, expected: &[&str]) -> Vec<String> {
     find(&content(log), expected).map(|line| format!("{}: {line}", log.display())).collect()
 }
 

@@ -2,7 +2,7 @@
 //!
 //! `MERIDIAN_SEEDS=0..20` runs more seeds than the one of the CI.
 
-mod calls;
+pub(crate) mod calls;
 
 use std::{
     io::{Read, Write},

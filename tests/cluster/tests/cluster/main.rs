@@ -30,6 +30,7 @@ mod durability;
 mod elsewhere;
 mod encryption;
 mod endpoints;
+mod everything;
 mod eviction;
 mod faults;
 mod fences;

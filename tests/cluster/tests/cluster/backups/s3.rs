@@ -51,6 +51,7 @@ pub(super) struct State {
     pub(super) denied: Vec<(&'static str, &'static str, &'static str)>,
     /// Uploads without a checksum are refused, as with a default Object Lock retention.
     pub(super) is_locked: bool,
+    has_full_pages: bool,
     next: usize,
 }
 
@@ -88,6 +89,12 @@ impl S3 {
             }
         });
         Ok(S3 { address, state })
+    }
+
+    /// Lists as many names at once as Amazon's.
+    pub(crate) fn with_full_pages(self) -> S3 {
+        self.state().has_full_pages = true;
+        self
     }
 
     /// What the client has to have in its environment.
@@ -315,7 +322,8 @@ fn list(state: &State, query: &BTreeMap<String, String>) -> Reply {
     }
     let rest: Vec<_> = listed.into_iter().filter(|(name, _)| name.as_str() > after).collect();
     let mut text = "<ListBucketResult>".to_owned();
-    for (name, size) in rest.iter().take(LISTED_MAX) {
+    let page = if state.has_full_pages { 1000 } else { LISTED_MAX };
+    for (name, size) in rest.iter().take(page) {
         text += &match size {
             None => format!("<CommonPrefixes><Prefix>{name}</Prefix></CommonPrefixes>"),
             Some(size) => format!(
@@ -323,7 +331,7 @@ fn list(state: &State, query: &BTreeMap<String, String>) -> Reply {
             ),
         };
     }
-    if let Some((last, _)) = rest.get(LISTED_MAX - 1).filter(|_| rest.len() > LISTED_MAX) {
+    if let Some((last, _)) = rest.get(page - 1).filter(|_| rest.len() > page) {
         text += &format!("<NextContinuationToken>{last}</NextContinuationToken>");
     }
     reply(200, text + "</ListBucketResult>")

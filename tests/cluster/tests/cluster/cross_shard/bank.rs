@@ -47,7 +47,7 @@ pub(crate) struct Tellers {
     threads: Vec<JoinHandle<Result<()>>>,
 }
 
-fn round(client: &mut Client, number: usize) -> Result<Value, CallError> {
+pub(crate) fn round(client: &mut Client, number: usize) -> Result<Value, CallError> {
     let from = ACCOUNTS[number % 4];
     let to = ACCOUNTS[(number + 1 + number / 4 % 3) % 4];
     client.pipeline(&[vec!["MULTI"], vec!["DECRBY", from, "3"], vec!["INCRBY", to, "3"], vec!["EXEC"]])?;

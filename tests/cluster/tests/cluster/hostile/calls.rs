@@ -7,7 +7,7 @@ use meridian_command::{
 };
 use rand::{RngExt, rngs::StdRng, seq::IndexedRandom};
 
-pub(super) type Call = Vec<String>;
+pub(crate) type Call = Vec<String>;
 
 /// Keys that hold much of one type each. All are in one slot, so that transactions and scripts may use several.
 const KEYS: [&str; 10] = [
@@ -60,7 +60,7 @@ fn call(words: &[&str]) -> Call {
 }
 
 /// Fills [`KEYS`].
-pub(super) fn victims() -> Vec<Call> {
+pub(crate) fn victims() -> Vec<Call> {
     let many = |head: &[&str], words: fn(usize) -> Vec<String>| -> Call {
         call(head).into_iter().chain((0..10_000).flat_map(words)).collect()
     };
@@ -80,13 +80,13 @@ pub(super) fn victims() -> Vec<Call> {
     ]
 }
 
-pub(super) struct Generator<'r> {
-    pub(super) random: &'r mut StdRng,
+pub(crate) struct Generator<'r> {
+    pub(crate) random: &'r mut StdRng,
 }
 
 impl Generator<'_> {
     /// The calls of one connection or request, and whether they are a transaction.
-    pub(super) fn round(&mut self) -> (Vec<Call>, bool) {
+    pub(crate) fn round(&mut self) -> (Vec<Call>, bool) {
         let one = self.call();
         let calls = match self.random.random_range(0..12) {
             0 | 3 => {

@@ -1,0 +1,65 @@
+//! Every finding of the health checks must have a cause that the test has injected.
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value as Json;
+
+use super::{
+    machines::{MACHINES, Machines},
+    workloads::HOSTILE,
+};
+
+/// The checks that name a faulty node.
+const ABSENCE: [&str; 2] = ["node_down", "node_cut_off"];
+/// Those that hold until it has all its replicas again.
+const REPAIR: [&str; 6] =
+    ["link_down", "shard_down", "reduced_redundancy", "replica_behind", "index_behind", "unchecked"];
+/// Those that remember its absence for a minute.
+const AFTERMATH: [&str; 5] = ["high_latency", "error_rate", "lossy_link", "slow_link", "keys_locked"];
+
+fn warnings(report: &Json) -> Result<impl Iterator<Item = &Json>> {
+    Ok(report["findings"].as_array().context("no findings")?.iter().filter(|one| one["severity"] != "advice"))
+}
+
+fn is_one_of(finding: &Json, checks: &[&str]) -> bool {
+    checks.iter().any(|check| finding["check"] == *check)
+}
+
+/// Waits until `doctor` blames this node, and no other.
+pub(super) fn until_reported(machines: &Machines, node: u64) -> Result<()> {
+    machines.until("doctor", |report| {
+        let blamed = warnings(report)?.filter(|one| is_one_of(one, &ABSENCE)).map(|one| &one["subject"]);
+        Ok(blamed.ne([&Json::from(format!("node {node}"))]).then(|| report.to_string()))
+    })
+}
+
+/// Waits until the cluster can lose another node.
+pub(super) fn until_redundant(machines: &Machines) -> Result<()> {
+    machines.until("status", |status| {
+        Ok((status["nodes"].as_array().map(Vec::len) != Some(MACHINES)).then(|| status["nodes"].to_string()))
+    })?;
+    machines.until("doctor", |report| {
+        Ok(warnings(report)?
+            .find(|one| is_one_of(one, &ABSENCE) || is_one_of(one, &REPAIR))
+            .map(Json::to_string))
+    })
+}
+
+/// Waits until only the hostile tenant has warnings.
+pub(super) fn until_healthy(machines: &Machines) -> Result<()> {
+    machines.until("doctor", |report| {
+        Ok(warnings(report)?.find(|one| one["database"] != HOSTILE).map(Json::to_string))
+    })
+}
+
+/// Judges the findings in a node's log.
+pub(super) fn check_log(log: &str) -> Result<()> {
+    for (_, finding) in
+        log.lines().filter_map(|line| line.split_once("a health check has a finding check=\""))
+    {
+        let has_cause =
+            ABSENCE.iter().chain(&REPAIR).chain(&AFTERMATH).any(|check| finding.starts_with(check))
+                || finding.contains(&format!("subject=\"database {HOSTILE}\""));
+        ensure!(has_cause || finding.contains("severity=advice"), "a finding without a cause: {finding}");
+    }
+    Ok(())
+}
