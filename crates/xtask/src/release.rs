@@ -21,8 +21,8 @@ use crate::{
 /// Its settings in the workspace's Cargo.toml.
 const PROFILE: &str = "production";
 
-/// The C library as a part of the binary.
-const STATIC: &str = "-Ctarget-feature=+crt-static";
+/// Links the C library into the binary. rustix then finds no vDSO by itself, and each check of a lease would be a system call.
+const STATIC: [&str; 2] = ["-Ctarget-feature=+crt-static", "--cfg=rustix_use_libc"];
 
 #[derive(clap::Args)]
 pub(crate) struct ReleaseOptions {
@@ -49,13 +49,8 @@ pub(crate) fn run(options: &ReleaseOptions) -> Result<()> {
 /// # Errors
 /// If it does not build.
 pub(crate) fn build(is_static: bool) -> Result<PathBuf> {
-    let flags = is_static.then(|| STATIC.to_owned());
-    compile(
-        "build",
-        &target_directory()?.join("tuned/plain"),
-        &rustc(&["--print", "host-tuple"])?,
-        flags.as_slice(),
-    )
+    let flags = linkage(is_static);
+    compile("build", &target_directory()?.join("tuned/plain"), &rustc(&["--print", "host-tuple"])?, &flags)
 }
 
 /// Like [`build`]. Also fails if a tool is missing, or the binary fails under load.
@@ -65,7 +60,6 @@ fn build_with_profile(is_static: bool) -> Result<PathBuf> {
     let profile = folder.join("meridian.profdata");
     let tuned = [folder.join("build"), folder.join("static")];
     let host = rustc(&["--print", "host-tuple"])?;
-    let static_flag = is_static.then(|| STATIC.to_owned());
     let merger = profiling_tools(&host)
         .map_err(|missing| anyhow!("profile guidance needs:\n{}", missing.join("\n")))?;
     let counting =
@@ -77,8 +71,12 @@ fn build_with_profile(is_static: bool) -> Result<PathBuf> {
         tuned.iter().try_for_each(|folder| remove(folder))?;
         step("counts", Command::new(merger).arg("merge").arg("--output").arg(&profile).arg(&counts))?;
     }
-    let flags: Vec<String> = [flag("use", &profile)?].into_iter().chain(static_flag).collect();
+    let flags: Vec<String> = [flag("use", &profile)?].into_iter().chain(linkage(is_static)).collect();
     compile("build that knows the counts", &tuned[usize::from(is_static)], &host, &flags)
+}
+
+fn linkage(is_static: bool) -> Vec<String> {
+    if is_static { STATIC.map(str::to_owned).into() } else { Vec::new() }
 }
 
 /// The trimmed output of the compiler.
