@@ -114,7 +114,8 @@ fn four_shards_behave_like_one() {
         tenants::a_script_does_not_lift_the_quota_for_its_pipeline(cluster)?;
         tenants::info_counts_acknowledged_writes(&mut clients[1])?;
         tenants::a_retry_in_another_mode_runs_once(cluster, "four", &mut clients[1])?;
-        tenants::renamed_keys_do_not_pass_the_quota(cluster, "four", &mut clients[1])
+        tenants::renamed_keys_do_not_pass_the_quota(cluster, "four", &mut clients[1])?;
+        tenants::a_deletion_makes_room_at_once(&mut clients[1])
     });
 }
 

@@ -1,6 +1,6 @@
 //! Reports, quotas and changes of the mode in a database on four shards.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use meridian_testkit::{Client, Cluster, Value, until};
 
 use super::pipeline;
@@ -96,5 +96,17 @@ pub(super) fn a_script_does_not_lift_the_quota_for_its_pipeline(cluster: &Cluste
     let replies = pipeline(&mut client, &format!("EVAL return~1 2 a b; {}", writes.join("; ")))?;
     let accepted = replies.iter().filter_map(Value::as_integer).count();
     ensure!(accepted < 20, "{accepted} writes");
+    Ok(())
+}
+
+/// The database has a quota of 2 MB on each shard.
+pub(super) fn a_deletion_makes_room_at_once(client: &mut Client) -> Result<()> {
+    for line in ["FLUSHALL", "DEL {a}kept {b}large", "MULTI; UNLINK {a}kept; DEL {b}large; EXEC"].repeat(5) {
+        until(WITHIN, "a full shard", || {
+            refused(&client.call(&["SETRANGE", "{b}large", "2200000", "x"]), "OOM").is_ok()
+        })?;
+        pipeline(client, line)?;
+        client.call(&["SET", "b", "1"]).context(line)?;
+    }
     Ok(())
 }
