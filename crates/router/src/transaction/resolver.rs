@@ -125,8 +125,13 @@ impl Router {
     /// replies already, and a report of the shards does not wait for locks.
     pub async fn await_commits(&self, database: DatabaseId) {
         let table = self.table();
-        let links = table.owners(database).map(|link| table.link(link));
-        let pending = links.filter(|link| self.has_transactions(database) && link.has_own_writes(database));
+        self.await_commits_at(database, table.owners(database).map(|link| &**table.link(link)).collect())
+            .await;
+    }
+
+    pub(super) async fn await_commits_at(&self, database: DatabaseId, links: Vec<&Link>) {
+        let pending =
+            links.into_iter().filter(|link| self.has_transactions(database) && link.has_own_writes(database));
         let nothing = TransactionOrder::Forget(Vec::new());
         let behind = join_all(pending.map(|link| self.order(link.shard(), database, &nothing)));
         // A shard that does not answer is missing from the report anyway.
