@@ -495,6 +495,7 @@ fn local_replicas(
         peers,
         salvage: SalvageFolder::new(Arc::clone(&options.disk), &options.data, options.keys.clone()),
         retiring: Mutex::default(),
+        salvage_lock: tokio::sync::Mutex::default(),
         cache,
         control: watch::Sender::new(None),
         driver: Mutex::default(),

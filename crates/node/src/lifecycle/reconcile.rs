@@ -52,6 +52,8 @@ pub(crate) struct LocalReplicas {
     pub(crate) salvage: SalvageFolder,
     /// The replicas that are removed and closed, until their keys are safe.
     pub(crate) retiring: Mutex<BTreeSet<ShardId>>,
+    /// Keeps all but one of them out of memory.
+    pub(crate) salvage_lock: tokio::sync::Mutex<()>,
     pub(crate) cache: MapFile,
     /// The meta group's replica, if one is placed here.
     pub(crate) control: watch::Sender<Option<Control>>,

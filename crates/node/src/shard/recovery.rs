@@ -83,6 +83,10 @@ impl ShardState {
     /// The databases that still exist, and have keys here.
     pub(crate) fn databases_with_keys(&self, map: &ClusterMap) -> BTreeSet<DatabaseId> {
         let existing = map.databases.iter().filter(|(_, database)| !database.dropped).map(|(id, _)| *id);
-        self.with_engine(|engine| existing.filter(|id| engine.database_size(*id).keys > 0).collect())
+        self.with_engine(|engine| {
+            // The size leaves out the keys of closed slots.
+            let closed: BTreeSet<DatabaseId> = engine.closed().map(|(id, ..)| id).collect();
+            existing.filter(|id| closed.contains(id) || engine.database_size(*id).keys > 0).collect()
+        })
     }
 }

@@ -15,6 +15,7 @@ pub(super) fn replicas(member: &Member) -> ListReplicasResponse {
         member.local_replicas.placed(&map, **shard)
             && !groups.contains_key(shard)
             && !member.local_replicas.unfit.lock().contains(shard)
+            && !member.local_replicas.retiring.lock().contains(shard)
             && member.log.group(shard.0).state().last.is_some()
     };
     let opening = map.shards.keys().filter(is_opening).map(|shard| shard.0).collect();

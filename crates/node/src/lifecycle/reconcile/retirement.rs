@@ -45,13 +45,16 @@ impl LocalReplicas {
             return self.close(shard).await;
         }
         let has_left = !map.shards.contains_key(&shard);
+        let has_lost_nodes =
+            !map.removed.is_empty() || map.nodes.keys().any(|node| map.is_decommissioned(*node));
         let successors = map.shards.keys().copied().filter(|other| *other != ShardId::META);
         let retirement = Retirement {
             replicas: Arc::clone(self),
             map: Arc::clone(map),
             shard,
             doubted: successors.filter(|other| has_left || *other == shard).collect(),
-            must_save: has_left && self.shards.get(shard).is_none_or(|replica| replica.has_strays()),
+            must_save: has_left
+                && self.shards.get(shard).map_or(has_lost_nodes, |replica| replica.has_strays()),
             saved: BTreeSet::new(),
         };
         self.retiring.lock().insert(shard);
@@ -124,18 +127,26 @@ impl Retirement {
         }
     }
 
-    /// Writes a salvage file for each database that has slots on a doubted shard.
     async fn save_keys(&mut self) -> Result<(), String> {
-        let shard = self.shard;
+        let replicas = Arc::clone(&self.replicas);
+        let _turn = replicas.salvage_lock.lock().await;
         // Its memory does not count for the node, whose leaders would evict for it.
         let state = ShardState::new(
-            shard,
+            self.shard,
             self.map.hash_seed,
             Arc::default(),
-            Arc::clone(self.replicas.shards.clock()),
+            Arc::clone(replicas.shards.clock()),
         );
+        let saved = self.export(&state).await;
+        blocking::offload(move || drop(state)).await;
+        saved
+    }
+
+    /// Replays the log into an empty state, and writes a salvage file for each database that has slots on a doubted shard.
+    async fn export(&mut self, state: &Arc<ShardState>) -> Result<(), String> {
+        let shard = self.shard;
         let host = Arc::clone(&self.replicas.host);
-        let machine = Arc::clone(&state);
+        let machine = Arc::clone(state);
         match blocking::drive(async move { host.replay_all(shard, machine).await }).await {
             Err(error @ OpenReplicaError::Damaged(_)) => {
                 tracing::warn!(%shard, %error, "a removed replica is unreadable, so its keys are not saved");
@@ -150,12 +161,11 @@ impl Retirement {
             else {
                 continue;
             };
-            let written = self.replicas.salvage.save(&state, "stray", id, Slot::all().collect()).await;
+            let written = self.replicas.salvage.save(state, "stray", id, Slot::all().collect()).await;
             let (file, keys) = written.map_err(|status| status.message().to_owned())?;
             tracing::warn!(%shard, database = database.name, keys, file, "a removed replica's keys are saved: they may be the last copy");
             self.saved.insert(id);
         }
-        blocking::discard(state);
         Ok(())
     }
 }
