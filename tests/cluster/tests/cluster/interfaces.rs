@@ -150,6 +150,8 @@ impl Observations {
 fn observe(binary: PathBuf, wanted: &BTreeSet<String>) -> Result<BTreeSet<String>> {
     let cluster = &mut Setup::new(1).binary(binary).http().metrics().start()?;
     cluster.set_environment(&[("MERIDIAN_ADDRESS", &cluster.nodes()[0].listen().to_string())]);
+    // Otherwise the machine's speed would decide whether the slow log has an entry to compare.
+    cluster.client(0)?.call(&["CONFIG", "SET", "slowlog-log-slower-than", "0"])?;
     cluster.client(0)?.call(&["INCR", "key"])?;
     let mut seen = Observations::default();
     seen.flags(cluster, &[])?;
