@@ -16,7 +16,7 @@ use meridian_command::{
     wire::Replies,
 };
 use meridian_rt::{Backoff, Retry, blocking, clock::Instant};
-use meridian_search::{IndexPoint, Operation, Schema, ShardReply, ShardRequest, Value, edit};
+use meridian_search::{IndexPoint, Operation, Schema, ShardReply, ShardRequest, Value, WordCounts, edit};
 use meridian_topology::{DatabaseId, ShardId, Slot};
 
 use crate::{
@@ -55,6 +55,8 @@ pub struct SearchClient<'a> {
     pub permitted: &'a [Vec<u8>],
     /// Without it, the leaders answer.
     pub freshness: Option<&'a dyn Freshness>,
+    /// Sent with a query, for its scores.
+    pub word_counts: WordCounts<'a>,
 }
 
 /// The parts of a result, one from each shard.
@@ -136,7 +138,8 @@ impl SearchClient<'_> {
         count: usize,
     ) -> Result<Vec<(Asked, ShardReply)>, ReplyError> {
         let permitted: Vec<&[u8]> = self.permitted.iter().map(Vec::as_slice).collect();
-        let record = ShardRequest { operation, permitted: &permitted, args }.record();
+        let record =
+            ShardRequest { operation, permitted: &permitted, args, word_counts: self.word_counts }.record();
         let table = self.router.table();
         let first = table.owner(self.database, Slot::default()).ok_or(ReplyError::NO_MAP)?;
         let mut asked = Vec::new();

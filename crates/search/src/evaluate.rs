@@ -34,6 +34,8 @@ pub(crate) struct Evaluator<'a> {
     pub(crate) budget: &'a Budget<'a>,
     /// The distances that the query yields, each with its name.
     pub(crate) distances: Vec<(Bytes, BTreeMap<u32, f32>)>,
+    /// The number of documents with each word so far.
+    pub(crate) word_counts: Vec<u64>,
 }
 
 /// The context that a part of a query inherits.
@@ -47,6 +49,15 @@ struct Scope<'s> {
 }
 
 impl<'a> Evaluator<'a> {
+    pub(crate) fn new(
+        index: &'a Index,
+        request: &'a Request<'a>,
+        source: &'a dyn Source,
+        budget: &'a Budget<'a>,
+    ) -> Self {
+        Evaluator { index, request, source, budget, distances: Vec::new(), word_counts: Vec::new() }
+    }
+
     /// The visible documents that match.
     pub(crate) fn filter(&mut self, node: &Node) -> Result<Matches, SearchError> {
         let Evaluator { index, request, .. } = *self;
@@ -89,11 +100,9 @@ impl<'a> Evaluator<'a> {
             Node::Phrase(words) => {
                 let words = words
                     .iter()
-                    .filter_map(|word| self.word(PatternKind::Exact, word, false, scope).transpose());
-                self.intersect(
-                    words.collect::<Result<_, _>>()?,
-                    Attributes { slop: Some(0), is_ordered: Some(true), weight: None },
-                )?
+                    .filter_map(|word| self.word(PatternKind::Exact, word, false, scope).transpose())
+                    .collect::<Result<_, _>>()?;
+                self.intersect(words, Attributes { slop: Some(0), is_ordered: Some(true), weight: None })?
             }
             Node::Scoped(names, inner) => {
                 let mut fields = self.text_fields(Some(names))?;
@@ -198,7 +207,7 @@ impl<'a> Evaluator<'a> {
         Ok(false)
     }
 
-    fn word(&self, kind: PatternKind, text: &[u8], is_stemmed: bool, scope: Scope<'_>) -> Found {
+    fn word(&mut self, kind: PatternKind, text: &[u8], is_stemmed: bool, scope: Scope<'_>) -> Found {
         let Evaluator { index, request, budget, .. } = *self;
         let text = folded(text);
         let is_exact = kind == PatternKind::Exact;
@@ -226,8 +235,11 @@ impl<'a> Evaluator<'a> {
             }
         }
         budget.hold(ids.serialized_size() + size_of_val(&sets[..]))?;
-        let rarity = request.scorer.rarity(ids.len(), index);
-        Ok(Some(Matches::new(ids, Scoring::Word { sets, rarity })))
+        let count = request.word_counts.with_word(self.word_counts.len(), ids.len());
+        self.word_counts.push(ids.len());
+        let rarity = request.scorer.rarity(count, request.word_counts.documents(index));
+        let mean_length = request.word_counts.words(index) / request.word_counts.documents(index);
+        Ok(Some(Matches::new(ids, Scoring::Word { sets, rarity, mean_length })))
     }
 
     fn tags(&self, name: &[u8], patterns: &[Pattern]) -> Result<RoaringBitmap, SearchError> {

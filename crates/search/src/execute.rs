@@ -73,7 +73,7 @@ impl Index {
         budget: &Budget<'_>,
     ) -> Result<Value, SearchError> {
         let run = |query| {
-            let mut evaluator = Evaluator { index: self, request, source, budget, distances: Vec::new() };
+            let mut evaluator = Evaluator::new(self, request, source, budget);
             let (mut total, hits) = evaluator.choose(query)?;
             let rows = evaluator.rows(hits, &mut total)?;
             Ok(std::iter::once(total.into()).chain(rows.into_iter().map(Row::into_value)).collect::<Value>())

@@ -5,6 +5,7 @@
 
 mod aggregate;
 mod budget;
+mod counts;
 pub mod edit;
 mod evaluate;
 mod execute;
@@ -24,6 +25,7 @@ mod vector;
 mod words;
 
 pub use budget::{Budget, SearchError};
+pub use counts::WordCounts;
 pub use execute::{Receiver, Source};
 pub use index::Index;
 pub use info::IndexInfo;

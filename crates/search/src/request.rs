@@ -9,7 +9,7 @@ use meridian_command::ReplyError;
 use rust_stemmers::Algorithm;
 
 use crate::{
-    Operation,
+    Operation, WordCounts,
     aggregate::{Expression, Grouping, Step, parse_sort, property},
     query::{self, Attributes, Node, Parameters, Query, RESULTS_MAX},
     schema::FIELDS_MAX,
@@ -62,6 +62,7 @@ pub struct Request<'a> {
     pub(crate) hybrid: Option<Hybrid>,
     pub cursor: Option<CursorOptions>,
     pub timeout: Option<Duration>,
+    pub word_counts: WordCounts<'a>,
 }
 
 /// The documents that `FT.SEARCH` returns.

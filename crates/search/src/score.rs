@@ -1,4 +1,4 @@
-//! Scores the matches of a query, with the statistics of one shard.
+//! Scores the matches of a query.
 
 use roaring::RoaringBitmap;
 
@@ -59,7 +59,7 @@ pub(crate) struct Matches {
 #[derive(Debug)]
 pub(crate) enum Scoring {
     Constant(f64),
-    Word { sets: Vec<TermSet>, rarity: f64 },
+    Word { sets: Vec<TermSet>, rarity: f64, mean_length: f64 },
     All(Vec<Matches>),
     Any(Vec<Matches>),
     Optional(Box<Matches>),
@@ -91,10 +91,8 @@ impl Matches {
 }
 
 impl Scorer {
-    /// The inverse document frequency of a word in `count` documents.
-    pub(crate) fn rarity(self, count: u64, index: &Index) -> f64 {
-        let count = count as f64;
-        let all = index.keys() as f64;
+    /// The inverse document frequency of a word in `count` of `all` documents.
+    pub(crate) fn rarity(self, count: f64, all: f64) -> f64 {
         match self {
             Scorer::Bm25 | Scorer::Bm25Tanh => ((all - count + 0.5) / (count + 0.5)).ln_1p(),
             Scorer::TfIdf | Scorer::TfIdfByLength => (1.0 + all / count.max(1.0)).log2(),
@@ -148,11 +146,11 @@ impl Scorer {
                 parts.iter().try_fold(0.0, |best, part| of(part).map(|score| score.max(best)))?
             }
             Scoring::All(parts) | Scoring::Any(parts) => parts.iter().map(of).sum::<Result<_, _>>()?,
-            Scoring::Word { sets, rarity } => {
+            Scoring::Word { sets, rarity, mean_length } => {
                 let words = index.words_of(id);
                 budget.spend(5 * sets.len() + words as usize / 4)?;
                 let frequency: f64 = sets.iter().map(|set| frequency(set, id, index)).sum();
-                let length = f64::from(words) * index.keys() as f64 / index.words as f64;
+                let length = f64::from(words) / mean_length;
                 let damping = SATURATION * (1.0 - LENGTH_WEIGHT + LENGTH_WEIGHT * length);
                 match self {
                     Scorer::Bm25 | Scorer::Bm25Tanh => {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use meridian_command::{EngineCommand, ReplyError, search::CatalogStamp, wire};
 
-use crate::Value;
+use crate::{Request, Value, WordCounts};
 
 /// Lists in a reply nest at most this deep.
 const DEPTH_MAX: usize = 16;
@@ -25,27 +25,31 @@ pub enum Operation {
     Keys = 7,
     /// Only the [`IndexPoint`], without waiting for the index.
     Version = 8,
+    /// The [`WordCounts`] of a query. The number of its operation follows its arguments.
+    CountWords = 9,
 }
 
-/// The arguments of `QUERY-INDEX`: `operation u8`, the number of prefixes (u32, little endian), those, and the arguments.
+/// The arguments of `QUERY-INDEX`: `operation u8` with the word counts, the number of prefixes (u32, little endian), those, and the arguments.
 #[derive(Clone, Copy, Debug)]
 pub struct ShardRequest<'a> {
     pub operation: Operation,
     /// The user may access all keys under these prefixes.
     pub permitted: &'a [&'a [u8]],
     pub args: &'a [&'a [u8]],
+    pub word_counts: WordCounts<'a>,
 }
 
 impl<'a> ShardRequest<'a> {
     /// Encodes it as a record.
     pub fn record(&self) -> Bytes {
-        let head: [&[u8]; 2] = [&[self.operation as u8], &(self.permitted.len() as u32).to_le_bytes()];
+        let first = [&[self.operation as u8], self.word_counts.0.as_flattened()].concat();
+        let head: [&[u8]; 2] = [&first, &(self.permitted.len() as u32).to_le_bytes()];
         wire::record(EngineCommand::QueryIndex, &[&head, self.permitted, self.args].concat())
     }
 
     pub fn decode(args: &'a [&'a [u8]]) -> Option<ShardRequest<'a>> {
         use Operation as O;
-        let [[number], count, rest @ ..] = args else { return None };
+        let [[number, sums @ ..], count, rest @ ..] = args else { return None };
         let all = [
             O::Catalog,
             O::Search,
@@ -56,10 +60,35 @@ impl<'a> ShardRequest<'a> {
             O::Status,
             O::Keys,
             O::Version,
+            O::CountWords,
         ];
         let (permitted, args) =
             rest.split_at_checked(u32::from_le_bytes((*count).try_into().ok()?) as usize)?;
-        Some(ShardRequest { operation: *all.get(usize::from(*number))?, permitted, args })
+        Some(ShardRequest {
+            operation: *all.get(usize::from(*number))?,
+            permitted,
+            args,
+            word_counts: WordCounts(sums.as_chunks().0),
+        })
+    }
+
+    /// Parses its query, if its operation has one.
+    ///
+    /// # Errors
+    /// The reply to the command.
+    pub fn query(&self) -> Result<Option<Request<'a>>, ReplyError> {
+        let (number, args) = match (self.operation, self.args) {
+            (Operation::CountWords, [args @ .., [number]]) => (*number, args),
+            (operation, args) => (operation as u8, args),
+        };
+        let operation = [Operation::Search, Operation::Aggregate, Operation::Hybrid]
+            .into_iter()
+            .find(|one| *one as u8 == number);
+        operation
+            .map(|operation| {
+                Ok(Request { word_counts: self.word_counts, ..Request::parse(operation, args)? })
+            })
+            .transpose()
     }
 }
 

@@ -49,7 +49,13 @@ impl Runner {
         if !router.map().format.has(Feature::Search) {
             return Ok(Vec::new());
         }
-        let client = SearchClient { router, database: record.database(), permitted: &[], freshness: None };
+        let client = SearchClient {
+            router,
+            database: record.database(),
+            permitted: &[],
+            freshness: None,
+            word_counts: Default::default(),
+        };
         let own = record
             .cluster
             .runtime

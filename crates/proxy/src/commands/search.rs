@@ -15,7 +15,7 @@ use meridian_router::{
     search::{Freshness, SearchClient, SearchParts},
 };
 use meridian_rt::{blocking, clock::Instant};
-use meridian_search::{Budget, IndexInfo, Operation, Request, Value};
+use meridian_search::{Budget, IndexInfo, Operation, Request, Value, WordCounts};
 use meridian_topology::ShardId;
 
 use super::{HandlerContext, HandlerOutcome};
@@ -115,6 +115,7 @@ impl SearchCall {
             database: self.db.id,
             permitted: &self.permitted,
             freshness,
+            word_counts: WordCounts::default(),
         }
     }
 
@@ -145,7 +146,19 @@ impl SearchCall {
     }
 
     async fn ask(&self, operation: Operation, args: &[&[u8]]) -> Result<SearchParts, ReplyError> {
-        let parts = self.client().ask(operation, args, self.db.process.router.deadline()).await?;
+        let client = self.client();
+        let deadline = client.router.deadline();
+        let mut sums = Vec::new();
+        if operation != Operation::TagValues
+            && client.router.table().owners(self.db.id).len() > 1
+            && Request::parse(operation, args).is_ok_and(|request| request.scores_words())
+            && let Some(counts) =
+                client.ask(Operation::CountWords, &[args, &[&[operation as u8]]].concat(), deadline).await?
+        {
+            sums = WordCounts::sum(counts.values);
+        }
+        let parts =
+            SearchClient { word_counts: WordCounts(&sums), ..client }.ask(operation, args, deadline).await?;
         parts.ok_or_else(|| ReplyError::from_bytes([args[0], b": no such index"].concat()))
     }
 

@@ -63,6 +63,7 @@ fn rights_and_limits_hold_for_indexes() {
         &transactions_and_scripts_refuse_queries,
         &an_index_counts_as_memory_until_its_drop,
         &a_query_has_a_budget,
+        &four_shards_score_like_one,
         &bad_definitions_change_nothing,
         &a_large_write_does_not_grow_every_index,
         &a_build_evicts_without_a_write,
@@ -191,6 +192,31 @@ fn a_drop_stays_with_its_index_when_the_alias_moves(cluster: &mut Cluster) -> Re
     call(&mut client, "FT.ALIASUPDATE live books")?;
     ensure!(dropper.read()?.as_str() == Some("OK"));
     ensure!(call(&mut client, "DBSIZE")? == Value::Integer(BOOKS) && count(&mut client)? == BOOKS);
+    Ok(())
+}
+
+fn four_shards_score_like_one(cluster: &mut Cluster) -> Result<()> {
+    let replies = |shards| -> Result<Vec<Value>> {
+        let mut client = connect(cluster, &spread(cluster, &format!("ranked-{shards}"), shards)?, 0)?;
+        call(&mut client, CREATE)?;
+        for (book, text) in
+            ["red^fox", "red^red^wine", "old^red^fox^den", "wine", "foxes^run", "den", "old^red"]
+                .iter()
+                .enumerate()
+        {
+            call(&mut client, &format!("HSET book:{book} text {text}"))?;
+        }
+        let lines = [
+            "FT.SEARCH books red|fox|wine LIMIT 0 3",
+            "FT.SEARCH books -wine^the^~den^(\"red^fox\"|ol*) WITHSCORES DIALECT 2",
+            "FT.SEARCH books @text:(den|run) WITHSCORES SCORER TFIDF",
+            "FT.AGGREGATE books red ADDSCORES SORTBY 2 @__score DESC",
+        ];
+        lines.iter().map(|line| call(&mut client, line).context(*line)).collect()
+    };
+    let one = replies("1")?;
+    let four = replies("4")?;
+    ensure!(one == four && one.iter().all(|reply| items(reply).len() > 3), "{four:?}, not {one:?}");
     Ok(())
 }
 

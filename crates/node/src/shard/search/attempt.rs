@@ -19,7 +19,8 @@ use meridian_engine::{Allowance, Engine, check_json_paths};
 use meridian_router::is_export_lock;
 use meridian_rt::clock::Instant;
 use meridian_search::{
-    Budget, IndexPoint, Operation, Request, SearchError, ShardReply, ShardRequest, Value, edit::NO_PERMISSION,
+    Budget, Index, IndexPoint, Operation, Request, SearchError, ShardReply, ShardRequest, Value,
+    edit::NO_PERMISSION,
 };
 use meridian_topology::{DatabaseId, SlotOwner};
 use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
@@ -122,9 +123,7 @@ impl PendingQuery {
             self.point.set(IndexPoint { version: local.version_of_keys(), now_ms, ..IndexPoint::default() });
             return Ok(ShardReply::Done(Value::Null, limits[1]));
         }
-        let is_query =
-            matches!(asked.operation, Operation::Search | Operation::Aggregate | Operation::Hybrid);
-        let request = match is_query.then(|| Request::parse(asked.operation, asked.args)).transpose() {
+        let request = match asked.query() {
             Ok(request) => request,
             Err(error) => return Ok(ShardReply::Refused(error)),
         };
@@ -301,10 +300,12 @@ impl<'a> Run<'a> {
         let is_late = || timeout.is_some_and(|timeout| self.begun.elapsed() > timeout);
         let budget = &Budget::new(limits, &is_late);
         Ok(match (&self.request, self.asked.operation, self.asked.args) {
-            (Some(request), ..) => {
+            (Some(request), operation, _) => {
+                let run =
+                    if operation == Operation::CountWords { Index::word_counts } else { Index::execute };
                 let source = &EngineSource { engine, local: self.local, time_ms: *time_ms };
                 // A query changes nothing, so its panic must not take the index from other clients.
-                catch_unwind(AssertUnwindSafe(|| index.execute(request, source, budget)))
+                catch_unwind(AssertUnwindSafe(|| run(index, request, source, budget)))
                     .unwrap_or_else(|_| Err(QUERY_FAILED.into()))
             }
             (_, Operation::TagValues, [_, field]) => index.tag_values(field, budget),
