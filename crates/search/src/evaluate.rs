@@ -164,8 +164,8 @@ impl<'a> Evaluator<'a> {
     fn intersect(&self, parts: Vec<Matches>, Attributes { slop, is_ordered, .. }: Attributes) -> Found {
         let mut ids = parts.iter().map(|part| &part.ids).intersection();
         let is_ordered = is_ordered == Some(true);
-        let positioned = parts.iter().filter(|_| slop.is_some() || is_ordered).map(Matches::term_sets);
-        let words: Vec<Vec<&TermSet>> = positioned.filter(|sets| !sets.is_empty()).collect();
+        let positioned = parts.iter().filter(|part| (slop.is_some() || is_ordered) && part.has_positions());
+        let words: Vec<Vec<&TermSet>> = positioned.map(Matches::term_sets).collect();
         if words.len() > 1 {
             let span = slop.map_or(usize::MAX, |slop| slop.saturating_add(words.len()));
             let kept = ids.iter().filter_map(|id| {

@@ -80,6 +80,16 @@ impl Matches {
         Matches { weight: self.weight * weight, ..self }
     }
 
+    /// Whether each of its documents has one of its words. That follows from the query alone, so all shards agree.
+    pub(crate) fn has_positions(&self) -> bool {
+        match &self.scoring {
+            Scoring::Word { .. } => true,
+            Scoring::All(parts) => parts.iter().any(Matches::has_positions),
+            Scoring::Any(parts) => parts.iter().all(Matches::has_positions),
+            Scoring::Constant(_) | Scoring::Optional(_) => false,
+        }
+    }
+
     /// The terms of its required words.
     pub(crate) fn term_sets(&self) -> Vec<&TermSet> {
         match &self.scoring {

@@ -124,6 +124,14 @@ impl Database {
 }
 
 #[test]
+fn a_slop_does_not_depend_on_the_words_of_other_documents() {
+    for shards in [1, 2] {
+        let database = Database::of("t TEXT g TAG", shards, &["t=red rare", "t=red blue;g=x"]);
+        assert_eq!(database.show(Operation::Search, "red (rare|@g:{x})", "SLOP 0 DIALECT 2 SORTBY t"), "b a");
+    }
+}
+
+#[test]
 fn queries_find_and_rank_their_documents() {
     let documents = [
         "t=Running with the red foxes;g=Dark Blue, x-y;p=13.40,52.52",

@@ -315,7 +315,9 @@ impl<'a> Run<'a> {
     }
 
     fn reply(&self, answer: Result<Value, SearchError>) -> ShardReply {
-        self.local.count_use();
+        if self.asked.operation != Operation::CountWords {
+            self.local.count_use();
+        }
         self.state.busy().add_read(self.query.database, self.begun.elapsed());
         answer.map_or_else(
             |error| ShardReply::Refused(error.into()),
