@@ -103,35 +103,7 @@ impl Router {
         let outcome =
             Box::pin(with_deadline(deadline, self.try_transact(from, record, deadline, veto))).await;
         self.transaction_counts.note_end(from.0, outcome.as_ref().err());
-        if outcome.is_ok()
-            && let Some(shares) = self.shares_making_room(from.0, record)
-        {
-            let applied = self.await_commits_at(from.0, shares.iter().map(|share| &*share.link).collect());
-            Box::pin(with_deadline(deadline, applied)).await;
-        }
         outcome
-    }
-
-    /// The shares of a deletion whose memory the next write may need. A leader judges by applied entries, and would refuse that
-    /// write with `OOM` while the commit is on its way.
-    fn shares_making_room(&self, database: DatabaseId, record: &[u8]) -> Option<Vec<Share>> {
-        let call = wire::without_key(Records::new(record).next()?.ok()?);
-        let may_be_full = || {
-            let table = self.table();
-            table.owners(database).any(|link| table.link(link).is_memory_full())
-                || self
-                    .map()
-                    .databases
-                    .get(&database)
-                    .is_some_and(|one| one.limits.nominal_memory_bytes() > 0)
-        };
-        let makes_room = wire::commands(commands_of(&call)).all(|command| match command {
-            EngineCommand::Flushdb | EngineCommand::Flushall => true,
-            EngineCommand::Del | EngineCommand::Unlink => may_be_full(),
-            _ => false,
-        });
-        let table = makes_room.then(|| self.table())?;
-        Some(shares_of(&table, &mut split_by_shard(commands_of(&call), &table, database)?))
     }
 
     /// Like [`Router::transact`], with the reply in the form of a part's. Like a part, it fails if it times out.

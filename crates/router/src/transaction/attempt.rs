@@ -245,8 +245,15 @@ impl<'a> Coordinator<'a> {
             self.holders.clear();
         } else if !decision.writers.is_empty() {
             let order = TransactionOrder::Commit(self.id, decision);
-            for link in std::mem::take(&mut self.holders).values() {
+            let holders = std::mem::take(&mut self.holders);
+            for link in holders.values() {
                 self.router.order_unawaited(link, self.database, &order);
+            }
+            // The commit may free memory. A leader judges by applied entries, and would refuse the next write until then.
+            let full = votes.iter().filter(|(_, vote)| vote.point.writes && vote.point.fill > 0);
+            let full: Vec<&Link> = full.filter_map(|(shard, _)| Some(&**holders.get(shard)?)).collect();
+            if !full.is_empty() {
+                Box::pin(self.router.await_commits_at(self.database, full)).await;
             }
         }
         Ok(votes.into_iter().map(|(_, vote)| vote.replies).collect())

@@ -101,7 +101,15 @@ pub(super) fn a_script_does_not_lift_the_quota_for_its_pipeline(cluster: &Cluste
 
 /// The database has a quota of 2 MB on each shard.
 pub(super) fn a_deletion_makes_room_at_once(client: &mut Client) -> Result<()> {
-    for line in ["FLUSHALL", "DEL {a}kept {b}large", "MULTI; UNLINK {a}kept; DEL {b}large; EXEC"].repeat(5) {
+    let deletions = [
+        "FLUSHALL",
+        "DEL {a}kept {b}large",
+        "MULTI; UNLINK {a}kept; DEL {b}large; EXEC",
+        "GETDEL {a}kept; PEXPIREAT {b}large 1",
+        "EVAL return~redis.call('del',KEYS[1],KEYS[2]) 2 {a}kept {b}large",
+    ];
+    for line in deletions.repeat(5) {
+        client.call(&["SET", "{a}kept", "value"])?;
         until(WITHIN, "a full shard", || {
             refused(&client.call(&["SETRANGE", "{b}large", "2200000", "x"]), "OOM").is_ok()
         })?;
