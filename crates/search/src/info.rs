@@ -16,7 +16,7 @@ use crate::{
     text::LANGUAGES,
     words::name_of,
 };
-use Item::{Count, Float, List, Map, Text, Word};
+use Item::{Count, Float, List, Map, Text, Unknown, Word};
 
 /// The state of an index on all shards.
 #[derive(Debug)]
@@ -32,6 +32,7 @@ pub struct IndexInfo {
 enum Figure {
     Shards,
     Progress,
+    Paused,
     Uses,
     Documents,
     Failures,
@@ -43,9 +44,20 @@ enum Figure {
     FirstField,
 }
 
+/// The state of one shard's build of an index. A number is the share of the keys that it has read.
+#[derive(Clone, Copy, Debug)]
+pub enum BuildState {
+    /// The index has all documents.
+    Done,
+    /// Its first build is in progress.
+    Running(f64),
+    /// It waits for memory.
+    Paused(f64),
+}
+
 impl Index {
-    /// This shard's part of an [`IndexInfo`]. `progress` is 1 once it is built, and `uses` counts its queries.
-    pub fn info(&self, definition: &IndexDefinition, progress: f64, uses: usize) -> Value {
+    /// This shard's part of an [`IndexInfo`]. `uses` counts its queries.
+    pub fn info(&self, definition: &IndexDefinition, build: BuildState, uses: usize) -> Value {
         let mut catalog = Catalog::default();
         catalog.insert(definition.clone());
         let postings = self.fields.iter().map(|field| match &field.structure {
@@ -71,13 +83,19 @@ impl Index {
                 failure.field.map_or(Value::Null, Value::from),
             ]
         });
-        let figures = [1.0, progress].map(Value::Number).into_iter().chain(counts);
+        let (progress, paused) = match build {
+            BuildState::Done => (1.0, 0.0),
+            BuildState::Running(progress) => (progress, 0.0),
+            BuildState::Paused(progress) => (progress.min(0.99), 1.0),
+        };
+        let figures = [1.0, progress, paused].map(Value::Number).into_iter().chain(counts);
         Value::List(vec![Value::Text(catalog.encode().into()), figures.collect(), failure.collect()])
     }
 }
 
 /// A part of the reply.
 enum Item {
+    Unknown,
     Word(&'static str),
     Text(Bytes),
     Count(usize),
@@ -101,6 +119,7 @@ fn each(names: &'static str, value: fn() -> Item) -> impl Iterator<Item = (&'sta
 impl Item {
     fn write(&self, reply: &mut ReplyWriter<'_>) {
         match self {
+            Unknown => reply.null(),
             Word(word) => reply.simple(word),
             Text(text) => reply.bulk(text),
             Count(count) => reply.unsigned(*count as u64),
@@ -142,6 +161,10 @@ impl IndexInfo {
         self.sums.get(at).copied().unwrap_or(0.0)
     }
 
+    fn is_paused(&self) -> bool {
+        self.sum(Figure::Paused as usize) > 0.0
+    }
+
     /// Writes the reply. `cursors` are this process's for the database and for the index, and their limit.
     ///
     /// # Errors
@@ -154,6 +177,8 @@ impl IndexInfo {
         let schema = Schema::of(&self.definition)?;
         let sum = |figure: Figure| self.sum(figure as usize);
         let count = |figure| Count(sum(figure) as usize);
+        // Clients number new keys from this count, so one that is too low would make them overwrite documents.
+        let documents = || if self.is_paused() { Unknown } else { count(Figure::Documents) };
         let megabytes = |bytes: f64| Float(bytes / f64::from(1 << 20));
         let mut definition =
             vec![("key_type", Word(schema.document_type.name())), ("prefixes", texts(&schema.prefixes))];
@@ -170,8 +195,8 @@ impl IndexInfo {
                 "attributes",
                 List(schema.fields.iter().map(|field| attribute(field, reply.protocol())).collect()),
             ),
-            ("num_docs", count(Figure::Documents)),
-            ("max_doc_id", count(Figure::Documents)),
+            ("num_docs", documents()),
+            ("max_doc_id", documents()),
             ("num_terms", count(Figure::Terms)),
             ("num_records", count(Figure::Postings)),
             ("inverted_sz_mb", megabytes(sum(Figure::Bytes) - sum(Figure::VectorBytes))),
@@ -227,11 +252,17 @@ impl IndexInfo {
         let count = self.sum(field.map_or(Figure::Failures as usize, |at| Figure::FirstField as usize + at));
         let last = self.failure.as_ref().filter(|[.., own]| field.is_none_or(|at| *own == at.into()));
         let [reason, key] = [0, 1].map(|at| last.and_then(|last| last[at].text()).map_or(Word("N/A"), Text));
-        let pairs = vec![
+        let mut pairs = vec![
             ("indexing failures", Count(count as usize)),
             ("last indexing error", reason),
             ("last indexing error key", key),
         ];
+        if field.is_none() {
+            pairs.push((
+                "background indexing status",
+                Word(if self.is_paused() { "OOM failure" } else { "OK" }),
+            ));
+        }
         ("Index Errors", Map(pairs))
     }
 }

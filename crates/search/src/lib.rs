@@ -28,7 +28,7 @@ pub use budget::{Budget, SearchError};
 pub use counts::WordCounts;
 pub use execute::{Receiver, Source};
 pub use index::Index;
-pub use info::IndexInfo;
+pub use info::{BuildState, IndexInfo};
 pub use merge::{Merged, write_rows};
 pub use request::{CursorOptions, Request};
 pub use schema::Schema;

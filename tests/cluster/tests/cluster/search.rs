@@ -159,6 +159,15 @@ fn a_large_write_does_not_grow_every_index(cluster: &mut Cluster) -> Result<()> 
     let status = || crate::databases::meridian(cluster, 0, &["status"]);
     until(WITHIN, "a paused index", || status().is_ok_and(|status| status.contains("waits for memory")))?;
     refused(&call(&mut client, "FT.SEARCH i9 *"), "OOM")?;
+    // Imports and migrations read the definition there.
+    let info = call(&mut client, "FT.INFO i9")?;
+    let field =
+        |name| items(&info).chunks(2).find(|pair| pair[0].as_str() == Some(name)).map(|pair| &pair[1]);
+    ensure!(
+        field("num_docs") == Some(&Value::Null) && field("indexing") == Some(&Value::Integer(1)),
+        "{info:?}"
+    );
+    ensure!(field("create_arguments").is_some() && format!("{info:?}").contains("OOM failure"), "{info:?}");
     call(&mut client, "DEL large")?;
     until(WITHIN, "the rebuild", || call(&mut client, "FT.SEARCH i9 *").is_ok())
 }

@@ -19,7 +19,7 @@ use meridian_engine::{Allowance, Engine, check_json_paths};
 use meridian_router::is_export_lock;
 use meridian_rt::clock::Instant;
 use meridian_search::{
-    Budget, Index, IndexPoint, Operation, Request, SearchError, ShardReply, ShardRequest, Value,
+    Budget, BuildState, Index, IndexPoint, Operation, Request, SearchError, ShardReply, ShardRequest, Value,
     edit::NO_PERMISSION,
 };
 use meridian_topology::{DatabaseId, SlotOwner};
@@ -41,6 +41,9 @@ const INLINE_BYTES_MAX: usize = 32 << 10;
 const OPTIMISTIC_RUNS: usize = 2;
 const QUERY_FAILED: ReplyError =
     ReplyError::new("ERR The query has met an internal error, which the node has logged");
+const NO_ROOM: ReplyError = ReplyError::new(
+    "OOM The index does not fit into the database's memory: raise the limit, or drop the index without DD",
+);
 const CRASHED: ReplyError = ReplyError::new("ERR The index has failed, and is being rebuilt");
 
 /// Why an attempt has no reply.
@@ -262,16 +265,24 @@ impl<'a> Run<'a> {
             // Otherwise a fast writer could keep the index behind for good.
             self.state.indexes.throttle(self.query.database);
         }
-        // Clients number new keys from `num_docs`, so only an index that they have just created may report too few.
-        if self.asked.operation == Operation::Status
-            && state.is_first_build
-            && matches!(obstacle, Obstacle::Behind)
+        let build = match (&obstacle, self.asked.operation) {
+            (Obstacle::NoRoom, Operation::Info | Operation::Status) => {
+                Some(BuildState::Paused(state.progress))
+            }
+            // Clients number new keys from `num_docs`, so only an index that they have just created may report too few.
+            (Obstacle::Behind, Operation::Status) if state.is_first_build => {
+                Some(BuildState::Running(state.progress))
+            }
+            _ => None,
+        };
+        if let Some(build) = build
             && let Some(Some(built)) = self.local.built.try_read_for(WAIT_MAX).as_deref()
         {
-            return Ok(self.reply(Ok(built.index.info(self.definition, state.progress, self.local.uses()))));
+            return Ok(self.reply(Ok(built.index.info(self.definition, build, self.local.uses()))));
         }
         Ok(match obstacle {
             Obstacle::Replaced => return Err(Interruption::Again),
+            Obstacle::NoRoom => ShardReply::Refused(NO_ROOM),
             Obstacle::Unusable(error) => ShardReply::Refused(error),
             Obstacle::Behind | Obstacle::Crashed => ShardReply::Later(ReplyError::from_text(format!(
                 "LOADING The index is being built: {:.0} %",
@@ -310,7 +321,7 @@ impl<'a> Run<'a> {
             }
             (_, Operation::TagValues, [_, field]) => index.tag_values(field, budget),
             (_, Operation::Keys, _) => Ok(index.some_keys()),
-            _ => Ok(index.info(self.definition, 1.0, self.local.uses())),
+            _ => Ok(index.info(self.definition, BuildState::Done, self.local.uses())),
         })
     }
 

@@ -264,7 +264,7 @@ fn turn(state: &ShardState, local: &LocalIndex) -> Next {
             next
         }
         Ok(_) | Err(Obstacle::Behind | Obstacle::Replaced) => Next::Now,
-        Err(Obstacle::Crashed | Obstacle::Unusable(_)) => Next::Later,
+        Err(Obstacle::Crashed | Obstacle::NoRoom | Obstacle::Unusable(_)) => Next::Later,
     };
     RwLockWriteGuard::unlock_fair(place);
     next

@@ -33,9 +33,6 @@ const OVERDRAFT_SHARE: usize = 4;
 const OVERDRAWN_GROWTH_MAX: usize = 256 << 10;
 /// The delay of the rebuild after the first crash. It doubles with each further one, six times.
 const CRASH_DELAY: Duration = Duration::from_secs(1);
-const NO_ROOM: ReplyError = ReplyError::new(
-    "OOM The index does not fit into the database's memory: raise the limit, or drop the index without DD",
-);
 
 /// The state of one index on one replica.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -68,6 +65,8 @@ pub(super) enum Obstacle {
     Replaced,
     /// It waits for its rebuild.
     Crashed,
+    /// It waits for memory.
+    NoRoom,
     Unusable(ReplyError),
 }
 
@@ -313,9 +312,9 @@ impl LocalIndex {
                 && index.bytes() + slice.bytes() > *covered_bytes + OVERDRAWN_GROWTH_MAX
             {
                 self.rebuild(&access.state.indexes);
-                return Err(Obstacle::Unusable(NO_ROOM));
+                return Err(Obstacle::NoRoom);
             } else if is_caught_up && scan.is_some() {
-                Err(Obstacle::Unusable(NO_ROOM))
+                Err(Obstacle::NoRoom)
             } else {
                 Ok(is_caught_up)
             };

@@ -25,6 +25,8 @@ function figure(info: Reply | undefined, name: string, unit = 1): number | null 
   return value == null ? null : asNumber(value) * unit;
 }
 
+const isPaused = (info: Reply | undefined) => property(info, "num_docs") === null;
+
 const lines = (texts: string[]) => (
   <>
     {texts.slice(0, FIELDS_SHOWN).map((text) => (
@@ -126,6 +128,8 @@ export function Indexes({ onClose }: { onClose: () => void }) {
                       cell: ({ info }) =>
                         info instanceof ReplyError ? (
                           <Failure error={info.message} />
+                        ) : isPaused(info) ? (
+                          <Failure error="Waits for memory" />
                         ) : (
                           percent(figure(info, "percent_indexed"))
                         ),
