@@ -164,7 +164,10 @@ impl fmt::Display for LeaderlessGroup {
             );
         }
         let Some(LogEnd { term, index, node: best }) = self.logs.first() else {
-            return write!(f, "no surviving node has a copy, its data is lost");
+            return write!(
+                f,
+                "no surviving node has a copy, its data is lost, except keys that a node saves to salvage/"
+            );
         };
         write!(f, "continues with the copy of node {best}, up to log entry {index} of term {term}. ")?;
         for LogEnd { term, index, node } in &self.logs[1..] {

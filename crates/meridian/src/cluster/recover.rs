@@ -45,7 +45,11 @@ pub(crate) fn run(arguments: &RecoverArguments) -> Result<(), Failure> {
             let shards = groups.iter().map(|group| group.shard).collect();
             let lost_writes = Box::pin(LostWrites::before(&seed, cluster, shards)).await;
             if let Some(left) = survivors.recover(&groups, print_event).await? {
-                return report_salvage(&survivors).await.and(Err(RecoveryError::Incomplete(left).into()));
+                let failure = Failure::from(RecoveryError::Incomplete(left));
+                return Err(match report_salvage(&survivors).await {
+                    Ok(()) => failure,
+                    Err(unsaved) => failure.with_advice(&unsaved.to_string()),
+                });
             }
             output::print(
                 "Every surviving shard has a leader. The lost nodes are refused if they come back.\n",
