@@ -45,13 +45,17 @@ pub(crate) async fn verify(options: &NodeOptions) -> Result<VerifiedDirectory, S
         let incompatibility =
             incompatibility.map(|reason| format!("belongs to the cluster {}, but {reason}", map.cluster));
         let map = Arc::new(map);
-        let placed = Arc::clone(&map);
+        let is_placed = {
+            let map = Arc::clone(&map);
+            move |group| map.shards.get(&ShardId(group)).is_some_and(|info| info.replicas.contains_key(&id))
+        };
         let options = StorageOptions {
             log: LogOptions { requires_head: format.has(Feature::RecordedSegments), ..log },
             spool_bytes,
-            has_other_copies: Box::new(move |group| has_other_voters(&map, ShardId(group), id)),
-            is_placed: Box::new(move |group| {
-                placed.shards.get(&ShardId(group)).is_some_and(|info| info.replicas.contains_key(&id))
+            is_placed: Box::new(is_placed.clone()),
+            // The node does not need a removed replica to start, and keeps its damaged file.
+            has_other_copies: Box::new(move |group| {
+                has_other_voters(&map, ShardId(group), id) || map.epoch > Epoch(0) && !is_placed(group)
             }),
         };
         let storage = inspection.verify(options).map_err(StartError::Storage)?;

@@ -253,11 +253,14 @@ impl RaftHost {
                 return Err(OpenReplicaError::AlreadyOpen);
             }
             let opened = async { self.register(self.load(shard, machine).await?).await }.await;
-            opened.map_err(
-                |error| if self.stop.is_cancelled() { OpenReplicaError::ShuttingDown } else { error },
-            )
+            opened.map_err(|error| self.unless_stopping(error))
         }
         .boxed()
+    }
+
+    /// An error during a shutdown says nothing about the replica's files.
+    fn unless_stopping(&self, error: OpenReplicaError) -> OpenReplicaError {
+        if self.stop.is_cancelled() { OpenReplicaError::ShuttingDown } else { error }
     }
 
     /// Gives `machine` the state of a closed replica with its whole log, also the entries that may not be committed.
@@ -275,10 +278,12 @@ impl RaftHost {
             if self.groups.get(shard.0).is_some() {
                 return Err(OpenReplicaError::AlreadyOpen);
             }
-            let replica = self.load(shard, Arc::clone(&machine)).await?;
+            let replica =
+                self.load(shard, Arc::clone(&machine)).await.map_err(|error| self.unless_stopping(error))?;
             halt(&replica).await;
             let is_skipped = |index| self.skipped.contains(&(shard, index));
-            Ok(apply_rest(&self.log.group(shard.0), replica.progress.index(), &*machine, is_skipped)?)
+            let mark = self.applying.mark(shard);
+            Ok(apply_rest(&self.log.group(shard.0), replica.progress.index(), &*machine, &mark, is_skipped)?)
         }
         .boxed()
     }

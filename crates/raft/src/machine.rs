@@ -129,16 +129,24 @@ impl Applier {
             self.machine.applied_other(index);
             return Ok(Box::new(()));
         }
-        let apply = AssertUnwindSafe(|| self.machine.apply(index, payload));
-        let reply = self.mark.during(index, || catch_unwind(apply)).map_err(|panic| {
-            self.progress.break_off();
-            io::Error::other(format!("entry {index} cannot be applied: {}", text_of(&*panic)))
-        })?;
+        let reply = apply_marked(&*self.machine, &self.mark, index, payload)
+            .inspect_err(|_| self.progress.break_off())?;
         if self.machine.take_snapshot_request() {
             self.progress.request_snapshot();
         }
         Ok(reply)
     }
+}
+
+/// Applies a proposal, so that a panic becomes an error, and the next start names the entry after a crash.
+pub(crate) fn apply_marked(
+    machine: &dyn StateMachine,
+    mark: &ApplyMark,
+    index: u64,
+    payload: &Bytes,
+) -> io::Result<ProposalReply> {
+    mark.during(index, || catch_unwind(AssertUnwindSafe(|| machine.apply(index, payload))))
+        .map_err(|panic| io::Error::other(format!("entry {index} cannot be applied: {}", text_of(&*panic))))
 }
 
 fn text_of(panic: &(dyn Any + Send)) -> &str {

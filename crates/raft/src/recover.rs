@@ -5,11 +5,7 @@
 //! up-to-date survivor. The other survivors then follow it like any lagging replica: of two logs, the one with the
 //! later last term, or the longer one in the same term, holds everything that the other knows to be committed.
 
-use std::{
-    collections::BTreeMap,
-    io,
-    panic::{AssertUnwindSafe, catch_unwind},
-};
+use std::{collections::BTreeMap, io};
 
 use bytes::Bytes;
 use meridian_storage::{GroupLog, Log, LogPosition};
@@ -17,8 +13,9 @@ use meridian_topology::{Durability, NodeId, ShardId};
 use openraft::{EmptyNode, EntryPayload, entry::RaftEntry};
 
 use crate::{
+    applying::ApplyMark,
     log_store::{lost, wait},
-    machine::StateMachine,
+    machine::{StateMachine, apply_marked},
     types::{Entry, Membership, Proposal, Vote},
     vote_record::VoteRecord,
     wire,
@@ -65,6 +62,7 @@ pub(crate) fn apply_rest(
     log: &GroupLog,
     applied: u64,
     machine: &dyn StateMachine,
+    mark: &ApplyMark,
     is_skipped: impl Fn(u64) -> bool,
 ) -> io::Result<()> {
     for index in applied + 1..=log.state().last.map_or(0, |last| last.index) {
@@ -72,8 +70,7 @@ pub(crate) fn apply_rest(
             log.entries(index..index + 1, usize::MAX)?.into_iter().next().ok_or_else(|| lost(index))?;
         match wire::entry_from_log(entry)?.payload {
             EntryPayload::Normal(proposal) if !is_skipped(index) => {
-                catch_unwind(AssertUnwindSafe(|| drop(machine.apply(index, &proposal.0))))
-                    .map_err(|_| io::Error::other(format!("entry {index} cannot be applied")))?;
+                apply_marked(machine, mark, index, &proposal.0)?;
             }
             _ => machine.applied_other(index),
         }

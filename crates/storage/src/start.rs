@@ -25,7 +25,7 @@ pub struct StorageOptions {
     pub log: LogOptions,
     /// The size limit of the spool, in bytes.
     pub spool_bytes: u64,
-    /// The groups that other nodes can rebuild. A corrupt snapshot of any other group is an error.
+    /// The groups that other nodes can rebuild, or that have left this node. A corrupt snapshot of any other group is an error.
     pub has_other_copies: GroupFilter,
     /// The groups whose spool files are kept.
     pub is_placed: GroupFilter,

@@ -62,11 +62,10 @@ impl LocalReplicas {
         self.tasks.spawn("retirement", retirement.run());
     }
 
-    /// Whether a replica has no readable keys, or its group has just removed it.
+    /// Whether a replica has no keys, or its group has just removed it.
     pub(super) fn is_expendable(&self, map: &ClusterMap, shard: ShardId) -> bool {
         let Some(last) = self.log.group(shard.0).state().last else { return true };
         shard == ShardId::META
-            || self.unfit.lock().contains(&shard)
             || map.shards.contains_key(&shard)
                 && self.group(shard).is_some_and(|group| group.was_led_within(QUORUM_TIMEOUT))
             || self.shards.get(shard).is_some_and(|replica| {
@@ -148,8 +147,9 @@ impl Retirement {
         let host = Arc::clone(&self.replicas.host);
         let machine = Arc::clone(state);
         match blocking::drive(async move { host.replay_all(shard, machine).await }).await {
-            Err(error @ OpenReplicaError::Damaged(_)) => {
-                tracing::warn!(%shard, %error, "a removed replica is unreadable, so its keys are not saved");
+            // A damaged file stays until an administrator has mended or deleted it.
+            Err(OpenReplicaError::Damaged(_)) if !self.replicas.snapshots.groups().contains(&shard.0) => {
+                tracing::warn!(%shard, "a removed replica has no snapshot any more, so its keys are not saved");
                 return Ok(());
             }
             replayed => replayed.map_err(|error| error.to_string())?,

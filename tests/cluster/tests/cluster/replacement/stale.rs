@@ -1,6 +1,6 @@
 //! `recover` with a survivor that was down while the cluster changed.
 
-use std::{fs, ops::Range, time::Duration};
+use std::{fs, ops::Range, path::PathBuf, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use meridian_testkit::{Cluster, Setup, Value, until};
@@ -156,16 +156,63 @@ fn a_removed_shard_leaves_no_file_in_a_healthy_cluster() {
     });
 }
 
+/// Takes the first node's replica from it while it is down.
+fn drain_first(cluster: &mut Cluster) -> Result<()> {
+    add_drained_node(cluster)?;
+    leave_behind(cluster)?;
+    meridian(cluster, 3, &["node", "drain", &id_of(cluster, 0, 1)?])?;
+    wait_voters(cluster, &[1, 2])
+}
+
+fn until_saved(cluster: &Cluster) -> Result<()> {
+    until_logged(cluster, 0..1, "they may be the last copy")?;
+    ensure!(fs::read_to_string(cluster.nodes()[0].log())?.contains("keys=4"));
+    Ok(())
+}
+
+fn damage_snapshot(cluster: &mut Cluster) -> Result<PathBuf> {
+    let path = cluster.node(0).data().join("snapshots/0000000001-0000000000000099.snapshot");
+    fs::write(&path, "garbage")?;
+    Ok(path)
+}
+
 #[test]
 fn a_replaced_replica_saves_the_last_copy() {
     Setup::new(3).run(|cluster| {
-        add_drained_node(cluster)?;
-        leave_behind(cluster)?;
-        meridian(cluster, 3, &["node", "drain", &id_of(cluster, 0, 1)?])?;
-        wait_voters(cluster, &[1, 2])?;
+        drain_first(cluster)?;
         leave_only_first(cluster)?;
-        until_logged(cluster, 0..1, "they may be the last copy")?;
-        ensure!(fs::read_to_string(cluster.nodes()[0].log())?.contains("keys=4"));
+        until_saved(cluster)
+    });
+}
+
+#[test]
+fn a_damaged_last_copy_is_kept_until_it_is_mended() {
+    Setup::new(3).expect_error("a replica cannot be opened").run(|cluster| {
+        drain_first(cluster)?;
+        let snapshot = damage_snapshot(cluster)?;
+        // The second start has the map without the replica on its disk.
+        for _ in 0..2 {
+            leave_only_first(cluster)?;
+            until(WITHIN, "the warning", || {
+                cluster.node(0).log_of_run().is_ok_and(|log| log.contains("its keys cannot be saved"))
+            })?;
+            cluster.node(0).kill();
+        }
+        fs::remove_file(snapshot)?;
+        leave_only_first(cluster)?;
+        until_saved(cluster)
+    });
+}
+
+#[test]
+fn a_damaged_replica_is_rebuilt_in_a_healthy_cluster() {
+    Setup::new(3).expect_error("a replica cannot be opened").run(|cluster| {
+        leave_behind(cluster)?;
+        let snapshot = damage_snapshot(cluster)?;
+        cluster.start_node(0)?;
+        until(WITHIN, "the removal", || !snapshot.exists())?;
+        cluster.wait_ready()?;
+        ensure!(!cluster.node(0).data().join("salvage").exists());
         Ok(())
     });
 }
