@@ -2,8 +2,8 @@
 
 use std::process::Command;
 
-use anyhow::Result;
-use clap::Args;
+use anyhow::{Result, ensure};
+use clap::{Args, ValueEnum};
 
 use crate::{
     process::{cargo, step, target_directory},
@@ -11,17 +11,33 @@ use crate::{
     test_build::{self, FEATURES_PACKAGE},
 };
 
-/// Tests that draw from seeds, and the last seed that each of them takes for every hour that it may last.
-const SEEDED: &[(&str, u32)] = &[
-    ("the_same_entries_make_the_same_bytes", 200),
-    ("random_calls_are_answered_like_redis", 200),
-    ("replicas_move_to_nodes_that_join_while_others_break", 15),
-    ("nineteen_databases_are_unharmed_by_the_twentieth", 10),
-    ("a_cluster_outlives_its_machines", 20),
-    ("ordinary_workloads_give_no_warning", 5),
-];
 /// Seeds of the simulation for every hour.
 const SIMULATED: u32 = 500;
+
+/// The parts of the soak, the quickest first.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+enum Part {
+    /// A debug and a release build reach the same state.
+    Builds,
+    /// Commands on collections of a million elements.
+    Growth,
+    /// Seeds of the simulation.
+    Simulation,
+    /// The twin test.
+    Determinism,
+    /// Random calls, compared with a redis-server.
+    Oracle,
+    /// Replicas move while other nodes fail.
+    Moves,
+    /// Nineteen databases beside a hostile one.
+    Hostile,
+    /// One cluster outlives its machines.
+    Years,
+    /// Ordinary workloads give no warning.
+    Doctor,
+    /// An hour with all features on five nodes.
+    Together,
+}
 
 /// What `cargo xtask soak` takes.
 #[derive(Args)]
@@ -29,37 +45,60 @@ pub(crate) struct SoakOptions {
     /// About how long the seeds may take, in hours, on two cores.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=1000))]
     hours: u32,
-    /// Runs only the hour with all features on five nodes.
-    #[arg(long, conflicts_with = "hours")]
-    together: bool,
+    /// Runs only these parts.
+    #[arg(long, value_delimiter = ',')]
+    only: Vec<Part>,
 }
 
-/// Runs it all, the quickest first.
+/// Runs every chosen part, also after another has failed.
 ///
 /// # Errors
-/// If a step fails.
+/// If a part fails.
 pub(crate) fn run(options: &SoakOptions) -> Result<()> {
-    if !options.together {
-        seeds(options)?;
-    }
-    let mut runner = runner::command(&["everything_runs_together", "--no-capture"].map(str::to_owned))?;
-    // Without root it fails, instead of being skipped.
-    step("an hour with all features", runner.env("MERIDIAN_MINUTES", "60").env("CI", "true"))
+    let parts = if options.only.is_empty() { Part::value_variants() } else { &options.only };
+    let failures: Vec<String> = parts
+        .iter()
+        .filter_map(|part| part.run(options.hours).err().map(|error| format!("{part:?}: {error:#}")))
+        .collect();
+    ensure!(failures.is_empty(), "{}", failures.join("; "));
+    Ok(())
 }
 
-fn seeds(options: &SoakOptions) -> Result<()> {
-    builds_agree()?;
-    let growth = ["--package", "meridian-engine", "--test", "engine", "growth", "--", "--nocapture"];
-    let mut growth = release_test(&growth)?;
-    step("commands on large collections", growth.env("MERIDIAN_GROWTH", "1000000"))?;
-    sim(&SimOptions { seeds: SIMULATED * options.hours, first: 0, args: Vec::new() })?;
-    for (test, seeds) in SEEDED {
-        let mut runner = runner::command(&[(*test).to_owned()])?;
-        // A profile of the test runner that ends no test for taking long.
-        runner.env("NEXTEST_PROFILE", "soak");
-        step(test, runner.env("MERIDIAN_SEEDS", format!("0..{}", seeds * options.hours)))?;
+impl Part {
+    fn run(self, hours: u32) -> Result<()> {
+        match self {
+            Part::Builds => builds_agree(),
+            Part::Growth => {
+                let growth =
+                    ["--package", "meridian-engine", "--test", "engine", "growth", "--", "--nocapture"];
+                step(
+                    "commands on large collections",
+                    release_test(&growth)?.env("MERIDIAN_GROWTH", "1000000"),
+                )
+            }
+            Part::Simulation => sim(&SimOptions { seeds: SIMULATED * hours, first: 0, args: Vec::new() }),
+            Part::Determinism => seeded("the_same_entries_make_the_same_bytes", 200 * hours),
+            Part::Oracle => seeded("random_calls_are_answered_like_redis", 200 * hours),
+            Part::Moves => seeded("replicas_move_to_nodes_that_join_while_others_break", 15 * hours),
+            Part::Hostile => seeded("nineteen_databases_are_unharmed_by_the_twentieth", 10 * hours),
+            Part::Years => seeded("a_cluster_outlives_its_machines", 20 * hours),
+            Part::Doctor => seeded("ordinary_workloads_give_no_warning", 5 * hours),
+            Part::Together => {
+                let mut runner =
+                    runner::command(&["everything_runs_together", "--no-capture"].map(str::to_owned))?;
+                // Without root it fails, instead of being skipped.
+                step("an hour with all features", runner.env("MERIDIAN_MINUTES", "60").env("CI", "true"))
+            }
+        }
     }
-    Ok(())
+}
+
+/// Runs a test with so many seeds.
+fn seeded(test: &str, seeds: u32) -> Result<()> {
+    let mut runner = runner::command(&[test.to_owned()])?;
+    // A profile of the test runner that ends no test for taking long.
+    runner.env("NEXTEST_PROFILE", "soak");
+    step(test, runner.env("MERIDIAN_SEEDS", format!("0..{seeds}")))
 }
 
 /// A debug and a release build have to make the same state of the same entries.
