@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::FuturesUnordered};
 use meridian_command::{
-    EngineCommand, ReplyError,
+    EngineCommand, Flags, ReplyError,
     wire::{
         self, Decision, ParticipantReply, PrepareHead, PrepareKind, PreparePoint, TransactionId,
         TransactionOrder, WatchCondition,
@@ -238,6 +238,9 @@ impl<'a> Coordinator<'a> {
         if kind == PrepareKind::UnderLocks {
             self.release_unless(|shard| shares.iter().any(|share| share.link.shard() == shard));
         }
+        let is_deletion = shares.iter().all(|share| {
+            wire::commands(&share.records).all(|command| !command.spec().flags.contains(Flags::DENYOOM))
+        });
         let votes = self.prepare(kind, shares).await?;
         let decision = Decision::of(votes.iter().map(|(shard, vote)| (*shard, vote.point)));
         if votes.len() == 1 {
@@ -250,13 +253,27 @@ impl<'a> Coordinator<'a> {
                 self.router.order_unawaited(link, self.database, &order);
             }
             // The commit may free memory. A leader judges by applied entries, and would refuse the next write until then.
-            let full = votes.iter().filter(|(_, vote)| vote.point.writes && vote.point.fill > 0);
-            let full: Vec<&Link> = full.filter_map(|(shard, _)| Some(&**holders.get(shard)?)).collect();
+            // A vote misses the commit that has just filled the shard, and only the node's limit shows in the link.
+            let may_free_quota = is_deletion && self.has_memory_quota();
+            let writers = votes.iter().filter(|(_, vote)| vote.point.writes);
+            let full: Vec<&Link> = writers
+                .filter_map(|(shard, vote)| Some((&**holders.get(shard)?, vote)))
+                .filter(|(link, vote)| may_free_quota || vote.point.fill > 0 || link.is_memory_full())
+                .map(|(link, _)| link)
+                .collect();
             if !full.is_empty() {
                 Box::pin(self.router.await_commits_at(self.database, full)).await;
             }
         }
         Ok(votes.into_iter().map(|(_, vote)| vote.replies).collect())
+    }
+
+    fn has_memory_quota(&self) -> bool {
+        self.router
+            .map()
+            .databases
+            .get(&self.database)
+            .is_some_and(|one| one.limits.nominal_memory_bytes() > 0)
     }
 
     /// Prepares a new attempt, and returns the votes in the order of the shares. Those of shards that only have watched keys

@@ -116,5 +116,12 @@ pub(super) fn a_deletion_makes_room_at_once(client: &mut Client) -> Result<()> {
         pipeline(client, line)?;
         client.call(&["SET", "b", "1"]).context(line)?;
     }
+    // The deletion is prepared before the commit that fills the shard is applied.
+    let large = "x".repeat(2_200_000);
+    for line in deletions.repeat(2) {
+        client.call(&["MSET", "{a}kept", "value", "{b}large", &large])?;
+        pipeline(client, line)?;
+        client.call(&["SET", "b", "1"]).context(line)?;
+    }
     Ok(())
 }
