@@ -66,6 +66,7 @@ fn rights_and_limits_hold_for_indexes() {
         &four_shards_score_like_one,
         &bad_definitions_change_nothing,
         &a_large_write_does_not_grow_every_index,
+        &a_waiting_query_does_not_build_past_the_limit,
         &a_build_evicts_without_a_write,
         &a_staging_key_is_no_document,
         &a_drop_stays_with_its_index_when_the_alias_moves,
@@ -170,6 +171,18 @@ fn a_large_write_does_not_grow_every_index(cluster: &mut Cluster) -> Result<()> 
     ensure!(field("create_arguments").is_some() && format!("{info:?}").contains("OOM failure"), "{info:?}");
     call(&mut client, "DEL large")?;
     until(WITHIN, "the rebuild", || call(&mut client, "FT.SEARCH i9 *").is_ok())
+}
+
+fn a_waiting_query_does_not_build_past_the_limit(cluster: &mut Cluster) -> Result<()> {
+    db(cluster, &["create", "tight", "--memory", "2MB"])?;
+    let mut client = connect(cluster, &Application::new(cluster, "tight")?, 0)?;
+    let document = |number: u32| {
+        let text: Vec<String> = (0..40).map(|word| format!("w{number}x{word}")).collect();
+        vec!["HSET".to_owned(), number.to_string(), "text".to_owned(), text.join(" ")]
+    };
+    client.pipeline(&(0..1500).map(document).collect::<Vec<_>>())?;
+    call(&mut client, "FT.CREATE all SCHEMA text TEXT")?;
+    refused(&call(&mut client, "FT.SEARCH all *"), "OOM")
 }
 
 fn a_build_evicts_without_a_write(cluster: &mut Cluster) -> Result<()> {

@@ -27,8 +27,8 @@ use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
 
 use super::{
     WAIT_MAX,
-    indexer::DatabaseIndexes,
-    local::{Built, LocalIndex, Obstacle},
+    indexer::{COUNTED_BYTES, DatabaseIndexes},
+    local::{Built, IndexState, LocalIndex, Obstacle},
     source::{EngineAccess, EngineSource},
 };
 use crate::shard::ShardState;
@@ -217,7 +217,11 @@ impl<'a> Run<'a> {
             let mut engine = EngineAccess::free(self.state);
             let current = match self.catch_up(&mut engine, holds) {
                 Ok(current) => current,
-                Err(obstacle) => return self.without_index(obstacle),
+                Err(obstacle) => {
+                    drop(engine);
+                    self.state.count_indexes(self.query.database);
+                    return self.without_index(obstacle);
+                }
             };
             let begun = Instant::now();
             let answer = self.answer(&current, &engine, self.limits[1])?;
@@ -247,12 +251,17 @@ impl<'a> Run<'a> {
         }
         let mut built = self.local.built.try_write_for(WAIT_MAX).ok_or(Obstacle::Behind)?;
         let deadline = Instant::now() + CATCH_UP_MAX;
+        let counted_bytes = self.local.state().bytes + COUNTED_BYTES;
+        // A build pauses only for memory that its database has counted.
+        let needs_count = |state: IndexState| state.progress < 1.0 && state.bytes > counted_bytes;
         self.state.indexes.wake([self.query.database]);
         loop {
             match self.local.advance(&mut built, engine, |engine| self.is_admitted(engine))? {
                 Some(_) if holds && engine.hold() => {}
                 Some(time_ms) => return Ok((RwLockWriteGuard::downgrade(built), time_ms)),
-                None if Instant::now() > deadline => return Err(Obstacle::Behind),
+                None if Instant::now() > deadline || needs_count(self.local.state()) => {
+                    return Err(Obstacle::Behind);
+                }
                 // On a busy machine, the threads of other databases would wait for the scheduler's time slice.
                 None => std::thread::yield_now(),
             }

@@ -31,7 +31,7 @@ const LAG_MAX: Duration = Duration::from_millis(200);
 /// The indexer works on a graph for so long at a time, or so many steps.
 const LINK_TURN: (Duration, usize) = (Duration::from_millis(2), 64);
 /// Such growth of an index is counted at once, so that the next index sees it.
-const COUNTED_BYTES: usize = 64 << 10;
+pub(super) const COUNTED_BYTES: usize = 64 << 10;
 /// With less work left, a throttled database writes again.
 const LAG_MIN: Duration = Duration::from_millis(1);
 /// It waits so long for the queries of an index, and then turns to the others.
