@@ -232,7 +232,9 @@ impl Survivors {
             for (node, client) in &self.clients {
                 let held = self.replicas_of(client).await?;
                 if held.is_retiring || held.replicas.iter().any(|replica| replica.has_strays) {
-                    return Err(AdminError::Invalid(format!("keep node {node} running, and see its log")));
+                    return Err(AdminError::Invalid(format!(
+                        "keep node {node} running, and see its log for a full disk or a damaged file"
+                    )));
                 }
                 let mut files = client.status(SURVIVOR_CALL_TIMEOUT).await?.salvage;
                 files.retain(|file| file.contains("stray-shard-"));
@@ -240,7 +242,7 @@ impl Survivors {
             }
             Ok(events)
         };
-        retry_step("the keys of moved slots are not saved yet", attempt).await
+        retry_step("the keys of moved slots or of a removed replica are not saved yet", attempt).await
     }
 
     async fn leaderless(&self) -> Result<Vec<LeaderlessGroup>, AdminError> {

@@ -112,6 +112,11 @@ pub(super) fn leaderless_groups(
 }
 
 impl LeaderlessGroup {
+    /// Whether this is the meta group and no survivor has a copy of it, so that the cluster cannot be recovered.
+    pub fn ends_the_cluster(&self) -> bool {
+        self.shard == ShardId::META && self.logs.is_empty() && self.is_explained()
+    }
+
     /// Whether the lost nodes explain that the group has no leader.
     pub(super) fn is_explained(&self) -> bool {
         !self.lost.is_empty() && self.can_elect != Some(true) && self.closed.is_none()
@@ -161,6 +166,12 @@ impl fmt::Display for LeaderlessGroup {
             return write!(
                 f,
                 "has no leader although a majority of its replicas survives, whose logs say why. It is left as it is"
+            );
+        }
+        if self.ends_the_cluster() {
+            return write!(
+                f,
+                "no surviving node has a copy, its data is lost. Start a new cluster, and restore a backup or import the databases that still serve"
             );
         }
         let Some(LogEnd { term, index, node: best }) = self.logs.first() else {

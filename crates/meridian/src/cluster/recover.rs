@@ -44,12 +44,10 @@ pub(crate) fn run(arguments: &RecoverArguments) -> Result<(), Failure> {
         if arguments.confirm.is_some() {
             let shards = groups.iter().map(|group| group.shard).collect();
             let lost_writes = Box::pin(LostWrites::before(&seed, cluster, shards)).await;
-            if let Some(left) = survivors.recover(&groups, print_event).await? {
-                let failure = Failure::from(RecoveryError::Incomplete(left));
-                return Err(match report_salvage(&survivors).await {
-                    Ok(()) => failure,
-                    Err(unsaved) => failure.with_advice(&unsaved.to_string()),
-                });
+            if let Some(meta) = groups.iter().find(|group| group.ends_the_cluster()) {
+                return Err(after_salvage(&survivors, RecoveryError::Failed(meta.to_string())).await);
+            } else if let Some(left) = survivors.recover(&groups, print_event).await? {
+                return Err(after_salvage(&survivors, RecoveryError::Incomplete(left)).await);
             }
             output::print(
                 "Every surviving shard has a leader. The lost nodes are refused if they come back.\n",
@@ -68,6 +66,14 @@ pub(crate) fn run(arguments: &RecoverArguments) -> Result<(), Failure> {
 
 async fn report_salvage(survivors: &Survivors) -> Result<(), Failure> {
     survivors.await_salvage().await?.into_iter().try_for_each(print_event)
+}
+
+/// Names the saved keys before the command fails, and keeps the exit code of `error`.
+async fn after_salvage(survivors: &Survivors, error: RecoveryError) -> Failure {
+    match report_salvage(survivors).await {
+        Ok(()) => error.into(),
+        Err(unsaved) => Failure::from(error).with_advice(&unsaved.to_string()),
+    }
 }
 
 fn report(survivors: &Survivors, groups: &[LeaderlessGroup]) -> String {

@@ -29,9 +29,9 @@ struct Retirement {
     /// The map that has removed it.
     map: Arc<ClusterMap>,
     shard: ShardId,
-    /// The shards that should have its keys, and have not shown a quorum.
+    /// The shards that may have got its slots, and have not shown a quorum.
     doubted: BTreeSet<ShardId>,
-    /// Those may have been recovered from older copies already, so that a quorum proves nothing.
+    /// Those may have been recovered from older copies or replaced by empty ones already, so that a quorum proves nothing.
     must_save: bool,
     saved: BTreeSet<DatabaseId>,
 }
@@ -47,14 +47,14 @@ impl LocalReplicas {
         let has_left = !map.shards.contains_key(&shard);
         let has_lost_nodes =
             !map.removed.is_empty() || map.nodes.keys().any(|node| map.is_decommissioned(*node));
-        let successors = map.shards.keys().copied().filter(|other| *other != ShardId::META);
+        let is_abandoned = map.shards.get(&shard).is_some_and(|info| info.replicas.is_empty());
         let retirement = Retirement {
             replicas: Arc::clone(self),
             map: Arc::clone(map),
             shard,
-            doubted: successors.filter(|other| has_left || *other == shard).collect(),
-            must_save: has_left
-                && self.shards.get(shard).map_or(has_lost_nodes, |replica| replica.has_strays()),
+            doubted: map.shards.keys().copied().filter(|other| *other != ShardId::META).collect(),
+            must_save: is_abandoned
+                || has_left && self.shards.get(shard).map_or(has_lost_nodes, |replica| replica.has_strays()),
             saved: BTreeSet::new(),
         };
         self.retiring.lock().insert(shard);
@@ -141,15 +141,21 @@ impl Retirement {
         saved
     }
 
+    /// Whether a damaged snapshot stays until an administrator has mended or deleted it. A shard that has a quorum needs this
+    /// node for a new replica instead.
+    fn is_worth_mending(&self) -> bool {
+        let has_quorum = self.map.shards.contains_key(&self.shard) && !self.doubted.contains(&self.shard);
+        !has_quorum && self.replicas.snapshots.groups().contains(&self.shard.0)
+    }
+
     /// Replays the log into an empty state, and writes a salvage file for each database that has slots on a doubted shard.
     async fn export(&mut self, state: &Arc<ShardState>) -> Result<(), String> {
         let shard = self.shard;
         let host = Arc::clone(&self.replicas.host);
         let machine = Arc::clone(state);
         match blocking::drive(async move { host.replay_all(shard, machine).await }).await {
-            // A damaged file stays until an administrator has mended or deleted it.
-            Err(OpenReplicaError::Damaged(_)) if !self.replicas.snapshots.groups().contains(&shard.0) => {
-                tracing::warn!(%shard, "a removed replica has no snapshot any more, so its keys are not saved");
+            Err(error @ OpenReplicaError::Damaged(_)) if !self.is_worth_mending() => {
+                tracing::warn!(%shard, %error, "a removed replica is unreadable, so its keys are not saved");
                 return Ok(());
             }
             replayed => replayed.map_err(|error| error.to_string())?,

@@ -6,7 +6,10 @@ use anyhow::{Context, Result, ensure};
 use meridian_testkit::{Cluster, Setup, Value, until};
 
 use super::{recover, text, wait_voters};
-use crate::{WITHIN, call_until_acknowledged, databases::meridian};
+use crate::{
+    WITHIN, call_until_acknowledged,
+    databases::{Application, meridian},
+};
 
 const REMOVAL: &str = "the replica is no longer placed here";
 
@@ -182,6 +185,32 @@ fn a_replaced_replica_saves_the_last_copy() {
         drain_first(cluster)?;
         leave_only_first(cluster)?;
         until_saved(cluster)
+    });
+}
+
+#[test]
+fn a_replaced_replica_saves_a_database_that_has_left_its_shard() {
+    Setup::new(3).run(|cluster| {
+        meridian(cluster, 0, &["db", "create", "shop"])?;
+        call_until_acknowledged(
+            &mut Application::new(cluster, "shop")?.client(cluster, 0)?,
+            &["SET", "cart", "1"],
+        )?;
+        drain_first(cluster)?;
+        meridian(cluster, 3, &["db", "alter", "shop", "--voters", "1"])?;
+        leave_only_first(cluster)?;
+        until_logged(cluster, 0..1, "database=\"shop\" keys=1")?;
+        until_logged(cluster, 0..1, REMOVAL)?;
+        // The meta group has lost all its replicas too.
+        let address = cluster.nodes()[0].listen().to_string();
+        let id = cluster.status(0)?.cluster().to_owned();
+        let lost = [id_of(cluster, 1, 0)?, id_of(cluster, 2, 0)?].join(",");
+        let output =
+            cluster.command(&["recover", "--address", &address, "--lost", &lost, "--confirm", &id])?;
+        let said = text(&output);
+        ensure!(output.status.code() == Some(1), "{said}");
+        ensure!(said.contains("Start a new cluster") && said.contains("stray-shard-1-"), "{said}");
+        Ok(())
     });
 }
 
