@@ -548,6 +548,7 @@ fn halt(replica: &RaftReplica) -> BoxFuture<'_, ()> {
         if let Err(error) = replica.raft.try_shutdown().await {
             tracing::error!(shard = %replica.shard, %error, "the replica had failed");
         }
+        replica.progress.close().await;
         replica.volatile.close();
     }
     .boxed()

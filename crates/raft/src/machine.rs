@@ -99,6 +99,12 @@ pub(crate) struct Applier {
     membership: StoredMembership,
 }
 
+impl Drop for Applier {
+    fn drop(&mut self) {
+        self.progress.applier_ended.cancel();
+    }
+}
+
 impl Applier {
     pub(crate) fn new(
         log: LogStore,
@@ -112,9 +118,15 @@ impl Applier {
         Applier { log, machine, snapshots, progress, skipped, mark, applied: None, membership }
     }
 
-    /// Waits until the last installed snapshot is restored.
+    /// Waits until the last installed snapshot is restored, or the replica is closed.
     async fn restored(&self) -> io::Result<()> {
-        self.progress.restored().await.map_err(io::Error::other)
+        let restored = self.progress.closed.run_until_cancelled(self.progress.restored()).await;
+        restored.unwrap_or(Ok(())).map_err(io::Error::other)
+    }
+
+    /// A closed replica's files may be deleted, or belong to its successor. Leaving work undone is as safe as a crash.
+    fn is_closed(&self) -> bool {
+        self.progress.closed.is_cancelled()
     }
 
     /// Applies a proposal. A panic stops this replica and blocks reads of the half-applied state, so that it cannot
@@ -170,6 +182,10 @@ impl RaftStateMachine<RaftTypeConfig> for Applier {
         let mut running_since = Instant::now();
         let mut read_ahead = Vec::new().into_iter();
         while let Some((entry, responder)) = entries.try_next().await? {
+            if self.is_closed() {
+                // openraft expects the stream to be consumed.
+                continue;
+            }
             let entry = self.log.load(entry, entries.size_hint().0, &mut read_ahead)?;
             let index = entry.log_id.index();
             if let Some(last) = self.applied.as_ref().map(|last| last.index())
@@ -209,7 +225,7 @@ impl RaftStateMachine<RaftTypeConfig> for Applier {
 
     async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<SnapshotBuilder> {
         // No snapshot after a failed restore: the replica is about to stop.
-        self.restored().await.ok()?;
+        self.restored().await.ok().filter(|()| !self.is_closed())?;
         Some(self.get_snapshot_builder().await)
     }
 
@@ -224,6 +240,9 @@ impl RaftStateMachine<RaftTypeConfig> for Applier {
         data: snapshot::SnapshotHandle,
     ) -> io::Result<()> {
         self.restored().await?;
+        if self.is_closed() {
+            return Ok(());
+        }
         let store = self.snapshots.clone();
         let kept = offload(move || store.keep(data)).await?;
         let machine = Arc::clone(&self.machine);

@@ -9,6 +9,7 @@ use meridian_storage::GroupLog;
 use meridian_topology::NodeId;
 use parking_lot::RwLock;
 use tokio::sync::{Notify, watch};
+use tokio_util::sync::CancellationToken;
 
 use crate::{log_store::id_of, types::LogId, wire};
 
@@ -45,6 +46,10 @@ pub(crate) struct ApplyProgress {
     pub(crate) new_term: Notify,
     /// The log has outgrown `snapshot_at`.
     pub(crate) log_is_long: Notify,
+    /// The replica is closed, so the applier drops the work that is still queued for it.
+    pub(crate) closed: CancellationToken,
+    /// The applier has been dropped.
+    pub(crate) applier_ended: CancellationToken,
 }
 
 impl ApplyProgress {
@@ -62,7 +67,15 @@ impl ApplyProgress {
             without_tail: AtomicBool::new(false),
             new_term: Notify::new(),
             log_is_long: Notify::new(),
+            closed: CancellationToken::new(),
+            applier_ended: CancellationToken::new(),
         }
+    }
+
+    /// Stops the applier after its current entry, and waits for that. openraft must be shut down, which joins only its core.
+    pub(crate) async fn close(&self) {
+        self.closed.cancel();
+        self.applier_ended.cancelled().await;
     }
 
     /// Called before an entry is applied, and so before its effects are visible.

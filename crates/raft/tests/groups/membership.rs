@@ -1,10 +1,12 @@
 //! Tests membership changes: adding, promoting and removing replicas.
 
+use std::time::Duration;
+
 use meridian_raft::MembershipError;
 use meridian_topology::{NodeId, ShardId};
 
 use crate::{
-    harness::{Cluster, until},
+    harness::{Cluster, throughout, until},
     ledger::entry,
 };
 
@@ -121,4 +123,22 @@ async fn a_removed_replica_leaves_only_its_vote_behind() {
     let status = || Some(cluster.group(follower, 1).status());
     let status = until("the vote", || status().filter(|status| status.term == term)).await;
     assert_eq!((status.last_index, status.voters.len()), (0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_closed_replica_applies_none_of_its_backlog() {
+    const ENTRIES: u64 = 3000;
+    let mut cluster = Cluster::new([1]);
+    cluster.start(1).await;
+    cluster.bootstrap([1]).await;
+    let (sender, mut outcomes) = tokio::sync::mpsc::unbounded_channel();
+    for number in 1..=ENTRIES {
+        let sender = sender.clone();
+        cluster.group(1, 1).propose(entry(number, b"queued"), Box::new(move |_| _ = sender.send(())));
+    }
+    outcomes.recv().await;
+    cluster.host(1).close(ShardId(1), false).await.unwrap();
+    let applied = cluster.ledger(1, 1).state().count;
+    assert!(applied < ENTRIES, "there was no backlog");
+    throughout(Duration::from_secs(1), || assert_eq!(cluster.ledger(1, 1).state().count, applied)).await;
 }
