@@ -141,7 +141,7 @@ fn until_archived(machines: &Machines) -> Result<()> {
 
 fn run(machines: &mut Machines, minutes: u64) -> Result<()> {
     machines.form()?;
-    let workloads = workloads::create(machines, if minutes == 0 { 10 } else { 1000 })?;
+    let workloads = workloads::create(machines, minutes > 0)?;
     machines.admin("init")?;
     until_archived(machines)?;
     let end = Instant::now() + Duration::from_mins(minutes);

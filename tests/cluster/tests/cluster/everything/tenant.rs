@@ -43,6 +43,17 @@ impl Tenant {
         }
     }
 
+    /// The same login with a pool of its own.
+    pub(super) fn with_new_pool(&self) -> Tenant {
+        let Tenant { addresses, authority, login, .. } = self;
+        Tenant {
+            addresses: addresses.clone(),
+            authority: authority.clone(),
+            login: login.clone(),
+            idle: Mutex::default(),
+        }
+    }
+
     /// A new connection to any node.
     pub(super) fn connect(&self) -> Result<Client> {
         let address = self.addresses[rand::random_range(0..self.addresses.len())];

@@ -42,8 +42,8 @@ pub(super) trait Workload: Sync {
     fn check(&self) -> Result<()>;
 }
 
-/// Creates the applications, with so many databases that only count.
-pub(super) fn create(machines: &Machines, counters: usize) -> Result<Vec<Box<dyn Workload>>> {
+/// Creates the applications. A long run has a thousand databases that only count, and a [`Ballast`].
+pub(super) fn create(machines: &Machines, is_long: bool) -> Result<Vec<Box<dyn Workload>>> {
     let tenant = |name: &str, options| Tenant::create(machines, name, options);
     // All replicas of the hostile tenant share the cores of one machine.
     Tenant::administrator(machines)?.call("CONFIG SET command-max-work 10000000")?;
@@ -51,17 +51,29 @@ pub(super) fn create(machines: &Machines, counters: usize) -> Result<Vec<Box<dyn
     library
         .call("FT.CREATE all SCHEMA n NUMERIC tag TAG v VECTOR HNSW 6 TYPE INT8 DIM 8 DISTANCE_METRIC L2")?;
     library.call("HSET fund:0 n 0")?;
-    let counters =
-        (0..counters).map(|number| Ok((tenant(&format!("{SECRET}-{number}"), "")?, Mutex::default())));
-    Ok(vec![
-        Box::new(Bank::new(machines, tenant("bank", "--spread 3")?)?),
-        Box::new(Lists::new("the ledger", tenant("ledger", "--spread auto:2-4")?)),
-        Box::new(Lists::new("the cache", tenant("cache", "--durability memory")?)),
-        Box::new(Queue(tenant("queue", "--spread 2")?, Mutex::default())),
+    let bank = tenant("bank", "--spread 3")?;
+    let ledger = tenant("ledger", "--spread auto:2-4")?;
+    let cache = tenant("cache", "--durability memory")?;
+    let queue = tenant("queue", "--spread 2")?;
+    let hostile = tenant(HOSTILE, "--memory 20MB")?;
+    let counters = (0..if is_long { 1000 } else { 10 })
+        .map(|number| Ok((tenant(&format!("{SECRET}-{number}"), "")?, Mutex::default())))
+        .collect::<Result<Vec<_>>>()?;
+    let ballast =
+        Ballast([&library, &bank, &ledger, &cache, &queue, &counters[0].0].map(Tenant::with_new_pool).into());
+    let mut workloads: Vec<Box<dyn Workload>> = vec![
+        Box::new(Bank::new(machines, bank)?),
+        Box::new(Lists::new("the ledger", ledger)),
+        Box::new(Lists::new("the cache", cache)),
+        Box::new(Queue(queue, Mutex::default())),
         Box::new(Library(library)),
-        Box::new(Hostile(tenant(HOSTILE, "--memory 20MB")?)),
-        Box::new(Counters(counters.collect::<Result<_>>()?)),
-    ])
+        Box::new(Hostile(hostile)),
+        Box::new(Counters(counters)),
+    ];
+    if is_long {
+        workloads.push(Box::new(ballast));
+    }
+    Ok(workloads)
 }
 
 fn items(reply: &Value) -> &[Value] {
@@ -349,5 +361,30 @@ impl Workload for Counters {
 
     fn check(&self) -> Result<()> {
         self.0.iter().try_for_each(|counter| retry(|| add(counter, 0)))
+    }
+}
+
+/// Large writes without an effect. The other workloads would take hours to fill a log, so that no snapshot would be written or
+/// sent, and the use of disk would not level off.
+struct Ballast(Vec<Tenant>);
+
+impl Workload for Ballast {
+    fn pace(&self) -> Duration {
+        Duration::from_millis(200)
+    }
+
+    fn step(&self, random: &mut StdRng) -> Result<()> {
+        let line = format!("SET absent:{} {} XX", random.random::<u16>(), "x".repeat(256 << 10));
+        let reply = self.0.choose(random).context("no database")?.call(&line)?;
+        ensure!(reply == Value::Null, "{reply:?}");
+        Ok(())
+    }
+
+    fn check(&self) -> Result<()> {
+        self.0.iter().try_for_each(|tenant| {
+            let found = tenant.call("KEYS absent:*")?;
+            ensure!(items(&found).is_empty(), "{found:?} were never stored");
+            Ok(())
+        })
     }
 }
