@@ -178,20 +178,15 @@ pub(crate) async fn follow_replica(
         let held = router.upgrade().filter(|_| is_new);
         match held.and_then(|router| unprobed_target(&router, link.shard(), leader)) {
             Some(target) => link.retarget(leader, target),
-            None => verify(Weak::clone(router), Arc::clone(link), leader).await,
+            // A replica names its leader before that accepts commands, so one probe is not enough. No command may come
+            // to correct the link, and its target is advertised to cluster clients.
+            None => {
+                let is_current = || changes.has_changed().is_ok_and(|has_changed| !has_changed);
+                search(router, link, Some(leader), || is_current() && link.target() != Some(leader)).await;
+            }
         }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_changed_hint_names_a_newly_elected_node() {
-        let mut hints = LeaderHints::default();
-        let elected = [None, Some(1), None, Some(1), None, Some(2), Some(2)]
-            .map(|hint| hints.newly_elected(hint.map(NodeId)).map(|node| node.0));
-        assert_eq!(elected, [None, None, None, None, None, Some(2), None]);
-    }
-}
+mod tests;

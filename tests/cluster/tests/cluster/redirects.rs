@@ -33,6 +33,15 @@ pub(crate) fn clients(cluster: &Cluster) -> Result<Vec<Client>> {
     Ok(clients)
 }
 
+/// Waits until each of three nodes leads one of three shards, and all know it. A sum over the masters is exact only while no
+/// leader moves.
+pub(crate) fn until_balanced(cluster: &Cluster) -> Result<()> {
+    until(WITHIN, "a leader on each node", || {
+        cluster.leaders().is_ok_and(|leaders| (0..3).all(|node| leaders[1..].contains(&node)))
+    })?;
+    clients(cluster).map(drop)
+}
+
 fn refusal(reply: Result<Value, CallError>) -> Result<String> {
     match reply {
         Err(CallError::Refused(text)) => Ok(text),
@@ -354,6 +363,7 @@ fn the_masters_of_a_healthy_cluster_divide_the_slots() {
 }
 
 fn snapshots_and_slot_statistics_of_all_masters_have_each_key_once(cluster: &mut Cluster) -> Result<()> {
+    until_balanced(cluster)?;
     let mut clients = clients(cluster)?;
     let mut client = cluster.client(0)?;
     (0..30).try_for_each(|count| client.call(&["SET", &format!("key:{count}"), "x"]).map(drop))?;

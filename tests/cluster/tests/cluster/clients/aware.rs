@@ -5,7 +5,11 @@ use meridian_testkit::{Cluster, Dev, Setup, within};
 use redis::{cluster::ClusterClient, cmd};
 
 use super::writer::Writer;
-use crate::{WITHIN, databases::login, redirects::clients};
+use crate::{
+    WITHIN,
+    databases::login,
+    redirects::{clients, until_balanced},
+};
 
 /// The node with the most leaders dies and comes back, while the client writes.
 fn through_a_failover(script: &'static str) {
@@ -117,6 +121,7 @@ fn clients_follow_a_database_that_moves() -> Result<()> {
 #[test]
 fn redis_rs() {
     Setup::new(3).shards(3).cluster_clients().run(|cluster| {
+        until_balanced(cluster)?;
         let leader = cluster.busiest()?;
         let nodes = cluster.nodes().iter().map(|node| format!("redis://{}/", node.cluster_listen()));
         let client = ClusterClient::new(nodes.collect::<Vec<_>>()).context("a client")?;
