@@ -238,9 +238,10 @@ impl<'a> Coordinator<'a> {
         if kind == PrepareKind::UnderLocks {
             self.release_unless(|shard| shares.iter().any(|share| share.link.shard() == shard));
         }
-        let is_deletion = shares.iter().all(|share| {
-            wire::commands(&share.records).all(|command| !command.spec().flags.contains(Flags::DENYOOM))
-        });
+        let may_free_quota = self.has_memory_quota()
+            && shares.iter().all(|share| {
+                wire::commands(&share.records).all(|command| !command.spec().flags.contains(Flags::DENYOOM))
+            });
         let votes = self.prepare(kind, shares).await?;
         let decision = Decision::of(votes.iter().map(|(shard, vote)| (*shard, vote.point)));
         if votes.len() == 1 {
@@ -254,7 +255,6 @@ impl<'a> Coordinator<'a> {
             }
             // The commit may free memory. A leader judges by applied entries, and would refuse the next write until then.
             // A vote misses the commit that has just filled the shard, and only the node's limit shows in the link.
-            let may_free_quota = is_deletion && self.has_memory_quota();
             let writers = votes.iter().filter(|(_, vote)| vote.point.writes);
             let full: Vec<&Link> = writers
                 .filter_map(|(shard, vote)| Some((&**holders.get(shard)?, vote)))
