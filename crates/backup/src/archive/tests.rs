@@ -1,4 +1,4 @@
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use meridian_cipher::MasterKeys;
 use meridian_command::{EngineCommand, wire};
@@ -9,7 +9,12 @@ use meridian_engine::{
 use meridian_topology::{
     BackupSchedule, ClusterMap, Database, DatabaseId, Retention, ShardId, SlotMap, User,
 };
-use object_store::{ObjectStoreExt, memory::InMemory, path::Path};
+use object_store::{
+    ObjectStoreExt,
+    memory::InMemory,
+    path::Path,
+    throttle::{ThrottleConfig, ThrottledStore},
+};
 
 use super::*;
 use crate::{BackupError, BackupReporter, BackupStore};
@@ -130,4 +135,33 @@ async fn an_encrypting_schedule_uploads_nothing_without_its_key() {
         writer.upload(&target, run(), 0).await.unwrap_err().contains("lacks the schedule's master key other")
     );
     assert_eq!(reader.list_archive(&target.map.cluster.to_string()).await.unwrap(), []);
+}
+
+/// How long the first segment of a new leader takes, which describes 2,000 databases, if each read takes `latency`.
+async fn first_upload(latency: Duration) -> Duration {
+    let config = ThrottleConfig { wait_get_per_call: latency, ..ThrottleConfig::default() };
+    let bucket = Arc::new(ThrottledStore::new(InMemory::new(), config));
+    let masters = || MasterKeys::parse("a".repeat(64).as_bytes()).unwrap();
+    let mut target = target(Some(masters().current().to_string()));
+    for id in 10..2010 {
+        let database = Database::new(&format!("db{id}"), SlotMap::spread(&[ShardId(1)]));
+        Arc::make_mut(&mut target.map).databases.insert(DatabaseId(id), database.into());
+    }
+    let open = move |_: &BackupSchedule| {
+        let store =
+            BackupStore::in_bucket("s3://b/p", bucket.clone(), Path::from("p"), BackupReporter::new(|_| ()));
+        Ok(store.with_keys(Some(masters())))
+    };
+    ArchiveWriter::new(open.clone()).upload(&target, run(), 0).await.unwrap();
+    let begun = tokio::time::Instant::now();
+    ArchiveWriter::new(open).upload(&target, ChangeRun { last: 4, ..run() }, 0).await.unwrap();
+    begun.elapsed()
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_data_keys_of_many_databases_neither_delay_nor_stop_the_archive() {
+    let usual = first_upload(Duration::from_millis(50)).await;
+    assert!((Duration::from_millis(50)..Duration::from_secs(5)).contains(&usual), "{usual:?}");
+    // Longer than the limit of a request.
+    assert!(first_upload(Duration::from_secs(5)).await > Duration::from_secs(120));
 }

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::{StreamExt, TryStreamExt, stream};
 use meridian_engine::{ArchiveSink, ArchiveTarget, ChangeRun, SinkFuture};
 use meridian_rt::blocking::offload;
 use meridian_topology::{BackupSchedule, ClusterMap, CopyOnWrite, Database, DatabaseId, Dependent, ShardId};
@@ -22,9 +23,11 @@ use crate::{
     manifest::without_dependents,
 };
 
-/// How long an upload to a bucket may take. A write to a folder has no limit: it cannot be cancelled, so each further
+/// How long an upload or another request to a bucket may take. A write to a folder has no limit: it cannot be cancelled, so each further
 /// attempt would keep another thread and another segment in memory.
 const BUCKET_TIMEOUT: Duration = Duration::from_secs(120);
+/// How many data keys are read at the same time. The first segment of a new leader needs that of every database.
+const KEYS_IN_FLIGHT: usize = 64;
 
 type OpenStore = dyn Fn(&BackupSchedule) -> Result<BackupStore, BackupError> + Send + Sync;
 type Descriptions = BTreeMap<DatabaseId, CopyOnWrite<Database>>;
@@ -84,6 +87,7 @@ impl ArchiveWriter {
         Ok(session)
     }
 
+    /// Runs requests in the session, and ends it if they fail. Each must be [timed](Session::timed).
     fn request<'a, T: Send, F: Future<Output = Result<T, BackupError>> + Send>(
         &'a self,
         map: &'a ClusterMap,
@@ -91,14 +95,7 @@ impl ArchiveWriter {
     ) -> SinkFuture<'a, T> {
         Box::pin(async move {
             let session = self.session(map).await.map_err(|error| error.to_string())?;
-            let sent = send(Arc::clone(&session));
-            let outcome = if session.store.is_folder() {
-                sent.await
-            } else {
-                let late = |_| Err(session.store.error_at(ARCHIVE_FOLDER, "timed out".to_owned()));
-                timeout(BUCKET_TIMEOUT, sent).await.unwrap_or_else(late)
-            };
-            outcome.map_err(|error| {
+            send(session).await.map_err(|error| {
                 *self.session.lock() = None;
                 error.to_string()
             })
@@ -137,17 +134,16 @@ impl ArchiveWriter {
         });
         let (mut draft, here) = drafted.await.map_err(failed)?;
         draft.set_origin(&target.lineage, target.wall_offset_ms);
-        let mut ring = None;
+        let name_of = |id: &DatabaseId| map.databases.get(id).map(|database| database.name.clone());
+        let mut keys = session.keys_of(draft.parts.keys().map(|id| (*id, name_of(id))).collect()).await?;
         for (id, part) in &mut draft.parts {
-            part.name = map.databases.get(id).map(|database| database.name.clone());
+            part.name = name_of(id);
             part.uid = map.databases.get(id).map_or(0, |database| database.uid);
-            if session.schedule.key.is_some() {
-                part.key = Some(session.key_of(&mut ring, *id, part.name.as_deref()).await?);
-            }
+            part.key = keys.remove(id);
         }
         let has_gap = draft.has_gap();
         let (name, contents) = offload(move || draft.finish()).await.map_err(failed)?;
-        session.store.put_archive(&cluster, name, contents).await?;
+        session.timed(session.store.put_archive(&cluster, name, contents)).await?;
         self.described.lock().insert(shard, (name, here));
         Ok(has_gap)
     }
@@ -168,24 +164,50 @@ fn descriptions(map: &ClusterMap, shard: ShardId, run: &ChangeRun) -> Descriptio
 }
 
 impl Session {
-    /// A data key of the database. Without a name, the key is named after the id, which no database's name can be.
-    async fn key_of<'s>(
-        &'s self,
-        ring: &mut Option<KeyRing<'s>>,
-        id: DatabaseId,
-        name: Option<&str>,
-    ) -> Result<NamedKey, BackupError> {
-        if let Some(key) = self.keys.lock().get(&id) {
-            return Ok(key.clone());
+    /// Limits the time of a request to a bucket. The limit is not for a whole segment, which would never be uploaded if
+    /// its data keys took longer.
+    async fn timed<T>(
+        &self,
+        request: impl Future<Output = Result<T, BackupError>>,
+    ) -> Result<T, BackupError> {
+        if self.store.is_folder() {
+            return request.await;
         }
-        let ring = match ring {
-            Some(ring) => ring,
-            None => ring.insert(KeyRing::open(&self.store).await?),
-        };
-        let Some(name) = name else { return ring.key_of(&id.0.to_string()).await };
-        let key = ring.key_of(name).await?;
-        self.keys.lock().insert(id, key.clone());
-        Ok(key)
+        let late = |_| Err(self.store.error_at(ARCHIVE_FOLDER, "timed out".to_owned()));
+        timeout(BUCKET_TIMEOUT, request).await.unwrap_or_else(late)
+    }
+
+    /// A data key for each of these ids and names of databases; none if the schedule does not encrypt.
+    async fn keys_of(
+        &self,
+        databases: Vec<(DatabaseId, Option<String>)>,
+    ) -> Result<BTreeMap<DatabaseId, NamedKey>, BackupError> {
+        let mut keys = BTreeMap::new();
+        let mut missing = Vec::new();
+        for (id, name) in databases.into_iter().filter(|_| self.schedule.key.is_some()) {
+            match self.keys.lock().get(&id) {
+                Some(key) => keys.extend([(id, key.clone())]),
+                None => missing.push((id, name)),
+            }
+        }
+        if !missing.is_empty() {
+            let ring = self.timed(KeyRing::open(&self.store)).await?;
+            let reads = stream::iter(missing).map(|(id, name)| self.read_key(&ring, id, name));
+            keys.extend(reads.buffer_unordered(KEYS_IN_FLIGHT).try_collect::<Vec<_>>().await?);
+        }
+        Ok(keys)
+    }
+
+    /// Without a name, the key is named after the id, which no database's name can be.
+    async fn read_key(
+        &self,
+        ring: &KeyRing<'_>,
+        id: DatabaseId,
+        name: Option<String>,
+    ) -> Result<(DatabaseId, NamedKey), BackupError> {
+        let key = self.timed(ring.key_of(&name.clone().unwrap_or_else(|| id.0.to_string()))).await?;
+        self.keys.lock().extend(name.map(|_| (id, key.clone())));
+        Ok((id, key))
     }
 }
 
@@ -210,7 +232,7 @@ impl ArchiveSink for ArchiveWriter {
         let name =
             ArchiveObject { shard, timeline, first, last, resolved_ms: time_ms, overlap_ms: 0, is_gap: true };
         self.request(&target.map, move |session| async move {
-            session.store.put_archive(&target.map.cluster.to_string(), name, Vec::new()).await
+            session.timed(session.store.put_archive(&target.map.cluster.to_string(), name, Vec::new())).await
         })
     }
 
@@ -221,12 +243,13 @@ impl ArchiveSink for ArchiveWriter {
     ) -> SinkFuture<'a, Option<(u64, u64)>> {
         self.request(&target.map, move |session| async move {
             let cluster = target.map.cluster.to_string();
-            let mut listed =
-                session.store.list_timeline(&cluster, target.shard, target.timeline, index + 1).await?;
+            let mut listed = session
+                .timed(session.store.list_timeline(&cluster, target.shard, target.timeline, index + 1))
+                .await?;
             listed.retain(|object| !object.name.is_gap);
             listed.sort_by_key(|object| object.name.last);
             while let Some(object) = listed.pop() {
-                match session.store.segment_index(&cluster, &object).await {
+                match session.timed(session.store.segment_index(&cluster, &object)).await {
                     Ok(read) => return Ok(Some((read.last, branch_at(&read.branches, read.last)))),
                     // No chain uses a damaged segment, whoever wrote it.
                     Err(BackupError::Segment { .. }) => {}
@@ -244,8 +267,9 @@ impl ArchiveSink for ArchiveWriter {
     ) -> SinkFuture<'a, Option<(u64, u64)>> {
         self.request(&target.map, move |session| async move {
             let cluster = target.map.cluster.to_string();
-            let listed =
-                session.store.list_timeline(&cluster, target.shard, target.timeline, index + 1).await?;
+            let listed = session
+                .timed(session.store.list_timeline(&cluster, target.shard, target.timeline, index + 1))
+                .await?;
             let mut end: Option<(u64, u64)> = None;
             for name in listed.iter().map(|object| object.name).filter(|name| !name.is_gap) {
                 let next = end.map_or(index, |(last, _)| last) + 1;
