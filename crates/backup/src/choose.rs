@@ -130,7 +130,11 @@ impl<'s> BackupIndex<'s> {
         BackupIndex::of(store, store.list().await?, cluster)
     }
 
-    fn of(
+    /// As [`BackupIndex::read`], from a listing.
+    ///
+    /// # Errors
+    /// If there is no finished backup.
+    pub fn of(
         store: &'s BackupStore,
         listed: Vec<ListedBackup>,
         cluster: Option<&str>,

@@ -47,7 +47,10 @@ pub use manifest::{
 };
 pub use meridian_admin::time::{format_time, parse_time};
 pub use meridian_topology::ExistingKeys;
-pub use point::{DatabaseEvent, EventId, EventKind, PointInTime, RestorePoint, keys_at, list_events};
+pub use point::{
+    DatabaseEvent, EventId, EventKind, PointFinder, PointInTime, REPLAY_MEMORY_BYTES, RestorePoint, keys_at,
+    list_events,
+};
 pub use probe::probe;
 pub use progress::{BackupEvent, BackupReporter};
 pub use prune::{Pruned, Surveyor, check_destination, prune, while_protected};

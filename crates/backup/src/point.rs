@@ -9,30 +9,29 @@ pub(crate) mod chain;
 pub(crate) mod compare;
 mod dispute;
 mod events;
+mod finder;
 pub(crate) mod replay;
 mod search;
 mod settled;
+
+use std::sync::Arc;
 
 use meridian_engine::{RdbItem, Replay};
 use meridian_topology::{ClusterMap, DatabaseId, SlotRange, all_slots};
 
 use crate::{
-    BackupError, BackupState, BackupStore, ByteThrottle, DescribedDatabase, ListedBackup, ListedObject,
-    SavedDatabase, StoredBackup, format_time,
+    BackupError, BackupStore, ByteThrottle, DescribedDatabase, ListedObject, SavedDatabase, StoredBackup,
     read::{BATCH_BYTES, BATCH_ITEMS},
 };
 use base::Base;
 use catalog::{Catalog, pruned_times};
 use chain::{Chain, Cut};
 pub use events::{DatabaseEvent, EventId, EventKind, list_events};
+pub use finder::PointFinder;
 use replay::Passes;
 
 /// The default limit for the keys of one pass.
-const MEMORY_BYTES: u64 = 1 << 30;
-/// A shard's time may be this far ahead of the cluster time without a warning.
-const CLOCK_AHEAD_MS_MAX: u64 = 100;
-/// The cluster time may be this far from the wall clocks without a warning.
-const WALL_OFFSET_MS_MAX: u64 = 500;
+pub const REPLAY_MEMORY_BYTES: u64 = 1 << 30;
 
 /// The point to which a database is restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +48,7 @@ pub enum PointInTime {
 /// A base and an unbroken chain of segments, which lead to a point in time.
 #[derive(Debug)]
 pub struct RestorePoint {
-    catalog: Catalog,
+    catalog: Arc<Catalog>,
     chain: Chain,
     /// The database's newest copy, whose chain has its last users.
     newest: Base,
@@ -68,69 +67,6 @@ pub async fn keys_at(store: &BackupStore, database: &str, time_ms: u64) -> Resul
     Box::pin(RestorePoint::find(store, database, PointInTime::At(time_ms), None)).await?.items(store).await
 }
 
-/// The good copies of the databases that have had this name, or of all, the oldest first. At least one is a base.
-fn all_copies(
-    store: &BackupStore,
-    listed: &[ListedBackup],
-    database: Option<&str>,
-) -> Result<Vec<Base>, BackupError> {
-    let mut copies = Base::copies(listed);
-    copies.retain(|copy| database.is_none_or(|name| name == copy.saved().name));
-    if !copies.iter().any(|copy| copy.saved().is_archived()) {
-        let of = database.map(|name| format!(" of a database \"{name}\"")).unwrap_or_default();
-        let reason = format!(
-            "there is no archive{of}. It begins with the first backup after `meridian backup schedule --archive`"
-        );
-        return Err(store.error_at("", reason));
-    }
-    copies.sort_by_cached_key(Base::order);
-    Ok(copies)
-}
-
-/// The name of a backup whose copy of the chain's database is newer than the chain's end.
-fn newer_backup<'l>(listed: &'l [ListedBackup], chain: &Chain) -> Option<&'l str> {
-    let base = &chain.base;
-    let is_newer = |saved: &SavedDatabase| {
-        saved.id == Some(base.id)
-            && base.has_uid(saved.uid)
-            && saved.shards.iter().any(|shard| shard.time_ms > chain.cut.time_ms.saturating_add(1))
-    };
-    let has_newer = |backup: &&ListedBackup| match &backup.state {
-        BackupState::Complete(manifest) | BackupState::Damaged(manifest, _) => {
-            manifest.cluster == base.cluster() && manifest.databases.iter().any(is_newer)
-        }
-        _ => false,
-    };
-    listed.iter().rfind(has_newer).map(|backup| backup.name.as_str())
-}
-
-/// The reasons why a chain may not give the data that was asked for.
-fn warnings(listed: &[ListedBackup], chain: &Chain, point: PointInTime) -> Vec<String> {
-    let mut warnings = Vec::new();
-    if chain.clock_ahead_ms > CLOCK_AHEAD_MS_MAX {
-        warnings.push(format!(
-            "a shard's time was {} ms ahead, so its changes count as that much later",
-            chain.clock_ahead_ms
-        ));
-    }
-    let offset_ms = chain.wall_offset_ms;
-    match point {
-        PointInTime::At(time_ms) if offset_ms.unsigned_abs() > WALL_OFFSET_MS_MAX => warnings.push(format!(
-            "the cluster time was {} ms {} the nodes' clocks, and the archive has the cluster time. If {} was read from a \
-             clock, restore to {} instead",
-            offset_ms.unsigned_abs(),
-            if offset_ms > 0 { "ahead of" } else { "behind" },
-            format_time(time_ms),
-            format_time(time_ms.saturating_add_signed(offset_ms))
-        )),
-        PointInTime::Latest => warnings.extend(newer_backup(listed, chain).map(|name| {
-            format!("the backup {name} has a newer copy, which is not used: it is not good, or another backup was named")
-        })),
-        PointInTime::At(_) | PointInTime::Before(_) => {}
-    }
-    warnings
-}
-
 impl RestorePoint {
     /// Finds the database that had this name at the point, and checks the indexes of all segments up to there. The base is
     /// the backup named `backup`, or else the latest one before the point. Naming a backup also chooses among several
@@ -146,24 +82,7 @@ impl RestorePoint {
         point: PointInTime,
         backup: Option<&str>,
     ) -> Result<RestorePoint, BackupError> {
-        let listed = store.list().await?;
-        let copies = all_copies(store, &listed, Some(database))?;
-        let (catalog, chain) = Box::pin(search::find(store, &copies, point, backup)).await?;
-        let same = copies.iter().filter(|copy| copy.has_database_of(&chain.base));
-        let mut later = same.skip_while(|base| base.backup.name != chain.base.backup.name).skip(1).peekable();
-        if let Some(next) = later.peek()
-            && let Some(error) = &next.saved().archive_error
-        {
-            store.reporter.note(&format!(
-                "warning: the test of the archive between this backup and {} has failed: {error}",
-                next.backup.name
-            ));
-        }
-        for warning in warnings(&listed, &chain, point) {
-            store.reporter.note(&format!("warning: {warning}"));
-        }
-        let newest = later.last().unwrap_or(&chain.base).clone();
-        Ok(RestorePoint { catalog, chain, newest, memory_bytes_max: MEMORY_BYTES, whole: None })
+        PointFinder::new(store, store.list().await?).find(database, point, backup).await
     }
 
     /// The backup that the replay starts from. Its manifest has only this database.
@@ -192,6 +111,11 @@ impl RestorePoint {
     /// Whether the database was dropped at the point.
     pub fn ends_with_drop(&self) -> bool {
         self.chain.dropped_ms.is_some()
+    }
+
+    /// The bytes of the base and its segments. Those also have the changes of other databases.
+    pub fn stored_bytes(&self) -> u64 {
+        self.chain.stored_bytes()
     }
 
     /// Limits the bytes of keys that are in memory at once. One slot is never split.

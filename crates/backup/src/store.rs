@@ -91,7 +91,7 @@ impl StoredBackup {
 }
 
 /// An entry of [`BackupStore::list`].
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct ListedBackup {
     /// The name of its folder.
     pub name: String,
@@ -100,7 +100,7 @@ pub struct ListedBackup {
 }
 
 /// The state of a backup by its manifest and listing. The contents of its files are not read.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum BackupState {
     /// All of its files are there, with their sizes.
     Complete(Manifest),

@@ -38,17 +38,18 @@ impl Base {
 
     /// The bases in the order of their backups. A copy that is damaged or has failed its test is none.
     pub(crate) fn all(listed: &[ListedBackup]) -> Vec<Base> {
-        Base::copies(listed).into_iter().filter(|copy| copy.saved().is_archived()).collect()
+        Base::copies(listed, None).into_iter().filter(|copy| copy.saved().is_archived()).collect()
     }
 
-    /// As [`Base::all`], with the copies that no archive continues.
-    pub(super) fn copies(listed: &[ListedBackup]) -> Vec<Base> {
+    /// As [`Base::all`], with the copies that no archive continues. With a `database`, only those of that name.
+    pub(super) fn copies(listed: &[ListedBackup], database: Option<&str>) -> Vec<Base> {
         let mut bases = Vec::new();
         for ListedBackup { name, state } in listed {
             let Some(manifest) = &state.intact() else { continue };
             let good = manifest
                 .databases
                 .iter()
+                .filter(|saved| database.is_none_or(|name| name == saved.name))
                 .filter(|saved| manifest.scheduled_ms.is_none() || saved.test_ms.is_some());
             bases.extend(good.filter_map(|saved| Base::of_copy(name, manifest, saved)));
         }

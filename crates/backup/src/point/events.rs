@@ -13,9 +13,9 @@ use std::{
 use meridian_topology::ShardId;
 
 use super::{
-    all_copies,
     catalog::Catalog,
     chain::{Cut, LogPosition},
+    finder::all_copies,
 };
 use crate::{ArchiveChange, BackupError, BackupStore, format_time};
 

@@ -92,8 +92,12 @@ impl Passes {
 impl Chain {
     /// Whether its replay is worth a thread.
     pub(super) fn is_large(&self) -> bool {
+        self.stored_bytes() > IN_PLACE_BYTES_MAX
+    }
+
+    pub(super) fn stored_bytes(&self) -> u64 {
         let segments = self.shards.values().flat_map(|shard| &shard.segments).map(|segment| segment.bytes);
-        segments.fold(self.base.saved().bytes, u64::saturating_add) > IN_PLACE_BYTES_MAX
+        segments.fold(self.base.saved().bytes, u64::saturating_add)
     }
 
     /// The part of a shard's batch that precedes the cut's position. The replay itself skips later times.

@@ -1,10 +1,13 @@
 //! Chooses the base for a point in time, or finds the nearest times that can be restored instead. It never guesses between
 //! clusters or databases that have had one name.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use super::{
-    EventId, EventKind, PointInTime,
+    EventId, EventKind, PointFinder, PointInTime,
     base::Base,
     catalog::Catalog,
     chain::{BreakKind, Chain, Cut, LogPosition},
@@ -19,16 +22,16 @@ const UPLOAD_DELAY_MS_MAX: u64 = 120_000;
 struct Search<'s> {
     store: &'s BackupStore,
     bases: Vec<&'s Base>,
-    catalogs: BTreeMap<&'s str, Catalog>,
+    catalogs: BTreeMap<&'s str, Arc<Catalog>>,
 }
 
 /// The unbroken chain to a point, and the archive that has it. `copies` include a base.
 pub(super) async fn find(
-    store: &BackupStore,
+    finder: &PointFinder<'_>,
     copies: &[Base],
     point: PointInTime,
     backup: Option<&str>,
-) -> Result<(Catalog, Chain), BackupError> {
+) -> Result<(Arc<Catalog>, Chain), BackupError> {
     let name = &copies[0].saved().name;
     let usable = copies.iter().filter(|copy| point == PointInTime::Latest || copy.saved().is_archived());
     let bases: Vec<&Base> =
@@ -38,9 +41,9 @@ pub(super) async fn find(
             "{backup} is no backup of \"{name}\" that the archive continues"
         )));
     }
-    let mut search = Search { store, bases, catalogs: BTreeMap::new() };
+    let mut search = Search { store: finder.store, bases, catalogs: BTreeMap::new() };
     for cluster in search.bases.iter().map(|base| base.cluster()).collect::<BTreeSet<_>>() {
-        search.catalogs.insert(cluster, Catalog::list(store, cluster).await?);
+        search.catalogs.insert(cluster, finder.catalog(cluster).await?);
     }
     let chain = match point {
         PointInTime::At(time_ms) => search.at(time_ms).await?,

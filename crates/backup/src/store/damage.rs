@@ -6,7 +6,7 @@ use super::BackupState;
 use crate::{Manifest, SavedDatabase};
 
 /// The damaged copies of a backup: the reason for each, by the name of its database.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Damage(BTreeMap<String, String>);
 
 impl fmt::Display for Damage {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use meridian_admin::{AdminStub, ClusterClient, NodeClient};
 use meridian_backup::{
-    BackupError, BackupReporter, BackupState, BackupStore, ListedBackup, PointInTime, RestorePoint,
+    BackupError, BackupReporter, BackupState, BackupStore, ListedBackup, PointFinder, PointInTime,
     SavedDatabase, format_time,
 };
 use meridian_proto::{admin::InspectRequest, convert::bytes_of_u128};
@@ -80,16 +80,17 @@ impl LostWrites {
             return Ok(Vec::new());
         };
         let store = BackupStore::open(&schedule.destination, RETRY_TIMEOUT, BackupReporter::new(|_| ()))?;
-        let listed = store.list().await?;
+        let finder = PointFinder::new(&store, store.list().await?);
+        let listed = finder.listed();
         let mut commands = Vec::new();
         let affected = affected.map(|(id, database)| (*id, database.name.as_str()));
-        for (id, name) in affected.chain(self.unknown(&listed, &map)) {
-            let Some((backup, saved)) = self.last_base(&listed, &map, id, name) else {
+        for (id, name) in affected.chain(self.unknown(listed, &map)) {
+            let Some((backup, saved)) = self.last_base(listed, &map, id, name) else {
                 output::note(&format!("the archive of {name} has no backup from before the recovery"));
                 continue;
             };
             let end_ms = if saved.is_archived() {
-                match RestorePoint::find(&store, name, PointInTime::Latest, Some(backup)).await {
+                match finder.find(name, PointInTime::Latest, Some(backup)).await {
                     Ok(point) if point.ends_with_drop() => continue,
                     Ok(point) => point.replayed_until_ms(),
                     // The recovered shard has begun another timeline.

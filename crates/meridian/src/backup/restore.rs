@@ -4,13 +4,16 @@
 
 mod report;
 mod steps;
+mod whole_cluster;
 
 use std::{ffi::OsString, os::unix::ffi::OsStrExt, path::PathBuf};
 
 use meridian_backup::{
-    BackupReporter, EventId, ExistingKeys, PointInTime, RestoreOptions, format_time, parse_time,
+    BackupReporter, EventId, ExistingKeys, PointInTime, REPLAY_MEMORY_BYTES, RestoreOptions, format_time,
+    parse_time,
 };
 use meridian_rt::clock::wall_ms;
+use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
 use super::{KeyArguments, export::check_output, interruptible, source::SourceArguments};
@@ -207,13 +210,15 @@ pub(super) async fn run(
     let open = arguments.source.open(arguments.backup.as_deref(), &arguments.key, reporter);
     let source = interruptible(stop, Box::pin(open)).await?;
     let report = RestoreReport::new(arguments.json);
+    let connection = OnceCell::new();
     let mut run = RestoreRun {
         arguments,
         source: &source,
         progress,
         stop,
         report,
-        connection: None,
+        connection: &connection,
+        memory_bytes: arguments.memory.map_or(REPLAY_MEMORY_BYTES, |memory| memory.0),
         found_damage: false,
     };
     match (arguments.point(), arguments.databases.first()) {

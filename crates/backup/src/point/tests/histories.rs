@@ -236,7 +236,7 @@ async fn a_time_comes_with_a_warning_if_the_cluster_time_was_off_the_clocks() {
     find(&world, second(1)).await.unwrap();
     let warning = world.notes.lock().pop().unwrap();
     assert!(
-        warning.contains("20000 ms ahead") && warning.contains(&format_time(START_MS + 21_000)),
+        warning.contains("20000 ms ahead") && warning.contains(&crate::format_time(START_MS + 21_000)),
         "{warning}"
     );
 }

@@ -9,6 +9,10 @@ use crate::{failure::Failure, output};
 /// The outcome so far. Text is printed at once, and JSON at the end.
 pub(super) struct RestoreReport {
     is_json: bool,
+    /// The lines that wait until this report is [appended](RestoreReport::append) to another.
+    held: Option<Vec<String>>,
+    /// Why appended lines could not be printed. The restores in flight must still be finished.
+    unprinted: Option<Failure>,
     /// The fields of the JSON other than its lists of databases.
     summary: Value,
     databases: Vec<Value>,
@@ -25,11 +29,41 @@ pub(super) struct Origin<'o> {
 
 impl RestoreReport {
     pub(super) fn new(is_json: bool) -> RestoreReport {
-        RestoreReport { is_json, summary: json!({}), databases: Vec::new(), failures: Vec::new() }
+        RestoreReport {
+            is_json,
+            held: None,
+            unprinted: None,
+            summary: json!({}),
+            databases: Vec::new(),
+            failures: Vec::new(),
+        }
+    }
+
+    /// The report of one of several databases that are restored at once.
+    pub(super) fn held(is_json: bool) -> RestoreReport {
+        RestoreReport { held: Some(Vec::new()), ..RestoreReport::new(is_json) }
+    }
+
+    /// Prints a [held](RestoreReport::held) report, and takes its databases and failures.
+    pub(super) fn append(&mut self, part: RestoreReport) {
+        if let Err(failure) = part.held.iter().flatten().try_for_each(|line| self.say(line)) {
+            self.unprinted = Some(failure);
+        }
+        for (field, value) in
+            part.summary.as_object().into_iter().flatten().filter(|_| self.databases.is_empty())
+        {
+            self.summary[field] = value.clone();
+        }
+        self.databases.extend(part.databases);
+        self.failures.extend(part.failures);
     }
 
     /// Prints a line that is not part of the JSON.
-    pub(super) fn say(&self, line: &str) -> Result<(), Failure> {
+    pub(super) fn say(&mut self, line: &str) -> Result<(), Failure> {
+        if let Some(held) = &mut self.held {
+            held.push(line.to_owned());
+            return Ok(());
+        }
         if self.is_json {
             output::note(line);
             return Ok(());
@@ -67,7 +101,7 @@ impl RestoreReport {
         self.settings("cluster", settings, ", ")
     }
 
-    fn settings(&self, name: &str, settings: &RestoredSettings, separator: &str) -> Result<(), Failure> {
+    fn settings(&mut self, name: &str, settings: &RestoredSettings, separator: &str) -> Result<(), Failure> {
         for setting in &settings.left_out {
             output::note(&format!("{name}: not restored: {setting}"));
         }
@@ -99,7 +133,7 @@ impl RestoreReport {
         self.failures.iter().for_each(|(_, failure)| output::complain(failure));
         let names: Vec<&str> = self.failures.iter().map(|(name, _)| name.as_str()).collect();
         match names[..] {
-            [] => Ok(()),
+            [] => self.unprinted.map_or(Ok(()), Err),
             _ => Err(Failure::running(format!("these databases were not restored: {}", names.join(" ")))),
         }
     }

@@ -5,12 +5,13 @@ use std::{path::Path, time::Duration};
 use futures_util::future::LocalBoxFuture;
 use meridian_admin::ClusterClient;
 use meridian_backup::{
-    BackupError, BackupIndex, BackupStore, ClusterCopies, KeySource, PointInTime, Restore, RestorePoint,
-    RestoreTask, StoredBackup, choose_backups, format_time, while_protected,
+    BackupError, BackupStore, KeySource, PointInTime, Restore, RestorePoint, RestoreTask, StoredBackup,
+    choose_backups, format_time, while_protected,
 };
 use meridian_rt::{Backoff, Retry};
 use meridian_topology::AdminRole;
 use serde_json::json;
+use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -28,7 +29,7 @@ use crate::{
 const PRUNED_RETRIES: u32 = 2;
 const PRUNED_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(250));
 
-/// One run of the command.
+/// One run of the command, or its part for one database of a whole cluster.
 pub(super) struct RestoreRun<'r> {
     pub(super) arguments: &'r RestoreArguments,
     pub(super) source: &'r Source,
@@ -36,7 +37,9 @@ pub(super) struct RestoreRun<'r> {
     pub(super) stop: &'r CancellationToken,
     pub(super) report: RestoreReport,
     /// Opened when it is first needed.
-    pub(super) connection: Option<ClusterConnection>,
+    pub(super) connection: &'r OnceCell<ClusterConnection>,
+    /// The limit for the keys of one pass of a replay, in bytes.
+    pub(super) memory_bytes: u64,
     /// The last verification has found a damaged file or segment.
     pub(super) found_damage: bool,
 }
@@ -67,7 +70,7 @@ async fn unless_pruned(outcome: Protected, retry: &mut Retry) -> Option<Result<(
     }
 }
 
-impl RestoreRun<'_> {
+impl<'r> RestoreRun<'r> {
     /// Restores databases as their backups have them. All are checked before the first is written.
     pub(super) async fn restore_copies(&mut self) -> Result<(), Failure> {
         let RestoreRun { arguments, source: Source { store, backup, .. }, stop, .. } = *self;
@@ -94,96 +97,6 @@ impl RestoreRun<'_> {
         }
     }
 
-    /// Restores the endpoints and prices of a lost cluster, and each database to its latest time. A database that fails
-    /// does not stop the others.
-    pub(super) async fn restore_cluster(&mut self) -> Result<(), Failure> {
-        let RestoreRun { arguments, source: Source { store, backup, .. }, stop, .. } = *self;
-        if backup.is_some() {
-            return Err(Failure::usage(
-                "--at latest takes the name of a backup only for one database: name it with --db",
-            ));
-        }
-        let read = async { Ok(BackupIndex::read(store, arguments.cluster.as_deref()).await?.cluster()?) };
-        let ClusterCopies { saved, databases } = interruptible(stop, read).await?;
-        let connection = connect(&mut self.connection, arguments, stop).await?;
-        if let Some(saved) = saved {
-            let restored =
-                interruptible(stop, async { Ok(saved.restore(&connection.cluster).await?) }).await?;
-            self.report.cluster(&restored)?;
-        } else {
-            output::note("cluster: not restored: endpoints and prices: the backup does not have them");
-        }
-        for (name, copies) in databases {
-            let restored = match copies {
-                Ok(copies) => Box::pin(self.restore_latest(&name, &copies)).await,
-                Err(error) => Err(error.into()),
-            };
-            if let Err(failure) = restored {
-                self.report.failed(&name, Failure::running(format!("{name}: {failure}")));
-            }
-        }
-        output::note("cluster: not restored: the backup schedule, and the tokens of administrators");
-        Ok(())
-    }
-
-    /// Restores the newest data of a database, unless the archive ends with its drop. `copies` are the newest first.
-    async fn restore_latest(&mut self, name: &str, copies: &[StoredBackup]) -> Result<(), Failure> {
-        let RestoreRun { arguments, source: Source { store, destination, .. }, stop, .. } = *self;
-        let is_base = |copy: &&StoredBackup| copy.manifest.databases[0].is_archived();
-        let mut refusal = None;
-        for copy in copies.iter().take_while(is_base) {
-            let find = RestorePoint::find(store, name, PointInTime::Latest, Some(&copy.name));
-            match stop.run_until_cancelled(find).await.unwrap_or(Err(BackupError::Interrupted)) {
-                Ok(point) if point.ends_with_drop() => {
-                    let time = format_time(point.time_ms());
-                    output::note(&format!("{name} was dropped at {time}, and is restored only with --db"));
-                    return Ok(());
-                }
-                Ok(point) => {
-                    let fixed = point.replayed_until_ms().map(PointInTime::At);
-                    match self.attempt_with_advice(point.base().clone(), Some(point), fixed).await {
-                        Err(failure) if std::mem::take(&mut self.found_damage) => {
-                            refusal = refusal.or(Some(failure))
-                        }
-                        restored => return restored,
-                    }
-                }
-                // The copy's file is damaged, and the archive may lead from an older one to the same end.
-                Err(error @ BackupError::Invalid(_)) => refusal = refusal.or(Some(error.into())),
-                Err(error) => {
-                    let point = match error {
-                        BackupError::Unrestorable { earlier_ms, .. } => earlier_ms.map(PointInTime::At),
-                        _ => Some(PointInTime::Latest),
-                    };
-                    let command =
-                        arguments.command([destination, &copy.name, name], point, &arguments.options());
-                    return Err(Failure::from(error)
-                        .with_advice(&format!("to restore what there is, run: {command}")));
-                }
-            }
-        }
-        match refusal {
-            Some(failure) => Err(failure),
-            None => self.attempt_with_advice(copies[0].clone(), None, None).await,
-        }
-    }
-
-    /// Restores the only database of a copy. An error before the first write names the command that tries it again.
-    async fn attempt_with_advice(
-        &mut self,
-        copy: StoredBackup,
-        point: Option<RestorePoint>,
-        fixed: Option<PointInTime>,
-    ) -> Result<(), Failure> {
-        let RestoreRun { arguments, source: Source { destination, .. }, .. } = *self;
-        let name = &copy.manifest.databases[0].name;
-        let command = arguments.command([destination, &copy.name, name], fixed, &arguments.options());
-        self.found_damage = false;
-        let restored = self.attempt(std::slice::from_ref(&copy), point).await;
-        let restored = restored.unwrap_or_else(|pruned| Err(pruned.into()));
-        restored.map_err(|failure| failure.with_advice(&format!("to try again, run: {command}")))
-    }
-
     /// Finds the backup and the segments that lead to a point in time.
     async fn find_point(&self, name: &str, wanted: PointInTime) -> Result<RestorePoint, Failure> {
         let RestoreRun { arguments, source: Source { store, backup, .. }, .. } = *self;
@@ -202,13 +115,17 @@ impl RestoreRun<'_> {
     }
 
     /// Prints the choice, protects it, and restores it. With a `point`, `backups` is only its base.
-    async fn attempt(&mut self, backups: &[StoredBackup], mut point: Option<RestorePoint>) -> Protected {
+    pub(super) async fn attempt(
+        &mut self,
+        backups: &[StoredBackup],
+        mut point: Option<RestorePoint>,
+    ) -> Protected {
         let RestoreRun { arguments, source: Source { store, .. }, stop, .. } = *self;
         if let Err(failure) = self.announce(backups, point.as_ref()) {
             return Ok(Err(failure));
         }
-        if let Some((point, memory)) = point.as_mut().zip(arguments.memory) {
-            point.limit_memory(memory.0);
+        if let Some(point) = &mut point {
+            point.limit_memory(self.memory_bytes);
         }
         let work: LocalBoxFuture<'_, Protected> = Box::pin(async {
             if let Some(point) = &point {
@@ -225,7 +142,7 @@ impl RestoreRun<'_> {
         protected(store, backups, work).await
     }
 
-    fn announce(&self, backups: &[StoredBackup], point: Option<&RestorePoint>) -> Result<(), Failure> {
+    fn announce(&mut self, backups: &[StoredBackup], point: Option<&RestorePoint>) -> Result<(), Failure> {
         for StoredBackup { name, manifest } in backups {
             let names =
                 manifest.databases.iter().map(|saved| saved.name.as_str()).collect::<Vec<_>>().join(" ");
@@ -278,7 +195,7 @@ impl RestoreRun<'_> {
     ) -> Result<(), Failure> {
         let RestoreRun { arguments, source: Source { store, destination, .. }, progress, stop, .. } = *self;
         let options = arguments.options();
-        let connection = connect(&mut self.connection, arguments, stop).await?;
+        let connection = self.connect().await?;
         let saved = backups.iter().flat_map(|backup| &backup.manifest.databases);
         let names: Vec<&str> = saved.map(|saved| options.name_of(saved)).collect();
         interruptible(stop, Box::pin(connection.wait_serving(&names, true))).await?;
@@ -332,21 +249,11 @@ impl RestoreRun<'_> {
         }
         Ok(())
     }
-}
 
-async fn connect<'c>(
-    connection: &'c mut Option<ClusterConnection>,
-    arguments: &RestoreArguments,
-    stop: &CancellationToken,
-) -> Result<&'c ClusterConnection, Failure> {
-    let open = match connection.take() {
-        Some(open) => open,
-        None => {
-            interruptible(stop, Box::pin(ClusterConnection::open(&arguments.source.target, AdminRole::Admin)))
-                .await?
-        }
-    };
-    Ok(connection.insert(open))
+    pub(super) async fn connect(&self) -> Result<&'r ClusterConnection, Failure> {
+        let open = || Box::pin(ClusterConnection::open(&self.arguments.source.target, AdminRole::Admin));
+        interruptible(self.stop, self.connection.get_or_try_init(open)).await
+    }
 }
 
 async fn confirm_rewind(name: &str, arguments: &RestoreArguments) -> Result<(), Failure> {
