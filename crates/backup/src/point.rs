@@ -113,9 +113,12 @@ impl RestorePoint {
         self.chain.dropped_ms.is_some()
     }
 
-    /// The bytes of the base and its segments. Those also have the changes of other databases.
-    pub fn stored_bytes(&self) -> u64 {
-        self.chain.stored_bytes()
+    /// Replays the database and keeps its keys for the restore, if they take at most this many bytes. Otherwise, and after
+    /// any error, it returns false and the restore replays it.
+    #[meridian_rt::boxed(?Send)]
+    pub async fn load_within(&mut self, store: &BackupStore, memory_bytes: u64) -> bool {
+        self.whole = self.chain.replay_within(store, memory_bytes).await;
+        self.whole.is_some()
     }
 
     /// Limits the bytes of keys that are in memory at once. One slot is never split.
@@ -189,6 +192,9 @@ impl RestorePoint {
         store: &BackupStore,
         throttle: &mut ByteThrottle,
     ) -> Result<u64, BackupError> {
+        if let Some(whole) = &mut self.whole {
+            return Ok(whole.data_bytes() as u64);
+        }
         let mut passes = Passes::new(&self.chain, self.memory_bytes_max);
         let mut bytes = 0;
         while let Some((slots, mut replay)) = passes.next(store, &self.chain, throttle).await? {

@@ -17,7 +17,7 @@ use std::{
     time::Duration,
 };
 
-use meridian_rt::clock::wall_ms;
+use meridian_rt::{clock::wall_ms, random};
 use meridian_topology::{ClusterMap, DatabaseId, RestorableRange};
 use tokio::time::{sleep, timeout};
 
@@ -35,6 +35,8 @@ use window::Window;
 /// restore's machine. Only earlier versions go by that expiry. This one counts from when a job has first seen the marker.
 const MARKER_PREFIX: &str = "restoring.";
 const MARKER_LIFETIME_MS: u64 = 3_600_000;
+/// Keeps the names of several commands apart.
+const MARKER_JITTER_MS: u64 = 600_000;
 const MARKER_RENEWAL: Duration = Duration::from_secs(600);
 
 /// The outcome of [`prune`].
@@ -256,7 +258,14 @@ pub async fn while_protected<T>(
 
 /// Writes a marker, and returns its name.
 async fn mark(store: &BackupStore, backup: &str) -> Option<String> {
-    let marker = format!("{MARKER_PREFIX}{backup}.{}", wall_ms() + MARKER_LIFETIME_MS);
+    // Restores that share a name would delete each other's marker, and earlier versions accept no further part in it.
+    let wanted_ms = wall_ms() + MARKER_LIFETIME_MS + random::next_u64() % MARKER_JITTER_MS;
+    let expiry_ms = {
+        let mut last_ms = store.last_marker_ms.lock();
+        *last_ms = wanted_ms.max(*last_ms + 1);
+        *last_ms
+    };
+    let marker = format!("{MARKER_PREFIX}{backup}.{expiry_ms}");
     let reason = match timeout(CLEANUP_TIMEOUT, store.put(&[&marker], Vec::new())).await {
         Ok(Ok(())) => return Some(marker),
         Ok(Err(error)) => error.to_string(),

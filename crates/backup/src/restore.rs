@@ -46,7 +46,7 @@ pub struct Restore<'r> {
     /// The cluster to restore into.
     pub cluster: &'r BackupCluster,
     /// The node whose audit log records the restore, and which tells the cluster time.
-    pub audit_node: &'r NodeClient,
+    pub audit_node: NodeClient,
     /// Limits the verification and the restore.
     pub throttle: ByteThrottle,
 }
@@ -227,7 +227,7 @@ impl Restore<'_> {
         let cluster = self.cluster;
         let backup = self.backup;
         let clock =
-            ClusterClock::read(self.audit_node, cluster.router.map().cluster, &store.reporter).await?;
+            ClusterClock::read(&self.audit_node, cluster.router.map().cluster, &store.reporter).await?;
         let fence = match task.target {
             Some(id) => Box::pin(self.take_over(task, id, job)).await?,
             None => None,

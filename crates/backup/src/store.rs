@@ -63,6 +63,8 @@ pub struct BackupStore {
     pub(crate) master_keys: Option<MasterKeys>,
     pub(crate) reporter: BackupReporter,
     pub(crate) pace: Pace,
+    /// The expiry in the name of the last marker of a restore, in Unix milliseconds.
+    pub(crate) last_marker_ms: parking_lot::Mutex<u64>,
 }
 
 /// A backup with a readable manifest.
@@ -156,6 +158,7 @@ impl BackupStore {
             objects: Arc::new(files.with_fsync(true)),
             prefix: ObjectPath::default(),
             pace: Pace::default(),
+            last_marker_ms: 0.into(),
             folder: Some(PathBuf::from(destination)),
             marker: None,
             master_keys: None,
@@ -196,6 +199,7 @@ impl BackupStore {
             master_keys: None,
             reporter,
             pace: Pace::default(),
+            last_marker_ms: 0.into(),
         }
     }
 

@@ -297,7 +297,8 @@ async fn pruning_spares_a_restore_whenever_it_begins() {
                 pause(7200).await;
                 verify(&reader, &first, &mut ByteThrottle::new(0)).await.unwrap()
             };
-            while_protected(&reader, &first, read).await.ok()
+            let short = while_protected(&reader, &first, pause(0));
+            tokio::join!(while_protected(&reader, &first, read), short).0.ok()
         };
         let (read, _) = tokio::join!(restore, async {
             pause(1).await;

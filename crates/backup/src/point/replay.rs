@@ -6,7 +6,7 @@ use futures_util::future::try_join_all;
 use meridian_cipher::DataKey;
 use meridian_engine::{ChangeBatch, DataChange, RdbItem, Replay, ReplayError, ReplayStep};
 use meridian_rt::random;
-use meridian_topology::{DatabaseId, SLOT_COUNT, ShardId, Slot, SlotRange};
+use meridian_topology::{DatabaseId, SLOT_COUNT, ShardId, Slot, SlotRange, all_slots};
 
 use super::{catalog::INDEXES_IN_FLIGHT, chain::Chain};
 use crate::{
@@ -92,12 +92,17 @@ impl Passes {
 impl Chain {
     /// Whether its replay is worth a thread.
     pub(super) fn is_large(&self) -> bool {
-        self.stored_bytes() > IN_PLACE_BYTES_MAX
+        let segments = self.shards.values().flat_map(|shard| &shard.segments).map(|segment| segment.bytes);
+        segments.fold(self.base.saved().bytes, u64::saturating_add) > IN_PLACE_BYTES_MAX
     }
 
-    pub(super) fn stored_bytes(&self) -> u64 {
-        let segments = self.shards.values().flat_map(|shard| &shard.segments).map(|segment| segment.bytes);
-        segments.fold(self.base.saved().bytes, u64::saturating_add)
+    /// Replays all slots in one pass. `None` if that needs more memory, or fails.
+    pub(super) async fn replay_within(&self, store: &BackupStore, memory_bytes_max: u64) -> Option<Replay> {
+        if Passes::new(self, memory_bytes_max).left.len() > 1 {
+            return None;
+        }
+        let throttle = &mut ByteThrottle::new(0);
+        Box::pin(Pass::run(store, self, all_slots(), memory_bytes_max, throttle)).await.ok()
     }
 
     /// The part of a shard's batch that precedes the cut's position. The replay itself skips later times.

@@ -93,6 +93,9 @@ async fn every_second_comes_back_through_a_slot_move_overlaps_and_passes() {
         let mut point = find(&world, PointInTime::At(*time_ms)).await.unwrap();
         point.check(&world.store, &mut ByteThrottle::new(0)).await.unwrap();
         let bytes = point.whole.take().unwrap().data_bytes();
+        assert!(point.load_within(&world.store, bytes as u64 * 2).await);
+        assert_eq!(&data(point.items(&world.store).await.unwrap(), 0), wanted);
+        assert!(!point.load_within(&world.store, bytes as u64 / 2).await);
         point.limit_memory(bytes as u64 / 2);
         assert_eq!(&data(point.items(&world.store).await.unwrap(), 0), wanted);
         assert!(point.whole.is_none(), "it took several passes");

@@ -137,7 +137,7 @@ impl Attempt<'_> {
             users: request.users,
             unchecked: false,
         };
-        let audit_node = &cluster.admin.node_client(job.worker.map(|worker| worker.node))?;
+        let audit_node = cluster.admin.node_client(job.worker.map(|worker| worker.node))?;
         let mut restore = Restore { store, backup, point, cluster, audit_node, throttle: self.throttle() };
         let mut task = interruptible(stop, restore.plan(&options)).await?.remove(0);
         if job.has_created {

@@ -1,11 +1,14 @@
 //! Connects `backup` and `export` to a cluster through their own router, which finds the leader of each shard.
 
+use std::iter::once;
+
 use meridian_admin::{NodeClient, convergence::ChangeScope};
 use meridian_backup::BackupCluster;
 use meridian_node::MapWatcher;
 use meridian_router::{Router, RouterOptions};
 use meridian_server::backup_worker::COMMAND_TIMEOUT;
 use meridian_topology::{AdminRole, ListedDatabase};
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use crate::{
@@ -21,6 +24,8 @@ pub(crate) struct ClusterConnection {
     pub(crate) cluster: BackupCluster,
     /// The client for the node through which the cluster was found.
     pub(crate) node: NodeClient,
+    /// The last result of [`ClusterConnection::live_node`].
+    last_live: Mutex<NodeClient>,
     _watcher: MapWatcher,
 }
 
@@ -46,7 +51,22 @@ impl ClusterConnection {
         let router =
             Router::new(RouterOptions { map: watcher.map(), local: None, dialer, deadline: COMMAND_TIMEOUT });
         let cluster = BackupCluster { admin: router.admin(), router };
-        Ok(ClusterConnection { cluster, node, _watcher: watcher })
+        Ok(ClusterConnection { cluster, last_live: node.clone().into(), node, _watcher: watcher })
+    }
+
+    /// A node that answers: the same as before, or else another one of the map. If none does, the calls of the result
+    /// say why.
+    pub(crate) async fn live_node(&self) -> NodeClient {
+        let last = self.last_live.lock().clone();
+        let map = self.cluster.router.map();
+        let others = map.nodes.values().filter(|node| node.address != last.address());
+        for node in once(last.clone()).chain(others.filter_map(|node| last.to(&node.address).ok())) {
+            if node.status(RPC_TIMEOUT).await.is_ok() {
+                *self.last_live.lock() = node.clone();
+                return node;
+            }
+        }
+        last
     }
 
     /// Waits until no shard of the named databases is down. With `for_restore`, abandoned shards are ignored, because
@@ -55,7 +75,13 @@ impl ClusterConnection {
     /// # Errors
     /// Fails with the shard's blocker if a shard stays down.
     pub(crate) async fn wait_serving(&self, names: &[&str], for_restore: bool) -> Result<(), Failure> {
-        let serving = until_converged(&self.node, "nothing was copied:", None, |map, review| {
+        // The wait fetches the whole map, which would be done for each new database of a large cluster.
+        let known = self.cluster.router.map();
+        if for_restore && names.iter().all(|name| known.database_named(name).is_none()) {
+            return Ok(());
+        }
+        let node = self.live_node().await;
+        let serving = until_converged(&node, "nothing was copied:", None, |map, review| {
             let shards = names
                 .iter()
                 .filter_map(|name| map.database_named(name))

@@ -9,8 +9,7 @@ mod whole_cluster;
 use std::{ffi::OsString, os::unix::ffi::OsStrExt, path::PathBuf};
 
 use meridian_backup::{
-    BackupReporter, EventId, ExistingKeys, PointInTime, REPLAY_MEMORY_BYTES, RestoreOptions, format_time,
-    parse_time,
+    BackupReporter, EventId, ExistingKeys, PointInTime, RestoreOptions, format_time, parse_time,
 };
 use meridian_rt::clock::wall_ms;
 use tokio::sync::OnceCell;
@@ -218,7 +217,6 @@ pub(super) async fn run(
         stop,
         report,
         connection: &connection,
-        memory_bytes: arguments.memory.map_or(REPLAY_MEMORY_BYTES, |memory| memory.0),
         found_damage: false,
     };
     match (arguments.point(), arguments.databases.first()) {

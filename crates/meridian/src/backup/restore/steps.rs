@@ -38,8 +38,6 @@ pub(super) struct RestoreRun<'r> {
     pub(super) report: RestoreReport,
     /// Opened when it is first needed.
     pub(super) connection: &'r OnceCell<ClusterConnection>,
-    /// The limit for the keys of one pass of a replay, in bytes.
-    pub(super) memory_bytes: u64,
     /// The last verification has found a damaged file or segment.
     pub(super) found_damage: bool,
 }
@@ -124,8 +122,8 @@ impl<'r> RestoreRun<'r> {
         if let Err(failure) = self.announce(backups, point.as_ref()) {
             return Ok(Err(failure));
         }
-        if let Some(point) = &mut point {
-            point.limit_memory(self.memory_bytes);
+        if let Some((point, memory)) = point.as_mut().zip(arguments.memory) {
+            point.limit_memory(memory.0);
         }
         let work: LocalBoxFuture<'_, Protected> = Box::pin(async {
             if let Some(point) = &point {
@@ -208,7 +206,8 @@ impl<'r> RestoreRun<'r> {
         };
         let mut planned = Vec::new();
         for backup in backups {
-            let ClusterConnection { cluster, node: audit_node, .. } = connection;
+            let cluster = &connection.cluster;
+            let audit_node = connection.node.clone();
             let throttle = throttle(arguments.rate);
             let mut restore = Restore { store, backup, point: point.take(), cluster, audit_node, throttle };
             let tasks = interruptible(stop, async { Ok(Box::pin(restore.plan(&options)).await) }).await?;
@@ -222,6 +221,9 @@ impl<'r> RestoreRun<'r> {
         for (restore, tasks) in &mut planned {
             let backup = restore.backup.name.as_str();
             for task in &*tasks {
+                if let Some(node) = stop.run_until_cancelled(connection.live_node()).await {
+                    restore.audit_node = node;
+                }
                 let (error, options, closed) = match stop.is_cancelled() {
                     true => {
                         (format!("{}: interrupted before it began", task.saved_name()), options.clone(), None)
@@ -235,6 +237,9 @@ impl<'r> RestoreRun<'r> {
                         Err(error @ (BackupError::NotEmpty { .. } | BackupError::Overtaken { .. })) => {
                             self.report.failed(task.saved_name(), error.into());
                             continue;
+                        }
+                        Err(error @ BackupError::Admin(_)) => {
+                            (format!("{}: {error}", task.saved_name()), options.clone(), None)
                         }
                         Err(error) => (error.to_string(), task.options_to_finish(&options), task.uncounted()),
                     },

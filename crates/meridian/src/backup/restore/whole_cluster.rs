@@ -1,14 +1,20 @@
 //! Restores every database of a lost cluster to its latest time.
 //!
-//! A small database mostly waits for the bucket and the meta group, so several are restored at once. They share the
-//! memory of the replay, and are reported in their order.
+//! A small database mostly waits for the bucket and the meta group, so several are restored at once, and are reported in
+//! their order. One whose keys exceed its share of the replay's memory is restored alone.
 
-use futures_util::{StreamExt, stream};
-use meridian_backup::{
-    BackupError, BackupIndex, ClusterCopies, PointFinder, PointInTime, RestorePoint, StoredBackup,
-    format_time,
+use std::time::Duration;
+
+use futures_util::{
+    FutureExt, StreamExt,
+    future::{LocalBoxFuture, Shared},
+    stream,
 };
-use tokio::sync::Semaphore;
+use meridian_backup::{
+    BackupError, BackupIndex, ClusterCopies, PointFinder, PointInTime, REPLAY_MEMORY_BYTES, RestorePoint,
+    StoredBackup, format_time,
+};
+use tokio::{sync::RwLock, time::sleep};
 
 use super::{report::RestoreReport, steps::RestoreRun};
 use crate::{
@@ -17,24 +23,26 @@ use crate::{
     output,
 };
 
-/// The parts of the replay's memory. A database takes at least one while it is restored.
-const SHARES: u32 = 16;
-/// A database is given this much memory for each stored byte, so that it rarely needs more passes than it would alone.
-const MEMORY_PER_STORED_BYTE: u64 = 4;
+/// How many small databases are restored at once.
+const DATABASES_IN_FLIGHT: usize = 16;
+/// After an interruption, the archive is still read for this long. Without its end, the command that finishes the restore
+/// of a database has no fixed time, and may bring back a dropped one.
+const FIND_GRACE: Duration = Duration::from_secs(5);
 
 /// The restore of one of the cluster's databases.
 struct DatabaseRun<'r> {
     run: RestoreRun<'r>,
     finder: &'r PointFinder<'r>,
-    shares: &'r Semaphore,
-    /// The memory of all shares, in bytes.
-    memory_bytes: u64,
+    /// Small databases share it.
+    turn: &'r RwLock<()>,
+    /// Ends [`FIND_GRACE`] after an interruption.
+    grace: Shared<LocalBoxFuture<'r, ()>>,
 }
 
 impl RestoreRun<'_> {
     /// Restores the endpoints and prices, and each database. A database that fails does not stop the others.
     pub(super) async fn restore_cluster(&mut self) -> Result<(), Failure> {
-        let RestoreRun { arguments, source, progress, stop, connection, memory_bytes, .. } = *self;
+        let RestoreRun { arguments, source, progress, stop, connection, .. } = *self;
         let Source { store, backup, .. } = source;
         if backup.is_some() {
             return Err(Failure::usage(
@@ -51,27 +59,21 @@ impl RestoreRun<'_> {
         } else {
             output::note("cluster: not restored: endpoints and prices: the backup does not have them");
         }
-        let shares = Semaphore::new(SHARES as usize);
+        let turn = RwLock::new(());
+        let grace = stop.cancelled().then(|()| sleep(FIND_GRACE)).boxed_local().shared();
         // `default` gets the settings of the whole cluster only while there is no other database.
         let others = databases.split_off(databases.len().min(1));
         for group in [databases, others] {
             let restores = stream::iter(group).map(|(name, copies)| {
                 let report = RestoreReport::held(arguments.json);
-                let run = RestoreRun {
-                    arguments,
-                    source,
-                    progress,
-                    stop,
-                    report,
-                    connection,
-                    memory_bytes,
-                    found_damage: false,
-                };
+                let run =
+                    RestoreRun { arguments, source, progress, stop, report, connection, found_damage: false };
                 Box::pin(
-                    DatabaseRun { run, finder: &finder, shares: &shares, memory_bytes }.restore(name, copies),
+                    DatabaseRun { run, finder: &finder, turn: &turn, grace: grace.clone() }
+                        .restore(name, copies),
                 )
             });
-            let mut reports = restores.buffered(SHARES as usize);
+            let mut reports = restores.buffered(DATABASES_IN_FLIGHT);
             while let Some(report) = reports.next().await {
                 progress.clear();
                 self.report.append(report);
@@ -100,12 +102,16 @@ impl DatabaseRun<'_> {
 
     /// Restores the newest data of a database, unless the archive ends with its drop. `copies` are the newest first.
     async fn restore_latest(&mut self, name: &str, copies: &[StoredBackup]) -> Result<(), Failure> {
-        let RestoreRun { arguments, source: Source { destination, .. }, stop, .. } = self.run;
+        let RestoreRun { arguments, source: Source { destination, .. }, .. } = self.run;
         let is_base = |copy: &&StoredBackup| copy.manifest.databases[0].is_archived();
         let mut refusal = None;
         for copy in copies.iter().take_while(is_base) {
-            let find = self.finder.find(name, PointInTime::Latest, Some(&copy.name));
-            match stop.run_until_cancelled(find).await.unwrap_or(Err(BackupError::Interrupted)) {
+            let found = tokio::select! {
+                biased;
+                found = self.finder.find(name, PointInTime::Latest, Some(&copy.name)) => found,
+                () = self.grace.clone() => Err(BackupError::Interrupted),
+            };
+            match found {
                 Ok(point) if point.ends_with_drop() => {
                     let time = format_time(point.time_ms());
                     output::note(&format!("{name} was dropped at {time}, and is restored only with --db"));
@@ -118,14 +124,18 @@ impl DatabaseRun<'_> {
                 // The copy's file is damaged, and the archive may lead from an older one to the same end.
                 Err(error @ BackupError::Invalid(_)) => refusal = refusal.or(Some(error.into())),
                 Err(error) => {
-                    let point = match error {
-                        BackupError::Unrestorable { earlier_ms, .. } => earlier_ms.map(PointInTime::At),
-                        _ => Some(PointInTime::Latest),
+                    let (point, purpose) = match error {
+                        BackupError::Unrestorable { earlier_ms, .. } => {
+                            (earlier_ms.map(PointInTime::At), "to restore what there is")
+                        }
+                        _ => (
+                            Some(PointInTime::Latest),
+                            "`meridian backup events` shows whether it was dropped; if not",
+                        ),
                     };
                     let command =
                         arguments.command([destination, &copy.name, name], point, &arguments.options());
-                    return Err(Failure::from(error)
-                        .with_advice(&format!("to restore what there is, run: {command}")));
+                    return Err(Failure::from(error).with_advice(&format!("{purpose}, run: {command}")));
                 }
             }
         }
@@ -135,40 +145,36 @@ impl DatabaseRun<'_> {
         }
     }
 
-    /// Restores the only database of a copy, once it has its memory. An error before the first write names the command
-    /// that tries it again.
+    /// Restores the only database of a copy. An error before the first write names the command that tries it again.
     async fn attempt(&mut self, copy: StoredBackup, point: Option<RestorePoint>) -> Result<(), Failure> {
         let RestoreRun { arguments, source: Source { destination, .. }, .. } = self.run;
-        let saved = &copy.manifest.databases[0];
+        let name = &copy.manifest.databases[0].name;
         let fixed = point.as_ref().and_then(RestorePoint::replayed_until_ms).map(PointInTime::At);
-        let command = arguments.command([destination, &copy.name, &saved.name], fixed, &arguments.options());
-        let stored_bytes = point.as_ref().map_or(saved.bytes, RestorePoint::stored_bytes);
-        // Each database would get the whole rate.
-        let shares =
-            if arguments.rate.is_some() { SHARES } else { shares_for(stored_bytes, self.memory_bytes) };
-        let _held = self.shares.acquire_many(shares).await.map_err(Failure::running)?;
-        self.run.memory_bytes = self.memory_bytes / u64::from(SHARES) * u64::from(shares);
+        let command = arguments.command([destination, &copy.name, name], fixed, &arguments.options());
         self.run.found_damage = false;
-        let restored = Box::pin(self.run.attempt(std::slice::from_ref(&copy), point)).await;
-        let restored = restored.unwrap_or_else(|pruned| Err(pruned.into()));
+        let restored = Box::pin(self.attempt_in_turn(&copy, point)).await;
         restored.map_err(|failure| failure.with_advice(&format!("to try again, run: {command}")))
     }
-}
 
-fn shares_for(stored_bytes: u64, memory_bytes: u64) -> u32 {
-    let wanted =
-        stored_bytes.saturating_mul(MEMORY_PER_STORED_BYTE).div_ceil(memory_bytes / u64::from(SHARES));
-    wanted.clamp(1, SHARES.into()) as u32
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_large_database_is_restored_alone() {
-        let shares =
-            [0, 16 << 20, (16 << 20) + 1, 256 << 20, u64::MAX].map(|bytes| shares_for(bytes, 1 << 30));
-        assert_eq!(shares, [1, 1, 2, SHARES, SHARES]);
+    async fn attempt_in_turn(
+        &mut self,
+        copy: &StoredBackup,
+        mut point: Option<RestorePoint>,
+    ) -> Result<(), Failure> {
+        let RestoreRun { arguments, source: Source { store, .. }, stop, .. } = self.run;
+        let share_bytes =
+            arguments.memory.map_or(REPLAY_MEMORY_BYTES, |memory| memory.0) / DATABASES_IN_FLIGHT as u64;
+        let shared = self.turn.read().await;
+        let is_small = interruptible(stop, async {
+            Ok(match &mut point {
+                // Each database would get the whole rate.
+                _ if arguments.rate.is_some() => false,
+                Some(point) => point.load_within(store, share_bytes).await,
+                None => copy.manifest.databases[0].bytes <= share_bytes,
+            })
+        });
+        let shared = is_small.await?.then_some(shared);
+        let _alone = if shared.is_none() { Some(self.turn.write().await) } else { None };
+        Box::pin(self.run.attempt(std::slice::from_ref(copy), point)).await?
     }
 }

@@ -167,6 +167,53 @@ fn one_command_brings_a_lost_cluster_back() -> Result<()> {
 }
 
 #[test]
+fn the_restore_of_a_cluster_outlives_its_first_node_and_an_interruption_revives_nothing() -> Result<()> {
+    const DATABASES: usize = 10;
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().join("vault").display().to_string();
+    let lost = Dev::start(&["--nodes", "1"])?;
+    write(&mut lost.client()?, "key", 100)?;
+    (0..DATABASES).try_for_each(|number| ask(&lost, &format!("db create db{number}")).map(drop))?;
+    ask(&lost, "db create gone")?;
+    ask(&lost, &format!("backup schedule {place} --every 24h --keep 7d --archive 7d"))?;
+    await_backups(lost.node_address()?, DATABASES + 2)?;
+    ask(&lost, "db drop gone --yes")?;
+    until(WITHIN, "the drop", || ask(&lost, "backup events").is_ok_and(|said| said.contains("DROP")))?;
+    drop(lost);
+    let is_marked = || {
+        let mut entries = fs::read_dir(&place).into_iter().flatten().flatten();
+        entries.any(|entry| entry.file_name().to_string_lossy().starts_with("restoring."))
+    };
+    Setup::new(3).run(|cluster| {
+        let address = cluster.nodes()[0].listen().to_string();
+        let restore = |rate| -> Result<_> {
+            let mut command = command_at(&address, &["restore", &place, "--at", "latest", "--rate", rate])?;
+            Ok(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?)
+        };
+        // The rate holds up the check of the first database.
+        let slow = restore("1B")?;
+        let marked = until(WITHIN, "the marker", is_marked);
+        ensure!(Command::new("kill").args(["-INT", &slow.id().to_string()]).status()?.success());
+        let said = refused(&slow.wait_with_output()?, 1)?;
+        marked?;
+        ensure!(said.contains("gone was dropped") && said.contains("--db db9 --at 2"), "{said}");
+        ensure!(!said.contains("--db gone") && !said.contains("--at latest"), "{said}");
+
+        let mut running = restore("1GB")?;
+        let mut lines =
+            BufReader::new(running.stdout.take().context("no output")?).lines().map_while(Result::ok);
+        ensure!(lines.any(|line| line.starts_with("default: ")));
+        cluster.node(0).kill();
+        let created = lines.filter(|line| line.contains(": created")).count();
+        // The node may have been in the middle of one.
+        ensure!(created + 1 >= DATABASES, "{created}: {:?}", running.wait_with_output()?);
+        ensure!(running.wait()?.success() == (created == DATABASES));
+        Ok(())
+    });
+    Ok(())
+}
+
+#[test]
 fn an_interrupted_restore_is_no_backup_and_its_advice_finishes_it() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let place = folder.path().join("a vault").display().to_string();
