@@ -162,13 +162,17 @@ fn run(machines: &mut Machines, minutes: u64) -> Result<()> {
     until_archived(machines)?;
     (0..MACHINES).try_for_each(|machine| machines.wipe(machine))?;
     machines.form()?;
+    let begun = Instant::now();
     machines.restore()?;
+    eprintln!("restored in {} s", begun.elapsed().as_secs());
     check(&workloads).context("after the restore")?;
     if minutes >= LEVEL_MINUTES_MIN {
         check_level("memory", &memory)?;
         check_level("disk", &disk)?;
     }
-    machines.check_logs()
+    machines.check_logs()?;
+    // Last, so that one finding does not hide the rest of a long run.
+    machines.check_findings()
 }
 
 mod timed {

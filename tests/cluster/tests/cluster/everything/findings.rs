@@ -1,6 +1,6 @@
 //! Every finding of the health checks must have a cause that the test has injected.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use serde_json::Value as Json;
 
 use super::{
@@ -15,6 +15,8 @@ const REPAIR: [&str; 6] =
     ["link_down", "shard_down", "reduced_redundancy", "replica_behind", "index_behind", "unchecked"];
 /// Those that remember its absence for a minute.
 const AFTERMATH: [&str; 5] = ["high_latency", "error_rate", "lossy_link", "slow_link", "keys_locked"];
+/// The hostile tenant's random commands include `AUTH`. A failed login of another tenant fails its workload.
+const GUESSING: [&str; 1] = ["failed_logins"];
 
 fn warnings(report: &Json) -> Result<impl Iterator<Item = &Json>> {
     Ok(report["findings"].as_array().context("no findings")?.iter().filter(|one| one["severity"] != "advice"))
@@ -51,15 +53,15 @@ pub(super) fn until_healthy(machines: &Machines) -> Result<()> {
     })
 }
 
-/// Judges the findings in a node's log.
-pub(super) fn check_log(log: &str) -> Result<()> {
-    for (_, finding) in
-        log.lines().filter_map(|line| line.split_once("a health check has a finding check=\""))
-    {
-        let has_cause =
-            ABSENCE.iter().chain(&REPAIR).chain(&AFTERMATH).any(|check| finding.starts_with(check))
-                || finding.contains(&format!("subject=\"database {HOSTILE}\""));
-        ensure!(has_cause || finding.contains("severity=advice"), "a finding without a cause: {finding}");
-    }
-    Ok(())
+/// The findings in a node's log that have no cause.
+pub(super) fn unexplained(log: &str) -> impl Iterator<Item = &str> {
+    log.lines().filter(|line| {
+        let Some((_, finding)) = line.split_once("a health check has a finding check=\"") else {
+            return false;
+        };
+        let mut expected = ABSENCE.iter().chain(&REPAIR).chain(&AFTERMATH).chain(&GUESSING);
+        !expected.any(|check| finding.starts_with(check))
+            && !finding.contains(&format!("subject=\"database {HOSTILE}\""))
+            && !finding.contains("severity=advice")
+    })
 }

@@ -167,8 +167,20 @@ impl Machines {
         for node in &self.nodes {
             let complaints = log_complaints(node.log(), &[]);
             ensure!(complaints.is_empty(), "{complaints:#?}");
-            super::findings::check_log(&fs::read_to_string(node.log())?)?;
         }
+        Ok(())
+    }
+
+    pub(super) fn check_findings(&self) -> Result<()> {
+        let logs =
+            self.nodes.iter().map(|node| fs::read_to_string(node.log())).collect::<Result<String, _>>()?;
+        let found: Vec<&str> = super::findings::unexplained(&logs).collect();
+        ensure!(
+            found.is_empty(),
+            "{} findings without a cause: {:#?}",
+            found.len(),
+            &found[..found.len().min(20)]
+        );
         Ok(())
     }
 }
