@@ -166,6 +166,11 @@ fn observe(binary: PathBuf, wanted: &BTreeSet<String>) -> Result<BTreeSet<String
         serde_json::from_str::<Json>(&status)
             .is_ok_and(|status| status["databases"][0]["restorable_ms"].is_array())
     })?;
+    // Otherwise only one of the binaries may show the fields of a running job.
+    until(WITHIN, "the end of its job", || {
+        let status = meridian(cluster, 0, &["status", "--json"]).unwrap_or_default();
+        serde_json::from_str::<Json>(&status).is_ok_and(|status| status["backups"]["running"].is_null())
+    })?;
     seen.reports(cluster, token.trim())?;
     until(WITHIN, "all lines", || wanted.is_subset(&seen.0) || seen.reports(cluster, token.trim()).is_err())
         .with_context(|| format!("{:#?}", wanted.difference(&seen.0).collect::<Vec<_>>()))?;
