@@ -116,8 +116,8 @@ struct PendingStep {
     until: Instant,
     /// `None` unless the last step has failed.
     backoff: Option<Backoff>,
-    /// Why the last attempt failed; `None` if it only timed out during a catch-up.
-    error: Option<String>,
+    /// When and why the last attempt failed; `None` if it only timed out during a catch-up.
+    error: Option<(Instant, String)>,
 }
 
 struct FinishedStep {
@@ -485,7 +485,7 @@ impl PendingStep {
         };
         self.moving_to = None;
         // A large replica takes several attempts to catch up.
-        self.error = (now < self.until + CATCH_UP_TIMEOUT).then(|| error.clone());
+        self.error = (now < self.until + CATCH_UP_TIMEOUT).then(|| (now, error.clone()));
         let is_first_failure = self.backoff.is_none();
         let pause = self.backoff.get_or_insert(STEP_BACKOFF).next_delay();
         self.until = now + pause;
