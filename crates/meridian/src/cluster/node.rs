@@ -150,13 +150,19 @@ async fn change(seed: &NodeClient, arguments: &NodesArguments, wanted: NodeState
     };
     // Setting a state is idempotent, so it is retried through an election like a query.
     let request = &request;
-    seed.query_leader(RPC_TIMEOUT, |mut stub| async move { stub.set_node_state(request.clone()).await })
+    let changed = seed
+        .query_leader(RPC_TIMEOUT, |mut stub| async move { stub.set_node_state(request.clone()).await })
         .await?;
     if arguments.undo || arguments.no_wait {
         return Ok(());
     }
     let mut reported = None;
     let done = until_converged(seed, "the change is recorded, but", None, |map, _| {
+        let mut nodes = map.nodes.values().filter(|node| arguments.nodes.contains(&node.id.0));
+        if let Some(node) = nodes.find(|node| node.state == NodeState::Active && map.epoch.0 > changed.epoch)
+        {
+            return Err(Failure::running(format!("another command has made node {} active again", node.id)));
+        }
         let Some(shards) = left(map, &arguments.nodes, wanted) else {
             return Ok((ChangeScope::default(), true));
         };

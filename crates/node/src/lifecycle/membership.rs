@@ -18,7 +18,7 @@ use meridian_proto::{
     meta::GroupRecord,
 };
 use meridian_raft::{Group, GroupStatus, Leadership, MembershipError, Role};
-use meridian_rt::{Backoff, Retry, clock::Instant};
+use meridian_rt::{Backoff, Retry, clock::Instant, retry::Expired};
 use meridian_topology::{ClusterId, NodeId, ShardId};
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
@@ -63,11 +63,11 @@ pub(crate) async fn change_voters(
     let replaces_reader =
         group.status().learners.iter().any(|node| !voters.contains(node) && !readers.contains(node));
     add(voters).await?;
-    caught_up(group, voters).await?;
+    caught_up(node, group, voters).await?;
     // This also completes a change that an earlier leader left unfinished.
     let status = group.status();
     if status.changing || status.voters != *voters {
-        group.change_voters(voters.clone()).await.map_err(refused)?;
+        commit_voters(node, group, voters.clone()).await?;
     }
     // Add the learners only now: some of them may have been voters until this change.
     add(readers).await?;
@@ -131,7 +131,7 @@ async fn readers_caught_up(group: &Group, readers: &BTreeSet<NodeId>) {
 
 /// Waits until all `voters` are ready to vote. If one is unresponsive, fails, but first promotes the others where that
 /// only adds voters, so that a straggler does not delay redundancy.
-async fn caught_up(group: &Group, voters: &BTreeSet<NodeId>) -> Result<(), Status> {
+async fn caught_up(leader: NodeId, group: &Group, voters: &BTreeSet<NodeId>) -> Result<(), Status> {
     let mut retry = Retry::forever(CATCH_UP_POLL_BACKOFF);
     let begun = Instant::now();
     loop {
@@ -150,14 +150,37 @@ async fn caught_up(group: &Group, voters: &BTreeSet<NodeId>) -> Result<(), Statu
             let mut new = ready.difference(&status.voters);
             let grows = ready.len() > status.voters.len() && ready.is_superset(&status.voters);
             if grows && !new.any(|node| is_silent(&node)) {
-                group.change_voters(ready).await.map_err(|error| Status::unavailable(error.to_string()))?;
+                commit_voters(leader, group, ready).await?;
             }
-            return Err(Status::unavailable(format!(
-                "the replica on node {silent} does not answer the leader"
-            )));
+            return Err(unanswered(*silent));
         }
         retry.wait().await;
     }
+}
+
+/// Changes the voters once a majority of the new ones has answered a new request. The planner learns of a crash seconds
+/// later, and a change without that majority can be neither finished nor rolled back.
+async fn commit_voters(leader: NodeId, group: &Group, voters: BTreeSet<NodeId>) -> Result<(), Status> {
+    let mut retry = Retry::within(CATCH_UP_POLL_BACKOFF, STRAGGLER_TIMEOUT);
+    let begun = Instant::now();
+    loop {
+        let waited = begun.elapsed();
+        let status = group.status();
+        if status.role != Role::Leader {
+            return Err(Status::unavailable("the leadership was lost"));
+        }
+        let is_silent = |node: &&NodeId| {
+            **node != leader && status.silent_for.get(node).is_none_or(|silent| *silent >= waited)
+        };
+        let silent: Vec<&NodeId> = voters.iter().filter(is_silent).collect();
+        let Some(first) = silent.first().filter(|_| 2 * silent.len() >= voters.len()) else { break };
+        retry.wait().await.map_err(|Expired| unanswered(**first))?;
+    }
+    group.change_voters(voters).await.map_err(|error| Status::unavailable(error.to_string()))
+}
+
+fn unanswered(replica: NodeId) -> Status {
+    Status::unavailable(format!("the replica on node {replica} does not answer the leader"))
 }
 
 /// Whether a replica is a voter already, or is fit to become one. That takes nearly all of the log and a restored

@@ -2,12 +2,16 @@
 
 mod stale;
 
-use std::{fs, path::Path, process::Output};
+use std::{
+    fs,
+    path::Path,
+    process::{Command, Output, Stdio},
+};
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Cluster, Load, LoadOptions, Setup, until};
+use meridian_testkit::{Cluster, Load, LoadOptions, Setup, binary, until};
 
-use crate::WITHIN;
+use crate::{WITHIN, consistency::number};
 
 /// Writes that are acknowledged before and after something happens.
 pub(crate) const AROUND: u64 = 200;
@@ -159,6 +163,52 @@ fn a_cluster_shrinks_to_two_nodes_that_both_have_everything() {
         destroy(cluster, 0)?;
         recover(cluster, 1, "No acknowledged write is lost")?;
         record.verify(&mut cluster.client(1)?)
+    });
+}
+
+#[test]
+fn a_drain_just_after_a_crash_keeps_the_quorum() {
+    Setup::new(3).shards(1).run(|cluster| {
+        let leader = cluster.leaders()?[0];
+        let [drained, crashed] = [1, 2].map(|offset| (leader + offset) % 3);
+        let id = number(cluster, drained)?;
+        cluster.node(crashed).kill();
+        let blocked = ask(cluster, leader, &["node", "drain", &id])?;
+        ensure!(
+            blocked.status.code() == Some(3) && !text(&blocked).contains("no quorum"),
+            "{}",
+            text(&blocked)
+        );
+        let status = text(&ask(cluster, leader, &["status"])?);
+        ensure!(status.contains("being drained") && !status.contains("DOWN"), "{status}");
+        crate::call_until_acknowledged(&mut cluster.client(leader)?, &["SET", "key", "value"])?;
+        let undone = ask(cluster, leader, &["node", "drain", "--undo", &id])?;
+        ensure!(undone.status.success(), "{}", text(&undone));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_waiting_drain_ends_when_it_is_undone() {
+    Setup::new(3).shards(1).run(|cluster| {
+        let leader = cluster.leaders()?[0];
+        let id = number(cluster, (leader + 1) % 3)?;
+        cluster.node((leader + 2) % 3).kill();
+        let address = cluster.nodes()[leader].listen().to_string();
+        let mut drain = Command::new(binary()?);
+        let drain = drain.args(["node", "drain", &id, "--address", &address]).stdin(Stdio::null());
+        let mut waiting = drain.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
+        until(WITHIN, "the end of the drain", || {
+            ask(cluster, leader, &["node", "drain", "--undo", &id]).is_ok()
+                && waiting.try_wait().is_ok_and(|exit| exit.is_some())
+        })?;
+        let waited = waiting.wait_with_output()?;
+        ensure!(
+            waited.status.code() == Some(1) && text(&waited).contains("active again"),
+            "{}",
+            text(&waited)
+        );
+        Ok(())
     });
 }
 

@@ -180,6 +180,7 @@ fn node(node: &NodeSummary) -> [String; 9] {
         (true, _, _) if node.disk_stalled => "disk stalled".to_owned(),
         (true, _, _) if node.disk_full => "disk full".to_owned(),
         (true, true, _) => "draining".to_owned(),
+        (true, false, _) if node.drained && node.replicas > 0 => "being drained".to_owned(),
         (true, false, _) if node.drained => "drained".to_owned(),
         (true, false, Some(uptime)) => format!("up {}", age(Duration::from_millis(uptime))),
         _ => "no answer".to_owned(),
