@@ -11,14 +11,17 @@ pub use model::{
     ReplicaSummary, ShardConsistency, ShardHealth, ShardSummary,
 };
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use meridian_proto::{
     admin::{Blocker, BreakRequest, StatusRequest, StatusResponse, blocker::Subject},
     convert::bytes_of_u128,
 };
-use meridian_topology::{ClusterMap, NodeId, ShardId};
+use meridian_topology::{ClusterMap, NodeId, ReplicaRole, ShardId};
 
 use meridian_rt::net::Pool;
 
@@ -106,9 +109,24 @@ impl StatusPoll {
     /// The blocker of a meta group without a quorum, which has no leader that could report it.
     fn meta_blocker(&self, reviewer: Reviewer) -> Option<Blocker> {
         let answering = self.statuses.iter().filter(|(_, status)| status.is_some()).map(|(node, _)| *node);
+        let answering: BTreeSet<NodeId> = answering.collect();
         let meta = Some(Subject::Shard(ShardId::META.0));
-        let blockers = reviewer(&self.map, &answering.collect()).blockers;
-        blockers.into_iter().find(|blocker| blocker.shard_is_down && blocker.subject == meta)
+        let blocker_of = |map: &ClusterMap| {
+            let blockers = reviewer(map, &answering).blockers;
+            blockers.into_iter().find(|blocker| blocker.shard_is_down && blocker.subject == meta)
+        };
+        blocker_of(&self.map).or_else(|| {
+            // A membership change that has lost its quorum halfway is not in the map.
+            let replicas = self.statuses.values().flatten().flat_map(|status| &status.replicas);
+            let newest =
+                replicas.filter(|one| one.shard == ShardId::META.0).max_by_key(|one| one.last_index)?;
+            newest.joint_voters.iter().find_map(|set| {
+                let mut map = self.map.clone();
+                let voters = set.voters.iter().map(|node| (NodeId(*node), ReplicaRole::Voter));
+                map.shards.get_mut(&ShardId::META)?.replicas = voters.collect();
+                blocker_of(&map)
+            })
+        })
     }
 
     /// The nodes on which the setting `drills` allows faults. A request without a fault only queries that setting.

@@ -69,6 +69,7 @@ impl NodeFacts {
             present,
             troubles,
             stopped: &BTreeSet::new(),
+            amnesia: &BTreeSet::new(),
             logged_voters: &BTreeMap::new(),
             open,
             indexing,

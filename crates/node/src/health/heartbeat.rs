@@ -17,7 +17,7 @@ use meridian_proto::{
     convert::bytes_of_u128,
     meta::{ClusterMap, GroupRecord},
 };
-use meridian_raft::Group;
+use meridian_raft::{Group, GroupStatus, UNCLEAN_ELECTION_DELAY};
 use meridian_router::local::Replicas;
 use meridian_rt::{
     clock::{Instant, steady_micros},
@@ -95,7 +95,7 @@ impl HeartbeatSender {
             self.draining.mark_unchanged();
             let wrong = standing.borrow_and_update().wrong;
             let knew_time = self.clock().ahead().is_some();
-            leader = self.report(leader).await;
+            leader = Box::pin(self.report(leader)).await;
             // Repeat quickly until the time is known: shard leaders may be waiting for it, and the cluster knows it
             // once most nodes have reported. The first response may have been delayed by connection setup, so fetch a
             // more precise second one.
@@ -245,7 +245,8 @@ impl HeartbeatSender {
         let unfit = self.local_replicas.unfit.lock().clone();
         let mut lost_acked_data: Vec<u32> = unfit.iter().map(|shard| shard.0).collect();
         let map = self.local_replicas.current_map.map();
-        let mut logged_voters = Vec::new();
+        let mut voter_sets = Vec::new();
+        let mut amnesia = Vec::new();
         for (shard, group) in &*self.local_replicas.groups.read() {
             let status = group.status();
             if unfit.contains(shard) {
@@ -254,11 +255,11 @@ impl HeartbeatSender {
             // Report the voters in the log: a membership change that lost its quorum halfway never reaches the map.
             let by_map = map.shards.get(shard).map(|info| info.voters().collect());
             if status.voter_sets != by_map.as_slice() && !group.can_propose() {
-                logged_voters.extend(status.voter_sets.iter().map(|voters| LoggedVoters {
-                    shard: shard.0,
-                    voters: voters.iter().map(|node| node.0).collect(),
-                }));
+                voter_sets.extend(logged_voters(*shard, &status));
             }
+            amnesia.extend(
+                (group.has_amnesia() && !group.was_led_within(UNCLEAN_ELECTION_DELAY)).then_some(shard.0),
+            );
             // The control plane removes such a replica from its group, and places a new one.
             if status.lost_acked_data
                 || self.local_replicas.shards.get(*shard).is_some_and(|shard| shard.is_to_be_rebuilt())
@@ -273,6 +274,7 @@ impl HeartbeatSender {
         let stalled = self.local_replicas.stalled_slot_moves.lock().clone().into_iter();
         let is_compact = map.format.has(Feature::LoadReports);
         let served = self.local_replicas.shards.served();
+        let stall = &self.local_replicas.conditions.stall;
         ReportRequest {
             cluster: bytes_of_u128(self.cluster.0),
             node: self.local_replicas.node.0,
@@ -282,19 +284,15 @@ impl HeartbeatSender {
             open,
             forgetful: lost_acked_data,
             stopped,
-            logged_voters,
+            logged_voters: voter_sets,
+            amnesia,
             stalled_moves: stalled
                 .map(|(database, reason)| StalledMove { database: database.0, reason })
                 .collect(),
             epoch,
             format: Format::NEWEST.number(),
             disk_full: self.local_replicas.conditions.is_disk_full_here(),
-            disk_stalled: self
-                .local_replicas
-                .conditions
-                .stall
-                .observe(self.local_replicas.log.writing_after(), Instant::now())
-                .is_some(),
+            disk_stalled: stall.observe(self.local_replicas.log.writing_after(), Instant::now()).is_some(),
             clocks: None,
             is_compact,
             served: if is_compact { Vec::new() } else { served.all() },
@@ -396,6 +394,13 @@ pub(crate) async fn answer(
 pub(crate) fn not_here(leader: Option<NodeId>, clock: &NodeClock) -> Response<ReportResponse> {
     let leader = leader.map_or(0, |node| node.0);
     Response::new(ReportResponse { leader, time: clock.to_wire(), ..ReportResponse::default() })
+}
+
+/// The sets of voters in each of which a replica needs a quorum.
+pub(super) fn logged_voters(shard: ShardId, status: &GroupStatus) -> Vec<LoggedVoters> {
+    let sets = status.voter_sets.iter();
+    sets.map(|voters| LoggedVoters { shard: shard.0, voters: voters.iter().map(|node| node.0).collect() })
+        .collect()
 }
 
 /// Describes a group as its leader sees it. During joint consensus, a node that votes in only one of the two

@@ -19,7 +19,10 @@ use meridian_rt::{
 };
 use meridian_topology::{ClusterMap, Format, NodeId, ShardId};
 
-use crate::{VERSION, lifecycle::reconcile::LocalReplicas, member::Member, node::NodeProcess};
+use crate::{
+    VERSION, health::heartbeat::logged_voters, lifecycle::reconcile::LocalReplicas, member::Member,
+    node::NodeProcess,
+};
 
 /// A weak handle for inspecting a node; it does not keep the node alive.
 #[derive(Clone)]
@@ -135,6 +138,7 @@ fn replica(member: &Member, shard: ShardId, group: &Group) -> ReplicaStatus {
         committed_index: status.committed,
         applied_index: status.applied,
         voters: status.voters.iter().map(|node| node.0).collect(),
+        joint_voters: if status.changing { logged_voters(shard, &status) } else { Vec::new() },
         learners: status.learners.iter().map(|node| node.0).collect(),
         progress: status.matched.iter().map(progress).collect(),
         keys: keys as u64,

@@ -140,6 +140,12 @@ fn a_voter_that_never_returns_is_awaited_until_it_is_declared_lost() {
         cluster.client(leader)?.pipeline(&[vec!["INCR", "count"], vec!["WAIT", "2", "0"]])?;
         cluster.node(leader).kill();
         restart(cluster, &[(leader + 2) % 3])?;
+        until(WITHIN, "the blocker", || {
+            ask(cluster, survivor, "status").is_ok_and(|(_, status)| {
+                status.contains("may have forgotten writes")
+                    && status.contains(&format!("recover --lost {id}`"))
+            })
+        })?;
         let (code, plan) = within(WITHIN, "the restarted node's answer", || {
             let planned = ask(cluster, survivor, &format!("recover --lost {id}")).ok();
             planned.filter(|(_, plan)| !plan.contains("nobody answers"))
