@@ -15,7 +15,10 @@ use crate::{
     clients::{ClientFlags, ClientRegistry, ConnectedClient, QueuedSize, Registration},
     cluster::{
         departure::MaintenanceSubscription,
-        sentinel::{handshake::Handshake, role::ReportedRole},
+        sentinel::{
+            handshake::Handshake,
+            role::{RefusedWrites, ReportedRole},
+        },
     },
     commands::SyncOptions,
     follower_read::level::SessionReads,
@@ -78,6 +81,7 @@ pub(crate) struct Session {
     maintenance: MaintenanceSubscription,
     /// The role that the client has been shown for its database, on a listener whose role can change.
     pub(crate) role: Option<ReportedRole>,
+    pub(crate) refused_writes: RefusedWrites,
     /// The probes that the client has sent to a Sentinel listener.
     pub(crate) handshake: Handshake,
 }
@@ -131,6 +135,7 @@ impl Session {
             listener: Arc::default(),
             maintenance: MaintenanceSubscription::Off,
             role: None,
+            refused_writes: RefusedWrites::None,
             handshake: Handshake::default(),
         }
     }

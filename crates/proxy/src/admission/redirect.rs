@@ -55,7 +55,7 @@ pub(crate) fn check(
         if session.listener().kind == ListenerKind::Monitored
             && role::note(session, db) == ReportedRole::Replica
         {
-            call.command = at_replica(call.command)?;
+            call.command = at_replica(call.command).inspect_err(|_| session.refused_writes.add())?;
         }
         let is_disabled = spec.group == Group::Cluster
             && spec.parent() == Some("CLUSTER")

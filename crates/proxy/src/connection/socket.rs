@@ -304,7 +304,8 @@ impl Connection {
         let mut was_reading = false;
         loop {
             self.output.set_idle(false);
-            if self.output.is_broken() || self.exceeds_limit() {
+            let is_misdirected = self.session.refused_writes == role::RefusedWrites::Lasting;
+            if self.output.is_broken() || self.exceeds_limit() || is_misdirected {
                 return false;
             }
             let output = &self.output;

@@ -11,7 +11,10 @@ use meridian_topology::{Epoch, NodeId, ShardId, Slot};
 use parking_lot::Mutex;
 
 use super::role;
-use crate::{ListenerKind, ProcessState, clients::ClientFlags};
+use crate::{
+    Listener, ListenerKind, ProcessState,
+    clients::{ClientFlags, ConnectedClient},
+};
 
 /// The pause between two rounds of probes.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
@@ -19,6 +22,9 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 pub(crate) const QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
 /// The rounds that must have failed as well, so that a pause of this process does not count as a partition.
 const FAILED_ROUNDS_MIN: u32 = 3;
+/// Without a quorum, monitored listeners close their connections again after this many rounds. The other Sentinels notice the
+/// partition later, and may have sent clients back.
+const RECLOSE_ROUNDS: u32 = 5;
 /// A process without listeners for Sentinel clients probes for this long after such a client has asked.
 const USE_TTL: Duration = Duration::from_secs(60);
 
@@ -116,6 +122,12 @@ impl QuorumWatch {
         }
         lost
     }
+
+    /// The shards without a quorum whose monitored connections are due to be closed again.
+    fn due_for_reclose(&self) -> Vec<ShardId> {
+        let is_due = |outage: &Outage| !outage.has_quorum && outage.rounds.is_multiple_of(RECLOSE_ROUNDS);
+        self.0.lock().outages.iter().filter(|(_, outage)| is_due(outage)).map(|(shard, _)| *shard).collect()
+    }
 }
 
 /// Probes the shards' leaders while Sentinel clients may be served, until the process drains.
@@ -140,12 +152,22 @@ async fn probe(process: &ProcessState) {
     let leaders = shards.map(|shard| (shard, router.leader(shard))).collect();
     let failed = router.without_leader().await;
     for shard in quorum.record(&leaders, &failed, [begun, Instant::now()]) {
-        close_clients(process, shard);
+        close_clients(process, shard, |listener, client| {
+            listener.is_sentinel() && client.flags().contains(ClientFlags::PUBSUB)
+                || role::is_named(process, listener)
+        });
+    }
+    for shard in quorum.due_for_reclose() {
+        close_clients(process, shard, |listener, _| listener.kind == ListenerKind::Monitored);
     }
 }
 
-/// Closes the connections at masters, replicas and event subscriptions of the databases whose first slot is on the shard.
-fn close_clients(process: &ProcessState, shard: ShardId) {
+/// Closes the chosen connections of the databases whose first slot is on the shard.
+fn close_clients(
+    process: &ProcessState,
+    shard: ShardId,
+    is_chosen: impl Fn(&Listener, &ConnectedClient) -> bool,
+) {
     let map = process.router.map();
     let first_shard = |database| Slot::all().next().and_then(|slot| map.shard_of(database, slot));
     let databases = process.databases.all().into_iter().filter(|db| first_shard(db.id) == Some(shard));
@@ -154,8 +176,7 @@ fn close_clients(process: &ProcessState, shard: ShardId) {
         let Some(bound) = process.listeners().iter().find(|bound| bound.has_accepted(&client)) else {
             continue;
         };
-        let is_subscriber = bound.listener.is_sentinel() && client.flags().contains(ClientFlags::PUBSUB);
-        if is_subscriber || role::is_named(process, &bound.listener) {
+        if is_chosen(&bound.listener, &client) {
             client.kill();
             closed += 1;
         }

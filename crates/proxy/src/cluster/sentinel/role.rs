@@ -4,6 +4,10 @@
 //! that has a quorum. Libraries check the role only when they connect, so a connection is closed when its role changes, as
 //! Redis Sentinel does in a failover.
 
+use std::time::Duration;
+
+use meridian_rt::clock::Instant;
+
 use super::SentinelView;
 use crate::{
     AdvertisedNode, DatabaseState, Listener, ListenerKind, ProcessState,
@@ -20,6 +24,31 @@ use crate::{
 pub(crate) enum ReportedRole {
     Master,
     Replica,
+}
+
+/// A client whose writes are refused for this long takes the replica for the master.
+const MISDIRECTED_AFTER: Duration = Duration::from_secs(1);
+
+/// The writes that a connection has sent to a replica. A Sentinel that is cut off names the old master for some seconds, and a
+/// library that checks no role would stay there.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum RefusedWrites {
+    #[default]
+    None,
+    Since(Instant),
+    /// The connection is to be closed, so that its client asks the Sentinels again.
+    Lasting,
+}
+
+impl RefusedWrites {
+    /// Notes another refusal.
+    pub(crate) fn add(&mut self) {
+        match *self {
+            RefusedWrites::None => *self = RefusedWrites::Since(Instant::now()),
+            RefusedWrites::Since(first) if first.elapsed() < MISDIRECTED_AFTER => {}
+            RefusedWrites::Since(_) | RefusedWrites::Lasting => *self = RefusedWrites::Lasting,
+        }
+    }
 }
 
 /// Whether Sentinel listeners send clients to this listener.

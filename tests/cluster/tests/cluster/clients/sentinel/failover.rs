@@ -1,7 +1,7 @@
 //! The events and replies of Sentinels when a master dies or loses its quorum.
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Client, Setup, until};
+use meridian_testkit::{Client, Setup, until, within};
 
 use super::{field, listed, logged_in, master, refusal, shop, words};
 use crate::WITHIN;
@@ -99,5 +99,27 @@ fn a_process_without_a_quorum_names_no_master_and_sends_its_clients_away() {
             cluster.wait_ready()?;
         }
         Ok(())
+    });
+}
+
+#[test]
+fn clients_that_are_sent_to_the_wrong_node_do_not_stay_there() {
+    Setup::new(3).monitored().run(|cluster| {
+        let token = shop(cluster)?;
+        let leader = cluster.busiest()?;
+        let replica = cluster.nodes()[(leader + 1) % 3].monitored_listen();
+        let mut writer = logged_in(replica, &token)?;
+        ensure!(refusal(&mut writer, &["SET", "k", "v"]).as_deref() == Some("READONLY"));
+        until(WITHIN, "a closed connection", || refusal(&mut writer, &["SET", "k", "v"]).is_none())?;
+        writer.wait_closed()?;
+
+        let mut reader = logged_in(replica, &token)?;
+        let others = [leader, (leader + 2) % 3];
+        others.iter().try_for_each(|other| cluster.node(*other).pause())?;
+        reader.wait_closed()?;
+        // The login may be cut short too.
+        within(WITHIN, "a second login", || logged_in(replica, &token).ok())?.wait_closed()?;
+        others.iter().try_for_each(|other| cluster.node(*other).resume())?;
+        cluster.wait_ready()
     });
 }
