@@ -135,7 +135,9 @@ impl<'a> Evaluator<'a> {
                 .evaluate(inner, scope)?
                 .map(|inner| Matches::new(scope.among.clone(), Scoring::Optional(Box::new(inner)))),
             Node::Tags(name, patterns) => {
-                Some(Matches::new(self.tags(name, patterns)?, Scoring::Constant(1.0)))
+                // As in RediSearch, tags only filter a hybrid query.
+                let score = if self.request.hybrid.is_some() { 0.0 } else { 1.0 };
+                Some(Matches::new(self.tags(name, patterns)?, Scoring::Constant(score)))
             }
             _ => Some(Matches::new(self.condition(node, scope.among)?, Scoring::Constant(0.0))),
         };

@@ -222,6 +222,14 @@ fn a_hybrid_query_fuses_two_rankings() {
 }
 
 #[test]
+fn tags_add_nothing_to_the_score_of_a_hybrid_query() {
+    let fields = "c TAG v VECTOR FLAT 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2";
+    let database = Database::of(fields, 1, &["c=red;v=1", "c=blue;v=0"]);
+    let query = "@c:{red} VSIM @v $q KNN 2 K 2 COMBINE LINEAR 4 ALPHA 1 BETA 1 PARAMS 2 q 0";
+    assert_eq!(database.show(Operation::Hybrid, "SEARCH", query), "b,1 a,0.5");
+}
+
+#[test]
 fn a_loaded_text_keeps_its_case() {
     let database = Database::of("s TAG SORTABLE", 1, &["s=Foo"]);
     assert_eq!(database.show(Operation::Aggregate, "*", "LOAD * FILTER @s=='Foo'"), "Foo");
