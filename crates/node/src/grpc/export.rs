@@ -82,12 +82,15 @@ impl Copies for ExportHandler {
         let checked = async {
             // Programs before format 5 send neither a credential nor a limit, and those since format 6 always send a limit.
             // Until the upgrade is complete, the caller may also be a node of format 5.
-            let may_be_old =
-                !has_credential && first.retained_bytes_max == 0 && map.format.has(Feature::Lineage);
-            if let Some(database) = database.filter(|_| may_be_old) {
+            let is_before_format_6 = first.retained_bytes_max == 0 && map.format.has(Feature::Lineage);
+            let Some(database) = database.filter(|_| is_before_format_6) else {
+                return begin(&member, first).await;
+            };
+            if !has_credential {
                 check_no_access_rules(database)?;
             }
-            begin(&member, first).await
+            let copy = begin(&member, first).await?;
+            check_fits_format_5(database, &copy).map(|()| copy)
         };
         let mut copy = audited(&self.audit, event, checked).await?;
         let position = position(copy.position(), copy.has_diverged());
@@ -165,11 +168,30 @@ fn check_no_access_rules(database: &Database) -> Result<(), Status> {
     if !has_expiry && database.limits.allowed == AllowList::default() {
         return Ok(());
     }
-    Err(Status::failed_precondition(format!(
-        "the database \"{}\" has an allow-list or tokens that expire, which a copy by an older program could lose: run \
-         the cluster's version of meridian",
+    Err(too_old(database, "an allow-list or tokens that expire"))
+}
+
+/// Refuses a database that a program of format 5 would back up without its search indexes or a setting. The mode `refuse`
+/// does not count, because the upgrade gives it to every spread database.
+fn check_fits_format_5(database: &Database, copy: &Export) -> Result<(), Status> {
+    let Database { limits, placement, .. } = database;
+    let features = [
+        (!copy.position().catalog.is_empty(), "search indexes"),
+        (limits.total_memory_bytes > 0, "a total memory limit"),
+        (limits.auto_spread.is_some(), "an automatic spread"),
+        (placement.durability.unless_default().is_some(), "the durability `memory`"),
+    ];
+    features
+        .into_iter()
+        .find(|(is_used, _)| *is_used)
+        .map_or(Ok(()), |(_, name)| Err(too_old(database, name)))
+}
+
+fn too_old(database: &Database, feature: &str) -> Status {
+    Status::failed_precondition(format!(
+        "the database \"{}\" has {feature}, which a copy by an older program could lose: run the cluster's version of meridian",
         database.name
-    )))
+    ))
 }
 
 async fn begin(member: &Member, request: CopyRequest) -> Result<Export, Status> {
