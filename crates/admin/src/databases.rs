@@ -38,7 +38,7 @@ const NEEDS_JOBS_FORMAT: &str = "jobs need all nodes to run this version: `merid
 const NEEDS_AUTHORS_FORMAT: &str = "a token can end with its creator only when all nodes run this version: `meridian status` names the others";
 
 /// The error for a change of format 6, in a cluster with an older format.
-pub(crate) const NEEDS_JOURNAL_FORMAT: &str = "events, mutes, the cluster's name and total memory limits need all nodes to run this version: `meridian status` names the others";
+pub(crate) const NEEDS_FORMAT_6: &str = "events, mutes, the cluster's name, scaling, the durability, the cross-shard mode and total memory limits need all nodes to run this version: `meridian status` names the others";
 
 /// The result of [`ClusterClient::alter_database`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,6 +81,7 @@ impl ClusterClient {
     ) -> Result<Vec<String>, AdminError> {
         let spec = DatabaseSpec::default().apply(patch)?;
         Database::check_name(name).map_err(AdminError::invalid)?;
+        self.check_cross_shard(patch).await?;
         self.change_database(spec.creation(name, users)).await
     }
 
@@ -95,6 +96,7 @@ impl ClusterClient {
         name: &str,
         patch: &DatabasePatch,
     ) -> Result<AlterOutcome, AdminError> {
+        self.check_cross_shard(patch).await?;
         for _ in 0..DatabaseChange::ATTEMPTS {
             let ListedDatabase { id, database, .. } = self.database(name).await?;
             let Some(change) = patch.alteration(id, &database)? else { return Ok(AlterOutcome::Unchanged) };
@@ -104,6 +106,15 @@ impl ClusterClient {
             }
         }
         Err(AdminError::Conflict)
+    }
+
+    /// Refuses a cross-shard mode before format 6. The change itself would not show `atomic`, which is the default.
+    async fn check_cross_shard(&self, patch: &DatabasePatch) -> Result<(), AdminError> {
+        if patch.limits.cross_shard.is_some() && !self.any_members().await?.format.has(Feature::Transactions)
+        {
+            return Err(AdminError::invalid(NEEDS_FORMAT_6));
+        }
+        Ok(())
     }
 
     /// One database, with its usage.
@@ -305,11 +316,8 @@ fn commands(change: DatabaseChange, format: Format) -> Result<Vec<DatabaseChange
     if matches!(change, DatabaseChange::DependentUsers { .. }) && !format.has(Feature::Authors) {
         return Err(AdminError::invalid(NEEDS_AUTHORS_FORMAT));
     }
-    if matches!(change, DatabaseChange::ClusterName(_) | DatabaseChange::Mute(_))
-        && !format.has(Feature::Journal)
-        || change.needs_format_6() && !format.has(Feature::TotalMemory)
-    {
-        return Err(AdminError::invalid(NEEDS_JOURNAL_FORMAT));
+    if change.needs_format_6() && !format.has(Feature::TotalMemory) {
+        return Err(AdminError::invalid(NEEDS_FORMAT_6));
     }
     Ok(change.for_format(format))
 }

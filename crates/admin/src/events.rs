@@ -17,7 +17,7 @@ use serde::Serialize;
 use crate::{
     AdminError, AdminStub, ClusterClient, NodeClient,
     credentials::format_time,
-    databases::NEEDS_JOURNAL_FORMAT,
+    databases::NEEDS_FORMAT_6,
     doctor::{Severity, checks, named},
 };
 
@@ -143,7 +143,7 @@ impl ClusterClient {
     pub async fn events(&self, query: EventQuery) -> Result<Vec<EventDescription>, AdminError> {
         let map = self.any_members().await?;
         if !map.format.has(Feature::Journal) {
-            return Err(AdminError::invalid(NEEDS_JOURNAL_FORMAT));
+            return Err(AdminError::invalid(NEEDS_FORMAT_6));
         }
         let EventQuery { limit, before, database, node } = query;
         let request =

@@ -81,6 +81,7 @@ impl DatabaseSpec {
             spread,
             reads,
             closed: false,
+            quota_by_size: false,
         }
     }
 

@@ -3,6 +3,7 @@
 //! A new, empty or rewound database is closed until it has all its keys. Any other gets its users last.
 
 mod clock;
+mod expiries;
 mod memory;
 mod plan;
 mod settings;
@@ -272,7 +273,11 @@ impl Restore<'_> {
         });
         read.await?;
         writer.finish().await?;
+        if let Some((fence, _)) = &closed {
+            writer.count_evicted(fence).await?;
+        }
         writer.restore_catalog().await?;
+        self.warn_of_quota(name, writer.bytes);
         let (fence, users) = match closed {
             Some((fence, users)) => (Some(fence), users),
             // Users come last, so that applications cannot log in before all their data is there.

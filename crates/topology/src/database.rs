@@ -51,6 +51,9 @@ pub struct Database {
     pub reopened: BTreeMap<ShardId, u64>,
     /// The mode that its shards should enforce. Since format 5.
     pub fence: Fence,
+    /// A restore has created it, and it has not been open yet. Its memory limits are not enforced until then, because a backup
+    /// may exceed the limits that were saved with it. Since format 6.
+    pub never_opened: bool,
     /// Its migration from a Redis, from the start until it is finished. Since format 5.
     pub live: Option<Box<LiveMigration>>,
     /// The state of its automatic spread. Since format 6.
@@ -97,6 +100,7 @@ impl Database {
             refusal: None,
             reopened: BTreeMap::new(),
             fence: Fence::default(),
+            never_opened: false,
             live: None,
             scaling: DatabaseScaling::default(),
         }

@@ -99,7 +99,10 @@ impl ClusterMap {
         if database.fence.token != seen || fence.token <= seen {
             return Err(ChangeDatabaseError::Changed(database.name.clone()));
         }
-        self.databases.update(id, |database| database.fence = fence);
+        self.databases.update(id, |database| {
+            database.fence = fence;
+            database.never_opened &= fence.is_closed();
+        });
         Ok(())
     }
 }

@@ -26,6 +26,8 @@ pub enum DatabaseChange {
         reads: ReadLevel,
         /// The database begins closed, for a restore. Ignored before format 6.
         closed: bool,
+        /// Its total memory limit [is divided by size](Database::divides_quota_by_size) without an automatic spread.
+        quota_by_size: bool,
     },
     /// Changes the fields that are set, unless the database's revision has changed since it was read.
     Alter {
@@ -172,18 +174,26 @@ impl DatabaseChange {
         }
     }
 
-    /// Whether the change sets a limit that a node before format 6 would silently drop.
+    /// Whether the change has a setting that a node before format 6 would silently drop.
     pub fn needs_format_6(&self) -> bool {
-        match self {
-            DatabaseChange::Create { limits, .. }
-            | DatabaseChange::SetLimits { limits, .. }
-            | DatabaseChange::Alter { limits: Some(limits), .. } => {
-                limits.total_memory_bytes > 0
-                    || limits.cross_shard.unless_default().is_some()
-                    || limits.auto_spread.is_some()
+        let (limits, placement) = match self {
+            DatabaseChange::Create { limits, placement, .. } => (Some(limits), Some(placement)),
+            DatabaseChange::Alter { limits, placement, .. } => {
+                (limits.as_ref(), placement.as_ref().map(|(placement, _)| placement))
             }
-            _ => false,
-        }
+            DatabaseChange::SetLimits { limits, .. } => (Some(limits), None),
+            DatabaseChange::SetPlacement { placement, .. } => (None, Some(placement)),
+            DatabaseChange::ClusterName(_) | DatabaseChange::Mute(_) | DatabaseChange::Scaling(_) => {
+                return true;
+            }
+            _ => return false,
+        };
+        let is_new = |limits: &Limits| {
+            limits.total_memory_bytes > 0
+                || limits.cross_shard.unless_default().is_some()
+                || limits.auto_spread.is_some()
+        };
+        limits.is_some_and(is_new) || placement.is_some_and(|one| one.durability.unless_default().is_some())
     }
 
     /// Translates the change into changes that a cluster of this format supports. Before format 5 there may be

@@ -54,6 +54,9 @@ struct SavedLimits {
     cross_shard: Option<String>,
     eviction: String,
     memory_bytes: u64,
+    /// The total memory limit is still divided by size, after the end of an automatic spread.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    quota_by_size: bool,
     request_bytes: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     rpo_seconds: Option<u64>,
@@ -81,7 +84,7 @@ struct SavedPlacement {
     unknown: BTreeMap<String, Value>,
 }
 
-/// Informational: a restore does not use it.
+/// A restore only compares it with the cluster's.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct SavedSlots {
@@ -97,12 +100,13 @@ pub(crate) struct CheckedSettings {
     pub(crate) placement: Placement,
     pub(crate) spread: u32,
     pub(crate) reads: ReadLevel,
+    quota_by_size: bool,
 }
 
 impl CheckedSettings {
     /// The change that creates a database with these settings and no users.
     pub(crate) fn creation(self, name: &str, closed: bool) -> DatabaseChange {
-        let CheckedSettings { limits, placement, spread, reads } = self;
+        let CheckedSettings { limits, placement, spread, reads, quota_by_size } = self;
         DatabaseChange::Create {
             name: name.to_owned(),
             limits,
@@ -111,6 +115,7 @@ impl CheckedSettings {
             spread,
             reads,
             closed,
+            quota_by_size,
         }
     }
 
@@ -151,6 +156,7 @@ impl SavedSettings {
                 connections: limits.connections,
                 eviction: eviction.to_owned(),
                 memory_bytes: limits.memory_bytes,
+                quota_by_size: limits.auto_spread.is_none() && database.divides_quota_by_size(),
                 request_bytes: limits.request_bytes,
                 rpo_seconds: Some(limits.rpo_seconds).filter(|seconds| *seconds > 0),
                 rto_seconds: Some(limits.rto_seconds).filter(|seconds| *seconds > 0),
@@ -179,6 +185,11 @@ impl SavedSettings {
                 shards: database.slots.shards().len() as u64,
             },
         }
+    }
+
+    /// The number of shards that `meridian init` gave the database; `None` if it has a spread of its own.
+    pub(crate) fn initial_shards(&self) -> Option<u64> {
+        (self.placement.spread == 0 && self.slots.moving == 0).then_some(self.slots.shards)
     }
 
     /// Checks that this version can restore the settings.
@@ -251,6 +262,7 @@ impl SavedSettings {
                 voters: placement.voters,
             },
             spread: placement.spread,
+            quota_by_size: limits.quota_by_size,
             reads: parse_or(reads.as_deref(), ReadLevel::default())?,
         })
     }
@@ -282,7 +294,7 @@ mod tests {
     }
 
     fn settings_of(Database { limits, placement, spread, reads, .. }: Database) -> CheckedSettings {
-        CheckedSettings { limits, placement, spread, reads }
+        CheckedSettings { limits, placement, spread, reads, quota_by_size: false }
     }
 
     #[test]

@@ -137,6 +137,9 @@ impl JobRecord {
         let result = JobResult { keys: counts.keys, expired: counts.expired, kept: counts.kept, bytes };
         let change = |report: &mut JobReport| {
             report.result = Some(result);
+            for (count, loss) in counts.losses().into_iter().filter(|(count, _)| *count > 0) {
+                report.note(&format!("{count} {loss}"));
+            }
             for (subject, list) in lists.into_iter().filter(|(_, list)| !list.is_empty()) {
                 report.note(&format!("{subject}: {}", list.join(", ")));
             }

@@ -11,7 +11,7 @@ use super::{KeySource, Restore, RestoreTask};
 use crate::{BackupError, ByteThrottle, config, restore_test::test_restore};
 
 /// About the memory that a key takes besides its name and its value.
-const KEY_OVERHEAD_BYTES: u64 = 48;
+pub(super) const KEY_OVERHEAD_BYTES: u64 = 48;
 
 type ShardBytes = BTreeMap<ShardId, u64>;
 
@@ -48,7 +48,11 @@ impl Restore<'_> {
         let Some((id, database)) = map.database_named(name) else { return Ok(()) };
         let is_pooled = database.divides_quota_by_size() && task.existing == ExistingKeys::Rewind;
         let lowest = database.slots.shards().into_iter().map(|shard| database.memory_limit_on(shard)).min();
-        let limit = if is_pooled { database.memory_limit() } else { lowest.unwrap_or(0) };
+        let limit = match is_pooled {
+            _ if database.never_opened => 0,
+            true => database.memory_limit(),
+            false => lowest.unwrap_or(0),
+        };
         let (kept_bytes, node_limit) = match task.existing {
             ExistingKeys::Rewind => (0, self.node_limit(&map).await?),
             ExistingKeys::Keep if limit > 0 && evicts(&database.limits.eviction) => {
@@ -88,6 +92,22 @@ impl Restore<'_> {
             needed => return Err(BackupError::NodeTooSmall { needed, limit: limit_per_node }),
         }
         Ok(())
+    }
+
+    /// Warns if a database that is about to be opened for the first time holds more than its quota. `bytes` is an estimate.
+    pub(super) fn warn_of_quota(&self, name: &str, bytes: u64) {
+        let map = self.cluster.router.map();
+        let Some((_, database)) = map.database_named(name).filter(|(_, one)| one.never_opened) else {
+            return;
+        };
+        let limit = database.memory_limit();
+        if limit > 0 && bytes > limit {
+            let effect = if evicts(&database.limits.eviction) { "evicts keys" } else { "gets OOM" };
+            self.store.reporter.note(&format!(
+                "warning: {name} has about {bytes} bytes of keys and a quota of {limit}, so its next write {effect}: \
+                 `meridian db alter {name}` raises the quota"
+            ));
+        }
     }
 
     /// Splits the `bytes` of the restored keys by their sizes in the backup. Hash tags may put most of them on one shard.

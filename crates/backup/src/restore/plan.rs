@@ -128,6 +128,20 @@ fn is_left_uncounted(map: &ClusterMap, id: DatabaseId, database: &Database) -> b
         })
 }
 
+/// Checks that the saved settings are valid, and that the cluster can create the database `name` with them if it is missing.
+fn check_settings(map: &ClusterMap, saved: &SavedDatabase, name: &str) -> Result<(), BackupError> {
+    let creation = saved.settings.check()?.creation(name, false);
+    if creation.needs_format_6()
+        && !map.format.has(Feature::TotalMemory)
+        && map.database_named(name).is_none()
+    {
+        return Err(BackupError::Invalid(format!(
+            "the settings of the database \"{name}\" need all nodes to run this version"
+        )));
+    }
+    Ok(())
+}
+
 impl Restore<'_> {
     /// Checks that every database can be restored, and returns a task for each.
     ///
@@ -159,9 +173,9 @@ impl Restore<'_> {
                     SavedDatabase { users: self.store.users(&backup.name, saved).await?, ..saved.clone() }
                 }
             };
-            saved.settings.validate()?;
             let map = self.cluster.router.map();
             let target = map.database_named(name);
+            check_settings(&map, &saved, name)?;
             let is_empty = is_new || options.existing == ExistingKeys::Refuse;
             let closes = options.existing == ExistingKeys::Rewind
                 || target.is_some_and(|(_, database)| database.fence.is_closed())

@@ -76,7 +76,16 @@ impl Restore<'_> {
                 "{reason}. It is spread over all regions now; `meridian db alter {name} --home` changes that"
             );
             outcome.add("its placement".to_owned(), Some(reason));
-            settings.placement = Placement::default();
+            let Placement { voters, durability, .. } = *placement;
+            let anywhere = Placement { voters, durability, ..Placement::default() };
+            let is_valid = anywhere.check_consistent().and_then(|()| map.check_placement(&anywhere)).is_ok();
+            settings.placement = if is_valid { anywhere } else { Placement::default() };
+        }
+        let present = existing.map_or(1, |(_, database)| database.slots.shards().len() as u64);
+        if let Some(saved) = task.saved.settings.initial_shards().filter(|saved| *saved > present) {
+            let reason =
+                format!("it has {present} here; `meridian db alter {name} --spread {saved}` changes that");
+            outcome.add(format!("its {saved} shards"), Some(reason));
         }
         let change = match existing {
             Some((id, database)) => settings.alteration(id, database),

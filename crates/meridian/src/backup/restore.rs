@@ -217,7 +217,7 @@ pub(super) async fn run(
         stop,
         report,
         connection: &connection,
-        found_damage: false,
+        obstacle: None,
     };
     match (arguments.point(), arguments.databases.first()) {
         (None, _) => Box::pin(run.restore_copies()).await?,

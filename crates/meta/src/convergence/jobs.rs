@@ -77,6 +77,7 @@ impl ClusterModel {
             None => Kind::CreateDatabase(meta::CreateDatabase {
                 name: name.into(),
                 closed: closes,
+                quota_by_size: true,
                 ..Default::default()
             }),
         };

@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 
 use meridian_proto::meta;
 use meridian_topology::{
-    ChangeDatabaseError, Database, DatabaseId, DatabaseMode, Feature, Fence, NodeId, Placement, ReplicaRole,
-    ShardId, ShardInfo, SlotMap, SlotMove, SlotMoveError, User, UserChange, UserTable, are_all_slots,
+    ChangeDatabaseError, Database, DatabaseId, DatabaseMode, DatabaseScaling, Feature, Fence, NodeId,
+    Placement, ReplicaRole, ShardId, ShardInfo, SlotMap, SlotMove, SlotMoveError, User, UserChange,
+    UserTable, WHOLE_QUOTA, are_all_slots,
 };
 
 use super::{CommandRejection, MetaState};
@@ -36,8 +37,13 @@ impl MetaState {
         let next_shard = self.next_shard;
         let shards = self.shards_for(&placement, command.spread, &command.founders)?;
         let is_closed = command.closed && self.map.format.has(Feature::Jobs);
+        // Closed, each shard has the whole quota. The first division follows the opening.
+        let by_size = shards.iter().filter(|_| is_closed && command.quota_by_size);
+        let quota_shares = by_size.map(|shard| (*shard, WHOLE_QUOTA)).collect();
         let database = Database {
             uid,
+            never_opened: is_closed,
+            scaling: DatabaseScaling { quota_shares, ..DatabaseScaling::default() },
             fence: if is_closed { Fence::new(DatabaseMode::Loading, epoch) } else { Fence::default() },
             users,
             limits,

@@ -194,6 +194,9 @@ impl Shard {
     }
 }
 
+/// Stands in for a quota that is not enforced yet. Without any, `maxmemory` could evict the database's keys.
+const UNREACHABLE_BYTES: u64 = 1 << 50;
+
 /// A command issued by the cluster rather than by a client.
 struct InternalCommand(EngineCommand, Vec<Vec<u8>>);
 
@@ -245,7 +248,10 @@ fn missing_settings(
         ];
     }
     let limits = &database.limits;
-    let mut bytes = database.memory_limit_on(shard);
+    let mut bytes = match database.memory_limit_on(shard) {
+        1.. if database.never_opened => UNREACHABLE_BYTES,
+        bytes => bytes,
+    };
     // The keys of slots that have left count until they are freed. A lower limit would evict others or refuse writes.
     if limits.total_memory_bytes > 0 && leaving(engine).any(|leaving| leaving == id) {
         bytes = bytes.max(engine.memory_limit_of(id).bytes.unwrap_or(0) as u64);

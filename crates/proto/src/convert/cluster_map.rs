@@ -214,6 +214,7 @@ pub(super) mod tests {
             moving,
             version: 3,
             uid: 9,
+            never_opened: true,
             next: Some(ShardId(2)),
             ..Database::new("moves", SlotMap::spread(&[from]))
         };

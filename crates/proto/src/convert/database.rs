@@ -18,6 +18,7 @@ impl meta::Database {
             id: id.0,
             name: database.name.clone(),
             uid: database.uid,
+            never_opened: database.never_opened,
             slots: database.slots.ranges().iter().map(|(run, shard)| run_of(run, *shard)).collect(),
             users: database.users.iter().map(|(name, user)| meta::User::of(name, user)).collect(),
             limits: (database.limits != Limits::default()).then(|| meta::DatabaseLimits {
@@ -264,6 +265,7 @@ impl TryFrom<meta::Database> for Database {
         Ok(Database {
             name: database.name,
             uid: database.uid,
+            never_opened: database.never_opened,
             slots,
             users,
             limits,

@@ -13,18 +13,26 @@ use crate::{
 impl From<DatabaseChange> for Change {
     fn from(change: DatabaseChange) -> Change {
         match change {
-            DatabaseChange::Create { name, limits, users, placement, spread, reads, closed } => {
-                Change::Create(meta::CreateDatabase {
-                    closed,
-                    name,
-                    limits: Some(limits.into()),
-                    users: users.into_iter().map(Into::into).collect(),
-                    placement: unless_default(&placement),
-                    spread,
-                    founders: Vec::new(),
-                    reads: (reads != ReadLevel::default()).then(|| reads.into()),
-                })
-            }
+            DatabaseChange::Create {
+                name,
+                limits,
+                users,
+                placement,
+                spread,
+                reads,
+                closed,
+                quota_by_size,
+            } => Change::Create(meta::CreateDatabase {
+                closed,
+                quota_by_size,
+                name,
+                limits: Some(limits.into()),
+                users: users.into_iter().map(Into::into).collect(),
+                placement: unless_default(&placement),
+                spread,
+                founders: Vec::new(),
+                reads: (reads != ReadLevel::default()).then(|| reads.into()),
+            }),
             DatabaseChange::Alter { name, seen: (database, revision), limits, reads, placement } => {
                 let placement = placement.map(|(placement, spread)| meta::SetPlacement {
                     placement: Some((&placement).into()),

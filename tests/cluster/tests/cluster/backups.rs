@@ -4,6 +4,7 @@ mod archive;
 mod faults;
 pub(crate) mod indexes;
 mod jobs;
+mod memory;
 mod point_in_time;
 mod races;
 mod restore;

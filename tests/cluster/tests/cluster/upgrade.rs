@@ -90,11 +90,12 @@ fn upgrade(cluster: &mut Cluster, old: &Path, old_format: u64, new: &Path) -> Re
     if old_format < 5 {
         let refused = cluster.client(0)?.call(&["CONFIG", "SET", "command-max-work", "200000000"]);
         ensure!(refused.is_err(), "{refused:?}");
-        // The refusal comes from this version's checks, or from a meta leader that does not know the call.
-        for meta_leader in [0, 2] {
-            let_lead(cluster, META, meta_leader)?;
-            new_settings_are_refused(cluster, new).with_context(|| format!("node {meta_leader} leads"))?;
-        }
+    }
+    // The refusal comes from this version's checks, or from a meta leader that does not know the call.
+    for meta_leader in [0, 2] {
+        let_lead(cluster, META, meta_leader)?;
+        new_settings_are_refused(cluster, old_format, new)
+            .with_context(|| format!("node {meta_leader} leads"))?;
     }
     written.is_on_every_replica(cluster)?;
     // One goes back before all go on.
@@ -115,15 +116,21 @@ fn upgrade(cluster: &mut Cluster, old: &Path, old_format: u64, new: &Path) -> Re
     there_is_no_way_back(cluster, old)
 }
 
-fn new_settings_are_refused(cluster: &Cluster, new: &Path) -> Result<()> {
+fn new_settings_are_refused(cluster: &Cluster, old_format: u64, new: &Path) -> Result<()> {
     let node = &cluster.nodes()[0];
     let address = node.listen().to_string();
     let vault = node.folder().join("vault").display().to_string();
-    for change in [
-        &["backup", "schedule", &vault, "--every", "1h", "--keep", "7d"][..],
-        &["db", "alter", "default", "--rpo", "1h"],
-        &["db", "alter", "default", "--project", "shop"],
-    ] {
+    let changes = [
+        (5, &["backup", "schedule", &vault, "--every", "1h", "--keep", "7d"][..]),
+        (5, &["db", "alter", "default", "--rpo", "1h"]),
+        (5, &["db", "alter", "default", "--project", "shop"]),
+        (6, &["db", "create", "cache", "--durability", "memory"]),
+        (6, &["db", "create", "wide", "--cross-shard", "atomic"]),
+        (6, &["db", "alter", "default", "--cross-shard", "atomic"]),
+        (6, &["db", "alter", "default", "--durability", "memory", "--yes"]),
+        (6, &["scaling", "set", "on"]),
+    ];
+    for (_, change) in changes.into_iter().filter(|(format, _)| *format > old_format) {
         let refused = Command::new(new).args(change).args(["--address", &address]).output()?;
         let said = String::from_utf8_lossy(&refused.stderr);
         ensure!(!refused.status.success() && said.contains("all nodes to run this version"), "{refused:?}");

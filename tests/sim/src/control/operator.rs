@@ -253,6 +253,7 @@ fn create_or_alter(map: &ClusterMap, name: &str, placement: Placement, spread: u
             spread,
             reads: Default::default(),
             closed: false,
+            quota_by_size: false,
         },
     }
 }

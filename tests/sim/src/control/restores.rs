@@ -240,6 +240,7 @@ impl Run {
             spread,
             reads,
             closed: false,
+            quota_by_size: false,
         })
         .await?;
         self.until("a new database", |map| map.database_named(name).is_some()).await?;

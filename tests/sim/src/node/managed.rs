@@ -160,6 +160,7 @@ async fn create_database(router: &Router) {
             spread: 0,
             reads: Default::default(),
             closed: false,
+            quota_by_size: false,
         };
         if router.admin().change_database(create).await.is_err() {
             retry.wait().await;

@@ -91,6 +91,12 @@ impl RestoreReport {
         restored: &RestoredDatabase,
     ) -> Result<(), Failure> {
         self.add(origin, &text(restored), restored_json(restored))?;
+        if restored.counts.evicted > 0 {
+            output::note(&format!(
+                "warning: {} lacks keys of its backup: raise its quota or `maxmemory`, and restore it with --rewind",
+                restored.name
+            ));
+        }
         self.settings(&restored.name, &restored.settings, " ")
     }
 
@@ -140,7 +146,7 @@ impl RestoreReport {
 }
 
 fn text(restored: &RestoredDatabase) -> String {
-    let RestoreCounts { keys, expired, kept, libraries } = restored.counts;
+    let RestoreCounts { keys, expired, kept, libraries, .. } = restored.counts;
     let RestoredUsers { added, withheld, .. } = &restored.users;
     let created = if restored.created { "created, " } else { "" };
     let mut text = format!("{}: {created}{keys} keys", restored.name);
@@ -150,7 +156,7 @@ fn text(restored: &RestoredDatabase) -> String {
         (kept, "existing keys were kept"),
         (expired, "keys had expired"),
     ];
-    for (count, label) in counts.into_iter().filter(|(count, _)| *count > 0) {
+    for (count, label) in restored.counts.losses().into_iter().chain(counts).filter(|(count, _)| *count > 0) {
         text += &format!(", {count} {label}");
     }
     let others = restored.users.conflicting();
@@ -178,6 +184,8 @@ fn restored_json(restored: &RestoredDatabase) -> Value {
         "keys": counts.keys,
         "expired": counts.expired,
         "kept": counts.kept,
+        "evicted": counts.evicted,
+        "evicted_or_emptied": counts.evicted_or_emptied,
         "libraries": counts.libraries,
         "users": users.added,
         "users_left_out": users.left_out,

@@ -38,8 +38,17 @@ pub(super) struct RestoreRun<'r> {
     pub(super) report: RestoreReport,
     /// Opened when it is first needed.
     pub(super) connection: &'r OnceCell<ClusterConnection>,
-    /// The last verification has found a damaged file or segment.
-    pub(super) found_damage: bool,
+    /// Why the last checks have failed, if that decides how to go on.
+    pub(super) obstacle: Option<Obstacle>,
+}
+
+/// A reason for which the checks before a restore fail every time.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Obstacle {
+    /// A file or a segment is damaged.
+    Damage,
+    /// The database has keys.
+    Keys,
 }
 
 /// The outcome of work on protected backups. The outer error says that they were pruned, and nothing has begun.
@@ -211,7 +220,11 @@ impl<'r> RestoreRun<'r> {
             let throttle = throttle(arguments.rate);
             let mut restore = Restore { store, backup, point: point.take(), cluster, audit_node, throttle };
             let tasks = interruptible(stop, async { Ok(Box::pin(restore.plan(&options)).await) }).await?;
-            self.found_damage = matches!(tasks, Err(BackupError::NothingRestored(_)));
+            self.obstacle = match tasks {
+                Err(BackupError::NothingRestored(_)) => Some(Obstacle::Damage),
+                Err(BackupError::NotEmpty { .. }) => Some(Obstacle::Keys),
+                _ => None,
+            };
             planned.push((restore, tasks?));
         }
         progress.clear();

@@ -16,7 +16,10 @@ use meridian_backup::{
 };
 use tokio::{sync::RwLock, time::sleep};
 
-use super::{report::RestoreReport, steps::RestoreRun};
+use super::{
+    report::RestoreReport,
+    steps::{Obstacle, RestoreRun},
+};
 use crate::{
     backup::{interruptible, source::Source},
     failure::Failure,
@@ -67,7 +70,7 @@ impl RestoreRun<'_> {
             let restores = stream::iter(group).map(|(name, copies)| {
                 let report = RestoreReport::held(arguments.json);
                 let run =
-                    RestoreRun { arguments, source, progress, stop, report, connection, found_damage: false };
+                    RestoreRun { arguments, source, progress, stop, report, connection, obstacle: None };
                 Box::pin(
                     DatabaseRun { run, finder: &finder, turn: &turn, grace: grace.clone() }
                         .restore(name, copies),
@@ -118,7 +121,9 @@ impl DatabaseRun<'_> {
                     return Ok(());
                 }
                 Ok(point) => match self.attempt(point.base().clone(), Some(point)).await {
-                    Err(failure) if self.run.found_damage => refusal = refusal.or(Some(failure)),
+                    Err(failure) if self.run.obstacle == Some(Obstacle::Damage) => {
+                        refusal = refusal.or(Some(failure))
+                    }
                     restored => return restored,
                 },
                 // The copy's file is damaged, and the archive may lead from an older one to the same end.
@@ -151,9 +156,15 @@ impl DatabaseRun<'_> {
         let name = &copy.manifest.databases[0].name;
         let fixed = point.as_ref().and_then(RestorePoint::replayed_until_ms).map(PointInTime::At);
         let command = arguments.command([destination, &copy.name, name], fixed, &arguments.options());
-        self.run.found_damage = false;
+        self.run.obstacle = None;
         let restored = Box::pin(self.attempt_in_turn(&copy, point)).await;
-        restored.map_err(|failure| failure.with_advice(&format!("to try again, run: {command}")))
+        let advice = match self.run.obstacle {
+            Some(Obstacle::Keys) => {
+                format!("unless an earlier run has restored it, add --missing or --replace to: {command}")
+            }
+            _ => format!("to try again, run: {command}"),
+        };
+        restored.map_err(|failure| failure.with_advice(&advice))
     }
 
     async fn attempt_in_turn(

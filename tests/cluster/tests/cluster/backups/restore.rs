@@ -13,11 +13,11 @@ use serde_json::{Value as Json, json};
 use super::{backup, command, command_at, done, refused};
 use crate::{WITHIN, consistency::number, databases::login, read_back, write};
 
-fn words(line: &str) -> Vec<&str> {
+pub(super) fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
-fn ask(dev: &Dev, line: &str) -> Result<String> {
+pub(super) fn ask(dev: &Dev, line: &str) -> Result<String> {
     dev.ask(&words(line))
 }
 
@@ -25,15 +25,15 @@ fn json_of(dev: &Dev, line: &str) -> Result<Json> {
     Ok(serde_json::from_str(&ask(dev, &format!("{line} --json"))?)?)
 }
 
-fn run(dev: &Dev, line: &str) -> Result<Output> {
+pub(super) fn run(dev: &Dev, line: &str) -> Result<Output> {
     Ok(command(dev, &words(line))?.output()?)
 }
 
-fn credentials(dev: &Dev, database: &str) -> Result<(String, String)> {
+pub(super) fn credentials(dev: &Dev, database: &str) -> Result<(String, String)> {
     login(&dev.ask(&["db", "env", database])?)
 }
 
-fn connect(dev: &Dev, (user, password): &(String, String)) -> Result<Client> {
+pub(super) fn connect(dev: &Dev, (user, password): &(String, String)) -> Result<Client> {
     let mut client = dev.client()?;
     client.call(&["AUTH", user, password])?;
     Ok(client)
@@ -386,6 +386,27 @@ fn an_older_program_copies_no_database_whose_access_rules_it_would_lose() -> Res
         ensure!(said.contains("version of meridian") == (code == 1), "{name}: {said}");
     }
     ask(&dev, &format!("backup create {}", folder.path().join("all").display())).map(drop)
+}
+
+#[test]
+fn the_last_release_copies_no_database_whose_indexes_or_settings_it_would_lose() -> Result<()> {
+    let Some(release) = Release::find("eb39ebb")? else { return Ok(()) };
+    let folder = tempfile::tempdir()?;
+    let dev = Dev::start(&["--nodes", "1"])?;
+    for line in ["indexed", "bounded --total-memory 1mb", "cache --durability memory"] {
+        ask(&dev, &format!("db create {line}"))?;
+    }
+    connect(&dev, &credentials(&dev, "indexed")?)?.call(&words("FT.CREATE index SCHEMA color TAG"))?;
+    for (name, code) in [("indexed", 1), ("bounded", 1), ("cache", 1), ("default", 0)] {
+        let line = format!("backup create {} --db {name}", folder.path().join(name).display());
+        let output = Command::new(release.binary())
+            .args(words(&line))
+            .args(["--address", dev.node_address()?])
+            .output()?;
+        let said = refused(&output, code)?;
+        ensure!(said.contains("version of meridian") == (code == 1), "{name}: {said}");
+    }
+    Ok(())
 }
 
 #[test]

@@ -189,6 +189,7 @@ async fn set_up(run: &Run, clients: &Clients) -> Result<(), Violation> {
         spread: Draw::new(run.world.scenario.seed, 41).between(2, 3) as u32,
         reads: Default::default(),
         closed: false,
+        quota_by_size: false,
     })
     .await?;
     run.schedule(run.shared.plan.backup_every_ms).await?;

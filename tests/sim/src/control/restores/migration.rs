@@ -49,8 +49,17 @@ pub(super) async fn begin(run: &Run) -> Result<(), Violation> {
     let reads = ReadLevel::default();
     let name = NAME.to_owned();
     let users = Vec::new();
-    run.change(DatabaseChange::Create { name, limits, users, placement, spread, reads, closed: false })
-        .await?;
+    run.change(DatabaseChange::Create {
+        name,
+        limits,
+        users,
+        placement,
+        spread,
+        reads,
+        closed: false,
+        quota_by_size: false,
+    })
+    .await?;
     run.until("voters", |map| map.shards.values().all(|shard| shard.voters().count() == 3)).await?;
     let migration = LiveMigration::new("redis://source", LiveMethod::Psync);
     let begun = run.router.admin().begin_live_migration(NAME, migration).await;
