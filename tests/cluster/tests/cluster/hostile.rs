@@ -195,6 +195,10 @@ mod timed {
                 // A unit of work takes several times as long in this build.
                 admin.call(&["CONFIG", "SET", "command-max-work", "10000000"])?;
             }
+            // Over several seeds, the cluster would move the hostile tenant away from its neighbours.
+            let address = cluster.nodes()[0].listen().to_string();
+            let fixed = cluster.command(&["scaling", "set", "basic", "--address", &address])?;
+            ensure!(fixed.status.success(), "{fixed:?}");
             let mut neighbours = Vec::new();
             for index in 0..NEIGHBOURS {
                 let name = format!("{SECRET}-{index}");
