@@ -8,7 +8,7 @@ use meridian_proto::{
 };
 use meridian_rt::clock;
 use meridian_topology::{
-    ClusterMap, DatabaseMode, Format, NodeId, NodeState, ReplicaRole, ShardId, ShardInfo,
+    ClusterMap, DatabaseMode, Feature, Format, NodeId, NodeState, ReplicaRole, ShardId, ShardInfo,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -367,10 +367,48 @@ impl ClusterStatus {
         })
     }
 
-    /// The first blocker, or else the first shard that falls short of its placement.
+    /// The first blocker, or else the first shard that falls short of its placement. `None` only if the cluster is known to
+    /// have neither.
     pub fn shortfall(&self) -> Option<String> {
         let blocker = self.blockers.iter().flatten().next().map(|blocker| blocker.text.clone());
-        blocker.or_else(|| self.shards.iter().find_map(ShardSummary::shortfall))
+        // A shard on all nodes of a small cluster is `Ok`, and the blockers may be those of a later map with more nodes.
+        let of_shard = |shard: &ShardSummary| shard.shortfall().or_else(|| shard.missing_copies());
+        let unknown =
+            || "the blockers are unknown: the meta leader has not heard from all nodes yet".to_owned();
+        blocker
+            .or_else(|| self.shards.iter().find_map(of_shard))
+            .or_else(|| self.nodes.iter().find_map(|node| self.failing_voter(node)))
+            .or_else(|| self.awaits_blockers().then(unknown))
+    }
+
+    /// Describes a node whose voters still count as copies, but are about to stop acknowledging writes.
+    fn failing_voter(&self, node: &NodeSummary) -> Option<String> {
+        let state =
+            node.draining.then_some("is shutting down").or(node.disk_full.then_some("has a full disk"))?;
+        let mut replicas = self.shards.iter().flat_map(|shard| &shard.replicas);
+        replicas.any(|one| one.voter && one.node == node.id).then(|| format!("node {} {state}", node.id))
+    }
+
+    /// The commit index of each shard that has a leader.
+    pub fn commit_indexes(&self) -> BTreeMap<u32, u64> {
+        self.shards.iter().filter_map(|shard| Some((shard.id, shard.committed_index?))).collect()
+    }
+
+    /// Describes the first voter that answers, and has not reached the [`ClusterStatus::commit_indexes`] of an earlier status.
+    /// The lag alone cannot tell that: under load, every follower has some.
+    pub fn voter_behind(&self, committed: &BTreeMap<u32, u64>) -> Option<String> {
+        self.shards.iter().find_map(|shard| {
+            let index = committed.get(&shard.id).copied().or(shard.committed_index)?;
+            let is_behind =
+                |one: &&ReplicaSummary| one.voter && one.applied_index.is_some_and(|applied| applied < index);
+            let node = shard.replicas.iter().find(is_behind)?.node;
+            Some(format!("the replica of shard {} on node {node} is catching up", shard.name))
+        })
+    }
+
+    /// Whether the meta leader has yet to report its blockers. One before format 5 never does.
+    pub fn awaits_blockers(&self) -> bool {
+        self.blockers.is_none() && Format::from(self.format).has(Feature::Convergence)
     }
 
     /// The leader of a shard, if a quorum follows it.
@@ -435,13 +473,16 @@ impl ShardSummary {
         let name = &self.name;
         Some(match self.state {
             ShardHealth::Ok => return None,
-            ShardHealth::FewCopies => {
-                format!("shard {name} has {} of {} copies", self.copies, self.copies_wanted)
-            }
+            ShardHealth::FewCopies => return self.missing_copies(),
             ShardHealth::FewRegions => format!("shard {name} does not survive the loss of a region"),
             ShardHealth::Diverged => format!("the replicas of shard {name} differ"),
             ShardHealth::Down => format!("shard {name} has no leader"),
         })
+    }
+
+    fn missing_copies(&self) -> Option<String> {
+        let ShardSummary { name, copies, copies_wanted, .. } = self;
+        (copies < copies_wanted).then(|| format!("shard {name} has {copies} of {copies_wanted} copies"))
     }
 
     /// Whether a quorum needs one of the chosen nodes.
@@ -561,8 +602,8 @@ mod tests {
     const SHARD: ShardId = ShardId(1);
 
     /// A shard that is to have three voters, with each node's report of its replica: `None` if it does not answer.
-    fn view(said: [Option<(Role, Option<bool>)>; 3]) -> ClusterStatus {
-        let ids = || (1..=3).map(NodeId);
+    fn view<const NODES: usize>(said: [Option<(Role, Option<bool>)>; NODES]) -> ClusterStatus {
+        let ids = || (1..=NODES as u64).map(NodeId);
         let node = |id: NodeId| (id, NodeInfo::from(Node { id: id.0, ..Node::default() }));
         let replicas = ids().map(|id| (id, ReplicaRole::Voter)).collect();
         let map = ClusterMap {
@@ -591,6 +632,42 @@ mod tests {
         // A leader of an earlier version does not report whether it has a quorum.
         let silent = view([Some((Role::Leader, None)), follower, follower]);
         assert_eq!(silent.shards[0].leader, Some(1));
+    }
+
+    #[test]
+    fn a_founder_that_is_still_alone_falls_short_without_a_blocker() {
+        let alone = ClusterStatus { blockers: Some(Vec::new()), ..view([Some((Role::Leader, Some(true)))]) };
+        assert_eq!(alone.shards[0].state, ShardHealth::Ok);
+        assert_eq!(alone.shortfall().as_deref(), Some("shard 1 has 1 of 3 copies"));
+    }
+
+    #[test]
+    fn unknown_blockers_are_a_shortfall_unless_the_leader_may_be_too_old_for_them() {
+        let follower = Some((Role::Follower, None));
+        let mut whole = view([Some((Role::Leader, Some(true))), follower, follower]);
+        whole.format = 4;
+        assert_eq!(whole.shortfall(), None);
+        whole.format = 5;
+        assert!(whole.shortfall().is_some_and(|text| text.contains("unknown")));
+        whole.blockers = Some(Vec::new());
+        assert_eq!(whole.shortfall(), None);
+    }
+
+    #[test]
+    fn a_voter_that_is_full_stopping_or_catching_up_reduces_the_redundancy() {
+        let follower = Some((Role::Follower, None));
+        let mut status = view([Some((Role::Leader, Some(true))), follower, follower]);
+        status.nodes[2].disk_full = true;
+        assert_eq!(status.shortfall().as_deref(), Some("node 3 has a full disk"));
+        status.nodes[1].draining = true;
+        assert_eq!(status.shortfall().as_deref(), Some("node 2 is shutting down"));
+
+        status.shards[0].committed_index = Some(900);
+        for (replica, applied) in status.shards[0].replicas.iter_mut().zip([900, 890, 500]) {
+            replica.applied_index = Some(applied);
+        }
+        assert_eq!(status.voter_behind(&[(SHARD.0, 500)].into()), None);
+        assert!(status.voter_behind(&[(SHARD.0, 501)].into()).is_some_and(|text| text.contains("node 3")));
     }
 
     #[test]

@@ -23,6 +23,8 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a leaderless shard is given to fail over before it is reported as down. Most elections finish in this
 /// time.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long `--strict` waits for voters to catch up, and for a new meta leader to judge the liveness of all nodes.
+const STRICT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The polling interval while waiting for a failover.
 const FAILOVER_POLL_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(100));
 
@@ -60,9 +62,20 @@ pub(crate) fn run(arguments: &StatusArguments) -> Result<(), Failure> {
         let seed = arguments.target.connect().await?;
         let polled = gather(&seed, &[], local_review).await?;
         if !arguments.watch {
-            let status = show(arguments, &seed, after_failover(&seed, polled).await).await?;
+            let polled =
+                poll_while(&seed, polled, FAILOVER_TIMEOUT, |status| !status.down().is_empty()).await;
+            let committed = polled.0.commit_indexes();
+            let is_undecided = |status: &ClusterStatus| {
+                arguments.strict
+                    && (status.awaits_blockers()
+                        || !status.down().is_empty()
+                        || status.voter_behind(&committed).is_some())
+            };
+            let polled = poll_while(&seed, polled, STRICT_TIMEOUT, is_undecided).await;
+            let status = show(arguments, &seed, polled).await?;
             judge(&status)?;
-            let shortfall = status.shortfall().filter(|_| arguments.strict);
+            let shortfall =
+                status.shortfall().or_else(|| status.voter_behind(&committed)).filter(|_| arguments.strict);
             return shortfall.map_or(Ok(()), |line| Err(Failure::blocked(line)));
         }
         let mut status = show(arguments, &seed, polled).await?;
@@ -79,10 +92,15 @@ pub(crate) fn run(arguments: &StatusArguments) -> Result<(), Failure> {
     })
 }
 
-/// Polls again while a shard is down, for at most the usual duration of a failover.
-async fn after_failover(seed: &NodeClient, mut polled: PolledStatus) -> PolledStatus {
-    let mut retry = Retry::within(FAILOVER_POLL_BACKOFF, FAILOVER_TIMEOUT);
-    while !polled.0.down().is_empty() && retry.next_poll().await.is_ok() {
+/// Polls again while the status `is_pending`, for at most `timeout`.
+async fn poll_while(
+    seed: &NodeClient,
+    mut polled: PolledStatus,
+    timeout: Duration,
+    is_pending: impl Fn(&ClusterStatus) -> bool,
+) -> PolledStatus {
+    let mut retry = Retry::within(FAILOVER_POLL_BACKOFF, timeout);
+    while is_pending(&polled.0) && retry.next_poll().await.is_ok() {
         // If the seed has failed since, its last answer is the best available.
         let Ok(next) = gather(seed, &[], local_review).await else { break };
         polled = next;
