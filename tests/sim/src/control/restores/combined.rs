@@ -93,7 +93,13 @@ impl Clients {
 
     /// The limits of the tenant while none is tightened.
     fn limits(&self) -> Limits {
-        Limits { cross_shard: self.world.scenario.cross_shard(), ..Limits::default() }
+        let total_memory_bytes = if self.divides_quota_by_size() { 1 << 30 } else { 0 };
+        Limits { cross_shard: self.world.scenario.cross_shard(), total_memory_bytes, ..Limits::default() }
+    }
+
+    /// Whether the tenant is created as by the restore of a database whose quota follows the sizes of its shards.
+    fn divides_quota_by_size(&self) -> bool {
+        self.world.scenario.seed % 3 == 2
     }
 
     /// Returns as soon as a client has seen a violation.
@@ -181,6 +187,7 @@ async fn load_and_verify(run: &Arc<Run>, clients: &Clients) -> Result<(), Violat
 
 async fn set_up(run: &Run, clients: &Clients) -> Result<(), Violation> {
     run.until_formed().await?;
+    let by_size = clients.divides_quota_by_size();
     run.change(DatabaseChange::Create {
         name: MOVED.to_owned(),
         limits: clients.limits(),
@@ -188,10 +195,18 @@ async fn set_up(run: &Run, clients: &Clients) -> Result<(), Violation> {
         placement: Placement::default(),
         spread: Draw::new(run.world.scenario.seed, 41).between(2, 3) as u32,
         reads: Default::default(),
-        closed: false,
-        quota_by_size: false,
+        closed: by_size,
+        quota_by_size: by_size,
     })
     .await?;
+    if by_size {
+        let opened = run.router.admin().force_open_database(MOVED).await;
+        opened.map_err(|error| Violation::new("progress without faults", format!("the opening: {error}")))?;
+        run.until("an open database whose quota is divided by size", |map| {
+            map.databases.get(&TENANT).is_some_and(|one| !one.never_opened && one.divides_quota_by_size())
+        })
+        .await?;
+    }
     run.schedule(run.shared.plan.backup_every_ms).await?;
     run.until("the first backup", |_| run.first_backups_ms.lock().contains_key(&TENANT)).await
 }
