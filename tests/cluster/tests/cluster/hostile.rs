@@ -195,7 +195,7 @@ mod timed {
                 // A unit of work takes several times as long in this build.
                 admin.call(&["CONFIG", "SET", "command-max-work", "10000000"])?;
             }
-            // Over several seeds, the cluster would move the hostile tenant away from its neighbours.
+            // The hostile tenant must share its shard, and automatic scaling may give a heavy database its own.
             let address = cluster.nodes()[0].listen().to_string();
             let fixed = cluster.command(&["scaling", "set", "basic", "--address", &address])?;
             ensure!(fixed.status.success(), "{fixed:?}");
