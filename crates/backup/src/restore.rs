@@ -3,7 +3,7 @@
 //! A new, empty or rewound database is closed until it has all its keys. Any other gets its users last.
 
 mod clock;
-mod expiries;
+mod evictions;
 mod memory;
 mod plan;
 mod settings;
@@ -24,6 +24,7 @@ use crate::{
     error::interruptible, format_time, requested::record::JobRecord,
 };
 use clock::ClusterClock;
+use evictions::EvictionCounters;
 use plan::KeyCount;
 pub(crate) use plan::has_lost_shard;
 pub use plan::{RestoreOptions, RestoreTask};
@@ -61,10 +62,23 @@ pub struct RestoredDatabase {
     pub created: bool,
     /// Its keys and function libraries.
     pub counts: RestoreCounts,
+    /// The keys that it has lost to eviction while it was written, restored or not. `None` if their number is unknown.
+    pub evicted: Option<u64>,
     /// Its users.
     pub users: RestoredUsers,
     /// Its settings.
     pub settings: RestoredSettings,
+}
+
+impl RestoredDatabase {
+    /// Describes its evictions, unless there were certainly none.
+    pub fn eviction_warning(&self) -> Option<String> {
+        match self.evicted {
+            Some(0) => None,
+            Some(keys) => Some(format!("{keys} keys were evicted at a memory limit")),
+            None => Some("a memory limit may have evicted keys, which could not be counted".to_owned()),
+        }
+    }
 }
 
 impl Restore<'_> {
@@ -218,6 +232,18 @@ impl Restore<'_> {
         Ok(users)
     }
 
+    /// The keys that a database has evicted since the reading `before`, if that is known. Warns of limits that it has reached.
+    async fn count_evictions(
+        &self,
+        name: &str,
+        id: DatabaseId,
+        before: Option<EvictionCounters>,
+    ) -> Option<u64> {
+        let after = EvictionCounters::read(&self.cluster.router, id).await?;
+        after.warnings(name).iter().for_each(|warning| self.store.reporter.note(warning));
+        after.since(&before?)
+    }
+
     async fn restore_database(
         &mut self,
         task: &RestoreTask,
@@ -249,6 +275,7 @@ impl Restore<'_> {
         } else if job.is_some() {
             writer.token = Some(cluster.admin.claim_database(name).await?);
         }
+        let counters_before = Box::pin(EvictionCounters::read(&cluster.router, id)).await;
         let total = saved.keys;
         store.reporter.report(BackupEvent::Restored { database: name, keys: 0, total });
         let mut source = KeySource {
@@ -273,18 +300,15 @@ impl Restore<'_> {
         });
         read.await?;
         writer.finish().await?;
-        if let Some((fence, _)) = &closed {
-            writer.count_evicted(fence).await?;
-        }
         writer.restore_catalog().await?;
-        self.warn_of_quota(name, writer.bytes);
+        let evicted = Box::pin(self.count_evictions(name, id, counters_before)).await;
         let (fence, users) = match closed {
             Some((fence, users)) => (Some(fence), users),
             // Users come last, so that applications cannot log in before all their data is there.
             None => (None, users::restore(cluster, task, id).await?),
         };
         let restored =
-            RestoredDatabase { name: name.clone(), created, counts: writer.counts, users, settings };
+            RestoredDatabase { name: name.clone(), created, counts: writer.counts, evicted, users, settings };
         if let Some(job) = job {
             job.commit_restored(&restored, saved.bytes).await?;
         }

@@ -47,11 +47,7 @@ impl ClusterClock {
 
     /// Whether an expiry, in Unix milliseconds, has passed.
     pub(super) fn has_passed(&self, expires_at: Option<u64>) -> bool {
-        expires_at.is_some_and(|at| at <= self.now_ms())
-    }
-
-    /// The time in Unix milliseconds.
-    pub(super) fn now_ms(&self) -> u64 {
-        self.read_ms.saturating_add(u64::try_from(self.read_at.elapsed().as_millis()).unwrap_or(u64::MAX))
+        let elapsed_ms = || u64::try_from(self.read_at.elapsed().as_millis()).unwrap_or(u64::MAX);
+        expires_at.is_some_and(|at| at <= self.read_ms.saturating_add(elapsed_ms()))
     }
 }

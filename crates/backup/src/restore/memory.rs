@@ -11,16 +11,16 @@ use super::{KeySource, Restore, RestoreTask};
 use crate::{BackupError, ByteThrottle, config, restore_test::test_restore};
 
 /// About the memory that a key takes besides its name and its value.
-pub(super) const KEY_OVERHEAD_BYTES: u64 = 48;
+const KEY_OVERHEAD_BYTES: u64 = 48;
 
 type ShardBytes = BTreeMap<ShardId, u64>;
 
-fn evicts(policy: &str) -> bool {
+pub(super) fn evicts(policy: &str) -> bool {
     !["", "noeviction"].contains(&policy)
 }
 
 /// Whether a policy can always make room. The `volatile` ones find no key to evict if none expires.
-fn makes_room(policy: &str) -> bool {
+pub(super) fn makes_room(policy: &str) -> bool {
     policy.starts_with("allkeys")
 }
 
@@ -34,6 +34,16 @@ fn evenly(database: &Database, bytes: u64) -> ShardBytes {
 fn bytes_on(map: &ClusterMap, node: NodeId, parts: &ShardBytes) -> u64 {
     let is_held = |shard| map.shards.get(shard).is_some_and(|info| info.replicas.contains_key(&node));
     parts.iter().filter(|(shard, _)| is_held(*shard)).map(|(_, bytes)| *bytes).fold(0, u64::saturating_add)
+}
+
+/// The bytes of the `counted` databases on the fullest of the nodes that get a part of the `restored` one.
+fn fullest_node<'p>(
+    map: &ClusterMap,
+    restored: &ShardBytes,
+    counted: impl Iterator<Item = &'p ShardBytes> + Clone,
+) -> u64 {
+    let held = |node| counted.clone().map(|parts| bytes_on(map, node, parts)).fold(0, u64::saturating_add);
+    map.nodes.keys().copied().filter(|node| bytes_on(map, *node, restored) > 0).map(held).max().unwrap_or(0)
 }
 
 impl Restore<'_> {
@@ -86,28 +96,19 @@ impl Restore<'_> {
             parts.values_mut().for_each(|bytes| *bytes = limit.min(*bytes));
         }
         let Some((limit_per_node, nodes_evict)) = node_limit else { return Ok(()) };
-        match self.fullest_node(&map, id, &parts).await? {
-            needed if needed <= limit_per_node => {}
-            _ if nodes_evict => warn("the `maxmemory` of a node"),
-            needed => return Err(BackupError::NodeTooSmall { needed, limit: limit_per_node }),
+        // `maxmemory` evicts only from databases without a quota.
+        let is_kept = |one: &Database| !nodes_evict || one.memory_limit() > 0;
+        let others = self.other_databases(id).await?;
+        let all = || others.iter().map(|(other, parts)| (other, parts)).chain([(database, &parts)]);
+        let needed =
+            fullest_node(&map, &parts, all().filter(|(one, _)| is_kept(one)).map(|(_, parts)| parts));
+        if needed > limit_per_node {
+            return Err(BackupError::NodeTooSmall { needed, limit: limit_per_node });
+        }
+        if fullest_node(&map, &parts, all().map(|(_, parts)| parts)) > limit_per_node {
+            warn("the `maxmemory` of a node");
         }
         Ok(())
-    }
-
-    /// Warns if a database that is about to be opened for the first time holds more than its quota. `bytes` is an estimate.
-    pub(super) fn warn_of_quota(&self, name: &str, bytes: u64) {
-        let map = self.cluster.router.map();
-        let Some((_, database)) = map.database_named(name).filter(|(_, one)| one.never_opened) else {
-            return;
-        };
-        let limit = database.memory_limit();
-        if limit > 0 && bytes > limit {
-            let effect = if evicts(&database.limits.eviction) { "evicts keys" } else { "gets OOM" };
-            self.store.reporter.note(&format!(
-                "warning: {name} has about {bytes} bytes of keys and a quota of {limit}, so its next write {effect}: \
-                 `meridian db alter {name}` raises the quota"
-            ));
-        }
     }
 
     /// Splits the `bytes` of the restored keys by their sizes in the backup. Hash tags may put most of them on one shard.
@@ -161,13 +162,8 @@ impl Restore<'_> {
         Ok(settings.get("maxmemory").and_then(|bytes| Some((bytes.parse().ok()?, may_evict))))
     }
 
-    /// The bytes on the fullest of a database's nodes, once its shards have these sizes.
-    async fn fullest_node(
-        &self,
-        map: &ClusterMap,
-        id: DatabaseId,
-        parts: &ShardBytes,
-    ) -> Result<u64, BackupError> {
+    /// All databases but `id`, with their estimated sizes.
+    async fn other_databases(&self, id: DatabaseId) -> Result<Vec<(Database, ShardBytes)>, BackupError> {
         let listed = self.cluster.admin.list_databases(None).await?;
         let others = listed.iter().filter(|one| one.id != id);
         if let Some(unknown) = others.clone().find(|one| one.size.value().is_none()) {
@@ -176,12 +172,10 @@ impl Restore<'_> {
                 "warning: the size of {name} is unknown, so the keys may exceed the `maxmemory` of a node"
             ));
         }
-        let others: Vec<ShardBytes> =
-            others.map(|one| evenly(&one.database, one.estimated_size().memory_bytes)).collect();
-        let held = |node| {
-            others.iter().chain([parts]).map(|parts| bytes_on(map, node, parts)).fold(0, u64::saturating_add)
-        };
-        let own = map.nodes.keys().copied().filter(|node| bytes_on(map, *node, parts) > 0);
-        Ok(own.map(held).max().unwrap_or(0))
+        Ok(others
+            .map(|one| {
+                (Database::clone(&one.database), evenly(&one.database, one.estimated_size().memory_bytes))
+            })
+            .collect())
     }
 }

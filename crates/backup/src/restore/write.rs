@@ -19,7 +19,7 @@ use meridian_rt::{Backoff, Retry, random, retry::Expired};
 use meridian_topology::{DatabaseId, ExistingKeys, Feature, ShardId, slot_of};
 use meridian_transfer::{DB_INDEX_COUNT, DatabaseError, DatabaseHandle, DatabaseReply, name_in_slot};
 
-use super::{RestoreTask, clock::ClusterClock, expiries::ExpiryHistogram, memory::KEY_OVERHEAD_BYTES};
+use super::{RestoreTask, clock::ClusterClock};
 use crate::BackupError;
 
 /// A batch ends with the key that reaches this many bytes or keys.
@@ -41,23 +41,8 @@ pub struct RestoreCounts {
     pub expired: u64,
     /// Keys that were skipped because the database has keys of their names.
     pub kept: u64,
-    /// Written keys that were gone before the database was opened, although they had not expired. Only counted if it was
-    /// closed.
-    pub evicted: u64,
-    /// Further keys that were gone then, and may be hashes whose last field had expired.
-    pub evicted_or_emptied: u64,
     /// Function libraries that were loaded.
     pub libraries: u64,
-}
-
-impl RestoreCounts {
-    /// The written keys that were gone before the database was opened, each count with its description.
-    pub fn losses(self) -> [(u64, &'static str); 2] {
-        [
-            (self.evicted, "keys were evicted at a memory limit"),
-            (self.evicted_or_emptied, "keys were evicted, or were hashes whose fields had all expired"),
-        ]
-    }
 }
 
 /// Writes the items of one RDB file.
@@ -78,11 +63,6 @@ pub(super) struct KeyWriter<'r> {
     staged: Option<StagedKey>,
     /// The encoded catalog of search indexes, until the keys are written.
     catalog: Option<Vec<u8>>,
-    expiries: ExpiryHistogram,
-    /// The written hashes whose fields expire, which end at unknown times.
-    expiring_hashes: u64,
-    /// About the memory that the written keys take.
-    pub(super) bytes: u64,
     pub(super) counts: RestoreCounts,
 }
 
@@ -135,9 +115,6 @@ impl<'r> KeyWriter<'r> {
             in_flight: FuturesUnordered::new(),
             staged: None,
             catalog: None,
-            expiries: ExpiryHistogram::new(clock),
-            expiring_hashes: 0,
-            bytes: 0,
             counts: RestoreCounts::default(),
         }
     }
@@ -147,7 +124,6 @@ impl<'r> KeyWriter<'r> {
     /// # Errors
     /// If a shard rejects a write, as when its memory is full, or is unavailable for [`RETRY_TIMEOUT`].
     pub(super) async fn write(&mut self, item: RdbItem) -> Result<(), BackupError> {
-        let has_expiring_fields = item.has_expiring_fields();
         match item {
             RdbItem::Database(number) => {
                 let db_index = u8::try_from(number).ok().filter(|number| *number < DB_INDEX_COUNT);
@@ -165,13 +141,11 @@ impl<'r> KeyWriter<'r> {
             RdbItem::Library(code) => self.load_library(&code).await,
             RdbItem::Piece { key, payload, expires_at, is_last } => {
                 let mut staged = self.staged.take().unwrap_or_else(|| StagedKey::for_key(&key));
-                self.bytes += payload.len() as u64;
                 let length = staged.length.to_string();
                 let args: [&[u8]; 3] = [&staged.name, &payload, length.as_bytes()];
                 let reply = self.execute_once(&key, EngineCommand::RestorePiece, &args).await?;
                 staged.length = reply.as_integer().ok_or_else(|| malformed(&key))?;
                 if is_last {
-                    self.note_key(&key, expires_at, has_expiring_fields);
                     return self.rename_staged(&staged, &key, expires_at).await;
                 }
                 self.staged = Some(staged);
@@ -182,8 +156,6 @@ impl<'r> KeyWriter<'r> {
                 Ok(())
             }
             RdbItem::Key { key, payload, expires_at } => {
-                self.note_key(&key, expires_at, has_expiring_fields);
-                self.bytes += payload.len() as u64;
                 let (link, route) = self.route(&key)?;
                 let call = self.call_on(route);
                 let batch =
@@ -202,12 +174,6 @@ impl<'r> KeyWriter<'r> {
         }
     }
 
-    fn note_key(&mut self, key: &[u8], expires_at: Option<u64>, has_expiring_fields: bool) {
-        self.expiries.add(expires_at);
-        self.expiring_hashes += u64::from(has_expiring_fields);
-        self.bytes += key.len() as u64 + KEY_OVERHEAD_BYTES;
-    }
-
     /// Sends the remaining batches, and waits until all are acknowledged.
     ///
     /// # Errors
@@ -217,24 +183,6 @@ impl<'r> KeyWriter<'r> {
             self.send(route).await?;
         }
         self.wait_for_fewer_than(1).await
-    }
-
-    /// Counts the written keys that a memory limit has evicted from a closed database.
-    ///
-    /// # Errors
-    /// If a shard is unavailable for [`RETRY_TIMEOUT`].
-    pub(super) async fn count_evicted(&mut self, closed: &ClosedDatabase) -> Result<(), BackupError> {
-        let mut retry = Retry::within(WRITE_BACKOFF, RETRY_TIMEOUT);
-        let present = loop {
-            match count_closed(self.router, closed).await {
-                Ok(keys) => break keys,
-                Err(error) => retry.wait().await.map_err(|Expired| error)?,
-            }
-        };
-        let gone = self.counts.keys.saturating_sub(present + self.expiries.possibly_expired());
-        self.counts.evicted_or_emptied = gone.min(self.expiring_hashes);
-        self.counts.evicted = gone - self.counts.evicted_or_emptied;
-        Ok(())
     }
 
     /// Defines the file's search indexes. Existing ones of the same names are treated like libraries.

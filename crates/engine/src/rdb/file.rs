@@ -68,14 +68,6 @@ pub enum RdbItem {
     },
 }
 
-impl RdbItem {
-    /// Whether it is, or belongs to, a hash with fields that expire.
-    pub fn has_expiring_fields(&self) -> bool {
-        let (RdbItem::Key { payload, .. } | RdbItem::Piece { payload, .. }) = self else { return false };
-        matches!(payload.first(), Some(&(kind::HASH_METADATA_EARLY..=kind::HASH_LISTPACK_EX)))
-    }
-}
-
 /// A streaming reader of an RDB file.
 #[derive(Debug)]
 pub struct RdbFile<R> {

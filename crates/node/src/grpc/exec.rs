@@ -256,6 +256,7 @@ pub fn statistics(shard: &Shard, databases: &[DatabaseId]) -> ShardStatistics {
         values_to_free,
         followers: followers.collect(),
         indexes: shard.index_statistics(),
+        term: Some(status.term),
     }
 }
 

@@ -9,7 +9,7 @@ use std::{
 use futures_util::future::join_all;
 use meridian_proto::exec::{
     AwaitReplicasRequest, EndScriptsRequest, HotKeysReport, HotKeysRequest, ShardStatistics,
-    StatisticsRequest, exec_service_client::ExecServiceClient,
+    StatisticsRequest, StatisticsResponse, exec_service_client::ExecServiceClient,
 };
 use meridian_rt::{Backoff, Retry, clock::Instant};
 use meridian_topology::{DatabaseId, Feature, NodeId, ShardId};
@@ -46,6 +46,20 @@ impl Router {
         let own = self.replicas_here().map(|replicas| replicas.statistics(&self.served().databases()));
         let own = own.unwrap_or_default();
         self.shard_stats.shards(own, Instant::now())
+    }
+
+    /// The current statistics of a shard, for the default database and `database`. Unlike [`Router::statistics`], it never
+    /// returns an earlier report. `None` if no leader answers.
+    #[meridian_rt::boxed]
+    pub async fn leader_statistics(&self, shard: ShardId, database: DatabaseId) -> Option<ShardStatistics> {
+        let (leader, _) = self.ask_all(shard).await?;
+        let shards = if self.node() == Some(leader) {
+            self.replicas_here()?.statistics(&[database])
+        } else {
+            let request = StatisticsRequest { databases: vec![database.0], ..StatisticsRequest::default() };
+            self.request_statistics(leader, request).await?.shards
+        };
+        shards.into_iter().find(|one| one.shard == shard.0)
     }
 
     /// Whether a node has not answered this process for some seconds.
@@ -93,7 +107,6 @@ impl Router {
     }
 
     async fn statistics_of(&self, node: NodeId) -> Option<Vec<ShardStatistics>> {
-        let mut client = ExecServiceClient::new(self.channel(node)?);
         // Only a process without a node attaches its reports: a node reports to `meridian status` itself.
         let is_alone = self.node().is_none();
         let refused = is_alone.then(|| self.cross_slot().own());
@@ -103,18 +116,27 @@ impl Router {
         let activity = self.served().activity().pending(node).filter(|_| is_alone);
         let last_sample =
             activity.as_ref().and_then(|activity| activity.samples.last()).map(|last| last.sequence);
-        let request = self.for_this_cluster(StatisticsRequest { refused, served, databases, activity });
-        match tokio::time::timeout(STATISTICS_TIMEOUT, client.statistics(request)).await {
-            Ok(Ok(response)) => {
-                let response = response.into_inner();
-                if has_usage {
-                    self.served().take_loads(response.loads);
-                }
-                if let Some(sequence) = last_sample {
-                    self.served().activity().delivered(node, sequence);
-                }
-                Some(response.shards)
-            }
+        let request = StatisticsRequest { refused, served, databases, activity };
+        let response = self.request_statistics(node, request).await?;
+        if has_usage {
+            self.served().take_loads(response.loads);
+        }
+        if let Some(sequence) = last_sample {
+            self.served().activity().delivered(node, sequence);
+        }
+        Some(response.shards)
+    }
+
+    async fn request_statistics(
+        &self,
+        node: NodeId,
+        request: StatisticsRequest,
+    ) -> Option<StatisticsResponse> {
+        let mut client = ExecServiceClient::new(self.channel(node)?);
+        match tokio::time::timeout(STATISTICS_TIMEOUT, client.statistics(self.for_this_cluster(request)))
+            .await
+        {
+            Ok(Ok(response)) => Some(response.into_inner()),
             Ok(Err(status)) => {
                 tracing::debug!(%node, %status, "the request for statistics failed");
                 None

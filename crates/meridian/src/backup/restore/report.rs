@@ -91,9 +91,9 @@ impl RestoreReport {
         restored: &RestoredDatabase,
     ) -> Result<(), Failure> {
         self.add(origin, &text(restored), restored_json(restored))?;
-        if restored.counts.evicted > 0 {
+        if let Some(warning) = restored.eviction_warning() {
             output::note(&format!(
-                "warning: {} lacks keys of its backup: raise its quota or `maxmemory`, and restore it with --rewind",
+                "warning: {}: {warning}. For all keys of the backup, raise its quota or `maxmemory`, and restore it again",
                 restored.name
             ));
         }
@@ -146,7 +146,7 @@ impl RestoreReport {
 }
 
 fn text(restored: &RestoredDatabase) -> String {
-    let RestoreCounts { keys, expired, kept, libraries, .. } = restored.counts;
+    let RestoreCounts { keys, expired, kept, libraries } = restored.counts;
     let RestoredUsers { added, withheld, .. } = &restored.users;
     let created = if restored.created { "created, " } else { "" };
     let mut text = format!("{}: {created}{keys} keys", restored.name);
@@ -155,8 +155,9 @@ fn text(restored: &RestoredDatabase) -> String {
         (added.len() as u64, "users"),
         (kept, "existing keys were kept"),
         (expired, "keys had expired"),
+        (restored.evicted.unwrap_or(0), "keys were evicted"),
     ];
-    for (count, label) in restored.counts.losses().into_iter().chain(counts).filter(|(count, _)| *count > 0) {
+    for (count, label) in counts.into_iter().filter(|(count, _)| *count > 0) {
         text += &format!(", {count} {label}");
     }
     let others = restored.users.conflicting();
@@ -177,15 +178,14 @@ fn text(restored: &RestoredDatabase) -> String {
 }
 
 fn restored_json(restored: &RestoredDatabase) -> Value {
-    let RestoredDatabase { name, created, counts, users, settings } = restored;
+    let RestoredDatabase { name, created, counts, evicted, users, settings } = restored;
     json!({
         "name": name,
         "created": created,
         "keys": counts.keys,
         "expired": counts.expired,
         "kept": counts.kept,
-        "evicted": counts.evicted,
-        "evicted_or_emptied": counts.evicted_or_emptied,
+        "evicted": evicted,
         "libraries": counts.libraries,
         "users": users.added,
         "users_left_out": users.left_out,

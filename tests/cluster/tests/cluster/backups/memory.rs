@@ -60,7 +60,8 @@ fn a_full_cache_makes_room_for_a_database_with_a_quota() -> Result<()> {
     done(run(&dev, &format!("create {place}"))?)?;
     dev.client()?.call(&words("CONFIG SET maxmemory 8mb maxmemory-policy allkeys-random"))?;
     ["first", "second"].into_iter().try_for_each(|prefix| fill(&mut dev.client()?, prefix))?;
-    done(run(&dev, &format!("restore {place} --db shop --as copy"))?)?;
+    let notes = refused(&run(&dev, &format!("restore {place} --db shop --as copy"))?, 0)?;
+    ensure!(notes.contains("near `maxmemory`"), "{notes}");
     ensure!(count(&mut client(&dev, "copy")?)? == KEYS);
     Ok(())
 }
@@ -94,9 +95,55 @@ fn evicted_keys_and_missing_shards_are_reported() -> Result<()> {
     small.client()?.call(&words("CONFIG SET maxmemory 1mb maxmemory-policy allkeys-lru"))?;
     let output = run(&small, &format!("restore {place} --json"))?;
     let notes = String::from_utf8_lossy(&output.stderr).into_owned();
-    ensure!(notes.contains("its 2 shards") && notes.contains("lacks keys of its backup"), "{notes}");
+    ensure!(notes.contains("its 2 shards") && notes.contains("keys were evicted"), "{notes}");
     let restored: Json = serde_json::from_str(&done(output)?)?;
     let evicted = restored["databases"][0]["evicted"].as_i64().context("no count")?;
-    ensure!(evicted > 0 && evicted + count(&mut small.client()?)? <= KEYS, "{restored}");
+    ensure!(evicted > 0 && evicted + count(&mut small.client()?)? == KEYS, "{restored}");
+    Ok(())
+}
+
+#[test]
+fn evictions_from_an_open_database_are_counted_although_it_has_other_keys() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().display();
+    let dev = Dev::start(&["--nodes", "1"])?;
+    ask(&dev, "db create cache --memory 4mb --eviction allkeys-lru")?;
+    let mut cache = client(&dev, "cache")?;
+    fill(&mut cache, "old")?;
+    done(run(&dev, &format!("create {place}"))?)?;
+    let restore = || -> Result<i64> {
+        let output = done(run(&dev, &format!("restore {place} --db cache --replace --json"))?)?;
+        serde_json::from_str::<Json>(&output)?["databases"][0]["evicted"].as_i64().context(output)
+    };
+    ensure!(restore()? == 0);
+    cache.call(&["FLUSHALL"])?;
+    // These evictions precede the restore, and the deletions end them.
+    ["new", "newer"].into_iter().try_for_each(|prefix| fill(&mut cache, prefix))?;
+    (0..10).try_for_each(|index| cache.call(&["DEL", &format!("newer{}", KEYS - 1 - index)]).map(drop))?;
+    let before = count(&mut cache)?;
+    let evicted = restore()?;
+    let lost = before + KEYS - count(&mut cache)?;
+    ensure!(evicted > 0 && evicted == lost, "{evicted} reported, {lost} lost");
+    Ok(())
+}
+
+#[test]
+fn a_rewind_is_refused_if_maxmemory_cannot_evict_the_keys_that_exceed_it() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().display();
+    let dev = Dev::start(&["--nodes", "1"])?;
+    ask(&dev, "db create shop --memory 8mb")?;
+    let mut shop = client(&dev, "shop")?;
+    fill(&mut shop, "key")?;
+    done(run(&dev, &format!("create {place}"))?)?;
+    shop.call(&["FLUSHALL"])?;
+    shop.call(&["SET", "newer", "value"])?;
+    dev.client()?.call(&words("CONFIG SET maxmemory 1mb maxmemory-policy allkeys-lru"))?;
+    let output = run(&dev, &format!("restore {place} --db shop --rewind"))?;
+    ensure!(
+        !output.status.success() && String::from_utf8_lossy(&output.stderr).contains("maxmemory"),
+        "{output:?}"
+    );
+    ensure!(count(&mut shop)? == 1);
     Ok(())
 }
