@@ -218,7 +218,34 @@ impl Survivors {
             }
             Ok(names)
         };
-        self.at_any_node("a slot move cannot be cancelled", attempt).await
+        let names = self.at_any_node("a slot move cannot be cancelled", attempt).await?;
+        if !names.is_empty() {
+            self.await_current_map(alive).await?;
+        }
+        Ok(names)
+    }
+
+    /// Waits until the nodes that will continue `groups` have the meta leader's map. A source refuses the cutover of a
+    /// cancelled move only once its own map says so.
+    async fn await_current_map(&self, groups: &[&LeaderlessGroup]) -> Result<(), RecoveryError> {
+        const STEP: &str = "the cancellation of a slot move does not reach its shards";
+        let view = |client: NodeClient| async move { client.leader_members(SURVIVOR_CALL_TIMEOUT).await };
+        let epoch = self.at_any_node(STEP, view).await?.map.epoch;
+        let nodes: BTreeSet<NodeId> =
+            groups.iter().filter_map(|group| Some(group.logs.first()?.node)).collect();
+        for (node, client) in &self.clients {
+            let attempt = || async {
+                let map = client.status(SURVIVOR_CALL_TIMEOUT).await?.map;
+                match map.is_some_and(|map| map.epoch >= epoch.0) {
+                    true => Ok(()),
+                    false => Err(AdminError::NotApplied(format!("node {node} has an older cluster map"))),
+                }
+            };
+            if nodes.contains(node) {
+                retry_step(STEP, attempt).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Waits until the shards have saved and removed their keys in the slots of others.

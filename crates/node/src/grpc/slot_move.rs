@@ -14,7 +14,7 @@ use meridian_proto::{
     },
 };
 use meridian_router::{limits::MESSAGE_BYTES, local::Replica};
-use meridian_topology::{DatabaseId, ShardId, SlotMove};
+use meridian_topology::{Database, DatabaseId, ShardId, SlotMove};
 use tonic::{Request, Response, Status, service::Routes};
 
 use crate::{
@@ -105,8 +105,17 @@ pub(crate) async fn read(member: &Member, request: ReadRequest) -> Result<ReadRe
     Ok(ReadResponse { chunk: lent.chunk.into(), last: lent.is_last })
 }
 
+fn is_cancelled(database: &Database, version: u64) -> bool {
+    database.moving.as_ref().is_some_and(|moving| moving.version == version && moving.given_up)
+}
+
 pub(crate) async fn close(member: &Member, request: CloseRequest) -> Result<CloseResponse, Status> {
     let (shard, database, version) = led(member, request.r#move)?;
+    if member.current_map.map().databases.get(&database).is_some_and(|known| is_cancelled(known, version)) {
+        // The target's map may lag. A recovered source has closed its slots without waiting for prepared transactions, so
+        // their commits would miss the last changes, and be dropped with the slots.
+        return Err(Status::failed_precondition("the move has been cancelled"));
+    }
     let order = SlotMoveOrder::Close { version, have: request.have };
     match shard.order(database, order).await.map_err(status)? {
         SlotMoveOutcome::Rest(rest) => Ok(CloseResponse { rest, left_bytes: 0 }),
@@ -143,5 +152,28 @@ pub(crate) async fn end(member: &Member, request: EndRequest) -> Result<EndRespo
             Ok(member.peers.slots(leader)?.end(request).await?.into_inner())
         }
         Err(error) => Err(Status::unavailable(error.to_string())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_topology::{SlotMap, all_slots};
+
+    use super::*;
+
+    #[test]
+    fn a_cancellation_stops_only_the_cutover_of_its_own_move() {
+        let mut database = Database::new("shop", SlotMap::spread(&[ShardId(1)]));
+        assert!(!is_cancelled(&database, 2), "the source's map may lag too");
+        for given_up in [false, true] {
+            database.moving = Some(SlotMove {
+                version: 2,
+                from: ShardId(1),
+                to: ShardId(2),
+                runs: vec![all_slots()],
+                given_up,
+            });
+            assert_eq!((is_cancelled(&database, 2), is_cancelled(&database, 3)), (given_up, false));
+        }
     }
 }
