@@ -68,6 +68,9 @@ pub fn with_shortest_doubles(spec: &CommandSpec, text: &str) -> String {
     let parts = text.split_inclusive(is_end).map(|part| {
         let number = part.trim_end_matches(is_end);
         let double = number.parse::<f64>().ok().filter(|_| number.contains(['.', 'e']) || number.len() > 15);
+        // Coordinates have 17 decimal places there, so one near 0 loses digits.
+        let rounded = |double: f64| format!("{double:.17}").parse().expect("a printed number");
+        let double = double.map(|double| if spec.group == Group::Geo { rounded(double) } else { double });
         double.map_or_else(|| part.to_owned(), |double| format!("{double}{}", &part[number.len()..]))
     });
     parts.collect()

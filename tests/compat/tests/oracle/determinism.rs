@@ -37,7 +37,7 @@ use log::Log;
 use slot_move::Mover;
 use transactions::Coordinator;
 
-const SEEDS: u64 = 5;
+const SEEDS: u64 = 6;
 const ENTRIES: usize = 2500;
 /// Up to here a log has the format that its seed chooses; then the cluster is upgraded.
 const UPGRADE_AT: usize = 500;
@@ -91,6 +91,7 @@ fn run(seed: u64, digests: &mut String, coverage: &mut Coverage) {
     let mut mover = Mover::new(seed);
     let mut coordinator = Coordinator::new(seed);
     let mut random = StdRng::seed_from_u64(seed);
+    let mut first_backup = Backup::empty();
     let mut last_backup = Backup::empty();
     for at in 1..=ENTRIES {
         if at == UPGRADE_AT {
@@ -109,7 +110,10 @@ fn run(seed: u64, digests: &mut String, coverage: &mut Coverage) {
         if at.is_multiple_of(PER_BACKUP) && !mover.may_be_closed() {
             coordinator.finish(&mut logs);
             let backup = Backup::take(&mut logs, mover.owners);
-            last_backup.assert_leads_to(&backup, &logs, seed);
+            match std::mem::take(&mut mover.needs_base) {
+                true => first_backup = backup.clone(),
+                false => last_backup.assert_leads_to(&backup, &logs, seed),
+            }
             last_backup = backup;
         }
         if at.is_multiple_of(PER_DIGEST) {
@@ -122,8 +126,9 @@ fn run(seed: u64, digests: &mut String, coverage: &mut Coverage) {
         mover.step(&mut logs);
         logs[mover.owners[0]].step();
     }
-    let backup = Backup::take(&mut logs, mover.owners);
-    Backup::empty().assert_leads_to(&backup, &logs, seed);
+    if !mover.needs_base {
+        first_backup.assert_leads_to(&Backup::take(&mut logs, mover.owners), &logs, seed);
+    }
     let slot_move =
         [("moves", mover.finished), ("moves given up", mover.given_up), ("late closes", mover.postponed)];
     for (event, count) in

@@ -15,6 +15,7 @@
 //! - the digits of doubles: Redis 7.0 prints 17;
 //! - which members ZRANDMEMBER draws;
 //! - the payloads of DUMP, whose encodings are a matter of [`crate::dump`];
+//! - PFDEBUG DECODE of a damaged value that ends within an opcode: Redis reads a byte past the end;
 //! - PFSELFTEST is not tried: Redis takes seconds for it;
 //! - commands that may wait are not tried, as nobody would wake them;
 //! - DBSIZE where keys fell due: Redis counts those that it has not yet looked at.
@@ -179,7 +180,8 @@ impl Pair {
             }
             return;
         }
-        if spec.name == "OBJECT|ENCODING" && theirs == b"$8\r\nskiplist\r\n" && self.sorted() {
+        let was_converted = spec.name == "OBJECT|ENCODING" && theirs == b"$8\r\nskiplist\r\n";
+        if was_converted && self.sorted() || spec.name == "PFDEBUG" && has_overread(&ours, &theirs) {
             return;
         }
         if spec.name.starts_with("SORT")
@@ -318,6 +320,13 @@ fn is_tried(spec: &CommandSpec) -> bool {
 fn is_comparable(spec: &CommandSpec, call: &Call) -> bool {
     let needed = 1 + spec.docs.args.iter().filter(|arg| !arg.flags.contains(ArgFlags::OPTIONAL)).count();
     crate::redis_knows_all(spec) || call.len() <= needed
+}
+
+/// Whether Redis has decoded one more run of a HyperLogLog, whose low byte is the terminator of the string.
+fn has_overread(ours: &[u8], theirs: &[u8]) -> bool {
+    let (Value::Bulk(ours), Value::Bulk(theirs)) = (value(ours), value(theirs)) else { return false };
+    let run = theirs.strip_prefix(&ours[..]).and_then(|rest| rest.strip_prefix(b" Z:"));
+    run.is_some_and(|run| String::from_utf8_lossy(run).parse::<u16>().is_ok_and(|length| length % 256 == 1))
 }
 
 fn owned(line: &[&[u8]]) -> Call {

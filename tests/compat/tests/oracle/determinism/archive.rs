@@ -11,6 +11,7 @@ use super::{
 use crate::changes::data::{Data, backup};
 
 /// A backup of the database.
+#[derive(Clone)]
 pub(super) struct Backup {
     bases: Vec<ReplayBase>,
     items: Vec<RdbItem>,

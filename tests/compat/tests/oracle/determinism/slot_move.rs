@@ -20,6 +20,9 @@ pub(super) struct Mover {
     pub(super) given_up: usize,
     /// How often too many changes were left to close the slots.
     pub(super) postponed: usize,
+    /// A recovery has closed slots under a prepared transaction, whose commit then has no change records. No replay needs
+    /// them: a recovery begins a new timeline, and its first backup waits for that commit.
+    pub(super) needs_base: bool,
 }
 
 struct Move {
@@ -69,7 +72,16 @@ fn drop_by_recovery(source: &mut Log, version: u64, runs: Vec<SlotRange>) -> Sta
 impl Mover {
     pub(super) fn new(seed: u64) -> Mover {
         let random = StdRng::seed_from_u64(seed);
-        Mover { random, owners: [0, 0], version: 1, in_flight: None, finished: 0, given_up: 0, postponed: 0 }
+        Mover {
+            random,
+            owners: [0, 0],
+            version: 1,
+            in_flight: None,
+            finished: 0,
+            given_up: 0,
+            postponed: 0,
+            needs_base: false,
+        }
     }
 
     /// Takes the next step, or begins a move.
@@ -87,6 +99,7 @@ impl Mover {
         let recovers = source.format.has(Feature::StaleSurvivors) && self.random.random_bool(0.3);
         current.stage = match current.stage.clone() {
             Stage::Copy if gives_up && recovers => {
+                self.needs_base |= source.engine.has_prepared_writes(DatabaseId::DEFAULT);
                 done(source, &SlotMoveOrder::Suspend { version, to: SHARDS[1 - from], runs });
                 Stage::Refuse
             }
