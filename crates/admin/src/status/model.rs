@@ -383,8 +383,9 @@ impl ClusterStatus {
 
     /// Describes a node whose voters still count as copies, but are about to stop acknowledging writes.
     fn failing_voter(&self, node: &NodeSummary) -> Option<String> {
+        // A node with a full disk is draining too.
         let state =
-            node.draining.then_some("is shutting down").or(node.disk_full.then_some("has a full disk"))?;
+            node.disk_full.then_some("has a full disk").or(node.draining.then_some("is shutting down"))?;
         let mut replicas = self.shards.iter().flat_map(|shard| &shard.replicas);
         replicas.any(|one| one.voter && one.node == node.id).then(|| format!("node {} {state}", node.id))
     }
@@ -657,7 +658,7 @@ mod tests {
     fn a_voter_that_is_full_stopping_or_catching_up_reduces_the_redundancy() {
         let follower = Some((Role::Follower, None));
         let mut status = view([Some((Role::Leader, Some(true))), follower, follower]);
-        status.nodes[2].disk_full = true;
+        (status.nodes[2].disk_full, status.nodes[2].draining) = (true, true);
         assert_eq!(status.shortfall().as_deref(), Some("node 3 has a full disk"));
         status.nodes[1].draining = true;
         assert_eq!(status.shortfall().as_deref(), Some("node 2 is shutting down"));
