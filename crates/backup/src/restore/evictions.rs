@@ -10,7 +10,7 @@ use meridian_router::Router;
 use meridian_rt::{Backoff, Retry};
 use meridian_topology::{Database, DatabaseId, ShardId};
 
-use super::memory::{evicts, makes_room};
+use super::memory::{evicts, has_quota, makes_room};
 
 /// How long a reading waits for a shard's leader.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -136,7 +136,7 @@ impl LeaderCounter {
         } else {
             own.map_or(0, |own| own.evicted_keys)
         };
-        let quota = database.memory_limit_on(ShardId(shard.shard));
+        let quota = if has_quota(id, database) { database.memory_limit_on(ShardId(shard.shard)) } else { 0 };
         let (bytes, limit, policy) = match quota {
             0 => (shard.node_data_bytes, shard.maxmemory, &*shard.maxmemory_policy),
             _ => (own.map_or(0, |own| own.data_bytes), quota, &*database.limits.eviction),

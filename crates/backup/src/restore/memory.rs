@@ -24,6 +24,11 @@ pub(super) fn makes_room(policy: &str) -> bool {
     policy.starts_with("allkeys")
 }
 
+/// Whether the shards enforce a quota on a database. Only `maxmemory` limits the keys of `default`, whatever its `--memory`.
+pub(super) fn has_quota(id: DatabaseId, database: &Database) -> bool {
+    id != DatabaseId::DEFAULT && database.memory_limit() > 0
+}
+
 /// The parts of a database's `bytes`, if its keys are spread evenly over the slots.
 fn evenly(database: &Database, bytes: u64) -> ShardBytes {
     let slots = |shard| slot_count(&database.slots.runs_of(shard)) as u64;
@@ -59,7 +64,7 @@ impl Restore<'_> {
         let is_pooled = database.divides_quota_by_size() && task.existing == ExistingKeys::Rewind;
         let lowest = database.slots.shards().into_iter().map(|shard| database.memory_limit_on(shard)).min();
         let limit = match is_pooled {
-            _ if database.never_opened => 0,
+            _ if database.never_opened || !has_quota(id, database) => 0,
             true => database.memory_limit(),
             false => lowest.unwrap_or(0),
         };
@@ -96,16 +101,15 @@ impl Restore<'_> {
             parts.values_mut().for_each(|bytes| *bytes = limit.min(*bytes));
         }
         let Some((limit_per_node, nodes_evict)) = node_limit else { return Ok(()) };
+        let mut all = self.other_databases(id).await?;
+        all.push((has_quota(id, database), parts.clone()));
         // `maxmemory` evicts only from databases without a quota.
-        let is_kept = |one: &Database| !nodes_evict || one.memory_limit() > 0;
-        let others = self.other_databases(id).await?;
-        let all = || others.iter().map(|(other, parts)| (other, parts)).chain([(database, &parts)]);
-        let needed =
-            fullest_node(&map, &parts, all().filter(|(one, _)| is_kept(one)).map(|(_, parts)| parts));
+        let kept = all.iter().filter(|(has_quota, _)| *has_quota || !nodes_evict);
+        let needed = fullest_node(&map, &parts, kept.map(|(_, parts)| parts));
         if needed > limit_per_node {
             return Err(BackupError::NodeTooSmall { needed, limit: limit_per_node });
         }
-        if fullest_node(&map, &parts, all().map(|(_, parts)| parts)) > limit_per_node {
+        if fullest_node(&map, &parts, all.iter().map(|(_, parts)| parts)) > limit_per_node {
             warn("the `maxmemory` of a node");
         }
         Ok(())
@@ -162,8 +166,8 @@ impl Restore<'_> {
         Ok(settings.get("maxmemory").and_then(|bytes| Some((bytes.parse().ok()?, may_evict))))
     }
 
-    /// All databases but `id`, with their estimated sizes.
-    async fn other_databases(&self, id: DatabaseId) -> Result<Vec<(Database, ShardBytes)>, BackupError> {
+    /// All databases but `id`, each with [`has_quota`] and its estimated sizes.
+    async fn other_databases(&self, id: DatabaseId) -> Result<Vec<(bool, ShardBytes)>, BackupError> {
         let listed = self.cluster.admin.list_databases(None).await?;
         let others = listed.iter().filter(|one| one.id != id);
         if let Some(unknown) = others.clone().find(|one| one.size.value().is_none()) {
@@ -174,7 +178,7 @@ impl Restore<'_> {
         }
         Ok(others
             .map(|one| {
-                (Database::clone(&one.database), evenly(&one.database, one.estimated_size().memory_bytes))
+                (has_quota(one.id, &one.database), evenly(&one.database, one.estimated_size().memory_bytes))
             })
             .collect())
     }

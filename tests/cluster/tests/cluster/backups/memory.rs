@@ -129,21 +129,27 @@ fn evictions_from_an_open_database_are_counted_although_it_has_other_keys() -> R
 
 #[test]
 fn a_rewind_is_refused_if_maxmemory_cannot_evict_the_keys_that_exceed_it() -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let place = folder.path().display();
-    let dev = Dev::start(&["--nodes", "1"])?;
-    ask(&dev, "db create shop --memory 8mb")?;
-    let mut shop = client(&dev, "shop")?;
-    fill(&mut shop, "key")?;
-    done(run(&dev, &format!("create {place}"))?)?;
-    shop.call(&["FLUSHALL"])?;
-    shop.call(&["SET", "newer", "value"])?;
-    dev.client()?.call(&words("CONFIG SET maxmemory 1mb maxmemory-policy allkeys-lru"))?;
-    let output = run(&dev, &format!("restore {place} --db shop --rewind"))?;
-    ensure!(
-        !output.status.success() && String::from_utf8_lossy(&output.stderr).contains("maxmemory"),
-        "{output:?}"
-    );
-    ensure!(count(&mut shop)? == 1);
+    // `maxmemory` spares a database with a quota, and the quota of `default` evicts nothing.
+    for (name, setup, policy) in [
+        ("shop", "db create shop --memory 8mb", "allkeys-lru"),
+        ("default", "db alter default --memory 1mb --eviction allkeys-lru", "noeviction"),
+    ] {
+        let folder = tempfile::tempdir()?;
+        let place = folder.path().display();
+        let dev = Dev::start(&["--nodes", "1"])?;
+        ask(&dev, setup)?;
+        let mut database = if name == "default" { dev.client()? } else { client(&dev, name)? };
+        fill(&mut database, "key")?;
+        done(run(&dev, &format!("create {place}"))?)?;
+        database.call(&["FLUSHALL"])?;
+        database.call(&["SET", "newer", "value"])?;
+        dev.client()?.call(&["CONFIG", "SET", "maxmemory", "2mb", "maxmemory-policy", policy])?;
+        let output = run(&dev, &format!("restore {place} --db {name} --rewind"))?;
+        ensure!(
+            !output.status.success() && String::from_utf8_lossy(&output.stderr).contains("maxmemory"),
+            "{output:?}"
+        );
+        ensure!(count(&mut database)? == 1, "{name}");
+    }
     Ok(())
 }
