@@ -110,6 +110,14 @@ impl Target {
 }
 
 #[test]
+fn a_message_id_that_the_source_accepts_twice_can_be_replayed() {
+    let mut target = Target::new();
+    target.next(&groups(&format!("XADD x IDMP p m {NOW_MS}-1 f v;XADD x IDMP p m {NOW_MS}-2 f v")));
+    assert_eq!(target.read("XLEN x"), ":2");
+    assert_eq!(target.replayed(), "x");
+}
+
+#[test]
 fn every_group_is_applied_once_and_in_order() {
     let mut target = Target::new();
     assert!(!target.state().is_complete);

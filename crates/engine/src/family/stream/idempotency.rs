@@ -141,9 +141,10 @@ pub(crate) fn xidmprecord(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut R
     stream.get(entry).ok_or(ReplyError::IDMP_NO_ENTRY)?;
     let is_first = stream.producers().is_none();
     match stream.producers().and_then(|producers| producers.find(producer, message, now_ms)) {
-        Some(known) if known != entry => return Err(ReplyError::IDMP_OTHER_ENTRY),
-        Some(_) => {}
-        None => change(writer, key, |producers| producers.add(producer, message, entry, now_ms))?,
+        Some(known) if known == entry => {}
+        // A change record states an outcome: a migration's source may forget a message id early, and accept it again.
+        Some(_) if !writer.is_replaying() => return Err(ReplyError::IDMP_OTHER_ENTRY),
+        _ => change(writer, key, |producers| producers.add(producer, message, entry, now_ms))?,
     }
     writer.record_from::<Box<Stream>>(key, |form, stream| {
         record_message(form, stream, is_first, [producer, message], entry);

@@ -214,6 +214,11 @@ impl Writer<'_> {
         self.shared.replayed_ms = Some(time_ms);
     }
 
+    /// Whether the current command is a change record of a [`Replay`](crate::Replay).
+    pub(crate) fn is_replaying(&self) -> bool {
+        self.shared.replayed_ms.is_some()
+    }
+
     /// Removes the keys of these slots from the numbered database, and returns their records.
     pub(crate) fn take_slots(&mut self, slots: &[SlotRange]) -> Vec<Record> {
         let tables = self.database.keyspace(self.db_index).into_iter().flat_map(Keyspace::tables);
