@@ -93,7 +93,7 @@ impl RestoreReport {
         self.add(origin, &text(restored), restored_json(restored))?;
         if let Some(warning) = restored.eviction_warning() {
             output::note(&format!(
-                "warning: {}: {warning}. For all keys of the backup, raise its quota or `maxmemory`, and restore it again with --missing or --rewind",
+                "warning: {}: {warning}. For all keys of the backup, raise its quota or `maxmemory`, and restore it again with --missing, or with --rewind, which deletes newer writes",
                 restored.name
             ));
         }
