@@ -175,6 +175,9 @@ impl Survivors {
         }
         // A new shard may only have waited for the meta group.
         let remaining = if unexplained.is_empty() { Vec::new() } else { self.assess().await? };
+        if remaining.is_empty() {
+            self.await_cancelled_moves().await?;
+        }
         Ok(remaining.into_iter().find(|group| unexplained.iter().any(|earlier| earlier.shard == group.shard)))
     }
 
@@ -363,6 +366,21 @@ impl Survivors {
             is_cancelled.then(|| RecoveryEvent::SlotMoveInterrupted(database.name.clone()))
         });
         Ok(events.collect())
+    }
+
+    /// Waits until the moves to abandoned shards have ended, because a loss cannot be accepted during a move.
+    async fn await_cancelled_moves(&self) -> Result<(), RecoveryError> {
+        let attempt = |client: NodeClient| async move {
+            let map = client.leader_view(SURVIVOR_CALL_TIMEOUT).await?.map;
+            let mut moves = map.databases.values().filter_map(|database| database.moving.as_ref());
+            match moves.find(|moving| map.is_abandoned(moving.to)) {
+                Some(moving) => {
+                    Err(AdminError::NotApplied(format!("shard {} has not reopened its slots", moving.from)))
+                }
+                None => Ok(()),
+            }
+        };
+        self.at_any_node("a slot move to an abandoned shard does not end", attempt).await
     }
 
     /// Retries a step on the surviving nodes in turn, because any of them may not know the new meta leader yet.

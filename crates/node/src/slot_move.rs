@@ -6,7 +6,7 @@
 //!
 //! Until the source has closed the slots, the move can be cancelled. From then on only the target's log decides:
 //! it *opens* the slots or *refuses* them, whichever comes first, and the source serves them again only after a
-//! refusal.
+//! refusal, or once the target is abandoned.
 
 mod source_client;
 
@@ -37,6 +37,8 @@ const STEP_BACKOFF: Backoff = Backoff::new(Duration::from_millis(5), Duration::f
 const CLEANUP_BACKOFF: Backoff = Backoff::fixed(Duration::from_secs(1));
 /// How long one step waits for the map to show the end of the move.
 const MAP_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a source waits for the meta group to record a cancellation. The node starts no other move meanwhile.
+const END_TIMEOUT: Duration = Duration::from_secs(3);
 /// Rate limit of the copy, which bounds its use of disks and network.
 const COPY_BYTES_PER_SECOND: u64 = 32 << 20;
 /// The target acknowledges changes in batches of this many, so that the source can discard them.
@@ -70,6 +72,7 @@ pub(crate) async fn run(member: Weak<Member>) {
         for shard in held.shards.all().into_iter().filter(|shard| shard.leads().is_ok()) {
             is_done &= shard.drop_moved(&map).await;
             is_done &= reopen(&shard, &map, &mut reopened).await;
+            is_done &= cancel_without_target(&held, &shard, &map).await;
             let mut moves =
                 map.databases.exceptional().filter_map(|(id, database)| Some((id, database.moving.clone()?)));
             let next = moves.find(|(_, next)| next.to == shard.id());
@@ -111,6 +114,38 @@ async fn reopen(shard: &Shard, map: &ClusterMap, done: &mut BTreeSet<(ShardId, D
         }
     }
     is_done
+}
+
+/// Ends the moves from `source` whose target is abandoned. Returns whether all have ended.
+async fn cancel_without_target(member: &Member, source: &Shard, map: &ClusterMap) -> bool {
+    let mut is_done = true;
+    for (id, database) in map.databases.exceptional() {
+        let has_no_target = |moving: &&SlotMove| moving.from == source.id() && map.is_abandoned(moving.to);
+        let Some(moving) = database.moving.as_ref().filter(has_no_target) else { continue };
+        let cancel = async {
+            source
+                .order(id, SlotMoveOrder::Reopen { version: moving.version })
+                .await
+                .map_err(service::status)?;
+            let end = EndRequest { r#move: Some(name_of_move(member, id, moving)), ..EndRequest::default() };
+            let ended = tokio::time::timeout(END_TIMEOUT, service::end(member, end)).await;
+            ended.map_err(|_| Status::deadline_exceeded("the meta group does not answer"))?
+        };
+        if let Err(error) = cancel.await {
+            tracing::debug!(shard = %source.id(), database = %id, %error, "failed to cancel a slot move; retrying");
+            is_done = false;
+        }
+    }
+    is_done
+}
+
+fn name_of_move(member: &Member, database: DatabaseId, moving: &SlotMove) -> Moving {
+    Moving {
+        cluster: meridian_proto::convert::bytes_of_u128(member.cluster.0),
+        database: database.0,
+        version: moving.version,
+        shard: moving.from.0,
+    }
 }
 
 /// The state of a move on the target shard's leader.
@@ -205,12 +240,7 @@ impl SlotMoveTarget {
     }
 
     fn moving(&self) -> Moving {
-        Moving {
-            cluster: meridian_proto::convert::bytes_of_u128(self.member.cluster.0),
-            database: self.database.0,
-            version: self.in_flight.version,
-            shard: self.in_flight.from.0,
-        }
+        name_of_move(&self.member, self.database, &self.in_flight)
     }
 
     /// Whether this node has reached `maxmemory`. A new shard may not have that setting yet, so all local replicas are

@@ -397,7 +397,8 @@ impl Backups {
         }
     }
 
-    fn request_base(&mut self) {
+    /// Makes a backup of all databases due, as a new base for the archive.
+    pub fn request_base(&mut self) {
         self.needs_base = true;
         if self.schedule.as_ref().is_some_and(|schedule| schedule.marker.is_some()) {
             self.whole_job = self.last_job + 1;

@@ -5,8 +5,8 @@
 //!
 //! - The target shard decides whether it has taken over the slots, and [`ClusterMap::end_slot_move`] records that. An
 //!   administrator can *give up* a move, which only asks the target to decide against it: it may be too late.
-//! - The target shard was abandoned and can never decide. The meta group then *cancels* the move on its own
-//!   authority, with [`Database::cancel_slot_move`].
+//! - The target shard was abandoned and can never decide. The meta group then *cancels* the move with
+//!   [`Database::cancel_slot_move`]. Since format 6, it first waits for a surviving source to reopen the slots.
 //!
 //! [`Database::changed`] holds the version at which each shard last gained or lost slots. Commands carry that version, so
 //! a move between two shards does not invalidate the commands in flight to a third.

@@ -45,7 +45,7 @@ pub(crate) fn order(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
         SlotMoveOrder::Open { version, rest } => open(writer, version, rest)?,
         SlotMoveOrder::Refuse { version, from, runs, joins } => {
             let from = SlotOwner { shard: from, version };
-            if joins { refuse_more(writer.home(), from) } else { refuse(writer, from, &runs) }?;
+            if joins { refuse_more(writer, from, &runs) } else { refuse(writer, from, &runs) }?;
         }
         SlotMoveOrder::TrackChanges { version, to, runs, have } => {
             check_runs(&runs)?;
@@ -237,7 +237,9 @@ fn refuse(writer: &mut Writer<'_>, from: SlotOwner, runs: &[SlotRange]) -> Outco
 
 /// Aborts an import into a shard that has other slots. The imported keys are freed, and the other slots are still
 /// served.
-fn refuse_more(home: &mut Home, from: SlotOwner) -> Outcome {
+fn refuse_more(writer: &mut Writer<'_>, from: SlotOwner, runs: &[SlotRange]) -> Outcome {
+    let always_redirects = writer.format().has(Feature::StaleSurvivors);
+    let home = writer.home();
     if from.version <= home.last {
         return Ok(());
     }
@@ -246,6 +248,9 @@ fn refuse_more(home: &mut Home, from: SlotOwner) -> Outcome {
         let runs = importing.runs.clone();
         home.away.set(&runs, &from);
         home.standing = HostingState::Freeing(runs);
+    } else if always_redirects && are_valid_ranges(runs) {
+        // After a recovery, the source may redirect commands here although this log has never expected the slots.
+        home.away.set(runs, &from);
     }
     Ok(())
 }

@@ -318,6 +318,19 @@ fn a_flush_or_swap_of_a_database_created_on_two_shards_spares_the_other_shard() 
 }
 
 #[test]
+fn a_shard_takes_no_writes_for_slots_that_it_has_refused_without_expecting_them() {
+    let mut target = Shard::new();
+    target.run("SET b 1");
+    target.order(&SlotMoveOrder::Refuse {
+        version: 2,
+        from: SHARDS[0],
+        runs: vec![halves()[1]],
+        joins: true,
+    });
+    assert_eq!([b"a", b"b"].map(|key| target.engine.serves(SHOP, slot_of(key))), [false, true]);
+}
+
+#[test]
 fn a_replay_follows_slots_to_a_shard_whose_clock_is_behind_or_ahead() {
     move_and_replay(1000);
     // The key `a` expires before its slot is opened, so neither shard records that.

@@ -257,7 +257,7 @@ impl MetaState {
         Ok(self.new_shards(&placement, 1, founders)?.first().copied())
     }
 
-    /// Applies the outcome of a slot move, as decided by its target shard.
+    /// Applies the outcome of a slot move, as decided by its target shard, or by its source if the target is abandoned.
     pub(super) fn end_slot_move(&mut self, command: &meta::EndMove) {
         let id = DatabaseId(command.database);
         let before = self.map.databases.get(&id);
@@ -265,6 +265,17 @@ impl MetaState {
         let Some((over, before)) = over.filter(|(moving, _)| moving.version == command.version) else {
             return;
         };
+        if self.map.is_abandoned(over.to) {
+            // A late report that the slots have arrived does not count: the source is reopening them.
+            if !command.arrived {
+                self.map.databases.update(id, |database| database.cancel_slot_move());
+                // If the target has archived their arrival, a restore follows its log, which ends there.
+                if self.map.backups.archive_generation != 0 {
+                    self.map.backups.request_base();
+                }
+            }
+            return;
+        }
         let by_administrator = over.given_up && !command.arrived && !self.map.is_abandoned(over.from);
         let stays = match self.converges() {
             true => by_administrator || is_manual_move(before, &over) && command.arrived,

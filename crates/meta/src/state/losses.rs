@@ -5,7 +5,7 @@
 //! answer reads wrongly.
 
 use meridian_proto::meta;
-use meridian_topology::{ChangeDatabaseError, ShardId, ShardInfo, SlotMoveError};
+use meridian_topology::{ChangeDatabaseError, Feature, ShardId, ShardInfo, SlotMoveError};
 
 use super::{CommandRejection, MetaState};
 
@@ -31,14 +31,19 @@ impl MetaState {
             info.replicas.clear();
             (info.leader_hint, info.abandoned) = (None, true);
         }
-        for (id, _) in self.map.databases.clone().using(shard) {
+        for (id, before) in self.map.databases.clone().using(shard) {
+            // Only the target's log knows whether the slots have arrived. Without a target, the source must reopen them
+            // before the map gives them back: it hides their keys until then.
+            let can_end = before.moving.as_ref().is_some_and(|moving| {
+                !self.map.is_abandoned(moving.to)
+                    || self.map.format.has(Feature::StaleSurvivors) && !self.map.is_abandoned(moving.from)
+            });
             self.map.databases.update(id, |database| {
                 database.next.take_if(|next| *next == shard);
-                match &mut database.moving {
-                    Some(moving) if moving.to == shard => database.cancel_slot_move(),
-                    // Only the target's log knows whether the slots have arrived.
-                    Some(moving) if moving.from == shard => moving.given_up = true,
-                    _ => {}
+                match database.moving.as_mut().filter(|moving| [moving.from, moving.to].contains(&shard)) {
+                    Some(moving) if can_end => moving.given_up = true,
+                    Some(_) => database.cancel_slot_move(),
+                    None => {}
                 }
             });
         }

@@ -337,6 +337,36 @@ fn a_move_is_part_of_the_map_and_of_its_snapshots() {
     assert_eq!((database.slots.shards(), database.version), (vec![ShardId(2)], 2));
 }
 
+#[test]
+fn a_move_to_an_abandoned_shard_ends_when_its_source_has_reopened_the_slots() {
+    let shop = DatabaseId(1);
+    let abandon = |state: &mut MetaState, shard: u32| {
+        state.map.shards.get_mut(&ShardId(shard)).unwrap().abandoned = true;
+        state.apply(command(Kind::AbandonShards(meta::AbandonShards { shards: vec![shard] }))).unwrap();
+    };
+    let without_target = |format: Format| {
+        let mut state = three_nodes();
+        state.map.format = format;
+        let create = meta::CreateDatabase { name: "shop".into(), ..Default::default() };
+        state.apply(command(Kind::CreateDatabase(create))).unwrap();
+        state.map.begin_slot_move(shop, ShardId(2), &[]).unwrap();
+        abandon(&mut state, 2);
+        state
+    };
+    let slots =
+        |state: &MetaState| (state.map.databases[&shop].slots.shards(), state.map.databases[&shop].version);
+    assert_eq!(slots(&without_target(Format::from(5))), (vec![ShardId(1)], 2));
+    let mut state = without_target(Format::NEWEST);
+    for (arrived, version) in [(true, 1), (false, 2)] {
+        let end = meta::EndMove { database: shop.0, version: 2, arrived, ..Default::default() };
+        state.apply(command(Kind::EndMove(end))).unwrap();
+        assert_eq!(slots(&state), (vec![ShardId(1)], version));
+    }
+    let mut state = without_target(Format::NEWEST);
+    abandon(&mut state, 1);
+    assert_eq!(state.map.databases[&shop].moving, None, "no shard is left to end the move");
+}
+
 fn lives_in(name: &str, home: &str) -> meta::SetPlacement {
     let placement = meta::Placement { home: home.into(), ..Default::default() };
     meta::SetPlacement { name: name.into(), placement: Some(placement), spread: 0, founders: vec![2] }

@@ -9,7 +9,7 @@ use std::{
 use meridian_command::{EngineCommand, wire::Records};
 use meridian_resp::{Value, decode};
 use meridian_rt::{Backoff, Retry};
-use meridian_topology::{DatabaseId, ShardId, SlotRange, have_slot, slot_of};
+use meridian_topology::{DatabaseId, ShardId, SlotOwner, SlotRange, have_slot, slot_of};
 
 use crate::{
     Link, Router, RoutingTable, ShardCall,
@@ -29,6 +29,8 @@ pub(super) struct SlotLookup {
     importing: BTreeMap<ShardId, Vec<SlotRange>>,
     /// The highest slot version that each shard has reported.
     reported: BTreeMap<ShardId, u64>,
+    /// By shard, the owners that its last report names, for moves that the map does not have.
+    handed_over: BTreeMap<ShardId, BTreeSet<SlotOwner>>,
 }
 
 impl SlotLookup {
@@ -50,6 +52,7 @@ impl SlotLookup {
     /// discarded too, so that the next lookup repeats them.
     fn forget(&mut self, shard: ShardId) {
         self.reported.clear();
+        self.handed_over.clear();
         self.asked.remove(&shard);
         self.importing.remove(&shard);
     }
@@ -77,14 +80,49 @@ impl SlotLookup {
         })
     }
 
-    /// Records a shard's report. Returns whether the shard serves all its slots.
-    fn record_report(&mut self, shard: ShardId, report: &SlotReport) -> bool {
-        let versions = report.absent.iter().map(|(_, to)| to.version);
-        self.reported.insert(shard, versions.max().unwrap_or_default().max(report.changed));
+    /// The versions at which other shards report to have handed slots to `shard`, each with its reporter.
+    fn handed_to(&self, shard: ShardId) -> impl Iterator<Item = SlotOwner> {
+        self.handed_over.iter().flat_map(move |(from, owners)| {
+            owners.iter().filter(move |to| to.shard == shard).map(|to| SlotOwner { shard: *from, ..*to })
+        })
+    }
+
+    /// The shards with which `shard` disputes slots: each names the other as their owner. The target of the move has refused
+    /// them, and the source has not reopened them yet. A command for the whole database would miss their keys.
+    fn disputing(&self, shard: ShardId) -> impl Iterator<Item = ShardId> {
+        let named = self.handed_over.get(&shard);
+        self.handed_to(shard)
+            .filter(move |from| named.is_some_and(|named| named.contains(from)))
+            .map(|from| from.shard)
+    }
+
+    /// The shards whose lookups must be started after a report of `shard`. They are marked as being polled.
+    fn next_to_ask(&mut self, shard: ShardId) -> Vec<ShardId> {
+        let mut shards: Vec<ShardId> = self.disputing(shard).collect();
+        shards.retain(|other| self.doubts(*other));
+        // It is not known yet whether the new owners already serve these slots.
+        for to in self.handed_over.get(&shard).cloned().unwrap_or_default() {
+            shards.extend(self.is_to_be_asked(to.shard, to.version).then_some(to.shard));
+        }
+        shards
+    }
+
+    /// Records a shard's report, given the slot version in the map. Returns whether the shard serves all its slots.
+    fn record_report(&mut self, shard: ShardId, report: &SlotReport, map_version: u64) -> bool {
+        let owners = || report.absent.iter().map(|(_, to)| *to);
+        let version = owners().map(|to| to.version).fold(report.changed, u64::max);
+        self.reported.insert(shard, version);
+        self.handed_over.insert(shard, owners().filter(|to| to.shard != ShardId::META).collect());
+        self.handed_over.values_mut().for_each(|owners| owners.retain(|to| to.version > map_version));
+        self.importing.remove(&shard);
+        // After a recovery, a target may not have heard of the move at all.
+        if self.handed_to(shard).any(|from| from.version > version) || self.disputing(shard).next().is_some()
+        {
+            return false;
+        }
         let importing = report.absent.iter().filter(|(_, to)| to.shard == ShardId::META && to.version > 0);
         let importing: Vec<SlotRange> = importing.map(|(run, _)| *run).collect();
         if importing.is_empty() {
-            self.importing.remove(&shard);
             self.asked.remove(&shard);
             return true;
         }
@@ -123,34 +161,33 @@ impl Router {
         let Some(this) = self.this() else { return true };
         let map = self.map();
         let known_version = map.databases.get(&database).map_or(u64::MAX, |database| database.version);
-        if let Some(report) = report {
-            self.redirects.overrides.lock().record(database, shard, report);
-        }
         let (is_over, is_settled) = {
+            // The overrides change under this lock, so that no part is routed by a report that the lookup lacks.
             let mut all = self.redirects.databases.lock();
             let Some(redirect) = all.get_mut(&database) else { return true };
-            let is_over = report.is_some_and(|report| redirect.known.record_report(shard, report));
-            for (_, to) in report.into_iter().flat_map(|report| &report.absent) {
-                // It is not known yet whether the new owners already serve these slots.
-                if to.shard != ShardId::META
-                    && to.version > known_version
-                    && redirect.known.is_to_be_asked(to.shard, to.version)
-                {
-                    tokio::spawn(ask(Arc::downgrade(&this), database, to.shard, false));
-                }
-            }
+            let is_over = report.is_some_and(|report| {
+                self.redirects.overrides.lock().record(database, shard, report);
+                redirect.known.record_report(shard, report, known_version)
+            });
             let is_given_up = !is_over && redirect.waiting.is_empty();
             if is_given_up {
                 redirect.known.forget(shard);
                 self.redirects.doubt(database);
+            } else if report.is_some() {
+                for other in redirect.known.next_to_ask(shard) {
+                    tokio::spawn(ask(Arc::downgrade(&this), database, other, false));
+                }
             }
             redirect.answers += 1;
             redirect.changed.notify_one();
-            (is_over || is_given_up, is_over && redirect.known.asked.is_empty())
+            let is_settled = is_over && redirect.known.asked.is_empty();
+            if is_settled {
+                self.redirects.confirm(database);
+            }
+            (is_over || is_given_up, is_settled)
         };
         if is_settled {
             // From here on, connections route directly to the new owners.
-            self.redirects.confirm(database);
             self.install_table();
         }
         is_over
@@ -167,5 +204,44 @@ impl Router {
             .map(|part| if let Value::Integer(number) = part { Some(*number) } else { None })
             .collect();
         SlotReport::read(&numbers?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_target_is_awaited_until_it_has_heard_of_the_move() {
+        let mut lookup = SlotLookup::default();
+        assert!(lookup.record_report(ShardId(1), &SlotReport::read(&[2, 0, 99, 2, 2]).unwrap(), 1));
+        assert_eq!(lookup.next_to_ask(ShardId(1)), [ShardId(2)]);
+        assert!(!lookup.record_report(ShardId(2), &SlotReport::default(), 1));
+        assert!(lookup.record_report(ShardId(2), &SlotReport::read(&[2]).unwrap(), 1));
+    }
+
+    #[test]
+    fn refused_slots_are_awaited_until_their_source_reopens_them() {
+        let [source, target] = [ShardId(1), ShardId(2)];
+        let gives_to = |shard: ShardId| SlotReport::read(&[2, 0, 99, shard.0.into(), 2]).unwrap();
+        let disputing = || {
+            let mut lookup = SlotLookup::default();
+            assert!(lookup.record_report(source, &gives_to(target), 1));
+            assert_eq!(lookup.next_to_ask(source), [target]);
+            assert!(!lookup.record_report(target, &gives_to(source), 1));
+            assert_eq!(lookup.next_to_ask(target), [source]);
+            assert!(!lookup.record_report(source, &gives_to(target), 1));
+            assert_eq!(lookup.next_to_ask(source), [], "both are being polled");
+            lookup
+        };
+        let reopened = SlotReport::read(&[2]).unwrap();
+        // A map that has the move ends the dispute too.
+        for (report, map_version) in [(reopened, 1), (gives_to(target), 2)] {
+            let mut lookup = disputing();
+            assert!(lookup.record_report(source, &report, map_version));
+            assert!(lookup.record_report(target, &gives_to(source), map_version));
+            assert_eq!(lookup.next_to_ask(target), []);
+            assert!(!lookup.is_asked_for());
+        }
     }
 }

@@ -45,7 +45,7 @@ impl Router {
         let order = loop {
             let Some((other, answer)) = pending.next().await else {
                 failure.map_or(Ok(()), Err)?;
-                // A shard leaves the map only once no participant needs its record of a commit.
+                // A shard leaves the map only once no participant needs its record of a commit, or that record is lost.
                 let is_committed = points.len() == head.shards.len();
                 break match is_committed {
                     true => TransactionOrder::Commit(head.id, Decision::of(points)),
@@ -103,10 +103,10 @@ impl Router {
         Some(ids.into_iter().collect())
     }
 
-    /// Whether a shard that the map of `epoch` had has been removed since.
+    /// Whether a shard that the map of `epoch` had has been removed or abandoned since.
     fn is_gone(&self, shard: ShardId, epoch: u64) -> bool {
         let map = self.map();
-        map.epoch.0 >= epoch && !map.shards.contains_key(&shard)
+        map.epoch.0 >= epoch && map.shards.get(&shard).is_none_or(|info| info.abandoned)
     }
 
     /// Sends an order, and returns the reply. It has no lane, so it is never deferred.

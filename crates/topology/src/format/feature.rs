@@ -206,6 +206,7 @@ features! {
     /// A placement has a durability, and a log has volatile entries; older formats sync every entry.
     Durability = 6,
     /// A recovered shard takes its slots from the map, and a recovered meta group skips node ids; older formats follow their logs.
+    /// A move to an abandoned shard ends when its source has reopened the slots, instead of at once.
     StaleSurvivors = 6,
     /// A database has a catalog of search indexes.
     Search = 6,

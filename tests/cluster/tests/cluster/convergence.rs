@@ -198,6 +198,32 @@ fn databases_that_have_lost_all_copies_are_restored_dropped_or_emptied() {
 }
 
 #[test]
+fn a_move_to_a_lost_shard_has_ended_when_the_recovery_returns() {
+    Setup::new(4).shards(1).regions(&["a", "a", "a", "b"]).run(|cluster| {
+        db(cluster, &["create", "far", "--home", "b", "--voters", "1"])?;
+        db(cluster, &["create", "shop"])?;
+        let mut client = Application::new(cluster, "shop")?.client(cluster, 0)?;
+        write(&mut client, "key", 100)?;
+        let lost = number(cluster, 3)?;
+        let id = cluster.status(0)?.cluster().to_owned();
+        cluster.node(3).kill();
+        let is_moving =
+            || db(cluster, &["show", "shop", "--json"]).map(|shown| !shown.contains("\"moving\":0"));
+        ensure!(!is_moving()?);
+        let address = cluster.nodes()[0].listen().to_string();
+        let mut mover = Command::new(binary()?)
+            .args(["db", "move", "shop", "--to", "2", "--address", &address])
+            .spawn()?;
+        until(WITHIN, "the move", || is_moving().is_ok_and(|is_moving| is_moving))?;
+        expect(cluster, 0, &["recover", "--lost", &lost, "--confirm", &id], 0, "shop")?;
+        ensure!(!is_moving()?);
+        ensure!(!mover.wait()?.success());
+        ensure!(client.call(&["DBSIZE"])? == Value::Integer(100));
+        read_back(&mut client, "key", 100)
+    });
+}
+
+#[test]
 fn a_shard_that_a_release_has_left_without_a_leader_gets_one_after_the_upgrade() -> Result<()> {
     let (Some(release), new) = (Release::find("0b414c3")?, binary()?) else { return Ok(()) };
     Setup::new(3).shards(1).regions(&["a", "b", "c"]).binary(release.binary().to_owned()).run(|cluster| {
