@@ -97,7 +97,16 @@ impl Selector {
                 }
                 Ok(())
             }
+            // Versions before 0.6 stored `%RW~* ~a` as `~* ~a`.
+            Err(RuleError::KeysAfterAll) => Ok(()),
             taken => taken,
+        }
+    }
+
+    /// Turns full access to the pattern `*` into `allkeys`, because both are stored as `~*`.
+    pub(super) fn normalize_keys(&mut self) {
+        if self.keys.iter().any(|keys| keys.pattern == b"*" && keys.access == KeyAccess::all()) {
+            self.choose_keys(true);
         }
     }
 

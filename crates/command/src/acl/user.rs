@@ -104,6 +104,7 @@ impl User {
                     .concat()
             })?;
         }
+        changed.selectors.iter_mut().chain([&mut changed.root]).for_each(Selector::normalize_keys);
         *self = changed;
         Ok(())
     }
@@ -223,7 +224,7 @@ impl User {
                     user.selectors.push(selector);
                 }
                 _ => match user.set(rule, false) {
-                    Err(RuleError::Unknown) => user.root.set_kept(rule)?,
+                    Err(RuleError::Unknown | RuleError::KeysAfterAll) => user.root.set_kept(rule)?,
                     taken => taken?,
                 },
             }

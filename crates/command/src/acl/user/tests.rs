@@ -178,6 +178,16 @@ fn sort_may_only_reach_further_if_all_keys_can_be_read() {
 }
 
 #[test]
+fn full_access_to_the_pattern_star_is_stored_as_all_keys() {
+    for rules in [&["%RW~*"][..], &["%RW~*", "~a"], &["~a", "%R~*", "~b", "%W~*"]] {
+        assert_eq!(text(&user(rules)), text(&user(&["allkeys"])));
+    }
+    assert_eq!(text(&user(&["(%RW~* ~a)"])), text(&user(&["(allkeys)"])));
+    let older: [&[u8]; 3] = [b"~*", b"~a", b"(~* ~b)"];
+    assert_eq!(User::of_rules(older.into_iter()), Ok(user(&["~*", "(~*)"])));
+}
+
+#[test]
 fn rules_of_a_later_version_permit_nothing_more() {
     let kept: [&[u8]; 6] = [b"on", b"nopass", b"~*", b"+@all", b"-future", b"+@read"];
     let bob = User::of_rules(kept.into_iter()).expect("known kinds");
