@@ -175,9 +175,6 @@ impl Survivors {
         }
         // A new shard may only have waited for the meta group.
         let remaining = if unexplained.is_empty() { Vec::new() } else { self.assess().await? };
-        if remaining.is_empty() {
-            self.await_cancelled_moves().await?;
-        }
         Ok(remaining.into_iter().find(|group| unexplained.iter().any(|earlier| earlier.shard == group.shard)))
     }
 
@@ -369,7 +366,11 @@ impl Survivors {
     }
 
     /// Waits until the moves to abandoned shards have ended, because a loss cannot be accepted during a move.
-    async fn await_cancelled_moves(&self) -> Result<(), RecoveryError> {
+    ///
+    /// # Errors
+    /// If a source does not reopen its slots in time.
+    #[meridian_rt::boxed]
+    pub async fn await_cancelled_moves(&self) -> Result<(), RecoveryError> {
         let attempt = |client: NodeClient| async move {
             let map = client.leader_view(SURVIVOR_CALL_TIMEOUT).await?.map;
             let mut moves = map.databases.values().filter_map(|database| database.moving.as_ref());

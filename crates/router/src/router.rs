@@ -73,7 +73,7 @@ pub struct Router {
     table: RwLock<Arc<RoutingTable>>,
     version: AtomicU64,
     /// The epoch of the map that the table was built from.
-    followed: watch::Sender<Epoch>,
+    pub(crate) followed: watch::Sender<Epoch>,
     /// Held while a command for all shards is submitted, so that two such commands reach every shard in the same
     /// order.
     pub(crate) submits_to_all: Mutex<()>,

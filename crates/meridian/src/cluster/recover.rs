@@ -53,7 +53,8 @@ pub(crate) fn run(arguments: &RecoverArguments) -> Result<(), Failure> {
                 "Every surviving shard has a leader. The lost nodes are refused if they come back.\n",
             )?;
             let advised = lost_writes.advise(&seed, &arguments.target.flags()).await;
-            return report_salvage(&survivors).await.and(advised);
+            report_salvage(&survivors).await.and(advised)?;
+            return Ok(survivors.await_cancelled_moves().await?);
         }
         output::print(&format!(
             "\nNothing was changed. To recover without the lost nodes, run:\n  {} recover{} --lost {} --confirm {cluster}\n",

@@ -6,13 +6,13 @@ use std::{
     time::Duration,
 };
 
-use meridian_command::{EngineCommand, wire::Records};
+use meridian_command::{EngineCommand, Route, wire::Records};
 use meridian_resp::{Value, decode};
 use meridian_rt::{Backoff, Retry};
 use meridian_topology::{DatabaseId, ShardId, SlotOwner, SlotRange, have_slot, slot_of};
 
 use crate::{
-    Link, Router, RoutingTable, ShardCall,
+    Router, RoutingTable, ShardCall,
     redirect::{replan::Replanned, slot_overrides::SlotReport},
 };
 
@@ -25,7 +25,7 @@ const LOOKUP_BACKOFF_MAX: Duration = Duration::from_millis(20);
 pub(super) struct SlotLookup {
     /// Shards that are being polled. Commands for them wait.
     asked: BTreeSet<ShardId>,
-    /// By shard, the slots that are moving to it and that it does not serve yet.
+    /// By shard, the slots that it does not serve yet: they are moving to it, or are [disputed](SlotLookup::disputing).
     importing: BTreeMap<ShardId, Vec<SlotRange>>,
     /// The highest slot version that each shard has reported.
     reported: BTreeMap<ShardId, u64>,
@@ -73,7 +73,12 @@ impl SlotLookup {
                 // The shard has responded, and serves all its slots except the incoming ones.
                 Some(importing) => !Records::new(&piece.commands).flatten().any(|call| {
                     let keys = call.keys();
-                    keys.is_empty() || keys.into_iter().any(|key| have_slot(importing, slot_of(key)))
+                    let has_script =
+                        call.inner().any(|inner| inner.head.command.spec().route == Route::Script);
+                    keys.is_empty()
+                        || has_script
+                        || call.is_about_all()
+                        || keys.into_iter().any(|key| have_slot(importing, slot_of(key)))
                 }),
                 None => !self.asked.contains(&shard),
             }
@@ -89,16 +94,14 @@ impl SlotLookup {
 
     /// The shards with which `shard` disputes slots: each names the other as their owner. The target of the move has refused
     /// them, and the source has not reopened them yet. A command for the whole database would miss their keys.
-    fn disputing(&self, shard: ShardId) -> impl Iterator<Item = ShardId> {
+    fn disputing(&self, shard: ShardId) -> impl Iterator<Item = SlotOwner> {
         let named = self.handed_over.get(&shard);
-        self.handed_to(shard)
-            .filter(move |from| named.is_some_and(|named| named.contains(from)))
-            .map(|from| from.shard)
+        self.handed_to(shard).filter(move |from| named.is_some_and(|named| named.contains(from)))
     }
 
     /// The shards whose lookups must be started after a report of `shard`. They are marked as being polled.
     fn next_to_ask(&mut self, shard: ShardId) -> Vec<ShardId> {
-        let mut shards: Vec<ShardId> = self.disputing(shard).collect();
+        let mut shards: Vec<ShardId> = self.disputing(shard).map(|other| other.shard).collect();
         shards.retain(|other| self.doubts(*other));
         // It is not known yet whether the new owners already serve these slots.
         for to in self.handed_over.get(&shard).cloned().unwrap_or_default() {
@@ -116,11 +119,14 @@ impl SlotLookup {
         self.handed_over.values_mut().for_each(|owners| owners.retain(|to| to.version > map_version));
         self.importing.remove(&shard);
         // After a recovery, a target may not have heard of the move at all.
-        if self.handed_to(shard).any(|from| from.version > version) || self.disputing(shard).next().is_some()
-        {
+        if self.handed_to(shard).any(|from| from.version > version) {
             return false;
         }
-        let importing = report.absent.iter().filter(|(_, to)| to.shard == ShardId::META && to.version > 0);
+        let is_unserved = |to: &SlotOwner| match to.shard {
+            ShardId::META => to.version > 0,
+            _ => self.disputing(shard).any(|other| other == *to),
+        };
+        let importing = report.absent.iter().filter(|(_, to)| is_unserved(to));
         let importing: Vec<SlotRange> = importing.map(|(run, _)| *run).collect();
         if importing.is_empty() {
             self.asked.remove(&shard);
@@ -141,10 +147,11 @@ pub(super) async fn ask(router: Weak<Router>, database: DatabaseId, shard: Shard
     }
     loop {
         let Some(held) = router.upgrade() else { return };
-        // There is no link if the shard is newer than this process's map.
-        let report = match held.link_to(shard) {
-            Some(link) => held.request_slot_report(&link, database).await,
-            None => None,
+        let report = tokio::select! {
+            biased;
+            // Such a shard knows of no move, so it is awaited only while another names it in a move that the map lacks.
+            () = held.until_unreachable(shard) => Some(SlotReport::default()),
+            report = held.request_slot_report(shard, database) => report,
         };
         let is_over = held.record_slot_report(database, shard, report.as_ref());
         if is_over {
@@ -193,9 +200,18 @@ impl Router {
         is_over
     }
 
-    async fn request_slot_report(&self, link: &Link, database: DatabaseId) -> Option<SlotReport> {
+    /// Completes when a shard is abandoned or not in the map: it was removed, or is newer than the map.
+    async fn until_unreachable(&self, shard: ShardId) {
+        let mut epochs = self.followed.subscribe();
+        while self.map().shards.get(&shard).is_some_and(|info| !info.abandoned)
+            && epochs.changed().await.is_ok()
+        {}
+    }
+
+    async fn request_slot_report(&self, shard: ShardId, database: DatabaseId) -> Option<SlotReport> {
+        let link = self.link_to(shard)?;
         let call = ShardCall::of(database, EngineCommand::WhereSlots, std::iter::empty()).logged(false);
-        let replies = self.execute(link, call).await.ok()?;
+        let replies = self.execute(&link, call).await.ok()?;
         let Ok(Some((Value::Array(parts), _))) = decode(&replies.0.slice_ref(replies.first().ok()?)) else {
             return None;
         };
@@ -232,6 +248,11 @@ mod tests {
             assert_eq!(lookup.next_to_ask(target), [source]);
             assert!(!lookup.record_report(source, &gives_to(target), 1));
             assert_eq!(lookup.next_to_ask(source), [], "both are being polled");
+            assert_eq!(
+                lookup.importing[&source],
+                [gives_to(target).absent[0].0],
+                "its other slots are served"
+            );
             lookup
         };
         let reopened = SlotReport::read(&[2]).unwrap();
