@@ -111,7 +111,7 @@ impl ScriptCall<'_> {
             let args = [reported, &text[..]].into_iter();
             let reply = call(router, here, self.database, EngineCommand::ScriptLearn, args).await?;
             if reply != b"+OK\r\n" {
-                return Err(ReplyError::INTERNAL_MALFORMED);
+                return Err(refusal_in(&reply));
             }
         }
         known.note(here.shard(), self.sha);
@@ -130,15 +130,22 @@ pub(crate) async fn fetch_script(
     sha: &[u8],
 ) -> Result<Option<(bool, Bytes)>, ReplyError> {
     let call = ShardCall::of(database, EngineCommand::ScriptText, std::iter::once(sha)).logged(false);
-    let reply = router.execute(link, call).await?.first()?.to_vec();
-    match decode(&Bytes::from(reply)) {
+    let reply = Bytes::copy_from_slice(router.execute(link, call).await?.first()?);
+    match decode(&reply) {
         Ok(Some((Value::Array(parts), _))) => match <[Value; 2]>::try_from(parts) {
             Ok([Value::Integer(loaded), Value::Bulk(text)]) => Ok(Some((loaded != 0, text))),
             _ => Err(ReplyError::INTERNAL_MALFORMED),
         },
         Ok(Some((Value::Null, _))) => Ok(None),
-        _ => Err(ReplyError::INTERNAL_MALFORMED),
+        _ => Err(refusal_in(&reply)),
     }
+}
+
+/// The error for an unexpected reply. A shard's own error is passed on, because it tells the client whether to retry.
+fn refusal_in(reply: &[u8]) -> ReplyError {
+    reply
+        .strip_prefix(b"-")
+        .map_or(ReplyError::INTERNAL_MALFORMED, |line| ReplyError::from_bytes(line.to_vec()))
 }
 
 /// Whether a reply says that the shard does not know the script.
