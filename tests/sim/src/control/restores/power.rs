@@ -117,15 +117,16 @@ async fn until_settled(run: &Run, wanted: Option<&Placement>) -> Result<(), Viol
     let is_settled = |map: &ClusterMap| {
         let cache = &map.databases[&CACHE];
         let members = run.world.members.lock();
+        let is_led = |shard: &ShardId| {
+            let term = map.shards[shard].leader_term;
+            members.values().any(|member| member.leading().borrow().get(shard) == Some(&term))
+        };
         let is_equal = |shard: ShardId| {
             let info = &map.shards[&shard];
             let replicas: Vec<_> = members.values().filter_map(|member| member.shards.get(shard)).collect();
             let counts = [replicas.len(), info.replicas.len(), info.voters().count()];
             counts == [cache.placement.voters as usize; 3]
                 && info.durability.is_confirmed()
-                && members
-                    .values()
-                    .any(|member| member.leading().borrow().get(&shard) == Some(&info.leader_term))
                 && replicas
                     .iter()
                     .all(|one| !one.group().has_amnesia() && one.digest() == replicas[0].digest())
@@ -135,6 +136,8 @@ async fn until_settled(run: &Run, wanted: Option<&Placement>) -> Result<(), Viol
             && cache.moving.is_none()
             && cache.slots.shards().len() == cache.spread as usize
             && cache.uses().all(is_equal)
+            // A shard that the cache has left reports its loss too, at its next election.
+            && map.shards.keys().filter(|shard| **shard != ShardId::META).all(is_led)
     };
     run.until("equal replicas of the cache", is_settled).await
 }
@@ -147,7 +150,7 @@ impl Round<'_> {
     /// Returns the number of lost writes.
     async fn play(&self, mut draw: Draw, placement: &Placement) -> Result<usize, Violation> {
         let run = self.run;
-        let begun_ms = wall_ms();
+        let before = run.router.map();
         let head = self.feed_head().await?;
         let mut feed =
             Feed::resume(Arc::clone(&run.router), CACHE, head.position(), Dialect::Redis, SETTLE_TIMEOUT);
@@ -176,17 +179,18 @@ impl Round<'_> {
             return Err(Violation::new("a feed has one history, or ends", format!("{fed:?}, not {cache:?}")));
         }
         let map = run.router.map();
-        let reports = map.shards.values().map(|info| info.durability);
-        let reports = reports.filter(|one| one.loss.term > 0 && one.reported_ms + SLACK_MS >= begun_ms);
-        let kept_ms = reports.map(|one| one.loss.kept_ms).min();
+        let is_reported = map.shards.iter().any(|(shard, info)| {
+            info.durability.loss
+                != before.shards.get(shard).map(|info| info.durability.loss).unwrap_or_default()
+        });
         let may_lose = 2 * crashes.hosts.len() > placement.voters as usize;
-        if kept_ms.is_some() && !may_lose {
+        if is_reported && !may_lose {
             return Err(Violation::new(
                 "only the crash of a majority is reported as a loss",
                 format!("{crashes:?}"),
             ));
         }
-        self.judge(&cache, &durable, &crashes, kept_ms.is_some())
+        self.judge(&cache, &durable, &crashes, is_reported)
     }
 
     fn judge(
