@@ -13,7 +13,8 @@ use meridian_admin::{
     spec::{DatabasePatch, DatabaseSpec, LimitsPatch, parse_eviction},
 };
 use meridian_topology::{
-    AllowList, Database, DatabaseChange, DatabaseMode, DatabasePage, Durability, ListedDatabase, ReadLevel,
+    AllowList, Database, DatabaseChange, DatabaseId, DatabaseMode, DatabasePage, Durability, ListedDatabase,
+    ReadLevel,
 };
 
 use crate::{
@@ -312,6 +313,12 @@ async fn alter(seed: &NodeClient, arguments: &ChangeArguments, yes: bool) -> Res
     let name = &arguments.name;
     let patch = arguments.patch()?;
     let found = find(seed, name).await?;
+    let limits_keys = arguments.limits.memory.is_some_and(|ByteSize(bytes)| bytes > 0);
+    if found.id == DatabaseId::DEFAULT && (limits_keys || arguments.limits.eviction.is_some()) {
+        output::note(
+            "warning: --memory and --eviction do not limit the keys of \"default\": set `maxmemory` and `maxmemory-policy` with CONFIG SET",
+        );
+    }
     if arguments.dry_run {
         return explain::dry_run(seed, name, &DatabaseSpec::of(&found.database).apply(&patch)?).await;
     }

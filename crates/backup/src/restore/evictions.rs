@@ -84,7 +84,10 @@ impl EvictionCounters {
         let node = self.shards.values().any(|shard| shard.is_node_full).then(|| {
             format!("warning: a node of {name} is near `maxmemory`, and may have evicted keys of any database without a quota")
         });
-        quota.into_iter().chain(node).collect()
+        let ongoing = self.is_evicting().then(|| {
+            format!("warning: {name} is still over its memory limit, and evicts more keys than this restore has counted")
+        });
+        quota.into_iter().chain(node).chain(ongoing).collect()
     }
 
     async fn read_now(router: &Router, id: DatabaseId) -> Option<EvictionCounters> {
@@ -189,6 +192,8 @@ mod tests {
         let mut over_limit = reading(1, true, start);
         over_limit.shards.values_mut().for_each(|shard| shard.is_evicting = true);
         assert_eq!(over_limit.since(&before), None);
+        assert!(over_limit.warnings("shop").concat().contains("evicts more keys"));
+        assert_eq!(before.warnings("shop").concat(), "");
         let older_nodes = reading(1, true, [(None, 0); 2]);
         assert_eq!(older_nodes.since(&older_nodes), None);
     }

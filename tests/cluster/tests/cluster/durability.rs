@@ -11,7 +11,7 @@ const RISK: &str = "the writes of the last 100 ms";
 const LOSS: &str = "a majority of the voters has crashed";
 
 /// The exit code and the output of a command at a node.
-fn ask(cluster: &Cluster, node: usize, line: &str) -> Result<(Option<i32>, String)> {
+pub(crate) fn ask(cluster: &Cluster, node: usize, line: &str) -> Result<(Option<i32>, String)> {
     let address = cluster.nodes()[node].listen().to_string();
     let output = cluster.command(&line.split(' ').chain(["--address", &address]).collect::<Vec<_>>())?;
     Ok((output.status.code(), String::from_utf8([output.stdout, output.stderr].concat())?))

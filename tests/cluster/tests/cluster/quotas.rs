@@ -6,6 +6,7 @@ use meridian_testkit::{CallError, Setup, Value, until};
 use crate::{
     WITHIN,
     databases::{Application, db},
+    durability::ask,
 };
 
 #[test]
@@ -43,6 +44,23 @@ fn a_rate_limit_tears_no_transaction_and_loses_no_select() {
             Value::Null,
         ];
         ensure!(found == Value::Array(wanted.into()), "{found:?} after {applied} transactions");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_memory_quota_without_effect_gets_a_warning() {
+    Setup::new(1).run(|cluster| {
+        db(cluster, &["create", "team"])?;
+        for (line, warns) in [
+            ("default --memory 8mb", true),
+            ("default --eviction allkeys-lru", true),
+            ("default --memory 0", false),
+            ("team --memory 8mb", false),
+        ] {
+            let (code, said) = ask(cluster, 0, &format!("db alter {line}"))?;
+            ensure!(code == Some(0) && said.contains("maxmemory") == warns, "{line}: {said}");
+        }
         Ok(())
     });
 }
