@@ -512,7 +512,7 @@ impl Log {
     fn head(&mut self, count: u32) -> SectionHead {
         // Now and then a proxy has missed a map.
         let slot_version = self.slot_version - u64::from(self.random.random_bool(0.03));
-        // Version 0 passes every check. Proxies that know of slot moves never send it.
+        // Version 0 passes every check. Proxies that know of slot moves never send it with a client's command.
         let slot_version = slot_version.max((self.format == Format::NEWEST).into());
         let head =
             SectionHead { database: DatabaseId::DEFAULT, count, slot_version, ..SectionHead::default() };

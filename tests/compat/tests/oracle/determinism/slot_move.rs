@@ -104,7 +104,7 @@ impl Mover {
                 Stage::Refuse
             }
             Stage::Drop if keeps && recovers => drop_by_recovery(source, version, runs),
-            Stage::Copy | Stage::Open(_) if gives_up => Stage::Refuse,
+            Stage::Expect | Stage::Lend | Stage::Copy | Stage::Open(_) if gives_up => Stage::Refuse,
             Stage::Expect => {
                 done(target, &SlotMoveOrder::Expect { version, from: SHARDS[from], runs, joins });
                 Stage::Lend
