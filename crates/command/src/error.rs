@@ -46,6 +46,11 @@ impl ReplyError {
         ReplyError(Cow::Owned(line))
     }
 
+    /// The error that an encoded reply is, or `None` for any other reply.
+    pub fn from_reply(reply: &[u8]) -> Option<ReplyError> {
+        reply.strip_prefix(b"-").map(|line| ReplyError::from_bytes(line.to_vec()))
+    }
+
     /// The line without the leading `-` and the CRLF.
     pub fn line(&self) -> &[u8] {
         &self.0

@@ -143,9 +143,7 @@ pub(crate) async fn fetch_script(
 
 /// The error for an unexpected reply. A shard's own error is passed on, because it tells the client whether to retry.
 fn refusal_in(reply: &[u8]) -> ReplyError {
-    reply
-        .strip_prefix(b"-")
-        .map_or(ReplyError::INTERNAL_MALFORMED, |line| ReplyError::from_bytes(line.to_vec()))
+    ReplyError::from_reply(reply).unwrap_or(ReplyError::INTERNAL_MALFORMED)
 }
 
 /// Whether a reply says that the shard does not know the script.

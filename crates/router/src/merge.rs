@@ -85,7 +85,7 @@ pub fn merge(
 /// executed, or may have been, it is a `TIMEOUT` that says so.
 pub fn failure(writes: bool, answers: &[ShareReply<'_>]) -> Option<ReplyError> {
     let error_of = |answer: &ShareReply<'_>| match answer {
-        Ok(reply) => reply.strip_prefix(b"-").map(|line| ReplyError::from_bytes(line.to_vec())),
+        Ok(reply) => ReplyError::from_reply(reply),
         Err(error) => Some(ReplyError::clone(error)),
     };
     let first = answers.iter().find_map(error_of)?;

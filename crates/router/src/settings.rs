@@ -149,6 +149,5 @@ impl Router {
 }
 
 fn refusal_in(replies: &[u8]) -> Option<ReplyError> {
-    let line = wire::Replies::new(replies).find_map(|reply| reply.strip_prefix(b"-"))?;
-    Some(ReplyError::from_bytes(line.to_vec()))
+    wire::Replies::new(replies).find_map(ReplyError::from_reply)
 }

@@ -397,8 +397,11 @@ impl Backups {
         }
     }
 
-    /// Makes a backup of all databases due, as a new base for the archive.
+    /// Makes a backup of all databases due, as a new base for the archive, if there is one.
     pub fn request_base(&mut self) {
+        if self.archive_generation == 0 {
+            return;
+        }
         self.needs_base = true;
         if self.schedule.as_ref().is_some_and(|schedule| schedule.marker.is_some()) {
             self.whole_job = self.last_job + 1;

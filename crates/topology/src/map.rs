@@ -109,6 +109,11 @@ impl ClusterMap {
         self.shards.get(&shard).is_some_and(|info| info.abandoned)
     }
 
+    /// Whether a shard is [abandoned](ClusterMap::is_abandoned) or not in this map.
+    pub fn is_absent_or_abandoned(&self, shard: ShardId) -> bool {
+        self.shards.get(&shard).is_none_or(|info| info.abandoned)
+    }
+
     /// Whether a node was decommissioned or declared lost. It is then no longer a member, regardless of the state on
     /// its disk.
     pub fn is_decommissioned(&self, node: NodeId) -> bool {

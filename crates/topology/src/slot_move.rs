@@ -167,7 +167,7 @@ impl ClusterMap {
         to: ShardId,
         runs: &[SlotRange],
     ) -> Result<(), SlotMoveError> {
-        if to == ShardId::META || self.shards.get(&to).is_none_or(|info| info.abandoned) {
+        if to == ShardId::META || self.is_absent_or_abandoned(to) {
             return Err(SlotMoveError::Shard(to));
         }
         let known = self.databases.get(&id).filter(|database| !database.dropped);

@@ -83,6 +83,11 @@ impl<'a> Record<'a> {
     pub fn is_about_all(&self) -> bool {
         self.inner().any(|record| record.head.command.spec().route.is_about_all())
     }
+
+    /// Whether the record is a script, or a transaction with one.
+    pub fn has_script(&self) -> bool {
+        self.inner().any(|record| record.head.command.spec().route == Route::Script)
+    }
 }
 
 #[cfg(test)]

@@ -47,7 +47,7 @@ pub(super) fn outcome(
     database: &Database,
     target: SlotTarget,
 ) -> Option<Result<(), &'static str>> {
-    let is_lost = |shard| map.shards.get(&shard).is_none_or(|info| info.abandoned);
+    let is_lost = |shard| map.is_absent_or_abandoned(shard);
     if database.scaling.target == Some(target) {
         None
     } else if target.remaining(&database.slots).is_empty() && database.has_slots_on(target.to) {

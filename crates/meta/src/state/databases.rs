@@ -270,9 +270,7 @@ impl MetaState {
             if !command.arrived {
                 self.map.databases.update(id, |database| database.cancel_slot_move());
                 // If the target has archived their arrival, a restore follows its log, which ends there.
-                if self.map.backups.archive_generation != 0 {
-                    self.map.backups.request_base();
-                }
+                self.map.backups.request_base();
             }
             return;
         }

@@ -305,8 +305,7 @@ impl Caller {
         if reply.is_empty() {
             return Err(CallError::Closed);
         }
-        if let Some(line) = reply.strip_prefix(b"-") {
-            let error = ReplyError::from_bytes(line.to_vec());
+        if let Some(error) = ReplyError::from_reply(&reply) {
             return Ok(if error == ReplyError::WRONG_PASS {
                 LoginOutcome::Wrong
             } else {

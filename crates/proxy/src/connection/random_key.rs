@@ -64,8 +64,8 @@ async fn call(
 }
 
 fn integer(reply: &[u8]) -> Result<u64, ReplyError> {
-    if let Some(error) = reply.strip_prefix(b"-") {
-        return Err(ReplyError::from_bytes(error.trim_ascii_end().to_vec()));
+    if let Some(error) = ReplyError::from_reply(reply) {
+        return Err(error);
     }
     let line = reply.strip_prefix(b":").and_then(|rest| rest.strip_suffix(b"\r\n"));
     let number = line.and_then(|line| std::str::from_utf8(line).ok()).and_then(|line| line.parse().ok());

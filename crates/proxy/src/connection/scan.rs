@@ -176,8 +176,8 @@ impl Scan {
             ShardCall::encoded(self.database, false, 1, record).for_client(self.client).planned_at(version);
         let replies = self.router.execute(link, page).await?;
         let reply = replies.first()?;
-        if let Some(line) = reply.strip_prefix(b"-") {
-            return Err(ReplyError::from_bytes(line.to_vec()));
+        if let Some(error) = ReplyError::from_reply(reply) {
+            return Err(error);
         }
         let behind = (u64::from(last_slot.number()) + 1) << CURSOR_HASH_BITS;
         ScanPage::read(reply, behind).ok_or(ReplyError::INTERNAL_MALFORMED)

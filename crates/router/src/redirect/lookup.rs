@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use meridian_command::{EngineCommand, Route, wire::Records};
+use meridian_command::{EngineCommand, wire::Records};
 use meridian_resp::{Value, decode};
 use meridian_rt::{Backoff, Retry};
 use meridian_topology::{DatabaseId, ShardId, SlotOwner, SlotRange, have_slot, slot_of};
@@ -26,7 +26,7 @@ pub(super) struct SlotLookup {
     /// Shards that are being polled. Commands for them wait.
     asked: BTreeSet<ShardId>,
     /// By shard, the slots that it does not serve yet: they are moving to it, or are [disputed](SlotLookup::disputing).
-    importing: BTreeMap<ShardId, Vec<SlotRange>>,
+    unserved: BTreeMap<ShardId, Vec<SlotRange>>,
     /// The highest slot version that each shard has reported.
     reported: BTreeMap<ShardId, u64>,
     /// By shard, the owners that its last report names, for moves that the map does not have.
@@ -54,7 +54,7 @@ impl SlotLookup {
         self.reported.clear();
         self.handed_over.clear();
         self.asked.remove(&shard);
-        self.importing.remove(&shard);
+        self.unserved.remove(&shard);
     }
 
     /// Whether any shard is being polled.
@@ -69,16 +69,14 @@ impl SlotLookup {
         }
         planned.pieces.iter().all(|piece| {
             let shard = table.link(piece.link).shard();
-            match self.importing.get(&shard) {
+            match self.unserved.get(&shard) {
                 // The shard has responded, and serves all its slots except the incoming ones.
-                Some(importing) => !Records::new(&piece.commands).flatten().any(|call| {
+                Some(unserved) => !Records::new(&piece.commands).flatten().any(|call| {
                     let keys = call.keys();
-                    let has_script =
-                        call.inner().any(|inner| inner.head.command.spec().route == Route::Script);
                     keys.is_empty()
-                        || has_script
+                        || call.has_script()
                         || call.is_about_all()
-                        || keys.into_iter().any(|key| have_slot(importing, slot_of(key)))
+                        || keys.into_iter().any(|key| have_slot(unserved, slot_of(key)))
                 }),
                 None => !self.asked.contains(&shard),
             }
@@ -117,7 +115,7 @@ impl SlotLookup {
         self.reported.insert(shard, version);
         self.handed_over.insert(shard, owners().filter(|to| to.shard != ShardId::META).collect());
         self.handed_over.values_mut().for_each(|owners| owners.retain(|to| to.version > map_version));
-        self.importing.remove(&shard);
+        self.unserved.remove(&shard);
         // After a recovery, a target may not have heard of the move at all.
         if self.handed_to(shard).any(|from| from.version > version) {
             return false;
@@ -126,13 +124,13 @@ impl SlotLookup {
             ShardId::META => to.version > 0,
             _ => self.disputing(shard).any(|other| other == *to),
         };
-        let importing = report.absent.iter().filter(|(_, to)| is_unserved(to));
-        let importing: Vec<SlotRange> = importing.map(|(run, _)| *run).collect();
-        if importing.is_empty() {
+        let unserved = report.absent.iter().filter(|(_, to)| is_unserved(to));
+        let unserved: Vec<SlotRange> = unserved.map(|(run, _)| *run).collect();
+        if unserved.is_empty() {
             self.asked.remove(&shard);
             return true;
         }
-        self.importing.insert(shard, importing);
+        self.unserved.insert(shard, unserved);
         false
     }
 }
@@ -203,9 +201,7 @@ impl Router {
     /// Completes when a shard is abandoned or not in the map: it was removed, or is newer than the map.
     async fn until_unreachable(&self, shard: ShardId) {
         let mut epochs = self.followed.subscribe();
-        while self.map().shards.get(&shard).is_some_and(|info| !info.abandoned)
-            && epochs.changed().await.is_ok()
-        {}
+        while !self.map().is_absent_or_abandoned(shard) && epochs.changed().await.is_ok() {}
     }
 
     async fn request_slot_report(&self, shard: ShardId, database: DatabaseId) -> Option<SlotReport> {
@@ -249,7 +245,7 @@ mod tests {
             assert!(!lookup.record_report(source, &gives_to(target), 1));
             assert_eq!(lookup.next_to_ask(source), [], "both are being polled");
             assert_eq!(
-                lookup.importing[&source],
+                lookup.unserved[&source],
                 [gives_to(target).absent[0].0],
                 "its other slots are served"
             );

@@ -96,9 +96,8 @@ pub(crate) fn replan(
 /// Whether a client's record now runs as a transaction over several shards. A script may, and was not sent as a trial.
 fn needs_coordinator(record: &Record<'_>, plan: &Result<Plan, ReplyError>) -> bool {
     let inner = wire::without_key(record.clone());
-    let has_script = || record.inner().any(|one| one.head.command.spec().route == Route::Script);
     let crosses = match plan {
-        Ok(plan) => matches!(plan, Plan::Split(_)) || has_script(),
+        Ok(plan) => matches!(plan, Plan::Split(_)) || record.has_script(),
         Err(error) => needs_several_shards(error),
     };
     // The connection of a blocking command waits by itself.

@@ -427,18 +427,13 @@ fn vote_of(shard: ShardId, answer: Result<ShardReplies, ReplyError>) -> Result<V
     match ParticipantReply::decode(reply) {
         Some(ParticipantReply::Prepared(point, own)) => Ok(Vote { point, replies: replies.0.slice_ref(own) }),
         Some(_) => Err(NoVotes::Refused(shard, replies.0.slice_ref(reply))),
-        None => match error_in(reply) {
+        None => match ReplyError::from_reply(reply) {
             Some(error) if !error.is_outcome_unknown() && error != ReplyError::REPLY_TOO_LONG => {
                 Err(NoVotes::Error(error))
             }
             _ => Err(NoVotes::Unknown),
         },
     }
-}
-
-/// The error that a reply is, if any.
-pub(super) fn error_in(reply: &[u8]) -> Option<ReplyError> {
-    reply.strip_prefix(b"-").map(|line| ReplyError::from_bytes(line.to_vec()))
 }
 
 /// A share that locks all keys of its shard.

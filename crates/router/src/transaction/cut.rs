@@ -10,11 +10,7 @@ use meridian_command::{
     wire::{Records, Replies},
 };
 
-use super::{
-    Coordinator,
-    attempt::{Share, error_in},
-    internal, record,
-};
+use super::{Coordinator, attempt::Share, internal, record};
 
 /// After this many cuts, a read takes locks.
 const CUTS_MAX: u32 = 2;
@@ -52,7 +48,7 @@ impl Coordinator<'_> {
         let frames = self.call(&share.link, false, records).await?.0;
         let mut replies = Replies::new(&frames);
         let version = replies.next().ok_or(ReplyError::INTERNAL_MALFORMED)?;
-        error_in(version)
+        ReplyError::from_reply(version)
             .map_or_else(|| Ok((frames.slice_ref(version), frames.slice_ref(replies.rest()))), Err)
     }
 }

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use meridian_command::{
-    EngineCommand, ReplyError, Route,
+    EngineCommand, ReplyError,
     wire::{
         self, Head, KeySelection, ParticipantReply, PrepareKind, ProgramResult, ProgramWrites, Record,
         Records, Replies, RunHead,
@@ -21,7 +21,7 @@ use meridian_topology::{DatabaseId, ShardId};
 
 use super::{
     Coordinator,
-    attempt::{Setback, Share, Vote, error_in, whole_database},
+    attempt::{Setback, Share, Vote, whole_database},
     internal, record,
 };
 use crate::{Link, RoutingTable, deadline, local::TouchedKeys};
@@ -87,7 +87,7 @@ impl Coordinator<'_> {
         let parsed = elements(&reply).ok_or(Setback::Failed(NOT_TOGETHER))?;
         let executed = parsed.left();
         for one in parsed {
-            if error_in(one).is_some() {
+            if ReplyError::from_reply(one).is_some() {
                 return Err(Setback::Failed(NOT_TOGETHER));
             }
             Replies::put(&mut replies, one);
@@ -189,8 +189,7 @@ impl Coordinator<'_> {
 
     /// Tells the client's cache which keys a script may read, before they are read.
     fn track_reads(&self, call: &Record<'_>, selection: &KeySelection, home: ShardId) {
-        let has_script = || call.inner().any(|one| one.head.command.spec().route == Route::Script);
-        if let Some(caches) = self.router.caches_of(self.database).filter(|_| has_script()) {
+        if let Some(caches) = self.router.caches_of(self.database).filter(|_| call.has_script()) {
             let read = selection.keys.iter().map(|key| Bytes::copy_from_slice(key)).collect();
             // The keys that match a pattern are not known here.
             let flushed = !selection.patterns.is_empty();
@@ -276,7 +275,7 @@ impl Coordinator<'_> {
                 KeySelection::decode(keys).map(Answer::Missing).ok_or(ReplyError::INTERNAL_MALFORMED)
             }
             Some(_) => Ok(Answer::LocksLost),
-            None => Err(error_in(reply).unwrap_or(ReplyError::INTERNAL_MALFORMED)),
+            None => Err(ReplyError::from_reply(reply).unwrap_or(ReplyError::INTERNAL_MALFORMED)),
         }
     }
 }

@@ -106,7 +106,7 @@ impl Router {
     /// Whether a shard that the map of `epoch` had has been removed or abandoned since.
     fn is_gone(&self, shard: ShardId, epoch: u64) -> bool {
         let map = self.map();
-        map.epoch.0 >= epoch && map.shards.get(&shard).is_none_or(|info| info.abandoned)
+        map.epoch.0 >= epoch && map.is_absent_or_abandoned(shard)
     }
 
     /// Sends an order, and returns the reply. It has no lane, so it is never deferred.

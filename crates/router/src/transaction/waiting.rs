@@ -12,7 +12,7 @@ use meridian_command::{
 };
 use meridian_topology::DatabaseId;
 
-use super::{Sender, Turn, Veto, attempt::error_in, internal, record, streams};
+use super::{Sender, Turn, Veto, internal, record, streams};
 use crate::{
     Link, Router, ShardCall,
     link::{BlockedReplyFuture, parked_origin},
@@ -108,7 +108,9 @@ impl Router {
     ) -> Result<Option<BlockedReplyFuture>, ReplyError> {
         let replies = self.execute(&link, wait).await.map_err(|_| ReplyError::NOT_APPLIED_NO_LEADER)?;
         let reply = replies.first()?;
-        error_in(reply).filter(|error| *error != ReplyError::TRANSACTION_MOVED).map_or(Ok(()), Err)?;
+        ReplyError::from_reply(reply)
+            .filter(|error| *error != ReplyError::TRANSACTION_MOVED)
+            .map_or(Ok(()), Err)?;
         Ok(parked_origin(reply).map(|(session, sequence)| link.await_reply(0, session, sequence)))
     }
 }

@@ -202,7 +202,7 @@ fn call_on(
     let tried = key.results.get(position).filter(|_| !key.has_guessed)?.clone();
     let random = random_of(remote.seed, position);
     writer.reader().add_lookups(tried.lookups);
-    if let Some(error) = error_in(&tried.reply) {
+    if let Some(error) = ReplyError::from_reply(&tried.reply) {
         writer.meter().note(tried.work as u64);
         return Some(Err(error));
     }
@@ -239,7 +239,7 @@ fn key_by_key(
     for own in args.chunks(step) {
         let mut one = Vec::new();
         nested(writer, &Call::of(head, own), &mut one);
-        if let Some(error) = error_in(&one) {
+        if let Some(error) = ReplyError::from_reply(&one) {
             // The earlier keys must not stay changed.
             writer.stop_trial(&error);
             return Some(Err(error));
@@ -252,10 +252,6 @@ fn key_by_key(
         reply.ok()
     }
     Some(Ok(()))
-}
-
-fn error_in(reply: &[u8]) -> Option<ReplyError> {
-    reply.strip_prefix(b"-").map(|line| ReplyError::from_bytes(line.to_vec()))
 }
 
 /// Runs LMOVE, SMOVE and the like as commands with one key each. `None` for other commands, and for invalid arguments.
@@ -317,11 +313,11 @@ fn end_move(
     inserted: Option<Vec<u8>>,
     reply: &mut ReplyWriter<'_>,
 ) -> Outcome {
-    if let Some(error) = inserted.as_deref().and_then(error_in) {
+    if let Some(error) = inserted.as_deref().and_then(ReplyError::from_reply) {
         writer.stop_trial(&error);
         return Err(error);
     }
-    error_in(removed).map_or(Ok(()), Err)?;
+    ReplyError::from_reply(removed).map_or(Ok(()), Err)?;
     reply.raw(removed);
     Ok(())
 }
