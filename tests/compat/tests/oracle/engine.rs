@@ -12,6 +12,7 @@
 //! - OBJECT ENCODING of lists: Redis 7.0 has no lists that are listpacks;
 //! - OBJECT ENCODING of a sorted set that SORT has looked at: Redis makes a skiplist of it, which changes nothing that
 //!   can be read otherwise;
+//! - the list that `SORT BY ... ALPHA STORE` makes of a set: members of equal weight keep the order of the hash table;
 //! - the digits of doubles: Redis 7.0 prints 17;
 //! - which members ZRANDMEMBER draws;
 //! - the payloads of DUMP, whose encodings are a matter of [`crate::dump`];
@@ -123,9 +124,25 @@ impl Pair {
     fn call(&mut self, spec: &CommandSpec, call: &Call) {
         let args: Vec<&[u8]> = call.iter().map(Vec::as_slice).collect();
         self.bare.now_ms = wall_ms();
+        let has = |option: &str| args.iter().any(|arg| arg.eq_ignore_ascii_case(option.as_bytes()));
+        let stores_any_order = spec.name == "SORT"
+            && ["BY", "ALPHA", "STORE"].into_iter().all(has)
+            && self.bare.call(&[b"TYPE", args[1]]).ends_with(b"set\r\n");
         let ours = self.bare.call(&args);
         let theirs = self.redis.call(&args);
         self.compare(spec, call, ours, theirs);
+        if stores_any_order {
+            self.delete_stored(&args);
+        }
+    }
+
+    /// Deletes the destination of a SORT on both sides, if it has one.
+    fn delete_stored(&mut self, args: &[&[u8]]) {
+        for pair in args.windows(2).filter(|pair| pair[0].eq_ignore_ascii_case(b"STORE")) {
+            let deletion: [&[u8]; 2] = [b"DEL", pair[1]];
+            self.bare.call(&deletion);
+            self.redis.call(&deletion);
+        }
     }
 
     /// Sends reads to both, together.
@@ -173,11 +190,7 @@ impl Pair {
         if spec.name.starts_with("SORT") && ours[0] != b'-' && theirs.starts_with(b"-ERR One or more scores")
         {
             // Redis looks at an error number that it has not cleared: after one number out of range all are.
-            if let Some(at) = args.iter().position(|arg| arg.eq_ignore_ascii_case(b"STORE")) {
-                let deletion: [&[u8]; 2] = [b"DEL", args[at + 1]];
-                self.bare.call(&deletion);
-                self.redis.call(&deletion);
-            }
+            self.delete_stored(&args);
             return;
         }
         let was_converted = spec.name == "OBJECT|ENCODING" && theirs == b"$8\r\nskiplist\r\n";
@@ -464,6 +477,16 @@ fn run(redis: &Redis, protocol: Protocol, seed: u64) {
         }
     }
     pair.bare.check_determinism();
+}
+
+#[test]
+fn the_order_of_a_set_may_differ_in_a_stored_list() {
+    let Some(redis) = Redis::start() else { return };
+    let mut pair = Pair::new(&redis, Protocol::Resp2, 0);
+    for line in ["SADD s a b c d e f g h", "SORT s BY absent* ALPHA STORE l", "LPOP l 8"] {
+        let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        pair.call(resolve(&args).expect("a well-formed call").0.spec(), &owned(&args));
+    }
 }
 
 #[test]
