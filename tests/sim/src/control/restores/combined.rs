@@ -139,6 +139,7 @@ async fn load_and_verify(run: &Arc<Run>, clients: &Clients) -> Result<(), Violat
         0 | 8 => schedules::opposite_orders(run).await?,
         1 => schedules::pause_after_each_message(run).await?,
         2 => schedules::timeout_races_with_resolvers(run).await?,
+        4 => schedules::write_arrives_late(run).await?,
         _ => {}
     }
     let copies = Copies::new(run, &clients.world);

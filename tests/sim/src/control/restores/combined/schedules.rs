@@ -1,4 +1,4 @@
-//! Orders of the commit protocol's messages that random faults hardly ever bring about. No other fault runs meanwhile.
+//! Orders of messages that random faults hardly ever bring about. No other fault runs meanwhile.
 
 use std::{future::poll_fn, task::Poll, time::Duration};
 
@@ -63,22 +63,49 @@ pub(super) async fn pause_after_each_message(run: &Run) -> Result<(), Violation>
     Ok(())
 }
 
+/// Holds back the messages between the operator's host and all nodes, or delivers them.
+fn hold(run: &Run, is_held: bool) {
+    (1..=run.world.scenario.nodes)
+        .for_each(|node| run.world.request(Action::HoldOperator(NodeId(node), is_held)));
+}
+
+/// A write reaches its leader only after its deadline, so the leader must refuse it.
+pub(super) async fn write_arrives_late(run: &Run) -> Result<(), Violation> {
+    let draw = &mut Draw::new(run.world.scenario.seed, 48);
+    let key = KEYS[0].as_bytes();
+    let call = async |command| {
+        let table = run.router.table();
+        let link = table.link(table.owner_of_key(TENANT, key).ok_or(ReplyError::NO_MAP)?);
+        let call = ShardCall::of(TENANT, command, std::iter::once(key));
+        let replies =
+            run.router.execute(link, call.planned_at(table.version_on(TENANT, link.shard()))).await?;
+        replies.first().map(|reply| String::from_utf8_lossy(reply).into_owned())
+    };
+    let first = call(EngineCommand::Incr).await;
+    hold(run, true);
+    pause(draw, 20, 30).await;
+    let late = with_deadline(Instant::now() + SHORT_TIMEOUT, call(EngineCommand::Incr)).await;
+    pause(draw, 20, 100).await;
+    hold(run, false);
+    let last = call(EngineCommand::Incr).await;
+    match [first.as_deref(), late.as_deref(), last.as_deref()] {
+        [Ok(":1\r\n"), Err(_), Ok(":2\r\n")] => Ok(()),
+        other => Err(Violation::new("no write is applied after its deadline", format!("{other:?}"))),
+    }
+}
+
 /// A coordinator is cut off around its prepares, and times out. Its next messages arrive while the resolvers decide.
 pub(super) async fn timeout_races_with_resolvers(run: &Run) -> Result<(), Violation> {
     let draw = &mut Draw::new(run.world.scenario.seed, 47);
-    let hold = |is_held| {
-        (1..=run.world.scenario.nodes)
-            .for_each(|node| run.world.request(Action::HoldOperator(NodeId(node), is_held)));
-    };
     for round in 0..RACES {
         let [first, second] = KEYS.map(|key| format!("{key}{round}"));
         let pairs = [&first, "1", &second, "1"];
         let write = with_deadline(Instant::now() + SHORT_TIMEOUT, transact(run, EngineCommand::Mset, &pairs));
         tokio::join!(write, async {
             pause(draw, 5, 25).await;
-            hold(true);
+            hold(run, true);
             pause(draw, 350, 450).await;
-            hold(false);
+            hold(run, false);
         });
         let written = transact(run, EngineCommand::Exists, &[&first, &second]).await;
         if written != ":0\r\n" && written != ":2\r\n" {
