@@ -25,6 +25,7 @@ use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 use tonic::Status;
 
 use crate::{
+    Shards,
     grpc::peers::{PeerClients, within},
     health::heartbeat::record,
     lifecycle::reconcile::LocalReplicas,
@@ -49,6 +50,7 @@ pub(crate) async fn change_voters(
     node: NodeId,
     shard: ShardId,
     group: &Group,
+    shards: &Shards,
     Members { voters, readers }: &Members,
 ) -> Result<GroupRecord, Status> {
     let refused = |error: MembershipError| Status::unavailable(error.to_string());
@@ -64,6 +66,13 @@ pub(crate) async fn change_voters(
         group.status().learners.iter().any(|node| !voters.contains(node) && !readers.contains(node));
     add(voters).await?;
     caught_up(node, group, voters).await?;
+    // A replica that has come by a snapshot lacks the earlier changes, and a removed one deletes its spool.
+    if awaits_archive(node, &group.status(), &(voters | readers))
+        && let Some(replica) = shards.get(shard)
+        && !replica.flush_archive().await
+    {
+        tracing::warn!(%shard, "the members change before all changes are archived");
+    }
     // This also completes a change that an earlier leader left unfinished.
     let status = group.status();
     if status.changing || status.voters != *voters {
@@ -85,6 +94,16 @@ pub(crate) async fn change_voters(
     let voters = numbers(voters);
     let learners = numbers(readers);
     Ok(GroupRecord { voters, learners, only: true, ..record(node, shard, group) })
+}
+
+/// Whether a change to these `members` waits for the archive. A step that only adds a voter does too, because that voter may
+/// lead the next step. The repair of a lost voter does not, unless it removes a replica that answers.
+fn awaits_archive(leader: NodeId, status: &GroupStatus, members: &BTreeSet<NodeId>) -> bool {
+    let is_live = |node: &NodeId| {
+        *node == leader || status.silent_for.get(node).is_some_and(|silent| *silent < STRAGGLER_TIMEOUT)
+    };
+    status.voters.iter().all(is_live)
+        || status.voters.iter().chain(&status.learners).any(|node| !members.contains(node) && is_live(node))
 }
 
 /// Serializes the membership changes of each group, and shuts out deposed meta leaders by their term: the membership
@@ -273,7 +292,7 @@ impl Leaders for ShardLeaderClient {
                 let local_replicas = local_replicas?;
                 let group = open_group(&local_replicas, shard)?;
                 let _passed = local_replicas.membership_locks.pass(shard, term).await.map_err(text)?;
-                change_voters(leader, shard, &group, &members).await.map_err(text)
+                change_voters(leader, shard, &group, &local_replicas.shards, &members).await.map_err(text)
             };
             return Box::pin(async move {
                 tokio::time::timeout(MEMBERSHIP_CHANGE_TIMEOUT, change)

@@ -65,6 +65,33 @@ fn plant(cluster: &Cluster, node: usize, count: usize) -> Result<()> {
 }
 
 #[test]
+fn a_database_that_moves_by_a_snapshot_leaves_no_gap() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let vault = folder.path().join("vault");
+    let place = vault.to_str().context("a path")?;
+    Setup::new(2).shards(1).replication(1).regions(&["a", "b"]).metrics().run(|cluster| {
+        ask(cluster, &["db", "alter", "default", "--home", "a", "--voters", "1"])?;
+        ask(cluster, &["backup", "schedule", place, "--every", "24h", "--keep", "1d", "--archive", "1d"])?;
+        backed_up(cluster, 1, "")?;
+        let has_snapshot =
+            || metric(cluster, "meridian_replica_snapshot_bytes", &[]).iter().any(|bytes| *bytes > 0.0);
+        within(UPLOADED_WITHIN, "a snapshot", || match plant(cluster, 0, 20) {
+            Ok(()) => has_snapshot().then_some(Ok(())),
+            failed => Some(failed),
+        })??;
+        ask(cluster, &["db", "alter", "default", "--home", "b"])?;
+        let segments = || timelines(&vault).map(|all| all.concat().len());
+        let before = segments()?;
+        until(UPLOADED_WITHIN, "an upload after the moves", || segments().ok() != Some(before))?;
+        segments()?;
+        let gaps = metric(cluster, "meridian_archive_gaps_total", &[]);
+        ensure!(gaps == [0.0, 0.0], "{gaps:?}");
+        Ok(())
+    });
+    Ok(())
+}
+
+#[test]
 fn a_cluster_whose_disk_is_rolled_back_begins_a_timeline_and_restores_its_own_history() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let [vault, image, file] = ["vault", "image", "out.rdb"].map(|name| folder.path().join(name));
