@@ -84,7 +84,7 @@ async fn report_homes(world: Arc<World>, node: NodeId, shards: Arc<Shards>) {
         tick.tick().await;
         for shard in shards.all().into_iter().filter(|shard| shard.group().can_read()) {
             // Slots that move together are of one part.
-            for (part, run) in parts().into_iter().enumerate() {
+            for (part, run) in parts().iter().enumerate() {
                 if shard.serves(database, run.first) {
                     world.demand(world.one_home.lock().watch(part, shard.id(), node, now() / 1000));
                 }

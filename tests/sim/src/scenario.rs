@@ -2,7 +2,7 @@
 //!
 //! Each seed allows only some kinds of faults: many runs with few kinds find more than all runs with all of them.
 
-use std::{collections::BTreeSet, fmt::Display, ops::Range, time::Duration};
+use std::{collections::BTreeSet, fmt::Display, ops::Range, sync::LazyLock, time::Duration};
 
 use meridian_topology::{
     CrossShard, DatabaseId, NodeId, Placement, Region, ShardId, SlotMap, SlotRange, Survive,
@@ -314,9 +314,11 @@ pub(crate) fn client_name(client: u64) -> String {
 }
 
 /// The parts of a database's slots that move, each on its own.
-pub(crate) fn parts() -> Vec<SlotRange> {
-    let parts = SlotMap::spread(&[1, 2, 3, 4].map(ShardId));
-    parts.ranges().iter().map(|(run, _)| *run).collect()
+pub(crate) fn parts() -> &'static [SlotRange] {
+    static PARTS: LazyLock<Vec<SlotRange>> = LazyLock::new(|| {
+        SlotMap::spread(&[1, 2, 3, 4].map(ShardId)).ranges().iter().map(|(run, _)| *run).collect()
+    });
+    &PARTS
 }
 
 /// The database goes to and fro, and is sometimes told to stay. In half of the runs it does so in parts.

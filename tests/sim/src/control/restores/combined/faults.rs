@@ -64,7 +64,7 @@ async fn moves(run: &Run, mut draw: Draw) {
             format!("spread {spread}: {}", run.change(change).await.is_ok())
         } else {
             let shards: Vec<ShardId> = run.router.map().databases[&TENANT].uses().collect();
-            let order = (*draw.pick(&shards), vec![*draw.pick(&parts())]);
+            let order = (*draw.pick(&shards), vec![*draw.pick(parts())]);
             let order = draw.percent(90).then_some(order);
             format!("{order:?} at {} nodes", run.shared.moves.send(order.clone()).unwrap_or(0))
         };
