@@ -29,6 +29,7 @@ use tokio::{
 
 use crate::{
     Member, Shard,
+    lifecycle::backfill::SpoolReplica,
     shard::spooler::{SpoolProgress, Spooler},
 };
 
@@ -126,6 +127,8 @@ struct Memory {
     polls_in_vain: u32,
     /// The log index up to which this follower has uploaded for its leader.
     helped: u64,
+    /// The [snapshot](SpoolProgress::snapshot_index) whose unarchived changes this follower has copied from its leader.
+    backfilled: u64,
 }
 
 impl ShardArchiver {
@@ -174,6 +177,10 @@ impl ShardArchiver {
             wall_offset_ms: 0,
         };
         if !self.shard.group().can_propose() {
+            // Uploads for the leader go first, because it waits for them only briefly.
+            if state.missing <= state.archived && self.memory.backfilled != progress.snapshot_index {
+                self.backfill(progress.snapshot_index).await;
+            }
             self.help(&target, state).await
         } else if !self.memory.is_checked {
             self.check_history(&target, state).await
@@ -243,7 +250,7 @@ impl ShardArchiver {
                 || epoch != map.epoch
                 || map.databases.exceptional().any(|(_, one)| is_spread(one))
         };
-        progress.state.archived < progress.state.scope_index.max(self.shard.archive_flush_index())
+        progress.state.archived < progress.state.scope_index
             || progress.recorded_bytes.saturating_sub(memory.uploaded_bytes) >= SEGMENT_BYTES as u64
             || caught_up_at.elapsed() >= idle
             || caught_up_at.elapsed() >= self.node.interval && is_active()
@@ -337,6 +344,18 @@ impl ShardArchiver {
         member.archive_gaps.fetch_add(1, Ordering::Relaxed);
         tracing::warn!(shard = %self.shard.id(), "the archive has a gap: a new backup is requested");
         Ok(())
+    }
+
+    /// Copies the changes that a snapshot has skipped from the leader. After a failure, the next step retries.
+    async fn backfill(&mut self, snapshot_index: u64) {
+        let shard = self.shard.id();
+        let leader = self.shard.group().leadership().borrow().leader;
+        let replica = SpoolReplica::of(&self.node.member.local_replicas, shard);
+        let Some((leader, replica)) = leader.zip(replica) else { return };
+        match replica.backfill_from(leader).await {
+            Ok(()) => self.memory.backfilled = snapshot_index,
+            Err(error) => tracing::debug!(%shard, error = error.message(), "the backfill will be retried"),
+        }
     }
 
     /// Uploads entries that the leader lacks. A diverged replica's records are not trusted.

@@ -11,3 +11,4 @@ pub(crate) mod peers;
 pub(crate) mod pubsub;
 pub(crate) mod server;
 pub(crate) mod slot_move;
+pub(crate) mod spools;

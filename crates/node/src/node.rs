@@ -493,6 +493,7 @@ impl NodeProcess {
             .add_service(exec::service(Arc::clone(&member.shards)))
             .add_service(pubsub::service(member.shards.hub()));
         let rest = crate::grpc::slot_move::add_to(rest, &member);
+        let rest = crate::grpc::spools::add_to(rest, &member);
         let rest = member.checker.add_service_to(rest);
         let rest = export::add_to(rest, &member, self.options.audit.clone());
         self.door.open(rest, EXEC_PREFIX, cluster);

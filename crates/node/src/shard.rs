@@ -99,8 +99,6 @@ pub struct Shard {
     format: WrittenFormat,
     /// Why this replica's last upload to the archive has failed.
     archive_error: Mutex<Option<String>>,
-    /// The log index up to which changes are uploaded without waiting for the archive's interval.
-    archive_flush_index: AtomicU64,
     sizes: Mutex<Option<sizes::MeasuredSizes>>,
     pub(crate) meter: meter::ReplicationMeter,
 }
@@ -152,7 +150,6 @@ impl Shard {
             needs_tick: Arc::default(),
             format,
             archive_error: Mutex::default(),
-            archive_flush_index: AtomicU64::new(0),
             sizes: Mutex::default(),
             meter: meter::ReplicationMeter::default(),
         });

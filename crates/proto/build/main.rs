@@ -6,10 +6,10 @@ mod boxed;
 
 use std::{env, fs, path::Path};
 
-const PACKAGES: [&str; 9] =
-    ["exec", "raft", "meta", "admin", "pubsub", "slots", "copies", "consistency", "activity"];
+const PACKAGES: [&str; 10] =
+    ["exec", "raft", "meta", "admin", "pubsub", "slots", "copies", "consistency", "spools", "activity"];
 /// The packages whose services are not on the path of commands.
-const BOXED: [&str; 4] = ["admin", "slots", "copies", "consistency"];
+const BOXED: [&str; 5] = ["admin", "slots", "copies", "consistency", "spools"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let root = Path::new("../../proto");

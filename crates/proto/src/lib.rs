@@ -123,3 +123,13 @@ pub mod slots {
         tonic::include_proto!("meridian.slots.v1.boxed");
     }
 }
+
+/// Copies of unarchived changes between the replicas of a shard.
+pub mod spools {
+    pub use v1::*;
+
+    pub mod v1 {
+        tonic::include_proto!("meridian.spools.v1");
+        tonic::include_proto!("meridian.spools.v1.boxed");
+    }
+}

@@ -78,6 +78,11 @@ fn of_group(group: u32) -> RangeInclusive<FileId> {
     FileId { group, timeline: 0, first: 0 }..=FileId { group, timeline: u64::MAX, first: u64::MAX }
 }
 
+fn ranges(files: &Files, group: u32, timeline: u64) -> impl Iterator<Item = RangeInclusive<u64>> {
+    let own = files.range(of_group(group)).filter(move |(id, _)| id.timeline == timeline);
+    own.map(|(id, file)| id.first..=file.last)
+}
+
 fn unless_missing(outcome: io::Result<()>) -> io::Result<()> {
     outcome.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
@@ -194,6 +199,45 @@ impl Spool {
                 id.first = first.max(file.last + 1);
             }
         }
+        self.write(files, id, open, last, payload)
+    }
+
+    /// Adds the payload for earlier log indexes as a file of its own, unless the group has the first of them. It may overlap
+    /// later payloads. Returns false if the group has then lost a file to the limit.
+    ///
+    /// # Errors
+    /// If the disk fails or is full.
+    pub fn insert(
+        &self,
+        group: u32,
+        timeline: u64,
+        indexes: RangeInclusive<u64>,
+        payload: Vec<u8>,
+    ) -> io::Result<bool> {
+        let (first, last) = indexes.into_inner();
+        let files = &mut *self.0.files.lock();
+        if ranges(files, group, timeline).any(|held| held.contains(&first)) {
+            return Ok(true);
+        }
+        let count = files.range(of_group(group)).count();
+        self.write(files, FileId { group, timeline, first }, None, last, payload)?;
+        Ok(files.range(of_group(group)).count() > count)
+    }
+
+    /// The log indexes of each of a group's files, ordered by the first.
+    pub fn ranges(&self, group: u32, timeline: u64) -> Vec<RangeInclusive<u64>> {
+        ranges(&self.0.files.lock(), group, timeline).collect()
+    }
+
+    /// Writes a payload to a new file, or with the encoder and at the offset of an `open` one.
+    fn write(
+        &self,
+        files: &mut Files,
+        id: FileId,
+        open: Option<(Encoder, u64)>,
+        last: u64,
+        payload: Vec<u8>,
+    ) -> io::Result<()> {
         let (mut encoder, offset) = match open {
             Some(open) => open,
             None => {

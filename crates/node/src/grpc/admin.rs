@@ -565,7 +565,7 @@ impl AdminService for AdminHandler {
             return Err(Status::invalid_argument("a group has at least one voter"));
         }
         let passed = member.local_replicas.membership_locks.pass(shard, request.meta_term).await?;
-        let group = membership::change_voters(member.id, shard, &group, &member.shards, &members).await?;
+        let group = membership::change_voters(&member.local_replicas, shard, &group, &members).await?;
         drop(passed);
         Ok(Response::new(ChangeReplicasResponse { group: Some(group) }))
     }

@@ -1,8 +1,8 @@
-//! Provides gRPC clients for the admin, slots and consistency services of other nodes.
+//! Provides gRPC clients for the admin, slots, spools and consistency services of other nodes.
 
 use std::{sync::Arc, time::Duration};
 
-use meridian_proto::{MessageLimits, admin, consistency, slots};
+use meridian_proto::{MessageLimits, admin, consistency, slots, spools};
 use meridian_router::limits::MESSAGE_BYTES as LARGE_MESSAGE_BYTES;
 use meridian_rt::net::{Channel, Dialer, Pool};
 use meridian_topology::NodeId;
@@ -55,23 +55,29 @@ impl PeerClients {
 
     /// A client for the service `Slots` of `node`.
     pub(crate) fn slots(&self, node: NodeId) -> Result<slots::Client, Status> {
-        let address = self
-            .address(node)
-            .ok_or_else(|| Status::not_found(format!("node {node} is not in this node's cluster map")))?;
-        Ok(slots::Client::new(self.channel(&address)?, MessageLimits::both(LARGE_MESSAGE_BYTES)))
+        Ok(slots::Client::new(self.channel_to(node)?, MessageLimits::both(LARGE_MESSAGE_BYTES)))
+    }
+
+    /// A client for the service `Spools` of `node`.
+    pub(crate) fn spools(&self, node: NodeId) -> Result<spools::Client, Status> {
+        Ok(spools::Client::new(self.channel_to(node)?, MessageLimits::receiving(LARGE_MESSAGE_BYTES)))
     }
 
     /// A client for the consistency service of `node`.
     pub(crate) fn consistency(&self, node: NodeId) -> Result<consistency::Client, Status> {
-        let address = self
-            .address(node)
-            .ok_or_else(|| Status::not_found(format!("node {node} is not in this node's cluster map")))?;
-        Ok(consistency::Client::new(self.channel(&address)?, MESSAGE_LIMITS))
+        Ok(consistency::Client::new(self.channel_to(node)?, MESSAGE_LIMITS))
     }
 
     /// An admin client for `host:port`.
     pub(crate) fn at(&self, address: &str) -> Result<AdminClient, Status> {
         Ok(AdminClient::new(self.channel(address)?, MESSAGE_LIMITS))
+    }
+
+    fn channel_to(&self, node: NodeId) -> Result<Channel, Status> {
+        let address = self
+            .address(node)
+            .ok_or_else(|| Status::not_found(format!("node {node} is not in this node's cluster map")))?;
+        self.channel(&address)
     }
 
     fn channel(&self, address: &str) -> Result<Channel, Status> {

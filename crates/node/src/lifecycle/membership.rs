@@ -25,10 +25,9 @@ use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 use tonic::Status;
 
 use crate::{
-    Shards,
     grpc::peers::{PeerClients, within},
     health::heartbeat::record,
-    lifecycle::reconcile::LocalReplicas,
+    lifecycle::{backfill::SpoolReplica, reconcile::LocalReplicas},
 };
 
 /// Timeout of a membership change, including the catch-up of new voters. The meta leader's driver then retries, and
@@ -47,12 +46,12 @@ const CATCH_UP_POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Du
 
 /// Changes a group that this node leads to exactly these voters and learners (`readers`).
 pub(crate) async fn change_voters(
-    node: NodeId,
+    local_replicas: &Arc<LocalReplicas>,
     shard: ShardId,
     group: &Group,
-    shards: &Shards,
     Members { voters, readers }: &Members,
 ) -> Result<GroupRecord, Status> {
+    let node = local_replicas.node;
     let refused = |error: MembershipError| Status::unavailable(error.to_string());
     let add = async |nodes: &BTreeSet<NodeId>| {
         let status = group.status();
@@ -66,12 +65,13 @@ pub(crate) async fn change_voters(
         group.status().learners.iter().any(|node| !voters.contains(node) && !readers.contains(node));
     add(voters).await?;
     caught_up(node, group, voters).await?;
-    // A replica that has come by a snapshot lacks the earlier changes, and a removed one deletes its spool.
-    if awaits_archive(node, &group.status(), &(voters | readers))
-        && let Some(replica) = shards.get(shard)
-        && !replica.flush_archive().await
+    let live = live_members(node, &group.status());
+    // The repair of a lost voter deletes no reachable spool, so it does not wait.
+    let departing = &live - &(voters | readers);
+    if !departing.is_empty()
+        && let Some(replica) = SpoolReplica::of(local_replicas, shard)
     {
-        tracing::warn!(%shard, "the members change before all changes are archived");
+        replica.before_removal(&departing, voters, &live).await?;
     }
     // This also completes a change that an earlier leader left unfinished.
     let status = group.status();
@@ -96,14 +96,11 @@ pub(crate) async fn change_voters(
     Ok(GroupRecord { voters, learners, only: true, ..record(node, shard, group) })
 }
 
-/// Whether a change to these `members` waits for the archive. A step that only adds a voter does too, because that voter may
-/// lead the next step. The repair of a lost voter does not, unless it removes a replica that answers.
-fn awaits_archive(leader: NodeId, status: &GroupStatus, members: &BTreeSet<NodeId>) -> bool {
-    let is_live = |node: &NodeId| {
-        *node == leader || status.silent_for.get(node).is_some_and(|silent| *silent < STRAGGLER_TIMEOUT)
-    };
-    status.voters.iter().all(is_live)
-        || status.voters.iter().chain(&status.learners).any(|node| !members.contains(node) && is_live(node))
+/// The leader, and the voters and learners that answer it.
+fn live_members(leader: NodeId, status: &GroupStatus) -> BTreeSet<NodeId> {
+    let answers =
+        |node: &NodeId| status.silent_for.get(node).is_some_and(|silent| *silent < STRAGGLER_TIMEOUT);
+    status.voters.iter().chain(&status.learners).copied().filter(answers).chain([leader]).collect()
 }
 
 /// Serializes the membership changes of each group, and shuts out deposed meta leaders by their term: the membership
@@ -292,7 +289,7 @@ impl Leaders for ShardLeaderClient {
                 let local_replicas = local_replicas?;
                 let group = open_group(&local_replicas, shard)?;
                 let _passed = local_replicas.membership_locks.pass(shard, term).await.map_err(text)?;
-                change_voters(leader, shard, &group, &local_replicas.shards, &members).await.map_err(text)
+                change_voters(&local_replicas, shard, &group, &members).await.map_err(text)
             };
             return Box::pin(async move {
                 tokio::time::timeout(MEMBERSHIP_CHANGE_TIMEOUT, change)

@@ -1,18 +1,12 @@
 //! Makes a shard record the databases that the cluster map asks for, and reports how far its archive has come.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::sync::Arc;
 
 use meridian_command::EngineCommand;
 use meridian_engine::{ArchiveOrder, ArchiveScope};
 use meridian_proto::admin::{ClosedArchive, ShardArchive};
 use meridian_raft::ProposeError;
-use meridian_rt::{
-    Backoff, Retry,
-    clock::{Instant, wall_ms},
-};
+use meridian_rt::clock::wall_ms;
 use meridian_topology::{ClusterMap, DatabaseId, Feature, ShardId};
 
 use super::{
@@ -20,11 +14,6 @@ use super::{
     proposer::own_entry,
     spooler::{SpoolProgress, Spooler},
 };
-
-/// The longest wait of [`Shard::flush_archive`], and the shorter one while uploads fail.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(15);
-const FAILING_FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
-const FLUSH_POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(50));
 
 /// The scope that the map asks for. A dropped database is still recorded while it `may_change`.
 fn wanted_scope(map: &ClusterMap, shard: ShardId, may_change: impl Fn(DatabaseId) -> bool) -> ArchiveScope {
@@ -63,31 +52,6 @@ impl Shard {
         // The shard ignores the order if a dropped database has prepared a write meanwhile.
         let order = ArchiveOrder::Configure { epoch: map.epoch.0, scope: scope.clone() };
         self.order_archive(&order).await.is_ok() && self.spool_progress().state.scope == scope
-    }
-
-    /// Makes this leader upload the changes of all applied entries now, and waits for that. Returns whether none of them is
-    /// left. It gives up after its [timeout](FLUSH_TIMEOUT), or with the leadership.
-    pub(crate) async fn flush_archive(&self) -> bool {
-        let index = self.spool_progress().index;
-        self.archive_flush_index.fetch_max(index, Ordering::Relaxed);
-        let begun = Instant::now();
-        let mut retry = Retry::within(FLUSH_POLL_BACKOFF, FLUSH_TIMEOUT);
-        loop {
-            let state = self.spool_progress().state;
-            if !state.is_on() || state.archived >= index {
-                return true;
-            }
-            let is_failing = begun.elapsed() >= FAILING_FLUSH_TIMEOUT && self.archive_error.lock().is_some();
-            let is_leader = self.group.leadership().borrow().ready;
-            if is_failing || !is_leader || retry.next_poll().await.is_err() {
-                return false;
-            }
-        }
-    }
-
-    /// The highest log index for which [`Shard::flush_archive`] has been called.
-    pub(crate) fn archive_flush_index(&self) -> u64 {
-        self.archive_flush_index.load(Ordering::Relaxed)
     }
 
     pub(crate) async fn order_archive(&self, order: &ArchiveOrder) -> Result<(), ProposeError> {

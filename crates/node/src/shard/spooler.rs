@@ -7,6 +7,7 @@
 use std::{
     collections::BTreeMap,
     io, mem,
+    ops::RangeInclusive,
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
@@ -64,6 +65,8 @@ pub(crate) struct SpoolProgress {
     pub(crate) state: Arc<ArchiveState>,
     /// The log index of the last entry.
     pub(crate) index: u64,
+    /// The log index of the last snapshot that the replica has restored; 0 if there is none.
+    pub(crate) snapshot_index: u64,
     /// The bytes of all records since the replica was opened.
     pub(crate) recorded_bytes: u64,
     /// The log index of the last entry that may have records.
@@ -217,6 +220,7 @@ impl Spooler {
         let buffer = &mut *self.buffer.lock();
         (buffer.progress.index, buffer.progress.changed, buffer.is_open) =
             (engine.index(), engine.index(), false);
+        buffer.progress.snapshot_index = engine.index();
         buffer.follow(engine);
     }
 
@@ -269,6 +273,47 @@ impl Spooler {
         if let Err(error) = self.spool.sync(self.shard.0) {
             tracing::warn!(shard = %self.shard, %error, "the archive's spool cannot be synced: a restart may lose changes");
         }
+    }
+
+    /// The first range of applied entries, from the log index `first` on, whose records are neither archived nor here.
+    /// Blocks on the disk.
+    pub(crate) fn missing(&self, timeline: u64, first: u64) -> Option<RangeInclusive<u64>> {
+        let _writing = self.writing.lock();
+        let mut held = self.spool.ranges(self.shard.0, timeline);
+        let buffer = self.buffer.lock();
+        let SpoolProgress { state, index, .. } = &buffer.progress;
+        if !state.is_on() || state.timeline != timeline {
+            return None;
+        }
+        held.extend(buffer.runs.iter().map(|run| run.first..=run.last));
+        held.sort_by_key(|range| *range.start());
+        let mut first = first.max(state.archived + 1);
+        let mut last = *index;
+        for range in held {
+            if *range.start() > first {
+                last = last.min(range.start() - 1);
+                break;
+            }
+            first = first.max(range.end() + 1);
+        }
+        (first <= last).then_some(first..=last)
+    }
+
+    /// Durably adds another replica's run, whose entries this replica has applied. Returns false if the spool is full.
+    /// Blocks on the disk.
+    pub(crate) fn insert(&self, timeline: u64, run: &ChangeRun) -> io::Result<bool> {
+        // The spool would later refuse buffered runs that precede this one.
+        self.write(|_| true);
+        let has_room = {
+            // No trim comes between the check and the insertion.
+            let _writing = self.writing.lock();
+            let state = self.progress().state;
+            if state.timeline != timeline || state.archived >= run.last {
+                return Ok(true);
+            }
+            self.spool.insert(self.shard.0, timeline, run.first..=run.last, run.encode())?
+        };
+        self.spool.sync(self.shard.0).map(|()| has_room)
     }
 
     /// Reads about `bytes` of records from the log index `first` on. The run begins later if this replica lacks that

@@ -148,3 +148,20 @@ fn damage_and_a_full_disk_cost_only_their_own_payloads() {
     append(&spool, 1, 8..=8).unwrap();
     assert_eq!(held(&spool, 1), [5, 6, 8]);
 }
+
+#[test]
+fn an_inserted_payload_fills_a_hole_at_the_cost_of_the_largest_group() {
+    let disk = SimDisk::new(1);
+    let (spool, _) = start(&disk, true).unwrap();
+    append(&spool, 1, 4..=5).unwrap();
+    for index in [2, 3, 3, 4] {
+        assert!(spool.insert(1, TIMELINE, index..=index, payload(index)).unwrap());
+    }
+    assert!(!spool.insert(1, TIMELINE, 1..=1, vec![0; BYTES_MAX as usize]).unwrap());
+    append(&spool, 2, 1..=100).unwrap();
+    let dropped_bytes = spool.dropped_bytes();
+    assert!((1..=6).all(|index| spool.insert(index + 2, TIMELINE, 1..=1, payload(1)).unwrap()));
+    assert!(spool.dropped_bytes() > dropped_bytes);
+    assert_eq!(spool.ranges(1, TIMELINE), [2..=2, 3..=3, 4..=5]);
+    assert_eq!(held(&spool, 1), [2, 3, 4, 5]);
+}

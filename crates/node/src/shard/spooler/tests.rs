@@ -142,3 +142,35 @@ async fn runs_end_at_a_drop_and_lag_until_they_are_archived() {
     );
     assert!(state.spooler().unwrap().progress().state.needs_base);
 }
+
+#[tokio::test]
+async fn another_replicas_run_fills_the_entries_of_a_snapshot_durably() {
+    // The follower has applied no entry after the snapshot, or one that the run overlaps.
+    for later in [&[][..], &[Step::Write]] {
+        let disk = SimDisk::new(1);
+        let leader = start(&SimDisk::new(2));
+        let follower = start(&disk);
+        for state in [&leader, &follower] {
+            apply(state, 1, &[configure(TIMELINE, &[]), Step::Write]);
+        }
+        apply(&leader, 3, &[Step::Write, Step::Write]);
+        let chunks = snapshot(&leader);
+        restore(&follower, chunks.clone());
+        for state in [&leader, &follower] {
+            apply(state, 5, later);
+        }
+        let spooler = follower.spooler().unwrap();
+        assert_eq!(spooler.missing(TIMELINE, 0), Some(3..=4));
+        assert_eq!((spooler.missing(TIMELINE, 5), spooler.missing(TIMELINE + 1, 0)), (None, None));
+
+        let run = leader.spooler().unwrap().read(TIMELINE, 3, usize::MAX).unwrap().unwrap();
+        assert!(spooler.insert(TIMELINE, &run).unwrap());
+        assert_eq!(spooler.missing(TIMELINE, 0), None);
+        disk.crash();
+
+        let follower = start(&disk);
+        restore(&follower, chunks);
+        apply(&follower, 5, &[Step::Write, Step::Write]);
+        assert_eq!(read(&follower, TIMELINE, 2), Some((2, 6, vec![2, 3, 4, 5, 6])));
+    }
+}

@@ -65,7 +65,7 @@ fn plant(cluster: &Cluster, node: usize, count: usize) -> Result<()> {
 }
 
 #[test]
-fn a_database_that_moves_by_a_snapshot_leaves_no_gap() -> Result<()> {
+fn a_database_that_moves_by_a_snapshot_during_an_outage_leaves_no_gap() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let vault = folder.path().join("vault");
     let place = vault.to_str().context("a path")?;
@@ -73,6 +73,11 @@ fn a_database_that_moves_by_a_snapshot_leaves_no_gap() -> Result<()> {
         ask(cluster, &["db", "alter", "default", "--home", "a", "--voters", "1"])?;
         ask(cluster, &["backup", "schedule", place, "--every", "24h", "--keep", "1d", "--archive", "1d"])?;
         backed_up(cluster, 1, "")?;
+        let segments = || timelines(&vault).map(|all| all.concat().len());
+        let before = within(UPLOADED_WITHIN, "a segment", || segments().ok().filter(|count| *count > 0))?;
+        let aside = folder.path().join("aside");
+        fs::rename(&vault, &aside)?;
+        fs::write(&vault, "")?;
         let has_snapshot =
             || metric(cluster, "meridian_replica_snapshot_bytes", &[]).iter().any(|bytes| *bytes > 0.0);
         within(UPLOADED_WITHIN, "a snapshot", || match plant(cluster, 0, 20) {
@@ -80,10 +85,16 @@ fn a_database_that_moves_by_a_snapshot_leaves_no_gap() -> Result<()> {
             failed => Some(failed),
         })??;
         ask(cluster, &["db", "alter", "default", "--home", "b"])?;
-        let segments = || timelines(&vault).map(|all| all.concat().len());
-        let before = segments()?;
-        until(UPLOADED_WITHIN, "an upload after the moves", || segments().ok() != Some(before))?;
-        segments()?;
+        let spooled = || metric(cluster, "meridian_archive_spool_bytes", &[]);
+        until(
+            UPLOADED_WITHIN,
+            "only the new replica has a spool",
+            || matches!(spooled()[..], [old, new] if old == 0.0 && new > 0.0),
+        )?;
+        fs::remove_file(&vault)?;
+        fs::rename(&aside, &vault)?;
+        until(UPLOADED_WITHIN, "the spool is uploaded", || spooled() == [0.0, 0.0])?;
+        ensure!(segments()? > before);
         let gaps = metric(cluster, "meridian_archive_gaps_total", &[]);
         ensure!(gaps == [0.0, 0.0], "{gaps:?}");
         Ok(())

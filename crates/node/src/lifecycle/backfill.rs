@@ -1,0 +1,192 @@
+//! Copies a shard's unarchived changes to the replicas that lack them.
+//!
+//! A replica that has come by a snapshot lacks the earlier changes, and reads them from its leader. A removed replica
+//! deletes its spool, so the leader first reads from that replica, and waits for the remaining voters. This needs only the
+//! connections that Raft uses, and not the archive's destination.
+
+use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use meridian_engine::{ArchiveState, ChangeRun};
+use meridian_proto::{
+    convert::bytes_of_u128,
+    spools::{BackfillRequest, ReadRequest, ReadResponse},
+};
+use meridian_rt::{Backoff, Retry, blocking::offload, retry::Expired};
+use meridian_topology::{NodeId, ShardId};
+use tonic::{Code, Status};
+
+use crate::{grpc::peers::within, lifecycle::reconcile::LocalReplicas, shard::spooler::Spooler};
+
+/// The approximate size of one copied run.
+const RUN_BYTES: usize = 4 << 20;
+/// Timeout of one run's transfer.
+const READ_TIMEOUT: Duration = Duration::from_secs(15);
+/// Timeout of a voter's backfill. The voter keeps its progress for the next attempt.
+const BACKFILL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long a replica may take to apply an entry that another one has applied.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
+const APPLY_POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
+
+/// A replica on this node, as the source or the target of a backfill.
+pub(crate) struct SpoolReplica {
+    local: Arc<LocalReplicas>,
+    shard: ShardId,
+    spooler: Arc<Spooler>,
+}
+
+impl SpoolReplica {
+    /// `None` for the meta group, and for a replica that is not open.
+    pub(crate) fn of(local: &Arc<LocalReplicas>, shard: ShardId) -> Option<SpoolReplica> {
+        let spooler = Arc::clone(local.shards.get(shard)?.spooler()?);
+        Some(SpoolReplica { local: Arc::clone(local), shard, spooler })
+    }
+
+    /// Copies the changes of the `departing` members to those `voters` that are `live`. This replica is the leader.
+    /// Quarantined replicas take no part.
+    ///
+    /// # Errors
+    /// If this replica lacks changes and a departing one cannot be read, or no majority of the voters completes its copy.
+    pub(super) async fn before_removal(
+        &self,
+        departing: &BTreeSet<NodeId>,
+        voters: &BTreeSet<NodeId>,
+        live: &BTreeSet<NodeId>,
+    ) -> Result<(), Status> {
+        let voters: BTreeSet<NodeId> = voters.iter().copied().filter(|node| self.is_trusted(*node)).collect();
+        if !self.spooler.progress().state.is_on() || voters.is_empty() {
+            return Ok(());
+        }
+        self.backfill_from_all(departing).await?;
+        let outcomes = join_all(voters.intersection(live).map(|node| self.request_backfill(*node))).await;
+        let mut completed = 0;
+        let mut failure = Status::unavailable("most voters do not answer the leader");
+        for (node, outcome) in voters.intersection(live).zip(outcomes) {
+            match outcome {
+                Ok(()) => completed += 1,
+                Err(error) => {
+                    failure = not_copied("to", *node, &error);
+                    tracing::warn!(shard = %self.shard, error = failure.message(), "a voter's backfill has failed");
+                }
+            }
+        }
+        if 2 * completed <= voters.len() {
+            return Err(failure);
+        }
+        // The voters' reads may have found damaged files here.
+        self.backfill_from_all(departing).await
+    }
+
+    async fn backfill_from_all(&self, sources: &BTreeSet<NodeId>) -> Result<(), Status> {
+        for node in sources {
+            self.backfill_from(*node).await.map_err(|error| not_copied("from", *node, &error))?;
+        }
+        Ok(())
+    }
+
+    /// The records of a diverged replica may be wrong.
+    fn is_trusted(&self, node: NodeId) -> bool {
+        self.local.shards.get(self.shard).is_none_or(|shard| !shard.verdict().quarantined.contains(&node))
+    }
+
+    async fn request_backfill(&self, voter: NodeId) -> Result<(), Status> {
+        if voter == self.local.node {
+            return Ok(());
+        }
+        let request = BackfillRequest {
+            cluster: self.cluster(),
+            shard: self.shard.0,
+            source: self.local.node.0,
+            index: self.spooler.progress().index,
+        };
+        within(BACKFILL_TIMEOUT, self.local.peers.spools(voter)?.backfill(request))
+            .await
+            .or_else(empty_if_unimplemented)
+            .map(drop)
+    }
+
+    /// Durably copies the changes that this replica lacks and `source` has, until the spool is full.
+    pub(crate) async fn backfill_from(&self, source: NodeId) -> Result<(), Status> {
+        if source == self.local.node || !self.is_trusted(source) {
+            return Ok(());
+        }
+        let timeline = self.spooler.progress().state.timeline;
+        let mut next = 0;
+        while let Some(missing) = self.on_disk(move |spooler| Ok(spooler.missing(timeline, next))).await? {
+            let first = *missing.start();
+            let request = ReadRequest { cluster: self.cluster(), shard: self.shard.0, timeline, first };
+            let response = within(READ_TIMEOUT, self.local.peers.spools(source)?.read(request))
+                .await
+                .or_else(empty_if_unimplemented)?;
+            let Some(run) = response.run else { break };
+            let run = ChangeRun::decode(&run).map_err(|error| Status::data_loss(error.to_string()))?;
+            if !missing.contains(&run.first) {
+                next = missing.end() + 1;
+                continue;
+            }
+            next = run.last + 1;
+            // An upload takes the lineage from this replica's own log.
+            let state = self.applied(run.last).await?;
+            if state.lineage.branch_at(run.last) == response.branch
+                && !self.on_disk(move |spooler| spooler.insert(timeline, &run)).await?
+            {
+                tracing::warn!(shard = %self.shard, "the spool is full: this replica lacks unarchived changes");
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads the run from the log index `first` on, for another replica.
+    pub(crate) async fn read(&self, timeline: u64, first: u64) -> Result<ReadResponse, Status> {
+        if !self.is_trusted(self.local.node) {
+            return Err(Status::failed_precondition("the replica is quarantined"));
+        }
+        let read = self.on_disk(move |spooler| {
+            Ok(spooler.read(timeline, first, RUN_BYTES)?.map(|run| (run.last, run.encode())))
+        });
+        let Some((last, run)) = read.await? else { return Ok(ReadResponse::default()) };
+        Ok(ReadResponse { run: Some(run.into()), branch: self.applied(last).await?.lineage.branch_at(last) })
+    }
+
+    /// Waits until this replica has applied the entry `index`.
+    ///
+    /// # Errors
+    /// After [`APPLY_TIMEOUT`], or if the replica has been closed.
+    pub(crate) async fn applied(&self, index: u64) -> Result<Arc<ArchiveState>, Status> {
+        let mut retry = Retry::within(APPLY_POLL_BACKOFF, APPLY_TIMEOUT);
+        while Self::of(&self.local, self.shard).is_some_and(|open| Arc::ptr_eq(&open.spooler, &self.spooler))
+        {
+            let progress = self.spooler.progress();
+            if progress.index >= index {
+                return Ok(progress.state);
+            }
+            retry.wait().await.map_err(|Expired| Status::unavailable("the replica is catching up"))?;
+        }
+        Err(Status::unavailable("the replica has been closed"))
+    }
+
+    fn cluster(&self) -> Bytes {
+        bytes_of_u128(self.local.current_map.map().cluster.0)
+    }
+
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Spooler) -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Status> {
+        let spooler = Arc::clone(&self.spooler);
+        let outcome = offload(move || work(&spooler)).await;
+        outcome.map_err(|error| Status::unavailable(format!("the archive's spool has failed: {error}")))
+    }
+}
+
+/// Nodes before release 0.6 lack the service, and replicas must still move during an upgrade.
+fn empty_if_unimplemented<T: Default>(error: Status) -> Result<T, Status> {
+    if error.code() == Code::Unimplemented { Ok(T::default()) } else { Err(error) }
+}
+
+fn not_copied(direction: &str, node: NodeId, error: &Status) -> Status {
+    let cause = error.message();
+    Status::unavailable(format!("the unarchived changes are not yet copied {direction} node {node}: {cause}"))
+}
