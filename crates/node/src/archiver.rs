@@ -11,7 +11,7 @@
 //! [`ArchiveState::archived`]: meridian_engine::ArchiveState::archived
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -41,6 +41,8 @@ const SEGMENT_BYTES: usize = 16 << 20;
 const UPLOADS_MAX: usize = 4;
 /// How often per interval a replica checks whether it has something to upload.
 const POLLS_PER_INTERVAL: u32 = 20;
+/// How often per interval a replica checks whether it must copy changes from the others.
+const BACKFILLS_PER_INTERVAL: u32 = 4;
 /// A shard is idle after this many intervals without a change, and then uploads once in as many.
 const IDLE_INTERVALS: u32 = 6;
 /// A leader waits this many intervals for followers to upload the entries that it lacks.
@@ -127,12 +129,21 @@ struct Memory {
     polls_in_vain: u32,
     /// The log index up to which this follower has uploaded for its leader.
     helped: u64,
-    /// The [snapshot](SpoolProgress::snapshot_index) whose unarchived changes this follower has copied from its leader.
-    backfilled: u64,
+    /// The first log index of each of those segments, and the archive's position at the last step.
+    helped_from: BTreeSet<u64>,
+    archived: u64,
 }
 
 impl ShardArchiver {
-    async fn run(mut self) {
+    async fn run(self) {
+        let Some(replica) = SpoolReplica::of(&self.node.member.local_replicas, self.shard.id()) else {
+            return;
+        };
+        let backfill = replica.after_snapshots(self.node.interval / BACKFILLS_PER_INTERVAL);
+        tokio::join!(biased; self.archive(), backfill);
+    }
+
+    async fn archive(mut self) {
         let shard = self.shard.id();
         let interval = self.node.interval;
         let mut retry = Retry::forever(Backoff::new(interval / POLLS_PER_INTERVAL, interval / 2));
@@ -177,10 +188,6 @@ impl ShardArchiver {
             wall_offset_ms: 0,
         };
         if !self.shard.group().can_propose() {
-            // Uploads for the leader go first, because it waits for them only briefly.
-            if state.missing <= state.archived && self.memory.backfilled != progress.snapshot_index {
-                self.backfill(progress.snapshot_index).await;
-            }
             self.help(&target, state).await
         } else if !self.memory.is_checked {
             self.check_history(&target, state).await
@@ -346,21 +353,17 @@ impl ShardArchiver {
         Ok(())
     }
 
-    /// Copies the changes that a snapshot has skipped from the leader. After a failure, the next step retries.
-    async fn backfill(&mut self, snapshot_index: u64) {
-        let shard = self.shard.id();
-        let leader = self.shard.group().leadership().borrow().leader;
-        let replica = SpoolReplica::of(&self.node.member.local_replicas, shard);
-        let Some((leader, replica)) = leader.zip(replica) else { return };
-        match replica.backfill_from(leader).await {
-            Ok(()) => self.memory.backfilled = snapshot_index,
-            Err(error) => tracing::debug!(%shard, error = error.message(), "the backfill will be retried"),
-        }
-    }
-
     /// Uploads entries that the leader lacks. A diverged replica's records are not trusted.
     async fn help(&mut self, target: &ArchiveTarget, state: &ArchiveState) -> Result<bool, StepError> {
-        let first = state.archived.max(self.memory.helped) + 1;
+        let memory = &mut self.memory;
+        if std::mem::replace(&mut memory.archived, state.archived) != state.archived {
+            // The leader finds no segment that begins before its position.
+            memory.helped_from.retain(|first| *first > state.archived);
+            if !memory.helped_from.contains(&(state.archived + 1)) {
+                memory.helped = 0;
+            }
+        }
+        let first = state.archived.max(memory.helped) + 1;
         if first > state.missing || self.shard.verdict().quarantined.contains(&self.node.member.id) {
             self.shard.set_archive_error(None);
             return Ok(false);
@@ -371,12 +374,13 @@ impl ShardArchiver {
             self.memory.helped = state.missing;
             return Ok(false);
         };
-        let last = run.last;
+        let ChangeRun { first, last, .. } = run;
         let Some(has_gap) = self.upload(target, run).await? else { return Ok(false) };
         if has_gap {
             self.report_gap().await?;
         }
         self.memory.helped = last;
+        self.memory.helped_from.insert(first);
         Ok(true)
     }
 

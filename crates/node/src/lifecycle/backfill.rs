@@ -1,8 +1,8 @@
 //! Copies a shard's unarchived changes to the replicas that lack them.
 //!
-//! A replica that has come by a snapshot lacks the earlier changes, and reads them from its leader. A removed replica
-//! deletes its spool, so the leader first reads from that replica, and waits for the remaining voters. This needs only the
-//! connections that Raft uses, and not the archive's destination.
+//! A replica that has come by a snapshot lacks the earlier changes, and reads them from the others. A removed replica
+//! deletes its spool, so the leader first reads from that replica, and waits for the remaining voters. None of this needs
+//! the archive's destination.
 
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
@@ -27,7 +27,9 @@ const READ_TIMEOUT: Duration = Duration::from_secs(15);
 const BACKFILL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a replica may take to apply an entry that another one has applied.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
-const APPLY_POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
+/// How long a removal waits for an upload, if the changes cannot be copied.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(12);
+const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
 
 /// A replica on this node, as the source or the target of a backfill.
 pub(crate) struct SpoolReplica {
@@ -43,12 +45,55 @@ impl SpoolReplica {
         Some(SpoolReplica { local: Arc::clone(local), shard, spooler })
     }
 
+    /// After each restored snapshot, copies the skipped changes from the leader, and the rest from the other replicas. Checks
+    /// and retries once per `period`, and never returns.
+    pub(crate) async fn after_snapshots(&self, period: Duration) {
+        let shard = self.shard;
+        let mut backfilled = 0;
+        loop {
+            tokio::time::sleep(period).await;
+            let snapshot_index = self.spooler.progress().snapshot_index;
+            let Some(group) = self.local.group(shard).filter(|_| snapshot_index != backfilled) else {
+                continue;
+            };
+            let leader = group.leadership().borrow().leader;
+            let status = group.status();
+            let mut sources: Vec<NodeId> = status.voters.iter().chain(&status.learners).copied().collect();
+            sources.sort_by_key(|node| Some(*node) != leader);
+            backfilled = snapshot_index;
+            for node in sources {
+                if let Err(error) = self.backfill_from(node).await {
+                    tracing::debug!(%shard, %node, error = error.message(), "the backfill will be retried");
+                    backfilled = 0;
+                }
+            }
+        }
+    }
+
     /// Copies the changes of the `departing` members to those `voters` that are `live`. This replica is the leader.
     /// Quarantined replicas take no part.
     ///
     /// # Errors
-    /// If this replica lacks changes and a departing one cannot be read, or no majority of the voters completes its copy.
+    /// If the changes are neither copied to a majority of the voters, nor uploaded within [`UPLOAD_TIMEOUT`] after that.
     pub(super) async fn before_removal(
+        &self,
+        departing: &BTreeSet<NodeId>,
+        voters: &BTreeSet<NodeId>,
+        live: &BTreeSet<NodeId>,
+    ) -> Result<(), Status> {
+        let index = self.spooler.progress().index;
+        let Err(error) = self.copy_to_majority(departing, voters, live).await else { return Ok(()) };
+        let mut retry = Retry::within(POLL_BACKOFF, UPLOAD_TIMEOUT);
+        while self.spooler.progress().state.archived < index {
+            let is_leader = self.local.group(self.shard).is_some_and(|group| group.can_propose());
+            if !is_leader || retry.wait().await.is_err() {
+                return Err(error);
+            }
+        }
+        Ok(())
+    }
+
+    async fn copy_to_majority(
         &self,
         departing: &BTreeSet<NodeId>,
         voters: &BTreeSet<NodeId>,
@@ -57,6 +102,9 @@ impl SpoolReplica {
         let voters: BTreeSet<NodeId> = voters.iter().copied().filter(|node| self.is_trusted(*node)).collect();
         if !self.spooler.progress().state.is_on() || voters.is_empty() {
             return Ok(());
+        }
+        if !self.is_trusted(self.local.node) {
+            return Err(Status::unavailable("the leader's replica is quarantined"));
         }
         self.backfill_from_all(departing).await?;
         let outcomes = join_all(voters.intersection(live).map(|node| self.request_backfill(*node))).await;
@@ -155,7 +203,7 @@ impl SpoolReplica {
     /// # Errors
     /// After [`APPLY_TIMEOUT`], or if the replica has been closed.
     pub(crate) async fn applied(&self, index: u64) -> Result<Arc<ArchiveState>, Status> {
-        let mut retry = Retry::within(APPLY_POLL_BACKOFF, APPLY_TIMEOUT);
+        let mut retry = Retry::within(POLL_BACKOFF, APPLY_TIMEOUT);
         while Self::of(&self.local, self.shard).is_some_and(|open| Arc::ptr_eq(&open.spooler, &self.spooler))
         {
             let progress = self.spooler.progress();

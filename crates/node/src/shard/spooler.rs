@@ -303,7 +303,7 @@ impl Spooler {
     /// Blocks on the disk.
     pub(crate) fn insert(&self, timeline: u64, run: &ChangeRun) -> io::Result<bool> {
         // The spool would later refuse buffered runs that precede this one.
-        self.write(|_| true);
+        self.write(|buffer| buffer.runs.first().is_some_and(|buffered| buffered.first < run.first));
         let has_room = {
             // No trim comes between the check and the insertion.
             let _writing = self.writing.lock();
