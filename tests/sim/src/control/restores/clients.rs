@@ -206,7 +206,9 @@ impl Client {
                         self.window()
                     )));
                 }
-                let latest_ms = if may_be_redirected { *self.window().end() } else { time_ms };
+                // No write is recorded before an earlier transaction, which has the time of the fastest clock among its shards.
+                let may_be_later = may_be_redirected || self.run.shared.plan.skew_ms > 0;
+                let latest_ms = if may_be_later { *self.window().end() } else { time_ms };
                 self.record_in(&self.group, time_ms..=latest_ms, |keys| {
                     add(keys.entry("count"), 1);
                     *keys.entry("lease") = Entry { parts, expiry_ms: Some(time_ms + span_ms) };

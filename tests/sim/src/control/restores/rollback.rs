@@ -14,7 +14,11 @@ use super::{
     Run, SETTLE_TIMEOUT,
     history::{Contents, Entry, History},
 };
-use crate::{control::scenario::Action, draw::Draw, invariants::Violation};
+use crate::{
+    control::{operator::POLL_INTERVAL, scenario::Action},
+    draw::Draw,
+    invariants::Violation,
+};
 
 /// The database that the images have, and the one that each life creates.
 const NAMES: [&str; 2] = ["kept", "tenant"];
@@ -108,6 +112,12 @@ async fn live(before: &Run, action: Action, label: &str, draw: &mut Draw) -> Res
 /// Waits for the first good backup of a database, and returns its name.
 pub(super) async fn backup_of(run: &Run, id: DatabaseId) -> Result<String, Violation> {
     let tested = || run.router.map().backups.databases.get(&id)?.tested.clone();
+    // An extra backup waits for a multiple of the previous job's duration, which a gap makes long.
+    run.until("the end of a job", |map| tested().is_some() || map.backups.running.is_none()).await?;
+    let rested_ms = run.router.map().backups.rested_ms;
+    while tested().is_none() && wall_ms() < rested_ms {
+        sleep(POLL_INTERVAL).await;
+    }
     run.until("a backup of a new database", |_| tested().is_some()).await?;
     Ok(tested().expect("it has one").name)
 }
