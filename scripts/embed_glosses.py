@@ -1,6 +1,6 @@
 """Writes embeddings of WordNet's glosses, by all-MiniLM-L6-v2, for `cargo xtask bench --vectors FILE.npy`.
 
-Needs Debian's wordnet-base, and numpy, onnxruntime, tokenizers and huggingface_hub. Downloads the model.
+Needs Debian's wordnet-base, and numpy, onnxruntime, tokenizers 1 and huggingface_hub. Downloads the model.
 """
 
 # mypy: disable-error-code="import-not-found"
@@ -28,11 +28,12 @@ def main() -> None:
     text = "".join((options.wordnet / f"data.{part}").read_text("latin-1") for part in ("noun", "verb", "adj", "adv"))
     glosses = sorted(set(re.findall(r"^\d.*? \| (.*\S)", text, re.MULTILINE)))
     tokenizer = tokenizers.Tokenizer.from_file(model_file("tokenizer.json"))
-    tokenizer.no_padding()
+    tokenizer.padding = None
+    encoder = tokenizer.compile()
     session = onnxruntime.InferenceSession(model_file("onnx/model.onnx"))
     rows = []
     for gloss in random.Random(0).sample(glosses, options.count):
-        tokens = tokenizer.encode(gloss)
+        tokens = encoder.encode(gloss)
         inputs = {"input_ids": tokens.ids, "attention_mask": tokens.attention_mask, "token_type_ids": tokens.type_ids}
         mean = session.run(None, {name: [values] for name, values in inputs.items()})[0][0].mean(axis=0)
         rows.append(mean / numpy.linalg.norm(mean))
