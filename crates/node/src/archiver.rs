@@ -257,7 +257,7 @@ impl ShardArchiver {
                 || epoch != map.epoch
                 || map.databases.exceptional().any(|(_, one)| is_spread(one))
         };
-        progress.state.archived < progress.state.scope_index
+        progress.state.archived < progress.state.scope_index.max(progress.awaited)
             || progress.recorded_bytes.saturating_sub(memory.uploaded_bytes) >= SEGMENT_BYTES as u64
             || caught_up_at.elapsed() >= idle
             || caught_up_at.elapsed() >= self.node.interval && is_active()

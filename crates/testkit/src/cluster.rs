@@ -32,14 +32,15 @@ const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a command of a client may take in a test before it counts as lost.
 pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The binary under test: `MERIDIAN_BIN`, or the one that was built with the tests.
+/// The binary under test: `MERIDIAN_BIN`, or the one that was built with the tests. The latter also replaces a static
+/// binary once the test has made a [`SlowSync`](crate::SlowSync) or a [`WallClock`](crate::WallClock).
 ///
 /// # Errors
 /// If there is none.
 pub fn binary() -> Result<PathBuf> {
     let path = match env::var_os("MERIDIAN_BIN") {
-        Some(path) => PathBuf::from(path),
-        None => {
+        Some(path) if !crate::preload::is_used() || crate::can_preload(path.as_ref())? => PathBuf::from(path),
+        _ => {
             let test = env::current_exe().context("where is this test?")?;
             let folder =
                 test.parent().and_then(Path::parent).context("the test is in no target directory")?;

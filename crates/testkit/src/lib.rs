@@ -41,6 +41,7 @@ pub use list_append::{Anomaly, Dependency, ListCommand, ListTransaction, Transac
 pub use load::{Load, LoadOptions, LoadRecord, Write, WriteOutcome};
 pub use meridian_resp::{Value, write_command};
 pub use network::Network;
+pub use preload::can_preload;
 pub use process::{Exit, Process};
 pub use redis_server::RedisServer;
 pub use release::Release;

@@ -33,12 +33,7 @@ impl PeerClients {
 
     /// An admin client for `node`.
     pub(crate) fn node(&self, node: NodeId) -> Result<AdminClient, Status> {
-        let map = self.current_map.map();
-        let node = map
-            .nodes
-            .get(&node)
-            .ok_or_else(|| Status::not_found(format!("node {node} is not in this node's cluster map")))?;
-        self.at(&node.address)
+        Ok(AdminClient::new(self.channel_to(node)?, MESSAGE_LIMITS))
     }
 
     /// An admin client for `host:port` over a new connection. A pooled one would not reveal a firewall that refuses

@@ -17,7 +17,9 @@ use meridian_rt::{Backoff, Retry, blocking::offload, retry::Expired};
 use meridian_topology::{NodeId, ShardId};
 use tonic::{Code, Status};
 
-use crate::{grpc::peers::within, lifecycle::reconcile::LocalReplicas, shard::spooler::Spooler};
+use crate::{
+    ARCHIVE_INTERVAL, grpc::peers::within, lifecycle::reconcile::LocalReplicas, shard::spooler::Spooler,
+};
 
 /// The approximate size of one copied run.
 const RUN_BYTES: usize = 4 << 20;
@@ -28,8 +30,11 @@ const BACKFILL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a replica may take to apply an entry that another one has applied.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a removal waits for an upload, if the changes cannot be copied.
-const UPLOAD_TIMEOUT: Duration = Duration::from_secs(12);
+const UPLOAD_TIMEOUT: Duration = ARCHIVE_INTERVAL.saturating_add(Duration::from_secs(2));
 const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
+
+/// The code of a backfill that has ended at the spool's limit. A retry would only evict other changes.
+const SPOOL_FULL: Code = Code::ResourceExhausted;
 
 /// A replica on this node, as the source or the target of a backfill.
 pub(crate) struct SpoolReplica {
@@ -50,6 +55,7 @@ impl SpoolReplica {
     pub(crate) async fn after_snapshots(&self, period: Duration) {
         let shard = self.shard;
         let mut backfilled = 0;
+        let mut warned = BTreeSet::new();
         loop {
             tokio::time::sleep(period).await;
             let snapshot_index = self.spooler.progress().snapshot_index;
@@ -62,10 +68,18 @@ impl SpoolReplica {
             sources.sort_by_key(|node| Some(*node) != leader);
             backfilled = snapshot_index;
             for node in sources {
-                if let Err(error) = self.backfill_from(node).await {
-                    tracing::debug!(%shard, %node, error = error.message(), "the backfill will be retried");
-                    backfilled = 0;
+                let Err(error) = self.backfill_from(node).await else {
+                    warned.remove(&node);
+                    continue;
+                };
+                if warned.insert(node) {
+                    tracing::warn!(%shard, error = not_copied("from", node, &error).message(), "a backfill has failed");
                 }
+                if error.code() == SPOOL_FULL {
+                    backfilled = snapshot_index;
+                    break;
+                }
+                backfilled = 0;
             }
         }
     }
@@ -75,6 +89,7 @@ impl SpoolReplica {
     ///
     /// # Errors
     /// If the changes are neither copied to a majority of the voters, nor uploaded within [`UPLOAD_TIMEOUT`] after that.
+    /// Full spools are no error then: they lose changes without a move too, and would block moves for a whole outage.
     pub(super) async fn before_removal(
         &self,
         departing: &BTreeSet<NodeId>,
@@ -82,55 +97,72 @@ impl SpoolReplica {
         live: &BTreeSet<NodeId>,
     ) -> Result<(), Status> {
         let index = self.spooler.progress().index;
-        let Err(error) = self.copy_to_majority(departing, voters, live).await else { return Ok(()) };
+        let copied = self.copy_to_majority(departing, voters, live).await;
+        if matches!(copied, Ok(true)) {
+            return Ok(());
+        }
+        self.spooler.request_upload(index);
         let mut retry = Retry::within(POLL_BACKOFF, UPLOAD_TIMEOUT);
         while self.spooler.progress().state.archived < index {
             let is_leader = self.local.group(self.shard).is_some_and(|group| group.can_propose());
-            if !is_leader || retry.wait().await.is_err() {
-                return Err(error);
+            if !is_leader {
+                return Err(Status::unavailable("the leadership was lost"));
+            }
+            if retry.wait().await.is_err() {
+                copied?;
+                tracing::warn!(shard = %self.shard, "the spools are full: this move may leave a gap in the archive");
+                break;
             }
         }
         Ok(())
     }
 
+    /// Returns false if the spools had no room for all changes.
     async fn copy_to_majority(
         &self,
         departing: &BTreeSet<NodeId>,
         voters: &BTreeSet<NodeId>,
         live: &BTreeSet<NodeId>,
-    ) -> Result<(), Status> {
+    ) -> Result<bool, Status> {
         let voters: BTreeSet<NodeId> = voters.iter().copied().filter(|node| self.is_trusted(*node)).collect();
         if !self.spooler.progress().state.is_on() || voters.is_empty() {
-            return Ok(());
+            return Ok(true);
         }
         if !self.is_trusted(self.local.node) {
             return Err(Status::unavailable("the leader's replica is quarantined"));
         }
-        self.backfill_from_all(departing).await?;
+        let has_all = self.backfill_from_all(departing).await?;
         let outcomes = join_all(voters.intersection(live).map(|node| self.request_backfill(*node))).await;
         let mut completed = 0;
+        let mut full = 0;
         let mut failure = Status::unavailable("most voters do not answer the leader");
         for (node, outcome) in voters.intersection(live).zip(outcomes) {
             match outcome {
                 Ok(()) => completed += 1,
+                Err(error) if error.code() == SPOOL_FULL => full += 1,
                 Err(error) => {
                     failure = not_copied("to", *node, &error);
                     tracing::warn!(shard = %self.shard, error = failure.message(), "a voter's backfill has failed");
                 }
             }
         }
-        if 2 * completed <= voters.len() {
+        if 2 * (completed + full) <= voters.len() {
             return Err(failure);
         }
         // The voters' reads may have found damaged files here.
-        self.backfill_from_all(departing).await
+        Ok(has_all && self.backfill_from_all(departing).await? && 2 * completed > voters.len())
     }
 
-    async fn backfill_from_all(&self, sources: &BTreeSet<NodeId>) -> Result<(), Status> {
+    /// Returns false if the spool is full.
+    async fn backfill_from_all(&self, sources: &BTreeSet<NodeId>) -> Result<bool, Status> {
         for node in sources {
-            self.backfill_from(*node).await.map_err(|error| not_copied("from", *node, &error))?;
+            match self.backfill_from(*node).await {
+                Ok(()) => {}
+                Err(error) if error.code() == SPOOL_FULL => return Ok(false),
+                Err(error) => return Err(not_copied("from", *node, &error)),
+            }
         }
-        Ok(())
+        Ok(true)
     }
 
     /// The records of a diverged replica may be wrong.
@@ -148,13 +180,13 @@ impl SpoolReplica {
             source: self.local.node.0,
             index: self.spooler.progress().index,
         };
-        within(BACKFILL_TIMEOUT, self.local.peers.spools(voter)?.backfill(request))
-            .await
-            .or_else(empty_if_unimplemented)
-            .map(drop)
+        within(BACKFILL_TIMEOUT, self.local.peers.spools(voter)?.backfill(request)).await.map(drop)
     }
 
-    /// Durably copies the changes that this replica lacks and `source` has, until the spool is full.
+    /// Durably copies the changes that this replica lacks and `source` has.
+    ///
+    /// # Errors
+    /// With [`SPOOL_FULL`], or if a disk or the connection fails.
     pub(crate) async fn backfill_from(&self, source: NodeId) -> Result<(), Status> {
         if source == self.local.node || !self.is_trusted(source) {
             return Ok(());
@@ -164,9 +196,7 @@ impl SpoolReplica {
         while let Some(missing) = self.on_disk(move |spooler| Ok(spooler.missing(timeline, next))).await? {
             let first = *missing.start();
             let request = ReadRequest { cluster: self.cluster(), shard: self.shard.0, timeline, first };
-            let response = within(READ_TIMEOUT, self.local.peers.spools(source)?.read(request))
-                .await
-                .or_else(empty_if_unimplemented)?;
+            let response = within(READ_TIMEOUT, self.local.peers.spools(source)?.read(request)).await?;
             let Some(run) = response.run else { break };
             let run = ChangeRun::decode(&run).map_err(|error| Status::data_loss(error.to_string()))?;
             if !missing.contains(&run.first) {
@@ -179,11 +209,11 @@ impl SpoolReplica {
             if state.lineage.branch_at(run.last) == response.branch
                 && !self.on_disk(move |spooler| spooler.insert(timeline, &run)).await?
             {
-                tracing::warn!(shard = %self.shard, "the spool is full: this replica lacks unarchived changes");
-                break;
+                return Err(Status::new(SPOOL_FULL, "the spool is full"));
             }
         }
-        Ok(())
+        // Another attempt may have written a run that it has not synced.
+        self.on_disk(Spooler::sync_files).await
     }
 
     /// Reads the run from the log index `first` on, for another replica.
@@ -229,12 +259,8 @@ impl SpoolReplica {
     }
 }
 
-/// Nodes before release 0.6 lack the service, and replicas must still move during an upgrade.
-fn empty_if_unimplemented<T: Default>(error: Status) -> Result<T, Status> {
-    if error.code() == Code::Unimplemented { Ok(T::default()) } else { Err(error) }
-}
-
 fn not_copied(direction: &str, node: NodeId, error: &Status) -> Status {
-    let cause = error.message();
+    let cause =
+        if error.code() == Code::Unimplemented { "it runs a release before 0.6" } else { error.message() };
     Status::unavailable(format!("the unarchived changes are not yet copied {direction} node {node}: {cause}"))
 }

@@ -98,9 +98,12 @@ pub(crate) async fn change_voters(
 
 /// The leader, and the voters and learners that answer it.
 fn live_members(leader: NodeId, status: &GroupStatus) -> BTreeSet<NodeId> {
-    let answers =
-        |node: &NodeId| status.silent_for.get(node).is_some_and(|silent| *silent < STRAGGLER_TIMEOUT);
+    let answers = |node: &NodeId| !is_straggler(status, *node);
     status.voters.iter().chain(&status.learners).copied().filter(answers).chain([leader]).collect()
+}
+
+fn is_straggler(status: &GroupStatus, node: NodeId) -> bool {
+    status.silent_for.get(&node).is_none_or(|silent| *silent >= STRAGGLER_TIMEOUT)
 }
 
 /// Serializes the membership changes of each group, and shuts out deposed meta leaders by their term: the membership
@@ -132,10 +135,8 @@ async fn readers_caught_up(group: &Group, readers: &BTreeSet<NodeId>) {
     let begun = Instant::now();
     loop {
         let status = group.status();
-        let is_given_up = |node: &NodeId| {
-            begun.elapsed() >= STRAGGLER_TIMEOUT
-                && status.silent_for.get(node).is_none_or(|silent| *silent >= STRAGGLER_TIMEOUT)
-        };
+        let is_given_up =
+            |node: &NodeId| begun.elapsed() >= STRAGGLER_TIMEOUT && is_straggler(&status, *node);
         if status.role != Role::Leader
             || readers.iter().all(|node| may_vote(&status, *node) || is_given_up(node))
         {
@@ -160,8 +161,7 @@ async fn caught_up(leader: NodeId, group: &Group, voters: &BTreeSet<NodeId>) -> 
         if late.is_empty() {
             return Ok(());
         }
-        let is_silent =
-            |node: &&NodeId| status.silent_for.get(node).is_none_or(|silent| *silent >= STRAGGLER_TIMEOUT);
+        let is_silent = |node: &&NodeId| is_straggler(&status, **node);
         if let Some(silent) = late.iter().find(is_silent).filter(|_| begun.elapsed() >= STRAGGLER_TIMEOUT) {
             let mut new = ready.difference(&status.voters);
             let grows = ready.len() > status.voters.len() && ready.is_superset(&status.voters);

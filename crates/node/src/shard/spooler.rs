@@ -56,6 +56,8 @@ pub(crate) struct Spooler {
     buffer: Mutex<Buffer>,
     /// Keeps the writes in order. It holds whether the last one has failed.
     writing: Mutex<bool>,
+    /// A sync skips the files that a concurrent one has renamed, although their names may not be durable yet.
+    syncing: Mutex<()>,
 }
 
 /// How far a replica has recorded and archived its changes.
@@ -71,6 +73,8 @@ pub(crate) struct SpoolProgress {
     pub(crate) recorded_bytes: u64,
     /// The log index of the last entry that may have records.
     pub(crate) changed: u64,
+    /// A move waits for the upload of the entries up to this log index.
+    pub(crate) awaited: u64,
     /// For each database that a restore has closed, until its opening is archived: the last time before that, in Unix
     /// milliseconds. 0 if it was closed before the replica's snapshot.
     pub(crate) last_open_ms: BTreeMap<DatabaseId, u64>,
@@ -184,11 +188,22 @@ impl Spooler {
     pub(crate) fn new(shard: ShardId, spool: Spool, memory: Arc<SpoolMemory>) -> Spooler {
         let mut buffer = Buffer::default();
         buffer.memory = memory;
-        Spooler { shard, spool, buffer: Mutex::new(buffer), writing: Mutex::new(false) }
+        Spooler {
+            shard,
+            spool,
+            buffer: Mutex::new(buffer),
+            writing: Mutex::new(false),
+            syncing: Mutex::new(()),
+        }
     }
 
     pub(crate) fn progress(&self) -> SpoolProgress {
         self.buffer.lock().progress.clone()
+    }
+
+    /// Makes an upload due until the entry `index` is archived.
+    pub(crate) fn request_upload(&self, index: u64) {
+        self.buffer.lock().progress.awaited = index;
     }
 
     /// Takes the batches of the entry that `engine` has just applied.
@@ -239,8 +254,8 @@ impl Spooler {
     }
 
     /// Trims the spool, and writes the buffer if it `is_wanted`. Blocks on the disk. Records that cannot be written are lost
-    /// here.
-    fn write(&self, is_wanted: impl FnOnce(&Buffer) -> bool) {
+    /// here: it then logs the error, and returns false.
+    fn write(&self, is_wanted: impl FnOnce(&Buffer) -> bool) -> bool {
         let mut has_failed = self.writing.lock();
         let (runs, state, may_trim) = {
             let buffer = &mut *self.buffer.lock();
@@ -265,14 +280,21 @@ impl Spooler {
         if let (false, Err(error)) = (mem::replace(&mut *has_failed, outcome.is_err()), outcome) {
             tracing::warn!(shard = %self.shard, %error, "changes cannot be written to the archive's spool");
         }
+        !*has_failed
     }
 
     /// Makes all records durable. Blocks on the disk. A failure must not hold up the snapshot, which frees the log's space.
     pub(super) fn sync(&self) {
         self.write(|_| true);
-        if let Err(error) = self.spool.sync(self.shard.0) {
+        if let Err(error) = self.sync_files() {
             tracing::warn!(shard = %self.shard, %error, "the archive's spool cannot be synced: a restart may lose changes");
         }
+    }
+
+    /// Makes the written records durable. Blocks on the disk.
+    pub(crate) fn sync_files(&self) -> io::Result<()> {
+        let _syncing = self.syncing.lock();
+        self.spool.sync(self.shard.0)
     }
 
     /// The first range of applied entries, from the log index `first` on, whose records are neither archived nor here.
@@ -303,7 +325,9 @@ impl Spooler {
     /// Blocks on the disk.
     pub(crate) fn insert(&self, timeline: u64, run: &ChangeRun) -> io::Result<bool> {
         // The spool would later refuse buffered runs that precede this one.
-        self.write(|buffer| buffer.runs.first().is_some_and(|buffered| buffered.first < run.first));
+        if !self.write(|buffer| buffer.runs.first().is_some_and(|buffered| buffered.first < run.first)) {
+            return Err(io::Error::other("earlier changes cannot be written"));
+        }
         let has_room = {
             // No trim comes between the check and the insertion.
             let _writing = self.writing.lock();
@@ -313,7 +337,7 @@ impl Spooler {
             }
             self.spool.insert(self.shard.0, timeline, run.first..=run.last, run.encode())?
         };
-        self.spool.sync(self.shard.0).map(|()| has_room)
+        self.sync_files().map(|()| has_room)
     }
 
     /// Reads about `bytes` of records from the log index `first` on. The run begins later if this replica lacks that

@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Client, Cluster, RedisServer, SlowSync};
+use meridian_testkit::{Client, Cluster, RedisServer, SlowSync, can_preload};
 
 use super::{
     Effort, setup, shard_leader,
@@ -31,6 +31,12 @@ pub(super) fn measure(binary: &Path, effort: Effort, table: &mut ResultTable) ->
     table.ratio(&format!("{lone}, memory against disk"), Goal::at_least(1.4, 1.4), &pair);
 
     for (name, cluster, goal) in [("memory", &memory, Some(Goal::at_most(1.1, 1.1))), ("disk", &disk, None)] {
+        if !can_preload(binary)? {
+            eprintln!(
+                "bench: {name} is not measured on a slow disk, which needs a dynamically linked binary"
+            );
+            continue;
+        }
         let leader = shard_leader(cluster)?;
         let with = |delay| slow.set(delay).and_then(|()| median_millis(leader, effort));
         let rounds = effort.in_turns(|| with(SLOW_SYNC), || with(Duration::ZERO))?;

@@ -3,7 +3,7 @@
 use std::{fs, path::Path, process::Command, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Cluster, HttpClient, Setup, until, within};
+use meridian_testkit::{Cluster, HttpClient, Release, Setup, binary, until, within};
 use serde_json::Value as Json;
 
 use super::{done, only, refused};
@@ -66,10 +66,27 @@ fn plant(cluster: &Cluster, node: usize, count: usize) -> Result<()> {
 
 #[test]
 fn a_database_that_moves_by_a_snapshot_during_an_outage_leaves_no_gap() -> Result<()> {
+    move_during_outage(None)
+}
+
+#[test]
+fn a_move_to_a_node_that_cannot_copy_changes_waits_for_the_destination() -> Result<()> {
+    let Some(release) = Release::find("eb39ebb")? else { return Ok(()) };
+    move_during_outage(Some(&release))
+}
+
+/// Moves the only replica to a node that runs the release `target`, or this version.
+fn move_during_outage(target: Option<&Release>) -> Result<()> {
+    let current = binary()?;
     let folder = tempfile::tempdir()?;
     let vault = folder.path().join("vault");
     let place = vault.to_str().context("a path")?;
-    Setup::new(2).shards(1).replication(1).regions(&["a", "b"]).metrics().run(|cluster| {
+    let setup = Setup::new(2).binary(target.map_or(&*current, Release::binary).to_owned());
+    setup.shards(1).replication(1).regions(&["a", "b"]).metrics().run(|cluster| {
+        cluster.node(0).kill();
+        cluster.node(0).set_binary(&current);
+        cluster.start_node(0)?;
+        cluster.wait_ready()?;
         ask(cluster, &["db", "alter", "default", "--home", "a", "--voters", "1"])?;
         ask(cluster, &["backup", "schedule", place, "--every", "24h", "--keep", "1d", "--archive", "1d"])?;
         backed_up(cluster, 1, "")?;
@@ -84,15 +101,26 @@ fn a_database_that_moves_by_a_snapshot_during_an_outage_leaves_no_gap() -> Resul
             Ok(()) => has_snapshot().then_some(Ok(())),
             failed => Some(failed),
         })??;
-        ask(cluster, &["db", "alter", "default", "--home", "b"])?;
+        let start_move =
+            |more: &[&str]| ask(cluster, &[&["db", "alter", "default", "--home", "b"], more].concat());
         let spooled = || metric(cluster, "meridian_archive_spool_bytes", &[]);
-        until(
-            UPLOADED_WITHIN,
-            "only the new replica has a spool",
-            || matches!(spooled()[..], [old, new] if old == 0.0 && new > 0.0),
-        )?;
+        if target.is_some() {
+            start_move(&["--no-wait"])?;
+            until(WITHIN, "a second attempt to move", || {
+                cluster.nodes()[0].log().matches("it runs a release before 0.6").count() > 1
+            })?;
+            ensure!(spooled().first().is_some_and(|bytes| *bytes > 0.0));
+        } else {
+            start_move(&[])?;
+            until(
+                UPLOADED_WITHIN,
+                "only the new replica has a spool",
+                || matches!(spooled()[..], [old, new] if old == 0.0 && new > 0.0),
+            )?;
+        }
         fs::remove_file(&vault)?;
         fs::rename(&aside, &vault)?;
+        until(WITHIN, "the end of the move", || cluster.leaders().is_ok_and(|leaders| leaders[1] == 1))?;
         until(UPLOADED_WITHIN, "the spool is uploaded", || spooled() == [0.0, 0.0])?;
         ensure!(segments()? > before);
         let gaps = metric(cluster, "meridian_archive_gaps_total", &[]);
