@@ -29,11 +29,11 @@ const READ_TIMEOUT: Duration = Duration::from_secs(15);
 const BACKFILL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a replica may take to apply an entry that another one has applied.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a removal waits for an upload, if the changes cannot be copied.
+/// How long a removal waits for the next upload, if the changes cannot be copied.
 const UPLOAD_TIMEOUT: Duration = ARCHIVE_INTERVAL.saturating_add(Duration::from_secs(2));
 const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
 
-/// The code of a backfill that has ended at the spool's limit. A retry would only evict other changes.
+/// The code of a backfill that has ended at the spool's limit.
 const SPOOL_FULL: Code = Code::ResourceExhausted;
 
 /// A replica on this node, as the source or the target of a backfill.
@@ -75,6 +75,7 @@ impl SpoolReplica {
                 if warned.insert(node) {
                     tracing::warn!(%shard, error = not_copied("from", node, &error).message(), "a backfill has failed");
                 }
+                // A retry would only evict other changes.
                 if error.code() == SPOOL_FULL {
                     backfilled = snapshot_index;
                     break;
@@ -88,8 +89,8 @@ impl SpoolReplica {
     /// Quarantined replicas take no part.
     ///
     /// # Errors
-    /// If the changes are neither copied to a majority of the voters, nor uploaded within [`UPLOAD_TIMEOUT`] after that.
-    /// Full spools are no error then: they lose changes without a move too, and would block moves for a whole outage.
+    /// If the changes are neither copied to a majority of the voters, nor uploaded. A full spool is no error: a long outage
+    /// of the destination fills all spools, and must not block moves.
     pub(super) async fn before_removal(
         &self,
         departing: &BTreeSet<NodeId>,
@@ -101,20 +102,32 @@ impl SpoolReplica {
         if matches!(copied, Ok(true)) {
             return Ok(());
         }
-        self.spooler.request_upload(index);
-        let mut retry = Retry::within(POLL_BACKOFF, UPLOAD_TIMEOUT);
-        while self.spooler.progress().state.archived < index {
-            let is_leader = self.local.group(self.shard).is_some_and(|group| group.can_propose());
-            if !is_leader {
-                return Err(Status::unavailable("the leadership was lost"));
-            }
-            if retry.wait().await.is_err() {
-                copied?;
-                tracing::warn!(shard = %self.shard, "the spools are full: this move may leave a gap in the archive");
-                break;
-            }
+        if !self.uploaded(index).await? {
+            copied?;
+            tracing::warn!(shard = %self.shard, "a spool is full, and uploads fail: this move may leave a gap in the archive");
         }
         Ok(())
+    }
+
+    /// Waits until the entry `index` is archived. Returns false if the archive stalls for [`UPLOAD_TIMEOUT`].
+    async fn uploaded(&self, index: u64) -> Result<bool, Status> {
+        self.spooler.request_upload(index);
+        let archived = || self.spooler.progress().state.archived;
+        loop {
+            let before = archived();
+            if before >= index {
+                return Ok(true);
+            }
+            let mut retry = Retry::within(POLL_BACKOFF, UPLOAD_TIMEOUT);
+            while archived() == before {
+                if !self.local.group(self.shard).is_some_and(|group| group.can_propose()) {
+                    return Err(Status::unavailable("the leadership was lost"));
+                }
+                if retry.wait().await.is_err() {
+                    return Ok(false);
+                }
+            }
+        }
     }
 
     /// Returns false if the spools had no room for all changes.

@@ -101,17 +101,13 @@ fn move_during_outage(target: Option<&Release>) -> Result<()> {
             Ok(()) => has_snapshot().then_some(Ok(())),
             failed => Some(failed),
         })??;
-        let start_move =
-            |more: &[&str]| ask(cluster, &[&["db", "alter", "default", "--home", "b"], more].concat());
+        let moved = ask(cluster, &["db", "alter", "default", "--home", "b"]);
         let spooled = || metric(cluster, "meridian_archive_spool_bytes", &[]);
         if target.is_some() {
-            start_move(&["--no-wait"])?;
-            until(WITHIN, "a second attempt to move", || {
-                cluster.nodes()[0].log().matches("it runs a release before 0.6").count() > 1
-            })?;
+            ensure!(format!("{moved:?}").contains("it runs a release before 0.6"), "{moved:?}");
             ensure!(spooled().first().is_some_and(|bytes| *bytes > 0.0));
         } else {
-            start_move(&[])?;
+            moved?;
             until(
                 UPLOADED_WITHIN,
                 "only the new replica has a spool",
