@@ -1,9 +1,9 @@
 //! The continuous archive keeps up through a failover, a drop and a recovery, and shows no data when it is encrypted.
 
-use std::{fs, path::Path, process::Command, time::Duration};
+use std::{fs, path::Path, process::Command, thread, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Cluster, HttpClient, Release, Setup, binary, until, within};
+use meridian_testkit::{Cluster, HttpClient, Setup, binary, until, within};
 use serde_json::Value as Json;
 
 use super::{done, only, refused};
@@ -70,22 +70,19 @@ fn a_database_that_moves_by_a_snapshot_during_an_outage_leaves_no_gap() -> Resul
 }
 
 #[test]
-fn a_move_to_a_node_that_cannot_copy_changes_waits_for_the_destination() -> Result<()> {
-    let Some(release) = Release::find("eb39ebb")? else { return Ok(()) };
-    move_during_outage(Some(&release))
+fn a_move_to_a_spool_that_is_too_small_waits_for_the_upload() -> Result<()> {
+    move_during_outage(Some("8MB"))
 }
 
-/// Moves the only replica to a node that runs the release `target`, or this version.
-fn move_during_outage(target: Option<&Release>) -> Result<()> {
-    let current = binary()?;
+/// Moves the only replica to another node, which may have a `small_spool`.
+fn move_during_outage(small_spool: Option<&str>) -> Result<()> {
     let folder = tempfile::tempdir()?;
     let vault = folder.path().join("vault");
     let place = vault.to_str().context("a path")?;
-    let setup = Setup::new(2).binary(target.map_or(&*current, Release::binary).to_owned());
-    setup.shards(1).replication(1).regions(&["a", "b"]).metrics().run(|cluster| {
-        cluster.node(0).kill();
-        cluster.node(0).set_binary(&current);
-        cluster.start_node(0)?;
+    Setup::new(2).shards(1).replication(1).regions(&["a", "b"]).metrics().run(|cluster| {
+        cluster.node(1).kill();
+        cluster.node(1).set_environment(small_spool.map(|size| ("MERIDIAN_ARCHIVE_SPOOL", size)));
+        cluster.start_node(1)?;
         cluster.wait_ready()?;
         ask(cluster, &["db", "alter", "default", "--home", "a", "--voters", "1"])?;
         ask(cluster, &["backup", "schedule", place, "--every", "24h", "--keep", "1d", "--archive", "1d"])?;
@@ -101,22 +98,36 @@ fn move_during_outage(target: Option<&Release>) -> Result<()> {
             Ok(()) => has_snapshot().then_some(Ok(())),
             failed => Some(failed),
         })??;
-        let moved = ask(cluster, &["db", "alter", "default", "--home", "b"]);
         let spooled = || metric(cluster, "meridian_archive_spool_bytes", &[]);
-        if target.is_some() {
-            ensure!(format!("{moved:?}").contains("it runs a release before 0.6"), "{moved:?}");
-            ensure!(spooled().first().is_some_and(|bytes| *bytes > 0.0));
-        } else {
-            moved?;
-            until(
-                UPLOADED_WITHIN,
-                "only the new replica has a spool",
-                || matches!(spooled()[..], [old, new] if old == 0.0 && new > 0.0),
-            )?;
-        }
-        fs::remove_file(&vault)?;
-        fs::rename(&aside, &vault)?;
-        until(WITHIN, "the end of the move", || cluster.leaders().is_ok_and(|leaders| leaders[1] == 1))?;
+        let mut alter = Command::new(binary()?);
+        alter.args([
+            "db",
+            "alter",
+            "default",
+            "--home",
+            "b",
+            "--address",
+            &cluster.nodes()[0].listen().to_string(),
+        ]);
+        thread::scope(|scope| {
+            let moving = scope.spawn(|| done(alter.output()?));
+            if small_spool.is_some() {
+                until(WITHIN, "the new replica's spool overflows", || {
+                    metric(cluster, "meridian_archive_spool_dropped_bytes_total", &[])
+                        .iter()
+                        .any(|bytes| *bytes > 0.0)
+                })?;
+            } else {
+                until(
+                    UPLOADED_WITHIN,
+                    "only the new replica has a spool",
+                    || matches!(spooled()[..], [old, new] if old == 0.0 && new > 0.0),
+                )?;
+            }
+            fs::remove_file(&vault)?;
+            fs::rename(&aside, &vault)?;
+            moving.join().expect("the move does not panic")
+        })?;
         until(UPLOADED_WITHIN, "the spool is uploaded", || spooled() == [0.0, 0.0])?;
         ensure!(segments()? > before);
         let gaps = metric(cluster, "meridian_archive_gaps_total", &[]);
