@@ -38,15 +38,19 @@ pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
 /// # Errors
 /// If there is none.
 pub fn binary() -> Result<PathBuf> {
-    let path = match env::var_os("MERIDIAN_BIN") {
-        Some(path) if !crate::preload::is_used() || crate::can_preload(path.as_ref())? => PathBuf::from(path),
-        _ => {
-            let test = env::current_exe().context("where is this test?")?;
-            let folder =
-                test.parent().and_then(Path::parent).context("the test is in no target directory")?;
-            folder.join("meridian")
-        }
-    };
+    let Some(path) = env::var_os("MERIDIAN_BIN").map(PathBuf::from) else { return test_build() };
+    ensure!(path.is_file(), "MERIDIAN_BIN: {} is missing", path.display());
+    if crate::preload::is_used() && !crate::can_preload(&path)? { test_build() } else { Ok(path) }
+}
+
+/// The binary that was built with the tests.
+///
+/// # Errors
+/// If there is none.
+pub fn test_build() -> Result<PathBuf> {
+    let test = env::current_exe().context("where is this test?")?;
+    let folder = test.parent().and_then(Path::parent).context("the test is in no target directory")?;
+    let path = folder.join("meridian");
     ensure!(path.is_file(), "{} is missing: run the tests by `cargo xtask test`", path.display());
     Ok(path)
 }

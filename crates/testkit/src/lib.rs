@@ -31,7 +31,7 @@ mod wall_clock;
 
 pub use address::Addresses;
 pub use client::{CallError, Client};
-pub use cluster::{Cluster, Node, Setup, Shard, SharedTest, Status, binary, log_complaints};
+pub use cluster::{Cluster, Node, Setup, Shard, SharedTest, Status, binary, log_complaints, test_build};
 pub use dev::Dev;
 pub use external::{External, client_folder};
 pub use history::{Event, History, Operation, Recorded};

@@ -4,9 +4,9 @@
 use std::{fs, process::Command};
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Cluster, Setup, Value, binary, until};
+use meridian_testkit::{Cluster, Setup, Value, binary, test_build, until};
 
-use crate::{WITHIN, is_debug_build, read_back, waiting::leader_of_data, write};
+use crate::{WITHIN, read_back, waiting::leader_of_data, write};
 
 /// Runs a command of the binary at a node. Returns its exit code and all that it has printed.
 pub(crate) fn run(cluster: &Cluster, node: usize, arguments: &[&str]) -> Result<(Option<i32>, String)> {
@@ -66,10 +66,12 @@ fn follower_read(cluster: &Cluster, node: usize, key: &str) -> Result<Value> {
 }
 
 pub(crate) fn corruptible() -> Option<Setup> {
-    if !is_debug_build() {
+    if !cfg!(debug_assertions) {
         meridian_testkit::skip("only a debug build corrupts replicas").expect("the test may be skipped");
+        return None;
     }
-    is_debug_build().then(|| Setup::new(3).shards(1).expect_error("meridian_node::consistency"))
+    let binary = test_build().expect("the tests are built with a binary");
+    Some(Setup::new(3).shards(1).binary(binary).expect_error("meridian_node::consistency"))
 }
 
 #[test]

@@ -11,7 +11,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Cluster, Load, LoadOptions, LoadRecord, memory};
+use meridian_testkit::{Client, Cluster, Load, LoadOptions, LoadRecord, memory};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::{
@@ -22,6 +22,11 @@ use calls::{Call, Generator};
 
 const NEIGHBOURS: usize = 19;
 const NEIGHBOUR_WAIT_MAX: Duration = Duration::from_secs(2);
+/// How long one command may run. Three replicas share the machine, so a neighbour waits longer.
+const BUDGET_TIME: Duration = Duration::from_millis(500);
+/// The range of `command-max-work`. A debug build gets the least.
+const WORK_MIN: u64 = 10_000_000;
+const WORK_DEFAULT: u64 = 50_000_000;
 /// How long the attack of one seed lasts.
 const ATTACK: Duration = Duration::from_secs(20);
 /// The attacker leaves a connection that is silent for this long, with whatever still runs for it.
@@ -181,6 +186,21 @@ fn attack(cluster: &mut Cluster, seed: u64, neighbours: &[Application]) -> Resul
     db(cluster, &["drop", &name, "--yes"]).map(drop)
 }
 
+/// The `command-max-work` with which pattern matching ends after [`BUDGET_TIME`], as the manual advises for slow machines.
+fn work_for_this_machine(admin: &mut Client) -> Result<u64> {
+    if crate::is_debug_build() {
+        return Ok(WORK_MIN);
+    }
+    let key = "a".repeat(120_000);
+    admin.call(&["SET", &key, ""])?;
+    let began = Instant::now();
+    let refused = admin.call(&["KEYS", &format!("*{}b", &key[..key.len() / 2])]);
+    let share = BUDGET_TIME.div_duration_f64(began.elapsed());
+    ensure!(format!("{refused:?}").contains(&format!("{WORK_DEFAULT} units")), "{refused:?}");
+    admin.call(&["DEL", &key])?;
+    Ok(((WORK_DEFAULT as f64 * share) as u64).clamp(WORK_MIN, WORK_DEFAULT))
+}
+
 mod timed {
     use meridian_testkit::{Setup, seeds};
 
@@ -191,10 +211,9 @@ mod timed {
         Setup::new(3).shards(2).http().memory_cap(1 << 30).run(|cluster| {
             let mut admin = cluster.client(0)?;
             admin.call(&["CONFIG", "SET", "maxmemory", "200mb"])?;
-            if crate::is_debug_build() {
-                // A unit of work takes several times as long in this build.
-                admin.call(&["CONFIG", "SET", "command-max-work", "10000000"])?;
-            }
+            let work = work_for_this_machine(&mut admin)?;
+            eprintln!("command-max-work: {work}");
+            admin.call(&["CONFIG", "SET", "command-max-work", &work.to_string()])?;
             // The hostile tenant must share its shard, and automatic scaling may give a heavy database its own.
             let address = cluster.nodes()[0].listen().to_string();
             let fixed = cluster.command(&["scaling", "set", "basic", "--address", &address])?;
