@@ -160,6 +160,7 @@ fn run(machines: &mut Machines, minutes: u64) -> Result<()> {
         findings::until_healthy(machines)?;
     }
     until_archived(machines)?;
+    let findings_before_restore = machines.check_findings(&[]);
     (0..MACHINES).try_for_each(|machine| machines.wipe(machine))?;
     machines.form()?;
     let begun = Instant::now();
@@ -172,7 +173,7 @@ fn run(machines: &mut Machines, minutes: u64) -> Result<()> {
     }
     machines.check_logs()?;
     // Last, so that one finding does not hide the rest of a long run.
-    machines.check_findings()
+    findings_before_restore.and(machines.check_findings(&findings::RESTORE))
 }
 
 mod timed {

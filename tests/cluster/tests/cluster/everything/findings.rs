@@ -17,6 +17,8 @@ const REPAIR: [&str; 6] =
 const AFTERMATH: [&str; 5] = ["high_latency", "error_rate", "lossy_link", "slow_link", "keys_locked"];
 /// The hostile tenant's random commands include `AUTH`. A failed login of another tenant fails its workload.
 const GUESSING: [&str; 1] = ["failed_logins"];
+/// The final restore closes each database while it fills it.
+pub(super) const RESTORE: [&str; 1] = ["database_closed"];
 
 fn warnings(report: &Json) -> Result<impl Iterator<Item = &Json>> {
     Ok(report["findings"].as_array().context("no findings")?.iter().filter(|one| one["severity"] != "advice"))
@@ -53,13 +55,13 @@ pub(super) fn until_healthy(machines: &Machines) -> Result<()> {
     })
 }
 
-/// The findings in a node's log that have no cause.
-pub(super) fn unexplained(log: &str) -> impl Iterator<Item = &str> {
-    log.lines().filter(|line| {
+/// The findings in a node's log that have no cause, and whose check is not `allowed`.
+pub(super) fn unexplained<'a>(log: &'a str, allowed: &[&str]) -> impl Iterator<Item = &'a str> {
+    log.lines().filter(move |line| {
         let Some((_, finding)) = line.split_once("a health check has a finding check=\"") else {
             return false;
         };
-        let mut expected = ABSENCE.iter().chain(&REPAIR).chain(&AFTERMATH).chain(&GUESSING);
+        let mut expected = ABSENCE.iter().chain(&REPAIR).chain(&AFTERMATH).chain(&GUESSING).chain(allowed);
         !expected.any(|check| finding.starts_with(check))
             && !finding.contains(&format!("subject=\"database {HOSTILE}\""))
             && !finding.contains("severity=advice")

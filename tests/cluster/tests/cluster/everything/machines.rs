@@ -171,10 +171,10 @@ impl Machines {
         Ok(())
     }
 
-    pub(super) fn check_findings(&self) -> Result<()> {
+    pub(super) fn check_findings(&self, allowed: &[&str]) -> Result<()> {
         let logs =
             self.nodes.iter().map(|node| fs::read_to_string(node.log())).collect::<Result<String, _>>()?;
-        let found: Vec<&str> = super::findings::unexplained(&logs).collect();
+        let found: Vec<&str> = super::findings::unexplained(&logs, allowed).collect();
         ensure!(
             found.is_empty(),
             "{} findings without a cause: {:#?}",
