@@ -117,7 +117,9 @@ fn top_level(format: Format) -> impl Iterator<Item = &'static CommandSpec> + Clo
 /// The subcommands of a row; empty unless it is a container.
 fn subcommands(format: Format, spec: &CommandSpec) -> impl Iterator<Item = &'static CommandSpec> + Clone {
     let name = spec.name;
-    rows().filter(move |sub| sub.parent() == Some(name) && is_in(format, sub))
+    // `COMMAND` asks for every row, so a scan for each would be quadratic.
+    let candidates = spec.is_container().then(rows).into_iter().flatten();
+    candidates.filter(move |sub| sub.parent() == Some(name) && is_in(format, sub))
 }
 
 /// Looks up a command or container by its case-insensitive name.
