@@ -27,7 +27,11 @@ impl Default for Steps {
 impl Steps {
     /// Whether all of `text` matches `pattern`. `nocase` ignores ASCII case. Returns false if the budget runs out.
     pub fn glob(&mut self, pattern: &[u8], text: &[u8], nocase: bool) -> bool {
-        matches(pattern, text, nocase, &mut self.0)
+        // A local counter can stay in a register.
+        let mut steps = self.0;
+        let is_match = matches(pattern, text, nocase, &mut steps);
+        self.0 = steps;
+        is_match
     }
 
     /// Whether two strings are equal, at the cost of one step. Returns false if the budget runs out.
@@ -63,68 +67,51 @@ fn matches(pattern: &[u8], text: &[u8], nocase: bool, steps: &mut u64) -> bool {
         // As in Redis, not even `*` matches an empty text. KEYS and SCAN special-case a lone star instead.
         return pattern.is_empty();
     }
-    let mut at = GlobPosition { pattern, text };
-    // The backtracking point: the pattern after the last star, and the text at which it was last tried.
-    let mut retry: Option<GlobPosition<'_>> = None;
+    // The offsets in the pattern and in the text.
+    let (mut element, mut next) = (0, 0);
+    // The backtracking point: the element after the last star, and the byte at which it was last tried.
+    let (mut retry_element, mut retry_next) = (0, text.len());
     let mut stars = 0;
-    loop {
-        *steps = steps.saturating_sub(1);
-        if *steps == 0 {
-            return false;
-        }
-        if let [b'*', after @ ..] = at.pattern {
-            // A trailing star matches the rest of the text.
-            if after.is_empty() {
-                return true;
-            }
-            // Consecutive stars count as one. A trailing star, or one with no text left, does not count.
-            if !matches!(after, [] | [b'*', ..]) && !at.text.is_empty() {
-                stars += 1;
+    while *steps > 1 {
+        *steps -= 1;
+        // The length of the element, if it matches.
+        let length = match (pattern.get(element), text.get(next)) {
+            (Some(b'*'), byte) => {
+                element += 1;
+                // A trailing star matches the rest of the text.
+                let Some(following) = pattern.get(element) else { return true };
+                // Consecutive stars count as one. A star with no text left does not count.
+                stars += usize::from(*following != b'*' && byte.is_some());
                 if stars > STARS_MAX {
                     return false;
                 }
+                (retry_element, retry_next) = (element, next);
+                continue;
             }
-            at.pattern = after;
-            retry = Some(at);
-            continue;
+            (None, None) => return true,
+            (None, _) | (_, None) => None,
+            (Some(b'?'), _) => Some(1),
+            (Some(b'['), Some(byte)) => match_set(&pattern[element + 1..], *byte, nocase, steps)
+                .map(|rest| pattern.len() - element - rest.len()),
+            (Some(b'\\'), Some(byte)) if element + 1 < pattern.len() => {
+                same(pattern[element + 1], *byte, nocase).then_some(2)
+            }
+            (Some(literal), Some(byte)) => same(*literal, *byte, nocase).then_some(1),
+        };
+        if let Some(length) = length {
+            (element, next) = (element + length, next + 1);
+        } else if retry_next < text.len() {
+            retry_next += 1;
+            (element, next) = (retry_element, retry_next);
+        } else {
+            return false;
         }
-        let matched = match (at.pattern, at.text) {
-            ([], []) => return true,
-            ([], _) | (_, []) => None,
-            (pattern, [byte, rest @ ..]) => {
-                match_one(pattern, *byte, nocase, steps).map(|pattern| GlobPosition { pattern, text: rest })
-            }
-        };
-        at = match (matched, &mut retry) {
-            (Some(next), _) => next,
-            (None, Some(star)) => {
-                let [_, rest @ ..] = star.text else { return false };
-                star.text = rest;
-                *star
-            }
-            (None, None) => return false,
-        };
     }
+    *steps = 0;
+    false
 }
 
-#[derive(Clone, Copy)]
-struct GlobPosition<'a> {
-    pattern: &'a [u8],
-    text: &'a [u8],
-}
-
-/// Matches the first element of the pattern, which is not a star, against `byte`. Returns the rest of the pattern on a
-/// match.
-fn match_one<'p>(pattern: &'p [u8], byte: u8, nocase: bool, steps: &mut u64) -> Option<&'p [u8]> {
-    match pattern {
-        [b'?', rest @ ..] => Some(rest),
-        [b'[', set @ ..] => match_set(set, byte, nocase, steps),
-        [b'\\', literal, rest @ ..] | [literal, rest @ ..] => same(*literal, byte, nocase).then_some(rest),
-        [] => None,
-    }
-}
-
-/// Like `match_one`, for a set. `set` starts after the `[`.
+/// Matches `byte` against the set that starts after a `[`. Returns the rest of the pattern on a match.
 fn match_set<'p>(set: &'p [u8], byte: u8, nocase: bool, steps: &mut u64) -> Option<&'p [u8]> {
     let (negated, mut rest) = match set {
         [b'^', rest @ ..] => (true, rest),
@@ -179,6 +166,25 @@ mod tests {
         assert!(!steps.glob(pattern.as_bytes(), text.as_bytes(), false) && steps.is_exhausted());
         let mut steps = Steps(10);
         assert!(steps.glob(b"aa*", text.as_bytes(), false) && !steps.is_exhausted());
+    }
+
+    #[test]
+    fn the_steps_are_those_that_replicas_of_earlier_releases_count() {
+        for (pattern, text, expected) in [
+            ("a", "", 1),
+            ("abc", "abc", 5),
+            ("abc", "axc", 3),
+            ("a*", "abc", 3),
+            ("**?c", "abc", 8),
+            ("*aab", "aaaaa", 17),
+            ("*[^a-c\\x]d", "axyd", 16),
+            ("a\\*\\", "a*\\", 5),
+            ("a*b*c", "a-b-b", 9),
+        ] {
+            let mut steps = Steps(1000);
+            steps.glob(pattern.as_bytes(), text.as_bytes(), false);
+            assert_eq!(1000 - steps.0, expected, "{pattern} {text}");
+        }
     }
 
     fn matches(pattern: &str, text: &str) -> bool {
