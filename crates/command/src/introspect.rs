@@ -22,7 +22,7 @@ use meridian_topology::{Feature, Format};
 
 use crate::{
     Args, Categories, CommandSpec, ReplyError, ReplyWriter, glob_match,
-    table::{find, rows},
+    table::{find, rows, rows_below},
 };
 
 /// `COMMAND COUNT`.
@@ -111,15 +111,12 @@ impl<'a> Filter<'a> {
 
 /// The rows that are not subcommands.
 fn top_level(format: Format) -> impl Iterator<Item = &'static CommandSpec> + Clone {
-    rows().filter(move |spec| spec.parent().is_none() && is_in(format, spec))
+    rows_below(None).filter(move |spec| is_in(format, spec))
 }
 
 /// The subcommands of a row; empty unless it is a container.
 fn subcommands(format: Format, spec: &CommandSpec) -> impl Iterator<Item = &'static CommandSpec> + Clone {
-    let name = spec.name;
-    // `COMMAND` asks for every row, so a scan for each would be quadratic.
-    let candidates = spec.is_container().then(rows).into_iter().flatten();
-    candidates.filter(move |sub| sub.parent() == Some(name) && is_in(format, sub))
+    rows_below(Some(spec)).filter(move |sub| is_in(format, sub))
 }
 
 /// Looks up a command or container by its case-insensitive name.

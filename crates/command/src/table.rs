@@ -31,7 +31,7 @@ mod string;
 mod transactions;
 mod zset;
 
-pub(crate) use index::{IndexEntry, find, named, visible};
+pub(crate) use index::{IndexEntry, find, named, rows_below, visible};
 pub use index::{lookup, resolve, rows};
 pub(crate) use stream::read_waits;
 

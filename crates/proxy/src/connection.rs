@@ -28,6 +28,7 @@ mod requests;
 mod scan;
 mod script_report;
 mod socket;
+mod time_slice;
 
 use std::{
     sync::{
@@ -66,6 +67,7 @@ pub(crate) use output::Output;
 use output_limit::OutputGuard;
 use requests::{InputFill, Requests};
 pub(crate) use socket::{error_line, run};
+use time_slice::TimeSlice;
 
 /// Size of a socket read in bytes, unless a large command is known to be arriving.
 const READ_BYTES: usize = 16 << 10;
@@ -92,29 +94,11 @@ struct Connection {
     guard: OutputGuard,
     backlog: Backlog,
     arrivals: Arrivals,
+    slice: TimeSlice,
     /// Counts large buffered input against the buffers of the database.
     input_lease: Option<BufferLease>,
     /// Signals leader changes to a blocked client of a socket, whose role may change with them.
     leaders: Option<watch::Receiver<()>>,
-}
-
-/// Detects when a connection has occupied its thread long enough and should yield.
-#[derive(Default)]
-struct TimeSlice {
-    commands: u32,
-    since: Option<Instant>,
-}
-
-impl TimeSlice {
-    const LENGTH: Duration = Duration::from_millis(5);
-    /// The clock is read only once per this many commands.
-    const STRIDE: u32 = 8;
-
-    fn is_over(&mut self) -> bool {
-        self.commands += 1;
-        self.commands.is_multiple_of(Self::STRIDE)
-            && self.since.get_or_insert_with(Instant::now).elapsed() > Self::LENGTH
-    }
 }
 
 /// The outcome of handling one command, which tells the connection how to continue.
@@ -166,6 +150,7 @@ impl Connection {
             guard: OutputGuard::default(),
             backlog: Backlog::new(),
             arrivals: Arrivals::new(),
+            slice: TimeSlice::default(),
             input_lease: None,
             leaders: None,
         }
@@ -286,14 +271,14 @@ impl Connection {
             self.builder = BatchBuilder::new(self.db.process.router.table(), self.db.id);
         }
         let mut admission = Admission::new(&self.db);
-        let mut slice = TimeSlice::default();
+        self.slice = TimeSlice::default();
         // The futures of rare steps are boxed. Otherwise this one would be as large as the largest of them, and each HTTP
         // request would allocate and copy it.
         let open = loop {
-            if slice.is_over() {
+            if self.slice.is_over() {
                 self.send().await;
                 tokio::task::yield_now().await;
-                slice = TimeSlice::default();
+                self.slice = TimeSlice::default();
             }
             match self.step(reader, admission.next_attempt(&self.db)) {
                 CommandStep::Taken if self.builder.is_barrier => self.pass_barrier().await,

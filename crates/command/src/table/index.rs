@@ -246,6 +246,19 @@ pub fn rows() -> impl Iterator<Item = &'static CommandSpec> + Clone {
     ROWS.iter().filter(|row| !row.is_internal).map(|row| row.entry.spec())
 }
 
+/// The visible subcommands of `container`, or the commands and containers if that is `None`.
+pub(crate) fn rows_below(
+    container: Option<&CommandSpec>,
+) -> impl Iterator<Item = &'static CommandSpec> + Clone + use<> {
+    let (candidates, parent) = match container.map(|spec| row(NONE, spec.name.as_bytes())) {
+        None => (&ROWS[..], NONE),
+        Some(Some((number, found))) if found.has_subcommands => (&ROWS[..], number),
+        // `COMMAND` asks for every row, so a scan for each would be quadratic.
+        Some(_) => (&ROWS[..0], NONE),
+    };
+    candidates.iter().filter(move |row| row.parent == parent && !row.is_internal).map(|row| row.entry.spec())
+}
+
 /// The entries that are visible to clients: commands, subcommands and containers.
 pub(crate) fn visible() -> impl Iterator<Item = IndexEntry> {
     ROWS.iter().filter(|row| !row.is_internal).map(|row| row.entry)
@@ -276,6 +289,17 @@ pub fn resolve(call: &[&[u8]]) -> Result<(Command, usize), ReplyError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_rows_below_a_row_are_those_that_name_it() {
+        for container in rows().map(Some).chain([None]) {
+            let named = rows().filter(|spec| spec.parent() == container.map(|spec| spec.name));
+            assert!(
+                rows_below(container).map(|spec| spec.name).eq(named.map(|spec| spec.name)),
+                "{container:?}"
+            );
+        }
+    }
 
     #[test]
     fn a_name_with_one_other_byte_matches_only_if_that_differs_in_case() {

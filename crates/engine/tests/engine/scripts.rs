@@ -72,6 +72,25 @@ fn a_script_looping_over_expensive_commands_hits_the_instruction_limit() {
 }
 
 #[test]
+fn a_script_pays_for_describing_commands() {
+    let mut engine = Engine::new(7);
+    let mut read_only = |script: &str| {
+        let line = format!("EVAL_RO 0-16383 {} 0", script.replace(' ', "\t"));
+        run(&mut engine, 1, &line);
+        read(&engine, 1, &line).unwrap()
+    };
+    let list = "return redis.call('COMMAND', 'LIST', 'FILTERBY', 'PATTERN',";
+    assert_eq!(read_only(&format!("{list} 'getde*')")), "*1\r\n$6\r\ngetdel\r\n");
+    for script in [
+        &format!("{list} '*[' .. string.rep('-', 1e5))"),
+        "local names = {} for i = 1, 2000 do names[i] = 'acl' end return #redis.call('COMMAND', 'INFO', unpack(names))",
+    ] {
+        let reply = read_only(script);
+        assert!(reply.starts_with("-ERR") && reply.contains("limit of"), "{script}: {reply}");
+    }
+}
+
+#[test]
 fn memory_usage_in_a_script_depends_only_on_the_data() {
     let mut grown = Engine::new(7);
     for member in 0..1000 {

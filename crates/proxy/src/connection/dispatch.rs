@@ -169,7 +169,7 @@ impl Connection {
         call: &AdmittedCall<'_>,
         words: &[&[u8]],
     ) -> CommandStep {
-        let Connection { session, db, builder, output, .. } = self;
+        let Connection { session, db, builder, output, slice, .. } = self;
         if session.transaction().is_some() && queues(call.command) {
             exec::queue(session, db, builder, context, call, words);
             return CommandStep::Taken;
@@ -182,6 +182,7 @@ impl Connection {
             Command::Proxy(ProxyCommand::Exec) => exec::begin(session, db, builder, context),
             Command::Proxy(ProxyCommand::Watch) => exec::begin_watch(session, builder, context, call),
             Command::Proxy(command) => {
+                slice.time_command();
                 note_buffers(session, reader.buffered(), output, words);
                 let handler = commands::HandlerContext { session, db, output, called: words[0], late: None };
                 let step = local(handler, builder, context, command, &call.args, words);

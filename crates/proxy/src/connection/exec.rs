@@ -408,6 +408,7 @@ impl Connection {
                     None => ReplyError::INTERNAL_MALFORMED.write(&mut out),
                 },
                 (None, Command::Proxy(command)) => {
+                    slice.time_command();
                     open &= self.execute_local(reader, command, queued, &mut out).await?;
                 }
             }

@@ -25,6 +25,8 @@ use crate::{
 const PAID_BY_SCRIPT: u64 = 100;
 /// The cost of scanning the command table, in units of work.
 const INTROSPECTION: u64 = 10_000;
+/// The cost of describing all commands, in scans of the table.
+const DESCRIPTION_SCANS: usize = 50;
 /// Copies of keys longer than this, in bytes, count against the budget.
 const LONG_KEY: usize = 1024;
 
@@ -74,6 +76,12 @@ pub(crate) fn is_own(command: EngineCommand, format: Format) -> bool {
 fn is_introspection(command: ProxyCommand) -> bool {
     let name = command.spec().name;
     name.starts_with("COMMAND") || name.ends_with("|HELP")
+}
+
+/// The most units of work that a description of commands takes. Each byte of a pattern or a name may cost a scan of the table.
+fn description_work(args: Args<'_>) -> usize {
+    let scans = args.iter().map(<[u8]>::len).sum::<usize>().max(DESCRIPTION_SCANS);
+    scans.saturating_mul(INTROSPECTION as usize)
 }
 
 impl ScriptHost for ShardHost<'_, '_> {
@@ -447,6 +455,12 @@ impl<'k> ShardHost<'_, 'k> {
         use ProxyCommand as C;
         let format = self.format();
         reply.set_format(format);
+        if matches!(self.place, ExecutionTarget::Read(_))
+            && matches!(command, C::Command | C::CommandList | C::CommandInfo | C::CommandDocs)
+            && let Err(error) = self.meter().spend(description_work(args))
+        {
+            return Some(Err(error));
+        }
         Some(match command {
             _ if is_introspection(command)
                 && format.has(Feature::NoIntrospectionInLog)
