@@ -17,7 +17,10 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+        atomic::{
+            AtomicBool, AtomicU64,
+            Ordering::{Relaxed, SeqCst},
+        },
     },
 };
 
@@ -51,6 +54,10 @@ struct Shared {
     is_cramped: AtomicBool,
     bytes: AtomicU64,
     dropped_bytes: AtomicU64,
+    /// How many files [`Spool::sync`] has renamed, and how many of those names are durable. They differ while a sync runs,
+    /// and after one has failed.
+    renames: AtomicU64,
+    durable_renames: AtomicU64,
     /// Held during reads, writes and renames, but not while [`Spool::sync`] waits for the disk.
     files: Mutex<Files>,
 }
@@ -131,6 +138,8 @@ impl Spool {
             bytes_max,
             is_cramped: AtomicBool::new(false),
             bytes: AtomicU64::new(files.values().map(|file| file.bytes).sum()),
+            renames: AtomicU64::new(0),
+            durable_renames: AtomicU64::new(0),
             dropped_bytes: AtomicU64::new(0),
             files: Mutex::new(files),
         })))
@@ -305,9 +314,15 @@ impl Spool {
             if let Some(file) = files.get_mut(id).filter(|file| file.last == *last && !file.is_synced) {
                 self.0.disk.rename(&path, &self.0.folder.join(id.name(Some(*last))))?;
                 file.is_synced = true;
+                self.0.renames.fetch_add(1, SeqCst);
             }
         }
-        if unsynced.is_empty() { Ok(()) } else { self.0.disk.sync_dir(&self.0.folder) }
+        let renames = self.0.renames.load(SeqCst);
+        if self.0.durable_renames.load(SeqCst) < renames {
+            self.0.disk.sync_dir(&self.0.folder)?;
+            self.0.durable_renames.fetch_max(renames, SeqCst);
+        }
+        Ok(())
     }
 
     /// The next few payloads that end at `index` or later, in order. Empty if there are none. A file that is damaged or

@@ -89,8 +89,8 @@ impl SpoolReplica {
     /// Quarantined replicas take no part.
     ///
     /// # Errors
-    /// If the changes are neither copied to a majority of the voters, nor uploaded. A full spool is no error: a long outage
-    /// of the destination fills all spools, and must not block moves.
+    /// If the changes are neither copied to a majority of the voters, nor uploaded. A full spool is no error while uploads
+    /// fail: a long outage of the destination fills all spools, and must not block moves.
     pub(super) async fn before_removal(
         &self,
         departing: &BTreeSet<NodeId>,
@@ -104,6 +104,9 @@ impl SpoolReplica {
         }
         if !self.uploaded(index).await? {
             copied?;
+            if !self.local.shards.get(self.shard).is_some_and(|shard| shard.has_archive_error()) {
+                return Err(Status::unavailable("a spool is full, and the changes are still being uploaded"));
+            }
             tracing::warn!(shard = %self.shard, "a spool is full, and uploads fail: this move may leave a gap in the archive");
         }
         Ok(())

@@ -88,6 +88,11 @@ impl Shard {
     pub(crate) fn set_archive_error(&self, error: Option<String>) -> bool {
         std::mem::replace(&mut *self.archive_error.lock(), error).is_some()
     }
+
+    /// Whether the last attempt to archive has failed.
+    pub(crate) fn has_archive_error(&self) -> bool {
+        self.archive_error.lock().is_some()
+    }
 }
 
 impl Shards {

@@ -56,8 +56,6 @@ pub(crate) struct Spooler {
     buffer: Mutex<Buffer>,
     /// Keeps the writes in order. It holds whether the last one has failed.
     writing: Mutex<bool>,
-    /// A sync skips the files that a concurrent one has renamed, although their names may not be durable yet.
-    syncing: Mutex<()>,
 }
 
 /// How far a replica has recorded and archived its changes.
@@ -188,13 +186,7 @@ impl Spooler {
     pub(crate) fn new(shard: ShardId, spool: Spool, memory: Arc<SpoolMemory>) -> Spooler {
         let mut buffer = Buffer::default();
         buffer.memory = memory;
-        Spooler {
-            shard,
-            spool,
-            buffer: Mutex::new(buffer),
-            writing: Mutex::new(false),
-            syncing: Mutex::new(()),
-        }
+        Spooler { shard, spool, buffer: Mutex::new(buffer), writing: Mutex::new(false) }
     }
 
     pub(crate) fn progress(&self) -> SpoolProgress {
@@ -293,7 +285,6 @@ impl Spooler {
 
     /// Makes the written records durable. Blocks on the disk.
     pub(crate) fn sync_files(&self) -> io::Result<()> {
-        let _syncing = self.syncing.lock();
         self.spool.sync(self.shard.0)
     }
 

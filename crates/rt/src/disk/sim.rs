@@ -95,7 +95,7 @@ impl SimDisk {
         self.0.world.lock().failing = Some(path.to_owned());
     }
 
-    /// Makes opening this file fail, as if the process had run out of file descriptors. `None` clears the fault.
+    /// Makes opening this file or folder fail, as if the process had run out of file descriptors. `None` clears the fault.
     pub fn refuse(&self, path: Option<&Path>) {
         self.0.world.lock().refused = path.map(Path::to_owned);
     }
@@ -191,6 +191,13 @@ impl World {
         fails
     }
 
+    fn check_open(&self, path: &Path) -> io::Result<()> {
+        if self.refused.as_deref() == Some(path) {
+            return Err(io::Error::other("simulated: too many open files"));
+        }
+        Ok(())
+    }
+
     fn space(&self) -> Space {
         let Some(total) = self.capacity else { return Space { total: u64::MAX, free: u64::MAX } };
         let used: u64 = self.directories.values().map(Directory::bytes).sum();
@@ -242,9 +249,7 @@ impl Disk for Mount {
 
     fn open(&self, path: &Path, create: bool) -> io::Result<Box<dyn File>> {
         let mut world = self.world()?;
-        if world.refused.as_deref() == Some(path) {
-            return Err(io::Error::other("simulated: too many open files"));
-        }
+        world.check_open(path)?;
         let (directory, name) = world.directory(path)?;
         let inode = match directory.get(&name) {
             Some(inode) => inode,
@@ -277,6 +282,7 @@ impl Disk for Mount {
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         let mut world = self.change()?;
+        world.check_open(path)?;
         world.directories.get_mut(path).ok_or(io::ErrorKind::NotFound)?.sync();
         Ok(())
     }

@@ -165,3 +165,19 @@ fn an_inserted_payload_fills_a_hole_at_the_cost_of_the_largest_group() {
     assert_eq!(spool.ranges(1, TIMELINE), [2..=2, 3..=3, 4..=5]);
     assert_eq!(held(&spool, 1), [2, 3, 4, 5]);
 }
+
+#[test]
+fn a_failed_sync_of_the_folder_is_retried() {
+    for seed in 0..20 {
+        let disk = SimDisk::new(seed);
+        let (spool, _) = start(&disk, false).unwrap();
+        append(&spool, 1, 1..=2).unwrap();
+        disk.refuse(Some(Path::new(FOLDER)));
+        spool.sync(1).unwrap_err();
+        spool.sync(1).unwrap_err();
+        disk.refuse(None);
+        spool.sync(1).unwrap();
+        disk.crash();
+        assert_eq!(held(&start(&disk, false).unwrap().0, 1), [1, 2], "seed {seed}");
+    }
+}
