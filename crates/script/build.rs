@@ -52,6 +52,8 @@ fn build() -> Result<(), Box<dyn Error>> {
     build.include(&sources).define("LUA_USE_LINUX", None).flag_if_supported("-fno-common");
     // A fused multiply-add rounds differently, and only some processors have it.
     build.flag_if_supported("-ffp-contract=off");
+    // Lua checks for an overflow after it, as in `unpack`. The compiler would remove those checks.
+    build.flag("-fwrapv");
     // It would be kept for the sake of debug information, and costs a register.
     build.force_frame_pointer(false);
     build.warnings(false).cargo_metadata(false).try_compile("lua5.1")?;

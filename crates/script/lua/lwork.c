@@ -14,7 +14,7 @@
 
 #define NEVER	(~0ULL)
 
-__thread luai_Work luai_work = {0, NEVER, NULL, 0, 0, NEVER, 0, NEVER};
+__thread luai_Work luai_work = {0, NEVER, NULL, 0, 0, NEVER, 0, NEVER, 0, 0};
 
 /* The counts of the thread while the compiler has its own. */
 static __thread luai_Work suspended;
@@ -59,7 +59,8 @@ void luai_beginwork (void) {
 }
 
 
-void luai_setfullprices (int full) {
+void luai_setprices (int full, int bounded) {
+  luai_work.bounded = bounded;
   luai_work.full_prices = full;
 }
 
@@ -116,7 +117,7 @@ void luai_setserial (unsigned int serial) {
 
 /* Replicas compile a script at different times, so compiling starts from nothing and leaves nothing. */
 void luai_begincompile (unsigned long long stop) {
-  luai_Work fresh = {0, NEVER, NULL, 0, 0, stop, 0, NEVER};
+  luai_Work fresh = {0, NEVER, NULL, 0, 0, stop, 0, NEVER, 0, 0};
   suspended = luai_work;
   luai_work = fresh;
 }

@@ -15,6 +15,8 @@ typedef struct luai_Work {
   unsigned long long compile_stop;  /* where the compiler gives up */
   int full_prices;          /* entries before format 5 pay less for numbers as texts and for comparing texts */
   unsigned long long check;  /* `stop`, or less while the host waits to hear of a long run */
+  int bounded;              /* entries before format 6 run some long loops to their end */
+  unsigned long long scopes;  /* the compiler's work on the names of enclosing scopes */
 } luai_Work;
 
 /*
@@ -31,9 +33,26 @@ extern __thread luai_Work luai_work __attribute__((tls_model("initial-exec")));
   ((void)(__builtin_expect((luai_work.done += (unsigned long long)(n)) >= luai_work.check, 0) && \
           (luai_stop(), 0)))
 
-/* Counts work of the compiler outside runs. */
+/* These two limits apply to entries of every format, so they are far beyond any useful script. */
+#define LUAI_MATCHDEPTH	1000
+#define LUAI_SCOPES	500000000
+
+/* Counts only if `bounded`. */
+#define luai_didbounded(n)	((void)(luai_work.bounded && (luai_did(n), 0)))
+
+/* Counts a step of a long loop, and calls the hook now if the run is past its end. Only if `bounded`. */
+#define luai_step(n) \
+  ((void)(luai_work.bounded && \
+          __builtin_expect((luai_work.done += (unsigned long long)(n)) >= luai_work.check, 0) && \
+          (luai_stop(), luai_checkwork(), 0)))
+
+/* Counts work of the compiler. */
 #define luai_didcompile(n) \
-  ((void)(luai_work.running == NULL && (luai_work.done += (unsigned long long)(n))))
+  (luai_work.running == NULL ? (void)(luai_work.done += (unsigned long long)(n)) : luai_didbounded(n))
+
+/* Counts comparisons of names. Outside runs they have their own limit: all formats share the compiled scripts. */
+#define luai_didscope(n) \
+  (luai_work.compile_stop != ~0ULL ? (void)(luai_work.scopes += (n)) : luai_didbounded((n) >> 3))
 
 /* Counts a look-up in a table. Hardly any is crowded, and there are many. */
 #define luai_lookedup(t) \
@@ -46,7 +65,7 @@ void luai_checkwork (void);
 
 /* For the host. */
 void luai_beginwork (void);
-void luai_setfullprices (int full);
+void luai_setprices (int full, int bounded);
 void luai_endwork (void);
 void luai_stopat (unsigned long long stop);
 void luai_onlong (void (*callback) (void), unsigned long long work);

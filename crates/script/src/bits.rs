@@ -19,6 +19,7 @@ pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
         let function = lua.create_function(move |lua, args: MultiValue| {
             let mut value = argument(lua, &args, 0, name)?;
             for index in 1..args.len() {
+                work::spend_if_bounded(0)?;
                 value = f(value, argument(lua, &args, index, name)?);
             }
             Ok(signed(value))

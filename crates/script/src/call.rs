@@ -171,6 +171,9 @@ impl Gate {
         let words: &[&[u8]] = &words.iter().map(|word| &**word).collect::<SmallVec<[_; FEW]>>();
         let size = |bytes: usize| (bytes / BYTES_PER_INSTRUCTION) as u64;
         *work += size(words.iter().map(|word| word.len()).sum());
+        if work::is_bounded() && *work > self.budget.left() {
+            return Err(String::from(work::Over).into_bytes());
+        }
         let (command, name) = self.checked(words)?;
         self.ask(|host| host.permit(command, words, name, false))?;
         let spec = command.spec();
@@ -292,7 +295,10 @@ fn word(value: &Value) -> Option<Vec<u8>> {
 fn number(number: f64) -> Vec<u8> {
     match float::integer(number) {
         Some(integer) => integer.to_string().into_bytes(),
-        None => float::exact(number).into_bytes(),
+        None => {
+            work::add_if_bounded(work::NUMBER);
+            float::exact(number).into_bytes()
+        }
     }
 }
 
@@ -330,6 +336,8 @@ pub(crate) fn acl_check(gate: &Gate, args: &MultiValue) -> Result<bool, Vec<u8>>
         return Err(NO_ARGUMENTS.into());
     }
     work::add(4 * work::VALUE);
+    let bytes: usize = args.iter().filter_map(Value::as_string).map(|text| text.as_bytes().len()).sum();
+    work::spend_if_bounded(args.len() * work::VALUE + bytes).map_err(String::from)?;
     let words =
         args.iter().map(word).collect::<Option<Vec<_>>>().ok_or_else(|| BAD_ARGUMENT.as_bytes().to_vec())?;
     let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();

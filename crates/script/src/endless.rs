@@ -6,8 +6,10 @@
 
 use std::time::Duration;
 
+use meridian_topology::Feature;
+
 use crate::{
-    RunOptions,
+    Program, RunOptions, load_library,
     tests::{run_with, terms},
 };
 
@@ -208,6 +210,131 @@ const ENDLESS: &[(&str, &str, &str)] = &[
     ),
 ];
 
+/// More loops, whose work is unbounded before [`Feature::ScriptBounds`]. `many` makes 7,000 arguments of one value.
+const BOUNDED: &[(&str, &str, &str)] = &[
+    (
+        "a long mode of weak tables",
+        "local m, t = {__mode = ('x'):rep(1e3):rep(1e4)}, {}",
+        "t[#t + 1] = setmetatable({}, m)",
+    ),
+    (
+        "loadstring of many jumps",
+        "local s = 'local a if a then ' .. ('elseif a then '):rep(4e4) .. 'end'",
+        "loadstring(s)",
+    ),
+    ("many results", "local function f(n) if n == 0 then return end return 1, f(n - 1) end", "f(15000)"),
+    (
+        "errors at the end of a long function",
+        "local f = loadstring('local b ' .. ('b = 1 '):rep(1e5) .. 'while true do xpcall(function() bit.bor() end, type) end')",
+        "f()",
+    ),
+    (
+        "errors on a deep stack",
+        "local function f(n) while n == 0 do pcall(bit.bor) end f(n - 1) end",
+        "f(15000)",
+    ),
+    ("gfind", "", "('a'):rep(3000):gfind('a*a*a*a*a*b')()"),
+    ("gfind of an unclosed set", "local p = '[' .. ('x'):rep(1e6)", "pcall((''):gfind(p))"),
+    ("find from a fraction", "", "('a'):rep(3000):find('a*a*a*a*a*b', -0.5)"),
+    ("gsub with a count that wraps", "", "('a'):rep(3000):gsub('a*a*a*a*a*b', '', -4294967295)"),
+    ("gsub by nothing", "", "('x'):rep(1e6):gsub('', ('%0'):rep(1e6))"),
+    ("a late error of a pattern", "local s = ('a'):rep(1000) .. 'cb'", "pcall(string.find, s, 'a*b%')"),
+    ("find in nothing", "local p = ('x'):rep(1e6)", "(''):find(p)"),
+    ("insert far before the front", "", "table.insert({}, -2147483647, 1)"),
+    ("bit.bor of long texts", "", "bit.bor(many(('0'):rep(1e3):rep(1e4)))"),
+    ("math.max of long texts", "", "math.max(many(('0'):rep(1e3):rep(1e4)))"),
+    ("char of long texts", "", "string.char(many(('0'):rep(1e3):rep(1e4)))"),
+    ("errors in a chunk with a long name", "local f = loadstring('bit.bor()', ('x'):rep(1e6))", "pcall(f)"),
+    ("a long global", "local s = ('y'):rep(65000) local function f() return _G[s] end", "pcall(f)"),
+    ("struct.size of many digits", "local f = 'i' .. ('0'):rep(1e6)", "struct.size(f)"),
+    ("redis.acl_check_cmd of long", "local s = ('x'):rep(1e6)", "redis.acl_check_cmd('get', s)"),
+    ("redis.acl_check_cmd of many", "", "redis.acl_check_cmd('mget', many(('x'):rep(1e5)))"),
+    ("redis.pcall of many", "local function f(...) while true do redis.pcall(...) end end", "f(many(1 / 7))"),
+    ("redis.debug of many", "local function f(...) while true do redis.debug(...) end end", "f(many('x'))"),
+    (
+        "a reply of long errors",
+        "local t = {err = ('\\n'):rep(1e6)} for i = 1, 30 do t = {t, t} end",
+        "return t",
+    ),
+    (
+        "a reply of long formats",
+        "local t = {verbatim_string = {format = ('x'):rep(1e6), string = ''}} for i = 1, 30 do t = {t, t} end",
+        "return t",
+    ),
+    ("a reply that contains itself", "local t = {} for i = 1, 5e5 do t[i] = 1 end t[1] = t", "return t"),
+];
+const MANY: &str = "local function many(x) local t = {} for i = 1, 7000 do t[i] = x end return unpack(t) end";
+
+fn bounded_terms() -> RunOptions {
+    RunOptions {
+        format: Feature::ScriptBounds.format(),
+        instructions: INSTRUCTIONS,
+        memory_bytes: 128 << 20,
+        ..terms()
+    }
+}
+
+#[test]
+fn the_limit_interrupts_library_functions() {
+    for (name, before, repeated) in BOUNDED {
+        time_until_ended(name, before, repeated);
+    }
+}
+
+#[test]
+fn scripts_that_would_overflow_a_stack_get_errors() {
+    for (script, error) in [
+        ("('a'):rep(1e6):gfind(('a?'):rep(1e6))()", "pattern too complex"),
+        ("('a'):rep(1e6):find(('a?'):rep(1e6), -0.5)", "pattern too complex"),
+        ("unpack({1, 2, 3}, -2, 2147483647)", "too many results"),
+        ("unpack({1, 2, 3}, 0, 2147483647)", "too many results"),
+        ("unpack({1, 2, 3}, -2147483648, 2147483647)", "too many results"),
+    ] {
+        // Such an entry may be in the log of an earlier release.
+        for terms in [terms(), bounded_terms()] {
+            let reply = run_with(&terms, &format!("return {script}"), false);
+            assert!(reply.contains(error), "{script}: {reply:.200}");
+        }
+    }
+}
+
+#[test]
+fn an_error_in_a_finalizer_runs_no_handler_of_the_script() {
+    // At one of these depths, the call of the finalizer overflows the C stack.
+    for depth in 185..200 {
+        let script = format!(
+            "local function garbage() for i = 1, 1e5 do local t = {{}} end end \
+             local function f(n) if n == 0 then xpcall(garbage, function() while true do end end) else pcall(f, n - 1) end end \
+             for i = 1, 100 do pcall(bit.bor) end f({depth}) return 1"
+        );
+        let reply = run_with(&bounded_terms(), &script, false);
+        assert!(reply == ":1\r\n" || reply.contains("exceeded its limit"), "{depth}: {reply}");
+    }
+}
+
+#[test]
+fn a_long_name_in_many_scopes_is_too_complex() {
+    let name = "x".repeat(500_000);
+    let script =
+        format!("local {name} {} return {name} {}", "local function f() ".repeat(90), "end ".repeat(90));
+    let reply = run_with(&terms(), &script, false);
+    assert!(reply.contains("too complex"), "{reply:.200}");
+}
+
+#[test]
+fn the_metadata_of_a_library_is_bounded() {
+    let load = |functions: u32| {
+        let code = format!(
+            "#!lua name=a\nlocal s = ('x'):rep(1e4) for i = 1, {functions} do \
+             redis.register_function{{function_name = 'f' .. i, callback = function() end, description = s}} end"
+        );
+        load_library(&Program::library(code.as_bytes()), &bounded_terms()).map(drop)
+    };
+    load(5).unwrap();
+    assert!(load(10).unwrap_err().text().contains("names and descriptions"));
+    assert!(load(5000).unwrap_err().text().contains("exceeded its limit"));
+}
+
 /// The CPU time that this thread has used.
 #[expect(
     unsafe_code,
@@ -232,16 +359,15 @@ const PARTS: usize = 4;
 
 /// The CPU time that a loop takes until the instruction limit stops it.
 fn time_until_ended(name: &str, before: &str, repeated: &str) -> Duration {
-    let terms = RunOptions { instructions: INSTRUCTIONS, memory_bytes: 128 << 20, ..terms() };
     let started = processor_time();
-    let ended = run_with(&terms, &format!("{before} while true do {repeated} end"), false);
+    let ended = run_with(&bounded_terms(), &format!("{MANY} {before} while true do {repeated} end"), false);
     assert!(ended.contains("exceeded its limit"), "{name}: {ended}");
     processor_time() - started
 }
 
 fn end_soon(part: usize) {
     let mut slow = Vec::new();
-    for (name, before, repeated) in ENDLESS.iter().skip(part).step_by(PARTS) {
+    for (name, before, repeated) in ENDLESS.iter().chain(BOUNDED).skip(part).step_by(PARTS) {
         let mut took = time_until_ended(name, before, repeated);
         let mut time_max = time_until_ended("empty", "", "") * TIMES_LONGER_MAX;
         // Contention for the core or its caches can only slow a measurement down, so a failed comparison is measured

@@ -14,7 +14,12 @@ use crate::{
     raise,
     run::with_stack,
     sandbox::{Sandbox, contained},
+    work,
 };
+
+/// By how many bytes the names and descriptions of a library's functions may exceed its code, which alone counts against
+/// the quota.
+const METADATA_EXCESS_MAX: usize = 64 << 10;
 
 /// The metadata of a library.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,7 +54,7 @@ pub(crate) struct Registered {
 /// If the shebang line is invalid, the code fails to compile or run, a registration is invalid, or no function is
 /// registered.
 pub fn load_library(library: &Program, terms: &RunOptions) -> Result<LibraryInfo, ReplyError> {
-    crate::work::begin();
+    work::begin();
     let head = library_head(library.text())?;
     let run = || {
         let mut sandbox = Sandbox::ready(terms)?;
@@ -62,6 +67,14 @@ pub fn load_library(library: &Program, terms: &RunOptions) -> Result<LibraryInfo
     let mut functions = registered.unwrap_or_else(|error| Err(registering(&raise::text_of(&error))))?;
     if functions.is_empty() {
         return Err(ReplyError::LIBRARY_EMPTY);
+    }
+    let bytes = |one: &FunctionInfo| one.name.len() + one.description.as_ref().map_or(0, Vec::len);
+    if work::is_bounded()
+        && functions.iter().map(bytes).sum::<usize>() > library.text().len() + METADATA_EXCESS_MAX
+    {
+        let text =
+            format!("names and descriptions may exceed the code by at most {METADATA_EXCESS_MAX} bytes");
+        return Err(registering(text.as_bytes()));
     }
     functions.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(LibraryInfo { name: head.name, functions })
@@ -110,6 +123,7 @@ impl Registry {
         let functions = functions
             .as_mut()
             .ok_or("ERR redis.register_function can only be called on FUNCTION LOAD command")?;
+        work::add_if_bounded(functions.len() * function.info.name.len() / 128);
         if functions.iter().any(|other| other.info.name == function.info.name) {
             return Err("ERR Function already exists in the library");
         }
@@ -122,7 +136,10 @@ impl Registry {
 pub(crate) fn register_function(lua: &Lua, registry: &Rc<Registry>) -> mlua::Result<Function> {
     let registry = Rc::clone(registry);
     lua.create_function(move |lua, args: MultiValue| {
-        let function = read(lua, &args).map_err(|text| raise::table([b"ERR ", &text[..]].concat()))?;
+        let function = read(lua, &args);
+        // Reading also fails when the budget runs out.
+        work::spend_if_bounded(0)?;
+        let function = function.map_err(|text| raise::table([b"ERR ", &text[..]].concat()))?;
         registry.add(function).map_err(raise::table)
     })
 }
@@ -150,6 +167,7 @@ fn read(lua: &Lua, args: &MultiValue) -> Result<Registered, Vec<u8>> {
 
 fn text(lua: &Lua, value: &Value) -> Option<Vec<u8>> {
     let text = lua.coerce_string(value.clone()).ok().flatten()?;
+    work::spend_if_bounded(work::VALUE + text.as_bytes().len()).ok()?;
     Some(text.as_bytes().to_vec())
 }
 

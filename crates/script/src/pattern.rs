@@ -1,8 +1,8 @@
 //! Computes the cost of a pattern search before Lua's string library performs it.
 //!
-//! That library cannot be interrupted, so its steps are counted here. It also recurses for every optional or repeated
-//! item of a pattern, so a long enough pattern would overflow the stack on every replica. This module is a port of its
-//! matcher (`lstrlib.c` of Lua 5.1) that produces no results.
+//! Before format 6, that library does not count its steps. This module is a port of its matcher (`lstrlib.c` of Lua 5.1)
+//! that counts them, and produces no results. In every format, it reports a malformed or too complex pattern at the
+//! position of the calling script.
 
 use std::borrow::Cow;
 
@@ -86,6 +86,8 @@ pub(crate) fn weigh(lua: &Lua, budget: &Budget, name: &str, args: &MultiValue) -
     let (text, pattern) = (text(1)?, text(2)?);
     let text = text.as_bytes();
     let pattern = pattern.as_bytes();
+    // The scans for special characters, and for the end of a set that has none.
+    work::spend_if_bounded(pattern.len() / 4)?;
     let search = match name {
         "gmatch" => PatternSearch::EveryPlain,
         "gsub" => {
@@ -111,8 +113,8 @@ pub(crate) fn weigh(lua: &Lua, budget: &Budget, name: &str, args: &MultiValue) -
             PatternSearch::First(first.max(0.0) as usize)
         }
     };
-    // Every step is executed twice: here, and by Lua.
-    let price = if work::has_full_prices() { 2 } else { 1 };
+    // Every step is executed twice: here, and by Lua, which counts its own if the run is bounded.
+    let price = if work::has_full_prices() && !work::is_bounded() { 2 } else { 1 };
     let steps_max = budget.left() / price;
     let counted = steps(&text, &pattern, search, steps_max.min(work::LONG)).or_else(|refusal| {
         if refusal != Refusal::Steps {
@@ -153,26 +155,11 @@ fn steps(text: &[u8], pattern: &[u8], search: PatternSearch, steps_max: u64) -> 
     let anchored = pattern.first() == Some(&b'^') && search != PatternSearch::EveryPlain;
     let pattern = if anchored { &pattern[1..] } else { pattern };
     let mut matching = Matching { text, pattern, captures: Vec::new(), nested: 0, steps: 0, steps_max };
-    let (mut at, most) = match search {
-        PatternSearch::First(offset) => (offset.min(text.len()), 1),
-        PatternSearch::Every(most) => (0, most),
-        PatternSearch::EveryPlain => (0, usize::MAX),
-    };
-    let mut found = 0;
-    while found < most {
-        matching.captures.clear();
-        let end = matching.matches(at, 0)?;
-        let is_open = matching.captures.iter().any(|capture| matches!(capture, Capture::Open(_)));
-        if end.is_some() && is_open && !matches!(search, PatternSearch::Every(_)) {
-            return Err(Refusal::Pattern("unfinished capture"));
-        }
-        found += usize::from(end.is_some());
-        at = end.unwrap_or(at).max(at + usize::from(end.is_none_or(|end| end == at)));
-        if at > text.len() || anchored {
-            break;
-        }
+    let outcome = matching.search(search, anchored);
+    if matches!(outcome, Err(Refusal::Pattern(_))) {
+        work::add_if_bounded(matching.steps as usize);
     }
-    Ok(matching.steps)
+    outcome.map(|()| matching.steps)
 }
 
 #[derive(Clone, Copy)]
@@ -195,6 +182,29 @@ struct Matching<'t> {
 type CaptureEnd = Result<Option<usize>, Refusal>;
 
 impl Matching<'_> {
+    fn search(&mut self, search: PatternSearch, anchored: bool) -> Result<(), Refusal> {
+        let (mut at, most) = match search {
+            PatternSearch::First(offset) => (offset.min(self.text.len()), 1),
+            PatternSearch::Every(most) => (0, most),
+            PatternSearch::EveryPlain => (0, usize::MAX),
+        };
+        let mut found = 0;
+        while found < most {
+            self.captures.clear();
+            let end = self.matches(at, 0)?;
+            let is_open = self.captures.iter().any(|capture| matches!(capture, Capture::Open(_)));
+            if end.is_some() && is_open && !matches!(search, PatternSearch::Every(_)) {
+                return Err(Refusal::Pattern("unfinished capture"));
+            }
+            found += usize::from(end.is_some());
+            at = end.unwrap_or(at).max(at + usize::from(end.is_none_or(|end| end == at)));
+            if at > self.text.len() || anchored {
+                break;
+            }
+        }
+        Ok(())
+    }
+
     fn item(&self, at: usize) -> u8 {
         self.pattern.get(at).copied().unwrap_or(0)
     }

@@ -164,7 +164,10 @@ fn take_bulk<'a>(resp: &mut &'a [u8], line: &[u8]) -> Option<Option<&'a [u8]>> {
 pub(crate) fn error_of(value: &Value) -> mlua::Result<Option<ReplyError>> {
     let Value::Table(table) = value else { return Ok(None) };
     Ok(match table.raw_get("err")? {
-        Value::String(text) => Some(ReplyError::from_bytes(text.as_bytes().to_vec())),
+        Value::String(text) => {
+            work::add_if_bounded(text.as_bytes().len() / 4);
+            Some(ReplyError::from_bytes(text.as_bytes().to_vec()))
+        }
         _ => None,
     })
 }
@@ -227,6 +230,7 @@ fn write_table(table: &Table, spoken: Protocol, out: &mut ReplyWriter<'_>, depth
         && let (Value::String(format), Value::String(text)) =
             (inner.raw_get("format")?, inner.raw_get("string")?)
     {
+        work::spend_if_bounded(format.as_bytes().len())?;
         let mut three = String::from_utf8_lossy(&format.as_bytes()).into_owned();
         three.retain(|letter| letter.is_ascii());
         out.verbatim(&format!("{three:<3}")[..3], &text.as_bytes());
@@ -235,6 +239,7 @@ fn write_table(table: &Table, spoken: Protocol, out: &mut ReplyWriter<'_>, depth
     // The elements are counted first, because `mlua` cannot hold references to all of them at once.
     let mut length = 0;
     while !table.raw_get::<Value>(length + 1)?.is_nil() {
+        work::spend_if_bounded(3)?;
         length += 1;
     }
     out.array(length);

@@ -26,6 +26,9 @@ use crate::{
     structs, work,
 };
 
+/// How many stack levels are searched for the position of an error. Finding one walks all those above it.
+const LEVELS_MAX: usize = 64;
+
 /// The prelude, compiled once. Empty if that failed, which the tests rule out.
 static PRELUDE: LazyLock<Vec<u8>> = LazyLock::new(|| {
     let lua = Lua::new_with(StdLib::NONE, LuaOptions::new());
@@ -485,7 +488,8 @@ fn describe(lua: &Lua, problem: Value) -> mlua::Result<Value> {
             table
         }
     };
-    for level in 1.. {
+    let levels = if work::is_bounded() { LEVELS_MAX } else { usize::MAX };
+    for level in 1..levels {
         match place(lua, level) {
             None => break,
             Some(None) => {}

@@ -46,6 +46,7 @@ impl<'f> FormatReader<'f> {
     fn number(&mut self) -> Result<Option<usize>, String> {
         let mut found = None;
         while let Some((digit, rest)) = self.rest.split_first().filter(|(digit, _)| digit.is_ascii_digit()) {
+            work::spend_if_bounded(1)?;
             let value: usize = found.unwrap_or(0);
             if value > (i32::MAX as usize) / 10 || value * 10 > i32::MAX as usize - usize::from(digit - b'0')
             {

@@ -21,7 +21,7 @@ use crate::raise;
 
 unsafe extern "C" {
     fn luai_beginwork();
-    fn luai_setfullprices(full: c_int);
+    fn luai_setprices(full: c_int, bounded: c_int);
     fn luai_endwork();
     fn luai_stopat(stop: c_ulonglong);
     fn luai_onlong(callback: Option<extern "C" fn()>, work: c_ulonglong);
@@ -73,6 +73,7 @@ pub(crate) fn begin() {
 
 thread_local! {
     static FULL_PRICES: Cell<bool> = const { Cell::new(false) };
+    static BOUNDED: Cell<bool> = const { Cell::new(false) };
     static ON_LONG: Cell<Option<fn()>> = const { Cell::new(None) };
 }
 
@@ -112,11 +113,32 @@ pub(crate) fn add_if_full_prices(count: usize) {
     }
 }
 
+/// Whether the run's log entry has [`Feature::ScriptBounds`].
+pub(crate) fn is_bounded() -> bool {
+    BOUNDED.get()
+}
+
+/// Like [`spend`], for work that counts only if [`is_bounded`].
+///
+/// # Errors
+/// If the run has exhausted its budget.
+pub(crate) fn spend_if_bounded(count: usize) -> Result<(), Over> {
+    if BOUNDED.get() { spend(count) } else { Ok(()) }
+}
+
+/// Like [`add`], for work that counts only if [`is_bounded`].
+pub(crate) fn add_if_bounded(count: usize) {
+    if BOUNDED.get() {
+        add(count);
+    }
+}
+
 /// Selects the prices of a log entry format for all following work.
 pub(crate) fn price_for(format: Format) {
     FULL_PRICES.set(format.has(Feature::ScriptFullPrices));
+    BOUNDED.set(format.has(Feature::ScriptBounds));
     // SAFETY: see `begin`.
-    unsafe { luai_setfullprices(c_int::from(format.has(Feature::ScriptFullPrices))) };
+    unsafe { luai_setprices(FULL_PRICES.get().into(), BOUNDED.get().into()) };
 }
 
 /// Removes the limit at the end of a run, so that further work stops nothing.

@@ -218,6 +218,9 @@ features! {
     Trials = 6,
     /// Shards take part in transactions over several shards.
     Transactions = 6,
+    /// A script's limit interrupts every library function, and covers failed searches, ACL checks and copies of
+    /// arguments; in older formats those can be free.
+    ScriptBounds = 6,
 }
 
 #[cfg(test)]
@@ -323,6 +326,7 @@ mod tests {
                 MapChanges,
                 Trials,
                 Transactions,
+                ScriptBounds,
             ],
         ),
     ];

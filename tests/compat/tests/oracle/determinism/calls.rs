@@ -24,6 +24,8 @@ pub(crate) const BODIES: &[&str] = &[
     "local seen, all = {}, {} for i = 1, 60 do all[i] = {} end \
      for i = 1, 240 do seen[all[i % 60 + 1]] = true seen[all[(i * 7) % 60 + 1]] = nil end return tostring(os.clock())",
     "return redis.pcall('command', 'count')",
+    "for _ in ('ab '):rep(40):gfind('[ab]+') do pcall(string.find, 'aacb', 'a*b%') redis.acl_check_cmd('get', 0.5) end \
+     pcall(loadstring('bit.bor()', ('x'):rep(600))) return redis.call('set', KEYS[1], os.clock())",
 ];
 
 /// Calls of those who wait, and of those who are waited for.
