@@ -24,7 +24,7 @@ use meridian_topology::{BackupChange, ClusterMap, Database, DatabaseChange, Epoc
 use tokio::{
     sync::Semaphore,
     task::{AbortHandle, JoinSet},
-    time::sleep,
+    time::{sleep, timeout},
 };
 
 use crate::{
@@ -47,6 +47,8 @@ const BACKFILLS_PER_INTERVAL: u32 = 4;
 const IDLE_INTERVALS: u32 = 6;
 /// A leader waits this many intervals for followers to upload the entries that it lacks.
 const HELP_INTERVALS: u32 = 3;
+/// An upload that takes longer is reported as failing.
+const STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Why a step of the archiver has failed.
 #[derive(Debug, thiserror::Error)]
@@ -149,7 +151,7 @@ impl ShardArchiver {
         let mut retry = Retry::forever(Backoff::new(interval / POLLS_PER_INTERVAL, interval / 2));
         self.shard.set_archive_error(None);
         loop {
-            match self.step().await {
+            match self.watched_step().await {
                 Ok(true) => {
                     retry.reset();
                     if self.shard.set_archive_error(None) {
@@ -166,6 +168,19 @@ impl ShardArchiver {
                 }
             }
         }
+    }
+
+    /// Runs a step, and reports it as an error if it hangs. Requests to a folder have no timeout, and cannot be cancelled.
+    async fn watched_step(&mut self) -> Result<bool, StepError> {
+        let (shard, node) = (Arc::clone(&self.shard), self.node.member.id);
+        let mut step = std::pin::pin!(self.step());
+        if let Ok(outcome) = timeout(STALL_TIMEOUT, &mut step).await {
+            return outcome;
+        }
+        shard
+            .set_archive_error(Some(format!("node {node}: an upload has not finished in {STALL_TIMEOUT:?}")));
+        tracing::warn!(shard = %shard.id(), "an upload is stalled: changes wait in the spool");
+        step.await
     }
 
     /// Returns whether the archive has advanced.
