@@ -65,9 +65,10 @@ pub fn list_of(
 ) -> Result<(), ReplyError> {
     let format = reply.format();
     let filter = Filter::parse(args)?;
-    let chosen = || rows().filter(|spec| is_in(format, spec) && exists(spec) && filter.admits(spec));
-    reply.array(chosen().count());
-    for spec in chosen() {
+    let chosen: Vec<_> =
+        rows().filter(|spec| is_in(format, spec) && exists(spec) && filter.admits(spec)).collect();
+    reply.array(chosen.len());
+    for spec in chosen {
         reply.bulk(shown_name(spec).as_bytes());
     }
     Ok(())

@@ -409,7 +409,7 @@ impl Session {
         let begins = self.transaction.is_none();
         if begins {
             // A pending idempotency key applies to the whole transaction.
-            self.transaction = Some(Box::new(Transaction::under(self.key.take())));
+            self.transaction = Some(Box::new(Transaction::under(self.key.take(), self.account())));
             self.client().set(ClientFlags::MULTI, true);
             self.client().set_queued(Some(QueuedSize::default()));
         }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_command::{
-    Command, EngineCommand, Protocol, ProxyCommand, ReplyError, Route, acl::Denial, lookup,
+    Command, EngineCommand, Protocol, ProxyCommand, ReplyError, Route, Steps, acl::Denial, lookup,
     number::parse_i64, wire,
 };
 use meridian_router::{
@@ -39,6 +39,10 @@ pub(crate) const ALL_SLOTS: &str = "0-16383";
 /// The reply to EXEC after a command was rejected that Redis would reject too.
 const PREVIOUS_ERRORS: ReplyError =
     ReplyError::new("EXECABORT Transaction discarded because of previous errors.");
+
+const TOO_COSTLY_TO_CHECK: ReplyError = ReplyError::new(
+    "EXECABORT Transaction discarded because of: its user has changed, and it is too large to check again",
+);
 
 /// Whether a command is queued inside MULTI, instead of running at once.
 pub(crate) fn queues(command: Command) -> bool {
@@ -79,6 +83,8 @@ pub(crate) struct Transaction {
     /// For cluster clients: the slot of the first queued key, and whether any key has another slot.
     slot: Option<Slot>,
     crosses_slots: bool,
+    /// The revision of the user whose rules the queued commands have been checked against.
+    checked_for: Option<Arc<UserAccount>>,
     /// Charges the queue to the database's buffer pool. Created with the first command.
     lease: Option<BufferLease>,
 }
@@ -179,8 +185,8 @@ pub(crate) struct TransactionContext {
 
 impl Transaction {
     /// Creates an empty transaction with an optional idempotency key.
-    pub(crate) fn under(key: Option<ScopedIdempotencyKey>) -> Transaction {
-        Transaction { key, ..Transaction::default() }
+    pub(crate) fn under(key: Option<ScopedIdempotencyKey>, account: &Arc<UserAccount>) -> Transaction {
+        Transaction { key, checked_for: Some(Arc::clone(account)), ..Transaction::default() }
     }
 
     /// Builds the request that EXEC sends. The idempotency key, if any, is attached only if the transaction writes.
@@ -192,9 +198,10 @@ impl Transaction {
         watched: &[WatchedKey],
         table: &RoutingTable,
         setting: TransactionContext,
-        account: &UserAccount,
+        account: &Arc<UserAccount>,
         db: &DatabaseState,
     ) -> Result<PreparedTransaction, ReplyError> {
+        self.check(account);
         let key = self.key.take();
         let mut prepared = self.prepare(watched, table, setting, account)?;
         if let Some(key) = key.filter(|_| prepared.writes()) {
@@ -324,17 +331,28 @@ impl Transaction {
         has_moved
     }
 
-    /// Marks the queued commands that the user is no longer permitted to run.
-    fn check(&mut self, account: &UserAccount) {
-        if account.is_unrestricted() {
+    /// Marks the queued commands that the user is no longer permitted to run. The check cannot yield, so the transaction
+    /// fails if it takes too many steps.
+    pub(crate) fn check(&mut self, account: &Arc<UserAccount>) {
+        if self.checked_for.replace(Arc::clone(account)).is_some_and(|before| Arc::ptr_eq(&before, account)) {
             return;
         }
+        let mut steps = Steps::for_patterns(self.queued.iter().map(|queued| queued.words.len()).sum());
         for queued in &mut self.queued {
             let words = queued.words();
             // A replica runs a script in its read-only form, but the rules are about the command that was sent.
             let sent = lookup(words[0]).filter(|_| queued.command.spec().route == Route::Script);
-            let denied = account.rules.check(sent.unwrap_or(queued.command), &words, queued.name).err();
-            queued.denied = denied;
+            queued.denied = match account.is_unrestricted() {
+                true => None,
+                false => account
+                    .rules
+                    .recheck(sent.unwrap_or(queued.command), &words, queued.name, &mut steps)
+                    .err(),
+            };
+            if steps.is_exhausted() {
+                self.refusal.get_or_insert(TOO_COSTLY_TO_CHECK);
+                return;
+            }
         }
     }
 
@@ -369,7 +387,6 @@ impl Transaction {
         let mut records = Vec::new();
         let mut scripts = Vec::new();
         let mut anywhere = false;
-        self.check(account);
         for queued in self.queued.iter().filter(|queued| queued.denied.is_none()) {
             let command = match queued.command {
                 Command::Engine(command) => command,
@@ -388,6 +405,10 @@ impl Transaction {
                     shards.add(*index)?;
                     if let Some(first) = first {
                         added = account.granted(command.spec().route, first, setting.monitored);
+                        // Each script carries a copy of its user's rules.
+                        if let Some(lease) = &mut self.lease {
+                            lease.grow(added.len()).map_err(|error| aborted_by(&error))?;
+                        }
                         args.insert(0, &added);
                     }
                 }

@@ -40,8 +40,8 @@ impl Grant {
     }
 
     /// Whether the call may read keys that it does not name (BY and GET of SORT).
-    pub fn reads_all_keys(&self, command: Command, words: &[&[u8]], name: usize) -> bool {
-        reads_all_keys(self.selectors.iter(), command, words, name)
+    pub fn reads_all_keys(&self, command: Command, words: &[&[u8]], name: usize, steps: &mut Steps) -> bool {
+        reads_all_keys(self.selectors.iter(), command, words, name, steps)
     }
 
     /// Encodes a user's name and permissions for [`Grant::decode`].

@@ -1,5 +1,7 @@
 //! An ACL user: its passwords, flags and permissions.
 
+use std::collections::BTreeSet;
+
 use sha2::{Digest as _, Sha256};
 
 use super::{
@@ -279,24 +281,49 @@ impl User {
         )
     }
 
+    /// Repeats [`User::check`] and [`User::reads_all_keys`] for a call that was admitted under other rules.
+    ///
+    /// # Errors
+    /// Returns the part of the call that is denied, also if the steps run out.
+    pub fn recheck(
+        &self,
+        command: Command,
+        words: &[&[u8]],
+        name: usize,
+        steps: &mut Steps,
+    ) -> Result<(), Denial> {
+        check(self.all_selectors(), command, words, name, CallOrigin::Client, steps)?;
+        if command.spec().pattern_option(words).is_some()
+            && !reads_all_keys(self.all_selectors(), command, words, name, steps)
+        {
+            return Err(Denial { reason: AclDenial::Key, at: name });
+        }
+        Ok(())
+    }
+
+    /// Whether a check may match patterns, and so take milliseconds.
+    pub fn has_patterns(&self) -> bool {
+        self.all_selectors().any(|selector| !selector.keys.is_empty() || !selector.channels.is_empty())
+    }
+
     /// Whether the call may read keys that it does not name (BY and GET of SORT).
     pub fn reads_all_keys(&self, command: Command, words: &[&[u8]], name: usize) -> bool {
-        reads_all_keys(self.all_selectors(), command, words, name)
+        reads_all_keys(self.all_selectors(), command, words, name, &mut Steps::for_call(words.len()))
     }
 
     /// Whether replacing this user's rules with those of `next` may revoke access to a channel.
     pub fn narrows_channels(&self, next: &User) -> bool {
         let has_all = |user: &User| user.all_selectors().any(|selector| selector.all_channels);
-        let has =
-            |channel: &Vec<u8>| next.all_selectors().any(|selector| selector.channels.contains(channel));
+        let kept: BTreeSet<_> = next.all_selectors().flat_map(|selector| &selector.channels).collect();
+        let has = |channel: &Vec<u8>| kept.contains(channel);
         !has_all(next)
             && (has_all(self) || !self.all_selectors().flat_map(|selector| &selector.channels).all(has))
     }
 
-    /// Whether a client of this user may stay subscribed to a channel or pattern.
-    pub fn permits_channel(&self, channel: &[u8], is_pattern: bool) -> bool {
-        let mut steps = Steps::default();
-        self.all_selectors().any(|selector| selector.permits_channel(channel, is_pattern, &mut steps))
+    /// Whether a client of this user may stay subscribed to a channel or pattern. False if the steps run out.
+    pub fn permits_channel(&self, channel: &[u8], is_pattern: bool, steps: &mut Steps) -> bool {
+        !steps.is_exhausted()
+            && self.all_selectors().any(|selector| selector.permits_channel(channel, is_pattern, steps))
     }
 }
 
@@ -327,12 +354,12 @@ pub(super) fn reads_all_keys<'a>(
     command: Command,
     words: &[&[u8]],
     name: usize,
+    steps: &mut Steps,
 ) -> bool {
     let mut keys = Keys::new(CallOrigin::Client);
     let mut selectors = selectors;
-    let mut steps = Steps::for_call(words.len());
     selectors.any(|selector| {
-        selector.reads_all_keys() && selector.check(command, words, name, &mut keys, &mut steps).is_ok()
+        selector.reads_all_keys() && selector.check(command, words, name, &mut keys, steps).is_ok()
     })
 }
 

@@ -101,17 +101,18 @@ fn before_exec(session: &mut Session, db: &DatabaseState, scope: Scope) -> Optio
     if !session.transaction()?.queued().iter().any(|queued| is_kept(queued.command)) {
         return None;
     }
-    let queued: Vec<(Command, Vec<Vec<u8>>, usize)> = session
+    let account = std::sync::Arc::clone(session.account());
+    session.transaction()?.check(&account);
+    let queued: Vec<(Command, Vec<Vec<u8>>, bool)> = session
         .transaction()?
         .queued()
         .iter()
         .filter(|queued| is_kept(queued.command))
-        .map(|queued| (queued.command, queued.words.clone(), queued.name))
+        .map(|queued| (queued.command, queued.words.clone(), queued.denied.is_none()))
         .collect();
-    let events = queued.iter().map(|(command, words, name)| {
+    let events = queued.iter().map(|(command, words, allowed)| {
         let words: Vec<&[u8]> = words.iter().map(Vec::as_slice).collect();
-        let allowed = session.account().rules.check(*command, &words, *name).is_ok();
-        event(session, db, *command, &words, allowed)
+        event(session, db, *command, &words, *allowed)
     });
     let events: Vec<Event> = events.collect();
     let administrative =

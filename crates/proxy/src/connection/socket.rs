@@ -278,6 +278,9 @@ impl Connection {
         loop {
             let open = self.execute_all(socket).await && !self.exceeds_request_limit(socket);
             self.report_buffers(socket);
+            if self.slice.was_long() {
+                tokio::task::yield_now().await;
+            }
             if !open || !self.read(socket).await {
                 self.finish().await;
                 return;

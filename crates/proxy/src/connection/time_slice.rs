@@ -5,6 +5,8 @@ use std::time::Duration;
 use meridian_rt::clock::Instant;
 
 const LENGTH: Duration = Duration::from_millis(5);
+/// A slice ends with the input of one read, and the runtime forces a yield only after about a hundred reads.
+const READ_LENGTH: Duration = Duration::from_micros(500);
 /// Commands for the shards are cheap here, so the clock is read only once per this many.
 const STRIDE: u32 = 8;
 
@@ -21,6 +23,12 @@ impl TimeSlice {
     pub(super) fn is_over(&mut self) -> bool {
         self.commands += 1;
         self.commands.is_multiple_of(STRIDE) && self.since.get_or_insert_with(Instant::now).elapsed() > LENGTH
+    }
+
+    /// Whether the connection should yield before it reads more input.
+    #[inline]
+    pub(super) fn was_long(&self) -> bool {
+        self.since.is_some_and(|since| since.elapsed() > READ_LENGTH)
     }
 
     /// Times the command that is about to run on this thread: a single one may use up the slice.

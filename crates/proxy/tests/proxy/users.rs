@@ -79,6 +79,36 @@ async fn exec_refuses_queued_commands_that_are_no_longer_permitted() {
     let Value::Array(entry) = &log[0] else { panic!("an array") };
     let shown: Vec<_> = entry.iter().take(10).filter_map(Value::as_str).collect();
     assert_eq!(shown, ["count", "reason", "key", "context", "multi", "object", "b", "username", "bob"]);
+
+    says(&mut admin, &[("ACL SETUSER bob allkeys", OK)]).await;
+    says(&mut bob, &[("MULTI", OK), ("SORT {a} GET {a}secret*", QUEUED)]).await;
+    says(&mut admin, &[("ACL SETUSER bob resetkeys ~{a}", OK)]).await;
+    says(&mut bob, &[("EXEC", &format!("*1\r\n{denied}"))]).await;
+}
+
+#[tokio::test]
+async fn the_checks_after_a_change_of_rules_share_their_steps() {
+    let running = Running::start(ProcessSettings::default()).await;
+    let (mut admin, mut bob) = (running.connect().await, running.connect().await);
+    // A match takes three quarters of the steps.
+    let (pattern, name) = (format!("*{}b", "a".repeat(1000)), format!("{}b", "a".repeat(4000)));
+    let get = format!("GET {name}");
+    let queue = [("MULTI", OK), (&get, QUEUED), (&get, QUEUED)];
+    says(&mut admin, &[(&format!("ACL SETUSER bob on nopass +@all &* ~{pattern}"), OK)]).await;
+    says(&mut bob, &[("AUTH bob x", OK)]).await;
+    says(&mut bob, &queue).await;
+    says(&mut bob, &[("EXEC", "*2\r\n$-1\r\n$-1\r\n")]).await;
+
+    says(&mut bob, &queue).await;
+    says(&mut admin, &[("ACL SETUSER bob -del", OK)]).await;
+    let aborted = "-EXECABORT Transaction discarded because of: its user has changed, and it is too large to check again\r\n";
+    says(&mut bob, &[("EXEC", aborted)]).await;
+
+    for prefix in ["x", "y"] {
+        bob.call(&format!("SUBSCRIBE {prefix}{name}")).await.expect("a reply");
+    }
+    says(&mut admin, &[(&format!("ACL SETUSER bob resetchannels &{pattern}"), OK)]).await;
+    assert_eq!(bob.reply().await, None, "closed");
 }
 
 #[tokio::test]

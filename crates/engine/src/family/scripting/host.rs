@@ -104,12 +104,13 @@ impl ScriptHost for ShardHost<'_, '_> {
             }
             return Err(denial.script_text(&grant.name, spec));
         }
-        match spec.pattern_option(words) {
-            Some(option) if !grant.reads_all_keys(command, words, name) => {
-                Err(ReplyError::pattern_denied(option).line().to_vec())
-            }
-            _ => Ok(()),
+        let Some(option) = spec.pattern_option(words) else { return Ok(()) };
+        let mut steps = allowed;
+        let reads_all = grant.reads_all_keys(command, words, name, &mut steps);
+        if self.format().has(Feature::ScriptBounds) {
+            charge_run((allowed.0 - steps.0) / 3);
         }
+        if reads_all { Ok(()) } else { Err(ReplyError::pattern_denied(option).line().to_vec()) }
     }
 
     fn execute(

@@ -5,13 +5,13 @@
 //! and is then closed by its own session.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     ops::Range,
     sync::{Arc, Weak},
     time::Duration,
 };
 
-use meridian_command::{Command, ProxyCommand};
+use meridian_command::{Command, ProxyCommand, Steps};
 use meridian_router::pubsub::ChannelSpace;
 use meridian_topology::{ClusterMap, DatabaseId, ShardId};
 
@@ -95,6 +95,7 @@ fn follow_shards(db: &Arc<DatabaseState>, map: &ClusterMap, known: &mut BTreeSet
 /// Closes the connections whose access has been revoked.
 fn close_revoked(db: &DatabaseState, before: &Accounts, now: &Accounts) {
     let mut listeners = BTreeSet::new();
+    let mut narrowed = BTreeMap::new();
     for client in db.clients.list() {
         let account = client.account();
         let Some(next) = now.get(&account.name).filter(|next| next.is_still(&account)) else {
@@ -114,18 +115,24 @@ fn close_revoked(db: &DatabaseState, before: &Accounts, now: &Accounts) {
         if !Arc::ptr_eq(next, &account) {
             client.users_changed();
         }
-        let narrower = before.get(&account.name).is_some_and(|old| old.rules.narrows_channels(&next.rules));
-        if narrower && client.flags().contains(ClientFlags::PUBSUB) {
+        let narrows = || before.get(&account.name).is_some_and(|old| old.rules.narrows_channels(&next.rules));
+        if client.flags().contains(ClientFlags::PUBSUB) && *narrowed.entry(&next.name).or_insert_with(narrows)
+        {
             listeners.insert(client.id);
         }
     }
     if listeners.is_empty() {
         return;
     }
-    for (id, space, name) in db.pubsub.table.names_of(&listeners) {
+    let names = db.pubsub.table.names_of(&listeners);
+    // The revocations of all databases wait for this. A client that is closed for lack of steps can subscribe again.
+    let allowed = Steps::for_patterns(names.len());
+    let mut steps_by_user = BTreeMap::new();
+    for (id, space, name) in names {
         let Some(client) = db.clients.get(id) else { continue };
         let Some(next) = now.get(&client.account().name) else { continue };
-        if !next.rules.permits_channel(&name, space == ChannelSpace::Patterns) {
+        let steps = steps_by_user.entry(&next.name).or_insert(allowed);
+        if !next.rules.permits_channel(&name, space == ChannelSpace::Patterns, steps) {
             close(&client, "its user lost access to a subscribed channel");
         }
     }
