@@ -13,6 +13,9 @@ use crate::{
 
 /// The memory limit of a compiled regular expression, in bytes.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
+/// That limit is checked only after parsing, which takes kilobytes for each Unicode class. These bound the parser's memory.
+const PATTERN_LENGTH_MAX: usize = 256 << 10;
+const CLASSES_MAX: usize = 4096;
 
 /// The cost of compiling a regular expression taken from the document, in visited values.
 const PATTERN_VISITS: usize = 4096;
@@ -54,6 +57,10 @@ pub(super) enum Operand {
 
 /// Compiles a regular expression. Returns `None` if it is invalid or exceeds the size limit.
 pub(super) fn pattern(text: &str) -> Option<Regex> {
+    let classes = text.as_bytes().windows(2).filter(|pair| pair[0] == b'\\' && b"wWdDpP".contains(&pair[1]));
+    if text.len() > PATTERN_LENGTH_MAX || classes.count() > CLASSES_MAX {
+        return None;
+    }
     RegexBuilder::new(text).size_limit(PATTERN_BYTES_MAX).dfa_size_limit(PATTERN_BYTES_MAX).build().ok()
 }
 

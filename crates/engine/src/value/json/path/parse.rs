@@ -24,8 +24,14 @@ impl PathFault {
     }
 }
 
+/// The most `.`, `|` and `&` in a path. Each may begin a step or a condition, whose memory no budget covers.
+const OPERATORS_MAX: usize = 500_000;
+
 /// Parses a complete path that begins with `$`.
 pub(super) fn path(text: &str) -> Result<Vec<PathStep>, PathFault> {
+    if let Some(position) = memchr::memchr3_iter(b'.', b'|', b'&', text.as_bytes()).nth(OPERATORS_MAX) {
+        return Err(PathFault { position, expected: "a shorter path" });
+    }
     let mut reader = PathParser { text, at: 0, nesting: 0 };
     reader.expect("$", "'$'")?;
     let steps = reader.steps()?;

@@ -24,6 +24,16 @@ fn found(document: &str, path: &str) -> String {
 }
 
 #[test]
+fn paths_and_patterns_are_limited_before_they_are_parsed() {
+    let fault = Path::read(format!("${}", ".a".repeat(500_001)).as_bytes()).unwrap_err();
+    assert_eq!(fault.text(), "Error occurred on position 1000001, expected a shorter path");
+    // These would compile to almost nothing.
+    assert!(filter::pattern(&r"\w{0}".repeat(4096)).is_some());
+    assert!(filter::pattern(&r"\w{0}".repeat(4097)).is_none());
+    assert!(filter::pattern(&format!("(?x){}", " ".repeat(300_000))).is_none());
+}
+
+#[test]
 fn paths_select_the_expected_values() {
     for (path, result) in [
         ("$.store.bicycle.color", r#""red""#),
