@@ -280,6 +280,9 @@ impl Connection {
                 tokio::task::yield_now().await;
                 self.slice = TimeSlice::default();
             }
+            if !self.session.account().is_unrestricted() && self.session.account().rules.has_patterns() {
+                self.slice.time_command();
+            }
             match self.step(reader, admission.next_attempt(&self.db)) {
                 CommandStep::Taken if self.builder.is_barrier => self.pass_barrier().await,
                 CommandStep::Taken if !self.is_batch_full() => {}

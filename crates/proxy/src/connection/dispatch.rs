@@ -78,7 +78,7 @@ impl Connection {
         if attempt.may_be_put_back() {
             reader.mark();
         }
-        let Connection { session, db, builder, output, settings, slice, .. } = self;
+        let Connection { session, db, builder, output, settings, .. } = self;
         match if attempt.reads_command() { reader.advance(&limits) } else { Ok(true) } {
             Ok(true) => {}
             Ok(false) => return CommandStep::Starved,
@@ -98,9 +98,6 @@ impl Connection {
         }
         if let Some(key) = reader.key() {
             session.set_key(key);
-        }
-        if !session.account().is_unrestricted() && session.account().rules.has_patterns() {
-            slice.time_command();
         }
         let is_settled = attempt.is_settled();
         let (command, step) = match attempt.decide(session, db, builder.table(), context.reads, &words) {
