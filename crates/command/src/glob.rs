@@ -68,9 +68,11 @@ fn matches(pattern: &[u8], text: &[u8], nocase: bool, steps: &mut u64) -> bool {
         return pattern.is_empty();
     }
     // The offsets in the pattern and in the text.
-    let (mut element, mut next) = (0, 0);
+    let mut element = 0;
+    let mut next = 0;
     // The backtracking point: the element after the last star, and the byte at which it was last tried.
-    let (mut retry_element, mut retry_next) = (0, text.len());
+    let mut retry_element = 0;
+    let mut retry_next = text.len();
     let mut stars = 0;
     while *steps > 1 {
         *steps -= 1;

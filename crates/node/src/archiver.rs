@@ -172,7 +172,8 @@ impl ShardArchiver {
 
     /// Runs a step, and reports it as an error if it hangs. Requests to a folder have no timeout, and cannot be cancelled.
     async fn watched_step(&mut self) -> Result<bool, StepError> {
-        let (shard, node) = (Arc::clone(&self.shard), self.node.member.id);
+        let shard = Arc::clone(&self.shard);
+        let node = self.node.member.id;
         let mut step = std::pin::pin!(self.step());
         if let Ok(outcome) = timeout(STALL_TIMEOUT, &mut step).await {
             return outcome;

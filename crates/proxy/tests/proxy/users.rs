@@ -89,9 +89,11 @@ async fn exec_refuses_queued_commands_that_are_no_longer_permitted() {
 #[tokio::test]
 async fn the_checks_after_a_change_of_rules_share_their_steps() {
     let running = Running::start(ProcessSettings::default()).await;
-    let (mut admin, mut bob) = (running.connect().await, running.connect().await);
+    let mut admin = running.connect().await;
+    let mut bob = running.connect().await;
     // A match takes three quarters of the steps.
-    let (pattern, name) = (format!("*{}b", "a".repeat(1000)), format!("{}b", "a".repeat(4000)));
+    let pattern = format!("*{}b", "a".repeat(1000));
+    let name = format!("{}b", "a".repeat(4000));
     let get = format!("GET {name}");
     let queue = [("MULTI", OK), (&get, QUEUED), (&get, QUEUED)];
     says(&mut admin, &[(&format!("ACL SETUSER bob on nopass +@all &* ~{pattern}"), OK)]).await;
