@@ -86,7 +86,7 @@ fn a_script_pays_for_describing_commands() {
         "local names = {} for i = 1, 2000 do names[i] = 'acl' end return #redis.call('COMMAND', 'INFO', unpack(names))",
     ] {
         let reply = read_only(script);
-        assert!(reply.starts_with("-ERR") && reply.contains("limit of"), "{script}: {reply}");
+        assert!(reply.contains("-ERR script exceeded its limit"), "{script}: {reply}");
     }
 }
 
