@@ -1,7 +1,7 @@
 //! `cargo xtask instructions`: counts the instructions per command with callgrind, and compares them with the recorded counts.
 //!
 //! Times vary by a tenth or more between runs, so they cannot show a regression of a few percent; counts can. One node with one
-//! shard runs under callgrind, and one connection sends it requests. The counts cover all threads, but not the kernel.
+//! shard runs under callgrind, and one connection sends it requests. The counts exclude the kernel.
 
 use std::{
     collections::BTreeMap,
@@ -39,6 +39,8 @@ const REQUESTS_PER_ROUND: usize = 500;
 const IDLE_WINDOW: Duration = Duration::from_secs(2);
 /// The workload whose count is the same on a busy machine. In the others, timers and wake-ups have a larger share.
 const STEADY_WORKLOAD: &str = "GET ×16";
+/// The function in which a RESP connection's task runs.
+const CONNECTION_TASK: &str = "Connection>::serve::{{closure}}";
 const VALUE: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 const SCRIPT: &str = "redis.call('SET', KEYS[1], ARGV[1]) return redis.call('GET', KEYS[1])";
 
@@ -55,6 +57,15 @@ pub(crate) struct InstructionOptions {
 
 /// Instructions per command, by the name of the workload.
 type Counts = BTreeMap<String, u64>;
+
+/// The instructions that count for a workload.
+#[derive(Clone, Copy)]
+enum Scope {
+    /// Those of all threads, less those of an idle node.
+    Process,
+    /// Those of [`CONNECTION_TASK`], which runs all of a read. On a slow machine, the node's timers take more than the reads.
+    Connection,
+}
 
 /// Counts, and then checks or records the counts.
 ///
@@ -159,13 +170,14 @@ fn count(binary: &Path, is_wanted: &dyn Fn(&str) -> bool) -> Result<Counts> {
             continue;
         }
         let pipeline = vec![command.to_vec(); depth];
-        let count = counter.per_request(|| request(&mut client, &pipeline, expected)).context(name)?;
+        let scope = if command[0] == "GET" { Scope::Connection } else { Scope::Process };
+        let count = counter.per_request(scope, || request(&mut client, &pipeline, expected)).context(name)?;
         counts.insert(name.to_owned(), count / depth as u64);
     }
     if is_wanted("HTTP GET") {
         let mut rest = http::log_in(&cluster, 0)?;
         let expected = format!(r#"[{{"result":"{VALUE}"}}]"#);
-        let count = counter.per_request(|| {
+        let count = counter.per_request(Scope::Process, || {
             let reply =
                 rest.post("/pipeline", &[("content-type", "application/json")], r#"[["GET","key"]]"#)?;
             ensure!(reply.body == expected, "HTTP GET: {reply:?}");
@@ -212,14 +224,17 @@ impl Counter {
     }
 
     /// The instructions that one call of `request` causes.
-    fn per_request(&mut self, mut request: impl FnMut() -> Result<()>) -> Result<u64> {
+    fn per_request(&mut self, scope: Scope, mut request: impl FnMut() -> Result<()>) -> Result<u64> {
         let mut round = || (0..REQUESTS_PER_ROUND).try_for_each(|_| request());
         // Fills the caches, and lets valgrind translate the code.
         round()?;
         let mut lowest = f64::MAX;
         for _ in 0..ROUNDS {
             let (count, took) = self.during(&mut round)?;
-            lowest = lowest.min(count as f64 - self.idle_rate * took.as_secs_f64());
+            lowest = lowest.min(match scope {
+                Scope::Process => count as f64 - self.idle_rate * took.as_secs_f64(),
+                Scope::Connection => self.in_connection()? as f64,
+            });
         }
         Ok((lowest / REQUESTS_PER_ROUND as f64).round() as u64)
     }
@@ -232,10 +247,27 @@ impl Counter {
         let took = began.elapsed();
         self.send("dump")?;
         self.dumped += 1;
-        let path = self.dumps.with_extension(self.dumped.to_string());
+        let path = self.last_dump();
         let dump = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
         let total = dump.lines().rev().find_map(|line| line.strip_prefix("totals:"));
         Ok((total.context("callgrind's dump has no totals")?.trim().parse()?, took))
+    }
+
+    fn last_dump(&self) -> PathBuf {
+        self.dumps.with_extension(self.dumped.to_string())
+    }
+
+    /// The instructions of [`CONNECTION_TASK`] and its callees in the last dump.
+    fn in_connection(&self) -> Result<u64> {
+        let table = output(
+            Command::new("callgrind_annotate").args(["--inclusive=yes", "--auto=no"]).arg(self.last_dump()),
+        )?;
+        let row = table.lines().find(|row| row.contains(CONNECTION_TASK));
+        let count = row.and_then(|row| row.split_whitespace().next());
+        Ok(count
+            .with_context(|| format!("callgrind has not seen {CONNECTION_TASK}"))?
+            .replace(',', "")
+            .parse()?)
     }
 
     /// Runs a monitor command of callgrind.
