@@ -387,7 +387,43 @@ fn end_soon(part: usize) {
 }
 
 mod timed {
-    use super::end_soon;
+    use super::*;
+
+    /// The functions are listed by the sandbox itself, so that no alias is missed.
+    #[test]
+    fn every_function_ends_soon_with_extreme_arguments() {
+        const NAMES: &str = "local names = {} for name, value in pairs(_G) do \
+            if type(value) == 'function' then names[#names + 1] = name end \
+            if type(value) == 'table' and name ~= '_G' then for inner, f in pairs(value) do \
+            if type(f) == 'function' then names[#names + 1] = name .. '.' .. inner end end end end \
+            return table.concat(names, ' ')";
+        const VALUES: [&str; 8] = [
+            "-0.5",
+            "2 ^ 31 - 1",
+            "-2 ^ 31",
+            "0 / 0",
+            "{1, 2, 3}",
+            "('a'):rep(300)",
+            "'a*a*a*a*a*b'",
+            "type",
+        ];
+        let terms = RunOptions { instructions: 100_000, memory_bytes: 1 << 20, ..bounded_terms() };
+        let names = run_with(&terms, NAMES, false);
+        assert!(names.contains(" string.gfind "), "{names}");
+        for name in names.split_whitespace().skip(1) {
+            for number in 0..VALUES.len().pow(3) {
+                let args =
+                    [0, 1, 2].map(|place| VALUES[number / VALUES.len().pow(place) % VALUES.len()]).join(", ");
+                let started = processor_time();
+                run_with(
+                    &terms,
+                    &format!("local f = {name}({args}) if type(f) == 'function' then f() end"),
+                    false,
+                );
+                assert!(processor_time() - started < Duration::from_millis(500), "{name}({args})");
+            }
+        }
+    }
 
     #[test]
     fn a_script_in_an_endless_loop_ends_soon_1() {
