@@ -114,8 +114,9 @@ pub(crate) fn weigh(lua: &Lua, budget: &Budget, name: &str, args: &MultiValue) -
         }
     };
     // Every step is executed twice: here, and by Lua, which counts its own if the run is bounded.
-    let price = if work::has_full_prices() && !work::is_bounded() { 2 } else { 1 };
-    let steps_max = budget.left() / price;
+    let whole_price = if work::has_full_prices() { 2 } else { 1 };
+    let price = if work::is_bounded() { 1 } else { whole_price };
+    let steps_max = budget.left() / whole_price;
     let counted = steps(&text, &pattern, search, steps_max.min(work::LONG)).or_else(|refusal| {
         if refusal != Refusal::Steps {
             return Err(refusal);
