@@ -2,6 +2,7 @@
 
 use std::{
     env,
+    ffi::OsStr,
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
@@ -39,7 +40,15 @@ pub(crate) fn files(root: &Path) -> Result<Vec<PathBuf>> {
 /// # Errors
 /// If there is no workspace.
 pub(crate) fn cargo(args: &[&str]) -> Result<Command> {
-    let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    cargo_by(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()), args)
+}
+
+/// Like [`cargo`], through a program that stands for it.
+///
+/// # Errors
+/// If there is no workspace.
+pub(crate) fn cargo_by(program: impl AsRef<OsStr>, args: &[&str]) -> Result<Command> {
+    let mut command = Command::new(program);
     command.args(args).current_dir(root()?).stdin(Stdio::null());
     // `cargo run` describes this package to it. Build scripts would take that for a change, and half of all crates would be
     // built again whenever somebody goes from `cargo xtask` to `cargo build` and back.

@@ -1,9 +1,9 @@
 //! The one build that `scripts/test`, `cargo xtask test`, `cargo xtask sim` and the CI share.
 //!
-//! Cargo compiles a crate again if its flags, its compiler or the features of a dependency differ. All three are fixed here,
-//! whichever packages a command selects.
+//! Cargo compiles a crate again if its flags, its compiler or the features of a dependency differ. All three are fixed here
+//! and in `scripts/cargo-for-tests`, whichever packages a command selects.
 
-use std::{collections::BTreeSet, env, process::Command};
+use std::{collections::BTreeSet, process::Command};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -12,8 +12,6 @@ use crate::process::{self, output, root, step};
 
 /// The package that turns on the features of the whole workspace when it is selected. It has nothing to build.
 pub(crate) const FEATURES_PACKAGE: &str = "meridian-tests-features";
-/// turmoil seeds tokio's own randomness only in such a build.
-const FLAGS: &str = "--cfg tokio_unstable";
 const EVERYTHING: [&str; 6] = ["build", "--locked", "--workspace", "--all-targets", "--profile", "test"];
 
 /// Cargo, set up for the test build.
@@ -21,14 +19,7 @@ const EVERYTHING: [&str; 6] = ["build", "--locked", "--workspace", "--all-target
 /// # Errors
 /// If there is no workspace.
 pub(crate) fn cargo(args: &[&str]) -> Result<Command> {
-    let mut command = process::cargo(args)?;
-    let flags = env::var("RUSTFLAGS").unwrap_or_default();
-    // A test that calls cargo has inherited them.
-    command.env("RUSTFLAGS", if flags.contains(FLAGS) { flags } else { format!("{flags} {FLAGS}") });
-    command.env("RUSTC_WRAPPER", root()?.join("scripts/rustc-for-tests"));
-    // Clippy compiles the workspace and lints it on the way. A separate pass would take minutes.
-    command.env("RUSTC_WORKSPACE_WRAPPER", "clippy-driver");
-    Ok(command)
+    process::cargo_by(root()?.join("scripts/cargo-for-tests"), args)
 }
 
 /// Builds the `meridian` binary, which the process tests start.
