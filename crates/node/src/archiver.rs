@@ -47,8 +47,11 @@ const BACKFILLS_PER_INTERVAL: u32 = 4;
 const IDLE_INTERVALS: u32 = 6;
 /// A leader waits this many intervals for followers to upload the entries that it lacks.
 const HELP_INTERVALS: u32 = 3;
-/// An upload that takes longer is reported as failing.
-const STALL_TIMEOUT: Duration = Duration::from_secs(120);
+/// An upload that takes longer is reported as failing. A bucket's own timeout is half a minute longer, so that a
+/// move sees a report in one of its attempts.
+const STALL_TIMEOUT: Duration = Duration::from_secs(90);
+/// The report is repeated, because a move believes only a recent one.
+const STALL_REPORT_PERIOD: Duration = Duration::from_secs(5);
 
 /// Why a step of the archiver has failed.
 #[derive(Debug, thiserror::Error)]
@@ -174,14 +177,13 @@ impl ShardArchiver {
     async fn watched_step(&mut self) -> Result<bool, StepError> {
         let shard = Arc::clone(&self.shard);
         let node = self.node.member.id;
-        let mut step = std::pin::pin!(self.step());
-        if let Ok(outcome) = timeout(STALL_TIMEOUT, &mut step).await {
-            return outcome;
-        }
-        shard
-            .set_archive_error(Some(format!("node {node}: an upload has not finished in {STALL_TIMEOUT:?}")));
-        tracing::warn!(shard = %shard.id(), "an upload is stalled: changes wait in the spool");
-        step.await
+        let report = move || {
+            let error = format!("node {node}: an upload has not finished in {STALL_TIMEOUT:?}");
+            if !shard.set_archive_error(Some(error)) {
+                tracing::warn!(shard = %shard.id(), "an upload is stalled: changes wait in the spool");
+            }
+        };
+        reporting_stall(std::pin::pin!(self.step()), report).await
     }
 
     /// Returns whether the archive has advanced.
@@ -404,5 +406,33 @@ impl ShardArchiver {
         let spooler = Arc::clone(&self.spooler);
         let timeline = target.timeline;
         offload(move || spooler.read(timeline, first, SEGMENT_BYTES)).await
+    }
+}
+
+/// Runs `step` to its end. After [`STALL_TIMEOUT`], calls `report` once per [`STALL_REPORT_PERIOD`].
+async fn reporting_stall<T>(mut step: impl Future<Output = T> + Unpin, mut report: impl FnMut()) -> T {
+    let mut wait = STALL_TIMEOUT;
+    loop {
+        if let Ok(outcome) = timeout(wait, &mut step).await {
+            return outcome;
+        }
+        report();
+        wait = STALL_REPORT_PERIOD;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stalled_step_is_reported_until_it_ends() {
+        for (takes, expected) in [(89, vec![]), (101, vec![90, 95, 100])] {
+            let began = Instant::now();
+            let mut reports = Vec::new();
+            let step = Box::pin(sleep(Duration::from_secs(takes)));
+            reporting_stall(step, || reports.push(began.elapsed().as_secs())).await;
+            assert_eq!((began.elapsed().as_secs(), reports), (takes, expected));
+        }
     }
 }

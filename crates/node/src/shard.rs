@@ -98,7 +98,7 @@ pub struct Shard {
     /// The format of the entries that this replica proposes.
     format: WrittenFormat,
     /// Why this replica's last upload to the archive has failed.
-    archive_error: Mutex<Option<String>>,
+    archive_error: Mutex<Option<archive::UploadFailure>>,
     sizes: Mutex<Option<sizes::MeasuredSizes>>,
     pub(crate) meter: meter::ReplicationMeter,
 }

@@ -13,7 +13,7 @@ use meridian_proto::{
     convert::bytes_of_u128,
     spools::{BackfillRequest, ReadRequest, ReadResponse},
 };
-use meridian_rt::{Backoff, Retry, blocking::offload, retry::Expired};
+use meridian_rt::{Backoff, Retry, blocking::offload, clock::Instant, retry::Expired};
 use meridian_topology::{NodeId, ShardId};
 use tonic::{Code, Status};
 
@@ -102,9 +102,11 @@ impl SpoolReplica {
         if matches!(copied, Ok(true)) {
             return Ok(());
         }
+        // An earlier error says nothing: the first upload after an outage is large, and may still be running.
+        let began = Instant::now();
         if !self.uploaded(index).await? {
             copied?;
-            if !self.local.shards.get(self.shard).is_some_and(|shard| shard.has_archive_error()) {
+            if !self.local.shards.get(self.shard).is_some_and(|shard| shard.has_archive_error_since(began)) {
                 return Err(Status::unavailable("a spool is full, and the changes are still being uploaded"));
             }
             tracing::warn!(shard = %self.shard, "a spool is full, and uploads fail: this move may leave a gap in the archive");

@@ -6,7 +6,7 @@ use meridian_command::EngineCommand;
 use meridian_engine::{ArchiveOrder, ArchiveScope};
 use meridian_proto::admin::{ClosedArchive, ShardArchive};
 use meridian_raft::ProposeError;
-use meridian_rt::clock::wall_ms;
+use meridian_rt::clock::{Instant, wall_ms};
 use meridian_topology::{ClusterMap, DatabaseId, Feature, ShardId};
 
 use super::{
@@ -14,6 +14,13 @@ use super::{
     proposer::own_entry,
     spooler::{SpoolProgress, Spooler},
 };
+
+/// The last attempt to archive, if it has failed.
+#[derive(Debug)]
+pub(super) struct UploadFailure {
+    error: String,
+    at: Instant,
+}
 
 /// The scope that the map asks for. A dropped database is still recorded while it `may_change`.
 fn wanted_scope(map: &ClusterMap, shard: ShardId, may_change: impl Fn(DatabaseId) -> bool) -> ArchiveScope {
@@ -86,12 +93,13 @@ impl Shard {
 
     /// Sets why the last upload has failed. Returns whether the one before had failed.
     pub(crate) fn set_archive_error(&self, error: Option<String>) -> bool {
-        std::mem::replace(&mut *self.archive_error.lock(), error).is_some()
+        let failure = error.map(|error| UploadFailure { error, at: Instant::now() });
+        std::mem::replace(&mut *self.archive_error.lock(), failure).is_some()
     }
 
-    /// Whether the last attempt to archive has failed.
-    pub(crate) fn has_archive_error(&self) -> bool {
-        self.archive_error.lock().is_some()
+    /// Whether the last attempt to archive has failed, and not before `since`.
+    pub(crate) fn has_archive_error_since(&self, since: Instant) -> bool {
+        self.archive_error.lock().as_ref().is_some_and(|failure| failure.at >= since)
     }
 }
 
@@ -107,7 +115,7 @@ impl Shards {
                 shard: shard.id.0,
                 lag_ms: progress.lag_ms(shard.now_ms()),
                 resolved_ms: progress.state.archived_ms.saturating_sub(1),
-                error: shard.archive_error.lock().clone(),
+                error: shard.archive_error.lock().as_ref().map(|failure| failure.error.clone()),
                 closed: closed.collect(),
             })
         });
