@@ -280,7 +280,7 @@ impl Connection {
                 tokio::task::yield_now().await;
                 self.slice = TimeSlice::default();
             }
-            if !self.session.account().is_unrestricted() && self.session.account().rules.has_patterns() {
+            if self.session.account().has_patterns {
                 self.slice.time_command();
             }
             match self.step(reader, admission.next_attempt(&self.db)) {

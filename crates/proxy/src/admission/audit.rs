@@ -20,6 +20,7 @@ use crate::{
     },
     clients::ConnectedClient,
     session::Session,
+    transaction::QueuedCommand,
 };
 
 /// The most names that are copied, and the most bytes of each. The log cuts a record further.
@@ -210,6 +211,25 @@ pub(crate) fn outcome(db: &DatabaseState, client: &ConnectedClient, command: Com
     {
         record_outcome(db, client, command, reply);
     }
+}
+
+/// The commands of a transaction that the log has accepted, and that therefore need an outcome.
+pub(crate) fn accepted(db: &DatabaseState, queued: &[QueuedCommand]) -> Vec<Command> {
+    let Some(scope) = db.process.audit.scope() else { return Vec::new() };
+    let allowed = queued.iter().filter(|queued| queued.denied.is_none()).map(|queued| queued.command);
+    allowed.filter(|command| command.spec().is_administration() || covers(scope, *command)).collect()
+}
+
+/// Records the failure of the commands of a transaction. `reply` is that of `EXEC`: an error, or null for a watched key.
+#[cold]
+pub(crate) fn aborted(
+    db: &DatabaseState,
+    client: &ConnectedClient,
+    commands: impl IntoIterator<Item = Command>,
+    reply: &[u8],
+) {
+    let error = if reply.starts_with(b"-") { reply } else { b"-EXECABORT" };
+    commands.into_iter().for_each(|command| outcome(db, client, command, error));
 }
 
 #[cold]

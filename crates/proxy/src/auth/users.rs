@@ -44,6 +44,8 @@ pub(crate) struct UserAccount {
     /// The user's read consistency level, if its rules set one.
     pub(crate) reads: Option<ReadLevel>,
     unrestricted: bool,
+    /// A check of a command may match patterns, and so take milliseconds.
+    pub(crate) has_patterns: bool,
     /// The user is a token with an expiry.
     pub(crate) expires: bool,
     has_expired: bool,
@@ -60,6 +62,7 @@ impl UserAccount {
 
     fn of(name: &[u8], made: u64, revision: u64, rules: User) -> UserAccount {
         let unrestricted = rules.is_unrestricted();
+        let has_patterns = !unrestricted && rules.has_patterns();
         // An unknown level is ignored: it may come from a newer version.
         let reads = rules.reads().and_then(|level| level.parse().ok());
         let name = name.to_vec();
@@ -72,6 +75,7 @@ impl UserAccount {
             rules,
             reads,
             unrestricted,
+            has_patterns,
             expires,
             has_expired,
             is_used,

@@ -120,8 +120,16 @@ pub(super) fn write(
             ReplySource::Exec(exec) => {
                 append(out, &readers[exec.part].next());
                 script_report::extract(out, start, db, client);
-                let replies = elements(&out[start..]).into_iter().flatten();
-                for ((command, _), reply) in exec.commands.iter().zip(replies) {
+                let replies = elements(&out[start..]);
+                if replies.is_none() {
+                    audit::aborted(
+                        db,
+                        client,
+                        exec.commands.iter().map(|(command, _)| *command),
+                        &out[start..],
+                    );
+                }
+                for ((command, _), reply) in exec.commands.iter().zip(replies.into_iter().flatten()) {
                     tally.add(stats, *command, stats.reply(reply));
                     audit::outcome(db, client, *command, reply);
                 }

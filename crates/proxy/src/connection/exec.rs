@@ -23,7 +23,10 @@ use super::{
 };
 use crate::{
     DatabaseState,
-    admission::gate::{AdmittedCall, GateRefusal},
+    admission::{
+        audit,
+        gate::{AdmittedCall, GateRefusal},
+    },
     auth::acl_log::{AclLogContext, AclLogKey, AclLogReason},
     commands::{self, HandlerOutcome},
     script_sync::ScriptCall,
@@ -120,9 +123,11 @@ pub(super) fn begin(
     }
     let setting = setting(context);
     let account = std::sync::Arc::clone(session.account());
+    let audited = audit::accepted(db, transaction.queued());
     match transaction.prepare_once(session.watched(), builder.table(), setting, &account, db) {
         Err(error) => {
             note_refused(db, EXEC, &error);
+            audit::aborted(db, session.client(), audited, &[b"-", error.line()].concat());
             unwatch(session.take_watched(), db);
             builder.answer(Some(EXEC), context, |reply| reply.error(&error));
         }
@@ -377,7 +382,11 @@ impl Connection {
         executed: Vec<u8>,
         took: Duration,
     ) -> Option<(Vec<u8>, bool)> {
-        let Some(mut by_shard) = elements(&executed) else { return Some((executed, true)) };
+        let Some(mut by_shard) = elements(&executed) else {
+            let audited = audit::accepted(&self.db, &prepared.queued);
+            audit::aborted(&self.db, self.session.client(), audited, &executed);
+            return Some((executed, true));
+        };
         let engine =
             |queued: &&QueuedCommand| matches!((queued.command, queued.denied), (Command::Engine(_), None));
         let by_engine = prepared.queued.iter().filter(engine).count();
@@ -413,7 +422,7 @@ impl Connection {
                 }
             }
             let failed = self.db.stats.reply(&out[start..]);
-            crate::admission::audit::outcome(&self.db, self.session.client(), queued.command, &out[start..]);
+            audit::outcome(&self.db, self.session.client(), queued.command, &out[start..]);
             // Only the total time of the shard's commands is known, so it is divided evenly.
             let took = match queued.command {
                 Command::Engine(_) => share,

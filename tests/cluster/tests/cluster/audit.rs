@@ -117,6 +117,27 @@ fn administration_and_failed_logins_are_written_down() {
 }
 
 #[test]
+fn the_commands_of_an_aborted_transaction_are_recorded_as_failed() {
+    Setup::new(1).run(|cluster| {
+        let log = cluster.nodes()[0].data().join("audit.log");
+        let mut admin = cluster.client(0)?;
+        for (calls, command) in [
+            ("MULTI;FLUSHALL;NOSUCH;EXEC", "FLUSHALL"),
+            ("WATCH a;INCR a;MULTI;FLUSHDB;EXEC", "FLUSHDB"),
+            ("WATCH a;INCR a;MULTI;CONFIG SET timeout 5;EXEC", "CONFIG SET"),
+        ] {
+            let replies: Vec<_> =
+                calls.split(';').map(|call| admin.call(&call.split(' ').collect::<Vec<_>>())).collect();
+            let record = format!(r#""{command}","allowed":true,"result":"failed","error":"EXECABORT""#);
+            until(WITHIN, &format!("{record} after {replies:?}"), || {
+                fs::read_to_string(&log).is_ok_and(|text| text.contains(&record))
+            })?;
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn acknowledged_commands_are_in_the_audit_log_after_a_crash() {
     Setup::new(1).setting("audit_log_size = \"64KB\"").run(|cluster| {
         let data = cluster.nodes()[0].data().to_owned();
