@@ -126,6 +126,8 @@ pub(crate) fn weigh(lua: &Lua, budget: &Budget, name: &str, args: &MultiValue) -
     });
     match counted {
         Ok(steps) => budget.charge(steps * price),
+        Err(Refusal::Steps) if work::is_bounded() => budget.charge(budget.left() + 1),
+        // The counters overflow, so the command is charged almost nothing. Released entries depend on that.
         Err(Refusal::Steps) => budget.charge(u64::MAX),
         Err(Refusal::Pattern(text)) => Err(problem(lua, behind, text)),
     }

@@ -12,6 +12,9 @@ use crate::{
 /// Copies of a string of [`STRING_BYTES`] that no command can afford to combine.
 const SOURCES: usize = 17_000;
 const STRING_BYTES: &str = "100000";
+/// Stores the work that it was charged, which is the time of `os.clock`.
+const STORES_ITS_WORK: &str =
+    "for _ in ('ab '):rep(400):gfind('[ab]+') do end return redis.call('SADD', KEYS[1], os.clock())";
 
 async fn once(client: &mut Client, command: Call) -> Option<Value> {
     let key = client.unique();
@@ -30,6 +33,8 @@ pub(crate) async fn run(mut client: Client) -> Option<()> {
     }
     let deleted = once(&mut client, call(["DEL", &string, &result])).await?;
     client.world.demand(same("the keys after a refused command", &deleted, &Value::Integer(1)));
+    let stored = once(&mut client, call(["EVAL", STORES_ITS_WORK, "1", &result])).await?;
+    client.world.demand(same("a script that stores its work", &stored, &Value::Integer(1)));
     once(&mut client, call(["XGROUP", "CREATE", &stream, "g", "0", "MKSTREAM"])).await?;
     loop {
         client.think().await;

@@ -112,7 +112,8 @@ pub(super) fn terms(reader: &Reader<'_>, format: Format, seed: u64) -> RunOption
 fn metered(meter: &Meter, run: impl FnOnce() -> Outcome) -> Outcome {
     let before = meter.work();
     let outcome = run();
-    meter.note(RUN + last_run_work().saturating_sub(meter.work() - before));
+    // Before format 6, the charge of a refused pattern search wraps.
+    meter.note(RUN.wrapping_add(last_run_work().saturating_sub(meter.work() - before)));
     outcome
 }
 
