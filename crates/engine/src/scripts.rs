@@ -9,6 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use meridian_script::{FunctionInfo, LibraryInfo, Program, ScriptFlags, sha1_hex};
 
 use crate::{
+    local::Local,
     running::RunningScripts,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
     stats::ScriptStats,
@@ -61,6 +62,8 @@ pub(crate) struct Libraries {
     functions: BTreeMap<String, String>,
     /// Bytes of source code of all libraries.
     text_bytes: usize,
+    /// The sum of their [`generated_bytes`].
+    generated_bytes: usize,
 }
 
 /// One library.
@@ -68,6 +71,13 @@ pub(crate) struct Libraries {
 pub(crate) struct Library {
     pub(crate) program: Arc<Program>,
     pub(crate) functions: Vec<FunctionInfo>,
+}
+
+/// The bytes by which the names and descriptions of a library's functions exceed its code, which can compute them.
+pub(crate) fn generated_bytes(program: &Program, functions: &[FunctionInfo]) -> usize {
+    // The index of functions has a copy of each name.
+    let bytes = |one: &FunctionInfo| 2 * one.name.len() + one.description.as_ref().map_or(0, Vec::len);
+    functions.iter().map(bytes).sum::<usize>().saturating_sub(program.text().len())
 }
 
 impl Libraries {
@@ -107,6 +117,7 @@ impl Libraries {
             self.functions.insert(function.name.to_ascii_lowercase(), info.name.clone());
         }
         self.text_bytes += program.text().len();
+        self.generated_bytes += generated_bytes(&program, &info.functions);
         self.by_name.insert(info.name, Library { program, functions: info.functions });
         Ok(())
     }
@@ -114,6 +125,7 @@ impl Libraries {
     pub(crate) fn remove(&mut self, name: &str) -> bool {
         let Some(library) = self.by_name.remove(name) else { return false };
         self.text_bytes -= library.program.text().len();
+        self.generated_bytes -= generated_bytes(&library.program, &library.functions);
         for function in &library.functions {
             self.functions.remove(&function.name.to_ascii_lowercase());
         }
@@ -147,10 +159,10 @@ impl DatabaseScripts {
         }
     }
 
-    /// Bytes that count against the memory limit of the database.
-    pub(crate) fn bytes(&self) -> usize {
+    /// Bytes that count against the memory limit of the database. They differ between releases.
+    pub(crate) fn bytes(&self, _: Local) -> usize {
         let frames = self.scripts.len() + self.libraries.function_count();
-        self.script_bytes + self.libraries.text_bytes + frames * FRAME_BYTES
+        self.script_bytes + self.libraries.text_bytes + self.libraries.generated_bytes + frames * FRAME_BYTES
     }
 
     /// The number of scripts and functions.

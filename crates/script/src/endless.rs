@@ -322,6 +322,14 @@ fn a_long_name_in_many_scopes_is_too_complex() {
 }
 
 #[test]
+fn a_refused_search_is_charged_the_whole_limit() {
+    let terms = bounded_terms();
+    let reply = run_with(&terms, "return string.find(('a'):rep(1e5), ('a*'):rep(30) .. 'b')", false);
+    assert!(reply.contains("exceeded its limit"), "{reply}");
+    assert_eq!(crate::last_run_work() / terms.instructions, 1);
+}
+
+#[test]
 fn the_metadata_of_a_library_is_bounded() {
     let load = |functions: u32| {
         let code = format!(
@@ -330,8 +338,7 @@ fn the_metadata_of_a_library_is_bounded() {
         );
         load_library(&Program::library(code.as_bytes()), &bounded_terms()).map(drop)
     };
-    load(5).unwrap();
-    assert!(load(10).unwrap_err().text().contains("names and descriptions"));
+    load(500).unwrap();
     assert!(load(5000).unwrap_err().text().contains("exceeded its limit"));
 }
 

@@ -17,10 +17,6 @@ use crate::{
     work,
 };
 
-/// By how many bytes the names and descriptions of a library's functions may exceed its code, which alone counts against
-/// the quota.
-const METADATA_EXCESS_MAX: usize = 64 << 10;
-
 /// The metadata of a library.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LibraryInfo {
@@ -67,14 +63,6 @@ pub fn load_library(library: &Program, terms: &RunOptions) -> Result<LibraryInfo
     let mut functions = registered.unwrap_or_else(|error| Err(registering(&raise::text_of(&error))))?;
     if functions.is_empty() {
         return Err(ReplyError::LIBRARY_EMPTY);
-    }
-    let bytes = |one: &FunctionInfo| one.name.len() + one.description.as_ref().map_or(0, Vec::len);
-    if work::is_bounded()
-        && functions.iter().map(bytes).sum::<usize>() > library.text().len() + METADATA_EXCESS_MAX
-    {
-        let text =
-            format!("names and descriptions may exceed the code by at most {METADATA_EXCESS_MAX} bytes");
-        return Err(registering(text.as_bytes()));
     }
     functions.sort_by(|one, other| one.name.cmp(&other.name));
     Ok(LibraryInfo { name: head.name, functions })

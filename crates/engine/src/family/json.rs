@@ -30,13 +30,13 @@ fn text(text: &[u8]) -> Result<&str, ReplyError> {
 }
 
 /// Parses a path argument.
-fn path(text: &[u8]) -> Result<Path, ReplyError> {
-    Path::read(self::text(text)?.as_bytes()).map_err(|fault| ReplyError::from_text(fault.text()))
+fn path(meter: &Meter, text: &[u8]) -> Result<Path, ReplyError> {
+    Ok(Path::read(self::text(text)?.as_bytes(), meter)?)
 }
 
 /// Parses an optional path argument. The default is the root, as a legacy path.
-fn path_or_root(text: Option<&[u8]>) -> Result<Path, ReplyError> {
-    text.map_or_else(|| Ok(Path::root()), path)
+fn path_or_root(meter: &Meter, text: Option<&[u8]>) -> Result<Path, ReplyError> {
+    text.map_or_else(|| Ok(Path::root()), |text| path(meter, text))
 }
 
 /// Parses a JSON argument. Syntax errors have no error code prefix.

@@ -22,12 +22,16 @@ const BYTES_PER_UNIT: usize = 32;
 /// The limit of the work to parse the paths of a schema or a query. It also bounds the memory of their regular expressions.
 const PARSE_WORK_MAX: u64 = 2_000_000;
 
+fn parse_meter() -> Meter {
+    super::view::meter(PARSE_WORK_MAX, usize::MAX)
+}
+
 /// The units of work to parse JSON paths.
 ///
 /// # Errors
 /// If those exceed the limit.
 fn price_json_paths<'p>(paths: impl Iterator<Item = &'p [u8]>) -> Result<u64, ReplyError> {
-    let meter = super::view::meter(PARSE_WORK_MAX, usize::MAX);
+    let meter = parse_meter();
     // The first byte must not make a path pass for a value, which has no regular expressions.
     let paths: Vec<Vec<u8>> = paths.map(|path| [b"$", path].concat()).collect();
     let paid = pay_json_texts(&meter, paths.iter().map(Vec::as_slice));
@@ -38,8 +42,13 @@ fn price_json_paths<'p>(paths: impl Iterator<Item = &'p [u8]>) -> Result<u64, Re
 /// If a text is no JSON path, or they are too complex together.
 pub fn check_json_paths(paths: &[&[u8]]) -> Result<(), ReplyError> {
     price_json_paths(paths.iter().copied())?;
-    let invalid = paths.iter().find(|path| Path::read(path).is_err());
-    invalid.map_or(Ok(()), |path| Err(ReplyError::from_bytes([b"Invalid JSONPath '", *path, b"'"].concat())))
+    let meter = parse_meter();
+    for path in paths {
+        if Path::read_if_valid(path, &meter)?.is_none() {
+            return Err(ReplyError::from_bytes([b"Invalid JSONPath '", *path, b"'"].concat()));
+        }
+    }
+    Ok(())
 }
 
 /// Columns with their parsed paths. A malformed path matches nothing.
@@ -139,7 +148,11 @@ impl Projection {
             pay(price_json_paths(columns.iter().map(|column| &column.path[..]))?)?;
         }
         let parsed = |column: Column| {
-            let path = if document_type == DocumentType::Json { Path::read(&column.path).ok() } else { None };
+            let path = if document_type == DocumentType::Json {
+                Path::read(&column.path, &parse_meter()).ok()
+            } else {
+                None
+            };
             (column, path)
         };
         Ok(Projection { document_type, columns: columns.into_iter().map(parsed).collect() })

@@ -6,7 +6,7 @@ use meridian_topology::DatabaseId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{DB_COUNT, Database, Fill, Keyspace, Store, StoreContext};
-use crate::{local::Local, scripts::DatabaseScripts};
+use crate::local::Local;
 
 /// The size of one or more databases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -25,7 +25,7 @@ impl Size {
         let expiries = &shared.expiries;
         // The default database has no limit of its own, and the node's `maxmemory` counts only its keys and indexes.
         if database.id != DatabaseId::DEFAULT.0 {
-            let scripts = shared.scripts.of(database.id).map_or(0, DatabaseScripts::bytes);
+            let scripts = shared.scripts.of(database.id).map_or(0, |scripts| scripts.bytes(local));
             size.bytes = scripts + shared.answers.bytes_of(database.id) + database.user_bytes;
         }
         size.bytes +=

@@ -38,6 +38,32 @@ fn is_limit(reply: &str) -> bool {
 }
 
 #[test]
+fn an_oversized_regular_expression_is_an_error_also_where_invalid_paths_are_ignored() {
+    let mut engine = engine();
+    for command in ["JSON.GET json", "JSON.GET json $[0]", "JSON.MGET json", "JSON.DEL json"] {
+        let reply = run(&mut engine, 2, &format!(r#"{command} $[?(@=~"\\w{{999}}")]"#));
+        assert_eq!(reply, "-ERR regular expression is too large\r\n", "{command}");
+    }
+    run(&mut engine, 2, r#"JSON.SET j $ [{"t":"a","p":"a"}]"#);
+    let reply = run(&mut engine, 2, r#"JSON.MSET j $[0].p "t{99999}" j $[?(@.t=~@.p)].t "b""#);
+    assert_eq!(reply, "-ERR regular expression is too large\r\n");
+    assert_eq!(run(&mut engine, 2, "JSON.GET j [0].p"), "$3\r\n\"a\"\r\n");
+}
+
+#[test]
+fn the_computed_descriptions_of_a_library_count_against_the_quota() {
+    let code = b"#!lua name=a\nredis.register_function{function_name = 'f', callback = function() end, \
+                 description = ('x'):rep(1e6)}";
+    let bytes = |engine: &Engine| engine.database_size(DatabaseId(1)).bytes;
+    let mut engine = Engine::new(7);
+    apply(&mut engine, &entry(1, 1, 1, &[call(&[b"FUNCTION", b"LOAD", code])]));
+    assert_eq!(bytes(&engine) / 10_000, 100);
+    assert_eq!(bytes(&restored(&mut engine)) / 10_000, 100);
+    apply(&mut engine, &entry(1, 1, 1, &[call(&words("FUNCTION DELETE a"))]));
+    assert_eq!(bytes(&engine) / 10_000, 0);
+}
+
+#[test]
 fn amplifiers_are_refused_before_they_change_anything() {
     let mut engine = engine();
     for line in [

@@ -11,7 +11,7 @@ use meridian_engine::{
     SlotMoveReply,
     entry::{Builder, Header, SectionHead},
 };
-use meridian_topology::{DatabaseId, ShardId, SlotMap, SlotRange, all_slots, have_slot, slot_of};
+use meridian_topology::{DatabaseId, Feature, ShardId, SlotMap, SlotRange, all_slots, have_slot, slot_of};
 use proptest::prelude::*;
 
 mod merging;
@@ -109,6 +109,19 @@ fn halves() -> [SlotRange; 2] {
     let halves = [0, 1].map(|half| SlotMap::spread(&SHARDS).ranges()[half].0);
     assert!(have_slot(&halves[..1], slot_of(b"b")) && have_slot(&halves[1..], slot_of(b"a")));
     halves
+}
+
+#[test]
+fn a_path_of_format_5_is_replayed_beyond_the_limits_of_format_6() {
+    let mut shard = Shard::new();
+    let calls = calls(r#"JSON.SET j $ [1,2,"a"];JSON.DEL j $[?(@==1||@=~"t{99999}")]"#);
+    let mut builder = Builder::with_format(Feature::Archive.format(), Header { time_ms: 1, seed: 1 });
+    builder.section(SectionHead { database: SHOP, count: 2, ..SectionHead::default() }, &calls.concat());
+    let applied = apply(&mut shard.engine, &builder.finish());
+    let mut replay = replay_until(2);
+    replay.apply(SHARDS[0], &applied.changes[0]).unwrap();
+    let Some(RdbItem::Key { payload, .. }) = replay.items(2).last() else { panic!("no key") };
+    assert!(String::from_utf8_lossy(&payload).contains(r#"[2,"a"]"#), "{}", payload.escape_ascii());
 }
 
 #[test]

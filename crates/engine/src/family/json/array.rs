@@ -36,7 +36,7 @@ fn insert(
 ) -> Outcome {
     let values = texts.iter().map(value).collect::<Result<Vec<Json>, ReplyError>>()?;
     let key = writer.key(&args[0]);
-    let path = path(&args[1])?;
+    let path = path(writer.meter(), &args[1])?;
     let depth = values.iter().map(Json::depth).max().unwrap_or(0);
     let position = |length: usize| match index {
         None => Some(length),
@@ -86,7 +86,7 @@ pub(crate) fn arrpop(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
         }
         _ => (JsonFormat::Text, args.from(1)),
     };
-    let path = path_or_root(rest.get(0))?;
+    let path = path_or_root(writer.meter(), rest.get(0))?;
     if path.is_legacy() && format != JsonFormat::Text {
         return Err(ReplyError::JSON_FORMAT_OF_LEGACY);
     }
@@ -131,7 +131,7 @@ pub(crate) fn arrtrim(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     let start = integer(&args[2])?;
     let stop = integer(&args[3])?;
     let key = writer.key(&args[0]);
-    let path = path(&args[1])?;
+    let path = path(writer.meter(), &args[1])?;
     let meter = writer.meter();
     let lengths = change_each(
         writer,
@@ -167,7 +167,7 @@ pub(crate) fn arrindex(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWri
     let start = args.get(3).map_or(Ok(0), integer)?;
     let stop = args.get(4).map_or(Ok(0), integer)?;
     let wanted = operand(&args[2])?;
-    let path = path(&args[1])?;
+    let path = path(reader.meter(), &args[1])?;
     let place = |value: &Json| match value {
         Json::Array(elements) => Some(index_of(elements, &wanted, start, stop)),
         _ => None,

@@ -14,7 +14,7 @@ use crate::{
 
 pub(crate) fn del(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let key = writer.key(&args[0]);
-    let path = path_or_root(args.get(1))?;
+    let path = path_or_root(writer.meter(), args.get(1))?;
     let meter = writer.meter();
     let Some(document) = super::document(writer, key)? else {
         reply.integer(0);
@@ -68,7 +68,7 @@ fn remove_all(document: &mut Document, locations: &[Location]) -> usize {
 
 pub(crate) fn clear(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let key = writer.key(&args[0]);
-    let path = path_or_root(args.get(1))?;
+    let path = path_or_root(writer.meter(), args.get(1))?;
     let locations = locations(writer, key, &path)?;
     // Values nested in a container that was already cleared are not counted.
     let cleared = writer.change_if::<Document, _>(key, |document, _| {
@@ -85,7 +85,7 @@ pub(crate) fn clear(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
 
 pub(crate) fn toggle(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let key = writer.key(&args[0]);
-    let path = path(&args[1])?;
+    let path = path(writer.meter(), &args[1])?;
     let toggled = change_each(writer, key, &path, |_, _| Ok(()), |document, at| document.toggle(at))?;
     if toggled.iter().any(Option::is_some) {
         writer.event(EventClass::Module, "json.toggle", key);
@@ -103,7 +103,7 @@ pub(crate) fn toggle(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
 pub(crate) fn strappend(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let (path, text) = if args.len() == 2 { (None, &args[1]) } else { (args.get(1), &args[2]) };
     let key = writer.key(&args[0]);
-    let path = path_or_root(path)?;
+    let path = path_or_root(writer.meter(), path)?;
     // The argument is parsed only if the path selects a string to append to.
     let tail = if selects(writer, key, &path, |value| matches!(value, Json::Text(_)))? {
         match operand(text)? {

@@ -116,7 +116,7 @@ pub(crate) fn get(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'
     match request.paths.as_slice() {
         [] => document.root().write(&mut text, &request.layout, 0),
         [sent] => {
-            let path = path(sent.as_bytes())?;
+            let path = path(meter, sent.as_bytes())?;
             write_selected(
                 select(meter, document, &path)?,
                 path.text(),
@@ -141,7 +141,7 @@ fn write_paths(meter: &Meter, document: &Document, request: &Request<'_>, out: &
     let mut texts = BTreeMap::new();
     let mut bytes = 0;
     for sent in &request.paths {
-        let Ok(path) = Path::read(sent.as_bytes()) else { continue };
+        let Some(path) = Path::read_if_valid(sent.as_bytes(), meter)? else { continue };
         let mut text = Vec::new();
         write_selected(select(meter, document, &path)?, sent, legacy, &request.layout, 1, &mut text)?;
         bytes += text.len();
@@ -162,8 +162,10 @@ fn write_expanded(
     reply: &mut ReplyWriter<'_>,
 ) -> Outcome {
     let paths = match request.paths.as_slice() {
-        [] => vec![path_or_root(None)?],
-        sent => sent.iter().map(|sent| path(sent.as_bytes())).collect::<Result<Vec<Path>, ReplyError>>()?,
+        [] => vec![path_or_root(meter, None)?],
+        sent => {
+            sent.iter().map(|sent| path(meter, sent.as_bytes())).collect::<Result<Vec<Path>, ReplyError>>()?
+        }
     };
     let all = paths.iter().map(|path| select(meter, document, path)).collect::<Result<Vec<_>, _>>()?;
     reply.array(all.len());
@@ -221,7 +223,7 @@ fn write_selected(
 pub(crate) fn mget(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let Some((last, keys)) = args.as_slice().split_last() else { return Ok(()) };
     // An invalid path is not an error: it gives null for every key.
-    let path = path(last).ok();
+    let path = Path::read_if_valid(last, reader.meter())?;
     reply.array(keys.len());
     for key in keys {
         if reply.is_over() {
@@ -244,7 +246,7 @@ pub(crate) fn mget(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
 }
 
 pub(crate) fn resp(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let path = path_or_root(args.get(1))?;
+    let path = path_or_root(reader.meter(), args.get(1))?;
     match find(reader, &args[0], &path)? {
         PathMatches::NoKey => reply.null(),
         PathMatches::First(None) => return Err(ReplyError::json_no_path(path.text())),
@@ -300,7 +302,7 @@ pub(super) fn write_double(value: f64, reply: &mut ReplyWriter<'_>) {
 }
 
 pub(crate) fn type_of(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let path = path_or_root(args.get(1))?;
+    let path = path_or_root(reader.meter(), args.get(1))?;
     let found = find(reader, &args[0], &path)?;
     // RESP3 wraps the RESP2 reply in an extra array.
     if reply.protocol() == Protocol::Resp3 {

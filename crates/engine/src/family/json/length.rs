@@ -17,7 +17,7 @@ pub(crate) fn strlen(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrite
         Json::Text(text) => Some(text.len() as i64),
         _ => None,
     };
-    let path = path_or_root(args.get(1))?;
+    let path = path_or_root(reader.meter(), args.get(1))?;
     match find(reader, &args[0], &path)? {
         PathMatches::NoKey if path.is_legacy() => reply.null(),
         PathMatches::NoKey => return Err(ReplyError::JSON_NO_KEY),
@@ -36,7 +36,7 @@ pub(crate) fn arrlen(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWrite
         Json::Array(elements) => Some(elements.len() as i64),
         _ => None,
     };
-    let path = path_or_root(args.get(1))?;
+    let path = path_or_root(reader.meter(), args.get(1))?;
     match find(reader, &args[0], &path)? {
         PathMatches::NoKey if path.is_legacy() => reply.null(),
         PathMatches::NoKey => return Err(ReplyError::JSON_NO_KEY),
@@ -97,7 +97,7 @@ fn of_objects(
     refusals: Refusals,
     write: fn(&Object, &mut ReplyWriter<'_>),
 ) -> Outcome {
-    let path = path_or_root(args.get(1))?;
+    let path = path_or_root(reader.meter(), args.get(1))?;
     match find(reader, &args[0], &path)? {
         PathMatches::NoKey if path.is_legacy() => reply.null(),
         PathMatches::NoKey => return Err((refusals.no_key)(&path)),
@@ -124,7 +124,7 @@ pub(crate) fn memory(
     args: Args<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> Outcome {
-    let path = path_or_root(args.get(1))?;
+    let path = path_or_root(reader.meter(), args.get(1))?;
     let size = |value: &Json| value.footprint().bytes(local) as i64;
     let found = find(reader, &args[0], &path)?;
     super::pay_walks(reader.meter(), found.values())?;

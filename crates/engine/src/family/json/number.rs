@@ -30,7 +30,7 @@ fn compute(
     event: &'static str,
 ) -> Outcome {
     let key = writer.key(&args[0]);
-    let path = path(&args[1])?;
+    let path = path(writer.meter(), &args[1])?;
     // The operand is parsed only if the path selects a number.
     let operand = if selects(writer, key, &path, |value| value.number().is_some())? {
         operand(&args[2])?

@@ -11,7 +11,10 @@ use crate::{
     effect::EventClass,
     family::Outcome,
     keyspace::{Key, Writer},
-    value::json::{Document, Json, Location, path::Last},
+    value::json::{
+        Document, Json, Location,
+        path::{Last, Path},
+    },
 };
 
 /// The NX or XX condition of JSON.SET.
@@ -64,7 +67,7 @@ fn target(
             _ => Err(ReplyError::JSON_NOT_AT_ROOT),
         };
     };
-    let path = &self::path(path)?;
+    let path = &self::path(meter, path)?;
     if path.is_root() {
         return Ok(if condition == JsonSetCondition::Absent { Target::Nowhere } else { Target::Root });
     }
@@ -169,10 +172,10 @@ struct Triplet<'a> {
 }
 
 impl Triplet<'_> {
-    /// The target after the earlier triplets. Fails only for the budget.
+    /// The target after the earlier triplets. Fails only for the budget and, from format 6 on, for the limits of a path.
     fn target(&self, meter: &Meter, document: Option<&Document>) -> Result<Target, ReplyError> {
         match target(meter, document, self.path, &self.value, JsonSetCondition::Always) {
-            Err(error) if meter.left() == 0 => Err(error),
+            Err(error) if meter.left() == 0 || meter.is_metering() && Path::is_limit(&error) => Err(error),
             target => Ok(target.unwrap_or(Target::Nowhere)),
         }
     }
@@ -194,7 +197,7 @@ fn rehearse(writer: &mut Writer<'_>, triplets: &[Triplet<'_>]) -> Outcome {
     let mut seen = BTreeSet::new();
     let mut copies: BTreeMap<&[u8], Option<Document>> = BTreeMap::new();
     for Triplet { key, path: text, .. } in triplets {
-        let is_dynamic = || path(text).is_ok_and(|path| path.last().is_none());
+        let is_dynamic = || path(meter, text).is_ok_and(|path| path.last().is_none());
         if !seen.insert(key.bytes) && !copies.contains_key(key.bytes) && is_dynamic() {
             let document = super::document(writer, *key)?;
             let amount = document.map(|document| document.root().amount()).unwrap_or_default();

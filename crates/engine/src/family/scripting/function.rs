@@ -15,7 +15,7 @@ use crate::{
     family::Outcome,
     keyspace::{Reader, Writer},
     local::Local,
-    scripts::{Libraries, Library, Loadable},
+    scripts::{Libraries, Library, Loadable, generated_bytes},
 };
 
 /// The instruction limit for a library's code while it registers its functions. `LOAD_BYTES` is the memory limit.
@@ -90,7 +90,11 @@ fn prepare(
     let program = compile(loader.meter, text, Program::library)?;
     let info = load_library(&program, &loader.terms);
     loader.meter.note(last_run_work());
-    Ok(PreparedLibrary { name: head.name, program, info: info? })
+    let info = info?;
+    if loader.meter.is_metering() {
+        loader.meter.grow(generated_bytes(&program, &info.functions))?;
+    }
+    Ok(PreparedLibrary { name: head.name, program, info })
 }
 
 pub(crate) fn delete(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {

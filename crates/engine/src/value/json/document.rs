@@ -361,7 +361,7 @@ mod tests {
         ) {
             let mut document = Document::new(parse(text.as_bytes()).expect("a JSON text"));
             let other = parse(other.as_bytes()).expect("a JSON text");
-            let everything = Path::read(b"$..*").expect("a path");
+            let everything = Path::read(b"$..*", &crate::budget::Meter::unlimited()).expect("a path");
             for (step, which) in steps {
                 let locations = everything.locations(document.root(), &crate::budget::Meter::unlimited()).expect("few");
                 let Some(at) = locations.get(which % locations.len().max(1)) else { break };

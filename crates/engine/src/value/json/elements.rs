@@ -98,7 +98,7 @@ mod tests {
     /// Reads and changes the matches of a path, and describes all that replicas must agree on.
     fn apply(document: &mut Document, path: &str, change: u8) -> String {
         let meter = Meter::unlimited();
-        let path = Path::read(path.as_bytes()).expect("a path");
+        let path = Path::read(path.as_bytes(), &meter).expect("a path");
         let outcome = tally::aside(|| {
             let describe = |one: Cow<'_, Json>| (one.text(), one.weight(), one.depth(), one.amount().bytes);
             let read: Vec<_> =

@@ -22,6 +22,12 @@ use crate::budget::Meter;
 /// The maximum nesting depth of brackets, parentheses and filters.
 const NESTING_MAX: usize = 64;
 
+/// Whether an oversized path or regular expression is an error: in a client's command from format 6 on. The replay of an
+/// archive has no budget, and must accept the paths of every format. Within the limits, all formats select the same values.
+fn is_limited(meter: &Meter) -> bool {
+    meter.is_metering() && meter.is_enforced()
+}
+
 /// A parsed path.
 #[derive(Debug)]
 pub(crate) struct Path {
@@ -59,9 +65,11 @@ pub(crate) enum Last<'p> {
 }
 
 impl Path {
-    /// Parses a path in either syntax.
-    pub(crate) fn read(text: &[u8]) -> Result<Path, PathFault> {
-        let Ok(text) = std::str::from_utf8(text) else { return Err(PathFault::not_utf8()) };
+    /// Parses a path in either syntax. Its size has limits if [`is_limited`].
+    pub(crate) fn read(text: &[u8], meter: &Meter) -> Result<Path, PathFault> {
+        let Ok(text) = std::str::from_utf8(text) else {
+            return Err(PathFault::Syntax { position: 0, expected: "UTF-8" });
+        };
         let legacy = Path::is_legacy_text(text);
         let full = match text.as_bytes() {
             _ if !legacy => text.to_owned(),
@@ -69,8 +77,24 @@ impl Path {
             [b'.', ..] => format!("${text}"),
             _ => format!("$.{text}"),
         };
-        let steps = parse::path(&full)?;
+        let steps = parse::path(&full, meter)?;
         Ok(Path { steps, legacy, text: full })
+    }
+
+    /// Like [`Path::read`], for commands that ignore a path with a syntax error.
+    ///
+    /// # Errors
+    /// If the path exceeds a limit.
+    pub(crate) fn read_if_valid(text: &[u8], meter: &Meter) -> Result<Option<Path>, PathFault> {
+        match Path::read(text, meter) {
+            Err(PathFault::Syntax { .. }) => Ok(None),
+            read => read.map(Some),
+        }
+    }
+
+    /// Whether an evaluation has failed at a limit, so that its matches are unknown.
+    pub(crate) fn is_limit(error: &ReplyError) -> bool {
+        *error == ReplyError::JSON_TOO_MUCH || *error == PathFault::PatternTooLarge.into()
     }
 
     /// Whether `text` is parsed as a legacy path.

@@ -127,6 +127,7 @@ pub(crate) const WELL_FORMED: &[&str] = &[
     "JSON.ARRPOP j $.a",
     "JSON.ARRTRIM j $.a 0 2",
     "JSON.DEL j $.a[0]",
+    "JSON.DEL j $[?(@=~\"t{99999}\")]",
     "ARSET ar 0 a b 3 4.5",
     "ARMSET ar 5 x 4100 y 99999999 z",
     "ARINSERT ar a 20.5",

@@ -5,9 +5,12 @@ use std::{borrow::Cow, cmp::Ordering};
 use meridian_command::ReplyError;
 use regex::{Regex, RegexBuilder};
 
-use super::{PathStep, evaluate::Walk};
+use super::{PathFault, PathStep, evaluate::Walk, is_limited};
 use crate::{
-    budget::cost::{regex_width, regex_work},
+    budget::{
+        Meter,
+        cost::{regex_width, regex_work},
+    },
     value::json::Json,
 };
 
@@ -55,13 +58,19 @@ pub(super) enum Operand {
     Pattern(Option<Regex>),
 }
 
-/// Compiles a regular expression. Returns `None` if it is invalid or exceeds the size limit.
-pub(super) fn pattern(text: &str) -> Option<Regex> {
+/// Compiles a regular expression. Returns `None` if it is invalid.
+///
+/// # Errors
+/// If it is too large. Unless [`is_limited`], only its compiled size has a limit, beyond which it counts as invalid.
+pub(super) fn pattern(text: &str, meter: &Meter) -> Result<Option<Regex>, PathFault> {
     let classes = text.as_bytes().windows(2).filter(|pair| pair[0] == b'\\' && b"wWdDpP".contains(&pair[1]));
-    if text.len() > PATTERN_LENGTH_MAX || classes.count() > CLASSES_MAX {
-        return None;
+    if is_limited(meter) && (text.len() > PATTERN_LENGTH_MAX || classes.count() > CLASSES_MAX) {
+        return Err(PathFault::PatternTooLarge);
     }
-    RegexBuilder::new(text).size_limit(PATTERN_BYTES_MAX).dfa_size_limit(PATTERN_BYTES_MAX).build().ok()
+    match RegexBuilder::new(text).size_limit(PATTERN_BYTES_MAX).dfa_size_limit(PATTERN_BYTES_MAX).build() {
+        Err(regex::Error::CompiledTooBig(_)) if is_limited(meter) => Err(PathFault::PatternTooLarge),
+        compiled => Ok(compiled.ok()),
+    }
 }
 
 impl Filter {
@@ -106,7 +115,7 @@ impl Filter {
                     walk.visit(PATTERN_VISITS)?;
                     let Json::Text(source) = &*source else { continue };
                     walk.meter.spend(regex_work(source.as_bytes()))?;
-                    if let Some(pattern) = pattern(source)
+                    if let Some(pattern) = pattern(source, walk.meter)?
                         && any_match(walk, &pattern, &texts)?
                     {
                         return Ok(true);

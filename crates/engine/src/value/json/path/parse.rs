@@ -1,26 +1,36 @@
 //! The parser for JSON paths in `$` syntax.
 
+use meridian_command::ReplyError;
+
 use super::{
     NESTING_MAX, PathStep, Selector,
     filter::{Filter, FilterOperator, Operand, pattern},
+    is_limited,
 };
-use crate::value::json::Json;
+use crate::{budget::Meter, value::json::Json};
 
-/// A syntax error in a path: its position, and the input that was expected there.
+/// The reason why a path is rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct PathFault {
-    position: usize,
-    expected: &'static str,
+pub(crate) enum PathFault {
+    /// The position of a syntax error, and the input that was expected there.
+    Syntax {
+        position: usize,
+        expected: &'static str,
+    },
+    TooLong,
+    PatternTooLarge,
 }
 
-impl PathFault {
-    pub(super) fn not_utf8() -> PathFault {
-        PathFault { position: 0, expected: "UTF-8" }
-    }
-
-    /// The error message, worded as in RedisJSON.
-    pub(crate) fn text(&self) -> String {
-        format!("Error occurred on position {}, expected {}", self.position, self.expected)
+impl From<PathFault> for ReplyError {
+    fn from(fault: PathFault) -> ReplyError {
+        match fault {
+            // Worded as in RedisJSON.
+            PathFault::Syntax { position, expected } => {
+                ReplyError::from_text(format!("Error occurred on position {position}, expected {expected}"))
+            }
+            PathFault::TooLong => ReplyError::new("ERR JSON path is too long"),
+            PathFault::PatternTooLarge => ReplyError::new("ERR regular expression is too large"),
+        }
     }
 }
 
@@ -28,11 +38,12 @@ impl PathFault {
 const OPERATORS_MAX: usize = 500_000;
 
 /// Parses a complete path that begins with `$`.
-pub(super) fn path(text: &str) -> Result<Vec<PathStep>, PathFault> {
-    if let Some(position) = memchr::memchr3_iter(b'.', b'|', b'&', text.as_bytes()).nth(OPERATORS_MAX) {
-        return Err(PathFault { position, expected: "a shorter path" });
+pub(super) fn path(text: &str, meter: &Meter) -> Result<Vec<PathStep>, PathFault> {
+    let mut operators = memchr::memchr3_iter(b'.', b'|', b'&', text.as_bytes());
+    if is_limited(meter) && operators.nth(OPERATORS_MAX).is_some() {
+        return Err(PathFault::TooLong);
     }
-    let mut reader = PathParser { text, at: 0, nesting: 0 };
+    let mut reader = PathParser { text, meter, at: 0, nesting: 0 };
     reader.expect("$", "'$'")?;
     let steps = reader.steps()?;
     if reader.rest().is_empty() { Ok(steps) } else { reader.fault("'.' or '['") }
@@ -40,6 +51,7 @@ pub(super) fn path(text: &str) -> Result<Vec<PathStep>, PathFault> {
 
 struct PathParser<'t> {
     text: &'t str,
+    meter: &'t Meter,
     at: usize,
     nesting: usize,
 }
@@ -50,7 +62,7 @@ impl<'t> PathParser<'t> {
     }
 
     fn fault<T>(&self, expected: &'static str) -> Result<T, PathFault> {
-        Err(PathFault { position: self.at, expected })
+        Err(PathFault::Syntax { position: self.at, expected })
     }
 
     fn take(&mut self, token: &str) -> bool {
@@ -278,7 +290,7 @@ impl<'t> PathParser<'t> {
         if self.take("=~") {
             self.spaces();
             let right = match self.operand()? {
-                Operand::Literal(Json::Text(text)) => Operand::Pattern(pattern(&text)),
+                Operand::Literal(Json::Text(text)) => Operand::Pattern(pattern(&text, self.meter)?),
                 operand => operand,
             };
             return Ok(Filter::Matches(left, right));

@@ -1,10 +1,14 @@
 //! Tests of JSON path parsing and evaluation. Most cases come from Goessner's JSONPath article and the RedisJSON
 //! documentation.
 
+use meridian_topology::Feature;
 use proptest::prelude::*;
 
 use super::*;
-use crate::{budget::Meter, value::json::parse};
+use crate::{
+    budget::{CommandLimits, Meter},
+    value::json::parse,
+};
 
 const STORE: &str = r#"{"store":{"book":[
     {"category":"reference","author":"Nigel Rees","title":"Sayings of the Century","price":8.95},
@@ -15,7 +19,7 @@ const STORE: &str = r#"{"store":{"book":[
 
 fn found(document: &str, path: &str) -> String {
     let document = parse(document.as_bytes()).expect("a JSON text");
-    let path = Path::read(path.as_bytes()).expect("a path");
+    let path = read(path.as_bytes()).expect("a path");
     let meter = Meter::unlimited();
     let values = path.values(&document, &meter).expect("few");
     let texts: Vec<String> =
@@ -23,14 +27,32 @@ fn found(document: &str, path: &str) -> String {
     texts.join(" ")
 }
 
+fn read(text: &[u8]) -> Result<Path, ReplyError> {
+    Ok(Path::read(text, &Meter::unlimited())?)
+}
+
 #[test]
-fn paths_and_patterns_are_limited_before_they_are_parsed() {
-    let fault = Path::read(format!("${}", ".a".repeat(500_001)).as_bytes()).unwrap_err();
-    assert_eq!(fault.text(), "Error occurred on position 1000001, expected a shorter path");
-    // These would compile to almost nothing.
-    assert!(filter::pattern(&r"\w{0}".repeat(4096)).is_some());
-    assert!(filter::pattern(&r"\w{0}".repeat(4097)).is_none());
-    assert!(filter::pattern(&format!("(?x){}", " ".repeat(300_000))).is_none());
+fn paths_and_patterns_are_limited_from_format_6_on() {
+    let limits = CommandLimits { work: 1 << 40, ..CommandLimits::NONE };
+    let released = Meter::new(Feature::Budgets.format(), limits, None);
+    let newest = Meter::new(Feature::MeteredData.format(), limits, None);
+    let long = format!("${}", ".a".repeat(500_001));
+    assert_eq!(Path::read_if_valid(long.as_bytes(), &newest).unwrap_err(), PathFault::TooLong);
+    Path::read(long.as_bytes(), &released).unwrap();
+
+    assert!(filter::pattern(&r"\d{0}".repeat(4096), &newest).unwrap().is_some());
+    let spaces = format!("(?x){}", " ".repeat(300_000));
+    for (pattern, matched) in [(r"\\d{0}".repeat(4097), 1), (spaces, 1), (r"\\w{0,999}".to_owned(), 0)] {
+        let document = parse(format!(r#"[{{"text":"a","pattern":"{pattern}"}}]"#).as_bytes()).unwrap();
+        for operand in [&format!("\"{pattern}\""), "@.pattern"] {
+            let matches = |meter: &Meter| {
+                let path = Path::read(format!("$[?(@.text =~ {operand})]").as_bytes(), meter)?;
+                path.values(&document, meter).map(|values| values.len())
+            };
+            assert_eq!(matches(&released), Ok(matched), "{operand:.20}");
+            assert_eq!(matches(&newest), Err(PathFault::PatternTooLarge.into()), "{operand:.20}");
+        }
+    }
 }
 
 #[test]
@@ -101,7 +123,7 @@ fn a_legacy_path_is_known_by_its_beginning() {
         ("..a", true, "$..a"),
         ("$a", true, "$.$a"),
     ] {
-        let path = Path::read(text.as_bytes()).expect("a path");
+        let path = read(text.as_bytes()).expect("a path");
         assert_eq!((path.is_legacy(), path.text()), (legacy, full), "{text}");
     }
 }
@@ -133,13 +155,13 @@ fn invalid_paths_are_refused() {
         "$[?(@.a = 1)]",
         "$[\"\\u12\"]",
     ] {
-        assert!(Path::read(text.as_bytes()).is_err(), "{text}");
+        assert!(read(text.as_bytes()).is_err(), "{text}");
     }
-    assert!(Path::read(b"$.\xff").is_err());
-    assert!(Path::read(("$".to_owned() + &"[?(@".repeat(1000)).as_bytes()).is_err());
-    assert!(Path::read(format!("$[?({}@.a)]", "!".repeat(1000)).as_bytes()).is_err());
-    assert!(Path::read(("$[?".to_owned() + &"(".repeat(100_000)).as_bytes()).is_err());
-    let fault = Path::read(b"$.a.[?").expect_err("no path");
+    assert!(read(b"$.\xff").is_err());
+    assert!(read(("$".to_owned() + &"[?(@".repeat(1000)).as_bytes()).is_err());
+    assert!(read(format!("$[?({}@.a)]", "!".repeat(1000)).as_bytes()).is_err());
+    assert!(read(("$[?".to_owned() + &"(".repeat(100_000)).as_bytes()).is_err());
+    let fault = read(b"$.a.[?").expect_err("no path");
     assert!(fault.text().starts_with("Error occurred on position 6, expected "), "{}", fault.text());
 }
 
@@ -147,9 +169,9 @@ fn invalid_paths_are_refused() {
 fn a_walk_that_looks_at_too_much_ends() {
     let document = "[".repeat(120) + &"]".repeat(120);
     let document = parse(document.as_bytes()).expect("a JSON text");
-    let path = Path::read(b"$..*").expect("a path");
+    let path = read(b"$..*").expect("a path");
     assert_eq!(path.values(&document, &Meter::unlimited()).expect("few").len(), 119);
-    let path = Path::read(("$".to_owned() + &"..[0]".repeat(30)).as_bytes()).expect("a path");
+    let path = read(("$".to_owned() + &"..[0]".repeat(30)).as_bytes()).expect("a path");
     assert!(path.values(&document, &Meter::unlimited()).is_err());
     assert!(path.locations(&document, &Meter::unlimited()).is_err());
 }
@@ -166,7 +188,7 @@ fn the_last_step_of_a_static_path_is_known() {
         ("$[0:1].a", None),
         ("$[?(@.a)].b", None),
     ] {
-        assert_eq!(Path::read(path.as_bytes()).expect("a path").last(), last, "{path}");
+        assert_eq!(read(path.as_bytes()).expect("a path").last(), last, "{path}");
     }
 }
 
@@ -174,7 +196,7 @@ proptest! {
     #[test]
     fn any_text_is_read_or_refused(text in "[$.\\[\\]*?()@a'\"0-9:,<>=!&|~ -]{0,40}") {
         let document = parse(STORE.as_bytes()).expect("a JSON text");
-        if let Ok(path) = Path::read(text.as_bytes()) {
+        if let Ok(path) = read(text.as_bytes()) {
             let meter = Meter::unlimited();
             let values = path.values(&document, &meter);
             let mut copy = document.clone();
@@ -189,7 +211,7 @@ proptest! {
     fn locations_lead_to_the_values(which in 0_usize..6) {
         let path = ["$..*", "$..price", "$..book[*]", "$.store.book[1:3]", "$..[?(@.price)]", "$"][which];
         let document = parse(STORE.as_bytes()).expect("a JSON text");
-        let path = Path::read(path.as_bytes()).expect("a path");
+        let path = read(path.as_bytes()).expect("a path");
         let values: Vec<Json> =
             path.values(&document, &Meter::unlimited()).expect("few").into_iter().map(Cow::into_owned).collect();
         let mut copy = document.clone();
