@@ -159,10 +159,16 @@ impl DatabaseScripts {
         }
     }
 
-    /// Bytes that count against the memory limit of the database. They differ between releases.
-    pub(crate) fn bytes(&self, _: Local) -> usize {
+    /// Bytes that count against the memory limit of the database.
+    pub(crate) fn bytes(&self) -> usize {
         let frames = self.scripts.len() + self.libraries.function_count();
-        self.script_bytes + self.libraries.text_bytes + self.libraries.generated_bytes + frames * FRAME_BYTES
+        self.script_bytes + self.libraries.text_bytes + frames * FRAME_BYTES
+    }
+
+    /// Further bytes, which count in the default database too: a short library can compute megabytes. Earlier releases
+    /// do not count them.
+    pub(crate) fn generated_bytes(&self, _: Local) -> usize {
+        self.libraries.generated_bytes
     }
 
     /// The number of scripts and functions.
@@ -322,7 +328,7 @@ impl Scripts {
             stats.libraries += known.libraries.by_name.len();
             stats.functions += known.libraries.function_count();
             stats.script_bytes += known.script_bytes;
-            stats.library_bytes += known.libraries.text_bytes;
+            stats.library_bytes += known.libraries.text_bytes + known.libraries.generated_bytes;
         }
         stats
     }

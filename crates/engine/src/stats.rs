@@ -79,7 +79,7 @@ pub struct ScriptStats {
     pub functions: usize,
     /// Bytes of the scripts' source code.
     pub script_bytes: usize,
-    /// Bytes of the libraries' source code.
+    /// Bytes of the libraries' source code, and of the metadata that they have computed.
     pub library_bytes: usize,
 }
 

@@ -47,7 +47,7 @@ const BACKFILLS_PER_INTERVAL: u32 = 4;
 const IDLE_INTERVALS: u32 = 6;
 /// A leader waits this many intervals for followers to upload the entries that it lacks.
 const HELP_INTERVALS: u32 = 3;
-/// An upload that takes longer is reported as failing. A bucket's own timeout is half a minute longer, so that a
+/// An upload that takes longer is reported as failing. It ends well before the longest wait for a bucket, so that a
 /// move sees a report in one of its attempts.
 const STALL_TIMEOUT: Duration = Duration::from_secs(90);
 /// The report is repeated, because a move believes only a recent one.

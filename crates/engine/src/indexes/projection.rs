@@ -149,13 +149,14 @@ impl Projection {
         }
         let parsed = |column: Column| {
             let path = if document_type == DocumentType::Json {
-                Path::read(&column.path, &parse_meter()).ok()
+                Path::read_if_valid(&column.path, &parse_meter())?
             } else {
                 None
             };
-            (column, path)
+            Ok((column, path))
         };
-        Ok(Projection { document_type, columns: columns.into_iter().map(parsed).collect() })
+        let columns = columns.into_iter().map(parsed).collect::<Result<_, ReplyError>>()?;
+        Ok(Projection { document_type, columns })
     }
 
     /// Copies the columns as of `at_ms`, within the limits of `meter`. `None` for a key of another type.

@@ -6,7 +6,7 @@ use meridian_topology::DatabaseId;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{DB_COUNT, Database, Fill, Keyspace, Store, StoreContext};
-use crate::local::Local;
+use crate::{local::Local, scripts::DatabaseScripts};
 
 /// The size of one or more databases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -23,10 +23,12 @@ impl Size {
     fn of(database: &Database, shared: &StoreContext, local: Local) -> Size {
         let mut size = Size::default();
         let expiries = &shared.expiries;
-        // The default database has no limit of its own, and the node's `maxmemory` counts only its keys and indexes.
+        let scripts = shared.scripts.of(database.id);
+        size.bytes = scripts.map_or(0, |scripts| scripts.generated_bytes(local));
+        // The default database has no limit of its own, and the node's `maxmemory` does not count these parts of it.
         if database.id != DatabaseId::DEFAULT.0 {
-            let scripts = shared.scripts.of(database.id).map_or(0, |scripts| scripts.bytes(local));
-            size.bytes = scripts + shared.answers.bytes_of(database.id) + database.user_bytes;
+            let scripts = scripts.map_or(0, DatabaseScripts::bytes);
+            size.bytes += scripts + shared.answers.bytes_of(database.id) + database.user_bytes;
         }
         size.bytes +=
             shared.catalogs.settle(database.id, database.keyspace(0).map_or(0, Keyspace::keys), local);

@@ -54,13 +54,15 @@ fn an_oversized_regular_expression_is_an_error_also_where_invalid_paths_are_igno
 fn the_computed_descriptions_of_a_library_count_against_the_quota() {
     let code = b"#!lua name=a\nredis.register_function{function_name = 'f', callback = function() end, \
                  description = ('x'):rep(1e6)}";
-    let bytes = |engine: &Engine| engine.database_size(DatabaseId(1)).bytes;
-    let mut engine = Engine::new(7);
-    apply(&mut engine, &entry(1, 1, 1, &[call(&[b"FUNCTION", b"LOAD", code])]));
-    assert_eq!(bytes(&engine) / 10_000, 100);
-    assert_eq!(bytes(&restored(&mut engine)) / 10_000, 100);
-    apply(&mut engine, &entry(1, 1, 1, &[call(&words("FUNCTION DELETE a"))]));
-    assert_eq!(bytes(&engine) / 10_000, 0);
+    for database in [0, 1] {
+        let bytes = |engine: &Engine| engine.database_size(DatabaseId(database)).bytes;
+        let mut engine = Engine::new(7);
+        apply(&mut engine, &entry(1, 1, database, &[call(&[b"FUNCTION", b"LOAD", code])]));
+        assert!((999_000..1_001_000).contains(&bytes(&engine)), "{}", bytes(&engine));
+        assert_eq!(bytes(&restored(&mut engine)), bytes(&engine));
+        apply(&mut engine, &entry(1, 1, database, &[call(&words("FUNCTION DELETE a"))]));
+        assert_eq!(bytes(&engine), 0);
+    }
 }
 
 #[test]

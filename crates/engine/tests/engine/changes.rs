@@ -119,7 +119,7 @@ fn a_path_of_format_5_is_replayed_beyond_the_limits_of_format_6() {
     builder.section(SectionHead { database: SHOP, count: 2, ..SectionHead::default() }, &calls.concat());
     let applied = apply(&mut shard.engine, &builder.finish());
     let mut replay = replay_until(2);
-    replay.apply(SHARDS[0], &applied.changes[0]).unwrap();
+    assert_eq!(replay.apply(SHARDS[0], &applied.changes[0]), Ok(ReplayStep::Done));
     let Some(RdbItem::Key { payload, .. }) = replay.items(2).last() else { panic!("no key") };
     assert!(String::from_utf8_lossy(&payload).contains(r#"[2,"a"]"#), "{}", payload.escape_ascii());
 }

@@ -160,8 +160,16 @@ pub(crate) async fn write(db: &DatabaseState, record: AuditRecord) -> Result<(),
     if turn > Instant::now() {
         tokio::time::sleep_until(turn).await;
     }
-    submit(db, events, synced, frees).await?;
-    if needs_lease { db.confirm_revocations().await } else { Ok(()) }
+    if !needs_lease {
+        return submit(db, events, synced, frees).await;
+    }
+    submit(db, events.clone(), synced, frees).await?;
+    db.confirm_revocations().await.inspect_err(|error| {
+        for event in events.into_iter().filter(|event| event.allowed) {
+            let event = Event { names: Vec::new(), ..event };
+            db.process.audit.conclude(event.ended(Some(error.code().to_owned())));
+        }
+    })
 }
 
 /// Hands the records to the log.
