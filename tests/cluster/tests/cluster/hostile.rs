@@ -186,16 +186,18 @@ fn attack(cluster: &mut Cluster, seed: u64, neighbours: &[Application]) -> Resul
     db(cluster, &["drop", &name, "--yes"]).map(drop)
 }
 
-/// The `command-max-work` with which the slowest script ends after [`BUDGET_TIME`], as the manual advises for slow machines.
+/// The `command-max-work` with which pattern matching ends after [`BUDGET_TIME`], as the manual advises for slow machines.
 fn work_for_this_machine(admin: &mut Client) -> Result<u64> {
     if crate::is_debug_build() {
         return Ok(WORK_MIN);
     }
-    admin.call(&["SCRIPT", "LOAD", calls::SLOWEST_SCRIPT])?;
+    let key = "a".repeat(120_000);
+    admin.call(&["SET", &key, ""])?;
     let began = Instant::now();
-    let refused = admin.call(&["EVAL_RO", calls::SLOWEST_SCRIPT, "0"]);
+    let refused = admin.call(&["KEYS", &format!("*{}b", &key[..key.len() / 2])]);
     let share = BUDGET_TIME.div_duration_f64(began.elapsed());
-    ensure!(format!("{refused:?}").contains(&format!("limit of {WORK_DEFAULT} ")), "{refused:?}");
+    ensure!(format!("{refused:?}").contains(&format!("{WORK_DEFAULT} units")), "{refused:?}");
+    admin.call(&["DEL", &key])?;
     Ok(((WORK_DEFAULT as f64 * share) as u64).clamp(WORK_MIN, WORK_DEFAULT))
 }
 

@@ -40,15 +40,12 @@ const INTEGERS: [&str; 14] = [
 ];
 const FLOATS: [&str; 8] = ["0", "1", "-1", "50", "1e4000", "1e308", "inf", "-inf"];
 const PATHS: [&str; 6] = ["$", "$[*]", "$..*", "$..*..*..*", "$[*,*,*,*,*,*,*,*]", "$[?(@==0)]"];
-/// It takes the most time per unit of work.
-pub(super) const SLOWEST_SCRIPT: &str =
-    "return string.find(string.rep('a', 1e5), string.rep('a*', 30) .. 'b')";
 const SCRIPTS: [&str; 10] = [
     "while true do end",
     "local x = 1.2345678e300 while true do local s = x .. '' end",
     "local text = 'x' while true do text = text .. text end",
     "local all = {} for i = 1, 1e9 do all[i] = {i} end",
-    SLOWEST_SCRIPT,
+    "return string.find(string.rep('a', 1e5), string.rep('a*', 30) .. 'b')",
     "for i = 1, 1e9 do redis.pcall('SETRANGE', '{h}' .. i, 1e7, 'x') end",
     "for i = 1, 1e9 do redis.pcall('PUBLISH', 'news', string.rep('x', 1e6)) end",
     "for i = 1, 1e9 do redis.log(redis.LOG_WARNING, string.rep('x', 1e5)) end",
