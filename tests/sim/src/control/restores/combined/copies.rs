@@ -3,10 +3,11 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::RangeInclusive,
+    time::Duration,
 };
 
 use meridian_backup::{BackupError, keys_at};
-use meridian_rt::clock::wall_ms;
+use meridian_rt::{Backoff, Retry, clock::wall_ms, retry::Expired};
 use meridian_testkit::{ListCommand, ListTransaction, TransactionOutcome};
 use parking_lot::Mutex;
 use tokio::time::sleep;
@@ -31,6 +32,8 @@ use crate::{
 
 /// The milliseconds of a run that are restored at its end.
 const RESTORED_TIMES: usize = 12;
+/// Several of the longest intervals of the archive.
+const UPLOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A copy that awaits the end of the history.
 struct Taken {
@@ -149,8 +152,13 @@ impl<'r> Copies<'r> {
             sleep(2 * POLL_INTERVAL).await;
         }
         let mut draw = Draw::new(self.run.world.scenario.seed, 49);
+        // A backup after a slot move restores the later time without the source shard, whose last upload may be pending.
+        let mut retry = Retry::within(Backoff::fixed(2 * POLL_INTERVAL), UPLOAD_TIMEOUT);
         for _ in 0..RESTORED_TIMES {
-            self.must_restore(draw.between(first_ms, last_ms)).await?;
+            let time_ms = draw.between(first_ms, last_ms);
+            while let Err(error) = self.restore(time_ms).await? {
+                retry.next_poll().await.map_err(|Expired| Violation::new(RESTORABLE, error.to_string()))?;
+            }
         }
         Ok(())
     }
