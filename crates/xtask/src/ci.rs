@@ -92,9 +92,10 @@ fn rust_tests(options: &CiOptions) -> Result<()> {
     let mut tests = runner::command(&[])?;
     let seeds = options.seeds.unwrap_or(if options.full { runner::FULL_SEEDS } else { FIRST_TIER_SEEDS });
     tests.env("MERIDIAN_SIM_SEEDS", seeds.to_string());
-    // Tests of clusters spend much of their time waiting for timeouts.
+    // Tests of clusters spend much of their time waiting for timeouts. Those of the first tier tolerate a busy machine.
     if env::var_os(THREADS_VARIABLE).is_none() {
-        tests.env(THREADS_VARIABLE, (thread::available_parallelism()?.get() + 1).to_string());
+        let extra = if options.full { 1 } else { 2 };
+        tests.env(THREADS_VARIABLE, (thread::available_parallelism()?.get() + extra).to_string());
     }
     if !options.full {
         tests.env("NEXTEST_PROFILE", FIRST_TIER_PROFILE);

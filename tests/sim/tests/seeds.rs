@@ -158,7 +158,12 @@ fn requested_seeds() -> Vec<u64> {
 #[test]
 fn seeds_hold_and_repeat() {
     let seeds = requested_seeds();
-    let twice = |seed: u64| seeds.len() == 1 || seed.is_multiple_of(TWICE_EVERY);
+    // Each kind of scenario begins at a round number, so a short run would repeat most of its seeds.
+    let is_short = variable("MERIDIAN_SIM_SEEDS").is_some_and(|count| count < TWICE_EVERY);
+    let twice = |seed: u64| match is_short {
+        true => seed == seeds[0] || seed == FIRST_COMBINED_SEED,
+        false => seed.is_multiple_of(TWICE_EVERY),
+    };
     let failures =
         on_all_processors(&seeds, |seed| if twice(seed) { hold_and_repeat(seed) } else { hold(seed) });
     assert!(failures.is_empty(), "{} of {} seeds fail", failures.len(), seeds.len());
