@@ -187,18 +187,12 @@ impl Client {
                 let lease = self.key("lease");
                 let span = span_ms.to_string();
                 let record = self.encode(C::Eval, &["0-16383", SCRIPT, "2", &count, &lease, value, &span]);
-                let version = || {
-                    self.run
-                        .router
-                        .map()
-                        .databases
-                        .get(&self.database)
-                        .map(|one| (one.version, one.moving.is_some()))
-                };
-                let before = version();
+                let transactions = || self.run.router.transaction_counts().executed.load(Ordering::Relaxed);
+                let before = transactions();
                 let reply = self.send(record).await?;
-                // A redirected script may run as a program, which commits later than the time that it sees.
-                let may_be_redirected = version() != before || before.is_some_and(|(_, is_moving)| is_moving);
+                // A redirected script runs as a program, which commits later than the time that it sees. The router's map
+                // need not show the move yet.
+                let may_be_program = transactions() != before;
                 let time_ms = if let Value::Integer(time_ms) = reply { time_ms.unsigned_abs() } else { 0 };
                 if !self.window().contains(&time_ms) {
                     return Err(Stopped::Failed(format!(
@@ -207,7 +201,7 @@ impl Client {
                     )));
                 }
                 // No write is recorded before an earlier transaction, which has the time of the fastest clock among its shards.
-                let may_be_later = may_be_redirected || self.run.shared.plan.skew_ms > 0;
+                let may_be_later = may_be_program || self.run.shared.plan.skew_ms > 0;
                 let latest_ms = if may_be_later { *self.window().end() } else { time_ms };
                 self.record_in(&self.group, time_ms..=latest_ms, |keys| {
                     add(keys.entry("count"), 1);
