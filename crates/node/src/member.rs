@@ -517,7 +517,7 @@ fn local_replicas(
         snapshots,
         spool,
         membership_locks: MembershipLocks::default(),
-        leading: Arc::new(watch::Sender::new(BTreeMap::new())),
+        leading: Arc::default(),
     });
     // The two refer to each other, so the client gets its reference last.
     leaders.attach(&local_replicas);

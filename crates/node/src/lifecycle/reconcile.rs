@@ -5,6 +5,7 @@
 //! map only after its Raft group has removed it.
 
 mod bootstrap;
+mod leading;
 mod retirement;
 
 use std::{
@@ -94,8 +95,7 @@ pub(crate) struct LocalReplicas {
     pub(crate) spool: Spool,
     /// Serializes the membership changes of each group.
     pub(crate) membership_locks: MembershipLocks,
-    /// The shards that this node leads and is ready to serve, each with its term.
-    pub(crate) leading: Arc<watch::Sender<BTreeMap<ShardId, u64>>>,
+    pub(crate) leading: Arc<leading::LedShards>,
 }
 
 /// The map that is on disk.
@@ -301,23 +301,10 @@ impl LocalReplicas {
 
     /// Registers an open group, and keeps `leading` up to date for it until it is closed.
     fn watch(&self, shard: ShardId, group: Group) {
-        let mut leadership = group.leadership();
-        let leading = Arc::clone(&self.leading);
+        let leadership = group.leadership();
         self.restarts.supervise(&group);
         self.groups.write().insert(shard, group);
-        tokio::spawn(async move {
-            loop {
-                let now = *leadership.borrow_and_update();
-                leading.send_if_modified(|leading| match now.ready {
-                    true => leading.insert(shard, now.term) != Some(now.term),
-                    false => leading.remove(&shard).is_some(),
-                });
-                if leadership.changed().await.is_err() {
-                    leading.send_if_modified(|leading| leading.remove(&shard).is_some());
-                    return;
-                }
-            }
-        });
+        tokio::spawn(Arc::clone(&self.leading).track(shard, leadership));
     }
 
     /// Deletes the leftover data of replicas in `found` that are not placed here. Returns whether that succeeded.
