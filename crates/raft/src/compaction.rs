@@ -46,7 +46,11 @@ pub(crate) async fn supervise(replica: Arc<RaftReplica>, limit: CompactionLimit)
     tokio::pin!(not_restored);
     let mut lost = None;
     loop {
-        publish(&replica, leadership_of(&replica));
+        let leadership = leadership_of(&replica);
+        if leadership.ready && *replica.leadership.borrow() != leadership {
+            Group(Arc::clone(&replica)).finish_own_removal();
+        }
+        publish(&replica, leadership);
         tokio::select! {
             biased;
             () = replica.stop.cancelled() => break,

@@ -4,7 +4,10 @@
 //! step where the quorums overlap, and adds a third set to an unfinished change. Nodes of all versions must take the same
 //! steps, so they are computed here and openraft only checks and appends them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use futures_util::{FutureExt, future::BoxFuture};
 use meridian_topology::NodeId;
@@ -101,6 +104,26 @@ impl Group {
     /// If this node does not lead, a membership change is in progress, or the replica is a voter.
     pub fn remove_learner(&self, node: NodeId) -> BoxFuture<'_, Result<(), MembershipError>> {
         self.change(Change::RemoveLearner(node.0)).boxed()
+    }
+
+    /// Completes, in the background, a predecessor's change of voters that leaves this new leader out.
+    ///
+    /// Such a leader serves no reads, so it must not wait for the control plane, which may have no quorum. Both sets of voters
+    /// have just committed its first entry.
+    pub(crate) fn finish_own_removal(self) {
+        let current = self.0.with_metrics(|metrics| Arc::clone(&metrics.membership_config));
+        let voters = match &current.membership().get_joint_config()[..] {
+            [_, newest] if !newest.contains(&self.0.node.0) => newest.clone(),
+            _ => return,
+        };
+        tokio::spawn(async move {
+            let finish = async {
+                self.append(Change::Voters(voters).next(current.membership())?, *current.log_id()).await
+            };
+            if let Some(Err(error)) = self.0.stop.run_until_cancelled(finish).await {
+                tracing::info!(shard = %self.0.shard, %error, "a predecessor's change of voters was not completed");
+            }
+        });
     }
 
     /// Commits the steps of a change. A removed leader keeps leading until it is replaced, but must not change

@@ -95,6 +95,31 @@ async fn a_leader_that_is_voted_out_is_replaced() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_new_leader_completes_the_change_that_votes_it_out() {
+    let mut cluster = Cluster::new([1]);
+    for node in 1..=2 {
+        cluster.start(node).await;
+    }
+    cluster.bootstrap([1]).await;
+    cluster.group(1, 1).add_learner(NodeId(2)).await.unwrap();
+    cluster.write(1, entry(1, b"before")).await;
+    cluster.converged(1, 1).await;
+    // Only node 1 logs the joint step, so only it can be elected.
+    cluster.shut_down(2).await;
+    let group = cluster.group(1, 1);
+    let change = group.change_voters([NodeId(2)].into());
+    tokio::time::timeout(Duration::from_secs(1), change).await.expect_err("the new voter is down");
+    assert!(group.status().changing);
+    drop(group);
+    cluster.shut_down(1).await;
+    for node in 1..=2 {
+        cluster.start(node).await;
+    }
+    until("reads at the new voter", || cluster.group(2, 1).can_read().then_some(())).await;
+    assert_eq!(cluster.write(1, entry(2, b"after")).await, 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_learner_follows_and_is_removed() {
     let mut cluster = Cluster::of_three([1]).await;
     cluster.start(4).await;
