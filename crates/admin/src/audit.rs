@@ -55,6 +55,9 @@ pub struct AuditRecord {
     /// `accepted` before the command runs, and then `ok` or `failed`; or `denied`.
     result: String,
     error: Option<String>,
+    /// The command has failed, but may have been applied.
+    #[serde(default)]
+    uncertain: bool,
     /// Its place in the hash chain.
     hash: String,
 }

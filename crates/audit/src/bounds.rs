@@ -10,6 +10,8 @@ const NAME_BYTES: usize = 256;
 const ALL_NAMES_BYTES: usize = 576;
 /// An upper bound of the size of a record without its variable strings, in bytes.
 const FIXED_BYTES: usize = 272;
+/// The size of the field `uncertain`. It shortens the error.
+const UNCERTAIN_BYTES: usize = r#","uncertain":true"#.len();
 /// Ends a text that was cut.
 const CUT: char = '…';
 
@@ -22,7 +24,7 @@ impl Event {
         }
         if let AuditOutcome::Failed(error) = &mut self.result {
             hide_userinfo(error);
-            cut(error, ERROR_BYTES);
+            cut(error, ERROR_BYTES - usize::from(self.uncertain) * UNCERTAIN_BYTES);
         }
         let mut bytes = 0;
         let is_too_much = |name: &mut String| {
@@ -42,7 +44,11 @@ impl Event {
         let error = if let AuditOutcome::Failed(error) = &self.result { escaped_bytes(error) } else { 0 };
         let words = [&self.user, &self.from, &self.database, &self.command].map(|word| escaped_bytes(word));
         let names: usize = self.names.iter().map(|name| listed_bytes(name)).sum();
-        FIXED_BYTES + words.iter().sum::<usize>() + names + error
+        FIXED_BYTES
+            + words.iter().sum::<usize>()
+            + names
+            + error
+            + usize::from(self.uncertain) * UNCERTAIN_BYTES
     }
 }
 
@@ -105,6 +111,7 @@ mod tests {
                 names: vec![text.clone(); 1000],
                 allowed: false,
                 result: AuditOutcome::Failed(text),
+                uncertain: letter == "a",
             };
             event.bound();
             assert_eq!(event.names.last().unwrap(), &format!("({} more)", 1001 - event.names.len()));

@@ -48,6 +48,9 @@ pub struct Event {
     /// The state of the command at the time of this record.
     #[serde(flatten)]
     pub result: AuditOutcome,
+    /// The command has failed, but may have been applied, wholly or in part.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub uncertain: bool,
 }
 
 impl Event {

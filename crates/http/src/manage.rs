@@ -147,7 +147,9 @@ async fn execute_audited(request: ManageRequest, event: Event) -> Result<ManageO
     let result = work.await;
     let new_id = if let Ok(ManageOutput::Json(created)) = &result { created["id"].as_str() } else { None };
     let event = Event { names: new_id.map_or(event.names, |id| vec![id.to_owned()]), ..event };
-    process.audit().conclude(event.ended(result.as_ref().err().map(|failure| failure.line.clone())));
+    let failure = result.as_ref().err();
+    let uncertain = failure.is_some_and(|failure| failure.status == StatusCode::GATEWAY_TIMEOUT);
+    process.audit().conclude(Event { uncertain, ..event.ended(failure.map(|failure| failure.line.clone())) });
     result
 }
 

@@ -94,7 +94,9 @@ pub(crate) async fn audited<T>(
 ) -> Result<T, Status> {
     record(audit, event.clone()).await?;
     let result = work.await;
-    audit.conclude(event.ended(result.as_ref().err().map(|status| status.message().to_owned())));
+    let failure = result.as_ref().err();
+    let uncertain = failure.is_some_and(|status| ErrorKind::of(status) == ErrorKind::Unknown);
+    audit.conclude(Event { uncertain, ..event.ended(failure.map(|status| status.message().to_owned())) });
     result
 }
 
@@ -349,7 +351,11 @@ impl AdminService for AdminHandler {
     ) -> Result<Response<RecordRestoreResponse>, Status> {
         let caller = GrpcCaller::of(&request);
         let RecordRestoreRequest { backup, database, ended, error } = request.into_inner();
-        let event = caller.event("backup restore", &database, vec![backup]);
+        // A restore has many steps, some of which may have been applied.
+        let event = Event {
+            uncertain: ended && error.is_some(),
+            ..caller.event("backup restore", &database, vec![backup])
+        };
         record(&self.0.options.audit, if ended { event.ended(error) } else { event }).await?;
         Ok(Response::new(RecordRestoreResponse {}))
     }

@@ -59,7 +59,7 @@ pub(crate) fn before_call(
     let command = call.command;
     if command == Command::Proxy(ProxyCommand::Exec) {
         before_exec(session, db, scope)
-    } else if command.spec().is_administration() || covers(scope, command) {
+    } else if is_audited(scope, command) {
         before_audited(session, db, command, words)
     } else {
         None
@@ -98,8 +98,7 @@ pub(crate) fn before_refusal(
 
 /// Audits the queued commands of a transaction. This happens at `EXEC` because that is when they run.
 fn before_exec(session: &mut Session, db: &DatabaseState, scope: Scope) -> Option<AuditRecord> {
-    let is_kept = |command: Command| command.spec().is_administration() || covers(scope, command);
-    if !session.transaction()?.queued().iter().any(|queued| is_kept(queued.command)) {
+    if !session.transaction()?.queued().iter().any(|queued| is_audited(scope, queued.command)) {
         return None;
     }
     let account = std::sync::Arc::clone(session.account());
@@ -108,7 +107,7 @@ fn before_exec(session: &mut Session, db: &DatabaseState, scope: Scope) -> Optio
         .transaction()?
         .queued()
         .iter()
-        .filter(|queued| is_kept(queued.command))
+        .filter(|queued| is_audited(scope, queued.command))
         .map(|queued| (queued.command, queued.words.clone(), queued.denied.is_none()))
         .collect();
     let events = queued.iter().map(|(command, words, allowed)| {
@@ -120,6 +119,11 @@ fn before_exec(session: &mut Session, db: &DatabaseState, scope: Scope) -> Optio
         events.iter().zip(&queued).filter(|(_, (command, ..))| command.spec().is_administration());
     let administrative = administrative.map(|(event, _)| event.clone()).collect();
     take(session, db, events, administrative, queued.iter().all(|(command, ..)| frees(*command)))
+}
+
+#[inline]
+fn is_audited(scope: Scope, command: Command) -> bool {
+    command.spec().is_administration() || covers(scope, command)
 }
 
 fn covers(scope: Scope, command: Command) -> bool {
@@ -225,7 +229,7 @@ pub(crate) fn outcome(db: &DatabaseState, client: &ConnectedClient, command: Com
 pub(crate) fn accepted(db: &DatabaseState, queued: &[QueuedCommand]) -> Vec<Command> {
     let Some(scope) = db.process.audit.scope() else { return Vec::new() };
     let allowed = queued.iter().filter(|queued| queued.denied.is_none()).map(|queued| queued.command);
-    allowed.filter(|command| command.spec().is_administration() || covers(scope, *command)).collect()
+    allowed.filter(|command| is_audited(scope, *command)).collect()
 }
 
 /// Records the failure of the commands of a transaction. `reply` is that of `EXEC`: an error, or null for a watched key.
@@ -245,7 +249,8 @@ fn record_outcome(db: &DatabaseState, client: &ConnectedClient, command: Command
     // Only the error code is kept: the rest of the message may quote a value.
     let code = reply.strip_prefix(b"-").and_then(|line| line.split(u8::is_ascii_whitespace).next()).map(text);
     let event = Event { command: command.spec().name.replace('|', " "), ..of(db, client) };
-    db.process.audit.conclude(event.ended(code));
+    let uncertain = code.as_deref() == Some(ReplyError::OUTCOME_UNKNOWN.code());
+    db.process.audit.conclude(Event { uncertain, ..event.ended(code) });
 }
 
 fn event(session: &Session, db: &DatabaseState, command: Command, words: &[&[u8]], allowed: bool) -> Event {

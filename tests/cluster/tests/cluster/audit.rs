@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use meridian_testkit::{CallError, Client, Cluster, Setup, Tmpfs, until};
 
 use crate::WITHIN;
@@ -117,6 +117,25 @@ fn administration_and_failed_logins_are_written_down() {
 }
 
 #[test]
+fn a_command_that_times_out_is_recorded_as_uncertain() {
+    Setup::new(3).shards(1).setting("command_timeout = \"2s\"").run(|cluster| {
+        let leader = cluster.leaders()?.pop().context("a shard")?;
+        let own = (leader + 1) % 3;
+        let log = cluster.nodes()[own].data().join("audit.log");
+        let mut admin = cluster.client(own)?;
+        admin.call(&["SET", "a", "1"])?;
+        let others = [leader, (leader + 2) % 3];
+        others.iter().try_for_each(|node| cluster.node(*node).pause())?;
+        let reply = admin.call(&["FLUSHDB"]);
+        others.iter().try_for_each(|node| cluster.node(*node).resume())?;
+        until(WITHIN, &format!("the record of {reply:?}"), || {
+            fs::read_to_string(&log)
+                .is_ok_and(|text| text.contains(r#""result":"failed","error":"TIMEOUT","uncertain":true"#))
+        })
+    });
+}
+
+#[test]
 fn the_commands_of_an_aborted_transaction_are_recorded_as_failed() {
     Setup::new(1).run(|cluster| {
         let log = cluster.nodes()[0].data().join("audit.log");
@@ -128,7 +147,8 @@ fn the_commands_of_an_aborted_transaction_are_recorded_as_failed() {
         ] {
             let replies: Vec<_> =
                 calls.split(';').map(|call| admin.call(&call.split(' ').collect::<Vec<_>>())).collect();
-            let record = format!(r#""{command}","allowed":true,"result":"failed","error":"EXECABORT""#);
+            let record =
+                format!(r#""{command}","allowed":true,"result":"failed","error":"EXECABORT","hash""#);
             until(WITHIN, &format!("{record} after {replies:?}"), || {
                 fs::read_to_string(&log).is_ok_and(|text| text.contains(&record))
             })?;

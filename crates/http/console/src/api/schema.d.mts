@@ -852,6 +852,8 @@ export interface components {
             result: string;
             /** @description By the node's clock, in RFC 3339. */
             time: string;
+            /** @description The command has failed, but may have been applied. */
+            uncertain?: boolean;
             /** @description Empty if the client has not identified itself. */
             user: string;
             /** @description `redis`, `http`, `grpc` or `signal`. */
