@@ -124,7 +124,8 @@ fn run(seed: u64, digests: &mut String, coverage: &mut Coverage) {
     coordinator.finish(&mut logs);
     while mover.may_be_closed() {
         mover.step(&mut logs);
-        logs[mover.owners[0]].step();
+        // A hold on the source's slots ends only if its time passes.
+        mover.owners.into_iter().for_each(|owner| logs[owner].step());
     }
     if !mover.needs_base {
         first_backup.assert_leads_to(&Backup::take(&mut logs, mover.owners), &logs, seed);
