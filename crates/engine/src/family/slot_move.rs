@@ -64,6 +64,7 @@ pub(crate) fn order(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
                 // Such keys are older than any move that has brought their slots back.
                 writer.free_hidden(usize::MAX);
                 *writer.home() = Home::assigned(&assigned);
+                writer.end_waits_on_absent_slots();
             }
         }
         SlotMoveOrder::Suspend { version, to, runs } => {
@@ -71,6 +72,7 @@ pub(crate) fn order(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
             writer.free_hidden(usize::MAX);
             lend(writer.home(), SlotOwner { shard: to, version }, runs, 0)?;
             close_slots(writer);
+            writer.end_waits_on_absent_slots();
         }
         SlotMoveOrder::Free => {
             let left = writer.free_hidden(KEYS_FREED);

@@ -752,6 +752,30 @@ fn a_recovered_source_waits_for_the_decision_of_its_target() {
 }
 
 #[test]
+fn a_recovery_ends_the_blocked_commands_of_the_slots_that_it_takes_away() {
+    let [kept, lost] = [FROM, TO].map(|shard| SlotMap::spread(&[FROM, TO]).runs_of(shard));
+    for (step, last) in [
+        (SlotMoveOrder::Assign(SlotAssignment { runs: kept, version: 2, settled: 2 }), Waiting::Still),
+        (SlotMoveOrder::Suspend { version: 2, to: TO, runs: lost }, Waiting::Still),
+        (SlotMoveOrder::Suspend { version: 2, to: TO, runs: vec![all_slots()] }, Waiting::Unknown),
+    ] {
+        let engine = &mut Engine::new(SEED);
+        for (session, command) in [(1, "BLPOP a 0"), (2, "BLMOVE b a LEFT LEFT 0"), (3, "BLPOP {b}2 0")] {
+            let mut builder = Builder::new(Header { time_ms: 1, seed: 5 });
+            let database = DatabaseId(SHOP);
+            let head =
+                SectionHead { database, session, first_sequence: 1, count: 1, ..SectionHead::default() };
+            builder.section(head, &call(&words(command)));
+            apply(engine, &builder.finish());
+            assert_eq!(engine.waiting(session, 1), Waiting::Still);
+        }
+        assert_eq!(order(engine, 1, &step), Said::Done);
+        let waiting = [1, 2, 3].map(|session| engine.waiting(session, 1));
+        assert_eq!(waiting, [Waiting::Unknown, Waiting::Unknown, last], "{step:?}");
+    }
+}
+
+#[test]
 fn stray_keys_outlast_the_move_of_the_last_slots() {
     let runs = SlotMap::spread(&[FROM, TO]).runs_of(FROM);
     let engine = &mut Engine::new(SEED);

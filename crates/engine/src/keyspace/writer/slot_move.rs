@@ -189,6 +189,12 @@ impl Writer<'_> {
         }
     }
 
+    /// Removes the blocked clients and watches that name a key of a slot which is not served here.
+    pub(crate) fn end_waits_on_absent_slots(&mut self) {
+        let home = &self.database.home;
+        self.shared.key_watch.end_some(self.shared.format, self.database.id, |key| home.lacks(slot_of(key)));
+    }
+
     /// Encodes the final state that the target needs to serve the closed slots. Also removes the blocked clients and
     /// watches for their keys from this shard.
     pub(crate) fn rest(&mut self, have: u64) -> Vec<u8> {
