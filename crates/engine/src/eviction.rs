@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_command::settings::eviction::{Order, Policy};
-use meridian_topology::{DatabaseId, SLOT_COUNT, Slot, have_slot, slot_of};
+use meridian_topology::{DatabaseId, SLOT_COUNT, Slot, slot_of};
 
 use crate::{
     keyspace::{Due, KEYS, Keyspace, OwnSettings, Record, Store},
@@ -175,7 +175,9 @@ impl Evictor {
     /// The key that expires first.
     fn next_due(&self, store: &Store, dues: &mut impl Iterator<Item = Due>) -> Option<(Name, usize)> {
         dues.find_map(|due| {
-            if !self.may_take_from(store, due.database) {
+            let is_absent =
+                store.databases.get(&due.database).is_some_and(|known| known.home.lacks(due.place.slot));
+            if is_absent || !self.may_take_from(store, due.database) {
                 return None;
             }
             let table = keyspace(store, due.database, due.db_index)?.table(due.place.slot)?;
@@ -317,8 +319,8 @@ impl Evictor {
     /// which a key does not if it is found to be hidden, already chosen or already in the pool.
     fn offer(&mut self, sampling: Sampling<'_>, record: &Record) -> bool {
         let Sampling { store, policy, database, db_index, now_ms } = sampling;
-        let hidden = store.databases.get(&database).map_or(&[][..], |database| database.home.hidden());
-        if !hidden.is_empty() && have_slot(hidden, slot_of(record.key())) {
+        let home = store.databases.get(&database).map(|database| &database.home);
+        if home.is_some_and(|home| home.lacks_some() && home.lacks(slot_of(record.key()))) {
             return false;
         }
         let score = score(store, policy, database, record, now_ms);

@@ -23,6 +23,7 @@ mod undo;
 mod writer;
 
 use std::{
+    borrow::Cow,
     collections::BTreeMap,
     sync::{
         Arc,
@@ -32,7 +33,7 @@ use std::{
 
 use meridian_command::wire::FollowState;
 use meridian_script::LogLimit;
-use meridian_topology::{DatabaseId, Fence, Format, SLOT_COUNT, Slot, SlotRange, have_slot};
+use meridian_topology::{DatabaseId, Feature, Fence, Format, SLOT_COUNT, Slot, SlotRange, have_slot};
 
 pub(crate) use access::Access;
 use expiry::dues;
@@ -370,6 +371,29 @@ impl Database {
         let hidden = self.home.hidden();
         // Fast path: hidden slots are rare.
         if hidden.is_empty() { 0 } else { keyspace.map_or(0, |keyspace| keyspace.keys_in(hidden)) }
+    }
+
+    /// The slots whose keys clients must not see in a numbered database, in order: the hidden ones and, from format 6 on,
+    /// those of other shards if they hold stray keys.
+    pub(crate) fn invisible_slots(&self, db_index: u8, format: Format) -> Cow<'_, [SlotRange]> {
+        let hidden = self.home.hidden();
+        if self.home.away.is_empty() || !format.has(Feature::StaleSurvivors) {
+            return hidden.into();
+        }
+        let mut runs = self.home.foreign();
+        if self.keyspace(db_index).is_none_or(|keyspace| keyspace.keys_in(&runs) == 0) {
+            return hidden.into();
+        }
+        runs.extend(hidden);
+        runs.sort_by_key(|run| run.first);
+        runs.into()
+    }
+
+    /// Number of keys of a numbered database outside its [invisible slots](Database::invisible_slots).
+    pub(crate) fn visible_keys(&self, db_index: u8, format: Format) -> usize {
+        let Some(keyspace) = self.keyspace(db_index) else { return 0 };
+        let invisible = self.invisible_slots(db_index, format);
+        keyspace.keys() - if invisible.is_empty() { 0 } else { keyspace.keys_in(&invisible) }
     }
 
     /// The numbered database, created if necessary.

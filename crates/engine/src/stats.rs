@@ -174,7 +174,7 @@ pub(crate) fn stats(store: &Store, sessions: &Sessions, wanted: Option<&BTreeSet
     let keyspaces =
         served.flat_map(|(id, known)| known.keyspaces().map(move |keyspace| (*id, known, keyspace)));
     for (database, known, (db_index, keyspace)) in keyspaces {
-        let keys = keyspace.keys() - known.hidden_keys(db_index);
+        let keys = known.visible_keys(db_index, store.shared.format);
         if keys > 0 {
             let expiries = store.shared.expiries.iter().map(|index| index.bytes_of(database, db_index));
             stats.keyspaces.push(KeyspaceStats {

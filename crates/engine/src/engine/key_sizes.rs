@@ -1,7 +1,7 @@
 //! Finds large keys and slots for diagnostics. Sizes differ between replicas, so no command may depend on them.
 
 use bytes::Bytes;
-use meridian_topology::{DatabaseId, Slot, SlotRange, have_slot, slot_of};
+use meridian_topology::{DatabaseId, Slot, SlotRange, slot_of};
 
 use super::Engine;
 use crate::{keyspace::Record, local::Local};
@@ -94,7 +94,7 @@ impl Engine {
             return None;
         }
         let home = &self.store.databases.get(&id)?.home;
-        (home.is_served() && !have_slot(home.hidden(), slot_of(record.key()))).then(|| KeySize {
+        (!home.lacks(slot_of(record.key()))).then(|| KeySize {
             database: DatabaseId(id),
             db_index,
             key: Bytes::copy_from_slice(record.key()),

@@ -145,6 +145,7 @@ impl Engine {
         let meter = Meter::new(Format::NEWEST, limits.within(mode.allowance), None);
         let mut reader =
             Reader::new(id, database, &self.store.shared, &random, &meter, entry_ms, now_ms.max(entry_ms));
+        reader.hide_strays();
         if moment == Moment::LastEntry {
             reader.in_place_of_log();
         }

@@ -1,6 +1,6 @@
 //! Shows a database's documents to its indexes, outside the log.
 
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 use meridian_command::{
     ReplyError,
@@ -53,8 +53,8 @@ impl<'e> DocumentView<'e> {
     }
 
     /// The slots whose keys are here, but are served by another shard.
-    pub fn hidden(&self) -> &'e [SlotRange] {
-        self.database.map_or(&[], |database| database.home.hidden())
+    pub fn hidden(&self) -> Cow<'e, [SlotRange]> {
+        self.database.map(|database| database.invisible_slots(0, Format::NEWEST)).unwrap_or_default()
     }
 
     /// The transactions with an exclusive lock. Their clients may have their replies already, or other shards may have

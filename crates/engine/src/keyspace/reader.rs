@@ -6,6 +6,7 @@
 //! entry. Inside an entry, both times are equal.
 
 use std::{
+    borrow::Cow,
     cell::{Cell, RefCell},
     sync::Arc,
 };
@@ -16,7 +17,7 @@ use meridian_command::{
     wire::{FollowState, TransactionId},
 };
 use meridian_script::ScriptLog;
-use meridian_topology::{DatabaseId, Format, Slot, have_slot};
+use meridian_topology::{DatabaseId, Feature, Format, Slot, SlotRange, have_slot};
 
 use super::{
     Access, Database, KeyLocation, Keyspace, OwnSettings, Placing, Position, Record, ScratchStore,
@@ -48,6 +49,8 @@ pub(crate) struct Reader<'a> {
     meter: &'a Meter,
     needs_tick: Cell<bool>,
     replaces_log: bool,
+    /// The format that decides whether stray keys are visible.
+    visibility: Format,
     /// If set, lookups do not update access times or frequencies.
     untouched: bool,
     /// Key miss events and the keys that scripts have read, as far as these effects are enabled.
@@ -67,6 +70,8 @@ const RANK_WALK_MAX: usize = 256;
 const RANDOM_TRIES: usize = 100;
 /// Units of work to find the slot of a random rank.
 const RANDOM_TRY: usize = 40;
+/// Units of work to look for stray keys in one run of slots.
+const STRAY_SEARCH: usize = 40;
 
 impl<'a> Reader<'a> {
     pub(crate) fn new(
@@ -89,6 +94,7 @@ impl<'a> Reader<'a> {
             meter,
             needs_tick: Cell::new(false),
             replaces_log: false,
+            visibility: shared.format,
             untouched: false,
             misses: RefCell::default(),
             report: RefCell::default(),
@@ -163,7 +169,13 @@ impl<'a> Reader<'a> {
         again.select(self.db_index);
         again.leave_untouched(self.untouched);
         again.replaces_log = self.replaces_log;
+        again.visibility = self.visibility;
         again
+    }
+
+    /// Hides stray keys in every format. Only for reads outside the log.
+    pub(crate) fn hide_strays(&mut self) {
+        self.visibility = Format::NEWEST;
     }
 
     /// Sets whether lookups leave access times and frequencies unchanged.
@@ -226,15 +238,28 @@ impl<'a> Reader<'a> {
 
     /// Number of keys in served slots, including those that have expired but are not yet reclaimed.
     pub(crate) fn keys(&self) -> usize {
-        let Some((database, keyspace)) = self.database.zip(self.keyspace()) else { return 0 };
-        keyspace.keys() - database.hidden_keys(self.db_index)
+        self.charge_for_strays();
+        self.database.map_or(0, |database| database.visible_keys(self.db_index, self.visibility))
     }
 
-    /// The non-empty tables from slot `first` on, in slot order, without hidden slots.
+    fn charge_for_strays(&self) {
+        if let Some(home) = self.home().filter(|_| self.visibility.has(Feature::StaleSurvivors)) {
+            tally::charge(STRAY_SEARCH * home.away.iter().len());
+        }
+    }
+
+    fn invisible_slots(&self) -> Cow<'a, [SlotRange]> {
+        self.charge_for_strays();
+        self.database
+            .map(|database| database.invisible_slots(self.db_index, self.visibility))
+            .unwrap_or_default()
+    }
+
+    /// The non-empty tables from slot `first` on, in slot order, without invisible slots.
     pub(crate) fn tables_from(&self, first: Slot) -> impl Iterator<Item = (Slot, &'a Table)> + use<'a> {
-        let hidden = self.database.map_or(&[][..], |database| database.home.hidden());
+        let invisible = self.invisible_slots();
         let tables = self.keyspace().into_iter().flat_map(move |keyspace| keyspace.tables_from(first));
-        tables.filter(move |(slot, _)| !have_slot(hidden, *slot))
+        tables.filter(move |(slot, _)| !have_slot(&invisible, *slot))
     }
 
     /// Whether a record was unexpired at the last entry. If it, or a part of it, has expired since, this flags the
@@ -447,13 +472,13 @@ impl<'a> Reader<'a> {
     /// A random key. The choice depends only on the keys and the random numbers.
     pub(crate) fn random_key(&self) -> Option<&'a [u8]> {
         let keyspace = self.keyspace()?;
+        let invisible = self.invisible_slots();
         for _ in 0..RANDOM_TRIES {
             tally::charge(RANDOM_TRY);
             let rank = self.random.below(keyspace.keys() as u64) as usize;
             let (slot, rank) = keyspace.slot_of_rank(rank)?;
             let record = self.draw(keyspace.table(slot)?, rank)?;
-            let is_hidden = self.home().is_some_and(|home| have_slot(home.hidden(), slot));
-            if !is_hidden && self.is_visible(record) {
+            if !have_slot(&invisible, slot) && self.is_visible(record) {
                 return Some(record.key());
             }
         }

@@ -73,7 +73,7 @@ pub(super) fn drop_due(
         shared.changes.resume();
         return done;
     }
-    if !database.home.hides(due.place.slot) {
+    if !database.home.is_dormant(due.place.slot, shared.format) {
         return take_due(database, shared, kind, due, now_ms, parts_max);
     }
     let expired = database.counts.expired;

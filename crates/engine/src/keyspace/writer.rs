@@ -633,7 +633,10 @@ impl<'a> Writer<'a> {
     /// Evicts a key, if it exists.
     pub(crate) fn evict(&mut self, key: Key<'_>) {
         // The key's slot may have moved away since the leader chose it, the mode may have changed, or a lock may have come.
-        if self.database.home.hides(key.place.slot) || !self.database.may_evict() || self.is_locked(key) {
+        if self.database.home.is_dormant(key.place.slot, self.format())
+            || !self.database.may_evict()
+            || self.is_locked(key)
+        {
             return;
         }
         if self.uncounted(|writer| writer.delete(key)) {

@@ -149,6 +149,12 @@ impl Home {
         self.hides(slot) || self.away.get(slot).is_some()
     }
 
+    /// Whether the keys of a slot raise no events and are not evicted. From format 6 on, that includes stray keys, which may
+    /// be the last copy.
+    pub(crate) fn is_dormant(&self, slot: Slot, format: Format) -> bool {
+        if format.has(Feature::StaleSurvivors) { self.lacks(slot) } else { self.hides(slot) }
+    }
+
     /// Where to redirect commands that were planned with this slot version (0 if unknown); `None` if they may run
     /// here. `format` is that of their log entry.
     pub(crate) fn refusal(&self, format: Format, version: u64, commands: &[u8]) -> Option<SlotOwner> {

@@ -776,6 +776,22 @@ fn a_recovery_ends_the_blocked_commands_of_the_slots_that_it_takes_away() {
 }
 
 #[test]
+fn stray_keys_are_invisible_and_are_not_evicted() {
+    let runs = SlotMap::spread(&[FROM, TO]).runs_of(FROM);
+    let engine = &mut Engine::new(SEED);
+    say(engine, 1, "MSET b served a stray");
+    let assign = SlotMoveOrder::Assign(SlotAssignment { runs, version: 2, settled: 2 });
+    assert_eq!(order(engine, 1, &assign), Said::Done);
+    assert_eq!(say(engine, 1, "DBSIZE"), ":1\r\n");
+    assert_eq!(say(engine, 1, "KEYS *"), "*1\r\n$1\r\nb\r\n");
+    for key in [b"a", b"b"] {
+        apply(engine, &entry(1, 1, SHOP, &[internal(EngineCommand::Evict, &[key])]));
+    }
+    assert_eq!(say(engine, 1, "RANDOMKEY"), "$-1\r\n");
+    assert!(engine.has_strays());
+}
+
+#[test]
 fn stray_keys_outlast_the_move_of_the_last_slots() {
     let runs = SlotMap::spread(&[FROM, TO]).runs_of(FROM);
     let engine = &mut Engine::new(SEED);

@@ -7,13 +7,14 @@ use std::{
     io,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use meridian_cipher::MasterKeys;
 use meridian_command::REDIS_VERSION;
 use meridian_command::rdb::RdbWriter;
 use meridian_engine::{RUN_SLOTS, SlotMoveOrder};
-use meridian_rt::{blocking, disk::Disk};
+use meridian_rt::{Backoff, Retry, blocking, disk::Disk};
 use meridian_storage::{Envelope, Keyring};
 use meridian_topology::{DatabaseId, Slot, have_slot};
 use tonic::Status;
@@ -29,6 +30,9 @@ pub(crate) const SALVAGE_FOLDER: &str = "salvage";
 /// A file is abandoned if it would leave less free space for the log than this, or than a quarter of the disk if that
 /// is smaller.
 const FREE_BYTES_MIN: u64 = 256 << 20;
+/// The backoff and the timeout of a sweep's wait for prepared transactions.
+const COMMIT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(500));
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A node's folder of salvage files.
 #[derive(Clone)]
@@ -154,6 +158,12 @@ impl Checker {
         let map = self.current_map.map();
         for (database, runs) in shard.strays(&map) {
             let id = shard.id();
+            // A transaction from before a recovery may still commit into these slots. A later one cannot.
+            let mut retry = Retry::within(COMMIT_BACKOFF, COMMIT_TIMEOUT);
+            let begun_ms = shard.now_ms();
+            while shard.may_commit_from(database, begun_ms) {
+                retry.wait().await.map_err(|_| Status::unavailable("stray keys wait for a transaction"))?;
+            }
             let name = map.databases.get(&database).map(|database| database.name.as_str());
             let slots = Slot::all().filter(|slot| have_slot(&runs, *slot)).collect();
             let (file, keys) = self.salvage.save(shard.state(), "stray", database, slots).await.inspect_err(|status| {

@@ -137,6 +137,14 @@ impl Shard {
         self.state.try_with_engine(|engine| engine.strays().filter(is_away).collect()).unwrap_or_default()
     }
 
+    /// Whether a transaction that was prepared by the shard's time `time_ms` may still change a database.
+    pub(crate) fn may_commit_from(&self, database: DatabaseId, time_ms: u64) -> bool {
+        self.state.with_engine(|engine| {
+            engine.has_prepared_writes(database)
+                && engine.held_locks().any(|(id, _, (since_ms, _))| id == database && since_ms <= time_ms)
+        })
+    }
+
     /// Permanently drops and frees the slots that the map shows as served by other shards. Returns whether nothing is
     /// left to do.
     pub(crate) async fn drop_moved(&self, map: &ClusterMap) -> bool {
@@ -146,6 +154,11 @@ impl Shard {
         });
         let mut done = true;
         for (database, to, keeps) in closed {
+            // A recovery closes slots under prepared transactions. A commit after the drop would leave keys for ever.
+            if !keeps && self.state.with_engine(|engine| engine.has_prepared_writes(database)) {
+                done = false;
+                continue;
+            }
             let dropped = self.order(database, SlotMoveOrder::Drop { version: to.version, keeps }).await;
             match &dropped {
                 Ok(_) => {
@@ -157,7 +170,7 @@ impl Shard {
             }
             done &= dropped.is_ok();
         }
-        done && self.free_moved().await
+        self.free_moved().await && done
     }
 
     /// Frees the keys of slots that this shard no longer owns, in small steps. Returns whether none are left.

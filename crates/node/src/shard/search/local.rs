@@ -245,7 +245,7 @@ impl LocalIndex {
         scan.is_none()
             && self.marks.count() == Some(0)
             && self.view(engine).is_some_and(|view| {
-                index.due(view.time_ms).next().is_none() && index.hidden() == view.hidden()
+                index.due(view.time_ms).next().is_none() && index.hidden() == &*view.hidden()
             })
     }
 
@@ -320,7 +320,7 @@ impl LocalIndex {
             };
             Ok((
                 slice.copies,
-                view.hidden().to_vec(),
+                view.hidden().into_owned(),
                 view.keys(),
                 outcome.map(|is_done| is_done.then_some(view.time_ms)),
                 begun,
