@@ -19,7 +19,12 @@ use std::{
 use meridian_admin::{AdminError, ClusterClient};
 use meridian_engine::{ArchiveOrder, ArchiveSink, ArchiveState, ArchiveTarget, ChangeRun, Lineage};
 use meridian_raft::ProposeError;
-use meridian_rt::{Backoff, Retry, blocking::offload, clock::Instant, net::Pool};
+use meridian_rt::{
+    Backoff, Retry,
+    blocking::offload,
+    clock::Instant,
+    net::{Dialer, Pool},
+};
 use meridian_topology::{BackupChange, ClusterMap, Database, DatabaseChange, Epoch, ShardId};
 use tokio::{
     sync::Semaphore,
@@ -29,6 +34,7 @@ use tokio::{
 
 use crate::{
     Member, Shard,
+    cluster_map::current::CurrentMap,
     lifecycle::backfill::SpoolReplica,
     shard::spooler::{SpoolProgress, Spooler},
 };
@@ -115,6 +121,15 @@ struct ShardArchiver {
     shard: Arc<Shard>,
     spooler: Arc<Spooler>,
     memory: Memory,
+}
+
+/// Notes a gap in the cluster map, which makes a backup of all databases due.
+///
+/// # Errors
+/// If the meta group does not confirm it.
+pub(crate) async fn request_base(maps: &CurrentMap, dialer: &Dialer) -> Result<(), AdminError> {
+    let admin = ClusterClient::from_map(maps.watch(), Pool::new(dialer.clone()));
+    admin.change_database(DatabaseChange::Backups(BackupChange::Gap)).await.map(drop)
 }
 
 /// An archiver's notes on one timeline in one term.
@@ -364,8 +379,7 @@ impl ShardArchiver {
 
     async fn report_gap(&self) -> Result<(), StepError> {
         let member = &self.node.member;
-        let admin = ClusterClient::from_map(member.map(), Pool::new(member.dialer.clone()));
-        admin.change_database(DatabaseChange::Backups(BackupChange::Gap)).await?;
+        request_base(&member.current_map, &member.dialer).await?;
         member.archive_gaps.fetch_add(1, Ordering::Relaxed);
         tracing::warn!(shard = %self.shard.id(), "the archive has a gap: a new backup is requested");
         Ok(())

@@ -17,7 +17,7 @@ use super::{
     judge::{CheckCause, CheckRound, judge},
     not_proposed, numbers,
 };
-use crate::{Shard, shard::consistency::DatabaseRuns};
+use crate::{Shard, archiver::request_base, shard::consistency::DatabaseRuns};
 
 /// Rate limits for scanning a replica's state: for routine checks, and for all others.
 pub(super) const ROUTINE_BYTES_PER_SECOND: u64 = 8 << 20;
@@ -110,11 +110,35 @@ impl Checker {
                 after.pending.retain(|node| !unsaved.contains(node));
             }
         }
-        shard.propose_verdict(round.term, &after).await.map_err(not_proposed)?;
+        self.propose(shard, round.term, &before, &after).await?;
         generations.retain(|node, _| round.totals.contains_key(node));
         self.tracked(shard.id()).progress.lock().processes.record(round.term, generations);
         log(shard.id(), &before, &after, &found);
         Ok(digests)
+    }
+
+    /// Proposes a verdict. If it ends a divergence, the archive gets a new base, because the last backup or later change
+    /// records may stem from a discarded replica.
+    async fn propose(
+        &self,
+        shard: &Shard,
+        term: u64,
+        before: &Verdict,
+        after: &Verdict,
+    ) -> Result<(), Status> {
+        let needs_base = !before.quarantined.is_empty()
+            && after.quarantined.is_empty()
+            && self.current_map.map().backups.archive_generation != 0;
+        let request = || Box::pin(request_base(&self.current_map, self.peers.dialer()));
+        // The first request outlasts a failover. The second is for a backup that begins in between, and is marked as diverged.
+        if needs_base {
+            request().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        }
+        shard.propose_verdict(term, after).await.map_err(not_proposed)?;
+        if needs_base && let Err(error) = request().await {
+            tracing::warn!(shard = %shard.id(), %error, "no backup could be requested after a repair");
+        }
+        Ok(())
     }
 
     /// Has the diverged replicas and the trusted one write their keys in `runs` to salvage files. Returns the nodes

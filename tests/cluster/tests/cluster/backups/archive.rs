@@ -138,6 +138,21 @@ fn move_during_outage(small_spool: Option<&str>) -> Result<()> {
 }
 
 #[test]
+fn a_repair_of_diverged_replicas_is_followed_by_a_backup() -> Result<()> {
+    let Some(setup) = crate::consistency::corruptible() else { return Ok(()) };
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().to_str().context("a path")?;
+    setup.run(|cluster| {
+        let (leader, _) = crate::consistency::with_corrupt_follower(cluster)?;
+        ask(cluster, &["backup", "schedule", place, "--every", "24h", "--keep", "1d", "--archive", "1d"])?;
+        let first = backed_up(cluster, 1, "")?;
+        cluster.client(leader)?.call(&["SET", "corrupt-me", "right"])?;
+        backed_up(cluster, 1, &first).map(drop)
+    });
+    Ok(())
+}
+
+#[test]
 fn a_cluster_whose_disk_is_rolled_back_begins_a_timeline_and_restores_its_own_history() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let [vault, image, file] = ["vault", "image", "out.rdb"].map(|name| folder.path().join(name));
