@@ -184,22 +184,25 @@ fn the_restore_of_a_cluster_outlives_its_first_node_and_an_interruption_revives_
         let mut entries = fs::read_dir(&place).into_iter().flatten().flatten();
         entries.any(|entry| entry.file_name().to_string_lossy().starts_with("restoring."))
     };
-    Setup::new(3).run(|cluster| {
+    // With a rate, the databases are restored one after another.
+    let restore = |cluster: &meridian_testkit::Cluster, rate| -> Result<_> {
         let address = cluster.nodes()[0].listen().to_string();
-        let restore = |rate| -> Result<_> {
-            let mut command = command_at(&address, &["restore", &place, "--at", "latest", "--rate", rate])?;
-            Ok(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?)
-        };
-        // The rate holds up the check of the first database.
-        let slow = restore("1B")?;
+        let mut command = command_at(&address, &["restore", &place, "--at", "latest", "--rate", rate])?;
+        Ok(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?)
+    };
+    Setup::new(3).run(|cluster| {
+        let slow = restore(cluster, "1B")?;
         let marked = until(WITHIN, "the marker", is_marked);
         ensure!(Command::new("kill").args(["-INT", &slow.id().to_string()]).status()?.success());
         let said = refused(&slow.wait_with_output()?, 1)?;
         marked?;
         ensure!(said.contains("gone was dropped") && said.contains("--db db9 --at 2"), "{said}");
         ensure!(!said.contains("--db gone") && !said.contains("--at latest"), "{said}");
-
-        let mut running = restore("1GB")?;
+        Ok(())
+    });
+    // A new cluster, because the signal may have come after the first write.
+    Setup::new(3).run(|cluster| {
+        let mut running = restore(cluster, "1GB")?;
         let mut lines =
             BufReader::new(running.stdout.take().context("no output")?).lines().map_while(Result::ok);
         ensure!(lines.any(|line| line.starts_with("default: ")));
