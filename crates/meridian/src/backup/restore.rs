@@ -15,7 +15,7 @@ use meridian_rt::clock::wall_ms;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
-use super::{KeyArguments, export::check_output, interruptible, source::SourceArguments};
+use super::{KeyArguments, export::check_output, interruptible, source::SourceArguments, throttle};
 use crate::{
     config::{ByteSize, DurationSetting},
     failure::Failure,
@@ -210,11 +210,13 @@ pub(super) async fn run(
     let source = interruptible(stop, Box::pin(open)).await?;
     let report = RestoreReport::new(arguments.json);
     let connection = OnceCell::new();
+    let throttle = throttle(arguments.rate);
     let mut run = RestoreRun {
         arguments,
         source: &source,
         progress,
         stop,
+        throttle: &throttle,
         report,
         connection: &connection,
         obstacle: None,

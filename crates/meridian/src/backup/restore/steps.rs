@@ -5,8 +5,8 @@ use std::{path::Path, time::Duration};
 use futures_util::future::LocalBoxFuture;
 use meridian_admin::ClusterClient;
 use meridian_backup::{
-    BackupError, BackupStore, KeySource, PointInTime, Restore, RestorePoint, RestoreTask, StoredBackup,
-    choose_backups, format_time, while_protected,
+    BackupError, BackupStore, ByteThrottle, KeySource, PointInTime, Restore, RestorePoint, RestoreTask,
+    StoredBackup, choose_backups, format_time, while_protected,
 };
 use meridian_rt::{Backoff, Retry};
 use meridian_topology::AdminRole;
@@ -19,7 +19,7 @@ use super::{
     report::{Origin, RestoreReport},
 };
 use crate::{
-    backup::{cluster::ClusterConnection, export::write_whole, interruptible, source::Source, throttle},
+    backup::{cluster::ClusterConnection, export::write_whole, interruptible, source::Source},
     failure::Failure,
     output,
     progress::ProgressDisplay,
@@ -35,6 +35,8 @@ pub(super) struct RestoreRun<'r> {
     pub(super) source: &'r Source,
     pub(super) progress: &'r ProgressDisplay,
     pub(super) stop: &'r CancellationToken,
+    /// One for all databases of the command.
+    pub(super) throttle: &'r ByteThrottle,
     pub(super) report: RestoreReport,
     /// Opened when it is first needed.
     pub(super) connection: &'r OnceCell<ClusterConnection>,
@@ -174,7 +176,7 @@ impl<'r> RestoreRun<'r> {
     ) -> Result<(), Failure> {
         let saved = &backup.manifest.databases[0];
         let pattern = self.arguments.options().pattern;
-        let mut throttle = throttle(self.arguments.rate);
+        let mut throttle = self.throttle.clone();
         let origin = Origin { backup: &backup.name, time_ms: point.as_ref().map(RestorePoint::time_ms) };
         let mut source = KeySource {
             store: &self.source.store,
@@ -217,7 +219,7 @@ impl<'r> RestoreRun<'r> {
         for backup in backups {
             let cluster = &connection.cluster;
             let audit_node = connection.node.clone();
-            let throttle = throttle(arguments.rate);
+            let throttle = self.throttle.clone();
             let mut restore = Restore { store, backup, point: point.take(), cluster, audit_node, throttle };
             let tasks = interruptible(stop, async { Ok(Box::pin(restore.plan(&options)).await) }).await?;
             self.obstacle = match tasks {

@@ -45,7 +45,7 @@ struct DatabaseRun<'r> {
 impl RestoreRun<'_> {
     /// Restores the endpoints and prices, and each database. A database that fails does not stop the others.
     pub(super) async fn restore_cluster(&mut self) -> Result<(), Failure> {
-        let RestoreRun { arguments, source, progress, stop, connection, .. } = *self;
+        let RestoreRun { arguments, source, progress, stop, throttle, connection, .. } = *self;
         let Source { store, backup, .. } = source;
         if backup.is_some() {
             return Err(Failure::usage(
@@ -69,8 +69,16 @@ impl RestoreRun<'_> {
         for group in [databases, others] {
             let restores = stream::iter(group).map(|(name, copies)| {
                 let report = RestoreReport::held(arguments.json);
-                let run =
-                    RestoreRun { arguments, source, progress, stop, report, connection, obstacle: None };
+                let run = RestoreRun {
+                    arguments,
+                    source,
+                    progress,
+                    stop,
+                    throttle,
+                    report,
+                    connection,
+                    obstacle: None,
+                };
                 Box::pin(
                     DatabaseRun { run, finder: &finder, turn: &turn, grace: grace.clone() }
                         .restore(name, copies),
@@ -178,7 +186,7 @@ impl DatabaseRun<'_> {
         let shared = self.turn.read().await;
         let is_small = interruptible(stop, async {
             Ok(match &mut point {
-                // Each database would get the whole rate.
+                // Loading ahead ignores the rate.
                 _ if arguments.rate.is_some() => false,
                 Some(point) => point.load_within(store, share_bytes).await,
                 None => copy.manifest.databases[0].bytes <= share_bytes,

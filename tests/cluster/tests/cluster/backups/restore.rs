@@ -217,6 +217,31 @@ fn the_restore_of_a_cluster_outlives_its_first_node_and_an_interruption_revives_
 }
 
 #[test]
+fn the_rate_of_a_restore_is_shared_by_its_databases() -> Result<()> {
+    const DATABASES: usize = 4;
+    const VALUE_BYTES: usize = 10_000;
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().join("vault").display().to_string();
+    let lost = Dev::start(&["--nodes", "1"])?;
+    // Compression cannot shrink hexadecimal digits below half of their size.
+    let value: String = (0..VALUE_BYTES / 8).map(|_| format!("{:016x}", rand::random::<u64>())).collect();
+    for number in 0..DATABASES {
+        let name = format!("db{number}");
+        ask(&lost, &format!("db create {name}"))?;
+        connect(&lost, &credentials(&lost, &name)?)?.call(&["SET", "key", &value])?;
+    }
+    ask(&lost, &format!("backup schedule {place} --every 24h --keep 7d --archive 7d"))?;
+    await_backups(lost.node_address()?, DATABASES + 1)?;
+    drop(lost);
+    let new = Dev::start(&["--nodes", "1"])?;
+    let begun = std::time::Instant::now();
+    backup(&new, &["restore", &place, "--at", "latest", "--rate", &format!("{VALUE_BYTES}B")])?;
+    // Nothing waits for the time of the last file.
+    ensure!(begun.elapsed().as_secs() >= DATABASES as u64 - 1, "{:?}", begun.elapsed());
+    Ok(())
+}
+
+#[test]
 fn an_interrupted_restore_is_no_backup_and_its_advice_finishes_it() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let place = folder.path().join("a vault").display().to_string();
