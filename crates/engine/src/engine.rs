@@ -410,7 +410,8 @@ impl Engine {
         self.store.served_keys()
     }
 
-    /// The size of a database, with only the keys of the slots that this shard serves. Reads only counters.
+    /// The size of a database, without the keys of slots that are arriving or leaving. Stray keys count, because they may be
+    /// the last copy. Reads only counters.
     pub fn database_size(&self, database: DatabaseId) -> Size {
         self.store.served_size(database.0)
     }

@@ -196,12 +196,20 @@ pub(crate) fn stats(store: &Store, sessions: &Sessions, wanted: Option<&BTreeSet
 fn of_database(store: &Store, id: u32, counts: &Counts) -> DatabaseStats {
     let (hits, misses) = counts.lookups.counts();
     // A database that another shard serves is counted there.
-    let is_served = store.databases.get(&id).is_none_or(|database| database.home.is_served());
+    let database = store.databases.get(&id);
+    let is_served = database.is_none_or(|database| database.home.is_served());
     let size = if is_served { store.served_size(id) } else { Size::default() };
+    let keys =
+        database.filter(|database| is_served && database.home.lacks_some()).map_or(size.keys, |database| {
+            database
+                .keyspaces()
+                .map(|(db_index, _)| database.visible_keys(db_index, store.shared.format))
+                .sum()
+        });
     DatabaseStats {
         database: DatabaseId(id),
         data_bytes: size.bytes,
-        keys: size.keys,
+        keys,
         expired_keys: counts.expired,
         expired_fields: counts.expired_parts,
         evicted_keys: counts.evicted,
