@@ -166,13 +166,19 @@ fn observe(binary: PathBuf, wanted: &BTreeSet<String>) -> Result<BTreeSet<String
         serde_json::from_str::<Json>(&status)
             .is_ok_and(|status| status["databases"][0]["restorable_ms"].is_array())
     })?;
-    // Otherwise only one of the binaries may show the fields of a running job.
+    // The first reports are those of an idle schedule.
     until(WITHIN, "the end of its job", || {
         let status = meridian(cluster, 0, &["status", "--json"]).unwrap_or_default();
         serde_json::from_str::<Json>(&status).is_ok_and(|status| status["backups"]["running"].is_null())
     })?;
     seen.reports(cluster, token.trim())?;
-    until(WITHIN, "all lines", || wanted.is_subset(&seen.0) || seen.reports(cluster, token.trim()).is_err())
+    // A schedule that is set again begins a job, whose fields appear only while it runs.
+    let schedule = lines(CHANGES).find(|line| line.starts_with("backup schedule")).context("no schedule")?;
+    let during_job = |seen: &mut Observations| {
+        seen.command(cluster, "backup schedule again", schedule)?;
+        seen.reports(cluster, token.trim())
+    };
+    until(WITHIN, "all lines", || wanted.is_subset(&seen.0) || during_job(&mut seen).is_err())
         .with_context(|| format!("{:#?}", wanted.difference(&seen.0).collect::<Vec<_>>()))?;
     ensure!(wanted.is_subset(&seen.0), "{:?}", seen.reports(cluster, token.trim()));
     Ok(seen.0)
@@ -181,7 +187,8 @@ fn observe(binary: PathBuf, wanted: &BTreeSet<String>) -> Result<BTreeSet<String
 #[test]
 fn the_interfaces_of_the_last_release_remain() -> Result<()> {
     let Some(release) = Release::find("eb39ebb")? else { return Ok(()) };
-    let released = observe(release.binary().to_owned(), &BTreeSet::new())?;
+    let of_running_job = BTreeSet::from(["backup status.running.job".to_owned()]);
+    let released = observe(release.binary().to_owned(), &of_running_job)?;
     ensure!(released.len() > 3000, "only {} lines were observed", released.len());
     observe(binary()?, &released).map(drop)
 }
