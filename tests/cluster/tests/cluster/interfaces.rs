@@ -166,7 +166,7 @@ fn observe(binary: PathBuf, wanted: &BTreeSet<String>) -> Result<BTreeSet<String
         serde_json::from_str::<Json>(&status)
             .is_ok_and(|status| status["databases"][0]["restorable_ms"].is_array())
     })?;
-    // The first reports are those of an idle schedule.
+    // Some fields appear only once a job has ended.
     until(WITHIN, "the end of its job", || {
         let status = meridian(cluster, 0, &["status", "--json"]).unwrap_or_default();
         serde_json::from_str::<Json>(&status).is_ok_and(|status| status["backups"]["running"].is_null())
