@@ -261,10 +261,10 @@ impl ShardArchiver {
         Ok(false)
     }
 
-    /// Uploads a run with its lineage. Returns whether it has a gap; `None` if the run is no longer needed.
+    /// Uploads a run with its lineage. Returns whether it has a gap; `None` if the run is no longer needed, or not
+    /// applied yet.
     async fn upload(&self, target: &ArchiveTarget, run: ChangeRun) -> Result<Option<bool>, StepError> {
-        // Read after the run, so that it has the branches of all its entries.
-        let state = self.spooler.progress().state;
+        let Some(state) = self.spooler.state_through(run.last) else { return Ok(None) };
         if state.timeline != target.timeline || state.archived >= run.first {
             return Ok(None);
         }

@@ -254,9 +254,8 @@ impl SpoolReplica {
         let mut retry = Retry::within(POLL_BACKOFF, APPLY_TIMEOUT);
         while Self::of(&self.local, self.shard).is_some_and(|open| Arc::ptr_eq(&open.spooler, &self.spooler))
         {
-            let progress = self.spooler.progress();
-            if progress.index >= index {
-                return Ok(progress.state);
+            if let Some(state) = self.spooler.state_through(index) {
+                return Ok(state);
             }
             retry.wait().await.map_err(|Expired| Status::unavailable("the replica is catching up"))?;
         }

@@ -193,6 +193,13 @@ impl Spooler {
         self.buffer.lock().progress.clone()
     }
 
+    /// The replicated state, if its lineage covers the entry `index`. While the log is replayed after a restart, the
+    /// spool is ahead of it.
+    pub(crate) fn state_through(&self, index: u64) -> Option<Arc<ArchiveState>> {
+        let progress = &self.buffer.lock().progress;
+        (progress.index >= index).then(|| Arc::clone(&progress.state))
+    }
+
     /// Makes an upload due until the entry `index` is archived.
     pub(crate) fn request_upload(&self, index: u64) {
         self.buffer.lock().progress.awaited = index;

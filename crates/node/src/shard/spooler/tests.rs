@@ -87,7 +87,10 @@ async fn a_snapshot_and_the_log_after_it_bring_back_all_records_after_a_power_fa
 
     let state = start(&disk);
     restore(&state, chunks);
+    let has_lineage = |index| state.spooler().unwrap().state_through(index).is_some();
+    assert_eq!((read(&state, TIMELINE, 3), has_lineage(4)), (Some((3, 4, vec![3, 4])), false));
     apply(&state, 4, &[Step::Write, Step::Write]);
+    assert!(has_lineage(5));
     assert_eq!(state.spooler().unwrap().read(TIMELINE, 3, usize::MAX).unwrap(), before);
 
     let follower = start(&SimDisk::new(2));
