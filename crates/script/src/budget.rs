@@ -9,10 +9,7 @@ use std::{
     cell::{Cell, RefCell},
     ffi::c_int,
     rc::Rc,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, atomic::AtomicBool},
 };
 
 use meridian_topology::{Feature, Format};
@@ -88,9 +85,9 @@ impl Budget {
             if !work::is_running() {
                 return Ok(VmState::Continue);
             }
-            if budget.kill.borrow().as_ref().is_some_and(|kill| kill.load(Ordering::Relaxed)) {
+            if work::is_killed() {
                 budget.over.set(true);
-                return Err(table("ERR Error running script. Script killed by user with SCRIPT KILL."));
+                return Err(work::Over.into());
             }
             budget.charge(u64::from(STEP))?;
             budget.choose_stop();
@@ -112,13 +109,14 @@ impl Budget {
     /// Starts counting work. Call it immediately before the script's code runs.
     pub(crate) fn start(&self) {
         work::begin();
+        work::kill_by(self.kill.borrow().clone());
         self.choose_stop();
     }
 
     fn choose_stop(&self) {
         let end = self.most().saturating_add(1);
         let is_mortal = self.kill.borrow().is_some();
-        work::stop_at(if is_mortal { end.min(work::done() + KILL_CHECK_WORK) } else { end });
+        work::stop_at(if is_mortal { end.min(work::done() + KILL_CHECK_WORK) } else { end }, end);
     }
 
     /// Whether the limit applies to the counter in [`work`] rather than to `used`.

@@ -1,8 +1,8 @@
 //! Computes the cost of a pattern search before Lua's string library performs it.
 //!
 //! Before format 6, that library does not count its steps. This module is a port of its matcher (`lstrlib.c` of Lua 5.1)
-//! that counts them, and produces no results. In every format, it reports a malformed or too complex pattern at the
-//! position of the calling script.
+//! that counts them, and produces no results. From format 6 on, the port runs only for a malformed or too complex
+//! pattern: if the search reaches the fault, it reports that at the position of the calling script.
 
 use std::borrow::Cow;
 
@@ -20,6 +20,10 @@ const SPECIALS: &[u8] = b"^$*+?.([%-";
 const BYTES_PER_STEP: usize = 16;
 /// The fixed cost of a search, in instructions: its arguments and results pass through two functions.
 const CALL: usize = 100;
+/// The cost of one step of the port in a bounded run, in instructions.
+const PORT_STEP: u64 = 3;
+/// The port checks the kill flag once in this many steps.
+const KILL_CHECK_STEPS: u64 = 1 << 16;
 
 type Guarded = (Function, Function, Function, Function);
 
@@ -104,6 +108,7 @@ pub(crate) fn weigh(lua: &Lua, budget: &Budget, name: &str, args: &MultiValue) -
         }
         _ => {
             let first = number(3)?.unwrap_or(1.0);
+            let first = if work::is_bounded() { as_c_integer(first) } else { first };
             let first = if first < 0.0 { first + text.len() as f64 } else { first - 1.0 };
             let plain = args.get(3).is_some_and(|plain| !matches!(plain, Value::Nil | Value::Boolean(false)))
                 || !pattern.iter().take_while(|byte| **byte != 0).any(|byte| SPECIALS.contains(byte));
@@ -113,9 +118,18 @@ pub(crate) fn weigh(lua: &Lua, budget: &Budget, name: &str, args: &MultiValue) -
             PatternSearch::First(first.max(0.0) as usize)
         }
     };
+    if work::is_bounded() {
+        work::spend(pattern.len() / 2)?;
+        if Matching::new(&text, &pattern, search, 0).is_valid() {
+            return Ok(());
+        }
+    }
     // Every step is executed twice: here, and by Lua, which counts its own if the run is bounded.
-    let whole_price = if work::has_full_prices() { 2 } else { 1 };
-    let price = if work::is_bounded() { 1 } else { whole_price };
+    let (price, whole_price) = match (work::is_bounded(), work::has_full_prices()) {
+        (true, _) => (PORT_STEP, PORT_STEP + 2),
+        (false, true) => (2, 2),
+        (false, false) => (1, 1),
+    };
     let steps_max = budget.left() / whole_price;
     let counted = steps(&text, &pattern, search, steps_max.min(work::LONG)).or_else(|refusal| {
         if refusal != Refusal::Steps {
@@ -126,11 +140,17 @@ pub(crate) fn weigh(lua: &Lua, budget: &Budget, name: &str, args: &MultiValue) -
     });
     match counted {
         Ok(steps) => budget.charge(steps * price),
+        Err(Refusal::Steps) if work::is_killed() => Err(work::Over.into()),
         Err(Refusal::Steps) if work::is_bounded() => budget.charge(budget.left() + 1),
         // The counters overflow, so the command is charged almost nothing. Released entries depend on that.
         Err(Refusal::Steps) => budget.charge(u64::MAX),
         Err(Refusal::Pattern(text)) => Err(problem(lua, behind, text)),
     }
+}
+
+/// Converts a number as Lua's library does on x86-64.
+fn as_c_integer(number: f64) -> f64 {
+    if number < i64::MAX as f64 { number.trunc() } else { i64::MIN as f64 }
 }
 
 /// The kind of search.
@@ -149,18 +169,16 @@ enum PatternSearch {
 enum Refusal {
     /// The pattern is invalid or too complex, with Lua's error message.
     Pattern(&'static str),
-    /// The search needs more steps than the script has left.
+    /// The search needs more steps than the script has left, or the script was killed.
     Steps,
 }
 
 /// Counts the steps of a search. A step is roughly one character comparison.
 fn steps(text: &[u8], pattern: &[u8], search: PatternSearch, steps_max: u64) -> Result<u64, Refusal> {
-    let anchored = pattern.first() == Some(&b'^') && search != PatternSearch::EveryPlain;
-    let pattern = if anchored { &pattern[1..] } else { pattern };
-    let mut matching = Matching { text, pattern, captures: Vec::new(), nested: 0, steps: 0, steps_max };
-    let outcome = matching.search(search, anchored);
+    let mut matching = Matching::new(text, pattern, search, steps_max);
+    let outcome = matching.search(search);
     if matches!(outcome, Err(Refusal::Pattern(_))) {
-        work::add_if_bounded(matching.steps as usize);
+        work::add_if_bounded((matching.steps * PORT_STEP) as usize);
     }
     outcome.map(|()| matching.steps)
 }
@@ -176,6 +194,7 @@ struct Matching<'t> {
     text: &'t [u8],
     /// The pattern ends at its first zero byte, as in Lua 5.1.
     pattern: &'t [u8],
+    anchored: bool,
     captures: Vec<Capture>,
     nested: usize,
     steps: u64,
@@ -184,8 +203,55 @@ struct Matching<'t> {
 
 type CaptureEnd = Result<Option<usize>, Refusal>;
 
-impl Matching<'_> {
-    fn search(&mut self, search: PatternSearch, anchored: bool) -> Result<(), Refusal> {
+impl<'t> Matching<'t> {
+    fn new(text: &'t [u8], pattern: &'t [u8], search: PatternSearch, steps_max: u64) -> Matching<'t> {
+        let anchored = pattern.first() == Some(&b'^') && search != PatternSearch::EveryPlain;
+        let pattern = &pattern[usize::from(anchored)..];
+        Matching { text, pattern, anchored, captures: Vec::new(), nested: 0, steps: 0, steps_max }
+    }
+
+    /// Whether the pattern raises no error, whatever the text. Every match passes the items in the same order, so one
+    /// pass over them decides that.
+    fn is_valid(&self) -> bool {
+        // Bit n is set while capture n is open.
+        let mut open = 0_u64;
+        let (mut item, mut captures, mut nested) = (0, 0, 1);
+        while nested <= NESTED_MAX && captures <= CAPTURES_MAX {
+            item = match (self.item(item), self.item(item + 1)) {
+                (0, _) => return open == 0,
+                (b'(', next) => {
+                    open |= u64::from(next != b')') << captures;
+                    (captures, nested) = (captures + 1, nested + 1);
+                    item + 1 + usize::from(next == b')')
+                }
+                (b')', _) => {
+                    let Some(innermost) = open.checked_ilog2() else { return false };
+                    (open, nested) = (open ^ (1 << innermost), nested + 1);
+                    item + 1
+                }
+                (b'%', b'b') if self.item(item + 2) != 0 && self.item(item + 3) != 0 => item + 4,
+                (b'%', b'f') if self.item(item + 2) == b'[' => {
+                    let Ok(behind) = self.class_end(item + 2) else { return false };
+                    behind
+                }
+                (b'%', digit @ b'1'..=b'9')
+                    if usize::from(digit - b'1') < captures && open & (1 << (digit - b'1')) == 0 =>
+                {
+                    item + 2
+                }
+                (b'%', b'b' | b'f' | b'0'..=b'9') => return false,
+                _ => {
+                    let Ok(behind) = self.class_end(item) else { return false };
+                    let repeats = usize::from(matches!(self.item(behind), b'?' | b'*' | b'+' | b'-'));
+                    nested += repeats;
+                    behind + repeats
+                }
+            };
+        }
+        false
+    }
+
+    fn search(&mut self, search: PatternSearch) -> Result<(), Refusal> {
         let (mut at, most) = match search {
             PatternSearch::First(offset) => (offset.min(self.text.len()), 1),
             PatternSearch::Every(most) => (0, most),
@@ -201,7 +267,7 @@ impl Matching<'_> {
             }
             found += usize::from(end.is_some());
             at = end.unwrap_or(at).max(at + usize::from(end.is_none_or(|end| end == at)));
-            if at > self.text.len() || anchored {
+            if at > self.text.len() || self.anchored {
                 break;
             }
         }
@@ -214,7 +280,8 @@ impl Matching<'_> {
 
     fn step(&mut self, count: usize) -> Result<(), Refusal> {
         self.steps += count as u64;
-        if self.steps > self.steps_max { Err(Refusal::Steps) } else { Ok(()) }
+        let is_killed = self.steps % KILL_CHECK_STEPS < count as u64 && work::is_killed();
+        if self.steps > self.steps_max || is_killed { Err(Refusal::Steps) } else { Ok(()) }
     }
 
     /// Matches the pattern from offset `item` against the text from offset `at`. Returns the end of the match, if
@@ -471,6 +538,34 @@ mod tests {
         assert!(steps(&text, b"^a+$", PatternSearch::First(0), 1_000_000).is_ok_and(|steps| steps < 7000));
     }
 
+    #[test]
+    fn a_pattern_is_valid_unless_a_search_can_reach_a_fault_in_it() {
+        let is_valid =
+            |pattern: &str| Matching::new(b"", pattern.as_bytes(), PatternSearch::First(0), 0).is_valid();
+        let (deepest, most_captures) = ("a?".repeat(NESTED_MAX - 1), "()".repeat(CAPTURES_MAX));
+        for valid in ["", "^(a(b))%2%1$", "%b()%f[%w]", "[]%]]-", "()%1", "a\0(", &deepest, &most_captures] {
+            assert!(is_valid(valid), "{valid}");
+        }
+        let (too_deep, too_many) = (deepest.clone() + "a?", most_captures.clone() + "()");
+        for invalid in
+            ["x%", "x[a", "x(", "x)", "x%b(", "x%fa", "x%f[", "(x%1)", "x%1", "x%0", &too_deep, &too_many]
+        {
+            assert!(!is_valid(invalid), "{invalid}");
+        }
+        let search = |pattern: &str| steps(&[b'a'; 300], pattern.as_bytes(), PatternSearch::First(0), 10_000);
+        assert!(search(&deepest).is_ok() && search(&too_deep).is_err());
+    }
+
+    #[test]
+    fn lua_and_the_port_have_the_same_classes() {
+        let lua = Lua::new();
+        let code = "return function(byte, class) return string.char(byte):find('[%' .. string.char(class) .. ']') ~= nil end";
+        let in_lua: Function = lua.load(code).eval().unwrap();
+        for (byte, class) in (0..=255).flat_map(|byte| (1..=255).map(move |class| (byte, class))) {
+            assert_eq!(in_lua.call::<bool>((byte, class)).unwrap(), is_of(byte, class), "{byte} in {class}");
+        }
+    }
+
     proptest! {
         /// The port finds the same matches as Lua, and rejects the same patterns.
         #[test]
@@ -481,10 +576,8 @@ mod tests {
             let find: Function = lua.load("return function(s, p) return pcall(string.match, s, '()' .. p .. '()') end").eval().unwrap();
             let (done, start, end): (bool, Value, Value) = find.call((text.as_str(), pattern.as_str())).unwrap();
             let whole = format!("(){pattern}()");
-            let mut matching = Matching {
-                text: text.as_bytes(), pattern: whole.as_bytes(), captures: Vec::new(), nested: 0, steps: 0,
-                steps_max: 10_000_000,
-            };
+            let mut matching = Matching::new(text.as_bytes(), whole.as_bytes(), PatternSearch::First(0), 10_000_000);
+            prop_assert!(done || !matching.is_valid());
             let found = (0..=text.len()).find_map(|at| {
                 matching.captures.clear();
                 matching.matches(at, 0).map(|end| end.map(|end| (at, end))).transpose()

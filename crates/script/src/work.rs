@@ -9,9 +9,13 @@
 #![expect(unsafe_code, reason = "Lua's count is reached by calls of C")]
 
 use std::{
-    cell::Cell,
+    cell::{Cell, RefCell},
     ffi::{c_int, c_uint, c_ulonglong},
     ptr,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use meridian_topology::{Feature, Format};
@@ -46,27 +50,35 @@ pub(crate) const NUMBER: usize = 40;
 /// A run with this much work takes a few milliseconds.
 pub(crate) const LONG: u64 = 200_000;
 
-/// The run has exhausted its budget. However the caller handles this error, the script stops before its next
+/// The run has exhausted its budget, or was killed. However the caller handles this error, the script stops before its next
 /// instruction.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Over;
 
-const OVER: &str = "script exceeded its limit of instructions";
+impl Over {
+    fn text(self) -> &'static str {
+        match is_killed() {
+            true => "Error running script. Script killed by user with SCRIPT KILL.",
+            false => "script exceeded its limit of instructions",
+        }
+    }
+}
 
 impl From<Over> for String {
-    fn from(_: Over) -> String {
-        OVER.to_owned()
+    fn from(over: Over) -> String {
+        over.text().to_owned()
     }
 }
 
 impl From<Over> for mlua::Error {
-    fn from(_: Over) -> mlua::Error {
-        raise::table(format!("ERR {OVER}"))
+    fn from(over: Over) -> mlua::Error {
+        raise::table(format!("ERR {}", over.text()))
     }
 }
 
-/// Resets the counter to 0. A call of `end` must follow.
+/// Resets the counter to 0, and forgets the last run's kill flag. A call of `end` must follow.
 pub(crate) fn begin() {
+    KILL.set(None);
     // SAFETY: this call, like all those below, accesses only thread-local state.
     unsafe { luai_beginwork() };
 }
@@ -74,7 +86,20 @@ pub(crate) fn begin() {
 thread_local! {
     static FULL_PRICES: Cell<bool> = const { Cell::new(false) };
     static BOUNDED: Cell<bool> = const { Cell::new(false) };
+    /// The count at which the run has exhausted its budget.
+    static END: Cell<u64> = const { Cell::new(u64::MAX) };
+    static KILL: RefCell<Option<Arc<AtomicBool>>> = const { RefCell::new(None) };
     static ON_LONG: Cell<Option<fn()>> = const { Cell::new(None) };
+}
+
+/// Sets the flag that kills the run.
+pub(crate) fn kill_by(flag: Option<Arc<AtomicBool>>) {
+    KILL.set(flag);
+}
+
+/// Whether the run was killed. A run of a log entry never is.
+pub(crate) fn is_killed() -> bool {
+    KILL.with_borrow(|kill| kill.as_ref().is_some_and(|kill| kill.load(Ordering::Relaxed)))
 }
 
 /// Has `callback` called once, as soon as a run on this thread has done [`LONG`] work. It must not panic.
@@ -147,8 +172,10 @@ pub(crate) fn end() {
     unsafe { luai_endwork() };
 }
 
-/// Sets the count at which the running coroutine's hook is called before its next instruction.
-pub(crate) fn stop_at(stop: u64) {
+/// Sets the count `stop` at which the running coroutine's hook is called before its next instruction, and the count
+/// `end` at which the budget is exhausted. `stop` is never later.
+pub(crate) fn stop_at(stop: u64, end: u64) {
+    END.set(end);
     // SAFETY: see `begin`.
     unsafe { luai_stopat(stop) };
 }
@@ -180,11 +207,11 @@ pub(crate) fn add(count: usize) {
 /// Adds work to the counter and checks the limit, for loops that may run long.
 ///
 /// # Errors
-/// If the run has exhausted its budget.
+/// If the run has exhausted its budget, or was killed.
 pub(crate) fn spend(count: usize) -> Result<(), Over> {
     add(count);
     // SAFETY: see `begin`.
-    if unsafe { luai_workover() } == 0 { Ok(()) } else { Err(Over) }
+    if unsafe { luai_workover() } == 0 || done() < END.get() && !is_killed() { Ok(()) } else { Err(Over) }
 }
 
 /// The work counted since `begin`.
