@@ -5,7 +5,13 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
+use meridian_command::{Protocol, ReplyWriter};
 use meridian_topology::DatabaseId;
+
+use crate::family::scripting::function::{LibraryCounts, write_stats};
+
+/// FUNCTION STATS copies a call outside every budget, so it omits the arguments beyond this size.
+const SHOWN_BYTES_MAX: usize = 64 << 10;
 
 /// The scripts that run outside the log, and so can be killed.
 #[derive(Debug, Default)]
@@ -26,8 +32,29 @@ struct Run {
 /// A running function call.
 #[derive(Clone, Debug)]
 pub(crate) struct FunctionCall {
+    /// The command, the function's name, and the arguments that fit into [`SHOWN_BYTES_MAX`].
     pub(crate) words: Vec<Vec<u8>>,
     pub(crate) began_ms: u64,
+    /// They cannot change while the function runs.
+    pub(crate) counts: LibraryCounts,
+}
+
+impl FunctionCall {
+    /// `args` begin with the function's name.
+    pub(crate) fn new<'a>(
+        mut args: impl Iterator<Item = &'a [u8]>,
+        began_ms: u64,
+        counts: LibraryCounts,
+    ) -> FunctionCall {
+        let mut words = vec![b"FCALL_RO".to_vec(), args.next().unwrap_or_default().to_vec()];
+        let mut bytes = 0;
+        let shown = args.take_while(|arg| {
+            bytes += size_of::<Vec<u8>>() + arg.len();
+            bytes <= SHOWN_BYTES_MAX
+        });
+        words.extend(shown.map(<[u8]>::to_vec));
+        FunctionCall { words, began_ms, counts }
+    }
 }
 
 /// Unregisters its running script when it is dropped.
@@ -73,6 +100,14 @@ impl RunningScripts {
         let runs = self.runs.lock().unwrap_or_else(PoisonError::into_inner);
         let meant = runs.iter().filter(|run| is_meant(run));
         meant.map(|run| run.kill.store(true, Ordering::Relaxed)).count() > 0
+    }
+
+    /// The reply to FUNCTION STATS at the shard's time `now_ms`, if a function of the database is running.
+    pub fn function_stats(&self, database: DatabaseId, now_ms: u64, protocol: Protocol) -> Option<Vec<u8>> {
+        let call = self.function(database.0)?;
+        let mut reply = Vec::new();
+        write_stats(Some(&call), call.counts, now_ms, &mut ReplyWriter::new(&mut reply, protocol));
+        Some(reply)
     }
 
     /// A function call that is running in this database, if any.

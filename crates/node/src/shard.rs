@@ -36,6 +36,7 @@ mod sizes;
 pub(crate) mod slot_move;
 pub(crate) mod spooler;
 mod state;
+pub(crate) mod summary;
 mod tracking;
 
 use std::{
@@ -48,7 +49,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use meridian_command::{EngineCommand, Flags, Route, wire};
+use meridian_command::{EngineCommand, Flags, Protocol, Route, wire};
 use meridian_engine::{Moment, ReadError, Stats};
 use meridian_proto::exec::{HotKeysRequest, HotKeysResponse};
 use meridian_raft::{Group, Leadership};
@@ -100,6 +101,7 @@ pub struct Shard {
     /// Why this replica's last upload to the archive has failed.
     archive_error: Mutex<Option<archive::UploadFailure>>,
     sizes: Mutex<Option<sizes::MeasuredSizes>>,
+    summary: Mutex<Option<summary::ReplicaSummary>>,
     pub(crate) meter: meter::ReplicationMeter,
 }
 
@@ -151,6 +153,7 @@ impl Shard {
             format,
             archive_error: Mutex::default(),
             sizes: Mutex::default(),
+            summary: Mutex::default(),
             meter: meter::ReplicationMeter::default(),
         });
         // Apply any quarantine before the replica serves its first read.
@@ -181,12 +184,6 @@ impl Shard {
     /// See [`meridian_engine::Engine::stats_of`].
     pub fn stats_of(&self, databases: &BTreeSet<DatabaseId>) -> Stats {
         self.state.with_engine(|engine| engine.stats_of(databases))
-    }
-
-    /// The number of keys that the shard serves, and its memory in bytes.
-    pub(crate) fn keys_and_memory(&self) -> (usize, usize) {
-        self.state
-            .with_engine(|engine| (engine.served_keys(), engine.stats_of(&BTreeSet::new()).memory_bytes))
     }
 
     /// Runs `look` on the applied state; `None` if a long command holds it.
@@ -585,6 +582,13 @@ impl Replicas for Shards {
 
     fn end_scripts(&self, database: DatabaseId, functions: bool) -> bool {
         Shards::end_scripts(self, database, functions)
+    }
+
+    fn running_function(&self, database: DatabaseId, protocol: Protocol) -> Option<Vec<u8>> {
+        let stats = |shard: &Arc<Shard>| {
+            shard.state.scripts().running().function_stats(database, shard.now_ms(), protocol)
+        };
+        self.all().iter().find_map(stats)
     }
 
     fn hot_keys(&self, request: HotKeysRequest) -> HotKeysResponse {

@@ -19,6 +19,7 @@ mod end_scripts;
 mod exec;
 mod follower_read;
 mod for_shards;
+mod function_stats;
 mod inherited;
 mod output;
 mod output_limit;

@@ -5,7 +5,7 @@ use std::{fmt::Debug, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
-use meridian_command::{EngineCommand, Flags, wire};
+use meridian_command::{EngineCommand, Flags, Protocol, wire};
 use meridian_proto::exec::{HotKeysRequest, HotKeysResponse};
 use meridian_rt::clock::Instant;
 use meridian_topology::{DatabaseId, NodeId, ShardId, SlotOwner};
@@ -302,6 +302,12 @@ pub trait Replicas: Send + Sync + Debug {
     fn end_scripts(&self, database: DatabaseId, functions: bool) -> bool {
         let _ = (database, functions);
         false
+    }
+
+    /// The reply to FUNCTION STATS, if a read-only function of the database runs on this node.
+    fn running_function(&self, database: DatabaseId, protocol: Protocol) -> Option<Vec<u8>> {
+        let _ = (database, protocol);
+        None
     }
 
     /// Handles a request to track or report the most used keys among the commands that this node executes.

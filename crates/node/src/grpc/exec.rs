@@ -18,14 +18,15 @@ use std::{
 };
 
 use futures_util::{Stream, StreamExt, stream::BoxStream};
+use meridian_command::Protocol;
 use meridian_engine::{CallCount, ScriptStats};
 use meridian_proto::HEARTBEATS_HEADER;
 use meridian_proto::exec::{
     AwaitReplicasRequest, AwaitReplicasResponse, CommandCalls, DatabaseStatistics, EndScriptsRequest,
     EndScriptsResponse, ExecRequest, ExecRequests, ExecResponse, ExecResponses, ExecStatus,
-    FollowerStatistics, HotKeysRequest, HotKeysResponse, KeyspaceStatistics, ScriptStatistics,
-    ShardStatistics, ShareRatesRequest, ShareRatesResponse, StatisticsRequest, StatisticsResponse,
-    TrackingAsked,
+    FollowerStatistics, HotKeysRequest, HotKeysResponse, KeyspaceStatistics, RunningFunctionRequest,
+    RunningFunctionResponse, ScriptStatistics, ShardStatistics, ShareRatesRequest, ShareRatesResponse,
+    StatisticsRequest, StatisticsResponse, TrackingAsked,
     exec_service_server::{ExecService, ExecServiceServer},
 };
 use meridian_router::{
@@ -151,6 +152,16 @@ impl ExecService for ExecHandler {
         let EndScriptsRequest { database, functions } = request.into_inner();
         let ended = self.shards.end_scripts(DatabaseId(database), functions);
         Ok(Response::new(EndScriptsResponse { ended }))
+    }
+
+    async fn running_function(
+        &self,
+        request: Request<RunningFunctionRequest>,
+    ) -> Result<Response<RunningFunctionResponse>, Status> {
+        let RunningFunctionRequest { database, resp3 } = request.into_inner();
+        let protocol = if resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
+        let stats = self.shards.running_function(DatabaseId(database), protocol);
+        Ok(Response::new(RunningFunctionResponse { stats: stats.map(Into::into) }))
     }
 
     async fn share_rates(

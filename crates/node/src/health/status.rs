@@ -21,7 +21,7 @@ use meridian_topology::{ClusterMap, Format, NodeId, ShardId};
 
 use crate::{
     VERSION, health::heartbeat::logged_voters, lifecycle::reconcile::LocalReplicas, member::Member,
-    node::NodeProcess,
+    node::NodeProcess, shard::summary::ReplicaSummary,
 };
 
 /// A weak handle for inspecting a node; it does not keep the node alive.
@@ -47,6 +47,8 @@ impl NodeObserver {
 
 /// The maximum number of expiring certificates listed in a status.
 const CERTIFICATES_MAX: usize = 10;
+/// How long a status waits for the long writes of all replicas. A node that takes much longer counts as down.
+const LONG_WRITES_TIMEOUT: Duration = Duration::from_millis(500);
 
 fn expiring_certificates(process: &NodeProcess) -> Vec<ExpiringCertificate> {
     let for_peers = process.options.dialer.tls().and_then(PeerTls::credentials);
@@ -117,17 +119,17 @@ pub(crate) fn of(process: &NodeProcess, omits_databases: bool) -> StatusResponse
         status.older_proxies = member.proxies.without_transactions();
         status.map = Some(map_message(&member.current_map.map(), omits_databases));
         let groups = member.local_replicas.groups.read().clone();
-        status.replicas = groups.iter().map(|(shard, group)| replica(&member, *shard, group)).collect();
+        let deadline = Instant::now() + LONG_WRITES_TIMEOUT;
+        status.replicas =
+            groups.iter().map(|(shard, group)| replica(&member, *shard, group, deadline)).collect();
     }
     status
 }
 
-fn replica(member: &Member, shard: ShardId, group: &Group) -> ReplicaStatus {
+fn replica(member: &Member, shard: ShardId, group: &Group, deadline: Instant) -> ReplicaStatus {
     let status = group.status();
-    let (keys, memory_bytes) =
-        member.shards.get(shard).map(|shard| shard.keys_and_memory()).unwrap_or_default();
-    let (prepared_transactions, held_locks) =
-        member.shards.get(shard).map(|shard| shard.held_locks()).unwrap_or_default();
+    let ReplicaSummary { keys, memory_bytes, prepared_transactions, held_locks } =
+        member.shards.get(shard).map(|shard| shard.summary(deadline)).unwrap_or_default();
     let progress = |(node, matched): (&NodeId, &u64)| Progress { node: node.0, matched_index: *matched };
     ReplicaStatus {
         shard: shard.0,
@@ -141,9 +143,9 @@ fn replica(member: &Member, shard: ShardId, group: &Group) -> ReplicaStatus {
         joint_voters: if status.changing { logged_voters(shard, &status) } else { Vec::new() },
         learners: status.learners.iter().map(|node| node.0).collect(),
         progress: status.matched.iter().map(progress).collect(),
-        keys: keys as u64,
+        keys,
         serves: (status.role == RaftRole::Leader).then(|| group.can_propose()),
-        memory_bytes: memory_bytes as u64,
+        memory_bytes,
         forgetful: status.lost_acked_data,
         failure: status.failure.unwrap_or_default(),
         consistency: member.checker.status(shard),

@@ -68,6 +68,14 @@ impl<T> EngineLock<T> {
         guard.filter(|_| !self.broken.load(Ordering::Acquire))
     }
 
+    /// Locks for reading within `timeout`, also ahead of a writer that waits for other readers. Calls that overlap all
+    /// the time would starve the writer.
+    pub(super) fn read_ahead_of_writer(&self, timeout: Duration) -> Option<RwLockReadGuard<'_, T>> {
+        self.lock
+            .try_read_recursive()
+            .or_else(|| blocking::in_place(|| self.lock.try_read_recursive_for(timeout)))
+    }
+
     /// Returns a guard to hold while changing the value. After a panic it makes `read_soon` and `read_blocking` fail.
     pub(super) fn keep_whole(&self) -> PoisonOnPanic<'_> {
         PoisonOnPanic(&self.broken)

@@ -9,7 +9,6 @@ use std::{
 
 use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use meridian_command::wire::{PrepareHead, TransactionId};
-use meridian_proto::admin::HeldLocks;
 use meridian_router::{Router, RouterOptions, local::LocalNode};
 use meridian_rt::net::Dialer;
 use meridian_topology::{ClusterMap, DatabaseId, NodeId, ShardId};
@@ -24,9 +23,6 @@ const ORDER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The most transactions of a shard that one look resolves, and the most commits that it forgets.
 const RESOLVED_MAX: usize = 1024;
 const FORGOTTEN_MAX: usize = 100_000;
-
-/// The most databases whose locks the status of a replica names.
-const REPORTED_MAX: usize = 16;
 
 /// The work for one shard.
 enum Task {
@@ -94,25 +90,6 @@ pub async fn resolve_transactions(
                 running.push(run(Arc::clone(router.get_or_insert_with(new_router)), name, task));
             }
         }
-    }
-}
-
-impl Shard {
-    /// The number of prepared transactions, and the oldest of each database, the oldest first.
-    pub(crate) fn held_locks(&self) -> (u64, Vec<HeldLocks>) {
-        let now_ms = self.now_ms();
-        let mut total = 0;
-        let mut held: Vec<HeldLocks> = self.state.with_engine(|engine| {
-            let of_databases = engine.held_locks().map(|(database, count, (since_ms, head))| {
-                total += count as u64;
-                let shards = head.shards.iter().map(|shard| shard.0).collect();
-                HeldLocks { database: database.0, age_ms: now_ms.saturating_sub(since_ms), shards }
-            });
-            of_databases.collect()
-        });
-        held.sort_by_key(|one| std::cmp::Reverse(one.age_ms));
-        held.truncate(REPORTED_MAX);
-        (total, held)
     }
 }
 

@@ -377,7 +377,7 @@ impl ShardState {
     }
 
     pub(super) fn stats(&self) -> Stats {
-        self.engine.read().engine.stats()
+        self.with_engine(Engine::stats)
     }
 
     pub(super) fn digest(&self) -> (u64, u128) {
@@ -469,12 +469,26 @@ impl ShardState {
 
     /// Runs `look` under the engine's read lock. It must be quick, since no entry is applied meanwhile.
     pub(super) fn with_engine<R>(&self, look: impl FnOnce(&Engine) -> R) -> R {
-        look(&self.engine.read().engine)
+        // The next entry must wait for a running script anyway.
+        let beside_script = || match self.scripts.running().is_idle() {
+            true => None,
+            false => self.engine.read_ahead_of_writer(Duration::ZERO),
+        };
+        look(&self.engine.read_soon().or_else(beside_script).unwrap_or_else(|| self.engine.read()).engine)
     }
 
     /// Like `with_engine`, but returns `None` if a long command holds the engine.
     pub(super) fn try_with_engine<R>(&self, look: impl FnOnce(&Engine) -> R) -> Option<R> {
         Some(look(&self.engine.read_soon()?.engine))
+    }
+
+    /// Like `with_engine`, but waits for no long read, and returns `None` if a write holds the engine for `timeout`.
+    pub(super) fn with_engine_within<R>(
+        &self,
+        timeout: Duration,
+        look: impl FnOnce(&Engine) -> R,
+    ) -> Option<R> {
+        Some(look(&self.engine.read_ahead_of_writer(timeout)?.engine))
     }
 
     /// See [`LazyFreeCounters::counts`].

@@ -17,7 +17,7 @@ use super::{
     CommandStep, all_shards,
     batch_builder::{BatchBuilder, CommandContext},
     blocking::{BlockingCall, PlannedShard},
-    cross_shard, end_scripts, owned, random_key, refuse, scan,
+    cross_shard, end_scripts, function_stats, owned, random_key, refuse, scan,
 };
 use crate::{
     DatabaseState,
@@ -266,6 +266,14 @@ fn execute(
         }
         Ok(_) if end_scripts::is_one(command, &db.process.router) => {
             end_scripts::step(&db.process.router, context, command, words)
+        }
+        Ok(Plan::One(link)) if command == EngineCommand::FunctionStats => {
+            let head = Head { command, protocol: context.protocol, db_index: context.db_index };
+            let router = Arc::clone(&db.process.router);
+            let reply =
+                Box::pin(function_stats::reply(router, Arc::clone(table), link, context.database, head));
+            let command = Command::Engine(command);
+            CommandStep::Pending { command, reply, push: false, words: owned(words), reads: Vec::new() }
         }
         Ok(Plan::Cursor { .. })
             if table.is_part(context.database) || table.owners(context.database).len() > 1 =>

@@ -50,7 +50,7 @@ async fn try_draw(
 }
 
 /// Calls a command without arguments on one shard.
-async fn call(
+pub(super) async fn call(
     router: &Router,
     table: &RoutingTable,
     link: usize,

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use futures_util::Stream;
 use meridian_proto::exec::{
     AwaitReplicasRequest, AwaitReplicasResponse, EndScriptsRequest, EndScriptsResponse, HotKeysRequest,
-    HotKeysResponse, ShareRatesRequest, ShareRatesResponse, StatisticsRequest, StatisticsResponse,
+    HotKeysResponse, RunningFunctionRequest, RunningFunctionResponse, ShareRatesRequest, ShareRatesResponse,
+    StatisticsRequest, StatisticsResponse,
     exec_service_server::{ExecService, ExecServiceServer},
 };
 use meridian_rt::net;
@@ -69,6 +70,13 @@ impl ExecService for Node {
     }
 
     async fn hot_keys(&self, _: Request<HotKeysRequest>) -> Result<Response<HotKeysResponse>, Status> {
+        Err(Status::unimplemented("not asked here"))
+    }
+
+    async fn running_function(
+        &self,
+        _: Request<RunningFunctionRequest>,
+    ) -> Result<Response<RunningFunctionResponse>, Status> {
         Err(Status::unimplemented("not asked here"))
     }
 

@@ -1,15 +1,17 @@
-//! Sends cluster-wide requests that do not go through a link: shard statistics, leader checks, script kills, hot keys
+//! Sends cluster-wide requests that do not go through a link: shard statistics, leader checks, running scripts, hot keys
 //! and replication progress.
 
 use std::{
+    collections::BTreeSet,
     sync::{Arc, Weak},
     time::Duration,
 };
 
-use futures_util::future::join_all;
+use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
+use meridian_command::Protocol;
 use meridian_proto::exec::{
-    AwaitReplicasRequest, EndScriptsRequest, HotKeysReport, HotKeysRequest, ShardStatistics,
-    StatisticsRequest, StatisticsResponse, exec_service_client::ExecServiceClient,
+    AwaitReplicasRequest, EndScriptsRequest, HotKeysReport, HotKeysRequest, RunningFunctionRequest,
+    ShardStatistics, StatisticsRequest, StatisticsResponse, exec_service_client::ExecServiceClient,
 };
 use meridian_rt::{Backoff, Retry, clock::Instant};
 use meridian_topology::{DatabaseId, Feature, NodeId, ShardId};
@@ -25,8 +27,8 @@ use crate::{
 
 /// How long a node may take to return its statistics or hot keys.
 const STATISTICS_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a node may take to kill its running scripts.
-const SCRIPT_KILL_TIMEOUT: Duration = Duration::from_millis(500);
+/// How long a node may take to kill or describe its running scripts.
+const RUNNING_SCRIPTS_TIMEOUT: Duration = Duration::from_millis(500);
 /// Delays before a request to a shard's leader is retried.
 const LEADER_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_millis(20));
 
@@ -164,7 +166,7 @@ impl Router {
     async fn end_scripts_of(&self, node: NodeId, database: DatabaseId, functions: bool) -> Option<bool> {
         let mut client = ExecServiceClient::new(self.channel(node)?);
         let request = self.for_this_cluster(EndScriptsRequest { database: database.0, functions });
-        match tokio::time::timeout(SCRIPT_KILL_TIMEOUT, client.end_scripts(request)).await {
+        match tokio::time::timeout(RUNNING_SCRIPTS_TIMEOUT, client.end_scripts(request)).await {
             Ok(Ok(response)) => Some(response.into_inner().ended),
             Ok(Err(status)) => {
                 tracing::debug!(%node, %status, "the request to kill scripts failed");
@@ -172,6 +174,49 @@ impl Router {
             }
             Err(_) => {
                 tracing::debug!(%node, "the request to kill scripts timed out");
+                None
+            }
+        }
+    }
+
+    /// The reply to FUNCTION STATS from a node that runs a read-only function of the database. Nodes that do not
+    /// respond are skipped.
+    pub async fn running_function(&self, database: DatabaseId, protocol: Protocol) -> Option<Vec<u8>> {
+        let here = self.local.as_ref().and_then(|local| local.replicas.running_function(database, protocol));
+        if here.is_some() {
+            return here;
+        }
+        let request = RunningFunctionRequest { database: database.0, resp3: protocol == Protocol::Resp3 };
+        let map = self.map();
+        let shards = map.databases.get(&database)?.slots.shards();
+        let replicas =
+            shards.iter().filter_map(|shard| map.shards.get(shard)).flat_map(|info| info.replicas.keys());
+        let others: BTreeSet<NodeId> = replicas.copied().filter(|node| self.node() != Some(*node)).collect();
+        let mut answers: FuturesUnordered<_> =
+            others.into_iter().map(|node| self.running_function_of(node, request)).collect();
+        while let Some(answer) = answers.next().await {
+            if answer.is_some() {
+                return answer;
+            }
+        }
+        None
+    }
+
+    async fn running_function_of(&self, node: NodeId, request: RunningFunctionRequest) -> Option<Vec<u8>> {
+        let mut client = ExecServiceClient::new(self.channel(node)?).max_decoding_message_size(MESSAGE_BYTES);
+        match tokio::time::timeout(
+            RUNNING_SCRIPTS_TIMEOUT,
+            client.running_function(self.for_this_cluster(request)),
+        )
+        .await
+        {
+            Ok(Ok(response)) => response.into_inner().stats.map(Vec::from),
+            Ok(Err(status)) => {
+                tracing::debug!(%node, %status, "the request for a running function failed");
+                None
+            }
+            Err(_) => {
+                tracing::debug!(%node, "the request for a running function timed out");
                 None
             }
         }

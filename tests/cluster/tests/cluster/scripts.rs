@@ -317,14 +317,16 @@ fn with_endless_scripts(cluster: &Cluster) -> Result<usize> {
     leader_of_data(cluster)
 }
 
+/// For how many milliseconds a function has been running, if there is one.
+fn function_ms(client: &mut Client) -> Result<Option<i64>> {
+    let stats = client.call(&["FUNCTION", "STATS"])?;
+    Ok(stats.as_array().context("an array")?[1].as_array().and_then(|running| running[5].as_integer()))
+}
+
 /// Calls the function through a node, between two writes or alone, and waits until it runs.
 fn begin_endless(cluster: &Cluster, node: usize, among_writes: bool) -> Result<Client> {
-    // What goes through the same node waits for the function.
-    let mut other = cluster.client((node + 1) % 3)?;
-    let mut is_running = || {
-        let stats = other.call(&["FUNCTION", "STATS"]).ok()?;
-        stats.as_array().map(|stats| stats[1] != Value::Null)
-    };
+    let mut other = cluster.client(node)?;
+    let mut is_running = || function_ms(&mut other).ok().map(|running| running.is_some());
     until(WITHIN, "the end of earlier functions", || is_running() == Some(false))?;
     let mut client = cluster.client(node)?;
     if among_writes {
@@ -368,6 +370,27 @@ fn functions_that_only_read_can_be_ended_from_everywhere_wherever_they_run() {
                 ensure!(!among_writes || client.read()? == Value::Integer(2));
             }
         }
+        Ok(())
+    });
+}
+
+#[test]
+fn every_node_reports_a_function_and_its_status_while_a_write_waits_for_it() {
+    Setup::new(3).run(|cluster| {
+        let leader = with_endless_scripts(cluster)?;
+        let mut clients = (0..3).map(|node| cluster.client(node)).collect::<Result<Vec<_>>>()?;
+        let mut writer = cluster.client(leader)?;
+        let mut caller = begin_endless(cluster, leader, false)?;
+        let has_run = |client: &mut Client, ms| function_ms(client).is_ok_and(|running| running >= Some(ms));
+        until(WITHIN, "the run with the full budget", || has_run(&mut writer, 500))?;
+        writer.send(&["SET", "k", "1"])?;
+        let address = cluster.nodes()[leader].listen().to_string();
+        for (node, client) in clients.iter_mut().enumerate() {
+            until(WITHIN, "a function that runs on", || has_run(client, 1000))?;
+            ensure!(cluster.status(node)?.node(&address).is_some_and(|(_, up)| up), "node {node}");
+        }
+        until(WITHIN, "an acknowledged kill", || clients[0].call(&["FUNCTION", "KILL"]).is_ok())?;
+        ensure!(killed(&caller.read()?) && writer.read()?.as_str() == Some("OK"));
         Ok(())
     });
 }

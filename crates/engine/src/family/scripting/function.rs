@@ -15,6 +15,7 @@ use crate::{
     family::Outcome,
     keyspace::{Reader, Writer},
     local::Local,
+    running::FunctionCall,
     scripts::{Libraries, Library, Loadable, generated_bytes},
 };
 
@@ -202,12 +203,39 @@ fn describe(name: &str, library: &Library, with_code: bool, reply: &mut ReplyWri
     }
 }
 
+/// The number of a database's libraries and functions.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LibraryCounts {
+    libraries: usize,
+    functions: usize,
+}
+
+impl LibraryCounts {
+    pub(super) fn of(reader: &Reader<'_>) -> LibraryCounts {
+        let known = reader.scripts();
+        LibraryCounts {
+            libraries: known.map_or(0, |known| known.libraries().iter().len()),
+            functions: known.map_or(0, |known| known.libraries().function_count()),
+        }
+    }
+}
+
 pub(crate) fn stats(local: Local, reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
-    let known = reader.scripts();
+    let (running, database) = reader.running(local);
+    write_stats(running.function(database).as_ref(), LibraryCounts::of(reader), reader.now_ms(), reply);
+    Ok(())
+}
+
+/// Writes the reply to FUNCTION STATS at the shard's time `now_ms`.
+pub(crate) fn write_stats(
+    running: Option<&FunctionCall>,
+    counts: LibraryCounts,
+    now_ms: u64,
+    reply: &mut ReplyWriter<'_>,
+) {
     reply.map(2);
     reply.bulk(b"running_script");
-    let (running, database) = reader.running(local);
-    match running.function(database) {
+    match running {
         None => reply.null(),
         Some(call) => {
             reply.map(3);
@@ -217,7 +245,7 @@ pub(crate) fn stats(local: Local, reader: &Reader<'_>, _: Args<'_>, reply: &mut 
             reply.array(call.words.len());
             call.words.iter().for_each(|word| reply.bulk(word));
             reply.bulk(b"duration_ms");
-            reply.integer(reader.now_ms().saturating_sub(call.began_ms).cast_signed());
+            reply.integer(now_ms.saturating_sub(call.began_ms).cast_signed());
         }
     }
     reply.bulk(b"engines");
@@ -225,10 +253,9 @@ pub(crate) fn stats(local: Local, reader: &Reader<'_>, _: Args<'_>, reply: &mut 
     reply.bulk(b"LUA");
     reply.map(2);
     reply.bulk(b"libraries_count");
-    reply.integer(known.map_or(0, |known| known.libraries().iter().len()) as i64);
+    reply.integer(counts.libraries as i64);
     reply.bulk(b"functions_count");
-    reply.integer(known.map_or(0, |known| known.libraries().function_count()) as i64);
-    Ok(())
+    reply.integer(counts.functions as i64);
 }
 
 pub(crate) fn kill(local: Local, reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {

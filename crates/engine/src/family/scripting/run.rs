@@ -13,6 +13,7 @@ use meridian_script::{
 use meridian_topology::{Feature, Format};
 
 use super::{
+    function::LibraryCounts,
     host::{ExecutionTarget, ShardHost},
     script::{compile, remember},
     slots::Slots,
@@ -323,8 +324,7 @@ pub(crate) fn fcall_ro(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWri
     admitted_function(info.flags, true, reply.is_lenient())?;
     let program = &library.program;
     let name = info.name.as_str();
-    let words = std::iter::once(&b"FCALL_RO"[..]).chain(args.from(1).iter()).map(<[u8]>::to_vec);
-    let shown = FunctionCall { words: words.collect(), began_ms: reader.now_ms() };
+    let shown = FunctionCall::new(args.from(1).iter(), reader.now_ms(), LibraryCounts::of(reader));
     let call = Call { program, name, keys: parts.keys, args: parts.args, read_only: true };
     outside(reader, parts.bounds, Some(shown), |host, terms| call_function(host, terms, &call, reply))
 }

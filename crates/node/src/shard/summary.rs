@@ -1,0 +1,56 @@
+//! Summarises a replica's state for the node's status, which must be answered while a long command runs.
+
+use std::{cmp::Reverse, collections::BTreeSet};
+
+use meridian_engine::Engine;
+use meridian_proto::admin::HeldLocks;
+use meridian_rt::clock::Instant;
+
+use super::Shard;
+
+/// The most databases whose locks a summary names.
+const REPORTED_MAX: usize = 16;
+
+/// The part of a replica's status that comes from its engine.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ReplicaSummary {
+    /// The number of keys that the shard serves.
+    pub(crate) keys: u64,
+    pub(crate) memory_bytes: u64,
+    pub(crate) prepared_transactions: u64,
+    /// The oldest prepared transaction of each database, the oldest first.
+    pub(crate) held_locks: Vec<HeldLocks>,
+}
+
+impl ReplicaSummary {
+    fn of(engine: &Engine, now_ms: u64) -> ReplicaSummary {
+        let mut prepared_transactions = 0;
+        let of_databases = engine.held_locks().map(|(database, count, (since_ms, head))| {
+            prepared_transactions += count as u64;
+            let shards = head.shards.iter().map(|shard| shard.0).collect();
+            HeldLocks { database: database.0, age_ms: now_ms.saturating_sub(since_ms), shards }
+        });
+        let mut held_locks: Vec<HeldLocks> = of_databases.collect();
+        held_locks.sort_by_key(|one| Reverse(one.age_ms));
+        held_locks.truncate(REPORTED_MAX);
+        ReplicaSummary {
+            keys: engine.served_keys() as u64,
+            memory_bytes: engine.stats_of(&BTreeSet::new()).memory_bytes as u64,
+            prepared_transactions,
+            held_locks,
+        }
+    }
+}
+
+impl Shard {
+    /// The summary of the applied state. If a write lasts beyond `deadline`, it is the previous one, if there is any.
+    pub(crate) fn summary(&self, deadline: Instant) -> ReplicaSummary {
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        let summarise = |engine: &Engine| ReplicaSummary::of(engine, self.now_ms());
+        let Some(summary) = self.state.with_engine_within(timeout, summarise) else {
+            let previous = self.summary.lock().clone();
+            return previous.unwrap_or_else(|| self.state.with_engine(summarise));
+        };
+        self.summary.lock().insert(summary).clone()
+    }
+}
