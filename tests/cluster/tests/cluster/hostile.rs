@@ -11,7 +11,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Client, Cluster, Load, LoadOptions, LoadRecord, memory};
+use meridian_testkit::{Cluster, Load, LoadOptions, LoadRecord, memory};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::{
@@ -22,7 +22,7 @@ use calls::{Call, Generator};
 
 const NEIGHBOURS: usize = 19;
 const NEIGHBOUR_WAIT_MAX: Duration = Duration::from_secs(2);
-/// How long one command may run. Three replicas share the machine, so a neighbour waits longer.
+/// How long a write that matches a pattern may run, while its three replicas share an otherwise idle machine.
 const BUDGET_TIME: Duration = Duration::from_millis(500);
 /// The range of `command-max-work`. A debug build gets the least.
 const WORK_MIN: u64 = 10_000_000;
@@ -187,17 +187,25 @@ fn attack(cluster: &mut Cluster, seed: u64, neighbours: &[Application]) -> Resul
 }
 
 /// The `command-max-work` with which pattern matching ends after [`BUDGET_TIME`], as the manual advises for slow machines.
-fn work_for_this_machine(admin: &mut Client) -> Result<u64> {
+/// The slowest sample counts, because the speed of a virtual machine varies.
+fn work_for_this_machine(cluster: &Cluster, samplers: &[Application]) -> Result<u64> {
     if crate::is_debug_build() {
         return Ok(WORK_MIN);
     }
     let key = "a".repeat(120_000);
-    admin.call(&["SET", &key, ""])?;
-    let began = Instant::now();
-    let refused = admin.call(&["KEYS", &format!("*{}b", &key[..key.len() / 2])]);
-    let share = BUDGET_TIME.div_duration_f64(began.elapsed());
-    ensure!(format!("{refused:?}").contains(&format!("{WORK_DEFAULT} units")), "{refused:?}");
-    admin.call(&["DEL", &key])?;
+    let pattern = format!("*{}b", &key[..key.len() / 2]);
+    let mut slowest = Duration::ZERO;
+    // A second sample of the same database would include its cooldown.
+    for sampler in samplers {
+        let mut client = sampler.client(cluster, 0)?;
+        client.call(&["SET", &key, ""])?;
+        let began = Instant::now();
+        let refused = client.call(&["EVAL", "return redis.call('KEYS', ARGV[1])", "0", &pattern]);
+        slowest = slowest.max(began.elapsed());
+        ensure!(format!("{refused:?}").contains(&format!("limit of {WORK_DEFAULT} ")), "{refused:?}");
+        client.call(&["DEL", &key])?;
+    }
+    let share = BUDGET_TIME.div_duration_f64(slowest);
     Ok(((WORK_DEFAULT as f64 * share) as u64).clamp(WORK_MIN, WORK_DEFAULT))
 }
 
@@ -211,9 +219,6 @@ mod timed {
         Setup::new(3).shards(2).http().memory_cap(1 << 30).run(|cluster| {
             let mut admin = cluster.client(0)?;
             admin.call(&["CONFIG", "SET", "maxmemory", "200mb"])?;
-            let work = work_for_this_machine(&mut admin)?;
-            eprintln!("command-max-work: {work}");
-            admin.call(&["CONFIG", "SET", "command-max-work", &work.to_string()])?;
             // The hostile tenant must share its shard, and automatic scaling may give a heavy database its own.
             let address = cluster.nodes()[0].listen().to_string();
             let fixed = cluster.command(&["scaling", "set", "basic", "--address", &address])?;
@@ -224,6 +229,9 @@ mod timed {
                 db(cluster, &["create", &name])?;
                 neighbours.push(Application::new(cluster, &name)?);
             }
+            let work = work_for_this_machine(cluster, &neighbours[..5])?;
+            eprintln!("command-max-work: {work}");
+            admin.call(&["CONFIG", "SET", "command-max-work", &work.to_string()])?;
             for seed in seeds().unwrap_or(0..1) {
                 attack(cluster, seed, &neighbours).with_context(|| format!("MERIDIAN_SEEDS={seed}"))?;
             }
