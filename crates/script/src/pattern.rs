@@ -215,7 +215,9 @@ impl<'t> Matching<'t> {
     fn is_valid(&self) -> bool {
         // Bit n is set while capture n is open.
         let mut open = 0_u64;
-        let (mut item, mut captures, mut nested) = (0, 0, 1);
+        let mut item = 0;
+        let mut captures = 0;
+        let mut nested = 1;
         while nested <= NESTED_MAX && captures <= CAPTURES_MAX {
             item = match (self.item(item), self.item(item + 1)) {
                 (0, _) => return open == 0,
@@ -542,11 +544,13 @@ mod tests {
     fn a_pattern_is_valid_unless_a_search_can_reach_a_fault_in_it() {
         let is_valid =
             |pattern: &str| Matching::new(b"", pattern.as_bytes(), PatternSearch::First(0), 0).is_valid();
-        let (deepest, most_captures) = ("a?".repeat(NESTED_MAX - 1), "()".repeat(CAPTURES_MAX));
+        let deepest = "a?".repeat(NESTED_MAX - 1);
+        let most_captures = "()".repeat(CAPTURES_MAX);
         for valid in ["", "^(a(b))%2%1$", "%b()%f[%w]", "[]%]]-", "()%1", "a\0(", &deepest, &most_captures] {
             assert!(is_valid(valid), "{valid}");
         }
-        let (too_deep, too_many) = (deepest.clone() + "a?", most_captures.clone() + "()");
+        let too_deep = deepest.clone() + "a?";
+        let too_many = most_captures.clone() + "()";
         for invalid in
             ["x%", "x[a", "x(", "x)", "x%b(", "x%fa", "x%f[", "(x%1)", "x%1", "x%0", &too_deep, &too_many]
         {
