@@ -18,6 +18,7 @@ mod master;
 mod plan;
 mod screen;
 mod spool;
+mod stale_count;
 mod strays;
 pub(crate) mod trial;
 
@@ -125,6 +126,8 @@ pub struct WayBackStatus {
     pub spooled_bytes: u64,
     /// The part of them that the other server has confirmed.
     pub confirmed_bytes: u64,
+    /// The stale keys at the other server, as last counted; `None` if that has failed, and for a replica.
+    pub stale_keys: Option<u64>,
     /// The last failure that is being retried, if it has not been overcome.
     pub problem: Option<String>,
 }
@@ -202,6 +205,7 @@ struct Progress {
     has_changed_keys: bool,
     /// The writes up to this offset go on although the way back is held.
     released: u64,
+    stale: stale_count::StaleCount,
 }
 
 impl Progress {
@@ -280,6 +284,7 @@ impl WayBack {
             has_stray: false,
             has_changed_keys: false,
             released: 0,
+            stale: stale_count::StaleCount::new(),
         });
         let spool = Arc::new(Mutex::new(spool));
         Ok(WayBack(Arc::new(Shared {
@@ -390,7 +395,7 @@ impl WayBack {
         timeout: Duration,
     ) -> Result<(), WayBackError> {
         tokio::time::timeout(timeout, self.reach_head(held)).await.unwrap_or_else(|_| {
-            let WayBackStatus { is_connected, spooled_bytes, confirmed_bytes, problem } = self.status();
+            let WayBackStatus { is_connected, spooled_bytes, confirmed_bytes, problem, .. } = self.status();
             let reason = problem.unwrap_or_else(|| match is_connected {
                 true => format!("it has confirmed {confirmed_bytes} of {spooled_bytes} bytes"),
                 false => "it is not connected".to_owned(),
@@ -436,6 +441,7 @@ impl WayBack {
             is_connected: progress.is_connected,
             spooled_bytes: progress.state.end,
             confirmed_bytes: progress.state.confirmed,
+            stale_keys: progress.stale.keys,
             problem: stray
                 .or_else(|| progress.link_problem.clone())
                 .or_else(|| progress.feed_problem.clone())

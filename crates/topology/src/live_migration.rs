@@ -6,8 +6,8 @@
 use std::{collections::BTreeMap, fmt};
 
 use crate::{
-    ChangeDatabaseError, ClusterMap, Database, DatabaseId, DatabaseMode, Fence, ServerVersion, SlotRange,
-    are_valid_ranges,
+    ChangeDatabaseError, ClusterMap, Database, DatabaseId, DatabaseMode, Feature, Fence, ServerVersion,
+    SlotRange, are_valid_ranges,
 };
 
 /// The maximum length in bytes of a URL, an address, a secret, a replication id or the name of a detail.
@@ -163,6 +163,8 @@ pub struct LiveProgress {
     pub lag_bytes: u64,
     /// The age of the oldest of these writes.
     pub lag_ms: u64,
+    /// The keys at the source that the way back has marked as stale; `None` if they are not counted. Since format 6.
+    pub stale_keys: Option<u64>,
     /// Why the migration does not advance, if it does not. Viewers can read it, so it should name no key. Cut to 512
     /// bytes.
     pub error: Option<String>,
@@ -368,6 +370,8 @@ impl ClusterMap {
             }
             (LiveChange::Report(mut progress), Some(live)) => {
                 progress.reported_ms = now_ms;
+                progress.stale_keys =
+                    progress.stale_keys.filter(|_| self.format.has(Feature::StaleKeyCounts));
                 if let Some(error) = &mut progress.error {
                     error.truncate(error.floor_char_boundary(TEXT_BYTES_MAX));
                 }

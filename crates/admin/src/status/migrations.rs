@@ -26,6 +26,8 @@ pub struct MigrationSummary {
     pub lag_bytes: u64,
     /// The age of the oldest of these writes.
     pub lag_ms: u64,
+    /// The keys at the source that may lack writes until a rollback copies them; null if they are not counted.
+    pub stale_keys: Option<u64>,
     /// The age of these figures.
     pub report_age_ms: u64,
     /// Why the migration does not advance, if it does not.
@@ -36,7 +38,7 @@ impl MigrationSummary {
     /// The migration of a database at the Unix time `now_ms`, if it has one.
     pub fn of(database: &Database, now_ms: u64) -> Option<MigrationSummary> {
         let live = database.live.as_deref()?;
-        let LiveProgress { copied_keys, source_keys, lag_bytes, lag_ms, .. } = live.progress;
+        let LiveProgress { copied_keys, source_keys, lag_bytes, lag_ms, stale_keys, .. } = live.progress;
         let report_age_ms = live.silent_ms(now_ms);
         let problem = match live.step {
             // Nothing is left to run.
@@ -55,6 +57,7 @@ impl MigrationSummary {
             source_keys,
             lag_bytes,
             lag_ms,
+            stale_keys,
             report_age_ms,
             problem,
         })

@@ -136,7 +136,7 @@ fn reporter(display: &Arc<ProgressDisplay>, database: &str, json: bool) -> Migra
             MigrateEvent::Progress(step, progress) => (step, progress),
             MigrateEvent::Read { .. } => return,
         };
-        let LiveProgress { copied_keys, source_keys, lag_bytes, lag_ms, error, .. } = progress;
+        let LiveProgress { copied_keys, source_keys, lag_bytes, lag_ms, stale_keys, error, .. } = progress;
         let (state, printed) = &mut *shown.lock();
         let is_new = state.replace((step, error.clone())) != *state;
         if json {
@@ -144,14 +144,14 @@ fn reporter(display: &Arc<ProgressDisplay>, database: &str, json: bool) -> Migra
                 *printed = Instant::now();
                 let line = serde_json::json!({
                     "database": database, "step": step.to_string(), "copied_keys": copied_keys, "source_keys": source_keys,
-                    "lag_bytes": lag_bytes, "lag_ms": lag_ms, "problem": error,
+                    "lag_bytes": lag_bytes, "lag_ms": lag_ms, "stale_keys": stale_keys, "problem": error,
                 });
                 // The migration must go on when the reader of its progress has ended.
                 drop(output::print(&format!("{line}\n")));
             }
             return;
         }
-        let figures = describe(&step.to_string(), [copied_keys, source_keys], lag_bytes, lag_ms);
+        let figures = describe(&step.to_string(), [copied_keys, source_keys], lag_bytes, lag_ms, stale_keys);
         let line =
             format!("{step}: {figures}{}", error.map(|error| format!("; {error}")).unwrap_or_default());
         if is_new { display.note(&line) } else { display.show(|| line) }

@@ -46,7 +46,13 @@ fn text(migrations: &[MigrationSummary]) -> String {
     let mut table = Builder::default();
     table.push_record(["DATABASE", "SOURCE", "METHOD", "STEP", "PROGRESS"]);
     for one in migrations {
-        let progress = describe(&one.step, [one.copied_keys, one.source_keys], one.lag_bytes, one.lag_ms);
+        let progress = describe(
+            &one.step,
+            [one.copied_keys, one.source_keys],
+            one.lag_bytes,
+            one.lag_ms,
+            one.stale_keys,
+        );
         table.push_record([&one.database, &one.source, &one.method, &one.step, &progress]);
     }
     output::columns(table)
@@ -58,12 +64,15 @@ pub(super) fn describe(
     [copied_keys, source_keys]: [u64; 2],
     lag_bytes: u64,
     lag_ms: u64,
+    stale_keys: Option<u64>,
 ) -> String {
     if step == LiveStep::Copying.to_string() {
         format!("{copied_keys} of {source_keys} keys")
     } else if step == LiveStep::RolledBack.to_string() {
         "-".to_owned()
     } else {
-        format!("lag {lag_ms} ms ({})", output::size(lag_bytes))
+        let stale =
+            stale_keys.filter(|keys| *keys > 0).map(|keys| format!(", stale keys at the source: {keys}"));
+        format!("lag {lag_ms} ms ({}){}", output::size(lag_bytes), stale.unwrap_or_default())
     }
 }

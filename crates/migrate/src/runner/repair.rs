@@ -91,7 +91,10 @@ impl Repair<'_> {
         if names.is_empty() {
             return Ok(());
         }
-        self.way.write_directly(&mut sides.source, |source| set_stale(source, db, names, is_stale))
+        let marked =
+            self.way.write_directly(&mut sides.source, |source| set_stale(source, db, names, is_stale));
+        self.way.invalidate_stale_count();
+        marked
     }
 
     /// Removes the marks of the keys that were not written since a comparison of all has begun, which has left no difference.

@@ -145,7 +145,10 @@ impl Runner {
             reporter,
             counts: RepairCounts::default(),
         };
+        way.suspend_stale_count(true);
         let drained = self.drain(&way, &until, &source, &mut repair, options, caller);
+        // After a drain that succeeds, the way back is stopped.
+        way.suspend_stale_count(matches!(drained, Ok((_, Ok(())))));
         written.end();
         repair.summarize();
         let record = self.session.record.clone();

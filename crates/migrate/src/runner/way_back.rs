@@ -197,6 +197,7 @@ impl WayBackTask {
             LiveProgress {
                 lag_bytes: status.spooled_bytes.saturating_sub(status.confirmed_bytes),
                 lag_ms: oldest.1.elapsed().as_millis() as u64,
+                stale_keys: status.stale_keys,
                 error: status.problem.or(unconnected),
                 ..LiveProgress::default()
             }

@@ -10,8 +10,8 @@
 -- The further KEYS are those of the commands. With the guard 'digests', the hash with the digest of each follows them all.
 --
 -- The reply: whether KEYS[1] was behind, the offset of the command that has ended the script, the name and the error of the
--- last command that has failed, the database and the name of the last key that another client has changed, and whether a key
--- could not be checked.
+-- last command that has failed, the database and the name of the last key that another client has changed, whether a key
+-- could not be checked, and whether the stale keys may have changed.
 local marker, stale, id, guard = KEYS[1], KEYS[2], ARGV[2], ARGV[4]
 
 -- Takes the reply to a write. Each that has succeeded is followed by one SUBSTR: see strays.rs.
@@ -27,6 +27,14 @@ local applied = tonumber(done)
 local is_behind = applied < tonumber(ARGV[3])
 -- If the marker cannot be written, the script must fail before any command.
 tally(redis.call('SET', marker, id .. ' ' .. done))
+
+-- The sets may be lost with the marker, and so may the reply to an earlier try of this call.
+local needs_count = is_behind or tonumber(ARGV[5] or 0) <= applied
+
+-- Takes the reply to the SADD that marks a key.
+local function note_mark(added)
+  needs_count = needs_count or added == 1
+end
 
 local selected = '0'
 local function use(number)
@@ -61,7 +69,7 @@ local function may_write(keys)
     are_same = are_same and known[key] == 'same'
   end
   for _, key in ipairs(are_same and {} or keys) do
-    if known[key] == 'changed' then changed = { selected, key } else redis.call('SADD', stale, key) end
+    if known[key] == 'changed' then changed = { selected, key } else note_mark(redis.call('SADD', stale, key)) end
     has_unchecked = has_unchecked or known[key] == 'unknown'
   end
   return are_same
@@ -113,6 +121,8 @@ while at <= #ARGV do
   if tonumber(offset) > applied then
     local key = place > 0 and ARGV[first + place]
     local ok, result = pcall(apply, number, first, following - 1, key, ARGV[at + 3] == '1')
+    -- A command without a key may be a flush.
+    needs_count = needs_count or not key
     if not ok then
       failed, reason = ARGV[first], type(result) == 'table' and result.err or tostring(result)
       if not key then
@@ -121,8 +131,8 @@ while at <= #ARGV do
       end
     end
     if key and selected == number and (result or is_behind) then
-      tally(redis.pcall('SADD', stale, key))
-      if ARGV[first] == 'RENAME' then tally(redis.pcall('SADD', stale, ARGV[following - 1])) end
+      note_mark(tally(redis.pcall('SADD', stale, key)))
+      if ARGV[first] == 'RENAME' then note_mark(tally(redis.pcall('SADD', stale, ARGV[following - 1]))) end
     end
     if ARGV[following] ~= offset then done = offset end
   end
@@ -131,4 +141,4 @@ end
 store_digests()
 use('0')
 tally(redis.call('SET', marker, id .. ' ' .. done))
-return { is_behind and 1 or 0, ended, failed, reason, changed, has_unchecked and 1 or 0 }
+return { is_behind and 1 or 0, ended, failed, reason, changed, has_unchecked and 1 or 0, needs_count and 1 or 0 }

@@ -127,6 +127,13 @@ pub(crate) fn stale_keys(server: &mut ServerClient) -> Result<KeySet> {
     Ok(stale)
 }
 
+pub(super) fn count_stale_keys(server: &mut ServerClient) -> Result<u64> {
+    let mut keys = 0;
+    let count = |slot| RoutedRequest::keyed(&[b"SCARD", &stale_key(slot)]);
+    on_slots(server, count, |_, sizes| keys += sizes.iter().filter_map(Value::as_integer).sum::<i64>())?;
+    Ok(keys.unsigned_abs())
+}
+
 /// Deletes all markers, sets and digests. The spool must be gone, or its commands would be applied again.
 ///
 /// # Errors

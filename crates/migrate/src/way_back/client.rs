@@ -141,6 +141,7 @@ impl Writer<'_> {
         self.guard = way.watch_strays(server, options.guard)?;
         let state = way.state();
         let _connected = way.connected(state.confirmed);
+        way.invalidate_stale_count();
         let mut cursor = Cursor::at(state.confirmed);
         loop {
             let confirmed = cursor.offset();
@@ -201,6 +202,7 @@ impl Writer<'_> {
     ) -> Result<(), WayBackError> {
         let way = self.way;
         loop {
+            way.refresh_stale_count(server);
             let met =
                 async { tokio::time::timeout(STRAY_INTERVAL, way.wait_for(&is_met)).await.ok().transpose() };
             if self.wait(met)?.is_some() {
@@ -218,6 +220,7 @@ impl Writer<'_> {
     ) -> Result<(), WayBackError> {
         let mut changed = None;
         self.way.write_directly(server, |server| write(server, &mut changed))?;
+        self.way.invalidate_stale_count();
         changed.map_or(Ok(()), |(db, name)| self.way.note_changed(db, &name))
     }
 
@@ -247,9 +250,12 @@ impl Writer<'_> {
             };
             for ((slot, mut call), reply) in round.into_iter().zip(replies) {
                 let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-                if let Some([is_behind, ended, failed, reason, changed, has_unchecked]) =
+                if let Some([is_behind, ended, failed, reason, changed, has_unchecked, needs_count]) =
                     reply.value.as_array()
                 {
+                    if *needs_count == Value::Integer(1) {
+                        self.way.invalidate_stale_count();
+                    }
                     if *has_unchecked == Value::Integer(1) {
                         self.way.note_once("unchecked", || UNCHECKED.to_owned());
                     }

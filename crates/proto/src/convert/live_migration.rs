@@ -36,15 +36,24 @@ impl TryFrom<meta::ServerVersion> for ServerVersion {
 
 impl From<LiveProgress> for meta::LiveProgress {
     fn from(progress: LiveProgress) -> Self {
-        let LiveProgress { reported_ms, copied_keys, source_keys, lag_bytes, lag_ms, error } = progress;
-        meta::LiveProgress { reported_ms, copied_keys, source_keys, lag_bytes, lag_ms, error }
+        let LiveProgress { reported_ms, copied_keys, source_keys, lag_bytes, lag_ms, stale_keys, error } =
+            progress;
+        meta::LiveProgress { reported_ms, copied_keys, source_keys, lag_bytes, lag_ms, stale_keys, error }
     }
 }
 
 impl From<meta::LiveProgress> for LiveProgress {
     fn from(progress: meta::LiveProgress) -> Self {
-        let meta::LiveProgress { reported_ms, copied_keys, source_keys, lag_bytes, lag_ms, error } = progress;
-        LiveProgress { reported_ms, copied_keys, source_keys, lag_bytes, lag_ms, error }
+        let meta::LiveProgress {
+            reported_ms,
+            copied_keys,
+            source_keys,
+            lag_bytes,
+            lag_ms,
+            stale_keys,
+            error,
+        } = progress;
+        LiveProgress { reported_ms, copied_keys, source_keys, lag_bytes, lag_ms, stale_keys, error }
     }
 }
 
@@ -148,7 +157,12 @@ mod tests {
                 runner: Some(LiveRunner { address: "b:2".into(), secret: "s".into() }),
                 streams: vec![stream],
                 details: [("user".into(), "app".into())].into(),
-                progress: LiveProgress { lag_ms: 3, error: Some("e".into()), ..LiveProgress::default() },
+                progress: LiveProgress {
+                    lag_ms: 3,
+                    stale_keys: Some(0),
+                    error: Some("e".into()),
+                    ..LiveProgress::default()
+                },
                 ..LiveMigration::new("redis://a:1", method)
             };
             let message = meta::LiveMigration::from(live.clone());

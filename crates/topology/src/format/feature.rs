@@ -221,6 +221,12 @@ features! {
     /// A script's limit interrupts every library function, and covers failed searches, ACL checks and copies of
     /// arguments; in older formats those can be free.
     ScriptBounds = 6,
+    /// The progress of a live migration has the number of stale keys at its source.
+    StaleKeyCounts = 6,
+    /// A shard's verdict has the time at which its last divergence ended.
+    DivergenceEnds = 6,
+    /// A status marks a replica whose figures are unknown; older programs take them for current.
+    BusyReplicas = 6,
 }
 
 #[cfg(test)]
@@ -327,6 +333,9 @@ mod tests {
                 Trials,
                 Transactions,
                 ScriptBounds,
+                StaleKeyCounts,
+                DivergenceEnds,
+                BusyReplicas,
             ],
         ),
     ];

@@ -56,6 +56,17 @@ fn the_steps_set_the_mode_and_only_a_cutover_opens_the_database() {
 }
 
 #[test]
+fn a_report_keeps_its_stale_keys_only_from_format_6_on() {
+    for (feature, kept) in [(Feature::ConsistencyChecks, None), (Feature::StaleKeyCounts, Some(2))] {
+        let mut map = ClusterMap { format: feature.format(), ..map() };
+        go(&mut map, &[LiveStep::Copying]);
+        let report = LiveChange::Report(LiveProgress { stale_keys: Some(2), ..LiveProgress::default() });
+        map.change_live_migration(SHOP, 1, report, 9).unwrap();
+        assert_eq!(map.databases[&SHOP].live.as_ref().unwrap().progress.stale_keys, kept);
+    }
+}
+
+#[test]
 fn a_change_needs_the_current_revision_and_a_new_runner_gets_a_new_token() {
     let mut map = map();
     go(&mut map, &[LiveStep::Copying]);

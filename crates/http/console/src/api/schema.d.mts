@@ -976,6 +976,8 @@ export interface components {
                 source: string;
                 /** @description The number of keys at the source. */
                 source_keys: number;
+                /** @description The keys at the source that may lack writes until a rollback copies them; null if they are not counted. */
+                stale_keys?: number | null;
                 /** @description `copying`, `following`, `pausing`, `demoting`, `cut-over`, `draining`, `promoting` or `rolled-back`. */
                 step: string;
             }[];
@@ -1040,6 +1042,8 @@ export interface components {
                 source: string;
                 /** @description The number of keys at the source. */
                 source_keys: number;
+                /** @description The keys at the source that may lack writes until a rollback copies them; null if they are not counted. */
+                stale_keys?: number | null;
                 /** @description `copying`, `following`, `pausing`, `demoting`, `cut-over`, `draining`, `promoting` or `rolled-back`. */
                 step: string;
             } | null;
@@ -1144,6 +1148,8 @@ export interface components {
                 source: string;
                 /** @description The number of keys at the source. */
                 source_keys: number;
+                /** @description The keys at the source that may lack writes until a rollback copies them; null if they are not counted. */
+                stale_keys?: number | null;
                 /** @description `copying`, `following`, `pausing`, `demoting`, `cut-over`, `draining`, `promoting` or `rolled-back`. */
                 step: string;
             } | null;

@@ -164,6 +164,40 @@ fn refused_writes_are_copied_by_a_rollback_and_a_clients_write_at_the_source_is_
 }
 
 #[test]
+fn status_counts_the_stale_keys_also_after_a_restart_and_a_flush() -> Result<()> {
+    let Some((server, _)) = old_server("redis-server", &["--rename-command", "LSET", ""])? else {
+        return Ok(());
+    };
+    Setup::new(1).run(|cluster| {
+        let mut migration = Migration::new(cluster, 0, &format!("redis://{}", server.address()), &[])?;
+        migration.restart()?;
+        migration.expect("cutover shop --way-back client --max-pause 1m", 0, "shop takes the writes")?;
+        let await_count = |migration: &Migration, keys: u64| {
+            let field = format!("\"stale_keys\":{keys},");
+            meridian_testkit::until(crate::WITHIN, &field, || {
+                migration.expect("status shop --json", 0, &field).is_ok()
+            })
+        };
+        let mut shop = migration.client()?;
+        let mut make_stale = |db| {
+            shop.call(&["SELECT", db])?;
+            shop.call(&["RPUSH", "list", "a"])?;
+            shop.call(&["LSET", "list", "0", "b"])
+        };
+        await_count(&migration, 0)?;
+        make_stale("0")?;
+        migration.await_status(0, "stale keys at the source: 1")?;
+        migration.runner.kill();
+        make_stale("3")?;
+        migration.start()?;
+        await_count(&migration, 2)?;
+        shop.call(&["FLUSHDB"])?;
+        await_count(&migration, 1)
+    });
+    Ok(())
+}
+
+#[test]
 fn resync_compares_and_copies_after_the_spool_is_lost() -> Result<()> {
     let Some((server, mut source)) = old_server("redis-server", &[])? else { return Ok(()) };
     contents::fill(&mut source, "")?;

@@ -9,8 +9,8 @@ use meridian_command::EngineCommand;
 use meridian_router::ShardCall;
 use meridian_rt::{Backoff, Retry, retry::Expired};
 use meridian_topology::{
-    DatabaseChange, DatabaseId, Limits, LiveMethod, LiveMigration, LiveRunner, LiveStep, Placement,
-    ReadLevel, all_slots, slot_of,
+    DatabaseChange, DatabaseId, Limits, LiveMethod, LiveMigration, LiveProgress, LiveRunner, LiveStep,
+    Placement, ReadLevel, all_slots, slot_of,
 };
 use meridian_transfer::{FollowError, FollowTarget, FollowWriter};
 use tokio::time::{Instant, sleep, timeout};
@@ -147,7 +147,14 @@ async fn cut_over(run: &Run, mut retry: Retry) -> Result<(), Violation> {
                 LiveStep::Copying => LiveStep::Following,
                 LiveStep::Following => LiveStep::Pausing,
                 LiveStep::Pausing => LiveStep::Demoting,
-                LiveStep::CutOver if admin.await_mode(&seen).await.is_ok() => return Ok(()),
+                LiveStep::CutOver if admin.await_mode(&seen).await.is_ok() => {
+                    // The comparison of the meta group's replicas covers the report.
+                    let progress = LiveProgress { stale_keys: Some(1), ..LiveProgress::default() };
+                    if admin.report_live_migration(&seen, progress).await.is_ok() {
+                        return Ok(());
+                    }
+                    LiveStep::CutOver
+                }
                 _ => LiveStep::CutOver,
             };
             let changed = admin.change_live_migration(&seen, |live| live.step = next).await;

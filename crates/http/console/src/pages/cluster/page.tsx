@@ -60,11 +60,12 @@ function Summary({ cluster: { nodes }, load }: { cluster: Cluster; load?: Load }
 function Migrations({ cluster: { migrations } }: { cluster: Cluster }) {
   return (
     <>
-      {migrations.map(({ database, source, step, copied_keys, source_keys, problem }) => (
+      {migrations.map(({ database, source, step, copied_keys, source_keys, stale_keys, problem }) => (
         <Notice tone="info">
           <span>
             Migration of <DatabaseLink name={database} />: {step}, {count(copied_keys)} of {plural(source_keys, "key")}{" "}
             from {visible(source)}
+            {stale_keys ? `, which has ${plural(stale_keys, "stale key")}` : ""}
             {problem && (
               <small>
                 <Prose text={problem} />
