@@ -135,6 +135,12 @@ pub struct SavedShard {
     /// The shard's replicas differed.
     #[serde(default, skip_serializing_if = "is_default")]
     pub diverged: bool,
+    /// When a check last found all replicas equal, in Unix milliseconds; 0 if never, and before format 6.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub equal_ms: u64,
+    /// When diverged replicas were last repaired, removed or equal again, in Unix milliseconds; 0 if never, and before format 6.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub repaired_ms: u64,
     /// The database's slot version at which the shard had `slots`.
     pub slot_version: u64,
     /// The first and the last slot of each of its ranges.
@@ -155,6 +161,8 @@ impl From<&ShardPosition> for SavedShard {
             branch,
             revision,
             diverged,
+            equal_ms: position.equal_ms,
+            repaired_ms: position.repaired_ms,
             slot_version,
             slots,
         }

@@ -69,6 +69,10 @@ pub struct ShardPosition {
     pub revision: u64,
     /// Whether the consistency check had found that the shard's replicas differ.
     pub diverged: bool,
+    /// When a check last found all replicas equal, in Unix milliseconds; 0 if never or unknown.
+    pub equal_ms: u64,
+    /// When diverged replicas were last repaired, removed or equal again, in Unix milliseconds; 0 if never or unknown.
+    pub repaired_ms: u64,
     /// The database's slot version at which the shard had `slots`.
     pub slot_version: u64,
     /// The slots that were copied from the shard.
@@ -225,6 +229,8 @@ impl Router {
             branch,
             revision,
             diverged,
+            equal_ms: begun.equal_ms,
+            repaired_ms: begun.repaired_ms,
             slot_version: request.slot_version,
             slots: request.runs.iter().copied().filter_map(range_of).collect(),
         }

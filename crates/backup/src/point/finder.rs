@@ -7,7 +7,7 @@ use tokio::sync::Mutex;
 use super::{
     PointInTime, REPLAY_MEMORY_BYTES, RestorePoint, base::Base, catalog::Catalog, chain::Chain, search,
 };
-use crate::{BackupError, BackupState, BackupStore, ListedBackup, SavedDatabase, format_time};
+use crate::{BackupError, BackupState, BackupStore, ListedBackup, SavedDatabase, SavedShard, format_time};
 
 /// A shard's time may be this far ahead of the cluster time without a warning.
 const CLOCK_AHEAD_MS_MAX: u64 = 100;
@@ -94,21 +94,44 @@ pub(super) fn all_copies(
     Ok(copies)
 }
 
+/// All copies of a base's database, good or not, each with the name of its backup.
+fn copies_of<'l>(
+    listed: &'l [ListedBackup],
+    base: &Base,
+) -> impl DoubleEndedIterator<Item = (&'l str, &'l SavedDatabase)> {
+    listed.iter().filter_map(|backup| match &backup.state {
+        BackupState::Complete(manifest) | BackupState::Damaged(manifest, _)
+            if manifest.cluster == base.cluster() =>
+        {
+            let is_same = |saved: &&SavedDatabase| saved.id == Some(base.id) && base.has_uid(saved.uid);
+            Some((backup.name.as_str(), manifest.databases.iter().find(is_same)?))
+        }
+        _ => None,
+    })
+}
+
 /// The name of a backup whose copy of the chain's database is newer than the chain's end.
 fn newer_backup<'l>(listed: &'l [ListedBackup], chain: &Chain) -> Option<&'l str> {
-    let base = &chain.base;
-    let is_newer = |saved: &SavedDatabase| {
-        saved.id == Some(base.id)
-            && base.has_uid(saved.uid)
-            && saved.shards.iter().any(|shard| shard.time_ms > chain.cut.time_ms.saturating_add(1))
+    let is_newer = |shard: &SavedShard| shard.time_ms > chain.cut.time_ms.saturating_add(1);
+    copies_of(listed, &chain.base).rfind(|(_, saved)| saved.shards.iter().any(is_newer)).map(|(name, _)| name)
+}
+
+/// The time by which replicas had diverged that may have supplied the chain's base or changes, in Unix milliseconds. A
+/// divergence is found only some time after it begins, so a chain is safe only if a later check has found them equal.
+fn divergence_ms(listed: &[ListedBackup], chain: &Chain) -> Option<u64> {
+    let shards = || copies_of(listed, &chain.base).flat_map(|(_, saved)| &saved.shards);
+    let found = shards().flat_map(|copy| {
+        [copy.repaired_ms]
+            .into_iter()
+            .chain(copy.diverged.then_some(copy.time_ms))
+            .map(|at_ms| (copy.shard, at_ms))
+    });
+    let may_affect = |&(shard, found_ms): &(u32, u64)| {
+        found_ms > chain.base.latest_ms()
+            && !shards()
+                .any(|copy| copy.shard == shard && (chain.cut.time_ms..found_ms).contains(&copy.equal_ms))
     };
-    let has_newer = |backup: &&ListedBackup| match &backup.state {
-        BackupState::Complete(manifest) | BackupState::Damaged(manifest, _) => {
-            manifest.cluster == base.cluster() && manifest.databases.iter().any(is_newer)
-        }
-        _ => false,
-    };
-    listed.iter().rfind(has_newer).map(|backup| backup.name.as_str())
+    found.filter(may_affect).map(|(_, found_ms)| found_ms).min()
 }
 
 /// The reasons why a chain may not give the data that was asked for.
@@ -118,6 +141,14 @@ fn warnings(listed: &[ListedBackup], chain: &Chain, point: PointInTime) -> Vec<S
         warnings.push(format!(
             "a shard's time was {} ms ahead, so its changes count as that much later",
             chain.clock_ahead_ms
+        ));
+    }
+    if let Some(found_ms) = divergence_ms(listed, chain) {
+        warnings.push(format!(
+            "replicas of {} had diverged by {}, so this restore may have the wrong version of the keys in which they \
+             differed: compare it with the nodes' files in salvage/",
+            chain.base.saved().name,
+            format_time(found_ms)
         ));
     }
     let offset_ms = chain.wall_offset_ms;

@@ -66,12 +66,13 @@ impl Checker {
         let mut generations = self.generations(&status);
         let rate =
             if cause == CheckCause::Routine { ROUTINE_BYTES_PER_SECOND } else { URGENT_BYTES_PER_SECOND };
+        let now_ms = shard.now_ms();
         let digests = self.digests(shard, &DatabaseRuns::new(), rate).await?;
         let round = CheckRound {
             leader: self.node,
             term: status.term,
             index: digests.index,
-            now_ms: shard.now_ms(),
+            now_ms,
             members: digests.replicas.keys().copied().collect(),
             voters: status.voters.len() as u64,
             totals: digests.totals(),

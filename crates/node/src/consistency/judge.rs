@@ -39,7 +39,7 @@ pub(super) struct CheckRound {
     pub(super) leader: NodeId,
     pub(super) term: u64,
     pub(super) index: u64,
-    /// The shard's time, in milliseconds since 1970.
+    /// The shard's time before the compared entry, in milliseconds since 1970. The digests may take minutes.
     pub(super) now_ms: u64,
     pub(super) members: BTreeSet<NodeId>,
     pub(super) voters: u64,
@@ -101,6 +101,9 @@ pub(super) fn judge(before: &Verdict, round: &CheckRound, cause: &CheckCause) ->
     } else if before.is_suspect() && !after.is_suspect() {
         // Replaying the entries up to this index could make the replicas diverge again.
         after.snapshot_index = round.index;
+    }
+    if !before.quarantined.is_empty() && after.quarantined.is_empty() {
+        after.reconciled_ms = round.now_ms;
     }
     after.pending.retain(|node| after.quarantined.contains(node));
     Some(after)
@@ -186,6 +189,7 @@ mod tests {
         assert!(is_due(&after, &nodes(&[1, 2, 3]), &nodes(&[1, 2, 3]), &nodes(&[]), NOW_MS));
         let after = judge(&after, &round([5, 5, 5]), &CheckCause::Routine).unwrap();
         assert_eq!((after.is_suspect(), after.passed_ms, after.snapshot_index), (false, NOW_MS, 50));
+        assert_eq!((after.rebuilt_ms, after.reconciled_ms, passed().reconciled_ms), (0, NOW_MS, 0));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::{StreamExt, stream, stream::BoxStream};
 use meridian_audit::Audit;
-use meridian_engine::ExportHandle;
+use meridian_engine::{ExportHandle, Verdict};
 use meridian_proto::{
     MessageLimits,
     convert::range_of,
@@ -93,7 +93,7 @@ impl Copies for ExportHandler {
             check_fits_format_5(database, &copy).map(|()| copy)
         };
         let mut copy = audited(&self.audit, event, checked).await?;
-        let position = position(copy.position(), copy.has_diverged());
+        let position = position(copy.position(), &copy.verdict());
         let begun = CopyResponse {
             rdb_version: copy.rdb_version().into(),
             catalog: copy.position().catalog.clone().into(),
@@ -128,7 +128,7 @@ impl Copies for ExportHandler {
     }
 }
 
-fn position(copying: &ExportHandle, diverged: bool) -> CopyResponse {
+fn position(copying: &ExportHandle, verdict: &Verdict) -> CopyResponse {
     let ExportHandle { index, time_ms, timeline, generation, branch, revision, .. } = *copying;
     CopyResponse {
         index,
@@ -137,7 +137,9 @@ fn position(copying: &ExportHandle, diverged: bool) -> CopyResponse {
         generation,
         branch,
         revision,
-        diverged,
+        diverged: !verdict.quarantined.is_empty(),
+        equal_ms: verdict.passed_ms,
+        repaired_ms: verdict.reconciled_ms.max(verdict.rebuilt_ms),
         ..CopyResponse::default()
     }
 }
@@ -155,10 +157,10 @@ fn positions(member: &Member, copies: Vec<CopyRequest>) -> Result<Vec<CopyRespon
     let scopes: Option<Vec<CopyScope>> = copies.into_iter().map(scope).collect();
     let scopes = scopes.ok_or_else(|| Status::invalid_argument("there is no such slot"))?;
     let positions = shard.copy_positions(&scopes).map_err(status)?;
-    let diverged = shard.has_diverged();
+    let verdict = shard.verdict();
     Ok(positions
         .iter()
-        .map(|one| one.as_ref().map(|one| position(one, diverged)).unwrap_or_default())
+        .map(|one| one.as_ref().map(|one| position(one, &verdict)).unwrap_or_default())
         .collect())
 }
 

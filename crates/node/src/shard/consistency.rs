@@ -171,6 +171,10 @@ impl Shard {
         if self.leadership.borrow().term != term {
             return Err(ProposeError::NotLeader { leader: None });
         }
+        let mut verdict = verdict.clone();
+        if !self.format.get().has(Feature::DivergenceEnds) {
+            verdict.reconciled_ms = 0;
+        }
         self.propose_own(EngineCommand::Verdict, &verdict.encode()).await
     }
 

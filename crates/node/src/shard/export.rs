@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use meridian_engine::{Engine, ExportChunk, ExportHandle};
+use meridian_engine::{Engine, ExportChunk, ExportHandle, Verdict};
 use meridian_topology::{DatabaseId, SLOT_COUNT, Slot, SlotRange};
 
 use super::{Shard, ShardState, proposer::WriteHoldGuard};
@@ -51,11 +51,6 @@ impl Shard {
     ) -> Result<Vec<Option<ExportHandle>>, ExportError> {
         let positions = self.group.can_read().then(|| self.state.copy_positions(copies));
         positions.filter(|_| self.group.can_read()).ok_or(ExportError::NotLeader)
-    }
-
-    /// Whether the replicas are known to differ.
-    pub(crate) fn has_diverged(&self) -> bool {
-        !self.verdict().quarantined.is_empty()
     }
 }
 
@@ -111,9 +106,9 @@ impl Export {
         &self.copying
     }
 
-    /// See [`Shard::has_diverged`].
-    pub(crate) fn has_diverged(&self) -> bool {
-        self.shard.has_diverged()
+    /// The result of the shard's consistency checks.
+    pub(crate) fn verdict(&self) -> Verdict {
+        self.shard.verdict()
     }
 
     /// Takes the source code of the database's function libraries.

@@ -227,6 +227,40 @@ async fn no_time_is_restored_at_which_a_restore_was_filling_the_database() {
 }
 
 #[tokio::test]
+async fn a_time_comes_with_a_warning_from_the_last_equal_check_to_the_backup_after_a_repair() {
+    let mut world = World::new(false, WEEK_MS);
+    world.back_up().await;
+    let mut backups = Vec::new();
+    for _ in 0..3 {
+        live(&mut world, "n", &[1; 4]).await;
+        backups.push(world.back_up().await);
+    }
+    let warned = async |copies: [(u64, u64, bool); 3]| {
+        for (name, (equal_ms, repaired_ms, diverged)) in backups.iter().zip(copies) {
+            edit(&world, name, |manifest| {
+                manifest.databases[0].diverged = diverged;
+                let shard = &mut manifest.databases[0].shards[0];
+                (shard.equal_ms, shard.repaired_ms, shard.diverged) = (equal_ms, repaired_ms, diverged);
+            })
+            .await;
+        }
+        let mut seconds = Vec::new();
+        for number in [1, 3, 5, 7, 9] {
+            find(&world, second(number)).await.unwrap();
+            if world.notes.lock().drain(..).any(|note| note.contains("had diverged")) {
+                seconds.push(number);
+            }
+        }
+        seconds
+    };
+    let equal = (START_MS + 2000, 0, false);
+    let repaired = (START_MS + 7500, START_MS + 6000, false);
+    assert_eq!(warned([equal; 3]).await, [0; 0]);
+    assert_eq!(warned([equal, repaired, repaired]).await, [3, 5, 7]);
+    assert_eq!(warned([equal, equal, (equal.0, 0, true)]).await, [3, 5, 7, 9]);
+}
+
+#[tokio::test]
 async fn a_time_comes_with_a_warning_if_the_cluster_time_was_off_the_clocks() {
     let mut world = counting(1).await;
     world.wall_offset_ms = 20_000;

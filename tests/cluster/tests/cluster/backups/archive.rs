@@ -138,7 +138,8 @@ fn move_during_outage(small_spool: Option<&str>) -> Result<()> {
 }
 
 #[test]
-fn a_repair_of_diverged_replicas_is_followed_by_a_backup() -> Result<()> {
+fn a_repair_of_diverged_replicas_is_followed_by_a_backup_and_restores_from_the_earlier_one_warn() -> Result<()>
+{
     let Some(setup) = crate::consistency::corruptible() else { return Ok(()) };
     let folder = tempfile::tempdir()?;
     let place = folder.path().to_str().context("a path")?;
@@ -147,7 +148,27 @@ fn a_repair_of_diverged_replicas_is_followed_by_a_backup() -> Result<()> {
         ask(cluster, &["backup", "schedule", place, "--every", "24h", "--keep", "1d", "--archive", "1d"])?;
         let first = backed_up(cluster, 1, "")?;
         cluster.client(leader)?.call(&["SET", "corrupt-me", "right"])?;
-        backed_up(cluster, 1, &first).map(drop)
+        let second = backed_up(cluster, 1, &first)?;
+        let file = cluster.nodes()[0].data().with_extension("rdb");
+        let to = file.to_str().context("a path")?;
+        let warns = |base: &str| -> Result<bool> {
+            let output = cluster.command(&[
+                "backup",
+                "restore",
+                place,
+                base,
+                "--db",
+                "default",
+                "--at",
+                "latest",
+                "--to-file",
+                to,
+            ])?;
+            let said = String::from_utf8_lossy(&output.stderr).into_owned();
+            done(output).map(|_| said.contains("replicas of default had diverged"))
+        };
+        ensure!(warns(&first)? && !warns(&second)?);
+        Ok(())
     });
     Ok(())
 }

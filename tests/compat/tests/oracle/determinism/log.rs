@@ -341,7 +341,10 @@ impl Log {
             13 => make(EngineCommand::Check, &[&self.random.random::<u64>().to_le_bytes()]),
             14 => {
                 let quarantined = (1..self.random.random_range(1..3)).map(NodeId).collect();
-                let verdict = Verdict { quarantined, checked_ms: self.time_ms, ..Verdict::default() };
+                let reconciled_ms =
+                    if self.format.has(Feature::DivergenceEnds) { self.time_ms % 3 } else { 0 };
+                let verdict =
+                    Verdict { quarantined, checked_ms: self.time_ms, reconciled_ms, ..Verdict::default() };
                 make(EngineCommand::Verdict, &[&verdict.encode()])
             }
             12 => make(EngineCommand::ScriptText, &[self.shas.last().map_or(&b"none"[..], Vec::as_slice)]),
