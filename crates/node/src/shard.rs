@@ -586,7 +586,10 @@ impl Replicas for Shards {
 
     fn running_function(&self, database: DatabaseId, protocol: Protocol) -> Option<Vec<u8>> {
         let stats = |shard: &Arc<Shard>| {
-            shard.state.scripts().running().function_stats(database, shard.now_ms(), protocol)
+            // A deposed leader runs its function for another second, with libraries that may be stale.
+            let had_lease = shard.group.can_read();
+            let stats = shard.state.scripts().running().function_stats(database, shard.now_ms(), protocol);
+            stats.filter(|_| had_lease && shard.group.can_read())
         };
         self.all().iter().find_map(stats)
     }

@@ -304,7 +304,7 @@ pub trait Replicas: Send + Sync + Debug {
         false
     }
 
-    /// The reply to FUNCTION STATS, if a read-only function of the database runs on this node.
+    /// The reply to FUNCTION STATS, if a read-only function of the database runs on this node under a lease.
     fn running_function(&self, database: DatabaseId, protocol: Protocol) -> Option<Vec<u8>> {
         let _ = (database, protocol);
         None

@@ -362,12 +362,14 @@ fn replica(samples: &mut Samples, status: &StatusResponse, replica: &ReplicaStat
     samples.add(Metric::Term, &labels, replica.term);
     samples.add(Metric::LastIndex, &labels, replica.last_index);
     samples.add(Metric::AppliedIndex, &labels, replica.applied_index);
-    samples.add(Metric::Prepared, &labels, replica.prepared_transactions);
-    samples.add(
-        Metric::LockAge,
-        &labels,
-        replica.held_locks.first().map_or(0.0, |held| held.age_ms as f64 / 1e3),
-    );
+    if !replica.busy {
+        samples.add(Metric::Prepared, &labels, replica.prepared_transactions);
+        samples.add(
+            Metric::LockAge,
+            &labels,
+            replica.held_locks.first().map_or(0.0, |held| held.age_ms as f64 / 1e3),
+        );
+    }
     if let Some(checked) = replica.consistency.as_ref().filter(|_| replica.serves == Some(true)) {
         samples.add(Metric::Diverged, &[&shard], checked.diverged.len() as u64);
         samples.add(Metric::Mismatches, &[&shard], checked.mismatches);

@@ -24,8 +24,9 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
 fn lasting_locks(evidence: &Evidence<'_>) -> Vec<Finding> {
     let replicas = evidence.poll.statuses.values().flatten().flat_map(|status| &status.replicas);
     // A follower that lags still has locks that have ended.
-    let held =
-        replicas.filter(|replica| replica.serves == Some(true)).flat_map(|replica| &replica.held_locks);
+    let held = replicas
+        .filter(|replica| replica.serves == Some(true) && !replica.busy)
+        .flat_map(|replica| &replica.held_locks);
     let mut lasting: Vec<&HeldLocks> = held.filter(|held| held.age_ms >= LOCK_AGE_MS_MAX).collect();
     lasting.sort_by_key(|held| held.age_ms);
     let oldest: BTreeMap<u32, &HeldLocks> = lasting.into_iter().map(|held| (held.database, held)).collect();

@@ -588,7 +588,7 @@ fn shard(map: &ClusterMap, id: ShardId, info: &ShardInfo, statuses: &NodeStatuse
         leader: leader.map(|(node, _)| node.0),
         term: leader.map(|(_, replica)| replica.term),
         committed_index: committed,
-        keys: leader.filter(|_| id != ShardId::META).map(|(_, replica)| replica.keys),
+        keys: leader.and_then(|(_, replica)| (id != ShardId::META && !replica.busy).then_some(replica.keys)),
         replicas,
     }
 }

@@ -128,7 +128,7 @@ pub(crate) fn of(process: &NodeProcess, omits_databases: bool) -> StatusResponse
 
 fn replica(member: &Member, shard: ShardId, group: &Group, deadline: Instant) -> ReplicaStatus {
     let status = group.status();
-    let ReplicaSummary { keys, memory_bytes, prepared_transactions, held_locks } =
+    let ReplicaSummary { keys, memory_bytes, prepared_transactions, held_locks, busy } =
         member.shards.get(shard).map(|shard| shard.summary(deadline)).unwrap_or_default();
     let progress = |(node, matched): (&NodeId, &u64)| Progress { node: node.0, matched_index: *matched };
     ReplicaStatus {
@@ -151,6 +151,7 @@ fn replica(member: &Member, shard: ShardId, group: &Group, deadline: Instant) ->
         consistency: member.checker.status(shard),
         prepared_transactions,
         held_locks,
+        busy,
         index_problems: member.shards.get(shard).map(|shard| shard.index_problems()).unwrap_or_default(),
     }
 }

@@ -5,6 +5,7 @@ use std::{cmp::Reverse, collections::BTreeSet};
 use meridian_engine::Engine;
 use meridian_proto::admin::HeldLocks;
 use meridian_rt::clock::Instant;
+use meridian_topology::Feature;
 
 use super::Shard;
 
@@ -20,6 +21,8 @@ pub(crate) struct ReplicaSummary {
     pub(crate) prepared_transactions: u64,
     /// The oldest prepared transaction of each database, the oldest first.
     pub(crate) held_locks: Vec<HeldLocks>,
+    /// A long write holds the engine, so the other fields are outdated or zero.
+    pub(crate) busy: bool,
 }
 
 impl ReplicaSummary {
@@ -38,18 +41,23 @@ impl ReplicaSummary {
             memory_bytes: engine.stats_of(&BTreeSet::new()).memory_bytes as u64,
             prepared_transactions,
             held_locks,
+            busy: false,
         }
     }
 }
 
 impl Shard {
-    /// The summary of the applied state. If a write lasts beyond `deadline`, it is the previous one, if there is any.
+    /// The summary of the applied state. If a write lasts beyond `deadline`, it is [`busy`](ReplicaSummary::busy).
     pub(crate) fn summary(&self, deadline: Instant) -> ReplicaSummary {
         let timeout = deadline.saturating_duration_since(Instant::now());
         let summarise = |engine: &Engine| ReplicaSummary::of(engine, self.now_ms());
         let Some(summary) = self.state.with_engine_within(timeout, summarise) else {
             let previous = self.summary.lock().clone();
-            return previous.unwrap_or_else(|| self.state.with_engine(summarise));
+            // The nodes of an older release would report the zeros.
+            if previous.is_none() && !self.format.get().has(Feature::BusyReplicas) {
+                return self.state.with_engine(summarise);
+            }
+            return ReplicaSummary { busy: true, ..previous.unwrap_or_default() };
         };
         self.summary.lock().insert(summary).clone()
     }

@@ -135,19 +135,8 @@ impl Router {
         request: StatisticsRequest,
     ) -> Option<StatisticsResponse> {
         let mut client = ExecServiceClient::new(self.channel(node)?);
-        match tokio::time::timeout(STATISTICS_TIMEOUT, client.statistics(self.for_this_cluster(request)))
-            .await
-        {
-            Ok(Ok(response)) => Some(response.into_inner()),
-            Ok(Err(status)) => {
-                tracing::debug!(%node, %status, "the request for statistics failed");
-                None
-            }
-            Err(_) => {
-                tracing::debug!(%node, "the request for statistics timed out");
-                None
-            }
-        }
+        let call = client.statistics(self.for_this_cluster(request));
+        response_within(STATISTICS_TIMEOUT, node, "statistics", call).await
     }
 
     /// Kills the running read-only scripts or functions of a database on all nodes. Returns whether there were any, or
@@ -166,17 +155,11 @@ impl Router {
     async fn end_scripts_of(&self, node: NodeId, database: DatabaseId, functions: bool) -> Option<bool> {
         let mut client = ExecServiceClient::new(self.channel(node)?);
         let request = self.for_this_cluster(EndScriptsRequest { database: database.0, functions });
-        match tokio::time::timeout(RUNNING_SCRIPTS_TIMEOUT, client.end_scripts(request)).await {
-            Ok(Ok(response)) => Some(response.into_inner().ended),
-            Ok(Err(status)) => {
-                tracing::debug!(%node, %status, "the request to kill scripts failed");
-                None
-            }
-            Err(_) => {
-                tracing::debug!(%node, "the request to kill scripts timed out");
-                None
-            }
-        }
+        Some(
+            response_within(RUNNING_SCRIPTS_TIMEOUT, node, "kill scripts", client.end_scripts(request))
+                .await?
+                .ended,
+        )
     }
 
     /// The reply to FUNCTION STATS from a node that runs a read-only function of the database. Nodes that do not
@@ -204,22 +187,8 @@ impl Router {
 
     async fn running_function_of(&self, node: NodeId, request: RunningFunctionRequest) -> Option<Vec<u8>> {
         let mut client = ExecServiceClient::new(self.channel(node)?).max_decoding_message_size(MESSAGE_BYTES);
-        match tokio::time::timeout(
-            RUNNING_SCRIPTS_TIMEOUT,
-            client.running_function(self.for_this_cluster(request)),
-        )
-        .await
-        {
-            Ok(Ok(response)) => response.into_inner().stats.map(Vec::from),
-            Ok(Err(status)) => {
-                tracing::debug!(%node, %status, "the request for a running function failed");
-                None
-            }
-            Err(_) => {
-                tracing::debug!(%node, "the request for a running function timed out");
-                None
-            }
-        }
+        let call = client.running_function(self.for_this_cluster(request));
+        response_within(RUNNING_SCRIPTS_TIMEOUT, node, "running function", call).await?.stats.map(Vec::from)
     }
 
     /// Sends a hot-keys request to all nodes and returns their reports. Nodes that do not respond are skipped.
@@ -299,6 +268,21 @@ impl Router {
         let response = answer.ok()?.into_inner();
         response.leads.then_some(response.replicas)
     }
+}
+
+/// Awaits a node's response. A failure or a timeout is logged under the name `request`, and gives `None`.
+async fn response_within<T>(
+    timeout: Duration,
+    node: NodeId,
+    request: &str,
+    call: impl Future<Output = tonic::Result<tonic::Response<T>>>,
+) -> Option<T> {
+    match tokio::time::timeout(timeout, call).await {
+        Ok(Ok(response)) => return Some(response.into_inner()),
+        Ok(Err(status)) => tracing::debug!(%node, request, %status, "a request to a node failed"),
+        Err(_) => tracing::debug!(%node, request, "a request to a node timed out"),
+    }
+    None
 }
 
 /// Polls a node for statistics, and retargets the links of the shards that it turns out to lead.

@@ -395,6 +395,51 @@ fn every_node_reports_a_function_and_its_status_while_a_write_waits_for_it() {
     });
 }
 
+#[test]
+fn a_deposed_leader_with_a_running_function_reports_no_stale_libraries() {
+    Setup::new(3).run(|cluster| {
+        let leader = with_endless_scripts(cluster)?;
+        let mut asker = cluster.client(leader)?;
+        let _caller = begin_endless(cluster, leader, false)?;
+        until(WITHIN, "the run with the full budget", || {
+            function_ms(&mut asker).is_ok_and(|ms| ms >= Some(500))
+        })?;
+        cluster.node(leader).pause()?;
+        let mut writer = cluster.client((leader + 1) % 3)?;
+        let library = "#!lua name=second\nredis.register_function('second', function() end)";
+        until(WITHIN, "a second library", || writer.call(&["FUNCTION", "LOAD", "REPLACE", library]).is_ok())?;
+        asker.send(&["FUNCTION", "STATS"])?;
+        cluster.node(leader).resume()?;
+        let stats = asker.read()?;
+        let libraries = || stats.as_array()?[3].as_array()?[1].as_array()?[1].as_integer();
+        ensure!(libraries() == Some(2), "{stats:?}");
+        Ok(())
+    });
+}
+
+#[test]
+fn the_keys_of_a_shard_are_unknown_during_a_long_write() {
+    Setup::new(1).run(|cluster| {
+        with_endless_scripts(cluster)?;
+        let mut client = cluster.client(0)?;
+        client.call(&["CONFIG", "SET", "command-max-work", "1000000000000000"])?;
+        client.call(&["SET", "first", "1"])?;
+        let keys = || -> Result<serde_json::Value> {
+            let (_, said) = crate::consistency::run(cluster, 0, &["status", "--json"])?;
+            let status: serde_json::Value = serde_json::from_str(&said)?;
+            let shard = status["shards"].as_array().and_then(|shards| shards.last()).context("a shard")?;
+            ensure!(!shard["leader"].is_null(), "{said}");
+            Ok(shard["keys"].clone())
+        };
+        ensure!(keys()? == 1);
+        client.call(&["SET", "second", "1"])?;
+        client.send(&["EVAL", "redis.call('DEL', 'none') while true do end", "0"])?;
+        until(WITHIN, "unknown keys", || keys().is_ok_and(|keys| keys.is_null()))?;
+        cluster.node(0).kill();
+        Ok(())
+    });
+}
+
 /// The others stand still, so nobody leads.
 #[test]
 fn a_function_ends_on_a_leader_that_is_cut_off_by_itself_or_by_its_user() {
