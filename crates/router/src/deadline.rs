@@ -9,7 +9,8 @@ use std::time::Duration;
 use meridian_command::ReplyError;
 use meridian_rt::clock::Instant;
 
-/// The reply to a write whose deadline passed before it could be sent to its shard.
+/// The reply to a write whose deadline passed before it could be sent to its shard, and to a read that its
+/// leader has not answered in time.
 pub const DEADLINE_PASSED: ReplyError = ReplyError::new(
     "CLUSTERDOWN The command has waited for longer than command_timeout, nothing was applied",
 );

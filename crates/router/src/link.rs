@@ -504,7 +504,13 @@ impl Link {
                 // shard reject all later writes.
                 if item.sends == 0 && item.first_sequence == 0 || !item.logged {
                     state.close(index);
-                    answers.push((waiter, Err(ReplyError::NOT_APPLIED_NO_LEADER)));
+                    // A healthy leader may be busy with a long command.
+                    let error = if state.target.is_some() {
+                        crate::DEADLINE_PASSED
+                    } else {
+                        ReplyError::NOT_APPLIED_NO_LEADER
+                    };
+                    answers.push((waiter, Err(error)));
                 } else {
                     state.abandon(index);
                     answers.push((waiter, Err(ReplyError::OUTCOME_UNKNOWN)));

@@ -252,6 +252,15 @@ async fn the_watermark_advances_over_contiguous_replies() {
 }
 
 #[tokio::test]
+async fn a_read_that_times_out_at_a_leader_does_not_report_a_missing_leader() {
+    let world = world();
+    world.lead();
+    world.submit_placed(0);
+    world.link.expire(Instant::now() + Duration::from_secs(60));
+    assert_eq!(world.client.answers(), [(0, Err(crate::DEADLINE_PASSED))]);
+}
+
+#[tokio::test]
 async fn a_timeout_reports_whether_the_write_may_be_applied() {
     let world = world();
     world.submit(0, true, 1);
