@@ -23,10 +23,16 @@ use meridian_router::{
     ShardStatistics, TransactionCounts,
     local::{Replica, Replicas},
 };
-use meridian_rt::{clock::wall_ms, net::tls::Expiry};
+use meridian_rt::{
+    clock::{Instant, wall_ms},
+    net::tls::Expiry,
+};
 use meridian_topology::{ClusterMap, DatabaseId, LABELLED_DATABASES_MAX, Money, ShardId, slot_count};
 
 use super::metrics::{Metric, Samples, SeriesValue};
+
+/// How long a scrape waits for the long writes of all replicas. Prometheus gives up after 10 s by default.
+const LONG_WRITES_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Adds the metrics of the process itself. `started` is its start time in seconds since 1970.
 pub(super) fn process(samples: &mut Samples, started: f64) {
@@ -178,10 +184,6 @@ pub(super) fn node(samples: &mut Samples, observer: &NodeObserver) {
     let node = status.node;
     samples.add(Metric::FailedLogins, &[&"admin"], member.logins.failed());
     samples.add(Metric::Data, &[&node], member.shards.data_bytes());
-    let limit = member.shards.all().first().map(|shard| shard.stats_of(&BTreeSet::new()).maxmemory);
-    if let Some(limit) = limit.filter(|limit| *limit > 0) {
-        samples.add(Metric::DataLimit, &[&node], limit);
-    }
     if let Some(offset) = status.clock_offset_ms {
         samples.add(Metric::ClockOffset, &[&node], offset as f64 / 1e3);
     }
@@ -228,8 +230,7 @@ pub(super) fn node(samples: &mut Samples, observer: &NodeObserver) {
         samples.add(Metric::SpoolDropped, &[&node], usage.dropped_bytes);
         samples.add(Metric::ArchiveGaps, &[&node], usage.gaps);
     }
-    let databases: Vec<DatabaseId> = map.databases.keys().copied().collect();
-    member.shards.statistics(&databases).iter().for_each(|led| shard(samples, &map, led));
+    engines(samples, &map, &member, node);
     for (database, in_flight) in
         map.databases.exceptional().filter_map(|(_, one)| Some((one, one.moving.as_ref()?)))
     {
@@ -240,6 +241,21 @@ pub(super) fn node(samples: &mut Samples, observer: &NodeObserver) {
         }
     }
     sizes(samples, &map, &member);
+}
+
+/// Adds the series that need a replica's engine, except those of a shard that a long write holds.
+fn engines(samples: &mut Samples, map: &ClusterMap, member: &Member, node: u64) {
+    let deadline = Instant::now() + LONG_WRITES_TIMEOUT;
+    let replicas = member.shards.all();
+    let first = replicas.first().and_then(|replica| replica.stats_by(deadline, &BTreeSet::new()));
+    if let Some(limit) = first.map(|stats| stats.maxmemory).filter(|limit| *limit > 0) {
+        samples.add(Metric::DataLimit, &[&node], limit);
+    }
+    let databases = map.databases.keys().copied().collect();
+    let led = replicas.iter().filter(|replica| replica.leads().is_ok());
+    for statistics in led.filter_map(|replica| replica.statistics_by(deadline, &databases)) {
+        shard(samples, map, &statistics);
+    }
 }
 
 fn indexes(samples: &mut Samples, labels: &[&dyn std::fmt::Display], states: &[IndexState]) {

@@ -19,7 +19,7 @@ use std::{
 
 use futures_util::{Stream, StreamExt, stream::BoxStream};
 use meridian_command::Protocol;
-use meridian_engine::{CallCount, ScriptStats};
+use meridian_engine::{CallCount, ScriptStats, Stats};
 use meridian_proto::HEARTBEATS_HEADER;
 use meridian_proto::exec::{
     AwaitReplicasRequest, AwaitReplicasResponse, CommandCalls, DatabaseStatistics, EndScriptsRequest,
@@ -199,14 +199,17 @@ pub async fn await_replicas(shard: &Shard, wanted: usize, timeout: Option<Durati
 
 /// The statistics of the shards that this node leads, for the default database and `databases`.
 pub(crate) fn statistics_of_led(shards: &Shards, databases: &[DatabaseId]) -> Vec<ShardStatistics> {
+    let databases = databases.iter().copied().collect();
     let led = shards.all().into_iter().filter(|shard| shard.leads().is_ok());
-    led.map(|shard| statistics(&shard, databases)).collect()
+    led.map(|shard| statistics(&shard, &databases, &shard.stats_of(&databases))).collect()
 }
 
-/// The statistics of a shard in wire format, for the default database and `databases`.
-pub fn statistics(shard: &Shard, databases: &[DatabaseId]) -> ShardStatistics {
-    let databases: std::collections::BTreeSet<DatabaseId> = databases.iter().copied().collect();
-    let stats = shard.stats_of(&databases);
+/// A shard's `stats` in wire format, for the default database and `databases`.
+pub(crate) fn statistics(
+    shard: &Shard,
+    databases: &std::collections::BTreeSet<DatabaseId>,
+    stats: &Stats,
+) -> ShardStatistics {
     let now_ms = shard.now_ms();
     let is_wanted = |database: DatabaseId| database == DatabaseId::DEFAULT || databases.contains(&database);
     let keyspaces = stats.keyspaces.iter().filter(|keyspace| is_wanted(keyspace.database));

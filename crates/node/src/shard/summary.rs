@@ -1,13 +1,14 @@
-//! Summarises a replica's state for the node's status, which must be answered while a long command runs.
+//! Summarises a replica's state for the node's status and metrics, which must be answered while a long command runs.
 
 use std::{cmp::Reverse, collections::BTreeSet};
 
-use meridian_engine::Engine;
-use meridian_proto::admin::HeldLocks;
+use meridian_engine::{Engine, Stats};
+use meridian_proto::{admin::HeldLocks, exec::ShardStatistics};
 use meridian_rt::clock::Instant;
-use meridian_topology::Feature;
+use meridian_topology::{DatabaseId, Feature};
 
 use super::Shard;
+use crate::grpc::exec::statistics;
 
 /// The most databases whose locks a summary names.
 const REPORTED_MAX: usize = 16;
@@ -47,6 +48,21 @@ impl ReplicaSummary {
 }
 
 impl Shard {
+    /// The statistics for the default database and `databases`; `None` if a write lasts beyond `deadline`.
+    pub fn statistics_by(
+        &self,
+        deadline: Instant,
+        databases: &BTreeSet<DatabaseId>,
+    ) -> Option<ShardStatistics> {
+        Some(statistics(self, databases, &self.stats_by(deadline, databases)?))
+    }
+
+    /// As [`Shard::stats_of`]; `None` if a write lasts beyond `deadline`.
+    pub fn stats_by(&self, deadline: Instant, databases: &BTreeSet<DatabaseId>) -> Option<Stats> {
+        let timeout = deadline.saturating_duration_since(Instant::now());
+        self.state.with_engine_within(timeout, |engine| engine.stats_of(databases))
+    }
+
     /// The summary of the applied state. If a write lasts beyond `deadline`, it is [`busy`](ReplicaSummary::busy).
     pub(crate) fn summary(&self, deadline: Instant) -> ReplicaSummary {
         let timeout = deadline.saturating_duration_since(Instant::now());

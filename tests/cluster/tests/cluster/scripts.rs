@@ -419,7 +419,7 @@ fn a_deposed_leader_with_a_running_function_reports_no_stale_libraries() {
 
 #[test]
 fn the_keys_of_a_shard_are_unknown_during_a_long_write() {
-    Setup::new(1).run(|cluster| {
+    Setup::new(1).metrics().run(|cluster| {
         with_endless_scripts(cluster)?;
         let mut client = cluster.client(0)?;
         client.call(&["CONFIG", "SET", "command-max-work", "1000000000000000"])?;
@@ -435,6 +435,7 @@ fn the_keys_of_a_shard_are_unknown_during_a_long_write() {
         client.call(&["SET", "second", "1"])?;
         client.send(&["EVAL", "redis.call('DEL', 'none') while true do end", "0"])?;
         until(WITHIN, "unknown keys", || keys().is_ok_and(|keys| keys.is_null()))?;
+        ensure!(crate::metrics::ask(cluster, 0, "/metrics")?.status == 200);
         cluster.node(0).kill();
         Ok(())
     });
