@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     BackupError, BackupState, BackupStore, ListedBackup, Manifest, SavedCluster, SavedDatabase, StoredBackup,
-    name::BackupName, select_databases,
+    divergence::CheckHistory, name::BackupName, select_databases,
 };
 
 /// The backups at a destination, as of one listing.
@@ -109,9 +109,23 @@ pub async fn choose_backups(
     found.check_has(databases)?;
     let StoredBackup { name, mut manifest } = found;
     manifest.databases = select_databases(manifest.databases, databases, |saved| &saved.name)?;
+    // A name must work also when other backups cannot be read.
+    let listed = store.list().await.unwrap_or_else(|error| {
+        store
+            .reporter
+            .note(&format!("warning: later backups are not checked for diverged replicas: {error}"));
+        Vec::new()
+    });
+    let related = listed
+        .iter()
+        .filter_map(|listed| listed.state.manifest())
+        .filter(|other| other.cluster == manifest.cluster);
+    let checks = CheckHistory::of(related.flat_map(|other| &other.databases));
     for saved in &manifest.databases {
         if let Some(flaw) = flaw(&manifest, saved) {
             store.reporter.note(&format!("warning: {}: {flaw}", saved.name));
+        } else if let Some(warning) = checks.warning(saved, None) {
+            store.reporter.note(&format!("warning: {warning}"));
         }
     }
     Ok(vec![StoredBackup { name, manifest }])
@@ -292,6 +306,11 @@ impl<'s> BackupIndex<'s> {
             self.store
                 .reporter
                 .note(&format!("warning: the newer backup {backup} is skipped for {name}: {reason}"));
+        }
+        if let Some(warning) =
+            CheckHistory::of(copies.iter().map(|copy| copy.saved)).warning(newest.saved, None)
+        {
+            self.store.reporter.note(&format!("warning: {warning}"));
         }
         Ok(good.map(DatabaseCopy::stored).collect())
     }

@@ -11,6 +11,7 @@ mod choose;
 mod cluster;
 mod config;
 mod create;
+mod divergence;
 mod encryption;
 mod error;
 mod job;

@@ -24,6 +24,7 @@ pub(crate) enum BackupStep {
 /// The feature without which some nodes cannot read the change.
 pub(crate) fn needed_feature(change: &ChangeBackups) -> Feature {
     match &change.change {
+        Some(Change::Repair(_)) => Feature::DivergenceEnds,
         Some(Change::Check(_) | Change::Survey(_)) => Feature::DestinationMarkers,
         Some(Change::Schedule(schedule)) if schedule.marker.is_some() => Feature::DestinationMarkers,
         _ => Feature::BackupSchedule,

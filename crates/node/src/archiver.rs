@@ -123,13 +123,17 @@ struct ShardArchiver {
     memory: Memory,
 }
 
-/// Notes a gap in the cluster map, which makes a backup of all databases due.
+/// Notes a gap or a repair in the cluster map, which makes a backup of all databases due.
 ///
 /// # Errors
 /// If the meta group does not confirm it.
-pub(crate) async fn request_base(maps: &CurrentMap, dialer: &Dialer) -> Result<(), AdminError> {
+pub(crate) async fn request_base(
+    maps: &CurrentMap,
+    dialer: &Dialer,
+    cause: BackupChange,
+) -> Result<(), AdminError> {
     let admin = ClusterClient::from_map(maps.watch(), Pool::new(dialer.clone()));
-    admin.change_database(DatabaseChange::Backups(BackupChange::Gap)).await.map(drop)
+    admin.change_database(DatabaseChange::Backups(cause)).await.map(drop)
 }
 
 /// An archiver's notes on one timeline in one term.
@@ -379,7 +383,7 @@ impl ShardArchiver {
 
     async fn report_gap(&self) -> Result<(), StepError> {
         let member = &self.node.member;
-        request_base(&member.current_map, &member.dialer).await?;
+        request_base(&member.current_map, &member.dialer, BackupChange::Gap).await?;
         member.archive_gaps.fetch_add(1, Ordering::Relaxed);
         tracing::warn!(shard = %self.shard.id(), "the archive has a gap: a new backup is requested");
         Ok(())

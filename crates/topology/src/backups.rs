@@ -302,7 +302,7 @@ pub struct Backups {
     pub databases: IdMap<DatabaseId, BackupRecord>,
     /// The epoch in which the archive was switched on or changed its destination; 0 without an archive.
     pub archive_generation: u64,
-    /// The archive of some database has no backup to start from, and no job has begun since.
+    /// The archive of some database has no backup to start from, or replicas were repaired, and no job has begun since.
     pub needs_base: bool,
     /// The earliest time for a job that is due only because of `needs_base`.
     pub rested_ms: u64,
@@ -325,6 +325,8 @@ pub enum BackupChange {
     End(BackupOutcome),
     /// Notes that a shard's archive has a gap, and asks for a job. Ignored without an archive.
     Gap,
+    /// Like `Gap`, after a divergence of replicas, but asks for a job also without an archive. Since format 6.
+    Repair,
     /// Records a check. Ignored for any other destination than the schedule's.
     Check(DestinationCheck),
     /// Records a survey, and asks for a job if something is lost. Ignored once another job has begun.
@@ -370,6 +372,11 @@ impl Backups {
             }
             BackupChange::End(outcome) => self.end(outcome, time_ms),
             BackupChange::Gap => self.note_gap(time_ms),
+            BackupChange::Repair if self.schedule.is_none() => {}
+            BackupChange::Repair => {
+                self.note_gap(time_ms);
+                self.request_whole_job();
+            }
             BackupChange::Check(check) => self.note_check(check),
             BackupChange::Survey(survey) => self.note_survey(survey, time_ms),
         }
@@ -399,9 +406,12 @@ impl Backups {
 
     /// Makes a backup of all databases due, as a new base for the archive, if there is one.
     pub fn request_base(&mut self) {
-        if self.archive_generation == 0 {
-            return;
+        if self.archive_generation != 0 {
+            self.request_whole_job();
         }
+    }
+
+    fn request_whole_job(&mut self) {
         self.needs_base = true;
         if self.schedule.as_ref().is_some_and(|schedule| schedule.marker.is_some()) {
             self.whole_job = self.last_job + 1;

@@ -7,7 +7,10 @@ use tokio::sync::Mutex;
 use super::{
     PointInTime, REPLAY_MEMORY_BYTES, RestorePoint, base::Base, catalog::Catalog, chain::Chain, search,
 };
-use crate::{BackupError, BackupState, BackupStore, ListedBackup, SavedDatabase, SavedShard, format_time};
+use crate::{
+    BackupError, BackupState, BackupStore, ListedBackup, SavedDatabase, SavedShard, divergence::CheckHistory,
+    format_time,
+};
 
 /// A shard's time may be this far ahead of the cluster time without a warning.
 const CLOCK_AHEAD_MS_MAX: u64 = 100;
@@ -116,24 +119,6 @@ fn newer_backup<'l>(listed: &'l [ListedBackup], chain: &Chain) -> Option<&'l str
     copies_of(listed, &chain.base).rfind(|(_, saved)| saved.shards.iter().any(is_newer)).map(|(name, _)| name)
 }
 
-/// The time by which replicas had diverged that may have supplied the chain's base or changes, in Unix milliseconds. A
-/// divergence is found only some time after it begins, so a chain is safe only if a later check has found them equal.
-fn divergence_ms(listed: &[ListedBackup], chain: &Chain) -> Option<u64> {
-    let shards = || copies_of(listed, &chain.base).flat_map(|(_, saved)| &saved.shards);
-    let found = shards().flat_map(|copy| {
-        [copy.repaired_ms]
-            .into_iter()
-            .chain(copy.diverged.then_some(copy.time_ms))
-            .map(|at_ms| (copy.shard, at_ms))
-    });
-    let may_affect = |&(shard, found_ms): &(u32, u64)| {
-        found_ms > chain.base.latest_ms()
-            && !shards()
-                .any(|copy| copy.shard == shard && (chain.cut.time_ms..found_ms).contains(&copy.equal_ms))
-    };
-    found.filter(may_affect).map(|(_, found_ms)| found_ms).min()
-}
-
 /// The reasons why a chain may not give the data that was asked for.
 fn warnings(listed: &[ListedBackup], chain: &Chain, point: PointInTime) -> Vec<String> {
     let mut warnings = Vec::new();
@@ -143,14 +128,8 @@ fn warnings(listed: &[ListedBackup], chain: &Chain, point: PointInTime) -> Vec<S
             chain.clock_ahead_ms
         ));
     }
-    if let Some(found_ms) = divergence_ms(listed, chain) {
-        warnings.push(format!(
-            "replicas of {} had diverged by {}, so this restore may have the wrong version of the keys in which they \
-             differed: compare it with the nodes' files in salvage/",
-            chain.base.saved().name,
-            format_time(found_ms)
-        ));
-    }
+    let checks = CheckHistory::of(copies_of(listed, &chain.base).map(|(_, saved)| saved));
+    warnings.extend(checks.warning(chain.base.saved(), Some(chain.cut.time_ms)));
     let offset_ms = chain.wall_offset_ms;
     match point {
         PointInTime::At(time_ms) if offset_ms.unsigned_abs() > WALL_OFFSET_MS_MAX => warnings.push(format!(

@@ -26,6 +26,8 @@ pub(super) enum BackupEvent {
     Report(u64, u32),
     /// A shard reports a gap in the archive.
     Gap,
+    /// A shard reports the end of a divergence.
+    Repair,
     /// A check of this destination finds this marker, or reports it as lost.
     Check(&'static str, Option<u64>, bool),
     /// A survey after the job that is this much older than the newest finds that nothing is left.
@@ -37,6 +39,7 @@ pub(super) fn event() -> impl Strategy<Value = BackupEvent> {
     prop_oneof![
         1 => prop::sample::select(destinations).prop_map(BackupEvent::Schedule),
         1 => Just(BackupEvent::Gap),
+        1 => Just(BackupEvent::Repair),
         1 => (prop::sample::select(vec!["/a", "s3://b"]), prop::option::of(0_u64..2), any::<bool>())
             .prop_map(|(destination, marker, is_lost)| BackupEvent::Check(destination, marker, is_lost)),
         1 => (0_u64..2).prop_map(BackupEvent::Survey),
@@ -107,8 +110,16 @@ impl ClusterModel {
                 assert_eq!(self.change_backups(BackupChange::Schedule(schedule)), is_valid);
             }
             BackupEvent::Gap => {
+                let was_due = self.map().backups.needs_base;
                 assert!(self.change_backups(BackupChange::Gap));
-                assert_eq!(self.map().backups.needs_base, self.map().backups.archive_generation != 0);
+                assert_eq!(
+                    self.map().backups.needs_base,
+                    was_due || self.map().backups.archive_generation != 0
+                );
+            }
+            BackupEvent::Repair => {
+                assert!(self.change_backups(BackupChange::Repair));
+                assert_eq!(self.map().backups.needs_base, self.map().backups.schedule.is_some());
             }
             BackupEvent::Check(destination, marker, is_lost) => {
                 self.check_destination(destination, marker, is_lost)

@@ -8,7 +8,7 @@ use meridian_proto::{
     consistency::{CheckRequest, CheckResponse, ComparedReplica, Difference, SaveRequest},
     convert::bytes_of_u128,
 };
-use meridian_topology::{NodeId, ShardId};
+use meridian_topology::{BackupChange, Feature, NodeId, ShardId};
 use tonic::Status;
 
 use super::{
@@ -118,7 +118,7 @@ impl Checker {
         Ok(digests)
     }
 
-    /// Proposes a verdict. If it ends a divergence, the archive gets a new base, because the last backup or later change
+    /// Proposes a verdict. If it ends a divergence, a scheduled backup follows, because the last backup or later change
     /// records may stem from a discarded replica.
     async fn propose(
         &self,
@@ -127,10 +127,13 @@ impl Checker {
         before: &Verdict,
         after: &Verdict,
     ) -> Result<(), Status> {
-        let needs_base = !before.quarantined.is_empty()
-            && after.quarantined.is_empty()
-            && self.current_map.map().backups.archive_generation != 0;
-        let request = || Box::pin(request_base(&self.current_map, self.peers.dialer()));
+        let map = self.current_map.map();
+        let (cause, has_effect) = match map.format.has(Feature::DivergenceEnds) {
+            true => (BackupChange::Repair, map.backups.schedule.is_some()),
+            false => (BackupChange::Gap, map.backups.archive_generation != 0),
+        };
+        let needs_base = !before.quarantined.is_empty() && after.quarantined.is_empty() && has_effect;
+        let request = || Box::pin(request_base(&self.current_map, self.peers.dialer(), cause.clone()));
         // The first request outlasts a failover. The second is for a backup that begins in between, and is marked as diverged.
         if needs_base {
             request().await.map_err(|error| Status::unavailable(error.to_string()))?;

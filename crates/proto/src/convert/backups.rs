@@ -215,6 +215,7 @@ impl From<BackupChange> for meta::ChangeBackups {
             BackupChange::Schedule(Some(schedule)) => Change::Schedule(schedule.into()),
             BackupChange::Schedule(None) => Change::Unschedule(true),
             BackupChange::Gap => Change::Gap(true),
+            BackupChange::Repair => Change::Repair(true),
             BackupChange::Check(DestinationCheck { destination, marker, error }) => {
                 Change::Check(meta::DestinationCheck { destination, marker, error })
             }
@@ -250,6 +251,7 @@ impl TryFrom<meta::ChangeBackups> for BackupChange {
             Change::Schedule(schedule) => BackupChange::Schedule(Some(schedule.try_into()?)),
             Change::Unschedule(_) => BackupChange::Schedule(None),
             Change::Gap(_) => BackupChange::Gap,
+            Change::Repair(_) => BackupChange::Repair,
             Change::Check(meta::DestinationCheck { destination, marker, error }) => {
                 BackupChange::Check(DestinationCheck { destination, marker, error })
             }

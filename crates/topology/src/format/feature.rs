@@ -223,7 +223,7 @@ features! {
     ScriptBounds = 6,
     /// The progress of a live migration has the number of stale keys at its source.
     StaleKeyCounts = 6,
-    /// A shard's verdict has the time at which its last divergence ended.
+    /// A shard's verdict has the time at which its last divergence ended, and a backup follows also without an archive.
     DivergenceEnds = 6,
     /// A status marks a replica whose figures are unknown; older programs take them for current.
     BusyReplicas = 6,

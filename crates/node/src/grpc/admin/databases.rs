@@ -50,7 +50,7 @@ fn describe_backups(caller: &GrpcCaller, change: &BackupChange) -> Event {
     let (command, names) = match change {
         BackupChange::Schedule(schedule) => ("backup schedule", vec![schedule.destination.clone()]),
         BackupChange::Unschedule(_) => ("backup unschedule", Vec::new()),
-        BackupChange::Gap(_) => ("backup gap", Vec::new()),
+        BackupChange::Gap(_) | BackupChange::Repair(_) => ("backup gap", Vec::new()),
         BackupChange::Check(_) | BackupChange::Survey(_) => ("backup check", Vec::new()),
         BackupChange::Begin(meta::BackupJob { number: job, .. })
         | BackupChange::End(meta::BackupOutcome { job, .. }) => ("backup job", vec![job.to_string()]),

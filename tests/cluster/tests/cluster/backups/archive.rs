@@ -140,34 +140,39 @@ fn move_during_outage(small_spool: Option<&str>) -> Result<()> {
 #[test]
 fn a_repair_of_diverged_replicas_is_followed_by_a_backup_and_restores_from_the_earlier_one_warn() -> Result<()>
 {
+    restore_around_repair("1d", &["--at", "latest"])
+}
+
+#[test]
+fn a_backup_and_a_warning_follow_a_repair_also_without_an_archive() -> Result<()> {
+    restore_around_repair("off", &[])
+}
+
+fn restore_around_repair(archive: &str, point: &[&str]) -> Result<()> {
     let Some(setup) = crate::consistency::corruptible() else { return Ok(()) };
     let folder = tempfile::tempdir()?;
     let place = folder.path().to_str().context("a path")?;
     setup.run(|cluster| {
         let (leader, _) = crate::consistency::with_corrupt_follower(cluster)?;
-        ask(cluster, &["backup", "schedule", place, "--every", "24h", "--keep", "1d", "--archive", "1d"])?;
+        ask(cluster, &["backup", "schedule", place, "--every", "24h", "--keep", "1d", "--archive", archive])?;
         let first = backed_up(cluster, 1, "")?;
+        // Unlike the scheduled one, it is not pruned.
+        ask(cluster, &["backup", "create", place])?;
+        let mut names =
+            fs::read_dir(place)?.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+        let is_manual =
+            |name: &String| *name != first && folder.path().join(name).join("manifest.json").exists();
+        let manual = &names.find(is_manual).context("a manual backup")?;
         cluster.client(leader)?.call(&["SET", "corrupt-me", "right"])?;
         let second = backed_up(cluster, 1, &first)?;
-        let file = cluster.nodes()[0].data().with_extension("rdb");
-        let to = file.to_str().context("a path")?;
-        let warns = |base: &str| -> Result<bool> {
-            let output = cluster.command(&[
-                "backup",
-                "restore",
-                place,
-                base,
-                "--db",
-                "default",
-                "--at",
-                "latest",
-                "--to-file",
-                to,
-            ])?;
-            let said = String::from_utf8_lossy(&output.stderr).into_owned();
-            done(output).map(|_| said.contains("replicas of default had diverged"))
+        let warns = |base: &str, name: &str| -> Result<bool> {
+            let restore =
+                [&["backup", "restore", place, base, "--db", "default", "--as", name], point].concat();
+            let (code, said) = crate::consistency::run(cluster, 0, &restore)?;
+            ensure!(code == Some(0), "{said}");
+            Ok(said.contains("replicas of default had diverged"))
         };
-        ensure!(warns(&first)? && !warns(&second)?);
+        ensure!(!warns(&second, "after")? && warns(manual, "before")?);
         Ok(())
     });
     Ok(())

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use meridian_backup::{ARCHIVE_FOLDER, keys_at};
-use meridian_topology::{ClusterMap, DatabaseChange, DatabaseId, Limits, ShardId};
+use meridian_topology::{BackupChange, ClusterMap, DatabaseChange, DatabaseId, Limits, ShardId};
 use tokio::time::{sleep, timeout};
 
 use super::{HOUR_MS, RESHARDED, Run, history::Contents};
@@ -49,12 +49,26 @@ pub(super) async fn suffer(run: &Run) -> Result<(), Violation> {
     reported(run, "the loss of the archive", |map| range(map).is_none_or(|range| range.from_ms > first_ms))
         .await?;
     run.until("a pause between jobs", |map| map.backups.is_between_jobs() && !map.backups.needs_base).await?;
+    follow_a_repair(run).await?;
     run.shared.bucket.remove(|_| true).await;
     reported(run, "the loss of the destination", |map| map.backups.destination_error.is_some()).await?;
     match run.shared.bucket.paths().await.first() {
         Some(path) => Err(Violation::new(TRUTHFUL, format!("{path} was written to an emptied destination"))),
         None => Ok(()),
     }
+}
+
+/// The end of a divergence makes a job due ahead of the schedule.
+async fn follow_a_repair(run: &Run) -> Result<(), Violation> {
+    let before = run.router.map().backups.last_job;
+    let noted = run.router.admin().change_database(DatabaseChange::Backups(BackupChange::Repair)).await;
+    noted.map_err(|error| {
+        Violation::new("progress without faults", format!("a repair is not noted: {error}"))
+    })?;
+    let has_ended = |map: &ClusterMap| {
+        map.backups.last_job > before && map.backups.is_between_jobs() && !map.backups.needs_base
+    };
+    run.until("the job after a repair", has_ended).await
 }
 
 async fn contents_at(run: &Run, time_ms: u64) -> Result<Contents, Violation> {
