@@ -24,8 +24,11 @@ fn three_nodes_serve_every_key_at_every_node() {
         let slots: usize =
             shards.iter().flat_map(|shard| &shard.slots).map(|(a, b)| usize::from(b - a) + 1).sum();
         ensure!(slots == 16384, "{slots} slots have a shard");
-        ensure!(shards.iter().all(|shard| shard.voters.len() == 3), "{shards:?}");
-        Ok(())
+        // The cluster is ready by the map of node 0, which reaches this node a moment later.
+        until(WITHIN, "three voters of each shard", || {
+            let shards = cluster.status(1).and_then(|status| status.shards());
+            shards.is_ok_and(|shards| shards.iter().all(|shard| shard.voters.len() == 3))
+        })
     });
 }
 
