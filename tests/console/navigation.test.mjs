@@ -11,7 +11,7 @@ await createDatabase("chosen");
 test("the console's types come from the OpenAPI document that the server has", async () => {
   const kept = JSON.parse(await readFile(new URL("openapi.json", import.meta.url), "utf8"));
   const { paths, components } = await api("GET", "openapi.json");
-  const advice = "crates/http/console/openapi.json is stale: docs/operate/console.md tells how to renew it";
+  const advice = "crates/http/console/openapi.json is stale: crates/http/README.md tells how to renew it";
   assert.deepEqual({ paths: kept.paths, components: kept.components }, { paths, components }, advice);
 });
 

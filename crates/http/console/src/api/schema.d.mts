@@ -976,7 +976,10 @@ export interface components {
                 source: string;
                 /** @description The number of keys at the source. */
                 source_keys: number;
-                /** @description The keys at the source that may lack writes until a rollback copies them; null if they are not counted. */
+                /**
+                 * Format: uint64
+                 * @description The keys at the source that may lack writes until a rollback copies them; null if they are not counted.
+                 */
                 stale_keys?: number | null;
                 /** @description `copying`, `following`, `pausing`, `demoting`, `cut-over`, `draining`, `promoting` or `rolled-back`. */
                 step: string;
@@ -1042,7 +1045,10 @@ export interface components {
                 source: string;
                 /** @description The number of keys at the source. */
                 source_keys: number;
-                /** @description The keys at the source that may lack writes until a rollback copies them; null if they are not counted. */
+                /**
+                 * Format: uint64
+                 * @description The keys at the source that may lack writes until a rollback copies them; null if they are not counted.
+                 */
                 stale_keys?: number | null;
                 /** @description `copying`, `following`, `pausing`, `demoting`, `cut-over`, `draining`, `promoting` or `rolled-back`. */
                 step: string;
@@ -1148,7 +1154,10 @@ export interface components {
                 source: string;
                 /** @description The number of keys at the source. */
                 source_keys: number;
-                /** @description The keys at the source that may lack writes until a rollback copies them; null if they are not counted. */
+                /**
+                 * Format: uint64
+                 * @description The keys at the source that may lack writes until a rollback copies them; null if they are not counted.
+                 */
                 stale_keys?: number | null;
                 /** @description `copying`, `following`, `pausing`, `demoting`, `cut-over`, `draining`, `promoting` or `rolled-back`. */
                 step: string;
