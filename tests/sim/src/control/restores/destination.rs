@@ -4,10 +4,11 @@
 use std::time::Duration;
 
 use meridian_backup::{ARCHIVE_FOLDER, keys_at};
+use meridian_rt::clock::wall_ms;
 use meridian_topology::{BackupChange, ClusterMap, DatabaseChange, DatabaseId, Limits, ShardId};
 use tokio::time::{sleep, timeout};
 
-use super::{HOUR_MS, RESHARDED, Run, history::Contents};
+use super::{HOUR_MS, POLL_INTERVAL, RESHARDED, Run, history::Contents};
 use crate::{
     control::{scenario::Action, world::host_of},
     invariants::Violation,
@@ -61,10 +62,12 @@ pub(super) async fn suffer(run: &Run) -> Result<(), Violation> {
 /// The end of a divergence makes a job due ahead of the schedule.
 async fn follow_a_repair(run: &Run) -> Result<(), Violation> {
     let before = run.router.map().backups.last_job;
-    let noted = run.router.admin().change_database(DatabaseChange::Backups(BackupChange::Repair)).await;
-    noted.map_err(|error| {
-        Violation::new("progress without faults", format!("a repair is not noted: {error}"))
-    })?;
+    run.change(DatabaseChange::Backups(BackupChange::Repair)).await?;
+    // The job waits for a multiple of the previous one's duration, which the lost archive has made long.
+    let rested_ms = run.router.map().backups.rested_ms;
+    while run.router.map().backups.last_job == before && wall_ms() < rested_ms {
+        sleep(POLL_INTERVAL).await;
+    }
     let has_ended = |map: &ClusterMap| {
         map.backups.last_job > before && map.backups.is_between_jobs() && !map.backups.needs_base
     };
