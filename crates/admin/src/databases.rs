@@ -40,6 +40,10 @@ const NEEDS_AUTHORS_FORMAT: &str = "a token can end with its creator only when a
 /// The error for a change of format 6, in a cluster with an older format.
 pub(crate) const NEEDS_FORMAT_6: &str = "events, mutes, the cluster's name, scaling, the durability, the cross-shard mode and total memory limits need all nodes to run this version: `meridian status` names the others";
 
+/// The error for a work limit, in a cluster with an older format.
+const NEEDS_WORK_QUOTA_FORMAT: &str =
+    "a work limit needs all nodes to run this version: `meridian status` names the others";
+
 /// The result of [`ClusterClient::alter_database`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AlterOutcome {
@@ -318,6 +322,9 @@ fn commands(change: DatabaseChange, format: Format) -> Result<Vec<DatabaseChange
     }
     if change.needs_format_6() && !format.has(Feature::TotalMemory) {
         return Err(AdminError::invalid(NEEDS_FORMAT_6));
+    }
+    if change.sets_max_work() && !format.has(Feature::WorkQuota) {
+        return Err(AdminError::invalid(NEEDS_WORK_QUOTA_FORMAT));
     }
     Ok(change.for_format(format))
 }

@@ -59,6 +59,7 @@ impl DatabaseSpec {
             None => limits.auto_spread.filter(|_| spread.is_none()),
         };
         limits.check_auto_spread().map_err(AdminError::invalid)?;
+        limits.check_max_work().map_err(AdminError::invalid)?;
         // A description that is sent back may have a number that the cluster has changed since.
         let stays_automatic = self.limits.auto_spread.and(limits.auto_spread).is_some();
         let spread = spread.filter(|_| !stays_automatic).unwrap_or(self.spread);
@@ -113,6 +114,7 @@ fn apply_limits(before: &Limits, patch: &LimitsPatch) -> Result<Limits, AdminErr
         burst: patch.burst.unwrap_or(before.burst),
         request_bytes: patch.request_bytes.unwrap_or(before.request_bytes),
         commands_per_day: patch.commands_per_day.unwrap_or(before.commands_per_day),
+        max_work: patch.max_work.unwrap_or(before.max_work),
         rpo_seconds: patch.rpo_seconds.unwrap_or(before.rpo_seconds),
         rto_seconds: patch.rto_seconds.unwrap_or(before.rto_seconds),
         is_unarchived: patch.archive.map_or(before.is_unarchived, |archive| !archive),

@@ -130,6 +130,10 @@ struct LimitFlags {
     /// Maximum number of commands per day (UTC)
     #[arg(long, value_name = "COUNT", value_parser = count::<u64>)]
     commands_per_day: Option<u64>,
+    /// Maximum units of work, of about 10 ns each, for one command, script or transaction. Overrides `command-max-work`
+    /// and `script-max-instructions`; with 0, those apply
+    #[arg(long, value_name = "UNITS", value_parser = count::<u64>)]
+    max_work: Option<u64>,
     /// Accept clients only from these addresses or networks, such as 10.0.0.0/8,2001:db8::/32. Replaces the current
     /// list; `any` removes the restriction
     #[arg(long, value_name = "CIDR", value_delimiter = ',')]
@@ -182,6 +186,7 @@ impl LimitFlags {
             burst: self.burst,
             request_bytes: self.request_size.map(|size| size.0),
             commands_per_day: self.commands_per_day,
+            max_work: self.max_work,
             rpo_seconds: self.rpo.map(seconds),
             rto_seconds: self.rto.map(seconds),
             archive: self.archive.as_ref().map(|switch| switch == "on"),

@@ -145,9 +145,26 @@ pub struct Limits {
     pub cross_shard: CrossShard,
     /// If set, the cluster changes [`Database::spread`] within these bounds. Since format 6.
     pub auto_spread: Option<AutoSpread>,
+    /// Units of work for one command, script or transaction, in place of `command-max-work` and
+    /// `script-max-instructions`. With 0, those settings apply. Since format 7.
+    pub max_work: u64,
 }
 
 impl Limits {
+    /// The lowest [`Limits::max_work`], which is also the lowest `command-max-work`.
+    pub const MAX_WORK_MIN: u64 = 1_000_000;
+
+    /// Checks the bounds of [`Limits::max_work`].
+    ///
+    /// # Errors
+    /// A message for the administrator, if the value is out of bounds.
+    pub fn check_max_work(&self) -> Result<(), &'static str> {
+        if self.max_work == 0 || (Limits::MAX_WORK_MIN..=i64::MAX.cast_unsigned()).contains(&self.max_work) {
+            return Ok(());
+        }
+        Err("the work limit must be between 1000000 and 9223372036854775807 units, or 0 for the cluster's settings")
+    }
+
     /// Whether a field is set that nodes before format 5 would drop.
     pub(crate) fn needs_access_format(&self) -> bool {
         self.allowed != AllowList::default()

@@ -26,7 +26,7 @@ impl Format {
     /// The format assumed for clusters and nodes that do not state one.
     pub const FIRST: Format = Format(1);
     /// The newest format that this build reads and writes. New clusters start with it.
-    pub const NEWEST: Format = Format(6);
+    pub const NEWEST: Format = Format(7);
 
     /// The format with this number, or `None` if this build cannot read it. No format has the number 0.
     #[inline]

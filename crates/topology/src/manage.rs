@@ -196,6 +196,16 @@ impl DatabaseChange {
         limits.is_some_and(is_new) || placement.is_some_and(|one| one.durability.unless_default().is_some())
     }
 
+    /// Whether the change sets a work limit, which a node without [`Feature::WorkQuota`] would silently drop.
+    pub fn sets_max_work(&self) -> bool {
+        match self {
+            DatabaseChange::Create { limits, .. }
+            | DatabaseChange::SetLimits { limits, .. }
+            | DatabaseChange::Alter { limits: Some(limits), .. } => limits.max_work > 0,
+            _ => false,
+        }
+    }
+
     /// Translates the change into changes that a cluster of this format supports. Before format 5 there may be
     /// several; the one most likely to be rejected comes first.
     pub fn for_format(self, format: Format) -> Vec<DatabaseChange> {

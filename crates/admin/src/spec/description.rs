@@ -124,6 +124,7 @@ impl DatabaseDescription {
                 burst: Some(limits.burst),
                 request_bytes: Some(limits.request_bytes),
                 commands_per_day: Some(limits.commands_per_day),
+                max_work: Some(limits.max_work).filter(|units| *units > 0),
                 allowed_ips: (limits.allowed != AllowList::default()).then(|| limits.allowed.networks()),
                 rpo_seconds: Some(limits.rpo_seconds).filter(|seconds| *seconds > 0),
                 rto_seconds: Some(limits.rto_seconds).filter(|seconds| *seconds > 0),

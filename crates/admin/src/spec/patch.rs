@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The fields of `limits`, which may stand at the top level too.
-const LIMIT_FIELDS: [&str; 15] = [
+const LIMIT_FIELDS: [&str; 16] = [
     "memory_bytes",
     "total_memory_bytes",
     "eviction",
@@ -26,6 +26,7 @@ const LIMIT_FIELDS: [&str; 15] = [
     "burst",
     "request_bytes",
     "commands_per_day",
+    "max_work",
     "allowed_ips",
     "rpo_seconds",
     "rto_seconds",
@@ -64,6 +65,10 @@ pub struct LimitsPatch {
     /// Commands per day (UTC).
     #[schemars(with = "u64")]
     pub commands_per_day: Option<u64>,
+    /// Units of work, of about 10 ns each, for one command, script or transaction. 0: the cluster's settings apply.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "u64")]
+    pub max_work: Option<u64>,
     /// The allowed client networks in CIDR notation. An empty list allows all.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Vec<String>")]
@@ -105,6 +110,7 @@ impl LimitsPatch {
             burst: fields.count("burst")?,
             request_bytes: fields.count("request_bytes")?,
             commands_per_day: fields.count("commands_per_day")?,
+            max_work: fields.count("max_work")?,
             allowed_ips: fields.take("allowed_ips")?,
             rpo_seconds: fields.count("rpo_seconds")?,
             rto_seconds: fields.count("rto_seconds")?,
@@ -371,6 +377,7 @@ mod tests {
             (r#"{"burst":-1}"#, "`burst`"),
             (r#"{"burst":1e30}"#, "`burst`"),
             (r#"{"burst":"1"}"#, "`burst`"),
+            (r#"{"max_work":5}"#, "between 1000000 and"),
             (r#"{"placement":{"spread":4294967296}}"#, "`spread`"),
             (r#"{"placement":{"auto_spread":"auto:3-2"}}"#, "auto:MIN-MAX"),
             (r#"{"placement":{"auto_spread":"auto"}}"#, "memory limit per shard"),

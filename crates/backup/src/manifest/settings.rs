@@ -53,6 +53,8 @@ struct SavedLimits {
     #[serde(skip_serializing_if = "Option::is_none")]
     cross_shard: Option<String>,
     eviction: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_work: Option<u64>,
     memory_bytes: u64,
     /// The total memory limit is still divided by size, after the end of an automatic spread.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -155,6 +157,7 @@ impl SavedSettings {
                 commands_per_second: limits.commands_per_second,
                 connections: limits.connections,
                 eviction: eviction.to_owned(),
+                max_work: Some(limits.max_work).filter(|units| *units > 0),
                 memory_bytes: limits.memory_bytes,
                 quota_by_size: limits.auto_spread.is_none() && database.divides_quota_by_size(),
                 request_bytes: limits.request_bytes,
@@ -253,6 +256,7 @@ impl SavedSettings {
                 project: self.project.clone(),
                 budget: meridian_topology::Money(limits.budget_billionths.unwrap_or(0)),
                 budget_throttle: limits.budget_throttle.unwrap_or(0),
+                max_work: limits.max_work.unwrap_or(0),
             },
             placement: Placement {
                 home: placement.home.as_ref().filter(|home| !home.is_empty()).map(region),
@@ -324,6 +328,7 @@ mod tests {
             project: "web".to_owned(),
             budget: meridian_topology::Money(5),
             budget_throttle: 6,
+            max_work: 2_000_000,
         };
         database.placement = Placement {
             home: Some(Region("fra".into())),

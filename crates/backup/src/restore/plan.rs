@@ -131,10 +131,9 @@ fn is_left_uncounted(map: &ClusterMap, id: DatabaseId, database: &Database) -> b
 /// Checks that the saved settings are valid, and that the cluster can create the database `name` with them if it is missing.
 fn check_settings(map: &ClusterMap, saved: &SavedDatabase, name: &str) -> Result<(), BackupError> {
     let creation = saved.settings.check()?.creation(name, false);
-    if creation.needs_format_6()
-        && !map.format.has(Feature::TotalMemory)
-        && map.database_named(name).is_none()
-    {
+    let is_too_new = (creation.needs_format_6() && !map.format.has(Feature::TotalMemory))
+        || (creation.sets_max_work() && !map.format.has(Feature::WorkQuota));
+    if is_too_new && map.database_named(name).is_none() {
         return Err(BackupError::Invalid(format!(
             "the settings of the database \"{name}\" need all nodes to run this version"
         )));

@@ -203,6 +203,9 @@ fn usage_table(listed: &ListedDatabase, diagnosis: &Diagnosis) -> Builder {
     if limits.memory_bytes > 0 && limits.memory_bytes != listed.database.memory_limit() {
         table.push_record(["memory on each shard", "", &size(limits.memory_bytes)]);
     }
+    if limits.max_work > 0 {
+        table.push_record(["work of a command or script", "", &number(limits.max_work)]);
+    }
     let objectives = [("recovery point", limits.rpo_seconds), ("recovery time", limits.rto_seconds)];
     for (name, seconds) in objectives.into_iter().filter(|(_, seconds)| *seconds > 0) {
         table.push_record([

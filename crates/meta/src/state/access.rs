@@ -10,7 +10,7 @@ impl MetaState {
     /// Stamps new tokens with their creation time. Before format 5, drops the new fields instead, as replicas of
     /// earlier versions do.
     pub(super) fn fit_to_format(&self, kind: &mut Kind, time_ms: u64) {
-        self.fit_to_format_6(kind);
+        self.fit_limits_to_format(kind);
         let is_known = self.map.format.has(Feature::AccessRules);
         let stamp = |token: &mut Option<meta::Token>| match is_known {
             true => _ = token.get_or_insert_default().created_ms.get_or_insert(time_ms),
@@ -50,9 +50,9 @@ impl MetaState {
         }
     }
 
-    /// Drops the total memory limit, the cross-shard mode and the automatic spread before format 6. From then on, fills in
-    /// the current ones for a sender that does not know them.
-    fn fit_to_format_6(&self, kind: &mut Kind) {
+    /// Drops the limits that came after format 5 while the cluster's format lacks them. From then on, fills in the current
+    /// ones for a sender that does not know them.
+    fn fit_limits_to_format(&self, kind: &mut Kind) {
         let (name, limits) = match kind {
             Kind::CreateDatabase(command) => (&command.name, &mut command.limits),
             Kind::SetDatabaseLimits(command) => (&command.name, &mut command.limits),
@@ -67,6 +67,8 @@ impl MetaState {
         limits.cross_shard = mode.filter(|_| self.map.format.has(Feature::Transactions));
         let bounds = limits.auto_spread.or(current.and_then(|current| current.auto_spread).map(Into::into));
         limits.auto_spread = bounds.filter(|_| self.map.format.has(Feature::Scaling));
+        let work = limits.max_work.or(current.map(|current| current.max_work));
+        limits.max_work = work.filter(|_| self.map.format.has(Feature::WorkQuota));
     }
 
     /// Gives the databases that were spread before format 6 the cross-shard mode that they have behaved as.
@@ -107,5 +109,6 @@ pub(super) fn limits_of(limits: Option<meta::DatabaseLimits>) -> Result<Limits, 
     let limits = Limits::try_from(limits.unwrap_or_default())
         .map_err(|_| CommandRejection::Invalid("the allow-list or another limit is invalid"))?;
     limits.check_auto_spread().map_err(CommandRejection::Invalid)?;
+    limits.check_max_work().map_err(CommandRejection::Invalid)?;
     Ok(limits)
 }

@@ -143,6 +143,7 @@ fn database_settings(Database { limits, placement, spread, reads, .. }: &Databas
         format!("burst={burst}"),
         format!("request_bytes={}", limits.request_bytes),
         format!("commands_per_day={}", limits.commands_per_day),
+        format!("max_work={}", limits.max_work),
         format!("allowed_ips={}", limits.allowed.networks().join(",")),
         format!("rpo_seconds={}", limits.rpo_seconds),
         format!("rto_seconds={}", limits.rto_seconds),

@@ -205,6 +205,7 @@ pub(super) mod tests {
             project: "web".to_owned(),
             budget: meridian_topology::Money(5),
             budget_throttle: 6,
+            max_work: 2_000_000,
         };
         let from = ShardId(1);
         let to = ShardId(2);

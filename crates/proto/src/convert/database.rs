@@ -26,6 +26,7 @@ impl meta::Database {
                 total_memory_bytes: Some(database.limits.total_memory_bytes).filter(|bytes| *bytes > 0),
                 cross_shard: database.limits.cross_shard.unless_default().map(|mode| mode as u32),
                 auto_spread: database.limits.auto_spread.map(Into::into),
+                max_work: Some(database.limits.max_work).filter(|units| *units > 0),
                 ..database.limits.clone().into()
             }),
             dropped: database.dropped,
@@ -157,6 +158,7 @@ impl From<Limits> for meta::DatabaseLimits {
         meta::DatabaseLimits {
             memory_bytes: limits.memory_bytes,
             total_memory_bytes: Some(limits.total_memory_bytes),
+            max_work: Some(limits.max_work),
             cross_shard: Some(limits.cross_shard as u32),
             auto_spread: Some(limits.auto_spread.map(Into::into).unwrap_or_default()),
             eviction: limits.eviction,
@@ -196,6 +198,7 @@ impl TryFrom<meta::DatabaseLimits> for Limits {
             project: limits.project,
             budget: meridian_topology::Money(limits.budget),
             total_memory_bytes: limits.total_memory_bytes.unwrap_or(0),
+            max_work: limits.max_work.unwrap_or(0),
             cross_shard: limits
                 .cross_shard
                 .map_or(Some(Default::default()), meridian_topology::CrossShard::from_number)

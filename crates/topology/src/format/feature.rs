@@ -227,6 +227,14 @@ features! {
     DivergenceEnds = 6,
     /// A status marks a replica whose figures are unknown; older programs take them for current.
     BusyReplicas = 6,
+
+    /// A script or transaction that a limit stops has no effect, and a script has a larger budget than a command; in
+    /// older formats the earlier writes stay.
+    AtomicStops = 7,
+    /// Lua hashes all bytes of a string; older formats hash at most 32, and charge for the collisions.
+    FullStringHashes = 7,
+    /// A database has a quota for the work of one command or script; older formats drop it.
+    WorkQuota = 7,
 }
 
 #[cfg(test)]
@@ -338,6 +346,7 @@ mod tests {
                 BusyReplicas,
             ],
         ),
+        (7, &[AtomicStops, FullStringHashes, WorkQuota]),
     ];
 
     #[test]

@@ -11,6 +11,7 @@ export const NUMERIC_LIMITS = [
   { field: "commands_per_second", title: "Commands per second", kind: "whole" },
   { field: "burst", title: "Burst", kind: "whole" },
   { field: "commands_per_day", title: "Commands per day", kind: "whole" },
+  { field: "max_work", title: "Work of a script, in units", kind: "whole" },
   { field: "budget", title: "Monthly budget", kind: "decimal" },
   { field: "budget_throttle", title: "Commands per second over budget", kind: "whole" },
   { field: "rpo_seconds", title: "RPO in seconds", kind: "whole" },
