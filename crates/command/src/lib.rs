@@ -21,6 +21,7 @@ pub mod settings;
 pub mod shebang;
 mod spec;
 pub mod staging;
+mod stop;
 pub mod table;
 pub mod token;
 mod wait;
@@ -34,6 +35,7 @@ pub use keys::{Begin, Find, KeyFlags, KeyParser, KeyPositions, KeySpec, Narrow};
 pub use modules::{Module, modules};
 pub use reply::{Protocol, ReplyWriter};
 pub use spec::{Access, Arity, CURSOR_HASH_BITS, Channels, CommandSpec, Flags, Group, Merge, Route};
+pub use stop::{Limit, Stop};
 pub use table::{Command, Container, EngineCommand, ProxyCommand, lookup, resolve, rows};
 pub use wait::Wait;
 

@@ -16,8 +16,12 @@ use crate::number::{parse_i64, parse_memory};
 pub const IDMP_DURATION_MAX: i64 = 86_400;
 /// The largest `stream-idmp-maxsize`.
 pub const IDMP_SIZE_MAX: i64 = 10_000;
-/// The default of `script-max-instructions`.
+/// The defaults of `command-max-work`, `script-max-instructions` and `script-max-memory`.
+const USUAL_WORK: i64 = 50_000_000;
 const USUAL_INSTRUCTIONS: i64 = 100_000_000;
+const USUAL_SCRIPT_BYTES: i64 = 128 << 20;
+/// Units of work that take about five seconds, after which Redis answers `BUSY`.
+const SCRIPT_WORK: u64 = 500_000_000;
 
 /// The values of all replicated settings, each as an `i64`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,6 +89,30 @@ impl Settings {
         let raised = Some(self.script_max_instructions).filter(|limit| *limit > USUAL_INSTRUCTIONS);
         self.command_max_work.max(raised.unwrap_or(0)).cast_unsigned()
     }
+
+    /// The work limit of one script or transaction, in units of work. With [`Feature::AtomicStops`], it exceeds that of
+    /// a command while `command-max-work` has its default.
+    #[inline]
+    pub fn max_script_work(&self, format: Format) -> u64 {
+        let is_longer = format.has(Feature::AtomicStops) && self.command_max_work == USUAL_WORK;
+        self.max_work().max(if is_longer { SCRIPT_WORK } else { 0 })
+    }
+
+    /// The limit of `script-max-instructions`. With [`Feature::AtomicStops`], its default sets none besides the work.
+    #[inline]
+    pub fn max_instructions(&self, format: Format) -> u64 {
+        let is_unset = format.has(Feature::AtomicStops) && self.script_max_instructions == USUAL_INSTRUCTIONS;
+        if is_unset { u64::MAX } else { self.script_max_instructions.cast_unsigned() }
+    }
+
+    /// The most bytes of a Lua state, beside a command's memory limit of `command_bytes`. With [`Feature::AtomicStops`],
+    /// the default of `script-max-memory` grows to that limit, so that a script can hold any reply that it may get.
+    #[inline]
+    pub fn max_script_bytes(&self, format: Format, command_bytes: usize) -> usize {
+        let is_unset = format.has(Feature::AtomicStops) && self.script_max_memory == USUAL_SCRIPT_BYTES;
+        let bytes = usize::try_from(self.script_max_memory).unwrap_or_default();
+        bytes.min(command_bytes.saturating_mul(2)).max(if is_unset { command_bytes } else { 0 })
+    }
 }
 
 impl Default for Settings {
@@ -92,7 +120,7 @@ impl Default for Settings {
         Settings {
             batch_max_work: 5_000_000,
             command_max_memory: 512 << 20,
-            command_max_work: 50_000_000,
+            command_max_work: USUAL_WORK,
             hash_max_listpack_entries: 512,
             hash_max_listpack_value: 64,
             hll_sparse_max_bytes: 3000,
@@ -106,7 +134,7 @@ impl Default for Settings {
             notify_keyspace_events: 0,
             proto_max_bulk_len: 512 << 20,
             script_max_instructions: USUAL_INSTRUCTIONS,
-            script_max_memory: 128 << 20,
+            script_max_memory: USUAL_SCRIPT_BYTES,
             set_max_intset_entries: 512,
             set_max_listpack_entries: 128,
             set_max_listpack_value: 64,
@@ -183,7 +211,8 @@ pub const SETTINGS: &[Setting] = &[
     Setting {
         name: "command-max-work",
         old_name: None,
-        summary: "Maximum work units, of about 10 ns each, for one command, script or transaction.",
+        summary: "Maximum work units, of about 10 ns each, for one command, script or transaction. With the default, \
+                  scripts and transactions get 500,000,000.",
         kind: SettingKind::Number { least: 1_000_000, most: i64::MAX },
         field: |settings| &mut settings.command_max_work,
     },
@@ -276,14 +305,15 @@ pub const SETTINGS: &[Setting] = &[
     Setting {
         name: "script-max-instructions",
         old_name: None,
-        summary: "Maximum number of Lua instructions that a script may execute.",
+        summary: "Maximum number of Lua instructions that a script may execute. With the default, only its work is \
+                  limited.",
         kind: COUNT,
         field: |settings| &mut settings.script_max_instructions,
     },
     Setting {
         name: "script-max-memory",
         old_name: None,
-        summary: "Maximum size in bytes of a script's Lua state.",
+        summary: "Maximum size in bytes of a script's Lua state. With the default, it may also be as large as a reply.",
         kind: SettingKind::Memory,
         field: |settings| &mut settings.script_max_memory,
     },

@@ -333,6 +333,8 @@ commands!(
         SetFence = 500 => internal::SET_FENCE,
         ExecuteFenced = 501 => internal::EXECUTE_FENCED,
         Durability = 502 => internal::DURABILITY,
+        WorkLimit = 503 => internal::WORK_LIMIT,
+        Rest = 504 => internal::REST,
         Follow = 510 => internal::FOLLOW,
         FollowBegin = 511 => internal::FOLLOW_BEGIN,
         FollowState = 512 => internal::FOLLOW_STATE,

@@ -1,8 +1,8 @@
 //! Enforces the budget of one command: its work, its reply and temporary memory, and the data that it adds.
 //!
 //! A transaction or a script counts as one command. All measures are logical (elements, bytes of data), so they are
-//! equal on all replicas. A command is rejected *before* it changes anything; in a transaction or script, that is a
-//! runtime error of the inner command. [`cost`] prices arguments and replies, [`tally`] counts the work of the data
+//! equal on all replicas. A command is rejected *before* it changes anything. In a transaction or script, that is a
+//! [refusal](Meter::refusal), which stops its trial; before format 7, it is an error of the inner command. [`cost`] prices arguments and replies, [`tally`] counts the work of the data
 //! structures, and [`throttle`] bounds a whole log entry.
 
 pub(crate) mod cost;
@@ -10,9 +10,9 @@ mod price_list;
 pub(crate) mod tally;
 pub(crate) mod throttle;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 
-use meridian_command::{ReplyError, Steps, settings::Settings};
+use meridian_command::{Limit, ReplyError, Steps, settings::Settings};
 use meridian_topology::{Feature, Format};
 use tally::{Exceeded, Terms};
 
@@ -44,6 +44,8 @@ const STEPS_PER_UNIT: u64 = 2;
 pub(crate) struct CommandLimits {
     /// Units of work per command. A unit is one Lua instruction, about 10 ns.
     pub(crate) work: u64,
+    /// Units of work per script or transaction; at least `work`.
+    pub(crate) script_work: u64,
     /// Bytes of a command's reply, and of its temporary memory.
     pub(crate) memory: usize,
     /// Bytes of data that a command may add.
@@ -57,14 +59,20 @@ impl CommandLimits {
     /// No limits: for log entries whose format predates budgets, and for internal commands.
     pub(crate) const NONE: CommandLimits = CommandLimits {
         work: u64::MAX,
+        script_work: u64::MAX,
         memory: usize::MAX,
         growth: usize::MAX,
         batch_work: u64::MAX,
         batch_growth: usize::MAX,
     };
 
-    /// The limits of a database with a memory limit of `quota` bytes; 0 means no limit.
-    pub(crate) fn of(settings: &Settings, quota: i64) -> CommandLimits {
+    /// The limits of a database with a memory limit of `quota` bytes and a limit of `max_work` units; 0 means that it has
+    /// none of its own.
+    pub(crate) fn of(settings: &Settings, format: Format, quota: i64, max_work: u64) -> CommandLimits {
+        let (work, script_work) = match max_work {
+            0 => (settings.max_work(), settings.max_script_work(format)),
+            own => (own, own),
+        };
         let bytes = |value: i64| usize::try_from(value).ok().filter(|bytes| *bytes > 0);
         let quota = bytes(quota);
         let node = bytes(settings.maxmemory);
@@ -77,9 +85,10 @@ impl CommandLimits {
             limit.map_or(usize::MAX, |limit| (limit / BATCH_GROWTH_SHARE).max(least))
         };
         CommandLimits {
-            work: settings.max_work(),
+            work,
+            script_work,
             memory,
-            growth: growth.min(memory.saturating_mul(2).saturating_add(GROWTH_BEYOND_QUOTA)),
+            growth: growth.min(growth_within(memory)),
             batch_work: settings.batch_max_work.cast_unsigned(),
             batch_growth: batch_growth(quota, BATCH_GROWTH_MIN).min(batch_growth(node, BATCH_GROWTH_MIN)),
         }
@@ -88,11 +97,23 @@ impl CommandLimits {
     /// The limits of a read with this allowance.
     pub(crate) fn within(self, allowance: Allowance) -> CommandLimits {
         match allowance {
-            Allowance::Quick => CommandLimits { work: QUICK_READ_WORK, memory: BATCH_REPLY_BYTES, ..self },
-            Allowance::Trial => CommandLimits { work: TRIAL_WORK.min(self.work), ..self },
+            Allowance::Quick => {
+                CommandLimits { memory: BATCH_REPLY_BYTES, ..self.with_work(QUICK_READ_WORK) }
+            }
+            Allowance::Trial => self.with_work(TRIAL_WORK.min(self.work)),
             Allowance::Full => self,
         }
     }
+
+    /// The same limits, with `work` units for a command and for a script alike.
+    pub(crate) fn with_work(self, work: u64) -> CommandLimits {
+        CommandLimits { work, script_work: work, ..self }
+    }
+}
+
+/// The bytes of data that a command may add under a memory limit of `memory` bytes.
+fn growth_within(memory: usize) -> usize {
+    memory.saturating_mul(2).saturating_add(GROWTH_BEYOND_QUOTA)
 }
 
 /// The part of its budget that a read may use. A read that needs more ends with [`ReadError::Long`](crate::ReadError::Long).
@@ -155,6 +176,8 @@ pub(crate) struct Meter {
     limits: Cell<CommandLimits>,
     /// Whether the format lets the data structures charge.
     is_metering: bool,
+    /// Whether the format stops a script or a transaction at its first refusal.
+    stops: bool,
     /// Whether a handler is running, whose charges are in the [`tally`] and not yet in `work`.
     is_running: Cell<bool>,
     work: Cell<u64>,
@@ -165,6 +188,7 @@ pub(crate) struct Meter {
     /// Units of work of the commands before the current one.
     earlier: Cell<u64>,
     refused: Cell<bool>,
+    refusal: RefCell<Option<(Limit, ReplyError)>>,
     /// Called once, when the total work exceeds [`QUICK_WORK`]. It does not affect any result.
     on_long: Cell<Option<fn()>>,
     /// Like `on_long`, it affects no result.
@@ -176,6 +200,7 @@ impl Meter {
         Meter {
             limits: Cell::new(limits),
             is_metering: format.has(Feature::MeteredData),
+            stops: format.has(Feature::AtomicStops),
             is_running: Cell::new(false),
             work: Cell::new(0),
             replied: Cell::new(0),
@@ -183,6 +208,7 @@ impl Meter {
             scratch: Cell::new(0),
             earlier: Cell::new(0),
             refused: Cell::new(false),
+            refusal: RefCell::new(None),
             on_long: Cell::new(on_long),
             tracer: Tracer::default(),
         }
@@ -199,6 +225,40 @@ impl Meter {
 
     pub(crate) fn set_limits(&self, limits: CommandLimits) {
         self.limits.set(limits);
+    }
+
+    /// Runs a script or a transaction, whose commands share a budget that may be larger than that of one alone.
+    #[inline]
+    pub(crate) fn with_script_budget<R>(&self, run: impl FnOnce() -> R) -> R {
+        let limits = self.limits();
+        self.set_limits(limits.with_work(limits.script_work));
+        let outcome = run();
+        self.set_limits(limits);
+        outcome
+    }
+
+    /// Whether a [refusal](Meter::refusal) stops a script or a transaction, which it does from format 7 on.
+    #[inline]
+    pub(crate) fn stops(&self) -> bool {
+        self.stops
+    }
+
+    /// Records that the current command has run into a limit, and returns `error`. Every limit that Redis does not have
+    /// must pass through here, so that no script continues without one of its writes.
+    #[cold]
+    pub(crate) fn refuse(&self, limit: Limit, error: ReplyError) -> ReplyError {
+        if self.stops {
+            self.refused.set(true);
+            self.refusal.borrow_mut().get_or_insert_with(|| (limit, error.clone()));
+        }
+        error
+    }
+
+    /// The first limit into which the current command or one of its inner commands has run, and the error for it. Always
+    /// `None` before format 7.
+    #[inline]
+    pub(crate) fn refusal(&self) -> Option<(Limit, ReplyError)> {
+        if self.refused.get() { self.refusal.borrow().clone() } else { None }
     }
 
     /// Whether any limits apply. Without limits, prices need not be calculated.
@@ -247,7 +307,7 @@ impl Meter {
     fn aborted(&self, limit: Exceeded, is_write: bool) -> ReplyError {
         match limit {
             Exceeded::Work => self.exhaust(),
-            Exceeded::Bytes if is_write => ReplyError::too_much_growth(self.limits().growth),
+            Exceeded::Bytes if is_write => self.out_of_growth(),
             Exceeded::Bytes => self.out_of_memory(),
         }
     }
@@ -271,6 +331,9 @@ impl Meter {
     pub(crate) fn take(&self) -> Spent {
         let spent = Spent { work: self.work.take(), replied: self.replied.take(), grown: self.grown.take() };
         self.earlier.set(self.earlier.get().saturating_add(spent.work));
+        if self.refused.get() {
+            self.refusal.take();
+        }
         spent
     }
 
@@ -367,7 +430,7 @@ impl Meter {
     pub(crate) fn exhaust(&self) -> ReplyError {
         self.refused.set(true);
         self.work.set(self.work.get().saturating_add(self.left()));
-        ReplyError::too_much_work(self.limits().work)
+        self.refuse(Limit::Work, ReplyError::too_much_work(self.limits().work))
     }
 
     /// Charges temporary memory before it is allocated.
@@ -394,10 +457,19 @@ impl Meter {
     /// Records that a reply or temporary memory has exceeded the limit, and returns the error for it.
     #[cold]
     pub(crate) fn out_of_memory(&self) -> ReplyError {
+        let error = self.refuse(Limit::Memory, ReplyError::too_much_memory(self.limits().memory));
         // The work done so far is unknown, so charge the whole budget.
         self.exhaust();
         self.replied.set(self.replied.get().max(self.limits().memory));
-        ReplyError::too_much_memory(self.limits().memory)
+        error
+    }
+
+    /// Records that the added data would exceed the limit, and returns the error for it.
+    #[cold]
+    fn out_of_growth(&self) -> ReplyError {
+        let CommandLimits { memory, growth, .. } = self.limits();
+        let limit = if growth < growth_within(memory) { Limit::Quota } else { Limit::Memory };
+        self.refuse(limit, ReplyError::too_much_growth(growth))
     }
 
     /// Charges data before it is added, and the work of writing it.
@@ -406,9 +478,8 @@ impl Meter {
     /// Fails if the command would add more data than its limit allows.
     #[inline]
     pub(crate) fn grow(&self, bytes: usize) -> Result<(), ReplyError> {
-        let limit = self.limits().growth;
-        if self.grown.get().saturating_add(bytes) > limit {
-            return Err(ReplyError::too_much_growth(limit));
+        if self.grown.get().saturating_add(bytes) > self.limits().growth {
+            return Err(self.out_of_growth());
         }
         self.note_growth(bytes);
         Ok(())

@@ -61,6 +61,8 @@ pub(crate) fn handler(command: EngineCommand) -> Handler {
         C::Evict => Write(internal::evict),
         C::MemoryFull => Write(internal::memory_full),
         C::Throttle => Write(internal::throttle),
+        C::Rest => Write(internal::rest),
+        C::WorkLimit => Write(crate::keyspace::set_work_limit),
         C::Check => Write(internal::check),
         C::Archive => Write(internal::archive),
         C::Durability => Write(internal::durability),

@@ -87,6 +87,8 @@ pub struct Applied {
     pub lazy_free: LazyFree,
     /// Whether a database has overrun its budget. Its expensive commands are deferred until an entry readmits them.
     pub overrun: bool,
+    /// The databases of which a command, a script or a transaction has run into a limit. Since format 7.
+    pub refused: Vec<DatabaseId>,
     /// Units of work that the entry's commands were charged.
     pub work: u64,
     /// The same for each database of the entry.
@@ -192,6 +194,7 @@ impl Engine {
         self.store.shared.changes.declare(false);
         applied.work = run.work();
         applied.work_by_database.extend(run.work_by_database());
+        applied.refused.extend(run.refused());
         for database in run.overruns() {
             self.store.shared.throttle.note_overrun(database, index);
             applied.overrun = true;
@@ -434,6 +437,11 @@ impl Engine {
         MemoryLimit { bytes: (bytes != 0).then_some(bytes), policy: own.eviction() }
     }
 
+    /// A database's own limit of work, in units; 0 if the shard's settings apply.
+    pub fn max_work_of(&self, database: DatabaseId) -> u64 {
+        self.store.databases.get(&database.0).map_or(0, |database| database.max_work)
+    }
+
     /// Whether a database has keys, scripts, indexes, settings or transactions here.
     pub fn holds(&self, database: DatabaseId) -> bool {
         let keys = self.store.sizes().get(&database.0).is_some_and(|size| size.keys > 0);
@@ -442,6 +450,7 @@ impl Engine {
         keys || scripts
             || self.store.shared.catalogs.of(database.0).is_some()
             || settings.is_some()
+            || self.max_work_of(database) > 0
             || self.store.shared.transactions.has_any(database.0)
     }
 

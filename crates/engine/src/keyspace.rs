@@ -20,6 +20,7 @@ mod size;
 mod storage;
 mod table;
 mod undo;
+mod work_limit;
 mod writer;
 
 use std::{
@@ -48,8 +49,9 @@ pub use size::Size;
 use size::Sizes;
 use storage::Storage;
 pub(crate) use table::{Position, Table};
+pub(crate) use work_limit::set_work_limit;
 use writer::Trial;
-pub(crate) use writer::{Key, Writer, price_of_copy};
+pub(crate) use writer::{Key, Writer};
 
 use crate::{
     archive::{ArchiveOrder, ArchiveState},
@@ -190,7 +192,12 @@ impl StoreContext {
     /// The limits of a database's commands.
     pub(crate) fn limits(&self, database: Option<&Database>) -> CommandLimits {
         let quota = database.and_then(|database| database.settings).map_or(0, |own| own.maxmemory);
-        CommandLimits::of(&self.settings, quota)
+        CommandLimits::of(
+            &self.settings,
+            self.format,
+            quota,
+            database.map_or(0, |database| database.max_work),
+        )
     }
 
     /// Records that a database may be written to.
@@ -298,6 +305,8 @@ pub(crate) struct Database {
     id: u32,
     keyspaces: [Option<Box<Keyspace>>; DB_COUNT as usize],
     settings: Option<OwnSettings>,
+    /// Units of work for one command, script or transaction; 0 if the shard's settings apply. Since format 7.
+    pub(crate) max_work: u64,
     /// How accesses to its keys are recorded, if that differs from the shard's policy.
     access: Option<Arc<Access>>,
     /// The memory state that the leader has declared for the rest of the entry.
@@ -330,6 +339,7 @@ impl Database {
             id,
             keyspaces: Default::default(),
             settings: None,
+            max_work: 0,
             access: None,
             fill: Fill::Room,
             user_bytes: 0,

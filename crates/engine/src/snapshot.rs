@@ -64,3 +64,5 @@ const TRANSACTIONS: u8 = 49;
 const DURABILITY: u8 = 50;
 /// The catalogs of search indexes. Since format 6.
 const CATALOGS: u8 = 51;
+/// The limits of work of the databases that have their own; omitted if none has. Since format 7.
+const WORK_LIMITS: u8 = 52;

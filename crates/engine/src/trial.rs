@@ -149,12 +149,14 @@ impl Redo {
         Ok(redo)
     }
 
-    /// Executes the steps, and adds their work to that of the current command.
+    /// Executes the steps, and adds their work to that of the current command unless its trial has paid for them.
     ///
     /// # Errors
     /// Fails, with all steps executed, if a reply differs from the trial's. That is a bug.
-    #[cold]
-    pub(crate) fn apply(self, writer: &mut Writer<'_>) -> Outcome {
+    pub(crate) fn apply(self, writer: &mut Writer<'_>, is_paid: bool) -> Outcome {
+        if self.is_empty() && is_paid {
+            return Ok(());
+        }
         let meter = writer.meter();
         let limits = meter.limits();
         let random = writer.random().state();
@@ -162,7 +164,7 @@ impl Redo {
         meter.set_limits(CommandLimits { work: REDO_WORK, growth: usize::MAX, ..limits });
         let (work, is_exact) = writer.redoing(|writer| self.execute(writer));
         meter.set_limits(limits);
-        meter.resume(Spent { work: tried.work.saturating_add(work), ..tried });
+        meter.resume(Spent { work: tried.work.saturating_add(if is_paid { 0 } else { work }), ..tried });
         writer.random().restore(random);
         if is_exact { Ok(()) } else { Err(INEXACT) }
     }
@@ -193,15 +195,20 @@ impl Redo {
     }
 }
 
-/// Runs the commands of a script or a transaction: as a trial with an immediate redo if its record asks for that, and
-/// otherwise directly.
+/// Runs the commands of a script or a transaction: as a trial with an immediate redo if it [needs](Writer::wants_trial)
+/// one, and otherwise directly.
 ///
 /// # Errors
-/// Returns the error of `run`, whose changes stay. If the trial has [stopped](Writer::stop_trial), returns the reason,
+/// Returns the error of `run`, whose changes stay. If the trial has [stopped](Writer::trial_stop), returns the reason,
 /// and nothing has changed.
 #[inline]
-pub(crate) fn if_wanted(writer: &mut Writer<'_>, run: impl FnOnce(&mut Writer<'_>) -> Outcome) -> Outcome {
-    let is_tried = writer.begin_wanted_trial();
+pub(crate) fn if_wanted(
+    writer: &mut Writer<'_>,
+    may_write: bool,
+    run: impl FnOnce(&mut Writer<'_>) -> Outcome,
+) -> Outcome {
+    let is_tried = writer.begin_wanted_trial(may_write);
     let outcome = run(writer);
-    if is_tried { writer.end_trial()?.apply(writer).and(outcome) } else { outcome }
+    let is_paid = writer.meter().stops();
+    if is_tried { writer.end_trial()?.apply(writer, is_paid).and(outcome) } else { outcome }
 }

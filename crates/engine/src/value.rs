@@ -8,6 +8,7 @@
 
 pub(crate) mod array;
 pub(crate) mod bloom;
+mod copying;
 mod dictionary;
 mod frozen;
 mod hash;
@@ -18,17 +19,20 @@ mod list;
 mod murmur;
 mod packed;
 mod set;
+mod shared_deque;
 pub(crate) mod stream;
 mod string;
 mod zset;
 
+pub(crate) use copying::CopyPrice;
 pub(crate) use frozen::{Cursor, Element, Frozen};
 pub(crate) use hash::{FIELD_EXPIRY_MAX_MS, Field, FieldExpiry, Hash};
 use json::Document;
 pub(crate) use list::{End, List};
 pub(crate) use packed::{Item, Packed};
 pub(crate) use set::Set;
-pub(crate) use string::{StringForm, StringValue};
+pub(crate) use shared_deque::SharedDeque;
+pub(crate) use string::{StringForm, StringShape, StringValue};
 pub(crate) use zset::SortedSet;
 
 use std::{borrow::Cow, fmt::Debug, ops::Deref};

@@ -80,6 +80,7 @@ impl DatabaseSample {
         self.fullest_shard_bytes = self.fullest_shard_bytes.max(more.fullest_shard_bytes);
         NamedCount::add_to(&mut self.by_command, &more.by_command);
         NamedCount::add_to(&mut self.by_error, &more.by_error);
+        NamedCount::add_to(&mut self.stops, &more.stops);
         for (sums, counts) in
             [(&mut self.latency, &more.latency), (&mut self.latency_parts, &more.latency_parts)]
         {

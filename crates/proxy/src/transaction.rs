@@ -89,13 +89,6 @@ pub(crate) struct Transaction {
     lease: Option<BufferLease>,
 }
 
-/// Wraps an error in Redis's `EXECABORT` message, as the reply to EXEC.
-pub(crate) fn aborted_by(error: &ReplyError) -> ReplyError {
-    let text = error.line();
-    let text = text.strip_prefix(b"ERR ").unwrap_or(text);
-    ReplyError::from_bytes([b"EXECABORT Transaction discarded because of: ", text].concat())
-}
-
 /// A transaction ready to be sent.
 #[derive(Debug)]
 pub(crate) struct PreparedTransaction {
@@ -272,7 +265,7 @@ impl Transaction {
             Ok(()) => {}
             Err(error) if *error == ReplyError::OUT_OF_MEMORY => self.fail(),
             Err(error) => {
-                self.refusal.get_or_insert_with(|| aborted_by(error));
+                self.refusal.get_or_insert_with(|| error.aborting_transaction());
             }
         }
         taken
@@ -407,7 +400,7 @@ impl Transaction {
                         added = account.granted(command.spec().route, first, setting.monitored);
                         // Each script carries a copy of its user's rules.
                         if let Some(lease) = &mut self.lease {
-                            lease.grow(added.len()).map_err(|error| aborted_by(&error))?;
+                            lease.grow(added.len()).map_err(|error| error.aborting_transaction())?;
                         }
                         args.insert(0, &added);
                     }

@@ -14,7 +14,7 @@
 
 #define NEVER	(~0ULL)
 
-__thread luai_Work luai_work = {0, NEVER, NULL, 0, 0, NEVER, 0, NEVER, 0, 0};
+__thread luai_Work luai_work = {0, NEVER, NULL, 0, 0, NEVER, 0, NEVER, 0, 0, 0, 0, 0};
 
 /* The counts of the thread while the compiler has its own. */
 static __thread luai_Work suspended;
@@ -56,10 +56,22 @@ void luai_checkwork (void) {
 /* Counts from 0. */
 void luai_beginwork (void) {
   luai_work.done = 0;
+  luai_work.starved = 0;
 }
 
 
-void luai_setprices (int full, int bounded) {
+void luai_hashwhole (int is_on) {
+  luai_work.whole_strings = is_on;
+}
+
+
+int luai_isstarved (void) {
+  return luai_work.starved;
+}
+
+
+void luai_setprices (int full, int bounded, int long_runs) {
+  luai_work.long_runs = long_runs;
   luai_work.bounded = bounded;
   luai_work.full_prices = full;
 }
@@ -117,7 +129,7 @@ void luai_setserial (unsigned int serial) {
 
 /* Replicas compile a script at different times, so compiling starts from nothing and leaves nothing. */
 void luai_begincompile (unsigned long long stop) {
-  luai_Work fresh = {0, NEVER, NULL, 0, 0, stop, 0, NEVER, 0, 0};
+  luai_Work fresh = {0, NEVER, NULL, 0, 0, stop, 0, NEVER, 0, 0, 0, 0, 0};
   suspended = luai_work;
   luai_work = fresh;
 }

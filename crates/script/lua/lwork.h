@@ -10,13 +10,16 @@ typedef struct luai_Work {
   unsigned long long done;  /* since the run has begun */
   unsigned long long stop;  /* where the hook is to end it */
   lua_State *running;       /* the coroutine that runs, NULL outside runs */
-  int crowd;                /* strings in the fullest list of the string table, if that is long */
+  int crowd;                /* before format 7: strings in the fullest list of the string table, if that is long */
   unsigned int serial;      /* of the next table, function, coroutine or userdata: their hash as keys */
   unsigned long long compile_stop;  /* where the compiler gives up */
   int full_prices;          /* entries before format 5 pay less for numbers as texts and for comparing texts */
   unsigned long long check;  /* `stop`, or less while the host waits to hear of a long run */
   int bounded;              /* entries before format 6 run some long loops to their end */
   unsigned long long scopes;  /* the compiler's work on the names of enclosing scopes */
+  int long_runs;            /* entries before format 7 pay less for the slowest functions */
+  int whole_strings;        /* a state that is created now hashes all bytes of a string */
+  int starved;              /* an allocation has failed since the run has begun */
 } luai_Work;
 
 /*
@@ -39,6 +42,9 @@ extern __thread luai_Work luai_work __attribute__((tls_model("initial-exec")));
 
 /* Counts only if `bounded`. */
 #define luai_didbounded(n)	((void)(luai_work.bounded && (luai_did(n), 0)))
+
+/* Counts only if `long_runs`. */
+#define luai_didlong(n)	((void)(luai_work.long_runs && (luai_did(n), 0)))
 
 /* Counts a step of a long loop, and calls the hook now if the run is past its end. Only if `bounded`. */
 #define luai_step(n) \
@@ -65,7 +71,9 @@ void luai_checkwork (void);
 
 /* For the host. */
 void luai_beginwork (void);
-void luai_setprices (int full, int bounded);
+void luai_setprices (int full, int bounded, int long_runs);
+void luai_hashwhole (int is_on);
+int luai_isstarved (void);
 void luai_endwork (void);
 void luai_stopat (unsigned long long stop);
 void luai_onlong (void (*callback) (void), unsigned long long work);

@@ -12,6 +12,7 @@ use std::{
     sync::{Arc, atomic::AtomicBool},
 };
 
+use meridian_command::Limit;
 use meridian_topology::{Feature, Format};
 use mlua::{HookTriggers, Lua, VmState, ffi};
 
@@ -45,9 +46,13 @@ thread_local! {
     static TEXT_MAX: Cell<usize> = const { Cell::new(0) };
 }
 
-/// The [`RunOptions::text_bytes`] of the current run on this thread.
-pub(crate) fn text_max() -> usize {
-    TEXT_MAX.get()
+/// Whether a text exceeds the [`RunOptions::text_bytes`] of the current run on this thread. The caller must then fail.
+pub(crate) fn is_too_long(text: &[u8]) -> bool {
+    let is_over = text.len() > TEXT_MAX.get();
+    if is_over {
+        work::exceed(Limit::Memory);
+    }
+    is_over
 }
 
 /// The instruction budget of a run, and how much of it is used. Clones share the state.
@@ -138,6 +143,7 @@ impl Budget {
         let ends = !self.counts_work() && self.used.get() > limit;
         if ends || work::done() > self.most() {
             self.over.set(true);
+            work::exceed(Limit::Work);
             return Err(table(format!("ERR script exceeded its limit of {limit} instructions")));
         }
         Ok(())

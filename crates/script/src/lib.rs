@@ -37,6 +37,12 @@ pub fn last_run_work() -> u64 {
     work::done()
 }
 
+/// The first limit into which the last run on this thread has run, even if the script has caught the error. It is equal on
+/// all replicas.
+pub fn last_run_limit() -> Option<meridian_command::Limit> {
+    work::exceeded()
+}
+
 /// Charges work done by the host to the current run on this thread, in Lua instructions.
 pub fn charge_run(instructions: u64) {
     work::add(usize::try_from(instructions).unwrap_or(usize::MAX));

@@ -3,7 +3,7 @@
 use mlua::{IntoLua, Lua, MultiValue, Table, Value};
 
 use crate::{
-    budget::text_max,
+    budget::is_too_long,
     float, order,
     raise::{TOO_MANY_RESULTS, positioned},
     sandbox::VALUES_MAX,
@@ -75,7 +75,7 @@ fn pack(lua: &Lua, args: &MultiValue) -> mlua::Result<mlua::String> {
 }
 
 fn put(lua: &Lua, out: &mut Vec<u8>, value: &Value, depth: usize) -> mlua::Result<()> {
-    if out.len() > text_max() {
+    if is_too_long(out) {
         return Err(positioned(lua, "the table is too large to be packed"));
     }
     work::spend(work::VALUE)?;

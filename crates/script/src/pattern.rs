@@ -113,6 +113,7 @@ pub(crate) fn weigh(lua: &Lua, budget: &Budget, name: &str, args: &MultiValue) -
             let plain = args.get(3).is_some_and(|plain| !matches!(plain, Value::Nil | Value::Boolean(false)))
                 || !pattern.iter().take_while(|byte| **byte != 0).any(|byte| SPECIALS.contains(byte));
             if name == "find" && plain {
+                work::add_if_long_runs(pattern.len() / 2);
                 return budget.charge((text.len() / BYTES_PER_STEP) as u64);
             }
             PatternSearch::First(first.max(0.0) as usize)

@@ -239,6 +239,7 @@ fn write_table(table: &Table, spoken: Protocol, out: &mut ReplyWriter<'_>, depth
     // The elements are counted first, because `mlua` cannot hold references to all of them at once.
     let mut length = 0;
     while !table.raw_get::<Value>(length + 1)?.is_nil() {
+        work::add_if_long_runs(4);
         work::spend_if_bounded(3)?;
         length += 1;
     }

@@ -9,7 +9,8 @@ use std::{
     sync::LazyLock,
 };
 
-use meridian_command::ReplyError;
+use meridian_command::{Limit, ReplyError};
+use meridian_topology::Feature;
 use mlua::{ChunkMode, Function, Lua, LuaOptions, MultiValue, StdLib, Table, Value};
 
 use crate::{
@@ -60,7 +61,10 @@ pub(crate) fn contained<T>(
 ) -> mlua::Result<Result<T, ReplyError>> {
     match panic::catch_unwind(AssertUnwindSafe(body)) {
         Ok(done) => done,
-        Err(payload) if is_binding() && is_exhaustion(&*payload) => Ok(Err(ReplyError::SCRIPT_VALUES)),
+        Err(payload) if is_binding() && is_exhaustion(&*payload) => {
+            work::exceed(Limit::Values);
+            Ok(Err(ReplyError::SCRIPT_VALUES))
+        }
         Err(payload) => panic::resume_unwind(payload),
     }
 }
@@ -161,8 +165,15 @@ pub(crate) struct Sandbox {
     /// The run's memory limit, in bytes. It takes effect only when the script's own code starts, so no allocation
     /// fails before then and `mlua` need not guard against that.
     memory_bytes: usize,
+    dialect: Dialect,
+}
+
+/// The properties of a state that follow from the format of its log entries.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct Dialect {
     /// The value of `redis.REDIS_VERSION`.
     version: &'static str,
+    hashes_whole_strings: bool,
 }
 
 /// The values that `prelude.lua` returns.
@@ -181,10 +192,13 @@ struct Prelude {
 impl Sandbox {
     /// Takes this thread's idle state, or creates one, and prepares it for a run.
     pub(crate) fn ready(terms: &RunOptions) -> mlua::Result<Box<Sandbox>> {
-        let version = api::version(terms.format);
-        let mut sandbox = match IDLE.take().filter(|idle| idle.version == version) {
+        let dialect = Dialect {
+            version: api::version(terms.format),
+            hashes_whole_strings: terms.format.has(Feature::FullStringHashes),
+        };
+        let mut sandbox = match IDLE.take().filter(|idle| idle.dialect == dialect) {
             Some(sandbox) => sandbox,
-            None => Box::new(Sandbox::new(version)?),
+            None => Box::new(Sandbox::new(dialect)?),
         };
         sandbox.random.begin(terms.seed);
         work::number_objects_from(FIRST_SERIAL_OF_RUN);
@@ -195,13 +209,15 @@ impl Sandbox {
         Ok(sandbox)
     }
 
-    fn new(version: &'static str) -> mlua::Result<Sandbox> {
+    fn new(dialect: Dialect) -> mlua::Result<Sandbox> {
         // Compiles the prelude first. That happens once per process, and must not consume the serial numbers of this
         // state's objects.
         LazyLock::force(&PRELUDE);
         work::number_objects_from(0);
         let options = LuaOptions::new().catch_rust_panics(false);
-        let lua = Lua::new_with(StdLib::TABLE | StdLib::STRING | StdLib::MATH, options)?;
+        let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
+        let lua =
+            work::hashing_whole_strings(dialect.hashes_whole_strings, || Lua::new_with(libraries, options))?;
         // Makes every collection a full cycle. An incremental collector would carry its debt over from run to run.
         lua.gc_set_step_multiplier(0);
         let budget = Budget::default();
@@ -210,7 +226,7 @@ impl Sandbox {
         let json = json::SharedConfig::default();
         budget.watch(&lua)?;
         let native = native(&lua, &budget, &random, &json)?;
-        native.raw_set("redis", api::table(&lua, &gate, version)?)?;
+        native.raw_set("redis", api::table(&lua, &gate, dialect.version)?)?;
         let registry = Rc::<Registry>::default();
         native.raw_set("register_function", library::register_function(&lua, &registry)?)?;
         let chunk = if PRELUDE.is_empty() {
@@ -235,7 +251,7 @@ impl Sandbox {
             stage: None,
             new_bytes: 0,
             memory_bytes: 0,
-            version,
+            dialect,
         };
         for _ in 0..COLLECTIONS {
             sandbox.collect()?;

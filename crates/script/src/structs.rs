@@ -137,7 +137,7 @@ fn pack(lua: &Lua, args: &MultiValue) -> mlua::Result<mlua::String> {
     let mut at = 1;
     while let Some(item) = format.next().map_err(|text| positioned(lua, text))? {
         // `out` is not part of the Lua state, so the memory limit does not bound it. Older log entries keep their results.
-        if work::has_full_prices() && out.len() > crate::budget::text_max() {
+        if work::has_full_prices() && crate::budget::is_too_long(&out) {
             return Err(positioned(lua, "the values are too large to be packed"));
         }
         let padding = format.padding(item, out.len());

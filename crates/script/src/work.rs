@@ -18,6 +18,7 @@ use std::{
     },
 };
 
+use meridian_command::Limit;
 use meridian_topology::{Feature, Format};
 use mlua::ffi::lua_State;
 
@@ -25,7 +26,9 @@ use crate::raise;
 
 unsafe extern "C" {
     fn luai_beginwork();
-    fn luai_setprices(full: c_int, bounded: c_int);
+    fn luai_setprices(full: c_int, bounded: c_int, long_runs: c_int);
+    fn luai_hashwhole(is_on: c_int);
+    fn luai_isstarved() -> c_int;
     fn luai_endwork();
     fn luai_stopat(stop: c_ulonglong);
     fn luai_onlong(callback: Option<extern "C" fn()>, work: c_ulonglong);
@@ -59,7 +62,10 @@ impl Over {
     fn text(self) -> &'static str {
         match is_killed() {
             true => "Error running script. Script killed by user with SCRIPT KILL.",
-            false => "script exceeded its limit of instructions",
+            false => {
+                exceed(Limit::Work);
+                "script exceeded its limit of instructions"
+            }
         }
     }
 }
@@ -76,9 +82,10 @@ impl From<Over> for mlua::Error {
     }
 }
 
-/// Resets the counter to 0, and forgets the last run's kill flag. A call of `end` must follow.
+/// Resets the counter to 0, and forgets the last run's kill flag and exceeded limit. A call of `end` must follow.
 pub(crate) fn begin() {
     KILL.set(None);
+    EXCEEDED.set(None);
     // SAFETY: this call, like all those below, accesses only thread-local state.
     unsafe { luai_beginwork() };
 }
@@ -86,10 +93,23 @@ pub(crate) fn begin() {
 thread_local! {
     static FULL_PRICES: Cell<bool> = const { Cell::new(false) };
     static BOUNDED: Cell<bool> = const { Cell::new(false) };
+    static LONG_RUNS: Cell<bool> = const { Cell::new(false) };
+    static EXCEEDED: Cell<Option<Limit>> = const { Cell::new(None) };
     /// The count at which the run has exhausted its budget.
     static END: Cell<u64> = const { Cell::new(u64::MAX) };
     static KILL: RefCell<Option<Arc<AtomicBool>>> = const { RefCell::new(None) };
     static ON_LONG: Cell<Option<fn()>> = const { Cell::new(None) };
+}
+
+/// Records that the run has run into a limit, unless it has into another before.
+pub(crate) fn exceed(limit: Limit) {
+    EXCEEDED.set(exceeded().or(Some(limit)));
+}
+
+/// The first limit into which the run has run.
+pub(crate) fn exceeded() -> Option<Limit> {
+    // SAFETY: see `begin`.
+    EXCEEDED.get().or_else(|| (unsafe { luai_isstarved() } != 0).then_some(Limit::LuaMemory))
 }
 
 /// Sets the flag that kills the run.
@@ -158,12 +178,31 @@ pub(crate) fn add_if_bounded(count: usize) {
     }
 }
 
+/// Like [`add`], for work that counts only with [`Feature::AtomicStops`]. A run may then take seconds, so no function may
+/// take much longer per unit than the others.
+pub(crate) fn add_if_long_runs(count: usize) {
+    if LONG_RUNS.get() {
+        add(count);
+    }
+}
+
+/// Calls `create`. The Lua states that it creates hash all bytes of a string if `is_whole`, and otherwise at most 32.
+pub(crate) fn hashing_whole_strings<T>(is_whole: bool, create: impl FnOnce() -> T) -> T {
+    // SAFETY: see `begin`.
+    unsafe { luai_hashwhole(is_whole.into()) };
+    let created = create();
+    // SAFETY: as above.
+    unsafe { luai_hashwhole(0) };
+    created
+}
+
 /// Selects the prices of a log entry format for all following work.
 pub(crate) fn price_for(format: Format) {
     FULL_PRICES.set(format.has(Feature::ScriptFullPrices));
     BOUNDED.set(format.has(Feature::ScriptBounds));
+    LONG_RUNS.set(format.has(Feature::AtomicStops));
     // SAFETY: see `begin`.
-    unsafe { luai_setprices(FULL_PRICES.get().into(), BOUNDED.get().into()) };
+    unsafe { luai_setprices(FULL_PRICES.get().into(), BOUNDED.get().into(), LONG_RUNS.get().into()) };
 }
 
 /// Removes the limit at the end of a run, so that further work stops nothing.
@@ -220,7 +259,7 @@ pub(crate) fn done() -> u64 {
     unsafe { luai_workdone() }
 }
 
-/// Resets the lookup surcharge for hash collisions among interned strings. Called when a Lua state is reset.
+/// Resets the surcharge that interned strings pay for hash collisions before format 7. Called when a Lua state is reset.
 pub(crate) fn forget_crowd() {
     // SAFETY: see `begin`.
     unsafe { luai_forgetcrowd() };

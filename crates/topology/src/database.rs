@@ -162,7 +162,9 @@ impl Limits {
         if self.max_work == 0 || (Limits::MAX_WORK_MIN..=i64::MAX.cast_unsigned()).contains(&self.max_work) {
             return Ok(());
         }
-        Err("the work limit must be between 1000000 and 9223372036854775807 units, or 0 for the cluster's settings")
+        Err(
+            "the work limit must be between 1000000 and 9223372036854775807 units, or 0 for the cluster's settings",
+        )
     }
 
     /// Whether a field is set that nodes before format 5 would drop.

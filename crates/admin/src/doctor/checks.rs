@@ -19,6 +19,7 @@ const CHECKS: &[(&str, &str)] = &[
     ("lossy_link", "the {} loses packets"),
     ("wrong_clock", "the clock of {} is wrong"),
     ("memory_pressure", "memory is short in {}"),
+    ("script_stopped", "a limit stops scripts of {}"),
     ("slow_commands", "{} runs slow commands"),
     ("throttled", "{} is at a quota"),
     ("migration_stalled", "the migration of {} does not advance"),

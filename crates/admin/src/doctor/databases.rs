@@ -1,7 +1,8 @@
-//! The checks of each database: memory, quotas, connections, slow commands, hot and big keys, and its budget.
+//! The checks of each database: memory, quotas, connections, slow commands, stopped scripts, hot and big keys, and its budget.
 
 use std::collections::BTreeSet;
 
+use meridian_command::Stop;
 use meridian_proto::activity::DatabaseSample;
 use meridian_topology::{Database, Limits};
 
@@ -34,6 +35,7 @@ pub(super) fn check(evidence: &Evidence<'_>, usage: Option<Result<UsageReport, A
         let now = Latest::of(evidence, sample.database);
         findings.extend(memory(evidence, database, sample, &now));
         findings.extend(clients(database, sample, now.clients));
+        findings.extend(stopped_scripts(database, sample));
         findings.extend(super::service::check(evidence, database, sample));
         let since_ms = evidence.recent.now_ms.saturating_sub(STEP_MS * u64::from(STEPS));
         let recent =
@@ -179,6 +181,24 @@ fn quotas(limits: &Limits) -> String {
         .map(|(limit, unit)| format!("{limit} {unit}"))
         .collect();
     if set.is_empty() { "since removed".to_owned() } else { set.join(", ") }
+}
+
+/// Names the script that was stopped most often.
+fn stopped_scripts(Database { name, .. }: &Database, sample: &DatabaseSample) -> Option<Finding> {
+    let (stop, count) = sample.stops.iter().find_map(|one| Some((Stop::decode(&one.name)?, one.count)))?;
+    let times = |count: u64| if count == 1 { "once".to_owned() } else { format!("{count} times") };
+    let mut text = format!(
+        "{} was stopped at its limit of {} {} in the last minute, and had no effect",
+        stop.subject(),
+        stop.limit.subject(),
+        times(count)
+    );
+    let others = sample.stops.iter().map(|one| one.count).sum::<u64>() - count;
+    if others > 0 {
+        text += &format!("; other scripts or transactions were stopped {}", times(others));
+    }
+    let remedy = format!("{}, or do less in one call", stop.limit.remedy(name));
+    Some(Finding::of_database("script_stopped", Critical, name, text, remedy))
 }
 
 fn long_commands(

@@ -5,6 +5,9 @@
 //! `length u32 | bytes` and `length` counts the bytes after it. For an executed call, `count` is the numbered database
 //! and `object` holds the call's words as strings. For errors, `object` is the error code. No reply begins with the
 //! byte 2, and an empty report is omitted.
+//!
+//! A [`Stop`] has the form of an executed call in a numbered database that does not exist, with an empty word before its
+//! text. Proxies of earlier versions skip that, whereas a new kind would make the reply unreadable to them.
 
 use std::collections::BTreeMap;
 
@@ -12,6 +15,7 @@ use super::{
     AclDenial,
     grant::{put, put_count, take, take_byte, take_count},
 };
+use crate::Stop;
 
 /// The first byte of a reply that is preceded by a report.
 const MARK: u8 = 2;
@@ -23,6 +27,8 @@ const EXECUTED_BYTES: usize = 1 << 20;
 const EXECUTED: u8 = 3;
 /// The kind byte of an error count.
 const FAILED: u8 = 4;
+/// The numbered database that marks a stop.
+const STOPPED: u8 = u8::MAX;
 
 /// A report on the calls that the scripts of one command made.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -35,11 +41,18 @@ pub struct ScriptReport {
     pub executed: Vec<(u8, Vec<Vec<u8>>)>,
     /// The number of errors that did not reach the client, by error code.
     pub errors: BTreeMap<String, u32>,
+    /// The first script or transaction that a limit has stopped.
+    pub stop: Option<Stop>,
     /// Total bytes of the executed calls, including those dropped over the limit.
     bytes: usize,
 }
 
 impl ScriptReport {
+    /// A report of nothing but a stop, if there is one.
+    pub fn of_stop(stop: Option<Stop>) -> ScriptReport {
+        ScriptReport { stop, ..ScriptReport::default() }
+    }
+
     /// Records `count` denials.
     pub fn add(&mut self, user: &[u8], reason: AclDenial, object: Vec<u8>, count: u32) {
         if self.refused.is_empty() {
@@ -72,6 +85,7 @@ impl ScriptReport {
 
     /// Adds the contents of another report.
     pub fn merge(&mut self, other: ScriptReport) {
+        self.stop = self.stop.take().or(other.stop);
         for (db_index, words) in other.executed {
             self.add_executed(db_index, &words.iter().map(Vec::as_slice).collect::<Vec<_>>());
         }
@@ -85,7 +99,7 @@ impl ScriptReport {
 
     /// Whether there is nothing to report.
     pub fn is_empty(&self) -> bool {
-        self.refused.is_empty() && self.executed.is_empty() && self.errors.is_empty()
+        self.refused.is_empty() && self.executed.is_empty() && self.errors.is_empty() && self.stop.is_none()
     }
 
     /// Encodes the report as the prefix of a reply.
@@ -101,7 +115,8 @@ impl ScriptReport {
             put_count(&mut body, *count as usize);
             put(&mut body, object);
         }
-        for (db_index, words) in &self.executed {
+        let stop = self.stop.as_ref().map(|stop| (STOPPED, vec![Vec::new(), stop.encode().into_bytes()]));
+        for (db_index, words) in self.executed.iter().chain(&stop) {
             body.push(EXECUTED);
             put_count(&mut body, usize::from(*db_index));
             let mut texts = Vec::new();
@@ -136,7 +151,12 @@ impl ScriptReport {
                     while !object.is_empty() {
                         words.push(take(&mut object)?);
                     }
-                    report.add_executed(u8::try_from(count).ok()?, &words);
+                    match (u8::try_from(count).ok()?, &words[..]) {
+                        (STOPPED, [_, text]) => {
+                            report.stop = str::from_utf8(text).ok().and_then(Stop::decode)
+                        }
+                        (db_index, _) => report.add_executed(db_index, &words),
+                    }
                     continue;
                 }
                 FAILED => {
@@ -163,6 +183,7 @@ mod tests {
         report.add(b"bob", AclDenial::Command, b"get".to_vec(), 1);
         report.add_executed(3, &[b"SET", b"k", b""]);
         report.add_errors("WRONGTYPE", 2);
+        report.merge(ScriptReport::of_stop(Some(Stop::new(crate::Limit::Memory, "f"))));
         let reply = [report.encode(), b"+OK\r\n".to_vec()].concat();
         assert_eq!(ScriptReport::split(&reply), Some((report.clone(), &b"+OK\r\n"[..])));
         assert_eq!(report.refused[0].2, 2);

@@ -36,6 +36,17 @@ impl ReplyError {
         ))
     }
 
+    /// A script has run into a limit, and has then ended without an error.
+    pub const SCRIPT_CAUGHT_LIMIT: ReplyError =
+        ReplyError::new("ERR script exceeded its limit, and caught the error");
+
+    /// Wraps the error in Redis's `EXECABORT` message, as the reply to EXEC.
+    #[must_use]
+    pub fn aborting_transaction(&self) -> ReplyError {
+        let text = self.line().strip_prefix(b"ERR ").unwrap_or(self.line());
+        ReplyError::from_bytes([b"EXECABORT Transaction discarded because of: ", text].concat())
+    }
+
     /// A whole transaction is rejected, because its commands alone would take more than `limit` units of work.
     pub fn transaction_too_large(limit: u64) -> ReplyError {
         ReplyError::from_text(format!(

@@ -64,6 +64,14 @@ pub(super) const HOLD_SLOTS: Row = Row::internal("HOLD-SLOTS", Exactly(4));
 /// leader.
 pub(super) const SET_FENCE: Row = Row::internal("SET-FENCE", Exactly(2)).since(Feature::Modes);
 
+/// Sets the database's own limit of work: `units`, a u64 (little endian). With 0, the shard's settings apply. Proposed by the
+/// leader.
+pub(super) const WORK_LIMIT: Row = Row::internal("WORK-LIMIT", Exactly(2)).since(Feature::WorkQuota);
+
+/// Defers the database's scripts, transactions and expensive commands for the rest of the entry. Unlike `THROTTLE`, it lets
+/// cheap writes pass. Proposed by the leader.
+pub(super) const REST: Row = Row::internal("REST", Exactly(1)).since(Feature::AtomicStops);
+
 /// Executes a record in a database that is closed to clients, if its fence has this token: `token record`. The token
 /// is a u64 (little endian).
 pub(super) const EXECUTE_FENCED: Row = Row::internal("EXECUTE-FENCED", Exactly(3)).since(Feature::Modes);

@@ -30,6 +30,9 @@ const SMALL_REPLY: usize = 1024;
 const ERROR_BYTES: usize = 1024;
 /// Fixed price of converting a reply to a Lua value, in addition to the price per byte.
 const SCRIPT_REPLY: usize = 40;
+/// From format 7 on, a reply to a script of more bytes costs at most [`LINE`] units for each of its lines, besides the copy.
+const LONG_SCRIPT_REPLY: usize = 4096;
+const LINE: usize = 25;
 
 /// Whether a command takes no longer than reading its arguments and writing its reply.
 #[inline]
@@ -238,7 +241,12 @@ pub(crate) fn replied(meter: &Meter, command: C, reply: &[u8], is_kept: bool) {
     if matches!(command, C::ExecuteAll | C::ExecuteOnce | C::TxPrepare) || is_local(command) {
         return;
     }
-    meter.add(of_reply(command, reply, is_kept) as u64);
+    let mut units = of_reply(command, reply, is_kept);
+    if !is_kept && reply.len() > LONG_SCRIPT_REPLY && meter.stops() {
+        // The prices per byte are those of short elements. Long ones, such as the jobs of a queue, are only copied.
+        units = units.min(memchr::memchr_iter(b'\n', reply).count() * LINE + reply.len() / 16);
+    }
+    meter.add(units as u64);
     if is_kept {
         meter.replied.set(meter.replied.get().saturating_add(reply.len()));
     }

@@ -8,12 +8,13 @@
 //! - **Overruns.** Several entries are in flight, and each may hold an expensive command of the same database. After
 //!   an overrun, that database's expensive commands are therefore deferred until the leader readmits them in the
 //!   header of an entry. The leader also throttles a database while one of its reads is running long (`THROTTLE`).
+//!   A database that keeps running into its limits gets a longer pause (`REST`), during which its cheap writes still run.
 //! - **Ordering and backpressure.** After a deferred command, all later commands of the same client are deferred until
 //!   the proxy acknowledges the deferral. A whole session is deferred while the shard caches too many of its replies.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use meridian_command::{Flags, wire::Record as Call};
+use meridian_command::{EngineCommand, Flags, wire::Record as Call};
 
 use super::cost::is_light;
 use crate::{
@@ -31,6 +32,8 @@ const SESSION_BYTES: u64 = 32 << 20;
 pub(crate) struct Throttle {
     /// For each throttled database, the index of the entry in which it last overran its budget.
     overruns: BTreeMap<u32, u64>,
+    /// The databases that rest during the current entry. No snapshot needs them.
+    resting: Vec<u32>,
     /// Unacknowledged sections that were deferred or had large replies, per session and in order.
     unacknowledged: BTreeMap<u64, VecDeque<Section>>,
 }
@@ -49,9 +52,19 @@ pub(crate) fn passes(call: &Call<'_>) -> bool {
     is_light(call.head.command) && !call.head.command.spec().flags.contains(Flags::DENYOOM)
 }
 
+/// Whether a command still runs while its database rests: it is cheap, or ends a transaction or a wait that has begun.
+pub(crate) fn passes_rest(call: &Call<'_>) -> bool {
+    use EngineCommand as C;
+    match call.head.command {
+        C::ExecuteAll | C::ExecuteOnce | C::TxPrepare => call.inner().all(|one| is_light(one.head.command)),
+        command => is_light(command) || command.spec().is_internal(),
+    }
+}
+
 impl Throttle {
-    /// Clears the overruns of entries up to and including `index`.
+    /// Begins an entry, which clears the overruns of entries up to and including `index`.
     pub(crate) fn admit(&mut self, index: u64) {
+        self.resting.clear();
         self.overruns.retain(|_, overrun| *overrun > index);
     }
 
@@ -63,6 +76,16 @@ impl Throttle {
     /// Throttles a database until the next entry. It is recorded as an overrun at index 0, which every entry clears.
     pub(crate) fn note_long_read(&mut self, database: u32) {
         self.overruns.entry(database).or_insert(0);
+    }
+
+    /// Makes a database rest until the next entry.
+    pub(crate) fn note_rest(&mut self, database: u32) {
+        self.resting.push(database);
+    }
+
+    /// Whether only the commands that [pass a rest](passes_rest) run.
+    pub(crate) fn rests(&self, database: u32) -> bool {
+        self.resting.contains(&database)
     }
 
     /// Whether a database's expensive commands are deferred.

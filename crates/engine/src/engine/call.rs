@@ -1,7 +1,7 @@
 //! Executes one command: checks it, charges it, calls its handler, and frames its reply.
 
 use meridian_command::{
-    EngineCommand, Flags, Protocol, ReplyError, ReplyWriter, acl::ScriptReport, wire::Record as Call,
+    EngineCommand, Flags, Limit, Protocol, ReplyError, ReplyWriter, acl::ScriptReport, wire::Record as Call,
 };
 use meridian_topology::Feature;
 
@@ -98,7 +98,7 @@ fn handle(
     if !command.spec().flags.contains(Flags::BLOCKING | Flags::DENYOOM)
         && exceeds_quota(writer, command, args.as_slice())
     {
-        return Err(ReplyError::OUT_OF_MEMORY);
+        return Err(writer.meter().refuse(Limit::Quota, ReplyError::OUT_OF_MEMORY));
     }
     let meter = writer.meter();
     let admitted = cost::admit(meter, command, args, is_nested, || writer.reader())?;

@@ -17,7 +17,7 @@ pub(super) fn is_bound(format: Format, database: u32, home: &Home, commands: &[u
     let has_settings = database == DatabaseId::DEFAULT.0 && home.is_gone();
     let of_shard = |command: EngineCommand| match command {
         C::CancelWaiter | C::RenewWaiters | C::EndWaiters => true,
-        C::SetFence | C::TxOrder | C::Durability => true,
+        C::SetFence | C::WorkLimit | C::Rest | C::TxOrder | C::Durability => true,
         C::MoveSlots | C::WhereSlots | C::HoldSlots | C::Throttle | C::Check | C::Verdict | C::Archive => {
             true
         }

@@ -14,7 +14,10 @@ use super::{
     redirect, serve,
 };
 use crate::{
-    budget::{CommandLimits, Meter, Spent, throttle::passes},
+    budget::{
+        CommandLimits, Meter, Spent,
+        throttle::{passes, passes_rest},
+    },
     entry::{CorruptEntry, SectionHead, format_byte},
     family::transactions::exec,
     fence,
@@ -47,6 +50,8 @@ struct Account {
     database: u32,
     spent: Spent,
     has_overrun: bool,
+    /// Whether one of its commands has run into a limit.
+    was_refused: bool,
 }
 
 impl EntryRun {
@@ -95,9 +100,22 @@ impl EntryRun {
         self.databases.iter().filter(|account| account.has_overrun).map(|account| account.database)
     }
 
+    /// The databases that have run into a limit.
+    pub(super) fn refused(&self) -> impl Iterator<Item = DatabaseId> {
+        self.databases
+            .iter()
+            .filter(|account| account.was_refused)
+            .map(|account| DatabaseId(account.database))
+    }
+
     fn account(&mut self, database: u32) -> usize {
         self.databases.iter().position(|account| account.database == database).unwrap_or_else(|| {
-            self.databases.push(Account { database, spent: Spent::default(), has_overrun: false });
+            self.databases.push(Account {
+                database,
+                spent: Spent::default(),
+                has_overrun: false,
+                was_refused: false,
+            });
             self.databases.len() - 1
         })
     }
@@ -160,6 +178,7 @@ impl Engine {
         let may_defer = format.has(Feature::Budgets) && head.lane != 0;
         let mut defers = shared.throttle.holds_back(head) && may_defer;
         let is_throttled = shared.throttle.is_throttled(id);
+        let rests = shared.throttle.rests(id);
         let account = &mut run.databases[account];
         let mut reply_bytes = 0;
         let mut writer = Writer::new(database, shared, &run.random, &run.meter, self.time_ms);
@@ -181,7 +200,9 @@ impl Engine {
             let is_crowded = is_throttled || run.work > limits.work;
             defers |= may_defer
                 && elsewhere.is_none()
-                && (account.spent.fills_batch(&limits) || is_crowded && !passes(call));
+                && (account.spent.fills_batch(&limits)
+                    || is_crowded && !passes(call)
+                    || rests && !passes_rest(call));
             if defers {
                 deferred::put(replies, 1);
                 continue;
@@ -200,6 +221,7 @@ impl Engine {
             }
             defers |=
                 (has_locks || writer.waits_for_lock()) && defers_for_lock(&mut writer, head, replies, start);
+            account.was_refused |= run.meter.refusal().is_some();
             let mut spent = run.meter.take();
             reply_bytes += spent.replied;
             // The clients that the command wakes share a separate budget.

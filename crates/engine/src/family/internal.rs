@@ -1,5 +1,5 @@
 //! Handlers of internal commands, which only the cluster itself sends: SETTING, SETTINGS, EVICT, MEMORY-FULL,
-//! THROTTLE, CHECK, VERDICT, ARCHIVE, DURABILITY.
+//! THROTTLE, REST, CHECK, VERDICT, ARCHIVE, DURABILITY.
 
 use meridian_command::{
     Args, ReplyError, ReplyWriter,
@@ -70,6 +70,12 @@ pub(crate) fn memory_full(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut R
 
 pub(crate) fn throttle(writer: &mut Writer<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     writer.throttle();
+    reply.ok();
+    Ok(())
+}
+
+pub(crate) fn rest(writer: &mut Writer<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    writer.begin_rest();
     reply.ok();
     Ok(())
 }

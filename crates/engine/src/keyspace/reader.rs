@@ -448,6 +448,11 @@ impl<'a> Reader<'a> {
         self.shared.format
     }
 
+    /// Whether the database has its own limit of work, which overrides the settings.
+    pub(crate) fn has_max_work(&self) -> bool {
+        self.database.is_some_and(|database| database.max_work > 0)
+    }
+
     /// The budget meter of the current command.
     pub(crate) fn meter(&self) -> &'a Meter {
         self.meter

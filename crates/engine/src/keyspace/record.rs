@@ -617,6 +617,13 @@ impl Record {
         }
     }
 
+    /// The value, if it is a string that is too long for a blob. That follows from its length alone.
+    pub(super) fn long_string(&mut self) -> Option<&mut StringValue> {
+        let RecordBody::Object(object) = &mut self.body else { return None };
+        let Value::Str(string) = &mut object.value else { return None };
+        (string.bytes().len() > BLOB_STRING_BYTES).then_some(string)
+    }
+
     /// The string as a growable buffer, moved out of its blob if necessary.
     fn growing_string(&mut self) -> Option<&mut StringValue> {
         if let RecordBody::Blob(bytes) = &self.body

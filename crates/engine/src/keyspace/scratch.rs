@@ -45,6 +45,7 @@ impl ScratchStore {
         if let Some(real) = real {
             real.own_settings().into_iter().for_each(|own| database.set_own(own, &shared.settings));
             database.fence = real.fence;
+            database.max_work = real.max_work;
             database.script_log = Arc::clone(&real.script_log);
         }
         store.databases.insert(id, database);

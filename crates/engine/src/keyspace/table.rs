@@ -7,7 +7,7 @@
 use meridian_topology::CopyOnWrite;
 
 use super::{record::Record, segment::Segment};
-use crate::budget::tally;
+use crate::{budget::tally, value::SharedDeque};
 
 /// The keys of one slot, ordered by hash. A table that `IS_CLONED` is split early, so that a clone shares most of it.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ const _: () = assert!(size_of::<Table>() == 32);
 #[derive(Clone, Debug)]
 pub(crate) struct Split {
     /// The segments, which clones of the table share until they are written.
-    parts: Vec<CopyOnWrite<Segment>>,
+    parts: SharedDeque<CopyOnWrite<Segment>>,
     /// The number of [steps](Table::STEPS) that the table has taken, and the prefix bits of the last.
     steps: usize,
     bits: u32,
@@ -65,7 +65,7 @@ impl<const IS_CLONED: bool> Clone for Table<IS_CLONED> {
 impl<const IS_CLONED: bool> Table<IS_CLONED> {
     /// From each number of keys on, the table is split by so many bits. It goes back a step below a quarter of that number.
     const STEPS: &[(usize, u32)] =
-        if IS_CLONED { &[(1 << 9, 4), (1 << 12, 6), (1 << 15, 8), (1 << 19, 14)] } else { &[(1 << 15, 10)] };
+        if IS_CLONED { &[(1 << 9, 4), (1 << 12, 7), (1 << 15, 10), (1 << 19, 14)] } else { &[(1 << 15, 10)] };
 
     /// Moves the keys into the form after this many steps.
     #[cold]
@@ -73,10 +73,10 @@ impl<const IS_CLONED: bool> Table<IS_CLONED> {
         let len = self.len();
         let segments = match std::mem::take(self) {
             Table::Single(_) => unreachable!("no step is near one key"),
-            Table::One(segment) => vec![segment.into()],
+            Table::One(segment) => [segment.into()].into_iter().collect(),
             Table::Split(split) => split.parts,
         };
-        let records = segments.into_iter().flat_map(|part| part.into_inner().into_records());
+        let records = segments.into_elements().flat_map(|part| part.into_inner().into_records());
         let Some(&(_, bits)) = Self::STEPS[..steps].last() else {
             let mut one = Segment::default();
             records.for_each(|record| one.push(record));
@@ -240,15 +240,17 @@ impl<const IS_CLONED: bool> Table<IS_CLONED> {
     /// The keys whose hash is at least `hash`, in order. Each is charged as it is visited.
     pub(crate) fn iter_from(&self, hash: u32) -> impl Iterator<Item = (u32, &Record)> {
         let (single, one, parts) = match self {
-            Table::Single(record) => (Some(record), None, &[][..]),
-            Table::One(segment) => (None, Some(segment), &[][..]),
-            Table::Split(split) => (None, None, &split.parts[split.part_of(hash)..]),
+            Table::Single(record) => (Some(record), None, None),
+            Table::One(segment) => (None, Some(segment), None),
+            Table::Split(split) => {
+                let first = split.part_of(hash);
+                (None, Some(&*split.parts[first]), Some(split.parts.iter_from(first + 1)))
+            }
         };
         let single = single.into_iter().filter(move |record| record.hash() >= hash);
         let one = one.into_iter().flat_map(move |segment| segment.iter_from(hash));
-        let first = parts.first().into_iter().flat_map(move |part| part.iter_from(hash));
-        let others = parts.iter().skip(1).flat_map(|part| part.iter());
-        single.chain(one).chain(first).chain(others).map(|record| {
+        let others = parts.into_iter().flatten().flat_map(|part| part.iter());
+        single.chain(one).chain(others).map(|record| {
             tally::charge(3 + tally::copying(record.key().len()));
             (record.hash(), record)
         })

@@ -1,12 +1,13 @@
 //! Puts copies in the place of the keys that a trial writes, and brings the originals back afterwards.
 //!
-//! The originals are never changed, so a rollback is exact whatever the trial has done. The expiry indexes are not part
-//! of this: a trial has indexes of its own.
+//! The originals are not changed, so a rollback is exact whatever the trial has done. The exception is an *edit*, of an
+//! expiry or of a few bytes in a long string, for which only the old contents of that part are kept. The expiry indexes are
+//! not part of this: a trial has indexes of its own.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, ops::Range};
 
 use super::{Database, KeyLocation, Keyspace, Position, Record, dues};
-use crate::lazy_free::LazyFree;
+use crate::{lazy_free::LazyFree, value::StringShape};
 
 #[derive(Debug)]
 enum Original {
@@ -23,6 +24,21 @@ enum Original {
         keyspace: Option<Box<Keyspace>>,
     },
     Swap(u8, u8),
+    Edited(Box<Unedited>),
+}
+
+/// The parts of a record that an edit may change.
+#[derive(Debug)]
+struct Unedited {
+    db_index: u8,
+    place: KeyLocation,
+    key: Box<[u8]>,
+    expiry: Option<u64>,
+    used: u32,
+    /// `None` if only the expiry changes.
+    string: Option<StringShape>,
+    /// The bytes of the string that may be overwritten, by their offsets.
+    overwritten: Vec<(usize, Box<[u8]>)>,
 }
 
 /// The parts of one database that a trial has replaced, in the order of its changes.
@@ -55,6 +71,40 @@ impl UndoLog {
             keyspace.exchange(place, position, stand_in)
         });
         self.originals.push(Original::Key { db_index, place, key: key.into(), record });
+    }
+
+    /// Before an edit of a key's expiry, or of the ranges `written` of its string, keeps what they hold. Returns false if
+    /// the key needs a [copy](UndoLog::keep_key) instead, or has one.
+    pub(super) fn keep_parts(
+        &mut self,
+        database: &mut Database,
+        db_index: u8,
+        place: KeyLocation,
+        key: &[u8],
+        written: Option<&[Range<usize>]>,
+    ) -> bool {
+        if self.replaced[usize::from(db_index)].contains(key) {
+            return false;
+        }
+        let keyspace = database.keyspace_mut(db_index);
+        let Some(record) = keyspace.and_then(|keyspace| keyspace.record_mut(place, key)) else {
+            return false;
+        };
+        let (string, overwritten) = match (written, record.long_string()) {
+            (None, _) => (None, Vec::new()),
+            (Some(_), None) => return false,
+            (Some(written), Some(string)) => {
+                let bytes = string.bytes();
+                let present = |range: &Range<usize>| {
+                    Some((range.start, bytes.get(range.start..range.end.min(bytes.len()))?.into()))
+                };
+                (Some(string.shape()), written.iter().filter_map(present).collect())
+            }
+        };
+        let (expiry, used) = (record.expiry(), record.used());
+        let unedited = Unedited { db_index, place, key: key.into(), expiry, used, string, overwritten };
+        self.originals.push(Original::Edited(Box::new(unedited)));
+        true
     }
 
     /// Empties a numbered database.
@@ -95,12 +145,33 @@ impl UndoLog {
                     database.keyspaces[usize::from(db_index)] = keyspace
                 }
                 Original::Swap(one, other) => database.keyspaces.swap(one.into(), other.into()),
+                Original::Edited(unedited) => database.keyspace_or_new(unedited.db_index).revert(&unedited),
             }
         }
     }
 }
 
 impl Keyspace {
+    fn record_mut(&mut self, place: KeyLocation, key: &[u8]) -> Option<&mut Record> {
+        let table = self.table_mut(place.slot)?;
+        let position = table.locate(place.hash, key).ok()?;
+        Some(table.at_mut(position))
+    }
+
+    /// Takes back an edit. All later changes must have been taken back, so that the key has the edited record.
+    fn revert(&mut self, old: &Unedited) {
+        let record = self.record_mut(old.place, &old.key).expect("later changes of the key are undone");
+        let (edited_size, edited_dues) = (record.heap_size(), dues(record));
+        if let Some(shape) = old.string {
+            record.long_string().expect("an edit does not shorten a string").revert(shape, &old.overwritten);
+        }
+        record.set_expiry(old.expiry);
+        record.set_used(old.used);
+        let (size, old_dues) = (record.heap_size(), dues(record));
+        self.resized(edited_size, size);
+        self.dues_changed(edited_dues, old_dues);
+    }
+
     /// Replaces a record with another of the same key, and returns it.
     fn exchange(&mut self, place: KeyLocation, position: Position, mut new: Record) -> Option<Record> {
         new.set_hash(place.hash);

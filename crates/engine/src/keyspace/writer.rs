@@ -13,12 +13,11 @@ mod replacing;
 mod slot_move;
 mod trial;
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use meridian_command::{EngineCommand, ReplyError, acl::ScriptReport, search::Catalog};
 use meridian_topology::{DatabaseId, Feature, Format};
 pub(super) use trial::Trial;
-pub(crate) use trial::price_of_copy;
 
 use super::{
     Access, Database, Due, Dues, Fill, KEYS, KeyLocation, Keyspace, OwnSettings, PARTS, Placing, Position,
@@ -215,6 +214,11 @@ impl<'a> Writer<'a> {
         self.database.set_own(own, &self.shared.settings);
         self.shared.effects.want_events(own.notify_keyspace_events);
         self.access = Arc::clone(self.database.access.as_ref().unwrap_or(&self.shared.access));
+    }
+
+    /// Sets the database's own limit of work, from the next section on. With 0, the shard's settings apply.
+    pub(crate) fn set_max_work(&mut self, units: u64) {
+        self.database.max_work = units;
     }
 
     /// Adds a reader's effects, such as key miss events, to those of the entry.
@@ -572,12 +576,25 @@ impl<'a> Writer<'a> {
         Some(outcome)
     }
 
-    /// Changes a key's string in place, after padding it with zero bytes to `length_min`. Creates the key if it is
-    /// absent.
+    /// Like [`Writer::update`], for a change that may lengthen a string, and that changes none of its present bytes
+    /// outside the ranges `written`. A trial then need not copy a long string.
+    pub(crate) fn update_string<R>(
+        &mut self,
+        key: Key<'_>,
+        written: &[Range<usize>],
+        change: impl FnOnce(&mut Record) -> Option<R>,
+    ) -> Option<R> {
+        self.try_edit(key, Some(written));
+        self.update(key, change)
+    }
+
+    /// Changes the ranges `written` of a key's string in place, after padding it with zero bytes to `length_min`.
+    /// Creates the key if it is absent.
     pub(crate) fn change_string<R>(
         &mut self,
         key: Key<'_>,
         length_min: usize,
+        written: &[Range<usize>],
         change: impl FnOnce(&mut [u8]) -> R,
     ) -> Result<R, ReplyError> {
         let position = self.position(key);
@@ -590,7 +607,7 @@ impl<'a> Writer<'a> {
         if position.is_none() {
             self.put(key, Record::string(key.bytes, &[], StringForm::Raw, None));
         }
-        let changed = self.update(key, |record| record.string_mut(length_min).map(change));
+        let changed = self.update_string(key, written, |record| record.string_mut(length_min).map(change));
         changed.ok_or(ReplyError::WRONG_TYPE)
     }
 
@@ -598,6 +615,7 @@ impl<'a> Writer<'a> {
     pub(crate) fn set_expiry(&mut self, key: Key<'_>, expiry: Option<u64>) -> bool {
         let Some([old, part]) = self.find(key).map(dues) else { return false };
         let is_only_change = !self.shared.changes.has_unrecorded();
+        self.try_edit(key, None);
         let done = self.update(key, |record| {
             record.set_expiry(expiry);
             Some(())
@@ -679,6 +697,11 @@ impl<'a> Writer<'a> {
     /// Defers the database's expensive commands for the rest of the entry.
     pub(crate) fn throttle(&mut self) {
         self.shared.throttle.note_long_read(self.database.id);
+    }
+
+    /// Defers the database's scripts and expensive commands for the rest of the entry.
+    pub(crate) fn begin_rest(&mut self) {
+        self.shared.throttle.note_rest(self.database.id);
     }
 
     /// The rolling hash of the outcomes.

@@ -44,6 +44,8 @@ pub(crate) struct SlotMoveTail<'a> {
     pub(crate) fence: Fence,
     /// The encoded catalog of search indexes. Omitted if it is empty, as before format 6.
     pub(crate) catalog: &'a [u8],
+    /// The database's own limit of work. Omitted if it is 0, as before format 7.
+    pub(crate) max_work: u64,
 }
 
 impl<'a> SlotMoveTail<'a> {
@@ -57,6 +59,7 @@ impl<'a> SlotMoveTail<'a> {
             items: input.bytes()?,
             fence: if input.is_empty() { Fence::default() } else { fence::decode(&mut input)? },
             catalog: if input.is_empty() { &[] } else { input.bytes()? },
+            max_work: if input.is_empty() { 0 } else { input.varint()? },
         };
         if input.is_empty() { Ok(rest) } else { Err(CorruptSnapshot::Malformed) }
     }
@@ -68,11 +71,15 @@ impl<'a> SlotMoveTail<'a> {
         put_bytes(&mut out, self.settings);
         put_bytes(&mut out, self.scripts);
         put_bytes(&mut out, self.items);
-        if self.fence.token > 0 || !self.catalog.is_empty() {
+        let needs_catalog = !self.catalog.is_empty() || self.max_work > 0;
+        if self.fence.token > 0 || needs_catalog {
             out.extend(encode_fence(self.fence));
         }
-        if !self.catalog.is_empty() {
+        if needs_catalog {
             put_bytes(&mut out, self.catalog);
+        }
+        if self.max_work > 0 {
+            put_varint(&mut out, self.max_work);
         }
         out
     }

@@ -133,6 +133,7 @@ impl Restorer {
                 }
                 (RestoreState::Records, SCRIPTS) => self.scripts(&mut input)?,
                 (RestoreState::Records, OWN_SETTINGS) => self.store.decode_own_settings(&mut input)?,
+                (RestoreState::Records, super::WORK_LIMITS) => self.store.decode_work_limits(&mut input)?,
                 (RestoreState::Records, HOMES) => self.store.decode_homes(&mut input)?,
                 (RestoreState::Records, CATALOGS) => self.store.shared.catalogs.decode(&mut input)?,
                 (RestoreState::Records, FENCES) => self.store.decode_fences(&mut input)?,

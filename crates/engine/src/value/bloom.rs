@@ -8,7 +8,7 @@ use std::{f64::consts::LN_2, sync::Arc};
 
 use meridian_command::ReplyError;
 
-use super::{Amount, Collection, murmur::murmur};
+use super::{Amount, Collection, SharedDeque, murmur::murmur};
 use crate::{
     budget::tally,
     local::Footprint,
@@ -53,14 +53,14 @@ pub(crate) struct BloomLayer {
     pub(crate) bytes: u64,
     pub(crate) items: u64,
     /// Empty until the layer is allocated, so that it can be priced first.
-    pub(crate) chunks: Vec<Arc<[u8]>>,
+    pub(crate) chunks: SharedDeque<Arc<[u8]>>,
 }
 
 pub(crate) fn bits_per_item(error_rate: f64) -> f64 {
     -libm::log(error_rate) / LN_2_SQUARED
 }
 
-pub(crate) fn chunks_of(bytes: &[u8]) -> Vec<Arc<[u8]>> {
+pub(crate) fn chunks_of(bytes: &[u8]) -> SharedDeque<Arc<[u8]>> {
     bytes.chunks(CHUNK_BYTES).map(Arc::from).collect()
 }
 
@@ -75,8 +75,16 @@ impl BloomLayer {
         let per_item = bits_per_item(error_rate);
         let bits = ((capacity as f64 * per_item) as u64).max(1).checked_next_multiple_of(64)?;
         let hashes = libm::ceil(LN_2 * per_item) as u32;
-        Some(BloomLayer { capacity, error_rate, hashes, bits, bytes: bits / 8, items: 0, chunks: Vec::new() })
-            .filter(BloomLayer::is_valid)
+        Some(BloomLayer {
+            capacity,
+            error_rate,
+            hashes,
+            bits,
+            bytes: bits / 8,
+            items: 0,
+            chunks: SharedDeque::default(),
+        })
+        .filter(BloomLayer::is_valid)
     }
 
     fn is_valid(&self) -> bool {
@@ -294,7 +302,7 @@ impl BloomFilter {
                 bits,
                 bytes,
                 items,
-                chunks: Vec::new(),
+                chunks: SharedDeque::default(),
             });
         }
         if input.is_empty() && filter.is_valid(items) { Ok(filter) } else { Err(CorruptSnapshot::Malformed) }
@@ -337,7 +345,10 @@ impl Collection for Box<BloomFilter> {
 
     fn encode(&self, out: &mut Vec<u8>) {
         put_bytes(out, &self.header());
-        self.layers.iter().flat_map(|layer| &layer.chunks).for_each(|chunk| out.extend_from_slice(chunk));
+        self.layers
+            .iter()
+            .flat_map(|layer| layer.chunks.iter())
+            .for_each(|chunk| out.extend_from_slice(chunk));
     }
 
     fn decode(input: &mut Input<'_>) -> Result<Self, CorruptSnapshot> {

@@ -6,7 +6,7 @@
 
 use siphasher::sip::SipHasher13;
 
-use super::Amount;
+use super::{Amount, copying::long_bytes};
 use crate::{
     budget::tally,
     keyspace::{Record, Table},
@@ -23,6 +23,8 @@ pub(crate) struct Dictionary {
     table: Table<true>,
     /// Bytes of all keys and values.
     text_bytes: usize,
+    /// The part of them in [long](long_bytes) entries.
+    long_bytes: usize,
     seed: u64,
     record_bytes: Footprint,
 }
@@ -58,7 +60,13 @@ pub(crate) fn text(record: &Record) -> &[u8] {
 
 impl Dictionary {
     pub(crate) fn new(seed: u64) -> Dictionary {
-        Dictionary { table: Table::default(), seed, record_bytes: Footprint::default(), text_bytes: 0 }
+        Dictionary {
+            table: Table::default(),
+            seed,
+            record_bytes: Footprint::default(),
+            text_bytes: 0,
+            long_bytes: 0,
+        }
     }
 
     fn hash(&self, key: &[u8]) -> u32 {
@@ -74,6 +82,10 @@ impl Dictionary {
     /// Bytes of all keys and values.
     pub(crate) fn text_bytes(&self) -> usize {
         self.text_bytes
+    }
+
+    pub(super) fn long_bytes(&self) -> usize {
+        self.long_bytes
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -94,11 +106,13 @@ impl Dictionary {
     pub(crate) fn set(&mut self, key: &[u8], value: &[u8], expiry: Option<u64>) -> bool {
         let hash = self.hash(key);
         tally::charge(CHANGE + tally::copying(key.len() + value.len()));
+        self.long_bytes += long_bytes(key.len() + value.len());
         match self.table.locate(hash, key) {
             Ok(position) => {
                 let record = self.table.at_mut(position);
                 self.record_bytes -= record.heap_size();
                 self.text_bytes = self.text_bytes - text(record).len() + value.len();
+                self.long_bytes -= long_bytes(key.len() + text(record).len());
                 record.set_string(value, StringForm::Auto, expiry);
                 self.record_bytes += record.heap_size();
                 false
@@ -120,6 +134,7 @@ impl Dictionary {
         tally::charge(CHANGE);
         let record = self.table.remove(position);
         self.text_bytes -= key.len() + text(&record).len();
+        self.long_bytes -= long_bytes(key.len() + text(&record).len());
         self.record_bytes -= record.heap_size();
         Some(record)
     }

@@ -17,7 +17,7 @@ mod range;
 mod tests;
 mod trim;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 pub(crate) use group::{ConsumerGroup, ConsumerId, Owner, Pending};
 pub(crate) use id::{NewId, StreamId};
@@ -27,7 +27,7 @@ pub(crate) use producers::Producers;
 pub(crate) use range::StreamEntry;
 pub(crate) use trim::{References, Removal, Trim, TrimBy, Trimmed};
 
-use super::Collection;
+use super::{Collection, SharedDeque};
 use crate::{
     budget::tally,
     local::Footprint,
@@ -78,8 +78,8 @@ pub(crate) enum NotAdded {
 /// A stream with its consumer groups.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stream {
-    /// Shared copy-on-write with snapshots in progress.
-    nodes: VecDeque<CopyOnWrite<StreamNode>>,
+    /// Shared copy-on-write with snapshots in progress and with trials.
+    nodes: SharedDeque<CopyOnWrite<StreamNode>>,
     length: usize,
     /// The id of the first entry, or 0-0 if the stream is empty. Derived from the nodes.
     first_id: StreamId,
@@ -339,7 +339,7 @@ impl Stream {
     pub(crate) fn radix_node_count(&self) -> usize {
         let counted = self.nodes.len().min(COUNTED_NODES_MAX);
         tally::charge(10 * counted);
-        let keys = self.nodes.range(self.nodes.len() - counted..).map(|node| node.first.number());
+        let keys = self.nodes.iter_from(self.nodes.len() - counted).map(|node| node.first.number());
         let nodes = radix_nodes(&keys.collect::<Vec<_>>(), 0);
         match self.nodes.len().checked_mul(nodes) {
             Some(product) if counted > 0 && self.nodes.len() > counted => product / counted,
@@ -347,9 +347,14 @@ impl Stream {
         }
     }
 
+    /// The number of groups, consumers and pending entries.
+    pub(super) fn held(&self) -> usize {
+        self.groups().map(|(_, group)| 1 + group.pending_count() + group.consumers().len()).sum()
+    }
+
     /// Bytes on the heap.
     pub(super) fn heap_size(&self) -> usize {
-        self.nodes.capacity() * size_of::<StreamNode>()
+        self.nodes.len() * size_of::<StreamNode>()
             + self.node_bytes
             + self.of_groups.bytes
             + self.producers().map_or(0, Producers::bytes)
@@ -391,8 +396,7 @@ impl Collection for Box<Stream> {
     }
 
     fn whole_amount(&self) -> Amount {
-        let held: usize =
-            self.groups().map(|(_, group)| 1 + group.pending_count() + group.consumers().len()).sum();
+        let held = self.held();
         tally::charge(2 * self.nodes.len());
         let nodes: usize = self.nodes.iter().map(|node| node.listpack_bytes()).sum();
         let (ids, id_bytes) =

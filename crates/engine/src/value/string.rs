@@ -56,6 +56,14 @@ pub(crate) struct StringValue {
     form: StringForm,
 }
 
+/// The state of a [`StringValue`] besides its bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StringShape {
+    form: StringForm,
+    length: usize,
+    capacity: usize,
+}
+
 impl StringValue {
     pub(crate) fn new(bytes: Vec<u8>, form: StringForm) -> StringValue {
         StringValue { bytes, form }
@@ -82,6 +90,20 @@ impl StringValue {
     pub(crate) fn bytes_mut(&mut self) -> &mut [u8] {
         self.form = StringForm::Raw;
         &mut self.bytes
+    }
+
+    /// Takes back an edit: restores the `shape` from before it, and the bytes that it has overwritten, by their offsets.
+    pub(crate) fn revert(&mut self, shape: StringShape, overwritten: &[(usize, Box<[u8]>)]) {
+        self.form = shape.form;
+        self.bytes.truncate(shape.length);
+        self.bytes.shrink_to(shape.capacity);
+        for (offset, bytes) in overwritten {
+            self.bytes[*offset..][..bytes.len()].copy_from_slice(bytes);
+        }
+    }
+
+    pub(crate) fn shape(&self) -> StringShape {
+        StringShape { form: self.form, length: self.bytes.len(), capacity: self.bytes.capacity() }
     }
 
     /// Pads the string with zero bytes to at least `length_min` bytes.

@@ -294,6 +294,13 @@ impl SortedSet {
     }
 }
 
+impl SortedSet {
+    /// The bytes of the [long](super::copying::long_bytes) members of the large encoding; `None` for the small one.
+    pub(super) fn long_bytes(&self) -> Option<usize> {
+        if let SortedSetBody::Large(large) = &self.0 { Some(large.long_bytes()) } else { None }
+    }
+}
+
 impl Collection for SortedSet {
     fn amount(&self) -> Amount {
         let bytes = match &self.0 {

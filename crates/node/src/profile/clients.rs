@@ -39,7 +39,7 @@ impl ClientSamples {
         for one in sample.databases.iter().filter(|one| counts && self.databases.contains(&one.database)) {
             let sum = self.sum.database(one.database);
             sum.add(one);
-            (sum.by_command, sum.by_error) = Default::default();
+            (sum.by_command, sum.by_error, sum.stops) = Default::default();
         }
     }
 

@@ -1,5 +1,5 @@
-//! Applies the cluster map's database settings through a shard's log: memory limits, fences, and the deletion of
-//! dropped databases.
+//! Applies the cluster map's database settings through a shard's log: limits of memory and work, fences, and the
+//! deletion of dropped databases.
 //!
 //! The shard's leader compares the map with the applied state, and proposes commands until they match. These commands
 //! are idempotent. A stale map does no harm: a dropped database never comes back, and its id is never reused.
@@ -111,13 +111,17 @@ impl Shard {
             return false;
         }
         let is_fenced = |id: &DatabaseId| map.databases[id].fence.token > 0;
-        unchecked
-            .retain(|id| self.database(map, *id).is_some() && (*id != DatabaseId::DEFAULT || is_fenced(id)));
+        let has_work_limits = map.format.has(Feature::WorkQuota);
+        unchecked.retain(|id| {
+            self.database(map, *id).is_some()
+                && (*id != DatabaseId::DEFAULT || is_fenced(id) || has_work_limits)
+        });
         if unchecked.is_empty() {
             return true;
         }
         let has_fences = unchecked.iter().any(is_fenced);
-        if has_fences && !self.format.get().has(Feature::Modes) {
+        let lacks = |feature| !self.format.get().has(feature);
+        if has_fences && lacks(Feature::Modes) || has_work_limits && lacks(Feature::WorkQuota) {
             // This node has yet to mark its directory with the map's format.
             return false;
         }
@@ -219,7 +223,10 @@ fn missing_commands(
         false => Some(database.fence).filter(|desired| desired.token > enforced.token),
     };
     let fence = desired.map(|fence| InternalCommand(EngineCommand::SetFence, vec![encode_fence(fence)]));
-    fence.into_iter().chain(missing_settings(engine, shard, id, database)).collect()
+    let max_work = if database.dropped { 0 } else { database.limits.max_work };
+    let work_limit = (engine.max_work_of(id) != max_work)
+        .then(|| InternalCommand(EngineCommand::WorkLimit, vec![max_work.to_le_bytes().into()]));
+    fence.into_iter().chain(work_limit).chain(missing_settings(engine, shard, id, database)).collect()
 }
 
 fn missing_settings(
@@ -310,7 +317,12 @@ mod tests {
         let slots = SlotMap::spread(&[ShardId(1)]);
         let mut database = Database::new("shop", slots);
         assert!(missing_commands(&engine, ShardId(1), SHOP, &database).is_empty());
-        database.limits = Limits { memory_bytes: 5000, eviction: "allkeys-lru".into(), ..Limits::default() };
+        database.limits = Limits {
+            memory_bytes: 5000,
+            eviction: "allkeys-lru".into(),
+            max_work: 1 << 30,
+            ..Limits::default()
+        };
         let calls = missing_commands(&engine, ShardId(1), SHOP, &database);
         apply(&mut engine, &calls);
         assert!(missing_commands(&engine, ShardId(1), SHOP, &database).is_empty());

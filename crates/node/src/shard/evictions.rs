@@ -155,13 +155,13 @@ impl Evictions {
     }
 }
 
-/// Throttles these databases for the rest of an entry. Returns the number of sections that this takes.
-pub(super) fn throttle(builder: &mut Builder, databases: &[DatabaseId]) -> usize {
-    if databases.is_empty() || !builder.format().has(Feature::Budgets) {
+/// Gives these databases a `THROTTLE` or a `REST` for the rest of an entry. Returns the number of sections that this takes.
+pub(super) fn hold_back(builder: &mut Builder, command: EngineCommand, databases: &[DatabaseId]) -> usize {
+    if databases.is_empty() || !builder.format().includes(command.spec().format) {
         return 0;
     }
     let mut commands = Vec::new();
-    record(&mut commands, EngineCommand::Throttle, 0, &[]);
+    record(&mut commands, command, 0, &[]);
     databases.iter().for_each(|database| section(builder, *database, 1, &commands));
     databases.len()
 }

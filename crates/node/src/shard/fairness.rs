@@ -4,6 +4,9 @@
 //! more heavy work may follow, by imposing a cooldown (a *rest*). It depends on the clock, so it is not replicated
 //! state: the leader's decisions enter the log as a header field.
 //!
+//! A database that keeps running into its limits wastes the time that it takes. It gets a *penalty*, a longer rest that
+//! leaves most of the time to the others.
+//!
 //! A long read keeps entries from being applied, and an entry that is in the log can no longer be deferred. If that
 //! entry held a heavy write of the same database, the other databases would wait for both. So a read gets its full
 //! budget only under a *claim*: entries proposed during the claim throttle the database, and earlier entries must be
@@ -18,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-use meridian_engine::{Allowance, ReadError, ReadMode};
+use meridian_engine::{Allowance, ReadError, ReadMode, ReadOutcome};
 use meridian_rt::{blocking, clock::Instant};
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
@@ -28,6 +31,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 const LONG_WORK_THRESHOLD: Duration = Duration::from_millis(50);
 /// A rest lasts the duration of the work divided by this.
 const REST_DIVISOR: u32 = 4;
+/// A penalty lasts this many times as long as the work that was refused.
+const PENALTY_FACTOR: u32 = 3;
+/// Long work that is refused earns a penalty if it begins within this time after the end of the last such work and its penalty.
+const PROBATION: Duration = Duration::from_secs(60);
 /// A claim expires after this long unless its read is retried.
 const CLAIM_TTL: Duration = Duration::from_millis(500);
 
@@ -40,6 +47,8 @@ pub(super) struct Fairness {
     overruns: Mutex<VecDeque<(u64, Instant)>>,
     readers: Mutex<BTreeMap<DatabaseId, LongReaders>>,
     claims: Mutex<ReadClaims>,
+    /// The end of the penalty of each database that is on probation.
+    penalties: Mutex<BTreeMap<DatabaseId, Instant>>,
     /// The number of entries with client commands that were applied or have failed.
     completed: AtomicU64,
     pub(super) long_commands: super::meter::LongCommands,
@@ -105,6 +114,29 @@ impl Fairness {
         self.applied.store(index, Ordering::Release);
     }
 
+    /// Records that work of this duration has ended at one of its database's limits.
+    pub(super) fn note_refusal(&self, database: DatabaseId, took: Duration) {
+        if took > LONG_WORK_THRESHOLD {
+            let now = Instant::now();
+            let mut penalties = self.penalties.lock();
+            penalties.retain(|_, until| *until + PROBATION + took > now);
+            penalties
+                .entry(database)
+                .and_modify(|until| *until = now.max(*until) + took * PENALTY_FACTOR)
+                .or_insert(now);
+        }
+    }
+
+    /// The databases whose scripts and expensive commands the next entry has to defer.
+    pub(super) fn penalized(&self) -> Vec<DatabaseId> {
+        let penalties = self.penalties.lock();
+        penalties
+            .iter()
+            .filter(|(_, until)| **until > Instant::now())
+            .map(|(database, _)| *database)
+            .collect()
+    }
+
     /// The log index up to which the next entry forgives overruns, because their rests have ended.
     pub(super) fn admitted(&self) -> u64 {
         let applied = self.applied.load(Ordering::Acquire);
@@ -123,12 +155,14 @@ impl Fairness {
         (!self.rests(database)).then_some(permit)
     }
 
-    /// Whether the database's long reads must wait: after a long read of its own, and after any long entry, behind
-    /// which writes have queued up.
+    /// Whether the database's long reads must wait: after a long read of its own, during its penalty, and after any long
+    /// entry, behind which writes have queued up.
     pub(super) fn rests(&self, database: DatabaseId) -> bool {
         let now = Instant::now();
         let follows_entry = self.overruns.lock().iter().any(|(_, until)| *until > now);
-        follows_entry || self.readers.lock().get(&database).is_some_and(|readers| readers.rests_until > now)
+        follows_entry
+            || self.penalties.lock().get(&database).is_some_and(|until| *until > now)
+            || self.readers.lock().get(&database).is_some_and(|readers| readers.rests_until > now)
     }
 
     /// Counts an entry that is about to be proposed. Returns the databases that it has to throttle.
@@ -146,16 +180,19 @@ impl Fairness {
 
     /// Runs a possibly long read with a trial budget, and again with the full budget if it exceeds that. Fails with
     /// [`ReadError::Long`] if the read must be deferred.
-    pub(super) fn read<R>(
+    pub(super) fn read(
         &self,
         database: DatabaseId,
         may_defer: bool,
-        mut read: impl FnMut(ReadMode) -> Result<R, ReadError>,
-    ) -> Result<R, ReadError> {
+        mut read: impl FnMut(ReadMode) -> Result<ReadOutcome, ReadError>,
+    ) -> Result<ReadOutcome, ReadError> {
         let mut read = |allowance| {
             let begun = Instant::now();
             let result = self.long_commands.timed(|| read(ReadMode { allowance, may_defer }));
             self.long_commands.note(database, false, begun.elapsed());
+            if result.as_ref().is_ok_and(|outcome| outcome.was_refused) {
+                self.note_refusal(database, begun.elapsed());
+            }
             result
         };
         if !may_defer {
@@ -215,18 +252,44 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn a_database_that_keeps_running_into_its_limit_leaves_three_quarters_of_the_time() {
+        let fairness = Fairness::default();
+        let database = DatabaseId(1);
+        let refuse_after = async |took| {
+            tokio::time::advance(took).await;
+            fairness.note_refusal(database, took);
+        };
+        refuse_after(Duration::from_secs(5)).await;
+        assert_eq!(fairness.penalized(), []);
+        for _ in 0..3 {
+            refuse_after(Duration::from_secs(5)).await;
+            tokio::time::advance(Duration::from_millis(14_999)).await;
+            assert_eq!(fairness.penalized(), [database]);
+            assert!(fairness.rests(database) && !fairness.rests(DatabaseId(2)));
+            tokio::time::advance(Duration::from_millis(1)).await;
+            assert_eq!(fairness.penalized(), []);
+        }
+        tokio::time::advance(PROBATION).await;
+        refuse_after(Duration::from_secs(5)).await;
+        assert_eq!(fairness.penalized(), []);
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn a_long_read_waits_for_the_entries_that_do_not_throttle_its_database() {
         let fairness = Fairness::default();
         let database = DatabaseId(1);
         let long = |mode: ReadMode| match mode.allowance {
-            Allowance::Full => Ok(fairness.begin_entry()),
+            Allowance::Full => {
+                assert_eq!(fairness.begin_entry(), [database]);
+                Ok(ReadOutcome::default())
+            }
             _ => Err(ReadError::Long),
         };
         assert_eq!(fairness.begin_entry(), []);
         assert_eq!(fairness.read(database, true, long), Err(ReadError::Long));
         assert_eq!(fairness.begin_entry(), [database]);
         fairness.end_entry();
-        assert_eq!(fairness.read(database, true, long), Ok(vec![database]));
+        assert_eq!(fairness.read(database, true, long), Ok(ReadOutcome::default()));
         tokio::time::advance(CLAIM_TTL).await;
         assert_eq!(fairness.begin_entry(), []);
     }

@@ -24,7 +24,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use meridian_command::wire;
+use meridian_command::{EngineCommand, wire};
 use meridian_engine::{
     SectionResult, Victim,
     entry::{self, Header, SectionHead},
@@ -50,7 +50,7 @@ use pacing::{ENTRIES_IN_FLIGHT_MAX, EntryPacer};
 use super::{
     ShardState,
     claims::SessionClaims,
-    evictions::{Evictions, Evictors, throttle},
+    evictions::{Evictions, Evictors, hold_back},
     scripts::{ScriptLanes, is_script_read, take_out},
     state::AppliedEntry,
 };
@@ -707,7 +707,12 @@ fn propose_with(
     refuse_stale(&mut batches, state.questions().claims(), proposed_at);
     state.questions().claims().stamp(&mut builder);
     let own_sections = evictions.begin(&mut builder)
-        + throttle(&mut builder, &state.indexes.with_lagging(state.fairness().begin_entry()));
+        + hold_back(
+            &mut builder,
+            EngineCommand::Throttle,
+            &state.indexes.with_lagging(state.fairness().begin_entry()),
+        )
+        + hold_back(&mut builder, EngineCommand::Rest, &state.fairness().penalized());
     let reads = take_out(&mut batches, own_sections);
     let has_reads = !reads.is_empty();
     if has_reads {

@@ -32,9 +32,7 @@ use crate::{
     script_sync::ScriptCall,
     session::Session,
     stats::{counters::Latency, diagnostics::note_refused},
-    transaction::{
-        PreparedTransaction, QueuedCommand, TransactionContext, aborted_by, hold_watched, unwatch, watch,
-    },
+    transaction::{PreparedTransaction, QueuedCommand, TransactionContext, hold_watched, unwatch, watch},
 };
 
 const EXEC: Command = Command::Proxy(ProxyCommand::Exec);
@@ -80,7 +78,7 @@ pub(super) fn refused(session: &mut Session, db: &DatabaseState, refusal: &mut G
         unwatch(session.take_watched(), db);
         // Cluster clients act on these errors, so they are passed on unchanged.
         if !matches!(refusal.error.code(), "EXECABORT" | "MOVED" | "CROSSSLOT" | "CLUSTERDOWN") {
-            refusal.error = aborted_by(&refusal.error);
+            refusal.error = refusal.error.aborting_transaction();
         }
     } else if let Some(transaction) = session.transaction() {
         transaction.fail();

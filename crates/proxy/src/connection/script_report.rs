@@ -1,5 +1,5 @@
-//! Processes the report that a shard prepends to a script's reply: the script's calls for `MONITOR`, its errors, and
-//! its ACL denials.
+//! Processes the report that a shard prepends to a script's reply: the script's calls for `MONITOR`, its errors, its
+//! ACL denials, and the limit that has stopped it.
 
 use meridian_command::{acl::ScriptReport, resolve};
 
@@ -9,7 +9,8 @@ use crate::{
     clients::ConnectedClient,
 };
 
-/// Strips the report from the reply that begins at `start`, and records its contents.
+/// Strips the report from the reply that begins at `start`, and records its contents. The error of a stop gets the
+/// remedy, because shards do not know the database's name.
 pub(super) fn extract(replies: &mut Vec<u8>, start: usize, db: &DatabaseState, client: &ConnectedClient) {
     let Some((report, reply)) = replies.get(start..).and_then(ScriptReport::split) else { return };
     let prefix = replies.len() - start - reply.len();
@@ -22,6 +23,13 @@ pub(super) fn extract(replies: &mut Vec<u8>, start: usize, db: &DatabaseState, c
     }
     for (code, count) in &report.errors {
         db.stats.failed(code, u64::from(*count));
+    }
+    if let Some(stop) = &report.stop {
+        db.diagnostics.note_stop(stop, &db.name);
+        if replies.get(start) == Some(&b'-') && replies.ends_with(b"\r\n") {
+            replies.truncate(replies.len() - 2);
+            replies.extend_from_slice(format!(" ({})\r\n", stop.explain(&db.name)).as_bytes());
+        }
     }
     let settings = db.process.config.load();
     for (refused, object, count) in report.refused {

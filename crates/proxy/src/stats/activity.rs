@@ -79,6 +79,7 @@ impl ActivitySampler {
                 transactions,
                 transaction_retries: retries,
                 lock_waits,
+                stops: db.diagnostics.take_stops(),
                 ..increase(&totals, &before)
             };
             if active != DatabaseSample::default() {

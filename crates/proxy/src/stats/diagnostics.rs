@@ -2,17 +2,24 @@
 
 use std::sync::Arc;
 
-use meridian_command::{Command, Flags, ProxyCommand, ReplyError};
+use meridian_command::{Command, Flags, ProxyCommand, ReplyError, Stop};
+use meridian_proto::activity::NamedCount;
+use parking_lot::Mutex;
 
 use super::{counters::Latency, latency::LatencyMonitor, monitor::Monitors, slow_log::SlowLog};
 use crate::{DatabaseState, ProcessSettings, clients::ConnectedClient, state::buffer_pool::BufferPool};
 
-/// The slow log, the latency monitor and the `MONITOR` clients of one database.
+/// The most scripts of a database whose stops are logged between two samples of activity.
+const LOGGED_STOPS_MAX: usize = 4;
+
+/// The slow log, the latency monitor, the `MONITOR` clients and the stopped scripts of one database.
 #[derive(Debug)]
 pub(crate) struct Diagnostics {
     pub(crate) slow_log: SlowLog,
     pub(crate) latency: LatencyMonitor,
     pub(crate) monitors: Monitors,
+    /// The [encoded](Stop::encode) stops since the last sample of activity.
+    stops: Mutex<Vec<NamedCount>>,
 }
 
 /// Counts a call that was rejected with `CROSSSLOT`, because its keys span several shards.
@@ -29,7 +36,23 @@ impl Diagnostics {
             slow_log: SlowLog::new(pool),
             latency: LatencyMonitor::default(),
             monitors: Monitors::default(),
+            stops: Mutex::default(),
         }
+    }
+
+    /// Counts a stop for the doctor, and logs the first of each script since the last sample.
+    pub(crate) fn note_stop(&self, stop: &Stop, database: &str) {
+        let name = stop.encode();
+        let mut stops = self.stops.lock();
+        if stops.len() < LOGGED_STOPS_MAX && stops.iter().all(|known| known.name != name) {
+            tracing::warn!("{}", stop.explain(database));
+        }
+        NamedCount::add_to(&mut stops, &[NamedCount { name, count: 1 }]);
+    }
+
+    /// The stops since the last call.
+    pub(super) fn take_stops(&self) -> Vec<NamedCount> {
+        std::mem::take(&mut self.stops.lock())
     }
 
     /// Whether a command of this duration goes into the slow log or the latency monitor, so that its arguments are

@@ -4,7 +4,7 @@ use mlua::{Table, Value};
 
 use super::{CjsonSettings, Invalid, NESTED_MAX};
 use crate::{
-    budget::text_max,
+    budget::is_too_long,
     float,
     order::{self, OrderedKey},
     work,
@@ -24,7 +24,7 @@ fn cannot(kind: &str, reason: &str) -> String {
 }
 
 fn put(config: &CjsonSettings, out: &mut Vec<u8>, value: &Value, depth: i64) -> Result<(), String> {
-    if out.len() > text_max() {
+    if is_too_long(out) {
         return Err("Cannot serialise, the text is too long".to_owned());
     }
     work::spend(work::VALUE)?;
@@ -84,6 +84,7 @@ fn put_table(config: &CjsonSettings, out: &mut Vec<u8>, table: &Table, depth: i6
         return Err(format!("Cannot serialise, excessive nesting ({depth})"));
     }
     work::add(2 * work::VALUE);
+    work::add_if_long_runs(8 * work::VALUE);
     let text = |error: mlua::Error| error.to_string();
     let sorted = order::sorted_keys(table).map_err(text)?;
     let keys = sorted.ok_or_else(|| cannot(unordered_key(table), KEY_KIND))?;

@@ -6,7 +6,10 @@ use integer::{FieldType, Overflow};
 use meridian_command::{Args, ReplyError, ReplyWriter};
 use smallvec::SmallVec;
 
-use super::{bits, field_offset, write::change};
+use super::{
+    bits, field_offset,
+    write::{bytes_of, change},
+};
 use crate::{
     family::{Outcome, integer as integer_argument},
     keyspace::{Reader, Writer},
@@ -36,16 +39,13 @@ type Answers = SmallVec<[Option<i64>; 8]>;
 pub(crate) fn bitfield(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let operations = parse(writer.settings(), args.from(1))?;
     let key = writer.key(&args[0]);
-    let written =
-        operations.iter().filter(|operation| operation.writes()).map(FieldOperation::last_bit).max();
-    let answers = match written {
-        None => {
-            writer.tell_if_missing(key);
-            get_all(writer.string(key)?.unwrap_or_default(), &operations)
-        }
-        Some(last) => {
-            change(writer, key, bits::bytes_up_to(last), |string| execute_all(string, &operations))?
-        }
+    let writes = operations.iter().filter(|operation| operation.writes());
+    let written: SmallVec<[_; 8]> = writes.map(|write| bytes_of(write.offset, write.last_bit())).collect();
+    let answers = if written.is_empty() {
+        writer.tell_if_missing(key);
+        get_all(writer.string(key)?.unwrap_or_default(), &operations)
+    } else {
+        change(writer, key, &written, |string| execute_all(string, &operations))?
     };
     write_answers(&answers, reply);
     Ok(())

@@ -1,5 +1,7 @@
 //! Commands that change bits: SETBIT, BITOP.
 
+use std::{ops::Range, slice};
+
 use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
 
 use super::{
@@ -21,7 +23,7 @@ pub(crate) fn setbit(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
         Some(1) => true,
         _ => return Err(ReplyError::BIT_VALUE),
     };
-    let old = change(writer, key, bits::bytes_up_to(offset), |string| {
+    let old = change(writer, key, slice::from_ref(&bytes_of(offset, offset)), |string| {
         let old = bits::get(string, offset);
         bits::set(string, offset, value);
         (old, old != value)
@@ -30,22 +32,28 @@ pub(crate) fn setbit(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     Ok(())
 }
 
-/// Edits a string, after creating it or padding it to at least `length` bytes. `edit` also returns whether it changed
-/// anything: a key that has neither grown nor changed does not count as modified.
+/// The bytes that hold the bits from `first` to `last`.
+pub(super) fn bytes_of(first: u64, last: u64) -> Range<usize> {
+    bits::bytes_up_to(first) - 1..bits::bytes_up_to(last)
+}
+
+/// Edits the bytes `written` of a string, after creating it or padding it so that it has them. `edit` also returns whether
+/// it changed anything: a key that has neither grown nor changed does not count as modified.
 pub(super) fn change<R>(
     writer: &mut Writer<'_>,
     key: Key<'_>,
-    length: usize,
+    written: &[Range<usize>],
     edit: impl FnOnce(&mut [u8]) -> (R, bool),
 ) -> Result<R, ReplyError> {
+    let length = written.iter().map(|bytes| bytes.end).max().unwrap_or(0);
     let grows = writer.string(key)?.is_none_or(|string| string.len() < length);
     if grows {
-        let outcome = writer.change_string(key, length, |string| edit(string).0)?;
+        let outcome = writer.change_string(key, length, written, |string| edit(string).0)?;
         writer.event(EventClass::String, "setbit", key);
         return Ok(outcome);
     }
     let mut outcome = None;
-    let changed = writer.update(key, |record| {
+    let changed = writer.update_string(key, written, |record| {
         let (result, changed) = edit(record.string_mut(0)?);
         outcome = Some(result);
         changed.then_some(())

@@ -2,8 +2,8 @@
 //! entry.
 
 use meridian_command::{
-    Access, Args, CURSOR_HASH_BITS, Command, CommandSpec, EngineCommand, Flags, Protocol, ProxyCommand,
-    ReplyError, ReplyWriter, Route, Steps, Wait,
+    Access, Args, CURSOR_HASH_BITS, Command, CommandSpec, EngineCommand, Flags, Limit, Protocol,
+    ProxyCommand, ReplyError, ReplyWriter, Route, Steps, Wait,
     acl::{Grant, ScriptReport},
     introspect,
     number::parse_i64,
@@ -29,6 +29,8 @@ const INTROSPECTION: u64 = 10_000;
 const DESCRIPTION_SCANS: usize = 50;
 /// Copies of keys longer than this, in bytes, count against the budget.
 const LONG_KEY: usize = 1024;
+/// Bytes that a trial keeps for a write besides its arguments. They count from format 7 on.
+const TRIED_CALL_BYTES: usize = 96;
 
 /// The context in which a script's commands execute.
 pub(super) enum ExecutionTarget<'p, 'k> {
@@ -181,7 +183,7 @@ impl ScriptHost for ShardHost<'_, '_> {
 }
 
 impl<'k> ShardHost<'_, 'k> {
-    fn meter(&self) -> &'k Meter {
+    pub(super) fn meter(&self) -> &'k Meter {
         match &self.place {
             ExecutionTarget::Log(writer) => writer.meter(),
             ExecutionTarget::Read(reader) => reader.meter(),
@@ -207,12 +209,13 @@ impl<'k> ShardHost<'_, 'k> {
         }
         match &mut self.place {
             ExecutionTarget::Log(writer) if exceeds_quota(writer, command, args.as_slice()) => {
-                Err(ReplyError::OUT_OF_MEMORY)
+                Err(meter.refuse(Limit::Quota, ReplyError::OUT_OF_MEMORY))
             }
             ExecutionTarget::Log(writer) => {
                 if writer.is_trying() && command.spec().is_write() {
                     // The redo keeps the arguments.
-                    meter.hold(args.iter().map(<[u8]>::len).sum())?;
+                    let overhead = if meter.stops() { TRIED_CALL_BYTES } else { 0 };
+                    meter.hold(args.iter().map(<[u8]>::len).sum::<usize>() + overhead)?;
                 }
                 writer.select(db_index);
                 cost::admit(meter, command, args, true, || writer.reader())

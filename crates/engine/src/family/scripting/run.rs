@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use meridian_command::{
-    Args, ReplyError, ReplyWriter,
+    Args, ReplyError, ReplyWriter, Stop,
     acl::{Grant, ScriptReport},
     number::parse_i64,
 };
 use meridian_script::{
-    Call, Program, RunOptions, ScriptFlags, call_function, eval as run_script, last_run_work,
+    Call, Program, RunOptions, ScriptFlags, call_function, eval as run_script, last_run_limit, last_run_work,
 };
 use meridian_topology::{Feature, Format};
 
@@ -19,7 +19,6 @@ use super::{
     slots::Slots,
 };
 use crate::{
-    budget::Meter,
     family::Outcome,
     keyspace::{Reader, Writer},
     local::Local,
@@ -89,8 +88,10 @@ pub(super) fn text_of<'a>(args: &Args<'a>) -> Option<&'a [u8]> {
 pub(super) fn terms(reader: &Reader<'_>, format: Format, seed: u64) -> RunOptions {
     let settings = reader.settings();
     let meter = reader.meter();
-    let instructions = u64::try_from(settings.script_max_instructions).unwrap_or_default();
-    let memory_bytes = usize::try_from(settings.script_max_memory).unwrap_or_default();
+    let instructions = match settings.max_instructions(format) {
+        limit if limit == u64::MAX || reader.has_max_work() => meter.limits().work,
+        limit => limit,
+    };
     let memory = meter.limits().memory;
     RunOptions {
         format,
@@ -102,19 +103,40 @@ pub(super) fn terms(reader: &Reader<'_>, format: Format, seed: u64) -> RunOption
         } else {
             instructions.min(meter.left())
         },
-        memory_bytes: memory_bytes.min(memory.saturating_mul(2)),
+        memory_bytes: settings.max_script_bytes(format, memory),
         text_bytes: memory.min(TEXT_BYTES_MAX),
         log: reader.script_log(),
         kill: None,
     }
 }
 
-/// Runs a script and charges the command for it. The commands that it calls are counted in the script's own work.
-fn metered(meter: &Meter, run: impl FnOnce() -> Outcome) -> Outcome {
+/// Runs the script `name` and charges the command for it. The commands that it calls are counted in the script's own work.
+///
+/// # Errors
+/// Returns the script's error. From format 7 on, also fails if it has run into a limit and caught that error.
+fn metered(
+    host: &mut ShardHost<'_, '_>,
+    terms: &RunOptions,
+    name: &str,
+    reply: &mut ReplyWriter<'_>,
+    run: impl FnOnce(&mut ShardHost<'_, '_>, &RunOptions, &mut ReplyWriter<'_>) -> Outcome,
+) -> Outcome {
+    let meter = host.meter();
     let before = meter.work();
-    let outcome = run();
+    let mut outcome = run(host, terms, reply);
     // Before format 6, the charge of a refused pattern search wraps.
     meter.note(RUN.wrapping_add(last_run_work().saturating_sub(meter.work() - before)));
+    if meter.stops() && reply.is_over() {
+        meter.out_of_memory();
+    }
+    if let Some(limit) = last_run_limit() {
+        meter.refuse(limit, outcome.clone().err().unwrap_or(ReplyError::SCRIPT_CAUGHT_LIMIT));
+    }
+    if let Some((limit, error)) = meter.refusal() {
+        host.report.stop = Some(Stop::new(limit, name));
+        outcome = Err(error);
+    }
+    host.tell_error(outcome.as_ref().err());
     outcome
 }
 
@@ -208,7 +230,7 @@ fn script(
     let read_only = admitted(flags, only_reads)?;
     let full = refusal(writer, flags)?;
     let call = Call { program, name: program.sha(), keys: parts.keys, args: parts.args, read_only };
-    in_log(writer, parts.bounds, !read_only, full, |host, terms| {
+    in_log(writer, parts.bounds, &call, full, reply, |host, terms, reply| {
         let start = reply.position();
         let outcome = run_script(host, terms, &call, reply);
         let error =
@@ -227,28 +249,29 @@ fn script(
 fn in_log(
     writer: &mut Writer<'_>,
     ScriptBounds { slots, grant, is_monitored }: ScriptBounds,
-    may_write: bool,
+    call: &Call<'_>,
     full: bool,
-    run: impl FnOnce(&mut ShardHost<'_, '_>, &RunOptions) -> Outcome,
+    reply: &mut ReplyWriter<'_>,
+    run: impl FnOnce(&mut ShardHost<'_, '_>, &RunOptions, &mut ReplyWriter<'_>) -> Outcome,
 ) -> Outcome {
-    let terms = terms(&writer.reader(), writer.format(), writer.random().next());
+    let may_write = !call.read_only;
     let db_index = writer.db_index();
-    let meter = writer.meter();
     let slots = if writer.is_scratch() { Slots::all() } else { slots };
-    trial::if_wanted(writer, |writer| {
-        let (outcome, report) = writer.without_blocking(|writer| {
-            let report = ScriptReport::default();
-            let place = ExecutionTarget::Log(writer);
-            let error = None;
-            let mut host =
-                ShardHost { place, slots, grant, is_monitored, report, error, db_index, may_write, full };
-            let outcome = metered(meter, || run(&mut host, &terms));
-            host.tell_error(outcome.as_ref().err());
-            (outcome, host.report)
-        });
-        writer.tell(report);
-        writer.select(db_index);
-        outcome
+    writer.meter().with_script_budget(|| {
+        let terms = terms(&writer.reader(), writer.format(), writer.random().next());
+        trial::if_wanted(writer, may_write, |writer| {
+            let (outcome, report) = writer.without_blocking(|writer| {
+                let report = ScriptReport::default();
+                let place = ExecutionTarget::Log(writer);
+                let error = None;
+                let mut host =
+                    ShardHost { place, slots, grant, is_monitored, report, error, db_index, may_write, full };
+                (metered(&mut host, &terms, call.name, reply, run), host.report)
+            });
+            writer.tell(report);
+            writer.select(db_index);
+            outcome
+        })
     })
 }
 
@@ -281,7 +304,9 @@ fn function(
     let read_only = admitted_function(flags, only_reads, reply.is_lenient())?;
     let full = refusal(writer, flags)?;
     let call = Call { program: &program, name: &name, keys: parts.keys, args: parts.args, read_only };
-    in_log(writer, parts.bounds, !read_only, full, |host, terms| call_function(host, terms, &call, reply))
+    in_log(writer, parts.bounds, &call, full, reply, |host, terms, reply| {
+        call_function(host, terms, &call, reply)
+    })
 }
 
 /// EVAL_RO outside the log. A script that is not cached yet is sent through the log, so that every replica caches it.
@@ -313,7 +338,9 @@ fn script_outside(
 ) -> Outcome {
     admitted(program.flags()?, true)?;
     let call = Call { program, name: program.sha(), keys: parts.keys, args: parts.args, read_only: true };
-    outside(reader, parts.bounds, None, |host, terms| run_script(host, terms, &call, reply))
+    outside(reader, parts.bounds, &call, None, reply, |host, terms, reply| {
+        run_script(host, terms, &call, reply)
+    })
 }
 
 pub(crate) fn fcall_ro(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
@@ -326,21 +353,23 @@ pub(crate) fn fcall_ro(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWri
     let name = info.name.as_str();
     let shown = FunctionCall::new(args.from(1).iter(), reader.now_ms(), LibraryCounts::of(reader));
     let call = Call { program, name, keys: parts.keys, args: parts.args, read_only: true };
-    outside(reader, parts.bounds, Some(shown), |host, terms| call_function(host, terms, &call, reply))
+    outside(reader, parts.bounds, &call, Some(shown), reply, |host, terms, reply| {
+        call_function(host, terms, &call, reply)
+    })
 }
 
 /// Runs a script or function outside the log, where SCRIPT KILL or FUNCTION KILL can stop it.
 fn outside(
     reader: &Reader<'_>,
     ScriptBounds { slots, grant, is_monitored }: ScriptBounds,
+    call: &Call<'_>,
     function: Option<FunctionCall>,
-    run: impl FnOnce(&mut ShardHost<'_, '_>, &RunOptions) -> Outcome,
+    reply: &mut ReplyWriter<'_>,
+    run: impl FnOnce(&mut ShardHost<'_, '_>, &RunOptions, &mut ReplyWriter<'_>) -> Outcome,
 ) -> Outcome {
     #[expect(clippy::disallowed_methods, reason = "this script runs outside the log")]
     let (running, database) = reader.running(Local::unobservable());
     let guard = running.begin(database, function);
-    let mut terms = terms(reader, Format::NEWEST, reader.random().next());
-    terms.kill = Some(Arc::clone(&guard.kill));
     let mut inner = reader.again();
     let db_index = inner.db_index();
     let place = ExecutionTarget::Read(&mut inner);
@@ -349,8 +378,11 @@ fn outside(
     let may_write = false;
     let full = false;
     let mut host = ShardHost { place, slots, grant, is_monitored, report, error, db_index, may_write, full };
-    let outcome = metered(reader.meter(), || run(&mut host, &terms));
-    host.tell_error(outcome.as_ref().err());
+    let outcome = reader.meter().with_script_budget(|| {
+        let kill = Some(Arc::clone(&guard.kill));
+        let terms = RunOptions { kill, ..terms(reader, Format::NEWEST, reader.random().next()) };
+        metered(&mut host, &terms, call.name, reply, run)
+    });
     if guard.finish() && outcome.is_err() {
         reader.note_killed();
     }

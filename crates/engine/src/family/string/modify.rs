@@ -20,7 +20,7 @@ pub(crate) fn append(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
         }
         Some(length) => {
             check_length(writer, length, tail.len())?;
-            writer.update(key, |record| record.append(tail)).ok_or(ReplyError::WRONG_TYPE)?
+            writer.update_string(key, &[], |record| record.append(tail)).ok_or(ReplyError::WRONG_TYPE)?
         }
     };
     writer.event(EventClass::String, "append", key);
@@ -40,7 +40,7 @@ pub(crate) fn setrange(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Repl
     }
     check_length(writer, offset, bytes.len())?;
     let end = offset + bytes.len();
-    let length = writer.change_string(key, end, |string| {
+    let length = writer.change_string(key, end, std::slice::from_ref(&(offset..end)), |string| {
         string[offset..end].copy_from_slice(bytes);
         string.len()
     })?;

@@ -1,7 +1,8 @@
 //! Executes a transaction on a shard. The whole transaction is a single command in the log.
 
 use meridian_command::{
-    Args, EngineCommand, Flags, ReplyError, ReplyWriter,
+    Args, EngineCommand, Flags, ReplyError, ReplyWriter, Stop,
+    acl::ScriptReport,
     wire::{self, Record, Records, WatchCondition},
 };
 
@@ -14,14 +15,23 @@ use crate::{
 };
 
 /// `EXECUTE-ALL conditions records`: executes the records in order if every [`WatchCondition`] holds. The watches end in
-/// either case, unless the transaction waits for a lock.
+/// either case, unless the transaction waits for a lock. From format 7 on, a limit aborts a transaction that writes.
 pub(crate) fn execute_all(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    let meter = writer.meter();
+    meter.with_script_budget(|| execute_if_unchanged(writer, args, reply)).map_err(|error| {
+        let Some((limit, _)) = meter.refusal() else { return error };
+        writer.tell(ScriptReport::of_stop(Some(Stop::new(limit, ""))));
+        if error.code() == "EXECABORT" { error } else { error.aborting_transaction() }
+    })
+}
+
+fn execute_if_unchanged(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let conditions = conditions(&args[0])?;
     let queued = Queued::check(&args[1])?;
     let refused = writer.is_full() && queued.needs_memory;
     // The conditions of a program were checked with its locks.
     let holds = writer.is_scratch() || conditions_hold(writer, &conditions);
-    let is_tried = holds && !refused && writer.wants_trial();
+    let is_tried = holds && !refused && writer.wants_trial(queued.may_write);
     if !is_tried {
         end_watches(writer, &conditions);
     }
@@ -35,7 +45,7 @@ pub(crate) fn execute_all(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut R
         }
         let header = reply.position();
         reply.array(queued.count);
-        trial::if_wanted(writer, |writer| {
+        trial::if_wanted(writer, queued.may_write, |writer| {
             writer.without_blocking(|writer| execute_each(writer, &args[1], header, reply))
         })
     });
@@ -55,11 +65,11 @@ fn execute_each(
     let mut one = Vec::new();
     let first = reply.position();
     for (count, record) in (1..).zip(Records::new(records).flatten()) {
-        if let Some(reason) = writer.trial_stop() {
-            return Err(reason.clone());
-        }
         one.clear();
         nested(writer, &record, &mut one);
+        if let Some(reason) = writer.trial_stop() {
+            return Err(reason);
+        }
         reply.raw(&one);
         if writer.is_scratch() && ends_batch(writer, &record) {
             let replies = reply.since(first).to_vec();
@@ -103,12 +113,16 @@ pub(crate) fn read_all(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWri
     if !args[0].is_empty() {
         return Err(ReplyError::INTERNAL_MALFORMED);
     }
-    let queued = Queued::check(&args[1])?;
+    reader.meter().with_script_budget(|| read_each(reader, &args[1], reply))
+}
+
+fn read_each(reader: &Reader<'_>, records: &[u8], reply: &mut ReplyWriter<'_>) -> Outcome {
+    let queued = Queued::check(records)?;
     queued.fits(reader.meter())?;
     reply.array(queued.count);
     let mut inner = reader.again();
     let mut one = Vec::new();
-    for record in Records::new(&args[1]).flatten() {
+    for record in Records::new(records).flatten() {
         one.clear();
         if !answer_read(&mut inner, &record, true, &mut one) {
             return Err(ReplyError::INTERNAL_MALFORMED);
@@ -124,6 +138,7 @@ pub(crate) fn read_all(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWri
 pub(super) struct Queued {
     count: usize,
     pub(super) needs_memory: bool,
+    may_write: bool,
     /// The price of their arguments, in units of work.
     work: usize,
 }
@@ -135,6 +150,7 @@ impl Queued {
             let record = record.ok().filter(|record| !record.head.command.spec().is_internal());
             let record = record.ok_or(ReplyError::INTERNAL_MALFORMED)?;
             queued.count += 1;
+            queued.may_write |= record.head.command.spec().is_write();
             queued.needs_memory |= record.head.command.spec().flags.contains(Flags::DENYOOM);
             queued.work += cost::of_arguments(record.head.command, record.args());
         }

@@ -2,7 +2,7 @@
 //!
 //! Once the command has executed, its reply is stored, even if it is an error, because the client may rely on it. A
 //! command that is rejected before it runs (because memory is full, or a watched key has changed) leaves the key
-//! unused.
+//! unused, and so does a script or a transaction that a limit stops.
 
 mod by_key;
 
@@ -51,7 +51,8 @@ pub(crate) fn execute_once(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut 
     let mut answer = Vec::new();
     writer.without_blocking(|writer| nested(writer, &call, &mut answer));
     reply.raw(&answer);
-    if is_missing || writer.waits_for_lock() || was_refused(&call, &answer) {
+    let is_stopped = call.head.command.spec().route == Route::Script && writer.meter().refusal().is_some();
+    if is_missing || is_stopped || writer.waits_for_lock() || was_refused(&call, &answer) {
         return Ok(());
     }
     let until_ms = now_ms.saturating_add(once.keep_ms);

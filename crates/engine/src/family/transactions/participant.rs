@@ -70,7 +70,7 @@ pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     }
     let mut replies = Vec::new();
     let Proposal { redo, time_ms, growth, fill } = if args[3].is_empty() {
-        match try_records(writer, &call, head.kind, &mut replies)? {
+        match writer.meter().with_script_budget(|| try_records(writer, &call, head.kind, &mut replies))? {
             Ok(redo) => Proposal {
                 redo,
                 time_ms: writer.time_ms(),
@@ -230,6 +230,9 @@ fn try_all(writer: &mut Writer<'_>, records: &[u8], kind: PrepareKind) -> Vec<u8
         }
         if kind == PrepareKind::Batch && writer.meter().spent().fills_batch(&writer.meter().limits()) {
             writer.stop_trial(&NO_BATCH);
+            break;
+        }
+        if writer.trial_stop().is_some() {
             break;
         }
         Replies::put(&mut replies, &one);

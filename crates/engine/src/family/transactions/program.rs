@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, mem};
 
 use meridian_command::{
-    Args, ReplyError, ReplyWriter, Route,
+    Args, EngineCommand, ReplyError, ReplyWriter, Route,
     wire::{
         KeySelection, Once, ParticipantReply, ProgramResult, Record as Call, Records, RunHead, without_key,
     },
@@ -24,12 +24,13 @@ use crate::{
     family::Outcome,
     fence,
     idempotency::{self, IdempotencyKey},
-    keyspace::{DB_COUNT, Reader, Record, ScratchStore, price_of_copy},
+    keyspace::{DB_COUNT, Reader, Record, ScratchStore},
     local::Local,
     random::Random,
     snapshot::{Input, decode_record, encode_record, put_bytes},
     transaction::{ProgramBatch, has_match, missing, select},
-    trial::REDO_WORK,
+    trial::{REDO_WORK, Redo},
+    value::CopyPrice,
 };
 
 const MALFORMED: ReplyError = ReplyError::INTERNAL_MALFORMED;
@@ -54,9 +55,29 @@ pub(crate) fn fetch(
     if !reader.has_locks_of(head.id) {
         return answer(reply, &ParticipantReply::Aborted);
     }
-    let found = selected(reader, &selection, |_| true)?;
+    within_budget(reader.meter(), !head.is_batch, || fetch_selection(local, reader, &head, &selection, reply))
+}
+
+/// Runs a step of a program with the budget of a script, or else with that of a command, also for the scripts in it. The
+/// commands of a batch run alone after a refusal, so a long attempt together would be wasted.
+fn within_budget<R>(meter: &Meter, is_script: bool, step: impl FnOnce() -> R) -> R {
+    let limits = meter.limits();
+    meter.set_limits(limits.with_work(if is_script { limits.script_work } else { limits.work }));
+    let outcome = step();
+    meter.set_limits(limits);
+    outcome
+}
+
+fn fetch_selection(
+    local: Local,
+    reader: &Reader<'_>,
+    head: &RunHead,
+    selection: &KeySelection,
+    reply: &mut ReplyWriter<'_>,
+) -> Outcome {
+    let found = selected(reader, selection, |_| true)?;
     let large =
-        found.iter().map(|(_, record)| *record).filter(|record| remote::stays(local, &selection, record));
+        found.iter().map(|(_, record)| *record).filter(|record| remote::stays(local, selection, record));
     let remote_keys: BTreeSet<&[u8]> = large.map(Record::key).collect();
     let mut scratch = None;
     let mut out = Vec::new();
@@ -70,25 +91,25 @@ pub(crate) fn fetch(
             out.push(db_index);
             encode_record(&mut out, record);
         } else if selection.calls.contains_key(record.key()) {
-            load(reader, scratch.get_or_insert_with(|| reader.scratch(None)), (db_index, record), &head)?;
+            load(reader, scratch.get_or_insert_with(|| reader.scratch(None)), (db_index, record), head)?;
         }
     }
     let mut is_first = true;
     for key in remote_keys {
         let calls = scratch.as_mut().zip(selection.calls.get(key));
         let results = calls.map(|(scratch, records)| {
-            remote::try_calls(reader.meter(), &head, scratch, records, mem::take(&mut is_first))
+            remote::try_calls(reader.meter(), head, scratch, records, mem::take(&mut is_first))
         });
         out.push(REMOTE);
         put_bytes(&mut out, key);
         put_bytes(&mut out, &results.unwrap_or_default());
     }
-    for key in awaited(reader, &head, &selection) {
+    for key in awaited(reader, head, selection) {
         out.push(AWAITED);
         put_bytes(&mut out, key);
     }
     let mut stored = vec![ANSWER];
-    if selection.idempotency_key.is_some_and(|key| reader.encode_answer(&key, &mut stored)) {
+    if selection.idempotency_key.as_ref().is_some_and(|key| reader.encode_answer(key, &mut stored)) {
         out.extend(stored);
     }
     answer(reply, &ParticipantReply::Data(&out))
@@ -111,7 +132,7 @@ fn load(
     head: &RunHead,
 ) -> Outcome {
     // As in a trial, only the work limits the copies: a value may be larger than a command's memory.
-    reader.meter().spend(price_of_copy(&record.value()))?;
+    reader.meter().spend(CopyPrice::of(&record.value(), reader.format()).copy)?;
     scratch.load(db_index, record.duplicate(), head.time_ms);
     Ok(())
 }
@@ -154,23 +175,36 @@ pub(crate) fn run(_: Local, reader: &Reader<'_>, args: Args<'_>, reply: &mut Rep
     if !reader.has_locks_of(head.id) {
         return answer(reply, &ParticipantReply::Aborted);
     }
+    let is_script = call.has_script() || without_key(call.clone()).head.command == EngineCommand::ExecuteAll;
+    within_budget(reader.meter(), is_script && !head.is_batch, || {
+        run_on(reader, &head, (&given, &args[2]), &call, reply)
+    })
+}
+
+fn run_on(
+    reader: &Reader<'_>,
+    head: &RunHead,
+    (given, fetched): (&KeySelection, &[u8]),
+    call: &Call<'_>,
+    reply: &mut ReplyWriter<'_>,
+) -> Outcome {
     let mut named = KeySelection::default();
     // A script's calls select their own keys.
     let commands = call.inner().filter(|one| one.head.command.spec().route != Route::Script);
     commands.for_each(|one| select(&mut named, one.head.command.spec(), &one.call().0));
-    if let Some(missing) = missing(&given, named) {
+    if let Some(missing) = missing(given, named) {
         return answer(reply, &ParticipantReply::Missing(&missing.encode()));
     }
-    let mut scratch = reader.scratch(Once::of(&call).map(|once| once.key));
-    for own in selected(reader, &given, |key| head.owner(slot_of(key)) == head.home)? {
-        load(reader, &mut scratch, own, &head)?;
+    let mut scratch = reader.scratch(Once::of(call).map(|once| once.key));
+    for own in selected(reader, given, |key| head.owner(slot_of(key)) == head.home)? {
+        load(reader, &mut scratch, own, head)?;
     }
-    let mut remote_keys = RemoteKeys::new(&head);
-    let mut batch = ProgramBatch { awaited: awaited(reader, &head, &given).cloned().collect(), wakes: false };
-    let input = &mut Input::new(&args[2]);
+    let mut remote_keys = RemoteKeys::new(head);
+    let mut batch = ProgramBatch { awaited: awaited(reader, head, given).cloned().collect(), wakes: false };
+    let input = &mut Input::new(fetched);
     while !input.is_empty() {
         match input.byte().map_err(|_| MALFORMED)? {
-            REMOTE => remote_keys.read_one(input, &given).map_err(|_| MALFORMED)?,
+            REMOTE => remote_keys.read_one(input, given).map_err(|_| MALFORMED)?,
             AWAITED => _ = batch.awaited.insert(input.bytes().map_err(|_| MALFORMED)?.to_vec()),
             ANSWER => {
                 let (name, stored) = idempotency::decode(input).map_err(|_| MALFORMED)?;
@@ -182,8 +216,7 @@ pub(crate) fn run(_: Local, reader: &Reader<'_>, args: Args<'_>, reply: &mut Rep
             _ => return Err(MALFORMED),
         }
     }
-    match execute(reader, (&mut scratch, remote_keys), head.is_batch.then_some(batch), &head, &given, &call)?
-    {
+    match execute(reader, (&mut scratch, remote_keys), head.is_batch.then_some(batch), head, given, call)? {
         Ok(result) => answer(reply, &ParticipantReply::Data(&result.encode())),
         Err(missing) => answer(reply, &ParticipantReply::Missing(&missing.encode())),
     }
@@ -227,7 +260,8 @@ fn execute(
     if let Some(missing) = missing(given, used) {
         return Ok(Err(missing));
     }
-    let redo = redo?;
+    // After a refusal, the reply has its error, and the report of the stop must reach the proxy too.
+    let redo = if reader.meter().refusal().is_some() { Redo::default() } else { redo? };
     reader.add_lookups(lookups);
     let report = writer.take_script_report().unwrap_or_default();
     if !report.is_empty() {

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_command::{
-    Args, EngineCommand, Merge, ReplyError, ReplyWriter, Route,
+    Args, EngineCommand, Limit, Merge, ReplyError, ReplyWriter, Route,
     number::parse_f64,
     wire::{self, ExecutionMode, Head, KeySelection, Record as Call, Records, RunHead},
 };
@@ -27,6 +27,8 @@ use crate::{
 const COPIED_BYTES_MAX: usize = 4096;
 /// A longer timeout of a blocking command is left for its handler to check, in seconds.
 const TIMEOUT_MAX: f64 = 1e9;
+/// In place of the work of a call that has run into a limit. The number of the [`Limit`] then stands for its growth.
+const REFUSED: u64 = u64::MAX;
 
 /// The remote keys of a run.
 #[derive(Debug)]
@@ -97,14 +99,20 @@ pub(super) fn try_calls(
             .with_own_lookups(|writer| writer.without_blocking(|writer| nested(writer, &call, &mut reply)));
         let after = meter.spent();
         if is_first || !meter.has_refused() {
-            put_varint(&mut results, after.work.saturating_sub(before.work));
-            put_varint(&mut results, after.grown.saturating_sub(before.grown) as u64);
+            let (work, growth) = match meter.refusal() {
+                Some((limit, _)) => (REFUSED, limit as u64),
+                None => {
+                    (after.work.saturating_sub(before.work), after.grown.saturating_sub(before.grown) as u64)
+                }
+            };
+            put_varint(&mut results, work);
+            put_varint(&mut results, growth);
             put_varint(&mut results, hits);
             put_varint(&mut results, misses);
             put_bytes(&mut results, &reply);
         }
     }
-    // Nothing stops a trial on a scratch store that has no remote keys.
+    // Only a limit stops a trial on a scratch store that has no remote keys, and the results say so.
     drop(writer.end_trial());
     results
 }
@@ -203,6 +211,10 @@ fn call_on(
     let random = random_of(remote.seed, position);
     writer.reader().add_lookups(tried.lookups);
     if let Some(error) = ReplyError::from_reply(&tried.reply) {
+        if let Some(limit) = Limit::from_number(tried.growth as u64).filter(|_| tried.work as u64 == REFUSED)
+        {
+            return Some(Err(writer.meter().refuse(limit, error)));
+        }
         writer.meter().note(tried.work as u64);
         return Some(Err(error));
     }

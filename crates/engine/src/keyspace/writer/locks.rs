@@ -92,9 +92,9 @@ impl Writer<'_> {
         Err(ReplyError::LOCKED)
     }
 
-    /// Stops the running trial, if there is one, because its script needs another shard.
+    /// Stops the running trial because its script needs another shard, if its proxy has asked for that.
     pub(crate) fn stop_stray(&mut self, reason: &ReplyError) {
-        if self.is_trying() {
+        if self.may_stray() {
             self.shared.transactions.wait = Some(LockWait::Strays);
             self.stop_trial(reason);
         }
@@ -258,7 +258,7 @@ impl Writer<'_> {
         self.meter.set_limits(CommandLimits { memory: context.memory, ..limits });
         self.exchange(&mut context);
         let earlier_effects = self.shared.effects.len();
-        let outcome = redo.apply(self);
+        let outcome = redo.apply(self, false);
         self.shared.effects.drop_invalidations_from(earlier_effects);
         self.exchange(&mut context);
         self.meter.set_limits(limits);

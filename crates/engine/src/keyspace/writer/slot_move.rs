@@ -170,6 +170,7 @@ impl Writer<'_> {
         self.shared.catalogs.set(id, Catalog::default());
         self.shared.answers.forget(id);
         self.shared.key_watch.forget(id, 0);
+        self.set_max_work(0);
         if id != DatabaseId::DEFAULT.0 {
             self.set_own(OwnSettings::default());
         }
@@ -223,6 +224,7 @@ impl Writer<'_> {
             scripts: &scripts,
             items: &items,
             fence,
+            max_work: self.database.max_work,
         }
         .encode()
     }
@@ -244,6 +246,9 @@ impl Writer<'_> {
     ) -> Result<(), CorruptSnapshot> {
         let id = self.database.id;
         self.raise_fence(rest.fence);
+        if !joins {
+            self.set_max_work(rest.max_work);
+        }
         // The shard of slot 0 decides on the catalog, and the source may have an older copy.
         if !joins || self.database.home.hides(Slot::default()) {
             self.take_catalog(rest.catalog)?;

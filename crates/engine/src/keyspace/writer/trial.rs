@@ -1,12 +1,13 @@
 //! Implements the writer's support for [trials](crate::trial). Each hook costs one branch while none is running.
 
-use std::mem;
+use std::{mem, ops::Range};
 
 use meridian_command::{
     Args, ReplyError,
+    acl::ScriptReport,
     wire::{ExecutionMode, Head},
 };
-use meridian_topology::Feature;
+use meridian_topology::{Feature, Format};
 
 use super::{Database, Fill, Key, Placing, Record, StoreContext, Writer, key_watch::Contents};
 use crate::{
@@ -18,11 +19,13 @@ use crate::{
     scripts::{DatabaseScripts, Loadable},
     snapshot::Walks,
     trial::Redo,
-    value::{Collection, StringForm, ValueRef},
+    value::{CopyPrice, StringForm},
 };
 
 /// Units of work to keep a key's original, and to bring it back.
 const KEEP_KEY: usize = 60;
+/// Units of work to keep a command for the redo, and to dispatch it again.
+const REDO_CALL: u64 = 50;
 /// Units of work to copy a script's or a function's entry in the cache.
 const COPY_SCRIPT: usize = 20;
 
@@ -38,9 +41,14 @@ pub(crate) struct Trial {
     loaded: Vec<Loadable>,
     /// The reason why the trial cannot go on.
     stop: Option<ReplyError>,
+    /// Whether a script that needs another shard stops it, because its proxy can run it over several.
+    may_stray: bool,
+    /// The coming change is an [edit](Writer::try_edit), so its key needs no copy.
+    is_editing: bool,
+    format: Format,
     /// The database's count of changes before the trial.
     changes: u64,
-    /// The [price of unsharing](price_of_unsharing) the copies that is not charged yet.
+    /// The [price of unsharing](CopyPrice::unsharing) the copies that is not charged yet.
     unsharing: u64,
     /// The work before the current command, and that of its copies. Only its other work unshares chunks.
     work: u64,
@@ -71,43 +79,8 @@ impl Bystanders {
     }
 }
 
-/// Units of work to copy and free one allocation, and to share and release one chunk.
-const ALLOCATION: usize = 6;
-const SHARED_CHUNK: usize = 2;
 /// A write to a copy also copies the chunks that it changes. That takes at most this many times its own work.
 const UNSHARING_FACTOR: u64 = 64;
-
-/// Units of work to copy a value, and to free the copy. Large collections share their chunks with it.
-pub(crate) fn price_of_copy(value: &ValueRef<'_>) -> usize {
-    /// The table of a hash or a set has chunks from this many entries on, and never more than so many.
-    const UNSHARED_MAX: usize = 1 << 9;
-    const CHUNKS_MAX: usize = 1 << 14;
-    let amount = value.whole_amount();
-    let of_nodes = (amount.elements / 100).max(amount.bytes / 2048).min(amount.elements) * SHARED_CHUNK;
-    match value {
-        ValueRef::Str { .. } => tally::copying(amount.bytes),
-        ValueRef::Json(_) => amount.elements * ALLOCATION + tally::copying(amount.bytes),
-        ValueRef::Stream(stream) => (amount.elements - stream.amount().elements) * ALLOCATION + of_nodes,
-        ValueRef::Bloom(_) => amount.elements * ALLOCATION + amount.bytes / 2048 * SHARED_CHUNK,
-        ValueRef::List(_) => of_nodes,
-        ValueRef::Array(_) => amount.elements / 16,
-        // Any chunk may hold most of the bytes.
-        ValueRef::SortedSet(_) => amount.elements / 128 * SHARED_CHUNK + tally::copying(amount.bytes),
-        ValueRef::Hash(_) | ValueRef::Set(_) => {
-            let indexed = if let ValueRef::Hash(hash) = value { hash.indexed_expiries() } else { 0 };
-            (amount.elements.min(UNSHARED_MAX) + indexed) * ALLOCATION
-                + tally::copying(amount.bytes)
-                + (amount.elements / 8).min(CHUNKS_MAX) * SHARED_CHUNK
-        }
-    }
-}
-
-/// The most work that writes to a copy of a value may take to unshare its chunks.
-fn price_of_unsharing(value: &ValueRef<'_>) -> u64 {
-    let amount = value.whole_amount();
-    let has_large_chunks = matches!(value, ValueRef::Hash(_) | ValueRef::Set(_) | ValueRef::SortedSet(_));
-    if has_large_chunks { (amount.elements * ALLOCATION) as u64 } else { 0 }
-}
 
 impl Writer<'_> {
     /// Sets whether the script or transaction that is about to run asks for a trial.
@@ -116,26 +89,33 @@ impl Writer<'_> {
         self.wants_trial = is_wanted;
     }
 
-    /// Whether a trial is wanted, and none is running.
+    /// Whether a script or a transaction needs a trial, and none is running. From format 7 on, every one that `may_write`
+    /// does, because a limit may stop it.
     #[inline]
-    pub(crate) fn wants_trial(&self) -> bool {
-        self.wants_trial && self.shared.trial.is_none() && self.format().has(Feature::Trials)
+    pub(crate) fn wants_trial(&self, may_write: bool) -> bool {
+        let format = self.format();
+        self.shared.trial.is_none()
+            && (self.wants_trial && format.has(Feature::Trials)
+                || may_write && format.has(Feature::AtomicStops))
     }
 
-    /// Begins a trial if one is wanted and none is running. Returns whether it has.
+    /// Begins a trial if one is [needed](Writer::wants_trial). Returns whether it has.
     #[inline]
-    pub(crate) fn begin_wanted_trial(&mut self) -> bool {
-        let begins = self.wants_trial();
-        self.wants_trial = false;
+    pub(crate) fn begin_wanted_trial(&mut self, may_write: bool) -> bool {
+        let begins = self.wants_trial(may_write);
+        let may_stray = mem::take(&mut self.wants_trial);
         if begins {
-            self.begin_trial();
+            self.begin_trial_that(may_stray);
         }
         begins
     }
 
-    /// Begins a trial. None may be running.
-    #[cold]
+    /// Begins the trial of a transaction over shards. None may be running.
     pub(crate) fn begin_trial(&mut self) {
+        self.begin_trial_that(true);
+    }
+
+    fn begin_trial_that(&mut self, may_stray: bool) {
         let mut real = Bystanders {
             expiries: ExpiryIndex::of_each_kind(),
             walks: Walks::default(),
@@ -152,6 +132,9 @@ impl Writer<'_> {
             scripts: None,
             loaded: Vec::new(),
             stop: None,
+            may_stray,
+            is_editing: false,
+            format: self.format(),
             changes: self.database.counts.changes,
             unsharing: 0,
             work: 0,
@@ -164,8 +147,9 @@ impl Writer<'_> {
     /// # Errors
     /// Returns the reason for which the trial has stopped.
     pub(crate) fn end_trial(&mut self) -> Result<Redo, ReplyError> {
+        let stop = self.trial_stop();
         let Some(trial) = self.shared.trial.take() else { return Ok(Redo::default()) };
-        let Trial { undo, mut redo, mut real, scripts, loaded, stop, changes, .. } = *trial;
+        let Trial { undo, mut redo, mut real, scripts, loaded, changes, .. } = *trial;
         redo.note_effects(self.shared.effects.take());
         real.exchange(self.database, self.shared);
         undo.roll_back(self.database, &mut self.shared.lazy_free);
@@ -175,7 +159,11 @@ impl Writer<'_> {
         loaded.iter().for_each(|one| self.shared.scripts.of_mut(self.database.id).unload(one));
         let Some(reason) = stop else { return Ok(redo) };
         (self.shared.changed, self.database.counts.changes) = (false, changes);
-        self.take_script_report();
+        self.report = ScriptReport::of_stop(self.report.stop.take());
+        if self.meter.refusal().is_some() {
+            // Its writes have copied chunks that they were about to drop, which only the drop would have paid for.
+            self.meter.note(self.meter.limits().batch_work.min(self.meter.left()));
+        }
         Err(reason)
     }
 
@@ -211,10 +199,15 @@ impl Writer<'_> {
         }
     }
 
-    /// The reason for which the running trial has stopped.
+    /// The reason for which the running trial has stopped: that of [`Writer::stop_trial`], or a limit.
     #[inline]
-    pub(crate) fn trial_stop(&self) -> Option<&ReplyError> {
-        self.shared.trial.as_ref()?.stop.as_ref()
+    pub(crate) fn trial_stop(&self) -> Option<ReplyError> {
+        self.shared.trial.as_ref()?.stop.clone().or_else(|| Some(self.meter.refusal()?.1))
+    }
+
+    /// Whether a trial is running that a script stops if it needs another shard.
+    pub(super) fn may_stray(&self) -> bool {
+        self.shared.trial.as_ref().is_some_and(|trial| trial.may_stray)
     }
 
     /// Begins a command of a script or a transaction that calls no other commands.
@@ -238,7 +231,9 @@ impl Writer<'_> {
                 let own = self.meter.work().saturating_sub(trial.work);
                 let due = trial.unsharing.min(own.saturating_mul(UNSHARING_FACTOR));
                 trial.unsharing -= due;
-                self.meter.note(due);
+                // The limit must bound the redo too, which nothing can stop.
+                let redo = if trial.format.has(Feature::AtomicStops) { own + REDO_CALL } else { 0 };
+                self.meter.note(due.saturating_add(redo));
             }
         }
     }
@@ -248,8 +243,26 @@ impl Writer<'_> {
     pub(super) fn try_write(&mut self, key: Key<'_>) -> bool {
         let Some(trial) = &mut self.shared.trial else { return false };
         trial.redo.note_change();
-        trial.keep_copy(self.database, self.db_index, key);
+        if !mem::take(&mut trial.is_editing) {
+            trial.keep_copy(self.database, self.db_index, key);
+        }
         true
+    }
+
+    /// In a trial, prepares a key for a change of the ranges `written` of its string, or with `None` of its expiry alone.
+    /// [`Writer::update`] must follow at once.
+    #[inline]
+    pub(super) fn try_edit(&mut self, key: Key<'_>, written: Option<&[Range<usize>]>) {
+        if self.shared.trial.is_some()
+            && self.format().has(Feature::AtomicStops)
+            && self.exists(key)
+            && let Some(trial) = &mut self.shared.trial
+            && trial.undo.keep_parts(self.database, self.db_index, key.place, key.bytes, written)
+        {
+            trial.is_editing = true;
+            tally::commit();
+            tally::charge(KEEP_KEY);
+        }
     }
 
     /// In a trial, prepares a key whose value is about to be dropped, which therefore needs no copy.
@@ -359,8 +372,9 @@ impl Trial {
         // The tables' own charges would depend on whether this is the key's first change.
         tally::aside(|| {
             self.undo.keep_key(database, db_index, key.place, key.bytes, |original| {
-                price = KEEP_KEY + price_of_copy(&original.value());
-                self.unsharing += price_of_unsharing(&original.value());
+                let CopyPrice { copy, unsharing } = CopyPrice::of(&original.value(), self.format);
+                price = KEEP_KEY + copy;
+                self.unsharing += unsharing as u64;
                 original.duplicate()
             });
         });

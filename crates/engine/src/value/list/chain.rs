@@ -3,14 +3,17 @@
 //! A node is split when it exceeds the size limit, dropped when it is empty, and merged with a neighbour when both are
 //! small. An element larger than the limit gets a node of its own.
 
-use std::{collections::VecDeque, ops::Range};
+use std::ops::Range;
 
 use meridian_topology::CopyOnWrite;
 
 use super::{End, Item, Packed, listpack_entry_bytes};
+use crate::value::SharedDeque;
 
 /// The size limit of a node, in bytes. It is small because lookups and insertions within a node take linear time.
 pub(super) const NODE_BYTES_MAX: usize = 2048;
+/// Bytes of a node besides its elements: its fields, its reference counts and the pointer to it.
+const NODE_OVERHEAD: usize = size_of::<ChainNode>() + 24;
 
 #[derive(Clone, Debug, Default)]
 struct ChainNode {
@@ -21,8 +24,8 @@ struct ChainNode {
 /// A long list, as a queue of packed nodes.
 #[derive(Clone, Debug)]
 pub(super) struct Chain {
-    /// Shared copy-on-write with snapshots in progress.
-    nodes: VecDeque<CopyOnWrite<ChainNode>>,
+    /// Shared copy-on-write with snapshots in progress and with trials.
+    nodes: SharedDeque<CopyOnWrite<ChainNode>>,
     len: usize,
     /// The total bytes that the elements would take in a Redis listpack.
     entry_bytes: usize,
@@ -37,7 +40,7 @@ impl Chain {
         let packed_bytes = items.bytes().len();
         let node = ChainNode { count: items.count(), items };
         let len = node.count;
-        let nodes = if len == 0 { VecDeque::new() } else { VecDeque::from([node.into()]) };
+        let nodes = (len > 0).then(|| node.into()).into_iter().collect();
         Chain { nodes, len, entry_bytes, packed_bytes, is_listpack: true }
     }
 
@@ -68,7 +71,7 @@ impl Chain {
     }
 
     pub(super) fn heap_size(&self) -> usize {
-        self.nodes.capacity() * size_of::<ChainNode>() + self.packed_bytes
+        self.nodes.len() * NODE_OVERHEAD + self.packed_bytes
     }
 
     /// Prefetches both ends into the CPU cache by reading a byte of each.
@@ -92,7 +95,7 @@ impl Chain {
             }
         } else {
             let mut before = self.len;
-            for (at, node) in self.nodes.iter().enumerate().rev() {
+            for (at, node) in (0..self.nodes.len()).rev().zip(self.nodes.iter().rev()) {
                 before -= node.count;
                 if index >= before {
                     return Some((at, index - before));
@@ -114,7 +117,7 @@ impl Chain {
     ) -> Option<R> {
         let (first, mut skip) = self.locate(range.start)?;
         let mut index = range.start;
-        for node in self.nodes.range(first..) {
+        for node in self.nodes.iter_from(first) {
             for item in node.items.items().skip(std::mem::take(&mut skip)) {
                 if index >= range.end {
                     return None;
@@ -208,9 +211,8 @@ impl Chain {
             self.len -= count;
             (at, inside) = (at + 1, 0);
         }
-        self.nodes.drain(empty);
+        self.nodes.remove_range(empty);
         self.join(first);
-        self.shrink();
     }
 
     /// Removes the elements at `indexes`, which must be ascending.
@@ -240,14 +242,7 @@ impl Chain {
                 }
             }
         }
-        self.nodes.drain(kept..to + 1);
-        self.shrink();
-    }
-
-    fn shrink(&mut self) {
-        if self.nodes.capacity() > 2 * self.nodes.len() + 8 {
-            self.nodes.shrink_to_fit();
-        }
+        self.nodes.remove_range(kept..to + 1);
     }
 
     /// Whether the cached counts and sizes match the nodes.

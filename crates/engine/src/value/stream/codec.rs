@@ -31,7 +31,7 @@ impl Stream {
             put_varint(out, self.entries_added);
             put_varint(out, self.nodes.len() as u64);
         }
-        for (at, node) in (first..).zip(self.nodes.range(first..)) {
+        for (at, node) in (first..).zip(self.nodes.iter_from(first)) {
             if at > first && out.len() >= end {
                 return Some(at);
             }

@@ -24,7 +24,7 @@ impl Stream {
     /// The entries from `start` to `end`, both included.
     pub(crate) fn range(&self, start: StreamId, end: StreamId) -> impl Iterator<Item = StreamEntry<'_>> {
         let from = self.node_from(start);
-        let nodes = self.nodes.range(from..).take_while(move |node| node.first <= end);
+        let nodes = self.nodes.iter_from(from).take_while(move |node| node.first <= end);
         let found = nodes.flat_map(|node| node.iter()).skip_while(move |found| found.id < start);
         found.take_while(move |found| found.id <= end).filter_map(StreamEntry::of)
     }
@@ -36,7 +36,7 @@ impl Stream {
         end: StreamId,
     ) -> impl Iterator<Item = StreamEntry<'_>> {
         let behind = self.nodes.partition_point(|node| node.first <= end);
-        let nodes = self.nodes.range(..behind).rev().take_while(move |node| node.last >= start);
+        let nodes = self.nodes.range(0..behind).rev().take_while(move |node| node.last >= start);
         let found = nodes.flat_map(|node| {
             let mut at = node.end();
             std::iter::from_fn(move || {

@@ -224,10 +224,6 @@ impl Stream {
         if let Some(node) = self.nodes.remove(index) {
             self.node_bytes -= node.heap_size();
         }
-        // Keeps the queue's capacity within four times its length.
-        if self.nodes.len() < self.nodes.capacity() / 4 {
-            self.nodes.shrink_to(self.nodes.len() * 2);
-        }
     }
 
     pub(super) fn find_first(&mut self) {

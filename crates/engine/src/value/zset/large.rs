@@ -1,7 +1,7 @@
 //! The large encoding of sorted sets: members with numeric ids, a hash table for lookup by member, and a tree for
 //! their order.
 
-use std::{cmp::Ordering, collections::BTreeSet, ops::Range};
+use std::{cmp::Ordering, ops::Range};
 
 use siphasher::sip::SipHasher13;
 
@@ -11,7 +11,7 @@ use super::{
     table::{IndexCell, MemberIndex},
     tree::{Tree, TreeEntry},
 };
-use crate::budget::tally;
+use crate::{budget::tally, value::copying::long_bytes};
 
 /// A member of more bytes than this keeps its id.
 const MOVED_BYTES_MAX: usize = 512;
@@ -19,6 +19,7 @@ const MOVED_BYTES_MAX: usize = 512;
 #[derive(Clone, Debug)]
 struct ScoredMember {
     bytes: Box<[u8]>,
+    /// NaN if the id is vacant.
     score: f64,
 }
 
@@ -31,9 +32,11 @@ struct ScoredMember {
 pub(super) struct Large {
     seed: u64,
     members: Chunks<ScoredMember>,
-    /// The ids without a member. The last id is not among them.
-    vacant: BTreeSet<u32>,
+    /// A stack of the ids without a member. The last id has one; those beyond it are left for [`Large::add`] to drop.
+    vacant: Chunks<u32>,
     member_bytes: usize,
+    /// The part of them in [long](long_bytes) members.
+    long_bytes: usize,
     table: MemberIndex,
     tree: Tree,
 }
@@ -69,13 +72,18 @@ impl Large {
         self.member_bytes
     }
 
+    pub(super) fn long_bytes(&self) -> usize {
+        self.long_bytes
+    }
+
     /// `seed` keys the table's hash function, and must be kept secret from clients.
     pub(super) fn new(seed: u64) -> Large {
         Large {
             seed,
             members: Chunks::new(),
-            vacant: BTreeSet::new(),
+            vacant: Chunks::new(),
             member_bytes: 0,
+            long_bytes: 0,
             table: MemberIndex::default(),
             tree: Tree::default(),
         }
@@ -90,7 +98,11 @@ impl Large {
     }
 
     pub(super) fn heap_size(&self) -> usize {
-        self.members.heap_size() + self.member_bytes + self.table.heap_size() + self.tree.heap_size()
+        self.members.heap_size()
+            + self.vacant.heap_size()
+            + self.member_bytes
+            + self.table.heap_size()
+            + self.tree.heap_size()
     }
 
     fn hash(&self, member: &[u8]) -> u32 {
@@ -147,10 +159,15 @@ impl Large {
 
     fn add(&mut self, member: &[u8], score: f64) -> u32 {
         self.member_bytes += member.len();
+        self.long_bytes += long_bytes(member.len());
         let member = ScoredMember { bytes: member.into(), score };
-        if let Some(id) = self.vacant.pop_first() {
-            self.members[id as usize] = member;
-            return id;
+        while let Some(top) = self.vacant.len().checked_sub(1) {
+            let id = self.vacant[top];
+            self.vacant.swap_remove(top);
+            if (id as usize) < self.members.len() {
+                self.members[id as usize] = member;
+                return id;
+            }
         }
         let id = u32::try_from(self.members.len()).expect("four billion members do not fit in memory");
         self.members.push(member);
@@ -179,15 +196,18 @@ impl Large {
             self.table.remove(position);
         }
         self.member_bytes -= bytes.len();
+        self.long_bytes -= long_bytes(bytes.len());
         if self.members[self.members.len() - 1].bytes.len() > MOVED_BYTES_MAX {
-            self.vacant.insert(id);
+            self.members[id as usize].score = f64::NAN;
+            self.vacant.push(id);
             return;
         }
         self.renumber_last(id);
         self.members.swap_remove(id as usize);
-        while self.vacant.last().is_some_and(|last| *last as usize + 1 == self.members.len()) {
-            self.vacant.pop_last();
-            self.members.swap_remove(self.members.len() - 1);
+        while let Some(last) =
+            self.members.len().checked_sub(1).filter(|last| self.members[*last].score.is_nan())
+        {
+            self.members.swap_remove(last);
         }
     }
 
