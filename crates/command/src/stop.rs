@@ -46,13 +46,16 @@ impl Limit {
                               limit and half of maxmemory"
                     .to_owned()
             }
-            Limit::LuaMemory => "raise it with `CONFIG SET script-max-memory BYTES`".to_owned(),
+            Limit::LuaMemory => {
+                "raise it with `CONFIG SET script-max-memory BYTES`, within twice the limit of replies"
+                    .to_owned()
+            }
             Limit::Quota => {
                 format!(
                     "raise it with `meridian db alter {database} --total-memory SIZE`, or with `--memory SIZE`"
                 )
             }
-            Limit::Values => "pass fewer than 7000 values to a function".to_owned(),
+            Limit::Values => "pass fewer values to a function of Lua".to_owned(),
         }
     }
 }

@@ -249,12 +249,16 @@ impl Meter {
     pub(crate) fn refuse(&self, limit: Limit, error: ReplyError) -> ReplyError {
         if self.stops {
             self.refused.set(true);
-            self.refusal.borrow_mut().get_or_insert_with(|| (limit, error.clone()));
+            let mut refusal = self.refusal.borrow_mut();
+            // A script's own error for the same limit says more than that of its last call.
+            if refusal.as_ref().is_none_or(|(first, _)| *first == limit) {
+                *refusal = Some((limit, error.clone()));
+            }
         }
         error
     }
 
-    /// The first limit into which the current command or one of its inner commands has run, and the error for it. Always
+    /// The first limit into which the current command or one of its inner commands has run, and the last error for it. Always
     /// `None` before format 7.
     #[inline]
     pub(crate) fn refusal(&self) -> Option<(Limit, ReplyError)> {
@@ -399,6 +403,15 @@ impl Meter {
         }
         self.note(units as u64);
         Ok(())
+    }
+
+    /// Like [`Meter::spend`], after a command of a trial has replied. The [refusal](Meter::refusal) stops that trial.
+    pub(crate) fn spend_or_refuse(&self, units: u64) {
+        if units >= self.left() && self.is_enforced() {
+            self.exhaust();
+        } else {
+            self.note(units);
+        }
     }
 
     /// Checks that the budget has room for work that a data structure is about to do. Before format 6, also charges

@@ -437,6 +437,11 @@ impl Engine {
         MemoryLimit { bytes: (bytes != 0).then_some(bytes), policy: own.eviction() }
     }
 
+    /// Whether any other database has keys here.
+    pub fn has_neighbours(&self, database: DatabaseId) -> bool {
+        self.store.sizes().iter().any(|(id, size)| *id != database.0 && size.keys > 0)
+    }
+
     /// A database's own limit of work, in units; 0 if the shard's settings apply.
     pub fn max_work_of(&self, database: DatabaseId) -> u64 {
         self.store.databases.get(&database.0).map_or(0, |database| database.max_work)

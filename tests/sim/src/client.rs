@@ -255,7 +255,9 @@ impl Client {
         self.world.note(&what);
         let Value::Error(text) = reply else { return Ok(reply) };
         // A workload exceeds the budget on purpose, and judges the refusal itself.
-        if call[0] == "BITOP" && text.contains("command-max-work") {
+        if call[0] == "BITOP" && text.contains("command-max-work")
+            || text.contains("was stopped at its limit of reply")
+        {
             return Ok(Value::Error(text));
         }
         if workload::search::ANSWERS.contains(&text.as_str()) {

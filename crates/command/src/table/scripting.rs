@@ -12,8 +12,7 @@ use crate::{
 };
 
 /// How EVAL, EVALSHA and FCALL differ from Redis.
-const BOUNDS: &str = "Runs on every replica, and fails when it exceeds \
-     `script-max-instructions`.";
+const BOUNDS: &str = "Runs on every replica, and fails without any effect when it exceeds its budget.";
 /// How SCRIPT KILL and FUNCTION KILL differ from Redis.
 const KILLED: &str = "Kills only read-only scripts (the `_RO` forms, and `EVAL` with the flag `no-writes`). Other scripts \
      run until they finish or exceed their budget, which takes seconds at most.";

@@ -47,6 +47,15 @@ struct Section {
     reply_bytes: u64,
 }
 
+/// The reasons for which a database's expensive commands are deferred in the current entry.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Pause {
+    /// Only the commands that [pass](passes) run.
+    pub(crate) is_throttled: bool,
+    /// Only the commands that [pass a rest](passes_rest) run.
+    pub(crate) rests: bool,
+}
+
 /// Whether a command still runs while its database is throttled, because it is cheap and adds no data.
 pub(crate) fn passes(call: &Call<'_>) -> bool {
     is_light(call.head.command) && !call.head.command.spec().flags.contains(Flags::DENYOOM)
@@ -83,14 +92,9 @@ impl Throttle {
         self.resting.push(database);
     }
 
-    /// Whether only the commands that [pass a rest](passes_rest) run.
-    pub(crate) fn rests(&self, database: u32) -> bool {
-        self.resting.contains(&database)
-    }
-
-    /// Whether a database's expensive commands are deferred.
-    pub(crate) fn is_throttled(&self, database: u32) -> bool {
-        self.overruns.contains_key(&database)
+    /// The reasons for which a database's expensive commands are deferred.
+    pub(crate) fn pause_of(&self, database: u32) -> Pause {
+        Pause { is_throttled: self.overruns.contains_key(&database), rests: self.resting.contains(&database) }
     }
 
     /// Drops the sections that this section's watermark acknowledges. Returns whether the whole section must be

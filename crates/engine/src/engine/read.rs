@@ -29,8 +29,8 @@ pub struct ReadOutcome {
     pub killed: bool,
     /// Whether the database is closed to clients. The replies report that.
     pub is_closed: bool,
-    /// Whether a command or a script has run into a limit. Its reply reports that.
-    pub was_refused: bool,
+    /// Whether a command or a script has run into a limit, on a shard that has keys of other databases.
+    pub was_refused_beside_others: bool,
 }
 
 /// The budget of a batch of reads.
@@ -195,7 +195,7 @@ impl Engine {
             effects: reader.take_misses(),
             killed: reader.was_killed(),
             is_closed: fence.is_closed(),
-            was_refused: meter.has_refused(),
+            was_refused_beside_others: meter.has_refused() && self.has_neighbours(DatabaseId(id)),
         })
     }
 }

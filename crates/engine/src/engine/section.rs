@@ -16,7 +16,7 @@ use super::{
 use crate::{
     budget::{
         CommandLimits, Meter, Spent,
-        throttle::{passes, passes_rest},
+        throttle::{Pause, passes, passes_rest},
     },
     entry::{CorruptEntry, SectionHead, format_byte},
     family::transactions::exec,
@@ -52,6 +52,15 @@ struct Account {
     has_overrun: bool,
     /// Whether one of its commands has run into a limit.
     was_refused: bool,
+}
+
+impl Account {
+    /// Whether the database's next command is deferred, after `entry_work` units of all databases in the entry.
+    #[inline]
+    fn must_wait(&self, call: &Call<'_>, limits: &CommandLimits, pause: Pause, entry_work: u64) -> bool {
+        let is_crowded = pause.is_throttled || entry_work > limits.work;
+        self.spent.fills_batch(limits) || is_crowded && !passes(call) || pause.rests && !passes_rest(call)
+    }
 }
 
 impl EntryRun {
@@ -177,8 +186,7 @@ impl Engine {
         let account = run.account(id);
         let may_defer = format.has(Feature::Budgets) && head.lane != 0;
         let mut defers = shared.throttle.holds_back(head) && may_defer;
-        let is_throttled = shared.throttle.is_throttled(id);
-        let rests = shared.throttle.rests(id);
+        let pause = shared.throttle.pause_of(id);
         let account = &mut run.databases[account];
         let mut reply_bytes = 0;
         let mut writer = Writer::new(database, shared, &run.random, &run.meter, self.time_ms);
@@ -197,12 +205,7 @@ impl Engine {
             let origin =
                 Origin { session: head.session, sequence: head.first_sequence + u64::from(count - 1) };
             writer.done_by(origin);
-            let is_crowded = is_throttled || run.work > limits.work;
-            defers |= may_defer
-                && elsewhere.is_none()
-                && (account.spent.fills_batch(&limits)
-                    || is_crowded && !passes(call)
-                    || rests && !passes_rest(call));
+            defers |= may_defer && elsewhere.is_none() && account.must_wait(call, &limits, pause, run.work);
             if defers {
                 deferred::put(replies, 1);
                 continue;

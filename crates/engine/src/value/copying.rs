@@ -60,7 +60,9 @@ impl CopyPrice {
             ValueRef::SortedSet(set) => (chunks(elements / 128) + tally::copying(set.long_bytes()?), whole),
             ValueRef::Set(set) => (of_table(set.table()?.1), whole),
             ValueRef::Hash(hash) => (of_table(hash.table()?.1) + hash.indexed_expiries() * ALLOCATION, whole),
-            ValueRef::Str { .. } | ValueRef::Json(_) | ValueRef::Array(_) => return None,
+            // Any slice may hold most of the bytes.
+            ValueRef::Array(_) => (elements / 16 + tally::copying(bytes), elements * ALLOCATION),
+            ValueRef::Str { .. } | ValueRef::Json(_) => return None,
         };
         Some(CopyPrice { copy, unsharing })
     }

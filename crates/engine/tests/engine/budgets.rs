@@ -1,13 +1,15 @@
 //! Commands, transactions and log entries stay within their budgets, on all replicas alike.
 
-use meridian_command::{EngineCommand, Protocol, wire};
+use meridian_command::{EngineCommand, wire};
 use meridian_engine::{
     Engine, SectionResult,
     entry::{Builder, Header, SectionHead},
 };
-use meridian_topology::DatabaseId;
+use meridian_topology::{DatabaseId, Format};
 
-use crate::support::{apply, call, entry, read, restored, run, set, unframed, words};
+use crate::support::{
+    LAST_WITHOUT_STOPS, apply, call, entry, read, reply_in, restored, run, set, unframed, words,
+};
 
 /// An engine with the smallest budgets, and something to amplify.
 fn engine() -> Engine {
@@ -94,18 +96,17 @@ fn reads_outside_the_log_have_the_same_budget() {
 }
 
 #[test]
-fn a_transaction_has_one_budget_and_goes_on_after_a_runtime_error() {
-    let mut engine = engine();
+fn a_transaction_has_one_budget_and_goes_on_after_its_end_only_before_format_7() {
     let endless = call(&[b"EVAL", b"0-16383", b"while true do end", b"0"]);
     let records = [call(&words("SET first 1")), endless.repeat(1000), call(&words("SET last 1"))].concat();
-    let mut transaction = Vec::new();
-    let head = wire::Head { command: EngineCommand::ExecuteAll, protocol: Protocol::Resp2, db_index: 0 };
-    wire::encode(&mut transaction, head, [&b""[..], &records].into_iter());
-    let applied = apply(&mut engine, &entry(2, 1, 0, &[transaction]));
-    let [SectionResult::Done(replies)] = &applied.sections[..] else { panic!("{applied:?}") };
-    let reply = String::from_utf8(unframed(replies).remove(0)).unwrap();
-    assert!(reply.matches("(command-max-work)").count() >= 999, "{reply:.500}");
-    assert_eq!(run(&mut engine, 2, "EXISTS first last"), ":2\r\n");
+    let transaction = wire::record(EngineCommand::ExecuteAll, &[b"", &records]);
+    for (format, refusals, keys) in [(LAST_WITHOUT_STOPS, 999, ":2\r\n"), (Format::NEWEST, 0, ":0\r\n")] {
+        let mut engine = engine();
+        let reply = reply_in(format, &mut engine, &transaction);
+        assert!(reply.matches("(command-max-work)").count() >= refusals, "{reply:.500}");
+        assert_eq!(reply.starts_with("-EXECABORT"), format == Format::NEWEST, "{reply:.500}");
+        assert_eq!(run(&mut engine, 2, "EXISTS first last"), keys);
+    }
 }
 
 #[test]
@@ -137,14 +138,12 @@ fn huge_floats_are_priced_by_their_digits() {
     let mut engine = engine();
     for call in ["'INCRBYFLOAT','f','1e4000'", "'HINCRBYFLOAT','h','f','1e4000'", "'BLPOP','none','1e-4000'"]
     {
-        run(&mut engine, 2, "SET calls 0");
-        run(
-            &mut engine,
-            2,
-            &format!("EVAL 0-16383 while\ttrue\tdo\tredis.call('INCR','calls')redis.call({call})end 0"),
+        // It ends just before its limit of 5,000,000 units would.
+        let script = format!(
+            "local calls = 0 while os.clock() < 0.04 do calls = calls + 1 redis.call({call}) end return calls"
         );
-        let calls: u32 =
-            run(&mut engine, 2, "INCRBY calls 0").trim_matches([':', '\r', '\n']).parse().unwrap();
+        let reply = run(&mut engine, 2, &format!("EVAL 0-16383 {} 0", script.replace(' ', "\t")));
+        let calls: u32 = reply.trim_matches([':', '\r', '\n']).parse().expect(&reply);
         assert!((1..50).contains(&calls), "{call}: {calls} calls");
     }
 }
@@ -171,7 +170,7 @@ fn change_records_cost_what_the_log_says_on_every_replica() {
         [false, true].map(|is_recorded| work_of(&mut engine, twice, is_recorded))
     });
     assert_eq!(prices[0], prices[1]);
-    assert!(prices[0][0] < 10_000 && prices[0][1] > 200_000, "{prices:?}");
+    assert!(prices[0][0] < 50_000 && prices[0][1] > 200_000, "{prices:?}");
 }
 
 #[test]
@@ -263,7 +262,7 @@ fn a_trim_is_priced_by_the_entries_that_it_passes_and_so_is_its_record() {
 }
 
 #[test]
-fn aborted_commands_of_a_transaction_share_one_reserve() {
+fn aborted_commands_of_a_transaction_share_one_reserve_before_format_7() {
     let mut engine = engine();
     run(&mut engine, 1, "XGROUP CREATE s g $ MKSTREAM");
     run(&mut engine, 1, "EVAL 0-16383 for\ti=1,5000\tdo\tredis.call('XADD','s',i,'f','v')end 0");
@@ -273,7 +272,7 @@ fn aborted_commands_of_a_transaction_share_one_reserve() {
     let claim = call(&words("XAUTOCLAIM s g d 0 0 COUNT 1000000 JUSTID"));
     let mut work = |count| {
         let all = wire::record(EngineCommand::ExecuteAll, &[b"", &claim.repeat(count)]);
-        let mut builder = Builder::new(Header { time_ms: 2, seed: 1 });
+        let mut builder = Builder::with_format(LAST_WITHOUT_STOPS, Header { time_ms: 2, seed: 1 });
         builder.section(SectionHead { count: 1, ..SectionHead::default() }, &all);
         apply(&mut engine, &builder.finish()).work
     };

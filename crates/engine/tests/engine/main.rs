@@ -23,6 +23,7 @@ mod locks;
 mod old_prices;
 mod properties;
 mod scan;
+mod script_budgets;
 mod scripts;
 mod slot_move;
 mod support;

@@ -21,6 +21,9 @@ fn a_script_ends_at_the_same_call_on_a_replica_that_was_restored() {
     for walk in ["'LPOS', KEYS[1], 'none'", "'SINTERCARD', 2, 's', 's'", "'BITCOUNT', 't'"] {
         let script = format!("while true do redis.call('INCR', 'n') redis.call({walk}) end");
         assert_eq!(eval(&mut grown, &script), eval(&mut restored, &script));
+        // The count of a stopped script is undone, so this one stops itself, by the work that it was charged.
+        let script = format!("while os.clock() < 0.05 do redis.call('INCR', 'n') redis.call({walk}) end");
+        assert_eq!([eval(&mut grown, &script), eval(&mut restored, &script)], ["$-1\r\n"; 2]);
         assert_eq!(run(&mut grown, 1, "GET n"), run(&mut restored, 1, "GET n"), "{walk}");
     }
     assert_eq!(grown.digest(), restored.digest());
@@ -64,7 +67,7 @@ fn a_script_looping_over_expensive_commands_hits_the_instruction_limit() {
     ] {
         let reply = eval(&mut engine, script);
         assert!(
-            reply.starts_with("-ERR script exceeded its limit of 10000000 instructions"),
+            reply.starts_with("-ERR script exceeded its limit of ") && reply.contains(" instructions"),
             "{script}: {reply}"
         );
     }
@@ -74,6 +77,7 @@ fn a_script_looping_over_expensive_commands_hits_the_instruction_limit() {
 #[test]
 fn a_script_pays_for_describing_commands() {
     let mut engine = Engine::new(7);
+    set(&mut engine, "command-max-work", "40000000");
     let mut read_only = |script: &str| {
         let line = format!("EVAL_RO 0-16383 {} 0", script.replace(' ', "\t"));
         run(&mut engine, 1, &line);

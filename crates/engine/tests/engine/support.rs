@@ -7,7 +7,10 @@ use meridian_engine::{
     Applied, Engine, ReadError, Restorer, SectionResult,
     entry::{Builder, Header, SectionHead},
 };
-use meridian_topology::DatabaseId;
+use meridian_topology::{DatabaseId, Feature, Format};
+
+/// The last format in which a limit leaves the earlier writes of a script or a transaction.
+pub(crate) const LAST_WITHOUT_STOPS: Format = Feature::Trials.format();
 
 /// One command record of the numbered database 0, in RESP2.
 pub(crate) fn call(words: &[&[u8]]) -> Vec<u8> {
@@ -60,7 +63,23 @@ pub(crate) fn apply(engine: &mut Engine, entry: &[u8]) -> Applied {
 /// Applies one line at a time and answers its reply as text.
 pub(crate) fn run(engine: &mut Engine, time_ms: u64, line: &str) -> String {
     let applied = apply(engine, &entry(time_ms, 1, 0, &[call(&words(line))]));
+    only_reply(&applied)
+}
+
+/// Applies one record in an entry of this format, and answers its reply as text.
+pub(crate) fn reply_in(format: Format, engine: &mut Engine, record: &[u8]) -> String {
+    let mut builder = Builder::with_format(format, Header { time_ms: 2, seed: 1 });
+    builder.section(SectionHead { count: 1, ..SectionHead::default() }, record);
+    only_reply(&apply(engine, &builder.finish()))
+}
+
+/// The reply to an entry's only command, without the report of its scripts.
+pub(crate) fn only_reply(applied: &Applied) -> String {
     let [SectionResult::Done(replies)] = &applied.sections[..] else { panic!("{applied:?}") };
+    first_reply(replies)
+}
+
+fn first_reply(replies: &[u8]) -> String {
     let reply = unframed(replies).remove(0);
     let reply = ScriptReport::split(&reply).map_or(&reply[..], |(_, reply)| reply);
     String::from_utf8(reply.to_vec()).unwrap()
@@ -79,7 +98,7 @@ pub(crate) fn set(engine: &mut Engine, name: &str, value: &str) {
 pub(crate) fn read(engine: &Engine, now_ms: u64, line: &str) -> Result<String, ReadError> {
     let mut replies = Vec::new();
     engine.read(DatabaseId::DEFAULT, now_ms, &call(&words(line)), &mut replies)?;
-    Ok(String::from_utf8(unframed(&replies).remove(0)).unwrap())
+    Ok(first_reply(&replies))
 }
 
 /// A replica that begins with a snapshot of this one.

@@ -4,8 +4,8 @@
 //! more heavy work may follow, by imposing a cooldown (a *rest*). It depends on the clock, so it is not replicated
 //! state: the leader's decisions enter the log as a header field.
 //!
-//! A database that keeps running into its limits wastes the time that it takes. It gets a *penalty*, a longer rest that
-//! leaves most of the time to the others.
+//! A database that keeps running into its limits wastes the time that it takes. If the shard has other databases, it gets
+//! a *penalty*, a longer rest that leaves most of the time to them.
 //!
 //! A long read keeps entries from being applied, and an entry that is in the log can no longer be deferred. If that
 //! entry held a heavy write of the same database, the other databases would wait for both. So a read gets its full
@@ -21,7 +21,7 @@ use std::{
     time::Duration,
 };
 
-use meridian_engine::{Allowance, ReadError, ReadMode, ReadOutcome};
+use meridian_engine::{Allowance, Applied, Engine, ReadError, ReadMode, ReadOutcome};
 use meridian_rt::{blocking, clock::Instant};
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
@@ -114,8 +114,27 @@ impl Fairness {
         self.applied.store(index, Ordering::Release);
     }
 
+    /// Records the duration of an entry that was expected to be long because of the database `costliest`.
+    pub(super) fn note_long_entry(
+        &self,
+        costliest: DatabaseId,
+        took: Duration,
+        applied: &Applied,
+        engine: &Engine,
+    ) {
+        self.long_commands.note(costliest, true, took);
+        // Only the database that has done most of the work has taken that time.
+        if !applied.refused.is_empty()
+            && let Some((database, _)) = applied.work_by_database.iter().max_by_key(|(_, work)| *work)
+            && applied.refused.contains(database)
+            && engine.has_neighbours(*database)
+        {
+            self.note_refusal(*database, took);
+        }
+    }
+
     /// Records that work of this duration has ended at one of its database's limits.
-    pub(super) fn note_refusal(&self, database: DatabaseId, took: Duration) {
+    fn note_refusal(&self, database: DatabaseId, took: Duration) {
         if took > LONG_WORK_THRESHOLD {
             let now = Instant::now();
             let mut penalties = self.penalties.lock();
@@ -190,7 +209,7 @@ impl Fairness {
             let begun = Instant::now();
             let result = self.long_commands.timed(|| read(ReadMode { allowance, may_defer }));
             self.long_commands.note(database, false, begun.elapsed());
-            if result.as_ref().is_ok_and(|outcome| outcome.was_refused) {
+            if result.as_ref().is_ok_and(|outcome| outcome.was_refused_beside_others) {
                 self.note_refusal(database, begun.elapsed());
             }
             result

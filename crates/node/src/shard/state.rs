@@ -577,7 +577,7 @@ impl StateMachine for ShardState {
                 long = engine.costliest_database(payload).map(|database| (database, begun));
             }
             if let Some((database, since)) = long {
-                self.fairness.long_commands.note(database, true, since.elapsed());
+                self.fairness.note_long_entry(database, since.elapsed(), &applied, engine);
             }
             if engine.durability() != durability {
                 self.durability.set(engine.durability());
@@ -598,12 +598,6 @@ impl StateMachine for ShardState {
             self.clock.applied(state.engine.time_ms());
             self.note_memory(&state.engine);
             self.fairness.applied(index, applied.overrun.then(|| begun.elapsed()));
-            // Only the database that has done most of the work has taken that time.
-            if let Some((database, _)) = applied.work_by_database.iter().max_by_key(|(_, work)| *work)
-                && applied.refused.contains(database)
-            {
-                self.fairness.note_refusal(*database, begun.elapsed());
-            }
             self.questions.note(&state.engine);
             work = applied.work_by_database;
             let Applied { sections, effects, .. } = applied;

@@ -34,13 +34,14 @@ pub struct ReplaySetting {
     pub value: &'static str,
 }
 
-/// As in Redis, a command of a file may take any work and memory.
-const NO_LIMITS: [ReplaySetting; 3] = {
+/// As in Redis, a command of a file may take any work and memory. Only an endless script must end.
+const NO_LIMITS: [ReplaySetting; 4] = {
     let value = "9223372036854775807";
     [
         ReplaySetting { name: "batch-max-work", value },
         ReplaySetting { name: "command-max-work", value },
         ReplaySetting { name: "command-max-memory", value },
+        ReplaySetting { name: "script-max-instructions", value: "5000000000" },
     ]
 };
 

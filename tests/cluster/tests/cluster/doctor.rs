@@ -60,7 +60,7 @@ pub(crate) fn finds(
     Ok(finding)
 }
 
-fn evidence(finding: &Json) -> &str {
+pub(crate) fn evidence(finding: &Json) -> &str {
     finding["evidence"].as_str().unwrap_or_default()
 }
 

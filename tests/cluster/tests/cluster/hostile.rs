@@ -24,7 +24,7 @@ const NEIGHBOURS: usize = 19;
 const NEIGHBOUR_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long a write that matches a pattern may run, while its three replicas share an otherwise idle machine.
 const BUDGET_TIME: Duration = Duration::from_millis(500);
-/// The range of `command-max-work`. A debug build gets the least.
+/// The range of `command-max-work`. A debug build gets the least. The default itself would give scripts ten times as much.
 const WORK_MIN: u64 = 10_000_000;
 const WORK_DEFAULT: u64 = 50_000_000;
 /// How long the attack of one seed lasts.
@@ -206,7 +206,7 @@ fn work_for_this_machine(cluster: &Cluster, samplers: &[Application]) -> Result<
         client.call(&["DEL", &key])?;
     }
     let share = BUDGET_TIME.div_duration_f64(slowest);
-    Ok(((WORK_DEFAULT as f64 * share) as u64).clamp(WORK_MIN, WORK_DEFAULT))
+    Ok(((WORK_DEFAULT as f64 * share) as u64).clamp(WORK_MIN, WORK_DEFAULT - 1))
 }
 
 mod timed {

@@ -77,6 +77,7 @@ mod search;
 mod secrets;
 mod slot_moves;
 mod slow_disk;
+mod stops;
 mod timed;
 mod tls;
 mod token_logins;

@@ -203,6 +203,8 @@ fn slow_commands_cause_no_election() {
         for _ in 0..5 {
             client.call(&["KEYS", "*no*such*key*"])?;
         }
+        // Each script then takes about half a second, which is longer than a lease.
+        client.call(&["CONFIG", "SET", "command-max-work", "60000000"])?;
         for name in ["EVAL", "EVAL_RO"] {
             for key in ["key:1", "key:2", "key:3"] {
                 let refused = client.call(&[name, "while true do end", "1", key]);

@@ -1,10 +1,11 @@
 //! A script or a transaction that runs as a trial with a redo does the same as one that runs directly. One that needs another
-//! shard changes nothing.
+//! shard, or runs into a limit, changes nothing.
 
 use std::collections::BTreeSet;
 
 use meridian_command::{
-    EngineCommand, Flags, Protocol,
+    EngineCommand, Flags, Limit, Protocol,
+    acl::ScriptReport,
     wire::{self, ExecutionMode},
 };
 use meridian_engine::{
@@ -12,7 +13,7 @@ use meridian_engine::{
     entry::{Builder, Header, SectionHead},
 };
 use meridian_tests_compat::CHANGING;
-use meridian_topology::{DatabaseId, Format, slot_of};
+use meridian_topology::{DatabaseId, Feature, Format, slot_of};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use crate::{
@@ -29,6 +30,11 @@ const ENTRIES: usize = 1500;
 const CALLER: &str = "return redis.pcall(unpack(ARGV))";
 /// No test uses another key of its slot.
 const FOREIGN: &str = "of-another-shard";
+
+/// The last format in which a record without the flag runs directly.
+const DIRECT: Format = Feature::Trials.format();
+/// It adds more data than any command may.
+const OVERSIZED: &str = "SETRANGE oversized 500000000 x";
 
 /// Two engines. One runs everything directly, and the other as trials.
 struct Pair {
@@ -98,6 +104,7 @@ impl Pair {
         // A trial costs more, and creates the database's script cache even if it stops.
         pair.run(&make(EngineCommand::Setting, &[b"batch-max-work", b"1000000000"]).1);
         pair.run(&plain(&words("SCRIPT LOAD return")));
+        pair.run(&make(EngineCommand::Setting, &[b"command-max-memory", b"32mb"]).1);
         pair
     }
 
@@ -105,24 +112,31 @@ impl Pair {
     fn apply(&mut self, format: Format, direct: &[u8], tried: &[u8]) -> [Applied; 2] {
         let index = self.direct.index() + 1;
         let header = Header { time_ms: self.time_ms, seed: self.seed ^ index << 20 };
-        [(&mut self.direct, direct), (&mut self.tried, tried)].map(|(engine, record)| {
-            let mut builder = Builder::with_format(format, header);
-            builder.claim(std::iter::once(1));
-            let head = SectionHead {
-                session: 1,
-                first_sequence: index,
-                watermark: index - 1,
-                count: 1,
-                ..Default::default()
-            };
-            builder.recorded_section(head, record);
-            engine.apply(index, &builder.finish()).expect("a well-formed entry")
-        })
+        let formats = [format.common_with(DIRECT), format];
+        [(&mut self.direct, direct, formats[0]), (&mut self.tried, tried, formats[1])].map(
+            |(engine, record, format)| {
+                let mut builder = Builder::with_format(format, header);
+                builder.claim(std::iter::once(1));
+                let head = SectionHead {
+                    session: 1,
+                    first_sequence: index,
+                    watermark: index - 1,
+                    count: 1,
+                    ..Default::default()
+                };
+                builder.recorded_section(head, record);
+                engine.apply(index, &builder.finish()).expect("a well-formed entry")
+            },
+        )
     }
 
     /// Runs a command on both, and returns its reply.
     fn run(&mut self, record: &[u8]) -> String {
-        let [direct, tried] = self.apply(Format::NEWEST, record, &flagged(record));
+        self.run_in(Format::NEWEST, record)
+    }
+
+    fn run_in(&mut self, format: Format, record: &[u8]) -> String {
+        let [direct, tried] = self.apply(format, record, &flagged(record));
         let context = format!("seed {}: {}", self.seed, record.escape_ascii());
         assert_eq!(reply(&tried), reply(&direct), "{context}");
         assert_eq!(tried.late, direct.late, "{context}");
@@ -134,11 +148,10 @@ impl Pair {
         reply(&direct)
     }
 
-    /// Runs a command that needs another shard as a trial, and a read on the other engine.
-    fn stray(&mut self, record: &[u8]) {
-        let [direct, tried] = self.apply(Format::NEWEST, &plain(&words("DBSIZE")), &as_trial(record));
+    /// Runs a record that must have no effect, and a read on the other engine. Returns the record's outcome.
+    fn undo(&mut self, record: &[u8]) -> Applied {
+        let [direct, tried] = self.apply(Format::NEWEST, &plain(&words("DBSIZE")), record);
         let context = format!("seed {}: {}: {}", self.seed, record.escape_ascii(), reply(&tried));
-        assert!(reply(&tried).starts_with('-') && reply(&tried).contains(FOREIGN), "{context}");
         assert_eq!(
             (&tried.effects, &tried.changes, &tried.late),
             (&direct.effects, &direct.changes, &direct.late),
@@ -146,14 +159,38 @@ impl Pair {
         );
         // The sessions remember different replies until the next command.
         self.run(&plain(&words("DBSIZE")));
+        tried
+    }
+
+    /// Runs a command that needs another shard as a trial.
+    fn stray(&mut self, record: &[u8]) {
+        let reply = reply(&self.undo(&as_trial(record)));
+        assert!(reply.starts_with('-') && reply.contains(FOREIGN), "seed {}: {reply}", self.seed);
+    }
+
+    /// Runs a record without the flag, which `limit` must stop. Returns the subject of its report, and its error.
+    fn stop(&mut self, record: &[u8], limit: Limit) -> (String, String) {
+        let applied = self.undo(record);
+        let SectionResult::Done(replies) = &applied.sections[0] else { panic!("{applied:?}") };
+        let context = format!("seed {}: {}: {}", self.seed, record.escape_ascii(), reply(&applied));
+        let (report, error) = ScriptReport::split(&replies[4..]).expect(&context);
+        let stop = report.stop.expect(&context);
+        assert_eq!(
+            (stop.limit, error[0], &applied.refused[..]),
+            (limit, b'-', &[DatabaseId::DEFAULT][..]),
+            "{context}"
+        );
+        (stop.subject(), String::from_utf8_lossy(error).into_owned())
     }
 }
 
 fn random_call(random: &mut StdRng, now_ms: u64) -> Call {
     let key = KEYS[random.random_range(0..KEYS.len())];
     let changing: Vec<&str> = CHANGING.lines().filter(|line| !line.starts_with("FLUSH")).collect();
+    // The clock shows the work, whose prices differ between the formats.
+    let bodies: Vec<&str> = BODIES.iter().copied().filter(|body| !body.contains("os.clock")).collect();
     match random.random_range(0..100) {
-        0..12 => texts(&["EVAL", BODIES[random.random_range(0..BODIES.len())], "1", key, "5"]),
+        0..12 => texts(&["EVAL", bodies[random.random_range(0..bodies.len())], "1", key, "5"]),
         12..20 => texts(WAITING[random.random_range(0..WAITING.len())]),
         20..35 => words(WELL_FORMED[random.random_range(0..WELL_FORMED.len())]),
         35..55 => words(changing[random.random_range(0..changing.len())]),
@@ -209,6 +246,10 @@ fn random_transactions_and_scripts_do_the_same_as_trials() {
                     );
                     pair.stray(&transaction(&records));
                 }
+                5 => {
+                    records.insert(random.random_range(0..=records.len()), plain(&words(OVERSIZED)));
+                    pair.stop(&transaction(&records), Limit::Memory);
+                }
                 _ => _ = pair.run(&transaction(&records)),
             }
         }
@@ -229,6 +270,7 @@ fn every_writing_command_is_undone_and_redone() {
         for line in CHANGING.lines() {
             let command = record(0, Protocol::Resp3, &words(line)).expect("a command of the engine").1;
             pair.stray(&transaction(&[command.clone(), confined("return redis.call('get', ARGV[1])")]));
+            pair.stop(&transaction(&[command.clone(), plain(&words(OVERSIZED))]), Limit::Memory);
             assert!(!pair.run(&transaction(&[command])).starts_with("*1\r\n-"), "{line}");
         }
     }
@@ -246,6 +288,87 @@ fn a_script_cannot_catch_the_stop_of_its_trial() {
     pair.stray(&confined_call(EngineCommand::Evalsha, loaded.lines().nth(1).expect("a SHA")));
     assert_eq!(pair.run(&plain(&words("MGET kept later"))), "*2\r\n$6\r\nbefore\r\n$-1\r\n");
     assert_eq!(pair.tried.waiters().len(), 1);
+}
+
+#[test]
+fn a_script_that_any_limit_stops_has_no_effect_even_if_it_catches_the_error() {
+    const WRITES: &str = "redis.call('set', 'kept', 'after') redis.call('rpush', 'list', 'x') redis.call('del', 'large') \
+        redis.call('publish', 'c', 'm')";
+    let mut pair = Pair::new(0);
+    pair.run(&plain(&words("BLPOP list 0")));
+    pair.run(&plain(&words("SET kept before PX 5000")));
+    pair.run(&plain(&words("SETRANGE large 100000 x")));
+    pair.run(&plain(&words("SETRANGE mega 1000000 x")));
+    pair.run(&make(EngineCommand::WatchKeys, &[b"kept"]).1);
+    pair.run(&make(EngineCommand::Setting, &[b"command-max-work", b"20000000"]).1);
+    pair.run(&make(EngineCommand::Setting, &[b"script-max-memory", b"8mb"]).1);
+    let many = |count: u32, value: &str| format!("local t = {{}} for i = 1, {count} do t[i] = {value} end");
+    let megabytes = many(40, "redis.call('get', 'mega')");
+    for (limit, end) in [
+        (Limit::Work, "while true do end".to_owned()),
+        (Limit::Work, format!("{} redis.pcall('bitop', 'or', 'result', unpack(t))", many(2000, "'mega'"))),
+        (Limit::Work, "pcall(string.find, ('a'):rep(1e5), ('a*'):rep(30) .. 'b')".to_owned()),
+        (Limit::LuaMemory, "local s = ('x'):rep(2e7)".to_owned()),
+        (Limit::LuaMemory, "pcall(string.rep, 'x', 2e7)".to_owned()),
+        (Limit::Memory, "redis.pcall('setrange', 'oversized', 500000000, 'x')".to_owned()),
+        (Limit::Memory, format!("{} redis.pcall('mget', unpack(t))", many(40, "'mega'"))),
+        (Limit::Memory, format!("{megabytes} return t")),
+        (Limit::Memory, format!("{megabytes} pcall(cmsgpack.pack, t)")),
+    ] {
+        let script = format!("{WRITES} {end}");
+        // EVAL would change the script cache before its trial.
+        let loaded = pair.run(&plain(&texts(&["SCRIPT", "LOAD", &script])));
+        let sha = loaded.lines().nth(1).expect("a SHA");
+        let call = plain(&texts(&["EVALSHA", sha, "0"]));
+        assert_eq!(pair.stop(&call, limit).0, format!("the script {sha}"));
+        let (subject, error) = pair.stop(&transaction(&[plain(&words("INCR first")), call]), limit);
+        assert!(subject.ends_with(sha) && error.starts_with("-EXECABORT "), "{subject}: {error}");
+        let library = format!("#!lua name=l\nredis.register_function('f', function() {script} end)");
+        pair.run(&plain(&texts(&["FUNCTION", "LOAD", "REPLACE", &library])));
+        assert_eq!(pair.stop(&plain(&words("FCALL f 0")), limit).0, "the function f");
+    }
+    assert_eq!(pair.run(&plain(&words("GET kept"))), "$6\r\nbefore\r\n");
+    assert_eq!(pair.tried.waiters().len(), 1);
+}
+
+#[test]
+fn an_error_of_redis_keeps_the_earlier_writes_and_so_does_a_limit_before_format_7() {
+    let mut pair = Pair::new(0);
+    let script = |end: &str| plain(&texts(&["EVAL", &format!("redis.call('incr', 'n') {end}"), "0"]));
+    assert!(pair.run(&script("redis.call('lpush', 'n', 1)")).starts_with("-WRONGTYPE"));
+    assert!(pair.run(&script("error('mine')")).starts_with("-ERR"));
+    let oversized = script("redis.call('setrange', 'oversized', 500000000, 'x')");
+    assert!(pair.run_in(DIRECT, &oversized).starts_with("-OOM"));
+    assert_eq!(pair.run(&plain(&words("GET n"))), "$1\r\n3\r\n");
+}
+
+#[test]
+fn edits_of_long_strings_are_undone() {
+    let mut random = StdRng::seed_from_u64(0);
+    let mut pair = Pair::new(0);
+    for _ in 0..300 {
+        pair.time_ms += random.random_range(0..30);
+        let mut edit = || {
+            let key = ["a", "b"][random.random_range(0..2)];
+            // On both sides of the length from which a string is edited in place.
+            let at = random.random_range(16_000..17_000);
+            plain(&words(&match random.random_range(0..20) {
+                0 => format!("DEL {key}"),
+                1 => format!("RENAME {key} a"),
+                2 => format!("SET {key} {}", "y".repeat(at)),
+                3 => format!("PERSIST {key}"),
+                4..7 => format!("PEXPIRE {key} {}", at % 300),
+                7..10 => format!("APPEND {key} {at}"),
+                10..13 => format!("SETRANGE {key} {at} {at}"),
+                13..16 => format!("SETBIT {key} {} {}", at * 8 + at % 8, at % 2),
+                _ => format!("BITFIELD {key} INCRBY u13 {} {at} SET i64 {} -{at}", at * 8 + 5, at * 7),
+            }))
+        };
+        let mut records = vec![edit(), edit(), edit(), edit()];
+        pair.run(&transaction(&records));
+        records = vec![edit(), edit(), edit(), edit(), plain(&words(OVERSIZED))];
+        assert_eq!(pair.stop(&transaction(&records), Limit::Memory).0, "a transaction");
+    }
 }
 
 #[test]
@@ -277,7 +400,7 @@ fn a_command_that_its_budget_has_refused_is_not_redone() {
     pair.run(&plain(&words("PFADD visitors a")));
     pair.run(&make(EngineCommand::Setting, &[b"command-max-work", b"1000000"]).1);
     let merge = plain(&texts(&[vec!["PFMERGE", "all"], vec!["visitors"; 400]].concat()));
-    let replies = pair.run(&transaction(&[plain(&words("SET first 1")), merge]));
+    let replies = pair.run_in(DIRECT, &transaction(&[plain(&words("SET first 1")), merge]));
     assert!(replies.starts_with("*2\r\n+OK\r\n-ERR the command exceeds"), "{replies}");
     assert_eq!(pair.run(&plain(&words("EXISTS first all"))), ":1\r\n");
 }
@@ -288,7 +411,7 @@ fn a_library_that_its_budget_has_refused_is_not_loaded() {
     pair.run(&make(EngineCommand::Setting, &[b"command-max-work", b"1000000"]).1);
     let code =
         format!("#!lua name=l\nredis.register_function('f', function() end) --{}", "x".repeat(1_000_000));
-    let replies = pair.run(&transaction(&[plain(&texts(&["FUNCTION", "LOAD", &code]))]));
+    let replies = pair.run_in(DIRECT, &transaction(&[plain(&texts(&["FUNCTION", "LOAD", &code]))]));
     assert!(replies.starts_with("*1\r\n-ERR the command exceeds"), "{replies}");
 }
 
@@ -300,7 +423,7 @@ fn a_trial_pays_for_the_watched_keys_that_its_redo_visits() {
     pair.run(&make(EngineCommand::WatchKeys, &keys.iter().map(String::as_bytes).collect::<Vec<_>>()).1);
     pair.run(&make(EngineCommand::Setting, &[b"command-max-work", b"1000000"]).1);
     let swaps = transaction(&vec![plain(&words("SWAPDB 0 1")); 500]);
-    let [direct, tried] = pair.apply(Format::NEWEST, &swaps, &as_trial(&swaps));
+    let [direct, tried] = pair.apply(DIRECT, &swaps, &as_trial(&swaps));
     assert!(tried.work < 3 * direct.work, "{} against {}", tried.work, direct.work);
 }
 

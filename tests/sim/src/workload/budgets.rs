@@ -16,12 +16,16 @@ const STRING_BYTES: &str = "100000";
 const STORES_ITS_WORK: &str =
     "for _ in ('ab '):rep(400):gfind('[ab]+') do end return redis.call('SADD', KEYS[1], os.clock())";
 
+/// Writes two keys, and then exceeds the limit of replies in a call whose error it catches.
+const IS_STOPPED: &str = "redis.call('APPEND', KEYS[1], 'y') redis.call('SADD', KEYS[2], 1) \
+    redis.pcall('SRANDMEMBER', KEYS[2], '-4611686018427387903') return 1";
+
 async fn once(client: &mut Client, command: Call) -> Option<Value> {
     let key = client.unique();
     exactly_once(client, &key, command).await
 }
 
-/// Sends a write that exceeds its budget, and then keeps claiming from a stream whose pending entries are trimmed.
+/// Sends a write and a script that exceed their budgets, and then keeps claiming from a stream whose pending entries are trimmed.
 pub(crate) async fn run(mut client: Client) -> Option<()> {
     let [string, result, stream] = ["s", "r", "x"].map(|name| format!("{{{}}}{name}", client.number));
     once(&mut client, call(["SETRANGE", &string, STRING_BYTES, "x"])).await?;
@@ -31,6 +35,12 @@ pub(crate) async fn run(mut client: Client) -> Option<()> {
     if !reply.contains("command-max-work") {
         client.world.demand(Err(Violation::new("a command has a budget", reply)));
     }
+    let reply = format!("{:?}", once(&mut client, call(["EVAL", IS_STOPPED, "2", &string, &result])).await?);
+    if !reply.contains("was stopped") {
+        client.world.demand(Err(Violation::new("a script has a budget", reply)));
+    }
+    let length = once(&mut client, call(["APPEND", &string, ""])).await?;
+    client.world.demand(same("the length after a stopped script", &length, &Value::Integer(100_001)));
     let deleted = once(&mut client, call(["DEL", &string, &result])).await?;
     client.world.demand(same("the keys after a refused command", &deleted, &Value::Integer(1)));
     let stored = once(&mut client, call(["EVAL", STORES_ITS_WORK, "1", &result])).await?;

@@ -231,9 +231,11 @@ impl Writer<'_> {
                 let own = self.meter.work().saturating_sub(trial.work);
                 let due = trial.unsharing.min(own.saturating_mul(UNSHARING_FACTOR));
                 trial.unsharing -= due;
-                // The limit must bound the redo too, which nothing can stop.
-                let redo = if trial.format.has(Feature::AtomicStops) { own + REDO_CALL } else { 0 };
-                self.meter.note(due.saturating_add(redo));
+                self.meter.note(due);
+                // Nothing can stop the redo, so the limit must have room for it now.
+                if trial.format.has(Feature::AtomicStops) {
+                    self.meter.spend_or_refuse(own.saturating_add(REDO_CALL));
+                }
             }
         }
     }

@@ -813,6 +813,8 @@ export interface components {
             eviction?: string;
             /** @description The limits to set. */
             limits?: components["schemas"]["Limits"];
+            /** @description Units of work, of about 10 ns each, for one command, script or transaction. 0: the cluster's settings apply. */
+            max_work?: number;
             /** @description Bytes of data on each shard, counted for one replica. */
             memory_bytes?: number;
             /** @description The name of the database. It cannot change. */
@@ -1626,6 +1628,8 @@ export interface components {
             cross_shard?: "atomic" | "unordered" | "refuse";
             /** @description The eviction policy, a value of `maxmemory-policy`. */
             eviction?: string;
+            /** @description Units of work, of about 10 ns each, for one command, script or transaction. 0: the cluster's settings apply. */
+            max_work?: number;
             /** @description Bytes of data on each shard, counted for one replica. */
             memory_bytes?: number;
             /** @description The maximum size of one command. */
@@ -1720,6 +1724,8 @@ export interface components {
             eviction?: string;
             /** @description The limits to set. */
             limits?: components["schemas"]["Limits"];
+            /** @description Units of work, of about 10 ns each, for one command, script or transaction. 0: the cluster's settings apply. */
+            max_work?: number;
             /** @description Bytes of data on each shard, counted for one replica. */
             memory_bytes?: number;
             /** @description The name of the database. It cannot change. */

@@ -394,6 +394,14 @@ impl Log {
         if self.random.random_bool(0.02) {
             return vec![make(EngineCommand::Throttle, &[])];
         }
+        if self.knows(EngineCommand::Rest) && self.random.random_bool(0.02) {
+            return vec![make(EngineCommand::Rest, &[])];
+        }
+        // It replaces the small limit of scripts, so it is rarely set.
+        if self.knows(EngineCommand::WorkLimit) && self.random.random_bool(0.03) {
+            let units: u64 = if self.random.random_bool(0.2) { 1_000_000 } else { 0 };
+            return vec![make(EngineCommand::WorkLimit, &[&units.to_le_bytes()])];
+        }
         if !self.random.random_bool(0.1) {
             return Vec::new();
         }

@@ -72,7 +72,7 @@ async fn moves(run: &Run, mut draw: Draw) {
     }
 }
 
-/// Gives the tenant too little memory or too low a rate for a while.
+/// Gives the tenant too little memory or too low a rate for a while, and its own limit of work.
 async fn limits(run: &Run, mut draw: Draw, usual: Limits) -> Result<(), Violation> {
     let bytes = draw.between(1, 8000);
     let tight = match draw.between(0, 2) {
@@ -80,6 +80,7 @@ async fn limits(run: &Run, mut draw: Draw, usual: Limits) -> Result<(), Violatio
         1 => Limits { total_memory_bytes: bytes, ..usual.clone() },
         _ => Limits { commands_per_second: draw.between(10, 50), ..usual.clone() },
     };
+    let tight = Limits { max_work: 40_000_000, ..tight };
     for (limits, longest_ms) in [(tight, 4000), (usual, 1500)] {
         pause(&mut draw, 500, longest_ms).await;
         run.world.note(format!("limits: {limits:?}"));
