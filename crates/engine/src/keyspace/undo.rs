@@ -101,7 +101,8 @@ impl UndoLog {
                 (Some(string.shape()), written.iter().filter_map(present).collect())
             }
         };
-        let (expiry, used) = (record.expiry(), record.used());
+        let expiry = record.expiry();
+        let used = record.used();
         let unedited = Unedited { db_index, place, key: key.into(), expiry, used, string, overwritten };
         self.originals.push(Original::Edited(Box::new(unedited)));
         true
@@ -161,13 +162,15 @@ impl Keyspace {
     /// Takes back an edit. All later changes must have been taken back, so that the key has the edited record.
     fn revert(&mut self, old: &Unedited) {
         let record = self.record_mut(old.place, &old.key).expect("later changes of the key are undone");
-        let (edited_size, edited_dues) = (record.heap_size(), dues(record));
+        let edited_size = record.heap_size();
+        let edited_dues = dues(record);
         if let Some(shape) = old.string {
             record.long_string().expect("an edit does not shorten a string").revert(shape, &old.overwritten);
         }
         record.set_expiry(old.expiry);
         record.set_used(old.used);
-        let (size, old_dues) = (record.heap_size(), dues(record));
+        let size = record.heap_size();
+        let old_dues = dues(record);
         self.resized(edited_size, size);
         self.dues_changed(edited_dues, old_dues);
     }

@@ -168,7 +168,8 @@ mod timed {
                 let share = share_of_waiting(&mut neighbour, Duration::from_secs(10));
                 is_over.store(true, Ordering::Relaxed);
                 let stops = attackers.into_iter().map(|attacker| attacker.join().expect("no panic"));
-                let (share, stops) = (share?, stops.sum::<Result<usize>>()?);
+                let stops = stops.sum::<Result<usize>>()?;
+                let share = share?;
                 ensure!(
                     stops >= 4 && share < 0.45,
                     "the neighbour has waited for {share:.2} of the time, behind {stops} stops"
