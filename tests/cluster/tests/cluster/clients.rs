@@ -10,4 +10,4 @@ mod sidekiq;
 mod tools;
 mod writer;
 
-pub(crate) use library::missing;
+pub(crate) use library::{is_installed_for_full_tier, missing};

@@ -62,6 +62,7 @@ mod profiles;
 mod protected;
 mod proxy_work;
 mod quotas;
+mod real_sizes;
 mod redirects;
 mod redis_replicas;
 mod refusals;

@@ -16,7 +16,7 @@ pub(crate) fn missing(name: &str) -> Result<()> {
 }
 
 /// Whether `probe` succeeds. If not, the test is skipped as by [`missing`].
-pub(super) fn is_installed_for_full_tier(name: &str, probe: &mut Command) -> Result<bool> {
+pub(crate) fn is_installed_for_full_tier(name: &str, probe: &mut Command) -> Result<bool> {
     let is_installed = probe.output().is_ok_and(|output| output.status.success());
     if !is_installed {
         skip(format!("{name} is not installed; scripts/setup --full installs it"))?;
