@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use meridian_command::{EngineCommand, Protocol, ReplyError, wire};
 use meridian_proxy::DatabaseState;
@@ -77,7 +78,7 @@ pub(crate) async fn start(world: &Arc<World>, host: &str, router: &Arc<Router>) 
     let mut modelled = client();
     modelled.caller_of = modelled.draw.percent(50).then(|| Arc::clone(&database));
     tokio::spawn(workload::pipelines::run(modelled));
-    tokio::spawn(workload::transactions::run(Client { caller_of: Some(database), ..client() }));
+    tokio::spawn(workload::transactions::run(Client { caller_of: Some(Arc::clone(&database)), ..client() }));
     tokio::spawn(workload::queues::idempotent(client()));
     tokio::spawn(workload::queues::blocking(client()));
     tokio::spawn(workload::queues::groups(client()));
@@ -102,6 +103,9 @@ pub(crate) async fn start(world: &Arc<World>, host: &str, router: &Arc<Router>) 
     }
     if runs(2) && mode != CrossShard::Unordered {
         tokio::spawn(workload::jobs::run(client()));
+    }
+    if world.scenario.moves || mode.has_transactions() {
+        workload::sessions::start(&database, client);
     }
 }
 
@@ -178,10 +182,7 @@ impl Client {
     pub(crate) async fn pipeline(&self, calls: &[Call]) -> Vec<Result<Value, NoReply>> {
         let mut connection = self.connection.lock().await;
         let exchange = async {
-            let connection = match &mut *connection {
-                Some(connection) => connection,
-                closed => closed.insert(Connection::open(&self.world, self.caller_of.as_ref()).await?),
-            };
+            let connection = self.opened(&mut connection).await?;
             connection.send(calls).await?;
             let mut outcomes = Vec::new();
             for call in calls {
@@ -194,6 +195,46 @@ impl Client {
             self.world.demand(Err(Violation::new("connections stay open", what)));
             vec![Err(NoReply::Unknown); calls.len()]
         })
+    }
+
+    async fn opened<'c>(
+        &self,
+        connection: &'c mut Option<Connection>,
+    ) -> std::io::Result<&'c mut Connection> {
+        Ok(match connection {
+            Some(connection) => connection,
+            closed => closed.insert(Connection::open(&self.world, self.caller_of.as_ref()).await?),
+        })
+    }
+
+    /// Like [`Client::pipeline`], in the session of a token, unless that is empty. Also returns the next token. `None` if
+    /// the proxy has refused the first token or the second.
+    pub(crate) async fn pipeline_in_session(
+        &self,
+        token: &Bytes,
+        calls: &[Call],
+    ) -> Option<(Vec<Result<Value, NoReply>>, Bytes)> {
+        if self.caller_of.is_some() {
+            let bytes = URL_SAFE_NO_PAD.decode(token).expect("a proxy has issued it");
+            self.opened(&mut *self.connection.lock().await).await.ok()?.caller()?.follow(&bytes);
+            let outcomes = self.pipeline(calls).await;
+            let token = self.connection.lock().await.as_mut()?.caller()?.token();
+            return Some((outcomes, URL_SAFE_NO_PAD.encode(token).into()));
+        }
+        let mut follow = call(["CLIENT", "CONSISTENCY", "SESSION"]);
+        follow.extend((!token.is_empty()).then(|| token.clone()));
+        let show = call(["CLIENT", "CONSISTENCY", "GET"]);
+        let mut outcomes = self.pipeline(&[&[follow][..], calls, &[show]].concat()).await;
+        outcomes.remove(0).ok()?;
+        let Value::Map(fields) = outcomes.pop()?.ok()? else { return None };
+        let (_, Value::Bulk(token)) = fields.last()? else { return None };
+        Some((outcomes, token.clone()))
+    }
+
+    /// Closes the connection. The next one is a caller of `caller_of`, or else a socket.
+    pub(crate) fn reconnect(&mut self, caller_of: Option<Arc<DatabaseState>>) {
+        *self.connection.get_mut() = None;
+        self.caller_of = caller_of;
     }
 
     /// One more client on this host.
@@ -216,7 +257,7 @@ impl Client {
         let mut record = Vec::new();
         wire::encode(&mut record, head, [&key[..]].into_iter());
         let mut replies = Vec::new();
-        // As a proxy does: while the database moves, its leaders know where it is.
+        // As a proxy does: if the table is known to be old, the leaders know where the database is.
         let is_still = self.router.newest_slot_version(database) <= table.slot_version(database);
         let near = is_still.then(|| self.router.follower_read(link, database, wanted, &record, &mut replies));
         let answer = match near.unwrap_or(FollowerReadReply::Behind) {

@@ -118,6 +118,14 @@ impl Connection {
         }
     }
 
+    /// The caller, unless the connection has a socket.
+    pub(crate) fn caller(&mut self) -> Option<&mut Caller> {
+        match &mut self.transport {
+            Transport::Socket(_) => None,
+            Transport::Caller(caller) => Some(caller),
+        }
+    }
+
     /// Sends a pipeline.
     pub(crate) async fn send(&mut self, calls: &[Call]) -> io::Result<()> {
         match &mut self.transport {

@@ -9,6 +9,7 @@ pub(crate) mod lists;
 pub(crate) mod pipelines;
 pub(crate) mod queues;
 pub(crate) mod search;
+pub(crate) mod sessions;
 pub(crate) mod transactions;
 
 use std::{collections::BTreeMap, path::Path, sync::Arc, time::Duration};
@@ -318,7 +319,7 @@ pub(crate) async fn follower_reads(mut client: Client) {
                 }
                 _ => continue,
             },
-            // A position means a shard's log, and says nothing of a database that has moved.
+            // Only a proxy follows a session through a move: see `sessions`.
             30..65 if client.world.scenario.moves => continue,
             30..65 => {
                 let index = session.indexes.get(&shard).copied().unwrap_or_default();

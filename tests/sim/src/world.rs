@@ -41,7 +41,7 @@ use crate::{
     node::Order,
     scenario::{Scenario, node_name},
     trace::Trace,
-    workload::dead_waiters::Waiters,
+    workload::{dead_waiters::Waiters, sessions::CarriedSession},
 };
 
 /// Where nodes listen for each other and for routers.
@@ -104,6 +104,8 @@ pub(crate) struct World {
     pub(crate) waiters: Mutex<Waiters>,
     /// One that a client has left for the next.
     pub(crate) session: Mutex<Session>,
+    /// The session whose token was issued last.
+    pub(crate) carried: Mutex<CarriedSession>,
     /// The shards that have passed the consistency check at the end.
     pub(crate) checked: Mutex<BTreeSet<ShardId>>,
     violations: Mutex<Vec<Violation>>,
@@ -136,6 +138,7 @@ impl World {
             acknowledged: Mutex::default(),
             waiters: Mutex::default(),
             session: Mutex::default(),
+            carried: Mutex::default(),
             checked: Mutex::default(),
             violations: Mutex::default(),
             lives: Mutex::default(),
