@@ -190,8 +190,9 @@ impl Connection {
     /// Switches the connection to another database. No batch may be in flight.
     fn enter(&mut self, DatabaseSwitch { to, login }: DatabaseSwitch) {
         unwatch(self.session.take_watched(), &self.db);
+        let had_positions = self.session.reads().seen().is_some();
         self.session.enter(&to.clients, login);
-        if to.read_level() != ReadLevel::Linearizable {
+        if had_positions || to.read_level() != ReadLevel::Linearizable {
             self.session.reads_mut().begin();
         }
         if self.db.is_first() {
@@ -479,6 +480,9 @@ impl Connection {
             refusal => refusal,
         };
         let Some(mut reply) = reply else { return false };
+        if matches!(command, Command::Engine(_)) {
+            self.note_unbatched_reply();
+        }
         script_report::extract(&mut reply, 0, &self.db, self.session.client());
         self.db.diagnostics.monitors.show_scripts();
         let failed = self.db.stats.reply(&reply);

@@ -3,4 +3,5 @@
 pub(crate) mod access_samples;
 pub(crate) mod counters;
 pub(crate) mod level;
+mod routes;
 pub(crate) mod session_token;

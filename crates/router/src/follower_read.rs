@@ -34,14 +34,21 @@ impl Router {
         PeerEvents::format(self).has(Feature::ReadLevels)
     }
 
-    /// The highest slot version of a database that this process knows of. It includes the version of a move in
-    /// progress, because commands may already have been executed under it.
+    /// The highest slot version of a database that this process knows of, from the map or from shards. It has routed no
+    /// command by a later one.
     pub fn newest_slot_version(&self, database: DatabaseId) -> u64 {
+        let mapped = self.map().databases.get(&database).map_or(0, |database| database.version);
+        mapped.max(self.redirects.heard(database))
+    }
+
+    /// The links to the shards that own slots of a database in the map, and to those that shards have named since. Any other
+    /// shard that has answered for the database has lost its slots by [`Router::newest_slot_version`], if that is called
+    /// afterwards.
+    pub fn possible_owners(&self, database: DatabaseId) -> Vec<Arc<Link>> {
         let map = self.map();
-        let known = map.databases.get(&database).map_or(0, |database| {
-            database.moving.as_ref().map_or(database.version, |slot_move| slot_move.version)
-        });
-        known.max(self.redirects.heard(database))
+        let Some(mapped) = map.databases.get(&database) else { return Vec::new() };
+        let named = self.redirects.owners_since(database, mapped.version);
+        mapped.slots.shards().into_iter().chain(named).filter_map(|shard| self.link_to(shard)).collect()
     }
 
     /// Serves reads from the replica in this process, if that is possible without waiting.

@@ -51,8 +51,8 @@ pub(crate) struct Redirects {
     overrides: Mutex<SlotOverrides>,
     /// The subset of `overrides` that all shards involved have confirmed. Connections route by it.
     confirmed: Mutex<SlotOverrides>,
-    /// By database, the highest slot version that a shard has named in a redirect.
-    heard: Mutex<BTreeMap<DatabaseId, u64>>,
+    /// By database, the shards that redirects and reports have named as owners, each with its highest slot version.
+    heard: Mutex<BTreeMap<DatabaseId, BTreeMap<ShardId, u64>>>,
 }
 
 #[derive(Debug, Default)]
@@ -166,15 +166,23 @@ fn within(place: &QueuePosition, at: usize) -> QueuePosition {
 type PlannedRedirect = Result<Replanned, ReplyError>;
 
 impl Redirects {
-    /// The highest slot version of a database that a shard has named in a redirect; 0 for none.
+    /// The highest slot version of a database that a shard has named; 0 for none.
     pub(crate) fn heard(&self, database: DatabaseId) -> u64 {
-        self.heard.lock().get(&database).copied().unwrap_or_default()
+        self.heard.lock().get(&database).and_then(|owners| owners.values().copied().max()).unwrap_or_default()
     }
 
-    fn record_report(&self, database: DatabaseId, version: u64) {
+    /// The shards that were named as owners of a database's slots with a later slot version than `version`.
+    pub(crate) fn owners_since(&self, database: DatabaseId, version: u64) -> Vec<ShardId> {
+        let heard = self.heard.lock();
+        let owners = heard.get(&database).into_iter().flatten();
+        owners.filter(|(_, named)| **named > version).map(|(shard, _)| *shard).collect()
+    }
+
+    /// Must precede every command that is sent to `owner` because a shard has named it.
+    fn record_owner(&self, database: DatabaseId, owner: SlotOwner) {
         let mut heard = self.heard.lock();
-        let known = heard.entry(database).or_default();
-        *known = version.max(*known);
+        let known = heard.entry(database).or_default().entry(owner.shard).or_default();
+        *known = owner.version.max(*known);
     }
 
     /// The slot ownership that shards have reported and that `map` does not have yet, whether confirmed or not.
@@ -235,7 +243,7 @@ impl Router {
     pub(crate) fn redirect(&self, mut part: BatchPart, from: Arc<Link>, owner: SlotOwner) {
         let Some(this) = self.this() else { return };
         let database = part.database;
-        self.redirects.record_report(database, owner.version);
+        self.redirects.record_owner(database, owner);
         let shard = from.shard();
         let mut all = self.redirects.databases.lock();
         let redirect = all.entry(database).or_default();

@@ -206,7 +206,7 @@ impl SearchClient<'_> {
             [b'-', line @ ..] => Err(ReplyError::from_bytes(line.to_vec())),
             reply => Ok(reply == b":1\r\n"),
         });
-        if let Some(freshness) = self.freshness {
+        if let Some(freshness) = self.freshness.filter(|_| applied.is_ok()) {
             freshness
                 .note(shard.link.shard(), ReadPoint { index: shard.link.index(), ..ReadPoint::default() });
         }

@@ -1,6 +1,6 @@
 //! Defines the routing table: the cluster map in a form that the hot path can index directly, from slot to link.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use meridian_topology::{
     ClusterMap, CrossShard, Database, DatabaseId, DatabaseTable, Epoch, Format, IdMap, ShardId, Slot,
@@ -29,6 +29,8 @@ struct DatabaseRoutes {
     /// The slot assignment that these routes were built from.
     slots: SlotMap,
     version: u64,
+    /// Shards' reports have corrected the map's routes.
+    is_corrected: bool,
     /// The slot version of each shard, see [`Database::changed`].
     changed: BTreeMap<ShardId, u64>,
     /// Index into `links`, by slot. Empty if one link owns all.
@@ -44,6 +46,7 @@ struct DatabaseRoutes {
 impl DatabaseRoutes {
     fn new(
         database: &Database,
+        is_corrected: bool,
         cross_shard: CrossShard,
         index: &BTreeMap<ShardId, u16>,
     ) -> Option<DatabaseRoutes> {
@@ -67,6 +70,7 @@ impl DatabaseRoutes {
         Some(DatabaseRoutes {
             slots: slots.clone(),
             version: *version,
+            is_corrected,
             changed: changed.clone(),
             cross_shard: if all.len() == 1 { CrossShard::Refuse } else { cross_shard },
             by_slot,
@@ -109,8 +113,10 @@ impl RoutingTable {
         due.dedup();
         for id in due {
             let database = map.databases.get(&id).filter(|database| !database.dropped);
-            let routes =
-                database.and_then(|database| table.routes(id, &overrides.correct(map, id, database), &index));
+            let routes = database.and_then(|database| {
+                let database = overrides.correct(map, id, database);
+                table.routes(id, &database, matches!(database, Cow::Owned(_)), &index)
+            });
             table.irregular.extend((database.is_some() && routes.is_none()).then_some(id));
             table.databases.set(id, routes);
         }
@@ -122,11 +128,13 @@ impl RoutingTable {
         &mut self,
         id: DatabaseId,
         database: &Database,
+        is_corrected: bool,
         index: &BTreeMap<ShardId, u16>,
     ) -> Option<Arc<DatabaseRoutes>> {
         let cross_shard = database.limits.cross_shard.in_format(self.format);
         let is_same = |known: &&Arc<DatabaseRoutes>| {
             known.version == database.version
+                && known.is_corrected == is_corrected
                 && known.slots == database.slots
                 && known.changed == database.changed
                 && (known.all.len() == 1 || known.cross_shard == cross_shard)
@@ -135,7 +143,7 @@ impl RoutingTable {
         if let Some(known) = self.databases.get(&id).into_iter().chain(self.whole.get(&key)).find(is_same) {
             return Some(Arc::clone(known));
         }
-        let routes = Arc::new(DatabaseRoutes::new(database, cross_shard, index)?);
+        let routes = Arc::new(DatabaseRoutes::new(database, is_corrected, cross_shard, index)?);
         if routes.all.len() == 1 {
             self.whole.insert(key, Arc::clone(&routes));
         }
@@ -160,6 +168,12 @@ impl RoutingTable {
     /// The version of a database's slots; 0 if it does not exist.
     pub fn slot_version(&self, database: DatabaseId) -> u64 {
         self.databases.get(&database).map_or(0, |owners| owners.version)
+    }
+
+    /// The [slot version](RoutingTable::slot_version), if the routes reflect every move up to it. Routes that shards' reports
+    /// have corrected may lack a move between other shards.
+    pub fn complete_slot_version(&self, database: DatabaseId) -> Option<u64> {
+        self.databases.get(&database).filter(|routes| !routes.is_corrected).map(|routes| routes.version)
     }
 
     /// The slot version to send with commands for a shard: the one in which the shard's slots last changed.

@@ -7,10 +7,7 @@ use meridian_command::{Args, ReplyError, ReplyWriter, number::parse_i64};
 use meridian_topology::ReadLevel;
 
 use super::{HandlerContext, HandlerOutcome, HandlerResult};
-use crate::{
-    clients::ClientFlags,
-    follower_read::{level::SharedPositions, session_token::TokenScope},
-};
+use crate::{clients::ClientFlags, follower_read::level::SharedPositions};
 
 /// Staleness bound of READONLY on a cluster listener, in milliseconds. Session consistency is impossible there,
 /// because this process does not know which writes the client has seen through other nodes.
@@ -61,8 +58,7 @@ pub(super) fn consistency(
             let token = token.map_err(|_| {
                 ReplyError::new("ERR invalid session token: use one from CLIENT CONSISTENCY GET")
             })?;
-            let scope = scope(context);
-            seen(context).lock().follow(scope, &token);
+            seen(context).lock().follow(context.db.scope(), &token);
             ReadLevel::Session
         }
         (b"bounded", [age]) => {
@@ -78,10 +74,6 @@ pub(super) fn consistency(
     Ok(HandlerOutcome::Done)
 }
 
-fn scope(context: &HandlerContext<'_>) -> TokenScope {
-    context.db.scope()
-}
-
 /// Returns the log positions that the client has seen. If they were not tracked so far, the client inherits this
 /// process's positions, so it still sees its earlier writes.
 fn seen(context: &mut HandlerContext<'_>) -> SharedPositions {
@@ -89,15 +81,14 @@ fn seen(context: &mut HandlerContext<'_>) -> SharedPositions {
         return Arc::clone(seen);
     }
     let table = context.db.process.router.table();
-    let links = table.owners(context.db.id).map(|link| table.link(link));
     let seen = context.session.reads_mut().begin();
-    seen.lock().touch_answered(links);
+    seen.lock().note_all_replies(context.db, &table);
     Arc::clone(seen)
 }
 
 /// CLIENT CONSISTENCY GET. Runs after all earlier commands are answered, so that the session token covers them.
 fn show(context: &mut HandlerContext<'_>, reply: &ReplyWriter<'_>) -> HandlerOutcome {
-    let scope = scope(context);
+    let db = Arc::clone(context.db);
     let seen = seen(context);
     let client = context.session.id();
     let level = context.session.read_level(context.db.read_level());
@@ -105,7 +96,7 @@ fn show(context: &mut HandlerContext<'_>, reply: &ReplyWriter<'_>) -> HandlerOut
     HandlerOutcome::Async(Box::pin(async move {
         let (age, token) = {
             let mut seen = seen.lock();
-            (seen.age(), URL_SAFE_NO_PAD.encode(seen.token(scope, client)))
+            (seen.age(), URL_SAFE_NO_PAD.encode(seen.issue_token(&db, client)))
         };
         let mut bytes = Vec::new();
         let mut reply = ReplyWriter::new(&mut bytes, protocol);

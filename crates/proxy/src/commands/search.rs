@@ -59,7 +59,7 @@ pub(super) fn execute(
     let mut demand = ReadRequirement::default();
     let level = read_level(session, db);
     demand.add(level);
-    note_seen(session, &db.process.router.table(), db.id, level);
+    note_seen(session, db, &db.process.router.table(), level);
     let call =
         SearchCall { db: Arc::clone(db), command, permitted, demand, seen: session.reads().seen().cloned() };
     let args: Vec<Vec<u8>> = args.iter().map(<[u8]>::to_vec).collect();
@@ -92,16 +92,22 @@ impl Freshness for SearchCall {
 
     fn bound(&self, shard: ShardId, slot_version: u64) -> Option<ReadBound> {
         let seen = self.seen.as_ref().filter(|_| self.demand.allows_follower())?;
-        let router = &self.db.process.router;
-        // During a move, only the leaders agree on who has the slots.
-        let is_settled = seen.lock().moved(router.newest_slot_version(self.db.id))
-            <= router.table().slot_version(self.db.id);
-        self.demand.of(shard, slot_version, seen).filter(|_| is_settled)
+        let table = self.db.process.router.table();
+        // The query may have been planned with an earlier table.
+        let is_current = table.version_on(self.db.id, shard) == slot_version
+            && seen.lock().accepts_routes(&self.db, &table);
+        self.demand.of(shard, slot_version, seen).filter(|_| is_current)
     }
 
     fn note(&self, shard: ShardId, point: ReadPoint) {
         if let Some(mut seen) = self.seen.as_ref().map(|seen| seen.lock()) {
-            seen.advance(shard, point.index);
+            seen.note_routes(self.db.process.router.newest_slot_version(self.db.id));
+            if self.demand.covers_session() {
+                let followed = seen.followed();
+                seen.advance_to_leader(shard, point.index, followed);
+            } else {
+                seen.advance(shard, point.index);
+            }
             seen.note_age(point.age);
         }
     }

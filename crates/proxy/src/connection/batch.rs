@@ -28,7 +28,7 @@ use super::{
 use crate::{
     DatabaseState,
     clients::ConnectedClient,
-    follower_read::level::SharedPositions,
+    follower_read::{level::SharedPositions, session_token::FollowedTokens},
     script_sync::{self, ScriptCall},
     state::buffer_pool::BufferLease,
     tracking::{InFlightGuard, is_script},
@@ -242,7 +242,7 @@ pub(crate) struct ReadBatch {
     by_sha: Option<Arc<RoutingTable>>,
     /// The client-side caching guard, released once the replies are written.
     flight: Mutex<Option<InFlightGuard>>,
-    seen: Option<(SharedPositions, Arc<RoutingTable>)>,
+    seen: Option<BatchSession>,
     calls_scripts: bool,
     /// Counts `texts` against the buffers of the database, unless they are tiny.
     _running: Option<BufferLease>,
@@ -258,9 +258,26 @@ pub(super) struct BatchOwner {
     pub(super) read_at: Instant,
     /// Present if the client has key tracking enabled.
     pub(super) flight: Option<InFlightGuard>,
-    /// The log positions that the client has seen, if they are tracked, and the routing table that the link indexes
-    /// refer to.
-    pub(super) seen: Option<(SharedPositions, Arc<RoutingTable>)>,
+    /// Present if the client's session positions are recorded.
+    pub(super) seen: Option<BatchSession>,
+}
+
+/// The session that the replies of a batch advance.
+#[derive(Debug)]
+pub(super) struct BatchSession {
+    positions: SharedPositions,
+    /// The routing table that the link indexes refer to.
+    table: Arc<RoutingTable>,
+    /// `None` if the batch spans shards: it may have replies although its link's leader has not answered.
+    followed: Option<FollowedTokens>,
+}
+
+impl BatchSession {
+    /// For a batch that is about to be sent, and `spans` shards or not.
+    pub(super) fn new(positions: &SharedPositions, table: &Arc<RoutingTable>, spans: bool) -> BatchSession {
+        let followed = (!spans).then(|| positions.lock().followed());
+        BatchSession { positions: Arc::clone(positions), table: Arc::clone(table), followed }
+    }
 }
 
 impl ReadBatch {
@@ -554,13 +571,12 @@ struct MissingScript {
 impl ReadBatch {
     /// Advances the client's session position to cover the shard's reply.
     fn note_seen(&self, link: usize) {
-        if let Some((seen, table)) = &self.seen {
-            // A script may have strayed to any shard.
-            let others =
-                table.owners(self.db.id).filter(|_| table.cross_shard(self.db.id).has_transactions());
-            for link in others.chain([link]).map(|link| table.link(link)) {
-                seen.lock().advance(link.shard(), link.index());
-            }
+        let Some(BatchSession { positions, table, followed }) = &self.seen else { return };
+        let link = table.link(link);
+        let mut positions = positions.lock();
+        positions.note_replies(&self.db, table, link);
+        if let Some(followed) = followed {
+            positions.advance_to_leader(link.shard(), link.index(), *followed);
         }
     }
 
@@ -634,7 +650,9 @@ impl ReadBatch {
             true => router.transact((database, self.client.id), &record).await,
             false => script_sync::call_script(router, known, self.client.id, by_sha, logged, record).await,
         };
-        self.note_seen(link);
+        if let Some(seen) = &self.seen {
+            seen.positions.lock().note_all_replies(&self.db, table);
+        }
         Some(reply)
     }
 

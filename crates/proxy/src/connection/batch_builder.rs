@@ -20,8 +20,8 @@ use smallvec::SmallVec;
 use super::{
     assembly::{assemble, latency_of, note_slow},
     batch::{
-        BatchOwner, EncodedPart, ExecReply, InFlight, MergedReply, PartResult, PartResults, PartRoute,
-        PendingReply, ReadBatch, ReplySource, capitals, link_cell,
+        BatchOwner, BatchSession, EncodedPart, ExecReply, InFlight, MergedReply, PartResult, PartResults,
+        PartRoute, PendingReply, ReadBatch, ReplySource, capitals, link_cell,
     },
     cross_shard::is_plain,
     follower_read::FollowerReplies,
@@ -603,7 +603,8 @@ impl BatchBuilder {
             parts.into_iter().map(OpenPart::close).collect();
         let of = parts.iter().map(|(head, text)| EncodedPart { route: head.of, commands: text.clone() });
         let client = Arc::clone(session.client());
-        let seen = session.reads().seen().map(|seen| (Arc::clone(seen), Arc::clone(&self.table)));
+        let spans = parts.iter().any(|(head, _)| head.spans);
+        let seen = session.reads().seen().map(|seen| BatchSession::new(seen, &self.table, spans));
         let owner =
             BatchOwner { output: Arc::clone(output), db: Arc::clone(db), client, read_at, flight, seen };
         let batch = ReadBatch::new(owner, Arc::clone(&self.in_flight), slots, here, of, results, &self.table);
@@ -675,8 +676,10 @@ impl BatchBuilder {
         let read = link.read_here(part.database, version, &part.commands, &mut replies);
         // If the shard may lack a script, use the link instead, so that the script can be fetched from another shard.
         let misses = read && part.by_sha && script_sync::may_be_missing(&replies);
-        if let Some(seen) = seen.filter(|_| read) {
-            seen.lock().advance(link.shard(), link.index());
+        if let Some(mut seen) = seen.filter(|_| read).map(|seen| seen.lock()) {
+            let followed = seen.followed();
+            seen.note_routes(self.table.slot_version(part.database));
+            seen.advance_to_leader(link.shard(), link.index(), followed);
         }
         (read && !misses).then(|| Ok(Bytes::from(replies)))
     }

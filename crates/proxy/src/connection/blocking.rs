@@ -235,6 +235,7 @@ impl Connection {
             waited.acknowledge();
             return false;
         };
+        self.note_unbatched_reply();
         let failed = self.db.stats.reply(&reply);
         audit::outcome(&self.db, self.session.client(), command, &reply);
         // Time spent blocked does not count as execution time.

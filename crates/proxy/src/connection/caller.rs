@@ -24,7 +24,6 @@ use crate::{
     admission::{audit, quota::QuotaRole},
     auth::{credentials::Credentials, throttle, users::DEFAULT_USER},
     clients::ClientFlags,
-    follower_read::session_token::TokenScope,
     idempotency::{self, ScopedIdempotencyKey},
     session::Session,
 };
@@ -211,28 +210,22 @@ impl Caller {
     /// Adopts a session token, so that later reads are at least as recent as those of the token's issuer. An invalid
     /// token, or one from another cluster or database, is ignored.
     pub fn follow(&mut self, token: &[u8]) {
-        let scope = self.scope();
         if let Some(seen) = self.connection.session.reads().seen() {
-            seen.lock().follow(scope, token);
+            seen.lock().resume(self.connection.db.scope(), token);
         }
     }
 
     /// Returns a session token for [`Caller::follow`] that covers all replies so far. It has at most
     /// [`TOKEN_BYTES`](crate::TOKEN_BYTES) bytes, and every token is unique.
     pub fn token(&mut self) -> Vec<u8> {
-        let scope = self.scope();
         let client = self.connection.session.id();
         let seen = self.connection.session.reads().seen();
-        seen.map(|seen| seen.lock().token(scope, client)).unwrap_or_default()
+        seen.map(|seen| seen.lock().issue_token(&self.connection.db, client)).unwrap_or_default()
     }
 
     /// Sets the read consistency level; `None` selects the database's default.
     pub fn read_at(&mut self, level: Option<ReadLevel>) {
         self.connection.session.reads_mut().choose(level);
-    }
-
-    fn scope(&self) -> TokenScope {
-        self.connection.db.scope()
     }
 
     /// An audit record that identifies this client. The caller fills in the command.

@@ -67,7 +67,9 @@ pub(super) fn begin(
     if let Some(once) = once {
         once.put(&mut record, 0);
     }
-    note_shards(session, table, db, command.spec().is_write());
+    if command.spec().is_write() {
+        note_writes(session, table, db);
+    }
     let by_sha = matches!(command, EngineCommand::Evalsha | EngineCommand::EvalshaRo);
     let scripts = words.get(name).filter(|_| by_sha).map(|sha| sha.to_vec()).into_iter().collect();
     let reads = if context.remembers { keys_read(command, words) } else { Vec::new() };
@@ -75,14 +77,9 @@ pub(super) fn begin(
     CommandStep::Pending { command: Command::Engine(command), reply, push: false, words: owned(words), reads }
 }
 
-/// Notes that the next command may reach any shard, for `WAIT` and for session tokens.
-pub(super) fn note_shards(session: &mut Session, table: &RoutingTable, db: &DatabaseState, writes: bool) {
-    if writes {
-        table.owners(db.id).for_each(|link| session.note_write(table.link(link).shard()));
-    }
-    if let Some(seen) = session.reads().seen() {
-        seen.lock().touch_all(&Plan::All, table, db.id);
-    }
+/// Notes for `WAIT` that the next command may write to any shard.
+pub(super) fn note_writes(session: &mut Session, table: &RoutingTable, db: &DatabaseState) {
+    table.owners(db.id).for_each(|link| session.note_write(table.link(link).shard()));
 }
 
 /// Runs a record as a transaction, after copying the scripts with these SHA-1s to the shard that runs them.

@@ -113,7 +113,7 @@ impl Connection {
             }
             AdmissionDecision::Admit(call, slot) => {
                 if !is_settled
-                    && (self.must_settle(&call)
+                    && (self.must_settle(&call, context)
                         || context.crosses && self.changes_shard(&call, &words, context))
                 {
                     return CommandStep::Settle;
@@ -146,7 +146,7 @@ impl Connection {
     }
 
     /// Whether a command must wait for the replies to earlier ones.
-    fn must_settle(&mut self, call: &AdmittedCall<'_>) -> bool {
+    fn must_settle(&mut self, call: &AdmittedCall<'_>, context: CommandContext) -> bool {
         let is_behind = match call.command {
             // They could still be rerouted to another shard.
             Command::Engine(command) => {
@@ -159,6 +159,7 @@ impl Connection {
             Command::Proxy(_) => false,
         };
         is_behind && self.session.transaction().is_none()
+            || self.would_miss_replies(call.command, context.reads)
     }
 
     /// Executes an admitted call, or queues it in the open transaction.

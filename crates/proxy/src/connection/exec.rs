@@ -147,10 +147,7 @@ pub(super) fn begin(
             match prepared.link {
                 link if prepared.crosses || prepared.has_local() || link.is_some() && doubtful() => {
                     if prepared.crosses || prepared.manner(context.manner).is_trial {
-                        cross_shard::note_shards(session, builder.table(), db, true);
-                    }
-                    if let (Some(seen), Some(link)) = (session.reads().seen(), link) {
-                        seen.lock().touch(builder.table().link(link));
+                        cross_shard::note_writes(session, builder.table(), db);
                     }
                     return CommandStep::Exec(Box::new(prepared));
                 }
@@ -365,6 +362,7 @@ impl Connection {
     ) -> Option<Vec<u8>> {
         let call = Box::pin(with_deadline(self.deadline(), call));
         let mut reply = self.unless_disconnected(reader, call).await?;
+        self.note_unbatched_reply();
         script_report::extract(&mut reply, 0, &self.db, self.session.client());
         self.db.diagnostics.monitors.show_scripts();
         Some(reply)

@@ -8,6 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use meridian_command::{Command, ProxyCommand};
 use meridian_router::local::{FollowerReadReply, ReadPoint};
 use meridian_rt::clock::Instant;
 use meridian_topology::ReadLevel;
@@ -42,6 +43,21 @@ pub(crate) fn read_level(session: &Session, db: &DatabaseState) -> ReadLevel {
 }
 
 impl Connection {
+    /// Whether a command would begin to record session positions while batches that record none are in flight.
+    #[inline]
+    pub(super) fn would_miss_replies(&self, command: Command, level: ReadLevel) -> bool {
+        (level != ReadLevel::Linearizable || command == Command::Proxy(ProxyCommand::ClientConsistency))
+            && self.session.reads().seen().is_none()
+            && self.output.unfinished() > 0
+    }
+
+    /// Advances the session positions after a command outside a batch, which any shard may have answered.
+    pub(super) fn note_unbatched_reply(&self) {
+        if let Some(seen) = self.session.reads().seen() {
+            seen.lock().note_all_replies(&self.db, self.builder.table());
+        }
+    }
+
     /// Lets replicas answer the eligible reads of the current batch.
     pub(super) async fn read_from_followers(&mut self) {
         let Some(seen) = self.session.reads().seen() else { return };
@@ -65,17 +81,17 @@ impl BatchBuilder {
             counted.note_age(shown.age, part.count);
             let link = self.table().link(part.link);
             age = age.max(shown.age);
-            seen.lock().advance(link.shard(), shown.index);
+            let mut seen = seen.lock();
+            seen.note_routes(self.table().slot_version(part.database));
+            seen.advance(link.shard(), shown.index);
+            drop(seen);
             db.access_samples.note(link, part.commands);
         };
         for (at, part) in self.follower_read_parts() {
             parts.resize_with(at + 1, || None);
             let link = self.table().link(part.link);
-            let slot_version = self.table().slot_version(part.database);
-            let newest = db.process.router.newest_slot_version(part.database);
-            // During a move only the leaders know where the slots are. Eventual reads can still use the old
-            // shard's stale data.
-            if seen.lock().moved(newest) > slot_version && !part.demand.is_eventual() {
+            // Only the leaders know where the slots have gone. Eventual reads can still use the old shard's stale data.
+            if !part.demand.is_eventual() && !seen.lock().accepts_routes(db, self.table()) {
                 continue;
             }
             let version = self.table().version_on(part.database, link.shard());

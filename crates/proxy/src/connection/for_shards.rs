@@ -11,7 +11,7 @@ use meridian_router::{
     AllShardsCall, RoutingTable,
     plan::{Plan, plan},
 };
-use meridian_topology::{DatabaseId, ReadLevel};
+use meridian_topology::ReadLevel;
 
 use super::{
     CommandStep, all_shards,
@@ -110,7 +110,7 @@ fn script(
     let logged = command.spec().is_write() || context.remembers || context.manner.is_trial;
     session.note_write(table.link(link).shard());
     if context.manner.is_trial {
-        cross_shard::note_shards(session, table, db, true);
+        cross_shard::note_writes(session, table, db);
     }
     let db = Arc::clone(db);
     let table = Arc::clone(table);
@@ -148,7 +148,7 @@ pub(super) fn take(
         && let Some(link) = builder.table().owner_of_key(context.database, words[position])
         && (context.slot.is_some() || !session.listener().is_cluster())
     {
-        note_seen(session, builder.table(), context.database, context.reads);
+        note_seen(session, db, builder.table(), context.reads);
         builder.single_key(command, link, context, words, name);
         return CommandStep::Taken;
     }
@@ -193,21 +193,12 @@ fn take_any(
         }
         (plan, _) => plan,
     });
-    note_seen(session, builder.table(), context.database, context.reads);
-    let noted =
-        session.reads().seen().and_then(|seen| Some((Arc::clone(seen), planned.as_ref().ok()?.clone())));
-
+    note_seen(session, db, builder.table(), context.reads);
     let call = ShardCommand { once, ..call };
     if cross_shard::is_transaction(context, command, &planned) {
         return over_shards(session, db, builder, context, call);
     }
-    let step = execute(session, db, builder, context, call, planned, part);
-    // Batched commands advance the session position when they are answered. Other commands must mark their shards
-    // here.
-    if let Some((seen, plan)) = noted.filter(|_| !matches!(step, CommandStep::Taken)) {
-        seen.lock().touch_all(&plan, builder.table(), context.database);
-    }
-    step
+    execute(session, db, builder, context, call, planned, part)
 }
 
 /// Starts a command as a transaction over several shards.
@@ -227,7 +218,7 @@ fn over_shards(
         && let Some(link) = cross_shard::home_of(builder.table(), context, command, words)
         && builder.span_shards()
     {
-        cross_shard::note_shards(session, builder.table(), db, true);
+        cross_shard::note_writes(session, builder.table(), db);
         let plan = Plan::Within { link, slots: ALL_SLOTS.to_owned() };
         builder.engine(command, plan, context, words, name, session.account());
         return CommandStep::Taken;
@@ -334,9 +325,8 @@ fn refused(
 /// A connection that switches to follower reads inherits this process's log positions, so it still sees its earlier
 /// writes.
 #[inline]
-pub(crate) fn note_seen(session: &mut Session, table: &RoutingTable, database: DatabaseId, level: ReadLevel) {
+pub(crate) fn note_seen(session: &mut Session, db: &DatabaseState, table: &RoutingTable, level: ReadLevel) {
     if level != ReadLevel::Linearizable && session.reads().seen().is_none() {
-        let links = table.owners(database).map(|link| table.link(link));
-        session.reads_mut().begin().lock().touch_answered(links);
+        session.reads_mut().begin().lock().note_all_replies(db, table);
     }
 }

@@ -91,6 +91,11 @@ impl ReadRequirement {
         !self.newest
     }
 
+    /// Whether the leader answers if the client's position is unknown.
+    pub(crate) fn covers_session(&self) -> bool {
+        self.newest || self.session
+    }
+
     /// Whether any staleness is acceptable.
     pub(crate) fn is_eventual(&self) -> bool {
         *self == ReadRequirement::default()

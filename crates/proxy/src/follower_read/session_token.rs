@@ -3,22 +3,26 @@
 //! HTTP clients have no connection that could hold the positions, so they pass the token from one request to the next.
 //! Redis clients can carry it to another connection.
 //!
-//! **Invariant.** A reply is never older than the client's earlier reads and writes. A leader has applied everything
-//! that was ever acknowledged. A follower may answer only after it has applied the log up to the client's position on
-//! that shard. If there is no position and [`SessionPositions::has_more`] is set, the leader has to answer. A position
-//! refers to one shard's log, so a slot move in the database discards all positions, and the next read goes to
-//! the leader.
+//! **Invariant.** A reply is never older than the client's earlier reads and writes. Each of those has come from a shard
+//! that owned the key by the session's slot version, at a log index up to the session's position on that shard. So a
+//! follower may answer if it is chosen by routes of at least that version, has applied the move that brought it the slots,
+//! and has reached the position. Positions therefore stay valid when slots move.
+//!
+//! A position is 0 on a shard that the client has not used, unless [`SessionPositions::has_more`] makes it unknown. Then the
+//! leader has to answer: it has applied everything that was ever acknowledged. Only its reply makes the position known again.
 //!
 //! A position is the shard's log index at the time the reply was sent. It may be a few entries later than the state in
 //! the reply, and also covers replies to other clients of this process. It is never earlier.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use meridian_router::{Link, RoutingTable, plan::Plan};
 use meridian_topology::{ClusterId, DatabaseId, ShardId};
 
 /// Version of the token format, stored in the first byte.
 const VERSION: u8 = 1;
+/// Flags in the second byte. Versions before 0.7 take any flag for the first, which only sends more reads to leaders.
+const HAS_MORE: u8 = 1;
+const IS_RELIABLE: u8 = 2;
 /// The slot version of a database whose slots have never moved.
 const FIRST_SLOT_VERSION: u64 = 1;
 /// Maximum size of a token in bytes: 256 characters in base64.
@@ -29,9 +33,11 @@ pub const TOKEN_BYTES: usize = 192;
 pub(crate) struct TokenScope {
     pub(crate) cluster: ClusterId,
     pub(crate) database: DatabaseId,
-    /// The newest slot version of the database that this process knows.
-    pub(crate) slot_version: u64,
 }
+
+/// Identifies the tokens that a session had followed when it sent a command.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct FollowedTokens(u64);
 
 /// The log index that one client has seen on each shard.
 #[derive(Debug, Default)]
@@ -40,68 +46,50 @@ pub(crate) struct SessionPositions {
     known: Vec<(ShardId, u64)>,
     /// The client may also have seen shards that are missing from `known`.
     has_more: bool,
-    /// Shards that the client has used and whose current index is not yet merged into `known`.
-    touched: Vec<Arc<Link>>,
+    followed: FollowedTokens,
     /// Number of tokens issued so far. Wraps around.
     made: u16,
     /// Upper bound on the staleness of the client's last read.
     age: Duration,
-    /// The slot version that `known` refers to; 0: none yet.
+    /// The highest slot version by which a command of the client may have been routed; 0: none yet.
     slot_version: u64,
 }
 
 impl SessionPositions {
-    /// Records that a command is sent to the shards of `plan`.
-    pub(crate) fn touch_all(&mut self, plan: &Plan, table: &RoutingTable, database: DatabaseId) {
-        self.moved(table.slot_version(database));
-        match plan {
-            Plan::One(link) | Plan::Within { link, .. } => self.touch(table.link(*link)),
-            Plan::Split(split) => split.shares.iter().for_each(|share| self.touch(table.link(share.link))),
-            // A scan may continue on the next shard, and the random shard is not chosen yet.
-            Plan::All | Plan::Random | Plan::Cursor { .. } => {
-                table.owners(database).for_each(|link| self.touch(table.link(link)));
-            }
-        }
-    }
-
-    /// Records that a command is sent to this shard.
-    pub(crate) fn touch(&mut self, link: &Arc<Link>) {
-        if !self.touched.iter().any(|known| known.shard() == link.shard()) {
-            self.touched.push(Arc::clone(link));
-        }
-    }
-
-    /// Assumes that the client has seen every reply that these shards have sent to this process so far.
-    pub(crate) fn touch_answered<'l>(&mut self, links: impl Iterator<Item = &'l Arc<Link>>) {
-        links.filter(|link| link.index() > 0).for_each(|link| self.touch(link));
-    }
-
-    fn settle(&mut self) {
-        for link in std::mem::take(&mut self.touched) {
-            self.advance(link.shard(), link.index());
-        }
-    }
-
-    /// Advances to this slot version if it is newer, discarding the positions of the old one. Returns the newest
-    /// version that the client has seen.
-    pub(crate) fn moved(&mut self, slot_version: u64) -> u64 {
-        if slot_version > self.slot_version {
-            if self.slot_version > 0 {
-                self.known.clear();
-                self.touched.clear();
-                self.has_more = true;
-            }
-            self.slot_version = slot_version;
-        }
+    /// Routes of an earlier slot version may lead to a former owner of keys that the client has seen.
+    pub(crate) fn slot_version(&self) -> u64 {
         self.slot_version
+    }
+
+    /// Records that a command may have been routed by this slot version.
+    pub(crate) fn note_routes(&mut self, slot_version: u64) {
+        self.slot_version = self.slot_version.max(slot_version);
     }
 
     /// The log index that a replica of the shard must have applied to serve this client. `None`: the index is unknown,
     /// so the leader has to answer.
-    pub(crate) fn of(&mut self, shard: ShardId) -> Option<u64> {
-        self.settle();
+    pub(crate) fn of(&self, shard: ShardId) -> Option<u64> {
         let known = self.known.iter().find(|(known, _)| *known == shard).map(|(_, index)| *index);
         known.or((!self.has_more).then_some(0))
+    }
+
+    /// The value to pass to [`SessionPositions::advance_to_leader`] for a command that is sent now.
+    pub(crate) fn followed(&self) -> FollowedTokens {
+        self.followed
+    }
+
+    /// Forgets all shards but the `owners` at a slot version, unless the client has seen a later one. If the positions on
+    /// all owners are known, none is unknown any more.
+    pub(crate) fn keep_only(
+        &mut self,
+        slot_version: u64,
+        owners: impl ExactSizeIterator<Item = ShardId> + Clone,
+    ) {
+        if slot_version >= self.slot_version && (self.has_more || self.known.len() > owners.len()) {
+            self.slot_version = slot_version;
+            self.known.retain(|(shard, _)| owners.clone().any(|owner| owner == *shard));
+            self.has_more &= self.known.len() < owners.len();
+        }
     }
 
     /// Records an upper bound on the staleness of the current read.
@@ -119,18 +107,16 @@ impl SessionPositions {
     ///
     /// If not all positions fit, the token keeps the most recently used shards and sets its `has_more` flag.
     pub(crate) fn token(&mut self, scope: TokenScope, client: u64) -> Vec<u8> {
-        let slot_version = self.moved(scope.slot_version);
-        self.settle();
         self.made = self.made.wrapping_add(1);
         let mut token = Vec::with_capacity(TOKEN_BYTES);
         token.extend([VERSION, 0]);
         token.extend(origin(scope));
         token.extend((client as u32).to_le_bytes());
         token.extend(self.made.to_le_bytes());
-        if slot_version > FIRST_SLOT_VERSION {
+        if self.slot_version > FIRST_SLOT_VERSION {
             // The meta group holds no keys, so its id is free to mark the slot version.
             put_varint(&mut token, u64::from(ShardId::META.0));
-            put_varint(&mut token, slot_version);
+            put_varint(&mut token, self.slot_version);
         }
         let mut fit = 0;
         for (shard, index) in &self.known {
@@ -146,46 +132,79 @@ impl SessionPositions {
         self.has_more |= fit < self.known.len();
         // Drop the positions that did not fit, so that this process keeps no more than the token carries.
         self.known.truncate(fit);
-        token[1] = u8::from(self.has_more);
+        token[1] = IS_RELIABLE | if self.has_more { HAS_MORE } else { 0 };
         token
     }
 
     /// Merges a token that the client obtained elsewhere. A malformed token, or one of another cluster or database, is
     /// ignored.
     pub(crate) fn follow(&mut self, scope: TokenScope, token: &[u8]) {
-        let token = SessionToken::parse(token).filter(|token| token.origin == origin(scope));
-        let Some(SessionToken { has_more, positions: mut seen, .. }) = token else { return };
-        let version = seen.extract_if(.., |(shard, _)| *shard == ShardId::META).map(|(_, version)| version);
-        let version = version.max().unwrap_or(FIRST_SLOT_VERSION);
-        if self.moved(version.max(scope.slot_version)) > version {
-            // Slots have moved since the token was issued, so its positions are void.
-            self.has_more = true;
-            return;
-        }
-        self.has_more |= has_more;
-        for (shard, index) in seen {
-            match self.known.iter_mut().find(|(known, _)| *known == shard) {
-                Some((_, known)) => *known = index.max(*known),
-                None => self.known.push((shard, index)),
-            }
+        if let Some(other) = SessionPositions::of_token(scope, token) {
+            self.merge(&other);
         }
     }
 
-    /// Records that a reply to the client reflects the shard's log up to `index`.
-    pub(crate) fn advance(&mut self, shard: ShardId, index: u64) {
-        if let Some((first, known)) = self.known.first_mut()
-            && *first == shard
-        {
-            *known = index.max(*known);
-            return;
+    /// Like [`SessionPositions::follow`], for a client whose session is only its token. Positions that an earlier token has
+    /// left unknown would otherwise spread to the tokens of all clients that share the connection.
+    pub(crate) fn resume(&mut self, scope: TokenScope, token: &[u8]) {
+        let Some(other) = SessionPositions::of_token(scope, token) else { return };
+        if std::mem::take(&mut self.has_more) {
+            self.known.clear();
         }
-        let known = self.known.iter().position(|(known, _)| *known == shard);
-        let before = known.map_or(0, |at| self.known.remove(at).1);
-        if index == 0 && before == 0 {
+        self.merge(&other);
+    }
+
+    fn of_token(scope: TokenScope, token: &[u8]) -> Option<SessionPositions> {
+        let token = SessionToken::parse(token).filter(|token| token.origin == origin(scope))?;
+        let SessionToken { has_more, is_reliable, positions: mut known, .. } = token;
+        let versions = known.extract_if(.., |(shard, _)| *shard == ShardId::META).map(|(_, version)| version);
+        let slot_version = versions.max().unwrap_or_default();
+        if !is_reliable {
+            known.clear();
+        }
+        let has_more = has_more || !is_reliable;
+        Some(SessionPositions { known, has_more, slot_version, ..SessionPositions::default() })
+    }
+
+    /// A position stays known only if both sessions know it.
+    fn merge(&mut self, other: &SessionPositions) {
+        self.followed.0 += 1;
+        self.note_routes(other.slot_version);
+        for (shard, index) in &other.known {
+            match self.known.iter_mut().find(|(known, _)| known == shard) {
+                Some((_, known)) => *known = (*index).max(*known),
+                None if self.has_more => {}
+                None => self.known.push((*shard, *index)),
+            }
+        }
+        if other.has_more {
+            self.known.retain(|(shard, _)| other.of(*shard).is_some());
+            self.has_more = true;
+        }
+    }
+
+    /// Records that a reply to the client may reflect the shard's log up to `index`. An unknown position stays unknown.
+    pub(crate) fn advance(&mut self, shard: ShardId, index: u64) {
+        match self.known.iter().position(|(known, _)| *known == shard) {
+            Some(at) => {
+                self.known[at].1 = index.max(self.known[at].1);
+                self.known[..=at].rotate_right(1);
+            }
+            None if self.has_more || index == 0 => {}
+            None => self.known.insert(0, (shard, index)),
+        }
+    }
+
+    /// Like [`SessionPositions::advance`], for a reply of the shard's leader. It covers all that the client had seen when the
+    /// command was sent, but not a token that it has followed since.
+    pub(crate) fn advance_to_leader(&mut self, shard: ShardId, index: u64, when_sent: FollowedTokens) {
+        if index == 0 {
             // The leader runs an older version that does not report its index.
             self.has_more = true;
+        } else if self.has_more && when_sent == self.followed && self.of(shard).is_none() {
+            self.known.insert(0, (shard, index));
         } else {
-            self.known.insert(0, (shard, index.max(before)));
+            self.advance(shard, index);
         }
     }
 }
@@ -206,6 +225,8 @@ pub struct SessionToken {
     pub origin: [u8; 8],
     /// The bearer may have seen shards that `positions` does not name.
     pub has_more: bool,
+    /// False for tokens of versions before 0.7, whose positions may be too low.
+    pub is_reliable: bool,
     /// The log index seen of each shard. The entry of [`ShardId::META`] holds the slot version instead.
     pub positions: Vec<(ShardId, u64)>,
 }
@@ -217,7 +238,7 @@ impl SessionToken {
             return None;
         }
         let rest = token.strip_prefix(&[VERSION])?;
-        let (has_more, rest) = rest.split_first()?;
+        let (flags, rest) = rest.split_first()?;
         let (origin, rest) = rest.split_first_chunk()?;
         // Skip the client id and the token's serial number.
         let mut rest = rest.get(6..)?;
@@ -226,7 +247,8 @@ impl SessionToken {
             let shard = u32::try_from(take_varint(&mut rest)?).ok()?;
             positions.push((ShardId(shard), take_varint(&mut rest)?));
         }
-        Some(SessionToken { origin: *origin, has_more: *has_more != 0, positions })
+        let (has_more, is_reliable) = (flags & HAS_MORE != 0, flags & IS_RELIABLE != 0);
+        Some(SessionToken { origin: *origin, has_more, is_reliable, positions })
     }
 }
 
@@ -259,7 +281,7 @@ fn take_varint(rest: &mut &[u8]) -> Option<u64> {
 mod tests {
     use super::*;
 
-    const SCOPE: TokenScope = TokenScope { cluster: ClusterId(7), database: DatabaseId(1), slot_version: 1 };
+    const SCOPE: TokenScope = TokenScope { cluster: ClusterId(7), database: DatabaseId(1) };
 
     fn seen(shards: &[(u32, u64)]) -> SessionPositions {
         let mut positions = SessionPositions::default();
@@ -320,27 +342,61 @@ mod tests {
 
     #[test]
     fn a_shard_that_reports_no_index_is_untracked() {
-        let positions = seen(&[(1, 0)]);
-        assert!(positions.known.is_empty() && positions.has_more);
+        let mut positions = seen(&[(1, 0)]);
+        assert_eq!(positions.of(ShardId(1)), Some(0), "it has not answered");
+        positions.advance_to_leader(ShardId(1), 0, positions.followed());
+        assert_eq!(positions.of(ShardId(1)), None);
     }
 
     #[test]
-    fn when_the_database_has_moved_the_leader_answers_first() {
-        let moved = |slot_version| TokenScope { slot_version, ..SCOPE };
+    fn positions_stay_valid_when_slots_move() {
+        let mut moved = seen(&[(2, 5)]);
+        moved.note_routes(3);
         let mut client = seen(&[(1, 10)]);
-        assert_eq!((client.moved(1), client.of(ShardId(1))), (1, Some(10)));
-        assert_eq!((client.moved(2), client.of(ShardId(1)), client.of(ShardId(2))), (2, None, None));
-        client.advance(ShardId(2), 5);
-        assert_eq!(client.of(ShardId(2)), Some(5));
-        let token = client.token(moved(2), 1);
-        // Another process that has not learned of the slot move yet.
-        let mut other = SessionPositions::default();
-        other.follow(moved(1), &token);
-        assert_eq!((other.moved(1), other.of(ShardId(2)), other.of(ShardId(1))), (2, Some(5), None));
-        // A process that knows of the slot move discards the positions of an older token.
-        let old = seen(&[(1, 10)]).token(moved(1), 1);
-        let mut other = SessionPositions::default();
-        other.follow(moved(2), &old);
-        assert_eq!((other.of(ShardId(1)), other.of(ShardId(2))), (None, None));
+        client.follow(SCOPE, &moved.token(SCOPE, 1));
+        client.follow(SCOPE, &seen(&[(1, 12)]).token(SCOPE, 1));
+        assert_eq!((client.slot_version(), of_three(&client)), (3, [Some(12), Some(5), Some(0)]));
+    }
+
+    #[test]
+    fn a_position_that_either_session_lacks_is_unknown_after_a_merge() {
+        let partial = || SessionPositions { has_more: true, ..seen(&[(1, 10)]) };
+        let whole = || seen(&[(1, 20), (2, 5)]);
+        for (mut own, mut other) in [(partial(), whole()), (whole(), partial())] {
+            own.follow(SCOPE, &other.token(SCOPE, 1));
+            assert_eq!(of_three(&own), [Some(20), None, None]);
+        }
+        let mut shared = partial();
+        shared.resume(SCOPE, &whole().token(SCOPE, 1));
+        assert_eq!(of_three(&shared), [Some(20), Some(5), Some(0)]);
+    }
+
+    #[test]
+    fn after_a_token_of_an_older_version_only_later_replies_of_leaders_count() {
+        let mut old = seen(&[(1, 10)]).token(SCOPE, 1);
+        old[1] = 0;
+        let mut client = seen(&[(1, 7), (2, 7)]);
+        let before = client.followed();
+        client.follow(SCOPE, &old);
+        client.advance(ShardId(1), 8);
+        client.advance_to_leader(ShardId(2), 8, before);
+        assert_eq!(of_three(&client), [None; 3]);
+        client.advance_to_leader(ShardId(2), 9, client.followed());
+        assert_eq!(of_three(&client), [None, Some(9), None]);
+    }
+
+    #[test]
+    fn former_owners_are_forgotten_with_the_routes_that_lead_to_them() {
+        let mut client = SessionPositions { has_more: true, slot_version: 2, ..seen(&[(1, 10), (2, 5)]) };
+        client.keep_only(1, [ShardId(1)].into_iter());
+        assert_eq!(of_three(&client), [Some(10), Some(5), None]);
+        client.keep_only(3, [ShardId(2), ShardId(3)].into_iter());
+        assert_eq!((client.slot_version(), of_three(&client)), (3, [None, Some(5), None]));
+        client.keep_only(4, [ShardId(2)].into_iter());
+        assert_eq!((client.slot_version(), of_three(&client)), (4, [Some(0), Some(5), Some(0)]));
+    }
+
+    fn of_three(positions: &SessionPositions) -> [Option<u64>; 3] {
+        [1, 2, 3].map(|shard| positions.of(ShardId(shard)))
     }
 }

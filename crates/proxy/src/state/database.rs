@@ -218,8 +218,7 @@ impl DatabaseState {
 
     /// The scope of the session tokens of this database's clients.
     pub(crate) fn scope(&self) -> TokenScope {
-        let slot_version = self.process.router.newest_slot_version(self.id);
-        TokenScope { cluster: self.process.router.map().cluster, database: self.id, slot_version }
+        TokenScope { cluster: self.process.router.map().cluster, database: self.id }
     }
 
     /// Closes the connections of all databases at once, even blocked ones, as a process exit would.

@@ -166,6 +166,12 @@ impl Router {
         let Some(this) = self.this() else { return true };
         let map = self.map();
         let known_version = map.databases.get(&database).map_or(u64::MAX, |database| database.version);
+        if let Some(report) = report {
+            let others = report.absent.iter().map(|(_, to)| *to).filter(|to| to.shard != ShardId::META);
+            for owner in others.chain([SlotOwner { shard, version: report.changed }]) {
+                self.redirects.record_owner(database, owner);
+            }
+        }
         let (is_over, is_settled) = {
             // The overrides change under this lock, so that no part is routed by a report that the lookup lacks.
             let mut all = self.redirects.databases.lock();

@@ -12,7 +12,8 @@ pub(crate) fn run(bytes: &[u8]) {
 
 /// A second implementation of the format, with zeros for the client id and the serial number.
 fn encode(token: &SessionToken) -> Vec<u8> {
-    let mut bytes = [&[1, u8::from(token.has_more)][..], &token.origin, &[0; 6]].concat();
+    let flags = u8::from(token.has_more) | u8::from(token.is_reliable) << 1;
+    let mut bytes = [&[1, flags][..], &token.origin, &[0; 6]].concat();
     for mut number in token.positions.iter().flat_map(|(shard, index)| [u64::from(shard.0), *index]) {
         while number >= 0x80 {
             bytes.push(number as u8 | 0x80);
@@ -29,6 +30,7 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         let token = SessionToken {
             origin: *b"origin..",
             has_more: count > 1,
+            is_reliable: count % 2 == 1,
             positions: positions[..count].to_vec(),
         };
         let bytes = encode(&token);

@@ -21,7 +21,7 @@ use super::{
     BlockingCall, Connection, INPUT_ENDED, ROLE_CHANGED, Requests, WaitEnd, WaitOutcome, ending,
     timeout_reply, written,
 };
-use crate::{clients::UnblockRequest, connection::cross_shard::note_shards};
+use crate::{clients::UnblockRequest, connection::cross_shard::note_writes};
 
 /// The timeout of a command whose arguments a shard has accepted; `None` for none.
 fn timeout_of(call: &Record<'_>) -> Option<Duration> {
@@ -83,7 +83,7 @@ impl Connection {
         let call = Records::new(&repeated).next()?.ok()?;
         let protocol = blocking.head.protocol;
         let deadline = timeout_of(&call).and_then(|timeout| started.checked_add(timeout));
-        note_shards(&mut self.session, &router.table(), &db, true);
+        note_writes(&mut self.session, &router.table(), &db);
         let mut turn = None;
         loop {
             // A command that has blocked gets a new timeout, because its client has asked to wait.
