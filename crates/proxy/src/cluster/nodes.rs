@@ -194,7 +194,7 @@ impl ClusterNodes {
 
     /// Keeps only the followers that are advertised as this process's replicas, and gives them the addresses that
     /// clients can reach.
-    pub(crate) fn address(&self, replication: &mut Replication) {
+    fn address(&self, replication: &mut Replication) {
         let replicas = self.led_by(self.own).map(|group| &group.replicas[..]).unwrap_or_default();
         replication.replicas.retain_mut(|follower| {
             let ids = [follower.id.clone(), replica_id(&follower.id)];
@@ -207,6 +207,19 @@ impl ClusterNodes {
     /// The shards that this process is advertised as serving, as master or replica.
     pub(crate) fn own_shards(&self) -> Vec<ShardId> {
         self.group_of(self.own).map(|group| group.shards.clone()).unwrap_or_default()
+    }
+}
+
+impl Replication {
+    /// Turns the followers into the replicas that INFO and ROLE list, and adds the Redis replicas of `db`. Without `roles`
+    /// ([`ClusterNodes::with_roles`]) followers are only counted: each is a master on this listener too, and clients that connect
+    /// to listed replicas check their role.
+    pub(crate) fn list_for(&mut self, roles: Option<&ClusterNodes>, db: &DatabaseState) {
+        match roles {
+            Some(roles) => roles.address(self),
+            None => self.unlisted = std::mem::take(&mut self.replicas).len(),
+        }
+        self.replicas.extend(db.process.replicas.of(db.id));
     }
 }
 

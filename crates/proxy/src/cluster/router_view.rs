@@ -11,9 +11,7 @@ use meridian_topology::{Author, ClusterMap, DatabaseId, NodeId, ShardId, Slot, U
 use crate::{
     AdvertisedNode, AdvertisedRange, ClusterSummary, ClusterView, KeyspaceContents, KeyspaceTotals,
     LeaderCounters, ListedReplica, ListedReplicaState, MemoryUse, Replication, ScriptTotals, ShardView,
-    Topology,
-    cluster::view::{UNKNOWN_HOST, host_and_port},
-    listener::replica_listener,
+    Topology, cluster::view::host_and_port, listener::replica_listener,
 };
 
 /// A follower that has been silent for this long is no longer reported as a replica. A healthy one responds to its
@@ -74,36 +72,30 @@ fn member_id(map: &ClusterMap, node: NodeId) -> String {
     format!("{:032x}{:08x}", map.cluster.0, node.0)
 }
 
-/// The replication state of a shard's followers, as known to its leader and shown to the users of `database`.
+/// The replication state of a shard's followers, as known to its leader and shown to the users of `database`. Their
+/// addresses depend on the listener: see [`Replication::list_for`].
 fn replication(router: &Router, database: DatabaseId, shard: &ShardStatistics) -> Replication {
     let map = router.map();
-    let is_administrator = database == DatabaseId::DEFAULT;
     // Log positions would reveal how much other databases write.
-    let position = |index: u64| if is_administrator { index } else { 0 };
+    let position = |index: u64| if database == DatabaseId::DEFAULT { index } else { 0 };
     let followers = shard.followers.iter().filter_map(|follower| {
         let silent_for = Duration::from_millis(follower.silent_ms?);
         // A process that answers as the master is not its own replica: the leader holds the other copy.
         let id = NodeId(follower.node);
         let leader = router.leader(ShardId(shard.shard)).filter(|_| router.node() == Some(id));
         let node = map.nodes.get(&leader.unwrap_or(id))?;
-        let (host, port) = match node.client_address.as_str() {
-            "" if is_administrator => host_and_port(&node.address),
-            "" => (UNKNOWN_HOST.to_owned(), 0),
-            address => host_and_port(address),
-        };
         (silent_for < REPLICA_TIMEOUT).then_some(ListedReplica {
             id: member_id(&map, node.id),
-            host,
-            port,
             state: match follower.matched < shard.log_begins_behind {
                 true => ListedReplicaState::GetsSnapshot,
                 false => ListedReplicaState::Online,
             },
             matched: position(follower.matched),
             silent_for,
+            ..ListedReplica::default()
         })
     });
-    Replication { last_index: position(shard.last_index), replicas: followers.collect() }
+    Replication { last_index: position(shard.last_index), replicas: followers.collect(), unlisted: 0 }
 }
 
 /// Restricts a shard's statistics to one database. The first database sees them all. `None` if the shard has no slots

@@ -44,6 +44,8 @@ pub struct Replication {
     pub last_index: u64,
     /// The followers in contact with the leader. INFO and ROLE add the Redis replicas.
     pub replicas: Vec<ListedReplica>,
+    /// The number of followers that count as connected, although INFO and ROLE do not list them.
+    pub unlisted: usize,
 }
 
 /// A replica as INFO and ROLE list it: a follower of a shard, or a Redis that replicates the database.

@@ -88,11 +88,8 @@ pub(super) fn role(context: &HandlerContext<'_>) -> HandlerOutcome {
     HandlerOutcome::Async(Box::pin(async move {
         let only = cluster_nodes.as_ref().map(ClusterNodes::own_shards);
         let mut replication = db.cluster.contents(only).await.replication;
-        if let Some(cluster_nodes) = &cluster_nodes {
-            cluster_nodes.address(&mut replication);
-        }
-        replication.replicas.extend(db.process.replicas.of(db.id));
-        let Replication { last_index, replicas } = replication;
+        replication.list_for(cluster_nodes.as_ref(), &db);
+        let Replication { last_index, replicas, unlisted: _ } = replication;
         let mut bytes = Vec::new();
         let mut reply = ReplyWriter::new(&mut bytes, protocol);
         if let Some(master) = cluster_nodes.as_ref().and_then(ClusterNodes::own_master) {

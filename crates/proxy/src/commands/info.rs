@@ -115,10 +115,7 @@ fn report(
     port: u16,
     advertised: Option<ClusterNodes>,
 ) -> InfoReport {
-    if let Some(advertised) = &advertised {
-        advertised.address(&mut contents.replication);
-    }
-    contents.replication.replicas.extend(db.process.replicas.of(db.id));
+    contents.replication.list_for(advertised.as_ref(), &db);
     db.stats.since_reset(&mut contents.counted);
     let summary = db.cluster.summary();
     let process = match db.is_first() {

@@ -90,7 +90,7 @@ pub(crate) fn has_changed(session: &Session, db: &DatabaseState) -> bool {
     current(db, session).is_some_and(|(role, view)| role != reported && (view.is_settled || !view.has_quorum))
 }
 
-/// The master and the replicas for `INFO`, `ROLE` and `HELLO`; `None` for a master with all followers as its replicas.
+/// The master and the replicas for `INFO`, `ROLE` and `HELLO`; `None` on a listener where every process is a master.
 pub(crate) fn topology(db: &DatabaseState, session: &Session) -> Option<ClusterNodes> {
     let (role, view) = current(db, session)?;
     if role == ReportedRole::Master && session.listener().kind == ListenerKind::Proxy {

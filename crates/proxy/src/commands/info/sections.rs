@@ -334,7 +334,7 @@ fn replication(report: &InfoReport, out: &mut String) {
             "replica_announced" => 1,
         );
     }
-    fields!(out, "connected_slaves" => replication.replicas.len());
+    fields!(out, "connected_slaves" => replication.replicas.len() + replication.unlisted);
     for (place, replica) in replication.replicas.iter().enumerate() {
         let ListedReplica { id: _, host, port, state, matched, silent_for } = replica;
         let state = state.name();

@@ -142,8 +142,8 @@ fn neither_a_rate_limit_nor_a_pause_holds_up_discovery() {
     });
 }
 
-/// Checks the role in every reply that has one, and for a master the number of replicas.
-fn check_role(address: SocketAddr, token: &(String, String), is_master: bool) -> Result<()> {
+/// Checks the role in every reply that has one, and for a master the replicas, of which it must list `listed`.
+fn check_role(address: SocketAddr, token: &(String, String), is_master: bool, listed: usize) -> Result<()> {
     let mut client = Client::connect(address, WITHIN)?;
     let hello = client.call(&["HELLO", "2", "AUTH", &token.0, &token.1])?;
     let role = client.call(&["ROLE"])?;
@@ -167,11 +167,17 @@ fn check_role(address: SocketAddr, token: &(String, String), is_master: bool) ->
         info(&mut client, "connected_slaves")? == "2"
             && client.call(&["WAIT", "2", "0"])?.as_integer() == Some(2)
     );
-    ensure!(role.as_array().and_then(|role| role[2].as_array()).map(<[Value]>::len) == Some(2), "{role:?}");
+    ensure!(
+        role.as_array().and_then(|role| role[2].as_array()).map(<[Value]>::len) == Some(listed),
+        "{role:?}"
+    );
     ensure!(info(&mut client, "master_repl_offset")? == "0", "a tenant sees how much others write");
-    for replica in ["slave0", "slave1"] {
-        let own = format!("ip={},port={},", address.ip(), address.port());
-        ensure!(!info(&mut client, replica)?.starts_with(&own), "a master is its own replica");
+    ensure!(info(&mut client, &format!("slave{listed}")).is_err(), "more than {listed} replicas are listed");
+    for place in 0..listed {
+        let line = info(&mut client, &format!("slave{place}"))?;
+        let port = line.split(',').find_map(|field| field.strip_prefix("port=")).context("a port")?;
+        let mut replica = logged_in(SocketAddr::new(address.ip(), port.parse()?), token)?;
+        ensure!(line.contains(",state=online,offset=") && info(&mut replica, "role")? == "slave", "{line}");
     }
     Ok(())
 }
@@ -212,13 +218,13 @@ fn all_replies_to_a_tenant_agree_about_role_replicas_and_version() {
                 && listed(&mut sentinel, &["REPLICAS", "shop"]).is_ok_and(|all| all == expected)
         })?;
         for (index, node) in cluster.nodes().iter().enumerate() {
-            for (address, is_master) in
-                [(node.client_listen(), true), (node.monitored_listen(), index == leader)]
+            for (address, is_master, replicas) in
+                [(node.client_listen(), true, 0), (node.monitored_listen(), index == leader, 2)]
             {
                 // The followers are known from the leader's last report.
                 let mut checked = Ok(());
                 let agreed = until(WITHIN, "replies that agree", || {
-                    checked = check_role(address, &token, is_master);
+                    checked = check_role(address, &token, is_master, replicas);
                     checked.is_ok()
                 });
                 checked.and(agreed).with_context(|| address.to_string())?;
