@@ -74,7 +74,7 @@ use time_slice::TimeSlice;
 const READ_BYTES: usize = 16 << 10;
 /// Maximum size of a socket read, in bytes.
 const READ_BYTES_MAX: usize = 1 << 20;
-/// A batch is sent once it has this many bytes of commands, even if more input is available.
+/// A batch is sent once it has this many bytes of commands and local replies, even if more input is available.
 const BATCH_BYTES: usize = 1 << 20;
 /// A batch is also sent once it has this many commands, or fewer if their replies are expected to exceed
 /// `BATCH_REPLY_BYTES`.
@@ -413,6 +413,7 @@ impl Connection {
     /// Backpressure: waits until all batches but the newest are answered and the client is reading its replies. A long
     /// pipeline of small commands can request a lot of data.
     async fn keep_up(&mut self) {
+        self.builder.unchecked_reply_bytes = 0;
         self.wait_for_batches(1).await;
         self.wait_for_reader().await;
     }

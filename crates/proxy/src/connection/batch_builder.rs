@@ -66,6 +66,9 @@ pub(super) struct BatchBuilder {
     in_flight: Arc<InFlight>,
     slots: Vec<PendingReply>,
     here: Vec<u8>,
+    /// Bytes of the local replies since the connection last applied backpressure. They include those of earlier batches, since
+    /// a batch may also be sent before it is full, as at the end of a time slice.
+    pub(super) unchecked_reply_bytes: usize,
     parts: Vec<OpenPart>,
     /// The newest part of the links in each [cell](link_cell).
     newest: Vec<Option<usize>>,
@@ -187,6 +190,7 @@ impl BatchBuilder {
             in_flight: InFlight::new(cells),
             slots: Vec::new(),
             here: Vec::new(),
+            unchecked_reply_bytes: 0,
             parts: Vec::new(),
             newest: vec![None; cells],
             reads: Vec::new(),
@@ -227,7 +231,7 @@ impl BatchBuilder {
     /// Puts the commands of all parts into the first, in the client's order.
     #[cold]
     fn join_parts(&mut self) {
-        let mut commands = Vec::with_capacity(self.bytes());
+        let mut commands = Vec::with_capacity(self.parts.iter().map(|part| part.commands.len()).sum());
         let mut records: Vec<_> =
             self.parts.iter().map(|part| wire::Records::new(&part.commands).flatten()).collect();
         for slot in &mut self.slots {
@@ -290,9 +294,9 @@ impl BatchBuilder {
         &self.table
     }
 
-    /// Total bytes of the collected commands.
+    /// Total bytes of the collected commands, and of the local replies that backpressure has not seen yet.
     pub(super) fn bytes(&self) -> usize {
-        self.parts.iter().map(|part| part.commands.len()).sum()
+        self.parts.iter().fold(self.unchecked_reply_bytes, |bytes, part| bytes + part.commands.len())
     }
 
     /// Whether any collected command goes to a shard.
@@ -314,6 +318,7 @@ impl BatchBuilder {
     ) {
         let start = self.here.len();
         write(&mut ReplyWriter::new(&mut self.here, context.protocol));
+        self.unchecked_reply_bytes += self.here.len() - start;
         let source = ReplySource::Here(Range { start, end: self.here.len() });
         self.slots.push(PendingReply { command, source, silent: false, capitals: 0 });
     }

@@ -223,6 +223,26 @@ async fn a_pipeline_that_is_written_whole_before_it_is_read_is_answered() {
 }
 
 #[tokio::test]
+async fn a_pipeline_of_local_commands_stops_while_their_replies_cannot_be_sent() {
+    let running = start().await;
+    let (mut peer, mut watcher) = (running.connect().await, running.connect().await);
+    let reply = peer.call("COMMAND DOCS").await.unwrap();
+    let count = (8 << 20) / reply.len();
+    peer.send(format!("GET gate\r\n{}CLIENT SETNAME done\r\n", "COMMAND DOCS\r\n".repeat(count)).as_bytes())
+        .await;
+    // All tasks share one thread, so a pipeline that goes on executes at least one command during each round trip.
+    for _ in 0..2 * count {
+        assert!(!watcher.text("CLIENT LIST").await.contains("name=done"));
+    }
+    running.gate.add_permits(1);
+    assert_eq!(peer.reply().await.unwrap(), b"$-1\r\n");
+    for _ in 0..count {
+        assert!(peer.reply().await.unwrap() == reply);
+    }
+    assert_eq!(peer.reply().await.unwrap(), b"+OK\r\n");
+}
+
+#[tokio::test]
 async fn a_browser_gets_nothing() {
     let running = start().await;
     let mut peer = running.connect().await;
