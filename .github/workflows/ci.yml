@@ -24,6 +24,7 @@ jobs:
           - { name: ed043e0, commit: ed043e04fd1cbad29bcc3e6ef9964889f0b913e8 }
           - { name: 0b414c3, commit: 0b414c3cc7f7fae509ace1b84e85d367ff5e9bd4 }
           - { name: eb39ebb, commit: eb39ebb950c3775729355a2226d2cd2aaf2d2549 }
+          - { name: 1eab70b, commit: 1eab70bd29f235f8aa7f081209f25a1c62d98f18 }
     env:
       FILE: meridian-${{ matrix.name }}-x86_64-linux.xz
     steps:

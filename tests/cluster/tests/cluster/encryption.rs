@@ -222,7 +222,7 @@ fn a_wrong_key_changes_nothing(cluster: &mut Cluster, id: &str) -> Result<()> {
 }
 
 #[test]
-fn a_lagging_node_of_the_last_release_gets_a_snapshot_from_an_encrypted_one() -> Result<()> {
+fn a_lagging_node_of_format_4_gets_a_snapshot_from_an_encrypted_one() -> Result<()> {
     let Some(release) = Release::find("0b414c3")? else { return Ok(()) };
     Setup::new(3).metrics().binary(release.binary().to_owned()).run(|cluster| {
         write(&mut cluster.client(0)?, PLANTED, 200)?;

@@ -1,7 +1,7 @@
 //! Directories that earlier versions wrote open whole.
 //!
 //! `golden/NAME.tar.xz` is what `meridian dev` of that version left, `golden/NAME.txt` what it held. `MERIDIAN_GOLDEN=FOLDER`
-//! leaves such a pair of this build there, to be added when there is a new format. `golden/NAME.backup.txz` is a backup that the
+//! leaves such a pair of this build there, to be added when a new format is released. `golden/NAME.backup.txz` is a backup that the
 //! same version made of that directory.
 
 mod encrypted;
@@ -151,7 +151,7 @@ fn directories_of_earlier_versions_open_whole() -> Result<()> {
 }
 
 #[test]
-fn a_backup_of_the_last_release_restores_whole() -> Result<()> {
+fn a_backup_of_format_4_restores_whole() -> Result<()> {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden");
     let folder = tempfile::tempdir()?;
     tar(&["--extract", "--xz", "--file"], folder.path(), &golden.join("format-4.backup.txz"), &[])?;

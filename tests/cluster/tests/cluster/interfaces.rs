@@ -186,7 +186,7 @@ fn observe(binary: PathBuf, wanted: &BTreeSet<String>) -> Result<BTreeSet<String
 
 #[test]
 fn the_interfaces_of_the_last_release_remain() -> Result<()> {
-    let Some(release) = Release::find("eb39ebb")? else { return Ok(()) };
+    let Some(release) = Release::find(Release::NEWEST)? else { return Ok(()) };
     let of_running_job = BTreeSet::from(["backup status.running.job".to_owned()]);
     let released = observe(release.binary().to_owned(), &of_running_job)?;
     ensure!(released.len() > 3000, "only {} lines were observed", released.len());

@@ -29,10 +29,15 @@ fn a_cluster_is_upgraded_node_by_node_from_the_third_release() -> Result<()> {
     upgrade_from(2)
 }
 
+#[test]
+fn a_cluster_is_upgraded_node_by_node_from_the_fourth_release() -> Result<()> {
+    upgrade_from(3)
+}
+
 /// Each version leads and follows the other, and reads the other's log after a restart.
 #[test]
 fn the_newest_release_shares_a_cluster_with_this_version_and_is_gone_back_to() -> Result<()> {
-    let Some(release) = Release::find("eb39ebb")? else { return Ok(()) };
+    let Some(release) = Release::find(Release::NEWEST)? else { return Ok(()) };
     let old = release.binary();
     let new = &binary()?;
     Setup::new(3).binary(old.to_owned()).run(|cluster| {
@@ -58,7 +63,7 @@ fn the_newest_release_shares_a_cluster_with_this_version_and_is_gone_back_to() -
 }
 
 /// The formats of the releases, by the commits that name them.
-const RELEASES: [(&str, u64); 3] = [("ed043e0", 1), ("0b414c3", 4), ("eb39ebb", 5)];
+const RELEASES: [(&str, u64); 4] = [("ed043e0", 1), ("0b414c3", 4), ("eb39ebb", 5), ("1eab70b", 6)];
 
 fn upgrade_from(index: usize) -> Result<()> {
     let (name, format) = RELEASES[index];
@@ -129,6 +134,8 @@ fn new_settings_are_refused(cluster: &Cluster, old_format: u64, new: &Path) -> R
         (6, &["db", "alter", "default", "--cross-shard", "atomic"]),
         (6, &["db", "alter", "default", "--durability", "memory", "--yes"]),
         (6, &["scaling", "set", "on"]),
+        (7, &["db", "create", "trusted", "--max-work", "1000000000"]),
+        (7, &["db", "alter", "default", "--max-work", "1000000000"]),
     ];
     for (_, change) in changes.into_iter().filter(|(format, _)| *format > old_format) {
         let refused = Command::new(new).args(change).args(["--address", &address]).output()?;

@@ -417,7 +417,7 @@ fn an_older_program_copies_no_database_whose_access_rules_it_would_lose() -> Res
 }
 
 #[test]
-fn the_last_release_copies_no_database_whose_indexes_or_settings_it_would_lose() -> Result<()> {
+fn the_release_of_format_5_copies_no_database_whose_indexes_or_settings_it_would_lose() -> Result<()> {
     let Some(release) = Release::find("eb39ebb")? else { return Ok(()) };
     let folder = tempfile::tempdir()?;
     let dev = Dev::start(&["--nodes", "1"])?;
