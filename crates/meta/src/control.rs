@@ -243,7 +243,6 @@ impl Control {
             indexing: report.indexing,
             lost_acked_data: report.forgetful,
             stopped: report.stopped,
-            amnesia: report.amnesia,
             logged_voters: report
                 .logged_voters
                 .into_iter()

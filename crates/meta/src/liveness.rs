@@ -72,8 +72,6 @@ pub(crate) struct NodeHeartbeat {
     pub(crate) lost_acked_data: Vec<u32>,
     /// The shards whose replica on the node has stopped on an error.
     pub(crate) stopped: Vec<u32>,
-    /// The shards whose replica on the node has amnesia, and no leader.
-    pub(crate) amnesia: Vec<u32>,
     /// Voter sets in the node's Raft logs that differ from the map.
     pub(crate) logged_voters: Vec<(ShardId, BTreeSet<NodeId>)>,
     /// Slot moves whose steps keep failing on the node, each with the last error.
@@ -87,7 +85,6 @@ pub(crate) struct LiveNodes {
     pub(crate) nodes: BTreeSet<NodeId>,
     pub(crate) troubles: BTreeMap<NodeId, NodeTrouble>,
     pub(crate) stopped: BTreeSet<(NodeId, ShardId)>,
-    pub(crate) amnesia: BTreeSet<(NodeId, ShardId)>,
     pub(crate) logged_voters: LoggedVoters,
     pub(crate) stalled_slot_moves: BTreeMap<DatabaseId, String>,
     /// Replicas that are open on live nodes and will be closed only if a later map removes them.
@@ -113,7 +110,6 @@ impl LiveNodes {
             nodes: present,
             troubles,
             stopped,
-            amnesia,
             logged_voters,
             open,
             indexing,
@@ -127,7 +123,6 @@ impl LiveNodes {
             present,
             troubles,
             stopped,
-            amnesia,
             logged_voters,
             open,
             indexing,
@@ -301,7 +296,6 @@ impl Liveness {
                 continue;
             }
             present.stopped.extend(heartbeat.stopped.iter().map(|shard| (*node, ShardId(*shard))));
-            present.amnesia.extend(heartbeat.amnesia.iter().map(|shard| (*node, ShardId(*shard))));
             for (shard, voters) in &heartbeat.logged_voters {
                 present.logged_voters.entry((*node, *shard)).or_default().push(voters.clone());
             }

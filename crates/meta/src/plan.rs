@@ -54,8 +54,6 @@ pub struct View<'a> {
     pub troubles: &'a BTreeMap<NodeId, NodeTrouble>,
     /// Replicas that have stopped on an error.
     pub stopped: &'a BTreeSet<(NodeId, ShardId)>,
-    /// Leaderless replicas that have crashed with the durability `memory`. They vote only in an unclean election.
-    pub amnesia: &'a BTreeSet<(NodeId, ShardId)>,
     /// The voter sets of replicas whose logs disagree with the map, except leaders that have a quorum.
     pub logged_voters: &'a LoggedVoters,
     /// Placed replicas that their nodes have opened.
@@ -264,7 +262,6 @@ pub fn with_view<R>(map: &ClusterMap, present: &BTreeSet<NodeId>, look: impl FnO
         present,
         troubles: &BTreeMap::new(),
         stopped: &BTreeSet::new(),
-        amnesia: &BTreeSet::new(),
         logged_voters: &BTreeMap::new(),
         open: &replicas.filter(|(node, _)| present.contains(node)).collect(),
         indexing: &BTreeSet::new(),

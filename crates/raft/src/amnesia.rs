@@ -1,9 +1,10 @@
 //! Keeps a replica with *amnesia* out of elections: one that has crashed, and may have forgotten [volatile](crate::volatile)
 //! entries that it had acknowledged.
 //!
-//! Amnesia ends when the replica has a leader's log as of some moment after the crash. If so many voters have it that the others
-//! are no quorum, the group holds an *unclean election*, in which they vote too. The winner's first entry says so, and no replica
-//! recovers without that entry, so no later leader can hide the loss.
+//! Amnesia ends when the replica has a leader's log as of some moment after the crash. If the voters without it elect nobody for
+//! a while, the group holds an *unclean election*, in which the others vote too. It loses no synced entry, because a majority
+//! has that on disk. If it [may have lost](has_all_of) a volatile one, the winner's first entry says so. No replica recovers
+//! without that entry, so no later leader can hide the loss.
 
 use std::{
     collections::BTreeSet,
@@ -12,11 +13,12 @@ use std::{
 };
 
 use meridian_rt::clock::Instant;
+use meridian_storage::GroupLog;
 use parking_lot::Mutex;
 
 use crate::{
     pre_vote::is_majority,
-    types::{LogId, VoteResponse},
+    types::{LogId, VoteResponse, is_volatile},
     wire,
 };
 
@@ -25,8 +27,22 @@ use crate::{
 pub const UNCLEAN_ELECTION_DELAY: Duration = Duration::from_secs(1);
 /// How long an unclean election waits for silent voters, whose logs may be longer.
 const SILENT_VOTER_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long it waits for a better candidate, which may be unable to win.
-const LAST_RESORT_DELAY: Duration = Duration::from_secs(9);
+/// How long it waits instead if the voters without amnesia are a quorum, which may yet elect a leader that has all writes.
+const CLEAN_QUORUM_TIMEOUT: Duration = Duration::from_secs(9);
+/// How much longer it waits for a voter with a longer log, which may be unable to win.
+const BETTER_CANDIDATE_TIMEOUT: Duration = Duration::from_secs(6);
+
+/// Whether a candidate has all that a voter with amnesia has forgotten. Their logs end at `own` and at `voter`.
+///
+/// An entry that is not volatile is synced before it or any later one is acknowledged. So if the voter lacks such an entry, it
+/// has acknowledged only earlier ones. `false` if that cannot be told from the candidate's last entry.
+pub(crate) fn has_all_of(log: &GroupLog, own: Option<LogId>, voter: Option<LogId>) -> bool {
+    let Some((own, _)) = own.zip(voter).filter(|(own, voter)| own > voter) else { return false };
+    // The entry may have been purged or replaced meanwhile.
+    let Ok(read) = log.entries(own.index()..own.index() + 1, usize::MAX) else { return false };
+    let mut entries = read.into_iter().map(wire::entry_from_log);
+    matches!(entries.next(), Some(Ok(entry)) if entry.log_id == own && !is_volatile(&entry))
+}
 
 /// A replica's amnesia, and its part in that of the others.
 #[derive(Debug, Default)]
@@ -38,6 +54,8 @@ pub(crate) struct Amnesia {
     pub(crate) last_index: AtomicU64,
     /// The term of this replica's last unclean election; 0 for none.
     pub(crate) unclean_term: AtomicU64,
+    /// The last term in which it got the vote of a replica that may have forgotten entries which it lacks; 0 for none.
+    pub(crate) lossy_term: AtomicU64,
     /// Since when all its pre-votes have shown that only an unclean election is possible.
     stuck_since: Mutex<Option<Instant>>,
 }
@@ -53,6 +71,11 @@ impl Amnesia {
 
     pub(crate) fn is_unclean(&self, term: u64) -> bool {
         term != 0 && self.unclean_term.load(Ordering::Acquire) == term
+    }
+
+    /// Whether this replica, as the leader of `term`, may lack acknowledged entries.
+    pub(crate) fn may_have_lost(&self, term: u64) -> bool {
+        self.lasts() || term != 0 && self.lossy_term.load(Ordering::Acquire) == term
     }
 
     /// Notes an accepted request from a leader whose log ended at `leader_last`. This replica's now ends at `own_last`.
@@ -79,6 +102,8 @@ pub(crate) struct PreVoteTally {
     pub(crate) granted: BTreeSet<u64>,
     /// The voters that have amnesia, or have lost their data for good.
     pub(crate) forgetful: BTreeSet<u64>,
+    /// The forgetful voters that have granted it, and have forgotten nothing that the candidate [lacks](has_all_of).
+    pub(crate) harmless: BTreeSet<u64>,
     has_longer_log: bool,
 }
 
@@ -95,24 +120,32 @@ impl PreVoteTally {
         !self.forgetful.contains(&candidate) && is_majority(voter_sets, &(&self.granted - &self.forgetful))
     }
 
-    /// How long the candidate must wait before an unclean election; `None` if it must hold none. A silent voter may be running
+    /// How long `candidate` must wait before an unclean election; `None` if it cannot win one. A silent voter may be running
     /// with all writes, so it counts towards a clean quorum.
-    pub(crate) fn unclean_delay(&self, voter_sets: &[BTreeSet<u64>], replicas: usize) -> Option<Duration> {
+    pub(crate) fn unclean_delay(
+        &self,
+        voter_sets: &[BTreeSet<u64>],
+        candidate: u64,
+        replicas: usize,
+    ) -> Option<Duration> {
         let voters: BTreeSet<u64> = voter_sets.iter().flatten().copied().collect();
         if !is_majority(voter_sets, &self.granted) {
             return None;
         }
-        let unharmed = &voters - &self.forgetful;
-        if is_majority(voter_sets, &unharmed) {
-            // With an older membership in their logs, they may be no quorum. The candidate has all their entries.
-            return self.granted.is_superset(&unharmed).then_some(LAST_RESORT_DELAY);
+        let doubtful = &self.forgetful - &self.harmless;
+        if !doubtful.contains(&candidate) && is_majority(voter_sets, &(&self.granted - &doubtful)) {
+            return Some(UNCLEAN_ELECTION_DELAY);
         }
-        Some(match self.granted.is_superset(&voters) {
-            true if replicas == 1 => Duration::ZERO,
-            true => UNCLEAN_ELECTION_DELAY,
-            false if self.has_longer_log => LAST_RESORT_DELAY,
-            false => SILENT_VOTER_TIMEOUT,
-        })
+        let delay = if is_majority(voter_sets, &(&voters - &self.forgetful)) {
+            CLEAN_QUORUM_TIMEOUT
+        } else if !self.granted.is_superset(&voters) {
+            SILENT_VOTER_TIMEOUT
+        } else if replicas > 1 {
+            UNCLEAN_ELECTION_DELAY
+        } else {
+            Duration::ZERO
+        };
+        Some(if self.has_longer_log { delay + BETTER_CANDIDATE_TIMEOUT } else { delay })
     }
 }
 
@@ -120,20 +153,26 @@ impl PreVoteTally {
 mod tests {
     use super::*;
 
+    fn tally(granted: &[u64], forgetful: &[u64]) -> PreVoteTally {
+        let [granted, forgetful] = [granted, forgetful].map(|nodes| nodes.iter().copied().collect());
+        PreVoteTally { granted, forgetful, ..PreVoteTally::default() }
+    }
+
     #[test]
-    fn an_election_is_unclean_only_if_no_other_quorum_can_form() {
+    fn any_majority_elects_and_waits_the_longer_the_more_another_could_save() {
         let sets = [BTreeSet::from([1, 2, 3])];
-        let judged = |granted: &[u64], forgetful: &[u64]| {
-            let [granted, forgetful] = [granted, forgetful].map(|nodes| nodes.iter().copied().collect());
-            let tally = PreVoteTally { granted, forgetful, has_longer_log: false };
-            (tally.is_clean_quorum(&sets, 1), tally.unclean_delay(&sets, 3))
-        };
-        assert!(judged(&[1, 2], &[3]).0);
-        assert_eq!(judged(&[1, 2], &[2]), (false, None));
-        assert_eq!(judged(&[1, 2, 3], &[1]), (false, Some(LAST_RESORT_DELAY)));
-        assert_eq!(judged(&[1], &[1, 2, 3]), (false, None));
-        assert_eq!(judged(&[1, 2], &[1, 2]), (false, Some(SILENT_VOTER_TIMEOUT)));
-        assert_eq!(judged(&[1, 2, 3], &[2, 3]), (false, Some(UNCLEAN_ELECTION_DELAY)));
+        let judged =
+            |tally: PreVoteTally| (tally.is_clean_quorum(&sets, 1), tally.unclean_delay(&sets, 1, 3));
+        assert!(judged(tally(&[1, 2], &[3])).0);
+        assert_eq!(judged(tally(&[1], &[1, 2, 3])), (false, None));
+        assert_eq!(judged(tally(&[1, 2], &[2])), (false, Some(CLEAN_QUORUM_TIMEOUT)));
+        assert_eq!(judged(tally(&[1, 2, 3], &[1])), (false, Some(CLEAN_QUORUM_TIMEOUT)));
+        assert_eq!(judged(tally(&[1, 2], &[1, 2])), (false, Some(SILENT_VOTER_TIMEOUT)));
+        assert_eq!(judged(tally(&[1, 2, 3], &[2, 3])), (false, Some(UNCLEAN_ELECTION_DELAY)));
+        let outdone = PreVoteTally { has_longer_log: true, ..tally(&[1, 2], &[2]) };
+        assert_eq!(judged(outdone), (false, Some(CLEAN_QUORUM_TIMEOUT + BETTER_CANDIDATE_TIMEOUT)));
+        let lossless = PreVoteTally { harmless: [2].into(), ..tally(&[1, 2], &[2]) };
+        assert_eq!(judged(lossless), (false, Some(UNCLEAN_ELECTION_DELAY)));
     }
 
     #[test]

@@ -69,17 +69,16 @@ impl LogStore {
         LogStore { log, machine, committed: 0, record, timeouts, volatile, node, own_term: None }
     }
 
-    /// Replaces this leader's blank first entry after an unclean election, and returns whether it was one. Replication and
-    /// apply read entries from the log.
+    /// Replaces this leader's blank first entry after an unclean election that may have lost entries, and returns whether it
+    /// was one. Replication and apply read entries from the log.
     fn mark_unclean(&self, first: &mut Entry) -> bool {
         let term = wire::term_of(&first.log_id);
-        let amnesia = &self.timeouts.amnesia;
-        let is_unclean = self.own_term == Some(term) && (amnesia.is_unclean(term) || amnesia.lasts());
+        let is_unclean = self.own_term == Some(term) && self.timeouts.amnesia.may_have_lost(term);
         if is_unclean {
             tracing::warn!(
                 shard = self.log.id(),
                 term,
-                "elected after the crash of a majority: the last writes may be lost"
+                "elected without a majority that has kept running: the last writes may be lost"
             );
             if let Some(proposal) = self.machine.resumption(term) {
                 first.payload = EntryPayload::Normal(Proposal(proposal, Durability::Disk));

@@ -51,7 +51,7 @@ pub trait StateMachine: Send + Sync + 'static {
         false
     }
 
-    /// The first proposal of the leader of an unclean election in `term`: earlier entries that were proposed with
+    /// The first proposal of the leader of an unclean election in `term`, if earlier entries that were proposed with
     /// [`Durability::Memory`](meridian_topology::Durability::Memory) may be lost. A machine that has such entries must return one.
     fn resumption(&self, term: u64) -> Option<Bytes> {
         let _ = term;

@@ -3,7 +3,11 @@
 //! Every failure is reported as *unreachable*, which openraft retries with a backoff. It would retry its other network
 //! errors immediately.
 
-use std::{future::Future, sync::Arc, time::Duration};
+use std::{
+    future::Future,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use futures_util::{Stream, StreamExt, stream};
 use meridian_proto::raft as pb;
@@ -19,6 +23,7 @@ use tokio::time::timeout;
 
 use crate::{
     adaptive_timeout::AdaptiveTimeouts,
+    amnesia::has_all_of,
     lease::LeaderLease,
     link::{self, PeerLinks, RaftPeer, session::ReplicationSession},
     progress::ApplyProgress,
@@ -129,12 +134,23 @@ impl ReplicaConnection {
         preliminary: bool,
         option: &RPCOption,
     ) -> Result<VoteResponse, RpcError> {
-        let unclean = self.timeouts.amnesia.is_unclean(request.vote.leader_id.term);
+        let term = request.vote.leader_id.term;
+        let last = request.last_log_id;
+        let unclean = self.timeouts.amnesia.is_unclean(term);
         if self.timeouts.amnesia.lasts() && !unclean {
             return Err(unreachable("a replica with amnesia cannot be elected"));
         }
         let kind = VoteKind { preliminary, unclean };
-        Ok(ask(&self.links, &self.peer, self.shard, request, kind, option.soft_ttl()).await?.0)
+        let (response, has_amnesia) =
+            ask(&self.links, &self.peer, self.shard, request, kind, option.soft_ttl()).await?;
+        // Before openraft counts the vote, and so before the first entry of the term.
+        if has_amnesia
+            && response.vote_granted
+            && !has_all_of(self.progress.log(), last, response.last_log_id)
+        {
+            self.timeouts.amnesia.lossy_term.fetch_max(term, Ordering::AcqRel);
+        }
+        Ok(response)
     }
 }
 

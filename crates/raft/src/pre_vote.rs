@@ -20,7 +20,7 @@ use meridian_topology::NodeId;
 use parking_lot::Mutex;
 
 use crate::{
-    amnesia::PreVoteTally,
+    amnesia::{PreVoteTally, has_all_of},
     network::{self, VoteKind},
     replica::{RaftReplica, send_now},
     types::{LogId, Vote, VoteRequest},
@@ -94,6 +94,12 @@ async fn ask(replica: &RaftReplica) {
         match answer {
             Ok((answer, has_amnesia)) => {
                 tally.add(voter, &answer, has_amnesia, last);
+                if has_amnesia
+                    && answer.vote_granted
+                    && has_all_of(replica.progress.log(), last, answer.last_log_id)
+                {
+                    tally.harmless.insert(voter);
+                }
                 if !answer.vote_granted && answer.vote.leader_id.term > newest.leader_id.term {
                     newest = Vote::new(answer.vote.leader_id.term, answer.vote.leader_id.voted_for);
                 }
@@ -158,7 +164,7 @@ fn may_elect_unclean(replica: &RaftReplica, voter_sets: &[BTreeSet<u64>], mut ta
     replica
         .timeouts
         .amnesia
-        .has_waited(tally.unclean_delay(voter_sets, replicas), replica.leader_contact.at())
+        .has_waited(tally.unclean_delay(voter_sets, replica.node.0, replicas), replica.leader_contact.at())
 }
 
 /// Adopts the newest term that a voter reported: in an older one this replica could never be elected.

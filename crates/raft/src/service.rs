@@ -182,10 +182,12 @@ impl RaftService for RaftPeerService {
         // Read before the log is compared: the amnesia may end meanwhile.
         let amnesia = replica.timeouts.amnesia.lasts() || !replica.is_participating();
         let response = answer_vote(&replica, candidate, vote, &request, amnesia).await?;
+        // A log that is shorter than its predecessor's does not tell the candidate how much may have been forgotten.
+        let last = response.last_log_id.filter(|last| !amnesia || Some(*last) >= replica.record.removed);
         Ok(Response::new(pb::VoteResponse {
             vote: Some(wire::vote_to_wire(&response.vote)),
             granted: response.vote_granted,
-            last: response.last_log_id.as_ref().map(wire::position_to_wire),
+            last: last.as_ref().map(wire::position_to_wire),
             mark: Some(self.0.rollback_detector.own()),
             known: self.0.rollback_detector.known(candidate),
             amnesia,

@@ -35,7 +35,7 @@ pub(super) struct PlacementFlags {
     #[arg(long, value_name = "COUNT|auto[:MIN-MAX]", value_parser = parse_spread)]
     spread: Option<Spread>,
     /// Acknowledge a write when a majority of the voters has it on `disk`, the default, or in `memory`. With `memory`, writes
-    /// are faster, and those of the last 100 ms may be lost if a majority crashes
+    /// are faster, and those of the last 100 ms may be lost if a majority crashes or is cut off
     #[arg(long, value_name = "disk|memory")]
     pub(super) durability: Option<Durability>,
 }

@@ -66,8 +66,6 @@ pub enum Cause {
     DiskStalled(NodeId),
     /// The node's replica has stopped, or has to be rebuilt.
     Stopped(NodeId),
-    /// The node's replica has crashed with the durability `memory`, and needs a leader to catch up. The node is healthy.
-    Amnesia(NodeId),
     /// The cluster needs this many more nodes.
     TooFewNodes(usize),
 }
@@ -81,7 +79,7 @@ impl Cause {
             | Cause::DiskFull(node)
             | Cause::DiskStalled(node)
             | Cause::Stopped(node) => Some(node),
-            Cause::Amnesia(_) | Cause::TooFewNodes(_) => None,
+            Cause::TooFewNodes(_) => None,
         }
     }
 
@@ -91,7 +89,7 @@ impl Cause {
             Cause::Unreachable(_) => "node_unreachable",
             Cause::DiskFull(_) => "disk_full",
             Cause::DiskStalled(_) => "disk_stalled",
-            Cause::Stopped(_) | Cause::Amnesia(_) => "replica_stopped",
+            Cause::Stopped(_) => "replica_stopped",
             Cause::TooFewNodes(_) => "too_few_nodes",
         }
     }
@@ -108,9 +106,6 @@ impl Cause {
             Cause::DiskFull(node) => format!("the disk of {} is full", named(node)),
             Cause::DiskStalled(node) => format!("the disk of {} completes no writes", named(node)),
             Cause::Stopped(node) => format!("its replica on {} has stopped", named(node)),
-            Cause::Amnesia(node) => {
-                format!("its replica on {} may have forgotten writes in a crash", named(node))
-            }
             Cause::TooFewNodes(_) if map.expected_nodes > 0 => {
                 "nodes that `join` names have not joined".to_owned()
             }
@@ -126,7 +121,7 @@ impl Cause {
             Cause::DiskFull(node) => format!("Free disk space on node {node}"),
             Cause::DiskStalled(node) => format!("Repair the disk of node {node}"),
             Cause::Stopped(node) => format!("See the log of node {node}"),
-            Cause::Amnesia(_) | Cause::TooFewNodes(_) => return None,
+            Cause::TooFewNodes(_) => return None,
         })
     }
 
@@ -138,7 +133,7 @@ impl Cause {
         let with_other_nodes = match self {
             Cause::Silent(node) => format!(", or add a node and run `meridian node remove {node}`"),
             Cause::DiskFull(_) | Cause::DiskStalled(_) => ", or add a node".to_owned(),
-            Cause::Unreachable(_) | Cause::Stopped(_) | Cause::Amnesia(_) => String::new(),
+            Cause::Unreachable(_) | Cause::Stopped(_) => String::new(),
             Cause::TooFewNodes(1) => format!("Start another node with `--join`{or_undo}"),
             Cause::TooFewNodes(count) => format!("Start {count} more nodes with `--join`{or_undo}"),
         };

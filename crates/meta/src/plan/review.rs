@@ -89,15 +89,8 @@ fn holds_up_a_drain(view: &View<'_>, shard: ShardId) -> bool {
 pub(super) fn quorum_problem(view: &View<'_>, shard: ShardId) -> Option<Problem> {
     let info = view.map.shards.get(&shard)?;
     let lacks_quorum = |voters: &BTreeSet<NodeId>| {
-        let is_half = |is_counted: &dyn Fn(NodeId) -> bool| {
-            let count = voters.iter().filter(|node| is_counted(**node)).count();
-            count > 0 && 2 * count >= voters.len()
-        };
-        let is_faulty = |node| view.fault(node, shard).is_some();
-        let has_amnesia = |node| view.amnesia.contains(&(node, shard));
-        // An unclean election is not held while the silent voters could complete a clean quorum.
-        let is_unclean = is_half(&|node| has_amnesia(node) || view.lost_acked_data.contains(&(node, shard)));
-        is_half(&|node| is_faulty(node) || !is_unclean && has_amnesia(node))
+        let faulty = voters.iter().filter(|node| view.fault(**node, shard).is_some()).count();
+        faulty > 0 && 2 * faulty >= voters.len()
     };
     let mut voters: BTreeSet<NodeId> = info.voters().collect();
     if !lacks_quorum(&voters) {
@@ -110,9 +103,7 @@ pub(super) fn quorum_problem(view: &View<'_>, shard: ShardId) -> Option<Problem>
             voters.extend(sets.iter().flatten());
         }
     }
-    let amnesia = |node| view.amnesia.contains(&(node, shard)).then_some(Cause::Amnesia(node));
-    let faults: Vec<Cause> =
-        voters.into_iter().filter_map(|node| view.fault(node, shard).or_else(|| amnesia(node))).collect();
+    let faults: Vec<Cause> = voters.into_iter().filter_map(|node| view.fault(node, shard)).collect();
     (!faults.is_empty()).then_some(Problem::NoQuorum(faults))
 }
 

@@ -69,7 +69,6 @@ impl NodeFacts {
             present,
             troubles,
             stopped: &BTreeSet::new(),
-            amnesia: &BTreeSet::new(),
             logged_voters: &BTreeMap::new(),
             open,
             indexing,

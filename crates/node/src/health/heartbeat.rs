@@ -17,7 +17,7 @@ use meridian_proto::{
     convert::bytes_of_u128,
     meta::{ClusterMap, GroupRecord},
 };
-use meridian_raft::{Group, GroupStatus, UNCLEAN_ELECTION_DELAY};
+use meridian_raft::{Group, GroupStatus};
 use meridian_router::local::Replicas;
 use meridian_rt::{
     clock::{Instant, steady_micros},
@@ -246,7 +246,6 @@ impl HeartbeatSender {
         let mut lost_acked_data: Vec<u32> = unfit.iter().map(|shard| shard.0).collect();
         let map = self.local_replicas.current_map.map();
         let mut voter_sets = Vec::new();
-        let mut amnesia = Vec::new();
         for (shard, group) in &*self.local_replicas.groups.read() {
             let status = group.status();
             if unfit.contains(shard) {
@@ -257,9 +256,6 @@ impl HeartbeatSender {
             if status.voter_sets != by_map.as_slice() && !group.can_propose() {
                 voter_sets.extend(logged_voters(*shard, &status));
             }
-            amnesia.extend(
-                (group.has_amnesia() && !group.was_led_within(UNCLEAN_ELECTION_DELAY)).then_some(shard.0),
-            );
             // The control plane removes such a replica from its group, and places a new one.
             if status.lost_acked_data
                 || self.local_replicas.shards.get(*shard).is_some_and(|shard| shard.is_to_be_rebuilt())
@@ -285,7 +281,7 @@ impl HeartbeatSender {
             forgetful: lost_acked_data,
             stopped,
             logged_voters: voter_sets,
-            amnesia,
+            amnesia: Vec::new(),
             stalled_moves: stalled
                 .map(|(database, reason)| StalledMove { database: database.0, reason })
                 .collect(),

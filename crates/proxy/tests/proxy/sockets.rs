@@ -225,7 +225,8 @@ async fn a_pipeline_that_is_written_whole_before_it_is_read_is_answered() {
 #[tokio::test]
 async fn a_pipeline_of_local_commands_stops_while_their_replies_cannot_be_sent() {
     let running = start().await;
-    let (mut peer, mut watcher) = (running.connect().await, running.connect().await);
+    let mut peer = running.connect().await;
+    let mut watcher = running.connect().await;
     let reply = peer.call("COMMAND DOCS").await.unwrap();
     let count = (8 << 20) / reply.len();
     peer.send(format!("GET gate\r\n{}CLIENT SETNAME done\r\n", "COMMAND DOCS\r\n".repeat(count)).as_bytes())

@@ -252,6 +252,16 @@ impl Cluster {
         node.log.close().await.unwrap();
     }
 
+    /// Like [`Cluster::kill`], but the node syncs nothing more, and may lose what it has not synced.
+    pub(crate) async fn cut_power(&mut self, node: u64) {
+        self.disks(node).log.crash();
+        let node = self.nodes.remove(&node).unwrap();
+        node.server.abort();
+        node.host.halt().await;
+        // It fails if anything was left to write.
+        drop(node.log.close().await);
+    }
+
     /// Stops a node gracefully.
     pub(crate) async fn shut_down(&mut self, node: u64) {
         let node = self.nodes.remove(&node).unwrap();

@@ -37,6 +37,9 @@ pub(crate) const PATIENT: &[u8] = b"patient";
 /// The value of an entry that cannot be applied.
 pub(crate) const FATAL: &[u8] = b"fatal";
 
+/// The key that the winner of an unclean election sets if entries may be lost.
+pub(crate) const LOSS_REPORT: u64 = u64::MAX;
+
 /// Builds the payload that sets `key` to `value`.
 pub(crate) fn entry(key: u64, value: &[u8]) -> Bytes {
     [&key.to_le_bytes()[..], value].concat().into()
@@ -77,6 +80,10 @@ impl StateMachine for Ledger {
 
     fn may_wait(&self, payload: &Bytes) -> bool {
         payload.ends_with(PATIENT)
+    }
+
+    fn resumption(&self, term: u64) -> Option<Bytes> {
+        Some(entry(LOSS_REPORT, &term.to_le_bytes()))
     }
 
     fn applied_other(&self, index: u64) {

@@ -5,6 +5,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
+mod amnesia;
 mod clock;
 mod disks;
 mod elections;

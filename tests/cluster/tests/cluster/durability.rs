@@ -131,26 +131,71 @@ fn a_crashed_majority_returns_with_a_prefix_and_the_survivor_and_a_redis_replica
 }
 
 #[test]
-fn a_voter_that_never_returns_is_awaited_until_it_is_declared_lost() {
+fn two_of_three_voters_serve_again_although_one_of_them_has_crashed() {
+    Setup::new(3).shards(1).expect_error("lost their majority").run(|cluster| {
+        lower(cluster)?;
+        let leader = cluster.leaders()?[1];
+        let healthy = (leader + 1) % 3;
+        let crashed = (leader + 2) % 3;
+        // The second write is acknowledged from memory, and leaves no proof that it was the last.
+        increment(cluster, leader)?;
+        cluster.client(leader)?.pipeline(&[vec!["INCR", "count"], vec!["WAIT", "2", "0"]])?;
+        cluster.node(leader).kill();
+        restart(cluster, &[crashed])?;
+        within(WITHIN, "a leader", || cluster.client(healthy).ok()?.call(&["GET", "count"]).ok())?;
+        ensure!(increment(cluster, healthy)? == 3);
+        until(WITHIN, "the report", || {
+            ask(cluster, healthy, "events").is_ok_and(|(_, said)| said.contains(LOSS))
+        })
+    });
+}
+
+#[test]
+fn a_change_to_disk_holds_although_a_crashed_voter_has_missed_it() {
+    Setup::new(3).shards(1).expect_error("lost their majority").run(|cluster| {
+        lower(cluster)?;
+        let leader = cluster.leaders()?[1];
+        let healthy = (leader + 1) % 3;
+        let crashed = (leader + 2) % 3;
+        cluster.client(leader)?.pipeline(&[vec!["INCR", "count"], vec!["WAIT", "2", "0"]])?;
+        cluster.node(crashed).kill();
+        // Its exit code also tells of the missing copy.
+        ask(cluster, healthy, "db alter default --durability disk")?;
+        until(WITHIN, "the change", || {
+            ask(cluster, healthy, "db show default")
+                .is_ok_and(|(code, said)| code == Some(0) && !said.contains(RISK))
+        })?;
+        let count = increment(cluster, leader)?;
+        cluster.node(leader).kill();
+        cluster.start_node(crashed)?;
+        within(WITHIN, "a leader", || cluster.client(healthy).ok()?.call(&["GET", "count"]).ok())?;
+        ensure!(increment(cluster, healthy)? == count + 1);
+        cluster.start_node(leader)?;
+        cluster.wait_ready()?;
+        ensure!(!ask(cluster, healthy, "events")?.1.contains(LOSS));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_survivor_that_has_crashed_too_serves_after_recover() {
     Setup::new(3).shards(1).expect_error("lost their majority").run(|cluster| {
         lower(cluster)?;
         let leader = cluster.leaders()?[1];
         let survivor = (leader + 1) % 3;
-        let id = cluster.status(0)?.shards()?[1].leader.unwrap_or_default();
+        let status = cluster.status(0)?;
+        let lost = [leader, (leader + 2) % 3];
+        let id_of =
+            |node: usize| Some(status.node(&cluster.nodes()[node].listen().to_string())?.0.to_string());
+        let id = lost.into_iter().filter_map(id_of).collect::<Vec<_>>().join(",");
         cluster.client(leader)?.pipeline(&[vec!["INCR", "count"], vec!["WAIT", "2", "0"]])?;
-        cluster.node(leader).kill();
-        restart(cluster, &[(leader + 2) % 3])?;
-        until(WITHIN, "the blocker", || {
-            ask(cluster, survivor, "status").is_ok_and(|(_, status)| {
-                status.contains("may have forgotten writes")
-                    && status.contains(&format!("recover --lost {id}`"))
-            })
-        })?;
+        lost.iter().for_each(|node| cluster.node(*node).kill());
+        restart(cluster, &[survivor])?;
         let (code, plan) = within(WITHIN, "the restarted node's answer", || {
             let planned = ask(cluster, survivor, &format!("recover --lost {id}")).ok();
             planned.filter(|(_, plan)| !plan.contains("nobody answers"))
         })?;
-        ensure!(code == Some(0) && plan.contains(RISK), "{plan}");
+        ensure!(code == Some(0) && plan.contains("even acknowledged ones"), "{plan}");
         let confirmation = plan.split_whitespace().last().unwrap_or_default();
         let recovered = ask(cluster, survivor, &format!("recover --lost {id} --confirm {confirmation}"))?;
         ensure!(recovered.0 == Some(0), "{recovered:?}");

@@ -70,6 +70,8 @@ struct Push {
 struct Round<'r> {
     run: &'r Run,
     key: String,
+    /// Its faults are those of [`faults::leave_a_bare_majority`].
+    leaves_a_bare_majority: bool,
     is_over: Cell<bool>,
     numbers: Cell<u64>,
     pushes: RefCell<Vec<Push>>,
@@ -89,7 +91,8 @@ pub(super) async fn work(run: &Run) -> Result<(), Violation> {
         run.schedule(HOUR_MS).await?;
     }
     let mut lost = 0;
-    let rounds = if run.shared.plan.sweep_step.is_some() { 1 } else { ROUNDS };
+    let has_all_voters = u64::from(voters) == nodes;
+    let rounds = if run.shared.plan.sweep_step.is_some() { 1 } else { ROUNDS + u64::from(has_all_voters) };
     for number in 0..rounds {
         let spread = run.router.map().databases[&CACHE].spread;
         run.change(place(placement.clone(), spread)).await?;
@@ -97,6 +100,7 @@ pub(super) async fn work(run: &Run) -> Result<(), Violation> {
         let round = Round {
             run,
             key: format!("list:{number}"),
+            leaves_a_bare_majority: number == ROUNDS,
             is_over: Cell::default(),
             numbers: Cell::default(),
             pushes: RefCell::default(),
@@ -159,12 +163,18 @@ impl Round<'_> {
         let clients = join_all([CACHE, CACHE, DatabaseId::DEFAULT].map(|id| self.push(id, own_draw())));
         let alteration = self.alter(own_draw(), placement);
         let storm = async {
-            let (crashes, altered) = tokio::join!(faults::strike(run, &mut draw), alteration);
+            let crashes = if self.leaves_a_bare_majority {
+                let meanwhile = draw.percent(40).then(|| self.raise_durability(placement));
+                Box::pin(faults::leave_a_bare_majority(run, &mut draw, meanwhile)).await
+            } else {
+                let (crashes, altered) = tokio::join!(faults::strike(run, &mut draw), alteration);
+                altered.map(|()| crashes)
+            };
             // The new history outgrows the lost one, which an index alone then cannot tell from it.
             self.command(CACHE, EngineCommand::Llen, &[]).await;
             pause(&mut draw, 0, 400).await;
             self.is_over.set(true);
-            altered.map(|()| crashes)
+            crashes
         };
         let load = async { tokio::join!(storm, clients).0 };
         let crashes = tokio::select! {
@@ -179,18 +189,25 @@ impl Round<'_> {
             return Err(Violation::new("a feed has one history, or ends", format!("{fed:?}, not {cache:?}")));
         }
         let map = run.router.map();
-        let is_reported = map.shards.iter().any(|(shard, info)| {
-            info.durability.loss
+        let has_reported = |shard: &ShardId| {
+            map.shards[shard].durability.loss
                 != before.shards.get(shard).map(|info| info.durability.loss).unwrap_or_default()
-        });
-        let may_lose = 2 * crashes.hosts.len() > placement.voters as usize;
+        };
+        let is_reported = map.shards.keys().any(has_reported);
+        let may_lose = 2 * (&crashes.hosts | &crashes.cut_off).len() > placement.voters as usize;
         if is_reported && !may_lose {
-            return Err(Violation::new(
-                "only the crash of a majority is reported as a loss",
-                format!("{crashes:?}"),
-            ));
+            let rule = "no loss is reported while a majority keeps running and connected";
+            return Err(Violation::new(rule, format!("{crashes:?}")));
+        }
+        if self.has_missed_the_change() && map.databases[&CACHE].uses().any(|shard| has_reported(&shard)) {
+            return Err(Violation::new("the durability disk reports no loss", format!("{crashes:?}")));
         }
         self.judge(&cache, &durable, &crashes, is_reported)
+    }
+
+    /// Whether the cache has got the durability `disk` while its only crashed voter was away.
+    fn has_missed_the_change(&self) -> bool {
+        self.leaves_a_bare_majority && self.durable_since_ms.get().is_some()
     }
 
     fn judge(
@@ -208,8 +225,11 @@ impl Round<'_> {
             let is_recent = |crash_ms: &u64| {
                 (crash_ms - window_ms..crash_ms + 2 * SLACK_MS).contains(&push.acknowledged_ms)
             };
-            let is_before_disk =
-                self.durable_since_ms.get().is_none_or(|since_ms| crashes.times_ms.first() < Some(&since_ms));
+            let is_before_disk = self.durable_since_ms.get().is_none_or(|since_ms| {
+                push.acknowledged_ms < since_ms
+                    && crashes.times_ms.first() < Some(&since_ms)
+                    && !self.has_missed_the_change()
+            });
             let rules = [
                 ("reads are linearizable", !is_kept || !push.was_missed),
                 ("a prefix of the history survives", is_kept || !list.contains(&push.number)),
@@ -272,18 +292,22 @@ impl Round<'_> {
         let spread = self.run.router.map().databases[&CACHE].spread;
         match draw.between(0, 5) {
             0 | 1 => self.run.change(place(placement.clone(), 3 - spread)).await,
-            2 => {
-                self.run
-                    .change(place(Placement { durability: Durability::Disk, ..placement.clone() }, spread))
-                    .await?;
-                let is_durable =
-                    |map: &ClusterMap| map.guaranteed_durability(&map.databases[&CACHE]) == Durability::Disk;
-                self.run.until("the durability disk", is_durable).await?;
-                self.durable_since_ms.set(Some(wall_ms()));
-                Ok(())
-            }
+            2 => self.raise_durability(placement).await,
             _ => Ok(()),
         }
+    }
+
+    /// Changes the cache to `disk`, and waits until that is guaranteed.
+    async fn raise_durability(&self, placement: &Placement) -> Result<(), Violation> {
+        let spread = self.run.router.map().databases[&CACHE].spread;
+        self.run
+            .change(place(Placement { durability: Durability::Disk, ..placement.clone() }, spread))
+            .await?;
+        let is_durable =
+            |map: &ClusterMap| map.guaranteed_durability(&map.databases[&CACHE]) == Durability::Disk;
+        self.run.until("the durability disk", is_durable).await?;
+        self.durable_since_ms.set(Some(wall_ms()));
+        Ok(())
     }
 }
 

@@ -1,21 +1,28 @@
 //! Cuts the power of one, some or all nodes: at once, one after the other, beside a partition, and again during the recovery.
+//! Some nodes may also stay away until the others serve without them.
 
 use std::{collections::BTreeSet, time::Duration};
 
-use meridian_rt::clock::wall_ms;
-use meridian_topology::NodeId;
+use meridian_rt::clock::{Instant, wall_ms};
+use meridian_topology::{NodeId, ShardId};
 use tokio::time::{sleep, timeout};
 
 use super::{CACHE, Run, pause};
 use crate::{
     control::{TICK, scenario::Action, world::host_of},
     draw::Draw,
+    invariants::Violation,
 };
+
+/// After a shorter cut, the nodes connect again before the time for an unclean election has come.
+const HARMLESS_CUT: Duration = Duration::from_secs(6);
 
 /// The power failures of a round.
 #[derive(Debug, Default)]
 pub(super) struct Crashes {
     pub(super) hosts: BTreeSet<NodeId>,
+    /// The hosts that kept running, but were cut off for so long that the others may have gone on without them.
+    pub(super) cut_off: BTreeSet<NodeId>,
     /// In ascending order.
     pub(super) times_ms: Vec<u64>,
 }
@@ -60,8 +67,10 @@ pub(super) async fn strike(run: &Run, draw: &mut Draw) -> Crashes {
             running.iter().for_each(|other| run.world.request(Action::Cut(*cut_off, *other)));
             pause(draw, 0, 200).await;
             crashed.iter().for_each(|other| run.world.request(Action::Cut(*cut_off, *other)));
+            let cut_at = Instant::now();
             crashes.cut_power(run, draw, crashed).await;
             pause(draw, 1000, 7000).await;
+            crashes.cut_off.extend((cut_at.elapsed() >= HARMLESS_CUT).then_some(*cut_off));
             others.iter().for_each(|other| run.world.request(Action::Mend(*cut_off, *other)));
         }
         _ => crashes.cut_power(run, draw, &hosts[..count]).await,
@@ -75,6 +84,60 @@ pub(super) async fn strike(run: &Run, draw: &mut Draw) -> Crashes {
         crashes.cut_power(run, draw, &hosts[..count]).await;
     }
     crashes
+}
+
+/// One host crashes. After `meanwhile`, a minority of the others crashes or is cut off, and the first returns. The minority stays
+/// away until the cache has leaders. Every host must be a voter of the cache, and is started and connected again at the end.
+///
+/// Without `meanwhile`, only the first host and the minority may have the last writes.
+pub(super) async fn leave_a_bare_majority(
+    run: &Run,
+    draw: &mut Draw,
+    meanwhile: Option<impl Future<Output = Result<(), Violation>>>,
+) -> Result<Crashes, Violation> {
+    let hosts = shuffled(run, draw);
+    let (away, majority) = hosts.split_at(hosts.len() / 2);
+    let (first, healthy) = majority.split_at(1);
+    let link = |action: fn(NodeId, NodeId) -> Action, others: &[NodeId]| {
+        away.iter().for_each(|host| others.iter().for_each(|other| run.world.request(action(*host, *other))));
+    };
+    let mut crashes = Crashes::default();
+    let mut crash = |hosts: &[NodeId]| {
+        crashes.hosts.extend(hosts);
+        crashes.times_ms.push(wall_ms());
+        hosts.iter().for_each(|host| run.world.request(Action::CutPower(*host)));
+    };
+    pause(draw, 300, 1800).await;
+    if meanwhile.is_none() {
+        link(Action::Cut, healthy);
+        pause(draw, 0, 200).await;
+    }
+    crash(first);
+    if let Some(meanwhile) = meanwhile {
+        meanwhile.await?;
+        pause(draw, 0, 500).await;
+    }
+    link(Action::Cut, majority);
+    let is_dead = draw.percent(50);
+    if is_dead {
+        crash(away);
+    }
+    crashes.cut_off.extend(away);
+    pause(draw, 10, 2000).await;
+    run.world.request(Action::Start(first[0]));
+    let is_led = |shard: ShardId| {
+        let members = run.world.members.lock();
+        let running = members.iter().filter(|(host, _)| majority.contains(host));
+        running
+            .filter_map(|(_, member)| member.shards.get(shard))
+            .any(|replica| replica.group().can_propose())
+    };
+    run.until("leaders of a bare majority", |map| map.databases[&CACHE].uses().all(is_led)).await?;
+    // The new history gets writes that the minority lacks.
+    pause(draw, 0, 1000).await;
+    link(Action::Mend, majority);
+    away.iter().filter(|_| is_dead).for_each(|host| run.world.request(Action::Start(*host)));
+    Ok(crashes)
 }
 
 /// All hosts, often with a leader of the cache first.
