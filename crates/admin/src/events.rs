@@ -82,7 +82,7 @@ impl From<Event> for EventDescription {
 /// Describes a loss of writes. `kept_ms` is the time of the last entry that has survived.
 pub fn loss_text(kept_ms: u64) -> String {
     format!(
-        "a majority of the voters has crashed, and up to 100 ms of writes after {} may be lost",
+        "a majority of the voters has crashed or was cut off, and up to 100 ms of writes after {} may be lost",
         format_time(kept_ms)
     )
 }

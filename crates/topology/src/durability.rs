@@ -18,7 +18,8 @@ impl Durability {
     /// A replica acknowledges nothing from memory while an entry has waited this long for its sync.
     pub const LOSS_WINDOW: Duration = Duration::from_millis(100);
     /// The risk of [`Durability::Memory`], for users.
-    pub const RISK: &str = "the writes of the last 100 ms may be lost if a majority of its voters crashes";
+    pub const RISK: &str =
+        "the writes of the last 100 ms may be lost if a majority of its voters crashes or is cut off";
 
     /// `None` for the default.
     pub fn unless_default(self) -> Option<Durability> {

@@ -157,10 +157,7 @@ impl fmt::Display for LeaderlessGroup {
             );
         }
         if !self.is_explained() && self.is_in_memory && !self.lost.is_empty() {
-            return write!(
-                f,
-                "elects a leader once the nodes are declared lost, and may lose the writes of the last 100 ms"
-            );
+            return write!(f, "elects a leader by itself, and may lose the writes of the last 100 ms");
         }
         if !self.is_explained() {
             return write!(

@@ -281,7 +281,6 @@ impl HeartbeatSender {
             forgetful: lost_acked_data,
             stopped,
             logged_voters: voter_sets,
-            amnesia: Vec::new(),
             stalled_moves: stalled
                 .map(|(database, reason)| StalledMove { database: database.0, reason })
                 .collect(),

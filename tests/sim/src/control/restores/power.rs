@@ -165,7 +165,8 @@ impl Round<'_> {
         let storm = async {
             let crashes = if self.leaves_a_bare_majority {
                 let meanwhile = draw.percent(40).then(|| self.raise_durability(placement));
-                Box::pin(faults::leave_a_bare_majority(run, &mut draw, meanwhile)).await
+                Box::pin(faults::leave_a_bare_majority(run, &mut draw, meanwhile, || self.last_write_ms()))
+                    .await
             } else {
                 let (crashes, altered) = tokio::join!(faults::strike(run, &mut draw), alteration);
                 altered.map(|()| crashes)
@@ -203,6 +204,12 @@ impl Round<'_> {
             return Err(Violation::new("the durability disk reports no loss", format!("{crashes:?}")));
         }
         self.judge(&cache, &durable, &crashes, is_reported)
+    }
+
+    /// When the cache last acknowledged a push; 0 if never.
+    fn last_write_ms(&self) -> u64 {
+        let pushes = self.pushes.borrow();
+        pushes.iter().rfind(|push| push.database == CACHE).map_or(0, |push| push.acknowledged_ms)
     }
 
     /// Whether the cache has got the durability `disk` while its only crashed voter was away.

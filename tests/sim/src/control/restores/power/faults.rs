@@ -4,10 +4,10 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use meridian_rt::clock::{Instant, wall_ms};
-use meridian_topology::{NodeId, ShardId};
+use meridian_topology::NodeId;
 use tokio::time::{sleep, timeout};
 
-use super::{CACHE, Run, pause};
+use super::{CACHE, Run, SLACK_MS, pause};
 use crate::{
     control::{TICK, scenario::Action, world::host_of},
     draw::Draw,
@@ -87,13 +87,15 @@ pub(super) async fn strike(run: &Run, draw: &mut Draw) -> Crashes {
 }
 
 /// One host crashes. After `meanwhile`, a minority of the others crashes or is cut off, and the first returns. The minority stays
-/// away until the cache has leaders. Every host must be a voter of the cache, and is started and connected again at the end.
+/// away until the cache acknowledges a write.
+/// Every host must be a voter of the cache, and is started and connected again at the end.
 ///
 /// Without `meanwhile`, only the first host and the minority may have the last writes.
 pub(super) async fn leave_a_bare_majority(
     run: &Run,
     draw: &mut Draw,
     meanwhile: Option<impl Future<Output = Result<(), Violation>>>,
+    last_write_ms: impl Fn() -> u64,
 ) -> Result<Crashes, Violation> {
     let hosts = shuffled(run, draw);
     let (away, majority) = hosts.split_at(hosts.len() / 2);
@@ -125,14 +127,8 @@ pub(super) async fn leave_a_bare_majority(
     crashes.cut_off.extend(away);
     pause(draw, 10, 2000).await;
     run.world.request(Action::Start(first[0]));
-    let is_led = |shard: ShardId| {
-        let members = run.world.members.lock();
-        let running = members.iter().filter(|(host, _)| majority.contains(host));
-        running
-            .filter_map(|(_, member)| member.shards.get(shard))
-            .any(|replica| replica.group().can_propose())
-    };
-    run.until("leaders of a bare majority", |map| map.databases[&CACHE].uses().all(is_led)).await?;
+    let served_after_ms = wall_ms() + 2 * SLACK_MS;
+    run.until("a write with a bare majority", |_| last_write_ms() > served_after_ms).await?;
     // The new history gets writes that the minority lacks.
     pause(draw, 0, 1000).await;
     link(Action::Mend, majority);
