@@ -247,7 +247,8 @@ impl SessionToken {
             let shard = u32::try_from(take_varint(&mut rest)?).ok()?;
             positions.push((ShardId(shard), take_varint(&mut rest)?));
         }
-        let (has_more, is_reliable) = (flags & HAS_MORE != 0, flags & IS_RELIABLE != 0);
+        let has_more = flags & HAS_MORE != 0;
+        let is_reliable = flags & IS_RELIABLE != 0;
         Some(SessionToken { origin: *origin, has_more, is_reliable, positions })
     }
 }
