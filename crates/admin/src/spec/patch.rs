@@ -146,7 +146,7 @@ pub struct PlacementPatch {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String")]
     pub auto_spread: Option<String>,
-    /// With `memory`, a crash of a majority of the voters may lose the writes of the last 100 ms. Descriptions omit `disk`.
+    /// With `memory`, the writes of the last 100 ms may be lost if most voters crash or are cut off. Descriptions omit `disk`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "String", extend("enum" = ["disk", "memory"]))]
     pub durability: Option<String>,

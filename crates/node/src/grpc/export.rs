@@ -80,6 +80,11 @@ impl Copies for ExportHandler {
         let database = map.databases.get(&DatabaseId(first.database));
         let event = caller.event("copy database", database.map_or("", |database| &database.name), names);
         let checked = async {
+            if let Some(database) =
+                database.filter(|database| first.format == 0 && database.limits.max_work > 0)
+            {
+                return Err(too_old(database, "a limit of work"));
+            }
             // Programs before format 5 send neither a credential nor a limit, and those since format 6 always send a limit.
             // Until the upgrade is complete, the caller may also be a node of format 5.
             let is_before_format_6 = first.retained_bytes_max == 0 && map.format.has(Feature::Lineage);
@@ -197,7 +202,7 @@ fn too_old(database: &Database, feature: &str) -> Status {
 }
 
 async fn begin(member: &Member, request: CopyRequest) -> Result<Export, Status> {
-    let CopyRequest { cluster, database, shard, slot_version, runs, retained_bytes_max } = request;
+    let CopyRequest { cluster, database, shard, slot_version, runs, retained_bytes_max, format: _ } = request;
     cluster_id::check(member.cluster, &cluster, OnMismatch::PermissionDenied)?;
     let numbers = runs.into_iter().flat_map(|run| run.first..=run.last);
     let slots: Option<BTreeSet<Slot>> =

@@ -1929,7 +1929,7 @@ export interface components {
             /** @description `auto` or `auto:MIN-MAX`: the cluster splits and merges the database, and `spread` is its present number of shards. */
             auto_spread?: string;
             /**
-             * @description With `memory`, a crash of a majority of the voters may lose the writes of the last 100 ms. Descriptions omit `disk`.
+             * @description With `memory`, the writes of the last 100 ms may be lost if most voters crash or are cut off. Descriptions omit `disk`.
              * @enum {string}
              */
             durability?: "disk" | "memory";

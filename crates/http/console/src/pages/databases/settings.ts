@@ -18,7 +18,7 @@ export const NUMERIC_LIMITS = [
   { field: "rto_seconds", title: "RTO in seconds", kind: "whole" },
 ] as const;
 
-export const MEMORY_RISK = "The writes of the last 100 ms may be lost if a majority of the voters crashes.";
+export const MEMORY_RISK = "The writes of the last 100 ms may be lost if most voters crash or are cut off.";
 
 type NumericLimit = (typeof NUMERIC_LIMITS)[number];
 
