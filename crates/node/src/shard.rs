@@ -317,30 +317,31 @@ impl Replica for Shard {
             return self.query_inline(database, slot_version, commands, replies);
         }
         let start = replies.len();
-        let answer =
-            match self.state.read(database, slot_version, Moment::Now(clock.now_ms()), commands, replies) {
-                // Check the lease again: the process may have been paused during the read.
-                ReadAttempt::Answered(Ok(looked)) if self.group.can_read() => {
-                    notifications::publish(&self.hub, &looked.effects);
-                    LocalReadReply::Done
-                }
-                ReadAttempt::Answered(Err(ReadError::Malformed | ReadError::NotARead)) => {
-                    LocalReadReply::Malformed
-                }
-                // A read of moved slots is queued too, so that the log redirects commands in their order of
-                // arrival.
-                ReadAttempt::Answered(
-                    Ok(_) | Err(ReadError::NeedsTick | ReadError::Moved | ReadError::Locked),
-                )
-                | ReadAttempt::Busy
-                | ReadAttempt::Learns => LocalReadReply::Queue,
-                ReadAttempt::Long | ReadAttempt::Answered(Err(ReadError::Long))
-                    if self.needs_tick.swap(false, Ordering::Relaxed) =>
-                {
-                    LocalReadReply::Queue
-                }
-                ReadAttempt::Long | ReadAttempt::Answered(Err(ReadError::Long)) => LocalReadReply::Slow,
-            };
+        let min_index = self.group.announced_commit();
+        let moment = Moment::Now(clock.now_ms());
+        let answer = match self.state.read(database, slot_version, min_index, moment, commands, replies) {
+            // Check the lease again: the process may have been paused during the read.
+            ReadAttempt::Answered(Ok(looked)) if self.group.can_read() => {
+                notifications::publish(&self.hub, &looked.effects);
+                LocalReadReply::Done
+            }
+            ReadAttempt::Answered(Err(ReadError::Malformed | ReadError::NotARead)) => {
+                LocalReadReply::Malformed
+            }
+            // A read of moved slots is queued too, so that the log redirects commands in their order of
+            // arrival.
+            ReadAttempt::Answered(
+                Ok(_) | Err(ReadError::NeedsTick | ReadError::Moved | ReadError::Locked),
+            )
+            | ReadAttempt::Busy
+            | ReadAttempt::Learns => LocalReadReply::Queue,
+            ReadAttempt::Long | ReadAttempt::Answered(Err(ReadError::Long))
+                if self.needs_tick.swap(false, Ordering::Relaxed) =>
+            {
+                LocalReadReply::Queue
+            }
+            ReadAttempt::Long | ReadAttempt::Answered(Err(ReadError::Long)) => LocalReadReply::Slow,
+        };
         if answer != LocalReadReply::Done {
             replies.truncate(start);
         }

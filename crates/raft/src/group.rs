@@ -216,6 +216,13 @@ impl Group {
         self.0.can_read()
     }
 
+    /// The highest commit index that this node has sent to a follower. The follower may apply that entry first and show it to
+    /// a client, so a leader answers no read from an earlier state.
+    #[inline]
+    pub fn announced_commit(&self) -> u64 {
+        self.0.lease.announced_commit.load(Ordering::Acquire)
+    }
+
     /// Whether another node has led this replica in the last `period`.
     pub fn was_led_within(&self, period: Duration) -> bool {
         self.0.leader_contact.is_within(period)

@@ -6,6 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    sync::atomic::AtomicU64,
     time::Duration,
 };
 
@@ -14,7 +15,11 @@ use parking_lot::Mutex;
 
 /// When each follower was last known to follow, in one term.
 #[derive(Default)]
-pub(crate) struct LeaderLease(Mutex<LeaseAcks>);
+pub(crate) struct LeaderLease {
+    acks: Mutex<LeaseAcks>,
+    /// See [`crate::Group::announced_commit`].
+    pub(crate) announced_commit: AtomicU64,
+}
 
 #[derive(Default)]
 struct LeaseAcks {
@@ -29,7 +34,7 @@ struct LeaseAcks {
 impl LeaderLease {
     /// Records whether `node` is restoring a snapshot, from its response to the request sent at `sent_at`.
     pub(crate) fn restores(&self, node: u64, restores: bool, sent_at: Instant) {
-        let restoring = &mut self.0.lock().restoring;
+        let restoring = &mut self.acks.lock().restoring;
         if restores {
             let latest = restoring.entry(node).or_insert(sent_at);
             *latest = sent_at.max(*latest);
@@ -40,12 +45,12 @@ impl LeaderLease {
 
     /// Whether `node` was restoring a snapshot at its last response.
     pub(crate) fn is_restoring(&self, node: u64) -> bool {
-        self.0.lock().restoring.contains_key(&node)
+        self.acks.lock().restoring.contains_key(&node)
     }
 
     /// `node` has answered a request of the leader of `term` that was sent at `sent_at` and asked for `lease`.
     pub(crate) fn acknowledge(&self, term: u64, node: u64, sent_at: Moment, lease: Duration) {
-        let mut acknowledged = self.0.lock();
+        let mut acknowledged = self.acks.lock();
         if term < acknowledged.term {
             return;
         }
@@ -61,7 +66,7 @@ impl LeaderLease {
 
     /// When `node` was last known to follow the leader of `term`.
     pub(crate) fn followed_at(&self, term: u64, node: u64) -> Option<Instant> {
-        let acknowledged = self.0.lock();
+        let acknowledged = self.acks.lock();
         (acknowledged.term == term)
             .then(|| acknowledged.sent_at.get(&node).map(|(sent_at, _)| sent_at.instant))?
     }
@@ -69,7 +74,7 @@ impl LeaderLease {
     /// Whether `leader` holds an unexpired lease in `term` from a majority of every voter set. Each lease counts for
     /// nine tenths of its requested length, to allow for clock drift.
     pub(crate) fn holds(&self, term: u64, voter_sets: &[BTreeSet<u64>], leader: u64, now: &Moment) -> bool {
-        let acknowledged = self.0.lock();
+        let acknowledged = self.acks.lock();
         let waits = |voter: &&u64| {
             **voter == leader
                 || acknowledged.term == term
@@ -91,7 +96,7 @@ impl LeaderLease {
         leader: u64,
         now: &Moment,
     ) -> Option<Duration> {
-        let acknowledged = self.0.lock();
+        let acknowledged = self.acks.lock();
         let quiet = |voter: &u64| {
             if *voter == leader {
                 return Some(Duration::ZERO);

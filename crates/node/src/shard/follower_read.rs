@@ -77,7 +77,8 @@ impl Shard {
             return FollowerReadReply::Later;
         }
         let start = replies.len();
-        match self.state.read(database, wanted.slot_version, self.moment(wanted, age), commands, replies) {
+        let moment = self.moment(wanted, age);
+        match self.state.read(database, wanted.slot_version, wanted.index, moment, commands, replies) {
             ReadAttempt::Answered(Ok(looked)) if !looked.is_closed => {
                 notifications::publish(&self.hub, &looked.effects);
                 FollowerReadReply::Done(ReadPoint { index: self.state.index(), age })

@@ -40,6 +40,11 @@ impl Shard {
         self.state.indexes.states()
     }
 
+    /// Whether a follower may have shown an entry that this leader has not applied yet.
+    fn is_behind_followers(&self) -> bool {
+        self.group.announced_commit() > self.state.index()
+    }
+
     /// Answers a query on this thread, if that is quick. The leader has just checked its lease.
     pub(super) fn query_inline(
         &self,
@@ -48,6 +53,9 @@ impl Shard {
         commands: &[u8],
         replies: &mut Vec<u8>,
     ) -> LocalReadReply {
+        if self.is_behind_followers() {
+            return LocalReadReply::Queue;
+        }
         let mut query = PendingQuery::new(database, slot_version, self.now_ms());
         match query.attempt(&self.state, commands, true) {
             Ok(reply) if self.group.can_read() => {
@@ -66,8 +74,9 @@ impl Shard {
         }
         tokio::spawn(async move {
             // An entry that commits after the query has arrived proves as much as the lease.
-            let leads = shard.group.can_read() && shard.state.clock().is_known()
-                || shard.resolve_time().await.is_ok();
+            let leads =
+                shard.group.can_read() && shard.state.clock().is_known() && !shard.is_behind_followers()
+                    || shard.resolve_time().await.is_ok();
             let outcome = match leads {
                 true => shard.query(batch.database, batch.slot_version, batch.commands, true).await,
                 false => BatchOutcome::NotLeader(None),

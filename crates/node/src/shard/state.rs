@@ -219,16 +219,18 @@ impl ShardState {
         }
     }
 
-    /// Executes reads on the calling thread, unless they would take long or have to wait.
+    /// Executes reads on the calling thread, unless they would take long or have to wait, as for the entry `min_index`.
     pub(super) fn read(
         &self,
         database: DatabaseId,
         slot_version: u64,
+        min_index: u64,
         moment: Moment,
         commands: &[u8],
         replies: &mut Vec<u8>,
     ) -> ReadAttempt {
-        let Some(state) = self.engine.read_soon() else { return ReadAttempt::Busy };
+        let state = self.engine.read_soon().filter(|state| state.applied >= min_index);
+        let Some(state) = state else { return ReadAttempt::Busy };
         if state.engine.meets_lock(database, commands) {
             return ReadAttempt::Answered(Err(ReadError::Locked));
         }
@@ -729,6 +731,20 @@ mod tests {
     use meridian_engine::entry::{Builder, Header};
 
     use super::*;
+
+    #[test]
+    fn a_read_is_not_answered_before_the_entry_that_it_must_include() {
+        let state = ShardState::new(ShardId(1), 7, Arc::default(), Arc::default());
+        let waits = || {
+            let attempt = state.read(DatabaseId::DEFAULT, 1, 2, Moment::LastEntry, &[], &mut Vec::new());
+            matches!(attempt, ReadAttempt::Busy)
+        };
+        for index in 1..=2 {
+            assert!(waits());
+            state.apply(index, &Builder::new(Header { time_ms: index, seed: 0 }).finish());
+        }
+        assert!(!waits());
+    }
 
     #[test]
     fn a_restored_replica_knows_which_entry_its_state_belongs_to() {

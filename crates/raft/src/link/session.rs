@@ -184,6 +184,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> ReplicationSession<S> {
             true => request.leader_commit,
             false => self.commits.next(request.leader_commit, bytes, sent_at.instant),
         };
+        self.lease.announced_commit.fetch_max(committed.map_or(0, |id| id.index()), Ordering::AcqRel);
         let wire = pb::AppendRequest {
             shard,
             session: attached.id,

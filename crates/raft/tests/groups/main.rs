@@ -7,6 +7,7 @@
 
 mod amnesia;
 mod clock;
+mod commits;
 mod disks;
 mod elections;
 mod harness;
