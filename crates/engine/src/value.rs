@@ -20,6 +20,7 @@ mod murmur;
 mod packed;
 mod set;
 mod shared_deque;
+mod shared_map;
 pub(crate) mod stream;
 mod string;
 mod zset;

@@ -1,11 +1,11 @@
 //! Prices the copy of a value on which a [trial](crate::trial) works.
 //!
 //! A large collection shares its chunks with the copy, so its price hardly grows with its size. The parts that are copied
-//! whole are strings, JSON documents, a stream's pending entries and a hash's index of expiring fields.
+//! whole are strings, JSON documents, small tables, and a stream's consumers and producers.
 
 use meridian_topology::{Feature, Format};
 
-use super::{Amount, Collection, ValueRef, dictionary::Dictionary, shared_deque::GROUP};
+use super::{Amount, Collection, ValueRef, dictionary::Dictionary, shared_deque::GROUP, shared_map::CHUNK};
 use crate::budget::tally;
 
 /// Units of work to copy and free one allocation, and to share and release one chunk.
@@ -44,22 +44,30 @@ impl CopyPrice {
         let Amount { elements, bytes } = value.amount();
         // The groups of a `SharedDeque`, and the chunks of the one that is written first.
         let chunks = |count: usize| (count / GROUP + count.min(GROUP)) * SHARED_CHUNK;
+        // The same for a `SharedMap` with so many entries.
+        let of_map = |count: usize| count / (CHUNK / 4) * SHARED_CHUNK + count.min(CHUNK) * ALLOCATION;
         let of_table = |table: &Dictionary| {
             elements.min(UNSHARED_MAX) * ALLOCATION
                 + chunks((elements / 8).min(CHUNKS_MAX))
-                + tally::copying(table.long_bytes())
+                + tally::copying(if elements < UNSHARED_MAX { bytes } else { table.long_bytes() })
         };
         let whole = elements * ALLOCATION + tally::copying(bytes);
         let (copy, unsharing) = match value {
             ValueRef::List(_) => (chunks(elements.min(bytes / 512)) + tally::copying(bytes.min(8192)), 0),
             ValueRef::Stream(stream) => {
                 let ids = stream.producers().map_or(0, |producers| producers.len());
-                ((stream.held() + ids) * ALLOCATION + chunks(stream.node_count()), 0)
+                let of_groups = stream.groups().map(|(_, group)| {
+                    (1 + group.consumers().len()) * ALLOCATION + 2 * of_map(group.pending_count())
+                });
+                (
+                    of_groups.sum::<usize>() + ids * ALLOCATION + chunks(stream.node_count()),
+                    stream.held() * ALLOCATION,
+                )
             }
             ValueRef::Bloom(_) => (elements * ALLOCATION + chunks(bytes / 8192), whole),
             ValueRef::SortedSet(set) => (chunks(elements / 128) + tally::copying(set.long_bytes()?), whole),
             ValueRef::Set(set) => (of_table(set.table()?.1), whole),
-            ValueRef::Hash(hash) => (of_table(hash.table()?.1) + hash.indexed_expiries() * ALLOCATION, whole),
+            ValueRef::Hash(hash) => (of_table(hash.table()?.1) + of_map(hash.indexed_expiries()), whole),
             // Any slice may hold most of the bytes.
             ValueRef::Array(_) => (elements / 16 + tally::copying(bytes), elements * ALLOCATION),
             ValueRef::Str { .. } | ValueRef::Json(_) => return None,

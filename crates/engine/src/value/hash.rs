@@ -6,7 +6,7 @@
 
 mod expiring;
 
-use std::collections::BTreeSet;
+use std::ops::Bound;
 
 use expiring::Expiring;
 
@@ -14,6 +14,7 @@ use super::{
     Collection, Packed,
     dictionary::{Dictionary, text},
     packed::{Formed, Items, Text},
+    shared_map::SharedMap,
 };
 use crate::{
     budget::tally,
@@ -38,7 +39,7 @@ pub(crate) enum Hash {
 pub(crate) struct Fields {
     fields: Dictionary,
     /// The expiry index: pairs of expiry time and field name, earliest first.
-    due: BTreeSet<(u64, Box<[u8]>)>,
+    due: SharedMap<(u64, Box<[u8]>)>,
 }
 
 /// How a write changes a field's expiry.
@@ -193,7 +194,7 @@ impl Collection for Hash {
             Hash::Expiring(expiring) => expiring.next_due(after_ms),
             Hash::Table(table) => {
                 let after = (after_ms + 1, Box::default());
-                table.due.range(after..).next().map(|(at_ms, _)| *at_ms)
+                table.due.iter_from(Bound::Included(after)).next().map(|((at_ms, _), ())| *at_ms)
             }
         }
     }
@@ -203,7 +204,7 @@ impl Collection for Hash {
             // Some field never expires, or expires later. This avoids counting the expired fields.
             Hash::Table(table) => {
                 table.fields.len() > table.due.len()
-                    || table.due.last().is_some_and(|(last_ms, _)| *last_ms > at_ms)
+                    || table.due.keys().next_back().is_some_and(|(last_ms, _)| *last_ms > at_ms)
             }
             Hash::Expiring(expiring) => expiring.is_visible(at_ms),
             Hash::Packed(packed) => !packed.is_empty(),
@@ -241,7 +242,7 @@ impl Hash {
             Hash::Packed(packed) => packed.charged_count() / STEP,
             Hash::Expiring(expiring) => expiring.stored() - expiring.due(at_ms),
             Hash::Table(table) => {
-                let expired = table.due.iter().take_while(|(expiry, _)| *expiry <= at_ms);
+                let expired = table.due.keys().take_while(|(expiry, _)| *expiry <= at_ms);
                 table.fields.len() - expired.inspect(|_| tally::charge(1)).count()
             }
         }
@@ -268,7 +269,7 @@ impl Hash {
     pub(crate) fn expired(&self, at_ms: u64) -> Box<dyn Iterator<Item = Text<'_>> + '_> {
         match self {
             Hash::Table(table) => {
-                let due = table.due.iter().take_while(move |(expiry, _)| *expiry <= at_ms);
+                let due = table.due.keys().take_while(move |(expiry, _)| *expiry <= at_ms);
                 Box::new(due.map(|(_, name)| Text::Borrowed(name)))
             }
             _ => Box::new(self.all().filter(move |field| !field.is_visible(at_ms)).map(|field| field.name)),
@@ -381,7 +382,8 @@ impl Hash {
 
     fn become_table(&mut self, settings: &EngineSettings) {
         if !matches!(self, Hash::Table(_)) {
-            let mut table = Fields { fields: Dictionary::new(settings.table_seed()), due: BTreeSet::new() };
+            let mut table =
+                Fields { fields: Dictionary::new(settings.table_seed()), due: SharedMap::default() };
             for field in self.all() {
                 let expiry = field.expiry.map_or(FieldExpiry::Clear, FieldExpiry::At);
                 table.set(&field.name, &field.value, expiry);
@@ -445,20 +447,25 @@ impl Fields {
                 self.due.remove(&(at_ms, name.into()));
             }
             if let Some(at_ms) = new {
-                self.due.insert((at_ms, name.into()));
+                self.due.insert((at_ms, name.into()), ());
             }
         }
         self.fields.set(name, value, new)
+    }
+
+    /// The expiry and the name of the field that has expired first, if any has.
+    fn first_due(&self, now_ms: u64) -> Option<(u64, Box<[u8]>)> {
+        self.due.keys().next().filter(|(at_ms, _)| *at_ms <= now_ms).cloned()
     }
 
     /// Removes up to `count_max` expired fields, and returns how many it removed.
     fn reclaim(&mut self, now_ms: u64, count_max: usize) -> usize {
         let mut taken = 0;
         while taken < count_max
-            && let Some((_, name)) = self.due.first().filter(|(at_ms, _)| *at_ms <= now_ms)
+            && let Some(first) = self.first_due(now_ms)
         {
-            self.fields.remove(name);
-            self.due.pop_first();
+            self.fields.remove(&first.1);
+            self.due.remove(&first);
             taken += 1;
         }
         taken

@@ -105,7 +105,7 @@ impl Tally {
     fn of(name: &[u8], group: &ConsumerGroup) -> Tally {
         Tally {
             bytes: size_of::<ConsumerGroup>() + name.len() + group.heap_size(),
-            released: group.released().len(),
+            released: group.released_count(),
         }
     }
 

@@ -91,7 +91,7 @@ fn full(stream: &Stream, count: usize, reply: &mut ReplyWriter<'_>) {
         progress(stream, group, reply);
         name(reply, "pel-count").integer(group.pending_count() as i64);
         if !reply.is_legacy() {
-            name(reply, "nacked-count").integer(group.released().len() as i64);
+            name(reply, "nacked-count").integer(group.released_count() as i64);
         }
         reply_counted(name(reply, "pending"), |reply| {
             let pending = group.pending_from(StreamId::MIN).take(count);

@@ -87,7 +87,7 @@ impl Stream {
 
 fn encode_group(out: &mut Vec<u8>, group: &ConsumerGroup) {
     put_id(out, group.last_id);
-    let has_released = group.released().len() > 0;
+    let has_released = group.released_count() > 0;
     out.push(u8::from(group.entries_read.is_some()) * HAS_READ + u8::from(has_released) * HAS_RELEASED);
     put_varint(out, group.entries_read.unwrap_or(0));
     put_varint(out, group.consumers().len() as u64);
@@ -105,7 +105,7 @@ fn encode_group(out: &mut Vec<u8>, group: &ConsumerGroup) {
         }
     }
     if has_released {
-        put_varint(out, group.released().len() as u64);
+        put_varint(out, group.released_count() as u64);
         for entry in group.released() {
             put_id(out, entry);
             put_varint(out, group.pending(entry).map_or(0, |pending| pending.deliveries));

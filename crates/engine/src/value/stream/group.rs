@@ -6,7 +6,7 @@ use std::{
 };
 
 use super::{StreamId, price_of_name};
-use crate::budget::tally;
+use crate::{budget::tally, value::shared_map::SharedMap};
 
 /// This and the following constants estimate the bytes per item of a B-tree at its average node fill.
 const PENDING_BYTES: usize = 72;
@@ -24,12 +24,12 @@ pub(crate) struct ConsumerGroup {
     pub(crate) last_id: StreamId,
     /// The number of entries ever added up to `last_id`, or `None` if it is unknown.
     pub(crate) entries_read: Option<u64>,
-    pending: BTreeMap<StreamId, Pending>,
+    pending: SharedMap<StreamId, Pending>,
     /// The pending entries in the order in which they are claimed, except some that were deleted from the stream. It is
     /// built on first use.
-    claim_order: Option<BTreeSet<ClaimRank>>,
+    claim_order: Option<SharedMap<ClaimRank>>,
     /// The pending entries that have no consumer, in the order in which they were released.
-    released: BTreeMap<u64, StreamId>,
+    released: SharedMap<u64, StreamId>,
     names: BTreeMap<Box<[u8]>, ConsumerId>,
     /// Indexed by consumer id. Vacant slots are reused.
     consumers: Vec<Option<Consumer>>,
@@ -54,7 +54,7 @@ pub(crate) struct Consumer {
     pub(crate) seen_ms: u64,
     /// The last time that the consumer received entries.
     pub(crate) active_ms: Option<u64>,
-    pending: BTreeSet<StreamId>,
+    pending: SharedMap<StreamId>,
 }
 
 /// An entry that was delivered and not acknowledged.
@@ -113,7 +113,7 @@ impl Consumer {
 
     /// The ids of the consumer's pending entries, from `start` onwards.
     pub(crate) fn pending_from(&self, start: StreamId) -> impl Iterator<Item = StreamId> {
-        self.pending.range(start..).inspect(|_| tally::charge(2)).copied()
+        self.pending.iter_from(Bound::Included(start)).inspect(|_| tally::charge(2)).map(|(id, ())| *id)
     }
 }
 
@@ -162,7 +162,7 @@ impl ConsumerGroup {
             return (id, false);
         }
         let consumer =
-            Consumer { name: name.into(), seen_ms: now_ms, active_ms: None, pending: BTreeSet::new() };
+            Consumer { name: name.into(), seen_ms: now_ms, active_ms: None, pending: SharedMap::default() };
         tally::charge(20 + price_of_name(name));
         tally::allocate(ConsumerGroup::bytes_of_consumer(name));
         let id = ConsumerId(self.vacant.pop_first().unwrap_or_else(|| {
@@ -181,7 +181,7 @@ impl ConsumerGroup {
         let consumer = self.consumers[id.0 as usize].take()?;
         self.name_bytes -= 2 * name.len();
         tally::charge(price_of_name(name) + ConsumerGroup::DELIVERY * consumer.pending.len());
-        for entry in &consumer.pending {
+        for entry in consumer.pending.keys() {
             let before = self.pending.remove(entry);
             self.note_time(*entry, before, None);
         }
@@ -202,13 +202,16 @@ impl ConsumerGroup {
         &self,
         start: StreamId,
     ) -> impl DoubleEndedIterator<Item = (StreamId, &Pending)> {
-        self.pending.range(start..).inspect(|_| tally::charge(1)).map(|(id, pending)| (*id, pending))
+        self.pending
+            .iter_from(Bound::Included(start))
+            .inspect(|_| tally::charge(1))
+            .map(|(id, pending)| (*id, pending))
     }
 
     /// The first pending entry within the lower bound `after`.
     pub(crate) fn pending_after(&self, after: Bound<StreamId>) -> Option<(StreamId, Pending)> {
         tally::charge(SEARCH);
-        let (id, pending) = self.pending.range((after, Bound::Unbounded)).next()?;
+        let (id, pending) = self.pending.iter_from(after).next()?;
         Some((*id, *pending))
     }
 
@@ -235,20 +238,25 @@ impl ConsumerGroup {
             self.disown(id, before.owner);
         }
         match pending.owner {
-            Owner::Consumer(consumer) => _ = self.consumer_mut(consumer).pending.insert(id),
+            Owner::Consumer(consumer) => _ = self.consumer_mut(consumer).pending.insert(id, ()),
             Owner::Released(place) => _ = self.released.insert(place, id),
         }
     }
 
     /// Makes an entry pending without a consumer, after the entries that were released earlier.
     pub(crate) fn release(&mut self, id: StreamId, deliveries: u64) {
-        let place = self.released.last_key_value().map_or(0, |(last, _)| last + 1);
+        let place = self.released.iter().next_back().map_or(0, |(last, _)| last + 1);
         self.deliver(id, Pending { delivered_ms: 0, deliveries, owner: Owner::Released(place) });
     }
 
     /// The pending entries without a consumer, earliest released first.
-    pub(crate) fn released(&self) -> impl ExactSizeIterator<Item = StreamId> {
-        self.released.values().inspect(|_| tally::charge(1)).copied()
+    pub(crate) fn released(&self) -> impl Iterator<Item = StreamId> {
+        self.released.iter().inspect(|_| tally::charge(1)).map(|(_, id)| *id)
+    }
+
+    /// The number of pending entries without a consumer.
+    pub(crate) fn released_count(&self) -> usize {
+        self.released.len()
     }
 
     fn disown(&mut self, id: StreamId, owner: Owner) {
@@ -288,7 +296,10 @@ impl ConsumerGroup {
 
     /// The entries of the claim order: first the released ones, then the others from the oldest delivery to the newest.
     pub(super) fn in_claim_order(&self) -> impl Iterator<Item = (StreamId, Pending)> {
-        self.claim_order.iter().flatten().filter_map(|(.., id)| Some((*id, *self.pending.get(id)?)))
+        self.claim_order
+            .iter()
+            .flat_map(SharedMap::keys)
+            .filter_map(|(.., id)| Some((*id, *self.pending.get(id)?)))
     }
 
     /// Takes entries out of the claim order. They stay pending.
@@ -299,7 +310,9 @@ impl ConsumerGroup {
     /// Puts the pending entries from `first` on back into the claim order.
     pub(super) fn restore_claim_order(&mut self, first: StreamId) {
         let Some(order) = &mut self.claim_order else { return };
-        order.extend(self.pending.range(first..).map(|(id, pending)| pending.claim_rank(*id)));
+        order.extend(
+            self.pending.iter_from(Bound::Included(first)).map(|(id, pending)| pending.claim_rank(*id)),
+        );
     }
 
     fn note_time(&mut self, id: StreamId, before: Option<Pending>, after: Option<Pending>) {
@@ -313,7 +326,7 @@ impl ConsumerGroup {
     /// Whether the group still needs an entry: it was not delivered yet, or not acknowledged.
     pub(super) fn needs(&self, id: StreamId) -> bool {
         tally::charge(SEARCH / 2);
-        id > self.last_id || self.pending.contains_key(&id)
+        id > self.last_id || self.pending.get(&id).is_some()
     }
 
     /// Estimated bytes on the heap.
