@@ -1,5 +1,7 @@
 //! Describes a script or a transaction that a limit of the server has stopped, for its error, the log and the doctor.
 
+use crate::ReplyError;
+
 /// The most bytes of a function's name that a [`Stop`] keeps.
 const NAME_BYTES_MAX: usize = 100;
 
@@ -14,7 +16,7 @@ pub enum Limit {
     LuaMemory,
     /// The added data, in relation to the database's memory limit.
     Quota,
-    /// The number of values that a library function of Lua takes. No setting changes it.
+    /// The number of values that a library function of Lua takes, or the depth of its pattern. No setting changes it.
     Values,
 }
 
@@ -26,6 +28,17 @@ impl Limit {
         Limit::ALL.into_iter().find(|limit| *limit as u64 == number)
     }
 
+    /// The limit that a shard's error names, if any. Added data is bounded by the memory limit of a database that `has_quota`.
+    pub fn of_error(error: &ReplyError, has_quota: bool) -> Option<Limit> {
+        let text = str::from_utf8(error.line()).ok()?;
+        let limits = [
+            ("(command-max-work)", Limit::Work),
+            ("(command-max-memory)", Limit::Memory),
+            ("far beyond 'maxmemory'", if has_quota { Limit::Quota } else { Limit::Memory }),
+        ];
+        limits.into_iter().find_map(|(words, limit)| text.contains(words).then_some(limit))
+    }
+
     /// What the limit bounds, as in "its limit of work".
     pub fn subject(self) -> &'static str {
         match self {
@@ -33,7 +46,7 @@ impl Limit {
             Limit::Memory => "reply and temporary memory",
             Limit::LuaMemory => "Lua memory",
             Limit::Quota => "added data",
-            Limit::Values => "values in a call",
+            Limit::Values => "arguments of a Lua function",
         }
     }
 
@@ -55,7 +68,7 @@ impl Limit {
                     "raise it with `meridian db alter {database} --total-memory SIZE`, or with `--memory SIZE`"
                 )
             }
-            Limit::Values => "pass fewer values to a function of Lua".to_owned(),
+            Limit::Values => "pass fewer values or a simpler pattern".to_owned(),
         }
     }
 }
@@ -112,6 +125,19 @@ impl Stop {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_errors_of_budgets_name_their_limits() {
+        for (error, limit) in [
+            (ReplyError::too_much_work(1), Some(Limit::Work)),
+            (ReplyError::transaction_too_large(1), Some(Limit::Work)),
+            (ReplyError::too_much_memory(1), Some(Limit::Memory)),
+            (ReplyError::too_much_growth(1), Some(Limit::Quota)),
+            (ReplyError::OUT_OF_MEMORY, None),
+        ] {
+            assert_eq!(Limit::of_error(&error, true), limit, "{error:?}");
+        }
+    }
 
     #[test]
     fn a_stop_reads_back_and_names_the_command_that_raises_its_limit() {

@@ -11,6 +11,7 @@ mod pipeline;
 mod pop;
 mod program;
 mod resolver;
+mod stops;
 mod streams;
 mod turns;
 mod waiting;
@@ -174,7 +175,9 @@ impl Router {
                 Err(Setback::Error(error)) if is_exec && error == ReplyError::OUT_OF_MEMORY => {
                     break Err(ReplyError::EXEC_OUT_OF_MEMORY);
                 }
-                Err(Setback::Failed(error) | Setback::Error(error)) => break Err(error),
+                Err(Setback::Failed(error) | Setback::Error(error)) => {
+                    break stops::report(&inner, error, coordinator.has_memory_quota());
+                }
             }
         };
         self.end_watches(database, &conditions);

@@ -6,6 +6,7 @@
 
 use std::borrow::Cow;
 
+use meridian_command::Limit;
 use mlua::{Function, Lua, MultiValue, Table, Value};
 
 use crate::{budget::Budget, raise::positioned, sandbox::outside, work};
@@ -292,6 +293,7 @@ impl<'t> Matching<'t> {
     fn matches(&mut self, at: usize, item: usize) -> CaptureEnd {
         self.nested += 1;
         if self.nested > NESTED_MAX {
+            work::exceed(Limit::Values);
             return Err(Refusal::Pattern("pattern too complex"));
         }
         let end = self.matches_here(at, item);

@@ -43,6 +43,9 @@ impl ReplyError {
     /// Wraps the error in Redis's `EXECABORT` message, as the reply to EXEC.
     #[must_use]
     pub fn aborting_transaction(&self) -> ReplyError {
+        if self.code() == "EXECABORT" {
+            return self.clone();
+        }
         let text = self.line().strip_prefix(b"ERR ").unwrap_or(self.line());
         ReplyError::from_bytes([b"EXECABORT Transaction discarded because of: ", text].concat())
     }

@@ -14,7 +14,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use meridian_command::{EngineCommand, Flags, wire::Record as Call};
+use meridian_command::{
+    EngineCommand, Flags,
+    wire::{Record as Call, without_key},
+};
 
 use super::cost::is_light;
 use crate::{
@@ -62,10 +65,10 @@ pub(crate) fn passes(call: &Call<'_>) -> bool {
 }
 
 /// Whether a command still runs while its database rests: it is cheap, or ends a transaction or a wait that has begun.
+/// No transaction begins, because cheap commands may add up to the work of a script.
 pub(crate) fn passes_rest(call: &Call<'_>) -> bool {
-    use EngineCommand as C;
-    match call.head.command {
-        C::ExecuteAll | C::ExecuteOnce | C::TxPrepare => call.inner().all(|one| is_light(one.head.command)),
+    match without_key(call.clone()).head.command {
+        EngineCommand::ExecuteAll | EngineCommand::TxPrepare => false,
         command => is_light(command) || command.spec().is_internal(),
     }
 }

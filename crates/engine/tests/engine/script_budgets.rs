@@ -86,12 +86,39 @@ fn a_stopped_script_leaves_its_idempotency_key_unused() {
 }
 
 #[test]
-fn a_resting_database_runs_its_cheap_writes_but_no_script() {
+fn a_transaction_that_only_reads_is_stopped_like_any_other() {
+    let mut engine = Engine::new(7);
+    set_work_limit(&mut engine, 100_000);
+    let records =
+        [call(&words("GET a")), call(&[b"EVAL_RO", b"0-16383", b"while true do end", b"0"])].concat();
+    let transaction = wire::record(EngineCommand::ExecuteAll, &[b"", &records]);
+    let reply = reply_in(Format::NEWEST, &mut engine, &transaction);
+    assert!(reply.contains("-EXECABORT") && reply.contains("limit of 100000 "), "{reply}");
+}
+
+#[test]
+fn a_long_repetition_ends_at_the_limit_and_a_pattern_that_is_too_complex_undoes_its_script() {
+    let mut engine = Engine::new(7);
+    set_work_limit(&mut engine, 1_000_000);
+    // The whole string would exceed the memory of Lua.
+    for (last, error) in [
+        ("string.rep('x', 2^31 - 1)", "limit of 1000000 "),
+        ("string.match(('a'):rep(300), ('a?'):rep(300))", "pattern too complex"),
+    ] {
+        let reply =
+            reply_in(Format::NEWEST, &mut engine, &eval(&format!("redis.call('SET', 'k', 1) {last}")));
+        assert!(reply.contains(error), "{reply}");
+        assert_eq!(reply_in(Format::NEWEST, &mut engine, &call(&words("EXISTS k"))), ":0\r\n");
+    }
+}
+
+#[test]
+fn a_resting_database_runs_its_cheap_writes_but_no_script_or_transaction() {
     let mut engine = Engine::new(7);
     let transaction = |record: Vec<u8>| wire::record(EngineCommand::ExecuteAll, &[b"", &record]).to_vec();
     let records = [
         (call(&words("SET a 1")), false),
-        (transaction(call(&words("INCR a"))), false),
+        (transaction(call(&words("INCR a"))), true),
         (eval("return 1"), true),
         (transaction(eval("return 1")), true),
         (call(&words("SORT list STORE sorted")), true),
@@ -119,11 +146,15 @@ fn a_resting_database_runs_its_cheap_writes_but_no_script() {
 fn the_trial_of_a_small_write_costs_little_however_large_its_value_is() {
     let mut engine = Engine::new(7);
     let job = "j".repeat(600);
+    let deliver = "'XADD', 'k', i .. '-1', 'f', 1) redis.pcall('XGROUP', 'CREATE', 'k', 'g', 0) \
+                   redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'STREAMS', 'k', '>'";
     for (fill, write) in [
         (format!("'RPUSH', 'k', '{job}' .. i"), "LPOP k"),
         (format!("'ZADD', 'k', i, '{job}' .. i"), "ZPOPMIN k"),
         (format!("'HSET', 'k', i, '{job}'"), "HINCRBY k n 1"),
         (format!("'XADD', 'k', '*', 'f', '{job}'"), "XADD k * f v"),
+        ("'HSETEX', 'k', 'EX', 100, 'FIELDS', 1, i, 1".to_owned(), "HINCRBY k 7 1"),
+        (deliver.to_owned(), "XACK k g 7-1"),
         (format!("'APPEND', 'k', '{job}'"), "SETBIT k 7 0"),
         (format!("'APPEND', 'k', '{job}'"), "EXPIRE k 100"),
     ] {

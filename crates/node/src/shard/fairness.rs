@@ -141,7 +141,7 @@ impl Fairness {
             penalties.retain(|_, until| *until + PROBATION + took > now);
             penalties
                 .entry(database)
-                .and_modify(|until| *until = now.max(*until) + took * PENALTY_FACTOR)
+                .and_modify(|until| *until = (now.max(*until) + took * PENALTY_FACTOR).min(now + PROBATION))
                 .or_insert(now);
         }
     }

@@ -268,7 +268,7 @@ impl<'a> Coordinator<'a> {
         Ok(votes.into_iter().map(|(_, vote)| vote.replies).collect())
     }
 
-    fn has_memory_quota(&self) -> bool {
+    pub(super) fn has_memory_quota(&self) -> bool {
         self.router
             .map()
             .databases

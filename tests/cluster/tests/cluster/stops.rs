@@ -67,7 +67,9 @@ fn a_stop_has_no_effect_and_names_its_remedy(cluster: &Cluster, name: &str, flag
     let error =
         error_of(&mut client, &[[vec!["EVAL", script, "2", delayed, "{b}set"], draw.clone()].concat()])?;
     ensure!(error.contains("`CONFIG SET command-max-memory BYTES`"), "{error}");
-    for last in [migrate.clone(), draw] {
+    // Over shards, the last one is refused by a prepare, before it runs.
+    let pairs: Vec<&str> = ["ZADD", queue].into_iter().chain(["0", "x"].repeat(100_000)).collect();
+    for last in [migrate.clone(), draw, pairs] {
         let commands = [
             vec!["MULTI"],
             vec!["PUBLISH", "moved", "0"],

@@ -15,14 +15,19 @@ use crate::{
 };
 
 /// `EXECUTE-ALL conditions records`: executes the records in order if every [`WatchCondition`] holds. The watches end in
-/// either case, unless the transaction waits for a lock. From format 7 on, a limit aborts a transaction that writes.
+/// either case, unless the transaction waits for a lock. From format 7 on, a limit aborts the transaction.
 pub(crate) fn execute_all(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let meter = writer.meter();
-    meter.with_script_budget(|| execute_if_unchanged(writer, args, reply)).map_err(|error| {
-        let Some((limit, _)) = meter.refusal() else { return error };
-        writer.tell(ScriptReport::of_stop(Some(Stop::new(limit, ""))));
-        if error.code() == "EXECABORT" { error } else { error.aborting_transaction() }
-    })
+    let outcome = meter.with_script_budget(|| execute_if_unchanged(writer, args, reply));
+    outcome.map_err(|error| abort_if_refused(meter, error, |report| writer.tell(report)))
+}
+
+/// Turns the error of a transaction that has run into a limit into `EXECABORT`, and reports the stop through `tell`.
+#[cold]
+fn abort_if_refused(meter: &Meter, error: ReplyError, tell: impl FnOnce(ScriptReport)) -> ReplyError {
+    let Some((limit, _)) = meter.refusal() else { return error };
+    tell(ScriptReport::of_stop(Some(Stop::new(limit, ""))));
+    error.aborting_transaction()
 }
 
 fn execute_if_unchanged(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
@@ -67,7 +72,9 @@ fn execute_each(
     for (count, record) in (1..).zip(Records::new(records).flatten()) {
         one.clear();
         nested(writer, &record, &mut one);
-        if let Some(reason) = writer.trial_stop() {
+        // A transaction that only reads has no trial.
+        let refusal = || writer.meter().refusal().filter(|_| !writer.is_scratch());
+        if let Some(reason) = writer.trial_stop().or_else(|| Some(refusal()?.1)) {
             return Err(reason);
         }
         reply.raw(&one);
@@ -113,7 +120,9 @@ pub(crate) fn read_all(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWri
     if !args[0].is_empty() {
         return Err(ReplyError::INTERNAL_MALFORMED);
     }
-    reader.meter().with_script_budget(|| read_each(reader, &args[1], reply))
+    let meter = reader.meter();
+    let outcome = meter.with_script_budget(|| read_each(reader, &args[1], reply));
+    outcome.map_err(|error| abort_if_refused(meter, error, |report| reader.tell(report)))
 }
 
 fn read_each(reader: &Reader<'_>, records: &[u8], reply: &mut ReplyWriter<'_>) -> Outcome {
@@ -126,6 +135,10 @@ fn read_each(reader: &Reader<'_>, records: &[u8], reply: &mut ReplyWriter<'_>) -
         one.clear();
         if !answer_read(&mut inner, &record, true, &mut one) {
             return Err(ReplyError::INTERNAL_MALFORMED);
+        }
+        if let Some((_, error)) = reader.meter().refusal() {
+            reader.absorb(&inner);
+            return Err(error);
         }
         reply.raw(&one[4..]);
     }
