@@ -192,7 +192,10 @@ impl Connection {
         unwatch(self.session.take_watched(), &self.db);
         let had_positions = self.session.reads().seen().is_some();
         self.session.enter(&to.clients, login);
-        if had_positions || to.read_level() != ReadLevel::Linearizable {
+        if had_positions {
+            // The client may return to a database that it has written, as after `RESET`.
+            self.session.reads_mut().begin().lock().note_all_replies(&to, &to.process.router.table());
+        } else if to.read_level() != ReadLevel::Linearizable {
             self.session.reads_mut().begin();
         }
         if self.db.is_first() {

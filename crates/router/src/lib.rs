@@ -15,6 +15,7 @@ mod changes;
 mod deadline;
 mod export;
 mod follower_read;
+pub mod late_stops;
 mod leader_search;
 pub mod limits;
 mod link;

@@ -649,6 +649,7 @@ impl Link {
                 }
                 if state.items[index].waiter.as_ref().is_none_or(|waiter| !waiter.target.is_wanted()) {
                     state.waiting.came_too_late(&replies);
+                    self.finder.came_too_late(state.items[index].database, &replies);
                 }
                 if state.items[index].logged {
                     state.session_seen = Moment::now();

@@ -28,6 +28,7 @@ use crate::{
     auth_lease::AuthLease,
     deadline::FreezeDetector,
     follower_read::Distances,
+    late_stops::LateStops,
     leader_search::{find_leader, follow_replica, verify, watch_stalled},
     link::{LeaderReport, LinkTarget, TrackedDatabases},
     local::{BatchOutcome, LocalNode, Replicas, TouchedKeys},
@@ -94,6 +95,8 @@ pub struct Router {
     pub(crate) pauses: Pauses,
     pub(crate) groups: TransactionGroups,
     pub(crate) transaction_counts: TransactionCounts,
+    /// The stops of scripts that no reply has reported.
+    pub late_stops: LateStops,
 }
 
 /// The services that a link needs from the router, chiefly the search for its shard's leader.
@@ -112,6 +115,9 @@ pub(crate) trait LeaderFinder: Send + Sync {
 
     /// Meters the commands and replies of a database that were exchanged with another node.
     fn exchanged(&self, _node: NodeId, _database: DatabaseId, _bytes: usize) {}
+
+    /// Gets the length-prefixed replies that no client waits for any more.
+    fn came_too_late(&self, _database: DatabaseId, _replies: &[u8]) {}
 
     /// Counts that a command has met a lock.
     fn waits_for_lock(&self, _database: DatabaseId) {}
@@ -161,6 +167,12 @@ impl LeaderFinder for RouterFinder {
     fn exchanged(&self, node: NodeId, database: DatabaseId, bytes: usize) {
         if let Some(router) = self.0.upgrade() {
             router.meter_exchange(node, database, bytes);
+        }
+    }
+
+    fn came_too_late(&self, database: DatabaseId, replies: &[u8]) {
+        if let Some(router) = self.0.upgrade() {
+            router.late_stops.note(database, replies);
         }
     }
 
@@ -239,6 +251,7 @@ impl Router {
             pauses: Pauses::default(),
             groups: TransactionGroups::default(),
             transaction_counts: TransactionCounts::default(),
+            late_stops: LateStops::default(),
         });
         router.rebuild();
         tokio::spawn(follow_map(Arc::downgrade(&router), router.map.clone()));

@@ -68,7 +68,11 @@ impl ActivitySampler {
         let mut slow = Vec::new();
         let mut earlier = std::mem::take(&mut self.databases);
         let mut coordinated = process.router.transaction_counts().take_recent();
+        let late_stops = process.router.late_stops.take();
         for db in process.databases.all() {
+            for (_, stop) in late_stops.iter().filter(|(database, _)| *database == db.id) {
+                db.diagnostics.note_stop(stop, &db.name);
+            }
             let SampledCounters { totals: before, next_slow } = earlier.remove(&db.id).unwrap_or_default();
             let totals = totals(&db, &before);
             let client_ms = db.clients.count() as u64 * span_ms;
