@@ -5,7 +5,11 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 use meridian_testkit::{CallError, Client, Cluster, HttpClient, Setup, Value, until};
 
-use crate::{WITHIN, waiting::leader_of_data};
+use crate::{
+    WITHIN,
+    databases::{Application, db},
+    waiting::leader_of_data,
+};
 
 /// What `CLIENT CONSISTENCY GET` says: the level, the age of what was read last in milliseconds, and the token.
 fn shown(client: &mut Client) -> Result<(String, i64, String)> {
@@ -98,6 +102,23 @@ fn over_http(cluster: &Cluster, client: &mut Client) -> Result<()> {
     let wrong = connect(0)?.post("/", &[("meridian-consistency", "strong")], r#"["GET","k"]"#)?;
     ensure!(wrong.status == 400 && wrong.body.contains("bounded=500ms"), "{wrong:?}");
     Ok(())
+}
+
+#[test]
+fn a_session_continues_when_its_connection_logs_in_again_after_a_reset() {
+    Setup::new(3).shards(1).run(|cluster| {
+        db(cluster, &["create", "shop", "--reads", "session"])?;
+        let shop = Application::new(cluster, "shop")?;
+        for node in 0..3 {
+            let mut client = shop.client(cluster, node)?;
+            for round in (0..30).map(|round| format!("{node}-{round}")) {
+                client.call(&["SET", "k", &round])?;
+                client.pipeline(&[vec!["RESET"], vec!["AUTH", &shop.name, &shop.password]])?;
+                ensure!(get(&mut client, "k")?.as_ref() == Some(&round), "the write {round} is missing");
+            }
+        }
+        Ok(())
+    });
 }
 
 #[test]

@@ -129,9 +129,7 @@ fn a_stop_is_reported_although_its_client_has_timed_out() {
     Setup::new(1).setting("command_timeout = \"1s\"").run(|cluster| {
         let endless = vec!["EVAL", "redis.call('set', KEYS[1], 1) while true do end", "1", "a"];
         error_of(&mut cluster.client(0)?, &[endless])?;
-        until(WITHIN, "the finding", || {
-            finds(cluster, "script_stopped", "database default", || Ok(())).is_ok()
-        })
+        finds(cluster, "script_stopped", "database default", || Ok(())).map(drop)
     });
 }
 

@@ -404,28 +404,33 @@ fn an_older_program_copies_no_database_whose_access_rules_it_would_lose() -> Res
     {
         ask(&dev, line)?;
     }
-    for (name, code) in [("listed", 1), ("brief", 1), ("default", 0)] {
-        let line = format!("backup create {} --db {name}", folder.path().join(name).display());
-        let output = Command::new(release.binary())
-            .args(words(&line))
-            .args(["--address", dev.node_address()?])
-            .output()?;
-        let said = refused(&output, code)?;
-        ensure!(said.contains("version of meridian") == (code == 1), "{name}: {said}");
-    }
+    copies_only_the_default_database(&release, &dev, &["listed", "brief"])?;
     ask(&dev, &format!("backup create {}", folder.path().join("all").display())).map(drop)
 }
 
 #[test]
 fn the_release_of_format_5_copies_no_database_whose_indexes_or_settings_it_would_lose() -> Result<()> {
     let Some(release) = Release::find("eb39ebb")? else { return Ok(()) };
-    let folder = tempfile::tempdir()?;
     let dev = Dev::start(&["--nodes", "1"])?;
     for line in ["indexed", "bounded --total-memory 1mb", "cache --durability memory"] {
         ask(&dev, &format!("db create {line}"))?;
     }
     connect(&dev, &credentials(&dev, "indexed")?)?.call(&words("FT.CREATE index SCHEMA color TAG"))?;
-    for (name, code) in [("indexed", 1), ("bounded", 1), ("cache", 1), ("default", 0)] {
+    copies_only_the_default_database(&release, &dev, &["indexed", "bounded", "cache"])
+}
+
+#[test]
+fn the_release_of_format_6_copies_no_database_whose_limit_of_work_it_would_lose() -> Result<()> {
+    let Some(release) = Release::find("1eab70b")? else { return Ok(()) };
+    let dev = Dev::start(&["--nodes", "1"])?;
+    ask(&dev, "db create restricted --max-work 50000000")?;
+    copies_only_the_default_database(&release, &dev, &["restricted"])
+}
+
+/// Checks that the backup by a release is refused for each of these databases.
+fn copies_only_the_default_database(release: &Release, dev: &Dev, others: &[&str]) -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    for (name, code) in others.iter().map(|name| (*name, 1)).chain([("default", 0)]) {
         let line = format!("backup create {} --db {name}", folder.path().join(name).display());
         let output = Command::new(release.binary())
             .args(words(&line))
