@@ -280,7 +280,7 @@ mod tests {
     use meridian_topology::ShardId;
 
     use super::*;
-    use crate::shard::{ShardState, evictions::throttle};
+    use crate::shard::{ShardState, evictions::hold_back};
 
     #[derive(Debug)]
     struct Nobody;
@@ -326,7 +326,7 @@ mod tests {
         mut batches: Vec<Batch>,
     ) -> (Bytes, Vec<ScriptRead>) {
         let mut builder = Builder::new(Header { time_ms: 1, seed });
-        let reads = take_out(&mut batches, throttle(&mut builder, throttled));
+        let reads = take_out(&mut batches, hold_back(&mut builder, EngineCommand::Throttle, throttled));
         for batch in batches {
             let Batch { session, first_sequence, watermark, count, lane, .. } = batch;
             let head =
