@@ -66,7 +66,7 @@ fn a_stop_has_no_effect_and_names_its_remedy(cluster: &Cluster, name: &str, flag
     let script = "redis.call('del', KEYS[1]) redis.call('spop', KEYS[2]) redis.pcall(unpack(ARGV)) return 1";
     let error =
         error_of(&mut client, &[[vec!["EVAL", script, "2", delayed, "{b}set"], draw.clone()].concat()])?;
-    ensure!(error.contains("`CONFIG SET command-max-memory BYTES`"), "{error}");
+    ensure!(error.contains(&remedy), "{error}");
     // Over shards, the last one is refused by a prepare, before it runs.
     let pairs: Vec<&str> = ["ZADD", queue].into_iter().chain(["0", "x"].repeat(100_000)).collect();
     for last in [migrate.clone(), draw, pairs] {
