@@ -104,7 +104,7 @@ test("lowering the durability names the risk and needs the database's name", asy
   await button(page, "Alter").click();
   const dialog = page.getByRole("dialog");
   await field(dialog, "Durability").selectOption("memory");
-  await sees(dialog, "may be lost if a majority");
+  await sees(dialog, "may be lost if most voters");
   assert.ok(await button(page, "Save").isDisabled());
   await confirm(page, "Save", "cache");
   await sees(page, "Memory. The writes of the last 100 ms");
