@@ -297,7 +297,8 @@ impl Client {
         let Value::Error(text) = reply else { return Ok(reply) };
         // A workload exceeds the budget on purpose, and judges the refusal itself.
         if call[0] == "BITOP" && text.contains("command-max-work")
-            || text.contains("was stopped at its limit of reply")
+            || call.get(1).is_some_and(|script| script == workload::budgets::IS_STOPPED)
+                && text.contains("was stopped at its limit")
         {
             return Ok(Value::Error(text));
         }

@@ -16,8 +16,8 @@ const STRING_BYTES: &str = "100000";
 const STORES_ITS_WORK: &str =
     "for _ in ('ab '):rep(400):gfind('[ab]+') do end return redis.call('SADD', KEYS[1], os.clock())";
 
-/// Writes two keys, and then exceeds the limit of replies in a call whose error it catches.
-const IS_STOPPED: &str = "redis.call('APPEND', KEYS[1], 'y') redis.call('SADD', KEYS[2], 1) \
+/// Writes two keys, and then exceeds its budget in a call whose error it catches.
+pub(crate) const IS_STOPPED: &str = "redis.call('APPEND', KEYS[1], 'y') redis.call('SADD', KEYS[2], 1) \
     redis.pcall('SRANDMEMBER', KEYS[2], '-4611686018427387903') return 1";
 
 async fn once(client: &mut Client, command: Call) -> Option<Value> {
