@@ -50,7 +50,6 @@ pub async fn compare(seed: &NodeClient, request: &CheckRequest) -> Result<Compar
                 Ok(response) => return Ok(Ok(response.into_inner())),
                 Err(status) => match status.code() {
                     Code::Unauthenticated => return Err(AdminError::from_node(&leader.address, &status)),
-                    Code::Unimplemented => return Ok(Err("its leader runs an earlier version".to_owned())),
                     Code::FailedPrecondition => return Ok(Err(status.message().to_owned())),
                     _ => status.message().clone_into(&mut reason),
                 },

@@ -90,7 +90,7 @@ pub async fn wait<E>(
             Ok(leader_view) => leader_view,
             Err(error) => return Ok(Convergence::Unavailable(poller.explain(&error, reviewer).await)),
         };
-        // A leader that is new, or of an earlier version, sends no review.
+        // A new leader sends no review.
         let review =
             leader_view.review.clone().unwrap_or_else(|| reviewer(&leader_view.map, &leader_view.present()));
         let (scope, is_done) = check(&leader_view.map, &review)?;

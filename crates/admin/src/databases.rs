@@ -11,7 +11,7 @@ use meridian_proto::{
 };
 use meridian_rt::{Retry, random};
 use meridian_topology::{
-    ClusterMap, Database, DatabaseChange, DatabasePage, Feature, Format, ListedDatabase, ShardId, UserChange,
+    ClusterMap, Database, DatabaseChange, DatabasePage, ListedDatabase, ShardId, TooOld, UserChange,
 };
 use tokio::sync::watch;
 
@@ -24,25 +24,6 @@ use crate::{
 
 /// How long a client with seeds waits for all processes to confirm a change.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The error for a change that needs format 5, in a cluster with an older format.
-const NEEDS_ACCESS_FORMAT: &str = "labels, expiries, allow-lists, endpoints, backup schedules, recovery objectives, projects, budgets, prices and tokens of administrators need all nodes to run this version: `meridian status` names the others";
-
-/// The error for a change of a database's mode, in a cluster with an older format.
-const NEEDS_MODES_FORMAT: &str = "a database can be closed, opened and migrated only when all nodes run this version: `meridian status` names the others";
-
-/// The error for a job, in a cluster with an older format.
-const NEEDS_JOBS_FORMAT: &str = "jobs need all nodes to run this version: `meridian status` names the others";
-
-/// The error for a token that ends with its creator, in a cluster with an older format.
-const NEEDS_AUTHORS_FORMAT: &str = "a token can end with its creator only when all nodes run this version: `meridian status` names the others";
-
-/// The error for a change of format 6, in a cluster with an older format.
-pub(crate) const NEEDS_FORMAT_6: &str = "events, mutes, the cluster's name, scaling, the durability, the cross-shard mode and total memory limits need all nodes to run this version: `meridian status` names the others";
-
-/// The error for a work limit, in a cluster with an older format.
-const NEEDS_WORK_QUOTA_FORMAT: &str =
-    "a work limit needs all nodes to run this version: `meridian status` names the others";
 
 /// The result of [`ClusterClient::alter_database`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,7 +66,6 @@ impl ClusterClient {
     ) -> Result<Vec<String>, AdminError> {
         let spec = DatabaseSpec::default().apply(patch)?;
         Database::check_name(name).map_err(AdminError::invalid)?;
-        self.check_cross_shard(patch).await?;
         self.change_database(spec.creation(name, users)).await
     }
 
@@ -100,7 +80,6 @@ impl ClusterClient {
         name: &str,
         patch: &DatabasePatch,
     ) -> Result<AlterOutcome, AdminError> {
-        self.check_cross_shard(patch).await?;
         for _ in 0..DatabaseChange::ATTEMPTS {
             let ListedDatabase { id, database, .. } = self.database(name).await?;
             let Some(change) = patch.alteration(id, &database)? else { return Ok(AlterOutcome::Unchanged) };
@@ -110,15 +89,6 @@ impl ClusterClient {
             }
         }
         Err(AdminError::Conflict)
-    }
-
-    /// Refuses a cross-shard mode before format 6. The change itself would not show `atomic`, which is the default.
-    async fn check_cross_shard(&self, patch: &DatabasePatch) -> Result<(), AdminError> {
-        if patch.limits.cross_shard.is_some() && !self.any_members().await?.format.has(Feature::Transactions)
-        {
-            return Err(AdminError::invalid(NEEDS_FORMAT_6));
-        }
-        Ok(())
     }
 
     /// One database, with its usage.
@@ -134,11 +104,11 @@ impl ClusterClient {
 
     /// Makes a change, and waits until every reachable process knows of it. Returns the names of the other processes.
     ///
-    /// An attempt with an unknown outcome is retried only where the cluster's format honours request ids.
+    /// An attempt with an unknown outcome is retried under the same request id.
     ///
     /// # Errors
     /// A [refusal](AdminError::is_refusal), or the cluster is unavailable. Only after [`AdminError::Unknown`] may the change still take
-    /// effect. Before format 5 a change may be several commands, and those before a refused one stay applied.
+    /// effect.
     #[meridian_rt::boxed]
     pub async fn change_database(&self, change: DatabaseChange) -> Result<Vec<String>, AdminError> {
         self.commit_change(change, true).await
@@ -162,35 +132,27 @@ impl ClusterClient {
         change: DatabaseChange,
         confirms: bool,
     ) -> Result<Vec<String>, AdminError> {
-        let mut unconfirmed = Vec::new();
-        for (step, change) in commands(change, current(maps).format)?.into_iter().enumerate() {
-            let id = bytes_of_u128(random::next_u128());
-            let request = ChangeDatabaseRequest {
-                cluster: self.cluster_id(),
-                change: Some(change.into()),
-                request: id,
-                attempt: self.attempt.map(Into::into),
-                authors: self.authors.clone(),
-            };
-            let call = |mut stub: AdminStub| {
-                let request = request.clone();
-                async move { stub.change_database(request).await }
-            };
-            let policy = change_policy(current(maps).format, ADMIN_CALL_TIMEOUT);
-            let answer =
-                self.call_any_node(maps, policy, call).await.map_err(|error| at_step(step, error))?;
-            if answer.conflict {
-                return Err(AdminError::Conflict);
-            }
-            // The change is committed even if this process gets the map late.
-            let mut updates = maps.clone();
-            let arrived = async { updates.wait_for(|map| map.epoch.0 >= answer.epoch).await.is_ok() };
-            let _ = tokio::time::timeout(ADMIN_CALL_TIMEOUT, arrived).await;
-            if confirms {
-                unconfirmed = self.propagate(&current(maps), answer.epoch).await;
-            }
+        current(maps).format.require(change.needs())?;
+        let request = ChangeDatabaseRequest {
+            cluster: self.cluster_id(),
+            change: Some(change.into()),
+            request: bytes_of_u128(random::next_u128()),
+            attempt: self.attempt.map(Into::into),
+            authors: self.authors.clone(),
+        };
+        let call = |mut stub: AdminStub| {
+            let request = request.clone();
+            async move { stub.change_database(request).await }
+        };
+        let answer = self.call_any_node(maps, change_policy(ADMIN_CALL_TIMEOUT), call).await?;
+        if answer.conflict {
+            return Err(AdminError::Conflict);
         }
-        Ok(unconfirmed)
+        // The change is committed even if this process gets the map late.
+        let mut updates = maps.clone();
+        let arrived = async { updates.wait_for(|map| map.epoch.0 >= answer.epoch).await.is_ok() };
+        let _ = tokio::time::timeout(ADMIN_CALL_TIMEOUT, arrived).await;
+        Ok(if confirms { self.propagate(&current(maps), answer.epoch).await } else { Vec::new() })
     }
 
     async fn change_by_seed(
@@ -204,33 +166,23 @@ impl ClusterClient {
             seed.leader_members(SEED_TIMEOUT).await.map(|view| (seed, view.map))
         });
         let (seed, map) = located.await?;
-        let commands = commands(change, map.format)?;
-        let mut epoch = 0;
-        for (step, change) in commands.into_iter().enumerate() {
-            // Only earlier versions send the databases, and only they do not check this themselves.
-            if let DatabaseChange::Users { database, changes } = &change
-                && !map.databases.is_empty()
-            {
-                map.check_users(*database, changes).map_err(AdminError::invalid)?;
-            }
-            let answer =
-                seed.send_change(change.into(), map.format).await.map_err(|error| at_step(step, error))?;
-            if answer.conflict {
-                return Err(AdminError::Conflict);
-            }
-            epoch = answer.epoch;
+        map.format.require(change.needs())?;
+        let answer = seed.send_change(change.into()).await?;
+        if answer.conflict {
+            return Err(AdminError::Conflict);
         }
-        Ok(if confirms { self.unconfirmed(&map, epoch, CONFIRM_TIMEOUT).await } else { Vec::new() })
+        Ok(if confirms { self.unconfirmed(&map, answer.epoch, CONFIRM_TIMEOUT).await } else { Vec::new() })
     }
 
-    /// All databases, with their usage. With a name only that one, unless the meta leader is of an earlier version.
+    /// All databases, with their usage. With a name only that one.
     ///
     /// # Errors
     /// If the meta leader is unavailable.
     #[meridian_rt::boxed]
     pub async fn list_databases(&self, name: Option<&str>) -> Result<Vec<ListedDatabase>, AdminError> {
         if let Some(name) = name {
-            let request = ListDatabasesRequest { name: name.to_owned(), ..ListDatabasesRequest::default() };
+            let request =
+                ListDatabasesRequest { name: name.to_owned(), limit: 1, ..ListDatabasesRequest::default() };
             return self.list(request).await?.try_into().map_err(AdminError::malformed);
         }
         Ok(self.page_of_databases(&DatabasePage::default()).await?.databases)
@@ -255,14 +207,9 @@ impl ClusterClient {
                     ..Default::default()
                 })
                 .await?;
-            let total = answer.total;
+            let total = answer.total.ok_or_else(|| AdminError::invalid(TooOld("the meta leader")))?;
             let has_more = answer.has_more;
             let mut part: Vec<ListedDatabase> = answer.try_into().map_err(AdminError::malformed)?;
-            let Some(total) = total else {
-                // An earlier version has listed all.
-                let (chosen, total, has_more) = page.select(part.iter().map(|one| (one, &one.database)));
-                return Ok(ListedPage { databases: chosen.into_iter().cloned().collect(), total, has_more });
-            };
             let is_done = !has_more || part.is_empty() || limit < DATABASES_PER_CALL;
             listed.databases.append(&mut part);
             (listed.total, listed.has_more) = (total as usize, has_more);
@@ -301,38 +248,5 @@ impl ClusterClient {
             _ => None,
         });
         Ok(down.collect())
-    }
-}
-
-/// The change as commands that a cluster of this format knows.
-fn commands(change: DatabaseChange, format: Format) -> Result<Vec<DatabaseChange>, AdminError> {
-    if change.needs_access_format() && !format.has(Feature::AccessRules) {
-        return Err(AdminError::invalid(NEEDS_ACCESS_FORMAT));
-    }
-    if matches!(change, DatabaseChange::SetFence { .. } | DatabaseChange::Live { .. })
-        && !format.has(Feature::Modes)
-    {
-        return Err(AdminError::invalid(NEEDS_MODES_FORMAT));
-    }
-    if matches!(change, DatabaseChange::Job(_)) && !format.has(Feature::Jobs) {
-        return Err(AdminError::invalid(NEEDS_JOBS_FORMAT));
-    }
-    if matches!(change, DatabaseChange::DependentUsers { .. }) && !format.has(Feature::Authors) {
-        return Err(AdminError::invalid(NEEDS_AUTHORS_FORMAT));
-    }
-    if change.needs_format_6() && !format.has(Feature::TotalMemory) {
-        return Err(AdminError::invalid(NEEDS_FORMAT_6));
-    }
-    if change.sets_max_work() && !format.has(Feature::WorkQuota) {
-        return Err(AdminError::invalid(NEEDS_WORK_QUOTA_FORMAT));
-    }
-    Ok(change.for_format(format))
-}
-
-/// Once the first command of a change is applied, the change can no longer fail as "not applied".
-fn at_step(step: usize, error: AdminError) -> AdminError {
-    match error {
-        AdminError::NotApplied(message) if step > 0 => AdminError::Unknown(message),
-        error => error,
     }
 }

@@ -28,7 +28,7 @@ use std::{fmt::Display, sync::Arc, time::Duration};
 
 use meridian_proto::{activity::DatabaseSample, admin::InspectRequest};
 use meridian_rt::{Backoff, Retry};
-use meridian_topology::{ClusterMap, Database, DatabaseId, Feature, Money, NodeId, ShardId};
+use meridian_topology::{ClusterMap, Database, DatabaseId, Money, NodeId, ShardId};
 
 use crate::{
     AdminError, ClusterClient,
@@ -187,7 +187,7 @@ impl ClusterClient {
     /// This month's usage, if a database has a budget.
     async fn budgeted_usage(&self, map: &ClusterMap) -> Option<Result<UsageReport, AdminError>> {
         let has_budget = map.databases.values().any(|database| database.limits.budget > Money(0));
-        if !has_budget || !map.format.has(Feature::UsageHistory) {
+        if !has_budget {
             return None;
         }
         let usage = tokio::time::timeout(QUERY_TIMEOUT, self.usage(&UsageQuery::default())).await;

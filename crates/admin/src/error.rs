@@ -1,5 +1,6 @@
 //! The errors of administration.
 
+use meridian_topology::UpgradeIncomplete;
 use tonic::{Code, Status};
 
 use crate::error_kind::{ErrorKind, TransportFault};
@@ -34,6 +35,12 @@ pub enum AdminError {
     /// No usable answer arrived. A change may or may not take effect.
     #[error("{0}")]
     Unknown(String),
+}
+
+impl From<UpgradeIncomplete> for AdminError {
+    fn from(error: UpgradeIncomplete) -> AdminError {
+        AdminError::invalid(error)
+    }
 }
 
 impl AdminError {
@@ -72,9 +79,7 @@ impl AdminError {
                     text.to_owned()
                 }
                 _ if status.code() == Code::Unimplemented && text.is_empty() => {
-                    format!(
-                        "{address}: this command needs all nodes to run this version: `meridian status` names the others"
-                    )
+                    format!("{address}: {UpgradeIncomplete}")
                 }
                 _ => format!("{address}: {text}"),
             },

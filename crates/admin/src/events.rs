@@ -10,14 +10,13 @@ use meridian_proto::{
     convert::bytes_of_u128,
     meta::{Event, EventKind},
 };
-use meridian_topology::{Feature, ShardId};
+use meridian_topology::ShardId;
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
     AdminError, AdminStub, ClusterClient, NodeClient,
     credentials::format_time,
-    databases::NEEDS_FORMAT_6,
     doctor::{Severity, checks, named},
 };
 
@@ -138,13 +137,10 @@ impl ClusterClient {
     /// The events, newest first, from the replica of the meta group that has the most.
     ///
     /// # Errors
-    /// If the cluster's format keeps none, or no replica answers.
+    /// If no replica answers.
     #[meridian_rt::boxed]
     pub async fn events(&self, query: EventQuery) -> Result<Vec<EventDescription>, AdminError> {
         let map = self.any_members().await?;
-        if !map.format.has(Feature::Journal) {
-            return Err(AdminError::invalid(NEEDS_FORMAT_6));
-        }
         let EventQuery { limit, before, database, node } = query;
         let request =
             ListEventsRequest { cluster: bytes_of_u128(map.cluster.0), limit, before, database, node };

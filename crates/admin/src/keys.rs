@@ -9,7 +9,6 @@ use meridian_proto::{
 };
 use meridian_rt::{Backoff, Retry};
 use meridian_topology::NodeId;
-use tonic::{Code, Response};
 
 use crate::{AdminError, NodeClient, status::StatusPoll};
 
@@ -49,16 +48,7 @@ pub async fn gather(
 impl NodeKeys {
     async fn status(&self) -> Result<KeyStatusResponse, AdminError> {
         let request = KeyStatusRequest { cluster: bytes_of_u128(self.cluster), node: self.node.0 };
-        let call = |mut stub: crate::AdminStub| async move {
-            match stub.key_status(request).await {
-                // Earlier versions lack the call, and encrypt nothing.
-                Err(status) if status.code() == Code::Unimplemented => Ok(Response::new(KeyStatusResponse {
-                    has_plain_data: true,
-                    ..KeyStatusResponse::default()
-                })),
-                answer => answer,
-            }
-        };
+        let call = |mut stub: crate::AdminStub| async move { stub.key_status(request).await };
         self.client.call(CALL_TIMEOUT, call).await
     }
 

@@ -28,7 +28,7 @@ impl NodeClient {
         partial: ClusterMap,
         detail: MapDetail,
     ) -> Result<ClusterMap, AdminError> {
-        // Earlier versions send all databases, and every cluster has one.
+        // Every whole map has a database.
         if !partial.databases.is_empty() || partial.shards.is_empty() {
             return Ok(partial);
         }

@@ -15,7 +15,7 @@ use meridian_rt::{
     net::{Bearer, Channel, Pool},
     random,
 };
-use meridian_topology::{AdminRole, Feature, Format};
+use meridian_topology::{AdminRole, Format, TooOld};
 use tonic::{Code, Response, Status};
 
 use crate::{
@@ -127,22 +127,16 @@ impl NodeClient {
         }
     }
 
-    /// Sends a change to a cluster of this format. Does not wait for other processes to learn of it.
+    /// Sends a change. Does not wait for other processes to learn of it.
     ///
     /// # Errors
     /// If the change is refused, or its outcome is not known in time. A conflict is part of the response.
     #[meridian_rt::boxed]
-    pub async fn send_change(
-        &self,
-        change: Change,
-        format: Format,
-    ) -> Result<ChangeDatabaseResponse, AdminError> {
+    pub async fn send_change(&self, change: Change) -> Result<ChangeDatabaseResponse, AdminError> {
         let id = bytes_of_u128(random::next_u128());
         let request = ChangeDatabaseRequest { change: Some(change), request: id, ..Default::default() };
-        let policy = RetryPolicy {
-            is_final: |status| !is_transient(status),
-            ..change_policy(format, CHANGE_RETRY_DEADLINE)
-        };
+        let policy =
+            RetryPolicy { is_final: |status| !is_transient(status), ..change_policy(CHANGE_RETRY_DEADLINE) };
         let attempt = |_| {
             let mut stub = self.stub();
             let request = request.clone();
@@ -166,14 +160,18 @@ impl NodeClient {
         self.call(timeout, |mut stub| async move { stub.list_nodes(request).await }).await.map(drop)
     }
 
-    /// The process's own status, whose map may have no databases. Needs no meta leader.
+    /// The process's own status, whose map has no databases. Needs no meta leader.
     ///
     /// # Errors
-    /// As [`NodeClient::call`].
+    /// As [`NodeClient::call`], and if the process runs a release that is too old.
     #[meridian_rt::boxed]
     pub async fn status(&self, timeout: Duration) -> Result<StatusResponse, AdminError> {
         let request = StatusRequest { of_node: None, omits_databases: true };
-        self.call(timeout, |mut stub| async move { stub.status(request).await }).await
+        let status = self.call(timeout, |mut stub| async move { stub.status(request).await }).await?;
+        if !Format::from(status.format).includes(Format::PREVIOUS) {
+            return Err(AdminError::invalid(TooOld(&self.address)));
+        }
+        Ok(status)
     }
 
     /// The cluster as the meta leader sees it.
@@ -186,7 +184,7 @@ impl NodeClient {
         Ok(LeaderView { map: self.complete(view.map, MapDetail::Whole).await?, ..view })
     }
 
-    /// Like [`NodeClient::leader_view`], but the map may have no databases.
+    /// Like [`NodeClient::leader_view`], but the map has no databases.
     ///
     /// # Errors
     /// As [`NodeClient::query_leader`].
@@ -207,12 +205,8 @@ impl NodeClient {
     }
 }
 
-/// The policy of a change with a request id. Formats without [`Feature::RequestIds`] ignore the id, and would take a
-/// retry for a new request.
-pub(crate) fn change_policy(format: Format, retry_for: Duration) -> RetryPolicy {
-    if !format.has(Feature::RequestIds) {
-        return RetryPolicy::new(Resend::IfNotApplied);
-    }
+/// The policy of a change with a request id, which makes it safe to send again.
+pub(crate) fn change_policy(retry_for: Duration) -> RetryPolicy {
     let retry = Retry::within(ELECTION_BACKOFF, retry_for);
     RetryPolicy { retry: Some(retry), ..RetryPolicy::new(Resend::Always) }
 }
@@ -225,16 +219,4 @@ fn is_transient(status: &Status) -> bool {
 /// Whether the node answered, but could not forward the call. A status with a source comes from this client's own connection.
 fn lacks_leader(status: &Status) -> bool {
     is_transient(status) && status.source().is_none()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_change_is_resent_only_where_its_request_id_counts() {
-        let policy = |format| change_policy(format, CHANGE_RETRY_DEADLINE);
-        assert_eq!(policy(Format::from(4)).resend, Resend::IfNotApplied);
-        assert_eq!(policy(Feature::RequestIds.format()).resend, Resend::Always);
-    }
 }

@@ -22,7 +22,7 @@ use meridian_proto::{
     meta,
 };
 use meridian_rt::{Backoff, Retry};
-use meridian_topology::{ClusterMap, Format, NodeId, NodeInfo, ShardId, SlotMove};
+use meridian_topology::{ClusterMap, NodeId, NodeInfo, ShardId, SlotMove};
 
 use crate::{AdminError, NodeClient};
 use assess::{SurvivingReplicas, leaderless_groups};
@@ -350,7 +350,7 @@ impl Survivors {
         // The format may have to rise first, now that the lost nodes do not hold it back.
         let attempt = |client: NodeClient| {
             let change = Change::Abandon(abandon.clone());
-            async move { client.send_change(change, Format::FIRST).await }
+            async move { client.send_change(change).await }
         };
         self.at_any_node("the shards without a copy cannot be abandoned", attempt).await?;
         let databases = self.map.databases.values().filter(|database| !database.dropped);

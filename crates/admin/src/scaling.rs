@@ -7,7 +7,7 @@ use meridian_proto::{
     convert::bytes_of_u128,
     meta::{ScalingAction, ScalingDecision, ScalingOutcome},
 };
-use meridian_topology::{Feature, ScalingMode, Weight};
+use meridian_topology::{ScalingMode, Weight};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -178,9 +178,6 @@ impl ClusterClient {
         shows_keys: bool,
     ) -> Result<ScalingReport, AdminError> {
         let map = self.any_members().await?;
-        if !map.format.has(Feature::Scaling) {
-            return Ok(ScalingReport { mode: ScalingMode::Basic.as_str(), decisions: Vec::new() });
-        }
         let request = ListDecisionsRequest { cluster: bytes_of_u128(map.cluster.0), limit, before, database };
         let list = |mut stub: AdminStub| {
             let request = request.clone();

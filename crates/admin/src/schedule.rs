@@ -42,11 +42,7 @@ impl ClusterClient {
         map: &ClusterMap,
         change: &ScheduleChange,
     ) -> Result<SchedulePlan, AdminError> {
-        if !map.format.has(Feature::BackupSchedule) {
-            return Err(AdminError::invalid(
-                "a backup schedule needs all nodes to run this version: `meridian status` names the others",
-            ));
-        }
+        map.format.require(Feature::DestinationMarkers)?;
         let before = map.backups.schedule.as_ref();
         let (schedule, encrypts) = change.applied_to(before)?;
         let mut plan = SchedulePlan {
@@ -91,7 +87,7 @@ impl ClusterClient {
     ) -> Result<usize, AdminError> {
         let mut probe = Probe::new(&self.pool, map, plan);
         plan.schedule.key = probe.check_access().await?;
-        if plan.schedule.marker.is_none() && map.format.has(Feature::DestinationMarkers) {
+        if plan.schedule.marker.is_none() {
             probe.request.marker = *plan.schedule.marker.insert(random::next_u64());
             probe.on_all(ProbeStep::WriteMarker).await?;
         }

@@ -9,7 +9,7 @@ use meridian_proto::{
     admin::{ForecastSplitRequest, SplitForecast},
     convert::bytes_of_u128,
 };
-use meridian_topology::{ClusterMap, Feature, SLOT_COUNT, ShardId};
+use meridian_topology::{ClusterMap, SLOT_COUNT, ShardId};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -77,7 +77,6 @@ pub(crate) fn remedy(condition: &str) -> &'static str {
         "weak_reads" => "read at the level `linearizable`",
         "most_shards" => "raise MAX in `--spread auto:MIN-MAX`",
         "no_room" => "add nodes, or larger ones",
-        "old_proxy" => "upgrade the proxy",
         _ => "wait for the next attempt",
     }
 }
@@ -99,9 +98,6 @@ impl ClusterClient {
         let (id, database) = map.database_named(name).ok_or_else(|| AdminError::no_database(name))?;
         let shards = database.slots.shards();
         let count = shards.len() as u32;
-        if !map.format.has(Feature::Scaling) {
-            return Err(AdminError::invalid("a forecast needs version 0.6 on all nodes"));
-        }
         if spread <= count || spread > SLOT_COUNT.into() {
             return Err(AdminError::invalid(format!(
                 "a forecast needs a spread above the present {count}, and up to {SLOT_COUNT}"

@@ -11,7 +11,7 @@ use meridian_proto::{
     meta::ProcessUsage,
 };
 use meridian_rt::Retry;
-use meridian_topology::{DatabaseId, DatabasePage, Feature, Month, NodeId};
+use meridian_topology::{DatabaseId, DatabasePage, Month, NodeId};
 
 use crate::{
     AdminError, AdminStub, ClusterClient, client::ADMIN_CALL_TIMEOUT, node_client::ELECTION_BACKOFF,
@@ -73,11 +73,6 @@ impl ClusterClient {
     #[meridian_rt::boxed]
     pub async fn usage(&self, query: &UsageQuery) -> Result<UsageReport, AdminError> {
         let map = self.map().await?;
-        if !map.format.has(Feature::UsageHistory) {
-            return Err(AdminError::invalid(
-                "the usage history begins when all nodes run this version: `meridian status` names the others",
-            ));
-        }
         let request = ListUsageRequest {
             cluster: self.cluster_id(),
             month: query.month.map(|month| month.0),
@@ -140,7 +135,7 @@ impl ClusterClient {
     #[meridian_rt::boxed]
     pub async fn record_final_usage(&self, usage: ProcessUsage) -> Result<(), AdminError> {
         let is_unused = usage.databases.iter().all(|one| one.commands == 0 && one.region_bytes == 0);
-        if is_unused || !self.map().await?.format.has(Feature::UsageHistory) {
+        if is_unused {
             return Ok(());
         }
         let request = ReportUsageRequest { cluster: self.cluster_id(), usage: Some(usage), is_final: true };

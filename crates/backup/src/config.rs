@@ -8,14 +8,14 @@ use meridian_command::{
     wire,
 };
 use meridian_router::{Router, SettingValues};
-use meridian_topology::{DatabaseId, Feature};
+use meridian_topology::DatabaseId;
 
 use crate::{BackupError, BackupStore};
 
 /// The only setting of a database other than `default`. Its `maxmemory` and its policy follow from its limits.
 pub(crate) const OWN_SETTING: &str = "notify-keyspace-events";
 
-/// The settings for a manifest. `None` if the cluster's format is too old, or after a warning if no shard answers: the keys
+/// The settings for a manifest. `None`, after a warning, if no shard answers: the keys
 /// are worth a backup without them.
 pub(crate) async fn for_backup(
     store: &BackupStore,
@@ -23,9 +23,6 @@ pub(crate) async fn for_backup(
     database: DatabaseId,
     name: &str,
 ) -> Option<BTreeMap<String, String>> {
-    if !router.map().format.has(Feature::SavedConfig) {
-        return None;
-    }
     let warn = |error: &BackupError| {
         store
             .reporter

@@ -14,10 +14,9 @@ mod write;
 use std::time::Duration;
 
 use meridian_admin::{AdminError, AdminStub, ClosedDatabase, NodeClient};
-use meridian_proto::admin::{RecordRestoreRequest, RecordRestoreResponse};
-use meridian_topology::{ClusterMap, DatabaseChange, DatabaseId, ExistingKeys, Feature};
+use meridian_proto::admin::RecordRestoreRequest;
+use meridian_topology::{ClusterMap, DatabaseChange, DatabaseId, ExistingKeys};
 use tokio_util::sync::CancellationToken;
-use tonic::{Code, Response};
 
 use crate::{
     BackupCluster, BackupError, BackupEvent, BackupStore, ByteThrottle, RestorePoint, StoredBackup,
@@ -135,15 +134,7 @@ impl Restore<'_> {
     }
 
     async fn audit(&self, record: RecordRestoreRequest) -> Result<(), AdminError> {
-        let call = |mut stub: AdminStub| async move {
-            match stub.record_restore(record).await {
-                // Earlier versions do not audit restores.
-                Err(status) if status.code() == Code::Unimplemented => {
-                    Ok(Response::new(RecordRestoreResponse {}))
-                }
-                response => response,
-            }
-        };
+        let call = |mut stub: AdminStub| async move { stub.record_restore(record).await };
         self.audit_node.call(AUDIT_TIMEOUT, call).await.map(drop)
     }
 
@@ -253,8 +244,7 @@ impl Restore<'_> {
         let store = self.store;
         let cluster = self.cluster;
         let backup = self.backup;
-        let clock =
-            ClusterClock::read(&self.audit_node, cluster.router.map().cluster, &store.reporter).await?;
+        let clock = ClusterClock::read(&self.audit_node, cluster.router.map().cluster).await?;
         let fence = match task.target {
             Some(id) => Box::pin(self.take_over(task, id, job)).await?,
             None => None,
@@ -286,7 +276,7 @@ impl Restore<'_> {
             pattern: task.pattern.as_deref(),
             throttle: &mut self.throttle,
         };
-        let read = source.read(map.format.has(Feature::ChunkedValues), async |items| {
+        let read = source.read(true, async |items| {
             // Batches in flight would time out during the pause.
             if items.is_empty() {
                 writer.finish().await?;

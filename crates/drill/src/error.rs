@@ -19,9 +19,6 @@ pub enum DrillError {
     /// A node, a proxy or a leader that the drill needs is unavailable.
     #[error("{0}")]
     Unavailable(String),
-    /// A node runs a version without drills.
-    #[error("node {0} is too old for drills: upgrade it")]
-    NodeTooOld(meridian_topology::NodeId),
     /// A node refused a fault, or the call failed.
     #[error(transparent)]
     Admin(#[from] meridian_admin::AdminError),

@@ -107,7 +107,6 @@ impl FaultInjector {
         let answer = answer.map_err(|_| DrillError::Unavailable(format!("node {node} does not answer")))?;
         let Err(status) = answer else { return Ok(()) };
         match status.code() {
-            Code::Unimplemented => Err(DrillError::NodeTooOld(node)),
             // A node that kills itself ends the connection before it answers.
             code if kills
                 && !matches!(

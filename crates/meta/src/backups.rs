@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use meridian_proto::meta::{ChangeBackups, change_backups::Change, command::Kind};
-use meridian_topology::{BackupChange, BackupJob, BackupOutcome, ClusterMap, Feature, NodeId, NodeInfo};
+use meridian_topology::{BackupChange, BackupJob, BackupOutcome, ClusterMap, NodeId, NodeInfo};
 
 /// A job is given up after this long, or after the schedule's interval if that is longer. A write to a network file
 /// system can hang for ever.
@@ -19,16 +19,6 @@ pub(crate) enum BackupStep {
     Propose(BackupChange),
     /// Decide again after this time, or when the map or a node's liveness changes.
     Wait(Duration),
-}
-
-/// The feature without which some nodes cannot read the change.
-pub(crate) fn needed_feature(change: &ChangeBackups) -> Feature {
-    match &change.change {
-        Some(Change::Repair(_)) => Feature::DivergenceEnds,
-        Some(Change::Check(_) | Change::Survey(_)) => Feature::DestinationMarkers,
-        Some(Change::Schedule(schedule)) if schedule.marker.is_some() => Feature::DestinationMarkers,
-        _ => Feature::BackupSchedule,
-    }
 }
 
 /// Whether the command's time is compared with the start of a job, which is a cluster time.

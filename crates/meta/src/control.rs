@@ -20,7 +20,7 @@ use meridian_raft::{Group, ProposeError};
 use meridian_rt::clock::{self, Instant};
 use meridian_topology::{
     ChangeDatabaseError, ClusterMap, DatabaseId, Epoch, Feature, Format, NodeId, NodeState, Placement,
-    ShardId, SlotRange, UserChange,
+    ShardId, SlotRange, UpgradeIncomplete, UserChange,
 };
 use parking_lot::Mutex;
 use prost::Message;
@@ -71,50 +71,15 @@ pub enum ControlError {
     /// Leadership was lost while the command was in flight: it may or may not have been applied.
     #[error("the outcome of the command is unknown: it may or may not take effect")]
     Unknown,
-    /// These nodes run a version that cannot read the command.
-    #[error("earlier versions do not support this command, and these nodes run one: {}", list(.0))]
-    OlderNodes(Vec<NodeId>),
+    /// The cluster's format lacks the command.
+    #[error(transparent)]
+    UpgradeIncomplete(#[from] UpgradeIncomplete),
     /// A database would be placed on a shard that has no quorum.
     #[error("shard {0} has no quorum: run `meridian status` for recovery steps")]
     NoQuorum(ShardId),
     /// The state machine rejected the command.
     #[error(transparent)]
     Refused(#[from] CommandRejection),
-}
-
-/// The feature without which some nodes cannot read this database command.
-fn needed_feature(kind: &Kind) -> Feature {
-    match kind {
-        Kind::CreateDatabase(meta::CreateDatabase { placement: Some(placement), .. })
-        | Kind::SetPlacement(meta::SetPlacement { placement: Some(placement), .. })
-        | Kind::AlterDatabase(meta::AlterDatabase {
-            placement: Some(meta::SetPlacement { placement: Some(placement), .. }),
-            ..
-        }) if placement.in_memory => Feature::Durability,
-        Kind::ChangeAdministrators(_) => Feature::Administrators,
-        Kind::ChangeUsers(change) if change.dependent => Feature::Authors,
-        Kind::SetEndpoints(_) => Feature::Endpoints,
-        Kind::RecordDatabase(_) => Feature::Feeds,
-        Kind::SetPrices(_) => Feature::UsageHistory,
-        Kind::ChangeBackups(change) => crate::backups::needed_feature(change),
-        Kind::ChangeJob(_) => Feature::Jobs,
-        Kind::SetClusterName(_) | Kind::SetMute(_) => Feature::Journal,
-        Kind::SetScaling(_) => Feature::Scaling,
-        Kind::AlterDatabase(_) => Feature::AtomicAlter,
-        Kind::AbandonShards(_) | Kind::AcceptLoss(_) => Feature::LossRecovery,
-        Kind::SetFence(_) => Feature::Modes,
-        Kind::ChangeLiveMigration(_) => Feature::LiveMigrations,
-        Kind::SetPlacement(_) => Feature::Placements,
-        Kind::SetDatabaseReads(_) => Feature::ReadLevels,
-        Kind::CreateDatabase(create) if create.placement.is_some() || create.spread > 0 => {
-            Feature::Placements
-        }
-        _ => Feature::Databases,
-    }
-}
-
-fn list(nodes: &[NodeId]) -> String {
-    nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ")
 }
 
 /// Handle to the meta group's replica on this node.
@@ -224,10 +189,10 @@ impl Control {
         let node = NodeId(report.node);
         let nodes = self.shared.machine.map().borrow().nodes.len();
         self.shared.history.lock().note(&report, Instant::now());
-        // A compact heartbeat must not wait for work on the loads of all databases. The next one brings the same news.
-        let loads =
-            if report.is_compact { self.shared.loads.try_lock() } else { Some(self.shared.loads.lock()) };
-        loads.into_iter().for_each(|mut loads| loads.note(&report, Instant::now()));
+        // A heartbeat must not wait for work on the loads of all databases. The next one brings the same news.
+        if let Some(mut loads) = self.shared.loads.try_lock() {
+            loads.note(&report, Instant::now());
+        }
         let map = Arc::clone(&self.shared.machine.map().borrow());
         self.shared.archives.lock().note(&report.archives, &map, Instant::now());
         let verdict = self.shared.clocks.lock().note(leadership.term, nodes, node, report.clocks, received);
@@ -266,9 +231,6 @@ impl Control {
             self.shared.liveness_changed.notify_one();
         }
         self.shared.record(report.groups).await?;
-        if !report.is_compact {
-            self.shared.account().await;
-        }
         Ok(self.shared.clocks.lock().answer(verdict, received, clock::steady_micros()))
     }
 
@@ -300,16 +262,16 @@ impl Control {
             return Ok(answer);
         }
         let map = Arc::clone(&self.shared.machine.map().borrow());
-        let needed = if job.is_some() { Feature::Jobs } else { needed_feature(&kind) };
-        if !map.format.has(needed) && map.epoch > Epoch(0) {
-            return Err(ControlError::OlderNodes(self.shared.liveness.lock().older(&map, needed)));
+        // Callers check what each change needs, and retry it by its id.
+        if map.epoch > Epoch(0) {
+            map.format.require(Feature::RequestIds)?;
         }
         if let Kind::ChangeUsers(change) = &kind {
             let changes: Vec<UserChange> = change.changes.iter().cloned().map(Into::into).collect();
             map.check_users(DatabaseId(change.database), &changes).map_err(CommandRejection::from)?;
         }
         self.check_placement(&kind, &map)?;
-        self.shared.propose_once(self.with_founders(kind, &map), request, job, &self.authors).await
+        self.shared.propose_once(kind, request, job, &self.authors).await
     }
 
     /// Rejects placements that the state machine has to accept, because earlier versions did or because it has no
@@ -343,36 +305,6 @@ impl Control {
         if silent > 0 && 2 * silent >= voters.len() { Err(ControlError::NoQuorum(shard)) } else { Ok(()) }
     }
 
-    /// Adds to the command the nodes that bootstrap any new shards of the database, in formats that need founders.
-    fn with_founders(&self, kind: Kind, map: &ClusterMap) -> Kind {
-        if !map.format.has(Feature::Placements) || map.format.has(Feature::BootstrapWithAllVoters) {
-            return kind;
-        }
-        let present = self.shared.liveness.lock().present(map, Instant::now());
-        let founders = |placement: Option<&meta::Placement>, spread: u32| {
-            let placement = placement.cloned().map(Into::into).unwrap_or_default();
-            let founders =
-                plan::with_view(map, &present.nodes, |view| plan::founders(view, &placement, spread.max(1)));
-            founders.into_iter().map(|node| node.0).collect()
-        };
-        match kind {
-            Kind::CreateDatabase(mut create) => {
-                create.founders = founders(create.placement.as_ref(), create.spread);
-                Kind::CreateDatabase(create)
-            }
-            Kind::SetPlacement(mut set) => {
-                // A database that has to leave a shared shard first moves to a new one with the old placement.
-                let shard = map
-                    .database_named(&set.name)
-                    .and_then(|(_, database)| map.shards.get(database.slots.shards().first()?));
-                let beside = shard.map(|info| meta::Placement::from(&info.placement));
-                set.founders = founders(beside.as_ref(), 1);
-                Kind::SetPlacement(set)
-            }
-            other => other,
-        }
-    }
-
     /// Starts to move a database to another shard, online. Returns once it has started; the map shows when it
     /// ends.
     ///
@@ -395,11 +327,7 @@ impl Control {
     ) -> Result<AppliedMetaCommand, ControlError> {
         let database = self.movable(name)?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
-        if !map.format.has(Feature::SafeSlotMoves) {
-            return Err(ControlError::OlderNodes(
-                self.shared.liveness.lock().older(&map, Feature::SafeSlotMoves),
-            ));
-        }
+        map.format.require(Feature::SafeSlotMoves)?;
         self.check_quorum(&map, to)?;
         // The shard is a placeholder: the state machine looks up the owner in the map.
         let runs = convert::runs_of(runs, ShardId::META);
@@ -419,11 +347,7 @@ impl Control {
     fn movable(&self, name: &str) -> Result<u32, ControlError> {
         self.check_leads()?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
-        if !map.format.has(Feature::SlotMoves) {
-            return Err(ControlError::OlderNodes(
-                self.shared.liveness.lock().older(&map, Feature::SlotMoves),
-            ));
-        }
+        map.format.require(Feature::SlotMoves)?;
         let unknown = || CommandRejection::Databases(ChangeDatabaseError::Unknown(name.to_owned()));
         Ok(map.database_named(name).ok_or_else(unknown)?.0.0)
     }
@@ -450,16 +374,14 @@ impl Control {
     /// Raises the format while ignoring the silent ones among `nodes`, so that a node that died before its upgrade can
     /// still be removed.
     async fn raise_format_without(&self, nodes: &[NodeId], map: &ClusterMap) -> Result<(), ControlError> {
-        let (common, older) = {
+        let common = {
             let liveness = self.shared.liveness.lock();
             let mut rest = map.clone();
             rest.nodes
                 .retain(|node, _| !nodes.contains(node) || liveness.is_reporting(*node, Instant::now()));
-            (liveness.common_format(&rest), liveness.older(&rest, Feature::NodeStates))
+            liveness.common_format(&rest)
         };
-        if !older.is_empty() {
-            return Err(ControlError::OlderNodes(older));
-        }
+        common.require(Feature::NodeStates)?;
         let raise = RaiseFormat { format: common.number(), epoch: map.epoch.0 };
         self.propose(Kind::RaiseFormat(raise)).await.map(|_| ())
     }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use meridian_rt::clock::Instant;
-use meridian_topology::{ClusterMap, DatabaseId, Epoch, Feature, Format, NodeId, NodeInfo, ShardId};
+use meridian_topology::{ClusterMap, DatabaseId, Epoch, Format, NodeId, NodeInfo, ShardId};
 
 use crate::plan::{LoggedVoters, NodeTrouble, View};
 use disks::SlowDiskDetector;
@@ -246,15 +246,6 @@ impl Liveness {
     pub(crate) fn common_format(&self, map: &ClusterMap) -> Format {
         let nodes = map.nodes.values().filter(|node| !map.is_decommissioned(node.id));
         nodes.map(|node| self.format(node)).reduce(Format::common_with).unwrap_or_default()
-    }
-
-    /// The nodes of the map that do not support `feature`.
-    pub(crate) fn older(&self, map: &ClusterMap, feature: Feature) -> Vec<NodeId> {
-        let older = map
-            .nodes
-            .values()
-            .filter(|node| !map.is_decommissioned(node.id) && !self.format(node).has(feature));
-        older.map(|node| node.id).collect()
     }
 
     fn format(&self, node: &NodeInfo) -> Format {

@@ -83,8 +83,7 @@ pub(crate) struct DatabaseLoads {
 /// The last source of a shard's sizes.
 #[derive(Debug)]
 struct ShardHolder {
-    /// `None` for a heartbeat.
-    process: Option<u64>,
+    process: u64,
     /// The highest database with a size.
     highest: u32,
 }
@@ -97,9 +96,6 @@ impl DatabaseLoads {
         {
             self.stale_loads.extend(exited.databases());
         }
-        report.relayed.iter().for_each(|usage| self.count(usage));
-        report.served.iter().for_each(|served| self.note_repeated(served, now));
-        self.note_held(&report.held, None, now);
         self.led_at.extend(report.loads.iter().map(|load| (load.shard, now)));
     }
 
@@ -173,26 +169,13 @@ impl DatabaseLoads {
         }
         request.relayed.iter().for_each(|usage| self.count(usage));
         self.note_served(served, request.is_last, now);
-        request.older_proxies.iter().for_each(|served| self.note_repeated(served, now));
-        self.note_held(&request.held, Some(id), now);
+        self.note_held(&request.held, id, now);
         if request.is_last {
             self.publish(map, usage, (now, now_ms));
         }
-        let others = request.older_proxies.iter().filter_map(|served| Some(served.usage.as_ref()?.process));
-        let askers: Vec<&ReportedUsage> =
-            others.chain([id]).filter_map(|id| self.processes.get(&id)).collect();
-        let is_served = |database: u32| askers.iter().any(|process| process.serves(database));
+        let is_served =
+            |database: u32| self.processes.get(&id).is_some_and(|process| process.serves(database));
         Some(ReportLoadResponse { session, ..self.published.since(request.loads_version, is_served) })
-    }
-
-    /// Records a report from before format 6. A node repeats it for a while after its process has begun a session, and its
-    /// connections are then out of date.
-    fn note_repeated(&mut self, served: &ServedDatabases, now: Instant) {
-        let Some(usage) = &served.usage else { return };
-        match self.processes.get(&usage.process).is_some_and(ReportedUsage::has_session) {
-            true => self.count(usage),
-            false => self.note_served(served, true, now),
-        }
     }
 
     /// Records counters and connections of a process. `is_last`: it has reported all its changes.
@@ -212,8 +195,8 @@ impl DatabaseLoads {
         self.stale_loads.extend(process.busy());
     }
 
-    /// Records sizes from a process with a session, or else from a heartbeat.
-    fn note_held(&mut self, held: &[HeldDatabase], process: Option<u64>, now: Instant) {
+    /// Records the sizes that a process has sent.
+    fn note_held(&mut self, held: &[HeldDatabase], process: u64, now: Instant) {
         for one in held {
             self.held.insert((one.database, one.shard), *one);
             self.stale_loads.insert(one.database);
@@ -221,12 +204,12 @@ impl DatabaseLoads {
             let holder = self.holders.entry(one.shard).or_insert(ShardHolder { process, highest: 0 });
             holder.highest = one.database.max(holder.highest);
             // This may be a late page of the shard's previous leader. The other process then has to send its sizes again.
-            let other =
-                std::mem::replace(&mut holder.process, process).filter(|other| Some(*other) != process);
-            other
-                .and_then(|other| self.processes.get_mut(&other))
-                .into_iter()
-                .for_each(ReportedUsage::end_session);
+            let other = std::mem::replace(&mut holder.process, process);
+            if other != process
+                && let Some(other) = self.processes.get_mut(&other)
+            {
+                other.end_session();
+            }
             self.led_at.insert(one.shard, now);
         }
     }
@@ -400,9 +383,7 @@ impl DatabaseLoads {
         let database = map.databases.get(&id)?;
         let mut oldest = Duration::ZERO;
         let is_current = |holder: &ShardHolder| {
-            holder
-                .process
-                .is_none_or(|id| self.processes.get(&id).is_some_and(|process| process.is_current(now)))
+            self.processes.get(&holder.process).is_some_and(|process| process.is_current(now))
         };
         for shard in database.slots.shards() {
             let info = map.shards.get(&shard).filter(|info| !info.abandoned)?;
@@ -472,13 +453,11 @@ mod tests {
 
     use super::*;
 
-    fn report(process: u64, commands: u64) -> ReportRequest {
+    fn report(loads: &mut DatabaseLoads, process: u64, commands: u64, now: Instant) {
         let usage = DatabaseUsage { database: 0, commands, ..DatabaseUsage::default() };
         let usage = Some(ProcessUsage { process, databases: vec![usage] });
-        ReportRequest {
-            served: vec![ServedDatabases { uses: Vec::new(), usage, connections: vec![3] }],
-            ..ReportRequest::default()
-        }
+        loads.note(&ReportRequest::default(), now);
+        loads.note_served(&ServedDatabases { uses: Vec::new(), usage, connections: vec![3] }, true, now);
     }
 
     /// A map with the databases 1 to `count` on shard 1. All have a limit.
@@ -535,22 +514,29 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_size_in_a_later_page_is_unknown_and_not_zero() {
         let mut loads = DatabaseLoads::default();
-        loads.note_held(
-            &[HeldDatabase { database: 2, shard: 1, ..HeldDatabase::default() }],
-            None,
-            Instant::now(),
-        );
+        let request = ReportLoadRequest {
+            served: Some(served(&[])),
+            held: vec![HeldDatabase { database: 2, shard: 1, ..HeldDatabase::default() }],
+            is_last: true,
+            ..Default::default()
+        };
+        let mut session = 0;
+        for sequence in [1, 2] {
+            let request = ReportLoadRequest { session, sequence, ..request.clone() };
+            let answer = loads.exchange(&request, &map_of(3), &UsageLedger::default(), (Instant::now(), 0));
+            session = answer.unwrap().session;
+        }
         let listed =
             [1, 2, 3].map(|id| loads.of(&map_of(3), &UsageLedger::default(), 0, DatabaseId(id)).unwrap());
         assert_eq!(listed.iter().map(|load| load.lacks_size).collect::<Vec<_>>(), [true, false, false]);
     }
 
     #[tokio::test(start_paused = true)]
-    async fn outdated_figures_of_other_sources_do_not_last() {
+    async fn sizes_that_another_process_has_overwritten_are_reported_again() {
         let map = map_of(1);
         let mut loads = DatabaseLoads::default();
         let mut sequence = 0;
-        let mut exchange = |loads: &mut DatabaseLoads, process, session, older_proxies| {
+        let mut exchange = |loads: &mut DatabaseLoads, process, session| {
             sequence += 1;
             let mut served = served(&[(1, 0)]);
             served.usage.as_mut().unwrap().process = process;
@@ -560,17 +546,15 @@ mod tests {
                 sequence,
                 served: Some(served),
                 held,
-                older_proxies,
                 is_last: true,
                 ..Default::default()
             };
             loads.exchange(&request, &map, &UsageLedger::default(), (Instant::now(), 0)).unwrap().session
         };
-        let [first, second] = [1, 2].map(|process| exchange(&mut loads, process, 0, Vec::new()));
-        assert_eq!(exchange(&mut loads, 1, first, Vec::new()), first);
-        exchange(&mut loads, 2, second, vec![served(&[(1, 5)])]);
-        assert_eq!(loads.of(&map, &UsageLedger::default(), 0, DatabaseId(1)).unwrap().connections, 0);
-        assert_ne!(exchange(&mut loads, 1, first, Vec::new()), first, "its sizes were overwritten");
+        let [first, second] = [1, 2].map(|process| exchange(&mut loads, process, 0));
+        assert_eq!(exchange(&mut loads, 1, first), first);
+        exchange(&mut loads, 2, second);
+        assert_ne!(exchange(&mut loads, 1, first), first, "its sizes were overwritten");
     }
 
     #[test]
@@ -586,11 +570,11 @@ mod tests {
         let mut loads = DatabaseLoads::default();
         let usage = UsageLedger::default();
         let start = Instant::now();
-        loads.note(&report(1, 100), start);
-        // Two nodes may report the same process.
-        loads.note(&report(1, 100), start);
-        loads.note(&report(2, 50), start);
-        loads.note(&report(1, 1100), start + Duration::from_secs(1));
+        report(&mut loads, 1, 100, start);
+        // A report may be repeated.
+        report(&mut loads, 1, 100, start);
+        report(&mut loads, 2, 50, start);
+        report(&mut loads, 1, 1100, start + Duration::from_secs(1));
         let load = loads.of(&map, &usage, 0, DatabaseId::DEFAULT).unwrap();
         assert_eq!((load.connections, load.rate), (6, 1000));
         assert_eq!(load.total.map(|total| total.commands), Some(1150));
@@ -601,7 +585,7 @@ mod tests {
         };
         assert_eq!(due(&mut loads, 1), Some(2));
         assert_eq!(due(&mut loads, 2), None, "just written down");
-        loads.note(&report(1, 1100), start + PROCESS_REPORT_TIMEOUT);
+        report(&mut loads, 1, 1100, start + PROCESS_REPORT_TIMEOUT);
         assert_eq!(loads.of(&map, &usage, 0, DatabaseId::DEFAULT).unwrap().connections, 3);
         assert_eq!(due(&mut loads, 11), Some(2), "the counts of an exited process wait for their record");
     }

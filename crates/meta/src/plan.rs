@@ -277,9 +277,9 @@ pub fn is_converged(map: &ClusterMap) -> bool {
     with_view(map, &map.nodes.keys().copied().collect(), |view| plan(view).is_empty())
 }
 
-/// The nodes that bootstrap `count` new shards in format 4: the least loaded ones, in the placement's home region if
+/// The nodes on which `count` new shards begin in a prediction: the least loaded ones, in the placement's home region if
 /// it has any.
-pub fn founders(view: &View<'_>, placement: &Placement, count: u32) -> Vec<NodeId> {
+fn founders(view: &View<'_>, placement: &Placement, count: u32) -> Vec<NodeId> {
     let held =
         |node: &NodeId| view.map.shards.values().filter(|info| info.replicas.contains_key(node)).count();
     let is_away = |node: &NodeId| {

@@ -162,8 +162,8 @@ pub(crate) fn blockers(
     } else if !is_empty(cluster, listed.id)? {
         found.push(format!("{name} has keys or functions, and a migration needs an empty database"));
     }
-    if !cluster.router.map().format.has(Feature::LiveMigrations) {
-        found.push("a migration needs all nodes to run this version: complete the upgrade".to_owned());
+    if let Err(error) = cluster.router.map().format.require(Feature::LiveMigrations) {
+        found.push(error.to_string());
     }
     let shards = listed.database.slots.shards().len();
     if shards > 1 && !source.is_cluster {

@@ -12,3 +12,4 @@ pub(crate) mod pubsub;
 pub(crate) mod server;
 pub(crate) mod slot_move;
 pub(crate) mod spools;
+pub(crate) mod window;

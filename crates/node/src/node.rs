@@ -31,7 +31,7 @@ use meridian_rt::{
 };
 use meridian_storage::{DataDir, Identity, Keyring, LogOptions, OpenError, Storage, durable};
 use meridian_topology::{
-    ClusterId, ClusterMap, Epoch, Format, NodeId, NodeInfo, NodeState, Region, ShardId, Zone,
+    ClusterId, ClusterMap, Epoch, Format, NodeId, NodeInfo, NodeState, Region, ShardId, TooOld, Zone,
 };
 use parking_lot::Mutex;
 use tokio::{sync::watch, task::JoinHandle};
@@ -49,9 +49,14 @@ use crate::{
         peers::{PeerClients, within},
         pubsub,
         server::{GuardedRouter, MemberRoutesCell, ServiceRouter},
+        window,
     },
     health::status::NodeObserver,
-    lifecycle::bootstrap::{self, SeedNodes},
+    lifecycle::{
+        bootstrap::{self, SeedNodes},
+        decommission,
+        format::too_new,
+    },
     member::Member,
     storage::{self, VerifiedDirectory},
 };
@@ -231,10 +236,19 @@ pub struct PreparedNode {
 }
 
 impl PreparedNode {
-    /// Why the saved map excludes this process from its cluster, as a sentence whose subject is the directory: the node
-    /// was removed, or the cluster writes a format that this version cannot read.
-    pub fn incompatibility(&self) -> Option<&str> {
-        self.directory.incompatibility.as_deref()
+    /// Why this process cannot take part in its cluster, as a sentence whose subject is the directory: the node was removed,
+    /// the cluster writes a format that this version cannot read, or another node runs a release that is too old.
+    pub async fn incompatibility(&self) -> Option<String> {
+        let VerifiedDirectory { map, node, .. } = &self.directory;
+        let reason = if !Format::NEWEST.includes(map.format) {
+            too_new(map.format)
+        } else if let Some(reason) = decommission::reason(map, *node) {
+            reason
+        } else {
+            let old = window::running_old_node(map, *node, &self.options.dialer).await?;
+            TooOld(format!("node {old}")).to_string()
+        };
+        Some(format!("belongs to the cluster {}, but {reason}", map.cluster))
     }
 
     /// Opens the data directory for writing, and serves on `listener`.
@@ -279,7 +293,7 @@ impl PreparedNode {
             } else {
                 let joining = Arc::clone(&process);
                 let stop = stop.clone();
-                tokio::spawn(async move { stop.run_until_cancelled(joining.join()).await });
+                tokio::spawn(async move { stop.run_until_cancelled(Box::pin(joining.join())).await });
             }
             if process.is_reachable {
                 let process = Arc::clone(&process);
@@ -562,6 +576,7 @@ impl NodeProcess {
             let became = self.become_member(cluster, node).await;
             return became.map(|_| ()).map_err(|error| internal(&error));
         }
+        window::check_seed(peers, address).await?;
         let token = self.token().map_err(|error| internal(&error))?;
         let request = JoinRequest { node: Some(node), token: bytes_of_u128(token), omits_databases: true };
         let answer = within(JOIN_TIMEOUT, peers.at(address)?.join(request)).await?;
@@ -569,9 +584,7 @@ impl NodeProcess {
         let map = ClusterMap::try_from(map).map_err(|error| internal(&error))?;
         let cluster = map.cluster;
         let node = NodeId(answer.node);
-        // Every whole map has the database `default`.
-        let map =
-            if map.databases.is_empty() { whole_map(peers, address, &map).await? } else { Arc::new(map) };
+        let map = whole_map(peers, address, &map).await?;
         // Save the map first, so that a directory with an identity always has its cluster's map.
         MapFile::of(&self.options).save(&map).map_err(|error| internal(&error))?;
         self.claim(cluster, node).map_err(|error| internal(&error))?;

@@ -8,15 +8,16 @@ use meridian_topology::{ClusterMap, Epoch, Feature, Format, NodeId, ShardId};
 
 use crate::{
     cluster_map::file::MapFile,
-    lifecycle::{decommission, format::too_new, reconcile::has_other_voters},
+    lifecycle::reconcile::has_other_voters,
     node::{LogLimits, NodeOptions, StartError},
 };
 
 /// A data directory that has passed all checks, and is unchanged.
 pub(crate) struct VerifiedDirectory {
     pub(crate) storage: Verified,
-    /// The reason why the node cannot stay in its cluster, if the saved map shows one.
-    pub(crate) incompatibility: Option<String>,
+    /// The saved map; an empty one if the directory belongs to no cluster.
+    pub(crate) map: Arc<ClusterMap>,
+    pub(crate) node: NodeId,
 }
 
 /// Locks and reads the directory. It writes nothing.
@@ -38,17 +39,12 @@ pub(crate) async fn verify(options: &NodeOptions) -> Result<VerifiedDirectory, S
         // Until the cluster writes format 5, a node may be downgraded to a version that does not record its segments.
         // Encryption raises the directory's format before that, so it decides only if the map is lost.
         let format = if map.epoch == Epoch(0) { inspection.format() } else { map.format };
-        let incompatibility = match Format::NEWEST.includes(map.format) {
-            true => decommission::reason(&map, id),
-            false => Some(too_new(map.format)),
-        };
-        let incompatibility =
-            incompatibility.map(|reason| format!("belongs to the cluster {}, but {reason}", map.cluster));
         let map = Arc::new(map);
         let is_placed = {
             let map = Arc::clone(&map);
             move |group| map.shards.get(&ShardId(group)).is_some_and(|info| info.replicas.contains_key(&id))
         };
+        let saved = Arc::clone(&map);
         let options = StorageOptions {
             log: LogOptions { requires_head: format.has(Feature::RecordedSegments), ..log },
             spool_bytes,
@@ -59,7 +55,7 @@ pub(crate) async fn verify(options: &NodeOptions) -> Result<VerifiedDirectory, S
             }),
         };
         let storage = inspection.verify(options).map_err(StartError::Storage)?;
-        Ok(VerifiedDirectory { storage, incompatibility })
+        Ok(VerifiedDirectory { storage, map: saved, node: id })
     })
     .await
 }

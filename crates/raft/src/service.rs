@@ -7,7 +7,7 @@ use std::{pin::Pin, sync::Arc, time::Duration};
 
 use futures_util::Stream;
 use meridian_proto::raft::{self as pb, raft_service_server::RaftService};
-use meridian_topology::{ClusterId, NodeId};
+use meridian_topology::{ClusterId, Format, NodeId, TooOld};
 use openraft::raft::{TransferLeaderError, TransferLeaderRequest};
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
@@ -61,7 +61,7 @@ impl ServiceContext {
         envelope.is_none_or(|envelope| self.rollback_detector.observe_all([envelope.mark, envelope.known]))
     }
 
-    /// Returns the sender's id. Rejects a message for another node or cluster, or from a removed node.
+    /// Returns the sender's id. Rejects a message for another node or cluster, or from a removed or too old node.
     fn address(&self, envelope: Option<&pb::Envelope>) -> Result<u64, Status> {
         let envelope = envelope.ok_or_else(|| Status::invalid_argument("a message without an envelope"))?;
         let cluster = u128::from(envelope.cluster_high) << 64 | u128::from(envelope.cluster_low);
@@ -70,6 +70,9 @@ impl ServiceContext {
         }
         if envelope.to != self.node.0 {
             return Err(Status::failed_precondition(format!("this is node {}", self.node)));
+        }
+        if !Format::from(envelope.format).includes(Format::PREVIOUS) {
+            return Err(Status::failed_precondition(TooOld(format!("node {}", envelope.from)).to_string()));
         }
         match self.addresses.refuses(NodeId(envelope.from)) {
             None => Ok(envelope.from),

@@ -21,7 +21,6 @@ use crate::{
     deadline,
     limits::PART_BYTES,
     merge::failure,
-    peer::PeerEvents,
     with_deadline,
 };
 
@@ -189,7 +188,7 @@ impl Router {
         time: Duration,
     ) -> PendingShardReply {
         let is_owner = held.owners.iter().any(|owner| owner.shard() == link.shard());
-        let record = if is_owner && PeerEvents::format(self).has(Feature::SlotHolds) {
+        let record = if is_owner && self.map().format.has(Feature::SlotHolds) {
             let version = held.table.version_on(database, link.shard());
             let numbers = [version, held.token, time.as_millis() as u64].map(u64::to_le_bytes);
             wire::record(EngineCommand::HoldSlots, &numbers.each_ref().map(|number| &number[..]))

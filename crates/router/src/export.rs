@@ -18,7 +18,7 @@ use meridian_proto::{
     copies::{self, CopyRequest, CopyResponse, PositionsRequest},
 };
 use meridian_rt::{Backoff, Retry};
-use meridian_topology::{ClusterMap, Database, DatabaseId, Format, ShardId, Slot, SlotRange, have_slot};
+use meridian_topology::{ClusterMap, Database, DatabaseId, ShardId, Slot, SlotRange, have_slot};
 use tokio::sync::mpsc;
 use tonic::{Code, Status, Streaming};
 
@@ -305,7 +305,6 @@ fn copy_requests(
             slot_version: database.version,
             runs: Vec::new(),
             retained_bytes_max,
-            format: Format::NEWEST.number(),
         });
         request.runs.push(run_of(run, *shard));
     }

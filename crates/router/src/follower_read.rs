@@ -11,14 +11,14 @@ use std::{sync::Arc, time::Duration};
 use bytes::{Bytes, BytesMut};
 use meridian_proto::exec::{ExecRequest, ExecStatus, exec_service_client::ExecServiceClient};
 use meridian_rt::clock::Instant;
-use meridian_topology::{DatabaseId, Feature, NodeId, ShardId};
+use meridian_topology::{DatabaseId, NodeId, ShardId};
 use tonic::Status;
 
 use crate::{
     Link, Router,
     limits::MESSAGE_BYTES,
     local::{FollowerReadReply, ReadBound, ReadPoint, Replica},
-    peer::{PeerEvents, with_cluster_id},
+    peer::with_cluster_id,
 };
 pub(crate) use distance::Distances;
 
@@ -29,11 +29,6 @@ const READ_TIMEOUT_MARGIN: Duration = Duration::from_millis(30);
 const REPLICA_COOLDOWN: Duration = Duration::from_secs(1);
 
 impl Router {
-    /// Whether follower reads are available, that is, whether the cluster's format supports them.
-    pub fn allows_follower_reads(&self) -> bool {
-        PeerEvents::format(self).has(Feature::ReadLevels)
-    }
-
     /// The highest slot version of a database that this process knows of, from the map or from shards. It has routed no
     /// command by a later one.
     pub fn newest_slot_version(&self, database: DatabaseId) -> u64 {

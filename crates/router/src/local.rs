@@ -69,8 +69,6 @@ pub enum Liveness {
     Local,
     /// It sends heartbeats while it has blocked clients.
     Heartbeats,
-    /// It runs a version without heartbeats, and counts as alive while its stream is open.
-    OpenStream,
 }
 
 /// Where the outcome of a batch goes.

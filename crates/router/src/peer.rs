@@ -32,7 +32,7 @@ use meridian_rt::{
     clock::Instant,
     net::{Channel, Dialer},
 };
-use meridian_topology::{ClusterId, DatabaseId, Feature, Format, NodeId, ShardId, SlotOwner};
+use meridian_topology::{ClusterId, DatabaseId, NodeId, ShardId, SlotOwner};
 use outgoing::OutgoingRequests;
 use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard, mpsc, oneshot, watch};
@@ -63,8 +63,6 @@ pub(crate) trait PeerEvents: Send + Sync {
     fn address(&self, node: NodeId) -> Option<String>;
     /// The cluster that the peer's node must belong to.
     fn cluster(&self) -> ClusterId;
-    /// The cluster's format, which every node supports.
-    fn format(&self) -> Format;
 }
 
 /// The stream to one node.
@@ -200,7 +198,7 @@ async fn keep_open(peer: Weak<ExecStream>, dialer: Dialer, events: Weak<dyn Peer
         // Ends the request stream at the end of this iteration: dropping the response stream alone does not.
         let (_ended, stop) = watch::channel(());
         let (clock, bound) = watch::channel(None);
-        let requests = requests(Arc::clone(&queue).lock_owned().await, stop, bound, Weak::clone(&events));
+        let requests = requests(Arc::clone(&queue).lock_owned().await, stop, bound);
         let mut requests = with_cluster_id(cluster, requests);
         requests.metadata_mut().insert(HEARTBEATS_HEADER, MetadataValue::from_static("1"));
         if let Some(responses) = open(&dialer, address, requests).await {
@@ -320,10 +318,9 @@ fn requests(
     queue: OwnedMutexGuard<PeerQueue>,
     stop: watch::Receiver<()>,
     clock: watch::Receiver<Option<ClockBound>>,
-    events: Weak<dyn PeerEvents>,
 ) -> impl futures_util::Stream<Item = ExecRequests> + Send {
-    let state = (queue, stop, clock, OutgoingRequests::default(), events, 0);
-    stream::unfold(state, |(mut queue, mut stop, mut clock, mut outgoing, events, last)| async move {
+    let state = (queue, stop, clock, OutgoingRequests::default(), 0);
+    stream::unfold(state, |(mut queue, mut stop, mut clock, mut outgoing, last)| async move {
         if outgoing.is_empty() {
             let first = tokio::select! {
                 biased;
@@ -343,8 +340,7 @@ fn requests(
         {
             outgoing.push(request);
         }
-        let cuts = events.upgrade().is_some_and(|events| events.format().has(Feature::ChunkedRequests));
-        let mut requests = outgoing.message(cuts);
+        let mut requests = outgoing.message();
         if requests.iter().any(|request| request.deadline_us != 0) {
             let known = *clock.borrow();
             let bound = match known {
@@ -357,7 +353,7 @@ fn requests(
             }
         }
         let last = requests.len();
-        Some((ExecRequests { requests }, (queue, stop, clock, outgoing, events, last)))
+        Some((ExecRequests { requests }, (queue, stop, clock, outgoing, last)))
     })
 }
 

@@ -17,9 +17,7 @@ use meridian_rt::{
     clock::Instant,
     net::{Channel, Dialer, Pool},
 };
-use meridian_topology::{
-    ClusterId, ClusterMap, DatabaseId, Epoch, Feature, Format, NodeId, ShardId, ShardInfo, SlotOwner,
-};
+use meridian_topology::{ClusterId, ClusterMap, DatabaseId, Epoch, NodeId, ShardId, ShardInfo, SlotOwner};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
@@ -362,7 +360,7 @@ impl Router {
 
     /// The client-side caches of this process, if the database has any.
     pub(crate) fn caches_of(&self, database: DatabaseId) -> Option<Arc<dyn ClientCaches>> {
-        let is_tracked = self.tracks.lock().ids.contains(&database);
+        let is_tracked = self.tracks.lock().contains(&database);
         self.caches.get().filter(|_| is_tracked)?.upgrade()
     }
 
@@ -397,10 +395,8 @@ impl Router {
 
     /// Turns the subscription to a database's key changes on or off. It covers all shards, because slots may move.
     pub fn track(&self, database: DatabaseId, wanted: bool) {
-        let can_select = self.map().format.has(Feature::Scaling);
         let mut tracks = self.tracks.lock();
-        tracks.can_select = can_select;
-        let ids = Arc::make_mut(&mut tracks.ids);
+        let ids = Arc::make_mut(&mut tracks);
         let has_changed = if wanted { ids.insert(database) } else { ids.remove(&database) };
         if has_changed {
             self.all_links().iter().for_each(|link| link.track(&tracks, Some(database)));
@@ -655,10 +651,6 @@ impl PeerEvents for Router {
 
     fn cluster(&self) -> ClusterId {
         self.map.borrow().cluster
-    }
-
-    fn format(&self) -> Format {
-        self.map.borrow().format
     }
 }
 

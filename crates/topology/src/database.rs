@@ -167,17 +167,6 @@ impl Limits {
         )
     }
 
-    /// Whether a field is set that nodes before format 5 would drop.
-    pub(crate) fn needs_access_format(&self) -> bool {
-        self.allowed != AllowList::default()
-            || self.rpo_seconds > 0
-            || self.rto_seconds > 0
-            || self.is_unarchived
-            || !self.project.is_empty()
-            || self.budget > Money(0)
-            || self.budget_throttle > 0
-    }
-
     /// Whether there is a budget, and this month's cost has reached it.
     pub fn is_over_budget(&self, month_cost: Money) -> bool {
         self.budget > Money(0) && month_cost >= self.budget

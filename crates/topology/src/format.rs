@@ -27,6 +27,9 @@ impl Format {
     pub const FIRST: Format = Format(1);
     /// The newest format that this build reads and writes. New clusters start with it.
     pub const NEWEST: Format = Format(7);
+    /// The format of the previous release. Older processes cannot share a cluster with this build, although it opens their
+    /// data.
+    pub const PREVIOUS: Format = Format(6);
 
     /// The format with this number, or `None` if this build cannot read it. No format has the number 0.
     #[inline]
@@ -44,6 +47,14 @@ impl Format {
     #[inline]
     pub const fn has(self, feature: Feature) -> bool {
         self.includes(feature.format())
+    }
+
+    /// Checks that a cluster of this format has `feature`.
+    ///
+    /// # Errors
+    /// If it does not.
+    pub const fn require(self, feature: Feature) -> Result<(), UpgradeIncomplete> {
+        if self.has(feature) { Ok(()) } else { Err(UpgradeIncomplete) }
     }
 
     /// Whether a node that reads this format can read `other` too. For a format that is known only at run time, such
@@ -66,6 +77,19 @@ impl Format {
         if self.includes(other) { other } else { self }
     }
 }
+
+/// The cluster's format lacks a feature that a request needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("this needs all nodes to run this version: `meridian status` names the others")]
+pub struct UpgradeIncomplete;
+
+/// A process of a release before that of [`Format::PREVIOUS`]. The field names it, as the subject of a sentence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{0} runs a release before 0.6, which cannot work with 0.7: upgrade the cluster to 0.6 first, or stop all nodes and \
+     install 0.7 everywhere"
+)]
+pub struct TooOld<T>(pub T);
 
 impl Default for Format {
     fn default() -> Format {

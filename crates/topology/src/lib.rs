@@ -55,7 +55,7 @@ pub use database_table::{DATABASES_MAX, DatabaseTable, LABELLED_DATABASES_MAX};
 pub use durability::{Durability, ShardDurability, WriteLoss};
 pub use endpoint::{Endpoint, EndpointError, EndpointProtocol, RegionEndpoints, UrlHost};
 pub use fence::{DatabaseMode, Fence, ServerVersion};
-pub use format::{Feature, Format, WrittenFormat};
+pub use format::{Feature, Format, TooOld, UpgradeIncomplete, WrittenFormat};
 pub use id::{ClusterId, DatabaseId, Epoch, NodeId, ParseClusterIdError, Region, ShardId, Zone};
 pub use id_map::{IdMap, NumericId};
 pub use jobs::{

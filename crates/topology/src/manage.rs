@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    AdministratorChange, BackupChange, Database, DatabaseId, Feature, Fence, Format, Limits, LiveChange,
-    Measured, MuteChange, Placement, ReadLevel, Region, RegionEndpoints, UserChange,
+    AdministratorChange, BackupChange, Database, DatabaseId, Feature, Fence, Limits, LiveChange, Measured,
+    MuteChange, Placement, ReadLevel, Region, RegionEndpoints, UserChange,
 };
 
 /// A change that the meta group applies or rejects atomically.
@@ -62,13 +62,6 @@ pub enum DatabaseChange {
         name: String,
         /// The complete new limits.
         limits: Limits,
-    },
-    /// Sets the default read level of a database.
-    SetReads {
-        /// The name of the database.
-        name: String,
-        /// The level.
-        reads: ReadLevel,
     },
     /// Changes the mode of a database, unless that has changed since it was read.
     SetFence {
@@ -142,95 +135,36 @@ impl DatabaseChange {
     /// succeeds.
     pub const ATTEMPTS: usize = 32;
 
-    /// Whether the change contains a restriction or a label that a node without
-    /// [`Feature::AccessRules`] would silently drop.
-    pub fn needs_access_format(&self) -> bool {
-        let is_new = |user: &UserChange| !user.token.label.is_empty() || user.token.expires_ms.is_some();
-        match self {
-            DatabaseChange::Create { limits, users, .. } => {
-                limits.needs_access_format() || users.iter().any(is_new)
-            }
-            DatabaseChange::SetLimits { limits, .. } | DatabaseChange::Alter { limits: Some(limits), .. } => {
-                limits.needs_access_format()
-            }
-            DatabaseChange::Users { changes, .. } => changes.iter().any(is_new),
-            DatabaseChange::Administrators(_)
-            | DatabaseChange::DependentUsers { .. }
-            | DatabaseChange::Backups(_)
-            | DatabaseChange::Job(_)
-            | DatabaseChange::Prices(_)
-            | DatabaseChange::ClusterName(_)
-            | DatabaseChange::Mute(_)
-            | DatabaseChange::Scaling(_)
-            | DatabaseChange::Endpoints { .. } => true,
-            DatabaseChange::SetPlacement { .. }
-            | DatabaseChange::SetReads { .. }
-            | DatabaseChange::Record { .. }
-            | DatabaseChange::Alter { .. }
-            | DatabaseChange::AcceptLoss { .. }
-            | DatabaseChange::SetFence { .. }
-            | DatabaseChange::Live { .. }
-            | DatabaseChange::Drop { .. } => false,
-        }
-    }
-
-    /// Whether the change has a setting that a node before format 6 would silently drop.
-    pub fn needs_format_6(&self) -> bool {
-        let (limits, placement) = match self {
-            DatabaseChange::Create { limits, placement, .. } => (Some(limits), Some(placement)),
-            DatabaseChange::Alter { limits, placement, .. } => {
-                (limits.as_ref(), placement.as_ref().map(|(placement, _)| placement))
-            }
-            DatabaseChange::SetLimits { limits, .. } => (Some(limits), None),
-            DatabaseChange::SetPlacement { placement, .. } => (None, Some(placement)),
-            DatabaseChange::ClusterName(_) | DatabaseChange::Mute(_) | DatabaseChange::Scaling(_) => {
-                return true;
-            }
-            _ => return false,
-        };
-        let is_new = |limits: &Limits| {
-            limits.total_memory_bytes > 0
-                || limits.cross_shard.unless_default().is_some()
-                || limits.auto_spread.is_some()
-        };
-        limits.is_some_and(is_new) || placement.is_some_and(|one| one.durability.unless_default().is_some())
-    }
-
-    /// Whether the change sets a work limit, which a node without [`Feature::WorkQuota`] would silently drop.
-    pub fn sets_max_work(&self) -> bool {
+    /// A feature of the first format in which every node stores all of this change. An older node would reject the change, or
+    /// silently drop a part of it.
+    pub fn needs(&self) -> Feature {
         match self {
             DatabaseChange::Create { limits, .. }
             | DatabaseChange::SetLimits { limits, .. }
-            | DatabaseChange::Alter { limits: Some(limits), .. } => limits.max_work > 0,
-            _ => false,
-        }
-    }
-
-    /// Translates the change into changes that a cluster of this format supports. Before format 5 there may be
-    /// several; the one most likely to be rejected comes first.
-    pub fn for_format(self, format: Format) -> Vec<DatabaseChange> {
-        if format.has(Feature::AtomicAlter) {
-            return vec![self];
-        }
-        let set_reads = |name: &str, reads| DatabaseChange::SetReads { name: name.to_owned(), reads };
-        match self {
-            DatabaseChange::Create { ref name, reads, .. } if reads != ReadLevel::default() => {
-                let then = set_reads(name, reads);
-                vec![self, then]
+            | DatabaseChange::Alter { limits: Some(limits), .. }
+                if limits.max_work > 0 =>
+            {
+                Feature::WorkQuota
             }
-            DatabaseChange::Alter { name, limits, reads, placement, .. } => {
-                let placement = placement.map(|(placement, spread)| DatabaseChange::SetPlacement {
-                    name: name.clone(),
-                    placement,
-                    spread,
-                });
-                let limits = limits.map(|limits| DatabaseChange::SetLimits { name: name.clone(), limits });
-                [placement, limits, reads.map(|reads| set_reads(&name, reads))]
-                    .into_iter()
-                    .flatten()
-                    .collect()
-            }
-            other => vec![other],
+            DatabaseChange::Create { .. }
+            | DatabaseChange::SetLimits { .. }
+            | DatabaseChange::Alter { .. }
+            | DatabaseChange::SetPlacement { .. } => Feature::Durability,
+            DatabaseChange::DependentUsers { .. } => Feature::Authors,
+            DatabaseChange::Job(_) => Feature::Jobs,
+            DatabaseChange::ClusterName(_) | DatabaseChange::Mute(_) => Feature::Journal,
+            DatabaseChange::Scaling(_) => Feature::Scaling,
+            DatabaseChange::Backups(BackupChange::End(_) | BackupChange::Gap) => Feature::Archive,
+            DatabaseChange::Backups(_) => Feature::DestinationMarkers,
+            DatabaseChange::AcceptLoss { .. }
+            | DatabaseChange::SetFence { .. }
+            | DatabaseChange::Live { .. }
+            | DatabaseChange::Drop { .. }
+            | DatabaseChange::Record { .. }
+            | DatabaseChange::Users { .. }
+            | DatabaseChange::Administrators(_)
+            | DatabaseChange::Prices(_)
+            | DatabaseChange::Endpoints { .. } => Feature::RequestIds,
         }
     }
 }

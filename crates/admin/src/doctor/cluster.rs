@@ -1,7 +1,9 @@
 //! The checks of the cluster's state: replicas, migrations, certificates and access.
 
+use std::collections::BTreeSet;
+
 use meridian_rt::clock::wall_ms;
-use meridian_topology::{Feature, NodeId, ShardId};
+use meridian_topology::{NodeId, ShardId};
 
 use super::{
     Evidence, Finding,
@@ -36,7 +38,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
         let remedy = "upgrade the nodes that run an earlier version; otherwise run the check again";
         findings.push(Finding::of_nodes("unchecked", Warning, &nodes, text, remedy));
     }
-    findings.extend(of_earlier_versions(evidence));
+    findings.extend(older_proxies(evidence));
     findings.extend(access(evidence));
     findings.extend(not_compared(evidence));
     findings.extend(modes(evidence));
@@ -44,15 +46,20 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     findings
 }
 
-/// The nodes before format 6 answer the checks, but do not report their disks' space and stalls or their clients' errors.
-fn of_earlier_versions(Evidence { poll, status, recent, .. }: &Evidence<'_>) -> Option<Finding> {
-    let answering = status.nodes.iter().filter(|node| recent.answers.contains_key(&NodeId(node.id)));
-    let nodes: Vec<u64> =
-        answering.filter(|node| node.disk_free_bytes.is_none()).map(|node| node.id).collect();
-    let text = "free disk space, stalled disks and the errors of applications were not checked";
-    (!nodes.is_empty() && !poll.map.format.has(Feature::Journal)).then(|| {
-        Finding::of_nodes("unchecked", Warning, &nodes, text, "upgrade the nodes that run an earlier version")
-    })
+fn older_proxies(Evidence { poll, .. }: &Evidence<'_>) -> Vec<Finding> {
+    let addresses: BTreeSet<&String> =
+        poll.statuses.values().flatten().flat_map(|status| &status.older_proxies).collect();
+    let finding = |address: &String| {
+        let text = "it runs a release before 0.6, so the nodes refuse its commands";
+        Finding::new(
+            "older_proxy",
+            Warning,
+            format!("proxy {}", address.escape_debug()),
+            text,
+            "upgrade the proxy",
+        )
+    };
+    addresses.into_iter().map(finding).collect()
 }
 
 fn access(Evidence { status, .. }: &Evidence<'_>) -> Vec<Finding> {

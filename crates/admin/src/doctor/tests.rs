@@ -139,14 +139,6 @@ fn a_disk_is_low_by_its_share_and_its_bytes() {
 }
 
 #[test]
-fn a_node_of_an_earlier_version_is_unchecked() {
-    let mut reports = Reports::new();
-    reports.poll.map.format = Format::from(5);
-    reports.node(2).disk_free_bytes = None;
-    assert_eq!(reports.findings(), ["warning: some checks could not run: node 2"]);
-}
-
-#[test]
 fn a_full_database_is_a_problem_unless_it_makes_room() {
     let short = "memory is short in database shop";
     for (eviction, evictions, out_of_memory, expected) in [

@@ -1,6 +1,6 @@
 //! The checks of transactions over shards: locks that last, conflicts, and proxies that would split them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use meridian_proto::{activity::DatabaseSample, admin::HeldLocks};
 use meridian_topology::{Database, DatabaseId};
@@ -18,7 +18,7 @@ const CONFLICTS_MIN: u64 = 600;
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     let conflicts = evidence.databases().filter_map(|(database, minute)| conflicts(database, minute));
-    lasting_locks(evidence).into_iter().chain(older_proxies(evidence)).chain(conflicts).collect()
+    lasting_locks(evidence).into_iter().chain(conflicts).collect()
 }
 
 fn lasting_locks(evidence: &Evidence<'_>) -> Vec<Finding> {
@@ -52,27 +52,4 @@ fn conflicts(database: &Database, minute: &DatabaseSample) -> Option<Finding> {
         let remedy = "give the keys that are used together one hash tag; the console's page Activity lists the hot keys";
         Finding::of_database("lock_conflicts", Advice, &database.name, text, remedy)
     })
-}
-
-fn older_proxies(Evidence { poll, .. }: &Evidence<'_>) -> Vec<Finding> {
-    let addresses: BTreeSet<&String> =
-        poll.statuses.values().flatten().flat_map(|status| &status.older_proxies).collect();
-    let affected = addresses.first().and_then(|_| {
-        poll.map.databases.values().find(|one| !one.dropped && one.has_transactions(poll.map.format))
-    });
-    let Some(database) = affected else { return Vec::new() };
-    let finding = |address: &String| {
-        let text = format!(
-            "it has no transactions over shards, so MSET and MGET in {} are not atomic through it",
-            database.name
-        );
-        Finding::new(
-            "older_proxy",
-            Warning,
-            format!("proxy {}", address.escape_debug()),
-            text,
-            "upgrade the proxy",
-        )
-    };
-    addresses.into_iter().map(finding).collect()
 }

@@ -8,7 +8,7 @@ use meridian_proto::{
 };
 use meridian_rt::clock;
 use meridian_topology::{
-    ClusterMap, DatabaseMode, Feature, Format, NodeId, NodeState, ReplicaRole, ShardId, ShardInfo,
+    ClusterMap, DatabaseMode, Format, NodeId, NodeState, ReplicaRole, ShardId, ShardInfo,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -30,7 +30,7 @@ pub struct ClusterStatus {
     pub nodes: Vec<NodeSummary>,
     /// All shards, and the meta group.
     pub shards: Vec<ShardSummary>,
-    /// `None` if the meta group has a quorum but no leader yet, or a leader of an earlier version.
+    /// `None` if the meta group has a quorum but no leader yet, or a new one.
     pub blockers: Option<Vec<BlockerSummary>>,
     /// The commands that were rejected with `CROSSSLOT`, summed over all processes, the most frequent first.
     pub crossslot: Vec<CrossSlotCount>,
@@ -378,7 +378,7 @@ impl ClusterStatus {
         blocker
             .or_else(|| self.shards.iter().find_map(of_shard))
             .or_else(|| self.nodes.iter().find_map(|node| self.failing_voter(node)))
-            .or_else(|| self.awaits_blockers().then(unknown))
+            .or_else(|| self.blockers.is_none().then(unknown))
     }
 
     /// Describes a node whose voters still count as copies, but are about to stop acknowledging writes.
@@ -405,11 +405,6 @@ impl ClusterStatus {
             let node = shard.replicas.iter().find(is_behind)?.node;
             Some(format!("the replica of shard {} on node {node} is catching up", shard.name))
         })
-    }
-
-    /// Whether the meta leader has yet to report its blockers. One before format 5 never does.
-    pub fn awaits_blockers(&self) -> bool {
-        self.blockers.is_none() && Format::from(self.format).has(Feature::Convergence)
     }
 
     /// The leader of a shard, if a quorum follows it.
@@ -643,12 +638,9 @@ mod tests {
     }
 
     #[test]
-    fn unknown_blockers_are_a_shortfall_unless_the_leader_may_be_too_old_for_them() {
+    fn unknown_blockers_are_a_shortfall() {
         let follower = Some((Role::Follower, None));
         let mut whole = view([Some((Role::Leader, Some(true))), follower, follower]);
-        whole.format = 4;
-        assert_eq!(whole.shortfall(), None);
-        whole.format = 5;
         assert!(whole.shortfall().is_some_and(|text| text.contains("unknown")));
         whole.blockers = Some(Vec::new());
         assert_eq!(whole.shortfall(), None);

@@ -3,15 +3,11 @@
 use std::time::Duration;
 
 use meridian_admin::{AdminStub, NodeClient};
-use meridian_proto::{
-    admin::{InspectRequest, InspectResponse},
-    convert::bytes_of_u128,
-};
-use meridian_rt::clock::{Instant, wall_ms};
+use meridian_proto::{admin::InspectRequest, convert::bytes_of_u128};
+use meridian_rt::clock::Instant;
 use meridian_topology::ClusterId;
-use tonic::{Code, Response};
 
-use crate::{BackupError, BackupReporter};
+use crate::BackupError;
 
 /// How long the node may take to answer.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
@@ -24,23 +20,11 @@ pub(super) struct ClusterClock {
 }
 
 impl ClusterClock {
-    /// Asks a node. One before format 5 does not tell its time, and this machine's is used after a note.
-    pub(super) async fn read(
-        node: &NodeClient,
-        cluster: ClusterId,
-        reporter: &BackupReporter,
-    ) -> Result<ClusterClock, BackupError> {
+    /// Asks a node.
+    pub(super) async fn read(node: &NodeClient, cluster: ClusterId) -> Result<ClusterClock, BackupError> {
         let cluster = bytes_of_u128(cluster.0);
         let request = InspectRequest { cluster, step_ms: 1000, steps: 1, ..InspectRequest::default() };
-        let call = |mut stub: AdminStub| async move {
-            match stub.inspect(request).await {
-                Err(status) if status.code() == Code::Unimplemented => {
-                    reporter.note("the node does not tell its time, so keys expire by this machine's clock");
-                    Ok(Response::new(InspectResponse { now_ms: wall_ms(), ..InspectResponse::default() }))
-                }
-                response => response,
-            }
-        };
+        let call = |mut stub: AdminStub| async move { stub.inspect(request).await };
         let read_ms = node.call(READ_TIMEOUT, call).await?.now_ms;
         Ok(ClusterClock { read_ms, read_at: Instant::now() })
     }

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 
+use meridian_admin::AdminError;
 use meridian_topology::{
     ClusterMap, DEFAULT_USER, Database, DatabaseId, DatabaseMode, ExistingKeys, Feature, JobTarget, Limits,
     Placement, ReadLevel,
@@ -131,12 +132,9 @@ fn is_left_uncounted(map: &ClusterMap, id: DatabaseId, database: &Database) -> b
 /// Checks that the saved settings are valid, and that the cluster can create the database `name` with them if it is missing.
 fn check_settings(map: &ClusterMap, saved: &SavedDatabase, name: &str) -> Result<(), BackupError> {
     let creation = saved.settings.check()?.creation(name, false);
-    let is_too_new = (creation.needs_format_6() && !map.format.has(Feature::TotalMemory))
-        || (creation.sets_max_work() && !map.format.has(Feature::WorkQuota));
-    if is_too_new && map.database_named(name).is_none() {
-        return Err(BackupError::Invalid(format!(
-            "the settings of the database \"{name}\" need all nodes to run this version"
-        )));
+    if map.database_named(name).is_none() {
+        let checked = map.format.require(creation.needs());
+        checked.map_err(|error| BackupError::Invalid(format!("the settings of \"{name}\": {error}")))?;
     }
     Ok(())
 }
@@ -149,6 +147,7 @@ impl Restore<'_> {
     #[meridian_rt::boxed(?Send)]
     pub async fn plan(&mut self, options: &RestoreOptions) -> Result<Vec<RestoreTask>, BackupError> {
         let backup = self.backup;
+        self.cluster.router.map().format.require(Feature::Search).map_err(AdminError::from)?;
         self.check_options(options)?;
         self.check_room(options)?;
         let mut tasks = Vec::new();
@@ -178,7 +177,7 @@ impl Restore<'_> {
             let is_empty = is_new || options.existing == ExistingKeys::Refuse;
             let closes = options.existing == ExistingKeys::Rewind
                 || target.is_some_and(|(_, database)| database.fence.is_closed())
-                || is_empty && options.pattern.is_none() && map.format.has(Feature::Modes);
+                || is_empty && options.pattern.is_none();
             tasks.push(RestoreTask {
                 saved,
                 name: name.to_owned(),
@@ -224,8 +223,6 @@ impl Restore<'_> {
             "only one database can be renamed"
         } else if rewinds && (options.pattern.is_some() || options.unchecked) {
             "a rewind restores all keys, and checks them first"
-        } else if rewinds && !self.cluster.router.map().format.has(Feature::Archive) {
-            "a rewind needs all nodes to run this version"
         } else {
             return Ok(());
         };

@@ -16,7 +16,7 @@ use meridian_command::{
 use meridian_engine::RdbItem;
 use meridian_router::{Link, Router, ShardCall};
 use meridian_rt::{Backoff, Retry, random, retry::Expired};
-use meridian_topology::{DatabaseId, ExistingKeys, Feature, ShardId, slot_of};
+use meridian_topology::{DatabaseId, ExistingKeys, ShardId, slot_of};
 use meridian_transfer::{DB_INDEX_COUNT, DatabaseError, DatabaseHandle, DatabaseReply, name_in_slot};
 
 use super::{RestoreTask, clock::ClusterClock};
@@ -130,9 +130,6 @@ impl<'r> KeyWriter<'r> {
                 let unknown = || BackupError::Shard(format!("there is no numbered database {number}"));
                 self.db_index = db_index.ok_or_else(unknown)?;
                 Ok(())
-            }
-            RdbItem::Catalog(_) if !self.router.map().format.has(Feature::Search) => {
-                Err(BackupError::Shard("the backup has search indexes: upgrade all nodes first".to_owned()))
             }
             RdbItem::Catalog(encoded) => {
                 self.catalog = Some(encoded);

@@ -67,7 +67,7 @@ pub(crate) fn run(arguments: &StatusArguments) -> Result<(), Failure> {
             let committed = polled.0.commit_indexes();
             let is_undecided = |status: &ClusterStatus| {
                 arguments.strict
-                    && (status.awaits_blockers()
+                    && (status.blockers.is_none()
                         || !status.down().is_empty()
                         || status.voter_behind(&committed).is_some())
             };

@@ -197,7 +197,7 @@ async fn run_node(
         tracing::info!(%address, join = ?config.join, "listening for other nodes");
     }
     let prepared = Node::prepare(options).await.map_err(Failure::usage)?;
-    if let Some(reason) = prepared.incompatibility() {
+    if let Some(reason) = prepared.incompatibility().await {
         return Err(Failure::usage(format!("{} {reason}", config.data.display())));
     }
     // The last step that can refuse the start, and the first that writes.

@@ -1,13 +1,13 @@
 //! Records the usage of databases in the meta log, and answers queries about it.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::sync::Arc;
 
 use meridian_proto::{
     admin::{ListUsageRequest, ListUsageResponse, ReportLoadRequest, ReportLoadResponse},
     meta::{DatabaseLoad, ForgetDatabase, ProcessUsage, RecordUsage, TokenUse, command::Kind},
 };
 use meridian_rt::clock::{self, Instant};
-use meridian_topology::{DatabaseId, DatabasePage, Feature, Limits, Month};
+use meridian_topology::{DatabaseId, DatabasePage, Feature, Month};
 
 use super::{Control, ControlContext, ControlError};
 use crate::{
@@ -24,16 +24,6 @@ impl Control {
         self.shared
             .machine
             .with_usage(|usage| databases.filter_map(|id| loads.of(&map, usage, now_ms, id)).collect())
-    }
-
-    /// The loads for a heartbeat before format 6: of the databases that are `served`, and of those that have limits.
-    pub fn enforced_loads(&self, served: &BTreeSet<u32>) -> Vec<DatabaseLoad> {
-        let map = Arc::clone(&self.shared.machine.map().borrow());
-        let enforced = map
-            .databases
-            .iter()
-            .filter(|(id, one)| served.contains(&id.0) || one.limits != Limits::default());
-        self.loads(enforced.map(|(id, _)| *id))
     }
 
     /// Takes a page of a process's usage and sizes, and returns a page of the changed loads.
@@ -77,11 +67,7 @@ impl Control {
     pub fn usage(&self, request: &ListUsageRequest) -> Result<ListUsageResponse, ControlError> {
         self.check_leads()?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
-        if !map.format.has(Feature::UsageHistory) {
-            return Err(ControlError::OlderNodes(
-                self.shared.liveness.lock().older(&map, Feature::UsageHistory),
-            ));
-        }
+        map.format.require(Feature::UsageHistory)?;
         let now_ms = self.shared.billing_time_ms();
         let month = request.month.map_or(Month::at(now_ms), Month).min(Month::LAST);
         let name = Some(&*request.name).filter(|name| !name.is_empty());
@@ -131,7 +117,7 @@ impl ControlContext {
     }
 
     /// Records the usage of databases and tokens when due, and removes dropped databases whose data is fully freed.
-    pub(super) async fn account(&self) {
+    async fn account(&self) {
         // No retry is needed: the next reports carry the same data.
         if let Err(error) = self.try_account().await {
             tracing::debug!(%error, "database usage was not recorded");

@@ -1,4 +1,4 @@
-use meridian_topology::{Feature, Format, NodeState, Region, ReplicaRole, ShardInfo, Zone};
+use meridian_topology::{Format, NodeState, Region, ReplicaRole, ShardInfo, Zone};
 
 use super::*;
 
@@ -72,7 +72,6 @@ fn the_common_format_is_that_of_the_oldest_program() {
     assert_eq!(liveness.common_format(&map([info(1, 1, 2), info(2, 5, 1)])), Format::from(2));
     assert_eq!(liveness.common_format(&map([info(1, 1, 2), info(2, 6, 1)])), Format::from(1));
     assert_eq!(liveness.common_format(&map([info(1, 1, 1), info(2, 5, 2)])), Format::from(1));
-    assert_eq!(liveness.older(&map([info(1, 1, 1), info(2, 5, 2)]), Feature::NodeStates), [NodeId(1)]);
 }
 
 #[test]

@@ -14,7 +14,7 @@ const RATE_WINDOW_MIN: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(super) struct ReportedUsage {
     pub(super) reported_at: Instant,
-    /// The session of its pages, and the highest sequence number in that. `None` if they come in heartbeats.
+    /// The session of its pages, and the highest sequence number in that. `None` before its first page.
     session: Option<(u64, u64)>,
     served: BTreeMap<u32, Served>,
     /// The start of the current window, and the commands in it. `None` until the process has reported all its databases: their
@@ -61,10 +61,6 @@ impl ReportedUsage {
                 (new, false)
             }
         }
-    }
-
-    pub(super) fn has_session(&self) -> bool {
-        self.session.is_some()
     }
 
     /// Makes the process report everything again.

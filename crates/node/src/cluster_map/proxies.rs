@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use meridian_proto::admin::ProxyState;
 use meridian_rt::clock::Instant;
+use meridian_topology::Format;
 use tokio::sync::watch;
 
 use crate::cluster_map::poll::LONG_POLL_TIMEOUT;
@@ -48,12 +49,11 @@ impl ProxyRegistry {
         self.0.borrow().values().filter(is_recent).map(|(proxy, _)| proxy.clone()).collect()
     }
 
-    /// The addresses of the running proxies that would split a command over shards.
-    pub(crate) fn without_transactions(&self) -> Vec<String> {
-        let is_older = |proxy: &ProxyState| {
-            !proxy.ended && proxy.format < meridian_topology::Feature::Transactions.format().number()
-        };
-        self.all().into_iter().filter(is_older).map(|proxy| proxy.address).collect()
+    /// The addresses of the running proxies whose commands this node refuses for their release.
+    pub(crate) fn too_old(&self) -> Vec<String> {
+        let is_too_old =
+            |proxy: &ProxyState| !proxy.ended && !Format::from(proxy.format).includes(Format::PREVIOUS);
+        self.all().into_iter().filter(is_too_old).map(|proxy| proxy.address).collect()
     }
 
     /// Waits until every tracked proxy has acknowledged `epoch` or has shut down.

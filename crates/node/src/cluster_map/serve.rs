@@ -61,6 +61,7 @@ fn paged(pages: MapPages) -> BoxStream<'static, WatchMapResponse> {
     stream::unfold(pages, |mut pages| blocking::offload(move || Some((pages.next()?, pages)))).boxed()
 }
 
+/// For the proxies of releases before 0.6. Their commands are refused, but revocations must still end their subscriptions.
 fn whole(map: Arc<ClusterMap>) -> BoxStream<'static, WatchMapResponse> {
     let message = move || WatchMapResponse { map: Some((&*map).into()), ..WatchMapResponse::default() };
     stream::once(blocking::offload(message)).boxed()

@@ -108,7 +108,7 @@ pub(crate) enum RequestCheck {
 }
 
 /// The names of the service and of the method in the path of a call.
-fn method_of(path: &str) -> (&str, &str) {
+pub(super) fn method_of(path: &str) -> (&str, &str) {
     let (service, method) = path.rsplit_once('/').unwrap_or_default();
     (service.rsplit('.').next().unwrap_or_default(), method)
 }
@@ -140,6 +140,11 @@ fn needed(path: &str) -> CallerRank {
         | ("ExecService" | "PubSubService", _) => AdminRole::Admin,
         _ => return CallerRank::Node,
     })
+}
+
+/// Whether the gRPC method at `path` only reports.
+pub(super) fn is_report(path: &str) -> bool {
+    needed(path) == CallerRank::Administrator(AdminRole::View)
 }
 
 /// The credentials of one call.
@@ -246,7 +251,7 @@ impl CallCredentials {
     pub(crate) fn request_check(&self, caller: &GrpcCaller) -> RequestCheck {
         match method_of(&self.path) {
             _ if caller.rank == CallerRank::Node => RequestCheck::None,
-            _ if needed(&self.path) == CallerRank::Administrator(AdminRole::View) => RequestCheck::None,
+            _ if is_report(&self.path) => RequestCheck::None,
             // The meta group checks the authors of these.
             ("AdminService", "ChangeUsers" | "ChangeDatabase" | "MoveDatabase" | "SetNodeState") => {
                 RequestCheck::Local

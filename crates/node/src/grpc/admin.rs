@@ -36,7 +36,7 @@ use meridian_proto::{
     convert::bytes_of_u128,
     meta::{self, command::Kind},
 };
-use meridian_rt::{blocking, clock};
+use meridian_rt::{blocking, clock, net::Bearer};
 use meridian_topology::{
     AuthorError, ChangeDatabaseError, ChangeUsersError, JobError, MuteError, NodeId, NodeInfo, ShardId,
 };
@@ -49,6 +49,7 @@ use crate::{
     grpc::{
         access::GrpcCaller,
         cluster_id::{self, OnMismatch},
+        window,
     },
     health::{heartbeat, status},
     lifecycle::{decommission, membership},
@@ -132,7 +133,7 @@ fn refused(error: control::ControlError) -> Status {
             ErrorKind::Denied
         }
         control::ControlError::Refused(CommandRejection::Author(_)) => ErrorKind::Revoked,
-        control::ControlError::Refused(_) | control::ControlError::OlderNodes(_) => ErrorKind::Invalid,
+        control::ControlError::Refused(_) | control::ControlError::UpgradeIncomplete(_) => ErrorKind::Invalid,
     };
     // Another node would not find a quorum either, so the code does not invite a failover.
     let is_final = kind.is_refusal() || matches!(error, control::ControlError::NoQuorum(_));
@@ -183,6 +184,7 @@ impl AdminService for AdminHandler {
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
         let member = self.member()?;
         let request = request.into_inner();
+        window::check(request.omits_databases)?;
         if let (Some(node), Some(control)) = (&request.node, member.control())
             && control.group().leadership().borrow().ready
         {
@@ -199,7 +201,7 @@ impl AdminService for AdminHandler {
                 let control =
                     member.control().ok_or_else(|| Status::unavailable("the meta replica is closed"))?;
                 let map = Arc::clone(&control.map().borrow());
-                let map = status::map_message(&map, request.omits_databases);
+                let map = status::map_message(&map);
                 Ok(Response::new(JoinResponse { node: node.0, map: Some(map) }))
             }
             // The joining process knows only this address, so forward the call instead of redirecting.
@@ -218,6 +220,7 @@ impl AdminService for AdminHandler {
         let mut recorded = false;
         if let Some(node) = request.node {
             decommission::check(&member.current_map.map(), NodeId(node.id))?;
+            window::check_format(node.format)?;
             member.current_map.learn(&NodeInfo::from(node.clone()));
             recorded = member.record_node(node).await.map_err(refused)?;
         }
@@ -258,12 +261,12 @@ impl AdminService for AdminHandler {
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
         let process = Arc::clone(&self.0);
         let StatusRequest { of_node, omits_databases } = *request.get_ref();
-        let mut status = match of_node {
-            Some(node) => Box::pin(nodes::status_of(&*self.member()?, NodeId(node), omits_databases)).await?,
+        window::check(omits_databases)?;
+        let status = match of_node {
+            Some(node) => Box::pin(nodes::status_of(&*self.member()?, NodeId(node))).await?,
             // Blocks on the replicas, each of which may be applying a long entry.
-            None => blocking::offload(move || status::of(&process, omits_databases)).await,
+            None => blocking::offload(move || status::of(&process)).await,
         };
-        GrpcCaller::of(&request).redact(status.map.iter_mut().flat_map(|map| &mut map.databases));
         Ok(Response::new(status))
     }
 
@@ -273,6 +276,7 @@ impl AdminService for AdminHandler {
         let request = request.into_inner();
         known_cluster(&member, &request.cluster)?;
         decommission::check(&member.current_map.map(), NodeId(request.node))?;
+        window::check_format(request.format)?;
         match member.control() {
             Some(control) => {
                 let clock = member.shards.clock();
@@ -530,10 +534,10 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<ListNodesRequest>,
     ) -> Result<Response<ListNodesResponse>, Status> {
-        let caller = GrpcCaller::of(&request);
-        let mut listed = nodes::list(&*self.member()?, request.into_inner()).await?;
-        caller.redact(listed.map.iter_mut().flat_map(|map| &mut map.databases));
-        Ok(Response::new(listed))
+        // Release 0.6 checks a role with an empty request.
+        let checks_role = request.metadata().contains_key(Bearer::ROLE_HEADER);
+        window::check(request.get_ref().omits_databases || checks_role)?;
+        nodes::list(&*self.member()?, request.into_inner()).await.map(Response::new)
     }
 
     async fn list_replicas(

@@ -20,7 +20,6 @@ use std::{
 use futures_util::{Stream, StreamExt, stream::BoxStream};
 use meridian_command::Protocol;
 use meridian_engine::{CallCount, ScriptStats, Stats};
-use meridian_proto::HEARTBEATS_HEADER;
 use meridian_proto::exec::{
     AwaitReplicasRequest, AwaitReplicasResponse, CommandCalls, DatabaseStatistics, EndScriptsRequest,
     EndScriptsResponse, ExecRequest, ExecRequests, ExecResponse, ExecResponses, ExecStatus,
@@ -75,10 +74,8 @@ impl ExecService for ExecHandler {
 
     async fn exec(&self, request: Request<Streaming<ExecRequests>>) -> Result<Response<Execution>, Status> {
         let (sender, completions) = mpsc::unbounded_channel();
-        let has_heartbeats = request.metadata().contains_key(HEARTBEATS_HEADER);
-        let liveness = if has_heartbeats { Liveness::Heartbeats } else { Liveness::OpenStream };
         let opened = clock::Instant::now();
-        let sink = Arc::new(StreamSink { sender, pending: Mutex::default(), liveness, opened });
+        let sink = Arc::new(StreamSink { sender, pending: Mutex::default(), opened });
         let is_backup_role = !GrpcCaller::of(&request).may_change();
         let requests = request.into_inner();
         Ok(Response::new(Execution {
@@ -113,12 +110,9 @@ impl ExecService for ExecHandler {
         if let Some(refused) = request.refused {
             self.shards.cross_slot().record_report(refused);
         }
-        let served = self.shards.served();
-        let loads = if request.served.is_some() { served.loads() } else { Vec::new() };
-        request.served.into_iter().for_each(|reported| served.record_report(reported));
         let databases: Vec<DatabaseId> = request.databases.into_iter().map(DatabaseId).collect();
         let shards = statistics_of_led(&self.shards, &databases);
-        Ok(Response::new(StatisticsResponse { shards, loads }))
+        Ok(Response::new(StatisticsResponse { shards }))
     }
 
     async fn await_replicas(
@@ -523,7 +517,6 @@ fn execute(shards: &Shards, sink: &Arc<StreamSink>, request: ExecRequest) -> Opt
 struct StreamSink {
     sender: mpsc::UnboundedSender<ExecResponse>,
     pending: Mutex<StreamLanes>,
-    liveness: Liveness,
     /// The start of the stream's clock.
     opened: clock::Instant,
 }
@@ -602,7 +595,7 @@ impl OutcomeSink for LateReplySink {
     }
 
     fn liveness(&self) -> Liveness {
-        self.stream.liveness
+        Liveness::Heartbeats
     }
 }
 
@@ -618,7 +611,7 @@ impl OutcomeSink for StreamSink {
     }
 
     fn liveness(&self) -> Liveness {
-        self.liveness
+        Liveness::Heartbeats
     }
 }
 

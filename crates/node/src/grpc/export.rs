@@ -19,8 +19,8 @@ use meridian_proto::{
     },
 };
 use meridian_router::limits::POSITIONS_MAX;
-use meridian_rt::{blocking, clock::Instant, net::AUTHORIZATION};
-use meridian_topology::{AllowList, Database, DatabaseId, Feature, ShardId, Slot};
+use meridian_rt::{blocking, clock::Instant};
+use meridian_topology::{DatabaseId, ShardId, Slot};
 use tonic::{Request, Response, Status, Streaming, service::Routes};
 
 use crate::{
@@ -71,7 +71,6 @@ impl Copies for ExportHandler {
     ) -> Result<Response<Self::CopyStream>, Status> {
         let member = self.member()?;
         let caller = GrpcCaller::of(&request);
-        let has_credential = request.metadata().contains_key(AUTHORIZATION);
         let mut requests = request.into_inner();
         let first = requests.message().await?;
         let first = first.ok_or_else(|| Status::invalid_argument("the request names no database"))?;
@@ -79,25 +78,8 @@ impl Copies for ExportHandler {
         let map = member.current_map.map();
         let database = map.databases.get(&DatabaseId(first.database));
         let event = caller.event("copy database", database.map_or("", |database| &database.name), names);
-        let checked = async {
-            if let Some(database) =
-                database.filter(|database| first.format == 0 && database.limits.max_work > 0)
-            {
-                return Err(too_old(database, "a limit of work"));
-            }
-            // Programs before format 5 send neither a credential nor a limit, and those since format 6 always send a limit.
-            // Until the upgrade is complete, the caller may also be a node of format 5.
-            let is_before_format_6 = first.retained_bytes_max == 0 && map.format.has(Feature::Lineage);
-            let Some(database) = database.filter(|_| is_before_format_6) else {
-                return begin(&member, first).await;
-            };
-            if !has_credential {
-                check_no_access_rules(database)?;
-            }
-            let copy = begin(&member, first).await?;
-            check_fits_format_5(database, &copy).map(|()| copy)
-        };
-        let mut copy = audited(&self.audit, event, checked).await?;
+        super::window::check(first.retained_bytes_max > 0)?;
+        let mut copy = audited(&self.audit, event, begin(&member, first)).await?;
         let position = position(copy.position(), &copy.verdict());
         let begun = CopyResponse {
             rdb_version: copy.rdb_version().into(),
@@ -169,47 +151,15 @@ fn positions(member: &Member, copies: Vec<CopyRequest>) -> Result<Vec<CopyRespon
         .collect())
 }
 
-/// Refuses a database that a program before format 5 would back up without its allow-list or the expiry of a token.
-fn check_no_access_rules(database: &Database) -> Result<(), Status> {
-    let has_expiry = database.users.values().any(|user| user.token.expires_ms.is_some());
-    if !has_expiry && database.limits.allowed == AllowList::default() {
-        return Ok(());
-    }
-    Err(too_old(database, "an allow-list or tokens that expire"))
-}
-
-/// Refuses a database that a program of format 5 would back up without its search indexes or a setting. The mode `refuse`
-/// does not count, because the upgrade gives it to every spread database.
-fn check_fits_format_5(database: &Database, copy: &Export) -> Result<(), Status> {
-    let Database { limits, placement, .. } = database;
-    let features = [
-        (!copy.position().catalog.is_empty(), "search indexes"),
-        (limits.total_memory_bytes > 0, "a total memory limit"),
-        (limits.auto_spread.is_some(), "an automatic spread"),
-        (placement.durability.unless_default().is_some(), "the durability `memory`"),
-    ];
-    features
-        .into_iter()
-        .find(|(is_used, _)| *is_used)
-        .map_or(Ok(()), |(_, name)| Err(too_old(database, name)))
-}
-
-fn too_old(database: &Database, feature: &str) -> Status {
-    Status::failed_precondition(format!(
-        "the database \"{}\" has {feature}, which a copy by an older program could lose: run the cluster's version of meridian",
-        database.name
-    ))
-}
-
 async fn begin(member: &Member, request: CopyRequest) -> Result<Export, Status> {
-    let CopyRequest { cluster, database, shard, slot_version, runs, retained_bytes_max, format: _ } = request;
+    let CopyRequest { cluster, database, shard, slot_version, runs, retained_bytes_max } = request;
     cluster_id::check(member.cluster, &cluster, OnMismatch::PermissionDenied)?;
     let numbers = runs.into_iter().flat_map(|run| run.first..=run.last);
     let slots: Option<BTreeSet<Slot>> =
         numbers.map(|number| u16::try_from(number).ok().and_then(Slot::new)).collect();
     let slots = slots.ok_or_else(|| Status::invalid_argument("there is no such slot"))?;
     let shard = member.shards.get(ShardId(shard)).ok_or_else(|| status(ExportError::NotLeader))?;
-    let limit = usize::try_from(retained_bytes_max).ok().filter(|bytes| *bytes > 0).unwrap_or(usize::MAX);
+    let limit = usize::try_from(retained_bytes_max).unwrap_or(usize::MAX);
     Export::begin(shard, DatabaseId(database), slot_version, slots, limit).await.map_err(status)
 }
 

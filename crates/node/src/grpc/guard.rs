@@ -24,7 +24,10 @@ use tokio::sync::watch;
 use tonic::{Status, body::Body, codegen::http};
 
 use crate::{
-    grpc::access::{CallCredentials, CallRefusal, GrpcCaller, RequestCheck},
+    grpc::{
+        access::{CallCredentials, CallRefusal, GrpcCaller, RequestCheck},
+        window,
+    },
     node::NodeProcess,
 };
 pub(crate) use lease::MapLease;
@@ -63,7 +66,7 @@ impl AccessGuard {
     /// no longer valid.
     ///
     /// # Errors
-    /// If its credentials do not permit the call.
+    /// If its credentials or its release do not permit the call.
     pub(crate) async fn admit(
         self: &Arc<Self>,
         request: &mut http::Request<Body>,
@@ -82,6 +85,11 @@ impl AccessGuard {
         let authenticated = self.authenticate(&credentials);
         self.throttle(&credentials, authenticated.is_ok()).await?;
         let caller = self.authorize(&credentials, authenticated)?;
+        let format = self.process.place().0.format;
+        if let Err(reason) = window::check_call(format, &credentials.path, request.headers()) {
+            self.log_refusal(&caller, &credentials.path, &reason);
+            return Err(Status::failed_precondition(reason));
+        }
         let check = credentials.request_check(&caller);
         let call = AdmittedRpc { guard: Arc::clone(self), credentials, maps, expires_ms: caller.expires_ms };
         request.extensions_mut().insert(caller);

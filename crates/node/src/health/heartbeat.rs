@@ -1,9 +1,8 @@
 //! Sends heartbeats to the meta leader, periodically and on every change, listing the replicas that this node has open
 //! and leads.
 //!
-//! The response carries the cluster time and the condition of the other nodes. Since format 6, neither message grows with the
-//! number of databases: usage and sizes go in [reports of their own](super::load_report), and the response names only the
-//! map's epoch. Before, it also delivers the newest map.
+//! The response carries the cluster time and the condition of the other nodes. Neither message grows with the number of
+//! databases: usage and sizes go in [reports of their own](super::load_report), and the response names only the map's epoch.
 
 use std::{
     collections::BTreeMap,
@@ -13,18 +12,17 @@ use std::{
 
 use meridian_meta::control::{Control, ControlError, REPORT_INTERVAL};
 use meridian_proto::{
-    admin::{HeldDatabase, IndexingReplica, LoggedVoters, ReportRequest, ReportResponse, StalledMove},
+    admin::{IndexingReplica, LoggedVoters, ReportRequest, ReportResponse, StalledMove},
     convert::bytes_of_u128,
-    meta::{ClusterMap, GroupRecord},
+    meta::GroupRecord,
 };
 use meridian_raft::{Group, GroupStatus};
-use meridian_router::local::Replicas;
 use meridian_rt::{
     clock::{Instant, steady_micros},
     machine,
 };
 use meridian_storage::Latency;
-use meridian_topology::{ClusterId, Epoch, Feature, Format, NodeId, ShardId};
+use meridian_topology::{ClusterId, Epoch, Format, NodeId, ShardId};
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::watch;
@@ -53,34 +51,18 @@ pub(crate) struct HeartbeatSender {
     /// Set to the reason when this node learns that it was removed from the cluster.
     pub(crate) decommissioned: watch::Sender<Option<String>>,
     pub(crate) reported: Mutex<SentHeartbeat>,
-    /// Set to the meta leader after each compact heartbeat that it has accepted.
+    /// Set to the meta leader after each heartbeat that it has accepted.
     pub(crate) accepted_by: watch::Sender<Option<NodeId>>,
 }
 
 /// The figures last sent to the meta leader, from which the next heartbeat's deltas are computed.
 #[derive(Debug, Default)]
 pub(crate) struct SentHeartbeat {
-    /// The amount of data held, by database and shard.
-    held: BTreeMap<(u32, u32), HeldDatabase>,
     syncs: Latency,
     /// When the load of the shards was last taken.
     busy: Option<Instant>,
     /// Since when each replica has been building search indexes.
     indexing: BTreeMap<ShardId, Instant>,
-}
-
-impl SentHeartbeat {
-    fn take(&mut self, held: BTreeMap<(u32, u32), HeldDatabase>, syncs: Latency) {
-        (self.held, self.syncs) = (held, syncs);
-    }
-
-    fn news(&self, held: &[HeldDatabase]) -> Vec<HeldDatabase> {
-        // Keep reporting a dropped database as gone until the map shows it: a late heartbeat from the shard's previous
-        // leader may overwrite that.
-        let is_news =
-            |one: &&HeldDatabase| one.gone || self.held.get(&(one.database, one.shard)) != Some(*one);
-        held.iter().filter(is_news).copied().collect()
-    }
 }
 
 impl HeartbeatSender {
@@ -114,12 +96,6 @@ impl HeartbeatSender {
     /// Sends one heartbeat. Returns the meta leader that accepted it.
     async fn report(&self, last: Option<NodeId>) -> Option<NodeId> {
         let report = self.build();
-        let is_compact = report.is_compact;
-        let held = if is_compact {
-            Vec::new()
-        } else {
-            self.local_replicas.shards.held(&self.local_replicas.current_map.map()).concat()
-        };
         let syncs = self.local_replicas.log.sync_latency();
         let sync = syncs.since(&self.reported.lock().syncs).quantile(0.5).unwrap_or_default();
         let report = ReportRequest {
@@ -144,24 +120,15 @@ impl HeartbeatSender {
             };
             asked.push(node);
             let sent = steady_micros();
-            // The same leader as last time needs only the changes; a new leader needs everything.
-            let news = if last == Some(node) { self.reported.lock().news(&held) } else { held.clone() };
-            let report = ReportRequest { clocks: Some(self.clock().read()), held: news, ..report.clone() };
+            let report = ReportRequest { clocks: Some(self.clock().read()), ..report.clone() };
             let bytes = report.encoded_len();
             match self.send(node, report).await {
                 Ok(answer) if answer.accepted => {
                     self.note_traffic(bytes + answer.encoded_len());
-                    let held = held.into_iter().map(|one| ((one.database, one.shard), one)).collect();
-                    self.reported.lock().take(held, syncs);
+                    self.reported.lock().syncs = syncs;
                     self.clock().take(sent, answer.time.as_ref());
-                    if is_compact {
-                        self.local_replicas.current_map.note_current(Epoch(answer.epoch));
-                        self.accepted_by.send_replace(Some(node));
-                    } else {
-                        self.local_replicas.shards.served().take_loads(answer.loads);
-                        self.take(answer.map);
-                        self.local_replicas.current_map.note_fresh();
-                    }
+                    self.local_replicas.current_map.note_current(Epoch(answer.epoch));
+                    self.accepted_by.send_replace(Some(node));
                     self.note_unreachable(answer.unreachable);
                     self.note_indexing(&answer.indexing);
                     let map = self.local_replicas.current_map.map();
@@ -268,8 +235,6 @@ impl HeartbeatSender {
             }
         }
         let stalled = self.local_replicas.stalled_slot_moves.lock().clone().into_iter();
-        let is_compact = map.format.has(Feature::LoadReports);
-        let served = self.local_replicas.shards.served();
         let stall = &self.local_replicas.conditions.stall;
         ReportRequest {
             cluster: bytes_of_u128(self.cluster.0),
@@ -289,10 +254,7 @@ impl HeartbeatSender {
             disk_full: self.local_replicas.conditions.is_disk_full_here(),
             disk_stalled: stall.observe(self.local_replicas.log.writing_after(), Instant::now()).is_some(),
             clocks: None,
-            is_compact,
-            served: if is_compact { Vec::new() } else { served.all() },
-            relayed: if is_compact { Vec::new() } else { served.relayed().recent() },
-            held: Vec::new(),
+            is_compact: true,
             clients: self.local_replicas.shards.activity().clients.lock().take(),
             sync_micros: 0,
             loads: Vec::new(),
@@ -334,14 +296,6 @@ impl HeartbeatSender {
         let voters = map.shards.get(&ShardId::META).into_iter().flat_map(|meta| meta.voters());
         voters.chain(map.nodes.keys().copied()).find(|node| !asked.contains(node))
     }
-
-    fn take(&self, map: Option<ClusterMap>) {
-        match map.map(meridian_topology::ClusterMap::try_from) {
-            Some(Ok(map)) => self.local_replicas.current_map.offer(&map),
-            Some(Err(error)) => tracing::warn!(%error, "the meta leader sent a map that cannot be read"),
-            None => {}
-        }
-    }
 }
 
 /// Handles a heartbeat on a node with a meta replica, and builds the response.
@@ -351,32 +305,24 @@ pub(crate) async fn answer(
     conditions: &ConditionTracker,
     report: ReportRequest,
 ) -> Result<Response<ReportResponse>, Status> {
-    let ReportRequest { epoch, is_compact, .. } = report;
     let unreachable = control.is_unreachable(NodeId(report.node));
     let indexing = control.indexing(&report.open);
     let leadership = *control.group().leadership().borrow();
     if leadership.ready {
         conditions.note(leadership.term, &report, Instant::now());
     }
-    let served = report.served.iter().flat_map(|served| &served.usage).flat_map(|usage| &usage.databases);
-    let served = served.map(|usage| usage.database).collect();
     match control.report(clock.read(), report).await {
         Ok(time) => {
             let map = control.map().borrow().clone();
             let conditions = Some(conditions.to_wire(&map, Instant::now()));
-            let loads = if is_compact { Vec::new() } else { control.enforced_loads(&served) };
-            let newest = map.epoch.0;
-            let map = (newest > epoch && !is_compact).then(|| ClusterMap::from(&*map));
             let time = Some(time);
             Ok(Response::new(ReportResponse {
                 leader: 0,
                 accepted: true,
-                map,
                 conditions,
                 time,
-                loads,
                 unreachable,
-                epoch: newest,
+                epoch: map.epoch.0,
                 indexing,
             }))
         }

@@ -15,7 +15,7 @@ use meridian_proto::{
     meta::{ObservedSettings, RecordFindings, RecordedFinding, UnrecordedFindings},
 };
 use meridian_router::local::Replica;
-use meridian_topology::{DatabaseId, Feature};
+use meridian_topology::DatabaseId;
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
@@ -82,8 +82,7 @@ impl Member {
     fn lacks_other_monitor(&self) -> bool {
         let conditions = self.local_replicas.conditions.watch();
         let is_other = |leader| leader != self.id && !conditions.borrow().silent.contains(&leader);
-        // A leader of an earlier version runs no checks.
-        !self.meta_leader().is_some_and(is_other) || !self.current_map.map().format.has(Feature::Journal)
+        !self.meta_leader().is_some_and(is_other)
     }
 }
 

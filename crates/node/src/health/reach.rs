@@ -75,6 +75,6 @@ async fn answers(member: &Member, node: NodeId) -> bool {
     let Ok(mut peer) = member.peers.node(node) else { return false };
     match within(PROBE_TIMEOUT, peer.await_epoch(request)).await {
         Ok(_) => true,
-        Err(status) => matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition),
+        Err(status) => status.code() == Code::FailedPrecondition,
     }
 }

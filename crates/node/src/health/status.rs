@@ -31,7 +31,7 @@ pub struct NodeObserver(pub(crate) Weak<NodeProcess>);
 impl NodeObserver {
     /// The node's status as `meridian status` shows it. Its map has no databases. `None` once the node has ended.
     pub fn status(&self) -> Option<StatusResponse> {
-        self.0.upgrade().map(|process| of(&process, true))
+        self.0.upgrade().map(|process| of(&process))
     }
 
     /// Whether the node has ended.
@@ -64,11 +64,11 @@ fn expiring_certificates(process: &NodeProcess) -> Vec<ExpiringCertificate> {
 }
 
 /// The message of a map, with or without its databases.
-pub(crate) fn map_message(map: &ClusterMap, omits_databases: bool) -> meta::ClusterMap {
-    if omits_databases { (&map.without_databases()).into() } else { map.into() }
+pub(crate) fn map_message(map: &ClusterMap) -> meta::ClusterMap {
+    (&map.without_databases()).into()
 }
 
-pub(crate) fn of(process: &NodeProcess, omits_databases: bool) -> StatusResponse {
+pub(crate) fn of(process: &NodeProcess) -> StatusResponse {
     let member = process.member.borrow().clone();
     let uptime = process.started.elapsed();
     let for_peers = process.options.dialer.tls().and_then(PeerTls::credentials);
@@ -116,8 +116,8 @@ pub(crate) fn of(process: &NodeProcess, omits_databases: bool) -> StatusResponse
         status.round_trips = times.map(time).collect();
         status.salvage = member.checker.salvage_files();
         status.review = member.review();
-        status.older_proxies = member.proxies.without_transactions();
-        status.map = Some(map_message(&member.current_map.map(), omits_databases));
+        status.older_proxies = member.proxies.too_old();
+        status.map = Some(map_message(&member.current_map.map()));
         let groups = member.local_replicas.groups.read().clone();
         let deadline = Instant::now() + LONG_WRITES_TIMEOUT;
         status.replicas =

@@ -277,7 +277,6 @@ impl SpoolReplica {
 }
 
 fn not_copied(direction: &str, node: NodeId, error: &Status) -> Status {
-    let cause =
-        if error.code() == Code::Unimplemented { "it runs a release before 0.6" } else { error.message() };
+    let cause = error.message();
     Status::unavailable(format!("the unarchived changes are not yet copied {direction} node {node}: {cause}"))
 }

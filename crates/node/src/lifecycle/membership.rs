@@ -349,8 +349,6 @@ impl Leaders for ShardLeaderClient {
             let answer =
                 within(PROBE_TIMEOUT, client.map_err(wrong)?.await_epoch(request)).await.map_err(wrong)?;
             match NodeId(answer.node) {
-                // Older versions do not send their node id.
-                NodeId(0) => Ok(()),
                 found if found == node => Ok(()),
                 found => Err(format!("{address} leads to node {found}")),
             }

@@ -11,11 +11,7 @@ use meridian_topology::{
 };
 use tonic::Status;
 
-use super::{
-    Profile,
-    gate::{self, Workload},
-    samples::SampleWindow,
-};
+use super::{Profile, gate::Workload, samples::SampleWindow};
 use crate::{Member, Shard};
 
 const TICK: Duration = Duration::from_secs(1);
@@ -99,14 +95,7 @@ fn workload(profile: &Profile, shard: &Shard, database: &Database) -> Workload {
 
 async fn forecast(member: &Member, shard: &Shard, id: DatabaseId, mut workload: Workload) {
     add_sizes(member, shard, id, &mut workload).await;
-    let mut forecasts =
-        blocking::offload(move || [workload.halve_work(), Some(workload.halve_memory())]).await;
-    if !member.proxies.without_transactions().is_empty() {
-        for forecast in forecasts.iter_mut().flatten() {
-            let reason = "a proxy runs a version without transactions over shards".to_owned();
-            forecast.objection = Some(gate::objection("old_proxy", reason, "", None));
-        }
-    }
+    let forecasts = blocking::offload(move || [workload.halve_work(), Some(workload.halve_memory())]).await;
     if let Some(profile) = &mut *shard.profiler().profile.lock() {
         [profile.report.by_work, profile.report.by_memory] = forecasts;
     }

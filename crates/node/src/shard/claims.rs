@@ -59,12 +59,8 @@ impl Claim {
     }
 
     fn holds_in(&self, term: u64) -> bool {
-        let is_open = self.term == term && !self.sink.is_gone();
-        match self.sink.liveness() {
-            Liveness::Local => true,
-            Liveness::Heartbeats => is_open && self.is_fresh(),
-            Liveness::OpenStream => is_open,
-        }
+        self.sink.liveness() == Liveness::Local
+            || self.term == term && !self.sink.is_gone() && self.is_fresh()
     }
 }
 
@@ -185,25 +181,25 @@ mod tests {
         let (leadership, seen) = watch::channel(Leadership { term: 1, leader: None, ready: true });
         let claims = SessionClaims::default();
         claims.follow(seen);
-        let proxies = [Liveness::Local, Liveness::Heartbeats, Liveness::OpenStream]
+        let proxies = [Liveness::Local, Liveness::Heartbeats]
             .map(|liveness| Arc::new(Proxy(liveness, AtomicBool::new(false))));
         let renew = || {
             (0..)
                 .zip(&proxies)
                 .for_each(|(session, proxy)| claims.renew(session, Arc::clone(proxy) as _, Heard::Alive))
         };
-        let held = || [0, 1, 2].map(|session| claims.holds(session));
-        assert_eq!(held(), [false; 3]);
+        let held = || [0, 1].map(|session| claims.holds(session));
+        assert_eq!(held(), [false; 2]);
         renew();
-        assert_eq!(held(), [true; 3]);
+        assert_eq!(held(), [true; 2]);
         tokio::time::advance(CLAIM_TTL).await;
-        assert_eq!(held(), [true, false, true]);
+        assert_eq!(held(), [true, false]);
         renew();
         leadership.send_modify(|leadership| leadership.term += 1);
-        assert_eq!(held(), [true, false, false]);
+        assert_eq!(held(), [true, false]);
         renew();
         proxies[1..].iter().for_each(|proxy| proxy.1.store(true, Ordering::Relaxed));
-        assert_eq!(held(), [true, false, false]);
+        assert_eq!(held(), [true, false]);
         tokio::time::advance(CLAIM_TTL).await;
         assert!(claims.prune(|session| session == 0) && !claims.prune(|_| false));
     }

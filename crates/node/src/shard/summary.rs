@@ -5,7 +5,7 @@ use std::{cmp::Reverse, collections::BTreeSet};
 use meridian_engine::{Engine, Stats};
 use meridian_proto::{admin::HeldLocks, exec::ShardStatistics};
 use meridian_rt::clock::Instant;
-use meridian_topology::{DatabaseId, Feature};
+use meridian_topology::DatabaseId;
 
 use super::Shard;
 use crate::grpc::exec::statistics;
@@ -69,10 +69,6 @@ impl Shard {
         let summarise = |engine: &Engine| ReplicaSummary::of(engine, self.now_ms());
         let Some(summary) = self.state.with_engine_within(timeout, summarise) else {
             let previous = self.summary.lock().clone();
-            // The nodes of an older release would report the zeros.
-            if previous.is_none() && !self.format.get().has(Feature::BusyReplicas) {
-                return self.state.with_engine(summarise);
-            }
             return ReplicaSummary { busy: true, ..previous.unwrap_or_default() };
         };
         self.summary.lock().insert(summary).clone()

@@ -58,9 +58,6 @@ impl From<DatabaseChange> for Change {
             DatabaseChange::SetLimits { name, limits } => {
                 Change::Limits(meta::SetDatabaseLimits { name, limits: Some(limits.into()) })
             }
-            DatabaseChange::SetReads { name, reads } => {
-                Change::Reads(meta::SetDatabaseReads { name, reads: Some(reads.into()) })
-            }
             DatabaseChange::Administrators(change) => {
                 Change::Administrators(meta::ChangeAdministrators { change: Some(change.into()) })
             }

@@ -45,10 +45,10 @@ pub(super) fn start(
     let wanted = parse(args, context.session.listener().is_cluster())?;
     Ok(later(context, reply, |db, protocol| async move {
         // Start on no node while any node is still tracking.
-        if is_active(&order(&db, HotKeysOrder::Unspecified, None).await?) {
+        if is_active(&order(&db, HotKeysOrder::Unspecified, None).await) {
             return Err(ACTIVE);
         }
-        match is_active(&order(&db, HotKeysOrder::Start, Some(wanted)).await?) {
+        match is_active(&order(&db, HotKeysOrder::Start, Some(wanted)).await) {
             true => Err(ACTIVE),
             false => Ok(ok(protocol)),
         }
@@ -57,24 +57,24 @@ pub(super) fn start(
 
 pub(super) fn stop(context: &HandlerContext<'_>, reply: &ReplyWriter<'_>) -> HandlerOutcome {
     later(context, reply, |db, protocol| async move {
-        let was_active = is_active(&order(&db, HotKeysOrder::Stop, None).await?);
+        let was_active = is_active(&order(&db, HotKeysOrder::Stop, None).await);
         Ok(if was_active { ok(protocol) } else { null(protocol) })
     })
 }
 
 pub(super) fn reset(context: &HandlerContext<'_>, reply: &ReplyWriter<'_>) -> HandlerOutcome {
     later(context, reply, |db, protocol| async move {
-        if is_active(&order(&db, HotKeysOrder::Unspecified, None).await?) {
+        if is_active(&order(&db, HotKeysOrder::Unspecified, None).await) {
             return Err(STILL_ACTIVE);
         }
-        order(&db, HotKeysOrder::Reset, None).await?;
+        order(&db, HotKeysOrder::Reset, None).await;
         Ok(ok(protocol))
     })
 }
 
 pub(super) fn get(context: &HandlerContext<'_>, reply: &ReplyWriter<'_>) -> HandlerOutcome {
     later(context, reply, |db, protocol| async move {
-        let reports = order(&db, HotKeysOrder::Unspecified, None).await?;
+        let reports = order(&db, HotKeysOrder::Unspecified, None).await;
         Ok(HotKeyTotals::of(reports).map_or_else(|| null(protocol), |found| found.encoded(protocol)))
     })
 }
@@ -98,15 +98,9 @@ where
     }))
 }
 
-async fn order(
-    db: &DatabaseState,
-    order: HotKeysOrder,
-    wanted: Option<HotKeysWanted>,
-) -> Result<Vec<HotKeysReport>, ReplyError> {
+async fn order(db: &DatabaseState, order: HotKeysOrder, wanted: Option<HotKeysWanted>) -> Vec<HotKeysReport> {
     let request = HotKeysRequest { database: db.id.0, order: order.into(), wanted };
-    db.process.router.hot_keys(request).await.map_err(|node| {
-        ReplyError::from_text(format!("ERR HOTKEYS is not supported by node {node}: upgrade it first"))
-    })
+    db.process.router.hot_keys(request).await
 }
 
 fn is_active(reports: &[HotKeysReport]) -> bool {

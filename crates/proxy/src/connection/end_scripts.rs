@@ -5,15 +5,8 @@ use std::sync::Arc;
 
 use meridian_command::{Command, EngineCommand, ReplyError, ReplyWriter};
 use meridian_router::Router;
-use meridian_topology::Feature;
 
 use super::{CommandStep, batch_builder::CommandContext, owned};
-
-/// Whether the command is SCRIPT KILL or FUNCTION KILL and the cluster format allows sending it to the nodes.
-pub(super) fn is_one(command: EngineCommand, router: &Router) -> bool {
-    matches!(command, EngineCommand::ScriptKill | EngineCommand::FunctionKill)
-        && router.map().format.has(Feature::ScriptKillOnNodes)
-}
 
 /// Starts a SCRIPT KILL or FUNCTION KILL.
 pub(super) fn step(

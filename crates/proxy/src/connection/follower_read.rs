@@ -37,7 +37,7 @@ pub(crate) fn read_level(session: &Session, db: &DatabaseState) -> ReadLevel {
     let needs_newest = || session.tracked().is_some() || !session.watched().is_empty();
     match level {
         ReadLevel::Linearizable => level,
-        _ if needs_newest() || !db.process.router.allows_follower_reads() => ReadLevel::Linearizable,
+        _ if needs_newest() => ReadLevel::Linearizable,
         _ => level,
     }
 }

@@ -255,7 +255,7 @@ fn execute(
             let words = owned(words);
             CommandStep::Pending { command, reply, push: false, words, reads: Vec::new() }
         }
-        Ok(_) if end_scripts::is_one(command, &db.process.router) => {
+        Ok(_) if matches!(command, EngineCommand::ScriptKill | EngineCommand::FunctionKill) => {
             end_scripts::step(&db.process.router, context, command, words)
         }
         Ok(Plan::One(link)) if command == EngineCommand::FunctionStats => {

@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, future::Future, pin::Pin, sync::Arc, task::Poll
 use futures_util::{FutureExt, Stream, StreamExt, stream, stream::FuturesUnordered};
 use meridian_proto::raft as pb;
 use meridian_rt::clock::Instant;
-use meridian_topology::{Feature, Format, NodeId};
+use meridian_topology::{Format, NodeId};
 use openraft::raft::AppendError;
 use tokio::sync::watch;
 use tonic::{Status, Streaming};
@@ -126,10 +126,8 @@ impl InboundLink {
     }
 
     fn answer(&mut self, answers: Vec<pb::AppendAnswer>) -> pb::AppendAnswers {
-        let (asked, reads) = match self.peer_format.has(Feature::FollowerReadIndex) {
-            true => (self.questions.ask(), self.questions.reads(&self.shared.groups)),
-            false => (0, None),
-        };
+        let asked = self.questions.ask();
+        let reads = self.questions.reads(&self.shared.groups);
         let mark = Some(self.shared.rollback_detector.own());
         pb::AppendAnswers { received: self.received, answers, mark, asked, reads }
     }

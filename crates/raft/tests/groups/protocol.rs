@@ -21,8 +21,9 @@ async fn one_node() -> (Cluster, Client) {
     (cluster, client)
 }
 
-fn envelope(cluster: u64, to: u64) -> Option<pb::Envelope> {
-    Some(pb::Envelope { cluster_low: cluster, from: 9, to, ..Default::default() })
+pub(crate) fn envelope(cluster: u64, to: u64) -> Option<pb::Envelope> {
+    let format = meridian_topology::Format::NEWEST.number();
+    Some(pb::Envelope { cluster_low: cluster, from: 9, to, format, ..Default::default() })
 }
 
 fn vote() -> Option<pb::Vote> {

@@ -58,7 +58,7 @@ async fn a_founder_that_returns_does_not_elect_itself_by_the_list_of_voters_that
         entries: vec![first],
         ..Default::default()
     };
-    let envelope = Some(pb::Envelope { cluster_low: 77, from: node, to: 1, ..Default::default() });
+    let envelope = crate::protocol::envelope(77, 1).map(|envelope| pb::Envelope { from: node, ..envelope });
     let batch = pb::AppendBatch { envelope, sequence: 1, requests: vec![request], ..Default::default() };
     let requests = tokio_stream::StreamExt::chain(tokio_stream::iter([batch]), tokio_stream::pending());
     let mut leader = RaftServiceClient::new(net::channel(cluster.address(1)).unwrap());
@@ -232,7 +232,7 @@ async fn voters_of_a_lost_first_candidate_elect_another_leader() {
     for node in [1, 2] {
         cluster.start(node).await;
         let request = pb::VoteRequest {
-            envelope: Some(pb::Envelope { cluster_low: 77, from: 9, to: node, ..Default::default() }),
+            envelope: crate::protocol::envelope(77, node),
             shard: 1,
             vote: Some(pb::Vote { term: 1, node: 9, committed: false }),
             last: Some(pb::LogPosition { term: 0, index: 0 }),

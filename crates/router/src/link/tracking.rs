@@ -28,12 +28,7 @@ pub trait ClientCaches: Send + Sync + fmt::Debug {
 }
 
 /// The databases that have tracking clients in this process.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct TrackedDatabases {
-    pub(crate) ids: Arc<BTreeSet<DatabaseId>>,
-    /// All nodes can leave out the changes of other databases.
-    pub(crate) can_select: bool,
-}
+pub(crate) type TrackedDatabases = Arc<BTreeSet<DatabaseId>>;
 
 #[derive(Debug)]
 pub(super) struct LinkTracking {
@@ -103,9 +98,9 @@ impl Tracker for LocalInvalidations {
 impl Link {
     /// Subscribes to the key changes of these databases. Only `changed` has been added or removed since the last call.
     pub(crate) fn track(&self, databases: &TrackedDatabases, changed: Option<DatabaseId>) {
-        let wanted = !databases.ids.is_empty();
+        let wanted = !databases.is_empty();
         let mut state = self.state.lock();
-        state.tracking.databases = databases.clone();
+        state.tracking.databases = Arc::clone(databases);
         if state.tracking.wanted == wanted {
             if let Some(database) = changed.filter(|_| state.tracking.is_selective) {
                 self.change_tracking(&mut state, database);
@@ -121,7 +116,7 @@ impl Link {
 
     fn change_tracking(&self, state: &mut LinkState, database: DatabaseId) {
         let Some((_, LinkTarget::Remote(peer))) = state.target.clone() else { return };
-        let is_added = state.tracking.databases.ids.contains(&database);
+        let is_added = state.tracking.databases.contains(&database);
         if is_added {
             state.tracking.unconfirmed += 1;
             state.tracking.begun.send_replace(false);
@@ -148,9 +143,9 @@ impl Link {
         let ticket = state.tracking.next_ticket();
         match target {
             LinkTarget::Remote(peer) => {
-                let TrackedDatabases { ids, can_select } = &state.tracking.databases;
-                let tracked_databases = ids.iter().filter(|_| *can_select).map(|id| id.0).collect();
-                (state.tracking.is_selective, state.tracking.unconfirmed) = (*can_select, 1);
+                let tracked_databases = state.tracking.databases.iter().map(|id| id.0).collect();
+                state.tracking.is_selective = true;
+                state.tracking.unconfirmed = 1;
                 if !peer.send(ExecRequest { tracked_databases, ..self.asking(ticket, TrackingAsked::Begin) })
                 {
                     self.search(state, None);

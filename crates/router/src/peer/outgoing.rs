@@ -45,13 +45,12 @@ impl OutgoingRequests {
         self.waiting.len() < MESSAGE_REQUESTS
     }
 
-    /// Builds the next message, which is empty only if no request is left. `cuts` says whether the node can reassemble
-    /// pieces.
-    pub(super) fn message(&mut self, cuts: bool) -> Vec<ExecRequest> {
+    /// Builds the next message, which is empty only if no request is left.
+    pub(super) fn message(&mut self) -> Vec<ExecRequest> {
         let mut message = Vec::with_capacity(self.waiting.len().min(MESSAGE_REQUESTS));
         let mut bytes = 0;
         while message.len() < MESSAGE_REQUESTS
-            && let Some(request) = self.next_whole(cuts)
+            && let Some(request) = self.next_whole()
         {
             bytes += request.commands.len();
             if bytes > MESSAGE_CLOSED_AT && !message.is_empty() {
@@ -65,10 +64,10 @@ impl OutgoingRequests {
     }
 
     /// Takes the next request that is sent in one piece and need not wait for a large one.
-    fn next_whole(&mut self, cuts: bool) -> Option<ExecRequest> {
+    fn next_whole(&mut self) -> Option<ExecRequest> {
         loop {
             let request = self.waiting.pop_front()?;
-            let is_cut = cuts && request.commands.len() > PIECE_BYTES;
+            let is_cut = request.commands.len() > PIECE_BYTES;
             let large = self.large.iter().position(|large| large.shard == request.shard);
             if let Some(at) = large {
                 let overtakes =
@@ -141,8 +140,8 @@ mod tests {
     }
 
     /// Drains all messages. Returns the ticket of each request in them, and whether more pieces of it follow.
-    fn messages(outgoing: &mut OutgoingRequests, cuts: bool) -> Vec<Vec<(u64, bool)>> {
-        let next = || (!outgoing.is_empty()).then(|| outgoing.message(cuts));
+    fn messages(outgoing: &mut OutgoingRequests) -> Vec<Vec<(u64, bool)>> {
+        let next = || (!outgoing.is_empty()).then(|| outgoing.message());
         let short = |message: Vec<ExecRequest>| {
             message.iter().map(|request| (request.ticket, request.rest > 0)).collect()
         };
@@ -159,7 +158,7 @@ mod tests {
             request(5, 2, 7, PIECE_BYTES + 1),
         ]);
         assert_eq!(
-            messages(&mut outgoing, true),
+            messages(&mut outgoing),
             [
                 vec![(3, false), (4, false), (1, true)],
                 vec![(5, true)],
@@ -177,7 +176,7 @@ mod tests {
         let mut outgoing =
             outgoing([request(1, 1, 0, PIECE_BYTES + 1), request(2, 1, 0, 10), request(3, 1, 7, 10), probe]);
         assert_eq!(
-            messages(&mut outgoing, true),
+            messages(&mut outgoing),
             [vec![(4, false), (1, true)], vec![(1, false)], vec![(2, false), (3, false)]]
         );
     }
@@ -186,7 +185,7 @@ mod tests {
     fn a_read_that_has_its_place_among_the_writes_passes_no_large_one() {
         let script = ExecRequest { first_sequence: 2, watermark: 7, ..request(2, 1, 0, 10) };
         let mut outgoing = outgoing([request(1, 1, 7, PIECE_BYTES + 1), script]);
-        assert_eq!(messages(&mut outgoing, true), [vec![(1, true)], vec![(1, false)], vec![(2, false)]]);
+        assert_eq!(messages(&mut outgoing), [vec![(1, true)], vec![(1, false)], vec![(2, false)]]);
     }
 
     #[test]
@@ -197,7 +196,7 @@ mod tests {
             request(3, 1, 0, 10),
         ]);
         assert_eq!(
-            messages(&mut outgoing, true),
+            messages(&mut outgoing),
             [
                 vec![(1, true)],
                 vec![(1, true)],
@@ -214,7 +213,7 @@ mod tests {
         const PIECE: u64 = PIECE_BYTES as u64;
         let mut outgoing = outgoing([request(1, 1, 7, 2 * PIECE_BYTES + 1)]);
         let pieces: Vec<_> = (0..3)
-            .flat_map(|_| outgoing.message(true))
+            .flat_map(|_| outgoing.message())
             .map(|piece| (piece.offset, piece.commands.len() as u64, piece.rest))
             .collect();
         assert_eq!(pieces, [(0, PIECE, PIECE + 1), (PIECE, PIECE, 1), (2 * PIECE, 1, 0)]);
@@ -224,24 +223,17 @@ mod tests {
     #[test]
     fn a_retry_replaces_the_unsent_rest_of_the_earlier_attempt() {
         let mut outgoing = outgoing([request(1, 1, 7, 3 * PIECE_BYTES), request(2, 1, 7, 10)]);
-        assert_eq!(outgoing.message(true).len(), 1);
+        assert_eq!(outgoing.message().len(), 1);
         for ticket in [3, 4] {
             outgoing.push(ExecRequest { attempt: 2, ..request(ticket, 1, 7, 10) });
         }
-        assert_eq!(messages(&mut outgoing, true), [vec![(3, false), (4, false)]]);
+        assert_eq!(messages(&mut outgoing), [vec![(3, false), (4, false)]]);
     }
 
     #[test]
-    fn a_node_that_knows_no_pieces_gets_a_large_request_in_a_message_of_its_own() {
-        let sizes = |sizes: &[usize]| {
-            let sizes = sizes.iter().zip(1..);
-            let mut outgoing = outgoing(sizes.map(|(size, ticket)| request(ticket, 1, 7, *size)));
-            messages(&mut outgoing, false).iter().map(Vec::len).collect::<Vec<_>>()
-        };
-        const LARGE: usize = MESSAGE_CLOSED_AT + 1;
-        const THIRD: usize = MESSAGE_CLOSED_AT / 3;
-        assert_eq!(sizes(&[THIRD, THIRD, THIRD, THIRD]), [3, 1]);
-        assert_eq!(sizes(&[3, LARGE, 3]), [1, 1, 1]);
-        assert_eq!(sizes(&[LARGE, 3]), [1, 1]);
+    fn a_message_is_closed_by_its_size() {
+        let fitting = MESSAGE_CLOSED_AT / PIECE_BYTES;
+        let mut outgoing = outgoing((0..=fitting as u64).map(|ticket| request(ticket, 1, 7, PIECE_BYTES)));
+        assert_eq!(messages(&mut outgoing).iter().map(Vec::len).collect::<Vec<_>>(), [fitting, 1]);
     }
 }

@@ -100,7 +100,6 @@ fn length(request: ExecRequest) -> ExecResponse {
 
 struct Events {
     address: String,
-    format: Format,
     answers: mpsc::UnboundedSender<(u64, usize)>,
 }
 
@@ -124,10 +123,6 @@ impl PeerEvents for Events {
     fn cluster(&self) -> ClusterId {
         ClusterId(1)
     }
-
-    fn format(&self) -> Format {
-        self.format
-    }
 }
 
 struct World {
@@ -137,14 +132,14 @@ struct World {
     _events: Arc<Events>,
 }
 
-async fn world(format: Format) -> World {
+async fn world() -> World {
     let (reads, receiver) = watch::channel(false);
     let listener = net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let node = ExecServiceServer::new(Node { reads: receiver }).max_decoding_message_size(MESSAGE_BYTES);
     tokio::spawn(net::server().add_service(node).serve_with_incoming(net::incoming(listener)));
     let (sender, answers) = mpsc::unbounded_channel();
-    let events = Arc::new(Events { address, format, answers: sender });
+    let events = Arc::new(Events { address, answers: sender });
     let weak: Weak<dyn PeerEvents> = Arc::downgrade(&events) as _;
     World { peer: ExecStream::spawn(NodeId(1), Dialer::direct(), weak), reads, answers, _events: events }
 }
@@ -160,7 +155,7 @@ async fn a_node_that_reads_late_gets_every_small_request() {
     // The clock stands still while a blocking task runs. On a busy machine, the keepalive would otherwise close the stream.
     let (_running, ended) = std::sync::mpsc::channel::<()>();
     tokio::task::spawn_blocking(move || ended.recv());
-    let mut world = world(Format::NEWEST).await;
+    let mut world = world().await;
     for ticket in 0..REQUESTS {
         assert!(world.peer.send(request(ticket, 1, 1)));
         // Yield, so that each request gets its own message.
@@ -174,24 +169,18 @@ async fn a_node_that_reads_late_gets_every_small_request() {
 
 #[tokio::test]
 async fn a_probe_that_times_out_is_unregistered() {
-    let world = world(Format::NEWEST).await;
+    let world = world().await;
     let probe = tokio::time::timeout(Duration::from_millis(20), world.peer.probe(ShardId(1)));
     assert!(probe.await.is_err(), "the node reads no requests");
     assert!(world.peer.probes.lock().is_empty());
 }
 
 #[tokio::test]
-async fn a_large_request_is_cut_for_nodes_that_put_it_together() {
-    const LENGTH: usize = 2 * PIECE_BYTES + 1;
-    for (format, expected) in [
-        (Format::FIRST, vec![(1, LENGTH), (2, 1)]),
-        (Feature::ChunkedRequests.format(), vec![(2, 1), (1, PIECE_BYTES), (1, PIECE_BYTES), (1, 1)]),
-    ] {
-        let mut world = world(format).await;
-        world.reads.send(true).unwrap();
-        assert!(world.peer.send(request(1, 1, LENGTH)) && world.peer.send(request(2, 2, 1)));
-        for answer in expected {
-            assert_eq!(world.answers.recv().await, Some(answer), "{format:?}");
-        }
+async fn a_large_request_is_cut_and_lets_another_shard_pass() {
+    let mut world = world().await;
+    world.reads.send(true).unwrap();
+    assert!(world.peer.send(request(1, 1, 2 * PIECE_BYTES + 1)) && world.peer.send(request(2, 2, 1)));
+    for answer in [(2, 1), (1, PIECE_BYTES), (1, PIECE_BYTES), (1, 1)] {
+        assert_eq!(world.answers.recv().await, Some(answer));
     }
 }

@@ -209,12 +209,7 @@ impl ProcessDirectory {
 async fn names_at(channel: Channel, timeout: Duration) -> Option<Vec<Bytes>> {
     let mut client = PubSubServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES);
     let asked = client.names(NamesRequest { space: WireSpace::Processes.into(), database: 0 });
-    match tokio::time::timeout(timeout, asked).await {
-        Ok(Ok(answer)) => Some(answer.into_inner().names),
-        // The node runs an older version without process names.
-        Ok(Err(status)) if status.code() == tonic::Code::InvalidArgument => Some(Vec::new()),
-        Ok(Err(_)) | Err(_) => None,
-    }
+    Some(tokio::time::timeout(timeout, asked).await.ok()?.ok()?.into_inner().names)
 }
 
 /// Passes a query to the hub of another node.

@@ -16,7 +16,7 @@ use meridian_proto::{
     meta::{DatabaseUsage, ProcessUsage, ServedDatabases},
 };
 use meridian_rt::clock::{Instant, wall_ms};
-use meridian_topology::{ClusterMap, Feature};
+use meridian_topology::ClusterMap;
 use tokio::sync::watch;
 
 use crate::ServedUsage;
@@ -177,11 +177,7 @@ impl LoadReporter {
         self.held.fill(held);
         let usage = Some(ProcessUsage { process, databases: Vec::new() });
         let served_here = Some(ServedDatabases { usage, connections: Vec::new(), uses });
-        ReportLoadRequest {
-            served: served_here,
-            older_proxies: served.older_proxies(),
-            ..ReportLoadRequest::default()
-        }
+        ReportLoadRequest { served: served_here, ..ReportLoadRequest::default() }
     }
 
     /// The next request: `whole` with a page of each queue.
@@ -217,8 +213,7 @@ pub(crate) async fn report_loads(
     loop {
         let Some(served) = served.upgrade() else { return };
         let map = Arc::clone(&maps.borrow());
-        if map.format.has(Feature::LoadReports)
-            && served.has_clients()
+        if served.has_clients()
             && let Err(error) =
                 reporter.report(&served, &map, &[], |request| cluster.report_load(request)).await
         {

@@ -14,9 +14,8 @@ use meridian_proto::exec::{
     ShardStatistics, StatisticsRequest, StatisticsResponse, exec_service_client::ExecServiceClient,
 };
 use meridian_rt::{Backoff, Retry, clock::Instant};
-use meridian_topology::{DatabaseId, Feature, NodeId, ShardId};
+use meridian_topology::{DatabaseId, NodeId, ShardId};
 use tokio::task::JoinHandle;
-use tonic::Code;
 
 use crate::{
     Link, Router,
@@ -112,17 +111,12 @@ impl Router {
         // Only a process without a node attaches its reports: a node reports to `meridian status` itself.
         let is_alone = self.node().is_none();
         let refused = is_alone.then(|| self.cross_slot().own());
-        let has_usage = is_alone && !self.map().format.has(Feature::LoadReports);
-        let served = has_usage.then(|| self.served().own());
         let databases = self.served().databases().into_iter().map(|database| database.0).collect();
         let activity = self.served().activity().pending(node).filter(|_| is_alone);
         let last_sample =
             activity.as_ref().and_then(|activity| activity.samples.last()).map(|last| last.sequence);
-        let request = StatisticsRequest { refused, served, databases, activity };
+        let request = StatisticsRequest { refused, databases, activity };
         let response = self.request_statistics(node, request).await?;
-        if has_usage {
-            self.served().take_loads(response.loads);
-        }
         if let Some(sequence) = last_sample {
             self.served().activity().delivered(node, sequence);
         }
@@ -192,36 +186,26 @@ impl Router {
     }
 
     /// Sends a hot-keys request to all nodes and returns their reports. Nodes that do not respond are skipped.
-    ///
-    /// # Errors
-    /// The id of a node that runs an older version without this request.
-    pub async fn hot_keys(&self, request: HotKeysRequest) -> Result<Vec<HotKeysReport>, NodeId> {
+    pub async fn hot_keys(&self, request: HotKeysRequest) -> Vec<HotKeysReport> {
         let here = self.local.as_ref().and_then(|local| local.replicas.hot_keys(request.clone()).report);
         let nodes: Vec<NodeId> = self.map().nodes.keys().copied().collect();
         let others = nodes.into_iter().filter(|node| self.node() != Some(*node));
         let reports = join_all(others.map(|node| self.hot_keys_of(node, request.clone()))).await;
-        let reports = reports.into_iter().collect::<Result<Vec<_>, _>>()?;
-        Ok(reports.into_iter().chain([here]).flatten().collect())
+        reports.into_iter().chain([here]).flatten().collect()
     }
 
-    async fn hot_keys_of(
-        &self,
-        node: NodeId,
-        request: HotKeysRequest,
-    ) -> Result<Option<HotKeysReport>, NodeId> {
-        let Some(channel) = self.channel(node) else { return Ok(None) };
-        let mut client = ExecServiceClient::new(channel).max_decoding_message_size(MESSAGE_BYTES);
+    async fn hot_keys_of(&self, node: NodeId, request: HotKeysRequest) -> Option<HotKeysReport> {
+        let mut client = ExecServiceClient::new(self.channel(node)?).max_decoding_message_size(MESSAGE_BYTES);
         match tokio::time::timeout(STATISTICS_TIMEOUT, client.hot_keys(self.for_this_cluster(request))).await
         {
-            Ok(Ok(response)) => Ok(response.into_inner().report),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => Err(node),
+            Ok(Ok(response)) => response.into_inner().report,
             Ok(Err(status)) => {
                 tracing::debug!(%node, %status, "the request for hot keys failed");
-                Ok(None)
+                None
             }
             Err(_) => {
                 tracing::debug!(%node, "the request for hot keys timed out");
-                Ok(None)
+                None
             }
         }
     }

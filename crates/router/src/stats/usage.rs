@@ -1,8 +1,7 @@
 //! Collects the usage of each database in this process, and caches the cluster-wide totals.
 //!
 //! Every process counts its own usage. It [reports](super::load_report) that to the leader of the meta group, and
-//! gets the cluster-wide load of the databases that have quotas or that it serves. Before format 6, nodes do that in
-//! their heartbeats, also for the processes without a node.
+//! gets the cluster-wide load of the databases that have quotas or that it serves.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -22,7 +21,7 @@ use meridian_rt::{clock::Instant, random};
 use meridian_topology::{ClusterMap, DatabaseId, Region};
 use parking_lot::Mutex;
 
-use crate::{ActivityOutbox, RelayedUsage, rate_shares::RateShares, stats::process_reports::ProcessReports};
+use crate::{ActivityOutbox, RelayedUsage, rate_shares::RateShares};
 
 /// How long the final counters of a dropped database are repeated in reports.
 const DROPPED_RETENTION: Duration = Duration::from_secs(30);
@@ -115,8 +114,6 @@ pub struct ServedUsage {
     resting: Mutex<BTreeMap<DatabaseId, DatabaseUsage>>,
     relayed: RelayedUsage,
     activity: ActivityOutbox,
-    /// The reports of processes without a node, by process id.
-    others: ProcessReports<ServedDatabases>,
     loads: Mutex<BTreeMap<DatabaseId, DatabaseLoad>>,
     ports: Mutex<ClientPorts>,
     rates: RateShares,
@@ -135,7 +132,6 @@ impl Default for ServedUsage {
             resting: Mutex::default(),
             relayed: RelayedUsage::default(),
             activity: ActivityOutbox::default(),
-            others: ProcessReports::default(),
             loads: Mutex::default(),
             ports: Mutex::default(),
             rates: RateShares::default(),
@@ -335,22 +331,6 @@ impl ServedUsage {
         served
     }
 
-    /// Stores the usage report of another process.
-    pub fn record_report(&self, report: ServedDatabases) {
-        let Some(process) = report.usage.as_ref().map(|usage| usage.process) else { return };
-        self.others.insert(process, report);
-    }
-
-    /// The usage reports of this process and of the processes that report to it.
-    pub fn all(&self) -> Vec<ServedDatabases> {
-        std::iter::once(self.own()).chain(self.older_proxies()).collect()
-    }
-
-    /// The usage reports of the processes that report to this one.
-    pub(crate) fn older_proxies(&self) -> Vec<ServedDatabases> {
-        self.others.live()
-    }
-
     /// Whether this process has or may get clients. The router of an administration command does not.
     pub(crate) fn has_clients(&self) -> bool {
         self.ports() != ClientPorts::default()
@@ -362,12 +342,7 @@ impl ServedUsage {
         self.loads.lock().extend(loads.into_iter().map(|load| (DatabaseId(load.database), load)));
     }
 
-    /// Replaces all cluster-wide loads.
-    pub fn take_loads(&self, loads: Vec<DatabaseLoad>) {
-        *self.loads.lock() = loads.into_iter().map(|load| (DatabaseId(load.database), load)).collect();
-    }
-
-    /// All stored loads, for passing on to processes without a node.
+    /// All stored loads.
     pub fn loads(&self) -> Vec<DatabaseLoad> {
         self.loads.lock().values().copied().collect()
     }
@@ -396,24 +371,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_process_reports_its_own_usage_and_recent_reports_of_peers() {
+    async fn a_dropped_database_is_reported_for_a_while() {
         let served = ServedUsage::default();
         served.add(DatabaseId(3), Arc::new(Fixed(7)));
-        let other = ServedUsage::default();
-        other.add(DatabaseId(3), Arc::new(Fixed(9)));
-        served.record_report(other.own());
-        let commands = |all: Vec<ServedDatabases>| -> Vec<u64> {
-            let usages = all.into_iter().filter_map(|served| served.usage);
-            usages.flat_map(|usage| usage.databases).map(|usage| usage.commands).collect()
+        let commands = || -> Vec<u64> {
+            served.retire_dropped(&ClusterMap::default());
+            served.own().usage.unwrap().databases.iter().map(|usage| usage.commands).collect()
         };
-        assert_eq!(commands(served.all()), [7, 9]);
-        tokio::time::advance(Duration::from_secs(60)).await;
-        assert_eq!(commands(served.all()), [7]);
-        served.retire_dropped(&ClusterMap::default());
-        assert_eq!(commands(served.all()), [7], "the last counts of a dropped database are still reported");
+        assert_eq!(commands(), [7]);
         tokio::time::advance(DROPPED_RETENTION).await;
-        served.retire_dropped(&ClusterMap::default());
-        assert!(commands(served.all()).is_empty());
+        assert!(commands().is_empty());
     }
 
     #[test]

@@ -15,7 +15,7 @@ use meridian_rt::{
     clock::{Instant, wall_ms},
     random::mix,
 };
-use meridian_topology::{ClusterMap, Feature, NodeId};
+use meridian_topology::{ClusterMap, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
@@ -23,8 +23,6 @@ use crate::ServedUsage;
 
 /// A process that is killed loses the usage of at most this time, and of one trip to its relay.
 const PUSH_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a heartbeat before format 6 repeats counters: beyond a failover of the meta group and the next record.
-const HEARTBEAT_TTL: Duration = Duration::from_secs(60);
 /// How long counters wait for a meta leader. After two days it could take them for the baseline of a forgotten process.
 const RELAY_TTL: Duration = Duration::from_secs(24 * 3600);
 /// After this long with a relay in its own region, a process tries those of other regions again.
@@ -49,31 +47,21 @@ impl RelayedUsage {
         }
     }
 
-    /// The counters for a heartbeat before format 6, which never learns that they are recorded.
-    pub fn recent(&self) -> Vec<ProcessUsage> {
-        self.younger_than(HEARTBEAT_TTL)
-    }
-
     /// The counters that may not be recorded yet.
     pub(crate) fn unrecorded(&self) -> Vec<ProcessUsage> {
-        self.younger_than(RELAY_TTL)
-    }
-
-    /// Drops the counters that have arrived before `time`, because the meta leader has recorded them.
-    pub(crate) fn forget_before(&self, time: Instant) {
-        self.0.lock().retain(|_, (_, arrived)| *arrived >= time);
-    }
-
-    /// Drops the older counters and returns the others.
-    fn younger_than(&self, age: Duration) -> Vec<ProcessUsage> {
         let mut counters = self.0.lock();
         let now = Instant::now();
-        counters.retain(|_, (_, arrived)| now < *arrived + age);
+        counters.retain(|_, (_, arrived)| now < *arrived + RELAY_TTL);
         let mut processes: BTreeMap<u64, Vec<DatabaseUsage>> = BTreeMap::new();
         counters
             .iter()
             .for_each(|((process, _), (usage, _))| processes.entry(*process).or_default().push(*usage));
         processes.into_iter().map(|(process, databases)| ProcessUsage { process, databases }).collect()
+    }
+
+    /// Drops the counters that have arrived before `time`, because the meta leader has recorded them.
+    pub(crate) fn forget_before(&self, time: Instant) {
+        self.0.lock().retain(|_, (_, arrived)| *arrived >= time);
     }
 }
 
@@ -96,7 +84,7 @@ pub async fn push_usage(
         let all = served.counters();
         let is_new = |usage: &&DatabaseUsage| sent.get(&usage.database) != Some(*usage);
         let databases: Vec<DatabaseUsage> = all.databases.iter().filter(is_new).copied().collect();
-        if databases.is_empty() || !map.format.has(Feature::UsageHistory) {
+        if databases.is_empty() {
             continue;
         }
         // Nodes of other regions come first, so that the counters survive the loss of this one.

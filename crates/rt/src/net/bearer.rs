@@ -1,7 +1,8 @@
-//! The credential that a process sends with every call to a node.
+//! The credential and the format that a process sends with every call to a node.
 
 use std::fmt;
 
+use meridian_topology::Format;
 use sha2::{Digest, Sha256};
 use tonic::{
     Request, Status,
@@ -27,6 +28,8 @@ impl Bearer {
     /// The header with which a caller asks to be rejected unless it has the named role, so that a long command fails
     /// at its start.
     pub const ROLE_HEADER: &str = "meridian-role";
+    /// The header with the newest format that the caller knows. Releases before 0.7 do not send it.
+    pub const FORMAT_HEADER: &str = "meridian-format";
 
     /// The value of the header for a cluster secret. It is a hash, so that a secret may have any characters.
     pub fn header_of_secret(secret: &str) -> String {
@@ -55,6 +58,7 @@ impl Bearer {
 
 impl Interceptor for Bearer {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
+        request.metadata_mut().insert(Bearer::FORMAT_HEADER, Format::NEWEST.number().into());
         if let Some(value) = &self.0 {
             request.metadata_mut().insert(AUTHORIZATION, value.clone());
         }

@@ -39,14 +39,10 @@ features! {
     ScriptWork = 2,
     /// `MEMORY USAGE` in a script depends on the data alone; older formats reject it in scripts that may write.
     ScriptMemoryUsage = 2,
-    /// `SCRIPT KILL` and `FUNCTION KILL` go to all nodes; in older formats they go to the shard leaders.
-    ScriptKillOnNodes = 2,
     /// Nodes can be drained, decommissioned and declared lost; in older formats every node is active.
     NodeStates = 2,
     /// A shard on two nodes has two voters; older formats keep one, and would undo the second.
     TwoVoters = 2,
-    /// Large requests between nodes are sent in chunks; older formats send them whole.
-    ChunkedRequests = 2,
 
     /// There are databases other than the default one, and their usage is counted; older formats have only the default
     /// one.
@@ -60,10 +56,6 @@ features! {
     SlotMoves = 4,
     /// A command for all shards holds their slots in place; older formats send a logged `DBSIZE` instead.
     SlotHolds = 4,
-    /// Followers serve reads, and a database has a default read level; in older formats leaders serve all reads.
-    ReadLevels = 4,
-    /// A follower asks for read indexes in its answers to appends; it does not ask a leader of an older format.
-    FollowerReadIndex = 4,
     /// Arrays exist, with their event class and their `DUMP` payloads; older formats reject all three.
     Arrays = 4,
     /// Nodes announce their named listeners and changed client addresses; in older formats they do not.
@@ -124,28 +116,18 @@ features! {
     /// Tokens have labels and times, databases have allow-lists, and changes of users are validated; older formats drop
     /// the new fields.
     AccessRules = 5,
-    /// Administrators have tokens; older formats reject the change.
-    Administrators = 5,
     /// Nodes announce the fingerprint of their cluster secret; in older formats the map holds none.
     SecretFingerprints = 5,
-    /// Regions have public endpoints; older formats reject the change.
-    Endpoints = 5,
     /// The cluster keeps a usage history and a price list; older formats keep only totals.
     UsageHistory = 5,
-    /// Backups have a schedule; older formats reject the change.
-    BackupSchedule = 5,
     /// Shards archive their changes, and a restore can rewind a database; older formats do neither.
     Archive = 5,
-    /// Replicas keep a database's changes for feeds; older formats reject the change.
-    Feeds = 5,
     /// Databases have a mode, which shards enforce with a fence; in older formats every database is open.
     Modes = 5,
     /// A database can follow a Redis; older formats reject the change.
     LiveMigrations = 5,
     /// The meta group applies a change with a request id once; older formats take a retry for a new request.
     RequestIds = 5,
-    /// Databases have revisions and are altered in one command; older formats need a command per property.
-    AtomicAlter = 5,
     /// A new shard is bootstrapped with all its voters; in older formats the command names one founder for it.
     BootstrapWithAllVoters = 5,
     /// The desired shards of a database survive failed slot moves, and every change reconciles the map; older formats
@@ -186,8 +168,6 @@ features! {
     /// The destination of backups has a marker and is checked between jobs, and a job may copy only new databases; older
     /// formats reject the marker.
     DestinationMarkers = 6,
-    /// The role `backup` may read the settings of `CONFIG SET`; older nodes end the stream of such a caller.
-    SavedConfig = 6,
     /// The cluster runs backups and restores on request, a database can be created closed, and the token of an open
     /// database admits a writer; older formats reject the job and the writer, and create the database open.
     Jobs = 6,
@@ -225,8 +205,6 @@ features! {
     StaleKeyCounts = 6,
     /// A shard's verdict has the time at which its last divergence ended, and a backup follows also without an archive.
     DivergenceEnds = 6,
-    /// A status marks a replica whose figures are unknown; older programs take them for current.
-    BusyReplicas = 6,
 
     /// A script or transaction that a limit stops has no effect, and a script has a larger budget than a command; in
     /// older formats the earlier writes stay.
@@ -243,34 +221,9 @@ mod tests {
 
     /// Logs, snapshots and running nodes rely on these numbers.
     const PINNED: &[(u32, &[Feature])] = &[
-        (
-            2,
-            &[
-                Lanes,
-                SessionTombstones,
-                ScriptWork,
-                ScriptMemoryUsage,
-                ScriptKillOnNodes,
-                NodeStates,
-                TwoVoters,
-                ChunkedRequests,
-            ],
-        ),
+        (2, &[Lanes, SessionTombstones, ScriptWork, ScriptMemoryUsage, NodeStates, TwoVoters]),
         (3, &[Databases, IdempotencyKeys]),
-        (
-            4,
-            &[
-                Placements,
-                SlotMoves,
-                SlotHolds,
-                ReadLevels,
-                FollowerReadIndex,
-                Arrays,
-                Listeners,
-                Lenience,
-                ProxyCommands,
-            ],
-        ),
+        (4, &[Placements, SlotMoves, SlotHolds, Arrays, Listeners, Lenience, ProxyCommands]),
         (
             5,
             &[
@@ -294,17 +247,12 @@ mod tests {
                 RecordedSegments,
                 Encryption,
                 AccessRules,
-                Administrators,
                 SecretFingerprints,
-                Endpoints,
                 UsageHistory,
-                BackupSchedule,
                 Archive,
-                Feeds,
                 Modes,
                 LiveMigrations,
                 RequestIds,
-                AtomicAlter,
                 BootstrapWithAllVoters,
                 Convergence,
                 LossRecovery,
@@ -326,7 +274,6 @@ mod tests {
                 ScriptVersion,
                 Lineage,
                 DestinationMarkers,
-                SavedConfig,
                 Jobs,
                 MeteredData,
                 Journal,
@@ -343,7 +290,6 @@ mod tests {
                 ScriptBounds,
                 StaleKeyCounts,
                 DivergenceEnds,
-                BusyReplicas,
             ],
         ),
         (7, &[AtomicStops, FullStringHashes, WorkQuota]),

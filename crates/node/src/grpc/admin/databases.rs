@@ -13,13 +13,16 @@ use meridian_proto::{
 };
 use meridian_rt::blocking;
 use meridian_topology::{
-    AdministratorChange, ChangeDatabaseError, ChangeUsersError, ClusterMap, CrossShard, DatabaseId,
-    DatabasePage, Feature, JobId, LiveChange, ScalingMode, ShardId,
+    AdministratorChange, ChangeDatabaseError, ChangeUsersError, ClusterMap, DatabaseId, DatabasePage, JobId,
+    LiveChange, ScalingMode, ShardId,
 };
 use tonic::Status;
 
 use super::{nodes::check_cluster, refused};
-use crate::{grpc::access::GrpcCaller, member::Member};
+use crate::{
+    grpc::{access::GrpcCaller, window},
+    member::Member,
+};
 
 /// Whether a request only reports the progress of a live migration or a job. The audit log omits these.
 pub(super) fn is_report(request: &ChangeDatabaseRequest) -> bool {
@@ -161,7 +164,6 @@ pub(super) async fn change(
         Some(Change::Scaling(set)) => Kind::SetScaling(set),
         None => return Err(Status::invalid_argument("the request changes nothing")),
     };
-    check_proxies(member, &kind)?;
     let result = match member.control_for(&request.authors) {
         Some(control) => control.change_database(kind, request.request.clone(), request.attempt).await,
         None => Err(control::ControlError::NotLeader(None)),
@@ -180,36 +182,6 @@ pub(super) async fn change(
             Ok(ChangeDatabaseResponse { epoch, conflict: true })
         }
         Err(error) => Err(refused(error)),
-    }
-}
-
-/// Refuses to let a database begin transactions over shards while this node hears from a proxy that would split them.
-fn check_proxies(member: &Member, kind: &Kind) -> Result<(), Status> {
-    let (name, limits, spread) = match kind {
-        Kind::CreateDatabase(command) => (&command.name, command.limits.as_ref(), command.spread),
-        Kind::SetDatabaseLimits(command) => (&command.name, command.limits.as_ref(), 0),
-        Kind::SetPlacement(command) => (&command.name, None, command.spread),
-        Kind::AlterDatabase(command) => {
-            (&command.name, command.limits.as_ref(), command.placement.as_ref().map_or(0, |one| one.spread))
-        }
-        _ => return Ok(()),
-    };
-    let map = member.current_map.map();
-    let (mode, is_spread) = map
-        .database_named(name)
-        .map(|(_, one)| (one.limits.cross_shard, one.is_spread()))
-        .unwrap_or_default();
-    let new_mode = limits.and_then(|limits| CrossShard::from_number(limits.cross_shard?)).unwrap_or(mode);
-    let turns_on = map.format.has(Feature::Transactions)
-        && !(mode.has_transactions() && is_spread)
-        && new_mode.has_transactions()
-        && (is_spread || spread > 1);
-    match member.proxies.without_transactions().first().filter(|_| turns_on) {
-        Some(address) => Err(Status::failed_precondition(format!(
-            "the proxy at {} runs a version without transactions over shards: upgrade it first, or pass --cross-shard refuse",
-            address.escape_debug()
-        ))),
-        None => Ok(()),
     }
 }
 
@@ -250,12 +222,13 @@ pub(super) async fn relocate(
     }
 }
 
-/// Lists the databases with their load and usage: all, a page of them, or the one that the request names.
+/// Lists the databases with their load and usage: a page of them, or the one that the request names.
 pub(super) async fn list(
     member: &Member,
     request: ListDatabasesRequest,
 ) -> Result<ListDatabasesResponse, Status> {
     check_cluster(member, &request.cluster)?;
+    window::check(!request.name.is_empty() || request.limit > 0)?;
     if let Some(control) = member.control()
         && control.group().leadership().borrow().ready
     {

@@ -69,10 +69,11 @@ pub(super) async fn list(member: &Member, request: ListNodesRequest) -> Result<L
             Ok(ListNodesResponse {
                 nodes: nodes.collect(),
                 review: control.review(&map),
-                map: Some(crate::health::status::map_message(&map, request.omits_databases)),
+                map: Some(crate::health::status::map_message(&map)),
             })
         }
         Err(control::ControlError::NotLeader(_)) => {
+            let request = ListNodesRequest { omits_databases: true, ..request };
             Ok(member.remote_meta_leader()?.list_nodes(request).await?.into_inner())
         }
         Err(error) => Err(refused(error)),
@@ -99,14 +100,13 @@ impl Member {
 }
 
 /// Fetches the status of another node for a caller that cannot reach it.
-pub(super) async fn status_of(
-    member: &Member,
-    node: NodeId,
-    omits_databases: bool,
-) -> Result<StatusResponse, Status> {
+pub(super) async fn status_of(member: &Member, node: NodeId) -> Result<StatusResponse, Status> {
     const RELAY_TIMEOUT: Duration = Duration::from_millis(1500);
-    within(RELAY_TIMEOUT, member.peers.node(node)?.status(StatusRequest { of_node: None, omits_databases }))
-        .await
+    within(
+        RELAY_TIMEOUT,
+        member.peers.node(node)?.status(StatusRequest { of_node: None, omits_databases: true }),
+    )
+    .await
 }
 
 /// Refuses a joining process if loopback addresses would keep it and the existing nodes from reaching each other.

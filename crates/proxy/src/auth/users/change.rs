@@ -64,7 +64,7 @@ pub(crate) async fn change<T>(
         if account.expires && edits.iter().any(|(_, user)| user.is_some()) {
             return Err(OUTLIVES);
         }
-        edits.iter().try_for_each(|(_, user)| check_reads(db, user.as_ref()))?;
+        edits.iter().try_for_each(|(_, user)| check_reads(user.as_ref()))?;
         let changes: Vec<UserChange> = edits
             .into_iter()
             .map(|(name, user)| UserChange {
@@ -102,15 +102,11 @@ fn refused(reason: impl std::fmt::Display) -> ReplyError {
     ReplyError::from_text(format!("ERR {reason}"))
 }
 
-/// Refuses an unknown read level, and any read level while some node is too old to understand the rule.
-fn check_reads(db: &DatabaseState, user: Option<&User>) -> Result<(), ReplyError> {
+/// Refuses an unknown read level.
+fn check_reads(user: Option<&User>) -> Result<(), ReplyError> {
     let Some(level) = user.and_then(User::reads) else { return Ok(()) };
-    let known = level.parse::<ReadLevel>();
-    known.map_err(|error| ReplyError::from_text(format!("ERR Error in ACL SETUSER modifier: {error}")))?;
-    match db.process.router.allows_follower_reads() {
-        true => Ok(()),
-        false => Err(ReplyError::new("ERR read levels for users require that all nodes run this version")),
-    }
+    let known = level.parse::<ReadLevel>().map(drop);
+    known.map_err(|error| ReplyError::from_text(format!("ERR Error in ACL SETUSER modifier: {error}")))
 }
 
 /// Whether the users already match a change whose outcome is unknown.

@@ -1,0 +1,110 @@
+//! Enforces the window of upgrades: only this release and the previous one work together, and a caller that is older than
+//! the cluster's format changes nothing that it could damage.
+//!
+//! Callers state their format in [`Bearer::FORMAT_HEADER`]. Release 0.6 and those before it do not, so handlers tell them
+//! apart by a part of the request that 0.6 always sends.
+
+use std::{sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use meridian_proto::{HEARTBEATS_HEADER, admin::StatusRequest, convert::bytes_of_u128};
+use meridian_rt::net::{Bearer, Dialer};
+use meridian_topology::{ClusterMap, Format, NodeId, TooOld};
+use tonic::{Status, codegen::http::HeaderMap};
+
+use super::{
+    access::{is_report, method_of},
+    peers::{PeerClients, within},
+};
+use crate::cluster_map::current::CurrentMap;
+
+/// How long a starting node waits for another one to tell its format.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Refuses a caller unless its request shows that it runs the previous release or a later one.
+pub(crate) fn check(is_recent: bool) -> Result<(), Status> {
+    if is_recent { Ok(()) } else { Err(Status::failed_precondition(TooOld("this process").to_string())) }
+}
+
+/// Like [`check`], for a request with the caller's format.
+pub(crate) fn check_format(format: u32) -> Result<(), Status> {
+    check(Format::from(format).includes(Format::PREVIOUS))
+}
+
+/// Checks the call of the method at `path` in a cluster that writes `cluster`. An older caller may only read reports, and do
+/// what a proxy needs for its clients, because proxies are upgraded after the nodes.
+///
+/// # Errors
+/// The reason for a refusal.
+pub(crate) fn check_call(cluster: Format, path: &str, headers: &HeaderMap) -> Result<(), String> {
+    // Such a proxy does not log the reason, so this is checked here, where the node logs it.
+    if method_of(path) == ("ExecService", "Exec") && !headers.contains_key(HEARTBEATS_HEADER) {
+        return Err(TooOld("this process").to_string());
+    }
+    let stated =
+        headers.get(Bearer::FORMAT_HEADER).and_then(|format| format.to_str().ok()?.parse::<u32>().ok());
+    let is_harmless = is_report(path)
+        || matches!(
+            method_of(path),
+            ("ExecService" | "PubSubService", _)
+                | ("AdminService", "ChangeUsers" | "ReportUsage" | "ReportLoad" | "ReadAudit")
+                | ("Consistency", "Check")
+        );
+    if is_harmless || stated.map_or(Format::PREVIOUS, Format::from).includes(cluster) {
+        return Ok(());
+    }
+    Err(format!(
+        "the cluster writes format {cluster}, which this process does not know: run the cluster's version of meridian, 0.{cluster}. \
+         An upgrade from before 0.6 goes through 0.6, or stops all nodes"
+    ))
+}
+
+/// Refuses to join through a node of a release before the previous one. That node would admit any.
+pub(crate) async fn check_seed(peers: &PeerClients, address: &str) -> Result<(), Status> {
+    let request = StatusRequest { of_node: None, omits_databases: true };
+    match within(STATUS_TIMEOUT, peers.at(address)?.status(request)).await?.format {
+        format if Format::from(format).includes(Format::PREVIOUS) => Ok(()),
+        _ => Err(Status::failed_precondition(TooOld(address).to_string())),
+    }
+}
+
+/// A node of `map`, besides `this`, that runs a release before the previous one now.
+pub(crate) async fn running_old_node(map: &ClusterMap, this: NodeId, dialer: &Dialer) -> Option<NodeId> {
+    if map.format.includes(Format::PREVIOUS) {
+        return None;
+    }
+    let peers = &PeerClients::new(Arc::new(CurrentMap::new(map.clone())), dialer.clone());
+    let others = map.nodes.keys().filter(|node| **node != this && !map.is_decommissioned(**node));
+    let answers = join_all(others.map(|&node| async move {
+        let request = StatusRequest { of_node: None, omits_databases: true };
+        let status = within(STATUS_TIMEOUT, peers.node(node).ok()?.status(request)).await.ok()?;
+        let is_too_old = !Format::from(status.format).includes(Format::PREVIOUS);
+        (is_too_old && status.cluster == bytes_of_u128(map.cluster.0)).then_some(node)
+    }));
+    answers.await.into_iter().flatten().next()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_older_caller_reads_reports_and_serves_clients_but_copies_and_changes_nothing() {
+        let own = [(Bearer::FORMAT_HEADER.parse().unwrap(), Format::NEWEST.number().into())];
+        let own = HeaderMap::from_iter(own);
+        for (path, is_harmless) in [
+            ("/admin.AdminService/Status", true),
+            ("/admin.AdminService/ChangeUsers", true),
+            ("/exec.ExecService/Statistics", true),
+            ("/admin.AdminService/ChangeDatabase", false),
+            ("/admin.AdminService/RecordRestore", false),
+            ("/admin.AdminService/GoOnAlone", false),
+            ("/admin.AdminService/AddedLater", false),
+            ("/copies.Copies/Copy", false),
+        ] {
+            assert_eq!(check_call(Format::NEWEST, path, &HeaderMap::new()).is_ok(), is_harmless, "{path}");
+            assert_eq!(check_call(Format::PREVIOUS, path, &HeaderMap::new()), Ok(()), "{path}");
+            assert_eq!(check_call(Format::NEWEST, path, &own), Ok(()), "{path}");
+        }
+    }
+}
