@@ -53,7 +53,7 @@ jobs:
   tests:
     needs: releases
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 150
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
@@ -72,7 +72,7 @@ jobs:
           path: ${{ runner.temp }}/releases
       - name: Keep packages from starting their servers
         run: printf '#!/bin/sh\nexit 101\n' | sudo install --mode 755 /dev/stdin /usr/sbin/policy-rc.d
-      # As root, for network namespaces and mounts. A pull request gets the first tier, and main the full one.
+      # As root, for network namespaces and mounts. A pull request gets the CI tier, and main the full one.
       - run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" .ci/run $TIER
         env:
           TIER: ${{ github.event_name != 'pull_request' && '--full' || '' }}

@@ -20,11 +20,14 @@ mod peer;
 mod protocol;
 #[path = "proxy/scripts.rs"]
 mod scripts;
-#[path = "proxy/several_shards.rs"]
-mod several_shards;
 #[path = "proxy/sockets.rs"]
 mod sockets;
 #[path = "proxy/tracking.rs"]
 mod tracking;
 #[path = "proxy/users.rs"]
 mod users;
+
+#[path = "proxy"]
+mod real_time {
+    mod several_shards;
+}

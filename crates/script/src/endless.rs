@@ -361,6 +361,9 @@ const INSTRUCTIONS: u64 = 10_000_000;
 /// relative, because speed varies between machines and over time on one machine.
 const TIMES_LONGER_MAX: u32 = 20;
 
+/// Each loop is measured this often, whatever the results.
+const SAMPLES: usize = 3;
+
 /// The loops are split among this many tests, so that each ends within the runner's timeout.
 const PARTS: usize = 4;
 
@@ -375,16 +378,12 @@ fn time_until_ended(name: &str, before: &str, repeated: &str) -> Duration {
 fn end_soon(part: usize) {
     let mut slow = Vec::new();
     for (name, before, repeated) in ENDLESS.iter().chain(BOUNDED).skip(part).step_by(PARTS) {
-        let mut took = time_until_ended(name, before, repeated);
-        let mut time_max = time_until_ended("empty", "", "") * TIMES_LONGER_MAX;
-        // Contention for the core or its caches can only slow a measurement down, so a failed comparison is measured
-        // again.
-        for _ in 0..2 {
-            if took > time_max {
-                took = took.min(time_until_ended(name, before, repeated));
-                time_max = time_max.max(time_until_ended("empty", "", "") * TIMES_LONGER_MAX);
-            }
-        }
+        // Contention for the core or its caches can only slow a sample down.
+        let fastest = |name: &str, before: &str, repeated: &str| {
+            (0..SAMPLES).map(|_| time_until_ended(name, before, repeated)).min().unwrap()
+        };
+        let took = fastest(name, before, repeated);
+        let time_max = fastest("empty", "", "") * TIMES_LONGER_MAX;
         println!("{:4} ns for an instruction: {name}", took.as_nanos() / u128::from(INSTRUCTIONS));
         if took > time_max {
             slow.push((name, took));

@@ -30,7 +30,9 @@ pub use status::{Shard, Status};
 /// How long a cluster may take to be complete, or a process to serve clients, on a machine that is busy with other tests.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a command of a client may take in a test before it counts as lost.
-pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(20);
+pub(crate) const REPLY_TIMEOUT: Duration = Duration::from_secs(45);
+/// Settings under which a busy machine causes neither elections nor timeouts: the lease lasts a second.
+const GENEROUS_TIMERS: [(&str, &str); 2] = [("round_trip", "300ms"), ("command_timeout", "30s")];
 
 /// The binary under test: `MERIDIAN_BIN`, or the one that was built with the tests. The latter also replaces a static
 /// binary once the test has made a [`SlowSync`](crate::SlowSync) or a [`WallClock`](crate::WallClock).
@@ -66,6 +68,8 @@ pub struct Setup {
     regions: Vec<String>,
     /// Lines of every node's configuration file.
     settings: Vec<String>,
+    /// Whether [`GENEROUS_TIMERS`] apply.
+    has_generous_timers: bool,
     /// Texts of `ERROR` lines that the test provokes.
     expected_errors: Vec<&'static str>,
     /// Where the processes run, if not where the tests do.
@@ -85,8 +89,14 @@ pub struct Setup {
 }
 
 impl Setup {
-    /// So many nodes with one shard, which has as many voters as there are nodes, five at most.
+    /// So many nodes with one shard, which has as many voters as there are nodes, five at most. Timers that the test does
+    /// not set are generous.
     pub fn new(nodes: usize) -> Setup {
+        Setup { has_generous_timers: true, ..Setup::timed(nodes) }
+    }
+
+    /// Like [`Setup::new`] with the product's own timers, for a test that is about them.
+    pub fn timed(nodes: usize) -> Setup {
         let replication = match nodes {
             0..3 => 1,
             3 | 4 => 3,
@@ -100,6 +110,7 @@ impl Setup {
             replication,
             regions,
             settings: Vec::new(),
+            has_generous_timers: false,
             expected_errors: Vec::new(),
             network: None,
             http: false,
@@ -427,6 +438,11 @@ impl Cluster {
             },
         };
         let mut settings = self.setup.settings.clone();
+        for (key, value) in GENEROUS_TIMERS {
+            if self.setup.has_generous_timers && !settings.iter().any(|line| line.starts_with(key)) {
+                settings.push(format!("{key} = {value:?}"));
+            }
+        }
         if self.setup.http {
             settings.push(format!("http_listen = \"{}\"", self.nodes[index].http_listen()));
         }

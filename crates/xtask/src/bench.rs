@@ -359,7 +359,7 @@ fn under_load(
 }
 
 fn setup(binary: &Path, nodes: usize, shards: u32) -> Setup {
-    Setup::new(nodes).binary(binary.to_owned()).shards(shards).setting("log = \"warn\"")
+    Setup::timed(nodes).binary(binary.to_owned()).shards(shards).setting("log = \"warn\"")
 }
 
 /// Where clients reach the leader of a cluster's only shard.

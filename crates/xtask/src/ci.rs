@@ -1,15 +1,16 @@
-//! The two tiers of `scripts/test`, and `cargo xtask fix`.
+//! The checks that `.ci/run` adds to `scripts/test`, the full tier, and `cargo xtask fix`.
 //!
-//! The first tier has a short form of every kind of check, and none that depends on the machine's speed. The full tier has
-//! every check. `.config/nextest.toml` says which tests belong to the first.
+//! The CI tier has a short form of every kind of check, and none that measures time. The full tier has every check.
+//! `.config/nextest.toml` says which tests belong to the CI tier.
 
 use std::{
     env,
+    path::Path,
     process::{Command, Stdio},
     thread,
 };
 
-use anyhow::{Result, bail};
+use anyhow::{Result, ensure};
 use clap::Args;
 
 use crate::{
@@ -26,10 +27,8 @@ const DOC_FLAGS: &str = "--deny warnings --allow rustdoc::private_intra_doc_link
 const LINT_AS_RELEASED: [&str; 8] =
     ["clippy", "--locked", "--quiet", "--package", "meridian", "--", "--deny", "warnings"];
 
-/// Seeds of the simulation in the first tier.
-const FIRST_TIER_SEEDS: u32 = 2;
-/// The test runner's profile that selects the first tier.
-const FIRST_TIER_PROFILE: &str = "first-tier";
+/// The test runner's profile that selects the CI tier.
+const CI_PROFILE: &str = "ci";
 const THREADS_VARIABLE: &str = "NEXTEST_TEST_THREADS";
 
 /// The arguments of `cargo xtask ci`.
@@ -38,75 +37,87 @@ pub(crate) struct CiOptions {
     /// Runs the full tier: all tests, also those that measure time, and rustdoc.
     #[arg(long)]
     full: bool,
-    /// Only the static checks, with rustdoc.
+    /// Only the static checks of the full tier.
     #[arg(long)]
     no_tests: bool,
-    /// Seeds of the simulation [default: 2, or 25 with --full]
-    #[arg(long)]
-    seeds: Option<u32>,
 }
 
-/// Runs a tier, and prints its slowest steps. Changes no source file.
+/// A part of a tier.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Suite {
+    Static,
+    Tests,
+    Helm,
+    Docker,
+    Instructions,
+}
+
+impl Suite {
+    pub(crate) const ALL: [Suite; 5] =
+        [Suite::Static, Suite::Tests, Suite::Helm, Suite::Docker, Suite::Instructions];
+
+    /// Runs it in the full or the short form. Tests start `binary` instead of the test build, if there is one.
+    ///
+    /// # Errors
+    /// If a check fails.
+    pub(crate) fn run(self, is_full: bool, binary: Option<&Path>) -> Result<()> {
+        let script = |name, path| {
+            let mut script = Command::new(root()?.join(path));
+            step(name, script.args((!is_full).then_some("--short")).args(binary).stdin(Stdio::null()))
+        };
+        match self {
+            Suite::Static => static_checks(is_full),
+            Suite::Tests => rust_tests(is_full, binary),
+            Suite::Helm => script("Helm chart", "scripts/helm-test"),
+            Suite::Docker => script("Docker files", "scripts/lab-test"),
+            Suite::Instructions => {
+                timings::record("instruction counts", || instructions::check_test_build(is_full))
+            }
+        }
+    }
+}
+
+/// Runs every suite of a tier, also after another has failed, and prints the slowest steps. Changes no source file.
 ///
 /// # Errors
 /// If a step fails.
 pub(crate) fn run(options: &CiOptions) -> Result<()> {
-    let outcome =
-        static_checks(options).and_then(|()| if options.no_tests { Ok(()) } else { tests(options) });
+    let suites = if options.no_tests { &[Suite::Static][..] } else { &Suite::ALL };
+    let outcomes = suites.iter().map(|suite| suite.run(options.full || options.no_tests, None));
+    let failures: Vec<String> = outcomes.filter_map(Result::err).map(|error| format!("{error:#}")).collect();
     timings::print_slowest();
-    outcome
+    ensure!(failures.is_empty(), "{}", failures.join("; "));
+    Ok(())
 }
 
 /// In the order of the fastest failure.
-fn static_checks(options: &CiOptions) -> Result<()> {
+fn static_checks(is_full: bool) -> Result<()> {
     step("format", &mut cargo(&["fmt", "--all", "--check"])?)?;
     timings::record("tidy", || tidy::run(true))?;
     timings::record("licences", licenses::check)?;
-    lint::run(options.full)?;
+    lint::run(is_full)?;
     test_build::everything()?;
-    if options.full || options.no_tests {
+    timings::record("inventory of the tests", inventory::check)?;
+    if is_full {
         step("clippy of the released features", &mut cargo(&LINT_AS_RELEASED)?)?;
         step("rustdoc", cargo(&DOC)?.env("RUSTDOCFLAGS", DOC_FLAGS))?;
     }
     Ok(())
 }
 
-/// Runs every suite, also after another has failed.
-fn tests(options: &CiOptions) -> Result<()> {
-    let outcomes = [
-        timings::record("inventory of the tests", inventory::check),
-        rust_tests(options),
-        script("Helm chart", "scripts/helm-test", options),
-        script("Docker files", "scripts/lab-test", options),
-        timings::record("instruction counts", || instructions::check_test_build(options.full)),
-    ];
-    let failures: Vec<String> =
-        outcomes.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect();
-    if !failures.is_empty() {
-        bail!("{}", failures.join("; "));
-    }
-    Ok(())
-}
-
-fn rust_tests(options: &CiOptions) -> Result<()> {
+fn rust_tests(is_full: bool, binary: Option<&Path>) -> Result<()> {
     let mut tests = runner::command(&[])?;
-    let seeds = options.seeds.unwrap_or(if options.full { runner::FULL_SEEDS } else { FIRST_TIER_SEEDS });
-    tests.env("MERIDIAN_SIM_SEEDS", seeds.to_string());
-    // Tests of clusters spend much of their time waiting for timeouts. Those of the first tier tolerate a busy machine.
+    tests.envs(binary.map(|binary| ("MERIDIAN_BIN", binary)));
+    // Tests of clusters spend much of their time waiting for timeouts.
     if env::var_os(THREADS_VARIABLE).is_none() {
-        let extra = if options.full { 1 } else { 2 };
-        tests.env(THREADS_VARIABLE, (thread::available_parallelism()?.get() + extra).to_string());
+        tests.env(THREADS_VARIABLE, (thread::available_parallelism()?.get() + 2).to_string());
     }
-    if !options.full {
-        tests.env("NEXTEST_PROFILE", FIRST_TIER_PROFILE);
+    if is_full {
+        tests.env("MERIDIAN_SIM_SEEDS", runner::FULL_SEEDS.to_string());
+    } else {
+        tests.env("NEXTEST_PROFILE", CI_PROFILE);
     }
     skipped::step_with_report("tests", &mut tests)
-}
-
-/// Runs a script that tests the built binary from outside.
-fn script(name: &str, path: &str, options: &CiOptions) -> Result<()> {
-    let mut script = Command::new(root()?.join(path));
-    step(name, script.args((!options.full).then_some("--short")).stdin(Stdio::null()))
 }
 
 /// Formats, and applies clippy's automatic fixes.

@@ -1,12 +1,14 @@
-//! `cargo xtask fuzz`: builds the targets of `tests/fuzz` with coverage counters, and runs them one after the other.
+//! `cargo xtask fuzz`: builds the targets of `tests/fuzz` with coverage counters, and runs them one on each core.
 
 use std::{
-    fs,
+    fs::{self, File},
+    panic::resume_unwind,
     path::Path,
     process::{Command, Stdio},
+    thread,
 };
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 
 use crate::{
@@ -22,10 +24,10 @@ const LIMITS: [&str; 2] = ["-rss_limit_mb=1024", "-timeout=30"];
 pub(crate) struct FuzzOptions {
     /// The targets to run; all of them by default.
     #[arg(value_name = "TARGET")]
-    targets: Vec<String>,
+    pub(crate) targets: Vec<String>,
     /// How long each target runs.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
-    seconds: u32,
+    pub(crate) seconds: u32,
 }
 
 /// Runs every chosen target, also after another has failed.
@@ -44,26 +46,37 @@ pub(crate) fn run(options: &FuzzOptions) -> Result<()> {
         ["build", "--locked", "--workspace", "--example", "fuzz", "--features", "meridian-fuzz/libfuzzer"];
     step("build", cargo(&build)?.env("RUSTC_WORKSPACE_WRAPPER", sources.join("instrument")))?;
     let target_directory = target_directory()?;
+    let chosen = if options.targets.is_empty() { &known } else { &options.targets };
     let mut failed = Vec::new();
-    for name in if options.targets.is_empty() { &known } else { &options.targets } {
-        let folder = target_directory.join("fuzz").join(name);
-        let corpus = folder.join("corpus");
-        fs::create_dir_all(&corpus)?;
-        let mut fuzzer = Command::new(target_directory.join("debug/examples/fuzz"));
-        fuzzer.env("MERIDIAN_FUZZ_TARGET", name).env("MERIDIAN_FUZZ_SEEDS", &corpus).stdin(Stdio::null());
-        fuzzer.arg(&corpus).args(LIMITS).args(["-print_final_stats=1", "-print_funcs=0"]);
-        fuzzer.arg(format!("-max_total_time={}", options.seconds));
-        fuzzer.arg(format!("-artifact_prefix={}/", folder.display()));
-        let dictionary = sources.join(name).with_extension("dict");
-        if dictionary.exists() {
-            fuzzer.arg(format!("-dict={}", dictionary.display()));
-        }
-        if let Err(error) = step(name, &mut fuzzer) {
-            failed.push(format!("{error:#}: see {}", folder.display()));
-        }
+    for names in chosen.chunks(thread::available_parallelism()?.get()) {
+        let fuzz = |name| fuzz(name, options.seconds, &sources, &target_directory);
+        thread::scope(|scope| {
+            let runs: Vec<_> = names.iter().map(|name| scope.spawn(move || fuzz(name))).collect();
+            let outcomes =
+                runs.into_iter().map(|run| run.join().unwrap_or_else(|panic| resume_unwind(panic)));
+            failed.extend(outcomes.filter_map(Result::err).map(|error| format!("{error:#}")));
+        });
     }
     ensure!(failed.is_empty(), "{}", failed.join("\n"));
     Ok(())
+}
+
+/// Runs one target. Its folder gets the corpus, the fuzzer's output and any failing input.
+fn fuzz(name: &str, seconds: u32, sources: &Path, target_directory: &Path) -> Result<()> {
+    let folder = target_directory.join("fuzz").join(name);
+    let corpus = folder.join("corpus");
+    fs::create_dir_all(&corpus)?;
+    let mut fuzzer = Command::new(target_directory.join("debug/examples/fuzz"));
+    fuzzer.env("MERIDIAN_FUZZ_TARGET", name).env("MERIDIAN_FUZZ_SEEDS", &corpus).stdin(Stdio::null());
+    fuzzer.arg(&corpus).args(LIMITS).args(["-print_final_stats=1", "-print_funcs=0"]);
+    fuzzer.arg(format!("-max_total_time={seconds}"));
+    fuzzer.arg(format!("-artifact_prefix={}/", folder.display()));
+    let dictionary = sources.join(name).with_extension("dict");
+    if dictionary.exists() {
+        fuzzer.arg(format!("-dict={}", dictionary.display()));
+    }
+    let log = folder.join("log");
+    step(name, fuzzer.stderr(File::create(&log)?)).with_context(|| format!("see {}", log.display()))
 }
 
 /// Every target is a module of its name.

@@ -31,12 +31,11 @@ const HEADER: &str = "\
 /// A count may exceed the recorded one by this share.
 const GROWTH_MAX: f64 = 0.05;
 /// Background work only adds instructions, so the lowest of this many rounds counts.
-const ROUNDS: usize = 3;
-/// A busy machine can add instructions to all rounds of a process, so a count that is too high is taken again this often.
-const RECOUNTS: usize = 5;
+const ROUNDS: usize = 7;
 const REQUESTS_PER_ROUND: usize = 500;
 /// How long the instructions of an idle node are counted.
 const IDLE_WINDOW: Duration = Duration::from_secs(2);
+const IDLE_ROUNDS: usize = 3;
 /// The workload whose count is the same on a busy machine. In the others, timers and wake-ups have a larger share.
 const STEADY_WORKLOAD: &str = "GET ×16";
 /// The function in which a RESP connection's task runs.
@@ -94,22 +93,17 @@ pub(crate) fn run(options: &InstructionOptions) -> Result<()> {
 /// As [`run`].
 pub(crate) fn check_test_build(all_workloads: bool) -> Result<()> {
     let recorded = parse(&fs::read_to_string(root()?.join(RECORDED)).context(RECORDED)?)?;
-    let mut lowest = count(&test_binary()?, &|name| all_workloads || name == STEADY_WORKLOAD)?;
-    for _ in 0..RECOUNTS {
-        if check(&lowest, &recorded).is_ok() {
-            break;
-        }
-        let has_grown = |name: &str| {
-            lowest
-                .get(name)
-                .is_some_and(|count| check(&[(name.to_owned(), *count)].into(), &recorded).is_err())
-        };
-        let recounted = count(&test_binary()?, &has_grown)?;
-        for (name, count) in recounted {
-            lowest.entry(name).and_modify(|known| *known = count.min(*known));
-        }
-    }
-    check(&lowest, &recorded)
+    check(&count(&test_binary()?, &|name| all_workloads || name == STEADY_WORKLOAD)?, &recorded)
+        .with_context(|| format!("compared with {RECORDED}"))
+}
+
+/// Checks the counts of `binary` against those of the previous release's binary.
+///
+/// # Errors
+/// As [`run`].
+pub(crate) fn check_against(binary: &Path, previous: &Path) -> Result<()> {
+    check(&count(binary, &|_| true)?, &count(previous, &|_| true)?)
+        .context("compared with the previous release")
 }
 
 fn test_binary() -> Result<PathBuf> {
@@ -136,13 +130,15 @@ fn check(counts: &Counts, recorded: &Counts) -> Result<()> {
             grown.push(format!("{name} from {before} to {count} (+{:.1} %)", growth * 100.0));
         }
     }
-    ensure!(grown.is_empty(), "instructions per command have grown: {}; see {RECORDED}", grown.join(", "));
+    ensure!(grown.is_empty(), "instructions per command have grown: {}", grown.join(", "));
     Ok(())
 }
 
 fn count(binary: &Path, is_wanted: &dyn Fn(&str) -> bool) -> Result<Counts> {
     output(Command::new("valgrind").arg("--version"))
         .context("valgrind is needed: scripts/setup installs it")?;
+    // An optimized binary has no function of the connection's own.
+    let read_scope = if binary == test_binary()? { Scope::Connection } else { Scope::Process };
     let binary = binary.canonicalize().with_context(|| binary.display().to_string())?;
     let folder = tempfile::tempdir()?;
     let dumps = folder.path().join("callgrind");
@@ -150,7 +146,7 @@ fn count(binary: &Path, is_wanted: &dyn Fn(&str) -> bool) -> Result<Counts> {
     let valgrind =
         ["valgrind", "--quiet", "--tool=callgrind", "--dump-line=no", "--trace-children=yes", &file];
     // The number of threads would otherwise depend on the machine.
-    let setup = Setup::new(1).binary(binary).http().setting("threads = 1").setting("log = \"warn\"");
+    let setup = Setup::timed(1).binary(binary).http().setting("threads = 1").setting("log = \"warn\"");
     let cluster = setup.wrapper(&valgrind).start()?;
     let mut counter = Counter::new(&cluster, dumps)?;
     let mut client = cluster.client(0)?;
@@ -170,7 +166,7 @@ fn count(binary: &Path, is_wanted: &dyn Fn(&str) -> bool) -> Result<Counts> {
             continue;
         }
         let pipeline = vec![command.to_vec(); depth];
-        let scope = if command[0] == "GET" { Scope::Connection } else { Scope::Process };
+        let scope = if command[0] == "GET" { read_scope } else { Scope::Process };
         let count = counter.per_request(scope, || request(&mut client, &pipeline, expected)).context(name)?;
         counts.insert(name.to_owned(), count / depth as u64);
     }
@@ -212,7 +208,7 @@ impl Counter {
         let process = *cluster.process_ids().first().context("the node has ended")?;
         let mut counter = Counter { process, dumps, dumped: 0, idle_rate: 0.0 };
         let mut rates = Vec::new();
-        for _ in 0..ROUNDS {
+        for _ in 0..IDLE_ROUNDS {
             let (count, took) = counter.during(|| {
                 std::thread::sleep(IDLE_WINDOW);
                 Ok(())

@@ -1,6 +1,6 @@
-//! The project's own tasks: `cargo xtask ci|fix|tidy|lint|test|sim|fuzz|soak|bench|instructions|release|package`.
+//! The project's own tasks: `cargo xtask ci|fix|tidy|lint|test|sim|fuzz|soak|bench|instructions|release|package|release-check`.
 //!
-//! `scripts/test` runs `ci`, which never writes to a source file; `fix` is its writing twin. Everything here works
+//! `.ci/run` runs `ci`, which never writes to a source file; `fix` is its writing twin. Everything here works
 //! without network once the dependencies are there.
 
 mod bench;
@@ -13,6 +13,7 @@ mod lint;
 mod package;
 mod process;
 mod release;
+mod release_check;
 mod runner;
 mod skipped;
 mod soak;
@@ -33,7 +34,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Task {
-    /// The first or the full tier: format, style, lints, tests, simulation. Changes no source file.
+    /// The checks that the CI adds to scripts/test, or the full tier. Changes no source file.
     Ci(ci::CiOptions),
     /// Formats, and applies what clippy can mend by itself.
     Fix,
@@ -58,7 +59,7 @@ enum Task {
     Sim(runner::SimOptions),
     /// Runs the fuzz targets of tests/fuzz.
     Fuzz(fuzz::FuzzOptions),
-    /// Many seeds and long runs of the tests, for hours: before a release.
+    /// Many seeds and long runs of the tests, for hours.
     Soak(soak::SoakOptions),
     /// How fast a cluster is, against a plain redis-server.
     Bench(bench::BenchOptions),
@@ -68,6 +69,8 @@ enum Task {
     Release(release::ReleaseOptions),
     /// Builds the artifacts of a release, with checksums: a tarball, a Debian package, an image and the Helm chart.
     Package(package::PackageOptions),
+    /// Checks a release with its package, and resumes an earlier check.
+    ReleaseCheck(release_check::ReleaseCheckOptions),
 }
 
 fn main() -> ExitCode {
@@ -84,6 +87,7 @@ fn main() -> ExitCode {
         Task::Instructions(options) => instructions::run(&options),
         Task::Release(options) => release::run(&options),
         Task::Package(options) => package::run(&options),
+        Task::ReleaseCheck(options) => release_check::run(&options),
     };
     match outcome {
         Ok(()) => ExitCode::SUCCESS,

@@ -55,6 +55,14 @@ pub(crate) struct PackageOptions {
     into: Option<PathBuf>,
 }
 
+impl PackageOptions {
+    /// The tarball and the Debian package of `binary`, which need no tool beyond Debian's own.
+    pub(crate) fn for_debian(binary: &Path) -> PackageOptions {
+        let only = vec![Artifact::Tarball, Artifact::Deb];
+        PackageOptions { binary: Some(binary.to_owned()), only, base: None, into: None }
+    }
+}
+
 /// The folders of a run.
 struct Places {
     checkout: PathBuf,

@@ -1,18 +1,20 @@
-//! `cargo xtask soak`: what takes too long for every change, and is run before a release.
+//! `cargo xtask soak`: what takes too long for every change, and for the check of a release.
 
-use std::process::Command;
+use std::{ops::Range, process::Command};
 
 use anyhow::{Result, ensure};
 use clap::{Args, ValueEnum};
 
 use crate::{
-    process::{cargo, step, target_directory},
+    process::{cargo, root, step, target_directory},
     runner::{self, SimOptions, sim},
     test_build::{self, FEATURES_PACKAGE},
 };
 
 /// Seeds of the simulation for every hour.
 const SIMULATED: u32 = 500;
+pub(crate) const TWIN_TEST: &str = "the_same_entries_make_the_same_bytes";
+pub(crate) const ORACLE_TEST: &str = "random_calls_are_answered_like_redis";
 
 /// The parts of the soak, the quickest first.
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -21,6 +23,8 @@ enum Part {
     Builds,
     /// Commands on collections of a million elements.
     Growth,
+    /// The tests of the crates, with new cases for the property tests.
+    Properties,
     /// Seeds of the simulation.
     Simulation,
     /// The twin test.
@@ -76,29 +80,43 @@ impl Part {
                     release_test(&growth)?.env("MERIDIAN_GROWTH", "1000000"),
                 )
             }
-            Part::Simulation => sim(&SimOptions { seeds: SIMULATED * hours, first: 0, args: Vec::new() }),
-            Part::Determinism => seeded("the_same_entries_make_the_same_bytes", 200 * hours),
-            Part::Oracle => seeded("random_calls_are_answered_like_redis", 200 * hours),
-            Part::Moves => seeded("replicas_move_to_nodes_that_join_while_others_break", 15 * hours),
-            Part::Hostile => seeded("nineteen_databases_are_unharmed_by_the_twentieth", 10 * hours),
-            Part::Years => seeded("a_cluster_outlives_its_machines", 20 * hours),
-            Part::Doctor => seeded("ordinary_workloads_give_no_warning", 5 * hours),
-            Part::Together => {
-                let mut runner =
-                    runner::command(&["everything_runs_together", "--no-capture"].map(str::to_owned))?;
-                // Without root it fails, instead of being skipped.
-                step("an hour with all features", runner.env("MERIDIAN_MINUTES", "60").env("CI", "true"))
+            Part::Properties => {
+                let seed = rand::random::<u32>().to_string();
+                let name = format!("PROPTEST_RNG_SEED={seed}");
+                step(&name, Command::new(root()?.join("scripts/test")).env("PROPTEST_RNG_SEED", seed))
             }
+            Part::Simulation => sim(&SimOptions { seeds: SIMULATED * hours, first: 0, args: Vec::new() }),
+            Part::Determinism => seeded(TWIN_TEST, 0..200 * hours),
+            Part::Oracle => seeded(ORACLE_TEST, 0..200 * hours),
+            Part::Moves => seeded("replicas_move_to_nodes_that_join_while_others_break", 0..15 * hours),
+            Part::Hostile => seeded("nineteen_databases_are_unharmed_by_the_twentieth", 0..10 * hours),
+            Part::Years => seeded("a_cluster_outlives_its_machines", 0..20 * hours),
+            Part::Doctor => seeded("ordinary_workloads_give_no_warning", 0..5 * hours),
+            Part::Together => step("an hour with all features", &mut together(60)?),
         }
     }
 }
 
-/// Runs a test with so many seeds.
-fn seeded(test: &str, seeds: u32) -> Result<()> {
+/// The test runner for the scenario with all features under faults.
+///
+/// # Errors
+/// If there is no workspace.
+pub(crate) fn together(minutes: u32) -> Result<Command> {
+    let mut runner = runner::command(&["everything_runs_together", "--no-capture"].map(str::to_owned))?;
+    // Without root it fails, instead of being skipped.
+    runner.env("MERIDIAN_MINUTES", minutes.to_string()).env("CI", "true");
+    Ok(runner)
+}
+
+/// Runs a test with these seeds.
+///
+/// # Errors
+/// If it fails.
+pub(crate) fn seeded(test: &str, seeds: Range<u32>) -> Result<()> {
     let mut runner = runner::command(&[test.to_owned()])?;
     // A profile of the test runner that ends no test for taking long.
     runner.env("NEXTEST_PROFILE", "soak");
-    step(test, runner.env("MERIDIAN_SEEDS", format!("0..{seeds}")))
+    step(test, runner.env("MERIDIAN_SEEDS", format!("{seeds:?}")))
 }
 
 /// A debug and a release build have to make the same state of the same entries.

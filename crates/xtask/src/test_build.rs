@@ -1,4 +1,5 @@
-//! The one build that `scripts/test`, `cargo xtask test`, `cargo xtask sim` and the CI share.
+//! The one build that `cargo xtask test`, `cargo xtask sim` and the CI share. Outside the CI, `scripts/test` shares only its
+//! dependencies.
 //!
 //! Cargo compiles a crate again if its flags, its compiler or the features of a dependency differ. All three are fixed here
 //! and in `scripts/cargo-for-tests`, whichever packages a command selects.

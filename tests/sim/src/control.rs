@@ -10,6 +10,7 @@ mod host;
 mod image;
 mod metering;
 mod operator;
+mod quiet;
 mod recovery;
 mod remedies;
 mod restores;
@@ -38,6 +39,7 @@ use crate::{
     trace::Trace,
 };
 use image::DiskImage;
+pub use quiet::FIRST_SEED as FIRST_QUIET_SEED;
 pub use restores::{
     FIRST_SEED as FIRST_RESTORE_SEED,
     combined::FIRST_SEED as FIRST_COMBINED_SEED,
@@ -94,12 +96,14 @@ impl fmt::Display for Outcome {
 /// Runs the scenario of a seed.
 pub fn run(seed: u64) -> Outcome {
     let scenario = match seed {
+        FIRST_QUIET_SEED.. => quiet::scenario(seed),
         FIRST_LARGE_SEED.. => Scenario::large(seed),
         FIRST_POWER_SEED.. => restores::power::scenario(seed),
         FIRST_COMBINED_SEED.. => restores::combined::scenario(seed),
         FIRST_RESTORE_SEED.. => restores::scenario(seed),
         _ => Scenario::new(seed),
     };
+    let _log = (seed >= FIRST_QUIET_SEED).then(quiet::capture_log);
     simulation::enter(Draw::new(scenario.seed, 3).next_u64());
     let world = World::new(scenario);
     let mut driver = Driver::new(Arc::clone(&world));
@@ -149,6 +153,9 @@ impl Driver {
         }
         match &world.restores {
             Some(shared) => sim.client(OPERATOR, restores::work(Arc::clone(&world), Arc::clone(shared))),
+            None if scenario.seed >= FIRST_QUIET_SEED => {
+                sim.client(OPERATOR, quiet::work(Arc::clone(&world)))
+            }
             None => sim.client(OPERATOR, operator::work(Arc::clone(&world))),
         }
         if scenario.is_metered() {

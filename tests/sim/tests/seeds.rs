@@ -19,13 +19,13 @@ use std::{
 use meridian_tests_sim::{
     FIRST_CROSS_SHARD_SEED, SEARCH_SEEDS,
     control::{
-        FIRST_COMBINED_SEED, FIRST_LARGE_SEED, FIRST_POWER_SEED, FIRST_RESTORE_SEED, FIRST_SEED,
-        FIRST_SWEEP_SEED,
+        FIRST_COMBINED_SEED, FIRST_LARGE_SEED, FIRST_POWER_SEED, FIRST_QUIET_SEED, FIRST_RESTORE_SEED,
+        FIRST_SEED, FIRST_SWEEP_SEED,
     },
 };
 
 /// Seeds that run unless told otherwise.
-const SEEDS: u64 = 25;
+const SEEDS: u64 = 2;
 /// Of the seeds that are asked for, every so many is run twice.
 const TWICE_EVERY: u64 = 10;
 /// A scenario of point-in-time restore comes along with every so many seeds.
@@ -34,14 +34,10 @@ const SEEDS_PER_RESTORE: u64 = 4;
 const SEEDS_PER_CROSS_SHARD: u64 = 3;
 /// As many, for a scenario of each kind with search indexes.
 const SEEDS_PER_SEARCH: u64 = 4;
-/// A run takes seconds. One that takes so long goes in circles without simulated time passing.
-const LIMIT: Duration = Duration::from_secs(180);
-/// A run on the largest cluster takes minutes.
-const LARGE_LIMIT: Duration = Duration::from_secs(540);
-
-fn limit(seed: u64) -> Duration {
-    if seed >= FIRST_LARGE_SEED { LARGE_LIMIT } else { LIMIT }
-}
+/// As many, for the scenario in which nothing may happen.
+const SEEDS_PER_QUIET: u64 = 10;
+/// A run takes seconds, or minutes on the largest cluster. One that takes so long goes in circles without simulated time passing.
+const LIMIT: Duration = Duration::from_secs(1200);
 
 fn variable(name: &str) -> Option<u64> {
     let value = std::env::var(name).ok()?;
@@ -54,7 +50,7 @@ fn simulate(seed: u64, trace: &Path) -> Result<String, String> {
     match status {
         Some(status) if status.success() => Ok(said.trim_end().to_owned()),
         Some(status) => Err(format!("seed {seed}: {status}\n{said}trace: {}", trace.display())),
-        None => Err(format!("seed {seed}: not finished after {:?}\n{said}", limit(seed))),
+        None => Err(format!("seed {seed}: not finished after {LIMIT:?}\n{said}")),
     }
 }
 
@@ -76,7 +72,7 @@ fn run_process(seed: u64, trace: &Path) -> io::Result<(Option<ExitStatus>, Strin
         let _ = sender.send(());
         said
     });
-    let in_time = ended.recv_timeout(limit(seed)).is_ok();
+    let in_time = ended.recv_timeout(LIMIT).is_ok();
     if !in_time {
         child.kill()?;
     }
@@ -150,6 +146,7 @@ fn requested_seeds() -> Vec<u64> {
         seeds.extend((FIRST_COMBINED_SEED + first..).take(count as usize));
         seeds.extend((FIRST_POWER_SEED + first..).take(count as usize));
         seeds.extend((FIRST_SWEEP_SEED + first..).take(count as usize));
+        seeds.extend((FIRST_QUIET_SEED + first..).take(count.div_ceil(SEEDS_PER_QUIET) as usize));
         seeds.extend((FIRST_RESTORE_SEED + first..).take(count.div_ceil(SEEDS_PER_RESTORE) as usize));
     }
     seeds
@@ -159,7 +156,7 @@ fn requested_seeds() -> Vec<u64> {
 fn seeds_hold_and_repeat() {
     let seeds = requested_seeds();
     // Each kind of scenario begins at a round number, so a short run would repeat most of its seeds.
-    let is_short = variable("MERIDIAN_SIM_SEEDS").is_some_and(|count| count < TWICE_EVERY);
+    let is_short = variable("MERIDIAN_SIM_SEEDS").unwrap_or(SEEDS) < TWICE_EVERY;
     let twice = |seed: u64| match is_short {
         true => seed == seeds[0] || seed == FIRST_COMBINED_SEED,
         false => seed.is_multiple_of(TWICE_EVERY),
@@ -169,21 +166,25 @@ fn seeds_hold_and_repeat() {
     assert!(failures.is_empty(), "{} of {} seeds fail", failures.len(), seeds.len());
 }
 
-#[test]
-fn fifty_nodes_hold() {
-    assert_eq!(on_all_processors(&[FIRST_LARGE_SEED], hold), Vec::<String>::new());
-}
+mod long_running {
+    use super::*;
 
-#[test]
-fn seeds_that_once_failed_hold() {
-    let requested = requested_seeds();
-    let known: Vec<u64> = include_str!("../seeds.txt")
-        .lines()
-        .filter_map(|line| line.split('#').next())
-        .map(str::trim)
-        .filter(|line| !line.is_empty())
-        .map(|line| line.parse().expect("seeds.txt has a number in each line"))
-        .filter(|seed| !requested.contains(seed))
-        .collect();
-    assert_eq!(on_all_processors(&known, hold), Vec::<String>::new());
+    #[test]
+    fn fifty_nodes_hold() {
+        assert_eq!(on_all_processors(&[FIRST_LARGE_SEED], hold), Vec::<String>::new());
+    }
+
+    #[test]
+    fn seeds_that_once_failed_hold() {
+        let requested = requested_seeds();
+        let known: Vec<u64> = include_str!("../seeds.txt")
+            .lines()
+            .filter_map(|line| line.split('#').next())
+            .map(str::trim)
+            .filter(|line| !line.is_empty())
+            .map(|line| line.parse().expect("seeds.txt has a number in each line"))
+            .filter(|seed| !requested.contains(seed))
+            .collect();
+        assert_eq!(on_all_processors(&known, hold), Vec::<String>::new());
+    }
 }

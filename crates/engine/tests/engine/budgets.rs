@@ -281,24 +281,28 @@ fn aborted_commands_of_a_transaction_share_one_reserve_before_format_7() {
     assert!(one + 100_000 < many && many < 1_600_000, "{one} {many}");
 }
 
-#[test]
-fn a_pop_whose_reply_would_be_too_long_removes_nothing() {
-    let mut engine = Engine::new(7);
-    let element = "x".repeat(60 << 20);
-    let fields = " 0 1 2 3 4 5 6 7 8";
-    for (add, pop, count) in [
-        ("RPUSH k #", "RPOP k 9", "LLEN k"),
-        ("SADD k #", "SPOP k 9", "SCARD k"),
-        ("ZADD k 1 #", "ZPOPMAX k 9", "ZCARD k"),
-        ("HSET k % #", &format!("HGETDEL k FIELDS 9{fields}"), "HLEN k"),
-    ] {
-        set(&mut engine, "command-max-work", "1000000000");
-        for number in 0..9 {
-            let line = add.replace('%', &number.to_string()).replace('#', &number.to_string()) + &element;
-            assert!(run(&mut engine, 1, &line).starts_with(':'), "{add}");
+mod long_running {
+    use super::*;
+
+    #[test]
+    fn a_pop_whose_reply_would_be_too_long_removes_nothing() {
+        let mut engine = Engine::new(7);
+        let element = "x".repeat(60 << 20);
+        let fields = " 0 1 2 3 4 5 6 7 8";
+        for (add, pop, count) in [
+            ("RPUSH k #", "RPOP k 9", "LLEN k"),
+            ("SADD k #", "SPOP k 9", "SCARD k"),
+            ("ZADD k 1 #", "ZPOPMAX k 9", "ZCARD k"),
+            ("HSET k % #", &format!("HGETDEL k FIELDS 9{fields}"), "HLEN k"),
+        ] {
+            set(&mut engine, "command-max-work", "1000000000");
+            for number in 0..9 {
+                let line = add.replace('%', &number.to_string()).replace('#', &number.to_string()) + &element;
+                assert!(run(&mut engine, 1, &line).starts_with(':'), "{add}");
+            }
+            assert!(run(&mut engine, 2, pop).contains("the reply is longer"), "{pop}");
+            assert_eq!(run(&mut engine, 2, count), ":9\r\n");
+            run(&mut engine, 2, "DEL k");
         }
-        assert!(run(&mut engine, 2, pop).contains("the reply is longer"), "{pop}");
-        assert_eq!(run(&mut engine, 2, count), ":9\r\n");
-        run(&mut engine, 2, "DEL k");
     }
 }

@@ -19,7 +19,10 @@ mod probe;
 mod shard;
 mod states;
 
-use std::{collections::BTreeSet, fmt::Write};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write,
+};
 
 use calls::{Call, Generator};
 use meridian_command::{CommandSpec, EngineCommand, rows};
@@ -40,10 +43,8 @@ const ENTRY_UNITS: f64 = 2000.0;
 const LONG_SAMPLES: usize = 24;
 /// Calls in a script's loop.
 const ROUNDS: usize = 24;
-/// Other work on the machine disturbs some measurements, so a slow call gets this many.
-const TRIES: usize = 4;
-/// The allocator and page faults can add this much to any call, however cheap it is.
-const DISTURBANCE_MAX_NS: f64 = 50e6;
+/// Other work on the machine disturbs some measurements, so every call is measured this often, and its lowest time counts.
+const PASSES: usize = 3;
 
 /// Commands that the generator never calls in a way that succeeds.
 const ALWAYS_REFUSED: [&str; 3] = ["SCRIPT|KILL", "FUNCTION|KILL", "PFSELFTEST"];
@@ -53,8 +54,8 @@ struct Judge {
     /// Nanoseconds per unit of the cheapest commands.
     unit_ns: f64,
     findings: Vec<String>,
-    /// The time and the allocation of each measurement, as a share of their limits.
-    shares: Vec<(f64, f64, String)>,
+    /// The lowest time and the highest allocation of each call, as a share of their limits.
+    shares: BTreeMap<String, (f64, f64)>,
     answered: BTreeSet<&'static str>,
     refusals: usize,
 }
@@ -99,18 +100,9 @@ impl Judge {
 
     /// Returns false if the call breaks a rule.
     fn judge(&mut self, shard: &mut Shard, call: &Call, form: Form) -> bool {
-        let (mut time, bytes, measured) = self.measure(shard, call, form);
-        for _ in 1..TRIES {
-            if time >= 1.0 && (time < 10.0 || measured.nanoseconds < DISTURBANCE_MAX_NS) {
-                shard.reset();
-                time = time.min(self.measure(shard, call, form).0);
-            }
-        }
+        let (time, bytes, measured) = self.measure(shard, call, form);
         let title = format!("{call} ({form:?}, {})", shard.title());
         let mut faults = String::new();
-        if time >= 1.0 {
-            write!(faults, " takes {:.0} times as long per unit;", time * TIME_RATIO_MAX).unwrap();
-        }
         if bytes >= 1.0 {
             write!(faults, " allocates {:.0} bytes per unit;", bytes * BYTES_PER_UNIT_MAX).unwrap();
         }
@@ -136,7 +128,8 @@ impl Judge {
             println!("{finding}");
             self.findings.push(finding);
         }
-        self.shares.push((time, bytes, title));
+        let shares = self.shares.entry(title).or_insert((time, bytes));
+        *shares = (shares.0.min(time), shares.1.max(bytes));
         faults.is_empty()
     }
 
@@ -166,13 +159,17 @@ impl Judge {
             self.refusals,
             self.unit_ns
         );
-        self.shares.sort_by(|one, other| other.0.total_cmp(&one.0));
-        for (time, _, title) in self.shares.iter().take(10) {
+        let mut shares: Vec<_> = self.shares.into_iter().collect();
+        shares.sort_by(|(_, one), (_, other)| other.0.total_cmp(&one.0));
+        for (title, (time, _)) in shares.iter().take(10) {
             println!("time ratio {:.1}: {title}", time * TIME_RATIO_MAX);
         }
-        self.shares.sort_by(|one, other| other.1.total_cmp(&one.1));
-        for (_, bytes, title) in self.shares.iter().take(5) {
+        shares.sort_by(|(_, one), (_, other)| other.1.total_cmp(&one.1));
+        for (title, (_, bytes)) in shares.iter().take(5) {
             println!("{:.0} bytes per unit: {title}", bytes * BYTES_PER_UNIT_MAX);
+        }
+        for (title, (time, _)) in shares.iter().filter(|(_, (time, _))| *time >= 1.0) {
+            self.findings.push(format!("{title}: takes {:.0} times as long per unit", time * TIME_RATIO_MAX));
         }
         assert!(self.findings.is_empty(), "{}", self.findings.join("\n"));
     }
@@ -196,7 +193,9 @@ fn is_of_engine(spec: &CommandSpec) -> bool {
 
 fn judge_all(samples: usize) -> Judge {
     let mut judge = Judge::new();
-    STATES.iter().for_each(|state| judge.try_state(state, samples));
+    for _ in 0..PASSES {
+        STATES.iter().for_each(|state| judge.try_state(state, samples));
+    }
     judge
 }
 
@@ -207,21 +206,26 @@ fn every_group_of_commands_has_a_large_state() {
     assert_eq!(missing.map(|spec| spec.name).collect::<Vec<_>>(), [""; 0]);
 }
 
-#[test]
-fn a_sample_of_calls_is_charged_for_its_time_and_memory() {
-    judge_all(2).assert_sound();
-}
+mod timed {
+    use super::*;
 
-#[test]
-fn every_command_is_charged_for_its_time_and_memory() {
-    let judge = judge_all(LONG_SAMPLES);
-    let names = chosen_commands().filter(|spec| is_of_engine(spec)).map(|spec| spec.name);
-    let unanswered = names.filter(|name| !judge.answered.contains(name) && !ALWAYS_REFUSED.contains(name));
-    let unanswered: Vec<&str> = unanswered.collect();
-    let refusals = judge.refusals;
-    judge.assert_sound();
-    assert!(unanswered.is_empty(), "only ever answered by errors: {unanswered:?}");
-    if std::env::var_os("MERIDIAN_METERING").is_none() {
-        assert!(refusals > 0, "no call has reached a budget");
+    #[test]
+    fn a_sample_of_calls_is_charged_for_its_time_and_memory() {
+        judge_all(2).assert_sound();
+    }
+
+    #[test]
+    fn every_command_is_charged_for_its_time_and_memory() {
+        let judge = judge_all(LONG_SAMPLES);
+        let names = chosen_commands().filter(|spec| is_of_engine(spec)).map(|spec| spec.name);
+        let unanswered =
+            names.filter(|name| !judge.answered.contains(name) && !ALWAYS_REFUSED.contains(name));
+        let unanswered: Vec<&str> = unanswered.collect();
+        let refusals = judge.refusals;
+        judge.assert_sound();
+        assert!(unanswered.is_empty(), "only ever answered by errors: {unanswered:?}");
+        if std::env::var_os("MERIDIAN_METERING").is_none() {
+            assert!(refusals > 0, "no call has reached a budget");
+        }
     }
 }

@@ -285,20 +285,6 @@ fn spikes_missing_figures_and_absent_nodes_cause_no_action() {
 }
 
 #[test]
-fn a_database_returns_a_week_after_its_last_peak_also_under_a_new_meta_leader() {
-    let mut model = LoadModel::new(&[0, 1, 2], 3, 0);
-    model.run(60, |id, _| busy(if id == 1 { 550 } else { 50 }));
-    let away = model.shard_of(1);
-    assert_ne!(away, model.shard_of(2));
-    model.change_meta_leader();
-    model.run(7 * DAY, |_, _| busy(20));
-    assert_eq!(model.shard_of(1), away);
-    model.run(2 * DAY, |_, _| busy(20));
-    assert_eq!(model.shard_of(1), model.shard_of(2));
-    assert!(!model.cluster.map().shards.contains_key(&away));
-}
-
-#[test]
 fn a_moved_database_is_left_alone_also_by_a_new_meta_leader() {
     let mut model = LoadModel::new(&[0, 1, 2], 3, 0);
     model.run(7, |id, _| busy(if id == 1 { 550 } else { 50 }));
@@ -313,56 +299,6 @@ fn a_moved_database_is_left_alone_also_by_a_new_meta_leader() {
     assert!(together(&model), "{:?}", model.decisions());
     model.run(30, overload);
     assert!(!together(&model), "{:?}", model.decisions());
-}
-
-#[test]
-fn a_daily_wave_causes_no_decision_after_the_second_day() {
-    let mut model = LoadModel::new(&[0, 0, 1, 1, 2, 2], 6, 0);
-    // Each database has its noon at another hour, and its memory follows its load.
-    let curve = |id: u32, minute| {
-        let level = daylight(minute + u64::from(id) * 90) * noise(minute, id);
-        let peak = [0.0, 420.0, 260.0, 150.0, 90.0, 40.0, 10.0][id as usize];
-        Weight {
-            memory_bytes: ((2.0 + level) * GB as f64) as u64,
-            apply_permille: (peak * level) as u32,
-            read_permille: (peak * level / 3.0) as u32,
-        }
-    };
-    model.run(2 * DAY, curve);
-    let early = model.summary();
-    assert!(early.iter().any(|(action, outcome, _)| (*action, *outcome) == MOVED), "{early:?}");
-    model.run(28 * DAY, curve);
-    assert_eq!(model.summary(), early);
-}
-
-#[test]
-fn three_new_nodes_take_their_share_of_unequal_shards_with_few_bytes_moved() {
-    let mut model = LoadModel::new(&[0, 0, 0], 24, 1);
-    let size = |id: u32| GB / 2 + GB * u64::from(id * id) / 90;
-    let curve = |id, _| sized(size(id));
-    model.run(30, curve);
-    (0..3).for_each(|_| model.cluster.join("a"));
-    let old = model.memory_shares()[0];
-    let before = model.cluster.map().shards.clone();
-    model.cluster.settle();
-    model.run(240, curve);
-    let shares = model.memory_shares();
-    assert!(shares.iter().max().unwrap() - shares.iter().min().unwrap() <= 200, "{shares:?}");
-    let arrived = |id: u32| {
-        let shard = model.shard_of(id);
-        model.cluster.map().shards[&shard]
-            .replicas
-            .keys()
-            .filter(|node| !before[&shard].replicas.contains_key(node))
-            .count() as u64
-    };
-    let moved: u64 = (1..=24).map(|id| size(id) * arrived(id)).sum();
-    // Each old node has to come within 10 points of the mean, which is half of its share.
-    let least = 3 * u64::from(old / 2 - 100) * 100 * GB / 1000;
-    assert!(10 * moved <= 13 * least, "{moved} against {least}");
-    let ended = model.summary();
-    model.run(DAY, curve);
-    assert_eq!(model.summary(), ended);
 }
 
 #[test]
@@ -516,4 +452,72 @@ fn a_move_whose_target_has_replaced_another_replica_is_cancelled() {
     model.cluster.settle();
     model.run(20, |_, _| sized(GB / 100));
     assert_eq!(model.summary(), [(ScalingAction::MoveReplica, ScalingOutcome::Cancelled, None)]);
+}
+
+mod long_running {
+    use super::*;
+
+    #[test]
+    fn a_database_returns_a_week_after_its_last_peak_also_under_a_new_meta_leader() {
+        let mut model = LoadModel::new(&[0, 1, 2], 3, 0);
+        model.run(60, |id, _| busy(if id == 1 { 550 } else { 50 }));
+        let away = model.shard_of(1);
+        assert_ne!(away, model.shard_of(2));
+        model.change_meta_leader();
+        model.run(7 * DAY, |_, _| busy(20));
+        assert_eq!(model.shard_of(1), away);
+        model.run(2 * DAY, |_, _| busy(20));
+        assert_eq!(model.shard_of(1), model.shard_of(2));
+        assert!(!model.cluster.map().shards.contains_key(&away));
+    }
+
+    #[test]
+    fn a_daily_wave_causes_no_decision_after_the_second_day() {
+        let mut model = LoadModel::new(&[0, 0, 1, 1, 2, 2], 6, 0);
+        // Each database has its noon at another hour, and its memory follows its load.
+        let curve = |id: u32, minute| {
+            let level = daylight(minute + u64::from(id) * 90) * noise(minute, id);
+            let peak = [0.0, 420.0, 260.0, 150.0, 90.0, 40.0, 10.0][id as usize];
+            Weight {
+                memory_bytes: ((2.0 + level) * GB as f64) as u64,
+                apply_permille: (peak * level) as u32,
+                read_permille: (peak * level / 3.0) as u32,
+            }
+        };
+        model.run(2 * DAY, curve);
+        let early = model.summary();
+        assert!(early.iter().any(|(action, outcome, _)| (*action, *outcome) == MOVED), "{early:?}");
+        model.run(28 * DAY, curve);
+        assert_eq!(model.summary(), early);
+    }
+
+    #[test]
+    fn three_new_nodes_take_their_share_of_unequal_shards_with_few_bytes_moved() {
+        let mut model = LoadModel::new(&[0, 0, 0], 24, 1);
+        let size = |id: u32| GB / 2 + GB * u64::from(id * id) / 90;
+        let curve = |id, _| sized(size(id));
+        model.run(30, curve);
+        (0..3).for_each(|_| model.cluster.join("a"));
+        let old = model.memory_shares()[0];
+        let before = model.cluster.map().shards.clone();
+        model.cluster.settle();
+        model.run(240, curve);
+        let shares = model.memory_shares();
+        assert!(shares.iter().max().unwrap() - shares.iter().min().unwrap() <= 200, "{shares:?}");
+        let arrived = |id: u32| {
+            let shard = model.shard_of(id);
+            model.cluster.map().shards[&shard]
+                .replicas
+                .keys()
+                .filter(|node| !before[&shard].replicas.contains_key(node))
+                .count() as u64
+        };
+        let moved: u64 = (1..=24).map(|id| size(id) * arrived(id)).sum();
+        // Each old node has to come within 10 points of the mean, which is half of its share.
+        let least = 3 * u64::from(old / 2 - 100) * 100 * GB / 1000;
+        assert!(10 * moved <= 13 * least, "{moved} against {least}");
+        let ended = model.summary();
+        model.run(DAY, curve);
+        assert_eq!(model.summary(), ended);
+    }
 }

@@ -55,7 +55,7 @@ const TURNS: &[&str] = &[
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn subscribers_and_publishers_are_answered_as_by_redis() {
-    let oracle = Oracle::start().await;
+    let Some(oracle) = Oracle::start().await else { return };
     let running = Running::start(ProcessSettings::default()).await;
     for hello in ["HELLO 2", "HELLO 3"] {
         let mut their_s = oracle.connect().await;

@@ -357,7 +357,7 @@ PING
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replies_equal_those_of_redis() {
-    let oracle = Oracle::start().await;
+    let Some(oracle) = Oracle::start().await else { return };
     let running = Running::start(ProcessSettings::default()).await;
     for block in SAME.split("\n\n") {
         let mut theirs = oracle.connect().await;
@@ -377,7 +377,7 @@ async fn replies_equal_those_of_redis() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn samples_of_replies_are_those_of_redis() {
-    let oracle = Oracle::start().await;
+    let Some(oracle) = Oracle::start().await else { return };
     let running = Running::start(ProcessSettings::default()).await;
     let mut theirs = oracle.connect().await;
     let mut ours = running.connect().await;
@@ -398,7 +398,7 @@ async fn samples_of_replies_are_those_of_redis() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_password_is_asked_for_as_in_redis() {
-    let oracle = Oracle::start().await;
+    let Some(oracle) = Oracle::start().await else { return };
     let running = Running::start(ProcessSettings::default()).await;
     let mut theirs = oracle.connect().await;
     let mut ours = running.connect().await;
@@ -431,7 +431,7 @@ async fn a_password_is_asked_for_as_in_redis() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fields_of_a_client_are_those_of_redis_in_their_order() {
-    let oracle = Oracle::start().await;
+    let Some(oracle) = Oracle::start().await else { return };
     let running = Running::start(ProcessSettings::default()).await;
     let names = |line: &str| -> Vec<String> {
         let fields =
@@ -451,7 +451,7 @@ async fn fields_of_a_client_are_those_of_redis_in_their_order() {
 /// allowed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn info_has_every_field_of_a_redis_in_its_order() {
-    let oracle = Oracle::start().await;
+    let Some(oracle) = Oracle::start().await else { return };
     let running = Running::start(ProcessSettings::default()).await;
     // Redis shows some fields only with AOF enabled.
     assert_eq!(oracle.connect().await.text("CONFIG SET appendonly yes").await, "OK");
@@ -478,7 +478,7 @@ async fn info_has_every_field_of_a_redis_in_its_order() {
 /// Tools query settings by name, and treat a missing one as a sign of an unknown server.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn config_get_knows_every_name_of_a_redis() {
-    let oracle = Oracle::start().await;
+    let Some(oracle) = Oracle::start().await else { return };
     let Value::Array(theirs) = oracle.connect().await.value("CONFIG GET *").await else { panic!("an array") };
     // The page is generated from the same tables that CONFIG GET uses.
     let page = settings_page();

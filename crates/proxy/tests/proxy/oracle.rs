@@ -1,6 +1,7 @@
 //! Runs a real Redis on a private Unix socket, as the reference for replies.
 
 use std::{
+    io::ErrorKind,
     process::{Child, Command, Stdio},
     time::{Duration, Instant},
 };
@@ -16,7 +17,8 @@ pub(crate) struct Oracle {
 }
 
 impl Oracle {
-    pub(crate) async fn start() -> Oracle {
+    /// `None`, after a skip, if there is no redis-server.
+    pub(crate) async fn start() -> Option<Oracle> {
         let directory = TempDir::new().unwrap();
         let child = Command::new("redis-server")
             .args([
@@ -32,15 +34,18 @@ impl Oracle {
             .args(["--proto-max-bulk-len", "64mb"])
             .current_dir(directory.path())
             .stdout(Stdio::null())
-            .spawn()
-            .expect("redis-server is installed");
-        let oracle = Oracle { child, directory };
+            .spawn();
+        if child.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound) {
+            meridian_testkit::skip("redis-server is not installed").unwrap();
+            return None;
+        }
+        let oracle = Oracle { child: child.unwrap(), directory };
         let start = Instant::now();
         while UnixStream::connect(oracle.path()).await.is_err() {
             assert!(start.elapsed() < WAIT_TIMEOUT, "redis-server does not start");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
-        oracle
+        Some(oracle)
     }
 
     fn path(&self) -> std::path::PathBuf {

@@ -81,37 +81,6 @@ async fn clients_beyond_maxclients_get_an_error() {
 }
 
 #[tokio::test]
-async fn silent_clients_are_closed() {
-    let running = Running::start(ProcessSettings { timeout_seconds: 1, ..ProcessSettings::default() }).await;
-    let mut peer = running.connect().await;
-    peer.call("PING").await;
-    assert_eq!(peer.reply().await, None);
-}
-
-#[tokio::test]
-async fn a_client_receiving_or_awaiting_a_reply_is_not_idle() {
-    let running = Running::start(ProcessSettings { timeout_seconds: 1, ..ProcessSettings::default() }).await;
-    // Larger than both socket buffers, so sending the reply takes most of three seconds.
-    let value = "x".repeat(30 << 20);
-    running.connect().await.call(&format!("SET large {value}")).await;
-    let mut monitor = running.connect().await;
-    monitor.call("MONITOR").await;
-    let mut waiting = running.connect().await;
-    waiting.send(b"GET gate\r\n").await;
-    let mut slow = TcpStream::connect(running.address).await.unwrap();
-    slow.write_all(b"GET large\r\n").await.unwrap();
-    let mut chunk = vec![0; 1 << 20];
-    for part in 0..30 {
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        slow.read_exact(&mut chunk).await.unwrap_or_else(|error| panic!("part {part}: {error}"));
-    }
-    running.gate.add_permits(1);
-    assert!(waiting.reply().await.is_some());
-    running.connect().await.call("ECHO seen").await;
-    while !monitor.reply().await.expect("it is still connected").ends_with(b"\"seen\"\r\n") {}
-}
-
-#[tokio::test]
 async fn clients_are_killed_by_id_by_address_and_last_of_all_themselves() {
     let running = start().await;
     let mut killer = running.connect().await;
@@ -325,5 +294,42 @@ async fn help_lists_the_subcommands() {
         let first = lines[0].as_str().unwrap();
         assert!(first.starts_with(&format!("{container} <subcommand> ")), "{first}");
         assert!(lines.len() > 4);
+    }
+}
+
+mod real_time {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_client_receiving_or_awaiting_a_reply_is_not_idle() {
+        let running =
+            Running::start(ProcessSettings { timeout_seconds: 1, ..ProcessSettings::default() }).await;
+        // Larger than both socket buffers, so sending the reply takes most of three seconds.
+        let value = "x".repeat(30 << 20);
+        running.connect().await.call(&format!("SET large {value}")).await;
+        let mut monitor = running.connect().await;
+        monitor.call("MONITOR").await;
+        let mut waiting = running.connect().await;
+        waiting.send(b"GET gate\r\n").await;
+        let mut slow = TcpStream::connect(running.address).await.unwrap();
+        slow.write_all(b"GET large\r\n").await.unwrap();
+        let mut chunk = vec![0; 1 << 20];
+        for part in 0..30 {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            slow.read_exact(&mut chunk).await.unwrap_or_else(|error| panic!("part {part}: {error}"));
+        }
+        running.gate.add_permits(1);
+        assert!(waiting.reply().await.is_some());
+        running.connect().await.call("ECHO seen").await;
+        while !monitor.reply().await.expect("it is still connected").ends_with(b"\"seen\"\r\n") {}
+    }
+
+    #[tokio::test]
+    async fn silent_clients_are_closed() {
+        let running =
+            Running::start(ProcessSettings { timeout_seconds: 1, ..ProcessSettings::default() }).await;
+        let mut peer = running.connect().await;
+        peer.call("PING").await;
+        assert_eq!(peer.reply().await, None);
     }
 }

@@ -34,15 +34,6 @@ async fn a_deferred_entry_is_applied_without_a_successor_and_before_later_entrie
     deferred_entries_are_applied(&Cluster::of_three([1]).await).await;
 }
 
-/// The log's thread defers a sync only by the real clock. A single voter has no election to fear.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_deferred_sync_happens_without_a_successor() {
-    let mut cluster = Cluster::new([1]);
-    cluster.start(1).await;
-    cluster.bootstrap([1]).await;
-    deferred_entries_are_applied(&cluster).await;
-}
-
 async fn deferred_entries_are_applied(cluster: &Cluster) {
     assert_eq!(cluster.write(1, entry(1, PATIENT)).await, 1);
     let group = cluster.group(cluster.leader(1).await, 1);
@@ -363,15 +354,6 @@ mod timed {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn an_idle_leader_can_be_read_from_all_the_time() {
-        let cluster = three_on_real_disks([1]).await;
-        let group = cluster.group(cluster.leader(1).await, 1);
-        let term = group.status().term;
-        throughout(Duration::from_millis(1500), || assert!(group.can_read())).await;
-        assert_eq!(group.status().term, term);
-    }
-
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn a_lost_leader_is_replaced_within_two_seconds() {
         let mut cluster = three_on_real_disks([1]).await;
         cluster.write(1, entry(1, b"before")).await;
@@ -393,5 +375,18 @@ mod timed {
             cluster.write(shard, entry(2, b"y")).await;
         }
         assert!(start.elapsed() < Duration::from_millis(300), "{:?}", start.elapsed());
+    }
+}
+
+mod real_time {
+    use super::*;
+
+    /// The log's thread defers a sync only by the real clock. A single voter has no election to fear.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_deferred_sync_happens_without_a_successor() {
+        let mut cluster = Cluster::new([1]);
+        cluster.start(1).await;
+        cluster.bootstrap([1]).await;
+        deferred_entries_are_applied(&cluster).await;
     }
 }

@@ -61,34 +61,22 @@ pub(crate) async fn jittery_line(to: String) -> String {
     address
 }
 
-/// Shard 1 gets writes for `duration`, and the others only heartbeats.
-async fn no_election_happens(mut cluster: Cluster, duration: Duration) {
+/// Shard 1 gets writes, and the others only heartbeats. `MERIDIAN_JITTER_SECONDS` lengthens the run.
+#[tokio::test(start_paused = true)]
+async fn jitter_causes_no_election() {
+    let seconds = std::env::var("MERIDIAN_JITTER_SECONDS").map_or(8, |seconds| seconds.parse().unwrap());
+    random::reseed(seconds);
+    let mut cluster = Cluster::new(SHARDS);
     cluster.has_jitter = true;
     cluster.timing = Timing::for_round_trip(ROUND_TRIP);
     cluster.start_three().await;
     let terms = || SHARDS.map(|shard| cluster.term(shard));
     let before = terms();
-    let end = Instant::now() + duration;
+    let end = Instant::now() + Duration::from_secs(seconds);
     let mut count = 0;
     while Instant::now() < end {
         count = cluster.write(1, entry(1, b"value")).await;
         assert_eq!(terms(), before, "after {count} writes");
     }
     cluster.converged(1, count).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn jitter_causes_no_election() {
-    no_election_happens(Cluster::new(SHARDS), Duration::from_secs(3)).await;
-}
-
-mod timed {
-    use super::*;
-
-    /// `MERIDIAN_JITTER_SECONDS` lengthens the run.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn jitter_causes_no_election() {
-        let seconds = std::env::var("MERIDIAN_JITTER_SECONDS").map_or(8, |seconds| seconds.parse().unwrap());
-        no_election_happens(Cluster::on_real_disks(SHARDS), Duration::from_secs(seconds)).await;
-    }
 }

@@ -102,88 +102,6 @@ async fn outgrow_the_log(cluster: &Cluster, running: impl IntoIterator<Item = u6
     }
 }
 
-/// Waits for a leader whose status fulfils a condition.
-async fn leader_with(cluster: &Cluster, what: &str, is_so: impl Fn(&GroupStatus) -> bool) -> GroupStatus {
-    let statuses = || (1..=3).map(|node| cluster.group(node, 1).status());
-    until(what, || statuses().find(|status| status.role == Role::Leader && is_so(status))).await
-}
-
-/// Transfers the leadership of shard 1, and retries for as long as a busy machine may be the cause of a failure.
-async fn transfer(cluster: &Cluster, to: u64) -> Result<(), LeaderTransferError> {
-    let start = Instant::now();
-    loop {
-        let leader = cluster.leader(1).await;
-        if leader == to {
-            return Ok(());
-        }
-        match cluster.group(leader, 1).transfer(NodeId(to)).await {
-            Err(LeaderTransferError::Restoring) if is_restoring(cluster, to) => {
-                return Err(LeaderTransferError::Restoring);
-            }
-            result => assert!(start.elapsed() < WAIT_TIMEOUT, "{result:?}"),
-        }
-        tokio::time::sleep(cluster.timing.heartbeat).await;
-    }
-}
-
-fn is_restoring(cluster: &Cluster, node: u64) -> bool {
-    cluster.ledger(node, 1).restores.load(Ordering::Acquire)
-}
-
-/// A restore that blocks needs threads, so this test runs in real time and the leader may change at any point.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_replica_that_has_a_snapshot_restores_until_it_says_otherwise() {
-    const NEW: NodeId = NodeId(4);
-    let mut cluster = Cluster::new([1]);
-    cluster.snapshot_log_bytes = 64 << 10;
-    cluster.start_three().await;
-    outgrow_the_log(&cluster, 1..=3).await;
-    cluster.start(NEW.0).await;
-    let hold = cluster.ledger(NEW.0, 1).hold_restore();
-    while let Err(error) = cluster.group(cluster.leader(1).await, 1).add_learner(NEW).await {
-        assert!(!matches!(error, MembershipError::Refused(_) | MembershipError::Stopped(_)), "{error}");
-    }
-    let status =
-        leader_with(&cluster, "the snapshot to arrive", |status| status.matched.get(&NEW) > Some(&0));
-    assert_eq!(status.await.restoring, [NEW].into());
-    drop(hold);
-    let is_restored =
-        |status: &GroupStatus| status.matched.get(&NEW) > Some(&0) && status.restoring.is_empty();
-    leader_with(&cluster, "the state to be restored", is_restored).await;
-    assert_eq!(*cluster.ledger(NEW.0, 1).restored.lock(), 1);
-}
-
-/// One of the two remaining voters is restoring a snapshot, and the other needs its vote. In real time, like the test
-/// above.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_voter_that_restores_a_snapshot_votes_and_does_not_lead() {
-    const BEHIND: u64 = 3;
-    let mut cluster = Cluster::new([1]);
-    cluster.snapshot_log_bytes = 64 << 10;
-    cluster.start_three().await;
-    cluster.kill(BEHIND).await;
-    outgrow_the_log(&cluster, [1, 2]).await;
-    cluster.isolate(BEHIND);
-    cluster.start(BEHIND).await;
-    let hold = cluster.ledger(BEHIND, 1).hold_restore();
-    cluster.heal();
-    until("the snapshot to arrive", || is_restoring(&cluster, BEHIND).then_some(())).await;
-    cluster.write_at_least_once(1, entry(1, b"by log")).await;
-    let has_all = |status: &GroupStatus| status.matched.values().all(|index| *index == status.last_index);
-    leader_with(&cluster, "the entry to arrive", has_all).await;
-    assert_eq!(transfer(&cluster, BEHIND).await, Err(LeaderTransferError::Restoring));
-    cluster.kill(cluster.leader(1).await).await;
-    assert_ne!(cluster.leader(1).await, BEHIND);
-    let count = cluster.write_at_least_once(1, entry(1, b"by the next leader")).await;
-    assert_eq!(*cluster.ledger(BEHIND, 1).restored.lock(), 0);
-    drop(hold);
-    cluster.converged(1, count).await;
-    assert_eq!(*cluster.ledger(BEHIND, 1).restored.lock(), 1);
-    // It can lead from now on.
-    transfer(&cluster, BEHIND).await.unwrap();
-    cluster.write_at_least_once(1, entry(1, b"by the one that was behind")).await;
-}
-
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_is_sent_no_faster_than_allowed() {
     const KEYS: u64 = 50;
@@ -223,7 +141,9 @@ async fn a_slow_line_carries_many_large_entries() {
     cluster.converged(1, ENTRIES).await;
 }
 
-async fn a_huge_entry_causes_no_election(mut cluster: Cluster) {
+#[tokio::test(start_paused = true)]
+async fn a_huge_entry_does_not_cost_the_other_shards_their_leader() {
+    let mut cluster = Cluster::new([1, 2]);
     cluster.start_three().await;
     let terms = || [1, 2].map(|shard| cluster.term(shard));
     let before = terms();
@@ -233,16 +153,88 @@ async fn a_huge_entry_causes_no_election(mut cluster: Cluster) {
     cluster.converged(1, 1).await;
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_huge_entry_does_not_cost_the_other_shards_their_leader() {
-    a_huge_entry_causes_no_election(Cluster::new([1, 2])).await;
-}
-
-mod timed {
+mod real_time {
     use super::*;
 
+    /// Waits for a leader whose status fulfils a condition.
+    async fn leader_with(cluster: &Cluster, what: &str, is_so: impl Fn(&GroupStatus) -> bool) -> GroupStatus {
+        let statuses = || (1..=3).map(|node| cluster.group(node, 1).status());
+        until(what, || statuses().find(|status| status.role == Role::Leader && is_so(status))).await
+    }
+
+    /// Transfers the leadership of shard 1, and retries for as long as a busy machine may be the cause of a failure.
+    async fn transfer(cluster: &Cluster, to: u64) -> Result<(), LeaderTransferError> {
+        let start = Instant::now();
+        loop {
+            let leader = cluster.leader(1).await;
+            if leader == to {
+                return Ok(());
+            }
+            match cluster.group(leader, 1).transfer(NodeId(to)).await {
+                Err(LeaderTransferError::Restoring) if is_restoring(cluster, to) => {
+                    return Err(LeaderTransferError::Restoring);
+                }
+                result => assert!(start.elapsed() < WAIT_TIMEOUT, "{result:?}"),
+            }
+            tokio::time::sleep(cluster.timing.heartbeat).await;
+        }
+    }
+
+    fn is_restoring(cluster: &Cluster, node: u64) -> bool {
+        cluster.ledger(node, 1).restores.load(Ordering::Acquire)
+    }
+
+    /// A restore that blocks needs threads, so this test runs in real time and the leader may change at any point.
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_huge_entry_does_not_cost_the_other_shards_their_leader() {
-        a_huge_entry_causes_no_election(Cluster::on_real_disks([1, 2])).await;
+    async fn a_new_replica_that_has_a_snapshot_restores_until_it_says_otherwise() {
+        const NEW: NodeId = NodeId(4);
+        let mut cluster = Cluster::new([1]);
+        cluster.snapshot_log_bytes = 64 << 10;
+        cluster.start_three().await;
+        outgrow_the_log(&cluster, 1..=3).await;
+        cluster.start(NEW.0).await;
+        let hold = cluster.ledger(NEW.0, 1).hold_restore();
+        while let Err(error) = cluster.group(cluster.leader(1).await, 1).add_learner(NEW).await {
+            assert!(!matches!(error, MembershipError::Refused(_) | MembershipError::Stopped(_)), "{error}");
+        }
+        let status =
+            leader_with(&cluster, "the snapshot to arrive", |status| status.matched.get(&NEW) > Some(&0));
+        assert_eq!(status.await.restoring, [NEW].into());
+        drop(hold);
+        let is_restored =
+            |status: &GroupStatus| status.matched.get(&NEW) > Some(&0) && status.restoring.is_empty();
+        leader_with(&cluster, "the state to be restored", is_restored).await;
+        assert_eq!(*cluster.ledger(NEW.0, 1).restored.lock(), 1);
+    }
+
+    /// One of the two remaining voters is restoring a snapshot, and the other needs its vote. In real time, like the test
+    /// above.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_voter_that_restores_a_snapshot_votes_and_does_not_lead() {
+        const BEHIND: u64 = 3;
+        let mut cluster = Cluster::new([1]);
+        cluster.snapshot_log_bytes = 64 << 10;
+        cluster.start_three().await;
+        cluster.kill(BEHIND).await;
+        outgrow_the_log(&cluster, [1, 2]).await;
+        cluster.isolate(BEHIND);
+        cluster.start(BEHIND).await;
+        let hold = cluster.ledger(BEHIND, 1).hold_restore();
+        cluster.heal();
+        until("the snapshot to arrive", || is_restoring(&cluster, BEHIND).then_some(())).await;
+        cluster.write_at_least_once(1, entry(1, b"by log")).await;
+        let has_all = |status: &GroupStatus| status.matched.values().all(|index| *index == status.last_index);
+        leader_with(&cluster, "the entry to arrive", has_all).await;
+        assert_eq!(transfer(&cluster, BEHIND).await, Err(LeaderTransferError::Restoring));
+        cluster.kill(cluster.leader(1).await).await;
+        assert_ne!(cluster.leader(1).await, BEHIND);
+        let count = cluster.write_at_least_once(1, entry(1, b"by the next leader")).await;
+        assert_eq!(*cluster.ledger(BEHIND, 1).restored.lock(), 0);
+        drop(hold);
+        cluster.converged(1, count).await;
+        assert_eq!(*cluster.ledger(BEHIND, 1).restored.lock(), 1);
+        // It can lead from now on.
+        transfer(&cluster, BEHIND).await.unwrap();
+        cluster.write_at_least_once(1, entry(1, b"by the one that was behind")).await;
     }
 }

@@ -173,7 +173,7 @@ fn done(batch: Batch) {
     batch.ticket.sink.complete(batch.ticket.number, BatchOutcome::Done(reply));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn parts_wait_for_a_leader_and_keep_their_order() {
     let world = world();
     world.submit(0, true, 2);
@@ -188,7 +188,7 @@ async fn parts_wait_for_a_leader_and_keep_their_order() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_acknowledged_log_index_never_decreases() {
     let world = world();
     assert_eq!(world.link.index(), 0);
@@ -204,7 +204,7 @@ async fn the_acknowledged_log_index_never_decreases() {
     assert_eq!(world.link.index(), 11);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn rejected_writes_are_retried_with_their_sequences() {
     let world = world();
     world.lead();
@@ -223,7 +223,7 @@ async fn rejected_writes_are_retried_with_their_sequences() {
     assert_eq!(world.client.answers().len(), 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_part_that_no_entry_has_room_for_is_refused_and_the_next_one_is_not() {
     let world = world();
     world.lead();
@@ -236,7 +236,7 @@ async fn a_part_that_no_entry_has_room_for_is_refused_and_the_next_one_is_not() 
     assert_eq!(world.fake.sequences(), [(1, 1)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_watermark_advances_over_contiguous_replies() {
     let world = world();
     world.lead();
@@ -251,7 +251,7 @@ async fn the_watermark_advances_over_contiguous_replies() {
     assert_eq!(world.fake.take()[0].watermark, 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_read_that_times_out_at_a_leader_does_not_report_a_missing_leader() {
     let world = world();
     world.lead();
@@ -260,7 +260,7 @@ async fn a_read_that_times_out_at_a_leader_does_not_report_a_missing_leader() {
     assert_eq!(world.client.answers(), [(0, Err(crate::DEADLINE_PASSED))]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_timeout_reports_whether_the_write_may_be_applied() {
     let world = world();
     world.submit(0, true, 1);
@@ -276,7 +276,7 @@ async fn a_timeout_reports_whether_the_write_may_be_applied() {
     assert_eq!(world.client.answers(), [], "nobody is answered twice");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_that_has_timed_out_is_not_resent() {
     let world = world();
     world.lead();
@@ -293,7 +293,7 @@ async fn a_write_that_has_timed_out_is_not_resent() {
     assert_ne!(resent[1].commands, blocked::nothing(1));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_pop_whose_client_has_left_is_not_resent_but_gets_the_reply_of_an_applied_copy() {
     #[derive(Debug, Default)]
     struct Departed(Client, AtomicBool);
@@ -330,7 +330,7 @@ async fn a_pop_whose_client_has_left_is_not_resent_but_gets_the_reply_of_an_appl
     assert_eq!(client.0.answers(), [(0, Ok(replies.into()))]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_leader_gets_the_deadline_of_a_write_but_none_for_the_gap_that_it_leaves() {
     let world = world();
     world.lead();
@@ -369,7 +369,7 @@ async fn a_deferred_write_of_a_client_keeps_its_deadline_and_a_deferred_read_doe
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_forgotten_session_is_replaced_and_nothing_is_executed_twice() {
     let world = world();
     world.lead();
@@ -386,7 +386,7 @@ async fn a_forgotten_session_is_replaced_and_nothing_is_executed_twice() {
 }
 
 /// Large replies are sent in pieces, so a later response can overtake them.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn writes_sent_before_the_session_expired_are_not_retried() {
     let world = world();
     world.lead();
@@ -399,7 +399,7 @@ async fn writes_sent_before_the_session_expired_are_not_retried() {
     assert_eq!(world.client.answers(), [(1, Ok(Bytes::from_static(&[1])))]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_read_does_not_overtake_one_that_waits_in_the_queue() {
     let world = world();
     world.lead();
@@ -414,7 +414,7 @@ async fn a_read_does_not_overtake_one_that_waits_in_the_queue() {
     assert_eq!(world.client.answers().len(), 2);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_full_disk_is_reported_and_later_writes_leave_no_gap() {
     let world = world();
     world.lead();
@@ -437,7 +437,7 @@ async fn a_full_disk_is_reported_and_later_writes_leave_no_gap() {
     assert_eq!(world.client.answers(), [(3, Err(ReplyError::OUTCOME_UNKNOWN))]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_that_no_node_can_read_leaves_no_gap() {
     let world = world();
     world.lead();
@@ -462,7 +462,7 @@ async fn a_write_that_no_node_can_read_leaves_no_gap() {
     assert_eq!(world.client.answers(), [(3, Err(ReplyError::INTERNAL_MALFORMED))]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_shard_that_has_lost_acknowledged_writes_gets_a_new_session() {
     let world = world();
     world.lead();
@@ -475,7 +475,7 @@ async fn a_shard_that_has_lost_acknowledged_writes_gets_a_new_session() {
     assert_eq!(world.fake.sequences(), [(1, 1)]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_full_queue_is_retried() {
     let world = world();
     *world.fake.refuses.lock() = Some(BatchOutcome::Busy);
@@ -488,7 +488,7 @@ async fn a_full_queue_is_retried() {
     assert_eq!(world.client.answers().len(), 1);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_refused_write_that_runs_out_of_time_leaves_no_gap_in_its_session() {
     let world = world();
     *world.fake.refuses.lock() = Some(BatchOutcome::Busy);
@@ -502,7 +502,7 @@ async fn a_refused_write_that_runs_out_of_time_leaves_no_gap_in_its_session() {
     assert_eq!(world.fake.sequences(), [(1, 1), (2, 1)], "the shard takes the next only behind the first");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_that_found_a_full_queue_and_then_a_full_disk_is_not_applied() {
     let world = world();
     *world.fake.refuses.lock() = Some(BatchOutcome::Busy);
@@ -513,7 +513,7 @@ async fn a_write_that_found_a_full_queue_and_then_a_full_disk_is_not_applied() {
     assert_eq!(world.client.answers(), [(0, Err(ReplyError::DISK_FULL))]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_write_waits_for_the_reads_of_its_client_and_for_no_others() {
     let world = world();
     world.lead();
@@ -621,7 +621,7 @@ impl Deferring {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn sequences_of_a_forgotten_session_mean_nothing_in_the_next() {
     let world = world();
     world.lead();
@@ -637,7 +637,7 @@ async fn sequences_of_a_forgotten_session_mean_nothing_in_the_next() {
     assert_eq!((next.first_sequence, next.watermark), (2, 1), "not what the old session had come to");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_full_disk_leaves_the_outcome_of_earlier_attempts_unknown() {
     let world = world();
     world.lead();
@@ -666,7 +666,7 @@ async fn a_write_that_the_shard_can_no_longer_deduplicate_is_not_retried() {
     assert_ne!(next.session, first.session);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_logged_read_keeps_its_position_across_a_failover() {
     let world = world();
     world.lead();
@@ -697,7 +697,7 @@ async fn a_logged_read_keeps_its_position_across_a_failover() {
 }
 
 /// Redirected parts are forwarded in each client's order, after the parts that this shard may still answer.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn parts_whose_database_has_moved_keep_their_order() {
     let world = world();
     world.lead();

@@ -242,9 +242,13 @@ mod tests {
         began.elapsed()
     }
 
-    #[tokio::test]
-    async fn a_peer_whose_system_takes_everything_and_that_never_answers_is_gone() {
-        assert!(time_until_gone().await >= KEEPALIVE_INTERVAL + TEST_TIMEOUT);
+    mod real_time {
+        use super::*;
+
+        #[tokio::test]
+        async fn a_peer_whose_system_takes_everything_and_that_never_answers_is_gone() {
+            assert!(time_until_gone().await >= KEEPALIVE_INTERVAL + TEST_TIMEOUT);
+        }
     }
 
     mod timed {

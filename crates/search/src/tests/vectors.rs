@@ -69,36 +69,40 @@ fn codes_never_hide_a_neighbour() {
     }
 }
 
-#[test]
-fn the_graph_keeps_its_recall_and_its_size_while_all_vectors_are_replaced() {
-    const KEYS: usize = 1500;
-    let random = &mut StdRng::seed_from_u64(2);
-    let mut database = Database::new(
-        "n NUMERIC v VECTOR HNSW 10 TYPE FLOAT32 DIM 8 DISTANCE_METRIC L2 M 8 EF_CONSTRUCTION 40",
-        1,
-    );
-    for step in 0..4 * KEYS {
-        store(&mut database, step % KEYS, blob(random, 8, 0.0, 1.0));
-        // The graph lags for a while, and at last so far that it starts anew.
-        let steps = if step % 500 < 400 && step < 3 * KEYS { 3 } else { 0 };
-        (0..steps).for_each(|_| _ = database.shards[0].link());
-        if step % 250 == 249 {
-            let hits = (0..20).map(|round| {
-                let query = blob(random, 8, 0.0, 1.0);
-                let below = [10, 3][round % 2];
-                let found = search(&database, &format!("@n<{below}=>[KNN 10 @v $q]"), &query).rows;
-                measured(&database, &query, below)[..10]
-                    .iter()
-                    .filter(|(_, key)| found.iter().any(|row| row.key == key))
-                    .count()
-            });
-            assert!(hits.sum::<usize>() >= 196, "step {step}");
-            assert!(
-                step >= 3 * KEYS
-                    || database.shards[0].vectors().all(|vectors| vectors.ids().end() < KEYS * 13 / 10)
-            );
+mod long_running {
+    use super::*;
+
+    #[test]
+    fn the_graph_keeps_its_recall_and_its_size_while_all_vectors_are_replaced() {
+        const KEYS: usize = 1500;
+        let random = &mut StdRng::seed_from_u64(2);
+        let mut database = Database::new(
+            "n NUMERIC v VECTOR HNSW 10 TYPE FLOAT32 DIM 8 DISTANCE_METRIC L2 M 8 EF_CONSTRUCTION 40",
+            1,
+        );
+        for step in 0..4 * KEYS {
+            store(&mut database, step % KEYS, blob(random, 8, 0.0, 1.0));
+            // The graph lags for a while, and at last so far that it starts anew.
+            let steps = if step % 500 < 400 && step < 3 * KEYS { 3 } else { 0 };
+            (0..steps).for_each(|_| _ = database.shards[0].link());
+            if step % 250 == 249 {
+                let hits = (0..20).map(|round| {
+                    let query = blob(random, 8, 0.0, 1.0);
+                    let below = [10, 3][round % 2];
+                    let found = search(&database, &format!("@n<{below}=>[KNN 10 @v $q]"), &query).rows;
+                    measured(&database, &query, below)[..10]
+                        .iter()
+                        .filter(|(_, key)| found.iter().any(|row| row.key == key))
+                        .count()
+                });
+                assert!(hits.sum::<usize>() >= 196, "step {step}");
+                assert!(
+                    step >= 3 * KEYS
+                        || database.shards[0].vectors().all(|vectors| vectors.ids().end() < KEYS * 13 / 10)
+                );
+            }
         }
+        while database.shards[0].link() {}
+        assert_eq!(database.shards[0].unlinked(), 0);
     }
-    while database.shards[0].link() {}
-    assert_eq!(database.shards[0].unlinked(), 0);
 }

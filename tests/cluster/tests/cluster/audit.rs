@@ -118,7 +118,7 @@ fn administration_and_failed_logins_are_written_down() {
 
 #[test]
 fn a_command_that_times_out_is_recorded_as_uncertain() {
-    Setup::new(3).shards(1).setting("command_timeout = \"2s\"").run(|cluster| {
+    Setup::timed(3).shards(1).setting("command_timeout = \"2s\"").run(|cluster| {
         let leader = cluster.leaders()?.pop().context("a shard")?;
         let own = (leader + 1) % 3;
         let log = cluster.nodes()[own].data().join("audit.log");

@@ -22,7 +22,7 @@ use anyhow::{Context, Result, ensure};
 use meridian_testkit::{Client, Dev, Setup, Tmpfs, binary, until};
 use serde_json::Value as Json;
 
-use crate::{WITHIN, contents, databases::login, read_back, write};
+use crate::{WITHIN, databases::login, read_back, write};
 use s3::{BUCKET, KEY, S3};
 
 /// Runs `meridian backup` for a cluster, which `list` and `verify` do not ask.
@@ -69,7 +69,7 @@ fn refused(output: &Output, code: i32) -> Result<String> {
 
 /// The keys that a server holds and what its functions answer, without users and settings.
 fn held(client: &mut Client) -> Result<Vec<String>> {
-    let text = contents::contents(client, None)?;
+    let text = meridian_testkit::contents(client, None)?;
     let lines = text.lines().take_while(|line| !line.contains("maxmemory"));
     Ok(lines.map(str::to_owned).collect())
 }
@@ -87,7 +87,7 @@ fn a_cluster_comes_back_with_its_databases_and_users() -> Result<()> {
     let vault = folder.path().join("new/vault");
     let place = vault.to_str().context("a path")?;
     let dev = Dev::start(&["--nodes", "3", "--shards", "4"])?;
-    contents::fill(&mut dev.client()?)?;
+    meridian_testkit::fill(&mut dev.client()?)?;
     let wanted = held(&mut dev.client()?)?;
     dev.ask(&[
         "db",

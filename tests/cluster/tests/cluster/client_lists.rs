@@ -165,8 +165,8 @@ fn info_says_when_a_process_is_frozen_or_dead() {
 }
 
 #[test]
-fn info_says_when_a_process_runs_an_older_version() -> Result<()> {
-    let Some(release) = Release::find("eb39ebb")? else { return Ok(()) };
+fn clients_of_the_previous_release_are_listed_too() -> Result<()> {
+    let Some(release) = Release::find(Release::NEWEST)? else { return Ok(()) };
     let new = binary()?;
     Setup::new(3).binary(release.binary().to_owned()).run(|cluster| {
         for node in [0, 1] {
@@ -176,9 +176,11 @@ fn info_says_when_a_process_runs_an_older_version() -> Result<()> {
             cluster.wait_ready()?;
         }
         let mut clients = workers(&create(cluster, "shop")?, &cluster.client_addresses())?;
-        shows(&mut clients[0], "INFO", &["\nconnected_clients:2\r", "\nmeridian_stats_complete:0\r"])?;
-        ensure!(shows(&mut clients[0], "CLIENT LIST", &["worker-1"])?.lines().count() == 2);
-        ensure!(text(&mut clients[2], "CLIENT LIST")?.lines().count() == 1);
+        shows(&mut clients[0], "INFO", &["\nconnected_clients:3\r", "\nmeridian_stats_complete:1\r"])?;
+        for caller in [0, 2] {
+            let list = shows(&mut clients[caller], "CLIENT LIST", &["worker-0", "worker-1", "worker-2"])?;
+            ensure!(list.lines().count() == 3, "{list}");
+        }
         Ok(())
     });
     Ok(())
@@ -191,7 +193,7 @@ mod timed {
 
     #[test]
     fn a_frozen_process_delays_clients_only_once() {
-        Setup::new(3).run(|cluster| {
+        Setup::timed(3).run(|cluster| {
             let mut clients = workers(&create(cluster, "shop")?, &cluster.client_addresses())?;
             let caller = &mut clients[0];
             shows(caller, "INFO", &["\nmeridian_stats_complete:1\r"])?;

@@ -223,9 +223,15 @@ fn a_move_to_a_lost_shard_has_ended_when_the_recovery_returns() {
     });
 }
 
+/// What `meridian status` prints, by the binary with which the cluster has begun.
+fn status_by_the_release(cluster: &Cluster, node: usize) -> Result<String> {
+    let output = cluster.command(&["status", "--address", &cluster.nodes()[node].listen().to_string()])?;
+    Ok(String::from_utf8([output.stdout, output.stderr].concat())?)
+}
+
 #[test]
 fn a_shard_that_a_release_has_left_without_a_leader_gets_one_after_the_upgrade() -> Result<()> {
-    let (Some(release), new) = (Release::find("0b414c3")?, binary()?) else { return Ok(()) };
+    let Some(release) = Release::find("0b414c3")? else { return Ok(()) };
     Setup::new(3).shards(1).regions(&["a", "b", "c"]).binary(release.binary().to_owned()).run(|cluster| {
         let meta = cluster.leaders()?[0];
         let (founder, home) = if meta == 2 { (1, "b") } else { (2, "c") };
@@ -236,7 +242,7 @@ fn a_shard_that_a_release_has_left_without_a_leader_gets_one_after_the_upgrade()
             .args(["db", "create", "shop", "--home", home, "--address", &address])
             .spawn()?;
         let is_placed = until(WITHIN, "all replicas of the new shard", || {
-            run(cluster, meta, &["status"]).is_ok_and(|(_, said)| {
+            status_by_the_release(cluster, meta).is_ok_and(|said| {
                 said.lines().any(|line| line.starts_with("2 ") && line.matches("learner").count() == 2)
             })
         });
@@ -245,12 +251,8 @@ fn a_shard_that_a_release_has_left_without_a_leader_gets_one_after_the_upgrade()
         is_placed?;
         cluster.start_node(founder)?;
         until(WITHIN, "the founder", || cluster.status(founder).is_ok())?;
-        expect(cluster, meta, &["status"], 1, "DOWN")?;
-        for node in 0..3 {
-            cluster.node(node).stop(WITHIN)?;
-            cluster.node(node).set_binary(&new);
-            cluster.start_node(node)?;
-        }
+        ensure!(status_by_the_release(cluster, meta)?.contains("DOWN"));
+        crate::upgrade::upgrade_all_at_once(cluster)?;
         wait_strict(cluster, 0)
     });
     Ok(())
@@ -258,7 +260,7 @@ fn a_shard_that_a_release_has_left_without_a_leader_gets_one_after_the_upgrade()
 
 #[test]
 fn a_cluster_that_a_wrong_clock_has_left_with_one_copy_gets_three_after_the_upgrade() -> Result<()> {
-    let (Some(release), new) = (Release::find("0b414c3")?, binary()?) else { return Ok(()) };
+    let Some(release) = Release::find("0b414c3")? else { return Ok(()) };
     let folder = tempfile::tempdir()?;
     let clock = WallClock::new(folder.path(), 2)?;
     Setup::new(3).shards(1).binary(release.binary().to_owned()).run_unformed(|cluster| {
@@ -267,17 +269,13 @@ fn a_cluster_that_a_wrong_clock_has_left_with_one_copy_gets_three_after_the_upgr
         cluster.start_node(2)?;
         cluster.init()?;
         until(WITHIN, "a wrong clock", || {
-            run(cluster, 0, &["status"]).is_ok_and(|(_, said)| said.contains("clock"))
+            status_by_the_release(cluster, 0).is_ok_and(|said| said.contains("clock"))
         })?;
         write(&mut cluster.client(0)?, "key", 10)?;
         let voters = cluster.status(0)?.shards()?[1].voters.len();
         // The release gets stuck if it places the node before it has judged the clock, which it nearly always does.
         eprintln!("the release has left {voters} of 3 voters");
-        for node in 0..3 {
-            cluster.node(node).stop(WITHIN)?;
-            cluster.node(node).set_binary(&new);
-            cluster.start_node(node)?;
-        }
+        crate::upgrade::upgrade_all_at_once(cluster)?;
         cluster.wait_ready()?;
         wait_strict(cluster, 0)?;
         cluster.node(0).kill();

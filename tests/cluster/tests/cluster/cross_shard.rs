@@ -82,12 +82,29 @@ pub(crate) fn pipeline(client: &mut Client, line: &str) -> Result<Vec<Value>> {
     client.pipeline(&commands).with_context(|| line.to_owned())
 }
 
+/// Runs a test on three nodes, with the database `four` on as many shards.
+fn on_four_shards(test: impl FnOnce(&Cluster, &Application) -> Result<()>) {
+    Setup::new(3).run(|cluster| test(cluster, &spread(cluster, "four", "4")?));
+}
+
+/// Runs a test with a client of a database on one shard, and a client of one on four.
+fn on_one_and_four_shards(test: impl FnOnce(&mut [Client; 2]) -> Result<()>) {
+    on_four_shards(|cluster, four| {
+        test(&mut [spread(cluster, "one", "1")?.client(cluster, 0)?, four.client(cluster, 1)?])
+    });
+}
+
+/// Runs a test for a database on one shard, and then for one on four.
+fn on_each_spread(test: impl Fn(&Cluster, &Application) -> Result<()>) {
+    on_four_shards(|cluster, four| {
+        test(cluster, &spread(cluster, "one", "1")?).context("on one shard")?;
+        test(cluster, four).context("on four shards")
+    });
+}
+
 #[test]
-fn four_shards_behave_like_one() {
-    Setup::new(3).run(|cluster| {
-        let one = spread(cluster, "one", "1")?;
-        let four = spread(cluster, "four", "4")?;
-        let mut clients = [one.client(cluster, 0)?, four.client(cluster, 1)?];
+fn four_shards_answer_pipelines_like_one() {
+    on_one_and_four_shards(|clients| {
         for line in ["HELLO 2", "HELLO 3"]
             .into_iter()
             .flat_map(|hello| std::iter::once(hello).chain(PIPELINES.lines()))
@@ -97,25 +114,96 @@ fn four_shards_behave_like_one() {
             let found = found?;
             ensure!(line.starts_with("HELLO") || found == wanted, "{line}:\n{found:?}, not\n{wanted:?}");
         }
-        large_values::scripts_give_the_same_replies(&mut clients)?;
-        a_worker_waits_on_all_queues(cluster, &four)?;
-        clients::ended_waits_leave_nothing_behind(cluster, &four)?;
-        clients::readers_wait_on_several_streams(cluster, &four)?;
-        clients::a_cache_learns_of_each_change_once(cluster, &four)?;
-        clients::transactions_on_hot_keys_each_get_their_own_reply(cluster, &four)?;
-        for declared in ["2", "1"] {
-            clients::a_pipeline_of_scripts_is_one_transaction(&mut clients[1], declared)?;
-        }
-        for application in [&one, &four] {
-            clients::a_message_follows_earlier_commands(cluster, application)?;
-            tenants::a_script_counts_the_lookups_that_it_makes(cluster, application)?;
-        }
-        clients::a_script_that_replies_noscript_runs_once(&mut clients[1])?;
-        tenants::a_script_does_not_lift_the_quota_for_its_pipeline(cluster)?;
-        tenants::info_counts_acknowledged_writes(&mut clients[1])?;
-        tenants::a_retry_in_another_mode_runs_once(cluster, "four", &mut clients[1])?;
-        tenants::renamed_keys_do_not_pass_the_quota(cluster, "four", &mut clients[1])?;
-        tenants::a_deletion_makes_room_at_once(&mut clients[1])
+        Ok(())
+    });
+}
+
+#[test]
+fn scripts_give_the_same_replies_for_large_values() {
+    on_one_and_four_shards(large_values::scripts_give_the_same_replies);
+}
+
+#[test]
+fn each_element_reaches_one_worker() {
+    on_four_shards(a_worker_waits_on_all_queues);
+}
+
+#[test]
+fn ended_waits_leave_nothing_behind() {
+    on_four_shards(clients::ended_waits_leave_nothing_behind);
+}
+
+#[test]
+fn readers_wait_on_several_streams() {
+    on_four_shards(clients::readers_wait_on_several_streams);
+}
+
+#[test]
+fn a_cache_learns_of_each_change_once() {
+    on_four_shards(clients::a_cache_learns_of_each_change_once);
+}
+
+#[test]
+fn transactions_on_hot_keys_each_get_their_own_reply() {
+    on_four_shards(clients::transactions_on_hot_keys_each_get_their_own_reply);
+}
+
+#[test]
+fn a_pipeline_of_scripts_is_one_transaction() {
+    on_four_shards(|cluster, four| {
+        let mut client = four.client(cluster, 1)?;
+        ["2", "1"]
+            .into_iter()
+            .try_for_each(|declared| clients::a_pipeline_of_scripts_is_one_transaction(&mut client, declared))
+    });
+}
+
+#[test]
+fn a_message_follows_earlier_commands() {
+    on_each_spread(clients::a_message_follows_earlier_commands);
+}
+
+#[test]
+fn a_script_counts_the_lookups_that_it_makes() {
+    on_each_spread(tenants::a_script_counts_the_lookups_that_it_makes);
+}
+
+#[test]
+fn a_script_that_replies_noscript_runs_once() {
+    on_four_shards(|cluster, four| {
+        clients::a_script_that_replies_noscript_runs_once(&mut four.client(cluster, 1)?)
+    });
+}
+
+#[test]
+fn a_script_does_not_lift_the_quota_for_its_pipeline() {
+    Setup::new(3).run(|cluster| tenants::a_script_does_not_lift_the_quota_for_its_pipeline(cluster));
+}
+
+#[test]
+fn info_counts_acknowledged_writes() {
+    on_four_shards(|cluster, four| tenants::info_counts_acknowledged_writes(&mut four.client(cluster, 1)?));
+}
+
+#[test]
+fn a_retry_in_another_mode_runs_once() {
+    on_four_shards(|cluster, four| {
+        tenants::a_retry_in_another_mode_runs_once(cluster, "four", &mut four.client(cluster, 1)?)
+    });
+}
+
+#[test]
+fn renamed_keys_do_not_pass_the_quota() {
+    on_four_shards(|cluster, four| {
+        tenants::renamed_keys_do_not_pass_the_quota(cluster, "four", &mut four.client(cluster, 1)?)
+    });
+}
+
+#[test]
+fn a_deletion_makes_room_at_once() {
+    on_four_shards(|cluster, four| {
+        db(cluster, &["alter", "four", "--memory", "2mb"])?;
+        tenants::a_deletion_makes_room_at_once(&mut four.client(cluster, 1)?)
     });
 }
 

@@ -9,6 +9,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use meridian_testkit::{CallError, Client, Cluster, HttpClient, Setup, Value, until, within};
+pub(crate) use meridian_testkit::{login, variable};
 use serde_json::Value as Json;
 
 use crate::WITHIN;
@@ -29,20 +30,6 @@ pub(crate) fn meridian(cluster: &Cluster, node: usize, arguments: &[&str]) -> Re
     let said = String::from_utf8(output.stderr)?;
     ensure!(output.status.success(), "{arguments:?}: {said}");
     Ok(String::from_utf8(output.stdout)?)
-}
-
-/// The value of a variable that `db env` has printed.
-pub(crate) fn variable<'e>(environment: &'e str, name: &str) -> Result<&'e str> {
-    let line = environment.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
-    Ok(line.with_context(|| format!("{name} is missing: {environment}"))?.trim_matches('"'))
-}
-
-/// Name and password of a URL for Redis clients.
-pub(crate) fn login(environment: &str) -> Result<(String, String)> {
-    let url = variable(environment, "REDIS_URL")?;
-    let user = url.strip_prefix("redis://").and_then(|rest| rest.split_once('@')).context("no user")?.0;
-    let (name, password) = user.split_once(':').context("no password")?;
-    Ok((name.to_owned(), password.to_owned()))
 }
 
 pub(crate) struct Application {

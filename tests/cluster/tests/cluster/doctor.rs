@@ -99,7 +99,7 @@ mod timed {
 
     #[test]
     fn a_healthy_cluster_under_load_gives_no_finding() {
-        Setup::new(3).shards(2).regions(&["a", "b", "c"]).run(|cluster| {
+        Setup::timed(3).shards(2).regions(&["a", "b", "c"]).run(|cluster| {
             let load = Load::start(LoadOptions::new(cluster.client_addresses()));
             let begun = std::time::Instant::now();
             while begun.elapsed().as_secs() < 7 {

@@ -240,7 +240,7 @@ mod timed {
         const SYNC: Duration = Duration::from_millis(30);
         let folder = tempfile::tempdir()?;
         let slow = SlowSync::new(folder.path())?;
-        Setup::new(3).shards(1).run_unformed(|cluster| {
+        Setup::timed(3).shards(1).run_unformed(|cluster| {
             slow.form(cluster)?;
             slow.set(SYNC)?;
             let mut client = cluster.client(0)?;

@@ -222,8 +222,8 @@ fn a_wrong_key_changes_nothing(cluster: &mut Cluster, id: &str) -> Result<()> {
 }
 
 #[test]
-fn a_lagging_node_of_format_4_gets_a_snapshot_from_an_encrypted_one() -> Result<()> {
-    let Some(release) = Release::find("0b414c3")? else { return Ok(()) };
+fn a_lagging_node_of_the_previous_release_gets_a_snapshot_from_an_encrypted_one() -> Result<()> {
+    let Some(release) = Release::find(Release::NEWEST)? else { return Ok(()) };
     Setup::new(3).metrics().binary(release.binary().to_owned()).run(|cluster| {
         write(&mut cluster.client(0)?, PLANTED, 200)?;
         for node in [0, 1] {
@@ -232,11 +232,11 @@ fn a_lagging_node_of_format_4_gets_a_snapshot_from_an_encrypted_one() -> Result<
         }
         catch_up_by_snapshot(cluster)?;
         expect(cluster, 0, &["key", "status"], 0, "all new data")?;
-        // The cluster still has the old format, but the directory does not.
+        // The previous release can take the directory back, but not without its key.
         cluster.node(1).set_binary(release.binary());
         restart(cluster, 1, &[])?;
         let exit = cluster.node(1).wait_exit(WITHIN)?;
-        ensure!(exit.code == Some(2) && exit.log.contains("has format 5"), "{}", exit.log);
+        ensure!(exit.code == Some(2) && exit.log.contains("master key"), "{}", exit.log);
         cluster.node(1).set_binary(&binary()?);
         restart(cluster, 1, &[("MERIDIAN_KEY_FILE", text(&key_file(cluster, 1))?)])?;
         cluster.wait_ready()?;

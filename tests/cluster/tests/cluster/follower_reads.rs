@@ -123,7 +123,7 @@ fn a_session_continues_when_its_connection_logs_in_again_after_a_reset() {
 
 #[test]
 fn without_a_quorum_replicas_still_serve_stale_reads() {
-    Setup::new(3).setting("command_timeout = \"2s\"").run(|cluster| {
+    Setup::timed(3).setting("command_timeout = \"2s\"").run(|cluster| {
         crate::call_until_acknowledged(&mut cluster.client(0)?, &["SET", "k", "v"])?;
         let address = cluster.nodes()[0].listen().to_string();
         let alter = ["db", "alter", "default", "--reads", "bounded=3s", "--address", &address];

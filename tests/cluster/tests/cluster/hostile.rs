@@ -216,7 +216,7 @@ mod timed {
 
     #[test]
     fn nineteen_databases_are_unharmed_by_the_twentieth() {
-        Setup::new(3).shards(2).http().memory_cap(1 << 30).run(|cluster| {
+        Setup::timed(3).shards(2).http().memory_cap(1 << 30).run(|cluster| {
             let mut admin = cluster.client(0)?;
             admin.call(&["CONFIG", "SET", "maxmemory", "200mb"])?;
             // The hostile tenant must share its shard, and automatic scaling may give a heavy database its own.

@@ -166,17 +166,21 @@ fn observe(binary: PathBuf, wanted: &BTreeSet<String>) -> Result<BTreeSet<String
         serde_json::from_str::<Json>(&status)
             .is_ok_and(|status| status["databases"][0]["restorable_ms"].is_array())
     })?;
-    // Some fields appear only once a job has ended.
-    until(WITHIN, "the end of its job", || {
-        let status = meridian(cluster, 0, &["status", "--json"]).unwrap_or_default();
-        serde_json::from_str::<Json>(&status).is_ok_and(|status| status["backups"]["running"].is_null())
-    })?;
-    seen.reports(cluster, token.trim())?;
+    // Some fields appear only between jobs.
+    let between_jobs = |seen: &mut Observations| {
+        until(WITHIN, "the end of the job", || {
+            let status = meridian(cluster, 0, &["status", "--json"]).unwrap_or_default();
+            serde_json::from_str::<Json>(&status).is_ok_and(|status| status["backups"]["running"].is_null())
+        })?;
+        seen.reports(cluster, token.trim())
+    };
+    between_jobs(&mut seen)?;
     // A schedule that is set again begins a job, whose fields appear only while it runs.
     let schedule = lines(CHANGES).find(|line| line.starts_with("backup schedule")).context("no schedule")?;
     let during_job = |seen: &mut Observations| {
         seen.command(cluster, "backup schedule again", schedule)?;
-        seen.reports(cluster, token.trim())
+        seen.reports(cluster, token.trim())?;
+        between_jobs(seen)
     };
     until(WITHIN, "all lines", || wanted.is_subset(&seen.0) || during_job(&mut seen).is_err())
         .with_context(|| format!("{:#?}", wanted.difference(&seen.0).collect::<Vec<_>>()))?;

@@ -58,7 +58,7 @@ mod timed {
         let members = std::env::var("MERIDIAN_MEMBERS").map_or(Ok(MEMBERS), |members| members.parse())?;
         let folder = tempfile::tempdir()?;
         let place = folder.path().display().to_string();
-        Setup::new(1).run(|cluster| {
+        Setup::timed(1).run(|cluster| {
             db(cluster, &["create", "large"])?;
             let mut client = Application::new(cluster, "large")?.client(cluster, 0)?;
             for first in (0..members).step_by(1000) {

@@ -20,7 +20,7 @@ fn expect_value(client: &mut Client, wanted: &str) -> Result<()> {
 
 #[test]
 fn a_frozen_process_does_not_apply_the_writes_in_its_sockets() {
-    Setup::new(3).setting(SETTING).run(|cluster| {
+    Setup::timed(3).setting(SETTING).run(|cluster| {
         let leader = leader_of_data(cluster)?;
         let frozen = (leader + 1) % 3;
         let mut client = cluster.client(frozen)?;
@@ -46,7 +46,7 @@ fn a_frozen_process_does_not_apply_the_writes_in_its_sockets() {
 
 #[test]
 fn a_write_at_the_end_of_a_long_pipeline_does_not_outlive_a_freeze() {
-    Setup::new(3).setting(SETTING).run(|cluster| {
+    Setup::timed(3).setting(SETTING).run(|cluster| {
         let leader = leader_of_data(cluster)?;
         let frozen = (leader + 1) % 3;
         let mut client = cluster.client(frozen)?;
@@ -65,7 +65,7 @@ fn a_write_at_the_end_of_a_long_pipeline_does_not_outlive_a_freeze() {
 
 #[test]
 fn a_frozen_leader_does_not_apply_the_writes_that_have_timed_out_meanwhile() {
-    Setup::new(3).replication(1).setting(SETTING).run(|cluster| {
+    Setup::timed(3).replication(1).setting(SETTING).run(|cluster| {
         let leader = leader_of_data(cluster)?;
         let mut client = cluster.client((leader + 1) % 3)?;
         call_until_acknowledged(&mut client, &["SET", "key", "first"])?;
@@ -79,7 +79,7 @@ fn a_frozen_leader_does_not_apply_the_writes_that_have_timed_out_meanwhile() {
 
 #[test]
 fn writes_behind_a_wait_that_was_asked_for_get_their_full_time() {
-    Setup::new(1).setting(SETTING).run(|cluster| {
+    Setup::timed(1).setting(SETTING).run(|cluster| {
         let mut client = cluster.client(0)?;
         call_until_acknowledged(&mut client, &["SET", "count", "0"])?;
         let mut blocked = block(cluster, 0, &["BLPOP", "list", "3"])?;

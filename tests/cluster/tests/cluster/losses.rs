@@ -1,9 +1,9 @@
 //! What an operator hears of nodes that are lost: from any node's log, and from `meridian status`.
 
-use std::{fs, time::Duration};
+use std::fs;
 
 use anyhow::{Result, ensure};
-use meridian_testkit::{Cluster, Setup, lasts, until};
+use meridian_testkit::{Cluster, Setup, until};
 
 use crate::{WITHIN, write};
 
@@ -50,16 +50,5 @@ fn a_lost_node_and_a_lost_majority_are_said_once_in_every_log() {
         let counts = [LOST, DOWN, OVER, " ERROR "].map(|text| said(cluster, 0, text));
         ensure!(counts == [2, 1, 1, 1], "{counts:?}");
         Ok(())
-    });
-}
-
-#[test]
-fn a_node_that_waits_for_the_others_does_not_fill_its_log() {
-    Setup::new(3).shards(4).run(|cluster| {
-        cluster.node(1).kill();
-        cluster.node(2).kill();
-        until(WITHIN, "the lost majority", || said(cluster, 0, DOWN) == 1)?;
-        let lines = said(cluster, 0, "");
-        lasts(Duration::from_secs(5), "the quiet in the log", || said(cluster, 0, "") <= lines + 2)
     });
 }

@@ -100,7 +100,7 @@ mod timed {
 
     #[test]
     fn a_rate_limit_is_met_in_every_second_over_three_processes() {
-        Setup::new(3).run(|cluster| {
+        Setup::timed(3).run(|cluster| {
             db(cluster, &["create", "team", "--commands-per-second", "500"])?;
             let team = Application::new(cluster, "team")?;
             let clients = (0..3).map(|node| team.client(cluster, node)).collect::<Result<Vec<_>>>()?;

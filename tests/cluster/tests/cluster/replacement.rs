@@ -229,7 +229,7 @@ pub(crate) fn recover(cluster: &Cluster, node: usize, expected: &str) -> Result<
 
 #[test]
 fn one_of_three_goes_on_and_the_others_do_not_come_back() {
-    Setup::new(3).shards(2).setting("command_timeout = \"2s\"").run(|cluster| {
+    Setup::timed(3).shards(2).setting("command_timeout = \"2s\"").run(|cluster| {
         let mut watcher = cluster.client(0)?;
         crate::call_until_acknowledged(&mut watcher, &["WATCH", "watched"])?;
         let load = Load::start(LoadOptions::new(cluster.client_addresses()));

@@ -485,7 +485,7 @@ mod timed {
 
     #[test]
     fn scripts_that_only_read_keep_no_replica_busy_but_the_leader() {
-        Setup::new(3).run(|cluster| {
+        Setup::timed(3).run(|cluster| {
             let leader = leader_of_data(cluster)?;
             let mut client = cluster.client(leader)?;
             let processes = cluster.process_ids();

@@ -126,7 +126,7 @@ fn the_limit_of_work_moves_with_its_database_and_applies_to_the_default_one() {
 
 #[test]
 fn a_stop_is_reported_although_its_client_has_timed_out() {
-    Setup::new(1).setting("command_timeout = \"1s\"").run(|cluster| {
+    Setup::timed(1).setting("command_timeout = \"1s\"").run(|cluster| {
         let endless = vec!["EVAL", "redis.call('set', KEYS[1], 1) while true do end", "1", "a"];
         error_of(&mut cluster.client(0)?, &[endless])?;
         finds(cluster, "script_stopped", "database default", || Ok(())).map(drop)
@@ -156,7 +156,7 @@ mod timed {
 
     #[test]
     fn a_database_that_keeps_running_into_its_limit_leaves_most_of_the_time_to_its_neighbours() {
-        Setup::new(1).run(|cluster| {
+        Setup::timed(1).run(|cluster| {
             let mut neighbour = tenant(cluster, "neighbour", &[])?;
             neighbour.call(&["SET", "n", "0"])?;
             await_limit(&mut tenant(cluster, "hostile", &["--max-work", "30000000"])?, "30000000")?;

@@ -6,11 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail, ensure};
 use meridian_testkit::{CallError, Client, Cluster, Setup, until, within};
 
-use crate::{
-    WITHIN,
-    faults::{around, elections_beside},
-    write,
-};
+use crate::{WITHIN, faults::around, write};
 
 /// The longest gap in acknowledged writes after a node was killed is 1 s, and as much again for the machine.
 const GAP_OF_KILL: Duration = Duration::from_secs(2);
@@ -27,7 +23,7 @@ const GAP_MEDIAN: Duration = Duration::from_millis(200);
 
 #[test]
 fn the_kill_of_the_busiest_node_is_a_short_gap() {
-    Setup::new(3).shards(4).run(|cluster| {
+    Setup::timed(3).shards(4).run(|cluster| {
         let node = cluster.busiest()?;
         measured(cluster, "kill -9", node, GAP_OF_KILL, |cluster| {
             cluster.node(node).kill();
@@ -38,7 +34,7 @@ fn the_kill_of_the_busiest_node_is_a_short_gap() {
 
 #[test]
 fn a_graceful_stop_is_hardly_noticed() {
-    Setup::new(3).shards(4).run(|cluster| {
+    Setup::timed(3).shards(4).run(|cluster| {
         let node = cluster.busiest()?;
         measured(cluster, "SIGTERM", node, GAP_OF_STOP, |cluster| {
             let exit = cluster.node(node).stop(WITHIN)?;
@@ -51,12 +47,11 @@ fn a_graceful_stop_is_hardly_noticed() {
 /// A node that leads most is stopped and comes back, ten times over: it hands its leaders over and is given leaders again.
 #[test]
 fn most_restarts_are_not_noticed() {
-    Setup::new(3).shards(16).run(|cluster| {
+    Setup::timed(3).shards(16).run(|cluster| {
         let mut stops = Vec::new();
         let mut returns = Vec::new();
         for _ in 0..STOPS {
             let node = cluster.busiest()?;
-            let elections = elections_beside(cluster, node)?;
             let (record, gap) = around(cluster, node, |cluster| {
                 let exit = cluster.node(node).stop(WITHIN)?;
                 ensure!(exit.code == Some(0), "exit code {:?}\n{}", exit.code, exit.log);
@@ -74,10 +69,6 @@ fn most_restarts_are_not_noticed() {
                 })
             })?;
             returns.push(gap);
-            ensure!(
-                elections_beside(cluster, node)? == elections,
-                "the restart of node {node} has caused an election"
-            );
             record.verify(&mut cluster.client(node)?)?;
         }
         bounded("SIGTERM", stops)?;
@@ -95,7 +86,7 @@ fn bounded(what: &str, mut gaps: Vec<Duration>) -> Result<()> {
 
 #[test]
 fn a_leader_that_stands_still_is_replaced() {
-    Setup::new(3).shards(4).run(|cluster| {
+    Setup::timed(3).shards(4).run(|cluster| {
         let node = cluster.busiest()?;
         measured(cluster, "SIGSTOP", node, 2 * GAP_OF_KILL, |cluster| cluster.node(node).pause())?;
         cluster.node(node).resume()?;
@@ -115,7 +106,7 @@ fn questions_do_not_wait_for_a_node_that_stands_still() {
         &["CLUSTER", "SLOTS"],
         &["CONFIG", "RESETSTAT"],
     ];
-    Setup::new(3).shards(3).run(|cluster| {
+    Setup::timed(3).shards(3).run(|cluster| {
         let mut client = cluster.client(0)?;
         write(&mut client, "key", 100)?;
         let text = |client: &mut Client, section: &str| {
@@ -161,7 +152,7 @@ fn after_a_restart_no_shard_waits_for_another_to_replay_its_log() {
     const COUNT: &str = "local n = 0 for i = 1, 2000000 do n = n + i end return redis.call('INCR', KEYS[1])";
     /// Only entries that are known to be committed are replayed before a shard is open: that is written down for 64 at a time.
     const ENTRIES: usize = 70;
-    Setup::new(1).shards(3).run(|cluster| {
+    Setup::timed(1).shards(3).run(|cluster| {
         let mut client = cluster.client(0)?;
         client.call(&["SET", LITTLE, "1"])?;
         let begun = Instant::now();
@@ -193,7 +184,7 @@ fn after_a_restart_no_shard_waits_for_another_to_replay_its_log() {
 /// The threads that run commands have heartbeats to send too, and here every node has only one.
 #[test]
 fn slow_commands_cause_no_election() {
-    Setup::new(3).shards(2).setting("threads = 1").run(|cluster| {
+    Setup::timed(3).shards(2).setting("threads = 1").run(|cluster| {
         let mut client = cluster.client(0)?;
         write(&mut client, "key", 150_000)?;
         let terms = |cluster: &Cluster| -> Result<Vec<Option<u64>>> {

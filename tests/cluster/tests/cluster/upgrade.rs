@@ -1,37 +1,27 @@
-//! From an earlier release to this version, as `docs/operate/upgrade.md` says: one node after the other, while clients write.
+//! From the previous release to this version, as `docs/operate/upgrade.md` says: one node after the other, while clients write.
+
+mod older;
 
 use std::{path::Path, process::Command};
 
 use anyhow::{Context, Result, bail, ensure};
-use meridian_testkit::{Client, Cluster, LoadRecord, Release, Setup, Value, binary, until};
+use meridian_testkit::{Client, Cluster, LoadRecord, Release, Setup, Value, binary, contents, fill, until};
+use meridian_topology::Format;
 
 use crate::{
     WITHIN,
     consistency::{expect, wait_equal},
-    contents::{contents, fill},
     faults::around,
     scripts::see_what_stands_before_them,
     waiting::{DATA, META, block, leader_of},
 };
 
 #[test]
-fn a_cluster_is_upgraded_node_by_node_from_the_first_release() -> Result<()> {
-    upgrade_from(0)
-}
-
-#[test]
-fn a_cluster_is_upgraded_node_by_node_from_the_second_release() -> Result<()> {
-    upgrade_from(1)
-}
-
-#[test]
-fn a_cluster_is_upgraded_node_by_node_from_the_third_release() -> Result<()> {
-    upgrade_from(2)
-}
-
-#[test]
-fn a_cluster_is_upgraded_node_by_node_from_the_fourth_release() -> Result<()> {
-    upgrade_from(3)
+fn a_cluster_is_upgraded_node_by_node() -> Result<()> {
+    let Some(release) = Release::find(Release::NEWEST)? else { return Ok(()) };
+    let new = binary()?;
+    Setup::new(3).binary(release.binary().to_owned()).run(|cluster| upgrade(cluster, release.binary(), &new));
+    Ok(())
 }
 
 /// Each version leads and follows the other, and reads the other's log after a restart.
@@ -62,20 +52,7 @@ fn the_newest_release_shares_a_cluster_with_this_version_and_is_gone_back_to() -
     Ok(())
 }
 
-/// The formats of the releases, by the commits that name them.
-const RELEASES: [(&str, u64); 4] = [("ed043e0", 1), ("0b414c3", 4), ("eb39ebb", 5), ("1eab70b", 6)];
-
-fn upgrade_from(index: usize) -> Result<()> {
-    let (name, format) = RELEASES[index];
-    let new = binary()?;
-    let Some(release) = Release::find(name)? else { return Ok(()) };
-    Setup::new(3)
-        .binary(release.binary().to_owned())
-        .run(|cluster| upgrade(cluster, release.binary(), format, &new));
-    Ok(())
-}
-
-fn upgrade(cluster: &mut Cluster, old: &Path, old_format: u64, new: &Path) -> Result<()> {
+fn upgrade(cluster: &mut Cluster, old: &Path, new: &Path) -> Result<()> {
     fill(&mut cluster.client(0)?)?;
     let mut written = Written { filled: contents(&mut cluster.client(0)?, None)?, records: Vec::new() };
     for node in [0, 1] {
@@ -85,59 +62,49 @@ fn upgrade(cluster: &mut Cluster, old: &Path, old_format: u64, new: &Path) -> Re
     let last = cluster.nodes()[2].listen().to_string();
     let (last, _) = cluster.status(0)?.node(&last).context("it is in the map")?;
     let status = Command::new(new).args(["status", "--address", &address]).output()?.stdout;
-    let wanted = format!("format {old_format}, until these nodes are upgraded: {last}\n");
+    let wanted = format!("format {}, until these nodes are upgraded: {last}\n", Format::PREVIOUS);
     ensure!(String::from_utf8_lossy(&status).contains(&wanted), "{}", String::from_utf8_lossy(&status));
-    // The old replica would not know what this is.
-    let once = [vec!["CLIENT", "IDEMPOTENCY", "k"], vec!["DEL", "none"]];
-    let refused = cluster.client(0)?.pipeline(&once)?.pop();
-    let is_refused = matches!(&refused, Some(Value::Error(text)) if text.contains("once every node"));
-    ensure!(is_refused == (old_format == 1), "{refused:?}");
-    if old_format < 5 {
-        let refused = cluster.client(0)?.call(&["CONFIG", "SET", "command-max-work", "200000000"]);
-        ensure!(refused.is_err(), "{refused:?}");
-    }
     // The refusal comes from this version's checks, or from a meta leader that does not know the call.
     for meta_leader in [0, 2] {
         let_lead(cluster, META, meta_leader)?;
-        new_settings_are_refused(cluster, old_format, new)
-            .with_context(|| format!("node {meta_leader} leads"))?;
+        new_settings_are_refused(cluster, new).with_context(|| format!("node {meta_leader} leads"))?;
     }
     written.is_on_every_replica(cluster)?;
     // One goes back before all go on.
     for (node, version) in [(0, old), (0, new), (2, new)] {
         written.restart(cluster, node, version)?;
     }
-    until(WITHIN, "the new format", || {
-        cluster.status(0).is_ok_and(|status| status.format().is_some_and(|format| format > old_format))
-    })?;
+    wait_for_newest_format(cluster)?;
     wait_equal(cluster)?;
     // Entries of both formats are in the logs now, and replayed by whoever starts.
     for node in 0..3 {
         written.restart(cluster, node, new)?;
     }
-    let accepted = cluster.client(0)?.pipeline(&once)?.pop();
-    ensure!(accepted == Some(Value::Integer(0)), "{accepted:?}");
     written.is_on_every_replica(cluster)?;
     there_is_no_way_back(cluster, old)
 }
 
-fn new_settings_are_refused(cluster: &Cluster, old_format: u64, new: &Path) -> Result<()> {
-    let node = &cluster.nodes()[0];
-    let address = node.listen().to_string();
-    let vault = node.folder().join("vault").display().to_string();
-    let changes = [
-        (5, &["backup", "schedule", &vault, "--every", "1h", "--keep", "7d"][..]),
-        (5, &["db", "alter", "default", "--rpo", "1h"]),
-        (5, &["db", "alter", "default", "--project", "shop"]),
-        (6, &["db", "create", "cache", "--durability", "memory"]),
-        (6, &["db", "create", "wide", "--cross-shard", "atomic"]),
-        (6, &["db", "alter", "default", "--cross-shard", "atomic"]),
-        (6, &["db", "alter", "default", "--durability", "memory", "--yes"]),
-        (6, &["scaling", "set", "on"]),
-        (7, &["db", "create", "trusted", "--max-work", "1000000000"]),
-        (7, &["db", "alter", "default", "--max-work", "1000000000"]),
-    ];
-    for (_, change) in changes.into_iter().filter(|(format, _)| *format > old_format) {
+fn wait_for_newest_format(cluster: &Cluster) -> Result<()> {
+    until(WITHIN, "the new format", || {
+        cluster.status(0).is_ok_and(|status| status.format() == Some(Format::NEWEST.number().into()))
+    })
+}
+
+/// Stops all nodes, and starts them with this version.
+pub(crate) fn upgrade_all_at_once(cluster: &mut Cluster) -> Result<()> {
+    for node in 0..cluster.len() {
+        cluster.node(node).stop(WITHIN)?;
+        cluster.node(node).set_binary(&binary()?);
+    }
+    (0..cluster.len()).try_for_each(|node| cluster.start_node(node))
+}
+
+fn new_settings_are_refused(cluster: &Cluster, new: &Path) -> Result<()> {
+    let address = cluster.nodes()[0].listen().to_string();
+    for change in [
+        ["db", "create", "trusted", "--max-work", "1000000000"],
+        ["db", "alter", "default", "--max-work", "1000000000"],
+    ] {
         let refused = Command::new(new).args(change).args(["--address", &address]).output()?;
         let said = String::from_utf8_lossy(&refused.stderr);
         ensure!(!refused.status.success() && said.contains("all nodes to run this version"), "{refused:?}");

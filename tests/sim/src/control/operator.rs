@@ -118,11 +118,12 @@ pub(super) async fn look(
             continue;
         }
         let mut client = client(host);
-        while let Ok(answer) = ask(client.list_nodes(ListNodesRequest::default())).await {
+        let request = ListNodesRequest { omits_databases: true, ..ListNodesRequest::default() };
+        while let Ok(answer) = ask(client.list_nodes(request.clone())).await {
             let answer = answer.into_inner();
-            let Some(map) = answer.map.and_then(|map| ClusterMap::try_from(map).ok()).map(Arc::new) else {
-                break;
-            };
+            let Some(map) = answer.map.and_then(|map| ClusterMap::try_from(map).ok()) else { break };
+            // The answer lacks the databases. If the map has changed meanwhile, the next answer counts.
+            let Some(map) = world.map_at(map.epoch) else { continue };
             if map.epoch >= maps.borrow().epoch && map != *maps.borrow() {
                 maps.send_replace(Arc::clone(&map));
             }

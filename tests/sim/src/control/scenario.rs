@@ -114,7 +114,7 @@ impl Scenario {
 
     /// Whether a process counts usage, and is cut off for days.
     pub(super) fn is_metered(&self) -> bool {
-        self.restores.is_none() && self.seed % 4 == 1
+        self.restores.is_none() && self.seed % 4 == 1 && self.seed < super::FIRST_QUIET_SEED
     }
 
     /// Whether a fault may begin now, and still end before the calm.

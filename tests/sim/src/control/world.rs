@@ -11,7 +11,7 @@ use meridian_rt::{
     clock::Skew,
     disk::{SimDisk, SimDisks},
 };
-use meridian_topology::{ClusterMap, DatabaseId, NodeId, ShardId};
+use meridian_topology::{ClusterMap, DatabaseId, Epoch, NodeId, ShardId};
 use parking_lot::Mutex;
 
 use super::{
@@ -108,6 +108,12 @@ impl World {
             Some((term, member.control()?))
         });
         leaders.max_by_key(|(term, _)| *term).map(|(_, control)| control)
+    }
+
+    /// The map of a running node, if one has this epoch.
+    pub(super) fn map_at(&self, epoch: Epoch) -> Option<Arc<ClusterMap>> {
+        let members = self.members.lock();
+        members.values().map(|member| Arc::clone(&member.map().borrow())).find(|map| map.epoch == epoch)
     }
 
     /// The newest map of any running node.

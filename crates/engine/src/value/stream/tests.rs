@@ -54,49 +54,53 @@ fn entries<'a>(entries: impl Iterator<Item = StreamEntry<'a>>) -> Vec<(StreamId,
 
 const LIMITS: NodeLimits = NodeLimits { entries: 5, bytes: 600 };
 
-proptest! {
-    #[test]
-    fn a_stream_is_a_list_of_entries(steps in prop::collection::vec(step(), 1..120)) {
-        let mut stream = Box::new(Stream::default());
-        let mut model: Vec<(StreamId, Vec<Pair>)> = Vec::new();
-        for (n, step) in steps.into_iter().enumerate() {
-            match step {
-                Step::Add(id, pairs) => {
-                    let given: Vec<[&[u8]; 2]> = pairs.iter().map(|(f, v)| [&f[..], &v[..]]).collect();
-                    if let Ok(id) = stream.add(id, &given, n as u64 * 10, LIMITS) {
-                        prop_assert!(model.last().is_none_or(|(last, _)| *last < id));
-                        model.push((id, pairs));
+mod long_running {
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn a_stream_is_a_list_of_entries(steps in prop::collection::vec(step(), 1..120)) {
+            let mut stream = Box::new(Stream::default());
+            let mut model: Vec<(StreamId, Vec<Pair>)> = Vec::new();
+            for (n, step) in steps.into_iter().enumerate() {
+                match step {
+                    Step::Add(id, pairs) => {
+                        let given: Vec<[&[u8]; 2]> = pairs.iter().map(|(f, v)| [&f[..], &v[..]]).collect();
+                        if let Ok(id) = stream.add(id, &given, n as u64 * 10, LIMITS) {
+                            prop_assert!(model.last().is_none_or(|(last, _)| *last < id));
+                            model.push((id, pairs));
+                        }
+                    }
+                    Step::Remove(at) => {
+                        let id = model.get(at).map_or(StreamId::new(5, 9), |(id, _)| *id);
+                        let known = model.iter().position(|(known, _)| *known == id);
+                        let removal = stream.remove(id, References::Keep);
+                        prop_assert_eq!(removal == Removal::Removed, known.is_some());
+                        known.map(|at| model.remove(at));
+                    }
+                    Step::Trim(trim) => {
+                        let removed = stream.trim(trim).count;
+                        let most = match trim.by {
+                            TrimBy::Length(length) => model.len().saturating_sub(length as usize),
+                            TrimBy::Id(id) => model.iter().filter(|(known, _)| *known < id).count(),
+                        };
+                        prop_assert!(removed == most || (trim.is_approximate && removed < most));
+                        model.drain(..removed);
                     }
                 }
-                Step::Remove(at) => {
-                    let id = model.get(at).map_or(StreamId::new(5, 9), |(id, _)| *id);
-                    let known = model.iter().position(|(known, _)| *known == id);
-                    let removal = stream.remove(id, References::Keep);
-                    prop_assert_eq!(removal == Removal::Removed, known.is_some());
-                    known.map(|at| model.remove(at));
-                }
-                Step::Trim(trim) => {
-                    let removed = stream.trim(trim).count;
-                    let most = match trim.by {
-                        TrimBy::Length(length) => model.len().saturating_sub(length as usize),
-                        TrimBy::Id(id) => model.iter().filter(|(known, _)| *known < id).count(),
-                    };
-                    prop_assert!(removed == most || (trim.is_approximate && removed < most));
-                    model.drain(..removed);
-                }
+                prop_assert_eq!(stream.len(), model.len());
+                prop_assert_eq!(stream.first_id(), model.first().map_or(StreamId::MIN, |(id, _)| *id));
             }
-            prop_assert_eq!(stream.len(), model.len());
-            prop_assert_eq!(stream.first_id(), model.first().map_or(StreamId::MIN, |(id, _)| *id));
+            prop_assert_eq!(entries(stream.range(StreamId::MIN, StreamId::MAX)), model.clone());
+            let start = StreamId::new(100, 0);
+            let end = StreamId::new(700, 1);
+            let inside: Vec<_> = model.into_iter().filter(|(id, _)| (start..=end).contains(id)).collect();
+            prop_assert_eq!(entries(stream.range(start, end)), inside.clone());
+            let mut backwards = entries(stream.range_backwards(start, end));
+            backwards.reverse();
+            prop_assert_eq!(backwards, inside);
+            reads_back(&stream)?;
         }
-        prop_assert_eq!(entries(stream.range(StreamId::MIN, StreamId::MAX)), model.clone());
-        let start = StreamId::new(100, 0);
-        let end = StreamId::new(700, 1);
-        let inside: Vec<_> = model.into_iter().filter(|(id, _)| (start..=end).contains(id)).collect();
-        prop_assert_eq!(entries(stream.range(start, end)), inside.clone());
-        let mut backwards = entries(stream.range_backwards(start, end));
-        backwards.reverse();
-        prop_assert_eq!(backwards, inside);
-        reads_back(&stream)?;
     }
 }
 

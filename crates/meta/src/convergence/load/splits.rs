@@ -98,38 +98,6 @@ impl LoadModel {
 }
 
 #[test]
-fn a_busy_database_is_split_keeps_its_quota_and_is_merged_a_week_after_its_peak() {
-    let mut model = LoadModel::automatic(3, 8);
-    model.run(7, |_, _| busy(800));
-    assert_eq!(model.actions(), [SplitShard]);
-    assert_eq!(model.shop().version, 5, "half of the slots move in eighths");
-    let limits = |shop: &Database| {
-        shop.slots.shards().iter().map(|shard| shop.memory_limit_on(*shard) / GB).collect::<Vec<_>>()
-    };
-    assert_eq!(limits(model.shop()), [80, 80]);
-    model.change_meta_leader();
-    model.run(60, |_, _| busy(800));
-    assert_eq!(limits(model.shop()), [40, 40]);
-    model.run(7 * DAY, |_, _| busy(50));
-    assert_eq!(model.actions(), [SplitShard, KeepSplit]);
-    model.run(2 * DAY, |_, _| busy(50));
-    assert_eq!(model.actions(), [SplitShard, KeepSplit, MergeShards]);
-    assert_eq!(limits(model.shop()), [80]);
-}
-
-#[test]
-fn daily_and_weekly_waves_split_a_database_once() {
-    for (every, days) in [(1, 3), (7, 8)] {
-        let mut model = LoadModel::automatic(3, 8);
-        model.run(days * DAY, |id, minute| {
-            let peak = if (minute / DAY).is_multiple_of(every) { 700.0 } else { 50.0 };
-            busy((peak * daylight(minute) * noise(minute, id)) as u32)
-        });
-        assert_eq!(model.actions(), [SplitShard, KeepSplit]);
-    }
-}
-
-#[test]
 fn splits_end_at_the_bound_or_when_the_cores_are_used() {
     for (nodes, max, spread, condition) in [(3, 8, 2, "no_room"), (9, 3, 3, "most_shards")] {
         let mut model = LoadModel::automatic(nodes, max);
@@ -163,31 +131,6 @@ fn spikes_old_forecasts_other_modes_and_a_fixed_spread_cause_no_split() {
     let mut fixed = LoadModel::new(&[0, 0, 0], 1, 1);
     fixed.run(30, |_, _| busy(900));
     assert_eq!(fixed.summary(), []);
-}
-
-#[test]
-fn a_refusal_is_logged_once_and_a_hazard_counts_for_a_week() {
-    let mut model = LoadModel::automatic(3, 8);
-    model.commands = Commands { objection: objection("hot_key"), ..Commands::default() };
-    for wandering in 0..3 {
-        model.commands.objection.as_mut().unwrap().call = format!("INCR hot:{wandering}");
-        model.run(10, |_, _| busy(800));
-    }
-    assert_eq!(model.scaler.refused_splits[0].call, "INCR hot:2");
-    model.commands.objection = None;
-    model.run(10, |_, _| busy(800));
-    model.commands.hazard = objection("scan");
-    model.run(1, |_, _| busy(800));
-    model.commands.hazard = None;
-    model.run(7 * DAY, |_, _| busy(800));
-    let logged: Vec<String> =
-        model.decisions().iter().map(|one| format!("{} {}", one.condition, one.call)).collect();
-    assert_eq!(logged, ["hot_key INCR hot:0", "unwatched ", "scan INCR hot"]);
-    model.run(65, |_, _| busy(800));
-    assert_eq!(model.actions(), [SplitShard]);
-    assert!(model.cluster.apply(Kind::DropDatabase(meta::DropDatabase { name: "db1".into() })));
-    model.cluster.settle();
-    assert!(model.decisions().iter().all(|one| one.call.is_empty()));
 }
 
 #[test]
@@ -246,4 +189,65 @@ fn a_new_quota_and_the_end_of_the_automatic_spread_wait_for_a_division_by_size()
     assert_eq!((model.shop().limits.auto_spread, model.shop().shard_memory_limit()), (None, 20 * GB));
     model.run(3, |_, _| busy(800));
     assert_eq!((model.shop().divides_quota_by_size(), model.shop().shard_memory_limit() / GB), (true, 10));
+}
+
+mod long_running {
+    use super::*;
+
+    #[test]
+    fn a_busy_database_is_split_keeps_its_quota_and_is_merged_a_week_after_its_peak() {
+        let mut model = LoadModel::automatic(3, 8);
+        model.run(7, |_, _| busy(800));
+        assert_eq!(model.actions(), [SplitShard]);
+        assert_eq!(model.shop().version, 5, "half of the slots move in eighths");
+        let limits = |shop: &Database| {
+            shop.slots.shards().iter().map(|shard| shop.memory_limit_on(*shard) / GB).collect::<Vec<_>>()
+        };
+        assert_eq!(limits(model.shop()), [80, 80]);
+        model.change_meta_leader();
+        model.run(60, |_, _| busy(800));
+        assert_eq!(limits(model.shop()), [40, 40]);
+        model.run(7 * DAY, |_, _| busy(50));
+        assert_eq!(model.actions(), [SplitShard, KeepSplit]);
+        model.run(2 * DAY, |_, _| busy(50));
+        assert_eq!(model.actions(), [SplitShard, KeepSplit, MergeShards]);
+        assert_eq!(limits(model.shop()), [80]);
+    }
+
+    #[test]
+    fn daily_and_weekly_waves_split_a_database_once() {
+        for (every, days) in [(1, 3), (7, 8)] {
+            let mut model = LoadModel::automatic(3, 8);
+            model.run(days * DAY, |id, minute| {
+                let peak = if (minute / DAY).is_multiple_of(every) { 700.0 } else { 50.0 };
+                busy((peak * daylight(minute) * noise(minute, id)) as u32)
+            });
+            assert_eq!(model.actions(), [SplitShard, KeepSplit]);
+        }
+    }
+
+    #[test]
+    fn a_refusal_is_logged_once_and_a_hazard_counts_for_a_week() {
+        let mut model = LoadModel::automatic(3, 8);
+        model.commands = Commands { objection: objection("hot_key"), ..Commands::default() };
+        for wandering in 0..3 {
+            model.commands.objection.as_mut().unwrap().call = format!("INCR hot:{wandering}");
+            model.run(10, |_, _| busy(800));
+        }
+        assert_eq!(model.scaler.refused_splits[0].call, "INCR hot:2");
+        model.commands.objection = None;
+        model.run(10, |_, _| busy(800));
+        model.commands.hazard = objection("scan");
+        model.run(1, |_, _| busy(800));
+        model.commands.hazard = None;
+        model.run(7 * DAY, |_, _| busy(800));
+        let logged: Vec<String> =
+            model.decisions().iter().map(|one| format!("{} {}", one.condition, one.call)).collect();
+        assert_eq!(logged, ["hot_key INCR hot:0", "unwatched ", "scan INCR hot"]);
+        model.run(65, |_, _| busy(800));
+        assert_eq!(model.actions(), [SplitShard]);
+        assert!(model.cluster.apply(Kind::DropDatabase(meta::DropDatabase { name: "db1".into() })));
+        model.cluster.settle();
+        assert!(model.decisions().iter().all(|one| one.call.is_empty()));
+    }
 }

@@ -107,34 +107,41 @@ fn random_command(state: &MetaState, step: u64, draw: &mut impl FnMut(u64) -> u6
     meta::Command { time_ms: step * 1000, ..command(kind) }
 }
 
-#[test]
-fn a_replica_that_restores_a_snapshot_at_any_step_has_the_same_scaling_state() {
-    let mut outcomes = std::collections::BTreeSet::new();
-    for seed in 0..26 {
-        let mut count = seed << 32;
-        let mut draw = |below: u64| {
-            count += 1;
-            meridian_rt::random::mix(count) % below
-        };
-        let mut state = three_nodes();
-        state.apply(raise(Feature::Scaling.format().number(), state.map.epoch)).unwrap();
-        let mut replica = MetaState::decode(&state.encode()).unwrap();
-        for step in 1..400 {
-            let mut command = random_command(&state, step, &mut draw);
-            // Only in some runs, because a split or a merge keeps all other decisions waiting.
-            if seed >= 20 && draw(4) > 0 {
-                command.kind = Some(random_resharding(&state, &mut draw));
+mod long_running {
+    use super::*;
+
+    #[test]
+    fn a_replica_that_restores_a_snapshot_at_any_step_has_the_same_scaling_state() {
+        let mut outcomes = std::collections::BTreeSet::new();
+        for seed in 0..26 {
+            let mut count = seed << 32;
+            let mut draw = |below: u64| {
+                count += 1;
+                meridian_rt::random::mix(count) % below
+            };
+            let mut state = three_nodes();
+            state.apply(raise(Feature::Scaling.format().number(), state.map.epoch)).unwrap();
+            let mut replica = MetaState::decode(&state.encode()).unwrap();
+            for step in 1..400 {
+                let mut command = random_command(&state, step, &mut draw);
+                // Only in some runs, because a split or a merge keeps all other decisions waiting.
+                if seed >= 20 && draw(4) > 0 {
+                    command.kind = Some(random_resharding(&state, &mut draw));
+                }
+                assert_eq!(state.apply(command.clone()).is_ok(), replica.apply(command).is_ok());
+                assert_eq!(replica, state, "seed {seed}, step {step}");
+                replica = MetaState::decode(&replica.encode()).unwrap();
             }
-            assert_eq!(state.apply(command.clone()).is_ok(), replica.apply(command).is_ok());
-            assert_eq!(replica, state, "seed {seed}, step {step}");
-            replica = MetaState::decode(&replica.encode()).unwrap();
+            outcomes.extend(
+                state.decisions.encode().iter().map(|decision| (decision.action(), decision.outcome())),
+            );
         }
-        outcomes
-            .extend(state.decisions.encode().iter().map(|decision| (decision.action(), decision.outcome())));
+        use ScalingAction as A;
+        for action in
+            [A::MoveReplica, A::MoveLeader, A::SplitShard, A::KeepSplit, A::UndoSplit, A::MergeShards]
+        {
+            assert!(outcomes.contains(&(action, ScalingOutcome::Done)), "{outcomes:?}");
+        }
+        assert!(outcomes.contains(&(ScalingAction::MoveDatabase, ScalingOutcome::Cancelled)), "{outcomes:?}");
     }
-    use ScalingAction as A;
-    for action in [A::MoveReplica, A::MoveLeader, A::SplitShard, A::KeepSplit, A::UndoSplit, A::MergeShards] {
-        assert!(outcomes.contains(&(action, ScalingOutcome::Done)), "{outcomes:?}");
-    }
-    assert!(outcomes.contains(&(ScalingAction::MoveDatabase, ScalingOutcome::Cancelled)), "{outcomes:?}");
 }

@@ -5,7 +5,7 @@
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Client, Cluster, Release, Setup, until, within};
+use meridian_testkit::{Client, Cluster, Dev, Release, Setup, until, within};
 use serde_json::{Value as Json, json};
 
 use super::{command_at, done, jobs::Api, refused, s3::S3};
@@ -129,17 +129,19 @@ fn a_key_that_is_written_after_the_loss_of_its_shard_was_accepted_stays() {
 }
 
 #[test]
-fn a_key_stays_in_a_database_that_an_older_cluster_leaves_open() -> Result<()> {
+fn nothing_is_restored_into_a_cluster_that_would_leave_the_database_open() -> Result<()> {
     let Some(release) = Release::find("0b414c3")? else { return Ok(()) };
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().display().to_string();
+    let source = Dev::start(&["--nodes", "1"])?;
+    write(&mut source.client()?, "key", KEYS)?;
+    source.ask(&["backup", "create", &place])?;
     Setup::new(1).shards(1).binary(release.binary().to_owned()).run(|cluster| {
-        let vault = Vault::new(cluster, &[])?;
-        let restore = vault.held_restore()?;
-        let mut shop = vault.shop.client(cluster, 0)?;
-        write_newer(&mut shop)?;
-        vault.release();
-        let said = done(restore.wait_with_output()?)?;
-        ensure!(said.contains("1 existing keys were kept"), "{said}");
-        check_newer(&mut shop, KEYS)
+        let address = cluster.nodes()[0].listen().to_string();
+        let said = refused(&command_at(&address, &["restore", &place])?.output()?, 1)?;
+        ensure!(said.contains("runs a release before 0.6"), "{said}");
+        ensure!(cluster.client(0)?.call(&["DBSIZE"])?.as_integer() == Some(0));
+        Ok(())
     });
     Ok(())
 }

@@ -395,51 +395,34 @@ fn keys_expire_by_the_cluster_time() -> Result<()> {
 }
 
 #[test]
-fn an_older_program_copies_no_database_whose_access_rules_it_would_lose() -> Result<()> {
-    let Some(release) = Release::find("0b414c3")? else { return Ok(()) };
+fn an_older_program_backs_up_restores_and_changes_nothing() -> Result<()> {
     let folder = tempfile::tempdir()?;
+    let made = folder.path().join("made");
     let dev = Dev::start(&["--nodes", "1"])?;
-    for line in
-        ["db create listed --allow-ip 127.0.0.0/8", "db create brief", "db token create brief --expires 1h"]
-    {
-        ask(&dev, line)?;
+    ask(&dev, "db create restricted --max-work 50000000 --allow-ip 127.0.0.0/8")?;
+    write(&mut dev.client()?, "key", 10)?;
+    for name in ["0b414c3", "eb39ebb", Release::NEWEST] {
+        let Some(release) = Release::find(name)? else { return Ok(()) };
+        let place = made.join(name);
+        let own = Dev::of(release.binary().to_owned(), &["--nodes", "1"], [])?;
+        ask(&own, "db create restored")?;
+        ask(&own, &format!("backup create {} --db restored", place.display()))?;
+        for line in [
+            format!("backup create {} --db default", folder.path().join("new").display()),
+            format!("backup create {} --db restricted", folder.path().join("new").display()),
+            format!("backup restore {} --db restored", place.display()),
+            "db alter restricted --memory 1mb".to_owned(),
+            "db drop restricted --yes".to_owned(),
+        ] {
+            let mut command = Command::new(release.binary());
+            let output = command.args(words(&line)).args(["--address", dev.node_address()?]).output()?;
+            let said = refused(&output, 1).with_context(|| format!("{name}: {line}"))?;
+            ensure!(said.contains("0.7"), "{name}: {line}: {said}");
+        }
     }
-    copies_only_the_default_database(&release, &dev, &["listed", "brief"])?;
-    ask(&dev, &format!("backup create {}", folder.path().join("all").display())).map(drop)
-}
-
-#[test]
-fn the_release_of_format_5_copies_no_database_whose_indexes_or_settings_it_would_lose() -> Result<()> {
-    let Some(release) = Release::find("eb39ebb")? else { return Ok(()) };
-    let dev = Dev::start(&["--nodes", "1"])?;
-    for line in ["indexed", "bounded --total-memory 1mb", "cache --durability memory"] {
-        ask(&dev, &format!("db create {line}"))?;
-    }
-    connect(&dev, &credentials(&dev, "indexed")?)?.call(&words("FT.CREATE index SCHEMA color TAG"))?;
-    copies_only_the_default_database(&release, &dev, &["indexed", "bounded", "cache"])
-}
-
-#[test]
-fn the_release_of_format_6_copies_no_database_whose_limit_of_work_it_would_lose() -> Result<()> {
-    let Some(release) = Release::find("1eab70b")? else { return Ok(()) };
-    let dev = Dev::start(&["--nodes", "1"])?;
-    ask(&dev, "db create restricted --max-work 50000000")?;
-    copies_only_the_default_database(&release, &dev, &["restricted"])
-}
-
-/// Checks that the backup by a release is refused for each of these databases.
-fn copies_only_the_default_database(release: &Release, dev: &Dev, others: &[&str]) -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    for (name, code) in others.iter().map(|name| (*name, 1)).chain([("default", 0)]) {
-        let line = format!("backup create {} --db {name}", folder.path().join(name).display());
-        let output = Command::new(release.binary())
-            .args(words(&line))
-            .args(["--address", dev.node_address()?])
-            .output()?;
-        let said = refused(&output, code)?;
-        ensure!(said.contains("version of meridian") == (code == 1), "{name}: {said}");
-    }
-    Ok(())
+    ensure!(ask(&dev, "db show restored").is_err());
+    ensure!(json_of(&dev, "db show restricted")?["limits"]["memory_bytes"] != 1 << 20);
+    read_back(&mut dev.client()?, "key", 10)
 }
 
 #[test]

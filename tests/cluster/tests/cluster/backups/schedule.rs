@@ -10,7 +10,7 @@ use super::{
     backup, command, command_at, done, held, refused,
     s3::{BUCKET, S3},
 };
-use crate::{WITHIN, contents, databases::login, metrics::values};
+use crate::{WITHIN, databases::login, metrics::values};
 
 const PLANTED: [&str; 3] = ["planted-name", "planted-value", "planted-user"];
 
@@ -46,7 +46,7 @@ fn a_schedule_backs_up_every_type_into_a_folder_and_watches_the_objectives() -> 
     let dev = Dev::start(&["--nodes", "1", "--shards", "2"])?;
     let address = dev.node_address()?;
     let mut client = dev.client()?;
-    contents::fill(&mut client)?;
+    meridian_testkit::fill(&mut client)?;
     let wanted = held(&mut client)?;
     client.call(&["SELECT", "5"])?;
     client.call(&["ARSET", "array", "7", "a", "b"])?;

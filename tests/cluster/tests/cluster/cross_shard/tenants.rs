@@ -33,15 +33,10 @@ pub(super) fn a_script_counts_the_lookups_that_it_makes(
         Ok([number(info, "keyspace_hits:")?, number(info, "keyspace_misses:")?])
     };
     let script = "for _, key in ipairs{'b', 'b', 'c', ARGV[1]} do redis.call('strlen', key) end";
-    // A new leader or a retry changes the counts.
-    until(WITHIN, "three hits and a miss", || {
-        let mut added = || -> Result<bool> {
-            let [hits, misses] = lookups(client)?;
-            client.call(&["EVAL", script, "3", "a", "{b}unused", "b", "d"])?;
-            Ok(lookups(client)? == [hits + 3.0, misses + 1.0])
-        };
-        added().is_ok_and(|is_exact| is_exact)
-    })?;
+    let [hits, misses] = lookups(client)?;
+    client.call(&["EVAL", script, "3", "a", "{b}unused", "b", "d"])?;
+    let after = lookups(client)?;
+    ensure!(after == [hits + 3.0, misses + 1.0], "{hits} hits and {misses} misses, then {after:?}");
     let event = subscriber.read()?;
     ensure!(event.as_array().and_then(<[Value]>::last).and_then(Value::as_str) == Some("d"), "{event:?}");
     client.call(&["CONFIG", "SET", "notify-keyspace-events", ""])?;

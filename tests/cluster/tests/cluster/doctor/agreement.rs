@@ -230,7 +230,7 @@ mod timed {
     fn latency_is_the_wait_of_a_client_that_pipelines() -> Result<()> {
         let folder = tempfile::tempdir()?;
         let slow = SlowSync::new(folder.path())?;
-        Setup::new(1).http().metrics().run_unformed(|cluster| {
+        Setup::timed(1).http().metrics().run_unformed(|cluster| {
             cluster.node(0).kill();
             cluster.node(0).set_environment(slow.environment());
             cluster.start_node(0)?;
@@ -279,7 +279,7 @@ mod timed {
 
     #[test]
     fn the_error_rate_is_that_of_a_client() {
-        Setup::new(1).run(|cluster| {
+        Setup::timed(1).run(|cluster| {
             db(cluster, &["create", "shop"])?;
             let mut client = Application::new(cluster, "shop")?.client(cluster, 0)?;
             let mixed =

@@ -68,7 +68,7 @@ mod timed {
     #[test]
     fn ordinary_workloads_give_no_warning() {
         let duration = seeds().map_or(SHORT, |seeds| Duration::from_secs(60 * (seeds.end - seeds.start)));
-        Setup::new(3).run(|cluster| {
+        Setup::timed(3).run(|cluster| {
             db(cluster, &["create", "cache", "--total-memory", "1mb", "--eviction", "allkeys-lru"])?;
             // It holds more than the limit of one shard, and half of that of all.
             db(cluster, &["create", "spread", "--memory", "3mb", "--spread", "3"])?;

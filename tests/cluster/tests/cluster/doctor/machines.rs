@@ -71,7 +71,7 @@ fn a_slow_disk_a_wrong_clock_and_a_lost_node_are_found() -> Result<()> {
 
 #[test]
 fn a_slow_link_is_found_and_needs_no_round_trip_setting() {
-    let setup = Setup::new(2).replication(3).regions(&["near", "far"]).setting("wan = \"near:far=410ms\"");
+    let setup = Setup::timed(2).replication(3).regions(&["near", "far"]).setting("wan = \"near:far=410ms\"");
     setup.run_unformed(|cluster| {
         cluster.init()?;
         let link = finds(cluster, "slow_link", "nodes 1 and 2", || Ok(()))?;

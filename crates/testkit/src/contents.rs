@@ -3,8 +3,9 @@
 use std::fmt::Write as _;
 
 use anyhow::{Context, Result, bail, ensure};
-use meridian_testkit::{Client, Value};
 use sha2::{Digest as _, Sha256};
+
+use crate::{Client, Value};
 
 /// The year 2100.
 const LATER: &str = "4102444800";
@@ -15,12 +16,18 @@ const LIBRARY: &str = "#!lua name=lib\n\
     redis.register_function('hello', function(keys, args) return 'hi ' .. args[1] end)";
 
 /// Fills an empty server, whose keys may live on several shards.
-pub(crate) fn fill(client: &mut Client) -> Result<()> {
+///
+/// # Errors
+/// If a command fails.
+pub fn fill(client: &mut Client) -> Result<()> {
     fill_with_string(client, 300_000)
 }
 
 /// The same, with a largest string of this many bytes.
-pub(crate) fn fill_with_string(client: &mut Client, bytes: usize) -> Result<()> {
+///
+/// # Errors
+/// If a command fails.
+pub fn fill_with_string(client: &mut Client, bytes: usize) -> Result<()> {
     let big = "x".repeat(bytes);
     let calls: &[&[&str]] = &[
         &["SET", "s:plain", "hello"],
@@ -77,7 +84,10 @@ pub(crate) fn fill_with_string(client: &mut Client, bytes: usize) -> Result<()> 
 
 /// What a server holds, but for keys that begin with `but`: a line for every key with its type, its expiry and a hash of its
 /// content, then functions, users and settings.
-pub(crate) fn contents(client: &mut Client, but: Option<&str>) -> Result<String> {
+///
+/// # Errors
+/// If a command fails, or a key has an unknown type.
+pub fn contents(client: &mut Client, but: Option<&str>) -> Result<String> {
     // Leaves its result in the value.
     client.call(&["PFCOUNT", "hll"])?;
     let mut text = String::new();

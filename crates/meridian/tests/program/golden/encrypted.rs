@@ -1,18 +1,15 @@
 //! Encrypted data directories, backups and archives of earlier versions open whole.
 //!
-//! `golden/NAME.encrypted.txz` has a node's directory `d`, its backup destination `vault`, and their `contents`.
+//! `tests/golden/NAME.encrypted.txz` has a node's directory `d`, its backup destination `vault`, and their `contents`.
 
 use std::{env, fs, os::unix::fs::PermissionsExt, path::Path, process::Command};
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Cluster, Dev, Setup, binary, until};
+use meridian_testkit::{Cluster, Dev, Setup, binary, contents, fill_with_string, until};
 use serde_json::Value as Json;
 
-use super::tar;
-use crate::{
-    WITHIN,
-    contents::{contents, fill_with_string},
-};
+use super::{GOLDEN, pack, unpack};
+use crate::WITHIN;
 
 /// The master key of both the directory and the backups.
 const KEY: &str = "676f6c64656e20676f6c64656e20676f6c64656e20676f6c64656e20676f6c64";
@@ -70,11 +67,10 @@ fn check(folder: &Path) -> Result<()> {
 #[test]
 fn those_of_earlier_versions_open_whole() -> Result<()> {
     let mut opened = 0;
-    for entry in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("golden"))? {
+    for entry in fs::read_dir(GOLDEN)? {
         let archive = entry?.path();
         if text(&archive)?.ends_with(".encrypted.txz") {
-            let folder = tempfile::tempdir()?;
-            tar(&["--extract", "--xz", "--file"], folder.path(), &archive, &[])?;
+            let folder = unpack(&archive)?;
             check(folder.path()).with_context(|| archive.display().to_string())?;
             opened += 1;
         }
@@ -83,40 +79,39 @@ fn those_of_earlier_versions_open_whole() -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn those_of_this_version_open_whole() -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let mut cluster = start(folder.path())?;
-    let vault = folder.path().join("vault");
-    cluster.client(0)?.call(&["SET", "in the backup", "1"])?;
-    let options = ["--every", "24h", "--keep", "1d", "--archive", "1d", "--encrypt"];
-    backup(&cluster, &[&["schedule", text(&vault)?], &options[..]].concat())?;
-    let status = || {
-        let status = backup(&cluster, &["status", "--json"]).unwrap_or_default();
-        serde_json::from_str::<Json>(&status).unwrap_or_default()["databases"][0].clone()
-    };
-    until(WITHIN, "the first backup", || status()["backup"].is_string())?;
-    // Encrypted files do not compress, and these go into the repository.
-    fill_with_string(&mut cluster.client(0)?, 100)?;
-    fs::write(folder.path().join("contents"), contents(&mut cluster.client(0)?, None)?)?;
-    cluster.client(0)?.call(&["SWAPDB", "14", "15"])?;
-    let mut events = Command::new(binary()?);
-    events.args(["backup", "events"]).arg(&vault);
-    until(WITHIN, "the last write in the archive", || {
-        events.output().is_ok_and(|all| String::from_utf8_lossy(&all.stdout).contains("SWAPDB"))
-    })?;
-    // The destination will not exist when the directory is opened again.
-    backup(&cluster, &["unschedule"])?;
-    cluster.node(0).stop(WITHIN)?;
-    copy(cluster.nodes()[0].data(), &folder.path().join("d"))?;
-    if let Some(kept) = env::var_os("MERIDIAN_GOLDEN") {
-        let archive = Path::new(&kept).join("new.encrypted.txz");
-        tar(
-            &["--create", "--xz", "--sparse", "--file"],
-            folder.path(),
-            &archive,
-            &["d", "vault", "contents"],
-        )?;
+mod real_time {
+    use super::*;
+
+    #[test]
+    fn those_of_this_version_open_whole() -> Result<()> {
+        let folder = tempfile::tempdir()?;
+        let mut cluster = start(folder.path())?;
+        let vault = folder.path().join("vault");
+        cluster.client(0)?.call(&["SET", "in the backup", "1"])?;
+        let options = ["--every", "24h", "--keep", "1d", "--archive", "1d", "--encrypt"];
+        backup(&cluster, &[&["schedule", text(&vault)?], &options[..]].concat())?;
+        let status = || {
+            let status = backup(&cluster, &["status", "--json"]).unwrap_or_default();
+            serde_json::from_str::<Json>(&status).unwrap_or_default()["databases"][0].clone()
+        };
+        until(WITHIN, "the first backup", || status()["backup"].is_string())?;
+        // Encrypted files do not compress, and these go into the repository.
+        fill_with_string(&mut cluster.client(0)?, 100)?;
+        fs::write(folder.path().join("contents"), contents(&mut cluster.client(0)?, None)?)?;
+        cluster.client(0)?.call(&["SWAPDB", "14", "15"])?;
+        let mut events = Command::new(binary()?);
+        events.args(["backup", "events"]).arg(&vault);
+        until(WITHIN, "the last write in the archive", || {
+            events.output().is_ok_and(|all| String::from_utf8_lossy(&all.stdout).contains("SWAPDB"))
+        })?;
+        // The destination will not exist when the directory is opened again.
+        backup(&cluster, &["unschedule"])?;
+        cluster.node(0).stop(WITHIN)?;
+        copy(cluster.nodes()[0].data(), &folder.path().join("d"))?;
+        if let Some(kept) = env::var_os("MERIDIAN_GOLDEN") {
+            let archive = Path::new(&kept).join("new.encrypted.txz");
+            pack(folder.path(), &archive, &["d", "vault", "contents"])?;
+        }
+        check(folder.path())
     }
-    check(folder.path())
 }

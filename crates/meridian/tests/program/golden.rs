@@ -1,30 +1,46 @@
 //! Directories that earlier versions wrote open whole.
 //!
-//! `golden/NAME.tar.xz` is what `meridian dev` of that version left, `golden/NAME.txt` what it held. `MERIDIAN_GOLDEN=FOLDER`
-//! leaves such a pair of this build there, to be added when a new format is released. `golden/NAME.backup.txz` is a backup that the
+//! In `tests/golden`, `NAME.tar.xz` is what `meridian dev` of that version left, and `NAME.txt` what it held. `MERIDIAN_GOLDEN=FOLDER`
+//! leaves such a pair of this build there, to be added when a new format is released. `NAME.backup.txz` is a backup that the
 //! same version made of that directory.
 
 mod encrypted;
 mod spread;
 
-use std::{env, fmt::Write as _, fs, path::Path, process::Command};
-
-use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Dev, within};
-
-use crate::{
-    WITHIN,
-    contents::{contents, fill},
-    databases::login,
+use std::{
+    env,
+    fmt::Write as _,
+    fs::{self, File},
+    io::{self, BufReader},
+    path::Path,
+    process::Command,
 };
 
+use anyhow::{Context, Result, ensure};
+use lzma_rust2::XzReader;
+use meridian_testkit::{Dev, contents, fill, login, within};
+use tempfile::TempDir;
+
+use crate::WITHIN;
+
+const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/golden");
 /// A user of the second database.
 const OTHER_USER: &str = "golden";
 
-fn tar(arguments: &[&str], folder: &Path, archive: &Path, members: &[&str]) -> Result<()> {
+/// Unpacks an archive into a new folder, also on a machine without xz.
+fn unpack(archive: &Path) -> Result<TempDir> {
+    let folder = tempfile::tempdir()?;
+    let mut plain = tempfile::NamedTempFile::new()?;
+    io::copy(&mut XzReader::new(BufReader::new(File::open(archive)?), true), &mut plain)?;
+    let status = Command::new("tar").arg("-xf").arg(plain.path()).current_dir(&folder).status();
+    ensure!(status.context("cannot run tar")?.success(), "tar {}", archive.display());
+    Ok(folder)
+}
+
+fn pack(folder: &Path, archive: &Path, members: &[&str]) -> Result<()> {
     let mut tar = Command::new("tar");
-    tar.args(arguments).arg(archive).arg("--directory").arg(folder).args(members);
-    ensure!(tar.status().context("cannot run tar")?.success(), "tar {}", archive.display());
+    tar.args(["--create", "--xz", "--sparse", "--file"]).arg(archive).arg("--directory").arg(folder);
+    ensure!(tar.args(members).status().context("cannot run tar")?.success(), "tar {}", archive.display());
     Ok(())
 }
 
@@ -128,13 +144,12 @@ fn everything(dev: &Dev) -> Result<String> {
 
 #[test]
 fn directories_of_earlier_versions_open_whole() -> Result<()> {
-    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden");
+    let golden = Path::new(GOLDEN);
     let mut opened = 0;
-    for entry in fs::read_dir(&golden)? {
+    for entry in fs::read_dir(golden)? {
         let archive = entry?.path();
         let Some(name) = archive.to_str().and_then(|path| path.strip_suffix(".tar.xz")) else { continue };
-        let folder = tempfile::tempdir()?;
-        tar(&["--extract", "--xz", "--file"], folder.path(), &archive, &[])?;
+        let folder = unpack(&archive)?;
         let data = folder.path().join("d");
         // Twice: what this version makes of it opens too.
         for _ in 0..2 {
@@ -152,9 +167,8 @@ fn directories_of_earlier_versions_open_whole() -> Result<()> {
 
 #[test]
 fn a_backup_of_format_4_restores_whole() -> Result<()> {
-    let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("golden");
-    let folder = tempfile::tempdir()?;
-    tar(&["--extract", "--xz", "--file"], folder.path(), &golden.join("format-4.backup.txz"), &[])?;
+    let golden = Path::new(GOLDEN);
+    let folder = unpack(&golden.join("format-4.backup.txz"))?;
     let dev = Dev::start(&[])?;
     dev.ask(&["backup", "restore", folder.path().join("b").to_str().context("a path")?])?;
     // Backups do not contain these settings.
@@ -172,29 +186,28 @@ fn a_backup_of_format_4_restores_whole() -> Result<()> {
     Ok(())
 }
 
-#[test]
-fn a_directory_of_this_version_opens_whole() -> Result<()> {
-    let folder = tempfile::tempdir()?;
-    let data = folder.path().join("d");
-    let open = || Dev::start(&["--data", data.to_str().context("a path")?]);
-    let mut dev = open()?;
-    fill(&mut dev.client()?)?;
-    fill_other(&dev)?;
-    fill_usage(&dev)?;
-    spread::fill(&dev)?;
-    let wanted = everything(&dev)?;
-    dev.interrupt(WITHIN)?;
-    if let Some(kept) = env::var_os("MERIDIAN_GOLDEN") {
-        let name = Path::new(&kept).join("new");
-        fs::write(name.with_extension("txt"), &wanted)?;
-        tar(
-            &["--create", "--xz", "--sparse", "--file"],
-            folder.path(),
-            &name.with_extension("tar.xz"),
-            &["d"],
-        )?;
+mod real_time {
+    use super::*;
+
+    #[test]
+    fn a_directory_of_this_version_opens_whole() -> Result<()> {
+        let folder = tempfile::tempdir()?;
+        let data = folder.path().join("d");
+        let open = || Dev::start(&["--data", data.to_str().context("a path")?]);
+        let mut dev = open()?;
+        fill(&mut dev.client()?)?;
+        fill_other(&dev)?;
+        fill_usage(&dev)?;
+        spread::fill(&dev)?;
+        let wanted = everything(&dev)?;
+        dev.interrupt(WITHIN)?;
+        if let Some(kept) = env::var_os("MERIDIAN_GOLDEN") {
+            let name = Path::new(&kept).join("new");
+            fs::write(name.with_extension("txt"), &wanted)?;
+            pack(folder.path(), &name.with_extension("tar.xz"), &["d"])?;
+        }
+        let found = everything(&open()?)?;
+        ensure!(found == wanted, "it held\n{wanted}\nand now holds\n{found}");
+        Ok(())
     }
-    let found = everything(&open()?)?;
-    ensure!(found == wanted, "it held\n{wanted}\nand now holds\n{found}");
-    Ok(())
 }

@@ -12,13 +12,14 @@ use meridian_topology::{ClusterMap, NodeId, Region, ReplicaRole, ShardId, Zone};
 use tempfile::TempDir;
 
 /// The timeout of every wait, long enough for a busy machine.
-pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits for a condition.
 pub(crate) async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     let wait = async {
+        let mut polls = tokio::time::interval(Duration::from_millis(5));
         while !holds().await {
-            tokio::time::sleep(Duration::from_millis(5)).await;
+            polls.tick().await;
         }
     };
     tokio::time::timeout(WAIT_TIMEOUT, wait).await.unwrap_or_else(|_| panic!("in vain: {what}"));
@@ -84,7 +85,7 @@ impl Nodes {
             region: Region(format!("region-{index}").into()),
             zone: Zone("a".into()),
             join: join.to_vec(),
-            timing: Timing::default(),
+            timing: Timing::at_least(Duration::from_millis(300)),
             dialer: Dialer::direct(),
             client_tls: None,
             secrets: Secrets::default(),

@@ -3,9 +3,7 @@
 use std::fmt::Write as _;
 
 use anyhow::Result;
-use meridian_testkit::Dev;
-
-use crate::databases::login;
+use meridian_testkit::{Dev, login};
 
 const WRITES: [&str; 7] = [
     "ACL SETUSER spread on >secret ~* +@all",

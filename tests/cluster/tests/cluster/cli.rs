@@ -8,15 +8,16 @@ use std::{
     net::{TcpListener, TcpStream},
     path::Path,
     process::{Child, Command, Output, Stdio},
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-const PROGRAM: &str = env!("CARGO_BIN_EXE_meridian");
+use meridian_testkit::{binary, within};
+
 /// How long anything may take on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 fn run(arguments: &[&str]) -> Output {
-    Command::new(PROGRAM).args(arguments).env_remove("MERIDIAN_CONFIG").output().unwrap()
+    Command::new(binary().unwrap()).args(arguments).env_remove("MERIDIAN_CONFIG").output().unwrap()
 }
 
 /// Runs the program, which has to refuse: with one line on standard error and exit code 2. Returns the line.
@@ -48,7 +49,7 @@ struct Running {
 
 impl Running {
     fn start(arguments: &[&str]) -> Running {
-        let mut command = Command::new(PROGRAM);
+        let mut command = Command::new(binary().unwrap());
         let child = command.args(arguments).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
         Running { child, said: String::new() }
     }
@@ -76,14 +77,7 @@ impl Running {
     }
 
     fn wait(&mut self) -> Option<i32> {
-        let begun = Instant::now();
-        loop {
-            if let Some(status) = self.child.try_wait().unwrap() {
-                return status.code();
-            }
-            assert!(begun.elapsed() < WAIT_TIMEOUT, "it does not end");
-            std::thread::sleep(Duration::from_millis(10));
-        }
+        within(WAIT_TIMEOUT, "its end", || self.child.try_wait().unwrap()).unwrap().code()
     }
 }
 
@@ -142,7 +136,7 @@ fn a_file_with_an_unknown_key_is_refused() {
 fn the_environment_counts_over_the_file_and_flags_over_both() {
     let directory = tempfile::tempdir().unwrap();
     let path = file(directory.path(), "region = \"file\"\nzone = \"file\"\nlog = \"warn\"\n");
-    let mut command = Command::new(PROGRAM);
+    let mut command = Command::new(binary().unwrap());
     command.args(["config", "print", "--config", &path, "--zone", "flag"]);
     command.env("MERIDIAN_ZONE", "environment").env("MERIDIAN_REGION", "environment");
     let printed = String::from_utf8(command.output().unwrap().stdout).unwrap();

@@ -17,7 +17,7 @@ use meridian_node::Member;
 use meridian_rt::net::{Dialer, Pool};
 use meridian_topology::{BackupChange, BackupSchedule, DatabaseChange, Retention, ShardId};
 
-use crate::harness::{Nodes, until};
+use super::harness::{Nodes, until};
 
 const SHARD: ShardId = ShardId(1);
 const INTERVAL: Duration = Duration::from_millis(600);

@@ -1,0 +1,90 @@
+//! Releases before the previous one share no cluster with this version: all nodes are upgraded at once, and older processes
+//! are told so.
+
+use std::{path::Path, process::Command};
+
+use anyhow::{Result, ensure};
+use meridian_testkit::{Cluster, Node, Release, Setup, binary, contents, fill, until};
+
+use super::{there_is_no_way_back, upgrade_all_at_once, wait_for_newest_format};
+use crate::{WITHIN, consistency::wait_equal};
+
+fn names_both_ways(text: &str) -> bool {
+    ["0.6 first, or stop all nodes", "through 0.6, or stops all nodes"].iter().any(|ways| text.contains(ways))
+}
+
+#[test]
+fn a_cluster_of_release_0_1_is_upgraded_at_once() -> Result<()> {
+    upgrade_from("ed043e0")
+}
+
+#[test]
+fn a_cluster_of_release_0_4_is_upgraded_at_once() -> Result<()> {
+    upgrade_from("0b414c3")
+}
+
+#[test]
+fn a_cluster_of_release_0_5_is_upgraded_at_once() -> Result<()> {
+    upgrade_from("eb39ebb")
+}
+
+fn upgrade_from(name: &str) -> Result<()> {
+    let Some(release) = Release::find(name)? else { return Ok(()) };
+    let old = release.binary();
+    Setup::new(3).binary(old.to_owned()).run(|cluster| {
+        fill(&mut cluster.client(0)?)?;
+        let filled = contents(&mut cluster.client(0)?, None)?;
+        one_node_cannot_go_ahead(cluster, old)?;
+        upgrade_all_at_once(cluster)?;
+        cluster.wait_ready()?;
+        wait_for_newest_format(cluster)?;
+        wait_equal(cluster)?;
+        let found = contents(&mut cluster.client(0)?, None)?;
+        ensure!(found == filled, "found\n{found}\ninstead of\n{filled}");
+        older_processes_are_refused(cluster, old)?;
+        there_is_no_way_back(cluster, old)
+    });
+    Ok(())
+}
+
+/// The refused node's directory still opens with the old release.
+fn one_node_cannot_go_ahead(cluster: &mut Cluster, old: &Path) -> Result<()> {
+    cluster.node(0).stop(WITHIN)?;
+    cluster.node(0).set_binary(&binary()?);
+    cluster.start_node(0)?;
+    let exit = cluster.node(0).wait_exit(WITHIN)?;
+    ensure!(exit.code == Some(2) && names_both_ways(&exit.log), "exit code {:?}\n{}", exit.code, exit.log);
+    cluster.node(0).set_binary(old);
+    cluster.start_node(0)?;
+    cluster.wait_ready()
+}
+
+fn older_processes_are_refused(cluster: &mut Cluster, old: &Path) -> Result<()> {
+    let address = cluster.nodes()[0].listen().to_string();
+    let status = Command::new(old).args(["status", "--address", &address]).output()?;
+    let said = String::from_utf8_lossy(&status.stderr);
+    ensure!(!status.status.success() && names_both_ways(&said), "{status:?}");
+    for roles in ["node", "proxy"] {
+        let added = cluster.add_stopped_node("local");
+        cluster.node(added).set_binary(old);
+        cluster.node(added).set_environment([("MERIDIAN_ROLES", roles), ("MERIDIAN_COMMAND_TIMEOUT", "1s")]);
+        cluster.start_node(added)?;
+        if roles == "proxy" {
+            let reply = cluster.client(added)?.call(&["SET", "refused", "1"]);
+            ensure!(reply.is_err(), "{reply:?}");
+        }
+        // An old proxy drops the reason, so the nodes log it.
+        let is_named = |node: &Node| {
+            let log = node.log_of_run().unwrap_or_default();
+            log.lines().any(|line| names_both_ways(line) && (roles == "node" || line.contains("Exec")))
+        };
+        let witnesses = if roles == "node" { added..added + 1 } else { 0..3 };
+        until(WITHIN, &format!("the refusal of an old {roles}"), || {
+            cluster.nodes()[witnesses.clone()].iter().any(is_named)
+        })?;
+        cluster.node(added).kill();
+        let listen = cluster.nodes()[added].listen().to_string();
+        ensure!(cluster.status(0)?.node(&listen).is_none(), "an old {roles} is in the map");
+    }
+    Ok(())
+}
