@@ -10,7 +10,7 @@ use meridian_proto::{
     convert::bytes_of_u128,
     meta::{Event, EventKind},
 };
-use meridian_topology::ShardId;
+use meridian_topology::{Feature, ShardId};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -137,10 +137,11 @@ impl ClusterClient {
     /// The events, newest first, from the replica of the meta group that has the most.
     ///
     /// # Errors
-    /// If no replica answers.
+    /// If the cluster's format keeps none, or no replica answers.
     #[meridian_rt::boxed]
     pub async fn events(&self, query: EventQuery) -> Result<Vec<EventDescription>, AdminError> {
         let map = self.any_members().await?;
+        map.format.require(Feature::Journal)?;
         let EventQuery { limit, before, database, node } = query;
         let request =
             ListEventsRequest { cluster: bytes_of_u128(map.cluster.0), limit, before, database, node };

@@ -262,8 +262,8 @@ impl Control {
             return Ok(answer);
         }
         let map = Arc::clone(&self.shared.machine.map().borrow());
-        // Callers check what each change needs, and retry it by its id.
-        if map.epoch > Epoch(0) {
+        // Callers check what each change needs, and retry it by its id. A revocation can be repeated without one.
+        if map.epoch > Epoch(0) && !matches!(kind, Kind::ChangeUsers(_)) {
             map.format.require(Feature::RequestIds)?;
         }
         if let Kind::ChangeUsers(change) = &kind {

@@ -31,7 +31,7 @@ use meridian_rt::{
 };
 use meridian_storage::{DataDir, Identity, Keyring, LogOptions, OpenError, Storage, durable};
 use meridian_topology::{
-    ClusterId, ClusterMap, Epoch, Format, NodeId, NodeInfo, NodeState, Region, ShardId, TooOld, Zone,
+    ClusterId, ClusterMap, Epoch, Format, NodeId, NodeInfo, NodeState, Region, ShardId, Zone,
 };
 use parking_lot::Mutex;
 use tokio::{sync::watch, task::JoinHandle};
@@ -245,8 +245,7 @@ impl PreparedNode {
         } else if let Some(reason) = decommission::reason(map, *node) {
             reason
         } else {
-            let old = window::running_old_node(map, *node, &self.options.dialer).await?;
-            TooOld(format!("node {old}")).to_string()
+            window::running_old_node(map, *node, &self.options.dialer).await?
         };
         Some(format!("belongs to the cluster {}, but {reason}", map.cluster))
     }

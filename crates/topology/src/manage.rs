@@ -151,6 +151,14 @@ impl DatabaseChange {
             | DatabaseChange::Alter { .. }
             | DatabaseChange::SetPlacement { .. } => Feature::Durability,
             DatabaseChange::DependentUsers { .. } => Feature::Authors,
+            // A revocation must not wait for an upgrade.
+            DatabaseChange::Users { changes, .. }
+                if changes
+                    .iter()
+                    .all(|user| user.token.label.is_empty() && user.token.expires_ms.is_none()) =>
+            {
+                Feature::Databases
+            }
             DatabaseChange::Job(_) => Feature::Jobs,
             DatabaseChange::ClusterName(_) | DatabaseChange::Mute(_) => Feature::Journal,
             DatabaseChange::Scaling(_) => Feature::Scaling,

@@ -50,7 +50,8 @@ fn older_proxies(Evidence { poll, .. }: &Evidence<'_>) -> Vec<Finding> {
     let addresses: BTreeSet<&String> =
         poll.statuses.values().flatten().flat_map(|status| &status.older_proxies).collect();
     let finding = |address: &String| {
-        let text = "it runs a release before 0.6, so the nodes refuse its commands";
+        let text =
+            "the nodes refuse its exports and its administration, and all commands of a release before 0.6";
         Finding::new(
             "older_proxy",
             Warning,

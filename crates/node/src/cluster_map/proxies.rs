@@ -49,10 +49,10 @@ impl ProxyRegistry {
         self.0.borrow().values().filter(is_recent).map(|(proxy, _)| proxy.clone()).collect()
     }
 
-    /// The addresses of the running proxies whose commands this node refuses for their release.
-    pub(crate) fn too_old(&self) -> Vec<String> {
-        let is_too_old =
-            |proxy: &ProxyState| !proxy.ended && !Format::from(proxy.format).includes(Format::PREVIOUS);
+    /// The addresses of the running proxies that are too old for a cluster of this format.
+    pub(crate) fn too_old(&self, cluster: Format) -> Vec<String> {
+        let needed = if cluster.includes(Format::PREVIOUS) { cluster } else { Format::PREVIOUS };
+        let is_too_old = |proxy: &ProxyState| !proxy.ended && !Format::from(proxy.format).includes(needed);
         self.all().into_iter().filter(is_too_old).map(|proxy| proxy.address).collect()
     }
 

@@ -31,8 +31,8 @@ pub(crate) fn check_format(format: u32) -> Result<(), Status> {
     check(Format::from(format).includes(Format::PREVIOUS))
 }
 
-/// Checks the call of the method at `path` in a cluster that writes `cluster`. An older caller may only read reports, and do
-/// what a proxy needs for its clients, because proxies are upgraded after the nodes.
+/// Checks the call of the method at `path` in a cluster that writes `cluster`. An older caller may only read reports, end
+/// its drill, and do what a proxy needs for the commands of its clients.
 ///
 /// # Errors
 /// The reason for a refusal.
@@ -47,7 +47,7 @@ pub(crate) fn check_call(cluster: Format, path: &str, headers: &HeaderMap) -> Re
         || matches!(
             method_of(path),
             ("ExecService" | "PubSubService", _)
-                | ("AdminService", "ChangeUsers" | "ReportUsage" | "ReportLoad" | "ReadAudit")
+                | ("AdminService", "ChangeUsers" | "ReportUsage" | "ReportLoad" | "ReadAudit" | "Heal")
                 | ("Consistency", "Check")
         );
     if is_harmless || stated.map_or(Format::PREVIOUS, Format::from).includes(cluster) {
@@ -68,8 +68,9 @@ pub(crate) async fn check_seed(peers: &PeerClients, address: &str) -> Result<(),
     }
 }
 
-/// A node of `map`, besides `this`, that runs a release before the previous one now.
-pub(crate) async fn running_old_node(map: &ClusterMap, this: NodeId, dialer: &Dialer) -> Option<NodeId> {
+/// Why this node cannot start beside another one of `map` that is running now: that one is too old, or runs the previous
+/// release in an older format, in which that release expects the messages of its own predecessors.
+pub(crate) async fn running_old_node(map: &ClusterMap, this: NodeId, dialer: &Dialer) -> Option<String> {
     if map.format.includes(Format::PREVIOUS) {
         return None;
     }
@@ -78,8 +79,20 @@ pub(crate) async fn running_old_node(map: &ClusterMap, this: NodeId, dialer: &Di
     let answers = join_all(others.map(|&node| async move {
         let request = StatusRequest { of_node: None, omits_databases: true };
         let status = within(STATUS_TIMEOUT, peers.node(node).ok()?.status(request)).await.ok()?;
-        let is_too_old = !Format::from(status.format).includes(Format::PREVIOUS);
-        (is_too_old && status.cluster == bytes_of_u128(map.cluster.0)).then_some(node)
+        if status.cluster != bytes_of_u128(map.cluster.0) {
+            return None;
+        }
+        let release = Format::from(status.format);
+        if !release.includes(Format::PREVIOUS) {
+            return Some(TooOld(format!("node {node}")).to_string());
+        }
+        let written = Format::from(status.map?.format);
+        (release == Format::PREVIOUS && !written.includes(Format::PREVIOUS)).then(|| {
+            format!(
+                "node {node} runs 0.6 in format {written}, so the upgrade to 0.6 is not complete: upgrade or remove the nodes \
+                 that `meridian status` names first, or stop all nodes and install 0.7 everywhere"
+            )
+        })
     }));
     answers.await.into_iter().flatten().next()
 }
@@ -95,6 +108,7 @@ mod tests {
         for (path, is_harmless) in [
             ("/admin.AdminService/Status", true),
             ("/admin.AdminService/ChangeUsers", true),
+            ("/admin.AdminService/Heal", true),
             ("/exec.ExecService/Statistics", true),
             ("/admin.AdminService/ChangeDatabase", false),
             ("/admin.AdminService/RecordRestore", false),

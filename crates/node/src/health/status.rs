@@ -116,7 +116,7 @@ pub(crate) fn of(process: &NodeProcess) -> StatusResponse {
         status.round_trips = times.map(time).collect();
         status.salvage = member.checker.salvage_files();
         status.review = member.review();
-        status.older_proxies = member.proxies.too_old();
+        status.older_proxies = member.proxies.too_old(member.current_map.map().format);
         status.map = Some(map_message(&member.current_map.map()));
         let groups = member.local_replicas.groups.read().clone();
         let deadline = Instant::now() + LONG_WRITES_TIMEOUT;

@@ -7,7 +7,11 @@ use anyhow::{Result, ensure};
 use meridian_testkit::{Cluster, Node, Release, Setup, binary, contents, fill, until};
 
 use super::{there_is_no_way_back, upgrade_all_at_once, wait_for_newest_format};
-use crate::{WITHIN, consistency::wait_equal};
+use crate::{
+    WITHIN,
+    consistency::{run, wait_equal},
+    databases::{Application, db},
+};
 
 fn names_both_ways(text: &str) -> bool {
     ["0.6 first, or stop all nodes", "through 0.6, or stops all nodes"].iter().any(|ways| text.contains(ways))
@@ -26,6 +30,53 @@ fn a_cluster_of_release_0_4_is_upgraded_at_once() -> Result<()> {
 #[test]
 fn a_cluster_of_release_0_5_is_upgraded_at_once() -> Result<()> {
     upgrade_from("eb39ebb")
+}
+
+#[test]
+fn a_token_is_revoked_while_a_missing_node_holds_the_format_back() -> Result<()> {
+    let Some(release) = Release::find("0b414c3")? else { return Ok(()) };
+    Setup::new(3).binary(release.binary().to_owned()).run(|cluster| {
+        db(cluster, &["create", "shop"])?;
+        let shop = Application::new(cluster, "shop")?;
+        restart_two_with(cluster, &binary()?)?;
+        until(WITHIN, "the database", || {
+            shop.client(cluster, 0).is_ok_and(|mut client| client.call(&["DBSIZE"]).is_ok())
+        })?;
+        // The command fails, because the missing node cannot confirm it.
+        until(WITHIN, "the revocation", || {
+            run(cluster, 0, &["db", "token", "revoke", "shop", &shop.name]).is_ok()
+                && shop.client(cluster, 0).is_err()
+        })?;
+        ensure!(cluster.status(0)?.format() == Some(4));
+        Ok(())
+    });
+    Ok(())
+}
+
+#[test]
+fn a_node_waits_for_the_upgrade_to_the_previous_release_to_be_complete() -> Result<()> {
+    let Some(older) = Release::find("eb39ebb")? else { return Ok(()) };
+    let Some(previous) = Release::find(Release::NEWEST)? else { return Ok(()) };
+    Setup::new(3).binary(older.binary().to_owned()).expect_error("lost their majority").run(|cluster| {
+        restart_two_with(cluster, previous.binary())?;
+        cluster.client(1)?;
+        cluster.node(0).stop(WITHIN)?;
+        cluster.node(0).set_binary(&binary()?);
+        cluster.start_node(0)?;
+        let exit = cluster.node(0).wait_exit(WITHIN)?;
+        ensure!(exit.code == Some(2) && exit.log.contains("runs 0.6 in format 5"), "{}", exit.log);
+        Ok(())
+    });
+    Ok(())
+}
+
+/// Stops all three nodes, and starts only two with this version.
+fn restart_two_with(cluster: &mut Cluster, version: &Path) -> Result<()> {
+    (0..3).for_each(|node| cluster.node(node).kill());
+    (0..2).try_for_each(|node| {
+        cluster.node(node).set_binary(version);
+        cluster.start_node(node)
+    })
 }
 
 fn upgrade_from(name: &str) -> Result<()> {
