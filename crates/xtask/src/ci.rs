@@ -63,6 +63,8 @@ impl Suite {
     pub(crate) fn run(self, is_full: bool, binary: Option<&Path>) -> Result<()> {
         let script = |name, path| {
             let mut script = Command::new(root()?.join(path));
+            // A skipped lab must not count as a passed step of a release.
+            script.envs(binary.map(|_| ("NEEDS_DOCKER", "1")));
             step(name, script.args((!is_full).then_some("--short")).args(binary).stdin(Stdio::null()))
         };
         match self {
@@ -113,7 +115,7 @@ fn rust_tests(is_full: bool, binary: Option<&Path>) -> Result<()> {
         tests.env(THREADS_VARIABLE, (thread::available_parallelism()?.get() + 2).to_string());
     }
     if is_full {
-        tests.env("MERIDIAN_SIM_SEEDS", runner::FULL_SEEDS.to_string());
+        tests.env("NEXTEST_PROFILE", "default").env("MERIDIAN_SIM_SEEDS", runner::FULL_SEEDS.to_string());
     } else {
         tests.env("NEXTEST_PROFILE", CI_PROFILE);
     }

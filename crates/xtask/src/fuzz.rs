@@ -61,7 +61,7 @@ pub(crate) fn run(options: &FuzzOptions) -> Result<()> {
     Ok(())
 }
 
-/// Runs one target. Its folder gets the corpus, the fuzzer's output and any failing input.
+/// Runs one target. Its folder gets the corpus and the fuzzer's output.
 fn fuzz(name: &str, seconds: u32, sources: &Path, target_directory: &Path) -> Result<()> {
     let folder = target_directory.join("fuzz").join(name);
     let corpus = folder.join("corpus");
@@ -70,7 +70,8 @@ fn fuzz(name: &str, seconds: u32, sources: &Path, target_directory: &Path) -> Re
     fuzzer.env("MERIDIAN_FUZZ_TARGET", name).env("MERIDIAN_FUZZ_SEEDS", &corpus).stdin(Stdio::null());
     fuzzer.arg(&corpus).args(LIMITS).args(["-print_final_stats=1", "-print_funcs=0"]);
     fuzzer.arg(format!("-max_total_time={seconds}"));
-    fuzzer.arg(format!("-artifact_prefix={}/", folder.display()));
+    // A failing input joins the corpus, so every later run tries it first.
+    fuzzer.arg(format!("-artifact_prefix={}/", corpus.display()));
     let dictionary = sources.join(name).with_extension("dict");
     if dictionary.exists() {
         fuzzer.arg(format!("-dict={}", dictionary.display()));

@@ -124,15 +124,24 @@ fn previous_release() -> Result<Release> {
 fn build(folder: &Path, record: &mut Record) -> Result<PathBuf> {
     let began = Instant::now();
     test_build::everything()?;
-    let binary = folder.join("meridian");
     let inputs = folder.join("meridian.d");
-    if !binary.try_exists()? || sources::hash(&inputs)? != record.sources() {
+    // The name ties a binary to its sources, wherever a run was interrupted.
+    let binary_of = |hash: &str| folder.join(hash).join("meridian");
+    if !inputs.try_exists()? || !binary_of(&sources::hash(&inputs)?).try_exists()? {
+        let listed = release::build(true)?.with_extension("d");
+        let hash = sources::hash(&listed)?;
+        // Cargo has nothing to do, unless a source has changed during the build.
         let built = release::build(true)?;
-        fs::copy(built.with_extension("d"), &inputs)?;
-        fs::copy(&built, &binary)?;
-        let repeated = Suite::ALL.map(|suite| Step::FullTier(suite).name());
-        record.change_sources(sources::hash(&inputs)?, &repeated);
+        ensure!(sources::hash(&listed)? == hash, "the sources have changed during the build");
+        fs::create_dir_all(folder.join(&hash))?;
+        let unfinished = binary_of(&hash).with_extension("new");
+        fs::copy(built, &unfinished)?;
+        fs::rename(unfinished, binary_of(&hash))?;
+        fs::copy(listed, &inputs)?;
     }
+    let hash = sources::hash(&inputs)?;
+    let binary = binary_of(&hash);
+    record.change_sources(hash, &Suite::ALL.map(|suite| Step::FullTier(suite).name()));
     package::run(&PackageOptions::for_debian(&binary))?;
     record.add_build_time(began.elapsed());
     Ok(binary)

@@ -24,8 +24,8 @@ mod timed {
     /// How many times as long a command may take on a big collection that does not depend on the size, or only on its
     /// logarithm: caches are what it grows out of.
     const FACTOR_MAX: f64 = 16.0;
-    /// Runs of a case that seems too slow before it is: other work on the machine disturbs some.
-    const TRIES: usize = 4;
+    /// Each case is measured this often, whatever the results: other work on the machine disturbs some runs.
+    const SAMPLES: usize = 3;
 
     /// Nanoseconds on a processor, so that what else runs on the machine counts less.
     fn processor_ns() -> f64 {
@@ -103,7 +103,7 @@ mod timed {
             ("ZADD", |n| format!(" {n} member:{n}")),
         ] {
             let factor = || per_element(command, element, 30_000) / per_element(command, element, 1000);
-            let best = (0..TRIES).map(|_| factor()).fold(f64::INFINITY, f64::min);
+            let best = (0..SAMPLES).map(|_| factor()).fold(f64::INFINITY, f64::min);
             println!("{command}: {best:.1} times as long per element");
             assert!(best < FACTOR_MAX / 2.0, "{command}: {best:.1} times as long per element");
         }
@@ -120,14 +120,11 @@ mod timed {
                 Growth::Linear => FACTOR_MAX / 4.0 * (big / SMALL) as f64,
             };
             let mut best = (0.0, f64::INFINITY, f64::INFINITY);
-            for _ in 0..TRIES {
+            for _ in 0..SAMPLES {
                 let small = cost(case, SMALL);
                 let large = cost(case, big);
                 if large / small < best.2 {
                     best = (small, large, large / small);
-                }
-                if best.2 <= limit {
-                    break;
                 }
             }
             let (small, large, factor) = best;

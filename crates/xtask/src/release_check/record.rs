@@ -49,10 +49,6 @@ impl Record {
         fs::rename(new, path).with_context(|| path.display().to_string())
     }
 
-    pub(super) fn sources(&self) -> &str {
-        &self.sources
-    }
-
     pub(super) fn add_build_time(&mut self, time: Duration) {
         self.build_seconds += time.as_secs();
     }

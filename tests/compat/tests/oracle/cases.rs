@@ -48,6 +48,10 @@ fn redis_answers_every_case() {
     let info = String::from_utf8_lossy(&info);
     let version = info.lines().find_map(|line| line.strip_prefix("redis_version:")).map(version_of);
     let version = version.expect("a server tells its version");
+    if version > INSTALLED {
+        let reason = "the cases of Redis 7.0 are not compared with a later redis-server";
+        meridian_testkit::skip(reason).expect("the test may be skipped");
+    }
     let mut differences = Vec::new();
     let mut check = |spec: &CommandSpec, path: &Path, text: &str| {
         let needed = version_of(since(text).unwrap_or(spec.docs.since));
