@@ -137,7 +137,8 @@ impl Chain {
     ) -> Option<R> {
         let mut index = self.len;
         for node in self.nodes.iter().rev() {
-            let items: Vec<Item<'a>> = node.items.items().collect();
+            let mut items: Vec<Item<'a>> = Vec::with_capacity(node.count);
+            items.extend(node.items.items());
             for item in items.into_iter().rev() {
                 index -= 1;
                 if let Some(found) = find(index, item) {
@@ -219,6 +220,7 @@ impl Chain {
     pub(super) fn remove_all(&mut self, indexes: &[usize]) {
         let (Some(first), Some(last)) = (indexes.first(), indexes.last()) else { return };
         let (Some((from, inside)), Some((to, _))) = (self.locate(*first), self.locate(*last)) else { return };
+        let is_single = indexes.len() == 1;
         let mut indexes = indexes.iter().copied().peekable();
         let mut index = first - inside;
         // The nodes from `from` up to `kept` are done.
@@ -228,7 +230,12 @@ impl Chain {
             let behind = index + node.count;
             if indexes.peek().is_some_and(|next| *next < behind) {
                 let before = (node.count, node.items.bytes().len());
-                self.entry_bytes -= node.cut_if(|inside| indexes.next_if_eq(&(index + inside)).is_some());
+                // One element is cut without decoding the others.
+                self.entry_bytes -= if is_single {
+                    node.cut(inside, 1)
+                } else {
+                    node.cut_if(|inside| indexes.next_if_eq(&(index + inside)).is_some())
+                };
                 self.len -= before.0 - node.count;
                 self.packed_bytes -= before.1 - node.items.bytes().len();
             }
