@@ -194,6 +194,8 @@ fn work_for_this_machine(cluster: &Cluster, samplers: &[Application]) -> Result<
     }
     let key = "a".repeat(120_000);
     let pattern = format!("*{}b", &key[..key.len() / 2]);
+    let work = WORK_DEFAULT - 1;
+    cluster.client(0)?.call(&["CONFIG", "SET", "command-max-work", &work.to_string()])?;
     let mut slowest = Duration::ZERO;
     // A second sample of the same database would include its cooldown.
     for sampler in samplers {
@@ -202,11 +204,11 @@ fn work_for_this_machine(cluster: &Cluster, samplers: &[Application]) -> Result<
         let began = Instant::now();
         let refused = client.call(&["EVAL", "return redis.call('KEYS', ARGV[1])", "0", &pattern]);
         slowest = slowest.max(began.elapsed());
-        ensure!(format!("{refused:?}").contains(&format!("limit of {WORK_DEFAULT} ")), "{refused:?}");
+        ensure!(format!("{refused:?}").contains(&format!("limit of {work} ")), "{refused:?}");
         client.call(&["DEL", &key])?;
     }
     let share = BUDGET_TIME.div_duration_f64(slowest);
-    Ok(((WORK_DEFAULT as f64 * share) as u64).clamp(WORK_MIN, WORK_DEFAULT - 1))
+    Ok(((work as f64 * share) as u64).clamp(WORK_MIN, work))
 }
 
 mod timed {

@@ -45,7 +45,7 @@ impl Observations {
         self.0.insert(path.to_owned());
         match json {
             // They depend on the machine's speed.
-            _ if ["findings", "slow", "executions", "hot_keys"]
+            _ if ["findings", "slow", "executions", "hot_keys", "points[].commands"]
                 .iter()
                 .any(|name| path.ends_with(&format!(".{name}"))) => {}
             Json::Object(members) => {
@@ -135,7 +135,8 @@ impl Observations {
     }
 
     fn reports(&mut self, cluster: &Cluster, token: &str) -> Result<()> {
-        cluster.client(0)?.call(&["INCR", "key"])?;
+        // Rates cover only the last seconds, and a hit rate needs a read.
+        cluster.client(0)?.pipeline(&[vec!["INCR", "key"], vec!["GET", "key"]])?;
         let of_destination = DESTINATION_REPORTS.map(|name| format!("backup {name} DIR/vault"));
         for line in lines(REPORTS).chain(of_destination.iter().map(String::as_str)) {
             self.command(cluster, line, &format!("{line} --json"))?;

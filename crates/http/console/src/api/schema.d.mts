@@ -944,7 +944,7 @@ export interface components {
         Cluster: {
             /** @description The scheduled backups. */
             backups: components["schemas"]["BackupStatus"];
-            /** @description `None` if the meta group has a quorum but no leader yet, or a leader of an earlier version. */
+            /** @description `None` if the meta group has a quorum but no leader yet, or a new one. */
             blockers?: components["schemas"]["BlockerSummary"][] | null;
             /** @description The nodes on which the setting `drills` lets any caller inject faults. */
             breakable: number[];
