@@ -18,7 +18,7 @@ use meridian_testkit::{Client, Cluster, Setup, Value};
 
 use crate::{
     bench::http,
-    process::{output, root, target_directory},
+    process::{output, root, step, target_directory},
     test_build,
 };
 
@@ -74,18 +74,15 @@ pub(crate) fn run(options: &InstructionOptions) -> Result<()> {
     if let Some(binary) = &options.binary {
         return count(binary, &|_| true).map(drop);
     }
-    test_build::binary()?;
     if !options.write {
         return check_test_build(true);
     }
     let mut text = HEADER.to_owned();
-    count(&test_binary()?, &|_| true)?
-        .iter()
-        .try_for_each(|(name, count)| writeln!(text, "{name}: {count}"))?;
+    count(&build()?, &|_| true)?.iter().try_for_each(|(name, count)| writeln!(text, "{name}: {count}"))?;
     fs::write(root()?.join(RECORDED), text).context(RECORDED)
 }
 
-/// Checks the counts of the test build, which must exist.
+/// Checks the counts of the test build.
 ///
 /// Without `all_workloads`, it counts only [`STEADY_WORKLOAD`].
 ///
@@ -93,7 +90,7 @@ pub(crate) fn run(options: &InstructionOptions) -> Result<()> {
 /// As [`run`].
 pub(crate) fn check_test_build(all_workloads: bool) -> Result<()> {
     let recorded = parse(&fs::read_to_string(root()?.join(RECORDED)).context(RECORDED)?)?;
-    check(&count(&test_binary()?, &|name| all_workloads || name == STEADY_WORKLOAD)?, &recorded)
+    check(&count(&build()?, &|name| all_workloads || name == STEADY_WORKLOAD)?, &recorded)
         .with_context(|| format!("compared with {RECORDED}"))
 }
 
@@ -104,6 +101,12 @@ pub(crate) fn check_test_build(all_workloads: bool) -> Result<()> {
 pub(crate) fn check_against(binary: &Path, previous: &Path) -> Result<()> {
     check(&count(binary, &|_| true)?, &count(previous, &|_| true)?)
         .context("compared with the previous release")
+}
+
+/// Incremental compilation inlines less, which adds several percent to the counts.
+fn build() -> Result<PathBuf> {
+    step("build of the binary", test_build::binary_command()?.env("CARGO_INCREMENTAL", "0"))?;
+    test_binary()
 }
 
 fn test_binary() -> Result<PathBuf> {

@@ -28,8 +28,16 @@ pub(crate) fn cargo(args: &[&str]) -> Result<Command> {
 /// # Errors
 /// If it does not build.
 pub(crate) fn binary() -> Result<()> {
+    step("build of the binary", &mut binary_command()?)
+}
+
+/// The command of [`binary`].
+///
+/// # Errors
+/// If there is no workspace.
+pub(crate) fn binary_command() -> Result<Command> {
     let args = ["build", "--locked", "--profile", "test", "--package", "meridian", "--bin", "meridian"];
-    step("build of the binary", cargo(&args)?.args(["--package", FEATURES_PACKAGE]))
+    cargo(&[&args[..], &["--package", FEATURES_PACKAGE]].concat())
 }
 
 /// Builds all targets of all packages.
