@@ -85,9 +85,14 @@ async fn growth(
     }
     let before = measure(observer).await;
     client.send(call).await;
-    // An unknown command has a reply in every mode.
-    client.send(b"THE-END\r\n").await;
-    while client.reply().await.is_some_and(|reply| !reply.starts_with(b"-ERR unknown command 'THE-END'")) {}
+    // An unknown command has a reply in every mode. A connection may yield between its reply and the release of the request,
+    // so only the second reply shows that the call is over.
+    for _ in 0..2 {
+        client.send(b"THE-END\r\n").await;
+        while client.reply().await.is_some_and(|reply| !reply.starts_with(b"-ERR unknown command 'THE-END'"))
+        {
+        }
+    }
     client.shrink();
     let after = measure(observer).await;
     (after.0 - before.0, after.1 - before.1)
