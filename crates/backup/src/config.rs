@@ -15,8 +15,7 @@ use crate::{BackupError, BackupStore};
 /// The only setting of a database other than `default`. Its `maxmemory` and its policy follow from its limits.
 pub(crate) const OWN_SETTING: &str = "notify-keyspace-events";
 
-/// The settings for a manifest. `None`, after a warning, if no shard answers: the keys
-/// are worth a backup without them.
+/// The settings for a manifest. `None`, after a warning, if no shard answers: the keys are worth a backup without them.
 pub(crate) async fn for_backup(
     store: &BackupStore,
     router: &Router,

@@ -223,7 +223,7 @@ fn a_move_to_a_lost_shard_has_ended_when_the_recovery_returns() {
     });
 }
 
-/// What `meridian status` prints, by the binary with which the cluster has begun.
+/// The output of `meridian status`, from the binary that started the cluster.
 fn status_by_the_release(cluster: &Cluster, node: usize) -> Result<String> {
     let output = cluster.command(&["status", "--address", &cluster.nodes()[node].listen().to_string()])?;
     Ok(String::from_utf8([output.stdout, output.stderr].concat())?)

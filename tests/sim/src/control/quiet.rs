@@ -35,7 +35,7 @@ const QUIET_TIME: Duration = Duration::from_secs(10);
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const ELECTION: &str = "no leader heard";
 
-/// What all nodes have logged.
+/// The log lines of all nodes.
 static LOG: Mutex<String> = Mutex::new(String::new());
 
 struct LogWriter;
