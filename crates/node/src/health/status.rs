@@ -63,7 +63,7 @@ fn expiring_certificates(process: &NodeProcess) -> Vec<ExpiringCertificate> {
     expiring.map(to_wire).collect()
 }
 
-/// The message of a map, with or without its databases.
+/// The message of a map, without its databases.
 pub(crate) fn map_message(map: &ClusterMap) -> meta::ClusterMap {
     (&map.without_databases()).into()
 }
