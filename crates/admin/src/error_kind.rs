@@ -1,14 +1,14 @@
 //! The kind of a failed gRPC call. Nodes send it as metadata.
 //!
-//! This is the only module that reads the text of a status: older nodes send no kind, and tonic describes a failed
-//! connection in words only.
+//! This is the only module that reads the text of a status: a call that is refused before its handler has no kind, and
+//! tonic describes a failed connection in words only.
 
 use std::error::Error as _;
 
 use meridian_rt::net::tls::NO_TLS;
 use tonic::{Code, ConnectError, Status, metadata::MetadataValue};
 
-/// The metadata key. Older nodes ignore it, and keep it when they forward a status.
+/// The metadata key.
 const KIND_HEADER: &str = "meridian-error-kind";
 
 /// Why a gRPC call failed, and whether it may have taken effect.
@@ -57,7 +57,7 @@ impl ErrorKind {
         }
     }
 
-    /// Adds this kind to a status. Its code and text stay, because older clients read those.
+    /// Adds this kind to a status. Its code and text stay.
     pub fn attach(self, mut status: Status) -> Status {
         status.metadata_mut().insert(KIND_HEADER, MetadataValue::from_static(self.wire_name()));
         status
@@ -75,23 +75,17 @@ impl ErrorKind {
         !matches!(self, ErrorKind::WrongCluster | ErrorKind::NotApplied | ErrorKind::Unknown)
     }
 
-    /// Infers the kind for a node that sent none. The texts are those of released versions, so they must not follow
-    /// later changes of the messages.
+    /// Infers the kind of a status that has none. The previous release sends the same texts.
     fn infer(status: &Status) -> ErrorKind {
-        const NO_LEADER: [&str; 3] = [
-            "this node does not lead the meta group",
-            "the meta group has no leader now",
-            "this process belongs to no cluster yet",
-        ];
         let text = status.message();
         match status.code() {
             Code::FailedPrecondition if text.contains("belongs to the cluster") => ErrorKind::WrongCluster,
-            Code::FailedPrecondition if text.starts_with("there is no database \"") => ErrorKind::NotFound,
-            Code::FailedPrecondition if text.starts_with("there is a database \"") => ErrorKind::Exists,
             Code::FailedPrecondition | Code::InvalidArgument => ErrorKind::Invalid,
             Code::Unauthenticated if text.contains("revoked") => ErrorKind::Revoked,
             Code::Unauthenticated => ErrorKind::Denied,
-            Code::Unavailable if NO_LEADER.contains(&text) || never_connected(status) => {
+            Code::Unavailable
+                if text == "this process belongs to no cluster yet" || never_connected(status) =>
+            {
                 ErrorKind::NotApplied
             }
             _ => ErrorKind::Unknown,
@@ -159,15 +153,13 @@ mod tests {
     }
 
     #[test]
-    fn the_texts_of_older_nodes_are_understood() {
+    fn a_status_without_a_kind_is_judged_by_its_code_and_text() {
         let refused = Status::failed_precondition;
         for (status, kind) in [
-            (refused("there is no database \"a\""), ErrorKind::NotFound),
-            (refused("there is a database \"a\" already"), ErrorKind::Exists),
             (refused("there is no node in the region \"sin\", only in fra"), ErrorKind::Invalid),
             (refused("this process belongs to the cluster 7"), ErrorKind::WrongCluster),
             (Status::unauthenticated("the certificate is revoked"), ErrorKind::Revoked),
-            (Status::unavailable("the meta group has no leader now"), ErrorKind::NotApplied),
+            (Status::unavailable("this process belongs to no cluster yet"), ErrorKind::NotApplied),
             (Status::unavailable("tcp connect error"), ErrorKind::NotApplied),
             (Status::unavailable("the outcome of the command is unknown"), ErrorKind::Unknown),
             (Status::unknown("transport error"), ErrorKind::Unknown),

@@ -379,18 +379,14 @@ impl Replica for Shard {
     }
 
     fn enqueue(&self, batch: Batch) -> Result<(), BatchOutcome> {
-        if !meridian_engine::entry::check_commands(&batch.commands, batch.count) {
+        if batch.commands.len() > PART_BYTES
+            || !meridian_engine::entry::check_commands(&batch.commands, batch.count)
+        {
             return Err(BatchOutcome::Malformed);
         }
         let leader = self.leadership.borrow().leader;
         if leader != Some(self.node) {
             return Err(BatchOutcome::NotLeader(leader));
-        }
-        if batch.commands.len() > PART_BYTES {
-            // Only older proxies, which do not know the limit, send this. `DiskFull` is the only outcome known to them
-            // that stops their retries.
-            tracing::warn!(bytes = batch.commands.len(), "refused a batch too large for a log entry");
-            return Err(BatchOutcome::DiskFull);
         }
         let first = wire::commands(&batch.commands).next();
         match first {

@@ -373,7 +373,7 @@ impl Link {
     }
 
     /// A log index that covers every reply this process has received from the shard; 0 if the leaders have reported
-    /// none, as older versions do not.
+    /// none.
     pub fn index(&self) -> u64 {
         let mut state = self.state.lock();
         state.note_index();

@@ -113,7 +113,7 @@ pub enum BatchOutcome {
     Busy,
     /// Not executed: the disk of the leader is full.
     DiskFull,
-    /// Not executed: the bytes are not valid commands, or a batch of reads contains other commands.
+    /// Not executed: the bytes are not valid commands or exceed a log entry, or a batch of reads contains other commands.
     Malformed,
     /// The shard no longer knows the blocked command, and has not served it.
     WaiterUnknown,

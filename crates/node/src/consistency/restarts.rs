@@ -2,7 +2,7 @@
 //!
 //! A restart rebuilds a replica from its disk, and a new leader answers clients from data that it has never served.
 //! The rolling hash covers no values, so only a full check finds a wrong one. A restart shows as a new generation of
-//! the node in the cluster map, which older versions announce too.
+//! the node in the cluster map.
 
 use std::collections::{BTreeMap, BTreeSet};
 

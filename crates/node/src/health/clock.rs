@@ -21,11 +21,8 @@ const CLUSTER_TIME_TIMEOUT: Duration = Duration::from_secs(3);
 /// A wall clock counts as skewed above the first offset, and as correct again at or below the second.
 const SKEW_ALERT_MS: u64 = 1000;
 const SKEW_CLEARED_MS: u64 = 500;
-/// One part in this many of the elapsed time is both the assumed drift of a received time, and the rate at which the
-/// time is slewed towards the wall clock when the cluster sends none.
-const SLEW_RATE_DIVISOR: u64 = 100;
-/// Caps the elapsed time that counts for one slew step, for example after a pause.
-const SLEW_WINDOW_MAX_US: u64 = 10_000_000;
+/// The assumed drift of a received time: one part in this many of the time since.
+const DRIFT_DIVISOR: u64 = 100;
 
 /// This node's estimate of the cluster time, kept as an offset from the monotonic clock. Times are in microseconds.
 #[derive(Debug)]
@@ -41,10 +38,8 @@ pub struct NodeClock {
 #[derive(Clone, Copy, Debug)]
 enum TimeSource {
     Nobody,
-    /// This node's own wall clock. `drawn` is the monotonic time of the last slew towards it.
-    Own {
-        drawn: u64,
-    },
+    /// This node's own wall clock.
+    Own,
     /// The cluster. `error` is the error bound of the sample taken at the monotonic time `at`.
     Cluster {
         error: u64,
@@ -78,7 +73,7 @@ impl NodeClock {
     /// Sets the initial time, in microseconds since 1970. It holds until the cluster time is received.
     pub fn begin(&self, time_us: u64) {
         let now = clock::steady_micros();
-        self.set(&mut self.source.lock(), ahead(time_us, now), TimeSource::Own { drawn: now });
+        self.set(&mut self.source.lock(), ahead(time_us, now), TimeSource::Own);
     }
 
     /// The cluster time minus the monotonic clock, if known.
@@ -101,7 +96,7 @@ impl NodeClock {
         if matches!(*source, TimeSource::Nobody) {
             tracing::warn!("the cluster time is unavailable: using this node's wall clock");
             let (now, wall) = clock::both_micros();
-            self.set(&mut source, ahead(wall, now), TimeSource::Own { drawn: now });
+            self.set(&mut source, ahead(wall, now), TimeSource::Own);
         }
     }
 
@@ -132,13 +127,8 @@ impl NodeClock {
     }
 
     /// Applies the meta leader's response to a heartbeat that was sent at the monotonic time `sent`.
-    pub(crate) fn take(&self, sent: u64, answer: Option<&ClusterTime>) {
+    pub(crate) fn take(&self, sent: u64, answer: &ClusterTime) {
         let (now, wall) = clock::both_micros();
-        let Some(answer) = answer else {
-            // The leader runs an older version that does not send the time.
-            self.draw_to_own(now, wall);
-            return;
-        };
         self.adopt(answer, sent, now, wall);
         self.stand(answer);
     }
@@ -164,7 +154,7 @@ impl NodeClock {
         let mut source = self.source.lock();
         let next = match (*source, self.ahead()) {
             (TimeSource::Cluster { error: last, at }, Some(known)) => {
-                if error > last + now.saturating_sub(at) / SLEW_RATE_DIVISOR {
+                if error > last + now.saturating_sub(at) / DRIFT_DIVISOR {
                     return;
                 }
                 known.clamp(least, most)
@@ -174,19 +164,6 @@ impl NodeClock {
             _ => Some(ahead(wall, now)).filter(|own| (least..=most).contains(own)).unwrap_or(middle),
         };
         self.set(&mut source, next, TimeSource::Cluster { error, at: now });
-    }
-
-    fn draw_to_own(&self, now: u64, wall: u64) {
-        let own = ahead(wall, now);
-        let mut source = self.source.lock();
-        let drawn = match *source {
-            TimeSource::Nobody => now,
-            TimeSource::Own { drawn: at } | TimeSource::Cluster { at, .. } => at,
-        };
-        let step = (now.saturating_sub(drawn).min(SLEW_WINDOW_MAX_US) / SLEW_RATE_DIVISOR).cast_signed();
-        let next = self.ahead().map_or(own, |known| known + own.saturating_sub(known).clamp(-step, step));
-        self.set(&mut source, next, TimeSource::Own { drawn: now });
-        self.standing.send_if_modified(|standing| std::mem::take(standing) != ClockStanding::default());
     }
 
     fn set(&self, source: &mut TimeSource, ahead: i64, next: TimeSource) {
@@ -258,14 +235,11 @@ mod tests {
     }
 
     #[test]
-    fn without_cluster_time_the_clock_advances_and_slews_to_the_wall_clock() {
+    fn a_time_from_the_own_wall_clock_is_not_passed_on() {
         let clock = NodeClock::default();
-        clock.draw_to_own(1_000_000, HOUR);
-        assert_eq!(clock.ahead(), Some(HOUR.cast_signed() - 1_000_000));
-        assert_eq!(clock.to_wire(), None, "nobody else is to go by this clock");
-        // The wall clock is set back by almost an hour.
-        clock.draw_to_own(2_000_000, 5_000_000);
-        assert_eq!(clock.ahead(), Some(HOUR.cast_signed() - 1_010_000));
+        clock.begin(HOUR);
+        assert!(clock.ahead().is_some());
+        assert_eq!(clock.to_wire(), None);
     }
 
     #[test]

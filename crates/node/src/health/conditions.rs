@@ -126,8 +126,7 @@ impl ConditionTracker {
         NodeConditions { silent: numbers(&silent), disk_full: numbers(&reports.disk_full) }
     }
 
-    /// Adopts the conditions reported by the meta leader. A leader of an older version reports none, so no node counts
-    /// as silent.
+    /// Adopts the conditions reported by the meta leader.
     pub(crate) fn take(&self, reported: Option<NodeConditions>, map: &ClusterMap, now: Instant) {
         let NodeConditions { silent, disk_full } = reported.unwrap_or_default();
         let nodes = |numbers: Vec<u64>| numbers.into_iter().map(NodeId).collect();

@@ -126,7 +126,7 @@ impl HeartbeatSender {
                 Ok(answer) if answer.accepted => {
                     self.note_traffic(bytes + answer.encoded_len());
                     self.reported.lock().syncs = syncs;
-                    self.clock().take(sent, answer.time.as_ref());
+                    self.clock().take(sent, &answer.time.unwrap_or_default());
                     self.local_replicas.current_map.note_current(Epoch(answer.epoch));
                     self.accepted_by.send_replace(Some(node));
                     self.note_unreachable(answer.unreachable);

@@ -80,7 +80,7 @@ pub(crate) struct ProcessName {
 }
 
 impl ProcessName {
-    /// The name under which the process receives requests to all processes. Older versions register no such name.
+    /// The name under which the process receives requests to all processes.
     pub(super) fn encode(self) -> Bytes {
         let node = self.node.map(|node| node.0.to_string()).unwrap_or_default();
         Bytes::from(format!("process:{}:{node}", self.first_id))

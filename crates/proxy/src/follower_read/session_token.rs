@@ -199,7 +199,7 @@ impl SessionPositions {
     /// command was sent, but not a token that it has followed since.
     pub(crate) fn advance_to_leader(&mut self, shard: ShardId, index: u64, when_sent: FollowedTokens) {
         if index == 0 {
-            // The leader runs an older version that does not report its index.
+            // Without an index, only the leader is known to have the reply's state.
             self.has_more = true;
         } else if self.has_more && when_sent == self.followed && self.of(shard).is_none() {
             self.known.insert(0, (shard, index));

@@ -1,25 +1,20 @@
 //! Formats the warnings of `meridian status` about expiring certificates.
 
 use meridian_admin::status::CertificateExpiry;
-use meridian_rt::net::tls::WARNING_DAYS;
 
-/// Returns the expiry warning to append to a node's state, if one is due. Nodes of older versions report only
-/// `own_days`, the days until their `node_cert` expires.
-pub(super) fn warning(expiring: &[CertificateExpiry], own_days: Option<i64>) -> Option<String> {
-    let days = expiring.first().map(|first| first.days).or(own_days.filter(|days| *days < WARNING_DAYS))?;
+/// Returns the expiry warning to append to a node's state, if one is due.
+pub(super) fn warning(expiring: &[CertificateExpiry]) -> Option<String> {
+    let (CertificateExpiry { role, file, subject, days }, others) = expiring.split_first()?;
     let when = match days {
         ..0 => "expired".to_owned(),
         0 => "expires today".to_owned(),
         _ => format!("expires in {days}d"),
     };
-    let which = expiring.first().map(|CertificateExpiry { role, file, subject, .. }| {
-        let name = if file.is_empty() { format!("{role} {subject}") } else { file.clone() };
-        match expiring.len() - 1 {
-            0 => format!(" ({name})"),
-            more => format!(" ({name} and {more} more)"),
-        }
-    });
-    Some(format!(", certificate {when}{}", which.unwrap_or_default()))
+    let name = if file.is_empty() { format!("{role} {subject}") } else { file.clone() };
+    Some(match others.len() {
+        0 => format!(", certificate {when} ({name})"),
+        more => format!(", certificate {when} ({name} and {more} more)"),
+    })
 }
 
 #[cfg(test)]
@@ -28,12 +23,18 @@ mod tests {
 
     #[test]
     fn a_certificate_is_shown_with_its_days() {
+        let client = |days| CertificateExpiry {
+            role: "client".into(),
+            file: String::new(),
+            subject: "app".into(),
+            days,
+        };
+        assert_eq!(warning(&[]), None);
+        assert_eq!(warning(&[client(-1)]).unwrap(), ", certificate expired (client app)");
+        assert_eq!(warning(&[client(0)]).unwrap(), ", certificate expires today (client app)");
         assert_eq!(
-            [-1, 0, 13, 14].map(|days| warning(&[], Some(days)).unwrap_or_default()),
-            [", certificate expired", ", certificate expires today", ", certificate expires in 13d", ""]
+            warning(&[client(2), client(13)]).unwrap(),
+            ", certificate expires in 2d (client app and 1 more)"
         );
-        let client =
-            CertificateExpiry { role: "client".into(), file: String::new(), subject: "app".into(), days: 2 };
-        assert_eq!(warning(&[client], Some(300)).unwrap(), ", certificate expires in 2d (client app)");
     }
 }

@@ -186,7 +186,7 @@ fn node(node: &NodeSummary) -> [String; 9] {
         _ => "no answer".to_owned(),
     };
     let clock = node.clock_offset_ms.filter(|offset| offset.unsigned_abs() > CLOCK_OFF_MS).map(clock);
-    let certificate = certificates::warning(&node.expiring_certificates, node.certificate_days);
+    let certificate = certificates::warning(&node.expiring_certificates);
     [
         node.id.to_string(),
         node.region.clone(),
