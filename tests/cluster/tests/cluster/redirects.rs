@@ -231,7 +231,7 @@ fn redirects_do_not_loop_while_leaders_and_slots_move() {
 fn a_replica_answers_after_readonly() {
     Setup::new(3).cluster_clients().run(|cluster| {
         let mut clients = clients(cluster)?;
-        let leader = cluster.busiest()?;
+        let leader = cluster.leaders()?[1];
         let address = cluster.nodes()[leader].cluster_listen();
         clients[leader].call(&["SET", "key", "1"])?;
         let replica = &mut clients[(leader + 1) % 3];
@@ -273,7 +273,7 @@ fn a_listener_names_those_of_its_own_name() {
             cluster.wait_ready()?;
         }
         clients(cluster)?;
-        let leader = cluster.busiest()?;
+        let leader = cluster.leaders()?[1];
         let asked = (leader + 1) % 3;
         let mut client = Client::connect(outside(cluster, asked), WITHIN)?;
         let moved = format!("MOVED 12539 node-{leader}.example:7000");
@@ -389,7 +389,7 @@ fn snapshots_and_slot_statistics_of_all_masters_have_each_key_once(cluster: &mut
 fn a_master_that_stops_ends_its_shard_subscriptions_and_redirects_before_it_closes() {
     Setup::new(3).cluster_clients().run(|cluster| {
         let mut clients = clients(cluster)?;
-        let leader = cluster.busiest()?;
+        let leader = cluster.leaders()?[1];
         let mut client = clients.remove(leader);
         client.call(&["SSUBSCRIBE", "news"])?;
         thread::scope(|scope| {
@@ -409,7 +409,7 @@ fn a_master_that_stops_notifies_subscribed_clients_and_forwards_their_commands()
         ["CLIENT", "MAINT_NOTIFICATIONS", "ON", "moving-endpoint-type", "external-ip"];
     Setup::new(3).cluster_clients().run(|cluster| {
         let mut clients = clients(cluster)?;
-        let leader = cluster.busiest()?;
+        let leader = cluster.leaders()?[1];
         let mut client = clients.remove(leader);
         let mut ordinary = cluster.client(leader)?;
         ordinary.call(&["HELLO", "3"])?;
