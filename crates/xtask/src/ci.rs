@@ -69,7 +69,7 @@ impl Suite {
         };
         match self {
             Suite::Static => static_checks(is_full),
-            Suite::Tests => rust_tests(is_full, binary),
+            Suite::Tests => rust_tests(is_full, binary, &[]),
             Suite::Helm => script("Helm chart", "scripts/helm-test"),
             Suite::Docker => script("Docker files", "scripts/lab-test"),
             Suite::Instructions => {
@@ -107,8 +107,12 @@ fn static_checks(is_full: bool) -> Result<()> {
     Ok(())
 }
 
-fn rust_tests(is_full: bool, binary: Option<&Path>) -> Result<()> {
-    let mut tests = runner::command(&[])?;
+/// Runs the tests of a tier, or those of them that the test runner's `filters` select.
+///
+/// # Errors
+/// If something does not build or a test fails.
+pub(crate) fn rust_tests(is_full: bool, binary: Option<&Path>, filters: &[String]) -> Result<()> {
+    let mut tests = runner::command(filters)?;
     tests.envs(binary.map(|binary| ("MERIDIAN_BIN", binary)));
     // Tests of clusters spend much of their time waiting for timeouts.
     if env::var_os(THREADS_VARIABLE).is_none() {

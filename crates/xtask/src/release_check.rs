@@ -4,6 +4,7 @@
 
 mod record;
 mod sources;
+mod tests_step;
 
 use std::{
     fs,
@@ -71,6 +72,7 @@ impl Step {
     /// Runs it with the package's `binary`. `seed` advances past the seeds that have passed.
     fn run(self, binary: &Path, seed: &mut u32) -> Result<()> {
         match self {
+            Step::FullTier(Suite::Tests) => tests_step::run(binary),
             Step::FullTier(suite) => suite.run(true, Some(binary)),
             Step::Previous => instructions::check_against(binary, previous_release()?.binary()),
             Step::Simulation => in_batches(SIMULATION_TIME, seed, |seeds| {

@@ -28,6 +28,7 @@ struct StepResult {
     has_passed: bool,
     /// The hash of the sources with which it ran.
     sources: String,
+    /// Of all its runs with these sources.
     seconds: u64,
     /// The first seed that has not passed.
     seed: u32,
@@ -76,8 +77,9 @@ impl Record {
         let began = Instant::now();
         let outcome = work(&mut seed);
         let sources = self.sources.clone();
-        let result =
-            StepResult { has_passed: outcome.is_ok(), sources, seconds: began.elapsed().as_secs(), seed };
+        let earlier = self.steps.get(name).filter(|step| step.sources == sources);
+        let seconds = earlier.map_or(0, |step| step.seconds) + began.elapsed().as_secs();
+        let result = StepResult { has_passed: outcome.is_ok(), sources, seconds, seed };
         self.steps.insert(name.to_owned(), result);
         outcome.with_context(|| format!("the step {name}"))
     }
