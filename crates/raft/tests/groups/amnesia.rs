@@ -14,11 +14,21 @@ use crate::{
 /// How long voters wait for a silent one that could complete a quorum without amnesia.
 const CLEAN_QUORUM_TIMEOUT: Duration = Duration::from_secs(9);
 
+async fn until_all_have_acknowledged(cluster: &Cluster, leader: u64) {
+    let group = cluster.group(leader, 1);
+    let has_all = |node: u64| {
+        node == leader || group.status().matched.get(&NodeId(node)) == Some(&group.status().last_index)
+    };
+    until("all acknowledgements", || (1..=3).all(has_all).then_some(())).await;
+}
+
 /// Three voters that have acknowledged a volatile entry. Their logs have two writes of the key 1. The leader comes first.
 async fn with_a_volatile_entry() -> (Cluster, [u64; 3]) {
     let cluster = Cluster::of_three([1]).await;
     (1..=3).for_each(|node| cluster.group(node, 1).allow_volatile(true));
     let leader = cluster.leader(1).await;
+    // A follower that gets the volatile entry together with earlier ones syncs them all.
+    until_all_have_acknowledged(&cluster, leader).await;
     let (sender, receiver) = oneshot::channel();
     let done = Box::new(move |outcome| drop(sender.send(outcome)));
     cluster.group(leader, 1).propose_with(Durability::Memory, entry(1, b"volatile"), done);
@@ -26,18 +36,17 @@ async fn with_a_volatile_entry() -> (Cluster, [u64; 3]) {
     cluster.converged(1, 1).await;
     // A follower has synced all entries before it acknowledges this one.
     cluster.write(1, entry(1, b"synced")).await;
-    let group = cluster.group(leader, 1);
-    let has_all = |node: u64| {
-        node == leader || group.status().matched.get(&NodeId(node)) == Some(&group.status().last_index)
-    };
-    until("all acknowledgements", || (1..=3).all(has_all).then_some(())).await;
+    until_all_have_acknowledged(&cluster, leader).await;
     (cluster, [leader, leader % 3 + 1, (leader + 1) % 3 + 1])
 }
 
 /// Restarts a crashed voter, and returns the time until its group has a leader.
 async fn election_with(cluster: &mut Cluster, crashed: u64) -> Duration {
+    // A leader would end the amnesia.
+    cluster.isolate(crashed);
     cluster.start(crashed).await;
     assert!(cluster.group(crashed, 1).has_amnesia());
+    cluster.heal();
     let begun = Instant::now();
     cluster.leader(1).await;
     begun.elapsed()
