@@ -160,6 +160,10 @@ fn the_same_entries_make_the_same_bytes() {
         run(seed, &mut digests, &mut coverage);
     }
     exchange(&digests);
+    // A few other seeds may miss something by chance.
+    if meridian_testkit::seeds().is_some() {
+        return;
+    }
     assert!(coverage.happened.values().all(|count| *count > 0), "{:?}", coverage.happened);
     let table =
         || EngineCommand::ALL.iter().map(|command| command.spec().name).filter(|name| !is_excused(name));
