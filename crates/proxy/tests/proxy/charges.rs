@@ -79,6 +79,8 @@ async fn growth(
     // The end of the last connection must not fall between the two readings of a measurement.
     until("one client", async || observer.text("INFO clients").await.contains("\nconnected_clients:1\r"))
         .await;
+    // Nor must the eviction of an earlier client's long name from the slow log, which the entry of INFO itself may cause.
+    assert_eq!(observer.text("SLOWLOG RESET").await, "OK");
     let mut client = running.connect().await;
     for line in setup {
         assert!(!client.call(line).await.unwrap().starts_with(b"-"), "{line}");

@@ -116,6 +116,10 @@ impl Server {
         };
         let replies = call_all(&mut self.client, &keys.iter().flat_map(reads).collect::<Vec<_>>());
         for ((number, key), replies) in keys.into_iter().zip(replies.chunks(3)) {
+            // The key has expired since it was listed.
+            if replies[2] == Value::Integer(-2) {
+                continue;
+            }
             let [_, Value::Bulk(payload), Value::Integer(at_ms)] = replies else { panic!("{replies:?}") };
             let expires_at = u64::try_from(*at_ms).ok();
             items.extend([
