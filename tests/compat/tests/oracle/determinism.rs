@@ -160,8 +160,8 @@ fn the_same_entries_make_the_same_bytes() {
         run(seed, &mut digests, &mut coverage);
     }
     exchange(&digests);
-    // A few other seeds may miss something by chance.
-    if meridian_testkit::seeds().is_some() {
+    // Fewer seeds may miss something by chance.
+    if meridian_testkit::seeds().is_some_and(|seeds| seeds.end - seeds.start < SEEDS) {
         return;
     }
     assert!(coverage.happened.values().all(|count| *count > 0), "{:?}", coverage.happened);
