@@ -12,7 +12,9 @@ use meridian_proto::{
     convert::{bytes_of_u128, runs_of},
 };
 use meridian_rt::{Backoff, Retry};
-use meridian_topology::{ClusterMap, Database, DatabaseChange, DatabaseId, DatabaseMode, Fence, ShardId};
+use meridian_topology::{
+    ClusterMap, Database, DatabaseChange, DatabaseId, DatabaseMode, Fence, RestoreMark, ShardId,
+};
 use tonic::Status;
 
 use crate::{
@@ -49,23 +51,20 @@ impl ClusterClient {
         self.set_mode(name, DatabaseMode::Loading).await
     }
 
-    /// Sets a database's mode to `loading` in the cluster map, without waiting for its shards, which may be lost.
+    /// Sets a database's mode and its mark in the cluster map, without waiting for its shards, which may be lost.
     ///
     /// # Errors
     /// [`AdminError::Conflict`] if its fencing token is no longer `seen`; otherwise as [`ClusterClient::close_database`].
     #[meridian_rt::boxed]
-    pub async fn close_in_map(&self, database: DatabaseId, seen: u64) -> Result<Fence, AdminError> {
-        self.set_in_map(database, seen, DatabaseMode::Loading).await
-    }
-
-    async fn set_in_map(
+    pub async fn set_in_map(
         &self,
         database: DatabaseId,
         seen: u64,
         mode: DatabaseMode,
+        restore: Option<RestoreMark>,
     ) -> Result<Fence, AdminError> {
         let fence = Fence::new(mode, self.next_token(seen).await?);
-        self.change_database(DatabaseChange::SetFence { database, seen, fence }).await.map(|_| fence)
+        self.change_database(DatabaseChange::SetFence { database, seen, fence, restore }).await.map(|_| fence)
     }
 
     /// Opens a database after its restore, and returns once all of its shards serve clients.
@@ -74,8 +73,12 @@ impl ClusterClient {
     /// A refusal if the token is no longer valid, because the database was closed again or opened. After
     /// [`AdminError::Unknown`], the database may be open, or open later.
     #[meridian_rt::boxed]
-    pub async fn open_database(&self, closed: &ClosedDatabase) -> Result<(), AdminError> {
-        match self.replace_fence(closed, DatabaseMode::Open).await {
+    pub async fn open_database(
+        &self,
+        closed: &ClosedDatabase,
+        restore: Option<RestoreMark>,
+    ) -> Result<(), AdminError> {
+        match self.replace_fence(closed, DatabaseMode::Open, restore).await {
             Err(AdminError::Conflict) => Err(superseded(&closed.name)),
             opened => opened.map(drop),
         }
@@ -107,7 +110,7 @@ impl ClusterClient {
             let listed = self.database(name).await?;
             let seen =
                 ClosedDatabase { name: name.to_owned(), id: listed.id, token: listed.database.fence.token };
-            match self.replace_fence(&seen, mode).await {
+            match self.replace_fence(&seen, mode, None).await {
                 Err(AdminError::Conflict) => {}
                 replaced => return replaced.map(|token| ClosedDatabase { token, ..seen }),
             }
@@ -117,8 +120,13 @@ impl ClusterClient {
 
     /// Replaces the fence that has the token of `seen`, waits until the shards enforce the new one, and returns its
     /// token.
-    async fn replace_fence(&self, seen: &ClosedDatabase, mode: DatabaseMode) -> Result<u64, AdminError> {
-        let fence = self.set_in_map(seen.id, seen.token, mode).await?;
+    async fn replace_fence(
+        &self,
+        seen: &ClosedDatabase,
+        mode: DatabaseMode,
+        restore: Option<RestoreMark>,
+    ) -> Result<u64, AdminError> {
+        let fence = self.set_in_map(seen.id, seen.token, mode, restore).await?;
         self.await_fence(&seen.name, seen.id, fence).await.map(|()| fence.token)
     }
 

@@ -29,6 +29,8 @@ pub struct SchedulePlan {
     /// The objectives that it cannot meet.
     pub warnings: Vec<String>,
     encrypts: bool,
+    /// It may write plain text beside encrypted backups: by an option, or because the schedule does so already.
+    allows_plain: bool,
 }
 
 impl ClusterClient {
@@ -45,13 +47,14 @@ impl ClusterClient {
         map.format.require(Feature::DestinationMarkers)?;
         let before = map.backups.schedule.as_ref();
         let (schedule, encrypts) = change.applied_to(before)?;
+        let same_place = before.filter(|before| before.destination == schedule.destination);
         let mut plan = SchedulePlan {
+            allows_plain: change.encrypt == Some(false) || same_place.is_some(),
             losses: losses(before, &schedule, encrypts),
             warnings: Vec::from_iter(missed_objectives(map, &schedule)),
             schedule,
             encrypts,
         };
-        let same_place = before.filter(|before| before.destination == plan.schedule.destination);
         let Some(marker) = same_place.and_then(|before| before.marker) else { return Ok(plan) };
         let mut probe = Probe::new(&self.pool, map, &plan);
         probe.request.marker = marker;
@@ -78,7 +81,7 @@ impl ClusterClient {
     /// Has all nodes write, read and delete at the destination, and fills in the plan's key and marker. Returns their number.
     ///
     /// # Errors
-    /// If a node cannot use the destination, or the nodes have different keys.
+    /// If a node cannot use the destination, the nodes have different keys, or plain text would follow encrypted backups unasked.
     #[meridian_rt::boxed]
     pub async fn probe_schedule(
         &self,
@@ -86,7 +89,14 @@ impl ClusterClient {
         plan: &mut SchedulePlan,
     ) -> Result<usize, AdminError> {
         let mut probe = Probe::new(&self.pool, map, plan);
-        plan.schedule.key = probe.check_access().await?;
+        let (key, has_data_keys) = probe.check_access().await?;
+        if has_data_keys && !plan.encrypts && !plan.allows_plain {
+            let destination = &plan.schedule.destination;
+            return Err(AdminError::Invalid(format!(
+                "{destination} has encrypted backups: add --encrypt, or --no-encrypt"
+            )));
+        }
+        plan.schedule.key = key;
         if plan.schedule.marker.is_none() {
             probe.request.marker = *plan.schedule.marker.insert(random::next_u64());
             probe.on_all(ProbeStep::WriteMarker).await?;
@@ -158,8 +168,9 @@ impl<'p> Probe<'p> {
         })
     }
 
-    /// Has all nodes write, read and delete. Returns the id of their backup key, if the request asks for it.
-    async fn check_access(&self) -> Result<Option<String>, AdminError> {
+    /// Has all nodes write, read and delete. Returns the id of their backup key, if the request asks for it, and whether
+    /// the destination has data keys.
+    async fn check_access(&self) -> Result<(Option<String>, bool), AdminError> {
         let checked = async {
             self.on_all(ProbeStep::Write).await?;
             self.on_all(ProbeStep::Read).await
@@ -168,6 +179,7 @@ impl<'p> Probe<'p> {
         let answers = checked.await;
         let deleted = self.on_all(ProbeStep::Delete).await;
         let answers = answers.and_then(|answers| deleted.map(|_| answers))?;
+        let has_data_keys = answers.iter().any(|answer| answer.has_data_keys);
         let keys: BTreeSet<String> = answers.into_iter().filter_map(|answer| answer.key).collect();
         if keys.len() > 1 {
             let keys = Vec::from_iter(keys).join(", ");
@@ -175,7 +187,7 @@ impl<'p> Probe<'p> {
                 "the nodes' backup_key_file begin with different keys: {keys}"
             )));
         }
-        Ok(keys.into_iter().next())
+        Ok((keys.into_iter().next(), has_data_keys))
     }
 }
 

@@ -83,6 +83,7 @@ impl DatabaseSpec {
             reads,
             closed: false,
             quota_by_size: false,
+            restore: None,
         }
     }
 

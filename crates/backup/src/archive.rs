@@ -30,7 +30,10 @@
 //! be rolled forward through the segments of those timelines that continue from each `index + 1`, until a gap, an
 //! [`ArchiveChange::Gap`] of the database, or a segment that has it as unrecorded. After [`ArchiveChange::Closed`] the
 //! slots continue at the shard that has [`ArchiveChange::Opened`] with the same version, which may be any shard. The
-//! cluster makes a new base after every break, and for every new database. Pruning must keep those within the window.
+//! cluster makes a new base after every break. Pruning must keep those within the window.
+//!
+//! A new database is empty, so its [creation](DatabaseBlocks::creation) is its first base. On each of its shards that base lies
+//! before a segment whose [`newest_database`](SegmentIndex::newest_database) is below its id.
 //!
 //! A drop is the event [`ArchiveChange::Dropped`], on each shard of the database. It is the last entry of its segment,
 //! and the deletion of the keys is not recorded. The database's history is then complete.
@@ -71,8 +74,8 @@ mod writer;
 pub use layout::{ARCHIVE_FOLDER, ArchiveObject, ListedObject};
 pub(crate) use segment::branch_at;
 pub use segment::{
-    ArchiveChange, ArchiveEvent, ArchivedFence, Block, DatabaseBlocks, DescribedDatabase, SegmentError,
-    SegmentIndex,
+    ArchiveChange, ArchiveEvent, ArchivedCreation, ArchivedFence, Block, DatabaseBlocks, DescribedDatabase,
+    SegmentError, SegmentIndex,
 };
 pub use writer::ArchiveWriter;
 

@@ -4,7 +4,7 @@
 //! and refuses. The copies of one database are ordered by the time in its logs, because the time in a backup's name is that
 //! of one machine's clock.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     BackupError, BackupState, BackupStore, ListedBackup, Manifest, SavedCluster, SavedDatabase, StoredBackup,
@@ -19,15 +19,22 @@ pub struct BackupIndex<'s> {
     listed: Vec<ListedBackup>,
 }
 
-/// The last known state of a cluster.
+/// The databases of a cluster, as far as its backups know them.
 #[derive(Debug)]
-pub struct ClusterCopies {
-    /// Its endpoints and prices; `None` if its newest backup is from before format 6.
-    pub saved: Option<SavedCluster>,
-    /// The name of each database, `default` first, with its good copies, the newest first. There is at least one, and its
-    /// manifest has only this database.
-    pub databases: Vec<(String, Result<Vec<StoredBackup>, BackupError>)>,
+pub(crate) struct ClusterCopies {
+    pub(crate) cluster: String,
+    /// Its endpoints and prices, unless all its backups are from before format 6.
+    pub(crate) saved: Option<SavedCluster>,
+    /// A Unix time in milliseconds that precedes the creation of every database without a copy.
+    pub(crate) complete_ms: u64,
+    /// Whether any backup was meant to have all databases.
+    pub(crate) is_whole: bool,
+    /// The name of each database, with its id if that is known, and its copies.
+    pub(crate) databases: Vec<(String, Option<u32>, GoodCopies)>,
 }
+
+/// The good copies of a database, the newest first. There is at least one, and its manifest has only this database.
+pub(crate) type GoodCopies = Result<Vec<StoredBackup>, BackupError>;
 
 /// One database of one backup.
 #[derive(Clone, Copy)]
@@ -48,9 +55,8 @@ impl DatabaseCopy<'_> {
             && (uids[0] == uids[1] || uids.contains(&0))
     }
 
-    /// The time of the last log entry in the copy; 0 if it is unknown.
     fn log_time_ms(&self) -> u64 {
-        self.saved.shards.iter().map(|shard| shard.time_ms).max().unwrap_or(0)
+        self.saved.log_time_ms()
     }
 
     fn describe(&self) -> String {
@@ -78,7 +84,7 @@ impl DatabaseCopy<'_> {
 
 /// Whether a text has the form of a backup's name.
 pub fn is_backup_name(text: &str) -> bool {
-    BackupName::parse(text).is_some()
+    BackupName::parse(text).is_some() || crate::name::creation_time_ms(text).is_some()
 }
 
 /// Why a copy is restored only by the name of its backup.
@@ -87,11 +93,10 @@ fn flaw(manifest: &Manifest, saved: &SavedDatabase) -> Option<&'static str> {
     saved.flaw().or(is_untested.then_some("the copy has not passed its restore test"))
 }
 
-/// The backups to restore `databases` from, or all databases if that is empty. Each manifest has only the databases that
-/// are taken from it.
+/// The backups to restore `databases` from. Each manifest has only the databases that are taken from it.
 ///
-/// Without the name of a `backup`, each database comes from its newest good copy, and "all" are those of the cluster's newest
-/// backup. `cluster` is the start of a cluster's id.
+/// A named `backup` gives all its databases if `databases` is empty. Without one, each database comes from its newest good
+/// copy. `cluster` is the start of a cluster's id.
 ///
 /// # Errors
 /// [`BackupError::Invalid`] if no database or several qualify; if a database has no good copy, or the store fails.
@@ -205,8 +210,9 @@ impl<'s> BackupIndex<'s> {
         Ok(())
     }
 
-    /// The newest backup of the only cluster, by the epoch of its map.
-    fn newest(&self) -> Result<(usize, &Manifest), BackupError> {
+    /// The newest backup of the only cluster that lists all its databases. The epochs of their maps order them, where they
+    /// have one.
+    fn last_census(&self) -> Result<Option<(usize, &Manifest)>, BackupError> {
         let last = self.manifests().next_back().expect("an index has a finished backup");
         if self.manifests().any(|(_, manifest)| manifest.cluster != last.1.cluster) {
             return Err(BackupError::Invalid(format!(
@@ -215,9 +221,10 @@ impl<'s> BackupIndex<'s> {
             )));
         }
         let epoch = |manifest: &Manifest| manifest.saved_cluster.as_ref().map(|saved| saved.epoch);
-        let newest = self.manifests().filter(|_| epoch(last.1).is_some()).max_by_key(|(_, one)| epoch(one));
-        let newest = newest.unwrap_or(last);
-        self.check_readable_from(newest.0).map(|()| newest)
+        let lists_all =
+            self.manifests().filter(|(_, one)| epoch(one).is_some() || one.scheduled_ms.is_some());
+        let newest = lists_all.max_by_key(|(_, one)| epoch(one));
+        self.check_readable_from(newest.unwrap_or(last).0).map(|()| newest)
     }
 
     /// The copies of each database that has had a name, the oldest first.
@@ -348,63 +355,82 @@ impl<'s> BackupIndex<'s> {
         self.good(&copies)
     }
 
-    fn choose(&self, names: &[String]) -> Result<Vec<StoredBackup>, BackupError> {
-        let mut all: Vec<Vec<StoredBackup>> = Vec::new();
-        for (at, name) in names.iter().enumerate() {
-            if !names[..at].contains(name) {
-                all.push(self.copies_of(name)?);
-            }
-        }
-        if names.is_empty() {
-            let (place, manifest) = self.newest()?;
-            for name in names_in(manifest) {
-                all.push(self.copies_as_of(place, manifest, name)?);
-            }
-        }
-        let mut chosen: Vec<StoredBackup> = Vec::new();
-        for copy in all.into_iter().filter_map(|copies| copies.into_iter().next()) {
-            match chosen.iter_mut().find(|backup| backup.name == copy.name) {
-                Some(backup) => backup.manifest.databases.extend(copy.manifest.databases),
-                None => chosen.push(copy),
-            }
-        }
-        Ok(chosen)
+    /// The backups with the newest good copies of these databases.
+    ///
+    /// # Errors
+    /// As [`BackupIndex::copies_of`].
+    pub fn choose(&self, names: &[String]) -> Result<Vec<StoredBackup>, BackupError> {
+        let distinct = names.iter().enumerate().filter(|(at, name)| !names[..*at].contains(name));
+        let copies = distinct.map(|(_, name)| Ok(self.copies_of(name)?.swap_remove(0)));
+        copies.collect::<Result<Vec<_>, BackupError>>().map(by_backup)
     }
 
-    /// All databases that the only cluster had at its newest backup, whichever of them that backup has copied.
+    /// All databases that the only cluster may have had last: those of its last census, and those in later manual backups
+    /// of programs before format 6, which do not say whether they have all.
     ///
     /// # Errors
     /// [`BackupError::Invalid`] if several clusters have backups; if a newer backup is unreadable.
-    pub fn cluster(&self) -> Result<ClusterCopies, BackupError> {
-        let (place, manifest) = self.newest()?;
-        let mut names = names_in(manifest);
-        let others = manifest.saved_cluster.iter().flat_map(|saved| saved.databases.keys());
-        let others: Vec<&str> = others.map(String::as_str).filter(|name| !names.contains(name)).collect();
-        names.extend(others);
-        names.sort_by_key(|name| *name != DEFAULT_NAME);
-        let earlier: Vec<&str> = self.names().into_iter().filter(|name| !names.contains(name)).collect();
+    pub(crate) fn cluster(&self) -> Result<ClusterCopies, BackupError> {
+        let census = self.last_census()?;
+        let is_later = |(place, one): &(usize, &Manifest)| {
+            one.saved_cluster.is_none() && census.is_none_or(|(census_place, _)| *place > census_place)
+        };
+        let mut seen = BTreeSet::new();
+        let mut databases = Vec::new();
+        for (place, manifest) in self.manifests().rev().filter(is_later).chain(census) {
+            let listed = manifest.saved_cluster.iter().flat_map(|saved| &saved.databases);
+            let copied = manifest.databases.iter().map(|saved| (&saved.name, saved.id));
+            let others = listed
+                .map(|(name, id)| (name, Some(*id)))
+                .chain(manifest.missing.iter().map(|name| (name, None)));
+            for (name, id) in copied.chain(others).filter(|(name, _)| seen.insert(name.as_str())) {
+                databases.push((name.clone(), id, self.copies_as_of(place, manifest, name)));
+            }
+        }
+        databases.sort_by_key(|(name, ..)| name != DEFAULT_NAME);
+        let earlier: Vec<&str> = self.names().into_iter().filter(|name| !seen.contains(name)).collect();
         if !earlier.is_empty() {
             self.store.reporter.note(&format!(
-                "these databases are only in earlier backups, and are restored only with --db: {}",
+                "these databases were dropped before the last backup, and are restored only with --db: {}",
                 earlier.join(" ")
             ));
         }
-        let databases =
-            names.into_iter().map(|name| (name.to_owned(), self.copies_as_of(place, manifest, name)));
-        Ok(ClusterCopies { saved: manifest.saved_cluster.clone(), databases: databases.collect() })
+        let manifests = || self.manifests().map(|(_, manifest)| manifest);
+        Ok(ClusterCopies {
+            cluster: manifests().next().map(|manifest| manifest.cluster.clone()).unwrap_or_default(),
+            saved: census.and_then(|(_, manifest)| manifest.saved_cluster.clone()),
+            complete_ms: manifests().filter_map(complete_ms).max().unwrap_or(0),
+            is_whole: manifests().any(|one| one.scheduled_ms.is_some() || complete_ms(one).is_some()),
+            databases,
+        })
     }
+}
+
+/// Joins the copies that come from one backup.
+pub fn by_backup(copies: Vec<StoredBackup>) -> Vec<StoredBackup> {
+    let mut joined: Vec<StoredBackup> = Vec::new();
+    for copy in copies {
+        match joined.iter_mut().find(|backup| backup.name == copy.name) {
+            Some(backup) => backup.manifest.databases.extend(copy.manifest.databases),
+            None => joined.push(copy),
+        }
+    }
+    joined
+}
+
+/// If a backup has good copies of all databases: the earliest of its times, each of which may be of a clock that was ahead.
+fn complete_ms(manifest: &Manifest) -> Option<u64> {
+    let count = manifest.saved_cluster.as_ref().map(|saved| saved.databases.len());
+    let has_all = manifest.missing.is_empty()
+        && count.map_or(manifest.scheduled_ms.is_some(), |count| count <= manifest.databases.len())
+        && manifest.databases.iter().all(|saved| flaw(manifest, saved).is_none());
+    let begun_ms = manifest.scheduled_ms.or_else(|| crate::parse_time(&manifest.begun).ok());
+    let copied_ms = manifest.databases.iter().map(SavedDatabase::log_time_ms).max();
+    begun_ms.into_iter().chain(copied_ms).min().filter(|_| has_all)
 }
 
 /// The database that brings the cluster-wide settings. It must be restored while the cluster has no other.
 const DEFAULT_NAME: &str = "default";
-
-/// The databases that a backup has or lacks, `default` first.
-fn names_in(manifest: &Manifest) -> Vec<&str> {
-    let copied = manifest.databases.iter().map(|saved| &saved.name);
-    let mut names: Vec<&str> = copied.chain(&manifest.missing).map(String::as_str).collect();
-    names.sort_by_key(|name| *name != DEFAULT_NAME);
-    names
-}
 
 fn describe_newest(databases: &[Vec<DatabaseCopy<'_>>]) -> String {
     let newest = databases.iter().filter_map(|copies| {

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, stream, stream::BoxStream};
 use meridian_router::{ExportOptions, RdbStream, Router};
 use meridian_rt::clock::wall_ms;
-use meridian_topology::{DatabaseId, ListedDatabase};
+use meridian_topology::{ClusterMap, DatabaseId, ListedDatabase};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
@@ -23,16 +23,18 @@ use crate::{
 /// How often the copy of a database starts over because a shard has lost its leader.
 const ATTEMPTS_MAX: u32 = 5;
 
-/// Backs up these databases while clients continue to use them. With `encrypt`, the store must have master keys.
+/// Backs up these databases while clients continue to use them. With `encrypt` left open, the backup is encrypted if it
+/// goes to the destination of a schedule that encrypts.
 ///
 /// # Errors
-/// If a database cannot be copied, the store fails, or `stop` is cancelled. The files written so far are then removed.
+/// [`BackupError::LacksKey`] if the store lacks the master key that this destination needs. If a database cannot be copied,
+/// the store fails, or `stop` is cancelled. The files written so far are then removed.
 #[meridian_rt::boxed(?Send)]
 pub async fn create(
     store: &BackupStore,
     router: &Router,
     databases: &[ListedDatabase],
-    encrypt: bool,
+    encrypt: Option<bool>,
     throttle: ByteThrottle,
     stop: &CancellationToken,
 ) -> Result<StoredBackup, BackupError> {
@@ -44,11 +46,12 @@ pub(crate) async fn create_for(
     store: &BackupStore,
     router: &Router,
     databases: &[ListedDatabase],
-    encrypt: bool,
+    encrypt: Option<bool>,
     mut throttle: ByteThrottle,
     stop: &CancellationToken,
     job: Option<&JobRecord>,
 ) -> Result<StoredBackup, BackupError> {
+    let encrypt = interruptible(stop, encrypts(store, &router.map(), encrypt)).await?;
     let mut manifest = Manifest::begin(router.map().cluster.to_string());
     let name = manual_name(&manifest.begun);
     let mut copier = DatabaseCopier { store, source: router, backup: &name, keys: None, stop };
@@ -68,6 +71,27 @@ pub(crate) async fn create_for(
     match created.await {
         Ok(()) => Ok(StoredBackup { name, manifest }),
         Err(cause) => Err(store.discard(&name, cause).await),
+    }
+}
+
+/// Whether a manual backup is encrypted, as it was `asked` or else as the schedule's are in that destination.
+async fn encrypts(store: &BackupStore, map: &ClusterMap, asked: Option<bool>) -> Result<bool, BackupError> {
+    let schedule = map.backups.schedule.as_ref().filter(|_| asked != Some(false));
+    match schedule.and_then(|schedule| Some((schedule, schedule.key.as_ref()?))) {
+        Some((schedule, key)) if store.is_destination_of(schedule).await => {
+            store.has_master(key).then_some(true).ok_or_else(|| BackupError::LacksKey(key.clone()))
+        }
+        _ => {
+            // Credentials that may only write cannot list the keys.
+            if asked.is_none()
+                && store.objects_in(&[crate::keys::KEYS_FOLDER]).await.is_ok_and(|keys| !keys.is_empty())
+            {
+                store.reporter.note(
+                    "warning: the destination has encrypted backups, but without --encrypt this one is not",
+                );
+            }
+            Ok(asked == Some(true))
+        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! The errors of backups.
 
 use meridian_router::DatabaseExportError;
+use meridian_topology::NodeId;
 use tokio_util::sync::CancellationToken;
 
 use crate::format_time;
@@ -17,6 +18,14 @@ pub enum BackupError {
     /// The store has no such backup, or no complete one.
     #[error("{path}: {reason}")]
     NoBackup { path: String, reason: &'static str },
+    /// The destination has no archive. `of` is empty, or names the database that lacks one.
+    #[error(
+        "{path}: there is no archive{of}. It begins with the first backup after `meridian backup schedule --archive`"
+    )]
+    NoArchive { path: String, of: String },
+    /// A backup into the schedule's destination needs the schedule's master key, which has this id.
+    #[error("the schedule encrypts this destination, and the backup key file lacks its master key {0}")]
+    LacksKey(String),
     /// The manifest of the newest backup cannot be read. An older backup is never taken instead.
     #[error("{0}; this is the newest backup. To use an older one, add its name from `meridian backup list`")]
     NewestUnreadable(Box<BackupError>),
@@ -78,13 +87,13 @@ pub enum BackupError {
     PartlyLost { database: String },
     /// The database to restore into is closed, because a restore is running or was interrupted.
     #[error(
-        "the database \"{database}\" is closed by a restore that has not finished: run the command that it has printed, or restore the database with --rewind"
+        "the database \"{database}\" is closed by a restore that has not finished, and may have keys of clients: repeat that restore, or add --rewind"
     )]
     Closed { database: String },
-    /// The keys of a rewind exceed the database's memory limit. Both sizes are in bytes.
+    /// The restored keys would exceed the quota of an existing database. Both sizes are in bytes.
     #[error(
-        "the keys of a shard need about {needed} bytes, but the database \"{database}\" is limited to {limit}: raise that with \
-         `meridian db alter {database} --memory`; nothing was restored"
+        "with these keys a shard of the database \"{database}\" needs about {needed} bytes, but it is limited to {limit}: raise \
+         its quota with `meridian db alter {database}`"
     )]
     TooLarge { database: String, needed: u64, limit: u64 },
     /// The database was closed or opened between the checks and the restore.
@@ -92,12 +101,12 @@ pub enum BackupError {
         "another restore or migration has begun on the database \"{database}\" since the checks; nothing was restored"
     )]
     Overtaken { database: String },
-    /// After a rewind, a node would hold more than `maxmemory`. Both sizes are in bytes.
+    /// The restored keys would leave a node too little of its memory. Both sizes are in bytes.
     #[error(
-        "with these keys a node needs about {needed} bytes, but `maxmemory` is {limit}: raise that with CONFIG SET; nothing \
-         was restored"
+        "with the keys of \"{database}\" node {node} needs about {needed} bytes, but its memory or `maxmemory` is {limit}, of which \
+         a restore leaves a twentieth free: raise `maxmemory` with CONFIG SET, or add nodes"
     )]
-    NodeTooSmall { needed: u64, limit: u64 },
+    NodeTooSmall { database: String, node: NodeId, needed: u64, limit: u64 },
     /// An administrative call failed.
     #[error(transparent)]
     Admin(#[from] meridian_admin::AdminError),
@@ -122,12 +131,20 @@ pub enum BackupError {
     /// Creating a backup failed, and so did removing its files.
     #[error("{cause}; the partial backup could not be removed: {cleanup}")]
     NotRemoved { cause: Box<BackupError>, cleanup: Box<BackupError> },
-    /// The verification before a restore found damage.
+    /// The checks before a restore have found damage, or too little memory.
     #[error("{0}; nothing was restored")]
     NothingRestored(Box<BackupError>),
     /// The restore of a database failed after it had begun.
     #[error("{database}: {cause}; {remedy}")]
-    PartlyRestored { database: String, cause: Box<BackupError>, remedy: String },
+    PartlyRestored { database: String, cause: Box<BackupError>, remedy: &'static str },
+}
+
+impl BackupError {
+    /// Whether the checks before a restore have found its source damaged, so that an older one may still work.
+    pub fn is_damage(&self) -> bool {
+        let BackupError::NothingRestored(cause) = self else { return false };
+        matches!(**cause, BackupError::Damaged { .. } | BackupError::Segment { .. } | BackupError::Replay(_))
+    }
 }
 
 fn nearest(earlier_ms: Option<u64>, later_ms: Option<u64>) -> String {

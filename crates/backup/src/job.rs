@@ -3,8 +3,6 @@
 //!
 //! A database that fails does not discard the others: the manifest names it as missing. The manifest follows the tests, so
 //! it says which copies are good, and pruning needs nothing else.
-//!
-//! An *extra* job is due only because some databases have no base. It copies those alone, and prunes nothing.
 
 mod unchanged;
 
@@ -27,7 +25,7 @@ use crate::{
     manifest::{MANIFEST_FILE, timestamp},
     name::scheduled_name,
     point::compare::test_archives,
-    prune::{prune_after_job, ranges_of},
+    prune::prune_after_job,
     restore_test::test_restore,
 };
 use unchanged::PreviousCopies;
@@ -143,10 +141,8 @@ struct JobRun<'j> {
 impl JobRun<'_> {
     async fn run(&self, databases: &[ListedDatabase]) -> BackupOutcome {
         let begun = Instant::now();
-        let only = self.map.backups.only_due();
-        let mut outcome =
-            BackupOutcome { job: self.job.number, is_extra: only.is_some(), ..BackupOutcome::default() };
-        match Box::pin(self.back_up(databases, only.as_deref())).await {
+        let mut outcome = BackupOutcome { job: self.job.number, ..BackupOutcome::default() };
+        match Box::pin(self.back_up(databases)).await {
             Ok(results) => outcome.databases = results,
             Err(error) => outcome.error = Some(error.to_string()),
         }
@@ -157,10 +153,7 @@ impl JobRun<'_> {
         let test = Box::pin(test_archives(self.store, self.map, &name, &mut outcome.databases));
         // Without the test's result in the manifest, pruning could take a backup for dispensable that is not.
         let pruned = match interruptible(self.stop, test).await {
-            Ok(()) => self
-                .prune(only.as_deref(), begun.elapsed())
-                .await
-                .map_err(|error| format!("pruning: {error}")),
+            Ok(()) => self.prune(begun.elapsed()).await.map_err(|error| format!("pruning: {error}")),
             Err(error) => Err(format!("the test of the archive: {error}")),
         };
         match pruned {
@@ -173,11 +166,7 @@ impl JobRun<'_> {
         outcome
     }
 
-    /// Prunes, or with `only` just finds the ranges of those databases.
-    async fn prune(&self, only: Option<&[DatabaseId]>, took: Duration) -> Result<Pruned, BackupError> {
-        if let Some(only) = only {
-            return interruptible(self.stop, Box::pin(ranges_of(self.store, self.map, only))).await;
-        }
+    async fn prune(&self, took: Duration) -> Result<Pruned, BackupError> {
         let pruned = interruptible(self.stop, prune_after_job(self.store, self.map, took)).await?;
         let reporter = &self.store.reporter;
         pruned.backups.iter().for_each(|name| reporter.note(&format!("pruned the backup {name}")));
@@ -191,24 +180,16 @@ impl JobRun<'_> {
     async fn back_up(
         &self,
         databases: &[ListedDatabase],
-        only: Option<&[DatabaseId]>,
     ) -> Result<BTreeMap<DatabaseId, BackupResult>, BackupError> {
         let JobRun { store, source, map, job, stop } = *self;
         let name = scheduled_name(map.cluster, job);
-        let mut manifest = Manifest {
-            scheduled_ms: Some(job.begun_ms),
-            extra: only.is_some(),
-            ..Manifest::begin(map.cluster.to_string())
-        };
+        let mut manifest =
+            Manifest { scheduled_ms: Some(job.begun_ms), ..Manifest::begin(map.cluster.to_string()) };
         let mut copier = DatabaseCopier { store, source, backup: &name, keys: None, stop };
         copier.begin(&mut manifest, self.check_key()?).await?;
         store.create_private_folder(&name)?;
         let mut results = BTreeMap::new();
-        let is_due =
-            |listed: &&ListedDatabase| only.is_none_or(|only| only.binary_search(&listed.id).is_ok());
-        let (due, others): (Vec<&ListedDatabase>, Vec<_>) = databases.iter().partition(is_due);
-        // A reader that does not know extra backups then refuses to take this one for the whole cluster.
-        manifest.missing.extend(others.iter().map(|listed| listed.database.name.clone()));
+        let due: Vec<&ListedDatabase> = databases.iter().collect();
         let previous = async { Ok::<_, BackupError>(Box::pin(PreviousCopies::read(store, map, &due)).await) };
         let mut previous = interruptible(stop, previous).await.unwrap_or_default();
         let in_flight = due.len().div_ceil(DATABASES_PER_COPY_IN_FLIGHT).clamp(1, COPIES_IN_FLIGHT_MAX);
@@ -301,7 +282,7 @@ impl JobRun<'_> {
         let stopwatch = self.store.pace.stopwatch();
         let test = Box::pin(test_restore(self.store, copier.backup, &saved));
         let result = match interruptible(self.stop, test).await {
-            Ok(_) => {
+            Ok(()) => {
                 let test_ms =
                     *saved.test_ms.insert(u64::try_from(stopwatch().as_millis()).unwrap_or(u64::MAX));
                 BackupResult::Tested(TestedBackup {

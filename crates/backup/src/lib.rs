@@ -10,6 +10,7 @@ mod archive;
 mod choose;
 mod cluster;
 mod config;
+mod contents;
 mod create;
 mod divergence;
 mod encryption;
@@ -33,12 +34,13 @@ mod verify;
 mod watch;
 
 pub use archive::{
-    ARCHIVE_FOLDER, ArchiveChange, ArchiveEvent, ArchiveObject, ArchiveWriter, ArchivedFence, Block,
-    DatabaseBlocks, DescribedDatabase, ListedObject, SegmentError, SegmentIndex,
+    ARCHIVE_FOLDER, ArchiveChange, ArchiveEvent, ArchiveObject, ArchiveWriter, ArchivedCreation,
+    ArchivedFence, Block, DatabaseBlocks, DescribedDatabase, ListedObject, SegmentError, SegmentIndex,
 };
-pub use choose::{BackupIndex, ClusterCopies, choose_backups, is_backup_name};
+pub use choose::{BackupIndex, by_backup, choose_backups, is_backup_name};
 pub use cluster::{BackupCluster, SavedCluster, select_databases};
 pub use config::write as write_setting;
+pub use contents::{ClusterContents, KnownDatabase, LaterWrites};
 pub use create::create;
 pub use error::BackupError;
 pub use job::run_job;
@@ -48,6 +50,7 @@ pub use manifest::{
 };
 pub use meridian_admin::time::{format_time, parse_time};
 pub use meridian_topology::ExistingKeys;
+pub use name::creation_name;
 pub use point::{
     DatabaseEvent, EventId, EventKind, PointFinder, PointInTime, REPLAY_MEMORY_BYTES, RestorePoint, keys_at,
     list_events,
@@ -57,8 +60,9 @@ pub use progress::{BackupEvent, BackupReporter};
 pub use prune::{Pruned, Surveyor, check_destination, prune, while_protected};
 pub use requested::run_attempt;
 pub use restore::{
-    KeySource, Restore, RestoreCounts, RestoreOptions, RestoreTask, RestoredDatabase, RestoredSettings,
-    RestoredUsers,
+    KeySource, NodeBytes, Reservations, Restore, RestoreCounts, RestoreOptions, RestoreTask,
+    RestoredDatabase, RestoredSettings, RestoredUsers, begun_source_ms, end_restore, request_hash,
+    restored_earlier,
 };
 pub use store::{BackupState, BackupStore, Damage, ListedBackup, RETRY_TIMEOUT_MAX, StoredBackup};
 pub use throttle::ByteThrottle;

@@ -10,12 +10,13 @@ use std::collections::BTreeMap;
 
 use meridian_router::ShardPosition;
 use meridian_rt::clock::{rfc3339, wall_ms};
-use meridian_topology::{ClusterMap, Database, DatabaseId, Dependent, Token, UserChange};
+use meridian_topology::{ClusterMap, Creation, Database, DatabaseId, Dependent, Token, UserChange};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, percent_encode};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::BackupError;
+pub(crate) use settings::CheckedSettings;
 pub use settings::SavedSettings;
 
 /// The name of the manifest in a backup's folder.
@@ -62,7 +63,7 @@ pub struct Manifest {
     /// The databases that a scheduled backup lacks, because they could not be copied.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
-    /// Its job has copied only the databases that had no base for the archive. The others are listed in `missing`.
+    /// A job of release 0.6 has copied only the databases that were new. The others are listed in `missing`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub extra: bool,
 }
@@ -111,6 +112,9 @@ pub struct SavedDatabase {
     /// Set if the previous backup and the archive since have not given the data of this file: the reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archive_error: Option<String>,
+    /// Set if this is no copy, but the empty state in which the database was created. It has no file.
+    #[serde(skip)]
+    pub creation: Option<Creation>,
 }
 
 /// The point in a shard's log at which it was copied.
@@ -286,6 +290,11 @@ impl SavedDatabase {
     /// copy, and is restored only by the name of its backup.
     pub fn flaw(&self) -> Option<&'static str> {
         self.diverged.then_some("the replicas of its shard have diverged, so the copy may have wrong values")
+    }
+
+    /// The time of the last log entry in the copy, in Unix milliseconds; 0 if it is unknown.
+    pub fn log_time_ms(&self) -> u64 {
+        self.shards.iter().map(|shard| shard.time_ms).max().unwrap_or(0)
     }
 
     /// Whether all its shards were recording its changes for the archive.

@@ -41,6 +41,16 @@ impl<'n> BackupName<'n> {
     }
 }
 
+/// The name that stands for a database's creation where a backup is named.
+pub fn creation_name(time_ms: u64, id: u32) -> String {
+    format!("created-{time_ms}-{id}")
+}
+
+/// The time in a [`creation_name`], in Unix milliseconds. `None` for any other name.
+pub(crate) fn creation_time_ms(name: &str) -> Option<u64> {
+    name.strip_prefix("created-")?.split_once('-')?.0.parse().ok()
+}
+
 /// The number of the job that has made a backup; `None` for a manual one.
 pub(crate) fn job_number(name: &str) -> Option<u64> {
     BackupName::parse(name)?.job.map(|(number, _)| number)

@@ -1,16 +1,19 @@
 //! Rebuilds a database as of a point in time, from a backup and the [archive](crate::archive), without a cluster.
 //!
-//! [`base`] finds the backups to start from, and [`chain`] the segments that continue one. [`replay`] applies them.
+//! [`base`] finds the backups to start from, [`creation`] stands in for one, and [`chain`] finds the segments that continue it.
+//! [`replay`] applies them.
 //! Restores, the [test of the archive](compare) and pruning all use the same chains, so they agree on what is restorable.
 
 pub(crate) mod base;
 pub(crate) mod catalog;
 pub(crate) mod chain;
 pub(crate) mod compare;
+pub(crate) mod creation;
 mod dispute;
 mod events;
 mod finder;
 pub(crate) mod replay;
+pub(crate) mod roster;
 mod search;
 mod settled;
 
@@ -103,9 +106,10 @@ impl RestorePoint {
             && self.chain.base.saved().is_archived()
     }
 
-    /// The time that leads to this point again from the same base; `None` if the base alone has its data.
+    /// The time that leads to this point again from the same base; `None` if a backup alone has its data.
     pub fn replayed_until_ms(&self) -> Option<u64> {
-        Some(self.time_ms()).filter(|time_ms| *time_ms > self.chain.base.start_ms())
+        let base = &self.chain.base;
+        Some(self.time_ms()).filter(|time_ms| *time_ms > base.start_ms() || base.saved().creation.is_some())
     }
 
     /// Whether the database was dropped at the point.
@@ -180,28 +184,7 @@ impl RestorePoint {
         segment: Option<ListedObject>,
     ) -> Result<Option<DescribedDatabase>, BackupError> {
         let Some(segment) = segment else { return Ok(None) };
-        let index = store.segment_index(&self.catalog.cluster, &segment).await?;
-        let Some(blocks) = index.database(self.chain.base.id) else { return Ok(None) };
-        store.segment_description(&index, blocks, store.block_key(blocks).await?.as_ref()).await
-    }
-
-    /// Replays everything, which reads and checks every byte of the base and the chain. Returns the bytes of memory
-    /// that the keys take.
-    pub(crate) async fn check(
-        &mut self,
-        store: &BackupStore,
-        throttle: &mut ByteThrottle,
-    ) -> Result<u64, BackupError> {
-        if let Some(whole) = &mut self.whole {
-            return Ok(whole.data_bytes() as u64);
-        }
-        let mut passes = Passes::new(&self.chain, self.memory_bytes_max);
-        let mut bytes = 0;
-        while let Some((slots, mut replay)) = passes.next(store, &self.chain, throttle).await? {
-            bytes += replay.data_bytes() as u64;
-            self.whole = (slots == all_slots()).then_some(replay);
-        }
-        Ok(bytes)
+        store.description_in(&self.catalog.cluster, &segment, self.chain.base.id).await
     }
 
     /// Streams the items to `consume`. An empty batch ends each pass.

@@ -89,18 +89,6 @@ pub(crate) async fn prune_after_job(
     Box::pin(run(store, map, false, Some(took))).await
 }
 
-/// The restorable ranges of these databases, which are in the order of their ids. Deletes nothing.
-pub(crate) async fn ranges_of(
-    store: &BackupStore,
-    map: &ClusterMap,
-    databases: &[DatabaseId],
-) -> Result<Pruned, BackupError> {
-    let is_wanted = |id| databases.binary_search(&id).is_ok();
-    let Holdings { inventory, catalog, .. } = Holdings::recall(store, map, Duration::ZERO, is_wanted).await?;
-    let ranges = Window::examine(store, &catalog, &inventory, is_wanted).await?.ranges;
-    Ok(Pruned { ranges, ..Pruned::default() })
-}
-
 async fn run(
     store: &BackupStore,
     map: &ClusterMap,
@@ -114,7 +102,7 @@ async fn run(
     Box::pin(holdings.confirm(store)).await?;
     let Holdings { inventory, catalog, .. } = holdings;
     report_damage(store, &inventory.listed);
-    let mut window = Window::examine(store, &catalog, &inventory, |_| true).await?;
+    let mut window = Window::examine(store, &catalog, &inventory).await?;
     let markers: Vec<String> = markers(store).await?.into_iter().map(|(marker, _)| marker).collect();
     let restores = Restores::new(&inventory, &markers);
     let mut pruned = Pruned { ranges: std::mem::take(&mut window.ranges), ..Pruned::default() };
@@ -234,7 +222,8 @@ pub async fn while_protected<T>(
     work: impl Future<Output = T>,
 ) -> Result<T, BackupError> {
     let manifest = &backup.manifest;
-    if manifest.scheduled_ms.is_none() && !manifest.databases.iter().any(SavedDatabase::is_archived) {
+    let is_base = |saved: &SavedDatabase| saved.is_archived() && saved.creation.is_none();
+    if manifest.scheduled_ms.is_none() && !manifest.databases.iter().any(is_base) {
         return Ok(work.await);
     }
     let mut written = Vec::from_iter(mark(store, &backup.name).await);

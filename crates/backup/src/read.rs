@@ -46,6 +46,9 @@ impl FileReader<'_> {
         mut consume: impl AsyncFnMut(Vec<RdbItem>) -> Result<(), E>,
     ) -> Result<(), E> {
         let FileReader { store, backup, saved, in_pieces, copy_to } = self;
+        if saved.creation.is_some() {
+            return Ok(());
+        }
         let key = store.data_key(backup, saved).await?;
         let damaged = |reason| saved.damaged(backup, reason);
         let failed = |error: Error| match error {

@@ -68,6 +68,7 @@ fn may_pass(error: &BackupError) -> bool {
         BackupError::Admin(error) => !error.is_refusal(),
         BackupError::Key { reason, .. } => !reason.starts_with("OOM") && *reason != ReplyError::FENCED.text(),
         BackupError::Store { .. }
+        | BackupError::LacksKey(_)
         | BackupError::Export { .. }
         | BackupError::Shard(_)
         | BackupError::Interrupted => true,
@@ -122,8 +123,15 @@ impl Attempt<'_> {
         record.expect_keys(databases.iter().map(|listed| listed.estimated_size().keys).sum());
         let mut retry = Retry::times(NAME_BACKOFF, NAME_RETRIES);
         let StoredBackup { manifest, .. } = loop {
-            let create =
-                create_for(store, &cluster.router, &databases, encrypt, self.throttle(), stop, Some(record));
+            let create = create_for(
+                store,
+                &cluster.router,
+                &databases,
+                Some(encrypt),
+                self.throttle(),
+                stop,
+                Some(record),
+            );
             match Box::pin(create).await {
                 Err(BackupError::NameTaken(_)) if retry.wait().await.is_ok() => {}
                 created => break created?,

@@ -1,11 +1,14 @@
 //! Restores databases from a backup or to a point in time: first their settings, then their keys.
 //!
-//! A new, empty or rewound database is closed until it has all its keys. Any other gets its users last.
+//! A new, empty or rewound database is closed until it has all its keys. Any other gets its users last. The progress is in the
+//! cluster map, so the same restore finishes the work of one that was interrupted.
 
+mod claim;
 mod clock;
-mod evictions;
+mod footprint;
 mod memory;
 mod plan;
+mod resume;
 mod settings;
 mod source;
 mod users;
@@ -15,18 +18,20 @@ use std::time::Duration;
 
 use meridian_admin::{AdminError, AdminStub, ClosedDatabase, NodeClient};
 use meridian_proto::admin::RecordRestoreRequest;
-use meridian_topology::{ClusterMap, DatabaseChange, DatabaseId, ExistingKeys};
+use meridian_topology::{DatabaseId, ExistingKeys, RestoreStage};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    BackupCluster, BackupError, BackupEvent, BackupStore, ByteThrottle, RestorePoint, StoredBackup,
-    error::interruptible, format_time, requested::record::JobRecord,
+    BackupCluster, BackupError, BackupEvent, BackupStore, ByteThrottle, RestorePoint, SavedUser,
+    StoredBackup, error::interruptible, format_time, requested::record::JobRecord,
 };
 use clock::ClusterClock;
-use evictions::EvictionCounters;
-use plan::KeyCount;
+use memory::{MemoryProbe, Reservation};
+pub use memory::{NodeBytes, Reservations};
 pub(crate) use plan::has_lost_shard;
 pub use plan::{RestoreOptions, RestoreTask};
+pub use resume::{begun_source_ms, end_restore, request_hash, restored_earlier};
 pub use settings::RestoredSettings;
 pub use source::KeySource;
 pub use users::RestoredUsers;
@@ -35,6 +40,8 @@ pub use write::RestoreCounts;
 
 /// How long a node may take to write an audit record.
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the keys of a restore that has failed may take to be deleted: the outage that has caused the failure may last.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A restore of one backup into one cluster. Call [`Restore::plan`], then [`Restore::run`] for each task.
 pub struct Restore<'r> {
@@ -44,48 +51,54 @@ pub struct Restore<'r> {
     pub backup: &'r StoredBackup,
     /// The point in time to restore to. `backup` must be [its base](RestorePoint::base).
     pub point: Option<RestorePoint>,
+    /// Users that are newer than those of the backup's only database.
+    pub users: Option<Vec<SavedUser>>,
     /// The cluster to restore into.
     pub cluster: &'r BackupCluster,
     /// The node whose audit log records the restore, and which tells the cluster time.
     pub audit_node: NodeClient,
     /// Limits the verification and the restore.
     pub throttle: ByteThrottle,
+    /// Shared with the other restores of the command.
+    pub reservations: &'r Reservations,
 }
 
 /// The outcome for one database.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct RestoredDatabase {
     /// Its name in the cluster.
     pub name: String,
-    /// The restore has created it.
+    /// The restore has created it, in this run or an earlier one.
     pub created: bool,
     /// Its keys and function libraries.
     pub counts: RestoreCounts,
-    /// The keys that it has lost to eviction while it was written, restored or not. `None` if their number is unknown.
-    pub evicted: Option<u64>,
     /// Its users.
     pub users: RestoredUsers,
     /// Its settings.
     pub settings: RestoredSettings,
 }
 
-impl RestoredDatabase {
-    /// Describes its evictions, unless there were certainly none.
-    pub fn eviction_warning(&self) -> Option<String> {
-        match self.evicted {
-            Some(0) => None,
-            Some(keys) => Some(format!("{keys} keys were evicted at a memory limit")),
-            None => Some("a memory limit may have evicted keys, which could not be counted".to_owned()),
-        }
-    }
+/// A database that is ready for its keys.
+struct Claim {
+    id: DatabaseId,
+    /// `None` if it stays open.
+    closed: Option<ClosedDatabase>,
+    /// Whether it will have no keys but those of the restore.
+    is_exclusive: bool,
+    /// The token of the fence that has the mark of a database that stays open.
+    marked: u64,
+    /// The token that the writes carry.
+    token: Option<u64>,
+    clock: ClusterClock,
+    _reservation: Reservation,
 }
 
-impl Restore<'_> {
+impl<'r> Restore<'r> {
     /// Restores one database, between two records in the audit log.
     ///
     /// # Errors
-    /// [`BackupError::Admin`] if the first record is not written, or [`BackupError::NotEmpty`] or
-    /// [`BackupError::Overtaken`] if the database has changed since the checks: nothing was restored then. Otherwise
+    /// [`BackupError::Admin`] if the first record is not written, [`BackupError::NotEmpty`] or [`BackupError::Overtaken`] if
+    /// the database has changed since the checks, or [`BackupError::NothingRestored`] if the keys no longer fit. Otherwise
     /// [`BackupError::PartlyRestored`].
     #[meridian_rt::boxed(?Send)]
     pub async fn run(
@@ -109,27 +122,22 @@ impl Restore<'_> {
         let database = task.name.clone();
         let record = RecordRestoreRequest { backup, database, ..Default::default() };
         self.audit(record.clone()).await?;
-        let restored = interruptible(stop, Box::pin(self.restore_database(task, job))).await;
+        let restored = Box::pin(self.restore_database(task, stop, job)).await;
         let error = restored.as_ref().err().map(ToString::to_string);
         if let Err(error) = self.audit(RecordRestoreRequest { ended: true, error, ..record }).await {
             self.store.reporter.note(&format!("the audit log lacks the end of the restore: {error}"));
         }
-        if matches!(restored, Err(BackupError::NotEmpty { .. } | BackupError::Overtaken { .. })) {
-            return restored;
-        }
-        let state = match task.closes {
-            true => "the database may answer LOADING until its restore is finished",
-            false => "the database may be partly restored",
+        let remedy = match task.stage {
+            Some(_) => "the database may answer LOADING until its restore is repeated",
+            None => "the database may be partly restored until its restore is repeated",
         };
-        restored.map_err(|cause| BackupError::PartlyRestored {
-            database: task.name.clone(),
-            remedy: match &cause {
-                BackupError::Key { reason, .. } if reason.starts_with("OOM") => {
-                    format!("raise its memory limit first; {state}")
-                }
-                _ => state.to_owned(),
-            },
-            cause: Box::new(cause),
+        restored.map_err(|cause| match cause {
+            BackupError::NotEmpty { .. }
+            | BackupError::Overtaken { .. }
+            | BackupError::NothingRestored(_) => cause,
+            cause => {
+                BackupError::PartlyRestored { database: task.name.clone(), cause: Box::new(cause), remedy }
+            }
         })
     }
 
@@ -138,173 +146,165 @@ impl Restore<'_> {
         self.audit_node.call(AUDIT_TIMEOUT, call).await.map(drop)
     }
 
-    /// Closes a database that exists, if the task asks for that, and replaces its lost shards. Opens it again if it has to
-    /// be empty, and a client has written to it since the checks.
-    async fn take_over(
-        &self,
-        task: &RestoreTask,
-        id: DatabaseId,
-        job: Option<&JobRecord>,
-    ) -> Result<Option<ClosedDatabase>, BackupError> {
-        let BackupCluster { admin, router, .. } = self.cluster;
-        let name = &task.name;
-        let is_lost =
-            |map: &ClusterMap| map.databases.get(&id).is_some_and(|found| has_lost_shard(map, found));
-        let map = admin.map().await?;
-        task.check_target(&map)?;
-        let mut fence = None;
-        if task.counts_keys || task.closes && is_lost(&map) {
-            // The keys of another restore must not pass for a client's, and clients must not find new shards open.
-            let seen = if task.counts_keys { task.token } else { map.databases[&id].fence.token };
-            task.count.set(KeyCount::Begun);
-            fence = Some(admin.close_in_map(id, seen).await.map_err(|error| match error {
-                AdminError::Conflict => BackupError::Overtaken { database: name.clone() },
-                error => error.into(),
-            })?);
-        }
-        let was_lost = is_lost(&*admin.map().await?);
-        if was_lost {
-            admin.change_database(DatabaseChange::AcceptLoss { name: name.clone() }).await?;
-            router.follows(admin.map().await?.epoch).await;
-        }
-        let Some(fence) = fence else {
-            return if task.closes { self.close(task, id).await.map(Some) } else { Ok(None) };
-        };
-        admin.await_fence(name, id, fence).await.map_err(|error| match error {
-            AdminError::Invalid(_) => BackupError::Overtaken { database: name.clone() },
-            error => error.into(),
-        })?;
-        router.follows(admin.map().await?.epoch).await;
-        let closed = ClosedDatabase { name: name.clone(), id, token: fence.token };
-        if task.counts_keys
-            && !was_lost
-            && let keys @ 1.. = write::count_closed(router, &closed).await?
-        {
-            if let Some(job) = job {
-                job.commit(|report| report.finish = None).await?;
-            }
-            admin.open_database(&closed).await?;
-            return Err(BackupError::NotEmpty { database: name.clone(), keys });
-        }
-        task.count.set(KeyCount::Done);
-        Ok(Some(closed))
-    }
-
-    async fn close(&self, task: &RestoreTask, id: DatabaseId) -> Result<ClosedDatabase, BackupError> {
-        let closed = self.cluster.admin.close_database(&task.name).await?;
-        if closed.id == id { Ok(closed) } else { Err(BackupError::DatabaseDropped) }
-    }
-
-    /// Makes a closed database ready for its keys.
-    async fn prepare(
-        &self,
-        task: &RestoreTask,
-        id: DatabaseId,
-        writer: &mut KeyWriter<'_>,
-        job: Option<&JobRecord>,
-    ) -> Result<RestoredUsers, BackupError> {
-        // A repeated restore finds the database, and would withhold its users.
-        let users = users::restore(self.cluster, task, id).await?;
-        task.has_users.set(true);
-        if let Some(job) = job {
-            let commit = job.commit(|report| {
-                if let Some(finish) = &mut report.finish {
-                    finish.users = false;
-                    if task.counts_keys {
-                        finish.existing = ExistingKeys::Replace;
-                    }
-                }
-            });
-            commit.await?;
-        }
-        if task.empties().is_some() {
-            writer.empty().await?;
-        }
-        Ok(users)
-    }
-
-    /// The keys that a database has evicted since the reading `before`, if that is known. Warns of limits that it has reached.
-    async fn count_evictions(
-        &self,
-        name: &str,
-        id: DatabaseId,
-        before: Option<EvictionCounters>,
-    ) -> Option<u64> {
-        let after = EvictionCounters::read(&self.cluster.router, id).await?;
-        after.warnings(name).iter().for_each(|warning| self.store.reporter.note(warning));
-        after.since(&before?)
+    fn probe(&self) -> MemoryProbe<'r> {
+        MemoryProbe { cluster: self.cluster, reservations: self.reservations, reporter: &self.store.reporter }
     }
 
     async fn restore_database(
         &mut self,
         task: &RestoreTask,
+        stop: &CancellationToken,
         job: Option<&JobRecord>,
     ) -> Result<RestoredDatabase, BackupError> {
-        let RestoreTask { saved, name, .. } = task;
-        let store = self.store;
-        let cluster = self.cluster;
-        let backup = self.backup;
-        let clock = ClusterClock::read(&self.audit_node, cluster.router.map().cluster).await?;
-        let fence = match task.target {
-            Some(id) => Box::pin(self.take_over(task, id, job)).await?,
-            None => None,
-        };
-        let mut settings = RestoredSettings::default();
-        let created = self.apply_settings(task, &mut settings).await?;
-        let map = cluster.router.map();
-        let (id, _) = map.database_named(name).ok_or(BackupError::DatabaseDropped)?;
-        let mut writer = KeyWriter::new(&cluster.router, id, task, clock);
-        let mut closed = None;
-        if task.closes {
-            let fence = match fence {
-                Some(fence) => fence,
-                None => Box::pin(self.close(task, id)).await?,
+        let mut restored = RestoredDatabase { name: task.name.clone(), ..RestoredDatabase::default() };
+        let claim = interruptible(stop, Box::pin(self.claim(task, &mut restored, job))).await?;
+        let mut writer = KeyWriter::new(&self.cluster.router, claim.id, task, claim.token, claim.clock);
+        let mut has_begun = false;
+        let filled = interruptible(stop, async {
+            if task.flushes() {
+                writer.empty(task.options.existing == ExistingKeys::Rewind || restored.created).await?;
+            }
+            has_begun = true;
+            Box::pin(self.fill(task, claim.id, &mut writer)).await
+        });
+        if let Err(error) = filled.await {
+            writer.abandon();
+            // A half copy serves nobody, and its memory may be the reason of the failure.
+            let discard = async {
+                if has_begun && claim.is_exclusive {
+                    writer.empty(false).await
+                } else {
+                    writer.discard_staged().await
+                }
             };
-            writer.token = Some(fence.token);
-            closed = Some((fence, Box::pin(self.prepare(task, id, &mut writer, job)).await?));
-        } else if job.is_some() {
-            writer.token = Some(cluster.admin.claim_database(name).await?);
+            if !matches!(timeout(DISCARD_TIMEOUT, Box::pin(discard)).await, Ok(Ok(()))) {
+                self.store.reporter.note(&format!(
+                    "{} may hold a part of its keys until its restore is repeated",
+                    task.name
+                ));
+            }
+            return Err(error);
         }
-        let counters_before = Box::pin(EvictionCounters::read(&cluster.router, id)).await;
-        let total = saved.keys;
-        store.reporter.report(BackupEvent::Restored { database: name, keys: 0, total });
-        let mut source = KeySource {
-            store,
-            backup: &backup.name,
-            saved,
-            point: self.point.as_mut(),
-            pattern: task.pattern.as_deref(),
-            throttle: &mut self.throttle,
+        restored.counts = writer.counts;
+        interruptible(stop, Box::pin(self.release(task, &claim, &mut restored, job))).await.map(|()| restored)
+    }
+
+    /// Reserves the memory for a database, and makes it ready for its keys.
+    async fn claim(
+        &self,
+        task: &RestoreTask,
+        restored: &mut RestoredDatabase,
+        job: Option<&JobRecord>,
+    ) -> Result<Claim, BackupError> {
+        let BackupCluster { admin, router } = self.cluster;
+        let map = router.map();
+        let clock = ClusterClock::read(&self.audit_node, map.cluster).await?;
+        let refused = |error| BackupError::NothingRestored(Box::new(error));
+        let (id, closed, reservation) = match task.target.and_then(|id| Some((id, map.databases.get(&id)?))) {
+            // Its nodes are known only once its lost shards are replaced.
+            Some((id, database)) if has_lost_shard(&map, database) => {
+                let closed = Box::pin(self.take_over(task, id)).await?;
+                (id, closed, self.probe().reserve(id, task.demand()).await?)
+            }
+            Some((id, _)) => {
+                let reservation = self.probe().reserve(id, task.demand()).await.map_err(refused)?;
+                (id, Box::pin(self.take_over(task, id)).await?, reservation)
+            }
+            None => {
+                let closed = Box::pin(self.create_closed(task, restored)).await?;
+                match self.probe().reserve(closed.id, task.demand()).await {
+                    Ok(reservation) => (closed.id, Some(closed), reservation),
+                    Err(error) => {
+                        return Err(self
+                            .drop_unused(&closed)
+                            .await
+                            .map_or_else(|other| other, |()| refused(error)));
+                    }
+                }
+            }
         };
+        restored.created = router.map().databases.get(&id).is_some_and(|database| database.never_opened);
+        let mut marked = task.token;
+        let (closed, is_exclusive, token) = match closed {
+            Some(closed) => {
+                let (closed, is_exclusive) = Box::pin(self.prepare(task, closed, restored, job)).await?;
+                let token = closed.token;
+                (Some(closed), is_exclusive, Some(token))
+            }
+            None => {
+                marked = self.mark_open(task, id, marked, RestoreStage::Overwriting).await?;
+                self.apply_settings(task, id, &mut restored.settings).await?;
+                (
+                    None,
+                    false,
+                    if job.is_some() { Some(admin.claim_database(&task.name).await?) } else { None },
+                )
+            }
+        };
+        Ok(Claim { id, closed, is_exclusive, marked, token, clock, _reservation: reservation })
+    }
+
+    /// Writes all keys, libraries and indexes.
+    async fn fill(
+        &mut self,
+        task: &RestoreTask,
+        id: DatabaseId,
+        writer: &mut KeyWriter<'_>,
+    ) -> Result<(), BackupError> {
+        let reporter = &self.store.reporter;
+        let (database, total) = (task.name.as_str(), task.saved.keys);
+        let mut guard = self.probe().guard(id, database);
+        reporter.report(BackupEvent::Restored { database, keys: 0, total });
+        let mut source = self.source(task);
         let read = source.read(true, async |items| {
             // Batches in flight would time out during the pause.
             if items.is_empty() {
                 writer.finish().await?;
             }
             for item in items {
+                let weight = footprint::weight(&item);
+                if !guard.spend(weight) {
+                    writer.finish().await?;
+                    Box::pin(guard.renew(weight)).await?;
+                }
                 writer.write(item).await?;
             }
             let keys = writer.counts.keys + writer.counts.expired + writer.counts.kept;
-            store.reporter.report(BackupEvent::Restored { database: name, keys, total });
+            reporter.report(BackupEvent::Restored { database, keys, total });
             Ok(())
         });
         read.await?;
         writer.finish().await?;
-        writer.restore_catalog().await?;
-        let evicted = Box::pin(self.count_evictions(name, id, counters_before)).await;
-        let (fence, users) = match closed {
-            Some((fence, users)) => (Some(fence), users),
+        writer.restore_catalog().await
+    }
+
+    /// Hands a database that has all its keys to its clients.
+    async fn release(
+        &self,
+        task: &RestoreTask,
+        claim: &Claim,
+        restored: &mut RestoredDatabase,
+        job: Option<&JobRecord>,
+    ) -> Result<(), BackupError> {
+        let map = self.cluster.router.map();
+        if let Some(database) =
+            map.databases.get(&claim.id).filter(|one| one.never_opened && one.memory_limit() > 0)
+        {
+            let warning = self.probe().read(Some(claim.id)).await.quota_warning(claim.id, database);
+            warning.into_iter().for_each(|warning| self.store.reporter.note(&warning));
+        }
+        if claim.closed.is_none() {
             // Users come last, so that applications cannot log in before all their data is there.
-            None => (None, users::restore(cluster, task, id).await?),
-        };
-        let restored =
-            RestoredDatabase { name: name.clone(), created, counts: writer.counts, evicted, users, settings };
+            restored.users = users::restore(self.cluster, task, claim.id).await?;
+        }
         if let Some(job) = job {
-            job.commit_restored(&restored, saved.bytes).await?;
+            job.commit_restored(restored, task.saved.bytes).await?;
         }
-        if let Some(fence) = fence {
-            cluster.admin.open_database(&fence).await?;
+        match &claim.closed {
+            Some(closed) => {
+                Ok(self.cluster.admin.open_database(closed, task.mark(&map, RestoreStage::Done)).await?)
+            }
+            None => self.mark_open(task, claim.id, claim.marked, RestoreStage::Done).await.map(drop),
         }
-        Ok(restored)
     }
 }

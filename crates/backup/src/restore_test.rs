@@ -22,7 +22,7 @@ const DB_INDEX_COUNT: u8 = 16;
 /// The version and checksum that end a payload.
 const FOOTER_BYTES: usize = 10;
 
-/// Tests the file, the settings and the users of one database. Returns the bytes of memory that its keys take.
+/// Tests the file, the settings and the users of one database.
 ///
 /// # Errors
 /// [`BackupError::Damaged`] or [`BackupError::Settings`] if they would not be restored, or the error of the store.
@@ -30,7 +30,7 @@ pub(crate) async fn test_restore(
     store: &BackupStore,
     backup: &str,
     saved: &SavedDatabase,
-) -> Result<u64, BackupError> {
+) -> Result<(), BackupError> {
     saved.settings.validate()?;
     store.users(backup, saved).await?;
     let mut scratch = Scratch::default();
@@ -51,8 +51,35 @@ pub(crate) async fn test_restore(
             saved.damaged(backup, "a key cannot be parsed".to_owned())
         }
         error => error,
-    })?;
-    Ok(scratch.total_bytes())
+    })
+}
+
+/// Finds out how much memory keys take, by restoring them into a scratch engine.
+#[derive(Default)]
+pub(crate) struct MemorySample(Scratch);
+
+impl MemorySample {
+    /// Restores a key, or a piece as a value of its own. The error does not name the key.
+    pub(crate) fn add(&mut self, item: &RdbItem) -> Result<(), String> {
+        let (RdbItem::Key { key, payload, expires_at } | RdbItem::Piece { key, payload, expires_at, .. }) =
+            item
+        else {
+            return Ok(());
+        };
+        let scratch = &mut self.0;
+        scratch.make_room()?;
+        // Pieces, and keys of different numbered databases, may share a name.
+        let name = [key, &scratch.keys.to_le_bytes()[..3]].concat();
+        let time = expires_at.map_or(0, |at_ms| at_ms.max(TIME_MS + 1)).to_string();
+        scratch.keys += 1;
+        scratch
+            .call(EngineCommand::Restore, &[&name, time.as_bytes(), payload, b"ABSTTL", b"REPLACE"])
+            .map(drop)
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.0.total_bytes()
+    }
 }
 
 #[derive(Default)]
@@ -73,7 +100,8 @@ impl Scratch {
         self.earlier_bytes + self.engine.as_ref().map_or(0, |bare| bare.engine.data_bytes() as u64)
     }
 
-    fn restore(&mut self, item: RdbItem) -> Result<(), String> {
+    /// Replaces a full engine.
+    fn make_room(&mut self) -> Result<(), String> {
         if self.engine.as_ref().is_none_or(|bare| bare.engine.data_bytes() > SCRATCH_BYTES_MAX) {
             self.earlier_bytes = self.total_bytes();
             (self.engine, self.is_staging) = (Some(BareEngine { engine: Engine::new(0) }), false);
@@ -81,6 +109,11 @@ impl Scratch {
                 self.call(EngineCommand::Setting, &[name.as_bytes(), i64::MAX.to_string().as_bytes()])?;
             }
         }
+        Ok(())
+    }
+
+    fn restore(&mut self, item: RdbItem) -> Result<(), String> {
+        self.make_room()?;
         match item {
             RdbItem::Database(number) => {
                 let db_index = u8::try_from(number).ok().filter(|number| *number < DB_INDEX_COUNT);
@@ -131,7 +164,7 @@ impl Scratch {
 
     fn call(&mut self, command: EngineCommand, args: &[&[u8]]) -> Result<Vec<u8>, String> {
         let record = BareEngine::record(command, Protocol::Resp2, self.db_index, args);
-        let engine = self.engine.as_mut().expect("`restore` creates it first");
+        let engine = self.engine.as_mut().expect("`make_room` creates it first");
         let reply = engine.apply(&record, TIME_MS).map_err(|error| error.to_string())?.reply;
         match reply.strip_prefix(b"-") {
             Some(error) => Err(String::from_utf8_lossy(error).trim_end().to_owned()),

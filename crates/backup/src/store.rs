@@ -9,6 +9,7 @@ mod upload;
 
 use std::{
     collections::BTreeMap,
+    ffi::OsString,
     fs::{self, DirBuilder},
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
@@ -124,6 +125,19 @@ impl BackupStore {
         retry_timeout: Duration,
         reporter: BackupReporter,
     ) -> Result<BackupStore, BackupError> {
+        BackupStore::open_with(destination, Vec::new(), retry_timeout, reporter)
+    }
+
+    /// As [`BackupStore::open`], with `AWS_*` variables that apply unless the environment sets them too.
+    ///
+    /// # Errors
+    /// As [`BackupStore::open`].
+    pub fn open_with(
+        destination: &str,
+        defaults: Vec<(OsString, OsString)>,
+        retry_timeout: Duration,
+        reporter: BackupReporter,
+    ) -> Result<BackupStore, BackupError> {
         if let Some(rest) = destination.strip_prefix(S3) {
             let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
             if bucket.is_empty() {
@@ -133,7 +147,12 @@ impl BackupStore {
                 return Err(invalid(destination, &format!("a prefix has {PREFIX_BYTES_MAX} bytes at most")));
             }
             let prefix = ObjectPath::parse(prefix).map_err(|error| invalid(destination, &error))?;
-            let bucket = s3::bucket(bucket, std::env::vars_os(), retry_timeout, reporter.clone());
+            let bucket = s3::bucket(
+                bucket,
+                defaults.into_iter().chain(std::env::vars_os()),
+                retry_timeout,
+                reporter.clone(),
+            );
             let objects = Arc::new(bucket.map_err(|why| invalid(destination, &why))?);
             return Ok(BackupStore::in_bucket(destination, objects, prefix, reporter));
         }
@@ -166,12 +185,13 @@ impl BackupStore {
         })
     }
 
-    /// As [`BackupStore::open`], and creates a missing folder.
+    /// As [`BackupStore::open_with`], and creates a missing folder.
     ///
     /// # Errors
     /// As [`BackupStore::open`], and if the folder cannot be created.
     pub fn open_or_create(
         destination: &str,
+        defaults: Vec<(OsString, OsString)>,
         retry_timeout: Duration,
         reporter: BackupReporter,
     ) -> Result<BackupStore, BackupError> {
@@ -179,7 +199,7 @@ impl BackupStore {
             let made = DirBuilder::new().recursive(true).mode(0o700).create(destination);
             made.map_err(|error| invalid(destination, &error))?;
         }
-        BackupStore::open(destination, retry_timeout, reporter)
+        BackupStore::open_with(destination, defaults, retry_timeout, reporter)
     }
 
     /// A prefix of a bucket. `name` is the destination in messages.
@@ -222,6 +242,12 @@ impl BackupStore {
 
     pub(crate) fn error_at(&self, path: &str, reason: String) -> BackupError {
         BackupError::Store { path: self.display_path(path), reason }
+    }
+
+    /// The error for a destination without an archive, or without one of this database.
+    pub(crate) fn no_archive(&self, database: Option<&str>) -> BackupError {
+        let of = database.map(|name| format!(" of a database \"{name}\"")).unwrap_or_default();
+        BackupError::NoArchive { path: self.display_path(""), of }
     }
 
     fn display_path(&self, path: &str) -> String {
@@ -526,9 +552,14 @@ mod tests {
                 .to_string()
         };
         for mistyped in ["s3:/bucket/prefix", "s3:bucket", "S3:/bucket", "s3//bucket", "gs:/bucket"] {
-            let refused = BackupStore::open_or_create(mistyped, Duration::ZERO, BackupReporter::new(|_| ()))
-                .expect_err(mistyped)
-                .to_string();
+            let refused = BackupStore::open_or_create(
+                mistyped,
+                Vec::new(),
+                Duration::ZERO,
+                BackupReporter::new(|_| ()),
+            )
+            .expect_err(mistyped)
+            .to_string();
             assert!(refused.contains("write s3://BUCKET/PREFIX"), "{refused}");
         }
         assert!(said("gs://bucket").contains("gs:// is not known"));

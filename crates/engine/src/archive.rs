@@ -62,6 +62,11 @@ pub struct ArchiveState {
     pub needs_base: bool,
     /// The history that the entries from `archived` on belong to.
     pub lineage: Lineage,
+    /// The highest id of a database that an entry has had commands for, also without an archive. Since format 7.
+    pub newest_database: DatabaseId,
+    /// No entry up to `archived` has commands for a database with a higher id. Ids grow with every new database, so this shows
+    /// that such a one was still empty, whatever the clocks say.
+    pub newest_archived_database: DatabaseId,
 }
 
 /// The argument of the internal command `ARCHIVE`. Every order may be repeated, or arrive late.
@@ -167,6 +172,7 @@ impl ArchiveState {
                 if timeline == self.timeline && self.archived < index && index < entry_index =>
             {
                 (self.archived, self.archived_ms, self.needs_base) = (index, time_ms, false);
+                self.newest_archived_database = self.newest_database;
             }
             _ => {}
         }
@@ -178,9 +184,24 @@ impl ArchiveState {
         let step = if format.has(Feature::Lineage) { seed >> 32 } else { 0 };
         self.timeline = timeline_min.max(self.timeline.saturating_add(1)).saturating_add(step);
         (self.scope_index, self.archived, self.archived_ms, self.missing) = (index, index, time_ms, 0);
+        self.newest_archived_database = self.newest_database;
     }
 
-    /// Leaves out the lineage, which is an item of its own in a snapshot.
+    /// Whether [`ArchiveState::encode_newest`] has anything to write.
+    pub(crate) fn has_newest(&self) -> bool {
+        self.newest_database != DatabaseId::DEFAULT
+    }
+
+    pub(crate) fn encode_newest(&self, out: &mut Vec<u8>) {
+        put_numbers(out, [self.newest_database, self.newest_archived_database].map(|id| id.0.into()));
+    }
+
+    pub(crate) fn decode_newest(&mut self, input: &mut Input<'_>) -> Result<(), CorruptSnapshot> {
+        (self.newest_database, self.newest_archived_database) = (database(input)?, database(input)?);
+        Ok(())
+    }
+
+    /// Leaves out the lineage and the newest databases, which are items of their own in a snapshot.
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         self.scope.encode(out);
         put_numbers(out, [self.epoch, self.scope_index, self.timeline, self.archived, self.archived_ms]);
@@ -197,7 +218,7 @@ impl ArchiveState {
             archived_ms: input.varint()?,
             missing: input.varint()?,
             needs_base: input.varint()? != 0,
-            lineage: Lineage::default(),
+            ..ArchiveState::default()
         })
     }
 }
@@ -260,9 +281,12 @@ fn put_databases(out: &mut Vec<u8>, databases: &BTreeSet<DatabaseId>) {
     put_numbers(out, databases.iter().map(|database| database.0.into()));
 }
 
+fn database(input: &mut Input<'_>) -> Result<DatabaseId, CorruptSnapshot> {
+    u32::try_from(input.varint()?).map(DatabaseId).map_err(|_| CorruptSnapshot::Malformed)
+}
+
 fn databases(input: &mut Input<'_>) -> Result<BTreeSet<DatabaseId>, CorruptSnapshot> {
-    let id = |number| u32::try_from(number).map(DatabaseId).map_err(|_| CorruptSnapshot::Malformed);
-    (0..input.varint()?).map(|_| id(input.varint()?)).collect()
+    (0..input.varint()?).map(|_| database(input)).collect()
 }
 
 #[cfg(test)]

@@ -231,6 +231,9 @@ fn other_parts(store: &Store, sessions: &Sessions, time_ms: u64, mut each: impl 
     if !shared.archive.lineage.is_empty() {
         part("lineage", &|out| shared.archive.lineage.encode(out));
     }
+    if shared.archive.has_newest() {
+        part("newest databases", &|out| shared.archive.encode_newest(out));
+    }
     for (name, answer) in shared.answers.iter() {
         part("idempotency records", &|out| idempotency::encode(out, name, answer));
     }

@@ -188,6 +188,11 @@ impl Engine {
         let mut sections = entry.sections();
         while let Some((head, commands)) = sections.next()? {
             self.store.shared.changes.declare(sections.is_recorded());
+            if head.database > self.store.shared.archive.newest_database
+                && entry.format.has(Feature::CreationBases)
+            {
+                self.store.shared.archive.newest_database = head.database;
+            }
             let section = self.section(&mut run, &head, commands, located, &mut applied.late)?;
             applied.sections.push(section);
         }

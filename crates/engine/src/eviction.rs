@@ -240,8 +240,12 @@ impl Evictor {
 
     /// Whether keys of a database may be evicted in the current scope.
     fn may_take_from(&self, store: &Store, database: u32) -> bool {
-        // Keys that are being imported, or have moved away, are not this shard's to evict.
-        if store.databases.get(&database).is_some_and(|known| !known.home.is_served() || !known.may_evict()) {
+        // Keys that are being imported, or have moved away, are not this shard's to evict. A restore must keep all of its own.
+        if store
+            .databases
+            .get(&database)
+            .is_some_and(|known| !known.home.is_served() || !known.fence.is_open())
+        {
             return false;
         }
         match self.scope {

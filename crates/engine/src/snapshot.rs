@@ -56,6 +56,8 @@ const CONSISTENCY: u8 = 34;
 const ARCHIVE: u8 = 40;
 /// The lineage of the archive, after its state; omitted if it is empty. Since format 6.
 const LINEAGE: u8 = 41;
+/// The newest databases that the log has had, after the archive's state; omitted if that is `default`. Since format 7.
+const NEWEST_DATABASES: u8 = 42;
 /// The keys that wait for suspended clients; omitted if there are none. Since format 6.
 const HELD_KEYS: u8 = 48;
 /// Prepared transactions with their locks, claims and outcomes; omitted if there are none. Since format 6.

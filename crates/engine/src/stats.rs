@@ -27,6 +27,8 @@ pub struct Stats {
     pub expired_fields: u64,
     /// Bytes of client data: the part of memory that counts against `maxmemory`.
     pub data_bytes: usize,
+    /// The part of `data_bytes` that the default database takes.
+    pub default_data_bytes: usize,
     /// Keys evicted since this replica started.
     pub evicted_keys: u64,
     /// The value of `maxmemory`; 0 means no limit.
@@ -159,6 +161,7 @@ pub(crate) fn stats(store: &Store, sessions: &Sessions, wanted: Option<&BTreeSet
         changes: first.changes,
         memory_bytes: data_bytes + sessions.remembered_bytes() + store.shared.answers.bytes(),
         data_bytes,
+        default_data_bytes: first.data_bytes,
         evicted_keys: first.evicted_keys,
         maxmemory: u64::try_from(settings.maxmemory).unwrap_or_default(),
         maxmemory_policy: settings.eviction_name(),

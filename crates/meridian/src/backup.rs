@@ -12,6 +12,7 @@ mod prune;
 mod restore;
 mod rotate_key;
 mod schedule;
+mod secrets;
 mod source;
 pub(crate) mod status;
 mod verify;
@@ -93,7 +94,8 @@ impl StoreArguments {
 /// The master keys of encrypted backups.
 #[derive(Debug, clap::Args)]
 struct KeyArguments {
-    /// File with the master keys of encrypted backups, one per line. The first encrypts, and all decrypt
+    /// File with the master keys of encrypted backups, one per line. The first encrypts, and all decrypt [default: that of a
+    /// profile from `meridian setup`]
     #[arg(long, value_name = "FILE", value_parser = crate::config::path, env = "MERIDIAN_BACKUP_KEY_FILE", hide_env = true)]
     backup_key_file: Option<PathBuf>,
 }

@@ -29,6 +29,7 @@ use crate::{
 };
 pub(crate) use plan::with_port;
 use plan::{ADMIN_FOLDER, CLIENTS_CERT, CLIENTS_KEY, Machine, Plan};
+pub(crate) use secrets::{BACKUP_KEY, s3_variables};
 
 const PLAN_FILE: &str = "setup.toml";
 const AUTHORITY_DAYS: u32 = 3650;

@@ -45,7 +45,7 @@ pub(crate) fn next_step(map: &ClusterMap, present: &BTreeSet<NodeId>, now_ms: u6
         return Some(BackupStep::Propose(BackupChange::End(outcome)));
     }
     // A due time beyond one interval comes from a clock that was ahead, and must not suspend the backups.
-    let left_ms = map.backup_due_ms().saturating_sub(now_ms);
+    let left_ms = map.backups.due_ms().saturating_sub(now_ms);
     if (1..=every_ms + CLOCK_TOLERANCE_MS).contains(&left_ms) {
         return wait(left_ms);
     }

@@ -286,9 +286,9 @@ impl Control {
         let placement = placement.clone().map(Placement::from).unwrap_or_default();
         placement.check_consistent().map_err(|error| CommandRejection::Databases(error.into()))?;
         match kind {
-            Kind::CreateDatabase(create) if create.spread == 0 => {
-                map.shared_shard(&placement).map_or(Ok(()), |shard| self.check_quorum(map, shard))
-            }
+            Kind::CreateDatabase(create) if create.spread == 0 => map
+                .shared_shard(&placement, create.memory_bytes)
+                .map_or(Ok(()), |shard| self.check_quorum(map, shard)),
             _ => Ok(()),
         }
     }

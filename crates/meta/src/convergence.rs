@@ -383,8 +383,18 @@ impl ClusterModel {
         let mode = if closes { DatabaseMode::Loading } else { DatabaseMode::Open };
         let seen = current.wrapping_sub(is_stale.into());
         let fence = Fence::new(mode, current + 1);
-        let change = meta::SetFence { database: id.0, seen, fence: Some(fence.into()) };
+        let restore = self.time_ms.is_multiple_of(2).then_some(meta::RestoreMark {
+            request: current,
+            source_ms: self.time_ms,
+            stage: (current % 4) as i32,
+            has_users: closes,
+        });
+        let change = meta::SetFence { database: id.0, seen, fence: Some(fence.into()), restore };
         assert_eq!(self.apply(Kind::SetFence(change)), !is_refused);
+        if self.time_ms.is_multiple_of(4) {
+            assert!(self.apply(Kind::EndRestore(meta::EndRestore { request: current })));
+            assert_eq!(self.map().restored_by(current).count(), 0);
+        }
         self.fences.extend((!is_refused).then_some((name, fence)));
     }
 

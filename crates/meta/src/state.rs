@@ -366,6 +366,7 @@ impl MetaState {
             Kind::AlterDatabase(command) => self.alter_database(command)?,
             Kind::AbandonShards(command) => self.abandon_shards(&command)?,
             Kind::SetFence(command) => self.set_fence(command)?,
+            Kind::EndRestore(command) => self.map.end_restore(command.request),
             Kind::AcceptLoss(command) => self.accept_loss(&command.name, time_ms)?,
             Kind::RecordUsage(command) => self.usage.record(command, &self.map, time_ms),
             Kind::SetPrices(command) => self.map.prices = command.prices.map(Into::into),
@@ -395,7 +396,8 @@ impl MetaState {
     fn set_fence(&mut self, command: meta::SetFence) -> Result<(), CommandRejection> {
         let fence = command.fence.and_then(|fence| fence.try_into().ok());
         let fence = fence.ok_or(CommandRejection::Invalid("the mode is invalid"))?;
-        self.map.set_fence(DatabaseId(command.database), command.seen, fence)?;
+        let restore = command.restore.filter(|_| self.map.format.has(Feature::RestoreMarks)).map(Into::into);
+        self.map.set_fence(DatabaseId(command.database), command.seen, fence, restore)?;
         Ok(())
     }
 

@@ -222,6 +222,7 @@ impl ShardArchiver {
             shard: self.shard.id(),
             timeline: state.timeline,
             lineage: Lineage::default(),
+            newest_database: None,
             wall_offset_ms: 0,
         };
         if !self.shard.group().can_propose() {
@@ -273,7 +274,13 @@ impl ShardArchiver {
             return Ok(None);
         }
         let lineage = state.lineage.clone();
-        let target = ArchiveTarget { lineage, wall_offset_ms: self.shard.wall_offset_ms(), ..target.clone() };
+        let newest_database = (run.first == state.archived + 1).then_some(state.newest_archived_database);
+        let target = ArchiveTarget {
+            lineage,
+            newest_database,
+            wall_offset_ms: self.shard.wall_offset_ms(),
+            ..target.clone()
+        };
         let uploaded = self.node.sink.upload(&target, run, self.shard.clock_ahead_ms()).await;
         uploaded.map(Some).map_err(StepError::Sink)
     }

@@ -100,6 +100,8 @@ pub struct Shard {
     format: WrittenFormat,
     /// Why this replica's last upload to the archive has failed.
     archive_error: Mutex<Option<archive::UploadFailure>>,
+    /// The cluster had an archive when the shard had neither a timeline nor any database but `default`.
+    is_new_to_archive: AtomicBool,
     sizes: Mutex<Option<sizes::MeasuredSizes>>,
     summary: Mutex<Option<summary::ReplicaSummary>>,
     pub(crate) meter: meter::ReplicationMeter,
@@ -152,6 +154,7 @@ impl Shard {
             needs_tick: Arc::default(),
             format,
             archive_error: Mutex::default(),
+            is_new_to_archive: false.into(),
             sizes: Mutex::default(),
             summary: Mutex::default(),
             meter: meter::ReplicationMeter::default(),
@@ -387,6 +390,9 @@ impl Replica for Shard {
         let leader = self.leadership.borrow().leader;
         if leader != Some(self.node) {
             return Err(BatchOutcome::NotLeader(leader));
+        }
+        if self.awaits_archive(batch.database) {
+            return Err(BatchOutcome::Busy);
         }
         let first = wire::commands(&batch.commands).next();
         match first {

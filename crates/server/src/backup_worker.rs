@@ -77,12 +77,13 @@ async fn probe(
     let is_missing =
         || request.destination.starts_with('/') && !std::path::Path::new(&request.destination).exists();
     if request.step() == ProbeStep::FindMarker && is_missing() {
-        return Ok(ProbeBackupsResponse { key: None, lacks_marker: true });
+        return Ok(ProbeBackupsResponse { lacks_marker: true, ..ProbeBackupsResponse::default() });
     }
-    let store = BackupStore::open_or_create(&request.destination, PROBE_RETRY_TIMEOUT, reporter())?;
+    let store =
+        BackupStore::open_or_create(&request.destination, Vec::new(), PROBE_RETRY_TIMEOUT, reporter())?;
     let probed = timeout(PROBE_TIMEOUT, meridian_backup::probe(&store, request)).await;
-    let lacks_marker = probed.map_err(|_| format!("{} does not answer", request.destination))??;
-    Ok(ProbeBackupsResponse { key: keys.map(|keys| keys.current().to_string()), lacks_marker })
+    let response = probed.map_err(|_| format!("{} does not answer", request.destination))??;
+    Ok(ProbeBackupsResponse { key: keys.map(|keys| keys.current().to_string()), ..response })
 }
 
 #[derive(Clone)]
@@ -167,11 +168,7 @@ impl Worker {
             return Ok(store);
         }
         let keys = load_backup_keys(&self.key_file)?.ok_or("`encrypt` needs the setting backup_key_file")?;
-        let store = store.with_keys(Some(keys));
-        match schedule.and_then(|schedule| schedule.key).filter(|key| !store.has_master(key)) {
-            Some(key) => Err(format!("backup_key_file lacks the schedule's master key {key}").into()),
-            None => Ok(store),
-        }
+        Ok(store.with_keys(Some(keys)))
     }
 
     /// Watches the schedule's destination until `stop` is cancelled.

@@ -565,13 +565,15 @@ impl Cluster {
             .collect()
     }
 
-    /// The node that leads most shards.
+    /// The node that leads most shards with data, and of several the leader of the meta group.
     ///
     /// # Errors
     /// As [`Cluster::leaders`].
     pub fn busiest(&self) -> Result<usize> {
         let leaders = self.leaders()?;
-        let led = |node: &usize| leaders.iter().filter(|leader| *leader == node).count();
+        let led = |node: &usize| {
+            (leaders[1..].iter().filter(|leader| *leader == node).count(), leaders[0] == *node)
+        };
         (0..self.nodes.len()).max_by_key(led).context("no nodes")
     }
 

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, fmt, ops::RangeInclusive, str::FromStr};
 
-use crate::{ClusterMap, DatabaseId, IdMap, NodeId};
+use crate::{ClusterMap, Database, DatabaseId, Feature, IdMap, NodeId, ShardId};
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
@@ -224,7 +224,7 @@ pub struct BackupOutcome {
     /// Why the job has failed as a whole, or why pruning has.
     pub error: Option<String>,
     /// The job has copied only databases that had no base. It has pruned nothing, and does not replace a job of the
-    /// schedule. Since format 6.
+    /// schedule. Only release 0.6 runs such jobs.
     pub is_extra: bool,
 }
 
@@ -264,6 +264,30 @@ pub struct DestinationSurvey {
     pub lost: BTreeMap<DatabaseId, String>,
 }
 
+/// The empty state in which a database was created. Its archive starts from there, until it has a backup. Since format 7.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Creation {
+    /// In cluster time.
+    pub time_ms: u64,
+    /// The shards over which its slots were [spread](crate::SlotMap::spread), in their order.
+    pub shards: Vec<ShardId>,
+    /// A restore has created it.
+    pub is_closed: bool,
+    /// Whether its changes were archived from then on.
+    pub is_archived: bool,
+}
+
+impl Creation {
+    fn of(database: &Database, time_ms: u64) -> Creation {
+        Creation {
+            time_ms,
+            shards: database.slots.ranges().iter().map(|(_, shard)| *shard).collect(),
+            is_closed: database.fence.is_closed(),
+            is_archived: !database.limits.is_unarchived,
+        }
+    }
+}
+
 /// The state of one database's scheduled backups.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BackupRecord {
@@ -281,6 +305,16 @@ pub struct BackupRecord {
     pub restorable: Option<RestorableRange>,
     /// When one of its shards has last reported lost writes, which leave a gap in its archive. Since format 6.
     pub loss_ms: Option<u64>,
+    /// Set if it was created while the cluster had an archive, until its first good backup.
+    pub creation: Option<Creation>,
+}
+
+impl BackupRecord {
+    /// The time of the newest state from which its archive starts, if there is one.
+    pub fn base_ms(&self) -> Option<u64> {
+        let created = self.creation.as_ref().filter(|creation| creation.is_archived);
+        self.tested.as_ref().map(|tested| tested.taken_ms).or(created.map(|creation| creation.time_ms))
+    }
 }
 
 /// The schedule and the state of its jobs.
@@ -308,7 +342,7 @@ pub struct Backups {
     pub rested_ms: u64,
     /// When a shard has last reported a gap in the archive.
     pub gap_ms: Option<u64>,
-    /// The jobs up to this number copy all databases. Always 0 without a marker.
+    /// Release 0.6 copies all databases in the jobs up to this number, and only its nodes read it. Always 0 without a marker.
     pub whole_job: u64,
     /// Why the last check has not found the destination's marker.
     pub destination_error: Option<String>,
@@ -420,8 +454,7 @@ impl Backups {
 
     /// Whether a database's archive has a gap after its last good backup.
     pub fn has_gap(&self, record: &BackupRecord) -> bool {
-        record.is_archived
-            && self.gap_ms.max(record.loss_ms) > record.tested.as_ref().map(|tested| tested.taken_ms)
+        record.is_archived && self.gap_ms.max(record.loss_ms) > record.base_ms()
     }
 
     fn note_check(&mut self, DestinationCheck { destination, marker, error }: DestinationCheck) {
@@ -463,31 +496,20 @@ impl Backups {
         }
     }
 
-    /// The databases that the running job must copy, if it is due only because they have no base. They are in the order of
-    /// their ids. `None` if it must copy all.
-    pub fn only_due(&self) -> Option<Vec<DatabaseId>> {
-        let (schedule, job) = self.schedule.as_ref().zip(self.running)?;
-        let is_early = (1..=schedule.every_ms).contains(&self.next_ms.saturating_sub(job.begun_ms));
-        let due: Vec<DatabaseId> = self.without_base().collect();
-        let is_enough =
-            schedule.marker.is_some() && is_early && self.failures == 0 && job.number > self.whole_job;
-        (is_enough && (1..self.databases.len()).contains(&due.len())).then_some(due)
-    }
-
-    fn without_base(&self) -> impl Iterator<Item = DatabaseId> {
-        let lacks_base = |record: &BackupRecord| {
-            record.tested.is_none()
-                || record.is_archived && !record.restorable.is_some_and(|range| range.is_growing)
-        };
-        self.databases.iter().filter(move |(_, record)| lacks_base(record)).map(|(id, _)| *id)
+    /// When the next job is due, once none is running.
+    pub fn due_ms(&self) -> u64 {
+        if self.needs_base { self.next_ms.min(self.rested_ms) } else { self.next_ms }
     }
 
     fn end(&mut self, outcome: BackupOutcome, time_ms: u64) {
         let Some(job) = self.running.take_if(|job| job.number == outcome.job) else { return };
         let mut has_failed = outcome.databases.is_empty();
         if outcome.databases.values().any(|result| !matches!(result, BackupResult::CopyFailed(_))) {
-            let is_covered = |id: &DatabaseId| !outcome.is_extra || outcome.databases.contains_key(id);
-            for (id, record) in self.databases.clone().iter().filter(|(id, _)| is_covered(id)) {
+            // A database may have been created during the job.
+            let is_covered = |(id, record): &(&DatabaseId, &BackupRecord)| {
+                outcome.databases.contains_key(id) || !outcome.is_extra && record.creation.is_none()
+            };
+            for (id, record) in self.databases.clone().iter().filter(is_covered) {
                 let restorable = outcome.ranges.get(id).copied().filter(|_| record.is_archived);
                 if restorable != record.restorable {
                     self.databases.insert(*id, BackupRecord { restorable, ..record.clone() });
@@ -503,7 +525,7 @@ impl Backups {
                     let archive_error = tested.archive_error.as_deref().map(bounded);
                     record.tested =
                         Some(TestedBackup { name: bounded(&tested.name), archive_error, ..tested });
-                    record.test_error = None;
+                    (record.test_error, record.creation) = (None, None);
                 }
                 BackupResult::CopyFailed(error) => record.copy_error = Some(bounded(&error)),
                 BackupResult::TestFailed(error) => record.test_error = Some(bounded(&error)),
@@ -524,23 +546,8 @@ impl Backups {
 }
 
 impl ClusterMap {
-    /// When the next job of the schedule is due, once none is running. A database that a restore is filling cannot be
-    /// copied, so its base waits.
-    pub fn backup_due_ms(&self) -> u64 {
-        let backups = &self.backups;
-        let is_closed =
-            |id: DatabaseId| self.databases.get(&id).is_some_and(|database| database.fence.is_closed());
-        let waits = || {
-            backups.schedule.as_ref().is_some_and(|schedule| schedule.marker.is_some())
-                && backups.whole_job <= backups.last_job
-                && backups.without_base().next().is_some()
-                && backups.without_base().all(is_closed)
-        };
-        if backups.needs_base && !waits() { backups.next_ms.min(backups.rested_ms) } else { backups.next_ms }
-    }
-
     /// Completes a change of the map `before`, once its epoch is raised. Gives new databases a [`BackupRecord`] that starts at
-    /// `time_ms`, removes those of dropped ones, and asks for a base if a database's archive has begun.
+    /// `time_ms`, removes those of dropped ones, and asks for a base if the archive of an existing database has begun.
     pub fn update_backup_records(&mut self, before: &ClusterMap, time_ms: u64) {
         let Some(schedule) = &self.backups.schedule else { return };
         let has_archive = schedule.archive_ms.is_some();
@@ -559,9 +566,20 @@ impl ClusterMap {
             if is_archived == record.map(|record| record.is_archived) {
                 continue;
             }
-            let record =
+            let mut record =
                 record.cloned().unwrap_or(BackupRecord { since_ms: time_ms, ..BackupRecord::default() });
-            self.backups.needs_base |= is_archived == Some(true);
+            let starts_empty =
+                has_archive && self.format.has(Feature::CreationBases) && !before.databases.contains_key(&id);
+            if let Some(database) = existing.filter(|_| starts_empty) {
+                record.creation = Some(Creation::of(database, time_ms));
+                record.restorable = Some(RestorableRange {
+                    from_ms: time_ms,
+                    until_ms: time_ms.saturating_sub(1),
+                    is_growing: true,
+                });
+            } else {
+                self.backups.needs_base |= is_archived == Some(true);
+            }
             let restorable = record.restorable.filter(|_| is_archived == Some(true));
             self.backups
                 .databases

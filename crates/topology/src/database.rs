@@ -54,6 +54,8 @@ pub struct Database {
     /// A restore has created it, and it has not been open yet. Its memory limits are not enforced until then, because a backup
     /// may exceed the limits that were saved with it. Since format 6.
     pub never_opened: bool,
+    /// The restore that has set its fence. Since format 7.
+    pub restore: Option<crate::RestoreMark>,
     /// Its migration from a Redis, from the start until it is finished. Since format 5.
     pub live: Option<Box<LiveMigration>>,
     /// The state of its automatic spread. Since format 6.
@@ -101,6 +103,7 @@ impl Database {
             reopened: BTreeMap::new(),
             fence: Fence::default(),
             never_opened: false,
+            restore: None,
             live: None,
             scaling: DatabaseScaling::default(),
         }
@@ -314,7 +317,7 @@ mod tests {
     fn create(map: &mut ClusterMap, id: u32, name: &str, owner: &str) -> Result<(), ChangeDatabaseError> {
         let users = user(owner);
         map.check_new_database(name, users.keys())?;
-        let shard = map.shared_shard(&Placement::default()).expect("there is one");
+        let shard = map.shared_shard(&Placement::default(), 0).expect("there is one");
         let database = Database { users, ..Database::new(name, SlotMap::spread(&[shard])) };
         map.databases.insert(DatabaseId(id), database.into());
         Ok(())

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::{ChangeDatabaseError, ClusterMap, DatabaseId};
+use crate::{ChangeDatabaseError, ClusterMap, DatabaseId, RestoreMark};
 
 /// Determines which commands of clients a database executes. The numbers appear in logs and snapshots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -88,11 +88,17 @@ impl Fence {
 }
 
 impl ClusterMap {
-    /// Replaces the fence of a database, whose token must still be `seen`.
+    /// Replaces the fence and the mark of a database, whose token must still be `seen`.
     ///
     /// # Errors
     /// If the database is dropped, has another token or has a live migration, or if the new token is not higher.
-    pub fn set_fence(&mut self, id: DatabaseId, seen: u64, fence: Fence) -> Result<(), ChangeDatabaseError> {
+    pub fn set_fence(
+        &mut self,
+        id: DatabaseId,
+        seen: u64,
+        fence: Fence,
+        restore: Option<RestoreMark>,
+    ) -> Result<(), ChangeDatabaseError> {
         let database = self.databases.get(&id).filter(|database| !database.dropped);
         let database = database.ok_or_else(|| ChangeDatabaseError::Unknown(id.to_string()))?;
         database.check_no_live_migration()?;
@@ -101,6 +107,7 @@ impl ClusterMap {
         }
         self.databases.update(id, |database| {
             database.fence = fence;
+            database.restore = restore;
             database.never_opened &= fence.is_closed();
         });
         Ok(())

@@ -31,6 +31,7 @@ mod page;
 mod placement;
 mod reads;
 mod recording;
+mod restore_mark;
 mod runs;
 mod scaling;
 mod slot;
@@ -45,7 +46,7 @@ pub use authors::{Author, AuthorError, Dependent};
 pub use auto_spread::{AutoSpread, ClientLatency, DatabaseScaling, Probation, SlotTarget};
 pub use backups::{
     BackupChange, BackupChangeError, BackupJob, BackupOutcome, BackupRecord, BackupResult, BackupSchedule,
-    Backups, DestinationCheck, DestinationSurvey, RestorableRange, Retention, TestedBackup,
+    Backups, Creation, DestinationCheck, DestinationSurvey, RestorableRange, Retention, TestedBackup,
 };
 pub use billing::{Consumption, GB, InvalidMoney, Money, Prices, is_label};
 pub use copy_on_write::CopyOnWrite;
@@ -75,6 +76,7 @@ pub use page::DatabasePage;
 pub use placement::{Placement, PlacementError, SHARED_DATABASES_MAX, Survive};
 pub use reads::{ParseReadLevelError, ReadLevel};
 pub use recording::Recording;
+pub use restore_mark::{RestoreIntent, RestoreMark, RestoreStage};
 pub use runs::{SlotRuns, are_all_slots, are_valid_ranges, have_slot, other_slots, slot_count};
 pub use scaling::{
     BUSY_PERMILLE_MAX, NODE_MEMORY_PERMILLE_MAX, NodeCapacity, ParseScalingModeError, Relocation,

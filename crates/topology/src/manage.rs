@@ -28,6 +28,8 @@ pub enum DatabaseChange {
         closed: bool,
         /// Its total memory limit [is divided by size](Database::divides_quota_by_size) without an automatic spread.
         quota_by_size: bool,
+        /// The restore that fills it. Only with `closed`.
+        restore: Option<Box<crate::RestoreIntent>>,
     },
     /// Changes the fields that are set, unless the database's revision has changed since it was read.
     Alter {
@@ -71,7 +73,11 @@ pub enum DatabaseChange {
         seen: u64,
         /// The new fence, with a higher token.
         fence: Fence,
+        /// The restore that sets it.
+        restore: Option<crate::RestoreMark>,
     },
+    /// Records that the command with this [request](crate::RestoreMark::request) has restored all its databases.
+    EndRestore(u64),
     /// Changes the live migration of a database, unless that has changed since it was read.
     Live {
         /// The database.
@@ -139,6 +145,8 @@ impl DatabaseChange {
     /// silently drop a part of it.
     pub fn needs(&self) -> Feature {
         match self {
+            DatabaseChange::Create { restore: Some(_), .. }
+            | DatabaseChange::SetFence { restore: Some(_), .. } => Feature::RestoreMarks,
             DatabaseChange::Create { limits, .. }
             | DatabaseChange::SetLimits { limits, .. }
             | DatabaseChange::Alter { limits: Some(limits), .. }
@@ -160,6 +168,7 @@ impl DatabaseChange {
                 Feature::Databases
             }
             DatabaseChange::Job(_) => Feature::Jobs,
+            DatabaseChange::EndRestore(_) => Feature::RestoreMarks,
             DatabaseChange::ClusterName(_) | DatabaseChange::Mute(_) => Feature::Journal,
             DatabaseChange::Scaling(_) => Feature::Scaling,
             DatabaseChange::Backups(BackupChange::End(_) | BackupChange::Gap) => Feature::Archive,

@@ -236,11 +236,16 @@ impl ClusterMap {
     }
 
     /// The shared shard for a new database with this placement: the least loaded, and of those the one with the fewest
-    /// databases. `None` if a new shard is to be opened, because there is none or all are half full.
-    pub fn shared_shard(&self, placement: &Placement) -> Option<ShardId> {
+    /// databases. `None` if a new shard is to be opened, because there is none, or all are half full. `memory_bytes` is the
+    /// size that the database is known to get, which counts for a shard that has other data.
+    pub fn shared_shard(&self, placement: &Placement, memory_bytes: u64) -> Option<ShardId> {
         let ranked = self.shared_shards(placement).map(|(id, info)| {
             let scaling = self.scaling_of(id);
-            let strain = self.strain(info, scaling.weight);
+            let mut strain = self.strain(info, scaling.weight);
+            if memory_bytes > 0 && scaling.weight.memory_bytes > 0 {
+                strain = strain
+                    .max(self.future_strain(info, scaling.weight.memory_bytes.saturating_add(memory_bytes)));
+            }
             let databases = self.databases_on(id);
             let is_full =
                 self.scaling.mode.uses_weights() && (strain >= 500 || databases >= SHARED_DATABASES_MAX);

@@ -157,6 +157,15 @@ impl ClusterMap {
         capacities.map(|capacity| permille(bytes, capacity.memory_bytes)).max().unwrap_or(0)
     }
 
+    /// The [strain](ClusterMap::strain) of a shard that will hold `bytes`. One without voters may get the smallest node.
+    pub(crate) fn future_strain(&self, shard: &ShardInfo, bytes: u64) -> u32 {
+        let may_vote =
+            |node: &NodeId| shard.replicas.is_empty() || shard.voters().any(|voter| voter == *node);
+        let capacities = self.scaling.capacities.iter().filter(|(node, _)| may_vote(node));
+        let memory = capacities.map(|(_, capacity)| permille(bytes, capacity.memory_bytes)).max();
+        permille(memory.unwrap_or(0).into(), SHARD_MEMORY_PERMILLE_MAX.into())
+    }
+
     /// The larger of a weight's shares of the two limits of a shared shard, in thousandths.
     pub fn strain(&self, shard: &ShardInfo, weight: Weight) -> u32 {
         let memory = self.memory_permille(shard, weight.memory_bytes);

@@ -30,8 +30,8 @@ pub struct ScheduleChange {
     pub archive_ms: Option<Option<u64>>,
     /// Whether backups are encrypted.
     pub encrypt: Option<bool>,
-    /// A part that is left out is off, instead of keeping its value.
-    pub is_whole: bool,
+    /// A first schedule has no archive unless `archive_ms` gives it one.
+    pub archives_on_request: bool,
 }
 
 impl ScheduleChange {
@@ -46,10 +46,10 @@ impl ScheduleChange {
             at_ms: None,
             keep: Retention([0, 7, 4, 12]),
             key: None,
-            archive_ms: (!self.is_whole).then_some(7 * DAY_MS),
+            archive_ms: (!self.archives_on_request).then_some(7 * DAY_MS),
             marker: None,
         };
-        let before = current.filter(|_| !self.is_whole).unwrap_or(&first);
+        let before = current.unwrap_or(&first);
         let destination = self.destination.as_ref().or(current.map(|current| &current.destination));
         let destination = destination
             .ok_or_else(|| AdminError::invalid("no backups are scheduled yet: name a DESTINATION"))?;
@@ -130,7 +130,7 @@ impl SchedulePatch {
                 .archive_seconds
                 .map(|seconds| (seconds > 0).then(|| seconds.saturating_mul(1000))),
             encrypt: self.encrypt,
-            is_whole: false,
+            archives_on_request: false,
         })
     }
 }
@@ -156,7 +156,7 @@ pub fn losses(before: Option<&BackupSchedule>, after: &BackupSchedule, encrypts:
     }
     let Some(before) = before else { return losses };
     match (before.archive_ms, after.archive_ms) {
-        (Some(_), None) => losses.push("without --archive, changes are no longer archived".to_owned()),
+        (Some(_), None) => losses.push("changes are no longer archived".to_owned()),
         (Some(old_ms), Some(new_ms)) if new_ms < old_ms => {
             let [old, new] = [old_ms, new_ms].map(in_words);
             losses.push(format!(
@@ -180,7 +180,7 @@ pub fn losses(before: Option<&BackupSchedule>, after: &BackupSchedule, encrypts:
         ));
     }
     if before.key.is_some() && !encrypts {
-        losses.push("without --encrypt, new backups are no longer encrypted".to_owned());
+        losses.push("new backups are no longer encrypted".to_owned());
     }
     losses
 }

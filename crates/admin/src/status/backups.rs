@@ -203,7 +203,7 @@ impl BackupStatus {
                 elapsed_ms: now_ms.saturating_sub(job.begun_ms),
             }),
             next_in_ms: (every_ms.is_some() && backups.running.is_none())
-                .then(|| map.backup_due_ms().saturating_sub(now_ms)),
+                .then(|| map.backups.due_ms().saturating_sub(now_ms)),
             error: backups.error.clone(),
             destination_error: backups.destination_error.clone(),
             archive_error: archives.iter().find_map(|archive| archive.error.clone()),
@@ -281,7 +281,8 @@ impl DatabaseBackups {
             objective
                 .is_some_and(|seconds| record.is_none() || measured_ms > Some(seconds.saturating_mul(1000)))
         };
-        let rolls_forward = tested.is_some() && record.is_some_and(|record| record.is_archived) && !has_gap;
+        let rolls_forward =
+            record.is_some_and(|record| record.is_archived && record.base_ms().is_some()) && !has_gap;
         let problems = [
             (
                 BackupProblem::TooOld,

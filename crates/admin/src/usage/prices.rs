@@ -70,7 +70,14 @@ impl PriceList {
     pub fn parse(body: &[u8]) -> Result<Prices, AdminError> {
         let mut fields = JsonFields::parse(body)?;
         let currency = fields.take::<String>("currency")?.unwrap_or_default();
-        let mut price = |name| fields.take::<Amount>(name).map(|price| price.unwrap_or_default().0);
+        let mut price = |name| {
+            if fields.is_null(name) {
+                return Err(invalid(format!(
+                    "`{name}`: expected a price, not null; write 0 or leave it out"
+                )));
+            }
+            fields.take::<Amount>(name).map(|price| price.unwrap_or_default().0)
+        };
         let prices = Prices {
             currency: PriceList::currency(&currency)
                 .map_err(|error| invalid(format!("`currency`: {error}")))?,
@@ -92,5 +99,17 @@ impl PriceList {
         let name = Some(text.trim()).filter(|name| !name.is_empty() && is_label(name));
         name.map(str::to_owned)
             .ok_or_else(|| AdminError::invalid("write the name of a currency, such as USD"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_price_may_be_left_out_but_not_be_null() {
+        assert!(PriceList::parse(br#"{"currency":"EUR","million_commands":0.25}"#).is_ok());
+        let error = PriceList::parse(br#"{"currency":"EUR","million_commands":null}"#).unwrap_err();
+        assert!(error.to_string().contains("`million_commands`: expected a price, not null"), "{error}");
     }
 }

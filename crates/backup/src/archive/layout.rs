@@ -257,6 +257,18 @@ impl BackupStore {
         described.map(Some).map_err(|cause| BackupError::Segment { path, cause })
     }
 
+    /// Reads the description of the database with this id from a segment, if it has one.
+    pub(crate) async fn description_in(
+        &self,
+        cluster: &str,
+        segment: &ListedObject,
+        id: u32,
+    ) -> Result<Option<DescribedDatabase>, BackupError> {
+        let index = self.segment_index(cluster, segment).await?;
+        let Some(blocks) = index.database(id) else { return Ok(None) };
+        self.segment_description(&index, blocks, self.block_key(blocks).await?.as_ref()).await
+    }
+
     async fn read_block(&self, index: &SegmentIndex, block: Block) -> Result<(String, Bytes), BackupError> {
         let path = index.name().path(&index.cluster);
         let range = index.range_of(block);

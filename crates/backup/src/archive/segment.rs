@@ -17,8 +17,8 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use meridian_cipher::DataKey;
-use meridian_engine::{ChangeBatch, ChangeRun, CorruptChanges, DataChange, Lineage};
-use meridian_topology::{Database, DatabaseId, ShardId, SlotRange};
+use meridian_engine::{ArchiveTarget, ChangeBatch, ChangeRun, CorruptChanges, DataChange, Lineage};
+use meridian_topology::{Creation, Database, DatabaseId, ShardId, SlotRange};
 use object_store::PutPayload;
 use serde::{Deserialize, Serialize};
 
@@ -97,6 +97,9 @@ pub struct SegmentIndex {
     /// before format 6 have none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub branches: Vec<[u64; 2]>,
+    /// No entry before `first` has commands for a database with a higher id. Absent if that is unknown. Since format 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub newest_database: Option<u32>,
     /// Where restores have closed and opened databases, in log order. Since format 6.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub fences: Vec<ArchivedFence>,
@@ -129,10 +132,39 @@ pub struct DatabaseBlocks {
     pub times_ms: Option<[u64; 2]>,
     /// Its [`DescribedDatabase`].
     pub description: Option<Block>,
+    /// Beside the description of a database that has no backup yet. Since format 7.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub creation: Option<ArchivedCreation>,
     /// Its events, in log order.
     pub events: Vec<ArchiveEvent>,
     /// The number of flushes and swaps beyond the first 100, which are only in the batches.
     pub events_omitted: u64,
+}
+
+/// A [`Creation`], as it is stored.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ArchivedCreation {
+    time_ms: u64,
+    shards: Vec<u32>,
+    is_closed: bool,
+    is_archived: bool,
+}
+
+impl From<Creation> for ArchivedCreation {
+    fn from(Creation { time_ms, shards, is_closed, is_archived }: Creation) -> ArchivedCreation {
+        ArchivedCreation {
+            time_ms,
+            shards: shards.into_iter().map(|shard| shard.0).collect(),
+            is_closed,
+            is_archived,
+        }
+    }
+}
+
+impl From<ArchivedCreation> for Creation {
+    fn from(ArchivedCreation { time_ms, shards, is_closed, is_archived }: ArchivedCreation) -> Creation {
+        Creation { time_ms, shards: shards.into_iter().map(ShardId).collect(), is_closed, is_archived }
+    }
 }
 
 /// A [`FenceMark`](meridian_engine::FenceMark), as it is stored.
@@ -397,6 +429,7 @@ pub(crate) struct DraftPart {
     pub(crate) name: Option<String>,
     pub(crate) uid: u64,
     pub(crate) description: Option<DescribedDatabase>,
+    pub(crate) creation: Option<Creation>,
     /// Set to encrypt the blocks.
     pub(crate) key: Option<NamedKey>,
     blocks: DatabaseBlocks,
@@ -446,8 +479,9 @@ impl SegmentDraft {
     }
 
     /// Records the history that the entries belong to, and the offset of its time from the wall clocks.
-    pub(crate) fn set_origin(&mut self, lineage: &Lineage, wall_offset_ms: i64) {
-        let Lineage { branches, fences } = lineage.of_entries(self.index.first, self.index.last);
+    pub(crate) fn set_origin(&mut self, target: &ArchiveTarget) {
+        self.index.newest_database = target.newest_database.map(|id| id.0);
+        let Lineage { branches, fences } = target.lineage.of_entries(self.index.first, self.index.last);
         self.index.branches = branches.iter().map(|branch| [branch.first, branch.id]).collect();
         let fences = fences.iter().map(|mark| ArchivedFence {
             database: mark.database.0,
@@ -456,7 +490,7 @@ impl SegmentDraft {
             token: mark.token,
             is_closed: mark.is_closed,
         });
-        (self.index.fences, self.index.wall_offset_ms) = (fences.collect(), wall_offset_ms);
+        (self.index.fences, self.index.wall_offset_ms) = (fences.collect(), target.wall_offset_ms);
     }
 
     pub(crate) fn has_gap(&self) -> bool {
@@ -472,8 +506,8 @@ impl SegmentDraft {
         let segment = index.name();
         let mut stored = Vec::new();
         let mut end = 0;
-        for (id, DraftPart { name, uid, description, key, mut blocks, batches }) in parts {
-            blocks.uid = uid;
+        for (id, DraftPart { name, uid, description, creation, key, mut blocks, batches }) in parts {
+            (blocks.uid, blocks.creation) = (uid, creation.map(Into::into));
             (blocks.id, blocks.name, blocks.key) = (id.0, name, key.as_ref().map(|key| key.name.clone()));
             let mut store = |purpose: String, mut pieces: Vec<Bytes>| -> Result<Block, SegmentError> {
                 if let Some(key) = &key {

@@ -47,7 +47,14 @@ fn target(key: Option<String>) -> ArchiveTarget {
     });
     let branches = [(0, 70), (3, 71), (5, 72)].map(|(first, id)| Branch { first, id }).into();
     let lineage = Lineage { branches, fences: Vec::new() };
-    ArchiveTarget { map: Arc::new(map), shard: ShardId(1), timeline: 4, lineage, wall_offset_ms: 0 }
+    ArchiveTarget {
+        map: Arc::new(map),
+        shard: ShardId(1),
+        timeline: 4,
+        lineage,
+        newest_database: None,
+        wall_offset_ms: 0,
+    }
 }
 
 /// The entries 1 to 3: a write to each database, and a flush of the first. An entry's time is its index in seconds.

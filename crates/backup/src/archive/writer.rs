@@ -123,17 +123,20 @@ impl ArchiveWriter {
         let owned = cluster.clone();
         let owned_map = Arc::clone(map);
         let drafted = offload(move || {
-            let here = descriptions(&owned_map, shard, &run);
+            let here = descriptions(&owned_map, shard);
             SegmentDraft::new(owned, (shard, timeline), run, clock_ahead_ms).map(|mut draft| {
                 for (id, database) in here.iter().filter(|(id, database)| before.get(*id) != Some(*database))
                 {
-                    draft.parts.entry(*id).or_default().description = Some(DescribedDatabase::of(database));
+                    let part = draft.parts.entry(*id).or_default();
+                    part.description = Some(DescribedDatabase::of(database));
+                    part.creation =
+                        owned_map.backups.databases.get(id).and_then(|record| record.creation.clone());
                 }
                 (draft, here)
             })
         });
         let (mut draft, here) = drafted.await.map_err(failed)?;
-        draft.set_origin(&target.lineage, target.wall_offset_ms);
+        draft.set_origin(target);
         let name_of = |id: &DatabaseId| map.databases.get(id).map(|database| database.name.clone());
         let mut keys = session.keys_of(draft.parts.keys().map(|id| (*id, name_of(id))).collect()).await?;
         for (id, part) in &mut draft.parts {
@@ -149,13 +152,12 @@ impl ArchiveWriter {
     }
 }
 
-/// The archived databases of a shard. Those without dependent tokens are shared with the map, so that comparing an unchanged one
+/// The databases of a shard, archived or not. Those without dependent tokens are shared with the map, so that comparing an unchanged one
 /// costs nothing.
-fn descriptions(map: &ClusterMap, shard: ShardId, run: &ChangeRun) -> Descriptions {
+fn descriptions(map: &ClusterMap, shard: ShardId) -> Descriptions {
     let owner = |dependent: &Dependent| if let Dependent::User(id, _) = dependent { Some(*id) } else { None };
     let with_dependents: BTreeSet<DatabaseId> = map.dependents.keys().filter_map(owner).collect();
-    let here =
-        map.databases.on(shard).filter(|(id, database)| !database.dropped && !run.unrecorded.contains(id));
+    let here = map.databases.on(shard).filter(|(_, database)| !database.dropped);
     let describe = |(id, database)| match with_dependents.contains(&id) {
         true => (id, without_dependents(map, id, database).into()),
         false => (id, map.databases[&id].clone()),

@@ -52,10 +52,17 @@ fn said(
     outcome.unwrap_or_else(|error| format!("refused: {error}")) + notes.lock().as_str()
 }
 
+/// The copies of these databases, or of all without a name.
 fn chosen(manifests: &[Manifest], cluster: Option<&str>, names: &[&str]) -> String {
     let names: Vec<String> = names.iter().map(ToString::to_string).collect();
     said(manifests, cluster, |index| {
-        let backups = index.choose(&names)?;
+        let backups = if names.is_empty() {
+            let newest =
+                index.cluster()?.databases.into_iter().map(|(_, _, copies)| Ok(copies?.swap_remove(0)));
+            by_backup(newest.collect::<Result<_, BackupError>>()?)
+        } else {
+            index.choose(&names)?
+        };
         let copies = backups.iter().flat_map(|backup| {
             backup.manifest.databases.iter().map(|saved| format!("{}/{}", backup.name, saved.name))
         });
@@ -122,11 +129,11 @@ fn a_cluster_has_the_databases_of_its_last_map() {
     let all = [copy("default", 0, 5), copy("shop", 1, 5), copy("gone", 2, 5), copy("again", 3, 5)];
     let map = [("default", 0), ("shop", 1), ("again", 4), ("new", 5)];
     let backups = [backup("aa", &all), with_map(backup("aa", &[copy("shop", 1, 6)]), 9, &map)];
-    assert_eq!(chosen(&backups, None, &[]), "b1/shop");
+    assert_has(&chosen(&backups, None, &[]), &["refused", "again has no copy"]);
     let text = said(&backups, None, |index| {
         let databases = index.cluster()?.databases.into_iter();
         let shown =
-            databases.map(|(name, copies)| format!("{name}={}", copies.map_or(0, |copies| copies.len())));
+            databases.map(|(name, _, copies)| format!("{name}={}", copies.map_or(0, |copies| copies.len())));
         Ok(shown.collect::<Vec<_>>().join(" "))
     });
     assert_has(&text, &["default=1 shop=2 again=0 new=0 | ", "only with --db: gone"]);

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_command::settings::eviction;
 use meridian_topology::{
-    AllowList, Database, DatabaseChange, DatabaseId, Limits, Placement, ReadLevel, Region, slot_count,
+    AllowList, Database, DatabaseChange, DatabaseId, Limits, Placement, ReadLevel, Region, RestoreIntent,
+    slot_count,
 };
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -106,8 +107,8 @@ pub(crate) struct CheckedSettings {
 }
 
 impl CheckedSettings {
-    /// The change that creates a database with these settings and no users.
-    pub(crate) fn creation(self, name: &str, closed: bool) -> DatabaseChange {
+    /// The change that creates a closed database with these settings and no users.
+    pub(crate) fn creation(self, name: &str, restore: Option<RestoreIntent>) -> DatabaseChange {
         let CheckedSettings { limits, placement, spread, reads, quota_by_size } = self;
         DatabaseChange::Create {
             name: name.to_owned(),
@@ -116,8 +117,9 @@ impl CheckedSettings {
             placement,
             spread,
             reads,
-            closed,
+            closed: true,
             quota_by_size,
+            restore: restore.map(Box::new),
         }
     }
 

@@ -88,7 +88,7 @@ impl Base {
 
     /// The time of the copy on the shard that was furthest ahead. The copy has no later change.
     pub(super) fn latest_ms(&self) -> u64 {
-        self.saved().shards.iter().map(|shard| shard.time_ms).max().unwrap_or(0)
+        self.saved().log_time_ms()
     }
 
     /// The first time that is restored from this base. The time of an idle shard stands still, and may precede the

@@ -7,7 +7,7 @@ use std::{
 };
 
 use futures_util::future::try_join_all;
-use meridian_topology::ShardId;
+use meridian_topology::{Creation, ShardId};
 use parking_lot::Mutex;
 
 use crate::{
@@ -31,8 +31,10 @@ pub(super) struct Summary {
     branches: Vec<[u64; 2]>,
     pub(super) fences: Vec<ArchivedFence>,
     pub(super) unrecorded: BTreeSet<u32>,
-    /// The ids of the databases that have batches.
-    pub(super) changed: Vec<u32>,
+    pub(super) newest_database: Option<u32>,
+    /// The databases that have batches, each with the time of its last record.
+    pub(super) changed: BTreeMap<u32, u64>,
+    pub(super) creations: BTreeMap<u32, Creation>,
     /// The names and uids of the databases that have a description.
     pub(super) described: BTreeMap<u32, (Option<String>, u64)>,
     /// The time of each database's first record. Only if the segment continues an entry without a branch.
@@ -55,6 +57,7 @@ impl From<SegmentIndex> for Summary {
             branches,
             fences,
             unrecorded,
+            newest_database,
             databases,
             ..
         } = index;
@@ -66,12 +69,16 @@ impl From<SegmentIndex> for Summary {
             branches,
             fences,
             unrecorded,
+            newest_database,
             ..Summary::default()
         };
         let is_unproven = summary.branch_at(first.saturating_sub(1)) == 0;
         for blocks in databases {
             let id = blocks.id;
-            summary.changed.extend(blocks.changes.map(|_| id));
+            summary
+                .changed
+                .extend(blocks.changes.map(|_| (id, blocks.times_ms.map_or(0, |[_, latest]| latest))));
+            summary.creations.extend(blocks.creation.map(|creation| (id, creation.into())));
             summary.described.extend(blocks.description.map(|_| (id, (blocks.name.clone(), blocks.uid))));
             summary
                 .earliest_ms
@@ -196,6 +203,12 @@ impl Catalog {
         Ok(())
     }
 
+    /// The objects of all timelines of a shard.
+    pub(super) fn shard(&self, shard: ShardId) -> &[ListedObject] {
+        let start = self.objects.partition_point(|object| object.name.shard < shard);
+        &self.objects[start..self.objects.partition_point(|object| object.name.shard <= shard)]
+    }
+
     /// The objects of one timeline, ordered by their first entries.
     pub(super) fn timeline(&self, shard: ShardId, timeline: u64) -> &[ListedObject] {
         let of = |object: &ListedObject| (object.name.shard, object.name.timeline);
@@ -206,9 +219,7 @@ impl Catalog {
     /// Whether the shard has gone on in another timeline, after this one was resolved up to `resolved_ms`. The numbers of
     /// timelines do not say so: a lost history may have had higher ones.
     pub(super) fn is_superseded(&self, shard: ShardId, timeline: u64, resolved_ms: u64) -> bool {
-        let start = self.objects.partition_point(|object| object.name.shard < shard);
-        let names =
-            self.objects[start..].iter().map(|object| object.name).take_while(|name| name.shard == shard);
+        let names = self.shard(shard).iter().map(|object| object.name);
         let held_back = names.clone().filter(|name| name.timeline == timeline && name.overlap_ms > 0);
         let end_ms = held_back.map(|name| name.end_ms()).fold(resolved_ms, u64::max);
         names
@@ -220,9 +231,7 @@ impl Catalog {
     /// the other.
     pub(super) fn succession(&self, shard: ShardId, timeline: u64) -> Option<[u64; 2]> {
         let end_ms = self.timeline(shard, timeline).iter().map(|object| object.name.end_ms()).max()?;
-        let start = self.objects.partition_point(|object| object.name.shard < shard);
-        let names =
-            self.objects[start..].iter().map(|object| object.name).take_while(|name| name.shard == shard);
+        let names = self.shard(shard).iter().map(|object| object.name);
         Some([end_ms, names.map(|name| name.end_ms()).filter(|next_ms| *next_ms > end_ms).min()?])
     }
 

@@ -158,6 +158,16 @@ impl Chain {
         base: &Base,
         cut: Cut,
     ) -> Result<Chain, BackupError> {
+        // The shards log the fence of a database that was created closed only a moment later.
+        let closed = base.saved().creation.iter().filter(|creation| creation.is_closed).map(|creation| {
+            ArchivedFence {
+                database: base.id,
+                index: 0,
+                time_ms: creation.time_ms,
+                token: 0,
+                is_closed: true,
+            }
+        });
         let chain = Chain {
             base: base.clone(),
             cut,
@@ -167,7 +177,7 @@ impl Chain {
             description: None,
             clock_ahead_ms: 0,
             wall_offset_ms: 0,
-            fences: Vec::new(),
+            fences: closed.collect(),
         };
         let mut tracer = Tracer { store, catalog, chain, handovers: Vec::new(), restarts: Vec::new() };
         if base.saved().is_archived() && base.earliest_ms() < catalog.pruned_ms {
@@ -441,7 +451,7 @@ impl Tracer<'_> {
             );
             return leg.slots.clear();
         }
-        if summary.changed.contains(&id) {
+        if summary.changed.contains_key(&id) {
             self.chain.shards.entry(shard).or_default().segments.insert(segment);
         }
         // These marks wait for the database's transactions, so no later record has an earlier time. After a commit with a faster

@@ -13,6 +13,7 @@ use super::{
     base::Base,
     catalog::Catalog,
     chain::{BreakKind, Chain, Cut},
+    creation::Created,
     replay::{self, Passes},
 };
 use crate::{
@@ -29,7 +30,7 @@ const MEMORY_BYTES: u64 = 256 << 20;
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(45);
 const POLL_BACKOFF: Backoff = Backoff::fixed(Duration::from_secs(2));
 
-/// Tests the archive of each database that has a good copy in the new backup `name` and in an earlier one. A failure is
+/// Tests the archive of each database that has a good copy in the new backup `name`, and an earlier base. A failure is
 /// added to the database's result, and to the manifest. The duration of a replay is added to that of the restore test.
 ///
 /// # Errors
@@ -56,13 +57,15 @@ pub(crate) async fn test_archives(
     let mut outcome = Ok(());
     for saved in &mut manifest.databases {
         let Some(new) = Base::new(name, &written, saved) else { continue };
-        let (Some(previous), Some(BackupResult::Tested(tested))) = (
-            previous.get(&new.id).filter(|previous| previous.has_database_of(&new)),
-            results.get_mut(&DatabaseId(new.id)),
-        ) else {
-            continue;
+        let Some(BackupResult::Tested(tested)) = results.get_mut(&DatabaseId(new.id)) else { continue };
+        let previous = previous.get(&new.id).filter(|previous| previous.has_database_of(&new)).cloned();
+        let previous = match (previous, Created::in_map(map, DatabaseId(new.id))) {
+            (None, Some(created)) => created.base(store, &tester.catalog).await?,
+            (previous, _) => previous,
         };
-        match tester.test(previous, &new).await {
+        // A shard's first segment may still be missing, and the test would not notice its arrival.
+        let Some(previous) = previous.filter(|previous| !previous.awaits_first_segment()) else { continue };
+        match tester.test(&previous, &new).await {
             Ok(ArchiveTest::Passed(took)) => tested.test_ms += took.as_millis() as u64,
             Ok(ArchiveTest::Skipped(reason)) => {
                 store.reporter.note(&format!("the archive of {} was not tested: {reason}", saved.name));

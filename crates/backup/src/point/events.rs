@@ -13,9 +13,10 @@ use std::{
 use meridian_topology::ShardId;
 
 use super::{
+    PointFinder, PointInTime,
+    base::Base,
     catalog::Catalog,
     chain::{Cut, LogPosition},
-    finder::all_copies,
 };
 use crate::{ArchiveChange, BackupError, BackupStore, format_time};
 
@@ -33,6 +34,14 @@ pub struct EventId {
     index: u64,
     /// The number of events of the database before it in the entry.
     earlier: usize,
+}
+
+impl EventId {
+    /// The end of a segment that has the event, in Unix milliseconds.
+    pub(super) fn segment_end_ms(self, catalog: &Catalog) -> Option<u64> {
+        let mut names = catalog.timeline(self.shard, self.timeline).iter().map(|object| object.name);
+        names.find(|name| (name.first..=name.last).contains(&self.index)).map(|name| name.latest_ms())
+    }
 }
 
 impl fmt::Display for EventId {
@@ -142,18 +151,27 @@ pub async fn list_events(
     database: Option<&str>,
     since_ms: u64,
 ) -> Result<Vec<DatabaseEvent>, BackupError> {
-    let mut names: BTreeMap<String, BTreeMap<u32, String>> = BTreeMap::new();
-    for base in
-        all_copies(store, &store.list().await?, database)?.iter().filter(|copy| copy.saved().is_archived())
-    {
-        names.entry(base.cluster().to_owned()).or_default().insert(base.id, base.saved().name.clone());
-    }
+    let finder = PointFinder::new(store, store.list().await?);
+    let mut bases = Base::copies(finder.listed(), database);
+    bases.retain(|copy| copy.saved().is_archived());
+    let mut has_archive = !bases.is_empty();
     let mut events = Vec::new();
-    for (cluster, names) in names {
-        let catalog = Catalog::list(store, &cluster).await?;
+    for cluster in finder.archived_clusters().into_keys() {
+        let catalog = finder.catalog(cluster).await?;
+        let own = bases.iter().filter(|base| base.cluster() == cluster);
+        let names = own.map(|base| (base.id, base.saved().name.clone())).collect();
+        if let Some(name) = database.filter(|_| !has_archive) {
+            let roster = finder.sightings(&catalog, name, &[], PointInTime::Latest).await?;
+            has_archive = roster
+                .named(name)
+                .any(|(_, one)| one.creation.as_ref().is_some_and(|creation| creation.is_archived));
+        }
         events.extend(
             scan(store, &catalog, names, since_ms.saturating_sub(PARTS_APART_MS_MAX)..=u64::MAX).await?,
         );
+    }
+    if !has_archive {
+        return Err(store.no_archive(database));
     }
     events.retain(|event| event.last_ms >= since_ms && database.is_none_or(|name| name == event.database));
     events.sort_by_key(|event| event.time_ms);

@@ -1,15 +1,23 @@
 //! Finds restore points from one listing of a destination, and warns of those that may not have the wanted data.
 
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use tokio::sync::Mutex;
 
 use super::{
-    PointInTime, REPLAY_MEMORY_BYTES, RestorePoint, base::Base, catalog::Catalog, chain::Chain, search,
+    PointInTime, REPLAY_MEMORY_BYTES, RestorePoint,
+    base::Base,
+    catalog::Catalog,
+    chain::{Chain, Cut},
+    roster::{Roster, SCAN_SLACK_MS},
+    search,
 };
 use crate::{
     BackupError, BackupState, BackupStore, ListedBackup, SavedDatabase, SavedShard, divergence::CheckHistory,
-    format_time,
+    format_time, name::creation_time_ms,
 };
 
 /// A shard's time may be this far ahead of the cluster time without a warning.
@@ -20,7 +28,7 @@ const WALL_OFFSET_MS_MAX: u64 = 500;
 /// Finds the points of many databases, and reads each listing and each segment's index only once. It does not see later
 /// uploads.
 pub struct PointFinder<'s> {
-    pub(super) store: &'s BackupStore,
+    pub(crate) store: &'s BackupStore,
     listed: Vec<ListedBackup>,
     catalogs: Mutex<Vec<Arc<Catalog>>>,
 }
@@ -36,6 +44,11 @@ impl<'s> PointFinder<'s> {
         &self.listed
     }
 
+    /// The ids of the clusters that have backups.
+    pub fn clusters(&self) -> BTreeSet<&str> {
+        self.listed.iter().filter_map(|backup| Some(backup.state.manifest()?.cluster.as_str())).collect()
+    }
+
     /// As [`RestorePoint::find`].
     ///
     /// # Errors
@@ -48,8 +61,26 @@ impl<'s> PointFinder<'s> {
         backup: Option<&str>,
     ) -> Result<RestorePoint, BackupError> {
         let reporter = &self.store.reporter;
-        let copies = all_copies(self.store, &self.listed, Some(database))?;
-        let (catalog, chain) = Box::pin(search::find(self, &copies, point, backup)).await?;
+        let mut copies = Base::copies(&self.listed, Some(database));
+        let mut found = Box::pin(self.search(database, &mut copies, point, backup)).await;
+        // Only the archive knows a database without a backup, and asking it takes a request for each segment.
+        let may_be_newer = match &found {
+            Ok((_, chain)) => chain.dropped_ms.is_some(),
+            Err(error) => matches!(
+                error,
+                BackupError::Invalid(_) | BackupError::Unrestorable { .. } | BackupError::NoArchive { .. }
+            ),
+        };
+        let named_ms = backup.and_then(creation_time_ms);
+        if named_ms.is_some() || may_be_newer && backup.is_none() {
+            let created =
+                Box::pin(self.creations(database, &copies, named_ms.map_or(point, PointInTime::At))).await?;
+            if !created.is_empty() {
+                copies.extend(created);
+                found = Box::pin(self.search(database, &mut copies, point, backup)).await;
+            }
+        }
+        let (catalog, chain) = found?;
         let same = copies.iter().filter(|copy| copy.has_database_of(&chain.base));
         let mut later = same.skip_while(|base| base.backup.name != chain.base.backup.name).skip(1).peekable();
         if let Some(next) = later.peek()
@@ -67,8 +98,90 @@ impl<'s> PointFinder<'s> {
         Ok(RestorePoint { catalog, chain, newest, memory_bytes_max: REPLAY_MEMORY_BYTES, whole: None })
     }
 
+    /// Searches among the good `copies` of a name, which it sorts, the oldest first.
+    async fn search(
+        &self,
+        database: &str,
+        copies: &mut [Base],
+        point: PointInTime,
+        backup: Option<&str>,
+    ) -> Result<(Arc<Catalog>, Chain), BackupError> {
+        if !copies.iter().any(|copy| copy.saved().is_archived()) {
+            return Err(self.store.no_archive(Some(database)));
+        }
+        copies.sort_by_cached_key(Base::order);
+        search::find(self, copies, point, backup).await
+    }
+
+    /// The ids of the clusters that have an archive, each with the time of its newest base.
+    pub(super) fn archived_clusters(&self) -> BTreeMap<&str, u64> {
+        let mut clusters = BTreeMap::new();
+        for manifest in self.listed.iter().filter_map(|backup| backup.state.manifest()) {
+            let archived = manifest.databases.iter().filter(|saved| saved.is_archived());
+            if let Some(time_ms) = archived.map(SavedDatabase::log_time_ms).max() {
+                let newest_ms: &mut u64 = clusters.entry(manifest.cluster.as_str()).or_default();
+                *newest_ms = time_ms.max(*newest_ms);
+            }
+        }
+        clusters
+    }
+
+    /// The databases of a name that one archive has around a point, between the nearest of the name's `copies`.
+    pub(super) async fn sightings(
+        &self,
+        catalog: &Catalog,
+        database: &str,
+        copies: &[Base],
+        point: PointInTime,
+    ) -> Result<Roster, BackupError> {
+        let time_ms = match point {
+            PointInTime::At(time_ms) => time_ms,
+            PointInTime::Latest => u64::MAX,
+            PointInTime::Before(event) => event.segment_end_ms(catalog).unwrap_or(0),
+        };
+        let starts_ms = copies.iter().filter(|copy| copy.cluster() == catalog.cluster).map(Base::start_ms);
+        let first_ms = starts_ms.clone().filter(|start_ms| *start_ms <= time_ms).max().unwrap_or(0);
+        let last_ms = starts_ms.filter(|start_ms| *start_ms > time_ms).min().unwrap_or(u64::MAX);
+        let backed_up_ms = self.archived_clusters().get(catalog.cluster.as_str()).copied().unwrap_or(0);
+        // Since the last backup, several databases may have had the name.
+        let is_enough = |roster: &Roster, next_ms: u64| {
+            let mut creations = roster.named(database).filter_map(|(_, one)| one.creation.as_ref());
+            next_ms < backed_up_ms && creations.any(|one| !one.is_closed && one.time_ms <= time_ms)
+        };
+        Roster::scan(self.store, catalog, first_ms..=last_ms.saturating_add(SCAN_SLACK_MS), is_enough).await
+    }
+
+    /// The creations of databases with this name that may lead to a point. A database that a restore has created and never
+    /// opened has had no data, and must not keep that restore from being repeated.
+    async fn creations(
+        &self,
+        database: &str,
+        copies: &[Base],
+        point: PointInTime,
+    ) -> Result<Vec<Base>, BackupError> {
+        let mut bases = Vec::new();
+        for cluster in self.archived_clusters().into_keys() {
+            let catalog = self.catalog(cluster).await?;
+            let roster = self.sightings(&catalog, database, copies, point).await?;
+            for (id, sighting) in roster.named(database) {
+                let Some(creation) = sighting.creation.as_ref().filter(|creation| creation.is_archived)
+                else {
+                    continue;
+                };
+                let Some(base) = sighting.creation_base(self.store, &catalog, id).await? else { continue };
+                let is_opened = |chain: Chain| chain.fences.iter().any(|fence| !fence.is_closed);
+                if !creation.is_closed
+                    || is_opened(Chain::trace(self.store, &catalog, &base, Cut::at(u64::MAX)).await?)
+                {
+                    bases.push(base);
+                }
+            }
+        }
+        Ok(bases)
+    }
+
     /// The archive of a cluster, which is listed when it is first needed.
-    pub(super) async fn catalog(&self, cluster: &str) -> Result<Arc<Catalog>, BackupError> {
+    pub(crate) async fn catalog(&self, cluster: &str) -> Result<Arc<Catalog>, BackupError> {
         let mut catalogs = self.catalogs.lock().await;
         if let Some(known) = catalogs.iter().find(|catalog| catalog.cluster == cluster) {
             return Ok(Arc::clone(known));
@@ -77,24 +190,6 @@ impl<'s> PointFinder<'s> {
         catalogs.push(Arc::clone(&catalog));
         Ok(catalog)
     }
-}
-
-/// The good copies of the databases that have had this name, or of all, the oldest first. At least one is a base.
-pub(super) fn all_copies(
-    store: &BackupStore,
-    listed: &[ListedBackup],
-    database: Option<&str>,
-) -> Result<Vec<Base>, BackupError> {
-    let mut copies = Base::copies(listed, database);
-    if !copies.iter().any(|copy| copy.saved().is_archived()) {
-        let of = database.map(|name| format!(" of a database \"{name}\"")).unwrap_or_default();
-        let reason = format!(
-            "there is no archive{of}. It begins with the first backup after `meridian backup schedule --archive`"
-        );
-        return Err(store.error_at("", reason));
-    }
-    copies.sort_by_cached_key(Base::order);
-    Ok(copies)
 }
 
 /// All copies of a base's database, good or not, each with the name of its backup.

@@ -228,7 +228,7 @@ impl Search<'_> {
         let reason = match ended.map(|chain| (&chain.broken, chain.dropped_ms)) {
             Some((Some(broken), _)) => broken.reason.clone(),
             Some((None, dropped_ms)) => format!("it was dropped at {}", format_time(dropped_ms.unwrap_or(0))),
-            None => "that is before its oldest backup with an archive".to_owned(),
+            None => "that is before its creation, or its oldest backup with an archive".to_owned(),
         };
         let mut bases = self.bases.clone();
         bases.sort_by_key(|base| base.start_ms());

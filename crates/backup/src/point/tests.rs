@@ -1,3 +1,4 @@
+mod creation;
 mod histories;
 mod pruning;
 mod world;
@@ -91,7 +92,7 @@ async fn every_second_comes_back_through_a_slot_move_overlaps_and_passes() {
         }
         let (time_ms, wanted) = &history[3];
         let mut point = find(&world, PointInTime::At(*time_ms)).await.unwrap();
-        point.check(&world.store, &mut ByteThrottle::new(0)).await.unwrap();
+        assert!(point.load_within(&world.store, u64::MAX).await);
         let bytes = point.whole.take().unwrap().data_bytes();
         assert!(point.load_within(&world.store, bytes as u64 * 2).await);
         assert_eq!(&data(point.items(&world.store).await.unwrap(), 0), wanted);
@@ -164,10 +165,7 @@ async fn a_segment_that_is_missing_damaged_or_foreign_ends_the_chain() {
     *flipped.last_mut().unwrap() ^= 1;
     world.bucket.put(&path, flipped.into()).await.unwrap();
     let mut point = find(&world, PointInTime::At(START_MS + 3000)).await.unwrap();
-    assert!(matches!(
-        point.check(&world.store, &mut ByteThrottle::new(0)).await,
-        Err(BackupError::Segment { .. })
-    ));
+    assert!(matches!(point.items(&world.store).await, Err(BackupError::Segment { .. })));
 }
 
 #[tokio::test]
@@ -180,7 +178,7 @@ async fn a_time_outside_the_archive_or_in_a_gap_is_refused_with_the_nearest() {
     world.back_up().await;
     assert_eq!(names(&world, PointInTime::Latest).await, "b", "a base needs no segment");
     count(&mut world, 2).await;
-    assert_eq!(refused(&world, 0, "before its oldest backup").await, [None, Some(1000)]);
+    assert_eq!(refused(&world, 0, "or its oldest backup").await, [None, Some(1000)]);
     assert_eq!(refused(&world, 3, "has not uploaded").await, [Some(2999), None]);
 
     world.write("RPUSH b lost");

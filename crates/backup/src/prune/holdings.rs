@@ -78,7 +78,16 @@ impl<'h> Holdings<'h> {
             let newest = || databases.values().flat_map(|bases| bases.iter().rev().take(2));
             let names: BTreeSet<&str> = newest().map(|base| base.backup.name.as_str()).collect();
             if !inventory.read_again(store, |name| names.contains(name)).await {
-                break newest().map(|base| base.earliest_ms().saturating_sub(1)).min().unwrap_or(u64::MAX);
+                let created = map
+                    .backups
+                    .databases
+                    .values()
+                    .filter_map(|record| Some(record.creation.as_ref()?.time_ms));
+                break newest()
+                    .map(|base| base.earliest_ms())
+                    .chain(created)
+                    .min()
+                    .map_or(u64::MAX, |ms| ms.saturating_sub(1));
             }
         };
         let mut catalog = Catalog::new(&map.cluster.to_string(), saved.objects());
@@ -128,7 +137,7 @@ impl<'h> Holdings<'h> {
     /// that takes the place of each base that would be deleted.
     async fn grounds(&self, store: &BackupStore) -> Result<Grounds, BackupError> {
         let inventory = &self.inventory;
-        let window = Window::examine(store, &self.catalog, inventory, |_| true).await?;
+        let window = Window::examine(store, &self.catalog, inventory).await?;
         let (kept, deleted): (BTreeSet<String>, BTreeSet<String>) =
             expired(inventory).into_iter().partition(|name| window.backups.contains(name));
         let names = inventory.listed.iter().map(|one| &one.name);

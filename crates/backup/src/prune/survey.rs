@@ -96,8 +96,7 @@ impl Surveyor {
             Some((_, mut catalog)) => catalog.refresh(store).await.map(|()| catalog)?,
             None => Catalog::list(store, &map.cluster.to_string()).await?,
         };
-        let Window { ranges, horizon_ms, .. } =
-            Window::examine(store, &catalog, &inventory, |_| true).await?;
+        let Window { ranges, horizon_ms, .. } = Window::examine(store, &catalog, &inventory).await?;
         // A file system that was unmounted meanwhile has lost nothing.
         store.check_marker().await?;
         let holdings = Holdings { inventory, catalog, listed_since_ms: None };

@@ -24,6 +24,8 @@ use crate::{
         base::Base,
         catalog::{Catalog, PRUNED_PREFIX, pruned_times},
         chain::{BreakKind, Chain, Cut},
+        creation::Created,
+        roster::SCAN_SLACK_MS,
     },
     store::REFUSAL_TIME_MAX,
 };
@@ -68,12 +70,11 @@ fn is_in_place(one: &Base, other: &Base) -> bool {
 }
 
 impl<'w> Window<'w> {
-    /// Examines the window of the databases that `is_wanted` selects.
+    /// Examines the window of all databases.
     pub(super) async fn examine(
         store: &BackupStore,
         catalog: &'w Catalog,
         inventory: &Inventory<'_>,
-        is_wanted: impl Fn(DatabaseId) -> bool,
     ) -> Result<Window<'w>, BackupError> {
         let length_ms = inventory.length_ms();
         let start_ms = inventory.start_ms();
@@ -102,7 +103,13 @@ impl<'w> Window<'w> {
                 window.need(&damaged);
             }
         }
-        for ((id, uid), bases) in by_database.into_iter().filter(|((id, _), _)| is_wanted(DatabaseId(*id))) {
+        let map = inventory.map;
+        for created in map.backups.databases.keys().filter_map(|id| Created::in_map(map, *id)) {
+            if !by_database.contains_key(&(created.id, created.uid)) {
+                Box::pin(window.add_created(store, created)).await?;
+            }
+        }
+        for ((id, uid), bases) in by_database {
             let known = inventory.ledger.links.get(&id).map_or(&[][..], Vec::as_slice);
             let range = Box::pin(window.add(store, &bases, known, archived.contains(&(id, uid)))).await?;
             window.ranges.extend(range.map(|range| (DatabaseId(id), range)));
@@ -117,6 +124,16 @@ impl<'w> Window<'w> {
     fn need(&mut self, base: &Base) {
         self.backups.insert(base.backup.name.clone());
         self.horizon_ms = self.horizon_ms.min(base.earliest_ms());
+    }
+
+    /// Adds the needs and the range of a database that has no backup yet.
+    async fn add_created(&mut self, store: &BackupStore, created: Created<'_>) -> Result<(), BackupError> {
+        let Some(base) = created.base(store, self.catalog).await? else { return Ok(()) };
+        // Its position may lie before the segment that has the time of its creation.
+        self.horizon_ms = self.horizon_ms.min(base.earliest_ms().saturating_sub(SCAN_SLACK_MS));
+        let range = self.range_from(store, &base, base.start_ms(), None).await?;
+        self.ranges.extend(range.map(|range| (DatabaseId(created.id), range)));
+        Ok(())
     }
 
     /// Adds the needs of one database, and returns its latest range if it is archived. Reads no index of the `known` links.
@@ -171,6 +188,17 @@ impl<'w> Window<'w> {
         if !is_archived {
             return Ok(None);
         }
+        self.range_from(store, last, from_ms, until_ms).await
+    }
+
+    /// The range that goes on from the `last` base to the end of the archive, unless it has ended at `until_ms`.
+    async fn range_from(
+        &self,
+        store: &BackupStore,
+        last: &Base,
+        from_ms: u64,
+        until_ms: Option<u64>,
+    ) -> Result<Option<RestorableRange>, BackupError> {
         let tail = Chain::trace(store, self.catalog, last, Cut::at(u64::MAX)).await?;
         let is_growing = tail.broken.as_ref().is_some_and(|broken| broken.kind == BreakKind::Pending);
         Ok(until_ms.or(tail.last_restorable_ms()).map(|until_ms| RestorableRange {

@@ -137,9 +137,6 @@ impl JobRecord {
         let result = JobResult { keys: counts.keys, expired: counts.expired, kept: counts.kept, bytes };
         let change = |report: &mut JobReport| {
             report.result = Some(result);
-            if let Some(warning) = restored.eviction_warning() {
-                report.note(&warning);
-            }
             for (subject, list) in lists.into_iter().filter(|(_, list)| !list.is_empty()) {
                 report.note(&format!("{subject}: {}", list.join(", ")));
             }

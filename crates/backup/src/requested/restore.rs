@@ -3,17 +3,17 @@
 //! | the map shows | the attempt |
 //! |---|---|
 //! | no claim of the database | chooses the backup, and checks everything anew |
-//! | a claim | runs the recorded request that finishes the restore, under a new fencing token |
-//! | a claim, but no count of the keys yet | opens the database, and checks everything anew |
+//! | a claim | runs the recorded request, which has a fixed backup and time, under a new fencing token |
 //! | a result | only opens the database: its clients may have written already |
 
 use meridian_admin::ClosedDatabase;
-use meridian_topology::{ExistingKeys, JobTarget, RequestedPoint, RestoreRequest};
+use meridian_topology::{JobTarget, RequestedPoint, RestoreRequest};
 
 use super::Attempt;
 use crate::{
-    BackupError, PointInTime, Restore, RestoreOptions, RestorePoint, StoredBackup, choose_backups,
-    error::interruptible, restore::has_lost_shard, while_protected,
+    BackupError, NodeBytes, PointFinder, PointInTime, Reservations, Restore, RestoreOptions, RestorePoint,
+    StoredBackup, choose_backups, error::interruptible, format_time, request_hash, restore::has_lost_shard,
+    while_protected,
 };
 
 /// The limit for the keys of one pass of a replay. The node's memory is needed for its replicas.
@@ -29,25 +29,9 @@ impl Attempt<'_> {
         if let Some(target) = job.target.filter(|_| job.attempts > 1) {
             interruptible(stop, self.check_fence(name, target)).await?;
         }
-        let mut request = match (job.has_claimed, &job.report.finish) {
-            (true, Some(finish)) => RestoreRequest::clone(finish),
-            // The predecessor has found keys of clients, and has written nothing.
-            (true, None) => return interruptible(stop, self.give_back(name)).await,
-            (false, _) => asked.clone(),
-        };
-        let is_uncounted = job.has_claimed && request.existing == ExistingKeys::Refuse;
-        if let Some(target) = job.target.filter(|_| is_uncounted) {
-            let map = self.cluster.router.map();
-            let is_lost =
-                map.databases.get(&target.database).is_some_and(|found| has_lost_shard(&map, found));
-            if !is_lost {
-                interruptible(stop, self.reopen(name, target)).await?;
-            } else if target.fence.is_closed() {
-                request.existing = ExistingKeys::Replace;
-            }
-        }
-        let (backup, point) = interruptible(stop, Box::pin(self.choose(&request))).await?;
-        while_protected(store, &backup, Box::pin(self.write(&request, &backup, point))).await?
+        let request = job.report.finish.as_deref().filter(|_| job.has_claimed).unwrap_or(asked);
+        let (backup, point) = interruptible(stop, Box::pin(self.choose(request))).await?;
+        while_protected(store, &backup, Box::pin(self.write(request, &backup, point))).await?
     }
 
     async fn open(
@@ -58,26 +42,13 @@ impl Attempt<'_> {
         let admin = &self.cluster.admin;
         if fence.is_closed() {
             let closed = ClosedDatabase { name: name.to_owned(), id, token: fence.token };
-            return Ok(admin.open_database(&closed).await?);
+            return Ok(admin.open_database(&closed, None).await?);
         }
         match admin.await_fence(name, id, fence).await {
             // The database was dropped or closed after the job had opened it.
             Err(error) if error.is_refusal() => Ok(()),
             enforced => Ok(enforced?),
         }
-    }
-
-    async fn reopen(&self, name: &str, target: JobTarget) -> Result<(), BackupError> {
-        self.open(name, target).await?;
-        self.cluster.router.follows(self.cluster.admin.map().await?.epoch).await;
-        Ok(())
-    }
-
-    async fn give_back(&self, name: &str) -> Result<(), BackupError> {
-        if let Some(target) = self.job.target {
-            self.open(name, target).await?;
-        }
-        Err(BackupError::Invalid(format!("the database \"{name}\" has got keys since the job was requested")))
     }
 
     /// After a recovery of the meta group, the shards may know that the job has ended while the map does not.
@@ -98,7 +69,14 @@ impl Attempt<'_> {
         let wanted = match &request.point {
             None => {
                 let names = std::slice::from_ref(&request.database);
-                return Ok((choose_backups(self.store, backup, cluster, names).await?.remove(0), None));
+                let mut chosen = choose_backups(self.store, backup, cluster, names).await?;
+                for later in PointFinder::new(self.store, Vec::new()).later_writes(&chosen).await {
+                    let until = format_time(later.until_ms);
+                    self.store.reporter.note(&format!(
+                        "warning: the archive has later writes, up to {until}, which this restore lacks: set `at` to get them"
+                    ));
+                }
+                return Ok((chosen.remove(0), None));
             }
             Some(RequestedPoint::At(time_ms)) => PointInTime::At(*time_ms),
             Some(RequestedPoint::Latest) => PointInTime::Latest,
@@ -128,31 +106,28 @@ impl Attempt<'_> {
             }
             fixed => fixed.clone(),
         };
-        // No client has written to a database that the job has created closed, and a large key may lie there in pieces.
-        let is_own = job.has_created && job.target.is_some_and(|target| target.fence.is_closed());
         let options = RestoreOptions {
             rename_to: request.rename_to.clone(),
-            existing: if is_own { ExistingKeys::Rewind } else { request.existing },
+            existing: request.existing,
             pattern: request.pattern.clone().map(String::into_bytes),
             users: request.users,
-            unchecked: false,
+            // The job that finishes this one has the same.
+            request: request_hash([&b"job"[..], request.database.as_bytes(), &[request.existing as u8]]),
+            ..RestoreOptions::default()
         };
-        let audit_node = cluster.admin.node_client(job.worker.map(|worker| worker.node))?;
-        let mut restore = Restore { store, backup, point, cluster, audit_node, throttle: self.throttle() };
-        let mut task = interruptible(stop, restore.plan(&options)).await?.remove(0);
-        if job.has_created {
-            task.resume_creation();
-        }
-        let RestoreOptions { existing, users, .. } = task.options_to_finish(&options);
+        let mut restore = Restore {
+            store,
+            backup,
+            point,
+            users: None,
+            cluster,
+            audit_node: cluster.admin.node_client(job.worker.map(|worker| worker.node))?,
+            throttle: self.throttle(),
+            reservations: &Reservations::default(),
+        };
+        let task = interruptible(stop, restore.plan(&options, &mut NodeBytes::new())).await?.remove(0);
         let name = Some(backup.name.clone());
-        let finish = RestoreRequest {
-            backup: name.clone(),
-            cluster: None,
-            point: fixed,
-            existing,
-            users,
-            ..request.clone()
-        };
+        let finish = RestoreRequest { backup: name.clone(), cluster: None, point: fixed, ..request.clone() };
         let commit = record.commit(|report| {
             report.backup = name;
             report.time_ms = time_ms;

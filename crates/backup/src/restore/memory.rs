@@ -1,185 +1,366 @@
-//! Refuses a rewind that would empty a database and then fail at a memory limit, and warns of evictions.
+//! Keeps a restore within the memory of the nodes and the quota of its database, so that it evicts nothing and makes no other
+//! database refuse writes.
+//!
+//! The [`Footprint`] of its keys must fit before the first write. Clients go on writing meanwhile, so a [`MemoryGuard`] reads
+//! the figures again and again, and stops the restore short of a limit.
 
-use std::collections::BTreeMap;
-
-use meridian_engine::RdbItem;
-use meridian_topology::{
-    ClusterMap, Database, DatabaseId, ExistingKeys, NodeId, SLOT_COUNT, ShardId, slot_count, slot_of,
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
 };
 
-use super::{KeySource, Restore, RestoreTask};
-use crate::{BackupError, ByteThrottle, config, restore_test::test_restore};
+use futures_util::future::join_all;
+use meridian_rt::{Backoff, Retry, clock::Instant};
+use meridian_topology::{ClusterMap, Database, DatabaseId, NodeCapacity, NodeId, ShardId, SlotMap};
+use parking_lot::Mutex;
+use tokio::sync::watch;
 
-/// About the memory that a key takes besides its name and its value.
-const KEY_OVERHEAD_BYTES: u64 = 48;
+use super::footprint::{Footprint, ShardBytes};
+use crate::{BackupCluster, BackupError, BackupReporter, manifest::CheckedSettings};
 
-type ShardBytes = BTreeMap<ShardId, u64>;
+/// A restore is admitted up to the first share of a node's memory, and stopped at the second, in percent.
+const ADMITTED_PERCENT: u64 = 95;
+const STOPPED_PERCENT: u64 = 98;
+/// Between two readings, a restore writes at most this part of a node's room, or of its quota's. A key takes several times its
+/// encoded size, and many databases may be filled at once.
+const NODE_CREDIT_DIVISOR: u64 = 64;
+const QUOTA_CREDIT_DIVISOR: u64 = 8;
+const READING_PERIOD: Duration = Duration::from_secs(1);
+/// How long a guard waits for room, since followers free the keys of a flush a moment after their leader.
+const ROOM_TIMEOUT: Duration = Duration::from_secs(3);
+const ROOM_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(100));
+/// A node that has not answered within the first time is not asked for the second.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+const SILENT_PERIOD: Duration = Duration::from_secs(30);
 
-pub(super) fn evicts(policy: &str) -> bool {
-    !["", "noeviction"].contains(&policy)
+/// Bytes of memory on each of some nodes.
+pub type NodeBytes = BTreeMap<NodeId, u64>;
+
+/// The memory that the running restores of one command will take. Its clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct Reservations {
+    held: watch::Sender<NodeBytes>,
+    /// When each node has last failed to answer.
+    silent: Arc<Mutex<BTreeMap<NodeId, Instant>>>,
 }
 
-/// Whether a policy can always make room. The `volatile` ones find no key to evict if none expires.
-pub(super) fn makes_room(policy: &str) -> bool {
-    policy.starts_with("allkeys")
+/// The part of the [`Reservations`] that one restore holds, until this is dropped.
+pub(super) struct Reservation {
+    held: watch::Sender<NodeBytes>,
+    bytes: NodeBytes,
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.held.send_modify(|held| {
+            self.bytes.iter().for_each(|(node, bytes)| *held.entry(*node).or_default() -= bytes);
+            held.retain(|_, bytes| *bytes > 0);
+        });
+    }
+}
+
+/// Adds `more` to `sum`.
+pub(super) fn add(sum: &mut NodeBytes, more: &NodeBytes) {
+    more.iter().for_each(|(node, bytes)| *sum.entry(*node).or_default() += bytes);
+}
+
+#[derive(Clone, Copy, Debug)]
+struct NodeMemory {
+    used: u64,
+    capacity: NodeCapacity,
+}
+
+/// The memory of the nodes that have answered, and the size of one database on each of its shards that has a leader.
+#[derive(Debug, Default)]
+pub(super) struct Reading {
+    nodes: BTreeMap<NodeId, NodeMemory>,
+    sizes: ShardBytes,
+}
+
+/// The keys that a restore writes into one database.
+#[derive(Clone, Copy)]
+pub(super) struct Demand<'d> {
+    pub(super) name: &'d str,
+    pub(super) footprint: &'d Footprint,
+    /// The database is closed meanwhile.
+    pub(super) is_closed: bool,
+    /// Its present keys are deleted first.
+    pub(super) flushes: bool,
 }
 
 /// Whether the shards enforce a quota on a database. Only `maxmemory` limits the keys of `default`, whatever its `--memory`.
-pub(super) fn has_quota(id: DatabaseId, database: &Database) -> bool {
+fn has_quota(id: DatabaseId, database: &Database) -> bool {
     id != DatabaseId::DEFAULT && database.memory_limit() > 0
 }
 
-/// The parts of a database's `bytes`, if its keys are spread evenly over the slots.
-fn evenly(database: &Database, bytes: u64) -> ShardBytes {
-    let slots = |shard| slot_count(&database.slots.runs_of(shard)) as u64;
-    let part = |shard| (shard, bytes.saturating_mul(slots(shard)) / u64::from(SLOT_COUNT));
-    database.slots.shards().into_iter().map(part).collect()
+fn holders(map: &ClusterMap, shard: ShardId) -> impl Iterator<Item = NodeId> {
+    map.shards.get(&shard).into_iter().flat_map(|info| info.replicas.keys().copied())
 }
 
-fn bytes_on(map: &ClusterMap, node: NodeId, parts: &ShardBytes) -> u64 {
-    let is_held = |shard| map.shards.get(shard).is_some_and(|info| info.replicas.contains_key(&node));
-    parts.iter().filter(|(shard, _)| is_held(*shard)).map(|(_, bytes)| *bytes).fold(0, u64::saturating_add)
+/// The size and the limit of the shard that is furthest above a database's quota, if one is.
+fn over_quota(database: &Database, sizes: &ShardBytes, is_closed: bool) -> Option<(u64, u64)> {
+    // A quota that is divided by size is divided anew once the database is open.
+    let sizes = match is_closed && database.divides_quota_by_size() {
+        true => vec![(sizes.values().sum(), database.memory_limit())],
+        false => sizes.iter().map(|(shard, size)| (*size, database.memory_limit_on(*shard))).collect(),
+    };
+    sizes.into_iter().filter(|(size, limit)| size > limit).max_by_key(|(size, limit)| size - limit)
 }
 
-/// The bytes of the `counted` databases on the fullest of the nodes that get a part of the `restored` one.
-fn fullest_node<'p>(
-    map: &ClusterMap,
-    restored: &ShardBytes,
-    counted: impl Iterator<Item = &'p ShardBytes> + Clone,
-) -> u64 {
-    let held = |node| counted.clone().map(|parts| bytes_on(map, node, parts)).fold(0, u64::saturating_add);
-    map.nodes.keys().copied().filter(|node| bytes_on(map, *node, restored) > 0).map(held).max().unwrap_or(0)
+impl NodeMemory {
+    /// The bytes that are left of this share of the node's memory, in percent.
+    fn room(self, percent: u64) -> u64 {
+        (self.capacity.memory_bytes / 100 * percent).saturating_sub(self.used)
+    }
+
+    fn shortage(self, database: &str, node: NodeId, more: u64) -> BackupError {
+        let needed = self.used.saturating_add(more);
+        BackupError::NodeTooSmall {
+            database: database.to_owned(),
+            node,
+            needed,
+            limit: self.capacity.memory_bytes,
+        }
+    }
 }
 
-impl Restore<'_> {
-    /// `replayed_bytes` is the size of the keys, if a replay has measured it.
-    pub(super) async fn check_memory(
-        &mut self,
-        task: &RestoreTask,
-        replayed_bytes: Option<u64>,
-    ) -> Result<(), BackupError> {
-        let map = self.cluster.router.map();
-        let name = &task.name;
-        let Some((id, database)) = map.database_named(name) else { return Ok(()) };
-        let is_pooled = database.divides_quota_by_size() && task.existing == ExistingKeys::Rewind;
-        let lowest = database.slots.shards().into_iter().map(|shard| database.memory_limit_on(shard)).min();
-        let limit = match is_pooled {
-            _ if database.never_opened || !has_quota(id, database) => 0,
-            true => database.memory_limit(),
-            false => lowest.unwrap_or(0),
-        };
-        let (kept_bytes, node_limit) = match task.existing {
-            ExistingKeys::Rewind => (0, self.node_limit(&map).await?),
-            ExistingKeys::Keep if limit > 0 && evicts(&database.limits.eviction) => {
-                // A database of unknown size may be full.
-                let size = self.cluster.admin.database(name).await?.size.value();
-                (size.map_or(database.memory_limit(), |size| size.memory_bytes), None)
+impl Reading {
+    /// Checks that the keys fit into an existing database besides the `reserved` bytes. Returns the growth of each node.
+    ///
+    /// # Errors
+    /// [`BackupError::TooLarge`] or [`BackupError::NodeTooSmall`].
+    pub(super) fn admit(
+        &self,
+        map: &ClusterMap,
+        id: DatabaseId,
+        demand: Demand<'_>,
+        reserved: &NodeBytes,
+    ) -> Result<NodeBytes, BackupError> {
+        let database = map.databases.get(&id).ok_or(BackupError::DatabaseDropped)?;
+        let parts = demand.footprint.on(&database.slots);
+        let size = |shard: &ShardId| self.sizes.get(shard).copied().unwrap_or(0);
+        let grown = parts.iter().filter(|(_, bytes)| **bytes > 0);
+        let after =
+            grown.map(|(shard, bytes)| (*shard, bytes + if demand.flushes { 0 } else { size(shard) }));
+        // The quota of a new database comes from the same source as its keys, which have exceeded it there too.
+        if has_quota(id, database)
+            && !database.never_opened
+            && let Some((needed, limit)) = over_quota(database, &after.collect(), demand.is_closed)
+        {
+            return Err(BackupError::TooLarge { database: demand.name.to_owned(), needed, limit });
+        }
+        let mut growth = NodeBytes::new();
+        for (node, memory) in &self.nodes {
+            let held =
+                || parts.iter().filter(|(shard, _)| holders(map, **shard).any(|holder| holder == *node));
+            let bytes: u64 = held().map(|(_, bytes)| bytes).sum();
+            let freed: u64 = held().filter(|_| demand.flushes).map(|(shard, _)| size(shard)).sum();
+            let left = NodeMemory { used: memory.used.saturating_sub(freed), ..*memory };
+            let needed = bytes + reserved.get(node).copied().unwrap_or(0);
+            if bytes > 0 && needed > left.room(ADMITTED_PERCENT) {
+                return Err(left.shortage(demand.name, *node, needed));
             }
-            _ => return Ok(()),
+            growth.extend((bytes > freed).then(|| (*node, bytes - freed)));
+        }
+        Ok(growth)
+    }
+
+    /// As [`Reading::admit`], for a database that is not created yet. It is assumed to get the nodes with the most room.
+    ///
+    /// # Errors
+    /// [`BackupError::NodeTooSmall`].
+    pub(super) fn admit_new(
+        &self,
+        map: &ClusterMap,
+        settings: &CheckedSettings,
+        demand: Demand<'_>,
+        reserved: &NodeBytes,
+    ) -> Result<NodeBytes, BackupError> {
+        let shards: Vec<ShardId> =
+            (1..=settings.spread.clamp(1, meridian_topology::SLOT_COUNT.into())).map(ShardId).collect();
+        let active: Vec<_> = self.nodes.iter().filter(|(node, _)| map.is_active(**node)).collect();
+        let voters = map.group_size_for(map.requested_voters(&settings.placement).min(active.len()));
+        let mut growth = NodeBytes::new();
+        for bytes in demand.footprint.on(&SlotMap::spread(&shards)).into_values().filter(|bytes| *bytes > 0) {
+            let taken = |node| [reserved, &growth].iter().filter_map(|sum| sum.get(node)).sum::<u64>();
+            let mut nodes: Vec<_> =
+                active.iter().map(|(node, memory)| (**node, **memory, taken(*node))).collect();
+            nodes.sort_by_key(|(_, memory, taken)| {
+                std::cmp::Reverse(memory.room(ADMITTED_PERCENT).saturating_sub(*taken))
+            });
+            for (node, memory, taken) in nodes.into_iter().take(voters) {
+                if taken + bytes > memory.room(ADMITTED_PERCENT) {
+                    return Err(memory.shortage(demand.name, node, taken + bytes));
+                }
+                *growth.entry(node).or_default() += bytes;
+            }
+        }
+        Ok(growth)
+    }
+
+    /// The capacities that differ from those in the map.
+    pub(super) fn new_capacities(&self, map: &ClusterMap) -> Vec<(NodeId, NodeCapacity)> {
+        let all = self.nodes.iter().map(|(node, memory)| (*node, memory.capacity));
+        all.filter(|(node, capacity)| map.scaling.capacities.get(node) != Some(capacity)).collect()
+    }
+
+    /// The warning for a new database whose keys exceed the quota that was saved with them.
+    pub(super) fn quota_warning(&self, id: DatabaseId, database: &Database) -> Option<String> {
+        over_quota(database, &self.sizes, true).filter(|_| has_quota(id, database))?;
+        let name = &database.name;
+        let effect = match database.limits.eviction.is_empty() {
+            true => "its next write gets OOM",
+            false => "it evicts keys once it is open, as it has at the source",
         };
-        let needed = match replayed_bytes {
-            _ if limit == 0 && node_limit.is_none() => return Ok(()),
-            Some(bytes) => bytes,
-            None => test_restore(self.store, &self.backup.name, &task.saved).await?,
+        Some(format!(
+            "warning: {name} exceeds its quota, so {effect}: `meridian db alter {name}` raises the quota"
+        ))
+    }
+}
+
+/// Reads the memory of a cluster.
+#[derive(Clone, Copy)]
+pub(super) struct MemoryProbe<'p> {
+    pub(super) cluster: &'p BackupCluster,
+    pub(super) reservations: &'p Reservations,
+    pub(super) reporter: &'p BackupReporter,
+}
+
+impl<'p> MemoryProbe<'p> {
+    /// Reads the nodes and the sizes of a database, or else all nodes. A node that does not answer is left out, with a warning:
+    /// a restore must work without it.
+    pub(super) async fn read(self, database: Option<DatabaseId>) -> Reading {
+        let router = &self.cluster.router;
+        let map = router.map();
+        let mut shards =
+            database.and_then(|id| Some(map.databases.get(&id)?.slots.shards())).unwrap_or_default();
+        shards.retain(|shard| !map.is_abandoned(*shard));
+        let nodes: BTreeSet<NodeId> = match database {
+            Some(_) => shards.iter().flat_map(|shard| holders(&map, *shard)).collect(),
+            None => map.nodes.keys().copied().filter(|node| map.is_active(*node)).collect(),
         };
-        // The limit of a database applies to each of its shards, unless a rewind gives each of them all of it.
-        let mut parts = Box::pin(self.split_by_shard(task, database, needed)).await?;
-        let kept = evenly(database, kept_bytes);
-        let sizes = parts.iter().map(|(shard, bytes)| bytes.saturating_add(kept[shard]));
-        let needed = sizes.fold(0, if is_pooled { u64::saturating_add } else { u64::max });
-        let is_over = limit > 0 && needed > limit;
-        if is_over && task.existing == ExistingKeys::Rewind && !makes_room(&database.limits.eviction) {
-            return Err(BackupError::TooLarge { database: name.clone(), needed, limit });
+        let nodes =
+            join_all(nodes.into_iter().map(|node| async move { Some((node, self.read_node(node).await?)) }));
+        let sizes = join_all(shards.into_iter().map(|shard| async move {
+            let id = database?;
+            let statistics = router.leader_statistics(shard, id).await?;
+            let own =
+                statistics.databases.iter().find(|one| one.database == id.0).map_or(0, |own| own.data_bytes);
+            Some((shard, if id == DatabaseId::DEFAULT { statistics.default_data_bytes } else { own }))
+        }));
+        let (nodes, sizes) = futures_util::future::join(nodes, sizes).await;
+        Reading { nodes: nodes.into_iter().flatten().collect(), sizes: sizes.into_iter().flatten().collect() }
+    }
+
+    async fn read_node(self, node: NodeId) -> Option<NodeMemory> {
+        let silent = &self.reservations.silent;
+        if silent.lock().get(&node).is_some_and(|since| since.elapsed() < SILENT_PERIOD) {
+            return None;
         }
-        let warn = |limit: &str| {
-            let warning =
-                format!("warning: the keys may exceed {limit}, which then evicts keys, newer ones too");
-            self.store.reporter.note(&warning);
-        };
-        if is_over {
-            warn(&format!("the memory limit of {name}"));
-            parts.values_mut().for_each(|bytes| *bytes = limit.min(*bytes));
+        let status =
+            async { self.cluster.admin.node_client(Some(node))?.status(STATUS_TIMEOUT).await }.await.ok();
+        let memory = status.and_then(|status| {
+            Some(NodeMemory { used: status.data_bytes, capacity: status.capacity?.parsed().1 })
+        });
+        if memory.is_none() && silent.lock().insert(node, Instant::now()).is_none() {
+            self.reporter
+                .note(&format!("warning: node {node} does not report its memory, which is not checked"));
         }
-        let Some((limit_per_node, nodes_evict)) = node_limit else { return Ok(()) };
-        let mut all = self.other_databases(id).await?;
-        all.push((has_quota(id, database), parts.clone()));
-        // `maxmemory` evicts only from databases without a quota.
-        let kept = all.iter().filter(|(has_quota, _)| *has_quota || !nodes_evict);
-        let needed = fullest_node(&map, &parts, kept.map(|(_, parts)| parts));
-        if needed > limit_per_node {
-            return Err(BackupError::NodeTooSmall { needed, limit: limit_per_node });
+        memory
+    }
+
+    /// Reserves the room for a database's keys. The restores that run meanwhile count twice as far as they have written, so
+    /// a shortage is final only once they have ended.
+    ///
+    /// # Errors
+    /// As [`Reading::admit`].
+    pub(super) async fn reserve(
+        self,
+        id: DatabaseId,
+        demand: Demand<'_>,
+    ) -> Result<Reservation, BackupError> {
+        let held = &self.reservations.held;
+        loop {
+            // A restore that ends during the reading is in neither of the two.
+            let mut reserved = held.borrow().clone();
+            let reading = self.read(Some(id)).await;
+            for (node, bytes) in held.borrow().iter() {
+                reserved.entry(*node).and_modify(|before| *before = (*before).max(*bytes)).or_insert(*bytes);
+            }
+            match reading.admit(&self.cluster.router.map(), id, demand, &reserved) {
+                Ok(bytes) => {
+                    held.send_modify(|held| add(held, &bytes));
+                    return Ok(Reservation { held: held.clone(), bytes });
+                }
+                // Cannot fail: `held` is the sender.
+                Err(BackupError::NodeTooSmall { .. }) if !reserved.is_empty() => {
+                    drop(held.subscribe().wait_for(BTreeMap::is_empty).await);
+                }
+                Err(error) => return Err(error),
+            }
         }
-        if fullest_node(&map, &parts, all.iter().map(|(_, parts)| parts)) > limit_per_node {
-            warn("the `maxmemory` of a node");
-        }
+    }
+
+    pub(super) fn guard(self, id: DatabaseId, name: &'p str) -> MemoryGuard<'p> {
+        MemoryGuard { probe: self, id, name, credit: 0, read_at: Instant::now() }
+    }
+}
+
+/// Grants the writes of one restore, as far as the last reading has room for them.
+pub(super) struct MemoryGuard<'g> {
+    probe: MemoryProbe<'g>,
+    id: DatabaseId,
+    name: &'g str,
+    /// The weight that may be written before the next reading.
+    credit: u64,
+    read_at: Instant,
+}
+
+impl MemoryGuard<'_> {
+    /// Whether an item of this weight may be written without a new reading.
+    pub(super) fn spend(&mut self, weight: u64) -> bool {
+        let left = self
+            .credit
+            .checked_sub(weight)
+            .filter(|_| weight == 0 || self.read_at.elapsed() < READING_PERIOD);
+        left.map(|left| self.credit = left).is_some()
+    }
+
+    /// Reads the memory again, and grants an item of this weight. No write may be in flight.
+    ///
+    /// # Errors
+    /// As [`Reading::admit`].
+    pub(super) async fn renew(&mut self, weight: u64) -> Result<(), BackupError> {
+        let retry = Retry::within(ROOM_BACKOFF, ROOM_TIMEOUT);
+        let credit = retry.run(|| self.credit_after(weight), |_| true).await?;
+        (self.credit, self.read_at) = (credit, Instant::now());
         Ok(())
     }
 
-    /// Splits the `bytes` of the restored keys by their sizes in the backup. Hash tags may put most of them on one shard.
-    async fn split_by_shard(
-        &mut self,
-        task: &RestoreTask,
-        database: &Database,
-        bytes: u64,
-    ) -> Result<ShardBytes, BackupError> {
-        let mut sizes = evenly(database, 0);
-        if sizes.len() == 1 {
-            return Ok(evenly(database, bytes));
+    async fn credit_after(&self, weight: u64) -> Result<u64, BackupError> {
+        let reading = self.probe.read(Some(self.id)).await;
+        let mut credit = u64::MAX;
+        for (node, memory) in reading.nodes {
+            let left = memory.room(STOPPED_PERCENT).checked_sub(weight);
+            credit = credit
+                .min(left.ok_or_else(|| memory.shortage(self.name, node, weight))? / NODE_CREDIT_DIVISOR);
         }
-        let mut source = KeySource {
-            store: self.store,
-            backup: &self.backup.name,
-            saved: &task.saved,
-            point: self.point.as_mut(),
-            pattern: None,
-            throttle: &mut ByteThrottle::new(0),
+        let map = self.probe.cluster.router.map();
+        // At its quota, a closed database refuses the write, and only an open one would evict.
+        let evicts = |database: &Database| {
+            has_quota(self.id, database) && database.fence.is_open() && !database.limits.eviction.is_empty()
         };
-        let read = source.read(true, async |items| {
-            for item in items {
-                if let RdbItem::Key { key, payload, .. } | RdbItem::Piece { key, payload, .. } = item
-                    && let Some(shard) = database.slots.shard_of(slot_of(&key))
-                {
-                    *sizes.entry(shard).or_default() +=
-                        (key.len() + payload.len()) as u64 + KEY_OVERHEAD_BYTES;
-                }
+        if let Some(database) = map.databases.get(&self.id).filter(|database| evicts(database)) {
+            for (shard, size) in reading.sizes {
+                let (needed, limit) = (size + weight, database.memory_limit_on(shard));
+                let too_large = || BackupError::TooLarge { database: self.name.to_owned(), needed, limit };
+                credit = credit.min(limit.checked_sub(needed).ok_or_else(too_large)? / QUOTA_CREDIT_DIVISOR);
             }
-            Ok(())
-        });
-        read.await?;
-        let total = u128::from(sizes.values().sum::<u64>().max(1));
-        let part = |size| u64::try_from(u128::from(bytes) * u128::from(size) / total).unwrap_or(bytes);
-        Ok(sizes.into_iter().map(|(shard, size)| (shard, part(size))).collect())
-    }
-
-    /// `maxmemory` if it is set, and whether its policy makes room. `None` if `default` has lost a shard.
-    async fn node_limit(&self, map: &ClusterMap) -> Result<Option<(u64, bool)>, BackupError> {
-        let mut shards =
-            map.databases.get(&DatabaseId::DEFAULT).into_iter().flat_map(|first| first.slots.shards());
-        if shards.any(|shard| map.is_abandoned(shard)) {
-            self.store
-                .reporter
-                .note("warning: `maxmemory` is not checked, because `default` has lost a shard");
-            return Ok(None);
         }
-        let settings = config::read(&self.cluster.router, DatabaseId::DEFAULT).await?;
-        let may_evict = settings.get("maxmemory-policy").is_some_and(|policy| makes_room(policy));
-        Ok(settings.get("maxmemory").and_then(|bytes| Some((bytes.parse().ok()?, may_evict))))
-    }
-
-    /// All databases but `id`, each with [`has_quota`] and its estimated sizes.
-    async fn other_databases(&self, id: DatabaseId) -> Result<Vec<(bool, ShardBytes)>, BackupError> {
-        let listed = self.cluster.admin.list_databases(None).await?;
-        let others = listed.iter().filter(|one| one.id != id);
-        if let Some(unknown) = others.clone().find(|one| one.size.value().is_none()) {
-            let name = &unknown.database.name;
-            self.store.reporter.note(&format!(
-                "warning: the size of {name} is unknown, so the keys may exceed the `maxmemory` of a node"
-            ));
-        }
-        Ok(others
-            .map(|one| {
-                (has_quota(one.id, &one.database), evenly(&one.database, one.estimated_size().memory_bytes))
-            })
-            .collect())
+        Ok(credit)
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,16 +1,19 @@
 //! The checks before a restore. They cover all databases, and write nothing.
 
-use std::cell::Cell;
-
 use meridian_admin::AdminError;
 use meridian_topology::{
-    ClusterMap, DEFAULT_USER, Database, DatabaseId, DatabaseMode, ExistingKeys, Feature, JobTarget, Limits,
-    Placement, ReadLevel,
+    ClusterMap, DEFAULT_USER, Database, DatabaseId, DatabaseMode, ExistingKeys, Feature, Limits, Placement,
+    ReadLevel, RestoreMark, RestoreStage,
 };
-use meridian_transfer::count_keys;
+use meridian_transfer::{DatabaseHandle, count_keys};
 
-use super::{Restore, settings::SettingsScope};
-use crate::{BackupError, SavedDatabase, verify};
+use super::{
+    KeySource, Restore,
+    footprint::{Existing, Footprint},
+    memory::{self, Demand, NodeBytes},
+    settings::SettingsScope,
+};
+use crate::{BackupError, SavedDatabase};
 
 /// The options of a restore.
 #[derive(Clone, Debug, Default)]
@@ -23,8 +26,14 @@ pub struct RestoreOptions {
     pub pattern: Option<Vec<u8>>,
     /// Adds the saved users to databases that exist, although they may have been revoked since.
     pub users: bool,
-    /// Skips the verification of the files.
+    /// Skips the verification of the files, and the measurement of their keys.
     pub unchecked: bool,
+    /// The [`RestoreMark::request`] of the command.
+    pub request: u64,
+    /// Its [`RestoreMark::source_ms`].
+    pub source_ms: u64,
+    /// Also marks a database that stays open. A job has a record of its own for that.
+    pub marks_open: bool,
 }
 
 impl RestoreOptions {
@@ -32,16 +41,6 @@ impl RestoreOptions {
     pub fn name_of<'n>(&'n self, saved: &'n SavedDatabase) -> &'n str {
         self.rename_to.as_deref().unwrap_or(&saved.name)
     }
-}
-
-/// How far the count of a database's keys has come.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum KeyCount {
-    NotBegun,
-    /// The database may be closed.
-    Begun,
-    /// It was empty when it was closed, so all its keys are the restore's.
-    Done,
 }
 
 /// One database that has passed the checks.
@@ -57,17 +56,16 @@ pub struct RestoreTask {
     /// Its fencing token then.
     pub(super) token: u64,
     pub(super) scope: SettingsScope,
-    /// Whether the database is closed while it is filled, so that neither a client nor a backup sees a part of its keys.
-    pub(super) closes: bool,
-    /// Whether the database has to be empty, which a client may change until it is closed.
-    pub(super) counts_keys: bool,
-    pub(super) count: Cell<KeyCount>,
+    /// The stage in which the database is closed, so that neither a client nor a backup sees a part of its keys. `None`: it
+    /// stays open.
+    pub(super) stage: Option<RestoreStage>,
     pub(super) with_users: bool,
-    /// The users are added. Adding them again would revive those that were revoked since.
-    pub(super) has_users: Cell<bool>,
-    pub(super) existing: ExistingKeys,
-    pub(super) replaces_libraries: bool,
-    pub(super) pattern: Option<Vec<u8>>,
+    /// Its [`RestoreMark::has_users`].
+    has_users: bool,
+    /// Its users are those of another source, which an unfinished restore has given it.
+    pub(super) replaces_users: bool,
+    pub(super) footprint: Footprint,
+    pub(super) options: RestoreOptions,
 }
 
 impl RestoreTask {
@@ -78,7 +76,7 @@ impl RestoreTask {
 
     /// The name of the database in the cluster, if it exists and the restore deletes its keys.
     pub fn empties(&self) -> Option<&str> {
-        (self.existing == ExistingKeys::Rewind && self.target.is_some()).then_some(&self.name)
+        (self.options.existing == ExistingKeys::Rewind && self.target.is_some()).then_some(&self.name)
     }
 
     /// Checks that the name still belongs to the database that has passed the checks.
@@ -92,26 +90,29 @@ impl RestoreTask {
         )))
     }
 
-    /// Notes that an earlier attempt of the same job has created the database, and may have ended before its `CONFIG SET`.
-    pub(crate) fn resume_creation(&mut self) {
-        self.scope = SettingsScope::Config;
+    /// Whether the database's keys are deleted first: those of a rewind, or those that an earlier run has left.
+    pub(super) fn flushes(&self) -> bool {
+        self.empties().is_some() || self.stage == Some(RestoreStage::Filling)
     }
 
-    /// The name of the database in the cluster, if it may be closed with keys that a client has written since the checks.
-    pub fn uncounted(&self) -> Option<&str> {
-        (self.counts_keys && self.count.get() == KeyCount::Begun).then_some(&self.name)
+    pub(super) fn demand(&self) -> Demand<'_> {
+        Demand {
+            name: &self.name,
+            footprint: &self.footprint,
+            is_closed: self.stage.is_some(),
+            flushes: self.flushes(),
+        }
     }
 
-    /// The options that finish the restore after it has failed half way, with the result that it would have had. Unless a
-    /// job has closed it, an [uncounted](RestoreTask::uncounted) database must be opened first.
-    pub fn options_to_finish(&self, options: &RestoreOptions) -> RestoreOptions {
-        let existing = match self.existing {
-            ExistingKeys::Rewind => ExistingKeys::Rewind,
-            _ if self.counts_keys && self.count.get() != KeyCount::Done => ExistingKeys::Refuse,
-            ExistingKeys::Keep if !self.closes => ExistingKeys::Keep,
-            _ => ExistingKeys::Replace,
-        };
-        RestoreOptions { existing, users: self.with_users && !self.has_users.get(), ..options.clone() }
+    /// The mark for a stage; `None` while the cluster's format has no marks.
+    pub(super) fn mark(&self, map: &ClusterMap, stage: RestoreStage) -> Option<RestoreMark> {
+        let RestoreOptions { request, source_ms, .. } = self.options;
+        map.format.has(Feature::RestoreMarks).then_some(RestoreMark {
+            request,
+            source_ms,
+            stage,
+            has_users: self.has_users,
+        })
     }
 }
 
@@ -119,19 +120,9 @@ pub(crate) fn has_lost_shard(map: &ClusterMap, database: &Database) -> bool {
     database.slots.shards().into_iter().any(|shard| map.is_abandoned(shard))
 }
 
-/// Whether a job has closed the database, and has ended before it has counted the keys. It has written none then.
-fn is_left_uncounted(map: &ClusterMap, id: DatabaseId, database: &Database) -> bool {
-    let target = Some(JobTarget { database: id, fence: database.fence });
-    let mut ended = map.jobs.iter().filter(|job| !job.is_active() && job.has_claimed && job.target == target);
-    database.fence.is_closed()
-        && ended.any(|job| {
-            job.report.finish.as_ref().is_some_and(|finish| finish.existing == ExistingKeys::Refuse)
-        })
-}
-
 /// Checks that the saved settings are valid, and that the cluster can create the database `name` with them if it is missing.
 fn check_settings(map: &ClusterMap, saved: &SavedDatabase, name: &str) -> Result<(), BackupError> {
-    let creation = saved.settings.check()?.creation(name, false);
+    let creation = saved.settings.check()?.creation(name, None);
     if map.database_named(name).is_none() {
         let checked = map.format.require(creation.needs());
         checked.map_err(|error| BackupError::Invalid(format!("the settings of \"{name}\": {error}")))?;
@@ -139,82 +130,152 @@ fn check_settings(map: &ClusterMap, saved: &SavedDatabase, name: &str) -> Result
     Ok(())
 }
 
+/// The settings that the database `name` gets. `default` keeps those that an administrator has given it.
+fn scope_of(map: &ClusterMap, name: &str, is_new: bool) -> SettingsScope {
+    let Some((_, database)) = map.database_named(name) else { return SettingsScope::Database };
+    // Revisions stay 0 before format 5.
+    let is_untouched = database.revision == 0
+        && database.limits == Limits::default()
+        && database.reads == ReadLevel::default()
+        && database.placement == Placement::default()
+        && database.spread == 0;
+    let is_alone =
+        map.databases.iter().all(|(id, other)| *id == DatabaseId::DEFAULT || other.restore.is_some());
+    match is_new && is_untouched {
+        _ if database.never_opened => SettingsScope::Config,
+        false => SettingsScope::Nothing,
+        true if is_alone => SettingsScope::Cluster,
+        true => SettingsScope::Database,
+    }
+}
+
 impl Restore<'_> {
-    /// Checks that every database can be restored, and returns a task for each.
+    /// Checks that every database can be restored, and returns a task for each. `planned` is the memory that earlier tasks of
+    /// the command will take, and gets that of these.
     ///
     /// # Errors
-    /// If settings or a name are invalid, a database has keys that may not be replaced, or a file or the archive is damaged.
+    /// If settings or a name are invalid, a database has keys that may not be replaced, a file or the archive is damaged, or
+    /// the keys do not fit.
     #[meridian_rt::boxed(?Send)]
-    pub async fn plan(&mut self, options: &RestoreOptions) -> Result<Vec<RestoreTask>, BackupError> {
-        let backup = self.backup;
+    pub async fn plan(
+        &mut self,
+        options: &RestoreOptions,
+        planned: &mut NodeBytes,
+    ) -> Result<Vec<RestoreTask>, BackupError> {
         self.cluster.router.map().format.require(Feature::Search).map_err(AdminError::from)?;
         self.check_options(options)?;
         self.check_room(options)?;
         let mut tasks = Vec::new();
-        let mut replayed_bytes = None;
-        for saved in &backup.manifest.databases {
-            let name = options.name_of(saved);
-            if options.users && self.point.is_some() && self.has_database(saved) {
-                return Err(BackupError::Invalid(format!(
-                    "the cluster has the database \"{name}\", whose users are newer than the archive's: leave out --users"
-                )));
-            }
-            let is_new = self.check_target(name, options).await?;
-            let with_users = options.rename_to.is_none() && (options.users || is_new);
-            let saved = match &self.point {
-                Some(point) => {
-                    let mut described = point.described(self.store).await?;
-                    described.settings.config.clone_from(&saved.settings.config);
-                    described
-                }
-                None => {
-                    SavedDatabase { users: self.store.users(&backup.name, saved).await?, ..saved.clone() }
-                }
-            };
-            let map = self.cluster.router.map();
-            let target = map.database_named(name);
-            check_settings(&map, &saved, name)?;
-            let is_empty = is_new || options.existing == ExistingKeys::Refuse;
-            let closes = options.existing == ExistingKeys::Rewind
-                || target.is_some_and(|(_, database)| database.fence.is_closed())
-                || is_empty && options.pattern.is_none();
-            tasks.push(RestoreTask {
-                saved,
-                name: name.to_owned(),
-                target: target.map(|(id, _)| id),
-                revision: target.map_or(0, |(_, database)| database.revision),
-                token: target.map_or(0, |(_, database)| database.fence.token),
-                scope: if is_new { self.scope_of_new(name) } else { SettingsScope::Nothing },
-                closes,
-                counts_keys: closes && options.existing == ExistingKeys::Refuse && target.is_some(),
-                count: Cell::new(KeyCount::NotBegun),
-                with_users,
-                has_users: Cell::new(false),
-                existing: match options.existing {
-                    // The database stays open, so a key that is there by now is a client's.
-                    ExistingKeys::Refuse if !closes => ExistingKeys::Keep,
-                    existing => existing,
-                },
-                replaces_libraries: options.existing != ExistingKeys::Keep,
-                pattern: options.pattern.clone(),
-            });
+        for saved in &self.backup.manifest.databases {
+            tasks.push(Box::pin(self.task_for(saved, options)).await?);
         }
-        if let Some(point) = self.point.as_mut().filter(|_| !options.unchecked) {
-            let checked = Box::pin(point.check(self.store, &mut self.throttle)).await;
-            replayed_bytes = Some(checked.map_err(|error| BackupError::NothingRestored(Box::new(error)))?);
-        } else if !options.unchecked {
-            let damage = verify(self.store, backup, &mut self.throttle).await?;
-            let mut files = backup.manifest.databases.iter().zip(damage);
-            if let Some(damaged) =
-                files.find_map(|(saved, reason)| Some(saved.damaged(&backup.name, reason?)))
-            {
-                return Err(BackupError::NothingRestored(Box::new(damaged)));
-            }
-        }
-        for task in tasks.iter().filter(|_| !options.unchecked) {
-            Box::pin(self.check_memory(task, replayed_bytes)).await?;
+        for task in &mut tasks {
+            let growth = Box::pin(self.check_keys(task, planned)).await.map_err(|error| match error {
+                BackupError::Invalid(_) => error,
+                error => BackupError::NothingRestored(Box::new(error)),
+            })?;
+            memory::add(planned, &growth);
         }
         Ok(tasks)
+    }
+
+    async fn task_for(
+        &self,
+        saved: &SavedDatabase,
+        options: &RestoreOptions,
+    ) -> Result<RestoreTask, BackupError> {
+        let name = options.name_of(saved);
+        if options.users && self.point.is_some() && self.has_database(saved) {
+            return Err(BackupError::Invalid(format!(
+                "the cluster has the database \"{name}\", whose users are newer than the archive's: leave out --users"
+            )));
+        }
+        let map = self.cluster.router.map();
+        let (stage, is_new) = self.check_target(&map, name, options).await?;
+        let mut saved = match &self.point {
+            Some(point) => {
+                let mut described = point.described(self.store).await?;
+                described.settings.config.clone_from(&saved.settings.config);
+                described
+            }
+            None => {
+                SavedDatabase { users: self.store.users(&self.backup.name, saved).await?, ..saved.clone() }
+            }
+        };
+        saved.users = self.users.clone().unwrap_or(saved.users);
+        check_settings(&map, &saved, name)?;
+        let target = map.database_named(name);
+        let with_users = options.rename_to.is_none() && (options.users || is_new);
+        let earlier = target.and_then(|(_, database)| database.restore);
+        let earlier = earlier.filter(|mark| mark.has_users && stage == Some(RestoreStage::Filling));
+        let replaces_users =
+            options.rename_to.is_none() && earlier.is_some_and(|mark| mark.request != options.request);
+        Ok(RestoreTask {
+            // Keys take no less memory than their file, unless only some of them are written.
+            footprint: Footprint::even(if stage.is_some() && options.pattern.is_none() {
+                saved.bytes
+            } else {
+                0
+            }),
+            saved,
+            name: name.to_owned(),
+            target: target.map(|(id, _)| id),
+            revision: target.map_or(0, |(_, database)| database.revision),
+            token: target.map_or(0, |(_, database)| database.fence.token),
+            scope: scope_of(&map, name, is_new),
+            stage,
+            with_users: with_users || replaces_users,
+            has_users: with_users && is_new || earlier.is_some(),
+            replaces_users,
+            options: options.clone(),
+        })
+    }
+
+    /// Verifies and measures the keys of a task, and checks that they fit. Returns the growth of each node.
+    async fn check_keys(
+        &mut self,
+        task: &mut RestoreTask,
+        planned: &NodeBytes,
+    ) -> Result<NodeBytes, BackupError> {
+        if !task.options.unchecked {
+            task.footprint = Footprint::measure(self.source(task), None).await?;
+        }
+        let cluster = self.cluster;
+        let reading = self.probe().read(task.target).await;
+        let Some(id) = task.target else {
+            return reading.admit_new(
+                &cluster.router.map(),
+                &task.saved.settings.check()?,
+                task.demand(),
+                planned,
+            );
+        };
+        let admitted = reading.admit(&cluster.router.map(), id, task.demand(), planned);
+        let map = cluster.router.map();
+        let has_keys = !task.flushes() && task.stage != Some(RestoreStage::Counting);
+        if admitted.is_ok()
+            || !has_keys
+            || map.databases.get(&id).is_none_or(|found| has_lost_shard(&map, found))
+        {
+            return admitted;
+        }
+        // The database may have most of the keys already, which only a second pass shows.
+        let database = DatabaseHandle::new(&cluster.router, id);
+        let database = if task.stage.is_some() { database.fenced(task.token) } else { database };
+        let existing = Existing { database, is_replaced: task.options.existing == ExistingKeys::Replace };
+        task.footprint = Footprint::measure(self.source(task), Some(existing)).await?;
+        self.probe().read(task.target).await.admit(&cluster.router.map(), id, task.demand(), planned)
+    }
+
+    pub(super) fn source<'s>(&'s mut self, task: &'s RestoreTask) -> KeySource<'s> {
+        KeySource {
+            store: self.store,
+            backup: &self.backup.name,
+            saved: &task.saved,
+            point: self.point.as_mut(),
+            pattern: task.options.pattern.as_deref(),
+            throttle: &mut self.throttle,
+        }
     }
 
     fn check_options(&self, options: &RestoreOptions) -> Result<(), BackupError> {
@@ -227,23 +288,6 @@ impl Restore<'_> {
             return Ok(());
         };
         Err(BackupError::Invalid(reason.to_owned()))
-    }
-
-    /// The settings that a new database gets. `default` keeps those that an administrator has given it.
-    fn scope_of_new(&self, name: &str) -> SettingsScope {
-        let map = self.cluster.router.map();
-        let Some((_, database)) = map.database_named(name) else { return SettingsScope::Database };
-        // Revisions stay 0 before format 5.
-        let is_untouched = database.revision == 0
-            && database.limits == Limits::default()
-            && database.reads == ReadLevel::default()
-            && database.placement == Placement::default()
-            && database.spread == 0;
-        match (is_untouched, map.databases.len()) {
-            (false, _) => SettingsScope::Nothing,
-            (true, 1) => SettingsScope::Cluster,
-            (true, _) => SettingsScope::Database,
-        }
     }
 
     /// Checks that the cluster's limit admits all new databases together, so that the restore does not end half-way.
@@ -265,50 +309,68 @@ impl Restore<'_> {
             })
     }
 
-    /// Checks that the database `name` may be written. Returns whether it is new to the cluster, so that none of its saved
-    /// users can have been revoked here.
-    async fn check_target(&self, name: &str, options: &RestoreOptions) -> Result<bool, BackupError> {
+    /// Checks that the database `name` may be written. Returns the [stage](RestoreTask::stage) that it begins with, and whether
+    /// it is new to the cluster, so that none of its saved users can have been revoked here.
+    async fn check_target(
+        &self,
+        map: &ClusterMap,
+        name: &str,
+        options: &RestoreOptions,
+    ) -> Result<(Option<RestoreStage>, bool), BackupError> {
+        use RestoreStage::{Counting, Filling, Overwriting};
         let existing = options.existing;
-        let map = self.cluster.router.map();
-        let may_have_keys = existing != ExistingKeys::Refuse;
+        let invalid = |error: &dyn ToString| BackupError::Invalid(error.to_string());
         let Some((id, database)) = map.database_named(name) else {
-            let checked = map.check_new_database(name, std::iter::empty());
-            return checked.map(|()| true).map_err(|error| BackupError::Invalid(error.to_string()));
+            map.check_new_database(name, std::iter::empty()).map_err(|error| invalid(&error))?;
+            return Ok((Some(Counting), true));
         };
-        database.check_no_live_migration().map_err(|error| BackupError::Invalid(error.to_string()))?;
+        database.check_no_live_migration().map_err(|error| invalid(&error))?;
+        // Every cluster has `default`. In another cluster it counts as new until it gets keys or users.
+        let is_new_if_empty = database.never_opened
+            || id == DatabaseId::DEFAULT
+                && database.users.keys().all(|user| user == DEFAULT_USER)
+                && self.backup.manifest.cluster != map.cluster.to_string();
+        // Another restore that keeps keys would open a half rewound database with whatever it has.
+        let is_repeated = database.restore.is_some_and(|mark| mark.request == options.request);
+        let may_finish = existing == ExistingKeys::Replace && options.pattern.is_none()
+            || existing != ExistingKeys::Refuse && is_repeated;
+        match (database.unfinished_restore(), existing) {
+            // The users precede this stage, unless a release without marks has left the database.
+            (Some(Filling), _) => return Ok((Some(Filling), database.restore.is_none())),
+            (Some(Counting), _) if database.never_opened => return Ok((Some(Counting), true)),
+            (Some(_), ExistingKeys::Rewind) => return Ok((Some(Overwriting), false)),
+            (Some(Counting), _) => return Ok((Some(Counting), is_new_if_empty)),
+            (Some(_), _) if may_finish => return Ok((Some(Overwriting), false)),
+            (Some(_), _) => return Err(BackupError::Closed { database: name.to_owned() }),
+            (None, _) => {}
+        }
         if database.fence.mode == DatabaseMode::ReadOnly && existing != ExistingKeys::Rewind {
-            return Err(BackupError::Invalid(format!(
+            return Err(invalid(&format!(
                 "the database \"{name}\" is read-only: run `meridian db open {name}` first"
             )));
         }
-        let is_uncounted =
-            !may_have_keys && options.pattern.is_none() && is_left_uncounted(&map, id, database);
-        if !database.fence.is_open() && !is_uncounted {
-            return match existing {
-                ExistingKeys::Rewind => Ok(false),
-                ExistingKeys::Replace if database.fence.is_closed() && options.pattern.is_none() => Ok(false),
-                _ => Err(BackupError::Closed { database: name.to_owned() }),
-            };
+        let is_lost = has_lost_shard(map, database);
+        let is_all_lost = database.slots.shards().into_iter().all(|shard| map.is_abandoned(shard));
+        let keys = match is_lost {
+            true => None,
+            false => Some(
+                count_keys(&self.cluster.router, id)
+                    .await
+                    .map_err(|error| BackupError::Shard(error.to_string()))?,
+            ),
+        };
+        let is_new = is_new_if_empty && keys == Some(0);
+        match (existing, keys) {
+            (ExistingKeys::Refuse, Some(keys @ 1..)) => {
+                Err(BackupError::NotEmpty { database: name.to_owned(), keys })
+            }
+            (ExistingKeys::Refuse, None) if !is_all_lost => {
+                Err(BackupError::PartlyLost { database: name.to_owned() })
+            }
+            (ExistingKeys::Refuse, _) => Ok((Some(Counting), is_new)),
+            _ if is_new => Ok((Some(Counting), true)),
+            (ExistingKeys::Rewind, _) => Ok((Some(Overwriting), false)),
+            (ExistingKeys::Keep | ExistingKeys::Replace, _) => Ok((None, false)),
         }
-        let is_lost = has_lost_shard(&map, database);
-        if is_lost
-            && !may_have_keys
-            && !database.slots.shards().into_iter().all(|shard| map.is_abandoned(shard))
-        {
-            return Err(BackupError::PartlyLost { database: name.to_owned() });
-        }
-        if is_lost || is_uncounted {
-            return Ok(false);
-        }
-        let keys = count_keys(&self.cluster.router, id)
-            .await
-            .map_err(|error| BackupError::Shard(error.to_string()))?;
-        if keys > 0 && !may_have_keys {
-            return Err(BackupError::NotEmpty { database: name.to_owned(), keys });
-        }
-        // Every cluster has `default`. In another cluster it counts as new until it gets keys or users.
-        let is_unused = keys == 0 && database.users.keys().all(|user| user == DEFAULT_USER);
-        let is_other_cluster = self.backup.manifest.cluster != map.cluster.to_string();
-        Ok(id == DatabaseId::DEFAULT && is_unused && is_other_cluster)
     }
 }

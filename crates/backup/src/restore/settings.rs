@@ -1,9 +1,9 @@
 //! Gives a new database its saved settings. A database that exists keeps all of its own.
 
-use meridian_topology::{Database, DatabaseId, Placement, ShardId, SlotMap};
+use meridian_topology::{ClusterMap, Database, DatabaseId, Placement, RestoreIntent, ShardId, SlotMap};
 
 use super::{Restore, RestoreTask};
-use crate::{BackupError, SavedSettings, config};
+use crate::{BackupError, SavedSettings, config, manifest::CheckedSettings};
 
 const EXISTS: &str = "the database exists, and keeps its own";
 
@@ -38,68 +38,91 @@ pub(super) enum SettingsScope {
     Cluster,
 }
 
+/// The saved settings, without a placement that the cluster lacks the regions for. `present` is the database's number of shards.
+fn feasible(
+    map: &ClusterMap,
+    task: &RestoreTask,
+    present: usize,
+    outcome: &mut RestoredSettings,
+) -> Result<CheckedSettings, BackupError> {
+    let name = &task.name;
+    let mut settings = task.saved.settings.check()?;
+    let placement = &settings.placement;
+    if let Err(reason) = placement.check_consistent().and_then(|()| map.check_placement(placement)) {
+        let reason = format!(
+            "{reason}. It is spread over all regions now; `meridian db alter {name} --home` changes that"
+        );
+        outcome.add("its placement".to_owned(), Some(reason));
+        let Placement { voters, durability, .. } = *placement;
+        let anywhere = Placement { voters, durability, ..Placement::default() };
+        let is_valid = anywhere.check_consistent().and_then(|()| map.check_placement(&anywhere)).is_ok();
+        settings.placement = if is_valid { anywhere } else { Placement::default() };
+    }
+    if let Some(saved) = task.saved.settings.initial_shards().filter(|saved| *saved > present as u64) {
+        let reason =
+            format!("it has {present} here; `meridian db alter {name} --spread {saved}` changes that");
+        outcome.add(format!("its {saved} shards"), Some(reason));
+    }
+    Ok(settings)
+}
+
 impl Restore<'_> {
-    /// Creates the database if it is missing, and applies the settings in the task's scope. Returns whether it was created.
+    /// Creates the closed database with its saved settings, except those of `CONFIG SET`.
+    pub(super) async fn create(
+        &self,
+        task: &RestoreTask,
+        intent: Option<RestoreIntent>,
+        outcome: &mut RestoredSettings,
+    ) -> Result<(), BackupError> {
+        let settings = feasible(&self.cluster.router.map(), task, 1, outcome)?;
+        self.cluster.admin.change_database(settings.creation(&task.name, intent)).await?;
+        let blank = Database::new(&task.name, SlotMap::spread(&[ShardId::META]));
+        self.note_applied(task, &blank, outcome).await
+    }
+
+    /// Adds the settings in which the database differs from `before`, once the router knows them.
+    async fn note_applied(
+        &self,
+        task: &RestoreTask,
+        before: &Database,
+        outcome: &mut RestoredSettings,
+    ) -> Result<(), BackupError> {
+        let map = self.cluster.admin.map().await?;
+        self.cluster.router.follows(map.epoch).await;
+        let (_, database) = map.database_named(&task.name).ok_or(BackupError::DatabaseDropped)?;
+        outcome.applied.extend(SavedSettings::of(database).differences(&SavedSettings::of(before)));
+        Ok(())
+    }
+
+    /// Applies the settings in the task's scope to a database that exists by now.
     pub(super) async fn apply_settings(
         &self,
         task: &RestoreTask,
+        id: DatabaseId,
         outcome: &mut RestoredSettings,
-    ) -> Result<bool, BackupError> {
-        let admin = &self.cluster.admin;
-        let name = &task.name;
+    ) -> Result<(), BackupError> {
         let map = self.cluster.router.map();
-        let existing = map.database_named(name);
-        task.check_target(&map)?;
-        // An administrator may have given `default` settings since the checks.
-        let is_altered = existing.is_some_and(|(_, database)| database.revision != task.revision);
-        let scope = if is_altered && task.scope != SettingsScope::Config {
-            SettingsScope::Nothing
-        } else {
-            task.scope
+        let database = map.databases.get(&id).ok_or(BackupError::DatabaseDropped)?;
+        let scope = match task.scope {
+            _ if database.never_opened => SettingsScope::Config,
+            // An administrator has given `default` settings since the checks.
+            _ if database.revision != task.revision => SettingsScope::Nothing,
+            scope => scope,
         };
-        let blank = Database::new(name, SlotMap::spread(&[ShardId::META]));
-        let before = SavedSettings::of(existing.map_or(&blank, |(_, database)| database));
-        if let Some((id, _)) =
-            existing.filter(|_| matches!(scope, SettingsScope::Nothing | SettingsScope::Config))
-        {
-            let differences = task.saved.settings.differences(&before);
-            if !differences.is_empty() && scope == SettingsScope::Nothing {
-                outcome.add(differences.join(" "), Some(EXISTS.to_owned()));
-            }
-            self.cluster.router.follows(admin.map().await?.epoch).await;
-            return self.apply_config(task, scope, id, outcome).await.map(|()| false);
+        let differences = task.saved.settings.differences(&SavedSettings::of(database));
+        if !differences.is_empty() && scope == SettingsScope::Nothing {
+            outcome.add(differences.join(" "), Some(EXISTS.to_owned()));
         }
-        let mut settings = task.saved.settings.check()?;
-        let placement = &settings.placement;
-        if let Err(reason) = placement.check_consistent().and_then(|()| map.check_placement(placement)) {
-            let reason = format!(
-                "{reason}. It is spread over all regions now; `meridian db alter {name} --home` changes that"
-            );
-            outcome.add("its placement".to_owned(), Some(reason));
-            let Placement { voters, durability, .. } = *placement;
-            let anywhere = Placement { voters, durability, ..Placement::default() };
-            let is_valid = anywhere.check_consistent().and_then(|()| map.check_placement(&anywhere)).is_ok();
-            settings.placement = if is_valid { anywhere } else { Placement::default() };
-        }
-        let present = existing.map_or(1, |(_, database)| database.slots.shards().len() as u64);
-        if let Some(saved) = task.saved.settings.initial_shards().filter(|saved| *saved > present) {
-            let reason =
-                format!("it has {present} here; `meridian db alter {name} --spread {saved}` changes that");
-            outcome.add(format!("its {saved} shards"), Some(reason));
-        }
-        let change = match existing {
-            Some((id, database)) => settings.alteration(id, database),
-            None => Some(settings.creation(name, task.closes)),
-        };
-        if let Some(change) = change {
-            admin.change_database(change).await?;
-        }
-        let map = admin.map().await?;
-        self.cluster.router.follows(map.epoch).await;
-        let (id, database) = map.database_named(name).ok_or(BackupError::DatabaseDropped)?;
-        outcome.applied.extend(SavedSettings::of(database).differences(&before));
+        // These come first: once it is altered, a repeated restore takes `default` for an administrator's.
         self.apply_config(task, scope, id, outcome).await?;
-        Ok(existing.is_none())
+        if matches!(scope, SettingsScope::Database | SettingsScope::Cluster)
+            && let Some(change) =
+                feasible(&map, task, database.slots.shards().len(), outcome)?.alteration(id, database)
+        {
+            self.cluster.admin.change_database(change).await?;
+            self.note_applied(task, database, outcome).await?;
+        }
+        Ok(())
     }
 
     /// Applies the settings from `CONFIG SET` that nobody has changed in this cluster.
@@ -124,6 +147,9 @@ impl Restore<'_> {
         for (name, value) in saved {
             let refusal = match present.get(name) {
                 Some(there) if there == value => continue,
+                None if name == "maxmemory" => {
+                    Some("it describes the machines of the backup; CONFIG SET sets it".to_owned())
+                }
                 Some(there) => Some(format!("the cluster has set it to {there}")),
                 None if scope == SettingsScope::Nothing => Some(EXISTS.to_owned()),
                 None if scope != SettingsScope::Cluster && name != config::OWN_SETTING => {

@@ -1,4 +1,4 @@
-//! Restores the users of a database. A user that the cluster has is never changed.
+//! Restores the users of a database. A user that the cluster has is never changed, unless an unfinished restore has added it.
 
 use meridian_topology::{DEFAULT_USER, DatabaseChange, DatabaseId, UserChange};
 
@@ -32,6 +32,9 @@ pub(super) async fn restore(
     task: &RestoreTask,
     database: DatabaseId,
 ) -> Result<RestoredUsers, BackupError> {
+    if task.replaces_users {
+        remove_all(cluster, database).await?;
+    }
     let map = cluster.router.map();
     let saved = &task.saved;
     let present = map.database_named(&saved.name).map(|(_, found)| SavedUser::of(found)).unwrap_or_default();
@@ -49,7 +52,7 @@ pub(super) async fn restore(
         let names = names(&free);
         match cluster.admin.change_database(DatabaseChange::Users { database, changes: free }).await {
             Ok(_) => users.added = names,
-            // The keys are restored by now, so the database opens without its users.
+            // The report names them, and the keys are restored all the same.
             Err(meridian_admin::AdminError::Denied(reason)) => {
                 tracing::warn!(database = saved.name, reason, "the users are not restored");
                 users.withheld = names;
@@ -58,6 +61,17 @@ pub(super) async fn restore(
         }
     }
     Ok(users)
+}
+
+async fn remove_all(cluster: &BackupCluster, database: DatabaseId) -> Result<(), BackupError> {
+    let map = cluster.admin.map().await?;
+    let users = &map.databases.get(&database).ok_or(BackupError::DatabaseDropped)?.users;
+    let changes: Vec<UserChange> = users.iter().map(|(name, user)| UserChange::removal(name, user)).collect();
+    if !changes.is_empty() {
+        cluster.admin.change_database(DatabaseChange::Users { database, changes }).await?;
+    }
+    cluster.router.follows(cluster.admin.map().await?.epoch).await;
+    Ok(())
 }
 
 fn names(changes: &[UserChange]) -> Vec<String> {

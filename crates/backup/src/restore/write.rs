@@ -49,11 +49,10 @@ pub struct RestoreCounts {
 pub(super) struct KeyWriter<'r> {
     router: &'r Arc<Router>,
     database: DatabaseId,
-    /// Whether existing keys are replaced, or kept.
+    /// Whether existing keys, libraries and indexes are replaced, or kept.
     replaces: bool,
-    replaces_libraries: bool,
     /// The fencing token, if the database is closed to clients or a job writes it.
-    pub(super) token: Option<u64>,
+    token: Option<u64>,
     clock: ClusterClock,
     db_index: u8,
     batches: BTreeMap<KeyRoute, KeyBatch>,
@@ -83,6 +82,7 @@ struct KeyBatch {
     bytes: usize,
 }
 
+#[derive(Clone)]
 struct StagedKey {
     name: Vec<u8>,
     /// Its length, from the reply to the last piece. The next piece fails if the length differs.
@@ -101,14 +101,14 @@ impl<'r> KeyWriter<'r> {
         router: &'r Arc<Router>,
         database: DatabaseId,
         task: &RestoreTask,
+        token: Option<u64>,
         clock: ClusterClock,
     ) -> KeyWriter<'r> {
         KeyWriter {
             router,
             database,
-            replaces: task.existing != ExistingKeys::Keep,
-            replaces_libraries: task.replaces_libraries,
-            token: None,
+            replaces: task.options.existing != ExistingKeys::Keep,
+            token,
             clock,
             db_index: 0,
             batches: BTreeMap::new(),
@@ -137,15 +137,15 @@ impl<'r> KeyWriter<'r> {
             }
             RdbItem::Library(code) => self.load_library(&code).await,
             RdbItem::Piece { key, payload, expires_at, is_last } => {
-                let mut staged = self.staged.take().unwrap_or_else(|| StagedKey::for_key(&key));
+                let mut staged = self.staged.get_or_insert_with(|| StagedKey::for_key(&key)).clone();
                 let length = staged.length.to_string();
                 let args: [&[u8]; 3] = [&staged.name, &payload, length.as_bytes()];
                 let reply = self.execute_once(&key, EngineCommand::RestorePiece, &args).await?;
                 staged.length = reply.as_integer().ok_or_else(|| malformed(&key))?;
                 if is_last {
-                    return self.rename_staged(&staged, &key, expires_at).await;
+                    self.rename_staged(&staged, &key, expires_at).await?;
                 }
-                self.staged = Some(staged);
+                self.staged = (!is_last).then_some(staged);
                 Ok(())
             }
             RdbItem::Key { expires_at, .. } if self.clock.has_passed(expires_at) => {
@@ -188,7 +188,7 @@ impl<'r> KeyWriter<'r> {
     /// As [`KeyWriter::write`].
     pub(super) async fn restore_catalog(&mut self) -> Result<(), BackupError> {
         let Some(encoded) = self.catalog.take() else { return Ok(()) };
-        let policy: &[u8] = if self.replaces_libraries { b"REPLACE" } else { b"KEEP" };
+        let policy: &[u8] = if self.replaces { b"REPLACE" } else { b"KEEP" };
         match self.call_all(EngineCommand::RestoreCatalog, &[&encoded, policy]).await?.pop() {
             Some(error) => Err(BackupError::Shard(format!("the search indexes were not restored: {error}"))),
             None => Ok(()),
@@ -205,12 +205,29 @@ impl<'r> KeyWriter<'r> {
         Ok(())
     }
 
-    /// Deletes all keys and function libraries.
+    /// Gives up the batches that are buffered or in flight.
+    pub(super) fn abandon(&mut self) {
+        self.batches.clear();
+        self.in_flight.clear();
+    }
+
+    /// Deletes the pieces of a large key that is not complete.
     ///
     /// # Errors
     /// As [`KeyWriter::write`].
-    pub(super) async fn empty(&mut self) -> Result<(), BackupError> {
-        for command in [EngineCommand::Flushall, EngineCommand::FunctionFlush] {
+    pub(super) async fn discard_staged(&self) -> Result<(), BackupError> {
+        let Some(StagedKey { name, .. }) = &self.staged else { return Ok(()) };
+        self.execute_once(name, EngineCommand::Unlink, &[name]).await.map(drop)
+    }
+
+    /// Deletes all keys and search indexes, and with `libraries` the function libraries.
+    ///
+    /// # Errors
+    /// As [`KeyWriter::write`].
+    pub(super) async fn empty(&self, libraries: bool) -> Result<(), BackupError> {
+        for command in
+            [EngineCommand::Flushall].into_iter().chain(libraries.then_some(EngineCommand::FunctionFlush))
+        {
             if let Some(error) = self.call_all(command, &[b"ASYNC"]).await?.pop() {
                 return Err(BackupError::Shard(format!("the database was not emptied: {error}")));
             }
@@ -302,7 +319,7 @@ impl<'r> KeyWriter<'r> {
 
     /// Loads a function library on all shards.
     async fn load_library(&mut self, code: &[u8]) -> Result<(), BackupError> {
-        let replaces = self.replaces_libraries;
+        let replaces = self.replaces;
         let args = [b"REPLACE", code];
         let errors = self.call_all(EngineCommand::FunctionLoad, &args[usize::from(!replaces)..]).await?;
         if let Some(error) = errors.iter().find(|error| replaces || !error.ends_with(" already exists")) {

@@ -17,7 +17,7 @@ impl fmt::Display for Damage {
 
 impl BackupState {
     /// The manifest, if it can be read.
-    pub(crate) fn manifest(&self) -> Option<&Manifest> {
+    pub fn manifest(&self) -> Option<&Manifest> {
         match self {
             BackupState::Complete(manifest) | BackupState::Damaged(manifest, _) => Some(manifest),
             BackupState::Unreadable(_) | BackupState::Incomplete => None,

@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use meridian_topology::BackupSchedule;
 use tokio::task::spawn_blocking;
 
 use super::BackupStore;
@@ -44,6 +45,15 @@ impl BackupStore {
 
     pub(crate) async fn has_marker(&self, id: u64) -> Result<bool, BackupError> {
         Ok(self.get(&[&marker_name(id)]).await?.is_some())
+    }
+
+    /// Whether this is a schedule's destination, under its name or another one. Credentials that may not read leave only the name.
+    pub(crate) async fn is_destination_of(&self, schedule: &BackupSchedule) -> bool {
+        match schedule.marker {
+            _ if self.name == schedule.destination.trim_end_matches('/') => true,
+            Some(id) => self.has_marker(id).await.unwrap_or(false),
+            None => false,
+        }
     }
 
     /// Checks that the expected marker is there. Without one, only that a folder still exists: a write would create it.

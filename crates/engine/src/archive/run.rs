@@ -113,6 +113,8 @@ pub struct ArchiveTarget {
     pub timeline: u64,
     /// For an upload, it covers the run and the entry before it.
     pub lineage: Lineage,
+    /// For an upload, if it is known: no entry before the run has commands for a database with a higher id.
+    pub newest_database: Option<DatabaseId>,
     /// The cluster time minus the time of the nodes' wall clocks, in milliseconds.
     pub wall_offset_ms: i64,
 }

@@ -98,3 +98,19 @@ fn a_loss_of_writes_begins_a_timeline_and_an_older_map_cannot_lower_the_durabili
     assert_eq!(engine.durability(), DurabilityState { level: Durability::Disk, epoch: Epoch(9), loss });
     assert!(engine.archive().timeline > timeline && engine.archive().needs_base);
 }
+
+#[test]
+fn the_newest_database_counts_as_archived_with_the_next_upload() {
+    let older = Feature::Lineage.format();
+    let mut engine = recording(Format::NEWEST, 1);
+    for (format, index, database) in [(older, 2, 9), (Format::NEWEST, 3, 5), (Format::NEWEST, 4, 4)] {
+        let mut entry = Builder::with_format(format, Header { time_ms: 1000, seed: 1 });
+        entry.section(SectionHead { database: DatabaseId(database), ..SectionHead::default() }, &[]);
+        engine.apply(index, &entry.finish()).unwrap();
+    }
+    let newest = |state: &ArchiveState| [state.newest_database.0, state.newest_archived_database.0];
+    assert_eq!(newest(engine.archive()), [5, 0]);
+    let uploaded = ArchiveOrder::Archived { timeline: engine.archive().timeline, index: 4, time_ms: 1000 };
+    apply(&mut engine, Format::NEWEST, 5, 1, Some(order(&uploaded)));
+    assert_eq!(newest(engine.archive()), [5, 5]);
+}

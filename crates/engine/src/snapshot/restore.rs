@@ -151,6 +151,9 @@ impl Restorer {
                 (RestoreState::Records, LINEAGE) => {
                     self.store.shared.archive.lineage = Lineage::decode(&mut input)?
                 }
+                (RestoreState::Records, super::NEWEST_DATABASES) => {
+                    self.store.shared.archive.decode_newest(&mut input)?
+                }
                 (RestoreState::Records, super::DURABILITY) => {
                     self.store.shared.durability = crate::DurabilityState::decode(&mut input)?
                 }

@@ -174,6 +174,10 @@ impl Walk {
             ready.push(LINEAGE);
             shared.archive.lineage.encode(&mut ready);
         }
+        if shared.archive.has_newest() {
+            ready.push(super::NEWEST_DATABASES);
+            shared.archive.encode_newest(&mut ready);
+        }
         Walk { ready, answers: RecordsSnapshot::begin(&shared.answers), ..Walk::from(Spot::beginning(0, 0)) }
     }
 

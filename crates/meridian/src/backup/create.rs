@@ -1,12 +1,12 @@
 //! `meridian backup create`: backs up all or selected databases of a running cluster.
 
-use meridian_backup::{BackupReporter, BackupStore, select_databases};
-use meridian_topology::AdminRole;
+use meridian_backup::{BackupCluster, BackupError, BackupReporter, BackupStore, select_databases};
+use meridian_topology::{AdminRole, JobOutcome, JobRequest, JobWork};
 use tokio_util::sync::CancellationToken;
 
 use super::{
     KeyArguments, RETRY_TIMEOUT, StoreArguments, cluster::ClusterConnection, interruptible,
-    list::manifest_json, throttle,
+    list::manifest_json, secrets, throttle,
 };
 use crate::{
     cluster::target::ClusterTarget,
@@ -26,9 +26,12 @@ pub(super) struct BackupCreateArguments {
     /// Limit the transfer rate to this size per second, such as 50MB
     #[arg(long, value_name = "SIZE")]
     rate: Option<ByteSize>,
-    /// Encrypt the backup with the first key of --backup-key-file
+    /// Encrypt the backup with the first key of --backup-key-file [default: only in the destination of a schedule that encrypts]
     #[arg(long)]
     encrypt: bool,
+    /// Do not encrypt the backup, even in the destination of a schedule that does
+    #[arg(long, conflicts_with = "encrypt")]
+    no_encrypt: bool,
     #[command(flatten)]
     key: KeyArguments,
     #[command(flatten)]
@@ -45,14 +48,18 @@ pub(super) async fn run(
     stop: &CancellationToken,
 ) -> Result<(), Failure> {
     let StoreArguments { destination, retry_timeout } = &arguments.store;
-    let keys = arguments.key.load()?;
-    match (arguments.encrypt, &keys) {
-        (true, None) => return Err(Failure::usage("--encrypt needs --backup-key-file")),
-        (false, Some(_)) => output::note("warning: without --encrypt, the backup is not encrypted"),
-        _ => {}
+    let keys = secrets::master_keys(&arguments.key, &arguments.target)?;
+    if arguments.encrypt && keys.is_none() {
+        return Err(Failure::usage("--encrypt needs --backup-key-file"));
     }
-    let store = BackupStore::open_or_create(destination, retry_timeout.unwrap_or(RETRY_TIMEOUT), reporter)?
-        .with_keys(keys);
+    let variables = secrets::variables(destination, &arguments.target)?;
+    let store = BackupStore::open_or_create(
+        destination,
+        variables,
+        retry_timeout.unwrap_or(RETRY_TIMEOUT),
+        reporter,
+    )?
+    .with_keys(keys);
     let (connection, databases) = interruptible(
         stop,
         Box::pin(async {
@@ -68,9 +75,22 @@ pub(super) async fn run(
     .await?;
     let router = &connection.cluster.router;
     let throttle = throttle(arguments.rate);
-    let backup =
-        Box::pin(meridian_backup::create(&store, router, &databases, arguments.encrypt, throttle, stop))
-            .await?;
+    let encrypt = (arguments.encrypt || arguments.no_encrypt).then_some(arguments.encrypt);
+    let backup = match meridian_backup::create(&store, router, &databases, encrypt, throttle, stop).await {
+        Err(error @ BackupError::LacksKey(_)) if encrypt.is_none() => {
+            output::note(&format!("{error}, so a node makes the backup"));
+            let advice = "give --backup-key-file, or --no-encrypt for a backup in plain text";
+            let name = Box::pin(by_job(arguments, &connection, stop))
+                .await
+                .map_err(|failure| failure.with_advice(advice))?;
+            store.find(Some(&name)).await?
+        }
+        created => created?,
+    };
+    let is_plain = backup.manifest.databases.iter().all(|saved| saved.encryption.is_none());
+    if is_plain && encrypt.is_none() && arguments.key.backup_key_file.is_some() {
+        output::note("warning: without --encrypt, the backup is not encrypted");
+    }
     progress.clear();
     let name = &backup.name;
     let manifest = &backup.manifest;
@@ -82,4 +102,34 @@ pub(super) async fn run(
         count => format!("{count} databases"),
     };
     output::print(&format!("{name}: {databases}, {} keys, {}\n", manifest.keys(), size(manifest.bytes())))
+}
+
+/// Has the cluster make an encrypted backup in the schedule's destination, as the API does. Returns its name.
+async fn by_job(
+    arguments: &BackupCreateArguments,
+    connection: &ClusterConnection,
+    stop: &CancellationToken,
+) -> Result<String, Failure> {
+    let BackupCluster { admin, router } = &connection.cluster;
+    let unscheduled = || Failure::running("the schedule was removed meanwhile");
+    let destination = router.map().backups.schedule.as_ref().ok_or_else(unscheduled)?.destination.clone();
+    let work = JobWork::Backup { databases: arguments.databases.clone(), encrypt: true };
+    let id = admin
+        .request_job(JobRequest { destination, rate: arguments.rate.map_or(0, |rate| rate.0), work })
+        .await?
+        .id;
+    let mut maps = router.map_changes();
+    let has_ended = async { drop(maps.wait_for(|map| map.job(id).is_none_or(|job| !job.is_active())).await) };
+    if stop.run_until_cancelled(has_ended).await.is_none() {
+        admin.cancel_job(id).await?;
+        return Err(BackupError::Interrupted.into());
+    }
+    let job = admin.job(id).await?;
+    match (job.end, job.report.backup) {
+        (Some((JobOutcome::Done, _)), Some(name)) => Ok(name),
+        _ => Err(Failure::running(format!(
+            "the job {id}: {}",
+            job.error.as_deref().unwrap_or("it was cancelled")
+        ))),
+    }
 }

@@ -27,8 +27,14 @@ pub(super) struct BackupListArguments {
 pub(super) async fn run(arguments: &BackupListArguments, reporter: BackupReporter) -> Result<(), Failure> {
     let destination = &arguments.source.destination().await?;
     let retry_timeout = arguments.source.retry_timeout;
-    let listed =
-        BackupStore::open(destination, retry_timeout.unwrap_or(RETRY_TIMEOUT), reporter)?.list().await?;
+    let listed = BackupStore::open_with(
+        destination,
+        super::secrets::variables(destination, &arguments.source.target)?,
+        retry_timeout.unwrap_or(RETRY_TIMEOUT),
+        reporter,
+    )?
+    .list()
+    .await?;
     if arguments.json {
         return output::print(&format!("{}\n", listed.iter().map(listed_json).collect::<Value>()));
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use meridian_admin::{AdminStub, ClusterClient, NodeClient};
 use meridian_backup::{
     BackupError, BackupReporter, BackupState, BackupStore, ListedBackup, PointFinder, PointInTime,
-    SavedDatabase, format_time,
+    SavedDatabase, creation_name, format_time,
 };
 use meridian_proto::{admin::InspectRequest, convert::bytes_of_u128};
 use meridian_rt::clock::wall_ms;
@@ -85,12 +85,17 @@ impl LostWrites {
         let mut commands = Vec::new();
         let affected = affected.map(|(id, database)| (*id, database.name.as_str()));
         for (id, name) in affected.chain(self.unknown(listed, &map)) {
-            let Some((backup, saved)) = self.last_base(listed, &map, id, name) else {
+            let base = self
+                .last_base(listed, &map, id, name)
+                .map(|(backup, saved)| (backup.to_owned(), saved.is_archived()));
+            let created = || Some((creation_name(map.backups.databases.get(&id)?.base_ms()?, id.0), true));
+            let is_new = map.backups.databases.get(&id).is_some_and(|record| record.creation.is_some());
+            let Some((backup, is_archived)) = base.or_else(|| created().filter(|_| is_new)) else {
                 output::note(&format!("the archive of {name} has no backup from before the recovery"));
                 continue;
             };
-            let end_ms = if saved.is_archived() {
-                match finder.find(name, PointInTime::Latest, Some(backup)).await {
+            let end_ms = if is_archived {
+                match finder.find(name, PointInTime::Latest, Some(&backup)).await {
                     Ok(point) if point.ends_with_drop() => continue,
                     Ok(point) => point.replayed_until_ms(),
                     // The recovered shard has begun another timeline.
@@ -104,13 +109,15 @@ impl LostWrites {
                 continue;
             };
             let point = end_ms.map(|end_ms| format!(" --at {}", format_time(end_ms))).unwrap_or_default();
-            let key = if saved.encryption.is_some() { " --backup-key-file FILE" } else { "" };
+            let key = if schedule.key.is_some() { " --backup-key-file FILE" } else { "" };
             let into = match map.database_named(name) {
                 Some((other, _)) if other != id => format!("--as {name}-lost"),
                 _ => "--missing".to_owned(),
             };
-            commands
-                .push(format!("{}{point} {into}{key}", restore_command(&schedule.destination, backup, name)));
+            commands.push(format!(
+                "{}{point} {into}{key}",
+                restore_command(&schedule.destination, &backup, name)
+            ));
         }
         Ok(commands)
     }
@@ -141,8 +148,6 @@ impl LostWrites {
         name: &str,
     ) -> Option<(&'l str, &'l SavedDatabase)> {
         let cluster = map.cluster.to_string();
-        let time_ms =
-            |saved: &SavedDatabase| saved.shards.iter().map(|shard| shard.time_ms).max().unwrap_or(0);
         let copies = listed.iter().filter_map(|backup| match &backup.state {
             BackupState::Complete(manifest) if manifest.cluster == cluster => {
                 let saved =
@@ -155,6 +160,8 @@ impl LostWrites {
             }
             _ => None,
         });
-        copies.filter(|(_, saved)| time_ms(saved) < self.before_ms).max_by_key(|(_, saved)| time_ms(saved))
+        copies
+            .filter(|(_, saved)| saved.log_time_ms() < self.before_ms)
+            .max_by_key(|(_, saved)| saved.log_time_ms())
     }
 }

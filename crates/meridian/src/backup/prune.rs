@@ -23,7 +23,9 @@ pub(super) async fn run(arguments: &PruneArguments, reporter: BackupReporter) ->
     let map = arguments.target.run(async |seed| Ok(ClusterClient::from(seed.clone()).map().await?)).await?;
     let schedule =
         map.backups.schedule.as_ref().ok_or_else(|| Failure::running("no backups are scheduled"))?;
-    let store = BackupStore::open(&schedule.destination, RETRY_TIMEOUT, reporter)?.expecting(schedule.marker);
+    let variables = super::secrets::variables(&schedule.destination, &arguments.target)?;
+    let store = BackupStore::open_with(&schedule.destination, variables, RETRY_TIMEOUT, reporter)?
+        .expecting(schedule.marker);
     let pruned = Box::pin(meridian_backup::prune(&store, &map, arguments.dry_run)).await?;
     let error = pruned.error();
     let Pruned { backups, segments, .. } = pruned;

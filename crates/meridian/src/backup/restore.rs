@@ -2,6 +2,7 @@
 //!
 //! This file has the arguments. [`steps`] chooses and restores, and [`report`] prints.
 
+mod copies;
 mod report;
 mod steps;
 mod whole_cluster;
@@ -9,19 +10,24 @@ mod whole_cluster;
 use std::{ffi::OsString, os::unix::ffi::OsStrExt, path::PathBuf};
 
 use meridian_backup::{
-    BackupReporter, EventId, ExistingKeys, PointInTime, RestoreOptions, format_time, parse_time,
+    BackupReporter, EventId, ExistingKeys, PointInTime, Reservations, RestoreOptions, parse_time,
+    request_hash,
 };
 use meridian_rt::clock::wall_ms;
 use tokio::sync::OnceCell;
 use tokio_util::sync::CancellationToken;
 
-use super::{KeyArguments, export::check_output, interruptible, source::SourceArguments, throttle};
+use super::{
+    KeyArguments,
+    export::check_output,
+    interruptible,
+    source::{Source, SourceArguments},
+    throttle,
+};
 use crate::{
     config::{ByteSize, DurationSetting},
     failure::Failure,
-    process,
     progress::ProgressDisplay,
-    shell::{restore_command, word},
 };
 use report::RestoreReport;
 use steps::RestoreRun;
@@ -43,7 +49,7 @@ pub(super) struct RestoreArguments {
     databases: Vec<String>,
     /// Restore the database as it was at this time, such as 2026-12-25T09:00:00Z, "2026-12-25 10:00 +01" or
     /// "10 minutes ago", or at its `latest` time. `latest` without --db restores a lost cluster: all its databases,
-    /// endpoints and prices
+    /// endpoints and prices. Repeat the command to finish an interrupted restore
     #[arg(long, value_name = "TIME", value_parser = point_in_time)]
     at: Option<PointInTime>,
     /// Restore the database as it was just before this event of `meridian backup events`
@@ -70,14 +76,14 @@ pub(super) struct RestoreArguments {
     /// command has succeeded
     #[arg(long, requires = "databases", conflicts_with = "unchecked")]
     rewind: bool,
-    /// Do not ask before a rewind, which the command does on a terminal
+    /// Do not ask before a rewind, or before a backup is restored although the archive has later writes. Only a terminal is asked
     #[arg(long)]
     yes: bool,
     /// Also restore the backup's users into an existing database. Tokens revoked since the backup become valid again
     #[arg(long, conflicts_with = "renamed")]
     users: bool,
-    /// Start writing without verifying the backup first, which halves the time. A damaged file is then partially
-    /// restored
+    /// Start writing without verifying the backup first, which halves the time. Damage or a lack of memory then stops
+    /// the restore half way
     #[arg(long)]
     unchecked: bool,
     /// Limit the transfer rate to this size per second, such as 50MB
@@ -98,21 +104,47 @@ impl RestoreArguments {
         self.at.or(self.before.map(PointInTime::Before))
     }
 
-    fn options(&self) -> RestoreOptions {
+    /// Whether the command restores all databases that the destination knows.
+    fn is_for_everything(&self, source: &Source) -> bool {
+        self.databases.is_empty() && source.backup.is_none()
+    }
+
+    /// The options for data of the cluster with this id, whose newest part has this Unix time in milliseconds.
+    fn options(&self, source: &Source, cluster: &str, source_ms: u64) -> RestoreOptions {
         let existing = match self {
             RestoreArguments { replace: true, .. } => ExistingKeys::Replace,
             RestoreArguments { missing: true, .. } => ExistingKeys::Keep,
             RestoreArguments { rewind: true, .. } => ExistingKeys::Rewind,
             _ => ExistingKeys::Refuse,
         };
-        let pattern = self.pattern.as_ref().map(|pattern| pattern.as_bytes().to_vec());
+        let pattern = self.pattern();
+        let point = match self.point() {
+            Some(PointInTime::At(time_ms)) => time_ms.to_string(),
+            Some(PointInTime::Latest) => "latest".to_owned(),
+            Some(PointInTime::Before(event)) => event.to_string(),
+            None => String::new(),
+        };
+        // The treatment of existing keys is left out: an option that is added for one database must not overwrite the others.
+        let texts = [Some(cluster), source.backup.as_deref(), Some(&point), self.renamed.as_deref()];
+        let texts =
+            texts.into_iter().map(Option::unwrap_or_default).chain(self.databases.iter().map(String::as_str));
+        let request = request_hash(
+            [pattern.as_deref().unwrap_or_default()].into_iter().chain(texts.map(str::as_bytes)),
+        );
         RestoreOptions {
             rename_to: self.renamed.clone(),
             existing,
             pattern,
             users: self.users,
             unchecked: self.unchecked,
+            request,
+            source_ms,
+            marks_open: true,
         }
+    }
+
+    fn pattern(&self) -> Option<Vec<u8>> {
+        self.pattern.as_ref().map(|pattern| pattern.as_bytes().to_vec())
     }
 
     fn check(&self) -> Result<(), Failure> {
@@ -137,45 +169,6 @@ impl RestoreArguments {
             ));
         }
         self.to_file.iter().try_for_each(|to| check_output("--to-file", to))
-    }
-
-    /// A command that restores one database as this one does, and leaves nothing to choose.
-    fn command(
-        &self,
-        [destination, backup, database]: [&str; 3],
-        point: Option<PointInTime>,
-        options: &RestoreOptions,
-    ) -> String {
-        let action = match options.existing {
-            ExistingKeys::Refuse => None,
-            ExistingKeys::Replace => Some("--replace"),
-            ExistingKeys::Keep => Some("--missing"),
-            ExistingKeys::Rewind => Some("--rewind"),
-        };
-        let flags = [
-            point.map(|point| match point {
-                PointInTime::At(time_ms) => format!("--at {}", format_time(time_ms)),
-                PointInTime::Latest => "--at latest".to_owned(),
-                PointInTime::Before(event) => format!("--before {event}"),
-            }),
-            options.rename_to.as_ref().map(|name| format!("--as {}", word(name))),
-            options.pattern.as_ref().map(|pattern| format!("--match={}", word(pattern))),
-            action.map(str::to_owned),
-            options.users.then(|| "--users".to_owned()),
-            self.rate.map(|rate| format!("--rate {rate}")),
-            self.memory.filter(|_| point.is_some()).map(|memory| format!("--memory {memory}")),
-            self.key
-                .backup_key_file
-                .as_ref()
-                .map(|file| format!("--backup-key-file {}", word(file.as_os_str().as_bytes()))),
-        ];
-        let flags: String = flags.into_iter().flatten().map(|flag| format!(" {flag}")).collect();
-        format!("{}{flags}{}", restore_command(destination, backup, database), self.source.target.flags())
-    }
-
-    /// The command that opens a database of the same cluster.
-    fn open_command(&self, database: &str) -> String {
-        format!("{} db open {}{}", word(process::program()), word(database), self.source.target.flags())
     }
 }
 
@@ -219,14 +212,16 @@ pub(super) async fn run(
         throttle: &throttle,
         report,
         connection: &connection,
-        obstacle: None,
+        reservations: &Reservations::default(),
+        is_damaged: false,
+        request: None,
     };
     match (arguments.point(), arguments.databases.first()) {
         (None, _) => Box::pin(run.restore_copies()).await?,
         (Some(wanted), Some(name)) => Box::pin(run.restore_point(name, wanted)).await?,
         (Some(_), None) => Box::pin(run.restore_cluster()).await?,
     }
-    run.report.finish()
+    Box::pin(run.end()).await
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ pub(super) struct ScheduleArguments {
 
 pub(super) async fn set(arguments: &ScheduleArguments) -> Result<(), Failure> {
     let change = arguments.options.change();
-    if change.is_whole {
+    if change.destination.is_some() && change.every_ms.is_some() {
         // A slip is reported even if no node answers.
         change.applied_to(None).map_err(Failure::usage)?;
     }

@@ -108,9 +108,9 @@ fn state(database: &DatabaseBackups) -> String {
         BackupProblem::RpoMissed => "RPO missed",
         BackupProblem::RtoMissed => "RTO missed",
     });
-    let has_gap = database.archive_gap && database.backup.is_some();
+    let has_gap = database.archive_gap && (database.backup.is_some() || database.restorable_ms.is_some());
     match words.chain(has_gap.then_some("gap")).collect::<Vec<_>>().as_slice() {
-        [] if database.backup.is_none() => "waiting".to_owned(),
+        [] if database.backup.is_none() && database.open_range_ms().is_none() => "waiting".to_owned(),
         [] => "ok".to_owned(),
         words => words.join(", "),
     }

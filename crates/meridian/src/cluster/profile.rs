@@ -75,6 +75,8 @@ pub(crate) struct Profile {
     pub(crate) init: Option<InitSettings>,
     /// The node's file that this comes from, unless a user has named it.
     pub(crate) node_file: Option<PathBuf>,
+    /// The folder of a profile from `meridian setup`, which also has the backup key and the bucket's credentials.
+    pub(crate) secrets: Option<PathBuf>,
 }
 
 impl Profile {
@@ -104,7 +106,8 @@ impl Profile {
                 .to_string(),
             ..AdminAccess::default()
         };
-        Ok(Profile { addresses, access, init: file.init, node_file: None })
+        let secrets = file.init.as_ref().map(|_| beside(&path, Path::new(".")));
+        Ok(Profile { addresses, access, init: file.init, node_file: None, secrets })
     }
 
     /// The profile that the file of this machine's node implies. `None` if this user can read no such file.
@@ -137,7 +140,7 @@ impl Profile {
             cluster_secret_file: locate(Path::new(&config.cluster_secret_file)).display().to_string(),
             ..AdminAccess::default()
         };
-        Profile { addresses, access, init: None, node_file: Some(path.to_owned()) }
+        Profile { addresses, access, init: None, node_file: Some(path.to_owned()), secrets: None }
     }
 }
 

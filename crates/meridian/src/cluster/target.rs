@@ -1,8 +1,13 @@
 //! The flags that select a cluster, and the reporting shared by all administration commands.
 
 use std::{
-    cmp::Reverse, collections::BTreeSet, net::TcpStream, os::unix::ffi::OsStrExt, path::PathBuf,
-    sync::OnceLock, time::Duration,
+    cmp::Reverse,
+    collections::BTreeSet,
+    net::TcpStream,
+    os::unix::ffi::OsStrExt,
+    path::{Path, PathBuf},
+    sync::OnceLock,
+    time::Duration,
 };
 
 use futures_util::{StreamExt, stream::FuturesUnordered};
@@ -92,6 +97,15 @@ impl ClusterTarget {
             profile.addresses.push(process::DEFAULT_ADDRESS.to_owned());
         }
         Ok(self.resolved.get_or_init(|| Box::new(profile)))
+    }
+
+    /// The profile, if one from `meridian setup` is given, and its folder.
+    ///
+    /// # Errors
+    /// Fails if the profile is unusable.
+    pub(crate) fn setup_profile(&self) -> Result<Option<(&Profile, &Path)>, Failure> {
+        let profile = self.profile_path().map(|_| self.resolve()).transpose()?;
+        Ok(profile.and_then(|profile| Some((profile, profile.secrets.as_deref()?))))
     }
 
     /// The flags with which another command reaches the same cluster, each after a space. Secrets are omitted.

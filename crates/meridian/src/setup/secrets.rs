@@ -1,6 +1,7 @@
 //! Generates the secrets of `meridian setup`, and copies the shared ones to all folders. No existing secret is replaced.
 
 use std::{
+    ffi::OsString,
     fs,
     path::{Path, PathBuf},
 };
@@ -13,7 +14,7 @@ use crate::{failure::Failure, output};
 
 pub(super) const CLUSTER_SECRET: &str = "cluster-secret";
 pub(super) const PASSWORD: &str = "password";
-pub(super) const BACKUP_KEY: &str = "backup.key";
+pub(crate) const BACKUP_KEY: &str = "backup.key";
 const SHARED: [&str; 3] = [CLUSTER_SECRET, PASSWORD, BACKUP_KEY];
 /// The master key of one machine's data directory.
 pub(super) const DATA_KEY: &str = "data.key";
@@ -79,6 +80,21 @@ fn read_environment(folder: &Path) -> Result<(String, String), Failure> {
     let of_s3 =
         text.lines().filter(|line| line.starts_with("AWS_")).map(|line| format!("{line}\n")).collect();
     Ok((text, of_s3))
+}
+
+/// The S3 variables in a folder's environment file.
+///
+/// # Errors
+/// Fails if the file cannot be read.
+pub(crate) fn s3_variables(folder: &Path) -> Result<Vec<(OsString, OsString)>, Failure> {
+    let (_, of_s3) = read_environment(folder)?;
+    let variables = of_s3.lines().filter_map(|line| line.split_once('=')).map(|(name, value)| {
+        let value = value.trim();
+        let unquoted =
+            ['\'', '"'].into_iter().find_map(|quote| value.strip_prefix(quote)?.strip_suffix(quote));
+        (name.trim().into(), unquoted.unwrap_or(value).into())
+    });
+    Ok(variables.collect())
 }
 
 /// Appends the first folder's S3 variables, or else `new`, to the environment files that have none.

@@ -145,7 +145,8 @@ impl ClusterModel {
                     }
                 });
                 let error = (results == 0).then(|| "job".to_owned());
-                let is_extra = before.only_due().is_some();
+                // As in the logs of release 0.6.
+                let is_extra = self.time_ms.is_multiple_of(4);
                 let outcome = BackupOutcome { job, databases: databases.collect(), ranges, error, is_extra };
                 assert!(self.change_backups(BackupChange::End(outcome)));
                 let after = &self.map().backups;
@@ -162,6 +163,9 @@ impl ClusterModel {
         assert!(covered.map(|(id, _)| id).eq(map.backups.databases.keys()), "{:?}", map.backups);
         assert!(
             map.backups.databases.values().all(|record| record.is_archived || record.restorable.is_none())
+        );
+        assert!(
+            map.backups.databases.values().all(|record| record.tested.is_none() || record.creation.is_none())
         );
         let has_archive = map.backups.schedule.as_ref().is_some_and(|schedule| schedule.archive_ms.is_some());
         assert_eq!((1..=map.epoch.0).contains(&map.backups.archive_generation), has_archive);

@@ -72,12 +72,15 @@ impl ClusterModel {
         let kind = match found {
             Some((id, Fence { token, .. })) => {
                 let fence = Some(Fence::new(mode, token + 1).into());
-                Kind::SetFence(meta::SetFence { database: id.0, seen: token, fence })
+                Kind::SetFence(meta::SetFence { database: id.0, seen: token, fence, restore: None })
             }
             None => Kind::CreateDatabase(meta::CreateDatabase {
                 name: name.into(),
                 closed: closes,
                 quota_by_size: true,
+                restore: Some(meta::RestoreMark { request: attempt.job.0, ..Default::default() }),
+                memory_bytes: self.time_ms % 3 * (1 << 30),
+                capacities: vec![meta::NodeCapacity { node: 1, cores: 2, memory_bytes: 8 << 30 }],
                 ..Default::default()
             }),
         };

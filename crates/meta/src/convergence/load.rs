@@ -373,7 +373,25 @@ fn a_shared_shard_is_opened_when_the_others_have_their_databases() {
     assert_eq!(model.summary(), [(ScalingAction::OpenShard, ScalingOutcome::Done, Some(2001))]);
     assert_eq!([2000, 2001].map(|id| model.shard_of(id)), [ShardId(1), ShardId(2)]);
     model.set_mode(ScalingMode::Basic);
-    assert_eq!(model.cluster.map().shared_shard(&Default::default()), Some(ShardId(2)));
+    assert_eq!(model.cluster.map().shared_shard(&Default::default(), 0), Some(ShardId(2)));
+}
+
+#[test]
+fn a_database_of_a_known_size_gets_no_shared_shard_that_it_would_overfill() {
+    let mut model = LoadModel::new(&[0, 1, 2], 0, 0);
+    for (number, memory_bytes) in [GB, GB / 100, 3 * GB].into_iter().enumerate() {
+        assert!(model.cluster.apply(Kind::CreateDatabase(meta::CreateDatabase {
+            name: format!("db{number}"),
+            closed: true,
+            restore: Some(meta::RestoreMark::default()),
+            memory_bytes,
+            capacities:
+                (1..=3).map(|node| meta::NodeCapacity { node, cores: 2, memory_bytes: 16 * GB }).collect(),
+            ..Default::default()
+        })));
+        model.cluster.settle();
+    }
+    assert_eq!([1, 2, 3].map(|id| model.shard_of(id)), [1, 1, 2].map(ShardId));
 }
 
 #[test]

@@ -26,7 +26,7 @@ pub fn predict(
 ) -> Result<Vec<ShardLayout>, PlacementError> {
     placement.check_consistent().and_then(|()| map.check_placement(placement))?;
     let mut next = map.clone();
-    let shared = (spread == 0).then(|| map.shared_shard(placement)).flatten();
+    let shared = (spread == 0).then(|| map.shared_shard(placement, 0)).flatten();
     let mut shards = match (map.database_named(name), shared) {
         (Some((_, database)), _) => database.slots.shards(),
         (None, Some(shard)) => vec![shard],

@@ -35,7 +35,25 @@ impl MetaState {
         let limits = super::access::limits_of(command.limits)?;
         let has_shared = command.spread == 0 && self.map.shared_shards(&placement).next().is_some();
         let next_shard = self.next_shard;
-        let shards = self.shards_for(&placement, command.spread, &command.founders)?;
+        let restore =
+            command.restore.filter(|_| command.closed && self.map.format.has(Feature::RestoreMarks));
+        let memory_bytes = if restore.is_some() { command.memory_bytes } else { 0 };
+        let recorded = self.map.scaling.clone();
+        if memory_bytes > 0 {
+            self.record_weights(meta::RecordWeights {
+                capacities: command.capacities,
+                ..meta::RecordWeights::default()
+            });
+        }
+        let shards = self.shards_for(&placement, command.spread, &command.founders, memory_bytes);
+        let shards = shards.inspect_err(|_| self.map.scaling = recorded)?;
+        // The planner then gives a new shard the nodes that have room, and the next database sees this one's size.
+        for shard in &shards {
+            self.map.shards.entry(*shard).and_modify(|info| {
+                let weight = &mut info.scaling.weight.memory_bytes;
+                *weight = weight.saturating_add(memory_bytes / shards.len() as u64);
+            });
+        }
         let is_closed = command.closed && self.map.format.has(Feature::Jobs);
         // Closed, each shard has the whole quota. The first division follows the opening.
         let by_size = shards.iter().filter(|_| is_closed && command.quota_by_size);
@@ -43,6 +61,7 @@ impl MetaState {
         let database = Database {
             uid,
             never_opened: is_closed,
+            restore: restore.map(Into::into),
             scaling: DatabaseScaling { quota_shares, ..DatabaseScaling::default() },
             fence: if is_closed { Fence::new(DatabaseMode::Loading, epoch) } else { Fence::default() },
             users,
@@ -67,10 +86,11 @@ impl MetaState {
         placement: &Placement,
         spread: u32,
         founders: &[u64],
+        memory_bytes: u64,
     ) -> Result<Vec<ShardId>, CommandRejection> {
         self.map.check_placement(placement).map_err(ChangeDatabaseError::from)?;
         if spread == 0
-            && let Some(shard) = self.map.shared_shard(placement)
+            && let Some(shard) = self.map.shared_shard(placement, memory_bytes)
         {
             return Ok(vec![shard]);
         }

@@ -62,7 +62,7 @@ impl MetaState {
         let may_share = database.spread == 0 && database.version == 1 && shards.len() == 1;
         for from in lost {
             let ShardInfo { placement, exclusive, .. } = self.map.shards[&from].clone();
-            let shared = self.map.shared_shard(&placement).filter(|_| may_share);
+            let shared = self.map.shared_shard(&placement, 0).filter(|_| may_share);
             let to = shared.unwrap_or_else(|| {
                 self.insert_shard(ShardInfo { placement, exclusive, ..ShardInfo::default() })
             });

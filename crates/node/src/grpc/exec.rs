@@ -265,6 +265,7 @@ pub(crate) fn statistics(
         followers: followers.collect(),
         indexes: shard.index_statistics(),
         term: Some(status.term),
+        default_data_bytes: stats.default_data_bytes as u64,
     }
 }
 

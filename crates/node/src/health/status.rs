@@ -114,6 +114,12 @@ pub(crate) fn of(process: &NodeProcess) -> StatusResponse {
             micros: u64::try_from(time.as_micros()).unwrap_or(u64::MAX),
         };
         status.round_trips = times.map(time).collect();
+        status.data_bytes = member.shards.all().first().map_or(0, |shard| shard.node_data_bytes() as u64);
+        status.capacity = Some(meta::NodeCapacity {
+            node: member.id.0,
+            cores: meridian_rt::machine::cores(),
+            memory_bytes: member.shards.memory_limit(),
+        });
         status.salvage = member.checker.salvage_files();
         status.review = member.review();
         status.older_proxies = member.proxies.too_old(member.current_map.map().format);

@@ -1,6 +1,6 @@
 //! Makes a shard record the databases that the cluster map asks for, and reports how far its archive has come.
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use meridian_command::EngineCommand;
 use meridian_engine::{ArchiveOrder, ArchiveScope};
@@ -43,6 +43,22 @@ impl Shard {
 
     pub(crate) fn spool_progress(&self) -> SpoolProgress {
         self.spooler().map(|spooler| spooler.progress()).unwrap_or_default()
+    }
+
+    /// Notes whether [`Shard::awaits_archive`] can apply under this map.
+    pub(super) fn expect_archive(&self, map: &ClusterMap) {
+        let is_new = map.backups.archive_generation != 0
+            && self.spooler().is_some_and(|spooler| spooler.progress().state.timeline == 0)
+            && self.state.with_engine(|engine| engine.archive().newest_database == DatabaseId::DEFAULT);
+        self.is_new_to_archive.store(is_new, Ordering::Relaxed);
+    }
+
+    /// Whether a database's first write must wait, because this new shard would not record it yet.
+    #[inline]
+    pub(super) fn awaits_archive(&self, database: DatabaseId) -> bool {
+        self.is_new_to_archive.load(Ordering::Relaxed)
+            && database != DatabaseId::DEFAULT
+            && self.spool_progress().state.timeline == 0
     }
 
     /// Proposes the scope that the map asks for. Returns `true` if the shard has it, or another node is responsible.

@@ -44,6 +44,7 @@ pub(crate) async fn follow(shard: Weak<Shard>, mut maps: watch::Receiver<Arc<Clu
         let Some(held) = shard.upgrade() else { return };
         // Before a dropped database is flushed, which must not reach its feeds.
         held.state.follow_recordings(&map);
+        held.expect_archive(&map);
         let changed = held.changed_databases(&seen, &map);
         held.describe(&seen, &map, &changed);
         match (term, std::mem::replace(&mut checked_term, term) == term) {

@@ -1,8 +1,8 @@
 //! Converts [`Backups`] and its changes to and from their messages.
 
 use meridian_topology::{
-    BackupChange, BackupJob, BackupOutcome, BackupRecord, BackupResult, BackupSchedule, Backups, DatabaseId,
-    DestinationCheck, DestinationSurvey, NodeId, RestorableRange, TestedBackup,
+    BackupChange, BackupJob, BackupOutcome, BackupRecord, BackupResult, BackupSchedule, Backups, Creation,
+    DatabaseId, DestinationCheck, DestinationSurvey, NodeId, RestorableRange, ShardId, TestedBackup,
 };
 
 use super::InvalidField;
@@ -26,8 +26,16 @@ impl From<Backups> for meta::Backups {
             destination_error,
         } = backups;
         let databases = databases.iter().map(|(id, record)| (*id, record.clone())).map(|(id, record)| {
-            let BackupRecord { since_ms, tested, copy_error, test_error, is_archived, restorable, loss_ms } =
-                record;
+            let BackupRecord {
+                since_ms,
+                tested,
+                copy_error,
+                test_error,
+                is_archived,
+                restorable,
+                loss_ms,
+                creation,
+            } = record;
             meta::BackupRecord {
                 database: id.0,
                 since_ms,
@@ -37,6 +45,7 @@ impl From<Backups> for meta::Backups {
                 is_archived,
                 restorable: restorable.map(Into::into),
                 loss_ms,
+                creation: creation.map(Into::into),
             }
         });
         let schedule = schedule.map(Into::into);
@@ -89,6 +98,7 @@ impl TryFrom<meta::Backups> for Backups {
                 is_archived,
                 restorable,
                 loss_ms,
+                creation,
             } = record;
             (
                 DatabaseId(database),
@@ -100,6 +110,7 @@ impl TryFrom<meta::Backups> for Backups {
                     is_archived,
                     restorable: restorable.map(Into::into),
                     loss_ms,
+                    creation: creation.map(Into::into),
                 },
             )
         });
@@ -121,6 +132,23 @@ impl TryFrom<meta::Backups> for Backups {
             whole_job,
             destination_error,
         })
+    }
+}
+
+impl From<Creation> for meta::Creation {
+    fn from(Creation { time_ms, shards, is_closed, is_archived }: Creation) -> Self {
+        meta::Creation {
+            time_ms,
+            shards: shards.into_iter().map(|shard| shard.0).collect(),
+            is_closed,
+            is_archived,
+        }
+    }
+}
+
+impl From<meta::Creation> for Creation {
+    fn from(meta::Creation { time_ms, shards, is_closed, is_archived }: meta::Creation) -> Self {
+        Creation { time_ms, shards: shards.into_iter().map(ShardId).collect(), is_closed, is_archived }
     }
 }
 

@@ -216,6 +216,12 @@ pub(super) mod tests {
             version: 3,
             uid: 9,
             never_opened: true,
+            restore: Some(meridian_topology::RestoreMark {
+                request: 5,
+                source_ms: 6,
+                stage: meridian_topology::RestoreStage::Filling,
+                has_users: true,
+            }),
             next: Some(ShardId(2)),
             ..Database::new("moves", SlotMap::spread(&[from]))
         };

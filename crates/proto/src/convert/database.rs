@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use meridian_topology::{
     AllowList, Database, DatabaseId, DatabaseMode, DatabaseScaling, Fence, Limits, Placement, ReadLevel,
-    ShardId, Slot, SlotMap, SlotMove, SlotRange, User, UserChange,
+    RestoreMark, RestoreStage, ShardId, Slot, SlotMap, SlotMove, SlotRange, User, UserChange,
 };
 
 use super::{InvalidField, placement::unless_default};
@@ -19,6 +19,7 @@ impl meta::Database {
             name: database.name.clone(),
             uid: database.uid,
             never_opened: database.never_opened,
+            restore: database.restore.map(Into::into),
             slots: database.slots.ranges().iter().map(|(run, shard)| run_of(run, *shard)).collect(),
             users: database.users.iter().map(|(name, user)| meta::User::of(name, user)).collect(),
             limits: (database.limits != Limits::default()).then(|| meta::DatabaseLimits {
@@ -241,6 +242,32 @@ impl From<UserChange> for meta::UserChange {
     }
 }
 
+impl From<RestoreMark> for meta::RestoreMark {
+    fn from(RestoreMark { request, source_ms, stage, has_users }: RestoreMark) -> Self {
+        let stage = match stage {
+            RestoreStage::Overwriting => meta::RestoreStage::Unspecified,
+            RestoreStage::Counting => meta::RestoreStage::Counting,
+            RestoreStage::Filling => meta::RestoreStage::Filling,
+            RestoreStage::Done => meta::RestoreStage::Done,
+            RestoreStage::Ended => meta::RestoreStage::Ended,
+        };
+        meta::RestoreMark { request, source_ms, stage: stage.into(), has_users }
+    }
+}
+
+impl From<meta::RestoreMark> for RestoreMark {
+    fn from(mark: meta::RestoreMark) -> Self {
+        let stage = match mark.stage() {
+            meta::RestoreStage::Unspecified => RestoreStage::Overwriting,
+            meta::RestoreStage::Counting => RestoreStage::Counting,
+            meta::RestoreStage::Filling => RestoreStage::Filling,
+            meta::RestoreStage::Done => RestoreStage::Done,
+            meta::RestoreStage::Ended => RestoreStage::Ended,
+        };
+        RestoreMark { request: mark.request, source_ms: mark.source_ms, stage, has_users: mark.has_users }
+    }
+}
+
 impl From<meta::UserChange> for UserChange {
     fn from(change: meta::UserChange) -> Self {
         let rules = change.rules.iter().map(|rule| rule.to_vec()).collect();
@@ -269,6 +296,7 @@ impl TryFrom<meta::Database> for Database {
             name: database.name,
             uid: database.uid,
             never_opened: database.never_opened,
+            restore: database.restore.map(Into::into),
             slots,
             users,
             limits,

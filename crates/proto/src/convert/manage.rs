@@ -22,7 +22,15 @@ impl From<DatabaseChange> for Change {
                 reads,
                 closed,
                 quota_by_size,
+                restore,
             } => Change::Create(meta::CreateDatabase {
+                restore: restore.as_ref().map(|intent| intent.mark.into()),
+                memory_bytes: restore.as_ref().map_or(0, |intent| intent.memory_bytes),
+                capacities: restore
+                    .into_iter()
+                    .flat_map(|intent| intent.capacities)
+                    .map(|(node, capacity)| meta::NodeCapacity::of(node, capacity))
+                    .collect(),
                 closed,
                 quota_by_size,
                 name,
@@ -50,6 +58,7 @@ impl From<DatabaseChange> for Change {
                     placement,
                 })
             }
+            DatabaseChange::EndRestore(request) => Change::EndRestore(meta::EndRestore { request }),
             DatabaseChange::AcceptLoss { name } => Change::AcceptLoss(meta::AcceptLoss { name }),
             DatabaseChange::SetPlacement { name, placement, spread } => {
                 let placement = Some((&placement).into());
@@ -76,9 +85,12 @@ impl From<DatabaseChange> for Change {
             DatabaseChange::Endpoints { region, endpoints } => {
                 Change::Endpoints(meta::RegionEndpoints::of(&region, &endpoints))
             }
-            DatabaseChange::SetFence { database, seen, fence } => {
-                Change::Fence(meta::SetFence { database: database.0, seen, fence: Some(fence.into()) })
-            }
+            DatabaseChange::SetFence { database, seen, fence, restore } => Change::Fence(meta::SetFence {
+                database: database.0,
+                seen,
+                fence: Some(fence.into()),
+                restore: restore.map(Into::into),
+            }),
             DatabaseChange::Live { database, seen, change } => Change::Live(meta::ChangeLiveMigration {
                 database: database.0,
                 seen,

@@ -213,6 +213,10 @@ features! {
     FullStringHashes = 7,
     /// A database has a quota for the work of one command or script; older formats drop it.
     WorkQuota = 7,
+    /// A database has the mark of its restore, and a restored one is placed by its size; older formats drop both.
+    RestoreMarks = 7,
+    /// The archive of a new database starts from its creation; older formats make a backup due for it.
+    CreationBases = 7,
 }
 
 #[cfg(test)]
@@ -292,7 +296,7 @@ mod tests {
                 DivergenceEnds,
             ],
         ),
-        (7, &[AtomicStops, FullStringHashes, WorkQuota]),
+        (7, &[AtomicStops, FullStringHashes, WorkQuota, RestoreMarks, CreationBases]),
     ];
 
     #[test]

@@ -29,7 +29,7 @@ fn running() -> ClusterMap {
 
 fn set_fence(map: &mut ClusterMap, mode: DatabaseMode) {
     let seen = map.databases[&SHOP].fence.token;
-    map.set_fence(SHOP, seen, Fence::new(mode, seen + 1)).unwrap();
+    map.set_fence(SHOP, seen, Fence::new(mode, seen + 1), None).unwrap();
 }
 
 #[test]

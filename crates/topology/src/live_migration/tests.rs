@@ -99,12 +99,12 @@ fn a_migration_excludes_moves_and_restores() {
     let closed = Fence::new(DatabaseMode::Loading, 9);
     moving.begin_slot_move(SHOP, ShardId(2), &[]).unwrap();
     assert_eq!(set(&mut moving, |_| {}), Err(LiveMigrationError::Moving("shop".into()).into()));
-    loading.set_fence(SHOP, 0, closed).unwrap();
+    loading.set_fence(SHOP, 0, closed, None).unwrap();
     assert_eq!(set(&mut loading, |_| {}), Err(LiveMigrationError::Loading("shop".into()).into()));
     go(&mut map, &[LiveStep::Copying]);
     let in_progress = LiveMigrationError::InProgress("shop".into());
     assert_eq!(map.begin_slot_move(SHOP, ShardId(2), &[]), Err(SlotMoveError::Live(in_progress.clone())));
-    assert_eq!(map.set_fence(SHOP, 1, closed), Err(in_progress.into()));
+    assert_eq!(map.set_fence(SHOP, 1, closed, None), Err(in_progress.into()));
     map.drop_database("shop").unwrap();
     assert_eq!(map.databases[&SHOP].live, None);
 }

@@ -223,11 +223,23 @@ pub(crate) fn write(out: &mut dyn Write, key: &super::DumpedKey, value: Plain) -
     put(out, &line)
 }
 
+/// Refuses an expiry that is evidently in seconds: its key would be skipped as expired.
+fn expiry(expires_at: Option<u64>) -> Result<Option<u64>, String> {
+    /// As seconds, from the year 2000 on. As milliseconds, up to that year.
+    const SECONDS: std::ops::Range<u64> = 946_684_800..946_684_800_000;
+    match expires_at.filter(|at| SECONDS.contains(at)) {
+        Some(at) => {
+            Err(format!("expires_at is in milliseconds, and {at} is evidently in seconds: write {at}000"))
+        }
+        None => Ok(expires_at),
+    }
+}
+
 /// Encodes a key's line as an RDB item.
 fn item<T>(keyed: KeyLine<T>, plain: impl FnOnce(T) -> Result<Plain, String>) -> Result<Vec<u8>, String> {
     let value = Plain::of_payload(&plain(keyed.value)?.payload(Dialect::Redis));
     let value = value.ok_or("the value is empty, has a member twice, or has entries out of order")?;
-    Ok(value.item(Dialect::Redis, keyed.db, &keyed.key.bytes()?, keyed.expires_at))
+    Ok(value.item(Dialect::Redis, keyed.db, &keyed.key.bytes()?, expiry(keyed.expires_at)?))
 }
 
 fn hash(hash: Hash) -> Result<Plain, String> {
@@ -237,7 +249,7 @@ fn hash(hash: Hash) -> Result<Plain, String> {
         }
         Hash::Fields(fields) => fields
             .into_iter()
-            .map(|one| Ok((one.field.bytes()?, one.value.bytes()?, one.expires_at)))
+            .map(|one| Ok((one.field.bytes()?, one.value.bytes()?, expiry(one.expires_at)?)))
             .collect(),
     };
     fields.map(Plain::Hash)
@@ -405,6 +417,8 @@ mod tests {
     fn a_line_that_would_lose_something_is_refused() {
         for line in [
             r#"{"type":"string","key":"k","value":"v","ttl":5}"#,
+            r#"{"type":"string","key":"k","value":"v","expires_at":1900000000}"#,
+            r#"{"type":"hash","key":"k","value":[{"field":"f","value":"v","expires_at":1900000000}]}"#,
             r#"{"type":"set","key":"k","value":["a","a"]}"#,
             r#"{"type":"list","key":"k","value":[]}"#,
             r#"{"type":"zset","key":"k","value":[["a","nan"]]}"#,

@@ -1,12 +1,14 @@
 //! `meridian backup`: what was there comes back, and nothing that is damaged or was never finished passes for a backup.
 
 mod archive;
+mod disaster;
 mod faults;
 pub(crate) mod indexes;
 mod jobs;
 mod memory;
 mod point_in_time;
 mod races;
+mod repetition;
 mod restore;
 pub(crate) mod s3;
 mod schedule;

@@ -100,9 +100,9 @@ fn a_closed_database_admits_only_its_latest_restore() {
         ensure!(
             runtime.block_on(set(&router, &table, &first, "late"))?.contains(&*ReplyError::FENCED.text())
         );
-        ensure!(runtime.block_on(admin.open_database(&first)).is_err_and(|error| error.is_refusal()));
+        ensure!(runtime.block_on(admin.open_database(&first, None)).is_err_and(|error| error.is_refusal()));
         check_closed(&mut client)?;
-        runtime.block_on(admin.open_database(&second))?;
+        runtime.block_on(admin.open_database(&second, None))?;
         ensure!(client.call(&["DBSIZE"])? == Value::Integer(1));
 
         let abandoned = runtime.block_on(admin.close_database("default"))?;

@@ -255,6 +255,7 @@ fn create_or_alter(map: &ClusterMap, name: &str, placement: Placement, spread: u
             reads: Default::default(),
             closed: false,
             quota_by_size: false,
+            restore: None,
         },
     }
 }

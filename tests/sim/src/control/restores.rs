@@ -87,6 +87,8 @@ pub(super) struct Plan {
     skew_ms: u64,
     /// A database is dropped before it is restored.
     drops: bool,
+    /// The databases are created after the first backup, so their archives start from their creations.
+    creates_late: bool,
     ending: Ending,
     backup_every_ms: u64,
     archive_interval: Duration,
@@ -108,6 +110,7 @@ impl Plan {
             outage_ms: (overflows || draw.percent(50)).then(|| draw.between(8000, 14_000)),
             skew_ms: if seed % 7 == 3 { 1500 } else { 0 },
             drops: seed % 3 == 2,
+            creates_late: seed % 4 >= 2,
             ending: [Ending::Rollback, Ending::Jobs, Ending::Destination][(seed % 3) as usize],
             backup_every_ms: *draw.pick(&[7000, 15_000, HOUR_MS]),
             archive_interval: *draw.pick(&[ARCHIVE_INTERVAL, Duration::from_secs(2)]),
@@ -189,7 +192,7 @@ struct Run {
     shared: Arc<Shared>,
     router: Arc<Router>,
     histories: Mutex<BTreeMap<DatabaseId, History>>,
-    /// For each database, the time of the first good backup that was seen. All later seconds must be restorable.
+    /// For each database, the time of the first base that was seen. All later seconds must be restorable.
     first_backups_ms: Mutex<BTreeMap<DatabaseId, u64>>,
     has_overflowed: AtomicBool,
     is_ending: AtomicBool,
@@ -241,6 +244,7 @@ impl Run {
             reads,
             closed: false,
             quota_by_size: false,
+            restore: None,
         })
         .await?;
         self.until("a new database", |map| map.database_named(name).is_some()).await?;
@@ -267,11 +271,10 @@ impl Run {
         }
         let migration = async { if migrates { Box::pin(migration::follow(self)).await } else { Ok(()) } };
         let storm = async {
-            // Failures begin with the storm: the backoff of failed jobs could exceed the wait for the first backups.
-            self.shared.bucket.set_health(Health::Flaky(0));
-            self.schedule(self.shared.plan.backup_every_ms).await?;
-            let has_backup = |id: &DatabaseId| self.first_backups_ms.lock().contains_key(id);
-            self.until("first backups", |_| databases.values().all(has_backup)).await?;
+            if !self.shared.plan.creates_late {
+                self.begin_backups().await?;
+            }
+            self.until_bases(&databases).await?;
             faults::storm(self).await;
             self.is_ending.store(true, Ordering::Relaxed);
             Ok(())
@@ -299,10 +302,25 @@ impl Run {
     async fn set_up(&self) -> Result<BTreeMap<&'static str, DatabaseId>, Violation> {
         self.until_formed().await?;
         let mut databases = BTreeMap::from([("default", DatabaseId::DEFAULT)]);
+        if self.shared.plan.creates_late {
+            self.begin_backups().await?;
+            self.until_bases(&databases).await?;
+        }
         for name in [MOVED, RESHARDED] {
             databases.insert(name, self.create(name, 0).await?);
         }
         Ok(databases)
+    }
+
+    async fn begin_backups(&self) -> Result<(), Violation> {
+        // Failures begin with the storm: the backoff of failed jobs could exceed the wait for the first backups.
+        self.shared.bucket.set_health(Health::Flaky(0));
+        self.schedule(self.shared.plan.backup_every_ms).await
+    }
+
+    async fn until_bases(&self, databases: &BTreeMap<&str, DatabaseId>) -> Result<(), Violation> {
+        let has_base = |id: &DatabaseId| self.first_backups_ms.lock().contains_key(id);
+        self.until("first bases", |_| databases.values().all(has_base)).await
     }
 
     async fn schedule(&self, every_ms: u64) -> Result<(), Violation> {
@@ -345,8 +363,8 @@ impl Run {
                 self.world.members.lock().values().any(|member| member.spool_usage().dropped_bytes > 0);
             self.has_overflowed.fetch_or(overflows, Ordering::Relaxed);
             for (id, record) in self.router.map().backups.databases.iter() {
-                if let Some(tested) = &record.tested {
-                    self.first_backups_ms.lock().entry(*id).or_insert(tested.taken_ms);
+                if let Some(base_ms) = record.base_ms() {
+                    self.first_backups_ms.lock().entry(*id).or_insert(base_ms);
                 }
                 let of_archive = record.tested.iter().filter_map(|tested| tested.archive_error.as_ref());
                 let is_explained = |error: &String| {

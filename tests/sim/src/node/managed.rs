@@ -161,6 +161,7 @@ async fn create_database(router: &Router) {
             reads: Default::default(),
             closed: false,
             quota_by_size: false,
+            restore: None,
         };
         if router.admin().change_database(create).await.is_err() {
             retry.wait().await;

@@ -1,4 +1,4 @@
-//! Jobs at a destination that is lost, damaged or locked, and jobs that copy only new databases.
+//! Jobs at a destination that is lost, damaged or locked.
 
 use super::*;
 use crate::{Surveyor, check_destination};
@@ -32,23 +32,6 @@ impl World {
             self.bucket.objects.put(&path, bytes.into()).await.unwrap();
         }
     }
-
-    fn add_database(&mut self, id: u32) {
-        let database = Database::new(&format!("db{id}"), SlotMap::spread(&[ShardId(1)]));
-        self.map.databases.insert(DatabaseId(id), database.into());
-        self.files.0.insert(DatabaseId(id), (Vec::new(), 0));
-        self.map.update_backup_records(&ClusterMap::default(), 0);
-    }
-
-    /// Runs a job an hour after the one of the first day.
-    async fn early_job(&mut self) -> BackupOutcome {
-        let number = self.map.backups.last_job + 1;
-        let job = BackupJob { number, node: NodeId(1), generation: 1, begun_ms: DAY_MS + DAY_MS / 24 };
-        self.change(BackupChange::Begin(job));
-        let outcome = self.run(job, &CancellationToken::new()).await;
-        self.record(outcome.clone());
-        outcome
-    }
 }
 
 #[tokio::test]
@@ -76,8 +59,14 @@ async fn nothing_is_written_to_a_destination_without_its_marker() {
 #[tokio::test]
 async fn a_folder_that_is_gone_is_not_created_again() {
     let folder = std::env::temp_dir().join(format!("meridian-marker-{:x}", meridian_rt::random::next_u64()));
-    let open =
-        || BackupStore::open_or_create(folder.to_str().unwrap(), Duration::ZERO, BackupReporter::new(|_| ()));
+    let open = || {
+        BackupStore::open_or_create(
+            folder.to_str().unwrap(),
+            Vec::new(),
+            Duration::ZERO,
+            BackupReporter::new(|_| ()),
+        )
+    };
     let [unmarked, marked] = [open().unwrap(), open().unwrap().expecting(Some(5))];
     unmarked.write_marker(5).await.unwrap();
     marked.put(&["archive", "segment"], Vec::new()).await.unwrap();
@@ -103,7 +92,7 @@ async fn a_survey_finds_deleted_keys_and_asks_for_a_job() {
     let survey = surveyor.step(&world.store, &world.map).await.unwrap().unwrap();
     assert!(survey.lost.len() == 2 && survey.lost[&SHOP].contains("data key"), "{survey:?}");
     world.change(BackupChange::Survey(survey));
-    assert!(world.map.backups.databases[&SHOP].tested.is_none() && world.map.backup_due_ms() < DAY_MS);
+    assert!(world.map.backups.databases[&SHOP].tested.is_none() && world.map.backups.due_ms() < DAY_MS);
 }
 
 #[tokio::test]
@@ -177,24 +166,4 @@ async fn nothing_of_a_diverged_database_is_pruned() {
         assert_eq!(is_good(&world.next_day().await), [true, false]);
     }
     assert_eq!(world.jobs().await, [1, 2, 5, 6]);
-}
-
-#[tokio::test]
-async fn a_new_database_is_copied_alone_unless_the_archive_has_a_gap() {
-    let mut world = World::new(None);
-    world.mark().await;
-    world.next_day().await;
-    let before = world.map.backups.clone();
-    world.add_database(10);
-    let outcome = world.early_job().await;
-    assert!(outcome.is_extra && outcome.databases.keys().eq([&DatabaseId(10)]), "{outcome:?}");
-    assert_eq!(world.objects().await.iter().filter(|(path, _)| path.as_ref().contains("-2/db")).count(), 1);
-    let after = &world.map.backups;
-    assert_eq!((after.next_ms, &after.databases[&SHOP]), (before.next_ms, &before.databases[&SHOP]));
-    assert!(world.store.find(None).await.unwrap().name.ends_with("-1"));
-
-    world.add_database(11);
-    world.map.backups.archive_generation = 1;
-    world.change(BackupChange::Gap);
-    assert_eq!(world.early_job().await.databases.len(), 4);
 }

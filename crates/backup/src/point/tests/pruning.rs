@@ -119,5 +119,5 @@ async fn pruning_bounds_the_archive_but_spares_a_restore() {
     assert_eq!((world.store.names().await.unwrap().len(), world.segments(0).await.len()), (3, 6));
     assert_eq!(pruned.ranges[&world.id].from_ms, START_MS + 15_000);
     assert!(point.check_not_pruned(&world.store).await.is_err());
-    assert_eq!(refused(&world, 14, "before its oldest backup").await, [None, Some(15_000)]);
+    assert_eq!(refused(&world, 14, "or its oldest backup").await, [None, Some(15_000)]);
 }

@@ -70,6 +70,8 @@ pub(super) struct Shard {
     pub(super) lineage: Lineage,
     /// The entries that are not uploaded.
     pub(super) run: ChangeRun,
+    /// The newest database of the log, by the index of the entry after each run that was taken.
+    newest_before: BTreeMap<u64, DatabaseId>,
 }
 
 /// A database's file, as the shards would send it.
@@ -153,6 +155,7 @@ impl World {
             timeline: 1,
             lineage: Lineage { branches: vec![Branch { first: 0, id: 1 }], fences: Vec::new() },
             run: ChangeRun { first: 1, ..ChangeRun::default() },
+            newest_before: BTreeMap::new(),
         };
         let store = open();
         let writer = ArchiveWriter::new(move |_| Ok(open()));
@@ -177,9 +180,10 @@ impl World {
 
     /// Creates the next database named `shop`, on the first shard.
     pub(super) fn create(&mut self) {
+        let before = self.map.clone();
         (self.id, self.is_spread) = (DatabaseId(self.id.0 + 1), false);
         self.map.databases.insert(self.id, Database::new("shop", SlotMap::spread(&SHARDS[..1])).into());
-        self.map.update_backup_records(&ClusterMap::default(), 0);
+        self.map.update_backup_records(&before, self.time_ms);
         self.shards.iter_mut().for_each(|shard| shard.engine.record_changes(self.id, true));
         self.execute(0, &[]);
     }
@@ -268,6 +272,7 @@ impl World {
             shard: SHARDS[shard],
             timeline: self.shards[shard].timeline,
             lineage: self.shards[shard].lineage.clone(),
+            newest_database: None,
             wall_offset_ms: self.wall_offset_ms,
         }
     }
@@ -275,14 +280,16 @@ impl World {
     /// Resolves a shard's time, and takes the entries that are not uploaded.
     pub(super) fn take_run(&mut self, shard: usize) -> ChangeRun {
         self.execute(shard, &[]);
-        let run = &mut self.shards[shard].run;
+        let Shard { engine, run, newest_before, .. } = &mut self.shards[shard];
+        newest_before.insert(run.last + 1, engine.archive().newest_database);
         let next =
             ChangeRun { first: run.last + 1, unrecorded: run.unrecorded.clone(), ..ChangeRun::default() };
         std::mem::replace(run, next)
     }
 
     pub(super) async fn upload_run(&self, shard: usize, run: ChangeRun) {
-        self.writer.upload(&self.target(shard), run, 0).await.unwrap();
+        let newest_database = self.shards[shard].newest_before.get(&run.first).copied();
+        self.writer.upload(&ArchiveTarget { newest_database, ..self.target(shard) }, run, 0).await.unwrap();
     }
 
     pub(super) async fn upload(&mut self) {

@@ -1,6 +1,10 @@
-//! Prints the outcome of a restore, and the commands that finish it after a failure.
+//! Prints the outcome of a restore.
 
-use meridian_backup::{RestoreCounts, RestoredDatabase, RestoredSettings, RestoredUsers, format_time};
+use std::collections::BTreeSet;
+
+use meridian_backup::{
+    LaterWrites, RestoreCounts, RestoredDatabase, RestoredSettings, RestoredUsers, format_time,
+};
 use meridian_command::quotes::printable;
 use serde_json::{Value, json};
 
@@ -16,7 +20,13 @@ pub(super) struct RestoreReport {
     /// The fields of the JSON other than its lists of databases.
     summary: Value,
     databases: Vec<Value>,
+    /// The databases that an earlier run has restored.
+    skipped: BTreeSet<String>,
     failures: Vec<(String, Failure)>,
+    /// Whether a repetition may restore some of the failed databases.
+    is_unfinished: bool,
+    /// The point in time, in Unix milliseconds, if the command has named one.
+    time_ms: Option<u64>,
 }
 
 /// Where a database was restored from.
@@ -33,9 +43,12 @@ impl RestoreReport {
             is_json,
             held: None,
             unprinted: None,
-            summary: json!({}),
+            summary: json!({ "later_writes": [] }),
             databases: Vec::new(),
+            skipped: BTreeSet::new(),
             failures: Vec::new(),
+            is_unfinished: false,
+            time_ms: None,
         }
     }
 
@@ -56,6 +69,7 @@ impl RestoreReport {
         }
         self.databases.extend(part.databases);
         self.failures.extend(part.failures);
+        self.is_unfinished |= part.is_unfinished;
     }
 
     /// Prints a line that is not part of the JSON.
@@ -91,13 +105,34 @@ impl RestoreReport {
         restored: &RestoredDatabase,
     ) -> Result<(), Failure> {
         self.add(origin, &text(restored), restored_json(restored))?;
-        if let Some(warning) = restored.eviction_warning() {
-            output::note(&format!(
-                "warning: {}: {warning}. For all keys of the backup, raise its quota or `maxmemory`, and restore it again with --missing, or with --rewind, which deletes newer writes",
-                restored.name
-            ));
-        }
         self.settings(&restored.name, &restored.settings, " ")
+    }
+
+    /// Adds the databases that an earlier run has restored.
+    pub(super) fn skipped(&mut self, names: &BTreeSet<String>) -> Result<(), Failure> {
+        for name in names {
+            if self.skipped.insert(name.clone()) {
+                self.say(&format!("{name}: restored by an earlier run of this command, and left as it is"))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Warns that the archive has writes which the restore leaves out, and which this `option` would restore.
+    pub(super) fn later_writes(&mut self, later: &[LaterWrites], option: &str) {
+        let names: Vec<String> = later.iter().map(|one| one.database.clone()).collect();
+        let until = format_time(later.iter().map(|one| one.until_ms).max().unwrap_or(0));
+        output::note(&format!(
+            "warning: the archive has later writes of {}, up to {until}, which this restore leaves out: {option} restores them",
+            output::abbreviate_list(&names)
+        ));
+        let described = |one: &LaterWrites| json!({ "name": one.database, "until": format_time(one.until_ms), "option": option });
+        self.summary["later_writes"] = later.iter().map(described).collect();
+    }
+
+    /// Notes the time that a repetition must restore to.
+    pub(super) fn fix_time(&mut self, time_ms: u64) {
+        self.time_ms = Some(time_ms);
     }
 
     /// Adds the endpoints and the prices.
@@ -121,18 +156,35 @@ impl RestoreReport {
         self.failures.push((database.to_owned(), failure));
     }
 
+    /// As [`RestoreReport::failed`], for a failure that a repetition of the command may get past.
+    pub(super) fn unfinished(&mut self, database: &str, failure: Failure) {
+        self.is_unfinished = true;
+        self.failed(database, failure);
+    }
+
+    pub(super) fn has_failures(&self) -> bool {
+        !self.failures.is_empty()
+    }
+
     /// Prints the JSON and the failures.
     ///
     /// # Errors
     /// If a database was not restored.
     pub(super) fn finish(mut self) -> Result<(), Failure> {
-        if self.databases.is_empty() && self.failures.len() == 1 {
-            return Err(self.failures.remove(0).1);
+        let time =
+            self.time_ms.map(|time_ms| format!(", with --at {}", format_time(time_ms))).unwrap_or_default();
+        let advised = |failure: Failure| match self.is_unfinished {
+            true => failure.with_advice(&format!("to finish the restore, repeat the command{time}")),
+            false => failure,
+        };
+        if self.databases.is_empty() && self.skipped.is_empty() && self.failures.len() == 1 {
+            return Err(advised(self.failures.remove(0).1));
         }
         if self.is_json {
             let failed = self.failures.iter();
             let failed = failed.map(|(name, failure)| json!({ "name": name, "error": failure.to_string() }));
             self.summary["failed"] = failed.collect();
+            self.summary["skipped"] = json!(self.skipped);
             self.summary["databases"] = self.databases.into();
             output::print(&format!("{}\n", self.summary))?;
         }
@@ -140,7 +192,10 @@ impl RestoreReport {
         let names: Vec<&str> = self.failures.iter().map(|(name, _)| name.as_str()).collect();
         match names[..] {
             [] => self.unprinted.map_or(Ok(()), Err),
-            _ => Err(Failure::running(format!("these databases were not restored: {}", names.join(" ")))),
+            _ => Err(advised(Failure::running(format!(
+                "these databases were not restored: {}",
+                names.join(" ")
+            )))),
         }
     }
 }
@@ -155,7 +210,6 @@ fn text(restored: &RestoredDatabase) -> String {
         (added.len() as u64, "users"),
         (kept, "existing keys were kept"),
         (expired, "keys had expired"),
-        (restored.evicted.unwrap_or(0), "keys were evicted"),
     ];
     for (count, label) in counts.into_iter().filter(|(count, _)| *count > 0) {
         text += &format!(", {count} {label}");
@@ -178,14 +232,15 @@ fn text(restored: &RestoredDatabase) -> String {
 }
 
 fn restored_json(restored: &RestoredDatabase) -> Value {
-    let RestoredDatabase { name, created, counts, evicted, users, settings } = restored;
+    let RestoredDatabase { name, created, counts, users, settings } = restored;
     json!({
         "name": name,
         "created": created,
         "keys": counts.keys,
         "expired": counts.expired,
         "kept": counts.kept,
-        "evicted": evicted,
+        // A restore evicts nothing. Programs for 0.6 read the field.
+        "evicted": 0,
         "libraries": counts.libraries,
         "users": users.added,
         "users_left_out": users.left_out,

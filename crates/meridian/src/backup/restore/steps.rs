@@ -1,12 +1,13 @@
 //! The steps of `meridian backup restore`: chooses the copies, keeps pruning away from them, checks, asks and restores.
 
-use std::{path::Path, time::Duration};
+use std::{collections::BTreeSet, path::Path, time::Duration};
 
 use futures_util::future::LocalBoxFuture;
 use meridian_admin::ClusterClient;
 use meridian_backup::{
-    BackupError, BackupStore, ByteThrottle, KeySource, PointInTime, Restore, RestorePoint, RestoreTask,
-    StoredBackup, choose_backups, format_time, while_protected,
+    BackupError, BackupStore, ByteThrottle, ExistingKeys, KeySource, NodeBytes, PointFinder, PointInTime,
+    Reservations, Restore, RestoreOptions, RestorePoint, RestoreTask, SavedUser, StoredBackup, end_restore,
+    format_time, restored_earlier, while_protected,
 };
 use meridian_rt::{Backoff, Retry};
 use meridian_topology::AdminRole;
@@ -26,8 +27,8 @@ use crate::{
 };
 
 /// How often a choice is made again because pruning has taken its backup or its segments.
-const PRUNED_RETRIES: u32 = 2;
-const PRUNED_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(250));
+pub(super) const PRUNED_RETRIES: u32 = 2;
+pub(super) const PRUNED_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(250));
 
 /// One run of the command, or its part for one database of a whole cluster.
 pub(super) struct RestoreRun<'r> {
@@ -40,17 +41,23 @@ pub(super) struct RestoreRun<'r> {
     pub(super) report: RestoreReport,
     /// Opened when it is first needed.
     pub(super) connection: &'r OnceCell<ClusterConnection>,
-    /// Why the last checks have failed, if that decides how to go on.
-    pub(super) obstacle: Option<Obstacle>,
+    pub(super) reservations: &'r Reservations,
+    /// The last checks have found a file or a segment damaged.
+    pub(super) is_damaged: bool,
+    /// The command's request in the marks of its databases, once that is known.
+    pub(super) request: Option<u64>,
 }
 
-/// A reason for which the checks before a restore fail every time.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Obstacle {
-    /// A file or a segment is damaged.
-    Damage,
-    /// The database has keys.
-    Keys,
+/// The data that an attempt restores.
+pub(super) struct Choice<'c> {
+    /// With a `point`, only its base.
+    pub(super) backups: &'c [StoredBackup],
+    pub(super) point: Option<RestorePoint>,
+    /// Users that are newer than those of the only database.
+    pub(super) users: Option<Vec<SavedUser>>,
+    pub(super) options: &'c RestoreOptions,
+    /// The archive has writes that these backups lack, so the restore needs a confirmation.
+    pub(super) is_outdated: bool,
 }
 
 /// The outcome of work on protected backups. The outer error says that they were pruned, and nothing has begun.
@@ -68,7 +75,7 @@ fn protected<'p>(
 }
 
 /// The result of an attempt, or `None` if it is to be repeated with a new choice.
-async fn unless_pruned(outcome: Protected, retry: &mut Retry) -> Option<Result<(), Failure>> {
+pub(super) async fn unless_pruned(outcome: Protected, retry: &mut Retry) -> Option<Result<(), Failure>> {
     match outcome {
         Ok(result) => Some(result),
         Err(error) if retry.wait().await.is_ok() => {
@@ -80,18 +87,51 @@ async fn unless_pruned(outcome: Protected, retry: &mut Retry) -> Option<Result<(
 }
 
 impl<'r> RestoreRun<'r> {
-    /// Restores databases as their backups have them. All are checked before the first is written.
-    pub(super) async fn restore_copies(&mut self) -> Result<(), Failure> {
-        let RestoreRun { arguments, source: Source { store, backup, .. }, stop, .. } = *self;
-        let mut retry = Retry::times(PRUNED_BACKOFF, PRUNED_RETRIES);
-        loop {
-            let chosen =
-                choose_backups(store, backup.as_deref(), arguments.cluster.as_deref(), &arguments.databases);
-            let backups = interruptible(stop, async { Ok(chosen.await?) }).await?;
-            if let Some(result) = unless_pruned(self.attempt(&backups, None).await, &mut retry).await {
-                return result;
-            }
+    /// The id of the cluster to restore, if it is given. Otherwise that of an earlier run of this command, because the
+    /// restored cluster may write to the destination by now.
+    pub(super) async fn source_cluster(&self, finder: &PointFinder<'_>) -> Result<Option<String>, Failure> {
+        let RestoreRun { arguments, source, .. } = *self;
+        let clusters = finder.clusters();
+        let options = |cluster: &str| arguments.options(source, cluster, 0);
+        if arguments.cluster.is_some() || clusters.len() < 2 || options("").existing != ExistingKeys::Refuse {
+            return Ok(arguments.cluster.clone());
         }
+        let map = self.connect().await?.cluster.router.map();
+        let requests: BTreeSet<u64> =
+            map.databases.values().filter_map(|one| Some(one.restore?.request)).collect();
+        let begun: Vec<&str> =
+            clusters.into_iter().filter(|id| requests.contains(&options(id).request)).collect();
+        Ok(if let [only] = begun[..] { Some(only.to_owned()) } else { None })
+    }
+
+    /// Reports and returns the databases that an earlier run of this command has restored. See [`restored_earlier`].
+    pub(super) async fn skip_restored(
+        &mut self,
+        options: &RestoreOptions,
+        names: &[&str],
+        refills: bool,
+    ) -> Result<BTreeSet<String>, Failure> {
+        if self.arguments.to_file.is_some() {
+            return Ok(BTreeSet::new());
+        }
+        let cluster = &self.connect().await?.cluster;
+        self.request = Some(options.request);
+        let skipped =
+            interruptible(self.stop, async { Ok(restored_earlier(cluster, options, names, refills).await?) })
+                .await?;
+        self.report.skipped(&skipped).map(|()| skipped)
+    }
+
+    /// Ends the command in the cluster map if all its databases are restored, and prints the rest of the report.
+    pub(super) async fn end(self) -> Result<(), Failure> {
+        let request = self.request.filter(|_| !self.report.has_failures());
+        // With an exit code of 1, a repetition might overwrite the databases if the change was applied after all.
+        if let Some((connection, request)) = self.connection.get().zip(request)
+            && let Err(error) = end_restore(&connection.cluster, request).await
+        {
+            output::note(&format!("warning: the next run of this command may skip these databases: {error}"));
+        }
+        self.report.finish()
     }
 
     /// Restores one database to a point in time.
@@ -99,7 +139,23 @@ impl<'r> RestoreRun<'r> {
         let mut retry = Retry::times(PRUNED_BACKOFF, PRUNED_RETRIES);
         loop {
             let point = interruptible(self.stop, Box::pin(self.find_point(name, wanted))).await?;
-            let outcome = self.attempt(&[point.base().clone()], Some(point)).await;
+            let base = point.base().clone();
+            let options = self.arguments.options(self.source, &base.manifest.cluster, point.time_ms());
+            if !self
+                .skip_restored(&options, &[options.name_of(&base.manifest.databases[0])], true)
+                .await?
+                .is_empty()
+            {
+                return Ok(());
+            }
+            let choice = Choice {
+                backups: &[base],
+                point: Some(point),
+                users: None,
+                options: &options,
+                is_outdated: false,
+            };
+            let outcome = self.attempt(choice).await;
             if let Some(result) = unless_pruned(outcome, &mut retry).await {
                 return result;
             }
@@ -123,29 +179,28 @@ impl<'r> RestoreRun<'r> {
             .await?)
     }
 
-    /// Prints the choice, protects it, and restores it. With a `point`, `backups` is only its base.
-    pub(super) async fn attempt(
-        &mut self,
-        backups: &[StoredBackup],
-        mut point: Option<RestorePoint>,
-    ) -> Protected {
+    /// Prints the choice, protects it, and restores it.
+    pub(super) async fn attempt(&mut self, mut choice: Choice<'_>) -> Protected {
         let RestoreRun { arguments, source: Source { store, .. }, stop, .. } = *self;
-        if let Err(failure) = self.announce(backups, point.as_ref()) {
+        let backups = choice.backups;
+        if let Err(failure) = self.announce(backups, choice.point.as_ref()) {
             return Ok(Err(failure));
         }
-        if let Some((point, memory)) = point.as_mut().zip(arguments.memory) {
+        if let Some((point, memory)) = choice.point.as_mut().zip(arguments.memory) {
             point.limit_memory(memory.0);
         }
         let work: LocalBoxFuture<'_, Protected> = Box::pin(async {
-            if let Some(point) = &point {
+            if let Some(point) = &choice.point {
                 let Some(checked) = stop.run_until_cancelled(point.check_not_pruned(store)).await else {
                     return Ok(Err(BackupError::Interrupted.into()));
                 };
                 checked?;
             }
             Ok(match &arguments.to_file {
-                Some(to) => interruptible(stop, Box::pin(self.write_file(&backups[0], point, to))).await,
-                None => Box::pin(self.write_cluster(backups, point)).await,
+                Some(to) => {
+                    interruptible(stop, Box::pin(self.write_file(&backups[0], choice.point, to))).await
+                }
+                None => Box::pin(self.write_cluster(choice)).await,
             })
         });
         protected(store, backups, work).await
@@ -163,7 +218,11 @@ impl<'r> RestoreRun<'r> {
                 }
                 (None, _) => format!(", made by meridian {}", manifest.meridian),
             };
-            self.report.say(&format!("using the backup {name}{rest}"))?;
+            self.report.say(&match manifest.databases.first().and_then(|saved| saved.creation.as_ref()) {
+                Some(_) if point.is_none() => format!("using the creation of {names} at {}", manifest.begun),
+                Some(_) => format!("using the creation of {names} at {}{rest}", manifest.begun),
+                None => format!("using the backup {name}{rest}"),
+            })?;
         }
         Ok(())
     }
@@ -175,7 +234,7 @@ impl<'r> RestoreRun<'r> {
         to: &Path,
     ) -> Result<(), Failure> {
         let saved = &backup.manifest.databases[0];
-        let pattern = self.arguments.options().pattern;
+        let pattern = self.arguments.pattern();
         let mut throttle = self.throttle.clone();
         let origin = Origin { backup: &backup.name, time_ms: point.as_ref().map(RestorePoint::time_ms) };
         let mut source = KeySource {
@@ -197,41 +256,38 @@ impl<'r> RestoreRun<'r> {
     }
 
     /// Checks all databases, and then restores them. A failure after the checks goes into the report.
-    async fn write_cluster(
-        &mut self,
-        backups: &[StoredBackup],
-        mut point: Option<RestorePoint>,
-    ) -> Result<(), Failure> {
-        let RestoreRun { arguments, source: Source { store, destination, .. }, progress, stop, .. } = *self;
-        let options = arguments.options();
+    async fn write_cluster(&mut self, choice: Choice<'_>) -> Result<(), Failure> {
+        let RestoreRun { arguments, source: Source { store, .. }, progress, stop, reservations, .. } = *self;
+        let Choice { backups, mut point, mut users, options, is_outdated } = choice;
         let connection = self.connect().await?;
         let saved = backups.iter().flat_map(|backup| &backup.manifest.databases);
         let names: Vec<&str> = saved.map(|saved| options.name_of(saved)).collect();
         interruptible(stop, Box::pin(connection.wait_serving(&names, true))).await?;
         let time_ms = point.as_ref().map(RestorePoint::time_ms);
-        let fixed = match arguments.point() {
-            Some(PointInTime::Latest) => {
-                point.as_ref().and_then(RestorePoint::replayed_until_ms).map(PointInTime::At)
-            }
-            fixed => fixed,
-        };
         let mut planned = Vec::new();
+        let mut planned_bytes = NodeBytes::new();
         for backup in backups {
-            let cluster = &connection.cluster;
-            let audit_node = connection.node.clone();
-            let throttle = self.throttle.clone();
-            let mut restore = Restore { store, backup, point: point.take(), cluster, audit_node, throttle };
-            let tasks = interruptible(stop, async { Ok(Box::pin(restore.plan(&options)).await) }).await?;
-            self.obstacle = match tasks {
-                Err(BackupError::NothingRestored(_)) => Some(Obstacle::Damage),
-                Err(BackupError::NotEmpty { .. }) => Some(Obstacle::Keys),
-                _ => None,
+            let mut restore = Restore {
+                store,
+                backup,
+                point: point.take(),
+                users: users.take(),
+                cluster: &connection.cluster,
+                audit_node: connection.node.clone(),
+                throttle: self.throttle.clone(),
+                reservations,
             };
+            let tasks =
+                interruptible(stop, async { Ok(restore.plan(options, &mut planned_bytes).await) }).await?;
+            self.is_damaged = tasks.as_ref().is_err_and(BackupError::is_damage);
             planned.push((restore, tasks?));
         }
         progress.clear();
-        for name in planned.iter().flat_map(|(_, tasks)| tasks).filter_map(RestoreTask::empties) {
-            interruptible(stop, confirm_rewind(name, arguments)).await?;
+        let emptied = planned.iter().flat_map(|(_, tasks)| tasks).find_map(RestoreTask::empties);
+        interruptible(stop, confirm(emptied, is_outdated, arguments)).await?;
+        // A relative time is another one in the next run.
+        if let Some(PointInTime::At(time_ms)) = arguments.at {
+            self.report.fix_time(time_ms);
         }
         for (restore, tasks) in &mut planned {
             let backup = restore.backup.name.as_str();
@@ -239,32 +295,24 @@ impl<'r> RestoreRun<'r> {
                 if let Some(node) = stop.run_until_cancelled(connection.live_node()).await {
                     restore.audit_node = node;
                 }
-                let (error, options, closed) = match stop.is_cancelled() {
-                    true => {
-                        (format!("{}: interrupted before it began", task.saved_name()), options.clone(), None)
-                    }
-                    false => match Box::pin(restore.run(task, stop)).await {
-                        Ok(restored) => {
-                            progress.clear();
-                            self.report.restored(Origin { backup, time_ms }, &restored)?;
-                            continue;
-                        }
-                        Err(error @ (BackupError::NotEmpty { .. } | BackupError::Overtaken { .. })) => {
-                            self.report.failed(task.saved_name(), error.into());
-                            continue;
-                        }
-                        Err(error @ BackupError::Admin(_)) => {
-                            (format!("{}: {error}", task.saved_name()), options.clone(), None)
-                        }
-                        Err(error) => (error.to_string(), task.options_to_finish(&options), task.uncounted()),
-                    },
+                let restored = match stop.is_cancelled() {
+                    true => Err(BackupError::Interrupted),
+                    false => restore.run(task, stop).await,
                 };
-                let command = arguments.command([destination, backup, task.saved_name()], fixed, &options);
-                let open = closed.map(|name| arguments.open_command(name) + " && ").unwrap_or_default();
-                self.report.failed(
-                    task.saved_name(),
-                    Failure::running(format!("{error}. To finish it, run: {open}{command}")),
-                );
+                progress.clear();
+                match restored {
+                    Ok(restored) => self.report.restored(Origin { backup, time_ms }, &restored)?,
+                    Err(error @ BackupError::PartlyRestored { .. }) => {
+                        self.report.unfinished(task.saved_name(), error.into())
+                    }
+                    Err(error @ (BackupError::Admin(_) | BackupError::Interrupted)) => {
+                        self.report.unfinished(
+                            task.saved_name(),
+                            Failure::running(format!("{}: {error}", task.saved_name())),
+                        );
+                    }
+                    Err(error) => self.report.failed(task.saved_name(), error.into()),
+                }
             }
         }
         Ok(())
@@ -276,14 +324,21 @@ impl<'r> RestoreRun<'r> {
     }
 }
 
-async fn confirm_rewind(name: &str, arguments: &RestoreArguments) -> Result<(), Failure> {
-    if arguments.yes {
+/// Asks on a terminal before a database is `emptied`, or an outdated backup is restored.
+async fn confirm(
+    emptied: Option<&str>,
+    is_outdated: bool,
+    arguments: &RestoreArguments,
+) -> Result<(), Failure> {
+    if arguments.yes || emptied.is_none() && !is_outdated {
         return Ok(());
     }
-    let address = arguments.source.target.resolve()?.addresses.join(", ");
-    output::note(&format!(
-        "the rewind deletes all keys of {name} in the cluster at {address}, and its clients get LOADING until it is restored"
-    ));
+    if let Some(name) = emptied {
+        let address = arguments.source.target.resolve()?.addresses.join(", ");
+        output::note(&format!(
+            "the rewind deletes all keys of {name} in the cluster at {address}, and its clients get LOADING until it is restored"
+        ));
+    }
     // On a thread, so that a signal still ends the command.
     tokio::task::spawn_blocking(output::confirm).await.map_err(Failure::running)?
 }

@@ -3,22 +3,16 @@
 //! A small database mostly waits for the bucket and the meta group, so several are restored at once, and are reported in
 //! their order. One whose keys exceed its share of the replay's memory is restored alone.
 
-use std::time::Duration;
-
-use futures_util::{
-    FutureExt, StreamExt,
-    future::{LocalBoxFuture, Shared},
-    stream,
-};
+use futures_util::{StreamExt, stream};
 use meridian_backup::{
-    BackupError, BackupIndex, ClusterCopies, PointFinder, PointInTime, REPLAY_MEMORY_BYTES, RestorePoint,
-    StoredBackup, format_time,
+    BackupError, ClusterContents, KnownDatabase, PointFinder, PointInTime, REPLAY_MEMORY_BYTES,
+    RestoreOptions, RestorePoint, SavedUser, StoredBackup, format_time,
 };
-use tokio::{sync::RwLock, time::sleep};
+use tokio::sync::RwLock;
 
 use super::{
     report::RestoreReport,
-    steps::{Obstacle, RestoreRun},
+    steps::{Choice, RestoreRun},
 };
 use crate::{
     backup::{interruptible, source::Source},
@@ -28,24 +22,20 @@ use crate::{
 
 /// How many small databases are restored at once.
 const DATABASES_IN_FLIGHT: usize = 16;
-/// After an interruption, the archive is still read for this long. Without its end, the command that finishes the restore
-/// of a database has no fixed time, and may bring back a dropped one.
-const FIND_GRACE: Duration = Duration::from_secs(5);
 
 /// The restore of one of the cluster's databases.
 struct DatabaseRun<'r> {
     run: RestoreRun<'r>,
     finder: &'r PointFinder<'r>,
+    options: &'r RestoreOptions,
     /// Small databases share it.
     turn: &'r RwLock<()>,
-    /// Ends [`FIND_GRACE`] after an interruption.
-    grace: Shared<LocalBoxFuture<'r, ()>>,
 }
 
 impl RestoreRun<'_> {
     /// Restores the endpoints and prices, and each database. A database that fails does not stop the others.
     pub(super) async fn restore_cluster(&mut self) -> Result<(), Failure> {
-        let RestoreRun { arguments, source, progress, stop, throttle, connection, .. } = *self;
+        let RestoreRun { arguments, source, progress, stop, throttle, connection, reservations, .. } = *self;
         let Source { store, backup, .. } = source;
         if backup.is_some() {
             return Err(Failure::usage(
@@ -53,8 +43,10 @@ impl RestoreRun<'_> {
             ));
         }
         let finder = PointFinder::new(store, interruptible(stop, async { Ok(store.list().await?) }).await?);
-        let ClusterCopies { saved, mut databases } =
-            BackupIndex::of(store, finder.listed().to_vec(), arguments.cluster.as_deref())?.cluster()?;
+        let contents = async { Ok(finder.contents(self.source_cluster(&finder).await?.as_deref()).await?) };
+        let ClusterContents { cluster: id, saved, newest_ms, mut databases, .. } =
+            interruptible(stop, Box::pin(contents)).await?;
+        let options = &arguments.options(source, &id, newest_ms);
         let cluster = &self.connect().await?.cluster;
         if let Some(saved) = saved {
             let restored = interruptible(stop, async { Ok(saved.restore(cluster).await?) }).await?;
@@ -62,12 +54,17 @@ impl RestoreRun<'_> {
         } else {
             output::note("cluster: not restored: endpoints and prices: the backup does not have them");
         }
-        let turn = RwLock::new(());
-        let grace = stop.cancelled().then(|()| sleep(FIND_GRACE)).boxed_local().shared();
-        // `default` gets the settings of the whole cluster only while there is no other database.
+        databases.retain(|database| {
+            database.dropped_ms.inspect(|time_ms| note_drop(&database.name, *time_ms)).is_none()
+        });
+        let names: Vec<&str> = databases.iter().map(|database| database.name.as_str()).collect();
+        let skipped = self.skip_restored(options, &names, false).await?;
+        databases.retain(|database| !skipped.contains(&database.name));
+        let turn = &RwLock::new(());
+        // `default` may be large, and the others are placed around it.
         let others = databases.split_off(databases.len().min(1));
         for group in [databases, others] {
-            let restores = stream::iter(group).map(|(name, copies)| {
+            let restores = stream::iter(group).map(|database| {
                 let report = RestoreReport::held(arguments.json);
                 let run = RestoreRun {
                     arguments,
@@ -77,12 +74,11 @@ impl RestoreRun<'_> {
                     throttle,
                     report,
                     connection,
-                    obstacle: None,
+                    reservations,
+                    is_damaged: false,
+                    request: None,
                 };
-                Box::pin(
-                    DatabaseRun { run, finder: &finder, turn: &turn, grace: grace.clone() }
-                        .restore(name, copies),
-                )
+                Box::pin(DatabaseRun { run, finder: &finder, options, turn }.restore(database))
             });
             let mut reports = restores.buffered(DATABASES_IN_FLIGHT);
             while let Some(report) = reports.next().await {
@@ -95,90 +91,79 @@ impl RestoreRun<'_> {
     }
 }
 
+fn note_drop(name: &str, time_ms: u64) {
+    output::note(&format!("{name} was dropped at {}, and is restored only with --db", format_time(time_ms)));
+}
+
 impl DatabaseRun<'_> {
-    async fn restore(
-        mut self,
-        name: String,
-        copies: Result<Vec<StoredBackup>, BackupError>,
-    ) -> RestoreReport {
-        let restored = match copies {
-            Ok(copies) => self.restore_latest(&name, &copies).await,
-            Err(error) => Err(error.into()),
-        };
-        if let Err(failure) = restored {
-            self.run.report.failed(&name, Failure::running(format!("{name}: {failure}")));
+    async fn restore(mut self, database: KnownDatabase) -> RestoreReport {
+        let name = database.name.clone();
+        if let Err(failure) = self.restore_latest(database).await {
+            let failure = Failure::running(format!("{name}: {failure}"));
+            match self.run.stop.is_cancelled() {
+                true => self.run.report.unfinished(&name, failure),
+                false => self.run.report.failed(&name, failure),
+            }
         }
         self.run.report
     }
 
-    /// Restores the newest data of a database, unless the archive ends with its drop. `copies` are the newest first.
-    async fn restore_latest(&mut self, name: &str, copies: &[StoredBackup]) -> Result<(), Failure> {
-        let RestoreRun { arguments, source: Source { destination, .. }, .. } = self.run;
+    /// Restores the newest data of a database, unless the archive ends with its drop.
+    async fn restore_latest(&mut self, mut database: KnownDatabase) -> Result<(), Failure> {
+        let (finder, stop) = (self.finder, self.run.stop);
+        let name = database.name.clone();
+        let copies = match std::mem::replace(&mut database.copies, Ok(Vec::new())) {
+            Ok(copies) => copies,
+            Err(error) => vec![
+                interruptible(stop, async { Ok(finder.creation_of(&database).await?) })
+                    .await?
+                    .ok_or(error)?,
+            ],
+        };
         let is_base = |copy: &&StoredBackup| copy.manifest.databases[0].is_archived();
         let mut refusal = None;
         for copy in copies.iter().take_while(is_base) {
-            let found = tokio::select! {
-                biased;
-                found = self.finder.find(name, PointInTime::Latest, Some(&copy.name)) => found,
-                () = self.grace.clone() => Err(BackupError::Interrupted),
-            };
-            match found {
+            let found = async { Ok(finder.find(&name, PointInTime::Latest, Some(&copy.name)).await) };
+            match interruptible(stop, found).await? {
                 Ok(point) if point.ends_with_drop() => {
-                    let time = format_time(point.time_ms());
-                    output::note(&format!("{name} was dropped at {time}, and is restored only with --db"));
+                    note_drop(&name, point.time_ms());
                     return Ok(());
                 }
-                Ok(point) => match self.attempt(point.base().clone(), Some(point)).await {
-                    Err(failure) if self.run.obstacle == Some(Obstacle::Damage) => {
-                        refusal = refusal.or(Some(failure))
-                    }
+                Ok(point) => match Box::pin(self.attempt(point.base().clone(), Some(point), None)).await {
+                    Err(failure) if self.run.is_damaged => refusal = refusal.or(Some(failure)),
                     restored => return restored,
                 },
                 // The copy's file is damaged, and the archive may lead from an older one to the same end.
                 Err(error @ BackupError::Invalid(_)) => refusal = refusal.or(Some(error.into())),
-                Err(error) => {
-                    let (point, purpose) = match error {
-                        BackupError::Unrestorable { earlier_ms, .. } => {
-                            (earlier_ms.map(PointInTime::At), "to restore what there is")
-                        }
-                        _ => (
-                            Some(PointInTime::Latest),
-                            "`meridian backup events` shows whether it was dropped; if not",
-                        ),
-                    };
-                    let command =
-                        arguments.command([destination, &copy.name, name], point, &arguments.options());
-                    return Err(Failure::from(error).with_advice(&format!("{purpose}, run: {command}")));
+                Err(error @ BackupError::Unrestorable { earlier_ms, .. }) => {
+                    let at = earlier_ms
+                        .map(|time_ms| format!(" --at {}", format_time(time_ms)))
+                        .unwrap_or_default();
+                    let advice = format!("to restore what there is, use: {} --db {name}{at}", copy.name);
+                    return Err(Failure::from(error).with_advice(&advice));
                 }
+                Err(error) => return Err(error.into()),
             }
         }
-        match refusal {
-            Some(failure) => Err(failure),
-            None => self.attempt(copies[0].clone(), None).await,
+        if let Some(failure) = refusal {
+            return Err(failure);
         }
+        if copies[0].manifest.databases[0].creation.is_some() {
+            output::note(&format!(
+                "warning: {name} has neither a backup nor an archive of its keys, and is restored empty"
+            ));
+        }
+        let users =
+            interruptible(stop, async { Ok(finder.users_after(&database, &copies[0]).await?) }).await?;
+        Box::pin(self.attempt(copies[0].clone(), None, users)).await
     }
 
-    /// Restores the only database of a copy. An error before the first write names the command that tries it again.
-    async fn attempt(&mut self, copy: StoredBackup, point: Option<RestorePoint>) -> Result<(), Failure> {
-        let RestoreRun { arguments, source: Source { destination, .. }, .. } = self.run;
-        let name = &copy.manifest.databases[0].name;
-        let fixed = point.as_ref().and_then(RestorePoint::replayed_until_ms).map(PointInTime::At);
-        let command = arguments.command([destination, &copy.name, name], fixed, &arguments.options());
-        self.run.obstacle = None;
-        let restored = Box::pin(self.attempt_in_turn(&copy, point)).await;
-        let advice = match self.run.obstacle {
-            Some(Obstacle::Keys) => {
-                format!("unless an earlier run has restored it, add --missing or --replace to: {command}")
-            }
-            _ => format!("to try again, run: {command}"),
-        };
-        restored.map_err(|failure| failure.with_advice(&advice))
-    }
-
-    async fn attempt_in_turn(
+    /// Restores the only database of a copy, once it has its turn.
+    async fn attempt(
         &mut self,
-        copy: &StoredBackup,
+        copy: StoredBackup,
         mut point: Option<RestorePoint>,
+        users: Option<Vec<SavedUser>>,
     ) -> Result<(), Failure> {
         let RestoreRun { arguments, source: Source { store, .. }, stop, .. } = self.run;
         let share_bytes =
@@ -194,6 +179,8 @@ impl DatabaseRun<'_> {
         });
         let shared = is_small.await?.then_some(shared);
         let _alone = if shared.is_none() { Some(self.turn.write().await) } else { None };
-        Box::pin(self.run.attempt(std::slice::from_ref(copy), point)).await?
+        self.run.is_damaged = false;
+        let choice = Choice { backups: &[copy], point, users, options: self.options, is_outdated: false };
+        Box::pin(self.run.attempt(choice)).await?
     }
 }

@@ -8,8 +8,7 @@ use crate::config::DurationSetting;
 #[derive(Debug, clap::Args)]
 pub(super) struct ScheduleOptions {
     /// Backup location: the absolute path of a directory that all nodes share, or s3://BUCKET/PREFIX. Each node takes the
-    /// AWS_ variables from its own environment. With DESTINATION, --every and --keep, the command replaces the whole
-    /// schedule. Otherwise it changes only the options that are given
+    /// AWS_ variables from its own environment. The command changes only the options that are given
     destination: Option<String>,
     /// Interval between backups [first schedule: 24h]
     #[arg(long, value_name = "DURATION")]
@@ -53,7 +52,7 @@ fn time_of_day(text: &str) -> Result<MillisOrOff, String> {
 }
 
 impl ScheduleOptions {
-    /// The change that the options ask for. With a destination, an interval and a retention, they replace the whole schedule.
+    /// The change that the options ask for.
     pub(super) fn change(&self) -> ScheduleChange {
         ScheduleChange {
             destination: self.destination.clone(),
@@ -62,7 +61,7 @@ impl ScheduleOptions {
             keep: self.keep,
             archive_ms: self.archive.map(|window| window.0),
             encrypt: (self.encrypt || self.no_encrypt).then_some(self.encrypt),
-            is_whole: self.destination.is_some() && self.every.is_some() && self.keep.is_some(),
+            archives_on_request: self.every.is_some() && self.keep.is_some(),
         }
     }
 }

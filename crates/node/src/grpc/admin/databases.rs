@@ -72,6 +72,7 @@ pub(super) fn describe(map: &ClusterMap, caller: &GrpcCaller, request: &ChangeDa
         Some(Change::Placement(placement)) => about("db alter", &placement.name),
         Some(Change::Drop(drop)) => about("db drop", &drop.name),
         Some(Change::Alter(alter)) => about("db alter", &alter.name),
+        Some(Change::EndRestore(_)) => caller.event("backup restore finish", "", Vec::new()),
         Some(Change::AcceptLoss(loss)) => about("db accept-loss", &loss.name),
         Some(Change::Fence(change)) => {
             let opens = change.fence.unwrap_or_default().mode() == meta::DatabaseMode::Unspecified;
@@ -115,9 +116,7 @@ pub(super) fn describe(map: &ClusterMap, caller: &GrpcCaller, request: &ChangeDa
             let names = [endpoints.region.clone()].into_iter().chain(urls.iter().map(ToString::to_string));
             caller.event(command, "", names.collect())
         }
-        Some(Change::Backups(meta::ChangeBackups { change: Some(change) })) => {
-            describe_backups(caller, change)
-        }
+        Some(Change::Backups(meta::ChangeBackups { change: Some(one) })) => describe_backups(caller, one),
         Some(Change::Job(change)) => describe_job(caller, change),
         Some(Change::Prices(meta::SetPrices { prices: Some(_) })) => {
             caller.event("prices set", "", Vec::new())
@@ -148,6 +147,7 @@ pub(super) async fn change(
         Some(Change::Placement(placement)) => Kind::SetPlacement(placement),
         Some(Change::Drop(drop)) => Kind::DropDatabase(drop),
         Some(Change::Alter(alter)) => Kind::AlterDatabase(alter),
+        Some(Change::EndRestore(end)) => Kind::EndRestore(end),
         Some(Change::AcceptLoss(loss)) => Kind::AcceptLoss(loss),
         Some(Change::Fence(change)) => Kind::SetFence(change),
         Some(Change::Live(change)) => Kind::ChangeLiveMigration(change),

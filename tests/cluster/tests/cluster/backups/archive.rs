@@ -201,6 +201,7 @@ fn a_cluster_whose_disk_is_rolled_back_begins_a_timeline_and_restores_its_own_hi
             cluster.wait_ready()?;
             // Both lives give it the same id.
             ask(cluster, &["db", "create", "shop"])?;
+            ask(cluster, &["backup", "schedule", place])?;
             backup = backed_up(cluster, 2, &backup)?;
             cluster.client(0)?.call(&["SET", life, "1"])?;
             until(UPLOADED_WITHIN, "the write in the archive", || {
@@ -237,6 +238,7 @@ fn an_encrypted_archive_is_unbroken_through_a_failover_and_begins_anew_after_a_r
         ask(cluster, &[&["backup", "schedule", vault.to_str().context("a path")?], &schedule[..]].concat())?;
         let first = backed_up(cluster, 1, "")?;
         ask(cluster, &["db", "create", "shop"])?;
+        ask(cluster, &["backup", "schedule", vault.to_str().context("a path")?])?;
         let second = backed_up(cluster, 2, &first)?;
         ask(cluster, &["db", "create", "cache", "--archive", "off"])?;
 

@@ -1,8 +1,7 @@
-//! Restores into memory limits: a new database gets all its keys, and evicted keys are reported.
+//! Restores into memory limits: a restore gets all its keys and evicts none, or is refused before it writes.
 
 use anyhow::{Context, Result, ensure};
 use meridian_testkit::{Client, Dev, until};
-use serde_json::Value as Json;
 
 use super::{
     done, refused,
@@ -51,7 +50,7 @@ fn a_database_over_its_quota_is_restored_whole_and_keeps_the_quota() -> Result<(
 }
 
 #[test]
-fn a_full_cache_makes_room_for_a_database_with_a_quota() -> Result<()> {
+fn a_copy_that_does_not_fit_beside_a_cache_is_refused_and_leaves_nothing() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let place = folder.path().display();
     let dev = Dev::start(&["--nodes", "1"])?;
@@ -59,10 +58,12 @@ fn a_full_cache_makes_room_for_a_database_with_a_quota() -> Result<()> {
     fill(&mut client(&dev, "shop")?, "key")?;
     done(run(&dev, &format!("create {place}"))?)?;
     dev.client()?.call(&words("CONFIG SET maxmemory 8mb maxmemory-policy allkeys-random"))?;
-    ["first", "second"].into_iter().try_for_each(|prefix| fill(&mut dev.client()?, prefix))?;
-    let notes = refused(&run(&dev, &format!("restore {place} --db shop --as copy"))?, 0)?;
-    ensure!(notes.contains("near `maxmemory`"), "{notes}");
-    ensure!(count(&mut client(&dev, "copy")?)? == KEYS);
+    fill(&mut dev.client()?, "cached")?;
+    let before = count(&mut dev.client()?)?;
+    let said = refused(&run(&dev, &format!("restore {place} --db shop --as copy"))?, 1)?;
+    ensure!(said.contains("`maxmemory` is 8388608") && said.contains("nothing was restored"), "{said}");
+    ensure!(ask(&dev, "db show copy").is_err());
+    ensure!(count(&mut dev.client()?)? == before && count(&mut client(&dev, "shop")?)? == KEYS);
     Ok(())
 }
 
@@ -85,7 +86,7 @@ fn a_quota_that_was_divided_by_size_still_is_after_a_restore() -> Result<()> {
 }
 
 #[test]
-fn evicted_keys_and_missing_shards_are_reported() -> Result<()> {
+fn a_smaller_cluster_takes_the_keys_once_it_has_the_memory_and_reports_its_missing_shards() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let place = folder.path().display();
     let wide = Dev::start(&["--nodes", "1", "--shards", "2"])?;
@@ -93,17 +94,18 @@ fn evicted_keys_and_missing_shards_are_reported() -> Result<()> {
     done(run(&wide, &format!("create {place}"))?)?;
     let small = Dev::start(&["--nodes", "1"])?;
     small.client()?.call(&words("CONFIG SET maxmemory 1mb maxmemory-policy allkeys-lru"))?;
-    let output = run(&small, &format!("restore {place} --json"))?;
-    let notes = String::from_utf8_lossy(&output.stderr).into_owned();
-    ensure!(notes.contains("its 2 shards") && notes.contains("keys were evicted"), "{notes}");
-    let restored: Json = serde_json::from_str(&done(output)?)?;
-    let evicted = restored["databases"][0]["evicted"].as_i64().context("no count")?;
-    ensure!(evicted > 0 && evicted + count(&mut small.client()?)? == KEYS, "{restored}");
+    for options in ["", " --unchecked"] {
+        let said = refused(&run(&small, &format!("restore {place}{options}"))?, 1)?;
+        ensure!(said.contains("`maxmemory` is 1048576"), "{options}: {said}");
+    }
+    small.client()?.call(&words("CONFIG SET maxmemory 8mb"))?;
+    let notes = refused(&run(&small, &format!("restore {place}"))?, 0)?;
+    ensure!(notes.contains("its 2 shards") && count(&mut small.client()?)? == KEYS, "{notes}");
     Ok(())
 }
 
 #[test]
-fn evictions_from_an_open_database_are_counted_although_it_has_other_keys() -> Result<()> {
+fn a_restore_into_an_open_cache_counts_only_its_growth_and_evicts_no_newer_key() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let place = folder.path().display();
     let dev = Dev::start(&["--nodes", "1"])?;
@@ -111,25 +113,20 @@ fn evictions_from_an_open_database_are_counted_although_it_has_other_keys() -> R
     let mut cache = client(&dev, "cache")?;
     fill(&mut cache, "old")?;
     done(run(&dev, &format!("create {place}"))?)?;
-    let restore = || -> Result<i64> {
-        let output = done(run(&dev, &format!("restore {place} --db cache --replace --json"))?)?;
-        serde_json::from_str::<Json>(&output)?["databases"][0]["evicted"].as_i64().context(output)
-    };
-    ensure!(restore()? == 0);
+    let restore = |how: &str| run(&dev, &format!("restore {place} --db cache {how}"));
+    done(restore("--replace")?)?;
+    ensure!(count(&mut cache)? == KEYS);
     cache.call(&["FLUSHALL"])?;
-    // These evictions precede the restore, and the deletions end them.
-    ["new", "newer"].into_iter().try_for_each(|prefix| fill(&mut cache, prefix))?;
-    (0..10).try_for_each(|index| cache.call(&["DEL", &format!("newer{}", KEYS - 1 - index)]).map(drop))?;
-    let before = count(&mut cache)?;
-    let evicted = restore()?;
-    let lost = before + KEYS - count(&mut cache)?;
-    ensure!(evicted > 0 && evicted == lost, "{evicted} reported, {lost} lost");
+    fill(&mut cache, "new")?;
+    for how in ["--replace", "--missing"] {
+        let said = refused(&restore(how)?, 1)?;
+        ensure!(said.contains("limited to 4194304") && count(&mut cache)? == KEYS, "{how}: {said}");
+    }
     Ok(())
 }
 
 #[test]
-fn a_rewind_is_refused_if_maxmemory_cannot_evict_the_keys_that_exceed_it() -> Result<()> {
-    // `maxmemory` spares a database with a quota, and the quota of `default` evicts nothing.
+fn a_rewind_above_maxmemory_is_refused_under_any_policy() -> Result<()> {
     for (name, setup, policy) in [
         ("shop", "db create shop --memory 8mb", "allkeys-lru"),
         ("default", "db alter default --memory 1mb --eviction allkeys-lru", "noeviction"),
@@ -150,6 +147,22 @@ fn a_rewind_is_refused_if_maxmemory_cannot_evict_the_keys_that_exceed_it() -> Re
             "{output:?}"
         );
         ensure!(count(&mut database)? == 1, "{name}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_large_key_needs_room_beside_the_one_that_it_replaces_and_leaves_no_pieces() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().display();
+    let dev = Dev::start(&["--nodes", "1"])?;
+    ask(&dev, "db create shop --memory 5mb")?;
+    let mut shop = client(&dev, "shop")?;
+    (0..KEYS).try_for_each(|_| shop.call(&["RPUSH", "large", &value()]).map(drop))?;
+    done(run(&dev, &format!("create {place}"))?)?;
+    for (options, complaint) in [("", "nothing was restored"), (" --unchecked", "OOM")] {
+        let said = refused(&run(&dev, &format!("restore {place} --db shop --replace{options}"))?, 1)?;
+        ensure!(said.contains(complaint) && count(&mut shop)? == 1, "{options}: {said}");
     }
     Ok(())
 }

@@ -4,7 +4,7 @@
 
 use std::process::{Child, Command, Stdio};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use meridian_testkit::{Client, Cluster, Dev, Release, Setup, until, within};
 use serde_json::{Value as Json, json};
 
@@ -98,7 +98,7 @@ fn a_restore_that_is_overtaken_leaves_the_database_to_the_other() {
         done(second.wait_with_output()?)?;
         let said = refused(&overtaken?, 1)?;
         ensure!(
-            said.contains("another restore") && !said.contains("To finish") && has_stayed_closed,
+            said.contains("another restore") && !said.contains("repeat the command") && has_stayed_closed,
             "{said}"
         );
         read_back(&mut vault.shop.client(cluster, 0)?, "key", KEYS)
@@ -164,10 +164,9 @@ fn a_restore_that_ends_before_it_has_counted_the_keys_is_finished_with_the_same_
             ensure!(Command::new("kill").args(["-INT", &restore.id().to_string()]).status()?.success());
             refused(&restore.wait_with_output()?, 1)
         })?;
-        let (_, advice) = said.split_once("To finish it, run:").with_context(|| said.clone())?;
-        let line = advice.lines().next().context("no command")?;
-        let said = refused(&Command::new("bash").args(["-c", line]).envs(variables).output()?, 1)?;
-        ensure!(said.contains("has 1 keys"), "{line}: {said}");
+        ensure!(said.contains("repeat the command"), "{said}");
+        let said = refused(&vault.command(&["restore", PLACE, "--db", "shop"])?.output()?, 1)?;
+        ensure!(said.contains("has 1 keys"), "{said}");
         check_newer(&mut shop, 1)?;
 
         let api = Api::new(cluster)?;

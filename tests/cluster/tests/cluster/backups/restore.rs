@@ -11,7 +11,12 @@ use meridian_testkit::{Client, Dev, Release, Setup, Value, WallClock, binary, un
 use serde_json::{Value as Json, json};
 
 use super::{backup, command, command_at, done, refused};
-use crate::{WITHIN, consistency::number, databases::login, read_back, write};
+use crate::{
+    WITHIN,
+    consistency::number,
+    databases::{db, login},
+    read_back, write,
+};
 
 pub(super) fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
@@ -21,7 +26,7 @@ pub(super) fn ask(dev: &Dev, line: &str) -> Result<String> {
     dev.ask(&words(line))
 }
 
-fn json_of(dev: &Dev, line: &str) -> Result<Json> {
+pub(super) fn json_of(dev: &Dev, line: &str) -> Result<Json> {
     Ok(serde_json::from_str(&ask(dev, &format!("{line} --json"))?)?)
 }
 
@@ -56,8 +61,20 @@ fn follow(message: &str, lead: &str) -> Result<String> {
     done(Command::new("bash").args(["-c", line]).stdin(Stdio::null()).output()?)
 }
 
+/// Runs `meridian backup` on a terminal, and types the answer. Returns the exit code and the screen.
+fn on_terminal(dev: &Dev, line: &str, answer: &str) -> Result<(Option<i32>, String)> {
+    let typed = format!("{} backup {line} --address {}", binary()?.display(), dev.node_address()?);
+    let mut terminal = Command::new("script");
+    terminal.args(["--quiet", "--return", "--command", &typed, "/dev/null"]);
+    let mut terminal = terminal.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+    let mut keyboard = terminal.stdin.take().context("no input")?;
+    keyboard.write_all(answer.as_bytes())?;
+    let output = terminal.wait_with_output()?;
+    Ok((output.status.code(), String::from_utf8_lossy(&output.stdout).into_owned()))
+}
+
 /// Waits until the cluster at `address` has a good backup of each of its `count` databases.
-fn await_backups(address: &str, count: usize) -> Result<()> {
+pub(super) fn await_backups(address: &str, count: usize) -> Result<()> {
     until(WITHIN, "a backup of every database", || {
         let output = command_at(address, &["status", "--json"]).and_then(|mut status| Ok(status.output()?));
         let status = output.ok().and_then(|output| serde_json::from_slice::<Json>(&output.stdout).ok());
@@ -66,7 +83,7 @@ fn await_backups(address: &str, count: usize) -> Result<()> {
 }
 
 /// Waits until the latest time of a database has this many keys.
-fn await_archive(place: &str, database: &str, keys: usize) -> Result<()> {
+pub(super) fn await_archive(place: &str, database: &str, keys: usize) -> Result<()> {
     let line = format!("backup restore {place} --db {database} --at latest --to-file {place}.rdb");
     until(WITHIN, "the archive", || {
         let output = binary().and_then(|binary| done(Command::new(binary).args(words(&line)).output()?));
@@ -154,6 +171,7 @@ fn one_command_brings_a_lost_cluster_back() -> Result<()> {
     }
     let said = refused(&run(&new, &format!("restore --at latest --cluster {}", &cluster[..8]))?, 1)?;
     ensure!(said.contains("gone was dropped") && said.ends_with("were not restored: broken\n"), "{said}");
+    ensure!(said.contains("not restored: maxmemory"), "{said}");
     read_back(&mut connect(&new, &shop)?, "key", 30)?;
     read_back(&mut connect(&new, &plain)?, "key", 5)?;
     ensure!([settings(&new, "default")?, settings(&new, "shop")?, json_of(&new, "prices show")?] == wanted);
@@ -161,7 +179,7 @@ fn one_command_brings_a_lost_cluster_back() -> Result<()> {
         ask(&new, "endpoint list")?.contains("redis://kv.example:6380") && ask(&new, "db show gone").is_err()
     );
     let mut client = new.client()?;
-    ensure!(config(&mut client, "maxmemory")? == "1073741824");
+    ensure!(config(&mut client, "maxmemory")? == "0");
     ensure!(config(&mut client, "hash-max-listpack-entries")? == "7");
     Ok(())
 }
@@ -196,11 +214,12 @@ fn the_restore_of_a_cluster_outlives_its_first_node_and_an_interruption_revives_
         ensure!(Command::new("kill").args(["-INT", &slow.id().to_string()]).status()?.success());
         let said = refused(&slow.wait_with_output()?, 1)?;
         marked?;
-        ensure!(said.contains("gone was dropped") && said.contains("--db db9 --at 2"), "{said}");
-        ensure!(!said.contains("--db gone") && !said.contains("--at latest"), "{said}");
+        ensure!(said.contains("gone was dropped") && said.contains("repeat the command"), "{said}");
+        done(restore(cluster, "1GB")?.wait_with_output()?)?;
+        let listed = db(cluster, &["list"])?;
+        ensure!(listed.contains("db9") && !listed.contains("gone"), "{listed}");
         Ok(())
     });
-    // A new cluster, because the signal may have come after the first write.
     Setup::new(3).run(|cluster| {
         let mut running = restore(cluster, "1GB")?;
         let mut lines =
@@ -242,7 +261,7 @@ fn the_rate_of_a_restore_is_shared_by_its_databases() -> Result<()> {
 }
 
 #[test]
-fn an_interrupted_restore_is_no_backup_and_its_advice_finishes_it() -> Result<()> {
+fn an_interrupted_restore_is_no_backup_and_its_repetition_finishes_it() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let place = folder.path().join("a vault").display().to_string();
     let dev = Dev::start(&["--nodes", "1"])?;
@@ -262,13 +281,14 @@ fn an_interrupted_restore_is_no_backup_and_its_advice_finishes_it() -> Result<()
     ensure!(Command::new("kill").args(["-INT", &slow.id().to_string()]).status()?.success());
     let said = refused(&slow.wait_with_output()?, 1)?;
     closed?;
-    ensure!(said.contains(" --db shop --at 2") && said.contains(" --replace "), "{said}");
+    ensure!(said.contains("repeat the command"), "{said}");
     let elsewhere = folder.path().join("manual").display().to_string();
     refused(&run(&dev, &format!("create {elsewhere} --db shop"))?, 1)?;
-    follow(&said.replace(" --rate 1B", ""), "To finish it, run:")?;
+    done(run(&dev, "restore --db shop --at latest")?)?;
     read_back(&mut connect(&dev, &shop)?, "key", 200)?;
 
     // Two databases have had the name now.
+    backup(&dev, &["schedule", &place])?;
     let name = within(WITHIN, "a backup of the successor", || {
         json_of(&dev, "backup status").ok()?["databases"][1]["backup"].as_str().map(str::to_owned)
     })?;
@@ -277,6 +297,46 @@ fn an_interrupted_restore_is_no_backup_and_its_advice_finishes_it() -> Result<()
     ensure!(said.contains("database 1, 100 keys") && said.contains("database 2, 200 keys"), "{said}");
     ensure!(done(run(&dev, &format!("restore {name} --db shop --as copy"))?)?.contains("copy: created"));
     Ok(())
+}
+
+#[test]
+fn a_restore_names_the_databases_and_the_writes_that_only_the_archive_has() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().join("vault").display().to_string();
+    let lost = Dev::start(&["--nodes", "1"])?;
+    ask(&lost, "db create shop")?;
+    let shop = credentials(&lost, "shop")?;
+    write(&mut connect(&lost, &shop)?, "key", 10)?;
+    ask(&lost, &format!("backup schedule {place}"))?;
+    await_backups(lost.node_address()?, 2)?;
+    ask(&lost, "db create new")?;
+    let new = credentials(&lost, "new")?;
+    write(&mut connect(&lost, &shop)?, "key", 20)?;
+    write(&mut connect(&lost, &new)?, "key", 5)?;
+    // The newest backup has neither of the two.
+    ask(&lost, &format!("backup create {place} --db default"))?;
+    await_archive(&place, "shop", 20)?;
+    await_archive(&place, "new", 5)?;
+    drop(lost);
+
+    let dev = Dev::start(&["--nodes", "1"])?;
+    let (code, shown) = on_terminal(&dev, &format!("restore {place}"), "\n")?;
+    ensure!(code == Some(1) && shown.contains("later writes of shop") && shown.contains("[y/N]"), "{shown}");
+    ensure!(ask(&dev, "db show shop").is_err());
+    let output = run(&dev, &format!("restore {place} --json"))?;
+    ensure!(refused(&output, 1)?.ends_with("were not restored: new\n"), "{output:?}");
+    let report: Json = serde_json::from_slice(&output.stdout)?;
+    let later = &report["later_writes"][0];
+    ensure!(
+        later["name"] == "shop" && later["until"].is_string() && later["option"] == "--at latest",
+        "{report}"
+    );
+    ensure!(connect(&dev, &shop)?.call(&["DBSIZE"])? == Value::Integer(10));
+
+    let dev = Dev::start(&["--nodes", "1"])?;
+    done(run(&dev, &format!("restore {place} --at latest"))?)?;
+    read_back(&mut connect(&dev, &shop)?, "key", 20)?;
+    read_back(&mut connect(&dev, &new)?, "key", 5)
 }
 
 #[test]
@@ -357,20 +417,12 @@ fn a_rewind_asks_on_a_terminal() -> Result<()> {
     let place = folder.path().display();
     let dev = Dev::start(&["--nodes", "1"])?;
     ask(&dev, &format!("backup create {place}"))?;
-    let address = dev.node_address()?;
-    let typed =
-        format!("{} backup restore {place} --db default --rewind --address {address}", binary()?.display());
     let mut client = dev.client()?;
     for (flag, answer, code) in [("", "\n", 1), ("", "y\n", 0), (" --yes", "", 0)] {
         client.call(&["SET", "live", "1"])?;
-        let mut terminal = Command::new("script");
-        terminal.args(["--quiet", "--return", "--command", &format!("{typed}{flag}"), "/dev/null"]);
-        let mut terminal = terminal.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-        let mut keyboard = terminal.stdin.take().context("no input")?;
-        keyboard.write_all(answer.as_bytes())?;
-        let output = terminal.wait_with_output()?;
-        let shown = String::from_utf8_lossy(&output.stdout);
-        ensure!(output.status.code() == Some(code) && shown.contains("[y/N]") == flag.is_empty(), "{shown}");
+        let (found, shown) =
+            on_terminal(&dev, &format!("restore {place} --db default --rewind{flag}"), answer)?;
+        ensure!(found == Some(code) && shown.contains("[y/N]") == flag.is_empty(), "{shown}");
         ensure!(client.call(&["DBSIZE"])?.as_integer() == Some(code.into()), "{shown}");
     }
     Ok(())

@@ -1,6 +1,9 @@
 //! Backups that the cluster makes, tests and prunes by itself.
 
-use std::{fs, process::Output};
+use std::{
+    fs,
+    process::{Command, Output},
+};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use meridian_testkit::{Cluster, Dev, HttpClient, Setup, until, within};
@@ -239,9 +242,7 @@ fn a_destination_alone_is_a_schedule_whose_options_change_one_by_one() -> Result
     let (second, _) =
         status_when(address, "a base", |status| status["databases"][1]["restorable_ms"].is_array())?;
     ensure!(second["databases"][0]["backup"] == first["databases"][0]["backup"], "{first} {second}");
-    let listed: Json = serde_json::from_str(&backup(&dev, &["list", place, "--json"])?)?;
-    let extra = listed.as_array().and_then(|all| all.last()).context("no backups")?;
-    ensure!(extra["state"] == "extra" && extra["databases"].as_array().map(Vec::len) == Some(1), "{listed}");
+    ensure!(second["databases"][1]["backup"].is_null() && second["databases"][1]["problems"] == json!([]));
 
     let said = schedule(&["--at", "02:30"], 0)?;
     ensure!(
@@ -250,6 +251,63 @@ fn a_destination_alone_is_a_schedule_whose_options_change_one_by_one() -> Result
     );
     // Without a terminal, nobody is asked.
     ensure!(schedule(&["--archive", "3m"], 0)?.contains("shrinks from 7 days to 3 minutes"));
-    ensure!(schedule(&[place, "--every", "24h", "--keep", "7d"], 0)?.contains("no longer archived"));
+    let said = schedule(&[place, "--every", "24h", "--keep", "7d"], 0)?;
+    ensure!(said.contains("3 minutes of changes"), "{said}");
+    ensure!(schedule(&["--archive", "off"], 0)?.contains("no longer archived"));
+    Ok(())
+}
+
+#[test]
+fn only_an_option_puts_plain_text_into_the_destination_of_an_encrypting_schedule() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let [key, place] = ["backup.key", "vault"].map(|name| folder.path().join(name).display().to_string());
+    fs::write(&key, "a".repeat(64))?;
+    Setup::new(1).setting(&format!("backup_key_file = {key:?}")).run(|cluster| {
+        let address = cluster.nodes()[0].listen().to_string();
+        let run = |arguments: &[&str]| done(command_at(&address, arguments)?.output()?);
+        let has_plain_text = || Command::new("grep").args(["-rqF", PLANTED[1], &place]).status();
+        cluster.client(0)?.call(&["SET", PLANTED[0], PLANTED[1]])?;
+        run(&["schedule", &place, "--encrypt"])?;
+        run(&["schedule", &place, "--every", "12h", "--keep", "7d"])?;
+        status_when(&address, "a good backup", is_all_good)?;
+        run(&["unschedule"])?;
+        let said = refused(&command_at(&address, &["schedule", &place])?.output()?, 2)?;
+        ensure!(said.contains("has encrypted backups"), "{said}");
+        run(&["schedule", &place, "--encrypt"])?;
+        let choices = [(&[][..], 1), (&["--backup-key-file", &key], 1), (&["--no-encrypt"], 0)];
+        for (options, grep_code) in choices {
+            // One backup is begun in a second.
+            let said = within(WITHIN, "a backup", || run(&[&["create", &place], options].concat()).ok())?;
+            ensure!(said.contains("1 database, 1 keys"), "{options:?}: {said}");
+            ensure!(has_plain_text()?.code() == Some(grep_code), "{options:?}");
+        }
+        Ok(())
+    });
+    Ok(())
+}
+
+#[test]
+fn a_profile_from_setup_supplies_the_key_and_the_credentials() -> Result<()> {
+    let s3 = S3::start()?;
+    let folder = tempfile::tempdir()?;
+    let path = |name: &str| folder.path().join(name).display().to_string();
+    let place = format!("s3://{BUCKET}/kv");
+    let mut setup = Command::new(meridian_testkit::binary()?);
+    setup.args([
+        "setup",
+        "127.0.0.1=fra",
+        "--endpoint",
+        "localhost",
+        "--backups",
+        &place,
+        "--dir",
+        &path("cluster"),
+    ]);
+    done(setup.envs(s3.environment()).output()?)?;
+    let dev = Dev::start(&["--nodes", "1"])?;
+    let create = ["create", &place, "--encrypt", "--backup-key-file", &path("cluster/admin/backup.key")];
+    done(command(&dev, &create)?.envs(s3.environment()).output()?)?;
+    ensure!(refused(&command(&dev, &["verify", &place])?.output()?, 2)?.contains("no credentials"));
+    ensure!(backup(&dev, &["verify", &place, "--profile", &path("cluster/admin")])?.contains(" ok"));
     Ok(())
 }

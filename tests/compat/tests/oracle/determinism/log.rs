@@ -560,6 +560,16 @@ impl Log {
         ]);
     }
 
+    /// The first section of a new database, which the state of the archive notes.
+    fn meet_newer_database(&mut self) {
+        let database = DatabaseId(self.engine.archive().newest_database.0 + 1);
+        let mut builder = self.builder();
+        builder.section(SectionHead { database, ..SectionHead::default() }, &[]);
+        let applied = self.apply(builder);
+        self.learn(&applied, &[Vec::new()], None);
+        assert_eq!(self.engine.archive().newest_database, database);
+    }
+
     /// Makes an entry of a few sections and applies it.
     pub(super) fn step(&mut self) {
         if self.format.has(Feature::MeteredData) && self.random.random_bool(0.005) {
@@ -567,6 +577,9 @@ impl Log {
         }
         if self.format.has(Feature::Search) && self.random.random_bool(0.01) {
             self.change_catalog();
+        }
+        if self.format.has(Feature::CreationBases) && self.engine.index().is_multiple_of(97) {
+            self.meet_newer_database();
         }
         self.time_ms += match self.random.random_range(0..100) {
             0 => 20 * 60_000,

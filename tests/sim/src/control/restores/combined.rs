@@ -198,6 +198,7 @@ async fn set_up(run: &Run, clients: &Clients) -> Result<(), Violation> {
         reads: Default::default(),
         closed: by_size,
         quota_by_size: by_size,
+        restore: None,
     })
     .await?;
     if by_size {

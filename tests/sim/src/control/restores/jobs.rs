@@ -11,12 +11,7 @@ use meridian_topology::{
 };
 use tokio::time::{sleep, timeout};
 
-use super::{
-    DESTINATION, Run, SETTLE_TIMEOUT,
-    history::History,
-    rollback::{backup_of, set},
-    verify::export,
-};
+use super::{DESTINATION, Run, SETTLE_TIMEOUT, history::History, rollback::set, verify::export};
 use crate::{
     control::{scenario::Action, world::host_of},
     draw::Draw,
@@ -39,7 +34,6 @@ pub(super) async fn survive_their_nodes(run: &Run) -> Result<(), Violation> {
     let draw = &mut Draw::new(run.world.scenario.seed, 31);
     let [saved, changed] = CONNECTIONS.map(|connections| Limits { connections, ..Limits::default() });
     let id = run.create_with(NAME, 2, saved.clone()).await?;
-    backup_of(run, id).await?;
     let time_ms = write_and_archive(run, id).await?;
     run.change(DatabaseChange::SetLimits { name: NAME.to_owned(), limits: changed.clone() }).await?;
     let restore = |existing, rename_to: Option<&str>| RestoreRequest {

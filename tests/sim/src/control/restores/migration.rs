@@ -58,6 +58,7 @@ pub(super) async fn begin(run: &Run) -> Result<(), Violation> {
         reads,
         closed: false,
         quota_by_size: false,
+        restore: None,
     })
     .await?;
     run.until("voters", |map| map.shards.values().all(|shard| shard.voters().count() == 3)).await?;

@@ -7,18 +7,14 @@ use meridian_backup::{BackupError, PointInTime, RestorePoint, keys_at};
 use meridian_command::{EngineCommand, wire};
 use meridian_router::ShardCall;
 use meridian_rt::{Backoff, Retry, clock::wall_ms};
-use meridian_topology::{DatabaseId, NodeId, slot_of};
+use meridian_topology::{BackupChange, DatabaseChange, DatabaseId, NodeId, slot_of};
 use tokio::time::sleep;
 
 use super::{
     Run, SETTLE_TIMEOUT,
     history::{Contents, Entry, History},
 };
-use crate::{
-    control::{operator::POLL_INTERVAL, scenario::Action},
-    draw::Draw,
-    invariants::Violation,
-};
+use crate::{control::scenario::Action, draw::Draw, invariants::Violation};
 
 /// The database that the images have, and the one that each life creates.
 const NAMES: [&str; 2] = ["kept", "tenant"];
@@ -40,8 +36,7 @@ struct Life {
 
 /// Call it when the cluster is calm.
 pub(super) async fn live_twice(run: &Run) -> Result<(), Violation> {
-    let kept = run.create(NAMES[0], 0).await?;
-    backup_of(run, kept).await?;
+    run.create(NAMES[0], 0).await?;
     let mut draw = Draw::new(run.world.scenario.seed, 30);
     let lost = Box::pin(live(run, Action::TakeImages, "lost", &mut draw)).await?;
     let current = Box::pin(live(run, Action::RollBack, "current", &mut draw)).await?;
@@ -109,15 +104,12 @@ async fn live(before: &Run, action: Action, label: &str, draw: &mut Draw) -> Res
     }
 }
 
-/// Waits for the first good backup of a database, and returns its name.
-pub(super) async fn backup_of(run: &Run, id: DatabaseId) -> Result<String, Violation> {
+/// Has a new database backed up, and returns the name of the backup.
+async fn backup_of(run: &Run, id: DatabaseId) -> Result<String, Violation> {
     let tested = || run.router.map().backups.databases.get(&id)?.tested.clone();
-    // An extra backup waits for a multiple of the previous job's duration, which a gap makes long.
-    run.until("the end of a job", |map| tested().is_some() || map.backups.running.is_none()).await?;
-    let rested_ms = run.router.map().backups.rested_ms;
-    while tested().is_none() && wall_ms() < rested_ms {
-        sleep(POLL_INTERVAL).await;
-    }
+    let schedule = run.router.map().backups.schedule.clone();
+    // A schedule that is set begins a job at once.
+    run.change(DatabaseChange::Backups(BackupChange::Schedule(schedule))).await?;
     run.until("a backup of a new database", |_| tested().is_some()).await?;
     Ok(tested().expect("it has one").name)
 }

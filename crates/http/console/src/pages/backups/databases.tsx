@@ -25,7 +25,7 @@ interface Row {
 
 function State({ backups, isUnknown }: Row) {
   const problems = [...backups.problems, ...(backups.archive_gap ? ["archive_gap"] : [])];
-  if (problems.length === 0 && !backups.backup) return <Badge>No backup yet</Badge>;
+  if (problems.length === 0 && !backups.backup && !restorableRange(backups)) return <Badge>No backup yet</Badge>;
   if (problems.length === 0) return isUnknown ? <Badge>Archive unknown</Badge> : <Badge tone="good">OK</Badge>;
   return (
     <>

@@ -1,0 +1,109 @@
+//! A restore that follows an interrupted one: what it leaves alone, and what it takes from which source.
+
+use std::{
+    io::{BufRead, BufReader},
+    process::{Command, Stdio},
+};
+
+use anyhow::{Context, Result, ensure};
+use meridian_testkit::{Dev, Value, until, within};
+
+use super::{
+    command, done, refused,
+    restore::{ask, await_archive, await_backups, connect, credentials, json_of, run, words},
+};
+use crate::{WITHIN, databases::login, read_back, write};
+
+/// Runs a restore whose rate holds it up, and interrupts it once the condition holds.
+fn interrupt(dev: &Dev, line: &str, has_begun: impl FnMut() -> bool) -> Result<()> {
+    let slow = command(dev, &words(line))?.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
+    let begun = until(WITHIN, "the restore", has_begun);
+    ensure!(Command::new("kill").args(["-INT", &slow.id().to_string()]).status()?.success());
+    let said = refused(&slow.wait_with_output()?, 1)?;
+    ensure!(said.contains("repeat the command"), "{said}");
+    begun
+}
+
+#[test]
+fn a_repeated_replace_keeps_its_backup_and_the_newer_writes_until_it_has_succeeded() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().display();
+    let dev = Dev::start(&["--nodes", "1"])?;
+    ask(&dev, "db create shop")?;
+    let [mut first, mut second] = [dev.client()?, connect(&dev, &credentials(&dev, "shop")?)?];
+    first.call(&["SET", "balance", "100"])?;
+    write(&mut second, "key", 100)?;
+    done(run(&dev, &format!("create {place}"))?)?;
+    first.call(&["DEL", "balance"])?;
+    second.call(&["FLUSHALL"])?;
+
+    // The file of the first database takes about two seconds, and that of the second much longer.
+    let restore = format!("restore {place} --replace --unchecked");
+    let mut slow = command(&dev, &words(&format!("{restore} --rate 50B")))?.stdout(Stdio::piped()).spawn()?;
+    let lines = BufReader::new(slow.stdout.as_mut().context("no output")?).lines();
+    let has_first = lines.map_while(Result::ok).any(|line| line.starts_with("default: "));
+    slow.kill()?;
+    ensure!(!slow.wait()?.success() && has_first);
+    first.call(&["SET", "balance", "250"])?;
+    second.call(&["FLUSHALL"])?;
+    within(WITHIN, "a later backup", || done(run(&dev, &format!("create {place}")).ok()?).ok())?;
+
+    let said = done(run(&dev, &restore)?)?;
+    ensure!(said.contains("default: restored by an earlier run"), "{said}");
+    ensure!(first.call(&["GET", "balance"])?.as_str() == Some("250"));
+    read_back(&mut second, "key", 100)?;
+    first.call(&["SET", "balance", "300"])?;
+    done(run(&dev, &restore)?)?;
+    ensure!(first.call(&["GET", "balance"])?.as_str() == Some("250"), "a new command takes the later backup");
+    Ok(())
+}
+
+#[test]
+fn a_later_source_replaces_the_users_of_an_interrupted_restore() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().join("vault").display().to_string();
+    let lost = Dev::start(&["--nodes", "1"])?;
+    ask(&lost, "db create shop")?;
+    let revoked = credentials(&lost, "shop")?;
+    write(&mut connect(&lost, &revoked)?, "key", 100)?;
+    ask(&lost, &format!("backup schedule {place}"))?;
+    await_backups(lost.node_address()?, 2)?;
+    let current = login(&ask(&lost, "db rotate shop")?)?;
+    write(&mut connect(&lost, &current)?, "key", 101)?;
+    await_archive(&place, "shop", 101)?;
+    drop(lost);
+
+    let dev = Dev::start(&["--nodes", "1"])?;
+    interrupt(&dev, &format!("restore {place} --db shop --unchecked --rate 1B"), || {
+        connect(&dev, &revoked).is_ok()
+    })?;
+    done(run(&dev, &format!("restore {place} --db shop --at latest"))?)?;
+    ensure!(connect(&dev, &revoked).is_err());
+    read_back(&mut connect(&dev, &current)?, "key", 101)
+}
+
+#[test]
+fn a_backup_does_not_stand_in_for_the_successor_of_its_database() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().join("vault").display().to_string();
+    let lost = Dev::start(&["--nodes", "1"])?;
+    ["db create shop", "db create gone", &format!("backup schedule {place}")]
+        .into_iter()
+        .try_for_each(|line| ask(&lost, line).map(drop))?;
+    await_backups(lost.node_address()?, 3)?;
+    ["db drop shop --yes", "db drop gone --yes", "db create shop"]
+        .into_iter()
+        .try_for_each(|line| ask(&lost, line).map(drop))?;
+    let shop = credentials(&lost, "shop")?;
+    write(&mut connect(&lost, &shop)?, "key", 5)?;
+    connect(&lost, &shop)?.call(&["SWAPDB", "1", "2"])?;
+    until(WITHIN, "the archive", || json_of(&lost, "backup events").is_ok_and(|all| all.get(2).is_some()))?;
+    drop(lost);
+
+    let dev = Dev::start(&["--nodes", "1"])?;
+    let said = refused(&run(&dev, &format!("restore {place}"))?, 1)?;
+    ensure!(said.contains("gone was dropped") && said.ends_with("were not restored: shop\n"), "{said}");
+    done(run(&dev, &format!("restore {place} --at latest"))?)?;
+    ensure!(connect(&dev, &shop)?.call(&["DBSIZE"])? == Value::Integer(5));
+    Ok(())
+}
