@@ -8,7 +8,8 @@ use crate::config::DurationSetting;
 #[derive(Debug, clap::Args)]
 pub(super) struct ScheduleOptions {
     /// Backup location: the absolute path of a directory that all nodes share, or s3://BUCKET/PREFIX. Each node takes the
-    /// AWS_ variables from its own environment. The command changes only the options that are given
+    /// AWS_ variables from its own environment. The command changes only the options that are given, but
+    /// DESTINATION with --every and --keep also replaces --at
     destination: Option<String>,
     /// Interval between backups [first schedule: 24h]
     #[arg(long, value_name = "DURATION")]
@@ -54,14 +55,15 @@ fn time_of_day(text: &str) -> Result<MillisOrOff, String> {
 impl ScheduleOptions {
     /// The change that the options ask for.
     pub(super) fn change(&self) -> ScheduleChange {
+        let has_periods = self.every.is_some() && self.keep.is_some();
         ScheduleChange {
             destination: self.destination.clone(),
             every_ms: self.every.map(millis),
-            at_ms: self.at.map(|at| at.0),
+            at_ms: self.at.map(|at| at.0).or((has_periods && self.destination.is_some()).then_some(None)),
             keep: self.keep,
             archive_ms: self.archive.map(|window| window.0),
             encrypt: (self.encrypt || self.no_encrypt).then_some(self.encrypt),
-            archives_on_request: self.every.is_some() && self.keep.is_some(),
+            archives_on_request: has_periods,
         }
     }
 }
@@ -95,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn one_option_changes_alone_and_the_full_form_replaces_all() {
+    fn an_option_changes_alone_and_only_an_option_ends_a_protection() {
         let (current, _) = after(None, "/b --at 02:30 --archive 30d --encrypt");
         let change = |line| after(Some(&current), line);
         assert_eq!(
@@ -105,9 +107,8 @@ mod tests {
         assert_eq!(change("--at off").0, BackupSchedule { at_ms: None, ..current.clone() });
         assert_eq!(change("/c").0, BackupSchedule { destination: "/c".to_owned(), ..current.clone() });
         let whole = "/b --every 24h --keep 7d,4w,12m";
-        assert_eq!(change(whole).0, after(None, whole).0);
+        assert_eq!(change(whole), (BackupSchedule { at_ms: None, ..current.clone() }, String::new()));
         for (line, loss) in [
-            (whole, "no longer archived; without --encrypt"),
             ("--archive 3m", "from 30 days to 3 minutes"),
             ("--archive off", "no longer archived"),
             ("--keep 7d", "7 daily backups instead of 7 daily, 4 weekly and 12 monthly"),

@@ -271,7 +271,7 @@ fn only_an_option_puts_plain_text_into_the_destination_of_an_encrypting_schedule
         run(&["schedule", &place, "--every", "12h", "--keep", "7d"])?;
         status_when(&address, "a good backup", is_all_good)?;
         run(&["unschedule"])?;
-        let said = refused(&command_at(&address, &["schedule", &place])?.output()?, 2)?;
+        let said = refused(&command_at(&address, &["schedule", &place])?.output()?, 1)?;
         ensure!(said.contains("has encrypted backups"), "{said}");
         run(&["schedule", &place, "--encrypt"])?;
         let choices = [(&[][..], 1), (&["--backup-key-file", &key], 1), (&["--no-encrypt"], 0)];
