@@ -252,7 +252,8 @@ impl<'r> Restore<'r> {
         writer: &mut KeyWriter<'_>,
     ) -> Result<(), BackupError> {
         let reporter = &self.store.reporter;
-        let (database, total) = (task.name.as_str(), task.saved.keys);
+        let database = task.name.as_str();
+        let total = task.saved.keys;
         let mut guard = self.probe().guard(id, database);
         reporter.report(BackupEvent::Restored { database, keys: 0, total });
         let mut source = self.source(task);

@@ -73,9 +73,13 @@ impl Footprint {
         let is_replay = source.point.is_some();
         let mut sample = MemorySample::default();
         let [mut weights, mut freed] = [(); 2].map(|()| vec![0_u64; GROUPS]);
-        let (mut keys, mut total, mut sampled, mut db_index) = (0, 0, 0, 0);
+        let mut keys = 0;
+        let mut total = 0;
+        let mut sampled = 0;
+        let mut db_index = 0;
         // The pieces of a large key lie beside an existing key of its name until the last one.
-        let (mut staged, mut largest_staged) = (0, (0, 0));
+        let mut staged = 0;
+        let mut largest_staged = (0, 0);
         let read = source.read(true, async |items| {
             for run in items.chunk_by(|_, next| !matches!(next, RdbItem::Database(_))) {
                 if let RdbItem::Database(number) = run[0] {

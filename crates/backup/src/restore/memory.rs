@@ -353,7 +353,8 @@ impl MemoryGuard<'_> {
         };
         if let Some(database) = map.databases.get(&self.id).filter(|database| evicts(database)) {
             for (shard, size) in reading.sizes {
-                let (needed, limit) = (size + weight, database.memory_limit_on(shard));
+                let needed = size + weight;
+                let limit = database.memory_limit_on(shard);
                 let too_large = || BackupError::TooLarge { database: self.name.to_owned(), needed, limit };
                 credit = credit.min(limit.checked_sub(needed).ok_or_else(too_large)? / QUOTA_CREDIT_DIVISOR);
             }

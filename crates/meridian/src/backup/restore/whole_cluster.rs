@@ -110,7 +110,8 @@ impl DatabaseRun<'_> {
 
     /// Restores the newest data of a database, unless the archive ends with its drop.
     async fn restore_latest(&mut self, mut database: KnownDatabase) -> Result<(), Failure> {
-        let (finder, stop) = (self.finder, self.run.stop);
+        let finder = self.finder;
+        let stop = self.run.stop;
         let name = database.name.clone();
         let copies = match std::mem::replace(&mut database.copies, Ok(Vec::new())) {
             Ok(copies) => copies,

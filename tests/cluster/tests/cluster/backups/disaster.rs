@@ -96,7 +96,8 @@ impl Writes {
 
 impl Tenant {
     fn create(cluster: &Cluster, number: usize) -> Result<Tenant> {
-        let (name, kind) = (format!("app{number}"), KINDS[number % KINDS.len()]);
+        let name = format!("app{number}");
+        let kind = KINDS[number % KINDS.len()];
         db(cluster, &words(&format!("create {name} {kind}")))?;
         Ok(Tenant {
             login: login(&db(cluster, &["env", &name])?)?,
@@ -152,7 +153,8 @@ impl Tenant {
         };
         let mut keys: BTreeSet<String> = texts(client.call(&["KEYS", "*"])?)?.into_iter().collect();
         let log = texts(client.call(&["LRANGE", "log", "0", "-1"])?)?;
-        let (saved, sent) = (self.saved.load(SeqCst), self.before.sent.load(SeqCst));
+        let saved = self.saved.load(SeqCst);
+        let sent = self.before.sent.load(SeqCst);
         let is_prefix = log.iter().enumerate().all(|(number, text)| *text == number.to_string());
         ensure!(is_prefix && (saved..=sent).contains(&log.len()), "{log:?} for {saved} to {sent} writes");
         ensure!(client.call(&["GET", "key:0"])?.as_str() == Some("newer"), "key:0 was restored again");
