@@ -167,7 +167,10 @@ impl RestorePoint {
     /// that a restore revives none that were revoked after the point.
     pub(crate) async fn described(&self, store: &BackupStore) -> Result<SavedDatabase, BackupError> {
         let mut saved = self.chain.base.saved().clone();
-        if let Some(described) = self.description(store, self.chain.description).await? {
+        // A creation has no settings of its own, so those of the database's first segment hold.
+        let is_creation = crate::name::creation_time_ms(&self.chain.base.backup.name).is_some();
+        let segment = self.chain.description.or(self.chain.next_description.filter(|_| is_creation));
+        if let Some(described) = self.description(store, segment).await? {
             saved.settings = described.settings;
         }
         let last = Chain::trace(store, &self.catalog, &self.newest, Cut::at(u64::MAX)).await?.description;

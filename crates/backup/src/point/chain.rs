@@ -115,6 +115,8 @@ pub(crate) struct Chain {
     pub(super) dropped_ms: Option<u64>,
     /// The last segment that describes the database by the time of the cut.
     pub(super) description: Option<ListedObject>,
+    /// The first one that describes it later, among those that the cut needs.
+    pub(super) next_description: Option<ListedObject>,
     /// The most by which a shard's time was ahead of the cluster's at the cut.
     pub(super) clock_ahead_ms: u64,
     /// The largest offset of the cluster time from the wall clocks at the cut.
@@ -175,6 +177,7 @@ impl Chain {
             broken: None,
             dropped_ms: None,
             description: None,
+            next_description: None,
             clock_ahead_ms: 0,
             wall_offset_ms: 0,
             fences: closed.collect(),
@@ -482,6 +485,8 @@ impl Tracer<'_> {
             self.chain.description.is_none_or(|known| known.name.resolved_ms <= segment.name.resolved_ms);
         if summary.described.contains_key(&id) && resolved_ms <= time_ms && is_newest {
             self.chain.description = Some(segment);
+        } else if summary.described.contains_key(&id) {
+            self.chain.next_description.get_or_insert(segment);
         }
         let first = leg.next;
         let is_passed =
