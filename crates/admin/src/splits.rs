@@ -63,18 +63,11 @@ pub(crate) fn with_call(reason: String, call: &str) -> String {
 /// The remedy for the unmet condition of this name.
 pub(crate) fn remedy(condition: &str) -> &'static str {
     match condition {
-        "hot_key" | "big_key" | "large_value" => "divide the key or the hash tag into several",
-        "locked_key" | "slower_call" | "long_script" => {
-            "give the keys of that call one hash tag, or a database of their own"
-        }
-        "crossing_work" => {
+        "hot_key" | "big_key" => "divide the key or the hash tag into several",
+        "locked_key" | "slower_call" => "give the keys of that call one hash tag, or a database of their own",
+        "crossing" | "crossing_work" => {
             "give keys that are used together one hash tag, or for pipelines set `--cross-shard unordered`"
         }
-        "scan" => "let the client scan, outside a script",
-        "busy_index" => {
-            "keep that index and its documents in a database on one shard, and move other keys out of it"
-        }
-        "weak_reads" => "read at the level `linearizable`",
         "most_shards" => "raise MAX in `--spread auto:MIN-MAX`",
         "no_room" => "add nodes, or larger ones",
         _ => "wait for the next attempt",

@@ -219,6 +219,9 @@ impl Engine {
         self.store.settle();
         applied.effects = self.store.shared.effects.take();
         applied.changes = self.store.shared.changes.end_entry();
+        if !self.store.shared.copies.is_empty() {
+            self.store.follow_copies(&mut applied.changes);
+        }
         let shared = &self.store.shared;
         let ended = AppliedEntry {
             first,
@@ -371,11 +374,8 @@ impl Engine {
     /// The earliest time at which even an empty entry has work: reclaiming expired data, or retrying a blocked client
     /// that has a timer or is suspended. The leader proposes an entry then.
     pub fn next_due_ms(&self) -> Option<u64> {
-        let shared = &self.store.shared;
-        let expiries = shared
-            .expiries
-            .iter()
-            .filter_map(|index| index.next_unheld_ms(|due| shared.transactions.holds(due)));
+        let indexes = self.store.shared.expiries.iter();
+        let expiries = indexes.filter_map(|index| index.next_unheld_ms(|due| self.store.holds(due)));
         expiries.chain(self.store.shared.key_watch.waiters.next_due_ms(self.time_ms)).min()
     }
 

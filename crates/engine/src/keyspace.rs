@@ -34,7 +34,9 @@ use std::{
 
 use meridian_command::wire::FollowState;
 use meridian_script::LogLimit;
-use meridian_topology::{DatabaseId, Feature, Fence, Format, SLOT_COUNT, Slot, SlotRange, have_slot};
+use meridian_topology::{
+    DatabaseId, Feature, Fence, Format, SIZED_SLOTS, SLOT_COUNT, Slot, SlotRange, have_slot,
+};
 
 pub(crate) use access::Access;
 use expiry::dues;
@@ -45,8 +47,8 @@ pub(crate) use prefetch::{LocatedKeys, prefetch_keys};
 pub(crate) use reader::Reader;
 pub(crate) use record::Record;
 pub(crate) use scratch::ScratchStore;
-pub use size::Size;
 use size::Sizes;
+pub use size::{MovingBytes, Size};
 use storage::Storage;
 pub(crate) use table::{Position, Table};
 pub(crate) use work_limit::set_work_limit;
@@ -67,7 +69,7 @@ use crate::{
     rdb,
     scripts::Scripts,
     settings::EngineSettings,
-    slot_move::Home,
+    slot_move::{Home, SlotCopy},
     snapshot::Walks,
     transaction::{KeyVersions, Transactions},
     verdict::Verdict,
@@ -79,6 +81,7 @@ pub(crate) const DB_COUNT: u8 = 16;
 /// Slots per leaf. Tables are found through a two-level index and exist only for slots that hold keys, so a small
 /// database does not pay for 16384 slots.
 const LEAF_SLOTS: usize = u64::BITS as usize;
+const _: () = assert!(LEAF_SLOTS == SIZED_SLOTS as usize, "each leaf counts the memory of one run");
 
 /// All databases of the shard, and their shared state.
 #[derive(Debug)]
@@ -98,6 +101,8 @@ pub(crate) struct StoreContext {
     pub(crate) walks: Walks,
     pub(crate) effects: Effects,
     pub(crate) changes: Recorder,
+    /// The copies of the slots that are moving away, by database. Local to this replica.
+    pub(crate) copies: BTreeMap<u32, SlotCopy>,
     /// The replicated settings, which `CONFIG SET` changes through the log.
     pub(crate) settings: EngineSettings,
     /// How key accesses are recorded in databases without their own policy.
@@ -126,7 +131,7 @@ pub(crate) struct StoreContext {
     /// The real time while an append-only file is replayed
     /// ([`Engine::load_foreign_log`](crate::Engine::load_foreign_log)). Never set on a replica.
     pub(crate) loading_at_ms: Option<u64>,
-    /// The time of the change record that a [`Replay`](crate::Replay) applies. Never set on a replica.
+    /// The time of the change record that a [`Replay`](crate::Replay) or an import of slots applies.
     pub(crate) replayed_ms: Option<u64>,
     /// The current command comes from the source of a live migration.
     pub(crate) is_following: bool,
@@ -219,6 +224,7 @@ impl Store {
             walks: Walks::default(),
             effects: Effects::default(),
             changes: Recorder::default(),
+            copies: BTreeMap::new(),
             settings: EngineSettings::new(seed),
             access: Arc::new(Access::new(seed as u64)),
             key_watch: KeyWatch::default(),
@@ -438,6 +444,7 @@ struct Leaf {
     /// A bit for every slot that has a table.
     slots: u64,
     keys: usize,
+    record_bytes: Footprint,
     tables: Vec<Table>,
 }
 
@@ -542,6 +549,21 @@ impl Keyspace {
         self.record_bytes
     }
 
+    /// The keys and the bytes of their records in each aligned run of [`SIZED_SLOTS`] that has any, with its number.
+    fn run_sizes(&self) -> impl Iterator<Item = (usize, usize, Footprint)> {
+        let leaves = self.leaves.iter().enumerate();
+        leaves.filter_map(|(at, leaf)| leaf.as_deref().map(|leaf| (at, leaf.keys, leaf.record_bytes)))
+    }
+
+    /// Counts that a record of this slot has changed its size.
+    #[inline]
+    fn resized(&mut self, slot: Slot, old: Footprint, new: Footprint) {
+        self.record_bytes = self.record_bytes - old + new;
+        if let Some(leaf) = &mut self.leaves[split(slot).0] {
+            leaf.record_bytes = leaf.record_bytes - old + new;
+        }
+    }
+
     pub(crate) fn table(&self, slot: Slot) -> Option<&Table> {
         let (leaf, at) = split(slot);
         let leaf = self.leaves[leaf].as_deref()?;
@@ -626,7 +648,9 @@ impl Keyspace {
         let before = table.heap_size();
         let record = table.remove(position);
         self.leaf_bytes = self.leaf_bytes - before + table.heap_size();
+        let record_bytes = record.heap_size();
         found.keys -= 1;
+        found.record_bytes -= record_bytes;
         if found.keys == 0 {
             self.leaf_bytes -= found.size();
             *place = None;
@@ -640,7 +664,7 @@ impl Keyspace {
         self.expiry_sum_ms -= u128::from(record.expiry().unwrap_or_default());
         self.expiring_parts -= usize::from(record.part_due().is_some());
         self.of_redis_8 -= usize::from(record.needs_redis_8());
-        self.record_bytes -= record.heap_size();
+        self.record_bytes -= record_bytes;
         Some(record)
     }
 
@@ -651,12 +675,14 @@ impl Keyspace {
         self.expiry_sum_ms += u128::from(record.expiry().unwrap_or_default());
         self.expiring_parts += usize::from(record.part_due().is_some());
         self.of_redis_8 += usize::from(record.needs_redis_8());
-        self.record_bytes += record.heap_size();
+        let record_bytes = record.heap_size();
+        self.record_bytes += record_bytes;
         let (leaf, at) = split(place.slot);
         let place_of_leaf = &mut self.leaves[leaf];
         self.leaf_bytes -= place_of_leaf.as_ref().map_or(0, |leaf| leaf.size());
         let leaf = place_of_leaf.get_or_insert_default();
         leaf.keys += 1;
+        leaf.record_bytes += record_bytes;
         record.set_hash(place.hash);
         let table = leaf.table_or_new(at);
         let before = table.heap_size();

@@ -65,7 +65,7 @@ pub use family::scripting::place::{in_place_of_reads, runs_on_leader_alone};
 pub use fence::encode_fence;
 pub use indexes::{DocumentView, IndexedDatabase, Marks, Projection, ScanCursor, check_json_paths};
 pub use key_watch::is_resent;
-pub use keyspace::Size;
+pub use keyspace::{MovingBytes, Size};
 pub use lazy_free::LazyFree;
 pub use meridian_script::sha1_hex;
 pub use observer::{Observed, Observer};
@@ -74,10 +74,12 @@ pub use rdb::{
     PlainProducers, PlainStream, RdbError, RdbFile, RdbItem,
 };
 pub use running::RunningScripts;
-pub use slot_move::{NoSuchSlotMove, SlotAssignment, SlotMoveChunk, SlotMoveOrder, SlotMoveReply};
+pub use slot_move::{
+    CopyPosition, NoSuchSlotMove, SlotAssignment, SlotCopyError, SlotMoveChunk, SlotMoveOrder, SlotMoveReply,
+};
 pub use snapshot::{CorruptSnapshot, Restorer};
 pub use stats::{CallCount, DatabaseStats, KeyspaceStats, ScriptStats, Stats};
-pub use trace::{CallTrace, Hazard, TraceLevel, TracedKey};
+pub use trace::{CallTrace, TracedKey};
 pub use value::bloom::BloomFilter;
 pub use verdict::Verdict;
 

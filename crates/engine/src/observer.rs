@@ -6,7 +6,7 @@ use std::fmt::Debug;
 use meridian_command::wire::Record;
 use meridian_topology::DatabaseId;
 
-use crate::{CallTrace, TraceLevel};
+use crate::CallTrace;
 
 /// Receives commands after they were executed. It cannot affect them, and is optional on every replica.
 pub trait Observer: Send + Sync + Debug {
@@ -20,9 +20,9 @@ pub trait Observed {
     /// Reports the next executed command and its reply.
     fn executed(&mut self, call: &Record<'_>, reply: &[u8]);
 
-    /// The traces that it wants. Asked once, before the first command.
-    fn trace_level(&self) -> Option<TraceLevel> {
-        None
+    /// Whether it wants traces. Asked once, before the first command.
+    fn wants_traces(&self) -> bool {
+        false
     }
 
     /// Reports the trace of the command that was reported last.

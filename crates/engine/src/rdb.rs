@@ -20,7 +20,7 @@ mod write;
 
 pub(crate) use export::items;
 pub use file::{RdbError, RdbFile, RdbItem};
-pub(crate) use large::LargeKeyExport;
+pub(crate) use large::{LargeKeyExport, LargeKeyPieces};
 pub use portable::{Dialect, PlainJson};
 pub(crate) use read::read;
 pub use stream::{PlainConsumer, PlainGroup, PlainPending, PlainProducers, PlainStream};

@@ -2,8 +2,8 @@
 //!
 //! The shard's log is authoritative, not the cluster map: a command for slots that another shard serves is rejected
 //! when it is applied ([`Home::refusal`]). A move is a sequence of [`SlotMoveOrder`]s in the logs of two shards.
-//! The target *expects* the slots and *takes* them chunk by chunk. The source *lends* them, which starts a
-//! [`ChangeLog`], then *closes* them, and finally *drops* them. Between close and drop only the target's log decides:
+//! The target *expects* the slots and *imports* them chunk by chunk. The source *lends* them to a [`SlotCopy`], then
+//! *closes* them, and finally *drops* them. Between close and drop only the target's log decides:
 //! it *opens* or *refuses* the slots, whichever comes first, and the source may *reopen* them only after a refusal.
 //! Every order is idempotent, because it may be delivered twice.
 //!
@@ -11,10 +11,12 @@
 //! slots of the database. Keys of closed or incoming slots are stored alongside those, but hidden ([`Home::hides`]). A
 //! shard frees hidden keys incrementally if it does not keep them.
 //!
-//! All of this is replicated state, and part of snapshots and of the digest.
+//! All of this but the copy is replicated state, and part of snapshots and of the digest. Up to format 6 the source has a
+//! replicated [`ChangeLog`] instead of a copy. Those logs must still be applied, and a target of that format be served.
 
 mod assignment;
 mod change_log;
+mod copy;
 mod home;
 mod importing;
 mod items;
@@ -23,9 +25,12 @@ mod source;
 
 pub use assignment::SlotAssignment;
 pub(crate) use change_log::{Change, ChangeLog};
+pub(crate) use copy::SlotCopy;
+pub use copy::SlotCopyError;
 pub(crate) use home::{Home, HostingState, SlotHold};
-pub(crate) use importing::{ImportPosition, Importing};
-pub(crate) use items::{SlotMoveItem, items};
+pub use importing::CopyPosition;
+pub(crate) use importing::{ImportPosition, ImportProgress, Importing};
+pub(crate) use items::{SlotMoveItem, StreamStatistics, items};
 pub use order::{SlotMoveOrder, SlotMoveReply};
 pub(crate) use order::{empties, put_runs, runs};
 pub use source::{NoSuchSlotMove, SlotMoveChunk};

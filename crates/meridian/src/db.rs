@@ -49,6 +49,9 @@ enum DbVerb {
         /// Confirm that the durability is lowered
         #[arg(long)]
         yes: bool,
+        /// Exit once the change is recorded, without waiting until the data are in their new place
+        #[arg(long)]
+        no_wait: bool,
     },
     /// Show a database's placement, its expected read and write latency, the impact of each failure, and its cost
     Explain(explain::ExplainArguments),
@@ -259,7 +262,7 @@ pub(crate) fn run(DbArguments { verb }: &DbArguments) -> Result<(), Failure> {
         DbVerb::Create(arguments) => create(seed, arguments).await,
         DbVerb::List(arguments) => list(seed, arguments).await,
         DbVerb::Show(arguments) => show_one(seed, arguments).await,
-        DbVerb::Alter { arguments, yes } => alter(seed, arguments, *yes).await,
+        DbVerb::Alter { arguments, yes, no_wait } => alter(seed, arguments, *yes, *no_wait).await,
         DbVerb::Explain(arguments) => explain::run(seed, arguments).await,
         DbVerb::Drop(arguments) => delete(seed, arguments).await,
         DbVerb::AcceptLoss(arguments) => accept_loss(seed, arguments).await,
@@ -314,7 +317,12 @@ async fn create(seed: &NodeClient, arguments: &ChangeArguments) -> Result<(), Fa
     ))
 }
 
-async fn alter(seed: &NodeClient, arguments: &ChangeArguments, yes: bool) -> Result<(), Failure> {
+async fn alter(
+    seed: &NodeClient,
+    arguments: &ChangeArguments,
+    yes: bool,
+    no_wait: bool,
+) -> Result<(), Failure> {
     let name = &arguments.name;
     let patch = arguments.patch()?;
     let found = find(seed, name).await?;
@@ -341,13 +349,14 @@ async fn alter(seed: &NodeClient, arguments: &ChangeArguments, yes: bool) -> Res
         }
     };
     // Wait even if nothing changed: an earlier command may have requested the same placement and been blocked.
-    if arguments.placement.is_given() {
+    if arguments.placement.is_given() && !no_wait {
         placement::settle(seed, name, "the change is recorded, but").await?;
-    }
-    if let Some(wanted) = arguments.placement.durability
-        && find(seed, name).await?.database.placement.durability != wanted
-    {
-        return Err(Failure::blocked("another command has reverted the durability"));
+        let now = find(seed, name).await?;
+        let spec = DatabaseSpec::of(&now.database);
+        let ordered = DatabasePatch { placement: arguments.placement.patch(), ..DatabasePatch::default() };
+        if now.id != found.id || spec.clone().apply(&ordered)? != spec {
+            return Err(Failure::blocked("another command has cancelled or replaced the change"));
+        }
     }
     output::print(line)
 }

@@ -20,7 +20,7 @@ use meridian_raft::{Group, ProposeError};
 use meridian_rt::clock::{self, Instant};
 use meridian_topology::{
     ChangeDatabaseError, ClusterMap, DatabaseId, Epoch, Feature, Format, NodeId, NodeState, Placement,
-    ShardId, SlotRange, UpgradeIncomplete, UserChange,
+    ShardId, SlotRange, UpgradeIncomplete, UserChange, slot_count,
 };
 use parking_lot::Mutex;
 use prost::Message;
@@ -30,12 +30,12 @@ use crate::{
     archives::ArchiveReports,
     clocks::{ClockReadings, ClusterClock},
     driver::{self, OverdueShards},
-    liveness::{LIVENESS_TIMEOUT, Liveness, NodeHeartbeat, ObservedLiveness},
+    liveness::{LIVENESS_TIMEOUT, LiveNodes, Liveness, NodeHeartbeat, ObservedLiveness},
     loads::DatabaseLoads,
     long_work::LongMutex,
     machine::{ApplyResult, MetaStateMachine},
-    plan::{self, Members, Stalls},
-    scale::{LoadHistory, Periods},
+    plan::{self, Members, NodeRoom, Stalls},
+    scale::{DatabaseFigures, LoadHistory, Periods},
     state::{AppliedMetaCommand, CommandRejection, would_change},
 };
 
@@ -77,6 +77,11 @@ pub enum ControlError {
     /// A database would be placed on a shard that has no quorum.
     #[error("shard {0} has no quorum: run `meridian status` for recovery steps")]
     NoQuorum(ShardId),
+    /// The data of a move do not fit on a node.
+    #[error(
+        "node {0} has no memory for a copy of the slots: add a node, or use `meridian db alter --spread`, which moves them in steps"
+    )]
+    NoRoom(NodeId),
     /// The state machine rejected the command.
     #[error(transparent)]
     Refused(#[from] CommandRejection),
@@ -101,7 +106,7 @@ pub(crate) struct ControlContext {
     pub(crate) archives: Mutex<ArchiveReports>,
     /// How long a shard must be overloaded before one of its databases moves away; `None`: never.
     pub(crate) rebalance_after: Option<Duration>,
-    history: Mutex<LoadHistory>,
+    pub(crate) history: Mutex<LoadHistory>,
     /// The regions that need more nodes, as the scaler has last found them.
     pub(crate) shortages: Mutex<Vec<admin::NodeShortage>>,
     /// Likewise, the splits that it refuses.
@@ -227,7 +232,8 @@ impl Control {
             let judged = !sync.is_zero() && liveness.note_sync(node, sync, now);
             liveness.note(node, heartbeat, now) || judged
         };
-        if is_news {
+        // A slot move may be waiting for these sizes.
+        if is_news || !report.slot_sizes.is_empty() {
             self.shared.liveness_changed.notify_one();
         }
         self.shared.record(report.groups).await?;
@@ -239,6 +245,11 @@ impl Control {
         let all = self.shared.liveness.lock().indexing();
         let wanted = all.into_iter().filter(|(_, shard)| shards.contains(&shard.0));
         wanted.map(|(node, shard)| IndexingReplica { node: node.0, shard: shard.0 }).collect()
+    }
+
+    /// The cluster's `maxmemory`, as the nodes with replicas report it.
+    pub fn maxmemory(&self) -> Option<admin::Maxmemory> {
+        self.shared.history.lock().memory.maxmemory(Instant::now())
     }
 
     /// Whether a node keeps failing the probes at its advertised address, and so must give up its leaderships.
@@ -327,11 +338,35 @@ impl Control {
     ) -> Result<AppliedMetaCommand, ControlError> {
         let database = self.movable(name)?;
         let map = Arc::clone(&self.shared.machine.map().borrow());
-        map.format.require(Feature::SafeSlotMoves)?;
+        map.format.require(Feature::StreamedMoves)?;
         self.check_quorum(&map, to)?;
+        self.check_room(&map, DatabaseId(database), to, runs)?;
         // The shard is a placeholder: the state machine looks up the owner in the map.
         let runs = convert::runs_of(runs, ShardId::META);
         self.propose(Kind::BeginMove(BeginMove { database, to: to.0, runs })).await
+    }
+
+    /// Checks that a move in one step fits on all replicas of its target.
+    fn check_room(
+        &self,
+        map: &ClusterMap,
+        id: DatabaseId,
+        to: ShardId,
+        runs: &[SlotRange],
+    ) -> Result<(), ControlError> {
+        let slots = &map.databases[&id].slots;
+        let from = slots.shard_of(runs.first().map(|run| run.first).unwrap_or_default());
+        let Some((from, target)) = from.zip(map.shards.get(&to)) else { return Ok(()) };
+        let memory = self.shared.history.lock().memory.figures(map, Instant::now());
+        let present = LiveNodes { memory, ..LiveNodes::default() };
+        let busy = BTreeMap::new();
+        let view = present.view(map, &busy);
+        let held = u64::from(slot_count(&slots.runs_of(from)).max(1));
+        let moving = if runs.is_empty() { held } else { slot_count(runs).into() };
+        let bytes = self.shared.loads.lock().memory_bytes(id, from).unwrap_or(0) / held * moving;
+        let full =
+            NodeRoom::of(&view).first_without_room((from, bytes), false, target.replicas.keys().copied());
+        full.map_or(Ok(()), |node| Err(ControlError::NoRoom(node)))
     }
 
     /// Cancels the move of a database, unless it has already completed.
@@ -401,10 +436,11 @@ impl Control {
     pub fn review(&self, map: &ClusterMap) -> Option<admin::Review> {
         self.check_leads().ok().filter(|()| self.shared.group.can_propose())?;
         let now = Instant::now();
-        let present = {
+        let mut present = {
             let liveness = self.shared.liveness.lock();
             liveness.is_past_grace_period(map, now).then(|| liveness.present(map, now))?
         };
+        present.memory = self.shared.history.lock().memory.figures(map, now);
         let stalls = Stalls {
             shards: self.shared.overdue.lock().stalled(now),
             moves: present.stalled_slot_moves.clone(),

@@ -24,7 +24,9 @@ use proptest::{collection::vec, prelude::*};
 
 use crate::{
     liveness::LiveNodes,
-    plan::{self, Blocker, Cause, NextStep, NodeTrouble, Problem, SlotStep, Stalls, Step, Subject},
+    plan::{
+        self, Blocker, Cause, MemoryFigures, NextStep, NodeTrouble, Problem, SlotStep, Stalls, Step, Subject,
+    },
     state::MetaState,
 };
 
@@ -127,6 +129,8 @@ struct ClusterModel {
     state: MetaState,
     faults: BTreeMap<NodeId, NodeFault>,
     refuses_slot_moves: bool,
+    /// As the nodes have last reported it.
+    memory: MemoryFigures,
     joined: u128,
     /// The wall clock of the meta leader.
     time_ms: u64,
@@ -143,6 +147,7 @@ impl ClusterModel {
             state: MetaState::default(),
             faults: BTreeMap::new(),
             refuses_slot_moves: false,
+            memory: MemoryFigures::default(),
             joined: 1,
             time_ms: 0,
             desired,
@@ -199,7 +204,11 @@ impl ClusterModel {
     }
 
     fn present(&self) -> LiveNodes {
-        let mut present = LiveNodes::default();
+        let mut present = LiveNodes { memory: self.memory.clone(), ..LiveNodes::default() };
+        // Unless a load model has measured them, the slots of a move are empty.
+        for transfer in plan::slot_transfers(self.map()) {
+            present.memory.slots.entry((transfer.database, transfer.from)).or_default();
+        }
         for node in self.map().nodes.keys().copied() {
             match self.faults.get(&node) {
                 Some(NodeFault::Lost) => drop(present.lost.insert(node)),
@@ -323,7 +332,7 @@ impl ClusterModel {
             let Some(kind) = self.due().into_iter().next() else { return };
             assert!(self.apply(kind.clone()), "{kind:?} was refused");
         }
-        panic!("the steps do not end: {:?}\n{:#?}", self.due(), self.map().shards);
+        panic!("the steps do not end: {:?}\n{:?}\n{:?}", self.due(), self.map().shards, self.memory);
     }
 
     /// Simulates `meridian recover` with these lost nodes.
@@ -561,7 +570,12 @@ impl ClusterModel {
             }
             Problem::ShardLimit { .. } => self.join(self.emptiest_region("")),
             Problem::MoveRefused(_) => self.refuses_slot_moves = false,
-            Problem::OldFormat | Problem::Stalled(_) => panic!("{problem:?} cannot occur here"),
+            Problem::NoRoom(_) => {
+                self.memory.capacities.values_mut().for_each(|capacity| capacity.memory_bytes *= 2)
+            }
+            Problem::OldFormat | Problem::ShardQuota | Problem::Stalled(_) => {
+                panic!("{problem:?} cannot occur here")
+            }
         }
     }
 

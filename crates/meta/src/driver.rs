@@ -160,7 +160,8 @@ impl PlanDriver<'_> {
         let now = Instant::now();
         let map = Arc::clone(&self.shared.machine.map().borrow());
         self.raise_format(&map).await?;
-        let present = self.update_liveness(&map, now);
+        let mut present = self.update_liveness(&map, now);
+        present.memory = self.shared.history.lock().memory.figures(&map, now);
         let handover = self.handover.check(self.shared, now).await;
         if !self.shared.group.can_propose() {
             // This leader is transferring leadership or has lost its quorum: it could record no outcome, and would
@@ -183,8 +184,11 @@ impl PlanDriver<'_> {
         let assessment = plan::assess(&view);
         let error = |shard| self.shards.get(&shard)?.error.clone();
         self.shared.overdue.lock().note(&assessment, error, now);
-        let retry = self.move_databases(&view, &assessment, now).await?;
-        self.take_steps(plan::steps(&view, &assessment)).await?;
+        let steps = plan::steps(&view, &assessment);
+        // The room of a new replica is reserved only in the next map, which wakes the driver.
+        let places = steps.iter().any(|step| matches!(step, Step::Place { .. }));
+        self.take_steps(steps).await?;
+        let retry = if places { None } else { self.move_databases(&view, &assessment, now).await? };
         self.remove_drained_nodes(&map).await?;
         let removal = self.remove_shards(&map, now).await?;
         let scaling = self.scale(&view, now).await?;
@@ -256,7 +260,10 @@ impl PlanDriver<'_> {
                 }
                 NextStep::Done | NextStep::Waiting(_) | NextStep::Blocked(_) => continue,
             };
+            let takes_room = matches!(kind, Kind::BeginMove(_));
             match self.shared.propose(kind).await {
+                // The next move is planned with the next map, which has this one's reservation.
+                Ok(_) if takes_room => break,
                 // Rejected if the database was dropped meanwhile or is already moving, or at the shard limit.
                 Ok(_) | Err(ControlError::Refused(_)) => {}
                 Err(error) => return Err(error),

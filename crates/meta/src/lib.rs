@@ -14,6 +14,7 @@ pub mod control;
 #[cfg(test)]
 mod convergence;
 mod driver;
+pub mod gauge;
 mod jobs;
 mod liveness;
 mod loads;

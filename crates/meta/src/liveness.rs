@@ -10,7 +10,7 @@ use std::{
 use meridian_rt::clock::Instant;
 use meridian_topology::{ClusterMap, DatabaseId, Epoch, Format, NodeId, NodeInfo, ShardId};
 
-use crate::plan::{LoggedVoters, NodeTrouble, View};
+use crate::plan::{LoggedVoters, MemoryFigures, NodeTrouble, View};
 use disks::SlowDiskDetector;
 
 /// A node that has not reported for this long counts as silent. That spans three report intervals.
@@ -96,6 +96,8 @@ pub(crate) struct LiveNodes {
     pub(crate) lost: BTreeSet<NodeId>,
     /// Nodes whose disk is much slower than those of the others.
     pub(crate) slow: BTreeSet<NodeId>,
+    /// Empty until the caller adds them.
+    pub(crate) memory: MemoryFigures,
     /// The earliest time at which any of this changes, or a probe is due, without a new report.
     pub(crate) until: Option<Instant>,
 }
@@ -116,6 +118,7 @@ impl LiveNodes {
             lost_acked_data,
             lost,
             slow,
+            memory,
             ..
         } = self;
         View {
@@ -130,6 +133,7 @@ impl LiveNodes {
             lost,
             slow,
             busy,
+            memory,
         }
     }
 }

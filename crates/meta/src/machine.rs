@@ -175,11 +175,11 @@ struct MetaSnapshot {
 }
 
 impl SnapshotSource for MetaSnapshot {
-    fn next_chunk(&mut self) -> Option<Vec<u8>> {
+    fn next_chunk(&mut self) -> io::Result<Option<Vec<u8>>> {
         if let Some(state) = self.state.take() {
             self.rest = state.encode().into();
         }
-        (!self.rest.is_empty()).then(|| self.rest.split_to(CHUNK_BYTES.min(self.rest.len())).to_vec())
+        Ok((!self.rest.is_empty()).then(|| self.rest.split_to(CHUNK_BYTES.min(self.rest.len())).to_vec()))
     }
 }
 

@@ -8,8 +8,8 @@
 //! replica, change the voters, or transfer leadership. Every step is safe to fail or repeat, and planning terminates:
 //! nothing moves unless the result is strictly better.
 //!
-//! Replicas and leaders are evened out by their numbers, except those of [heavy](meridian_topology::ShardScaling::leader) shards,
-//! which move only by the decisions of the `scale` module.
+//! Replicas and leaders are evened out by their numbers. The weights of the shards choose which ones move, so that no such move
+//! undoes a decision of the `scale` module. No step begins unless its data [fit](MemoryFigures).
 //!
 //! A voter is not removed just for being silent. The `liveness` module decides which nodes are lost, and those are
 //! replaced.
@@ -22,6 +22,7 @@ mod balance;
 mod blockers;
 mod bootstrap;
 mod drain;
+mod memory;
 mod predict;
 mod review;
 mod slot_move;
@@ -36,12 +37,14 @@ use meridian_topology::{ClusterMap, NodeId, Placement, ReplicaRole, ShardId};
 pub(crate) use balance::may_pin_leader;
 pub use blockers::{Blocker, Cause, Problem, Subject, data_loss_remedy};
 pub use drain::loss_by_drain;
+pub use memory::{DUPLICATES_DIVISOR, MemoryFigures};
+pub(crate) use memory::{NodeRoom, SlotTransfer, slot_transfers};
 pub use predict::predict;
 pub use review::{Review, Stalls, review};
 pub use slot_move::next_slot_move_step;
 pub use slots::{SlotStep, next_slots};
 pub(crate) use spread::may_relocate;
-pub(crate) use usage::NodeUsage;
+pub(crate) use usage::{NodeUsage, NodeUsages, Resource, is_relief};
 
 /// The planner's input: the map and the liveness of nodes and replicas.
 #[derive(Clone, Copy, Debug)]
@@ -68,6 +71,8 @@ pub struct View<'a> {
     pub slow: &'a BTreeSet<NodeId>,
     /// Shards with a step in flight or in backoff. The value is the target, if the step is a leadership transfer.
     pub busy: &'a BTreeMap<ShardId, Option<NodeId>>,
+    /// The capacities of nodes and the sizes of shards.
+    pub memory: &'a MemoryFigures,
 }
 
 /// For each replica, the voter sets in each of which it needs a majority: two during joint consensus.
@@ -231,7 +236,7 @@ pub fn assess(view: &View<'_>) -> Assessment {
     let wanted = spread::wanted(view);
     let next = |shard: ShardId| match wanted.get(&shard) {
         None => NextStep::Blocked(Problem::DataLost),
-        Some(members) => next_of_shard(view, shard, members),
+        Some(wanted) => next_with_room(view, shard, wanted),
     };
     view.map.shards.keys().map(|shard| (*shard, next(*shard))).collect()
 }
@@ -269,6 +274,7 @@ pub fn with_view<R>(map: &ClusterMap, present: &BTreeSet<NodeId>, look: impl FnO
         lost: &BTreeSet::new(),
         slow: &BTreeSet::new(),
         busy: &BTreeMap::new(),
+        memory: &MemoryFigures::default(),
     })
 }
 
@@ -296,7 +302,22 @@ fn founders(view: &View<'_>, placement: &Placement, count: u32) -> Vec<NodeId> {
 
 /// The desired members of every shard.
 pub fn wanted(view: &View<'_>) -> BTreeMap<ShardId, Members> {
-    spread::wanted(view)
+    spread::wanted(view).into_iter().map(|(shard, wanted)| (shard, wanted.members)).collect()
+}
+
+/// A shard that lacks a replica for want of memory gives up no working voter.
+fn next_with_room(view: &View<'_>, shard: ShardId, wanted: &spread::WantedMembers) -> NextStep<Step> {
+    let next = next_of_shard(view, shard, &wanted.members);
+    let Some(node) = wanted.lacks_room else { return next };
+    let shrinks = wanted.members.voters.len() < view.copies(shard).count().min(wanted.voters_possible);
+    match next {
+        NextStep::Step(Step::Place { .. }) => next,
+        NextStep::Step(_) | NextStep::Blocked(Problem::CannotChange(_)) if shrinks => {
+            NextStep::Blocked(Problem::NoRoom(node))
+        }
+        NextStep::Done => NextStep::Blocked(Problem::NoRoom(node)),
+        next => next,
+    }
 }
 
 fn settled(view: &View<'_>, shard: ShardId, wanted: &Members) -> bool {

@@ -5,16 +5,17 @@
 //!
 //! | rule | when | action |
 //! |---|---|---|
-//! | memory | a node's memory is above 80 % | a replica leaves it |
+//! | memory | a node's memory is above 80 %, and it is no cache | a replica leaves it |
 //! | overload | a shared shard is 60 % busy, or has a quarter of a voter's memory | a database leaves it |
-//! | split | the same for a shard of a database with an automatic spread | it is split in two, if that helps |
-//! | measure | a split has made its database slower | it is undone |
+//! | split | the same for a shard of a database with an automatic spread | it is split in two |
 //! | balance | two nodes differ by 20 points of processor time or memory | a leader moves, or a replica |
 //! | calm | a shard from the overload rule and another are nearly idle | its databases move there |
 //! | merge | two shards of a database with an automatic spread are nearly idle | they are merged |
 
+mod advice;
 mod databases;
 mod history;
+mod memory;
 mod merges;
 mod nodes;
 mod profiles;
@@ -22,7 +23,10 @@ mod quotas;
 mod splits;
 mod weights;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use meridian_proto::{
     admin::NodeShortage,
@@ -30,12 +34,11 @@ use meridian_proto::{
 };
 use meridian_rt::clock::Instant;
 use meridian_topology::{
-    ClusterMap, Database, DatabaseId, Feature, NODE_MEMORY_PERMILLE_MAX, NodeId, ScalingMode, ShardId,
-    ShardInfo, permille,
+    ClusterMap, Database, DatabaseId, Feature, NodeId, ScalingMode, ShardId, ShardInfo, permille, slot_count,
 };
 
 use crate::{
-    plan::{self, NextStep, View},
+    plan::{self, NextStep, NodeRoom, View, is_relief},
     state::{ScalingLog, may_reshard},
 };
 pub(crate) use history::LoadHistory;
@@ -73,12 +76,7 @@ impl Periods {
         self.0.saturating_mul(2)
     }
 
-    /// The effect of a split is measured: 10 minutes, and at least some reports of the proxies.
-    fn measurement(self) -> Duration {
-        self.sustained().max(Duration::from_secs(6))
-    }
-
-    /// A command that rules out a split is remembered: 7 days and an hour, so that a weekly job counts.
+    /// Calls that rule out a split by load are remembered: 7 days and an hour, so that a weekly job counts.
     fn hazard(self) -> Duration {
         self.hours(7 * 24 + 1)
     }
@@ -117,8 +115,6 @@ struct Situation<'s> {
     log: &'s ScalingLog,
     /// The databases whose slots or placement have changed within the cooldown.
     changed: &'s BTreeMap<DatabaseId, Instant>,
-    /// The bytes that nodes keep free for undoing splits.
-    reserved: &'s BTreeMap<NodeId, u64>,
     periods: Periods,
     now: Instant,
     /// The cluster time, in Unix milliseconds.
@@ -146,16 +142,35 @@ impl<'s> Situation<'s> {
     fn memory_permille(&self, node: NodeId, more: u64) -> Option<u32> {
         let held = self.shards().filter(|(_, info)| info.replicas.contains_key(&node));
         let bytes: Option<Vec<u64>> =
-            held.map(|(shard, _)| self.history.memory_bytes(shard, self.now)).collect();
-        let capacity = self.history.capacity(node, self.now)?;
+            held.map(|(shard, _)| self.view.memory.sizes.get(&shard).copied()).collect();
+        let capacity = self.view.memory.capacities.get(&node)?;
         Some(permille(bytes?.into_iter().fold(more, u64::saturating_add), capacity.memory_bytes))
     }
 
-    /// Whether a node stays within its share of memory with `more` bytes, and those that it has reserved.
-    fn has_room(&self, node: NodeId, more: u64) -> bool {
-        let more = more.saturating_add(self.reserved.get(&node).copied().unwrap_or(0));
+    /// Whether a node's replicas take too much of its memory now. A cache is meant to be full.
+    fn is_short(&self, node: NodeId) -> bool {
+        !self.view.memory.evicts_any_key && self.memory_permille(node, 0) > Some(nodes::SHORT_PERMILLE)
+    }
+
+    /// Whether a node can take `more` bytes, and then has memory to spare or [relieves](is_relief) one with the share `before`.
+    fn has_room(&self, node: NodeId, more: u64, before: u32) -> bool {
         self.view.may_get_replicas(node)
-            && self.memory_permille(node, more).is_some_and(|used| used <= NODE_MEMORY_PERMILLE_MAX)
+            && self.memory_permille(node, more).is_some_and(|after| is_relief(before, after))
+    }
+
+    /// The first of `nodes` that should not take `bytes` of slots from a shard, judged by the state after the move.
+    fn first_without_room(
+        &self,
+        (from, bytes): (ShardId, u64),
+        is_divisible: bool,
+        nodes: &BTreeSet<NodeId>,
+    ) -> Option<NodeId> {
+        let holders = self.view.map.shards[&from].replicas.keys();
+        let before = holders.filter_map(|node| self.memory_permille(*node, 0)).max().unwrap_or(0);
+        let mut new = nodes.iter().copied().filter(|node| !self.view.holds(*node, from));
+        new.find(|node| !self.has_room(*node, bytes, before)).or_else(|| {
+            NodeRoom::of(&self.view).first_without_room((from, bytes), is_divisible, nodes.iter().copied())
+        })
     }
 
     /// Whether the time from `time_ms` is shorter than `period`. A clock that has jumped far ends the period.
@@ -175,7 +190,7 @@ impl<'s> Situation<'s> {
     /// Whether every node with a replica is present, no node has a fault, and every shard has its members.
     fn is_calm(&self) -> bool {
         let view = &self.view;
-        has_all_replicas(view)
+        view.map.shards.values().flat_map(|info| info.replicas.keys()).all(|node| view.present.contains(node))
             && view.troubles.is_empty()
             && view.stopped.is_empty()
             && view.lost_acked_data.is_empty()
@@ -208,7 +223,7 @@ pub(crate) struct Scaler {
     blocked_since: Option<Instant>,
     /// The regions that need more nodes, as of the last step.
     pub(crate) shortages: Vec<NodeShortage>,
-    /// The splits, and the ways back from one, that are needed and refused, as of the last step.
+    /// The splits that are needed and refused, as of the last step.
     pub(crate) refused_splits: Vec<ScalingDecision>,
 }
 
@@ -236,17 +251,13 @@ impl Scaler {
         (now, now_ms): (Instant, u64),
     ) -> Option<Kind> {
         self.follow(view.map, history, now);
-        if !has_all_replicas(view) {
-            history.profiles.restart_all();
-        }
         history.note_peaks(view.map, now);
         if !view.map.format.has(Feature::Scaling) {
             return None;
         }
         let mode = view.map.scaling.mode;
         let mut map = view.map.clone();
-        map.scaling.capacities =
-            map.nodes.keys().filter_map(|node| Some((*node, history.capacity(*node, now)?))).collect();
+        map.scaling.capacities.clone_from(&view.memory.capacities);
         let changed = self.changed.clone();
         let periods = self.periods;
         let situation = Situation {
@@ -255,18 +266,20 @@ impl Scaler {
             figures,
             log,
             changed: &changed,
-            reserved: &merges::reserved(&map, history, now),
             periods,
             now,
             now_ms,
         };
-        let short = nodes::short_of_memory(&situation);
+        let short = view.present.iter().copied().filter(|node| situation.is_short(*node));
         self.short_since =
             short.map(|node| (node, self.short_since.get(&node).copied().unwrap_or(now))).collect();
         let short = self.short_since.iter().filter(|(_, since)| now >= **since + periods.shortage());
         let short: Vec<NodeId> = short.map(|(node, _)| *node).collect();
-        self.shortages =
-            if mode == ScalingMode::Basic { Vec::new() } else { nodes::shortages(&situation, &short) };
+        if mode == ScalingMode::Basic || short.is_empty() {
+            self.shortages.clear();
+        } else if !situation.is_copying() {
+            self.shortages = advice::shortages(&situation, &short);
+        }
         let weights =
             (mode != ScalingMode::Basic).then(|| weights::due(&situation, &view.map.scaling)).flatten();
         if let Some(cancel) = self.cancellation(&situation) {
@@ -293,7 +306,7 @@ impl Scaler {
         let Situation { view, log, .. } = *situation;
         let mode = view.map.scaling.mode;
         self.refused_splits.clear();
-        if !self.decides || mode == ScalingMode::Paused {
+        if !self.decides || mode == ScalingMode::Paused || !view.map.format.has(Feature::PlainScaling) {
             self.uneven_since = None;
             return None;
         }
@@ -336,7 +349,6 @@ impl Scaler {
             self.uneven_since = None;
             return decisions;
         }
-        decisions.extend(merges::measure(situation));
         decisions.extend(databases::relieve(situation, true));
         decisions.extend(splits::split(situation));
         let balancing = nodes::balance(situation);
@@ -359,9 +371,11 @@ impl Scaler {
                 self.changed.insert(id, now);
             }
             if old.slots != new.slots {
-                history.profiles.restart(id);
                 new.slots.shards().into_iter().for_each(|shard| history.restart(shard));
-                old.slots.shards().into_iter().for_each(|shard| history.forget(shard));
+                let shrunk = |shard: &ShardId| {
+                    slot_count(&new.slots.runs_of(*shard)) < slot_count(&old.slots.runs_of(*shard))
+                };
+                old.slots.shards().into_iter().filter(shrunk).for_each(|shard| history.forget(shard));
             }
         }
         self.changed.retain(|_, at| now < *at + self.periods.cooldown());
@@ -386,7 +400,7 @@ fn obstacle(situation: &Situation<'_>, decision: &ScalingDecision) -> Option<Str
     match decision.action() {
         ScalingAction::MoveReplica => {
             let is_placed = map.shards.get(&ShardId(decision.shard))?.replicas.contains_key(&to);
-            let is_full = situation.memory_permille(to, 0).is_some_and(|used| used > nodes::SHORT_PERMILLE);
+            let is_full = situation.memory_permille(to, 0).is_some_and(|used| used > 1000);
             if !is_placed || is_full || !situation.view.may_get_replicas(to) {
                 return Some(format!("node {to} cannot take the replica"));
             }
@@ -401,6 +415,10 @@ fn obstacle(situation: &Situation<'_>, decision: &ScalingDecision) -> Option<Str
         | ScalingAction::UndoSplit => {
             let database =
                 map.databases.get(&DatabaseId(decision.database?)).filter(|one| one.moving.is_none())?;
+            // A database without a spread must not stay on two shards.
+            if database.spread == 0 && database.is_spread() {
+                return None;
+            }
             Some(
                 database
                     .refusal
@@ -434,9 +452,4 @@ fn decision(
 /// Thousandths as a percentage for a sentence.
 fn percent(permille: u32) -> String {
     format!("{} %", permille.saturating_add(5) / 10)
-}
-
-/// Whether every node with a replica is present.
-fn has_all_replicas(view: &View<'_>) -> bool {
-    view.map.shards.values().flat_map(|info| info.replicas.keys()).all(|node| view.present.contains(node))
 }

@@ -20,7 +20,7 @@ use meridian_rt::{clock::Instant, machine};
 use meridian_topology::{DatabaseId, NodeId};
 use parking_lot::Mutex;
 
-use crate::{Shards, profile::ClientSamples};
+use crate::Shards;
 use big_keys::BigKeys;
 use history::ActivityHistory;
 pub(crate) use sampler::run;
@@ -37,7 +37,6 @@ pub(crate) struct NodeActivity {
     /// The commands that have executed for long on this node.
     executions: Mutex<ClusterSlowLog>,
     big_keys: Mutex<BigKeys>,
-    pub(crate) clients: Mutex<ClientSamples>,
     has_webhook: AtomicBool,
     /// When the metrics were last scraped or pushed.
     monitored_at: Mutex<Option<Instant>>,
@@ -60,7 +59,6 @@ impl Shards {
             let sample = one.sample.unwrap_or_default();
             if self.activity().history.lock().add(&source, one.sequence, at_ms, &sample) {
                 self.activity().slow_log.lock().add(&source, at_ms, one.slow);
-                self.activity().clients.lock().add(&source, &sample);
             }
         }
     }
@@ -104,7 +102,7 @@ impl Shards {
         let activity = self.activity();
         let now_ms = self.clock().now_ms();
         let stored = activity.history.lock().select(request, now_ms);
-        let evicts_any_key = self.evicts_any_key();
+        let maxmemory = self.maxmemory();
         let mut response = InspectResponse {
             node: node.0,
             now_ms,
@@ -115,8 +113,8 @@ impl Shards {
             machine_memory_bytes: machine::memory_bytes(),
             has_webhook: self.has_webhook(),
             is_monitored: activity.monitored_at.lock().is_some_and(|at| at.elapsed() < MONITORED_AGE_MAX),
-            has_maxmemory: evicts_any_key.is_some(),
-            evicts_any_key: evicts_any_key == Some(true),
+            has_maxmemory: maxmemory.is_some(),
+            evicts_any_key: maxmemory.is_some_and(|setting| setting.evicts_any_key),
             ..InspectResponse::default()
         };
         if request.with_details {

@@ -297,11 +297,7 @@ impl std::fmt::Debug for HotKeysObserver {
 impl Observer for HotKeysObserver {
     fn begin(&self, database: DatabaseId, logged: bool) -> Option<Box<dyn Observed + '_>> {
         let counted = self.count(database, logged);
-        if self.profiler.watches(database) {
-            Some(self.profiler.begin(database, logged, counted))
-        } else {
-            counted
-        }
+        if self.profiler.watches(database) { self.profiler.begin(database, logged, counted) } else { counted }
     }
 }
 

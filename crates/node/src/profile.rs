@@ -1,9 +1,8 @@
 //! Profiles the commands of one database at a shard's leader, to forecast the effect of a split.
 //!
-//! A database with an automatic spread is profiled at all times, and any other for some seconds on request. All of its commands
-//! are checked for [hazards](Hazard), and a bounded sample is kept with its keys. Only conclusions leave the node.
+//! A database with an automatic spread is profiled at all times, and any other for some seconds on request. A bounded sample
+//! of its commands is kept with their keys. Only conclusions leave the node.
 
-mod clients;
 mod forecast;
 mod gate;
 mod samples;
@@ -16,13 +15,12 @@ use std::{
 };
 
 use meridian_command::wire::Record;
-use meridian_engine::{CallTrace, Hazard, Observed, TraceLevel};
-use meridian_proto::admin::{ShardProfile, SplitObjection};
+use meridian_engine::{CallTrace, Observed};
+use meridian_proto::admin::ShardProfile;
 use meridian_rt::{clock::Instant, random};
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 
-pub(crate) use clients::ClientSamples;
 pub(crate) use forecast::{on_request, run};
 use samples::{SampleWindow, SampledBatch, SampledCall};
 
@@ -66,20 +64,17 @@ impl Profiler {
         database: DatabaseId,
         is_logged: bool,
         inner: Option<Box<dyn Observed + 'a>>,
-    ) -> Box<dyn Observed + 'a> {
+    ) -> Option<Box<dyn Observed + 'a>> {
         let rank = random::next_u64().trailing_zeros();
-        let sample =
-            (u64::from(rank) >= self.sparsity.load(Relaxed)).then(|| SampledBatch::new(rank, is_logged));
-        Box::new(ProfiledBatch { profiler: self, database, sample, hazard: None, inner })
-    }
-
-    /// Notes that a key of an index was written while a query ran, or just before.
-    pub(crate) fn note_contended_query(&self, database: DatabaseId, index: &[u8]) {
-        if self.watches(database) {
-            let reason = "queries beside writes to their index would lock the whole database".to_owned();
-            let hazard = Some(gate::objection("busy_index", reason, "FT.SEARCH", Some(index)));
-            Box::new(ProfiledBatch { profiler: self, database, sample: None, hazard, inner: None }).end();
+        if u64::from(rank) < self.sparsity.load(Relaxed) {
+            return inner;
         }
+        Some(Box::new(ProfiledBatch {
+            profiler: self,
+            database,
+            sample: SampledBatch::new(rank, is_logged),
+            inner,
+        }))
     }
 
     /// The conclusions for a heartbeat, if the database has an automatic spread. Notes the load of that heartbeat.
@@ -122,23 +117,25 @@ impl Profile {
         }
     }
 
-    /// Goes on with the window `next` if the current one has lasted for `length`, or the slots have another version.
-    fn rotate(&mut self, mut next: SampleWindow, length: Duration, version: u64) {
+    /// Goes on with the window `next` if the current one has lasted for `length`, or the slots have another version. Returns
+    /// whether a window is complete.
+    fn rotate(&mut self, mut next: SampleWindow, length: Duration, version: u64) -> bool {
         if std::mem::replace(&mut self.report.version, version) != version {
             (self.current, self.previous) = (next, None);
             (self.report.by_work, self.report.by_memory) = (None, None);
         } else if next.begun >= self.current.begun + length {
             next.sparsity = self.current.next_sparsity();
             self.previous = Some(std::mem::replace(&mut self.current, next));
+            return true;
         }
+        false
     }
 }
 
 struct ProfiledBatch<'a> {
     profiler: &'a Profiler,
     database: DatabaseId,
-    sample: Option<SampledBatch>,
-    hazard: Option<SplitObjection>,
+    sample: SampledBatch,
     inner: Option<Box<dyn Observed + 'a>>,
 }
 
@@ -147,39 +144,20 @@ impl Observed for ProfiledBatch<'_> {
         self.inner.iter_mut().for_each(|inner| inner.executed(call, reply));
     }
 
-    fn trace_level(&self) -> Option<TraceLevel> {
-        Some(if self.sample.is_some() { TraceLevel::Keys } else { TraceLevel::Hazards })
+    fn wants_traces(&self) -> bool {
+        true
     }
 
     fn traced(&mut self, call: &Record<'_>, trace: CallTrace) {
-        if let Some(hazard) = trace.hazard.as_ref().filter(|_| self.hazard.is_none()) {
-            let (condition, reason, key) = match hazard {
-                Hazard::Scan => ("scan", "a call that scans keys would lock the whole database", None),
-                Hazard::ManyCalls => ("long_script", "a script would make 1,000 calls over shards", None),
-                Hazard::LargeCopy(key) => {
-                    ("large_value", "a call would copy a value above 1 MB", Some(&**key))
-                }
-            };
-            self.hazard = Some(gate::objection(condition, reason.to_owned(), &samples::name_of(call), key));
-        }
-        if let Some(sample) = &mut self.sample {
-            sample.add(trace.work, || SampledCall::new(call, trace));
-        }
+        self.sample.add(trace.work, || SampledCall::new(call, trace));
     }
 
     fn end(self: Box<Self>) {
-        let ProfiledBatch { profiler, database, sample, hazard, inner } = *self;
+        let ProfiledBatch { profiler, database, sample, inner } = *self;
         inner.into_iter().for_each(Observed::end);
-        if sample.is_none() && hazard.is_none() {
-            return;
-        }
         profiler.update(|profile| {
-            let Some(profile) = profile.as_mut().filter(|one| one.report.database == database.0) else {
-                return;
-            };
-            sample.into_iter().for_each(|sample| profile.current.add(sample));
-            if hazard.is_some() {
-                (profile.report.hazard, profile.hazard_at) = (hazard, Instant::now());
+            if let Some(profile) = profile.as_mut().filter(|one| one.report.database == database.0) {
+                profile.current.add(sample);
             }
         });
     }

@@ -114,11 +114,6 @@ impl std::fmt::Debug for Shard {
 }
 
 impl Shard {
-    /// Whether the node is over `maxmemory` and this replica has nothing to evict, whether it leads or not.
-    pub(crate) fn has_no_room(&self) -> bool {
-        self.state.is_memory_full()
-    }
-
     /// Starts the proposal queue and background tasks for a replica on `node`. They end when the last handle is
     /// dropped. Entries are written in `format`, following its upgrades.
     pub fn start(
@@ -501,6 +496,7 @@ pub struct Shards {
     activity: NodeActivity,
     backlogs: Arc<backlog::NodeBacklogs>,
     spool_memory: Arc<spooler::SpoolMemory>,
+    pub(crate) gauge: Mutex<meridian_meta::gauge::NodeGauge>,
 }
 
 impl Shards {
@@ -516,6 +512,13 @@ impl Shards {
     /// The memory used by the data of all replicas.
     pub fn memory(&self) -> &Arc<NodeMemory> {
         &self.memory
+    }
+
+    /// Whether the node is over `maxmemory` with nothing to evict. A new shard may not have that setting yet.
+    pub(crate) fn has_no_room(&self) -> bool {
+        let mut limited = self.all();
+        limited.retain(|shard| shard.state.memory_limit().is_some());
+        !limited.is_empty() && limited.iter().all(|shard| shard.state.is_memory_full())
     }
 
     /// The format that this node currently writes.

@@ -8,6 +8,7 @@
 //! it *opens* the slots or *refuses* them, whichever comes first, and the source serves them again only after a
 //! refusal, or once the target is abandoned.
 
+mod import_window;
 mod source_client;
 
 use std::{
@@ -16,19 +17,20 @@ use std::{
     time::Duration,
 };
 
-use meridian_engine::{ImportState, SlotMoveOrder};
-use meridian_proto::slots::{CloseRequest, EndRequest, LendRequest, Moving, ReadRequest, ReopenRequest};
+use meridian_engine::{CopyPosition, ImportState, SlotMoveOrder};
+use meridian_proto::slots::{EndRequest, Moving, PullRequest, PullResponse, ReopenRequest};
 use meridian_router::local::Replica;
 use meridian_rt::{Backoff, Retry, clock::Instant};
 use meridian_topology::{ClusterMap, DatabaseId, Feature, ShardId, SlotMove, slot_count};
 use tokio::task::JoinSet;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::{
     grpc::slot_move as service,
     member::Member,
     shard::{Shard, slot_move::SlotMoveOutcome},
 };
+use import_window::ImportWindow;
 use source_client::SourceClient;
 
 /// Backoff after a failed step: initial and maximum delay. Kept short, because closed slots are unavailable.
@@ -39,10 +41,8 @@ const CLEANUP_BACKOFF: Backoff = Backoff::fixed(Duration::from_secs(1));
 const MAP_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a source waits for the meta group to record a cancellation. The node starts no other move meanwhile.
 const END_TIMEOUT: Duration = Duration::from_secs(3);
-/// Rate limit of the copy, which bounds its use of disks and network.
-const COPY_BYTES_PER_SECOND: u64 = 32 << 20;
-/// The target acknowledges changes in batches of this many, so that the source can discard them.
-const CHANGES_PER_ACK: u64 = 20_000;
+/// A pull that takes less than this is followed by a larger one.
+const QUICK_PULL: Duration = Duration::from_millis(500);
 /// The move is cancelled after this many attempts to close the slots found too many changes left.
 const CLOSE_ATTEMPTS_MAX: u32 = 100;
 /// A move whose steps have been failing for this long is reported as stalled.
@@ -157,16 +157,19 @@ struct SlotMoveTarget {
     /// Whether the target already has other slots of the database.
     joins: bool,
     source: SourceClient,
-    /// The last change acknowledged to the source; `None` if this leader has yet to send a `Lend` request, or must
-    /// repeat it.
-    acked: Option<u64>,
+    /// The chunks that are proposed and not yet imported.
+    window: ImportWindow,
+    /// The bytes to ask for next.
+    pull_bytes: usize,
+    /// Whether the source had no more to send at the last pull.
+    is_drained: bool,
     /// How many attempts to close the slots found too many changes left.
     closes: u32,
     /// How often the cutover may still wait for search indexes. 0 whenever the source may have closed the slots, so also
     /// if another leader has begun the move.
     index_waits: u32,
     /// Why this leader has refused the slots; empty if it has not.
-    refusal: &'static str,
+    refusal: String,
 }
 
 /// Drives a move until the cluster map shows it as finished, or this node no longer leads the target shard.
@@ -192,10 +195,12 @@ async fn run_slot_move(
         in_flight,
         joins,
         source,
-        acked: None,
+        window: ImportWindow::default(),
+        pull_bytes: service::CHUNK_BYTES,
+        is_drained: false,
         closes: 0,
         index_waits: 0,
-        refusal: "",
+        refusal: String::new(),
     };
     let local_replicas = Arc::clone(&target.member.local_replicas);
     let over = async {
@@ -209,6 +214,7 @@ async fn run_slot_move(
                     local_replicas.stalled_slot_moves.lock().remove(&database);
                 }
                 Err(status) => {
+                    target.window = ImportWindow::default();
                     if progress_at.elapsed() >= STALLED_AFTER {
                         local_replicas
                             .stalled_slot_moves
@@ -243,38 +249,40 @@ impl SlotMoveTarget {
         name_of_move(&self.member, self.database, &self.in_flight)
     }
 
-    /// Whether this node has reached `maxmemory`. A new shard may not have that setting yet, so all local replicas are
-    /// checked.
-    fn is_memory_full(&self) -> bool {
-        self.member.shards.all().iter().any(|shard| shard.has_no_room())
+    /// Why this node cannot import the slots.
+    fn obstacle(&self) -> Option<&'static str> {
+        if !self.member.current_map.map().format.has(Feature::StreamedMoves) {
+            return Some("an upgrade has interrupted the move");
+        }
+        self.member
+            .shards
+            .has_no_room()
+            .then_some("the node that leads the target shard has reached `maxmemory`")
+    }
+
+    /// Makes the next step refuse the slots.
+    fn refuse(&mut self, reason: &str) {
+        self.in_flight.given_up = true;
+        reason.clone_into(&mut self.refusal);
     }
 
     /// Takes the next step, as determined by the target shard's state.
     async fn step(&mut self) -> Result<(), Status> {
+        if let Some(obstacle) = self.obstacle().filter(|_| !self.in_flight.given_up) {
+            self.refuse(obstacle);
+        }
         let SlotMove { version, from, ref runs, given_up, .. } = self.in_flight;
         let runs = runs.clone();
         let joins = self.joins;
         match self.shard.arrival(self.database, version) {
-            ImportState::Unknown if !given_up && !self.is_memory_full() => {
-                self.index_waits = INDEX_WAITS_MAX;
-                let expected = self.order(SlotMoveOrder::Expect { version, from, runs, joins }).await;
-                // Stray keys may block the move. Removing them needs a newer format, which the cluster will not
-                // adopt during a move, so cancel it.
-                let is_refused =
-                    expected.as_ref().is_err_and(|status| status.code() == Code::FailedPrecondition);
-                self.in_flight.given_up |=
-                    is_refused && !self.member.format.get().has(Feature::SafeSlotMoves);
-                expected.map(drop)
-            }
-            ImportState::Importing { position, have, is_whole } if !given_up => {
-                self.copy(position, have, is_whole).await
-            }
-            ImportState::Unknown | ImportState::Importing { .. } => {
-                if !given_up {
-                    self.refusal = "the node that leads the target shard has reached `maxmemory`";
-                }
+            ImportState::Unknown | ImportState::Importing(_) if given_up => {
                 self.order(SlotMoveOrder::Refuse { version, from, runs, joins }).await.map(drop)
             }
+            ImportState::Unknown => {
+                self.index_waits = INDEX_WAITS_MAX;
+                self.order(SlotMoveOrder::Expect { version, from, runs, joins }).await.map(drop)
+            }
+            ImportState::Importing(position) => self.copy(position).await,
             ImportState::Refused => {
                 if !self.member.current_map.map().is_abandoned(from) {
                     self.source.ask(ReopenRequest { r#move: Some(self.moving()) }).await?;
@@ -289,36 +297,56 @@ impl SlotMoveTarget {
         self.shard.order(self.database, order).await.map_err(service::status)
     }
 
-    /// Copies the next chunk, and cuts over to the target once almost nothing is left.
-    async fn copy(&mut self, position: Vec<u8>, have: u64, is_whole: bool) -> Result<(), Status> {
+    /// Pulls and proposes the next chunks, and opens the slots once the source has closed them.
+    async fn copy(&mut self, position: CopyPosition) -> Result<(), Status> {
         let begun = Instant::now();
+        let is_idle = self.window.is_empty();
+        if !self.member.format.get().has(Feature::StreamedMoves) {
+            return Err(Status::unavailable("this node does not write the cluster's format yet"));
+        }
         // A new shard must record the arrival of the slots, or no later time can be restored until the next backup.
-        if self.acked.is_none() && !self.shard.configure_archive(&self.member.current_map.map()).await {
+        if is_idle && !self.shard.configure_archive(&self.member.current_map.map()).await {
             return Err(Status::unavailable("the target shard has not begun its archive"));
         }
-        if self.acked.is_none_or(|acked| have >= acked + CHANGES_PER_ACK) {
-            self.lend(have).await?;
-        }
-        let request = ReadRequest { r#move: Some(self.moving()), position: position.into() };
-        let read = match self.source.ask(request).await {
-            Ok(read) => read,
-            Err(status) => {
-                // The source may have a new leader that does not know of the move yet, so repeat the `Lend`
-                // request.
-                self.acked = None;
-                return Err(status);
-            }
-        };
-        let version = self.in_flight.version;
-        let is_copied = read.last && is_whole;
+        let is_copied = is_idle && self.is_drained && position.missing == 0;
         let awaits_indexes = is_copied && self.index_waits > 0 && !self.shard.has_indexed(self.database);
-        if is_copied && !awaits_indexes && self.close(have).await? {
+        let may_close = is_copied && !awaits_indexes;
+        if may_close {
+            self.index_waits = 0;
+        }
+        let pulled = self.pull(position, may_close).await?;
+        if !pulled.refusal.is_empty() {
+            self.refuse(&pulled.refusal);
+            return Ok(());
+        } else if pulled.is_lost {
+            self.window = ImportWindow::default();
+            return self.shard.free(self.database).await.map_err(service::status);
+        }
+        let version = self.in_flight.version;
+        for chunk in &pulled.chunks {
+            // No shard serves closed slots, so their chunks do not wait.
+            if pulled.rest.is_none() {
+                self.window.await_turn().await?;
+            }
+            let import = SlotMoveOrder::Import { version, chunk: &chunk.items };
+            self.window
+                .push(chunk, self.shard.propose_order(self.database, &import).map_err(service::status)?);
+        }
+        if let Some(rest) = &pulled.rest {
+            // It is committed with the last chunks, and fails unless they complete the import.
+            self.order(SlotMoveOrder::Open { version, rest }).await?;
+            let shard = self.shard.id();
+            let took = begun.elapsed();
+            tracing::info!(database = %self.database, %shard, ?took, "slots of a database were taken over");
             return Ok(());
         }
-        self.order(SlotMoveOrder::Take { version, chunk: &read.chunk }).await?;
-        let share = Duration::from_secs_f64(read.chunk.len() as f64 / COPY_BYTES_PER_SECOND as f64);
-        if !read.last {
-            tokio::time::sleep_until(begun + share).await;
+        if pulled.is_drained {
+            self.window.drain().await?;
+        }
+        self.closes += u32::from(may_close);
+        if self.closes >= CLOSE_ATTEMPTS_MAX {
+            tracing::warn!(database = %self.database, "a slot migration cannot catch up: its keys change faster than they can be copied");
+            self.refuse("its keys change faster than they can be copied");
         } else if awaits_indexes {
             self.index_waits -= 1;
             tokio::time::sleep_until(begun + INDEX_WAIT).await;
@@ -326,44 +354,30 @@ impl SlotMoveTarget {
         Ok(())
     }
 
-    async fn lend(&mut self, have: u64) -> Result<(), Status> {
-        let runs = meridian_proto::meta::Move::from(&self.in_flight).runs;
-        let r#move = Some(self.moving());
-        let to = self.in_flight.to.0;
-        self.source.ask(LendRequest { r#move, to, runs, have }).await?;
-        self.acked = Some(have);
-        Ok(())
-    }
-
-    /// Cuts over: closes the slots at the source and opens them here. Returns `false` if too many changes are left to
-    /// copy.
-    async fn close(&mut self, have: u64) -> Result<bool, Status> {
+    /// Asks the source for the chunks after the last proposed one, as many as the link carries well within its timeout.
+    async fn pull(&mut self, position: CopyPosition, may_close: bool) -> Result<PullResponse, Status> {
+        let request = PullRequest {
+            r#move: Some(self.moving()),
+            to: self.in_flight.to.0,
+            runs: meridian_proto::meta::Move::from(&self.in_flight).runs,
+            imported: position.sequence,
+            received: self.window.last().unwrap_or(position.sequence),
+            // A chunk in flight may be the answer to the last such request.
+            missing: if self.window.is_empty() { position.missing.into() } else { 0 },
+            bytes_max: self.pull_bytes as u32,
+            may_close,
+        };
         let begun = Instant::now();
-        let version = self.in_flight.version;
-        self.index_waits = 0;
-        let closed = self.source.ask(CloseRequest { r#move: Some(self.moving()), have }).await?;
-        if closed.left_bytes > 0 {
-            self.closes += 1;
-            if self.closes >= CLOSE_ATTEMPTS_MAX {
-                tracing::warn!(
-                    database = %self.database, left_bytes = closed.left_bytes,
-                    "a slot migration cannot catch up: its keys change faster than they can be copied"
-                );
-                (self.in_flight.given_up, self.refusal) =
-                    (true, "its keys change faster than they can be copied");
-            }
-            return Ok(false);
-        }
-        self.order(SlotMoveOrder::Open { version, rest: &closed.rest }).await?;
-        let shard = self.shard.id();
-        let took = begun.elapsed();
-        tracing::info!(database = %self.database, %shard, ?took, "slots of a database were taken over");
-        Ok(true)
+        let pulled = self.source.ask(request).await;
+        let bytes = if begun.elapsed() < QUICK_PULL { self.pull_bytes * 2 } else { self.pull_bytes / 2 };
+        self.pull_bytes = bytes.clamp(service::CHUNK_BYTES, service::PULL_BYTES_MAX);
+        self.is_drained = pulled.as_ref().is_ok_and(|pulled| pulled.is_drained);
+        pulled
     }
 
     /// Records in the cluster map the outcome that this shard's log has decided.
     async fn end(&self, arrived: bool) -> Result<(), Status> {
-        let refusal = self.refusal.to_owned();
+        let refusal = self.refusal.clone();
         service::end(&self.member, EndRequest { r#move: Some(self.moving()), arrived, refusal }).await?;
         // There is nothing left to do but wait for the updated map.
         let mut maps = self.member.current_map.watch();

@@ -13,6 +13,15 @@ use libmimalloc_sys::{
 /// Every block of mimalloc is aligned to a word, whatever its size.
 const BLOCK_ALIGNMENT: usize = align_of::<usize>();
 
+unsafe extern "C" {
+    safe fn mi_collect(force: bool);
+}
+
+/// Returns all free pages to the operating system.
+pub(crate) fn trim() {
+    mi_collect(true);
+}
+
 struct Allocator;
 
 #[global_allocator]

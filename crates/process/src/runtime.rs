@@ -13,6 +13,7 @@ const STACK_BYTES: usize = 8 << 20;
 /// The spare core is for the log writer thread and for the kernel's socket and disk work. On two cores, one
 /// worker serves more requests than two, because tasks do not migrate between threads.
 pub fn server(threads: usize) -> io::Result<Runtime> {
+    meridian_rt::machine::trim_memory_with(crate::allocator::trim);
     let spare = || available_parallelism().map_or(1, |cores| cores.get().saturating_sub(1).max(1));
     let threads = if threads > 0 { threads } else { spare() };
     let mut builder = Builder::new_multi_thread();

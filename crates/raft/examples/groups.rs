@@ -93,8 +93,8 @@ impl StateMachine for Map {
 struct Entries(Vec<Vec<u8>>);
 
 impl SnapshotSource for Entries {
-    fn next_chunk(&mut self) -> Option<Vec<u8>> {
-        self.0.pop()
+    fn next_chunk(&mut self) -> io::Result<Option<Vec<u8>>> {
+        Ok(self.0.pop())
     }
 }
 

@@ -202,6 +202,15 @@ impl Group {
         self.0.timeouts.amnesia.lasts()
     }
 
+    /// Whether this replica is a member, and has applied the log up to the last change of members.
+    pub fn has_applied_its_membership(&self) -> bool {
+        self.0.with_metrics(|metrics| {
+            let config = &metrics.membership_config;
+            config.membership().get_node(&self.0.node.0).is_some()
+                && config.log_id().as_ref().is_none_or(|id| id.index() <= self.0.progress.index())
+        })
+    }
+
     /// The term of the last applied entry.
     pub fn applied_term(&self) -> u64 {
         self.0.progress.term()

@@ -73,7 +73,7 @@ pub trait StateMachine: Send + Sync + 'static {
     /// Begins a snapshot of the state as of the last entry that was applied. Called between two applies; must be cheap.
     fn begin_snapshot(&self) -> Box<dyn SnapshotSource>;
 
-    /// Replaces the whole state with a snapshot's.
+    /// Replaces the whole state with a snapshot's. It may free the old state first.
     ///
     /// # Errors
     /// If a chunk cannot be read or the chunks are not a valid snapshot. The replica then stops.
@@ -83,7 +83,10 @@ pub trait StateMachine: Send + Sync + 'static {
 /// The chunks of a snapshot, pulled one by one while entries continue to be applied.
 pub trait SnapshotSource: Send {
     /// The next chunk, or none after the last.
-    fn next_chunk(&mut self) -> Option<Vec<u8>>;
+    ///
+    /// # Errors
+    /// [`io::ErrorKind::Interrupted`] if the state is gone. The snapshot is then abandoned.
+    fn next_chunk(&mut self) -> io::Result<Option<Vec<u8>>>;
 }
 
 /// Applies entries to a [`StateMachine`] for openraft and tracks the applied index.

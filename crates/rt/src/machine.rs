@@ -11,6 +11,20 @@ pub fn memory_bytes() -> u64 {
     if simulation::is_active() { SIMULATED } else { *BYTES.get_or_init(read) }
 }
 
+static TRIM_MEMORY: OnceLock<fn()> = OnceLock::new();
+
+/// Names the allocator's function for [`trim_memory`]. Only the first call counts.
+pub fn trim_memory_with(trim: fn()) {
+    TRIM_MEMORY.get_or_init(|| trim);
+}
+
+/// Returns freed memory to the operating system now. The allocator would wait, and meanwhile take new memory beside it.
+pub fn trim_memory() {
+    if let Some(trim) = TRIM_MEMORY.get() {
+        trim();
+    }
+}
+
 /// The processor cores that this process may use, within its container's limit. Constant in a simulation.
 pub fn cores() -> u32 {
     static CORES: OnceLock<u32> = OnceLock::new();

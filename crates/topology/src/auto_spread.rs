@@ -82,11 +82,11 @@ impl Limits {
 pub struct DatabaseScaling {
     /// The split or merge in progress.
     pub target: Option<SlotTarget>,
-    /// The last split, until it is kept or undone.
+    /// Up to format 6, the last split, until it is kept or undone.
     pub probation: Option<Probation>,
     /// When the last split began, in Unix milliseconds; 0: never.
     pub split_ms: u64,
-    /// The number of splits in a row that were undone.
+    /// Up to format 6, the number of splits in a row that were undone.
     pub undone: u32,
     /// Each shard's share of the total memory limit, of [`WHOLE_QUOTA`](crate::WHOLE_QUOTA). Empty: the shares follow the slots.
     /// From the start of a split until its shards are measured, both have the share of the old one.

@@ -37,6 +37,7 @@ mod scaling;
 mod slot;
 mod slot_map;
 mod slot_move;
+mod slot_sizes;
 mod user_table;
 mod users;
 
@@ -85,5 +86,6 @@ pub use scaling::{
 pub use slot::{SLOT_COUNT, Slot, hash_tag, slot_of};
 pub use slot_map::{SlotMap, SlotRange};
 pub use slot_move::{SlotMove, SlotMoveError, SlotOwner, all_slots};
+pub use slot_sizes::{SIZED_SLOTS, bytes_in, sized_runs};
 pub use user_table::UserTable;
 pub use users::{ChangeUsersError, DEFAULT_USER, Token, User, UserChange};

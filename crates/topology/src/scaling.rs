@@ -9,7 +9,7 @@ use crate::{ClusterMap, NodeId, ShardId, ShardInfo};
 pub const BUSY_PERMILLE_MAX: u32 = 600;
 /// It is also overloaded if its data take this share of its smallest voter's memory.
 pub const SHARD_MEMORY_PERMILLE_MAX: u32 = 250;
-/// Balancing takes no node above this share of its memory.
+/// A node has memory to spare up to this share.
 pub const NODE_MEMORY_PERMILLE_MAX: u32 = 700;
 
 /// How far the cluster acts by itself on load and memory.
@@ -22,7 +22,7 @@ pub enum ScalingMode {
     Advise,
     /// Databases, replicas and leaders move by load and memory.
     On,
-    /// The placement of `On` stays, and no new decision is taken.
+    /// The replicas stay where they are, and no new decision is taken.
     Paused,
 }
 
@@ -130,8 +130,7 @@ pub struct ShardScaling {
     pub weight: Weight,
     /// When the load last came near `weight`, to the day, in Unix milliseconds.
     pub peak_ms: u64,
-    /// Set for a *heavy* shard: the node that should lead it. Only decisions move the replicas and the leader of such a
-    /// shard, while the others are balanced by their numbers.
+    /// The node that a running decision wants to lead the shard. Up to format 6, it outlasts the decision.
     pub leader: Option<NodeId>,
     /// The move that a decision has asked for, until it has ended.
     pub relocation: Option<Relocation>,

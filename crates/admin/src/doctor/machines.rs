@@ -80,22 +80,17 @@ fn low_disk(node: &NodeSummary) -> Option<Finding> {
 /// The regions in which scaling finds no room for the replicas of a full node.
 pub(super) fn shortages(evidence: &Evidence<'_>) -> Vec<Finding> {
     let reviews = evidence.poll.statuses.values().flatten().filter_map(|status| status.review.as_ref());
-    // A node that evicts any key is meant to be full.
-    let is_cache = |node: &u64| {
-        let answer = evidence.recent.answers.get(&NodeId(*node));
-        answer.is_some_and(|answer| answer.has_maxmemory && answer.evicts_any_key)
-    };
-    let shortages =
-        reviews.take(1).flat_map(|review| &review.shortages).filter(|one| !one.nodes.iter().all(is_cache));
+    let shortages = reviews.take(1).flat_map(|review| &review.shortages);
     let finding = |shortage: &meridian_proto::admin::NodeShortage| {
         let nodes = super::named("node", &shortage.nodes);
         let text = format!(
             "the replicas take more than 80 % of the memory of {nodes}, and no other node has room for one"
         );
-        let remedy = format!(
-            "add {} of that size there",
-            if shortage.missing == 1 { "a node".to_owned() } else { format!("{} nodes", shortage.missing) }
-        );
+        let remedy = match shortage.missing {
+            0 => "more nodes of that size would not help: give the largest database more shards with `meridian db alter NAME --spread auto`, or raise `maxmemory`".to_owned(),
+            1 => "add a node of that size there".to_owned(),
+            count => format!("add {count} nodes of that size there"),
+        };
         let subject = format!("region {}", shortage.region);
         Finding::new("too_few_nodes", super::Severity::Advice, subject, text, remedy).on(&shortage.nodes)
     };

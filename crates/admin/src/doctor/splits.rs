@@ -1,4 +1,4 @@
-//! The check for databases with an automatic spread that need a split, or its undoing, which the cluster refuses.
+//! The check for databases with an automatic spread that need a split which the cluster refuses.
 
 use std::collections::BTreeMap;
 

@@ -62,6 +62,8 @@ pub(crate) struct Recorder {
     /// Whether the current database is charged. If so, only [`Recorder::pause`] clears `is_on`.
     is_charged: bool,
     databases: BTreeSet<u32>,
+    /// The databases whose slots this replica copies to another shard.
+    copied: BTreeSet<u32>,
     /// While the shard has an archive, all databases but these are recorded too.
     unarchived: Option<BTreeSet<DatabaseId>>,
     excess_bytes: usize,
@@ -115,6 +117,7 @@ impl Default for Recorder {
             is_declared: false,
             is_charged: false,
             databases: BTreeSet::new(),
+            copied: BTreeSet::new(),
             unarchived: None,
             excess_bytes: EXCESS_BYTES,
             index: 0,
@@ -168,6 +171,25 @@ impl Recorder {
         self.note_wanted();
     }
 
+    /// Like [`Recorder::want`], for a slot move.
+    pub(crate) fn want_for_copy(&mut self, database: u32, wanted: bool) {
+        if wanted {
+            self.copied.insert(database);
+        } else {
+            self.copied.remove(&database);
+        }
+        self.note_wanted();
+    }
+
+    /// Whether the archive or the engine's caller wants a database's records.
+    pub(crate) fn has_reader(&self, database: u32) -> bool {
+        self.is_archived(database) || self.databases.contains(&database)
+    }
+
+    fn is_archived(&self, database: u32) -> bool {
+        self.unarchived.as_ref().is_some_and(|others| !others.contains(&DatabaseId(database)))
+    }
+
     /// Records the databases in the scope of the shard's archive, from the next entry on.
     pub(crate) fn follow(&mut self, scope: &ArchiveScope) {
         self.unarchived = (scope.generation != 0).then(|| scope.unrecorded.clone());
@@ -175,7 +197,10 @@ impl Recorder {
     }
 
     fn note_wanted(&mut self) {
-        self.is_wanted = !self.databases.is_empty() || self.unarchived.is_some() || self.is_declared;
+        self.is_wanted = !self.databases.is_empty()
+            || !self.copied.is_empty()
+            || self.unarchived.is_some()
+            || self.is_declared;
     }
 
     /// Sets whether the next section is marked as recorded.
@@ -246,9 +271,8 @@ impl Recorder {
     }
 
     fn switch_to(&mut self, database: u32, stamp: Stamp) {
-        let is_archived =
-            self.unarchived.as_ref().is_some_and(|others| !others.contains(&DatabaseId(database)));
-        let is_kept = is_archived || self.databases.contains(&database);
+        let is_archived = self.is_archived(database);
+        let is_kept = is_archived || self.databases.contains(&database) || self.copied.contains(&database);
         self.is_charged = self.may_charge && (is_archived || self.is_declared);
         self.is_on = is_kept || self.is_charged;
         if !self.is_on {

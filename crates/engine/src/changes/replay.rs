@@ -184,7 +184,7 @@ impl Replay {
             writer.select(self.db_index);
             let key = writer.key(name);
             match extends {
-                true => rdb::extend(writer, key, &decode(payload)?),
+                true => extend(writer, key, payload),
                 // A time of 0 is due even on the scratch clock.
                 false => restore(writer, key, payload, expires_at.map(|at_ms| at_ms.max(1))),
             }
@@ -306,7 +306,13 @@ fn decode(payload: &[u8]) -> Result<Plain, ReplyError> {
     Plain::of_payload(payload).ok_or(ReplyError::PAYLOAD)
 }
 
-fn restore(
+/// Adds the elements of a DUMP payload to a key's collection.
+pub(crate) fn extend(writer: &mut Writer<'_>, key: Key<'_>, payload: &[u8]) -> Result<(), ReplyError> {
+    rdb::extend(writer, key, &decode(payload)?)
+}
+
+/// Sets a key to the value of a DUMP payload, including its expired fields.
+pub(crate) fn restore(
     writer: &mut Writer<'_>,
     key: Key<'_>,
     payload: &[u8],

@@ -37,7 +37,7 @@ fn is_self_contained(command: EngineCommand) -> bool {
 
 /// Whether a change record may hold this command: as it was sent, or with arguments that a handler has chosen.
 #[rustfmt::skip]
-pub(super) fn is_short_form(command: EngineCommand) -> bool {
+pub(crate) fn is_short_form(command: EngineCommand) -> bool {
     use EngineCommand as C;
     is_self_contained(command)
         || matches!(

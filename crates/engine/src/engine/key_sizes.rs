@@ -1,10 +1,13 @@
 //! Finds large keys and slots for diagnostics. Sizes differ between replicas, so no command may depend on them.
 
 use bytes::Bytes;
-use meridian_topology::{DatabaseId, Slot, SlotRange, slot_of};
+use meridian_topology::{DatabaseId, Slot, slot_of};
 
 use super::Engine;
-use crate::{keyspace::Record, local::Local};
+use crate::{
+    keyspace::{MovingBytes, Record},
+    local::Local,
+};
 
 /// Longer keys are not reported.
 const KEY_BYTES_MAX: usize = 4 << 10;
@@ -73,19 +76,14 @@ impl Engine {
         self.size_of(id, known.db_index, record, bytes_min)
     }
 
-    /// Estimates the bytes in a database's `slots` from one key of each, leaving out the keys `except`. A slot is listed once
-    /// for each numbered database in which it has keys.
-    pub fn slot_sizes(&self, database: DatabaseId, slots: SlotRange, except: &[&[u8]]) -> Vec<(Slot, u64)> {
-        let keyspaces = self.store.databases.get(&database.0).into_iter().flat_map(|one| one.keyspaces());
-        let tables = keyspaces.flat_map(|(_, keyspace)| {
-            keyspace.tables_from(slots.first).take_while(|(slot, _)| *slot <= slots.last)
-        });
-        let sizes = tables.filter_map(|(slot, table)| {
-            let (_, record) = table.iter().find(|(_, record)| !except.contains(&record.key()))?;
-            let bytes = size_of::<Record>() + record.heap_size().bytes(Local::of(&self.store));
-            Some((slot, (bytes as u64).saturating_mul(table.len() as u64)))
-        });
-        sizes.collect()
+    /// The bytes of a database in each aligned run of [`SIZED_SLOTS`](meridian_topology::SIZED_SLOTS), in their order. Reads only counters.
+    pub fn slot_sizes(&self, database: DatabaseId) -> Vec<u64> {
+        self.store.slot_sizes(database.0)
+    }
+
+    /// The slots that may be on this shard and on another. Reads only counters.
+    pub fn moving_bytes(&self) -> impl Iterator<Item = MovingBytes> {
+        self.store.moving_bytes()
     }
 
     fn size_of(&self, id: u32, db_index: u8, record: &Record, bytes_min: usize) -> Option<KeySize> {

@@ -187,7 +187,7 @@ impl Engine {
             if is_cut_short && (is_quick || meter.limits().work < limits.work) && !reader.was_killed() {
                 return Err(ReadError::Long);
             }
-            trace::executed(&mut observed, &meter, || reader.again(), &call, replies, start);
+            trace::executed(&mut observed, &meter, &call, replies, start);
             spent.add(meter.take());
         }
         trace::end(observed, &meter);

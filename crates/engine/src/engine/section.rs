@@ -220,7 +220,7 @@ impl Engine {
                 begin_random(format, &run.random, run.seed, &mut run.position);
                 let parks_as = Some(origin).filter(|_| head.session != 0 && token.is_none());
                 execute_and_enforce(&mut writer, call, parks_as, replies, late);
-                trace::executed(&mut observed, &run.meter, || writer.reader(), call, replies, start);
+                trace::executed(&mut observed, &run.meter, call, replies, start);
             }
             defers |=
                 (has_locks || writer.waits_for_lock()) && defers_for_lock(&mut writer, head, replies, start);

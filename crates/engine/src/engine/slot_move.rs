@@ -1,27 +1,23 @@
 //! Answers leaders' queries about slot moves, and about the fences that move with slots.
 
+use bytes::Bytes;
 use meridian_topology::{DatabaseId, Feature, Fence, Slot, SlotOwner, SlotRange};
 
 use super::{Engine, redirect};
 use crate::{
     keyspace::DB_COUNT,
-    slot_move::{Home, HostingState, NoSuchSlotMove, SlotAssignment, SlotMoveChunk},
+    slot_move::{
+        CopyPosition, Home, HostingState, NoSuchSlotMove, SlotAssignment, SlotCopyError, SlotMoveChunk,
+    },
 };
 
 /// The state of a move according to the target shard's log.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ImportState {
     /// The log has no record of the move yet.
     Unknown,
     /// The slots are being imported.
-    Importing {
-        /// The cursor to pass to [`Engine::slot_move_chunk`] at the source shard.
-        position: Vec<u8>,
-        /// All changes with lower numbers have been imported.
-        have: u64,
-        /// Whether the initial copy is complete, so that only changes remain.
-        is_whole: bool,
-    },
+    Importing(CopyPosition),
     /// This shard serves the slots.
     Arrived,
     /// The move was refused, and will never bring the slots here.
@@ -33,7 +29,7 @@ pub enum ImportState {
 pub enum SlotMoveStep {
     /// The shard is the target, and imports the slots.
     Importing,
-    /// The shard is the source, and logs the changes to the slots.
+    /// The shard is the source, and still serves the slots.
     Moving,
     /// The shard is the source, and has closed the slots for the cutover.
     Closed,
@@ -59,20 +55,61 @@ impl Engine {
             return ImportState::Unknown;
         };
         match &home.standing {
-            HostingState::Importing(importing) if importing.version == version => ImportState::Importing {
-                position: importing.position.encode(),
-                have: importing.position.changes,
-                is_whole: importing.position.is_whole(),
-            },
+            HostingState::Importing(importing) if importing.version == version => {
+                ImportState::Importing(importing.copy_position())
+            }
             _ if home.last < version => ImportState::Unknown,
             _ if home.is_served() && home.changed >= version => ImportState::Arrived,
             _ => ImportState::Refused,
         }
     }
 
-    /// Reads about `budget` bytes of a database that this shard is moving away, resuming from a position of
-    /// [`ImportState::Importing`]. Any replica may answer, because changes that it has not applied yet will get
-    /// numbers that are still to be read.
+    /// For tests of formats up to 6: an import's encoded position, the first change that it lacks, and whether only changes are left.
+    pub fn logged_import(&self, database: DatabaseId) -> Option<(Vec<u8>, u64, bool)> {
+        let HostingState::Importing(importing) = &self.store.databases.get(&database.0)?.home.standing else {
+            return None;
+        };
+        let crate::slot_move::ImportProgress::Logged(position) = &importing.progress else { return None };
+        Some((position.encode(), position.changes, importing.is_complete()))
+    }
+
+    /// Prepares this replica's copy of lent slots to go on after the chunk `received`, and forgets the chunks that the target has
+    /// `imported`. It sends the missing numbered databases again, at every call. With `received` 0, a new copy may begin; `number`
+    /// is random, and tells its chunks from those of others.
+    ///
+    /// # Errors
+    /// Fails if the copy cannot go on there.
+    pub fn resume_slot_copy(
+        &mut self,
+        (database, version): (DatabaseId, u64),
+        imported: CopyPosition,
+        received: u64,
+        number: u64,
+    ) -> Result<(), SlotCopyError> {
+        self.store.resume_copy((database.0, version), imported, received, number)
+    }
+
+    /// The chunk of about `budget` bytes that follows the one with the number `after`, and before it its own number. `None`: the
+    /// target then has all changes so far, and if the slots are closed it may open them.
+    ///
+    /// # Errors
+    /// Fails if the copy cannot go on there.
+    pub fn next_slot_chunk(
+        &mut self,
+        (database, version): (DatabaseId, u64),
+        after: u64,
+        budget: usize,
+    ) -> Result<Option<(u64, Bytes)>, SlotCopyError> {
+        self.store.next_copy_chunk((database.0, version), after, budget)
+    }
+
+    /// The bytes that follow the chunk `after`, if that is the newest and only changes are left.
+    pub fn slot_copy_backlog(&self, database: DatabaseId, after: u64) -> Option<usize> {
+        self.store.copy_backlog(database.0, after)
+    }
+
+    /// The next chunk of about `budget` bytes for a target of format 6, from its encoded `position`. Any replica may answer,
+    /// because changes that it has not applied yet will get numbers that are still to be read.
     ///
     /// # Errors
     /// Fails if the shard is not, or is no longer, the source of this move.

@@ -2,25 +2,23 @@
 //! [`crate::slot_move`] describes how the steps fit together.
 
 use meridian_command::{Args, ReplyError, ReplyWriter, wire::HELD_WHILE_CLOSED};
-use meridian_topology::{Feature, SlotOwner, SlotRange, all_slots, are_valid_ranges};
+use meridian_topology::{Feature, Format, SlotOwner, SlotRange, all_slots, are_valid_ranges};
 
 use super::Outcome;
 use crate::{
     CorruptSnapshot,
     keyspace::{Reader, Writer},
     slot_move::{
-        ChangeLog, Home, HostingState, ImportPosition, Importing, SlotHold, SlotMoveOrder, SlotMoveTail,
-        items,
+        ChangeLog, Home, HostingState, ImportPosition, ImportProgress, Importing, SlotHold, SlotMoveOrder,
+        SlotMoveTail, items,
     },
     snapshot::Input,
     transaction::DatabaseLocks,
 };
 
-/// The cutover waits until at most this many bytes of changes are left, because no shard serves the slots while the
+/// Up to format 6, the cutover waits until at most this many bytes of changes are left, because no shard serves the slots while the
 /// target imports them.
 const CLOSE_BYTES: usize = 1 << 20;
-/// The maximum number of keys that one `Free` step removes from slots that the shard no longer owns.
-const KEYS_FREED: usize = 2000;
 
 /// The longest time for which a broadcast command can block slot moves without renewing its hold, in milliseconds.
 const HELD_MS_MAX: u64 = 3_600_000;
@@ -29,6 +27,7 @@ const NO_SUCH_SLOT_MOVE: ReplyError = ReplyError::new("ERR the shard knows of no
 const RUNS: ReplyError = ReplyError::new("ERR these are no runs of slots that can move");
 const SERVED: ReplyError = ReplyError::new("ERR the shard has keys of these slots and serves them");
 const INCOMPLETE: ReplyError = ReplyError::new("ERR the slots have not arrived yet");
+const NOT_NEXT: ReplyError = ReplyError::new("ERR the chunk does not follow the last imported one");
 const BUSY: ReplyError = ReplyError::new("ERR the shard is still busy with the slots of another move");
 const HELD: ReplyError = ReplyError::new("ERR a command for all shards of the database is under way");
 const CHANGED: ReplyError = ReplyError::new("ERR the slots of the database have changed meanwhile");
@@ -38,9 +37,11 @@ pub(crate) fn order(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     match SlotMoveOrder::decode(&args[0]).map_err(malformed)? {
         SlotMoveOrder::Expect { version, from, runs, joins } => {
             check_runs(&runs)?;
-            let importing = Importing { version, from, runs, joins, position: ImportPosition::beginning() };
+            let progress = ImportProgress::Logged(ImportPosition::beginning());
+            let importing = Importing { version, from, runs, joins, progress };
             if joins { expect_more(writer, importing) } else { expect(writer, importing) }?;
         }
+        SlotMoveOrder::Import { version, chunk } => import(writer, version, chunk)?,
         SlotMoveOrder::Take { version, chunk } => take(writer, version, chunk)?,
         SlotMoveOrder::Open { version, rest } => open(writer, version, rest)?,
         SlotMoveOrder::Refuse { version, from, runs, joins } => {
@@ -49,7 +50,7 @@ pub(crate) fn order(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
         }
         SlotMoveOrder::TrackChanges { version, to, runs, have } => {
             check_runs(&runs)?;
-            lend(writer.home(), SlotOwner { shard: to, version }, runs, have)?;
+            lend(writer.format(), writer.home(), SlotOwner { shard: to, version }, runs, have)?;
         }
         SlotMoveOrder::Close { version, have } => return close(writer, version, have, reply),
         SlotMoveOrder::Reopen { version } => reopen(writer, version)?,
@@ -70,12 +71,13 @@ pub(crate) fn order(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
         SlotMoveOrder::Suspend { version, to, runs } => {
             check_runs(&runs)?;
             writer.free_hidden(usize::MAX);
-            lend(writer.home(), SlotOwner { shard: to, version }, runs, 0)?;
+            lend(writer.format(), writer.home(), SlotOwner { shard: to, version }, runs, 0)?;
             close_slots(writer);
             writer.end_waits_on_absent_slots();
         }
         SlotMoveOrder::Free => {
-            let left = writer.free_hidden(KEYS_FREED);
+            let count = SlotMoveOrder::KEYS_FREED;
+            let left = writer.free_hidden(count) + writer.free_imported(count);
             if left > 0 {
                 reply.integer(left as i64);
                 return Ok(());
@@ -175,10 +177,21 @@ fn comes(home: &Home, version: u64) -> Result<Option<&Importing>, ReplyError> {
     }
 }
 
+fn import(writer: &mut Writer<'_>, version: u64, chunk: &[u8]) -> Outcome {
+    let position = comes(writer.home(), version)?.ok_or(NO_SUCH_SLOT_MOVE)?.copy_position();
+    let mut input = Input::new(chunk);
+    if input.varint().map_err(malformed)? != position.sequence {
+        return Err(NOT_NEXT);
+    }
+    let sequence = input.varint().map_err(malformed)?;
+    writer.import(position, sequence, items(&mut input).map_err(malformed)?)
+}
+
 fn take(writer: &mut Writer<'_>, version: u64, chunk: &[u8]) -> Outcome {
     let Some(importing) = comes(writer.home(), version)? else { return Ok(()) };
     let mut input = Input::new(chunk);
-    if input.bytes().map_err(malformed)? != importing.position.encode() {
+    let ImportProgress::Logged(position) = &importing.progress else { return Err(NOT_NEXT) };
+    if input.bytes().map_err(malformed)? != position.encode() {
         // The chunk does not start at the current position: another leader has already imported it or a substitute, or
         // it must be fetched again.
         return Ok(());
@@ -189,16 +202,16 @@ fn take(writer: &mut Writer<'_>, version: u64, chunk: &[u8]) -> Outcome {
     if !importing.joins && !input.is_empty() {
         writer.take_catalog(input.bytes().map_err(malformed)?).map_err(malformed)?;
     }
-    writer.take_over(items);
+    writer.take_over(items, 0)?;
     if let HostingState::Importing(importing) = &mut writer.home().standing {
-        importing.position = next;
+        importing.progress = ImportProgress::Logged(next);
     }
     Ok(())
 }
 
 fn open(writer: &mut Writer<'_>, version: u64, rest: &[u8]) -> Outcome {
     let Some(importing) = comes(writer.home(), version)? else { return Ok(()) };
-    if !importing.position.is_whole() {
+    if !importing.is_complete() {
         return Err(INCOMPLETE);
     }
     let runs = importing.runs.clone();
@@ -257,13 +270,13 @@ fn refuse_more(writer: &mut Writer<'_>, from: SlotOwner, runs: &[SlotRange]) -> 
     Ok(())
 }
 
-fn lend(home: &mut Home, to: SlotOwner, runs: Vec<SlotRange>, have: u64) -> Outcome {
+fn lend(format: Format, home: &mut Home, to: SlotOwner, runs: Vec<SlotRange>, have: u64) -> Outcome {
     match &mut home.standing {
         HostingState::Moving(change_log) | HostingState::Closed(change_log) if change_log.to == to => {
             change_log.forget_before(have)
         }
         HostingState::Here | HostingState::Moving(_) if to.version > home.last => {
-            home.standing = HostingState::Moving(Box::new(ChangeLog::new(to, runs)));
+            home.standing = HostingState::Moving(Box::new(ChangeLog::in_format(format, to, runs)));
         }
         HostingState::Freeing(_) => return Err(BUSY),
         _ => return Err(NO_SUCH_SLOT_MOVE),

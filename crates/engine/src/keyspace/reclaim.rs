@@ -23,13 +23,23 @@ use crate::{
 const TOGETHER: usize = 64;
 
 impl Store {
-    /// Reclaims data that has expired by `now_ms`: at most about `budget` keys and parts of values in total. A locked
+    /// Whether a lock or an import keeps an entry of an expiry index from being reclaimed.
+    pub(crate) fn holds(&self, due: &Due) -> bool {
+        self.shared.transactions.holds(due)
+            || self.has_moves()
+                && self
+                    .databases
+                    .get(&due.database)
+                    .is_some_and(|database| database.home.follows_source(due.place.slot))
+    }
+
+    /// Reclaims data that has expired by `now_ms`: at most about `budget` keys and parts of values in total. A held
     /// key stays, and so do the later ones of its numbered database: passing over them would have no bound.
     pub(crate) fn reclaim(&mut self, now_ms: u64, budget: usize) {
         let mut left = budget;
         for kind in [KEYS, PARTS] {
             while left > 0 {
-                let is_held = |due: &Due| self.shared.transactions.holds(due);
+                let is_held = |due: &Due| self.holds(due);
                 let due =
                     self.shared.expiries[kind].due_before_held(now_ms, is_held).take(left.min(TOGETHER));
                 let due: SmallVec<[Due; TOGETHER]> = due.collect();
@@ -175,7 +185,7 @@ fn drop_parts(
     let grown = record.heap_size();
     let new = dues(record);
     let key: Box<[u8]> = record.key().into();
-    keyspace.resized(size, grown);
+    keyspace.resized(due.place.slot, size, grown);
     keyspace.dues_changed(old, new);
     shared.key_changed(due.database, due.db_index, &key);
     let at = || KeyAt { database: DatabaseId(due.database), db_index: due.db_index, key: key.clone() };

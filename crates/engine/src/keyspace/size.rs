@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_topology::DatabaseId;
+use meridian_topology::{DatabaseId, SIZED_SLOTS, SLOT_COUNT, ShardId, bytes_in};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::{DB_COUNT, Database, Fill, Keyspace, Store, StoreContext};
-use crate::{local::Local, scripts::DatabaseScripts};
+use super::{DB_COUNT, Database, Fill, Keyspace, Record, Store, StoreContext};
+use crate::{local::Local, scripts::DatabaseScripts, slot_move::HostingState};
 
 /// The size of one or more databases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,6 +50,29 @@ impl Size {
     }
 }
 
+/// The memory of slots that are moving, or have moved and are not freed yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MovingBytes {
+    /// Their database.
+    pub database: DatabaseId,
+    /// The slot version of the move.
+    pub version: u64,
+    /// Their bytes on this replica, including those of their neighbours in a run of [`SIZED_SLOTS`].
+    pub bytes: u64,
+    /// While this replica imports the slots, their source.
+    pub from: Option<ShardId>,
+}
+
+/// Divides the `bytes` of a database among the aligned runs of [`SIZED_SLOTS`], by the sizes of their keys.
+fn run_bytes(database: &Database, bytes: usize, local: Local) -> Vec<u64> {
+    let mut runs = vec![0_u64; usize::from(SLOT_COUNT / SIZED_SLOTS)];
+    for (at, keys, record_bytes) in database.keyspaces().flat_map(|(_, keyspace)| keyspace.run_sizes()) {
+        runs[at] += (record_bytes.bytes(local) + keys * size_of::<Record>()) as u64;
+    }
+    let factor = bytes as f64 / runs.iter().sum::<u64>().max(1) as f64;
+    runs.into_iter().map(|run| (run as f64 * factor) as u64).collect()
+}
+
 /// The sizes as of the last entry.
 #[derive(Debug, Default)]
 pub(crate) struct Sizes {
@@ -59,9 +82,42 @@ pub(crate) struct Sizes {
     over: BTreeSet<u32>,
     /// Databases that have had a slot move.
     moved: BTreeSet<u32>,
+    moving: BTreeMap<u32, MovingBytes>,
+}
+
+impl Sizes {
+    fn note_move(&mut self, database: &Database, size: Size, local: Local) {
+        let Some((version, slots)) = database.home.in_transit() else {
+            self.moving.remove(&database.id);
+            return;
+        };
+        let bytes = bytes_in(&run_bytes(database, size.bytes, local), slots);
+        let from = match &database.home.standing {
+            HostingState::Importing(importing) => Some(importing.from),
+            _ => None,
+        };
+        self.moving
+            .insert(database.id, MovingBytes { database: DatabaseId(database.id), version, bytes, from });
+    }
 }
 
 impl Store {
+    /// See [`crate::Engine::slot_sizes`].
+    pub(crate) fn slot_sizes(&self, id: u32) -> Vec<u64> {
+        let bytes = self.sizes.databases.get(&id).map_or(0, |size| size.bytes);
+        run_bytes(self.databases.get(&id).unwrap_or(&Database::new(id)), bytes, Local::of(self))
+    }
+
+    /// The slots that are in transit, as of the last entry.
+    pub(crate) fn moving_bytes(&self) -> impl Iterator<Item = MovingBytes> {
+        self.sizes.moving.values().copied()
+    }
+
+    /// Whether any were.
+    pub(super) fn has_moves(&self) -> bool {
+        !self.sizes.moving.is_empty()
+    }
+
     /// Updates the sizes and revisions of the databases that were written to since the last call.
     pub(crate) fn settle(&mut self) {
         if std::mem::take(&mut self.shared.revises_all) {
@@ -76,6 +132,7 @@ impl Store {
             self.sizes.total.replace(old, size);
             if !database.home.is_pristine() {
                 self.sizes.moved.insert(id);
+                self.sizes.note_move(database, size, local);
             }
             let limit = database.own_settings().map_or(0, |own| own.maxmemory);
             if limit > 0 && size.bytes as u64 > limit.cast_unsigned() {

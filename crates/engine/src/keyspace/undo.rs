@@ -171,7 +171,7 @@ impl Keyspace {
         record.set_used(old.used);
         let size = record.heap_size();
         let old_dues = dues(record);
-        self.resized(edited_size, size);
+        self.resized(old.place.slot, edited_size, size);
         self.dues_changed(edited_dues, old_dues);
     }
 
@@ -182,7 +182,7 @@ impl Keyspace {
         let new_dues = dues(&new);
         let needs_redis_8 = new.needs_redis_8();
         let old = std::mem::replace(self.table_mut(place.slot)?.at_mut(position), new);
-        self.resized(old.heap_size(), size);
+        self.resized(place.slot, old.heap_size(), size);
         self.dues_changed(dues(&old), new_dues);
         self.of_redis_8 = self.of_redis_8 + usize::from(needs_redis_8) - usize::from(old.needs_redis_8());
         Some(old)

@@ -29,7 +29,6 @@ use crate::{
     chain::Chain,
     effect::{Effect, EventClass, KeyAt},
     idempotency::IdempotencyRecords,
-    local::Footprint,
     random::Random,
     scripts::DatabaseScripts,
     settings::EngineSettings,
@@ -256,7 +255,7 @@ impl<'a> Writer<'a> {
 
     /// A reader of the same numbered database.
     pub(crate) fn reader(&self) -> Reader<'_> {
-        let time_ms = if self.shared.is_following { 0 } else { self.time_ms };
+        let time_ms = if self.shared.is_following || self.is_replaying() { 0 } else { self.time_ms };
         let mut reader = Reader::new(
             self.database.id,
             Some(self.database),
@@ -408,7 +407,7 @@ impl<'a> Writer<'a> {
         let new = dues(record);
         let is_newest = record.needs_redis_8();
         keyspace.of_redis_8 = keyspace.of_redis_8 + usize::from(is_newest) - usize::from(was_newest);
-        keyspace.resized(size, grown);
+        keyspace.resized(key.place.slot, size, grown);
         keyspace.dues_changed(old, new);
         self.reindex(key.place, old, new);
         if empty {
@@ -508,7 +507,7 @@ impl<'a> Writer<'a> {
                 self.shared.lazy_free.add_value_of(record);
                 record.set_string(value, form, expiry);
                 let grown = record.heap_size();
-                keyspace.resized(size, grown);
+                keyspace.resized(key.place.slot, size, grown);
                 keyspace.dues_changed(old, [expiry, None]);
                 keyspace.of_redis_8 -= usize::from(was_newest);
                 old
@@ -571,7 +570,7 @@ impl<'a> Writer<'a> {
             return None;
         };
         let grown = record.heap_size();
-        keyspace.resized(size, grown);
+        keyspace.resized(key.place.slot, size, grown);
         self.changed(key);
         Some(outcome)
     }
@@ -917,10 +916,6 @@ impl StoreContext {
 }
 
 impl Keyspace {
-    pub(super) fn resized(&mut self, old: Footprint, new: Footprint) {
-        self.record_bytes = self.record_bytes - old + new;
-    }
-
     pub(super) fn dues_changed(&mut self, old: Dues, new: Dues) {
         let [old_ms, new_ms] = [old, new].map(|[expiry, _]| u128::from(expiry.unwrap_or_default()));
         self.expiry_sum_ms = self.expiry_sum_ms - old_ms + new_ms;

@@ -1,12 +1,14 @@
-//! Writes a large key in RDB file format, one piece at a time.
+//! Writes a large key one piece at a time: in RDB file format, or as payloads.
 
 use meridian_command::rdb::{opcode, put_length, put_text};
 
 use super::{
-    array, bloom, kind, module, stream,
+    Plain, PlainArray, PlainStream, array, bloom, kind, module, stream,
     value::{plain_entries, plain_stream_without_entries},
+    write,
 };
 use crate::{
+    keyspace::Record,
     snapshot::LargeRecord,
     value::{
         Cursor, Element, Frozen,
@@ -149,5 +151,88 @@ impl Iterator for LargeKeyExport {
             }
         };
         Some(out)
+    }
+}
+
+/// An iterator over DUMP payloads. The first creates a large collection, and the others [extend](super::extend) it.
+#[derive(Debug)]
+pub(crate) struct LargeKeyPieces {
+    value: Frozen,
+    next: Option<PieceCursor>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum PieceCursor {
+    Element(Cursor),
+    /// The id of a stream's next entry, and the number of those before it.
+    Entry(StreamId, u64),
+    Groups,
+}
+
+impl LargeKeyPieces {
+    /// Freezes a record's value, if it is a large collection of elements. Expired fields are kept.
+    pub(crate) fn of(record: &Record) -> Option<LargeKeyPieces> {
+        let value = Frozen::of(record).filter(|value| value.bloom().is_none())?;
+        let next = if value.stream().is_some() {
+            PieceCursor::Entry(StreamId::MIN, 0)
+        } else {
+            PieceCursor::Element(0)
+        };
+        Some(LargeKeyPieces { value, next: Some(next) })
+    }
+
+    pub(crate) fn into_value(self) -> Frozen {
+        self.value
+    }
+
+    fn elements(&mut self, cursor: Cursor) -> Option<Plain> {
+        let array_next = self.value.array().and_then(|array| array.next()).unwrap_or(u64::MAX);
+        let mut piece = None;
+        let next = self.value.visit(cursor, |element| {
+            let empty = || match element {
+                Element::Item(_) => Plain::List(Vec::new()),
+                Element::Member(_) => Plain::Set(Vec::new()),
+                Element::Field { .. } => Plain::Hash(Vec::new()),
+                Element::Scored(..) => Plain::SortedSet(Vec::new()),
+                Element::Indexed(..) => Plain::Array(PlainArray { next: array_next, elements: Vec::new() }),
+            };
+            match (piece.get_or_insert_with(empty), element) {
+                (Plain::List(texts), Element::Item(text)) | (Plain::Set(texts), Element::Member(text)) => {
+                    texts.push(text.into())
+                }
+                (Plain::Hash(fields), Element::Field { name, value, expiry }) => {
+                    fields.push((name.into(), value.into(), expiry))
+                }
+                (Plain::SortedSet(members), Element::Scored(member, score)) => {
+                    members.push((member.into(), score))
+                }
+                (Plain::Array(array), Element::Indexed(index, text)) => {
+                    array.elements.push((index, text.into()))
+                }
+                _ => unreachable!("the elements of a value are of one kind"),
+            }
+        });
+        self.next = next.map(PieceCursor::Element);
+        piece
+    }
+}
+
+impl Iterator for LargeKeyPieces {
+    type Item = Vec<u8>;
+
+    fn next(&mut self) -> Option<Vec<u8>> {
+        let piece = match self.next.take()? {
+            PieceCursor::Element(cursor) => self.elements(cursor)?,
+            PieceCursor::Entry(from, before) => {
+                let (entries, next) = plain_entries(self.value.stream()?, from, self.value.piece);
+                let entries_added = before + entries.len() as u64;
+                let last_id = entries.last().map_or((0, 0), |(id, _)| *id);
+                self.next =
+                    Some(next.map_or(PieceCursor::Groups, |next| PieceCursor::Entry(next, entries_added)));
+                Plain::Stream(PlainStream { entries, last_id, entries_added, ..PlainStream::default() })
+            }
+            PieceCursor::Groups => Plain::Stream(plain_stream_without_entries(self.value.stream()?)),
+        };
+        Some(write(&piece))
     }
 }

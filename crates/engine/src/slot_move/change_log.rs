@@ -1,4 +1,4 @@
-//! Logs the changes to moving slots since the target began to copy them.
+//! Logs the changes to moving slots since the target began to copy them, up to format 6.
 //!
 //! Changes are numbered in order, and a location that changes again gets a new number. A target that has read up to a
 //! number therefore lacks only the later ones, from whichever replica it resumes. The log records locations, not
@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use meridian_topology::{Slot, SlotOwner, SlotRange, are_all_slots, have_slot};
+use meridian_topology::{Feature, Format, Slot, SlotOwner, SlotRange, are_all_slots, have_slot};
 
 use super::order::shard;
 use crate::{
@@ -39,6 +39,7 @@ pub(crate) struct ChangeLog {
     pub(crate) to: SlotOwner,
     /// The moving slots.
     pub(crate) runs: Vec<SlotRange>,
+    /// The number of the next change; 0 if none is logged.
     next: u64,
     by_number: BTreeMap<u64, Change>,
     numbers: BTreeMap<Change, u64>,
@@ -47,6 +48,15 @@ pub(crate) struct ChangeLog {
 impl ChangeLog {
     pub(crate) fn new(to: SlotOwner, runs: Vec<SlotRange>) -> ChangeLog {
         ChangeLog { to, runs, next: 1, by_number: BTreeMap::new(), numbers: BTreeMap::new() }
+    }
+
+    /// The log of a move that begins in this format. From format 7 on, it stays empty.
+    pub(crate) fn in_format(format: Format, to: SlotOwner, runs: Vec<SlotRange>) -> ChangeLog {
+        ChangeLog { next: u64::from(!format.has(Feature::StreamedMoves)), ..ChangeLog::new(to, runs) }
+    }
+
+    pub(super) fn is_kept(&self) -> bool {
+        self.next > 0
     }
 
     /// Whether the whole database moves.

@@ -12,7 +12,7 @@ use meridian_topology::{
 };
 
 use super::{
-    Change, ChangeLog, Importing,
+    Change, ChangeLog, ImportProgress, Importing,
     order::{put_runs, runs, shard},
 };
 use crate::{
@@ -59,7 +59,7 @@ pub(crate) enum HostingState {
     /// The shard serves the database.
     #[default]
     Here,
-    /// The shard serves the database, and logs the changes to slots that are moving away.
+    /// The shard serves the database, while some or all of its slots are copied to another.
     Moving(Box<ChangeLog>),
     /// The shard has stopped serving the moving slots, but reopens them if the target refuses.
     Closed(Box<ChangeLog>),
@@ -241,7 +241,10 @@ impl Home {
             HostingState::Here => (HERE, 0),
             HostingState::Moving(change_log) => (LENT, change_log.next()),
             HostingState::Closed(change_log) => (CLOSED, change_log.next()),
-            HostingState::Importing(importing) => (COMING, importing.position.changes),
+            HostingState::Importing(importing) => match &importing.progress {
+                ImportProgress::Logged(position) => (COMING, position.changes),
+                ImportProgress::Streamed(position) => (COMING, position.sequence),
+            },
             HostingState::Gone(_) => (GONE, 0),
             HostingState::Freeing(_) => (FREEING, 0),
         };
@@ -250,7 +253,9 @@ impl Home {
 
     /// Records a change in the change log, if slots of the database are moving away.
     pub(crate) fn note(&mut self, change: impl FnOnce() -> Change) {
-        if let HostingState::Moving(change_log) | HostingState::Closed(change_log) = &mut self.standing {
+        if let HostingState::Moving(change_log) | HostingState::Closed(change_log) = &mut self.standing
+            && change_log.is_kept()
+        {
             change_log.note(change());
         }
     }
@@ -258,7 +263,26 @@ impl Home {
     /// Restarts the import of a numbered database, after a flush or swap has discarded the keys imported so far.
     pub(crate) fn begin_again(&mut self, db_index: u8) {
         if let HostingState::Importing(importing) = &mut self.standing {
-            importing.position.spaces.insert(db_index, (0, 0));
+            match &mut importing.progress {
+                ImportProgress::Logged(position) => _ = position.spaces.insert(db_index, (0, 0)),
+                ImportProgress::Streamed(position) => position.missing |= 1 << db_index,
+            }
+        }
+    }
+
+    /// Whether only the source decides when the data of a slot expire. A change that is on its way may extend their lives.
+    pub(crate) fn follows_source(&self, slot: Slot) -> bool {
+        matches!(&self.standing, HostingState::Importing(importing)
+            if matches!(importing.progress, ImportProgress::Streamed(_)) && have_slot(&importing.runs, slot))
+    }
+
+    /// The version and the slots of the move whose keys may be on this shard and on another.
+    pub(crate) fn in_transit(&self) -> Option<(u64, &[SlotRange])> {
+        match &self.standing {
+            HostingState::Moving(lent) | HostingState::Closed(lent) => Some((lent.to.version, &lent.runs)),
+            HostingState::Importing(importing) => Some((importing.version, &importing.runs)),
+            HostingState::Freeing(runs) => Some((self.last, runs)),
+            HostingState::Here | HostingState::Gone(_) => None,
         }
     }
 

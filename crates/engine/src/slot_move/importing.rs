@@ -11,7 +11,34 @@ use crate::{
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
 };
 
-/// The cursor of an import. It covers first the existing data, then the changes made in the meantime.
+/// How far the target shard has imported the source's [copy](super::SlotCopy).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CopyPosition {
+    /// The number of the last imported chunk; 0 if the shard has no keys of any copy.
+    pub sequence: u64,
+    /// One bit for each numbered database that this shard has flushed or swapped, and that the source must send again.
+    pub missing: u16,
+    /// Whether the copy has ended, after the source has closed the slots.
+    pub has_ended: bool,
+}
+
+impl CopyPosition {
+    /// The position of keys that no copy continues.
+    pub(crate) const LOST: CopyPosition = CopyPosition { sequence: 1, missing: 0, has_ended: false };
+}
+
+/// The progress of an import, in the terms of its format.
+#[derive(Debug)]
+pub(crate) enum ImportProgress {
+    /// Up to format 6, and before the first chunk of any format.
+    Logged(ImportPosition),
+    Streamed(CopyPosition),
+}
+
+/// Begins the encoding of a [`CopyPosition`]. That of an [`ImportPosition`] begins with a count up to [`DB_COUNT`].
+const STREAMED: u8 = 0x7f;
+
+/// The cursor of an import up to format 6. It covers first the existing data, then the changes made in the meantime.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ImportPosition {
     /// The numbered databases that are not fully copied yet, each with the slot and hash at which to resume.
@@ -26,11 +53,6 @@ impl ImportPosition {
     pub(crate) fn beginning() -> ImportPosition {
         let spaces = (0..DB_COUNT).map(|db_index| (db_index, (0, 0))).collect();
         ImportPosition { spaces, answers: Some(Bytes::new()), changes: 1 }
-    }
-
-    /// Whether the initial copy is complete, so that only changes remain.
-    pub(crate) fn is_whole(&self) -> bool {
-        self.spaces.is_empty() && self.answers.is_none()
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
@@ -76,10 +98,25 @@ pub(crate) struct Importing {
     pub(crate) runs: Vec<SlotRange>,
     /// Whether the shard already serves other slots of the database.
     pub(crate) joins: bool,
-    pub(crate) position: ImportPosition,
+    pub(crate) progress: ImportProgress,
 }
 
 impl Importing {
+    pub(crate) fn copy_position(&self) -> CopyPosition {
+        match self.progress {
+            ImportProgress::Logged(_) => CopyPosition::default(),
+            ImportProgress::Streamed(position) => position,
+        }
+    }
+
+    /// Whether the slots may be opened with the source's last changes.
+    pub(crate) fn is_complete(&self) -> bool {
+        match &self.progress {
+            ImportProgress::Logged(position) => position.spaces.is_empty() && position.answers.is_none(),
+            ImportProgress::Streamed(position) => position.has_ended && position.missing == 0,
+        }
+    }
+
     /// Whether the whole database is imported.
     pub(super) fn is_all(&self) -> bool {
         are_all_slots(&self.runs) && !self.joins
@@ -93,7 +130,13 @@ impl Importing {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         put_varint(out, self.version);
         put_varint(out, self.from.0.into());
-        put_bytes(out, &self.position.encode());
+        match &self.progress {
+            ImportProgress::Logged(position) => put_bytes(out, &position.encode()),
+            ImportProgress::Streamed(CopyPosition { sequence, missing, has_ended }) => {
+                let head = [STREAMED, u8::from(*has_ended)];
+                put_bytes(out, &[&head[..], &missing.to_le_bytes(), &sequence.to_le_bytes()].concat());
+            }
+        }
     }
 
     pub(super) fn decode(
@@ -101,12 +144,20 @@ impl Importing {
         runs: Vec<SlotRange>,
         input: &mut Input<'_>,
     ) -> Result<Importing, CorruptSnapshot> {
-        Ok(Importing {
-            version: input.varint()?,
-            from: shard(input)?,
-            runs,
-            joins,
-            position: ImportPosition::decode(input.bytes()?)?,
-        })
+        let version = input.varint()?;
+        let from = shard(input)?;
+        let progress = match input.bytes()? {
+            [STREAMED, has_ended, numbers @ ..] => {
+                let mut numbers = Input::new(numbers);
+                let missing = u16::from_le_bytes(numbers.array()?);
+                ImportProgress::Streamed(CopyPosition {
+                    sequence: numbers.u64()?,
+                    missing,
+                    has_ended: *has_ended != 0,
+                })
+            }
+            position => ImportProgress::Logged(ImportPosition::decode(position)?),
+        };
+        Ok(Importing { version, from, runs, joins, progress })
     }
 }

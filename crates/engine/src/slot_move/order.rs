@@ -20,7 +20,14 @@ pub enum SlotMoveOrder<'a> {
         /// Whether the target already serves other slots of the database.
         joins: bool,
     },
-    /// Imports into the target a chunk that the source produced with [`crate::Engine::slot_move_chunk`].
+    /// Imports into the target a chunk from [`crate::Engine::next_slot_chunk`]. Fails unless it is the next one. Since format 7.
+    Import {
+        /// The move's slot version.
+        version: u64,
+        /// The chunk, as the source encoded it.
+        chunk: &'a [u8],
+    },
+    /// Up to format 6, imports a chunk from [`crate::Engine::slot_move_chunk`].
     Take {
         /// The move's slot version.
         version: u64,
@@ -45,7 +52,7 @@ pub enum SlotMoveOrder<'a> {
         /// Whether the target serves other slots of the database, as in [`SlotMoveOrder::Expect`].
         joins: bool,
     },
-    /// Tells the source to log all changes to the slots from now on.
+    /// Lends the slots at the source. Up to format 6, it logs their changes from now on.
     TrackChanges {
         /// The move's slot version.
         version: u64,
@@ -56,8 +63,8 @@ pub enum SlotMoveOrder<'a> {
         /// Changes with lower numbers need not be kept.
         have: u64,
     },
-    /// The cutover: the source stops serving the slots, and replies with the last changes. If too many are left for a
-    /// brief pause, it keeps serving, and replies with their size.
+    /// The cutover: the source stops serving the slots, and replies with the state that is not in keys. Up to format 6,
+    /// that includes the last changes; if too many are left for a brief pause, it keeps serving, and replies with their size.
     Close {
         /// The move's slot version.
         version: u64,
@@ -76,7 +83,8 @@ pub enum SlotMoveOrder<'a> {
         /// Whether the source keeps other slots of the database. If not, all of its state for the database is freed.
         keeps: bool,
     },
-    /// Frees some keys of slots that the shard no longer owns. The reply is the number of keys left.
+    /// Frees some keys of slots that the shard does not own, also those of an import, which then begins again. The reply is
+    /// the number of keys left.
     Free,
     /// Starts freeing stray keys, which were written to slots after those had moved away. Since format 5.
     Sweep {
@@ -143,8 +151,12 @@ const FREE: u8 = 12;
 const SWEEP: u8 = 13;
 const ASSIGN: u8 = 14;
 const SUSPEND: u8 = 15;
+const IMPORT: u8 = 16;
 
 impl<'a> SlotMoveOrder<'a> {
+    /// The most keys that one [`SlotMoveOrder::Free`] removes. This is part of the format.
+    pub const KEYS_FREED: usize = 2000;
+
     /// Encodes the order as `kind u8 | version`, followed by its other fields.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
@@ -157,6 +169,10 @@ impl<'a> SlotMoveOrder<'a> {
                 begin(if *joins { EXPECT_MORE } else { EXPECT }, *version);
                 put_varint(&mut out, from.0.into());
                 put_runs(&mut out, runs);
+            }
+            SlotMoveOrder::Import { version, chunk } => {
+                begin(IMPORT, *version);
+                put_bytes(&mut out, chunk);
             }
             SlotMoveOrder::Take { version, chunk } => {
                 begin(TAKE, *version);
@@ -216,6 +232,7 @@ impl<'a> SlotMoveOrder<'a> {
                 let runs = runs(&mut input)?;
                 SlotMoveOrder::Expect { version, from, runs, joins: what == EXPECT_MORE }
             }
+            IMPORT => SlotMoveOrder::Import { version, chunk: input.bytes()? },
             TAKE => SlotMoveOrder::Take { version, chunk: input.bytes()? },
             OPEN => SlotMoveOrder::Open { version, rest: input.bytes()? },
             REFUSE => {
@@ -288,6 +305,7 @@ mod tests {
         let orders = [
             SlotMoveOrder::Expect { version, from: shard, runs: runs.clone(), joins: false },
             SlotMoveOrder::Expect { version, from: shard, runs: runs.clone(), joins: true },
+            SlotMoveOrder::Import { version, chunk: b"abc" },
             SlotMoveOrder::Take { version, chunk: b"abc" },
             SlotMoveOrder::Open { version, rest: b"" },
             SlotMoveOrder::Refuse { version, from: shard, runs: runs.clone(), joins: false },

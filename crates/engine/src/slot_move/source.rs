@@ -1,5 +1,5 @@
-//! Reads the data of moving slots on the source shard: in chunks while it still serves the slots, and the remainder at the
-//! cutover.
+//! Encodes the state that the source shard hands over at the cutover, and reads moving slots by the [`ChangeLog`] of formats
+//! up to 6.
 
 use bytes::Bytes;
 use meridian_topology::{Fence, Slot, SlotRange, have_slot};
@@ -8,7 +8,7 @@ use super::{Change, ChangeLog, HostingState, ImportPosition, items};
 use crate::{
     fence::{self, encode_fence},
     idempotency::IdempotencyRecords,
-    keyspace::{Database, KeyLocation, Keyspace, Record, Store},
+    keyspace::{Database, KeyLocation, Keyspace, Record, Store, Table},
     local::{Footprint, Local},
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
 };
@@ -38,7 +38,7 @@ pub(crate) struct SlotMoveTail<'a> {
     pub(crate) settings: &'a [u8],
     /// The database's scripts and functions.
     pub(crate) scripts: &'a [u8],
-    /// The last changes, in the encoding that [`items::items`] reads.
+    /// The last changes of a [`ChangeLog`], in the encoding that [`items::items`] reads.
     pub(crate) items: &'a [u8],
     /// The source's fence. Omitted from the encoding if the database has never had one, as before format 5.
     pub(crate) fence: Fence,
@@ -206,22 +206,29 @@ fn put_from(
     hash: u32,
     budget: usize,
 ) -> Option<(u16, u32)> {
-    let tables = keyspace.tables_from(Slot::new(from)?);
-    for (slot, table) in tables.filter(|(slot, _)| have_slot(runs, *slot)) {
-        let first = if slot.number() == from { hash } else { 0 };
-        let mut last = None;
-        for (hash, _) in table.iter_from(first) {
-            if last == Some(hash) {
-                continue;
-            }
-            if out.len() >= budget {
-                return Some((slot.number(), hash));
-            }
-            items::put_place(out, db_index, KeyLocation { slot, hash }, table.iter_equal(hash));
-            last = Some(hash);
+    for (place, table) in places_from(keyspace, runs, (from, hash)) {
+        if out.len() >= budget {
+            return Some((place.slot.number(), place.hash));
         }
+        items::put_place(out, db_index, place, table.iter_equal(place.hash));
     }
     None
+}
+
+/// The locations with keys in these slots, from a slot and hash on, each with its table.
+pub(super) fn places_from<'k>(
+    keyspace: &'k Keyspace,
+    runs: &[SlotRange],
+    (from, hash): (u16, u32),
+) -> impl Iterator<Item = (KeyLocation, &'k Table)> {
+    let tables = Slot::new(from).into_iter().flat_map(|first| keyspace.tables_from(first));
+    tables.filter(|(slot, _)| have_slot(runs, *slot)).flat_map(move |(slot, table)| {
+        let mut last = None;
+        let hashes = table.iter_from(if slot.number() == from { hash } else { 0 }).map(|(hash, _)| hash);
+        hashes
+            .filter(move |hash| last.replace(*hash) != Some(*hash))
+            .map(move |hash| (KeyLocation { slot, hash }, table))
+    })
 }
 
 impl Store {
@@ -238,7 +245,7 @@ impl Store {
         else {
             return Err(NoSuchSlotMove);
         };
-        if change_log.to.version != version {
+        if change_log.to.version != version || !change_log.is_kept() {
             return Err(NoSuchSlotMove);
         }
         let mut next = ImportPosition::decode(position).map_err(|_| NoSuchSlotMove)?;

@@ -53,6 +53,16 @@ impl Shard {
         assert!(!reply.starts_with(b"-"), "{order:?}: {}", reply.escape_ascii());
         reply
     }
+
+    /// Imports all that the source of a move has to send now.
+    fn import(&mut self, source: &mut Shard, version: u64) {
+        while let ImportState::Importing(position) = self.engine.arrival(SHOP, version) {
+            source.engine.resume_slot_copy((SHOP, version), position, position.sequence, 0).unwrap();
+            let next = source.engine.next_slot_chunk((SHOP, version), position.sequence, 1 << 20).unwrap();
+            let Some((_, chunk)) = next else { return };
+            self.order(&SlotMoveOrder::Import { version, chunk: &chunk });
+        }
+    }
 }
 
 fn calls(lines: &str) -> Vec<Vec<u8>> {
@@ -346,7 +356,7 @@ fn a_shard_takes_no_writes_for_slots_that_it_has_refused_without_expecting_them(
 #[test]
 fn a_replay_follows_slots_to_a_shard_whose_clock_is_behind_or_ahead() {
     move_and_replay(1000);
-    // The key `a` expires before its slot is opened, so neither shard records that.
+    // The key `a` expires before its slot is opened, and the target records that afterwards.
     move_and_replay(1700);
 }
 
@@ -358,24 +368,16 @@ fn move_and_replay(target_ms: u64) {
     source.run("SET a old PX 500;SET {a}kept 1;SET b 1");
     target.order(&SlotMoveOrder::Expect { version, from: SHARDS[0], runs: runs.clone(), joins: false });
     source.order(&SlotMoveOrder::TrackChanges { version, to: SHARDS[1], runs, have: 0 });
-    let have = loop {
-        let ImportState::Importing { position, have, is_whole } = target.engine.arrival(SHOP, version) else {
-            panic!("not importing")
-        };
-        if is_whole {
-            break have;
-        }
-        let chunk = source.engine.slot_move_chunk(SHOP, version, &position, 1 << 20).unwrap().chunk;
-        target.order(&SlotMoveOrder::Take { version, chunk: &chunk });
-    };
+    target.import(&mut source, version);
     source.run("APPEND {a}kept 2");
     source.time_ms = 1200;
-    let closed = source.order(&SlotMoveOrder::Close { version, have });
+    let closed = source.order(&SlotMoveOrder::Close { version, have: u64::MAX });
     let SlotMoveReply::Rest(rest) = SlotMoveReply::read(&closed) else { panic!("not closed") };
     source.time_ms = 2000;
     assert_eq!(source.run(""), None, "the key that expires is hidden");
     let evict = internal(EngineCommand::Evict, &[b"{a}kept"]);
     assert_eq!(source.execute(&[evict]).0, None, "a hidden key is not evicted");
+    target.import(&mut source, version);
     assert_eq!(target.batches, [], "imported keys are no changes");
     target.time_ms = target_ms;
     target.order(&SlotMoveOrder::Open { version, rest });
@@ -388,7 +390,7 @@ fn move_and_replay(target_ms: u64) {
     assert_eq!(flushed.records().next().unwrap().change, flush);
     target.time_ms = 2000;
     let written = target.run("SETRANGE a 0 n;APPEND {a}kept 3").unwrap();
-    assert_eq!(written.records().count(), 2 + usize::from(target_ms < 1500));
+    assert_eq!(written.records().count(), 3, "the expiry of `a` and both writes");
 
     let mut replay = replay_until(u64::MAX);
     assert_eq!(replay.apply(SHARDS[1], &target.batches[0]), Ok(ReplayStep::Waits));

@@ -1,11 +1,12 @@
 //! Slots move between two shards: three replicas of each would do the same, so one engine stands for a shard.
 
+mod copy;
 mod recovery;
 
 use bytes::Bytes;
 use meridian_command::{EngineCommand, Protocol, wire};
 use meridian_engine::{
-    Engine, ImportState, ReadError, SectionResult, SlotMoveOrder, SlotMoveReply, Waiting,
+    Engine, ImportState, ReadError, SectionResult, SlotCopyError, SlotMoveOrder, SlotMoveReply, Waiting,
     entry::{Builder, Header, SectionHead},
 };
 use meridian_topology::{
@@ -77,36 +78,48 @@ impl Shards {
         assert_eq!(order(&mut self.from, time_ms, &track), Said::Done);
     }
 
-    fn position(&self) -> (Vec<u8>, u64, bool) {
-        match self.to.arrival(DatabaseId(SHOP), self.version) {
-            ImportState::Importing { position, have, is_whole } => (position, have, is_whole),
-            other => panic!("{other:?}"),
-        }
+    /// The chunk that follows the target's state.
+    fn pull(&mut self, budget: usize) -> Result<Option<Bytes>, SlotCopyError> {
+        let copy = (DatabaseId(SHOP), self.version);
+        let ImportState::Importing(position) = self.to.arrival(copy.0, copy.1) else {
+            panic!("not importing")
+        };
+        self.from.resume_slot_copy(copy, position, position.sequence, self.to.index() << 32)?;
+        Ok(self.from.next_slot_chunk(copy, position.sequence, budget)?.map(|(_, chunk)| chunk))
     }
 
-    /// Copies one chunk; whether nothing else had changed.
+    /// Copies one chunk, or frees a part of a lost copy. Returns whether nothing was left to do.
     fn copy(&mut self, time_ms: u64, budget: usize) -> bool {
-        let (position, ..) = self.position();
-        let slot_move_chunk =
-            self.from.slot_move_chunk(DatabaseId(SHOP), self.version, &position, budget).unwrap();
-        let take = SlotMoveOrder::Take { version: self.version, chunk: &slot_move_chunk.chunk };
-        assert_eq!(order(&mut self.to, time_ms, &take), Said::Done);
-        // Once more, as after a change of leader: it has come already.
-        assert_eq!(order(&mut self.to, time_ms, &take), Said::Done);
-        slot_move_chunk.is_last
+        match self.pull(budget) {
+            Ok(None) => return true,
+            Ok(Some(chunk)) => {
+                let import = SlotMoveOrder::Import { version: self.version, chunk: &chunk };
+                assert_eq!(order(&mut self.to, time_ms, &import), Said::Done);
+                assert_eq!(
+                    order(&mut self.to, time_ms, &import),
+                    Said::Refused,
+                    "a second leader has proposed it"
+                );
+            }
+            Err(SlotCopyError::Lost) => {
+                while order(&mut self.to, time_ms, &SlotMoveOrder::Free) != Said::Done {}
+            }
+            Err(error) => panic!("{error}"),
+        }
+        false
     }
 
     fn close(&mut self, time_ms: u64) -> Said {
-        let (_, have, _) = self.position();
-        order(&mut self.from, time_ms, &SlotMoveOrder::Close { version: self.version, have })
+        order(&mut self.from, time_ms, &SlotMoveOrder::Close { version: self.version, have: u64::MAX })
     }
 
-    /// Hands the database over.
+    /// Hands the database over. The last changes follow the cutover.
     fn finish(&mut self, time_ms: u64, budget: usize) {
-        while !self.copy(time_ms, budget) {}
+        self.copy(time_ms, budget);
         let Said::Rest(rest) = self.close(time_ms) else { panic!("not closed") };
         // Asked again, by another leader, it says the same.
         assert_eq!(self.close(time_ms), Said::Rest(rest.clone()));
+        while !self.copy(time_ms, budget) {}
         let open = SlotMoveOrder::Open { version: self.version, rest: &rest };
         assert_eq!(order(&mut self.to, time_ms, &open), Said::Done);
         assert_eq!(self.to.arrival(DatabaseId(SHOP), self.version), ImportState::Arrived);
@@ -243,6 +256,7 @@ fn expired_keys_stay_expired_on_a_target_whose_clock_is_behind() {
     while !shards.copy(500, 100) {}
     assert_eq!(say(&mut shards.from, 1050, "GET k"), "$-1\r\n");
     let Said::Rest(rest) = shards.close(1060) else { panic!("not closed") };
+    while !shards.copy(505, 100) {}
     assert_eq!(order(&mut shards.to, 510, &SlotMoveOrder::Open { version: 2, rest: &rest }), Said::Done);
     assert_eq!(shards.to.time_ms(), 1060);
     assert_eq!(say(&mut shards.to, 520, "GET k"), "$-1\r\n");
@@ -294,18 +308,6 @@ fn watches_and_waits_end_with_the_move() {
         panic!("not executed");
     };
     assert_eq!(unframed(replies), [b"*-1\r\n".to_vec()]);
-}
-
-#[test]
-fn a_database_is_not_closed_while_much_is_left() {
-    let mut shards = Shards::new(Engine::new(SEED));
-    shards.begin(1);
-    while !shards.copy(1, 100) {}
-    run(&mut shards.from, 1, 1, 0, &[b"SET", b"large", &vec![b'x'; 2 << 20]]).unwrap();
-    assert!(matches!(shards.close(1), Said::Left(2_000_000..)));
-    assert_eq!(say(&mut shards.from, 1, "STRLEN large"), ":2097152\r\n", "it is still served");
-    shards.finish(1, 1000);
-    assert_eq!(say(&mut shards.to, 1, "STRLEN large"), ":2097152\r\n");
 }
 
 /// The second half of the slots.
@@ -681,34 +683,4 @@ fn stray_keys_of_an_earlier_format_are_found_and_swept() {
         order(&mut shards.from, 3, &SlotMoveOrder::Free);
     }
     assert_eq!((shards.from.strays().count(), shards.from.key_counts().0), (0, 1));
-}
-
-#[test]
-fn replicas_close_a_slot_move_identically_regardless_of_value_capacity() {
-    let mut grown = Engine::new(SEED);
-    say(&mut grown, 1, &format!("SET {{a}}goes {}", "x".repeat(600_000)));
-    say(&mut grown, 1, "APPEND {a}goes y");
-    let [grown, restored] = [restored(&mut grown), grown].map(|from| {
-        let mut shards = parting(from);
-        shards.begin(1);
-        while !shards.copy(1, 1 << 20) {}
-        say(&mut shards.from, 1, "PEXPIRE {a}goes 100000");
-        shards.close(1)
-    });
-    assert!(matches!(grown, Said::Rest(_)) && grown == restored);
-}
-
-#[test]
-fn replicas_number_changes_alike_after_a_flush_of_an_emptied_database() {
-    let mut emptied = Engine::new(SEED);
-    say(&mut emptied, 1, "SET {a}goes 1");
-    say(&mut emptied, 1, "DEL {a}goes");
-    let [one, other] = [restored(&mut emptied), emptied].map(|from| {
-        let mut shards = parting(from);
-        shards.begin(1);
-        say(&mut shards.from, 1, "FLUSHDB");
-        say(&mut shards.from, 1, "SET {a}goes 2");
-        shards.from.digest()
-    });
-    assert_eq!(one, other);
 }

@@ -1,16 +1,10 @@
 //! Parses a database's placement flags, and waits for a placement to take effect.
 
-use std::time::Duration;
-
 use meridian_admin::{NodeClient, convergence::ChangeScope, spec::PlacementPatch};
 use meridian_meta::plan;
 use meridian_topology::{AutoSpread, Durability, Survive};
 
-use crate::{cluster::wait::until_converged, failure::Failure, output};
-
-/// How long to wait for a database's replicas to reach their placement. Large databases take longer, and finish in the
-/// background.
-const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
+use crate::{cluster::wait::until_converged, failure::Failure};
 
 /// The flags that set a database's placement. Omitted flags keep their current values.
 #[derive(Debug, Default, clap::Args)]
@@ -75,32 +69,21 @@ impl PlacementFlags {
     }
 }
 
-/// Waits until a database's replicas match its placement. On timeout, prints a note and succeeds.
+/// Waits until a database's data are where its placement wants them.
 ///
 /// # Errors
-/// Fails on a blocker or while the durability is too low, with a message prefixed by `unfinished`.
+/// Fails on a blocker, with a message prefixed by `unfinished`.
 pub(super) async fn settle(seed: &NodeClient, name: &str, unfinished: &str) -> Result<(), Failure> {
-    let mut is_at_risk = false;
-    let settled = until_converged(seed, unfinished, Some(PLACEMENT_TIMEOUT), |map, review| {
+    let settled = until_converged(seed, unfinished, None, |map, review| {
         let Some((id, database)) = map.database_named(name) else {
             return Ok((ChangeScope::default(), true));
         };
         let moves =
             database.next.is_some() || database.moving.is_some() || plan::next_slots(map, id).is_some();
         let scope = ChangeScope::of_database(database);
-        is_at_risk = map.guaranteed_durability(database) > database.placement.durability;
+        let is_at_risk = map.guaranteed_durability(database) > database.placement.durability;
         let is_done = !moves && !is_at_risk && scope.is_settled(review);
         Ok((scope, is_done))
     });
-    if !settled.await? {
-        if is_at_risk {
-            return Err(Failure::blocked(format!(
-                "{unfinished} its writes are not synced yet: repeat the command to wait for that"
-            )));
-        }
-        output::note(&format!(
-            "its replicas are still on their way, `meridian db explain {name}` shows where they are"
-        ));
-    }
-    Ok(())
+    settled.await.map(drop)
 }

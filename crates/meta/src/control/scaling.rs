@@ -12,7 +12,7 @@ use super::{Control, ControlContext, ControlError};
 use crate::{plan::View, scale::Scaler};
 
 impl Control {
-    /// The splits, and the ways back from one, that are needed and refused now. Only the meta leader knows any.
+    /// The splits that are needed and refused now. Only the meta leader knows any.
     pub fn refused_splits(&self) -> Vec<meta::ScalingDecision> {
         self.check_leads().map(|()| self.shared.refused_splits.lock().clone()).unwrap_or_default()
     }

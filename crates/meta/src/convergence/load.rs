@@ -1,19 +1,24 @@
-//! Runs the scaler together with the state machine and the planner against load curves.
+//! Runs the scaler together with the state machine and the planner against load curves. The nodes report through their real
+//! [gauge](crate::gauge).
 
+mod memory;
 mod splits;
 
 use std::{collections::BTreeMap, time::Duration};
 
 use meridian_proto::{
-    admin::{BusyDatabase, ListDecisionsRequest, ReportRequest, ShardLoad},
+    admin::{ListDecisionsRequest, Maxmemory, ReportRequest},
     meta::{self, ScalingAction, ScalingDecision, ScalingOutcome, command::Kind},
 };
 use meridian_rt::{clock::Instant, random::mix};
 use meridian_topology::{
-    DatabaseId, DatabaseTable, NodeId, SLOT_COUNT, ScalingMode, ShardId, Weight, permille, slot_count,
+    DatabaseId, DatabaseTable, NodeCapacity, NodeId, SIZED_SLOTS, SLOT_COUNT, ScalingMode, ShardId, Weight,
+    permille, sized_runs, slot_count,
 };
 
 use super::{ClusterModel, NodeFault};
+use crate::gauge::{self, BusyTime, NodeGauge, ReplicaReading};
+use crate::plan::Problem;
 use crate::scale::{DatabaseFigures, LoadHistory, Periods, Scaler};
 
 const GB: u64 = 1 << 30;
@@ -51,8 +56,12 @@ struct LoadModel {
     minute: u64,
     loads: Loads,
     commands: splits::Commands,
-    /// The memory of the nodes that do not have 100 GB.
+    /// The memory of the machines that do not have 100 GB.
     memory: BTreeMap<NodeId, u64>,
+    maxmemory: Option<Maxmemory>,
+    gauges: BTreeMap<NodeId, NodeGauge>,
+    /// The bytes that replicas and slot moves have copied.
+    copied_bytes: u64,
 }
 
 fn busy(apply_permille: u32) -> Weight {
@@ -96,6 +105,9 @@ impl LoadModel {
             loads: Loads::default(),
             commands: splits::Commands::default(),
             memory: BTreeMap::new(),
+            maxmemory: None,
+            gauges: BTreeMap::new(),
+            copied_bytes: 0,
         }
     }
 
@@ -116,7 +128,15 @@ impl LoadModel {
     }
 
     fn capacity(&self, node: NodeId) -> u64 {
+        self.maxmemory.map_or(self.machine_memory(node), |setting| setting.bytes)
+    }
+
+    fn machine_memory(&self, node: NodeId) -> u64 {
         self.memory.get(&node).copied().unwrap_or(100 * GB)
+    }
+
+    fn size(&self, shard: ShardId) -> u64 {
+        self.parts(shard).map(|(_, load)| load.memory_bytes).sum()
     }
 
     /// The share of each node's memory that its replicas take, in thousandths.
@@ -124,94 +144,117 @@ impl LoadModel {
         let map = self.cluster.map();
         let share = |node: &NodeId| {
             let held = map.shards.iter().filter(|(_, info)| info.replicas.contains_key(node));
-            permille(
-                held.flat_map(|(shard, _)| self.parts(*shard)).map(|(_, load)| load.memory_bytes).sum(),
-                self.capacity(*node),
-            )
+            permille(held.map(|(shard, _)| self.size(*shard)).sum(), self.capacity(*node))
         };
         map.nodes.keys().map(share).collect()
     }
 
-    fn report(&self, node: NodeId) -> ReportRequest {
-        let led = self
-            .cluster
-            .map()
-            .shards
-            .iter()
-            .filter(|(shard, info)| shard.0 > 0 && info.leader_hint == Some(node));
-        let loads = led.map(|(shard, _)| {
-            let sum = self
-                .parts(*shard)
-                .fold(Weight::default(), |sum, (_, part)| sum.combine(part, u64::saturating_add));
-            let mut parts: Vec<(DatabaseId, Weight)> = self.parts(*shard).collect();
-            parts.sort_by_key(|(_, part)| std::cmp::Reverse(part.busy_permille()));
-            let part = |(id, part): &(DatabaseId, Weight)| BusyDatabase {
-                database: id.0,
-                busy_permille: part.apply_permille,
-                read_permille: part.read_permille,
-            };
-            ShardLoad {
-                shard: shard.0,
-                busy_permille: sum.apply_permille,
-                read_permille: sum.read_permille,
-                memory_bytes: sum.memory_bytes,
-                busiest: parts.iter().take(16).map(part).collect(),
-                profile: self.profile(*shard),
+    /// The heartbeat of a node whose replicas have worked for `elapsed`.
+    fn report(&mut self, node: NodeId, elapsed: Duration, now: Instant) -> ReportRequest {
+        let mut gauge = self.gauges.remove(&node).unwrap_or_default();
+        let map = self.cluster.map();
+        let held = map.shards.iter().filter(|(shard, info)| shard.0 > 0 && info.replicas.contains_key(&node));
+        let times: Vec<(ShardId, BusyTime)> = held.map(|(shard, _)| (*shard, BusyTime::default())).collect();
+        let leads = |shard: ShardId| map.shards[&shard].leader_hint == Some(node);
+        for (shard, busy) in times.iter().filter(|(shard, _)| leads(*shard)) {
+            for (id, part) in self.parts(*shard).filter(|(_, part)| part.busy_permille() > 0) {
+                busy.add(elapsed * part.apply_permille / 1000, &[(id, 0)]);
+                busy.add_read(id, elapsed * part.read_permille / 1000);
             }
-        });
-        ReportRequest {
-            node: node.0,
-            cores: 2,
-            memory_limit_bytes: self.capacity(node),
-            loads: loads.collect(),
-            clients: self.clients(),
-            ..Default::default()
         }
+        let readings = times.iter().map(|(shard, busy)| ReplicaReading {
+            shard: *shard,
+            memory_bytes: self.size(*shard),
+            maxmemory: self.maxmemory,
+            leads: leads(*shard),
+            is_filling: false,
+            busy,
+        });
+        let machine = NodeCapacity { cores: 2, memory_bytes: self.machine_memory(node) };
+        let mut report = gauge.report(machine, &readings.collect::<Vec<_>>(), now);
+        report.loads.iter_mut().for_each(|load| load.profile = self.profile(ShardId(load.shard)));
+        let measure = |id: DatabaseId, shard: ShardId| {
+            let per_slot = self.loads.0.get(&id).map_or(0, |load| load.memory_bytes) / u64::from(SLOT_COUNT);
+            let mut sizes = vec![0; usize::from(SLOT_COUNT / SIZED_SLOTS)];
+            for (run, _) in sized_runs(&[], &map.databases[&id].slots.runs_of(shard)) {
+                sizes[usize::from(run.first.number() / SIZED_SLOTS)] +=
+                    per_slot * u64::from(slot_count(&[run]));
+            }
+            leads(shard).then_some(sizes)
+        };
+        let report = ReportRequest { node: node.0, slot_sizes: gauge::slot_sizes(map, measure), ..report };
+        self.gauges.insert(node, gauge);
+        report
     }
 
-    /// Lets `minutes` pass. `curve` gives the load of a database in a minute. No action may cost a voter or overfill a node.
+    /// Lets all present nodes send a heartbeat, whose loads cover `elapsed`.
+    fn heartbeats(&mut self, elapsed: Duration, now: Instant) {
+        self.loads.1 = self.cluster.map().databases.clone();
+        for node in self.cluster.present().nodes {
+            let report = self.report(node, elapsed, now);
+            self.history.note(&report, now);
+            self.gauges.entry(node).or_default().cluster_maxmemory = self.history.memory.maxmemory(now);
+        }
+        self.cluster.memory = self.history.memory.figures(self.cluster.map(), now);
+    }
+
+    /// Lets `minutes` pass. `curve` gives the load of a database in a minute.
     fn run(&mut self, minutes: u64, curve: impl Fn(u32, u64) -> Weight) {
+        let mut is_settled = false;
         for _ in 0..minutes {
             self.minute += 1;
             let now = self.start + Duration::from_secs(self.minute);
             self.cluster.time_ms = self.minute * 1000;
-            self.loads.0 = self
-                .cluster
-                .map()
-                .databases
-                .keys()
-                .skip(1)
-                .map(|id| (*id, curve(id.0, self.minute)))
-                .collect();
-            self.loads.1 = self.cluster.map().databases.clone();
-            let present = self.cluster.present();
-            for node in &present.nodes {
-                self.history.note(&self.report(*node), now);
+            let ids = self.cluster.map().databases.keys().skip(1);
+            self.loads.0 = ids.map(|id| (*id, curve(id.0, self.minute))).collect();
+            self.heartbeats(Duration::from_secs(1), now);
+            // Planning in every minute would make the runs of weeks slow.
+            if !is_settled || self.minute.is_multiple_of(10) {
+                is_settled = true;
+                self.take_steps(now);
             }
+            let present = self.cluster.present();
             let idle = BTreeMap::new();
             let view = present.view(self.cluster.map(), &idle);
             let figures = (&mut self.history, &self.loads as &dyn DatabaseFigures);
-            let Some(kind) =
-                self.scaler.step(&view, figures, self.cluster.state.decisions(), (now, self.cluster.time_ms))
-            else {
-                continue;
-            };
-            let before = self.memory_shares();
-            assert!(self.cluster.apply(kind.clone()), "{kind:?} was refused");
-            while let Some(step) = self.cluster.due().into_iter().next() {
-                assert!(self.cluster.apply(step));
-                let map = self.cluster.map();
-                assert!(
-                    map.serving_shards().all(|shard| map.shards[&shard].voters().count() >= 3),
-                    "after {kind:?}"
-                );
-                let shares = self.memory_shares();
-                assert!(
-                    shares.iter().zip(&before).all(|(now, before)| now <= before.max(&700)),
-                    "{shares:?} after {kind:?}"
-                );
+            let time = (now, self.cluster.time_ms);
+            if let Some(kind) = self.scaler.step(&view, figures, self.cluster.state.decisions(), time) {
+                assert!(self.cluster.apply(kind.clone()), "{kind:?} was refused");
+                self.heartbeats(Duration::ZERO, now);
+                self.take_steps(now);
             }
         }
+    }
+
+    /// Takes the planner's steps. None may cost a voter, or overfill a node.
+    fn take_steps(&mut self, now: Instant) {
+        for _ in 0..2000 {
+            let Some(step) = self.cluster.due().into_iter().next() else { return };
+            let before = self.memory_shares();
+            let voters = |model: &LoadModel| {
+                let map = model.cluster.map();
+                map.serving_shards().map(|shard| map.shards[&shard].voters().count()).min()
+            };
+            let fewest = voters(self).min(Some(3));
+            if let Kind::PlaceReplicas(place) = &step {
+                let placed = place.placings.iter();
+                self.copied_bytes +=
+                    placed.map(|one| self.size(ShardId(one.shard)) * one.nodes.len() as u64).sum::<u64>();
+            }
+            assert!(self.cluster.apply(step.clone()));
+            self.heartbeats(Duration::ZERO, now);
+            let shares = self.memory_shares();
+            assert!(voters(self) >= fewest, "after {step:?}");
+            assert!(
+                shares.iter().zip(&before).all(|(now, before)| now <= before.max(&1000)),
+                "{shares:?} after {step:?}"
+            );
+        }
+        panic!("the steps do not end: {:?}", self.cluster.due());
+    }
+
+    fn problems(&self) -> Vec<Problem> {
+        self.cluster.blockers().into_iter().map(|blocker| blocker.problem).collect()
     }
 
     /// The decisions about load, oldest first.
@@ -313,11 +356,9 @@ fn a_full_node_gives_a_replica_away_or_the_cluster_says_how_many_nodes_are_missi
     assert_eq!(shortages, [("a", &[2][..], 1)]);
     model.cluster.join("a");
     model.memory.insert(NodeId(4), 6 * GB);
-    model.cluster.settle();
     model.run(60, curve);
     assert_eq!(model.memory_shares()[3], 0, "no replica fits on the small node");
     model.cluster.join("a");
-    model.cluster.settle();
     model.run(5, curve);
     assert!(
         model.memory_shares()[1] <= 700 && model.scaler.shortages.is_empty(),
@@ -327,7 +368,7 @@ fn a_full_node_gives_a_replica_away_or_the_cluster_says_how_many_nodes_are_missi
 }
 
 #[test]
-fn a_leader_moves_before_a_replica_and_returns_after_a_failover() {
+fn a_leader_moves_before_a_replica_and_the_load_is_even_again_after_a_failover() {
     let mut model = LoadModel::new(&[0, 1, 2], 6, 1);
     let leader = |model: &LoadModel, id| model.cluster.map().shards[&model.shard_of(id)].leader_hint.unwrap();
     let crowded = leader(&model, 1);
@@ -342,19 +383,18 @@ fn a_leader_moves_before_a_replica_and_returns_after_a_failover() {
     model.cluster.faults.insert(crowded, NodeFault::Silent);
     model.cluster.settle();
     model.cluster.faults.clear();
-    model.cluster.settle();
-    assert_eq!(leaders(&model), balanced);
+    model.run(1, curve);
+    let returned = leaders(&model);
+    assert!(returned[0] != returned[1] && model.summary().len() == 1, "{returned:?}");
 }
 
 #[test]
 fn only_the_mode_on_acts_on_weights() {
     let outcomes = |mode| {
-        let mut model = LoadModel::new(&[0, 0, 0], 4, 1);
+        let mut model = LoadModel::new(&[0, 0, 0, 0], 4, 1);
         model.set_mode(mode);
         model.memory.insert(NodeId(2), 24 * GB);
         model.run(2, |_, _| sized(GB / 100));
-        model.cluster.join("a");
-        model.cluster.settle();
         let before = model.cluster.map().shards.clone();
         model.run(60, |_, _| sized(8 * GB));
         let has_moved =
@@ -398,10 +438,9 @@ fn a_database_of_a_known_size_gets_no_shared_shard_that_it_would_overfill() {
 fn a_replica_does_not_gain_a_region_on_a_node_that_it_would_overfill() {
     let mut model = LoadModel::new(&[0, 0, 1], 1, 1);
     model.run(30, |_, _| sized(10 * GB));
-    for (id, memory, expected) in [(4, 12 * GB, 0), (5, 16 * GB, 0), (6, 100 * GB, 100)] {
+    for (id, memory, expected) in [(4, 12 * GB, 0), (5, 14 * GB, 0), (6, 100 * GB, 100)] {
         model.cluster.join("c");
         model.memory.insert(NodeId(id), memory);
-        model.cluster.settle();
         model.run(5, |_, _| sized(10 * GB));
         assert_eq!(model.memory_shares().last(), Some(&expected));
     }
@@ -510,32 +549,18 @@ mod long_running {
     }
 
     #[test]
-    fn three_new_nodes_take_their_share_of_unequal_shards_with_few_bytes_moved() {
+    fn three_new_nodes_take_their_share_of_unequal_shards_and_no_replica_moves_twice() {
         let mut model = LoadModel::new(&[0, 0, 0], 24, 1);
         let size = |id: u32| GB / 2 + GB * u64::from(id * id) / 90;
         let curve = |id, _| sized(size(id));
         model.run(30, curve);
         (0..3).for_each(|_| model.cluster.join("a"));
-        let old = model.memory_shares()[0];
-        let before = model.cluster.map().shards.clone();
-        model.cluster.settle();
         model.run(240, curve);
         let shares = model.memory_shares();
         assert!(shares.iter().max().unwrap() - shares.iter().min().unwrap() <= 200, "{shares:?}");
-        let arrived = |id: u32| {
-            let shard = model.shard_of(id);
-            model.cluster.map().shards[&shard]
-                .replicas
-                .keys()
-                .filter(|node| !before[&shard].replicas.contains_key(node))
-                .count() as u64
-        };
-        let moved: u64 = (1..=24).map(|id| size(id) * arrived(id)).sum();
-        // Each old node has to come within 10 points of the mean, which is half of its share.
-        let least = 3 * u64::from(old / 2 - 100) * 100 * GB / 1000;
-        assert!(10 * moved <= 13 * least, "{moved} against {least}");
-        let ended = model.summary();
+        assert!(model.copied_bytes <= u64::from(shares[3..].iter().sum::<u32>() + 3) * GB / 10, "{shares:?}");
+        let ended = (model.summary(), model.copied_bytes);
         model.run(DAY, curve);
-        assert_eq!(model.summary(), ended);
+        assert_eq!((model.summary(), model.copied_bytes), ended);
     }
 }

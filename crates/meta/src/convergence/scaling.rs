@@ -3,7 +3,7 @@
 
 use ScalingAction::{MergeShards, SplitShard};
 use meridian_proto::meta::{self, ScalingAction, ScalingOutcome, command::Kind};
-use meridian_topology::{ScalingMode, ShardId};
+use meridian_topology::{NodeCapacity, ScalingMode, ShardId};
 use proptest::prelude::*;
 
 use super::{ClusterModel, NAMES};
@@ -12,7 +12,7 @@ use crate::state::MetaState;
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ScalingEvent {
     Mode(usize),
-    /// A shard takes this many tenths of every node's memory.
+    /// A shard takes this many tenths of every node's memory, as recorded and perhaps as reported.
     Weigh(usize, u64, bool),
     /// A database, and its target among the shards. The meta group stands for a new one.
     MoveDatabase(usize, usize),
@@ -32,7 +32,7 @@ pub(super) fn event() -> impl Strategy<Value = ScalingEvent> {
     let index = || 0_usize..12;
     prop_oneof![
         1 => index().prop_map(ScalingEvent::Mode),
-        3 => (index(), 0_u64..9, any::<bool>()).prop_map(|(shard, tenths, is_heavy)| ScalingEvent::Weigh(shard, tenths, is_heavy)),
+        3 => (index(), 0_u64..9, any::<bool>()).prop_map(|(shard, tenths, is_reported)| ScalingEvent::Weigh(shard, tenths, is_reported)),
         4 => (0_usize..3, index()).prop_map(|(name, to)| ScalingEvent::MoveDatabase(name, to)),
         4 => (index(), index(), index()).prop_map(|(shard, from, to)| ScalingEvent::MoveReplica(shard, from, to)),
         2 => (index(), index()).prop_map(|(shard, to)| ScalingEvent::MoveLeader(shard, to)),
@@ -43,7 +43,7 @@ pub(super) fn event() -> impl Strategy<Value = ScalingEvent> {
     ]
 }
 
-/// Asserts that only the running decision has a relocation, and that a heavy shard names one of its voters as its leader.
+/// Asserts that only the running decision has a relocation or names a leader.
 /// A database is within its bounds, and has a target only while its decision runs.
 pub(super) fn check(state: &MetaState) {
     let running = state.decisions().running().map(|decision| ShardId(decision.shard));
@@ -58,10 +58,8 @@ pub(super) fn check(state: &MetaState) {
         assert!(database.scaling.target.is_none() || is_running, "{database:?}");
     }
     for (shard, info) in &state.map().shards {
-        match (info.scaling.relocation, info.scaling.leader) {
-            (Some(_), _) => assert_eq!(Some(*shard), running),
-            (None, Some(leader)) => assert!(info.voters().any(|voter| voter == leader)),
-            (None, None) => {}
+        if info.scaling.relocation.is_some() || info.scaling.leader.is_some() {
+            assert_eq!(Some(*shard), running);
         }
     }
 }
@@ -99,6 +97,13 @@ impl ClusterModel {
                 .is_some_and(|(_, one)| one.limits.auto_spread.is_some() || one.scaling.target.is_some())
         };
         let automatic: Vec<&str> = NAMES.into_iter().filter(is_automatic).collect();
+        if let ScalingEvent::Weigh(shard, tenths, true) = event
+            && let Some(&shard) = pick(self.map().shards.keys().skip(1), shard)
+        {
+            let capacity = NodeCapacity { cores: 2, memory_bytes: 1000 };
+            self.memory.capacities = self.map().nodes.keys().map(|node| (*node, capacity)).collect();
+            self.memory.sizes.insert(shard, 100 * tenths);
+        }
         self.scaling_command(event).into_iter().for_each(|kind| _ = self.apply(kind));
         // The number of shards of any other database must stay.
         for name in automatic {
@@ -139,7 +144,7 @@ impl ClusterModel {
                 let mode = ScalingMode::ALL.get(index).copied().unwrap_or(ScalingMode::On);
                 Kind::SetScaling(meta::SetScaling { mode: meta::ScalingMode::from(mode).into() })
             }
-            ScalingEvent::Weigh(shard, tenths, is_heavy) => {
+            ScalingEvent::Weigh(shard, tenths, _) => {
                 let weight = Some(meta::Weight { memory_bytes: 100 * tenths, ..Default::default() });
                 let shard = pick(map.shards.keys().skip(1), shard)?.0;
                 Kind::RecordWeights(meta::RecordWeights {
@@ -148,7 +153,7 @@ impl ClusterModel {
                         .keys()
                         .map(|node| meta::NodeCapacity { node: node.0, cores: 2, memory_bytes: 1000 })
                         .collect(),
-                    weights: vec![meta::ShardWeight { shard, weight, peak_ms: 0, is_heavy }],
+                    weights: vec![meta::ShardWeight { shard, weight, ..Default::default() }],
                     quotas: Vec::new(),
                 })
             }

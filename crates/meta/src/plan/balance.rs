@@ -7,19 +7,21 @@
 //!
 //! A transfer to a replica that is building search indexes is postponed.
 //!
-//! A heavy shard is led by the node that the map names, whenever that node is as close to home and as fast as any other.
+//! The target of a decision leads if it is as close to home and as fast as any other node. No transfer by numbers raises the
+//! [imbalance](NodeUsages::imbalance_change).
 //!
-//! Among equally good transfers, the one is chosen that best spreads the leaders of the shard's own databases. Otherwise
+//! Among equally good transfers, the one is chosen that lowers the imbalance most, and then best spreads the leaders of the shard's own databases. Otherwise
 //! one node could end up leading all shards of a database that was spread to use several.
 
 use std::{
     cell::LazyCell,
+    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
 };
 
-use meridian_topology::{NodeId, ShardId};
+use meridian_topology::{NodeId, Relocation, ShardId};
 
-use super::{Step, View};
+use super::{NodeUsage, NodeUsages, Step, View};
 
 /// A smaller difference in leader counts would only be reversed by a transfer.
 const GAIN_MIN: usize = 2;
@@ -41,7 +43,7 @@ fn drawbacks(view: &View<'_>, shard: ShardId, node: NodeId) -> (bool, bool) {
     (!view.is_at_home(shard, node), view.slow.contains(&node))
 }
 
-/// Whether the planner would keep the leadership of a heavy shard on this node.
+/// Whether the planner would keep the leadership of a shard on this node.
 pub(crate) fn may_pin_leader(view: &View<'_>, shard: ShardId, node: NodeId) -> bool {
     let best = candidates(view, shard).min_by_key(|other| (drawbacks(view, shard, *other), *other != node));
     best == Some(node)
@@ -55,14 +57,20 @@ pub(super) fn leaders(view: &View<'_>, unsettled: &BTreeSet<ShardId>) -> Vec<Ste
     for leader in leads.values() {
         *counts.entry(*leader).or_default() += 1;
     }
+    let mut usages = NodeUsages::of(view);
     let mut steps = Vec::new();
     let is_movable = |shard: &ShardId| !view.busy.contains_key(shard) && !unsettled.contains(shard);
     let mut movable: BTreeSet<ShardId> = leads.keys().copied().filter(is_movable).collect();
     loop {
-        let transfers = best_transfers(view, &leads, &counts, &movable);
+        let transfers = best_transfers(view, &leads, (&counts, &usages), &movable);
         // `max_by_key` takes the last of equals, and the lowest shard is to go first.
-        let best = transfers.into_iter().rev().max_by_key(|transfer| transfer.spread(&leads, &siblings));
-        let Some(Transfer { shard, leader, target }) = best else { return steps };
+        let best = transfers
+            .into_iter()
+            .rev()
+            .max_by_key(|one| (Reverse(one.imbalance), one.spread(&leads, &siblings)));
+        let Some(Transfer { shard, leader, target, .. }) = best else { return steps };
+        usages.remove(leader, NodeUsage::of_leader(view.weight(shard)));
+        usages.add(target, NodeUsage::of_leader(view.weight(shard)));
         movable.remove(&shard);
         leads.insert(shard, target);
         *counts.entry(leader).or_default() -= 1;
@@ -76,6 +84,8 @@ struct Transfer {
     shard: ShardId,
     leader: NodeId,
     target: NodeId,
+    /// Its change of the imbalance.
+    imbalance: i128,
 }
 
 impl Transfer {
@@ -118,7 +128,7 @@ fn current(view: &View<'_>) -> BTreeMap<ShardId, NodeId> {
 fn best_transfers(
     view: &View<'_>,
     leads: &BTreeMap<ShardId, NodeId>,
-    counts: &BTreeMap<NodeId, usize>,
+    (counts, usages): (&BTreeMap<NodeId, usize>, &NodeUsages),
     movable: &BTreeSet<ShardId>,
 ) -> Vec<Transfer> {
     let mut best = Vec::new();
@@ -130,7 +140,14 @@ fn best_transfers(
         let is_away = |node: &NodeId| !view.is_at_home(*shard, *node);
         let is_slow = |node: &NodeId| view.slow.contains(node);
         let is_indexing = |node: &NodeId| view.indexing.contains(&(*node, *shard));
-        let rank = |node: &NodeId| (drawbacks(view, *shard, *node), is_indexing(node), counts[node], *node);
+        let moved = NodeUsage::of_leader(view.weight(*shard));
+        let imbalance = |node: &NodeId| match node == leader {
+            true => 0,
+            false => usages.imbalance_change(moved, Relocation { from: *leader, to: *node }),
+        };
+        let rank = |node: &NodeId| {
+            (drawbacks(view, *shard, *node), is_indexing(node), imbalance(node) > 0, counts[node], *node)
+        };
         let Some(target) = pinned.or_else(|| candidates(view, *shard).min_by_key(rank)) else {
             continue;
         };
@@ -141,13 +158,14 @@ fn best_transfers(
             _ if is_slow(leader) && !is_slow(&target) => GAIN_OF_LEAVING_SLOW_DISK,
             _ if is_slow(&target) && !is_slow(leader) => 0,
             _ if pinned.is_some() && target != *leader => GAIN_OF_PINNED_LEADER,
+            _ if imbalance(&target) > 0 => 0,
             _ => counts[leader].saturating_sub(counts[&target]),
         };
         if gain > best_gain {
             (best, best_gain) = (Vec::new(), gain);
         }
         if gain == best_gain {
-            best.push(Transfer { shard: *shard, leader: *leader, target });
+            best.push(Transfer { shard: *shard, leader: *leader, target, imbalance: imbalance(&target) });
         }
     }
     best

@@ -47,6 +47,10 @@ pub enum Problem {
     OldFormat,
     /// The target of a slot move has fewer working voters than the source.
     SmallTarget { copies: usize, needed: usize, cause: Cause },
+    /// This node is the best place for a new replica or for arriving slots, and lacks the memory.
+    NoRoom(NodeId),
+    /// Merged shards would exceed the database's memory limit per shard.
+    ShardQuota,
     /// The last slot move was rejected for this reason, and will be retried.
     MoveRefused(String),
     /// A step keeps failing with this error.
@@ -165,6 +169,8 @@ impl Problem {
             Problem::DataLost => "data_lost",
             Problem::ShardLimit { .. } => "shard_limit",
             Problem::OldFormat => "old_format",
+            Problem::NoRoom(_) => "no_room",
+            Problem::ShardQuota => "shard_quota",
             Problem::MoveRefused(_) => "move_refused",
             Problem::Stalled(_) => "stalled",
         }
@@ -204,6 +210,10 @@ impl Problem {
             Problem::SmallTarget { copies, needed, cause } => {
                 format!("does not move to a shard with {copies} of {needed} copies: {}", cause.text(map))
             }
+            Problem::NoRoom(node) => format!("waits for memory: its data do not fit on node {node}"),
+            Problem::ShardQuota => {
+                "waits for memory: its data would exceed its `--memory` on fewer shards".to_owned()
+            }
             Problem::MoveRefused(why) => format!("could not move, which is retried: {why}"),
             Problem::Stalled(why) => format!("makes no progress: {why}"),
         }
@@ -240,6 +250,12 @@ impl Problem {
             Problem::DataLost => data_loss_remedy(database),
             Problem::ShardLimit { .. } => "Add a node, or lower --spread".to_owned(),
             Problem::OldFormat => "Upgrade or remove the nodes that `meridian status` names".to_owned(),
+            Problem::NoRoom(node) => {
+                let place =
+                    map.nodes.get(node).map(|node| format!(" in {}", node.region)).unwrap_or_default();
+                format!("Add a node{place}, raise `maxmemory`, or delete data")
+            }
+            Problem::ShardQuota => format!("Raise that limit, {give_up}"),
             Problem::MoveRefused(_) => format!("Remove that cause, {give_up}"),
             Problem::Stalled(_) => "See the logs of the nodes that have its replicas".to_owned(),
         }

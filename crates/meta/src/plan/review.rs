@@ -4,17 +4,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_proto::admin;
-use meridian_topology::{ClusterMap, DatabaseId, NodeId, Region, ShardId};
+use meridian_topology::{ClusterMap, DatabaseId, NodeId, Region, ReplicaRole, ShardId};
 
-use super::{Blocker, Cause, NextStep, Problem, Step, Subject, View, assess, next_slot_move_step, steps};
+use super::{
+    Blocker, Cause, NextStep, Problem, Step, Subject, View, assess, next_slot_move_step, slot_transfers,
+    steps,
+};
 
 /// How the actual state differs from the desired one.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Review {
     /// The differences that need an operator.
     pub blockers: Vec<Blocker>,
     /// Shards with a step that is due or in flight.
     pub pending: BTreeSet<ShardId>,
+    /// The data that are on their way.
+    pub copies: Vec<admin::CopyProgress>,
 }
 
 /// Steps and events that are long overdue, each with its last error.
@@ -32,6 +37,7 @@ impl Review {
         admin::Review {
             archives: Vec::new(),
             shortages: Vec::new(),
+            copies: self.copies.clone(),
             blockers: self.blockers.iter().map(|blocker| blocker.describe(map)).collect(),
             pending: self.pending.iter().map(|shard| shard.0).collect(),
         }
@@ -41,7 +47,9 @@ impl Review {
 /// Compares every shard and every database with its desired state.
 pub fn review(view: &View<'_>, stalls: &Stalls) -> Review {
     let assessment = assess(view);
-    let mut review = Review::default();
+    let mut review = Review { copies: copies(view), ..Review::default() };
+    let new_replicas = review.copies.iter().filter(|copy| copy.database.is_none());
+    review.pending.extend(new_replicas.map(|copy| ShardId(copy.shard)));
     review.pending.extend(steps(view, &assessment).iter().map(Step::shard));
     for (shard, next) in &assessment {
         let problem = match (quorum_problem(view, *shard), next) {
@@ -55,6 +63,14 @@ pub fn review(view: &View<'_>, stalls: &Stalls) -> Review {
                 if !holds_up_a_drain(view, *shard) =>
             {
                 unmet_placement(view, *shard).or_else(|| Some(problem.clone()))
+            }
+            (None, NextStep::Blocked(problem @ Problem::NoRoom(_))) => {
+                let is_for_faults = |unmet: &Problem| matches!(unmet, Problem::FewCopies { cause, .. } if cause.node().is_some());
+                let unmet = unmet_placement(view, *shard).filter(is_for_faults);
+                review
+                    .blockers
+                    .extend(unmet.map(|problem| Blocker { subject: Subject::Shard(*shard), problem }));
+                Some(problem.clone())
             }
             (None, NextStep::Blocked(problem)) => Some(problem.clone()),
             (None, NextStep::Done) => unmet_placement(view, *shard),
@@ -79,6 +95,33 @@ pub fn review(view: &View<'_>, stalls: &Stalls) -> Review {
         review.blockers.extend(problem.map(|problem| Blocker { subject: Subject::Database(*id), problem }));
     }
     review
+}
+
+/// The slot moves in flight, and the working replicas that have yet to get their data.
+fn copies(view: &View<'_>) -> Vec<admin::CopyProgress> {
+    let slots =
+        slot_transfers(view.map).filter(|transfer| transfer.is_begun).map(|transfer| admin::CopyProgress {
+            shard: transfer.to.0,
+            database: Some(transfer.database.0),
+            node: 0,
+            copied_bytes: transfer.copied_bytes(view),
+            total_bytes: transfer.bytes(view),
+        });
+    let is_new = |node: NodeId, shard: ShardId| {
+        let role = view.map.shards.get(&shard).and_then(|info| info.replicas.get(&node));
+        role.is_some_and(|role| *role != ReplicaRole::Voter)
+            && view.fault(node, shard).is_none()
+            && view.unfit(node).is_none()
+    };
+    let filling = view.memory.filling.iter().filter(|((node, shard), _)| is_new(*node, *shard));
+    let replicas = filling.map(|((node, shard), bytes)| admin::CopyProgress {
+        shard: shard.0,
+        database: None,
+        node: node.0,
+        copied_bytes: *bytes,
+        total_bytes: view.size(*shard),
+    });
+    slots.chain(replicas).collect()
 }
 
 fn holds_up_a_drain(view: &View<'_>, shard: ShardId) -> bool {

@@ -3,9 +3,9 @@
 //! A current voter stays unless its node is lost, drained or leaving, replacing it improves the spread over regions or
 //! zones, or replica counts are uneven. New replicas go only to nodes that are present and have disk space.
 //!
-//! Counts are evened out only for light shards. A replica of a heavy shard moves when the map asks for its relocation. A working
-//! replica moves only to a node with memory to spare. A missing one, and one that the placement asks for, prefers such a node,
-//! and takes any other if there is none.
+//! Counts are evened out in every mode but `paused`, the heaviest shards first, as far as that does not raise the
+//! [imbalance](NodeUsages::imbalance_change). Such a move needs a node with memory to spare. A replica that is missing, or that the
+//! placement asks for, only has to [fit](NodeRoom::fits_replica).
 
 use std::{
     cmp::{Ordering, Reverse},
@@ -13,37 +13,57 @@ use std::{
 };
 
 use meridian_topology::{
-    NODE_MEMORY_PERMILLE_MAX, NodeId, Region, Relocation, ReplicaRole, ShardId, ShardInfo, ShardScaling,
-    Survive, Zone,
+    NODE_MEMORY_PERMILLE_MAX, NodeId, Region, Relocation, ReplicaRole, ScalingMode, ShardId, ShardInfo,
+    Survive, Weight, Zone,
 };
 
-use super::{Members, NodeTrouble, NodeUsage, View};
+use super::{Members, NodeRoom, NodeTrouble, NodeUsage, NodeUsages, Resource, View};
 
 /// How well a set of voters is placed. Compared lexicographically; greater is better.
 type PlacementQuality = [usize; 4];
-/// Ranks the replacement of a voter by: placement quality, whether the new node has room, how many more replicas the old node has, whether the new
-/// node already has a replica and votes, and whether the old node is not the leader.
-type ReplacementScore = (PlacementQuality, bool, usize, Option<bool>, bool);
+/// Ranks the replacement of a voter by: placement quality, whether the new node already has a replica and votes, whether it has
+/// memory to spare, how many more replicas the old node has, the imbalance, and whether the old node is not the leader.
+type ReplacementScore = (PlacementQuality, Option<bool>, bool, usize, Reverse<i128>, bool);
 
-pub(super) fn wanted(view: &View<'_>) -> BTreeMap<ShardId, Members> {
-    let mut spread = ReplicaPlacer { view, load: BTreeMap::new(), usage: NodeUsage::of_nodes(view.map) };
-    let mut wanted: BTreeMap<ShardId, BTreeSet<NodeId>> = BTreeMap::new();
-    for shard in groups(view) {
-        wanted.insert(shard.id, spread.keep(shard));
+/// The members that a shard should have, as far as they are possible.
+pub(super) struct WantedMembers {
+    pub(super) members: Members,
+    /// The number of voters if every node had room.
+    pub(super) voters_possible: usize,
+    /// A node that should get a replica, and lacks the memory.
+    pub(super) lacks_room: Option<NodeId>,
+}
+
+pub(super) fn wanted(view: &View<'_>) -> BTreeMap<ShardId, WantedMembers> {
+    let mut spread = ReplicaPlacer::new(view);
+    let mut shards: Vec<_> = groups(view).map(|shard| (shard, spread.keep(shard))).collect();
+    for (shard, voters) in &shards {
+        spread.count(voters.iter().filter(|_| shard.counts()));
     }
-    for shard in groups(view).filter(ShardVoters::counts) {
-        spread.count(&wanted[&shard.id]);
-    }
+    // A change of this order may take a begun move's node for another shard, so only the magnitudes count.
+    shards.sort_by_key(|(ShardVoters { weight, .. }, _)| {
+        Reverse(((weight.memory_bytes >> 20).checked_ilog2(), (weight.busy_permille() / 50).checked_ilog2()))
+    });
     let mut members = BTreeMap::new();
-    for shard in groups(view) {
-        let mut voters = wanted.remove(&shard.id).unwrap_or_default();
+    for (shard, mut voters) in shards {
         // At most one lost voter stays, if no node can replace it. Keeping it costs nothing, since the odd group
         // tolerates no fewer failures than the even one without it. Keeping two would tolerate one failure fewer.
         let waited_for = spread.lost(shard.info).find(|node| !voters.contains(node));
-        let possible =
-            voters.len() + spread.additions(shard, &voters).count() + usize::from(waited_for.is_some());
-        let size = shard.size.min(view.map.group_size_for(possible));
+        let size_with = |additions: usize| {
+            shard
+                .size
+                .min(view.map.group_size_for(voters.len() + additions + usize::from(waited_for.is_some())))
+        };
+        let voters_possible = size_with(spread.additions(shard, &voters).count());
+        let size =
+            size_with(spread.additions(shard, &voters).filter(|node| spread.fits(shard, *node)).count());
         while voters.len() < size && spread.add(shard, &mut voters) {}
+        let full = spread
+            .additions(shard, &voters)
+            .filter(|node| voters.len() < voters_possible && !spread.fits(shard, *node));
+        let lacks_room =
+            full.max_by_key(|node| (spread.quality(shard, &(&voters | &[*node].into())), Reverse(*node)));
+        spread.lacks_room = lacks_room;
         if voters.len() < size {
             voters.extend(waited_for);
         }
@@ -51,11 +71,13 @@ pub(super) fn wanted(view: &View<'_>) -> BTreeMap<ShardId, Members> {
         spread.relocate(shard, &mut voters);
         while spread.improve(shard, &mut voters) {}
         let readers = spread.readers(shard, &voters);
-        spread.count(&readers);
-        for node in &readers {
-            spread.usage.insert(*node, spread.usage_with(shard, *node));
-        }
-        members.insert(shard.id, Members { voters, readers });
+        spread.count(readers.iter());
+        readers.iter().for_each(|node| spread.reserve(shard, *node));
+        let lacks_room = spread.lacks_room.take();
+        members.insert(
+            shard.id,
+            WantedMembers { members: Members { voters, readers }, voters_possible, lacks_room },
+        );
     }
     members
 }
@@ -84,18 +106,20 @@ pub(super) fn voters_per_shard(view: &View<'_>, most: usize) -> usize {
 /// stays in its region.
 pub(crate) fn may_relocate(view: &View<'_>, id: ShardId, relocation: Relocation) -> bool {
     let info = &view.map.shards[&id];
-    let placer = ReplicaPlacer { view, load: BTreeMap::new(), usage: BTreeMap::new() };
+    let mut placer = ReplicaPlacer::new(view);
     let shard = ShardVoters::new(view, id, info, usable_nodes(view));
     let voters: BTreeSet<NodeId> = info.voters().collect();
     let region = |node: NodeId| view.map.nodes.get(&node).map(|node| &node.region);
-    let moves_reader = || {
+    let may_swap = placer.may_swap(shard, &voters, relocation);
+    let mut moves_reader = || {
         placer.readers(shard, &voters).contains(&relocation.from)
             && region(relocation.from) == region(relocation.to)
             && placer.candidates(shard, &voters).any(|node| node == relocation.to)
+            && placer.fits(shard, relocation.to)
     };
     !info.replicas.contains_key(&relocation.to)
         && view.copies(id).eq(info.voters())
-        && (placer.may_swap(shard, &voters, relocation) || moves_reader())
+        && (may_swap || moves_reader())
 }
 
 /// The voters that remain after the loss of the largest failure domain, up to a majority of `size`. 0 with fewer than three
@@ -121,7 +145,9 @@ struct ShardVoters<'a> {
     size: usize,
     /// Whether voters may move just to balance replica counts.
     evens_out: bool,
-    scaling: ShardScaling,
+    weight: Weight,
+    /// The move that a decision has asked for.
+    relocation: Option<Relocation>,
 }
 
 impl<'a> ShardVoters<'a> {
@@ -129,13 +155,21 @@ impl<'a> ShardVoters<'a> {
         let most = view.map.requested_voters(&info.placement);
         let size = view.map.group_size_for(usable_nodes.min(most));
         // A cluster with fewer nodes than voters is still growing: the next node would undo any rebalancing.
-        ShardVoters { id, info, size, evens_out: size >= odd(most), scaling: view.map.scaling_of(id) }
+        let is_grown = size >= odd(most);
+        let relocation = view.map.scaling_of(id).relocation;
+        let evens_out = is_grown && relocation.is_none() && view.map.scaling.mode != ScalingMode::Paused;
+        ShardVoters { id, info, size, evens_out, weight: view.weight(id), relocation }
     }
 
-    /// Whether the shard counts towards a node's load. The meta group does not, because it is small, and a heavy shard is
-    /// balanced by its weight.
+    /// Whether the shard counts towards a node's load. The meta group does not, because it is small.
     fn counts(&self) -> bool {
-        self.id != ShardId::META && self.scaling.leader.is_none() && self.scaling.relocation.is_none()
+        self.id != ShardId::META
+    }
+
+    /// The usage that leaves a node with its replica.
+    fn usage_on(&self, node: NodeId) -> NodeUsage {
+        let leading = Some(NodeUsage::of_leader(self.weight)).filter(|_| self.info.leader_hint == Some(node));
+        NodeUsage::of_replica(self.weight).plus(leading.unwrap_or_default())
     }
 }
 
@@ -143,11 +177,30 @@ struct ReplicaPlacer<'a> {
     view: &'a View<'a>,
     /// The number of data replicas on each node in the plan so far.
     load: BTreeMap<NodeId, usize>,
-    /// The usage of each node, with the replicas that it gets in the plan so far. Those that it loses stay for a while.
-    usage: BTreeMap<NodeId, NodeUsage>,
+    /// The usage of each node after the plan so far.
+    usages: NodeUsages,
+    /// The memory of each node with the replicas that it gets. Those that it loses stay for a while.
+    room: NodeRoom<'a>,
+    /// The shards from or to which slots are being copied.
+    copying: BTreeSet<ShardId>,
+    /// For the current shard, as in [`WantedMembers`].
+    lacks_room: Option<NodeId>,
 }
 
-impl ReplicaPlacer<'_> {
+impl<'a> ReplicaPlacer<'a> {
+    fn new(view: &'a View<'a>) -> ReplicaPlacer<'a> {
+        let room = NodeRoom::of(view);
+        let copying = room.copying();
+        ReplicaPlacer {
+            view,
+            load: BTreeMap::new(),
+            usages: NodeUsages::of(view),
+            room,
+            copying,
+            lacks_room: None,
+        }
+    }
+
     /// The current voters that stay: those on usable nodes, minus any surplus.
     fn keep(&self, shard: ShardVoters<'_>) -> BTreeSet<NodeId> {
         let info = shard.info;
@@ -159,7 +212,7 @@ impl ReplicaPlacer<'_> {
                 rest.remove(node);
                 let leads = info.leader_hint == Some(*node);
                 let absent = !self.view.may_get_replicas(*node);
-                let leaves = shard.scaling.relocation.is_some_and(|relocation| relocation.from == *node);
+                let leaves = shard.relocation.is_some_and(|relocation| relocation.from == *node);
                 (absent, self.quality(shard, &rest), leaves, self.regions(&rest), !leads, *node)
             });
             voters.remove(&drop.expect("more than one voter"));
@@ -167,8 +220,8 @@ impl ReplicaPlacer<'_> {
         voters
     }
 
-    fn count(&mut self, voters: &BTreeSet<NodeId>) {
-        for node in voters {
+    fn count<'n>(&mut self, nodes: impl Iterator<Item = &'n NodeId>) {
+        for node in nodes {
             *self.load.entry(*node).or_default() += 1;
         }
     }
@@ -177,34 +230,37 @@ impl ReplicaPlacer<'_> {
         self.load.get(&node).copied().unwrap_or_default()
     }
 
-    /// The usage of a node if it has a replica of the shard.
-    fn usage_with(&self, shard: ShardVoters<'_>, node: NodeId) -> NodeUsage {
-        let usage = self.usage.get(&node).copied().unwrap_or_default();
-        if shard.info.replicas.contains_key(&node) {
-            usage
-        } else {
-            usage.plus(NodeUsage::of_replica(shard.scaling.weight))
+    /// The usage that a node gains with a replica of the shard, and with the slots that are due there.
+    fn gain(&self, shard: ShardVoters<'_>, node: NodeId) -> NodeUsage {
+        let memory_bytes = self.view.size(shard.id).saturating_add(self.room.arriving(shard.id, node));
+        match shard.info.replicas.contains_key(&node) {
+            true => NodeUsage::default(),
+            false => NodeUsage::of_replica(
+                shard.weight.combine(Weight { memory_bytes, ..Weight::default() }, u64::max),
+            ),
         }
     }
 
     /// The shares of a node's memory and processor that it uses with a replica of the shard, in thousandths.
-    fn shares_with(&self, shard: ShardVoters<'_>, node: NodeId) -> (u32, u32) {
-        let usage = self.usage_with(shard, node);
-        let capacity = self.view.map.scaling.capacities.get(&node);
-        capacity.map_or((0, 0), |capacity| {
-            (usage.memory_permille(*capacity), usage.processor_permille(*capacity))
-        })
+    fn shares_with(&self, shard: ShardVoters<'_>, node: NodeId) -> [u32; 2] {
+        Resource::ALL.map(|resource| self.usages.permille_with(node, resource, self.gain(shard, node)))
     }
 
-    /// Whether a node has memory to spare for a replica. The memory of a shard may exceed its weight by a quarter.
-    fn has_room(&self, shard: ShardVoters<'_>, node: NodeId) -> bool {
-        let scaling = &self.view.map.scaling;
-        // The capacity of a new node is recorded within seconds.
-        let is_unknown = scaling.mode.uses_weights()
-            && shard.scaling.weight.memory_bytes > 0
-            && !scaling.capacities.contains_key(&node);
-        shard.info.replicas.contains_key(&node)
-            || !is_unknown && self.shares_with(shard, node).0 <= NODE_MEMORY_PERMILLE_MAX * 4 / 5
+    /// Whether a replica fits on a node. A new shard is empty.
+    fn fits(&self, shard: ShardVoters<'_>, node: NodeId) -> bool {
+        shard.info.leader_term == 0 || self.room.fits_replica(shard.id, node)
+    }
+
+    /// Ranks the nodes for a new replica; lower is better. By memory to spare, then by weights in tenths, then by count.
+    fn rank(&self, shard: ShardVoters<'_>, node: NodeId) -> (bool, u32, usize, NodeId) {
+        let [memory, processor] = self.shares_with(shard, node);
+        (memory > NODE_MEMORY_PERMILLE_MAX, memory.max(processor) / 100, self.load(node), node)
+    }
+
+    /// Counts a replica that a node gets in the plan.
+    fn reserve(&mut self, shard: ShardVoters<'_>, node: NodeId) {
+        self.usages.add(node, self.gain(shard, node));
+        self.room.reserve(shard.id, node);
     }
 
     /// The number of regions with a voter. With a home region it is no part of the quality, but balancing must not lower it.
@@ -216,8 +272,15 @@ impl ReplicaPlacer<'_> {
     /// Makes a node a voter in the plan.
     fn assign(&mut self, shard: ShardVoters<'_>, voters: &mut BTreeSet<NodeId>, node: NodeId) {
         voters.insert(node);
-        self.usage.insert(node, self.usage_with(shard, node));
+        self.reserve(shard, node);
         *self.load.entry(node).or_default() += usize::from(shard.counts());
+    }
+
+    /// Takes a voter out of the plan.
+    fn unassign(&mut self, shard: ShardVoters<'_>, voters: &mut BTreeSet<NodeId>, node: NodeId) {
+        voters.remove(&node);
+        self.usages.remove(node, shard.usage_on(node));
+        self.load.entry(node).and_modify(|load| *load -= usize::from(shard.counts()));
     }
 
     fn may_swap(
@@ -229,6 +292,7 @@ impl ReplicaPlacer<'_> {
         let swapped = voters.iter().map(|node| if *node == from { to } else { *node }).collect();
         voters.contains(&from)
             && self.candidates(shard, voters).any(|node| node == to)
+            && self.fits(shard, to)
             && (self.quality(shard, &swapped), self.regions(&swapped))
                 >= (self.quality(shard, voters), self.regions(voters))
     }
@@ -236,9 +300,9 @@ impl ReplicaPlacer<'_> {
     /// Replaces the voter that a decision moves, while the target can take it and the spread stays as good.
     fn relocate(&mut self, shard: ShardVoters<'_>, voters: &mut BTreeSet<NodeId>) {
         if let Some(relocation) =
-            shard.scaling.relocation.filter(|relocation| self.may_swap(shard, voters, *relocation))
+            shard.relocation.filter(|relocation| self.may_swap(shard, voters, *relocation))
         {
-            voters.remove(&relocation.from);
+            self.unassign(shard, voters, relocation.from);
             self.assign(shard, voters, relocation.to);
         }
     }
@@ -282,16 +346,14 @@ impl ReplicaPlacer<'_> {
     }
 
     /// Adds the node that spreads the voters best, a silent one only if there is no other. Ties go to a node that
-    /// already has a replica, then to the least loaded: by weights in tenths, then by count. Returns whether a node was added.
+    /// already has a replica, then to the least loaded. Returns whether a node was added.
     fn add(&mut self, shard: ShardVoters<'_>, voters: &mut BTreeSet<NodeId>) -> bool {
-        let best = self.additions(shard, voters).max_by_key(|node| {
+        let best = self.additions(shard, voters).filter(|node| self.fits(shard, *node)).max_by_key(|node| {
             let mut with = voters.clone();
             with.insert(*node);
             let present = self.view.present.contains(node);
             let placed = shard.info.replicas.contains_key(node);
-            let (memory, processor) = self.shares_with(shard, *node);
-            let load = (!self.has_room(shard, *node), memory.max(processor) / 100, self.load(*node), *node);
-            (present, self.quality(shard, &with), placed, Reverse(load))
+            (present, self.quality(shard, &with), placed, Reverse(self.rank(shard, *node)))
         });
         let Some(node) = best else { return false };
         self.assign(shard, voters, node);
@@ -302,87 +364,108 @@ impl ReplicaPlacer<'_> {
     fn evacuate(&mut self, shard: ShardVoters<'_>, voters: &mut BTreeSet<NodeId>) {
         let is_overdue = |node: &NodeId| self.view.troubles.get(node) == Some(&NodeTrouble::DiskFullForLong);
         for full in voters.iter().copied().filter(is_overdue).collect::<Vec<_>>() {
-            if self.candidates(shard, voters).next().is_some() {
-                voters.remove(&full);
-                self.load.entry(full).and_modify(|load| *load -= usize::from(shard.counts()));
+            if self.candidates(shard, voters).any(|node| self.fits(shard, node)) {
+                self.unassign(shard, voters, full);
                 self.add(shard, voters);
             }
         }
     }
 
-    /// Replaces one voter if that improves the spread, or keeps it and the new node has at least two replicas fewer.
+    /// Replaces one voter if that improves the spread. Or if it keeps the spread, and evens out the counts or lets slots arrive.
     /// Returns whether a voter was replaced.
     fn improve(&mut self, shard: ShardVoters<'_>, voters: &mut BTreeSet<NodeId>) -> bool {
         let now = self.quality(shard, voters);
-        // These first parts of the quality are the administrator's order, which memory does not hold up.
+        // These first parts of the quality are the administrator's order, which needs no memory to spare.
         let asked = match shard.info.placement.survive {
             Survive::Zone => usize::from(shard.info.placement.home.is_some()),
             Survive::Region => 2,
         };
         let mut best: Option<(ReplacementScore, NodeId, NodeId)> = None;
+        let mut lacks_room = None;
         for old in voters.iter().copied().filter(|old| self.view.present.contains(old)) {
             for new in self.candidates(shard, voters) {
                 let mut swapped = voters.clone();
                 swapped.remove(&old);
                 swapped.insert(new);
                 let quality = self.quality(shard, &swapped);
-                let relief = if shard.counts() { self.load(old).saturating_sub(self.load(new)) } else { 0 };
-                let has_room = self.has_room(shard, new);
-                let is_better = match quality.cmp(&now) {
-                    Ordering::Greater => quality[..asked] > now[..asked] || has_room,
-                    Ordering::Equal => {
-                        relief >= 2
-                            && shard.evens_out
-                            && has_room
-                            && self.regions(&swapped) >= self.regions(voters)
-                    }
-                    Ordering::Less => false,
-                };
-                if !is_better {
+                let is_asked = quality[..asked] > now[..asked];
+                if !self.fits(shard, new) {
+                    lacks_room = lacks_room.or(is_asked.then_some(new));
                     continue;
                 }
                 // Prefer an existing voter, or two replicas would alternate forever as the successor of a leader.
                 let placed = shard.info.replicas.get(&new).map(|role| *role == ReplicaRole::Voter);
-                let score = (quality, has_room, relief, placed, shard.info.leader_hint != Some(old));
-                if best.is_none_or(|(most, _, _)| score > most) {
+                let relief = if shard.counts() { self.load(old).saturating_sub(self.load(new)) } else { 0 };
+                let between = Relocation { from: old, to: new };
+                // Once a move has begun, changing figures do not take it back.
+                let moved = if placed.is_some() { NodeUsage::default() } else { shard.usage_on(old) };
+                let imbalance = self.usages.imbalance_change(moved, between);
+                let has_spare = self.usages.has_spare_memory(self.gain(shard, new), between);
+                let is_better = match quality.cmp(&now) {
+                    Ordering::Greater => {
+                        is_asked
+                            || has_spare
+                            || self.shares_with(shard, new)[0] <= self.usages.permille(old, Resource::Memory)
+                    }
+                    Ordering::Equal if self.regions(&swapped) >= self.regions(voters) => {
+                        let may_even =
+                            shard.evens_out && (placed.is_some() || !self.copying.contains(&shard.id));
+                        let evens = may_even && relief >= 2 && has_spare && imbalance <= 0;
+                        let is_cramped = |node| self.room.is_cramped(shard.id, node);
+                        (evens || is_cramped(old)) && !is_cramped(new)
+                    }
+                    Ordering::Equal | Ordering::Less => false,
+                };
+                let score = (
+                    quality,
+                    placed,
+                    has_spare,
+                    relief,
+                    Reverse(imbalance),
+                    shard.info.leader_hint != Some(old),
+                );
+                if is_better && best.is_none_or(|(most, _, _)| score > most) {
                     best = Some((score, old, new));
                 }
             }
         }
-        let Some((_, old, new)) = best else { return false };
-        voters.remove(&old);
-        *self.load.entry(old).or_default() -= usize::from(shard.counts());
+        let Some((_, old, new)) = best else {
+            self.lacks_room = self.lacks_room.or(lacks_room);
+            return false;
+        };
+        self.unassign(shard, voters, old);
         self.assign(shard, voters, new);
         true
     }
 
     /// Chooses a learner for each read region without a voter: the target of a relocation, a node that already has a replica,
     /// or else the least loaded.
-    fn readers(&self, shard: ShardVoters<'_>, voters: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
-        let region = |node: &NodeId| self.view.map.nodes.get(node).map(|node| &node.region);
+    fn readers(&mut self, shard: ShardVoters<'_>, voters: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        let view = self.view;
+        let region = |node: &NodeId| view.map.nodes.get(node).map(|node| &node.region);
         let with_voters: BTreeSet<_> = voters.iter().filter_map(region).collect();
-        let regions = shard.info.placement.read_regions.iter().filter(|region| !with_voters.contains(region));
-        let reader = |wanted: &Region| {
-            let fits = |node: &NodeId| {
-                region(node) == Some(wanted)
-                    && self.may_hold(shard.id, *node)
-                    && !self.view.lost.contains(node)
-            };
+        let mut readers = BTreeSet::new();
+        for wanted in shard.info.placement.read_regions.iter().filter(|region| !with_voters.contains(region))
+        {
             // An existing learner stays through a short silence.
-            let held = shard.info.replicas.keys().copied().filter(fits);
-            let has_room = |node: &NodeId| self.view.may_get_replicas(*node);
-            let all = held.chain(self.view.present.iter().copied().filter(fits).filter(has_room));
-            all.min_by_key(|node| {
+            let free = view.present.iter().filter(|node| view.may_get_replicas(**node));
+            let there = shard.info.replicas.keys().chain(free).copied().filter(|node| {
+                region(node) == Some(wanted) && self.may_hold(shard.id, *node) && !view.lost.contains(node)
+            });
+            let best = there.min_by_key(|node| {
                 (
-                    shard.scaling.relocation.is_none_or(|relocation| relocation.to != *node),
+                    !self.fits(shard, *node),
+                    shard.relocation.is_none_or(|relocation| relocation.to != *node),
                     !shard.info.replicas.contains_key(node),
-                    !self.has_room(shard, *node),
-                    self.load(*node),
-                    *node,
+                    self.rank(shard, *node),
                 )
-            })
-        };
-        regions.filter_map(reader).collect()
+            });
+            match best {
+                Some(node) if !self.fits(shard, node) => self.lacks_room = Some(node),
+                best => readers.extend(best),
+            }
+        }
+        readers
     }
 
     /// Scores a set of voters. Without a home region, more regions are better. With one, voters belong there, so that

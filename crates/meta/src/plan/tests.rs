@@ -76,6 +76,7 @@ impl NodeFacts {
             lost,
             slow,
             busy,
+            memory: &MemoryFigures::default(),
         })
     }
 }

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// A load that has dipped below this is no lasting overload. Merged shards must stay below it at their peaks. In thousandths.
-pub(super) const NEAR_OVERLOAD_PERMILLE: u32 = 450;
+const NEAR_OVERLOAD_PERMILLE: u32 = 450;
 /// Two shards are merged if they have together stayed below these shares of a core and of a voter's memory for a day.
 const CALM_BUSY_PERMILLE: u32 = 200;
 const CALM_MEMORY_PERMILLE: u32 = 100;
@@ -36,21 +36,23 @@ pub(super) struct Overload {
     pub(super) state: String,
 }
 
-/// `None` if the shard is not overloaded, or figures are missing.
-pub(super) fn overload(situation: &Situation<'_>, shard: ShardId, info: &ShardInfo) -> Option<Overload> {
+/// The first of `kinds` that a shard has; `None` if it is not overloaded, or figures are missing.
+pub(super) fn overload(situation: &Situation<'_>, shard: ShardId, kinds: [Excess; 2]) -> Option<Overload> {
     let map = situation.view.map;
+    let info = map.shards.get(&shard)?;
     let load = situation.history.recent(shard, situation.now)?;
     let memory = map.memory_permille(info, load.mean.memory_bytes);
     // If every node has a replica, the data take the same memory in any shard.
     let has_spare_node =
         situation.view.present.iter().any(|node| map.is_active(*node) && !info.replicas.contains_key(node));
     let busy = load.mean.busy_permille();
-    let (excess, state) = if busy >= BUSY_PERMILLE_MAX && load.least_busy_permille >= NEAR_OVERLOAD_PERMILLE {
-        (Excess::Time, format!("shard {shard} was {} busy", percent(busy)))
-    } else if memory >= SHARD_MEMORY_PERMILLE_MAX && has_spare_node {
-        (Excess::Memory, format!("shard {shard} took {} of a voter's memory", percent(memory)))
-    } else {
-        return None;
+    let excess = kinds.into_iter().find(|kind| match kind {
+        Excess::Time => busy >= BUSY_PERMILLE_MAX && load.least_busy_permille >= NEAR_OVERLOAD_PERMILLE,
+        Excess::Memory => memory >= SHARD_MEMORY_PERMILLE_MAX && has_spare_node,
+    })?;
+    let state = match excess {
+        Excess::Time => format!("shard {shard} was {} busy", percent(busy)),
+        Excess::Memory => format!("shard {shard} took {} of a voter's memory", percent(memory)),
     };
     Some(Overload { load, excess, state })
 }
@@ -59,7 +61,7 @@ pub(super) fn overload(situation: &Situation<'_>, shard: ShardId, info: &ShardIn
 /// shard.
 pub(super) fn relieve(situation: &Situation<'_>, by_weights: bool) -> Vec<ScalingDecision> {
     let overloaded = situation.shards().filter(|(_, info)| !info.exclusive).filter_map(|(shard, info)| {
-let Overload { load, excess, state } = overload(situation, shard, info)?;
+let Overload { load, excess, state } = overload(situation, shard, [Excess::Time, Excess::Memory])?;
         let refusal = |why: &str| {
             decision(
                 ScalingAction::MoveDatabase,
@@ -69,7 +71,8 @@ let Overload { load, excess, state } = overload(situation, shard, info)?;
             )
         };
         let parts = parts(situation, shard, &load)?;
-        let Some((id, share)) = leaving(situation, &parts, &load, excess) else {
+        let is_short = info.replicas.keys().any(|node| situation.is_short(*node));
+        let Some((id, share)) = leaving(situation, &parts, (&load, excess), is_short) else {
             return Some(refusal(
                 "no move would help. If one database causes that, `db alter --spread auto` gives it more shards",
             ));
@@ -80,7 +83,7 @@ let Overload { load, excess, state } = overload(situation, shard, info)?;
             return None;
         }
         let target = match is_at_rest(situation.view.map, id, shard) {
-            true => target(situation, (shard, info, &load), parts[&id], by_weights),
+            true => target(situation, (shard, &load, excess), (id, parts[&id]), by_weights),
             false => Err("the database is being restored or migrated".to_owned()),
         };
         Some(about(match target {
@@ -120,12 +123,12 @@ fn parts(
 }
 
 /// The database whose departure splits the load most evenly, with its share of that load in thousandths. `None` if the load
-/// is that of very many databases, or of one without active neighbours.
+/// is that of one database without active neighbours, or of very many and no node `is_short` of memory.
 fn leaving(
     situation: &Situation<'_>,
     parts: &BTreeMap<DatabaseId, Weight>,
-    load: &RecentLoad,
-    excess: Excess,
+    (load, excess): (&RecentLoad, Excess),
+    is_short: bool,
 ) -> Option<(DatabaseId, u32)> {
     let amount = |weight: Weight| match excess {
         Excess::Time => u64::from(weight.busy_permille()),
@@ -139,7 +142,8 @@ fn leaving(
     let (id, share) = shares.min_by_key(|(_, share)| (share.abs_diff(500), u32::MAX - share))?;
     let has_neighbours =
         |heavy: DatabaseId| parts.keys().any(|other| *other != heavy && situation.figures.is_active(*other));
-    match (125..=875).contains(&share) {
+    let least = if is_short && excess == Excess::Memory { 1 } else { 125 };
+    match (least..=875).contains(&share) {
         true => Some((id, share)),
         false => {
             // The move does not relieve such a database, but its neighbours no longer wait for it.
@@ -156,17 +160,22 @@ fn leaving(
 /// Names the condition that prevents the move.
 fn target(
     situation: &Situation<'_>,
-    (from, info, load): (ShardId, &ShardInfo, &RecentLoad),
-    part: Weight,
+    (from, load, excess): (ShardId, &RecentLoad, Excess),
+    (id, part): (DatabaseId, Weight),
     by_weights: bool,
 ) -> Result<Option<ShardId>, String> {
     let map = situation.view.map;
-    let others = map.shared_shards(&info.placement).filter(|(to, _)| by_weights && *to != from);
+    let info = &map.shards[&from];
+    // Memory is relieved only on the nodes that the target lacks.
+    let relieves =
+        |other: &ShardInfo| excess == Excess::Time || !other.replicas.keys().eq(info.replicas.keys());
+    let others =
+        map.shared_shards(&info.placement).filter(|(to, other)| by_weights && *to != from && relieves(other));
     let calm = others.filter_map(|(to, other)| {
         let weight =
             situation.history.recent(to, situation.now)?.mean.combine(other.scaling.weight, u64::max);
         let strain = map.strain(other, weight.combine(part, u64::saturating_add));
-        (strain < 500 && can_take(situation, info, other, part)).then_some((strain, to))
+        (strain < 500 && can_take(situation, (from, to), part, true)).then_some((strain, to))
     });
     if let Some((_, to)) = calm.min() {
         return Ok(Some(to));
@@ -178,15 +187,18 @@ fn target(
     if !by_weights {
         return Ok(None);
     }
-    let nodes = nodes_of_new_shard(&situation.view, info, part);
+    let nodes = nodes_of_new_shard(&situation.view, from, part);
     if nodes.len() < info.replicas.len() {
         return Err("a new shard would have fewer replicas".to_owned());
     }
     let stays_busy = load.mean.busy_permille().saturating_sub(part.busy_permille()) >= BUSY_REPLICA_PERMILLE;
+    let is_divisible = map.databases[&id].limits.cross_shard.has_transactions();
+    if let Some(node) = situation.first_without_room((from, part.memory_bytes), is_divisible, &nodes) {
+        return Err(format!("node {node} has no memory for a copy of the database"));
+    } else if excess == Excess::Memory && nodes.iter().all(|node| info.replicas.contains_key(node)) {
+        return Err("a new shard would be on the same nodes".to_owned());
+    }
     for node in nodes {
-        if !situation.has_room(node, part.memory_bytes) {
-            return Err(format!("node {node} has no memory for a copy of the database"));
-        }
         let others = situation.busy_replicas(node, from)
             + usize::from(stays_busy && info.replicas.contains_key(&node));
         if part.busy_permille() >= BUSY_REPLICA_PERMILLE && others >= situation.cores(node) {
@@ -196,20 +208,27 @@ fn target(
     Ok(None)
 }
 
-/// The nodes on which the planner would place a new shard of this weight, with the placement of `like`.
-pub(super) fn nodes_of_new_shard(view: &View<'_>, like: &ShardInfo, weight: Weight) -> BTreeSet<NodeId> {
+/// The nodes on which the planner would place a new shard that takes this weight from the shard `from`.
+pub(super) fn nodes_of_new_shard(view: &View<'_>, from: ShardId, weight: Weight) -> BTreeSet<NodeId> {
     let mut map = view.map.clone();
-    let mut new = ShardInfo { placement: like.placement.clone(), ..ShardInfo::default() };
+    let mut new = ShardInfo { placement: map.shards[&from].placement.clone(), ..ShardInfo::default() };
     new.scaling.weight = weight;
     map.shards.insert(ShardId(u32::MAX), new);
     let members = plan::wanted(&View { map: &map, ..*view }).remove(&ShardId(u32::MAX)).unwrap_or_default();
     &members.voters | &members.readers
 }
 
-/// Whether `part` may move between two shards: the target has as many voters, and its nodes have the memory.
-pub(super) fn can_take(situation: &Situation<'_>, from: &ShardInfo, to: &ShardInfo, part: Weight) -> bool {
-    to.voters().count() >= from.voters().count()
-        && to.replicas.keys().all(|node| situation.has_room(*node, part.memory_bytes))
+/// Whether `part` may move between two shards, `at_once` or in steps: the target has as many voters, and its nodes have the memory.
+pub(super) fn can_take(
+    situation: &Situation<'_>,
+    (from, to): (ShardId, ShardId),
+    part: Weight,
+    at_once: bool,
+) -> bool {
+    let shards = &situation.view.map.shards;
+    let nodes = shards[&to].replicas.keys().copied().collect();
+    shards[&to].voters().count() >= shards[&from].voters().count()
+        && situation.first_without_room((from, part.memory_bytes), !at_once, &nodes).is_none()
 }
 
 /// The highest load of two shards together in the last day, in thousandths, if it and their peaks allow `to` to take over `from`.
@@ -245,9 +264,9 @@ pub(super) fn bring_back(situation: &Situation<'_>) -> Option<ScalingDecision> {
         // Databases move only towards older shards, so two such shards cannot exchange them.
         let others =
             map.shared_shards(&info.placement).filter(|(to, other)| !other.scaling.is_overflow || *to < from);
-        let calm = others.filter(|(to, _)| map.databases.count_using(*to) > 0).filter_map(|(to, other)| {
+        let calm = others.filter(|(to, _)| map.databases.count_using(*to) > 0).filter_map(|(to, _)| {
             let busy = calm_together(situation, from, to)?;
-            can_take(situation, info, other, part).then_some((busy, to))
+            can_take(situation, (from, to), part, true).then_some((busy, to))
         });
         let (busy, to) = calm.min()?;
         let reason = format!("shards {from} and {to} were together at most {} busy for a day", percent(busy));

@@ -1,4 +1,4 @@
-//! Keeps the loads that shard leaders report, and the capacities of nodes, in the meta leader's memory.
+//! Keeps the loads that shard leaders report, in the meta leader's memory.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -7,9 +7,9 @@ use std::{
 
 use meridian_proto::admin::{ReportRequest, ShardLoad};
 use meridian_rt::clock::Instant;
-use meridian_topology::{ClusterMap, DatabaseId, NodeCapacity, NodeId, ShardId, Weight};
+use meridian_topology::{ClusterMap, DatabaseId, ShardId, Weight};
 
-use super::{Periods, profiles::Profiles};
+use super::{Periods, memory::MemoryReports, profiles::Profiles};
 
 /// A report is stale after this time.
 pub(super) const REPORT_TTL: Duration = Duration::from_secs(10);
@@ -22,7 +22,7 @@ const PARTS_MAX: usize = 16;
 pub(crate) struct LoadHistory {
     periods: Periods,
     shards: BTreeMap<ShardId, ShardHistory>,
-    capacities: BTreeMap<NodeId, (NodeCapacity, Instant)>,
+    pub(crate) memory: MemoryReports,
     pub(super) profiles: Profiles,
 }
 
@@ -33,6 +33,8 @@ struct ShardHistory {
     reported_at: Option<Instant>,
     /// The highest sustained load in each hour of the last [`Periods::peak`], with the start of that hour.
     peaks: VecDeque<(Instant, Weight)>,
+    /// The shard has given up slots, so its recorded size is no peak of its present data.
+    has_shrunk: bool,
 }
 
 /// The reports of one [`Periods::step`].
@@ -80,7 +82,7 @@ impl LoadHistory {
         LoadHistory {
             periods,
             shards: BTreeMap::new(),
-            capacities: BTreeMap::new(),
+            memory: MemoryReports::default(),
             profiles: Profiles::default(),
         }
     }
@@ -88,8 +90,7 @@ impl LoadHistory {
     /// Records the figures of a heartbeat. A node that names no cores runs a version that does not measure them all.
     pub(crate) fn note(&mut self, report: &ReportRequest, now: Instant) {
         if report.cores > 0 && report.memory_limit_bytes > 0 {
-            let capacity = NodeCapacity { cores: report.cores, memory_bytes: report.memory_limit_bytes };
-            self.capacities.insert(NodeId(report.node), (capacity, now));
+            self.memory.note(report, now);
             report.loads.iter().for_each(|load| self.note_load(load, now));
             self.profiles.note(report, self.periods, now);
         }
@@ -121,10 +122,9 @@ impl LoadHistory {
         }
     }
 
-    /// Adds the sustained loads to the peaks, and forgets the shards and nodes that are gone.
+    /// Adds the sustained loads to the peaks, and forgets the shards that are gone.
     pub(super) fn note_peaks(&mut self, map: &ClusterMap, now: Instant) {
         self.profiles.follow(map);
-        self.capacities.retain(|node, _| map.nodes.contains_key(node));
         self.shards.retain(|shard, _| map.shards.contains_key(shard));
         for shard in map.shards.keys() {
             let Some((load, history)) = self.sustained(*shard, now).zip(self.shards.get_mut(shard)) else {
@@ -147,12 +147,16 @@ impl LoadHistory {
 
     /// Discards all figures of a shard, which has lost a database.
     pub(super) fn forget(&mut self, shard: ShardId) {
-        self.shards.remove(&shard);
+        self.shards.insert(shard, ShardHistory { has_shrunk: true, ..ShardHistory::default() });
     }
 
-    /// The capacity of a node that reports.
-    pub(super) fn capacity(&self, node: NodeId, now: Instant) -> Option<NodeCapacity> {
-        self.capacities.get(&node).filter(|(_, at)| now <= *at + REPORT_TTL).map(|(capacity, _)| *capacity)
+    /// The peak of a shard's memory since it has given up slots, if it has.
+    pub(super) fn memory_since_shrinking(&self, shard: ShardId, now: Instant) -> Option<u64> {
+        let history = self
+            .shards
+            .get(&shard)
+            .filter(|history| history.has_shrunk && self.has_settled_size(shard, now))?;
+        history.peaks.iter().map(|(_, peak)| peak.memory_bytes).chain(self.memory_bytes(shard, now)).max()
     }
 
     fn steps(&self, shard: ShardId, now: Instant) -> Option<&VecDeque<LoadStep>> {

@@ -1,4 +1,4 @@
-//! Divides the total memory limit of a database with an automatic spread by the sizes of its shards.
+//! Divides the total memory limit of a database that has been resharded by the sizes of its shards.
 //!
 //! Each shard gets its size, and of the free memory the part that corresponds to its slots. Keys with one hash tag can therefore
 //! fill the quota, as they could before a split.

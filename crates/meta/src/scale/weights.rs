@@ -4,13 +4,10 @@
 //! for days. A daily or weekly wave therefore leaves it unchanged, and so causes no decision.
 
 use meridian_proto::meta::{self, RecordWeights, ShardWeight};
-use meridian_topology::{Scaling, ShardId, ShardScaling, Weight, permille};
+use meridian_topology::{Scaling, ShardId, ShardScaling, Weight};
 
 use super::Situation;
 
-/// A shard is heavy from this share of a core, or this share of the smallest node's memory, in thousandths.
-const HEAVY_BUSY_PERMILLE: u32 = 50;
-const HEAVY_MEMORY_PERMILLE: u32 = 20;
 /// Smaller changes are not recorded: of the time, in thousandths of a core, and of the memory.
 const BUSY_CHANGE_MIN: u64 = 20;
 const MEMORY_CHANGE_MIN: u64 = 1 << 20;
@@ -24,16 +21,14 @@ fn exceeds(high: u64, low: u64, least: u64) -> bool {
 pub(super) fn due(situation: &Situation<'_>, recorded: &Scaling) -> Option<RecordWeights> {
     let map = situation.view.map;
     let smallest = map.scaling.capacities.values().map(|capacity| capacity.memory_bytes).min()?;
-    let is_calm = situation.is_calm();
     let weights = situation.shards().filter_map(|(shard, info)| {
         let (weight, peak_ms) = weigh(situation, shard, info.scaling, MEMORY_CHANGE_MIN.max(smallest / 1000));
-        let was_heavy = info.scaling.leader.is_some();
-        // A shard keeps the leader with which it becomes heavy, and that must not be the stand-in for a failed node.
-        let is_heavy = (was_heavy || is_calm)
-            && (weight.busy_permille() >= HEAVY_BUSY_PERMILLE
-                || permille(weight.memory_bytes, smallest) >= HEAVY_MEMORY_PERMILLE);
-        ((weight, peak_ms, is_heavy) != (info.scaling.weight, info.scaling.peak_ms, was_heavy))
-            .then(|| ShardWeight { shard: shard.0, weight: Some(weight.into()), peak_ms, is_heavy })
+        ((weight, peak_ms) != (info.scaling.weight, info.scaling.peak_ms)).then(|| ShardWeight {
+            shard: shard.0,
+            weight: Some(weight.into()),
+            peak_ms,
+            ..ShardWeight::default()
+        })
     });
     let weights: Vec<ShardWeight> = weights.collect();
     let is_weighed =
@@ -67,7 +62,10 @@ fn weigh(
         let peak_bytes = peak.map(|peak| peak.memory_bytes.max(bytes));
         let lower = peak_bytes.filter(|peak| exceeds(weight.memory_bytes, *peak, memory_change_min));
         let higher = exceeds(bytes, weight.memory_bytes, memory_change_min).then_some(bytes);
-        weight.memory_bytes = higher.or(lower).unwrap_or(weight.memory_bytes);
+        let shrunk = history
+            .memory_since_shrinking(shard, now)
+            .filter(|peak| peak.saturating_add(memory_change_min) <= weight.memory_bytes);
+        weight.memory_bytes = higher.or(shrunk).or(lower).unwrap_or(weight.memory_bytes);
     }
     let Some(load) = history.sustained(shard, now) else { return (weight, peak_ms) };
     let with_times = |times: Weight| (Weight { memory_bytes: weight.memory_bytes, ..times }, now_ms);

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_proto::meta::{self, ScalingAction, ScalingDecision};
 use meridian_topology::{
-    ClusterMap, Database, DatabaseId, DatabaseScaling, Probation, ShardId, Slot, SlotTarget, WHOLE_QUOTA,
+    ClusterMap, Database, DatabaseId, DatabaseScaling, Feature, Probation, ShardId, Slot, SlotTarget,
+    WHOLE_QUOTA, are_all_slots,
 };
 
 use super::{
@@ -93,6 +94,7 @@ impl MetaState {
             self.map.shards.entry(target.to).and_modify(|info| info.scaling.weight = weight);
         }
         let SlotTarget { from, to, .. } = target;
+        let has_probation = !self.map.format.has(Feature::PlainScaling);
         self.map.databases.update(id, |database| {
             let shards = database.slots.shards().into_iter();
             let mut shares: BTreeMap<ShardId, u32> =
@@ -103,14 +105,15 @@ impl MetaState {
             (scaling.target, scaling.quota_shares) = (Some(target), shares);
             if is_split {
                 let before = decision.before.unwrap_or_default().into();
-                (scaling.probation, scaling.split_ms) = (Some(Probation { from, to, before }), time_ms);
+                (scaling.probation, scaling.split_ms) =
+                    (has_probation.then_some(Probation { from, to, before }), time_ms);
                 database.next = Some(to);
             }
         });
         Ok(())
     }
 
-    /// Ends the probation of a split that has done no harm.
+    /// Up to format 6, ends the probation of a split that has done no harm.
     pub(super) fn keep_split(&mut self, decision: &ScalingDecision) -> Result<(), CommandRejection> {
         let is_due = |id: &DatabaseId| {
             may_reshard(&self.map, *id) && self.map.databases[id].scaling.probation.is_some()
@@ -158,8 +161,21 @@ impl MetaState {
     /// Fits the state of a changed database to its settings and shards. A spread outside the bounds, which only an administrator
     /// can cause, ends the automatic one.
     pub(super) fn tidy_auto_spread(&mut self, id: DatabaseId, before: &ClusterMap) {
-        let has_state =
-            |one: &Database| one.limits.auto_spread.is_some() || one.scaling != DatabaseScaling::default();
+        let is_plain = self.map.format.has(Feature::PlainScaling);
+        // Shares by slots would make a shard evict whose keys are larger than average.
+        let is_resharding = |one: &Database| {
+            let moves_part = one.moving.as_ref().is_some_and(|moving| !are_all_slots(&moving.runs));
+            let has_total = one.limits.total_memory_bytes > 0 && one.limits.memory_bytes == 0;
+            let is_between_steps = one.is_spread()
+                && (one.next.is_some() || one.spread == 0)
+                && !one.scaling.quota_shares.is_empty();
+            is_plain && has_total && one.scaling.target.is_none() && (moves_part || is_between_steps)
+        };
+        let has_state = |one: &Database| {
+            one.limits.auto_spread.is_some()
+                || one.scaling != DatabaseScaling::default()
+                || is_resharding(one)
+        };
         if !self.map.databases.get(&id).is_some_and(|database| has_state(database)) {
             return;
         }
@@ -170,18 +186,24 @@ impl MetaState {
                 database.scaling = DatabaseScaling { target, quota_shares, ..DatabaseScaling::default() };
             }
             let is_divided = database.divides_quota_by_size();
+            let is_resharding = is_resharding(database);
             let total = database.limits.total_memory_bytes;
             let has_new_total =
                 before.databases.get(&id).is_some_and(|old| old.limits.total_memory_bytes != total);
             let used: BTreeSet<ShardId> = database.uses().collect();
             let DatabaseScaling { target, probation, quota_shares, .. } = &mut database.scaling;
-            probation.take_if(|split| !used.contains(&split.from) || !used.contains(&split.to));
+            probation.take_if(|split| is_plain || !used.contains(&split.from) || !used.contains(&split.to));
             quota_shares.retain(|shard, _| used.contains(shard));
             let is_resharded = target.is_none() && used.len() != database.spread as usize;
             let lacks_share = !quota_shares.is_empty() && quota_shares.len() < used.len();
-            if !is_divided || used.len() == 1 {
+            if !is_divided && !is_resharding || used.len() == 1 {
                 quota_shares.clear();
-            } else if database.fence.is_closed() || is_resharded || lacks_share || has_new_total {
+            } else if database.fence.is_closed()
+                || is_resharded
+                || is_resharding
+                || lacks_share
+                || has_new_total
+            {
                 // The next division will know the sizes. Until then, no shard must evict for a wrong guess.
                 *quota_shares = used.into_iter().map(|shard| (shard, WHOLE_QUOTA)).collect();
             }

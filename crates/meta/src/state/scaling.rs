@@ -9,7 +9,7 @@ use meridian_proto::{
     meta::{CancelScaling, RecordWeights, ScalingAction, ScalingDecision, ScalingOutcome},
 };
 use meridian_topology::{
-    ClusterMap, Database, DatabaseId, NodeId, Relocation, ScalingMode, ShardId, ShardScaling, Weight,
+    ClusterMap, Database, DatabaseId, Feature, NodeId, Relocation, ScalingMode, ShardId, ShardScaling, Weight,
 };
 
 use super::{CommandRejection, MetaState, auto_spread, journal::shorten};
@@ -218,7 +218,7 @@ impl MetaState {
                 if info.replicas.contains_key(&from) && !info.replicas.contains_key(&to) =>
             {
                 info.scaling.relocation = Some(relocation);
-                // Balancing by numbers must not undo the move.
+                // Up to format 6, this keeps the shard from being balanced by numbers.
                 info.scaling.leader = info.scaling.leader.or(info.leader_hint);
             }
             ScalingAction::MoveLeader if votes(to) && info.leader_hint == Some(from) && from != to => {
@@ -320,7 +320,11 @@ impl MetaState {
             self.end_decision(&decision, result.map_err(str::to_owned), time_ms);
         }
         let running = self.decisions.running().map(|decision| ShardId(decision.shard));
+        let is_plain = self.map.format.has(Feature::PlainScaling);
+        let moves_leader =
+            self.decisions.running().is_some_and(|decision| decision.action() == ScalingAction::MoveLeader);
         for (shard, info) in &mut self.map.shards {
+            info.scaling.leader.take_if(|_| is_plain && !(moves_leader && Some(*shard) == running));
             // A recovery may have adopted a map whose decision is not in the log.
             info.scaling.relocation.take_if(|_| Some(*shard) != running);
             let votes = |node: &NodeId| info.voters().any(|voter| voter == *node);

@@ -133,7 +133,9 @@ fn refused(error: control::ControlError) -> Status {
             ErrorKind::Denied
         }
         control::ControlError::Refused(CommandRejection::Author(_)) => ErrorKind::Revoked,
-        control::ControlError::Refused(_) | control::ControlError::UpgradeIncomplete(_) => ErrorKind::Invalid,
+        control::ControlError::Refused(_)
+        | control::ControlError::UpgradeIncomplete(_)
+        | control::ControlError::NoRoom(_) => ErrorKind::Invalid,
     };
     // Another node would not find a quorum either, so the code does not invite a failover.
     let is_final = kind.is_refusal() || matches!(error, control::ControlError::NoQuorum(_));

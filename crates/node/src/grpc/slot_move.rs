@@ -3,18 +3,19 @@
 
 use std::sync::{Arc, Weak};
 
-use meridian_engine::SlotMoveOrder;
+use meridian_engine::{CopyPosition, SlotCopyError, SlotMoveOrder, SlotMoveStep};
 use meridian_meta::control;
 use meridian_proto::{
     MessageLimits,
     meta::{self, command::Kind},
     slots::{
-        CloseRequest, CloseResponse, EndRequest, EndResponse, LendRequest, LendResponse, Moving, ReadRequest,
-        ReadResponse, ReopenRequest, ReopenResponse, add_service, slots_server::Slots,
+        CloseRequest, CloseResponse, CopyChunk, EndRequest, EndResponse, LendRequest, LendResponse, Moving,
+        PullRequest, PullResponse, ReadRequest, ReadResponse, ReopenRequest, ReopenResponse, add_service,
+        slots_server::Slots,
     },
 };
 use meridian_router::{limits::MESSAGE_BYTES, local::Replica};
-use meridian_topology::{Database, DatabaseId, ShardId, SlotMove};
+use meridian_topology::{Database, DatabaseId, Feature, ShardId, SlotMove};
 use tonic::{Request, Response, Status, service::Routes};
 
 use crate::{
@@ -27,7 +28,11 @@ use crate::{
 };
 
 /// The approximate size of one chunk of moved data.
-const CHUNK_BYTES: usize = 256 << 10;
+pub(crate) const CHUNK_BYTES: usize = 256 << 10;
+/// The most bytes that one pull may ask for.
+pub(crate) const PULL_BYTES_MAX: usize = 4 << 20;
+/// The cutover waits until at most this many bytes are left, because no shard serves the slots while the target imports them.
+const CLOSE_BYTES_MAX: usize = 2 << 20;
 
 /// Adds the slot move service of a member.
 pub(crate) fn add_to(routes: Routes, member: &Arc<Member>) -> Routes {
@@ -44,6 +49,10 @@ impl SlotMoveHandler {
 
 #[tonic::async_trait]
 impl Slots for SlotMoveHandler {
+    async fn pull(&self, request: Request<PullRequest>) -> Result<Response<PullResponse>, Status> {
+        pull(&*self.member()?, request.into_inner()).await.map(Response::new)
+    }
+
     async fn lend(&self, request: Request<LendRequest>) -> Result<Response<LendResponse>, Status> {
         lend(&*self.member()?, request.into_inner()).await.map(Response::new)
     }
@@ -82,7 +91,72 @@ fn led(member: &Member, moving: Option<Moving>) -> Result<(Arc<Shard>, DatabaseI
     Ok((shard, DatabaseId(moving.database), moving.version))
 }
 
-pub(crate) async fn lend(member: &Member, request: LendRequest) -> Result<LendResponse, Status> {
+pub(crate) async fn pull(member: &Member, request: PullRequest) -> Result<PullResponse, Status> {
+    let (shard, database, version) = led(member, request.r#move.clone())?;
+    if !member.format.get().has(Feature::StreamedMoves) {
+        return Err(Status::unavailable("this node does not write the cluster's format yet"));
+    }
+    let copy = (database, version);
+    let imported = CopyPosition {
+        sequence: request.imported,
+        missing: request.missing as u16,
+        ..CopyPosition::default()
+    };
+    let number = meridian_rt::random::next_u64();
+    let resume =
+        || shard.with_copies(|engine| engine.resume_slot_copy(copy, imported, request.received, number));
+    let mut resumed = resume();
+    if resumed == Err(SlotCopyError::NotLent) {
+        let PullRequest { r#move, to, runs, .. } = request.clone();
+        lend(member, LendRequest { r#move, to, runs, have: 0 }).await?;
+        resumed = resume();
+    }
+    let mut response = PullResponse::default();
+    let mut bytes_max = PULL_BYTES_MAX.min(request.bytes_max as usize);
+    let backlog = shard.with_copies(|engine| engine.slot_copy_backlog(database, request.received));
+    let is_due = request.may_close && backlog.is_some_and(|bytes| bytes <= CLOSE_BYTES_MAX);
+    if resumed.is_ok() && (is_due || shard.slot_move_step(database) == Some(SlotMoveStep::Closed)) {
+        response.rest =
+            Some(close(member, CloseRequest { r#move: request.r#move, have: u64::MAX }).await?.rest);
+        bytes_max = bytes_max.max(CLOSE_BYTES_MAX + CHUNK_BYTES);
+    }
+    let read = async {
+        resumed?;
+        let mut after = request.received;
+        while !response.is_drained && bytes_max > 0 {
+            let next = shard.with_copies(|engine| engine.next_slot_chunk(copy, after, CHUNK_BYTES))?;
+            response.is_drained = next.is_none();
+            if let Some((sequence, items)) = next {
+                // Under steady writes, there is always another short chunk.
+                response.is_drained = response.rest.is_none()
+                    && shard
+                        .with_copies(|engine| engine.slot_copy_backlog(database, sequence))
+                        .is_some_and(|left| left < CHUNK_BYTES);
+                bytes_max = bytes_max.saturating_sub(items.len());
+                after = sequence;
+                response.chunks.push(CopyChunk { sequence, items });
+                // The entries of clients take the engine between two chunks.
+                tokio::task::yield_now().await;
+            }
+        }
+        Ok(())
+    };
+    match read.await {
+        Ok(()) => {}
+        Err(SlotCopyError::Lost) => return Ok(PullResponse { is_lost: true, ..PullResponse::default() }),
+        Err(error @ SlotCopyError::NotLent) => return Err(Status::failed_precondition(error.to_string())),
+        Err(error) => return Ok(PullResponse { refusal: error.to_string(), ..PullResponse::default() }),
+    }
+    // The target must not get writes that this shard can still lose. The cutover has synced them.
+    if response.rest.is_none() {
+        shard.sync().await.map_err(|_| status(SlotMoveOrderError::Unsure))?;
+    } else if !response.is_drained {
+        response.rest = None;
+    }
+    Ok(response)
+}
+
+async fn lend(member: &Member, request: LendRequest) -> Result<LendResponse, Status> {
     let (shard, database, version) = led(member, request.r#move)?;
     if shard.slot_move_step(database).is_none() && shard.verdict().is_suspect() {
         return Err(Status::failed_precondition("the replicas of the shard have not been found equal"));
@@ -96,9 +170,10 @@ pub(crate) async fn lend(member: &Member, request: LendRequest) -> Result<LendRe
     Ok(LendResponse {})
 }
 
-pub(crate) async fn read(member: &Member, request: ReadRequest) -> Result<ReadResponse, Status> {
+async fn read(member: &Member, request: ReadRequest) -> Result<ReadResponse, Status> {
     let (shard, database, version) = led(member, request.r#move)?;
-    let lent = shard.slot_move_chunk(database, version, &request.position, CHUNK_BYTES);
+    let lent =
+        shard.with_copies(|engine| engine.slot_move_chunk(database, version, &request.position, CHUNK_BYTES));
     let lent = lent.map_err(|error| Status::failed_precondition(error.to_string()))?;
     // The target must not get writes that this shard can still lose.
     shard.sync().await.map_err(|_| status(SlotMoveOrderError::Unsure))?;
@@ -109,7 +184,7 @@ fn is_cancelled(database: &Database, version: u64) -> bool {
     database.moving.as_ref().is_some_and(|moving| moving.version == version && moving.given_up)
 }
 
-pub(crate) async fn close(member: &Member, request: CloseRequest) -> Result<CloseResponse, Status> {
+async fn close(member: &Member, request: CloseRequest) -> Result<CloseResponse, Status> {
     let (shard, database, version) = led(member, request.r#move)?;
     if member.current_map.map().databases.get(&database).is_some_and(|known| is_cancelled(known, version)) {
         // The target's map may lag. A recovered source has closed its slots without waiting for prepared transactions, so

@@ -17,10 +17,7 @@ use meridian_proto::{
     meta::GroupRecord,
 };
 use meridian_raft::{Group, GroupStatus};
-use meridian_rt::{
-    clock::{Instant, steady_micros},
-    machine,
-};
+use meridian_rt::clock::{Instant, steady_micros};
 use meridian_storage::Latency;
 use meridian_topology::{ClusterId, Epoch, Format, NodeId, ShardId};
 use parking_lot::Mutex;
@@ -59,8 +56,6 @@ pub(crate) struct HeartbeatSender {
 #[derive(Debug, Default)]
 pub(crate) struct SentHeartbeat {
     syncs: Latency,
-    /// When the load of the shards was last taken.
-    busy: Option<Instant>,
     /// Since when each replica has been building search indexes.
     indexing: BTreeMap<ShardId, Instant>,
 }
@@ -98,12 +93,8 @@ impl HeartbeatSender {
         let report = self.build();
         let syncs = self.local_replicas.log.sync_latency();
         let sync = syncs.since(&self.reported.lock().syncs).quantile(0.5).unwrap_or_default();
-        let report = ReportRequest {
-            sync_micros: u64::try_from(sync.as_micros()).unwrap_or(u64::MAX),
-            loads: self.local_replicas.shards.loads(&mut self.reported.lock().busy),
-            memory_limit_bytes: self.local_replicas.shards.memory_limit(),
-            ..report
-        };
+        let report =
+            ReportRequest { sync_micros: u64::try_from(sync.as_micros()).unwrap_or(u64::MAX), ..report };
         let mut asked = Vec::new();
         let mut answered = Vec::new();
         let mut next = self.local_leader().or(last).or_else(|| self.leader_in_map());
@@ -129,6 +120,7 @@ impl HeartbeatSender {
                     self.clock().take(sent, &answer.time.unwrap_or_default());
                     self.local_replicas.current_map.note_current(Epoch(answer.epoch));
                     self.accepted_by.send_replace(Some(node));
+                    self.local_replicas.shards.gauge.lock().cluster_maxmemory = answer.maxmemory;
                     self.note_unreachable(answer.unreachable);
                     self.note_indexing(&answer.indexing);
                     let map = self.local_replicas.current_map.map();
@@ -253,15 +245,10 @@ impl HeartbeatSender {
             format: Format::NEWEST.number(),
             disk_full: self.local_replicas.conditions.is_disk_full_here(),
             disk_stalled: stall.observe(self.local_replicas.log.writing_after(), Instant::now()).is_some(),
-            clocks: None,
             is_compact: true,
-            clients: self.local_replicas.shards.activity().clients.lock().take(),
-            sync_micros: 0,
-            loads: Vec::new(),
-            memory_limit_bytes: 0,
-            cores: machine::cores(),
             archives: self.local_replicas.shards.archives(),
             indexing: self.indexing(),
+            ..self.local_replicas.shards.figures(&map)
         }
     }
 
@@ -324,6 +311,7 @@ pub(crate) async fn answer(
                 unreachable,
                 epoch: map.epoch.0,
                 indexing,
+                maxmemory: control.maxmemory(),
             }))
         }
         Err(ControlError::NotLeader(leader)) => Ok(not_here(leader, clock)),

@@ -346,10 +346,11 @@ impl LocalReplicas {
 
     /// Closes a replica, and keeps its data.
     async fn halt(&self, shard: ShardId) {
-        self.leave(shard);
+        let left = self.leave(shard);
         if let Err(error) = self.host.close(shard, false).await {
             tracing::error!(%shard, %error, "the replica could not be closed");
         }
+        release(left).await;
     }
 
     async fn close(&self, shard: ShardId) {
@@ -358,11 +359,12 @@ impl LocalReplicas {
     }
 
     async fn remove(&self, shard: ShardId) {
-        self.leave(shard);
+        let left = self.leave(shard);
         self.unfit.lock().remove(&shard);
         if let Err(error) = self.delete(shard).await {
             tracing::error!(%shard, %error, "the replica's data could not be removed");
         }
+        release(left).await;
     }
 
     /// Closes a replica and deletes its data.
@@ -382,8 +384,9 @@ impl LocalReplicas {
         let map = self.current_map.map();
         let info = map.shards.get(&shard).filter(|info| info.replicas.contains_key(&self.node));
         let info = info.ok_or_else(|| io::Error::other("no replica is placed here"))?;
-        self.leave(shard);
+        let left = self.leave(shard);
         self.host.close(shard, false).await?;
+        release(left).await;
         let first = if shard == ShardId::META { adoption(&map) } else { recovery_entry(&map, shard) };
         let begun = meridian_raft::force_single_voter(log, shard, self.node, info.leader_term, first).await;
         self.open(&map, shard, info).await.map_err(io::Error::other)?;
@@ -394,24 +397,31 @@ impl LocalReplicas {
     /// data in memory.
     pub(crate) fn leave_all(&self) {
         let shards: Vec<ShardId> = self.groups.read().keys().copied().collect();
-        shards.into_iter().for_each(|shard| self.leave(shard));
+        shards.into_iter().for_each(|shard| drop(self.leave(shard)));
     }
 
     /// Stops serving a replica, in preparation for closing it.
-    fn leave(&self, shard: ShardId) {
+    fn leave(&self, shard: ShardId) -> Option<Arc<Shard>> {
         self.groups.write().remove(&shard);
-        self.shards.remove(shard);
         if shard == ShardId::META {
             if let Some(driver) = self.driver.lock().take() {
                 driver.abort();
             }
             self.control.send_replace(None);
         }
+        self.shards.remove(shard)
     }
 
     /// The group of `shard`, if its replica is open here.
     pub(crate) fn group(&self, shard: ShardId) -> Option<Group> {
         self.groups.read().get(&shard).cloned()
+    }
+}
+
+/// Frees the data of a closed replica. Streams and tasks may refer to it for a long time yet.
+async fn release(replica: Option<Arc<Shard>>) {
+    if let Some(state) = replica.map(|replica| Arc::clone(replica.state())) {
+        blocking::offload(move || state.release()).await;
     }
 }
 

@@ -6,19 +6,21 @@ use meridian_proto::admin::{ForecastSplitRequest, SplitForecast};
 use meridian_router::local::Replica;
 use meridian_rt::{blocking, clock::Instant};
 use meridian_topology::{
-    BUSY_PERMILLE_MAX, ClusterMap, CrossShard, Database, DatabaseId, SHARD_MEMORY_PERMILLE_MAX, SLOT_COUNT,
-    ShardId, Slot, SlotRange, have_slot, slot_of,
+    BUSY_PERMILLE_MAX, ClusterMap, CrossShard, Database, DatabaseId, SHARD_MEMORY_PERMILLE_MAX, ShardId,
+    Slot, have_slot,
 };
 use tonic::Status;
 
-use super::{Profile, gate::Workload, samples::SampleWindow};
+use super::{
+    Profile,
+    gate::{Workload, objection},
+    samples::SampleWindow,
+};
 use crate::{Member, Shard};
 
 const TICK: Duration = Duration::from_secs(1);
 /// A request samples for at least this long, and no window is shorter.
 const WINDOW_MIN: Duration = Duration::from_secs(3);
-/// The slots whose sizes are estimated per acquisition of the engine's lock.
-const SLOTS_PER_SLICE: usize = 2048;
 /// The periods of `rebalance_after` in a day, and the days after which no rule counts a hazard.
 const PERIODS_PER_DAY: u32 = 24 * 12;
 const HAZARD_DAYS: u32 = 8;
@@ -31,11 +33,6 @@ pub(crate) async fn run(member: Arc<Member>) {
     loop {
         tokio::time::sleep(TICK).await;
         let map = member.current_map.map();
-        member.shards.activity().clients.lock().follow(
-            &map,
-            member.id,
-            period.saturating_mul(PERIODS_PER_DAY),
-        );
         for shard in member.shards.all() {
             if let Some((id, workload)) = follow(&shard, &map, period) {
                 forecast(&member, &shard, id, workload).await;
@@ -51,6 +48,8 @@ fn follow(shard: &Shard, map: &ClusterMap, period: Duration) -> Option<(Database
     let is_wanted = info.exclusive && shard.group().leadership().borrow().ready;
     let owner = is_wanted.then(|| map.databases.on(shard.id()).next()).flatten();
     let owner = owner.filter(|(_, database)| database.limits.auto_spread.is_some() && !database.dropped);
+    let is_indexed = |id| shard.try_with_engine(|engine| engine.indexed_databases().any(|other| other == id));
+    let has_indexes = owner.is_some_and(|(id, _)| is_indexed(id) == Some(true));
     shard.profiler().update(|profile| {
         let is_owner = |one: &Profile| owner.is_some_and(|(id, _)| id.0 == one.report.database);
         profile.take_if(|one| !is_owner(one) && now >= one.requested_until);
@@ -61,7 +60,21 @@ fn follow(shard: &Shard, map: &ClusterMap, period: Duration) -> Option<(Database
         profile.is_automatic = true;
         let is_old = profile.hazard_at.elapsed() > period.saturating_mul(HAZARD_DAYS * PERIODS_PER_DAY);
         profile.report.hazard.take_if(|_| is_old);
-        profile.rotate(window(), (period / 2).max(WINDOW_MIN), database.version_on(shard.id()));
+        if profile.rotate(window(), (period / 2).max(WINDOW_MIN), database.version_on(shard.id())) {
+            let queries = || {
+                objection(
+                    "crossing",
+                    "the queries of its search indexes would cross shards".to_owned(),
+                    "",
+                    None,
+                )
+            };
+            if let Some(hazard) =
+                has_indexes.then(queries).or_else(|| workload(profile, shard, database).crossing())
+            {
+                (profile.report.hazard, profile.hazard_at) = (Some(hazard), now);
+            }
+        }
         if profile.previous.is_none() || now < profile.forecast_at + period / 30 {
             return None;
         }
@@ -86,7 +99,7 @@ fn workload(profile: &Profile, shard: &Shard, database: &Database) -> Workload {
         write_ms: quorum.unwrap_or(WRITE_GUESS_MS),
         waiting_ms: queue.unwrap_or(0.0) + apply.unwrap_or(0.0),
         slots: Slot::all().filter(|slot| have_slot(&runs, *slot)).collect(),
-        bytes: vec![0.0; SLOT_COUNT.into()],
+        sizes: Vec::new(),
         big_keys: Vec::new(),
         is_spread: database.is_spread(),
         is_ordered: database.limits.cross_shard != CrossShard::Unordered,
@@ -94,25 +107,12 @@ fn workload(profile: &Profile, shard: &Shard, database: &Database) -> Workload {
 }
 
 async fn forecast(member: &Member, shard: &Shard, id: DatabaseId, mut workload: Workload) {
-    add_sizes(member, shard, id, &mut workload).await;
+    let Some(sizes) = shard.slot_sizes(id) else { return };
+    (workload.sizes, workload.big_keys) = (sizes, member.shards.activity().big_keys_of(id));
     let forecasts = blocking::offload(move || [workload.halve_work(), Some(workload.halve_memory())]).await;
     if let Some(profile) = &mut *shard.profiler().profile.lock() {
         [profile.report.by_work, profile.report.by_memory] = forecasts;
     }
-}
-
-/// Estimates the bytes in each slot.
-async fn add_sizes(member: &Member, shard: &Shard, id: DatabaseId, workload: &mut Workload) {
-    let big = member.shards.activity().big_keys_of(id);
-    big.iter().for_each(|one| workload.bytes[slot_of(&one.key).index()] += one.bytes as f64);
-    let except: Vec<&[u8]> = big.iter().map(|one| &*one.key).collect();
-    for slice in workload.slots.chunks(SLOTS_PER_SLICE) {
-        let slots = SlotRange { first: slice[0], last: slice[slice.len() - 1] };
-        let sizes = shard.slot_sizes(id, slots, &except);
-        sizes.into_iter().for_each(|(slot, bytes)| workload.bytes[slot.index()] += bytes as f64);
-        tokio::task::yield_now().await;
-    }
-    workload.big_keys = big;
 }
 
 /// Forecasts the split of a shard into parts with equally many slots. Takes up to [`WINDOW_MIN`]. `None` for too few commands.
@@ -142,11 +142,12 @@ pub(crate) async fn on_request(
         || Status::unavailable("another database of the shard is being sampled: try again in some seconds");
     tokio::time::sleep_until(ready_at.ok_or_else(occupied)?).await;
     let sampled = shard.profiler().update(|profile| {
-        let profile = profile.as_ref().filter(|one| one.report.database == id.0)?;
-        Some((workload(profile, &shard, database), profile.report.hazard.clone()))
+        profile
+            .as_ref()
+            .filter(|one| one.report.database == id.0)
+            .map(|profile| workload(profile, &shard, database))
     });
-    let (workload, hazard) = sampled.ok_or_else(moved)?;
+    let workload = sampled.ok_or_else(moved)?;
     let parts = request.parts as usize;
-    let forecast = blocking::offload(move || workload.divide_evenly(parts)).await;
-    Ok(forecast.map(|forecast| SplitForecast { objection: forecast.objection.or(hazard), ..forecast }))
+    Ok(blocking::offload(move || workload.divide_evenly(parts)).await)
 }

@@ -8,7 +8,7 @@ use meridian_proto::{
     activity::BigKey,
     admin::{SplitForecast, SplitObjection},
 };
-use meridian_topology::{SLOT_COUNT, Slot, slot_of};
+use meridian_topology::{SIZED_SLOTS, SLOT_COUNT, Slot, slot_of};
 
 use super::samples::{CallPath, SampledBatch, SampledCall, shown};
 
@@ -16,6 +16,9 @@ use super::samples::{CallPath, SampledBatch, SampledCall, shown};
 const LARGEST_SHARE_MAX: f64 = 0.75;
 /// The work of a transaction over shards, as a multiple of that on one shard.
 const CROSSING_FACTOR: f64 = 3.0;
+/// Calls that would cross shards rule out a split by load from this share of all calls, and this many a second.
+const CROSSING_SHARE_MIN: f64 = 0.001;
+const CROSSING_RATE_MIN: f64 = 1.0;
 /// A kind of call with this share of all calls must not get slower.
 const KIND_SHARE_MIN: f64 = 0.01;
 /// The share of the time for which a key may be locked.
@@ -42,8 +45,8 @@ pub(super) struct Workload {
     pub(super) waiting_ms: f64,
     /// The shard's slots in their order; at least one.
     pub(super) slots: Vec<Slot>,
-    /// The memory, indexed by slot.
-    pub(super) bytes: Vec<f64>,
+    /// The memory in each aligned run of [`SIZED_SLOTS`].
+    pub(super) sizes: Vec<u64>,
     /// The largest keys.
     pub(super) big_keys: Vec<BigKey>,
     /// The database has several shards, so its scripts run as trials already.
@@ -78,57 +81,87 @@ struct PricedCall<'w> {
     /// The latency that it gains, and the time for which it locks the keys that it writes, in units of a write's time.
     delay: f64,
     locks: f64,
+    /// It needs several shards, alone or with its pipeline.
+    crosses: bool,
 }
 
 impl Workload {
-    /// The split in two that balances the work; `None` for too few samples.
-    pub(super) fn halve_work(&self) -> Option<SplitForecast> {
-        self.for_work(&self.middle(&self.work_by_slot()))
+    /// Objects if more than next to no call could cross a new boundary, wherever that lies.
+    pub(super) fn crossing(&self) -> Option<SplitObjection> {
+        let everywhere = Boundaries(self.slots.clone());
+        let calls = self.price_all(&everywhere);
+        let crossing = || calls.iter().filter(|one| one.crosses);
+        let count: f64 = crossing().map(|one| one.count).sum();
+        let share = count / calls.iter().map(|one| one.count).sum::<f64>();
+        let (name, _) = heaviest(crossing().map(|one| (&one.call.name, one.count)))?;
+        let reason = format!("{:.1} % of its calls would have crossed shards", share * 100.0);
+        (share >= CROSSING_SHARE_MIN && count * 1e3 >= CROSSING_RATE_MIN * self.span_ms)
+            .then(|| objection("crossing", reason, name, None))
     }
 
-    /// The split into `parts` with equally many slots, at least two; `None` for too few samples.
+    /// The split in two that balances the work; `None` for too few samples.
+    pub(super) fn halve_work(&self) -> Option<SplitForecast> {
+        let boundaries = &self.middle(&self.work_by_slot(), 1);
+        (self.batches.len() >= BATCHES_MIN)
+            .then(|| self.forecast(boundaries, |calls, busiest| no_gain(boundaries, calls, busiest)))
+    }
+
+    /// The split into `parts` with equally many slots, at least two, with all advice against it; `None` for too few samples.
     pub(super) fn divide_evenly(&self, parts: usize) -> Option<SplitForecast> {
         let parts = parts.max(2).min(self.slots.len());
-        self.for_work(&Boundaries(
-            (1..parts).map(|part| self.slots[part * self.slots.len() / parts]).collect(),
-        ))
+        let boundaries =
+            &Boundaries((1..parts).map(|part| self.slots[part * self.slots.len() / parts]).collect());
+        let advise = |calls: &[PricedCall<'_>], busiest| {
+            self.locked_key(calls)
+                .or_else(|| no_gain(boundaries, calls, busiest))
+                .or_else(|| self.slower_kind(calls, busiest))
+        };
+        (self.batches.len() >= BATCHES_MIN).then(|| self.forecast(boundaries, advise))
     }
 
     /// The split in two that balances the memory.
     pub(super) fn halve_memory(&self) -> SplitForecast {
-        let boundaries = self.middle(&self.bytes);
+        let boundaries = self.middle(&self.bytes_by_slot(), SIZED_SLOTS);
         self.forecast(&boundaries, |_, _| {
             let largest = highest(&self.memory_shares(&boundaries));
             let reason =
                 format!("a large key or hash tag would leave {} of the memory in one half", percent(largest));
-            (largest > LARGEST_SHARE_MAX)
-                .then(|| objection("big_key", reason, "", self.key_of_fullest_slot()))
+            (largest > LARGEST_SHARE_MAX).then(|| objection("big_key", reason, "", self.key_of_fullest_run()))
         })
     }
 
     /// Its largest key, or else one that a sampled call has used.
-    fn key_of_fullest_slot(&self) -> Option<&[u8]> {
-        let (fullest, _) = heaviest(self.slots.iter().map(|slot| (*slot, self.bytes[slot.index()])))?;
-        let big = self.big_keys.iter().filter(|big| slot_of(&big.key) == fullest).max_by_key(|big| big.bytes);
+    fn key_of_fullest_run(&self) -> Option<&[u8]> {
+        let (fullest, _) = self.sizes.iter().enumerate().max_by_key(|(_, bytes)| **bytes)?;
+        let big = self
+            .big_keys
+            .iter()
+            .filter(|big| run_of(slot_of(&big.key)) == fullest)
+            .max_by_key(|big| big.bytes);
         let mut used = self.batches.iter().flat_map(|(batch, _)| &batch.calls).flat_map(|call| &call.keys);
-        big.map(|big| &*big.key).or_else(|| Some(&*used.find(|key| key.slot == fullest)?.name))
+        big.map(|big| &*big.key).or_else(|| Some(&*used.find(|key| run_of(key.slot) == fullest)?.name))
     }
 
-    fn for_work(&self, boundaries: &Boundaries) -> Option<SplitForecast> {
-        let no_gain = |calls: &[PricedCall<'_>], busiest| {
-            (busiest > LARGEST_SHARE_MAX).then(|| blame(boundaries, calls, busiest))
-        };
-        (self.batches.len() >= BATCHES_MIN).then(|| self.forecast(boundaries, no_gain))
+    /// The memory, indexed by slot. The shard's first slot in a run stands for all.
+    fn bytes_by_slot(&self) -> Vec<f64> {
+        let mut bytes = vec![0.0; SLOT_COUNT.into()];
+        for run in self.slots.chunk_by(|one, next| run_of(*one) == run_of(*next)) {
+            bytes[run[0].index()] = self.sizes.get(run_of(run[0])).map_or(0.0, |bytes| *bytes as f64);
+        }
+        bytes
     }
 
-    /// `no_gain` gets the calls, and the busiest part's share of the present work.
+    fn price_all(&self, boundaries: &Boundaries) -> Vec<PricedCall<'_>> {
+        self.batches.iter().flat_map(|(batch, count)| self.price(boundaries, batch, *count)).collect()
+    }
+
+    /// `object` gets the calls, and the busiest part's share of the present work.
     fn forecast(
         &self,
         boundaries: &Boundaries,
-        no_gain: impl FnOnce(&[PricedCall<'_>], f64) -> Option<SplitObjection>,
+        object: impl FnOnce(&[PricedCall<'_>], f64) -> Option<SplitObjection>,
     ) -> SplitForecast {
-        let calls: Vec<PricedCall<'_>> =
-            self.batches.iter().flat_map(|(batch, count)| self.price(boundaries, batch, *count)).collect();
+        let calls = self.price_all(boundaries);
         let work = work_shares(boundaries, &calls, |one| one.work);
         let busiest = highest(&work);
         let permille = |share: f64| (share * 1e3).round() as u32;
@@ -138,10 +171,7 @@ impl Workload {
             moved_work_permille: permille(work[last]),
             moved_memory_permille: permille(self.memory_shares(boundaries)[last]),
             busiest_permille: permille(busiest),
-            objection: self
-                .locked_key(&calls)
-                .or_else(|| no_gain(&calls, busiest))
-                .or_else(|| self.slower_kind(&calls, busiest)),
+            objection: object(&calls, busiest),
         }
     }
 
@@ -157,8 +187,8 @@ impl Workload {
         work
     }
 
-    /// The boundary that halves `amounts` to within a fiftieth, and otherwise the slots. None in a shard with one slot.
-    fn middle(&self, amounts: &[f64]) -> Boundaries {
+    /// The multiple of `step` that halves `amounts` to within a fiftieth, and otherwise the slots. None if the shard has none.
+    fn middle(&self, amounts: &[f64], step: u16) -> Boundaries {
         let total: f64 = self.slots.iter().map(|slot| amounts[slot.index()]).sum();
         let mut below = 0.0;
         let choices = self.slots.windows(2).enumerate().map(|(at, pair)| {
@@ -169,12 +199,14 @@ impl Workload {
                 pair[1],
             )
         });
+        let choices = choices.filter(|(.., first)| first.number().is_multiple_of(step));
         Boundaries(choices.min().map(|(.., first)| first).into_iter().collect())
     }
 
     fn memory_shares(&self, boundaries: &Boundaries) -> Vec<f64> {
         let mut parts = vec![0.0; boundaries.0.len() + 1];
-        self.slots.iter().for_each(|slot| parts[boundaries.part(*slot)] += self.bytes[slot.index()]);
+        let bytes = self.bytes_by_slot();
+        self.slots.iter().for_each(|slot| parts[boundaries.part(*slot)] += bytes[slot.index()]);
         let total = parts.iter().sum::<f64>().max(1.0);
         parts.into_iter().map(|bytes| bytes / total).collect()
     }
@@ -210,7 +242,7 @@ impl Workload {
                 }
                 _ => (work, 0.0, 0.0),
             };
-            PricedCall { call, count, work, delay: delay + queueing, locks }
+            PricedCall { call, count, work, delay: delay + queueing, locks, crosses: path.is_some() }
         })
     }
 
@@ -265,6 +297,14 @@ fn work_shares(
         keys.iter().for_each(|key| parts[boundaries.part(key.slot)] += share(one) / keys.len() as f64);
     }
     parts
+}
+
+fn run_of(slot: Slot) -> usize {
+    usize::from(slot.number() / SIZED_SLOTS)
+}
+
+fn no_gain(boundaries: &Boundaries, calls: &[PricedCall<'_>], busiest: f64) -> Option<SplitObjection> {
+    (busiest > LARGEST_SHARE_MAX).then(|| blame(boundaries, calls, busiest))
 }
 
 /// Names the cause of a part that keeps too much work: the calls that get most expensive, or else the busiest slot's busiest key.

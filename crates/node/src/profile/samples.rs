@@ -68,7 +68,7 @@ impl SampledCall {
             path,
             has_script,
             is_plain: !has_script && !call.head.command.spec().is_internal(),
-            is_about_all: call.is_about_all(),
+            is_about_all: call.is_about_all() || trace.scans,
             keys: trace.keys,
             work: trace.work.saturating_add(BASE_WORK),
             script_write_work: trace.script_write_work,

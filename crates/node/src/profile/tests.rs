@@ -8,8 +8,8 @@ use meridian_engine::{
     entry::{Builder, Header, SectionHead},
     sha1_hex,
 };
-use meridian_proto::admin::SplitForecast;
-use meridian_topology::{SLOT_COUNT, Slot, all_slots};
+use meridian_proto::admin::{SplitForecast, SplitObjection};
+use meridian_topology::Slot;
 
 use super::{gate::Workload, *};
 
@@ -17,7 +17,7 @@ const SHOP: DatabaseId = DatabaseId(1);
 
 impl Observer for Profiler {
     fn begin(&self, database: DatabaseId, logged: bool) -> Option<Box<dyn Observed + '_>> {
-        self.watches(database).then(|| Profiler::begin(self, database, logged, None))
+        self.watches(database).then(|| Profiler::begin(self, database, logged, None))?
     }
 }
 
@@ -37,9 +37,9 @@ fn set(number: u64) -> Vec<u8> {
     call(C::Set, &[&key(number), "value"])
 }
 
-/// Executes batches as if in one second, and returns their workload and the last hazard. A replica without a profiler must
+/// Executes batches as if in one second, and returns their workload. A replica without a profiler must
 /// give the same replies.
-fn profile(count: u64, batch: impl Fn(u64) -> Vec<u8>) -> (Workload, Option<SplitObjection>) {
+fn profile(count: u64, batch: impl Fn(u64) -> Vec<u8>) -> Workload {
     let profiler = Arc::new(Profiler::default());
     profiler.update(|profile| *profile = Some(Profile::new(SHOP, SampleWindow::new(Default::default()))));
     let mut engine = Engine::new(1);
@@ -56,24 +56,18 @@ fn profile(count: u64, batch: impl Fn(u64) -> Vec<u8>) -> (Workload, Option<Spli
             twin.apply(index, &entry).unwrap().sections
         );
     }
-    let mut bytes = vec![0.0; SLOT_COUNT.into()];
-    engine
-        .slot_sizes(SHOP, all_slots(), &[])
-        .into_iter()
-        .for_each(|(slot, size)| bytes[slot.index()] += size as f64);
     let profile = profiler.update(Option::take).unwrap();
-    let workload = Workload {
+    Workload {
         batches: profile.current.weighted().collect(),
         span_ms: 1000.0,
         write_ms: 1.0,
         waiting_ms: 0.5,
         slots: Slot::all().collect(),
-        bytes,
+        sizes: engine.slot_sizes(SHOP),
         big_keys: Vec::new(),
         is_spread: false,
         is_ordered: true,
-    };
-    (workload, profile.report.hazard)
+    }
 }
 
 fn text(objection: Option<SplitObjection>) -> String {
@@ -81,20 +75,20 @@ fn text(objection: Option<SplitObjection>) -> String {
 }
 
 fn verdict(batch: impl Fn(u64) -> Vec<u8>) -> String {
-    text(profile(1000, batch).0.halve_work().unwrap().objection)
+    text(profile(1000, batch).divide_evenly(2).unwrap().objection)
 }
 
 #[test]
 fn writes_to_random_keys_are_halved_from_a_bounded_sample() {
-    let (workload, hazard) = profile(20_000, set);
+    let workload = profile(20_000, set);
     let calls: f64 = workload.batches.iter().map(|(_, count)| count).sum();
     assert!(workload.batches.len() <= 4096 && (17e3..23e3).contains(&calls), "{calls}");
     let SplitForecast { busiest_permille, moved_memory_permille, objection, .. } =
         workload.halve_work().unwrap();
     assert!(busiest_permille <= 520 && moved_memory_permille.abs_diff(500) < 60);
-    assert_eq!([hazard, objection, workload.halve_memory().objection], [None, None, None]);
+    assert_eq!([workload.crossing(), objection, workload.halve_memory().objection], [None, None, None]);
     assert!(workload.divide_evenly(4).unwrap().busiest_permille < 320);
-    assert_eq!(profile(5, set).0.halve_work(), None);
+    assert_eq!(profile(5, set).halve_work(), None);
 }
 
 #[test]
@@ -124,9 +118,11 @@ fn a_queue_without_a_hash_tag_is_refused_by_the_keys_that_it_really_uses() {
 
 #[test]
 fn ordered_pipelines_and_reads_of_many_keys_gain_nothing() {
-    let (ordered, _) = profile(200, |n| (0..16).flat_map(|at| set(n * 16 + at)).collect());
+    let ordered = profile(200, |n| (0..16).flat_map(|at| set(n * 16 + at)).collect());
     assert_eq!(text(ordered.halve_work().unwrap().objection), "crossing_work: SET");
-    assert_eq!(Workload { is_ordered: false, ..ordered }.halve_work().unwrap().objection, None);
+    assert_eq!(text(ordered.crossing()), "crossing: SET");
+    let unordered = Workload { is_ordered: false, ..ordered };
+    assert_eq!([unordered.crossing(), unordered.halve_work().unwrap().objection], [None, None]);
     assert_eq!(verdict(|n| call(C::Mget, &[&key(n), &key(n + 1), &key(n + 2)])), "crossing_work: MGET");
 }
 
@@ -139,31 +135,22 @@ fn only_a_frequent_call_must_not_get_slower() {
 
 #[test]
 fn data_under_one_hash_tag_cannot_be_halved() {
-    let (workload, _) = profile(100, |n| call(C::Set, &[&format!("{{cart}}:{n}"), "value"]));
+    let workload = profile(100, |n| call(C::Set, &[&format!("{{cart}}:{n}"), "value"]));
     assert_eq!(text(workload.halve_memory().objection), "big_key: {cart}:1");
 }
 
 #[test]
-fn a_single_hazard_is_found_although_few_batches_are_sampled() {
-    let hazard = |rare: Vec<u8>| {
-        let batch = |n| match n {
-            1 => call(C::Setrange, &["large", "2000000", "x"]),
-            600 => rare.clone(),
-            _ => set(n).repeat(32),
-        };
-        text(profile(600, batch).1)
-    };
-    for (script, condition, key) in [
-        ("redis.call('SCAN', 0)", "scan", ""),
-        ("for i = 1, 1000 do redis.call('GET', i) end", "long_script", ""),
-        ("redis.call('APPEND', 'large', 'x')", "large_value", " large"),
-    ] {
-        assert_eq!(
-            hazard(eval(script, "key")),
-            format!("{condition}: EVALSHA {}{key}", sha1_hex(script.as_bytes()))
-        );
-    }
-    assert_eq!(hazard(call(C::Rename, &["large", "other"])), "large_value: RENAME other");
-    assert_eq!(hazard(eval("for i = 1, 1000 do redis.call('STRLEN', KEYS[1]) end", "large")), "");
-    assert_eq!(hazard(call(C::Append, &["large", "x"])), "");
+fn few_calls_over_several_slots_rule_out_a_split_by_load_but_not_by_size() {
+    let with =
+        |every: u64, rare: Vec<u8>| profile(2000, |n| if n % every == 0 { rare.clone() } else { set(n) });
+    let three = call(C::Mget, &["a", "b", "c"]);
+    assert_eq!(text(with(100, three.clone()).crossing()), "crossing: MGET");
+    assert_eq!(with(2, three.clone()).halve_memory().objection, None);
+    assert_eq!(with(2000, three).crossing(), None);
+    assert_eq!(with(2, call(C::Mget, &["{user}a", "{user}b"])).crossing(), None);
+    let scan = "redis.call('SCAN', 0)";
+    assert_eq!(
+        text(with(100, eval(scan, "key")).crossing()),
+        format!("crossing: EVALSHA {}", sha1_hex(scan.as_bytes()))
+    );
 }

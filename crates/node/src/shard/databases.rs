@@ -173,8 +173,11 @@ impl Shard {
         false
     }
 
-    /// Proposes one of the leader's own entries, bypassing the queue, and waits until it is applied.
-    pub(super) async fn commit(&self, entry: Bytes) -> Result<AppliedEntry, ProposeError> {
+    /// Proposes one of the leader's own entries, bypassing the queue. The future waits until it is applied.
+    pub(super) fn commit(
+        &self,
+        entry: Bytes,
+    ) -> impl Future<Output = Result<AppliedEntry, ProposeError>> + use<> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let hub = Arc::clone(&self.hub);
         let done = Box::new(move |result: Result<ProposalReply, ProposeError>| {
@@ -187,7 +190,7 @@ impl Shard {
             let _ = sender.send(applied);
         });
         self.group.propose(entry, done);
-        receiver.await.unwrap_or(Err(ProposeError::Unknown))
+        async { receiver.await.unwrap_or(Err(ProposeError::Unknown)) }
     }
 
     /// The fence that the shard enforces on `slots`. `None` unless it serves them and this node holds the leader's

@@ -85,7 +85,7 @@ impl Evictions {
         let Some(limit) = state.memory_limit() else { return };
         let memory = state.memory();
         let own = memory.bytes();
-        let total = memory.node().bytes();
+        let total = memory.node().counted_bytes(limit);
         if total <= limit {
             return;
         }

@@ -31,6 +31,7 @@ impl Shard {
 
     /// The staleness of the applied state, if it is within the reader's bound.
     fn fresh(&self, wanted: ReadBound) -> Option<Duration> {
+        self.state.generation()?;
         // Determine the staleness before reading: the state read afterwards can only be newer.
         let age = self.group().age(self.state.index())?;
         let is_fresh = wanted.max_age.is_none_or(|most| age <= most);
@@ -120,6 +121,7 @@ impl Shard {
         wanted: ReadBound,
         commands: Bytes,
     ) -> Option<(Bytes, ReadPoint)> {
+        let generation = self.state.generation()?;
         // Only the leader knows that a database is still closed.
         let age = self
             .fresh(wanted)
@@ -128,7 +130,8 @@ impl Shard {
         else {
             return None;
         };
-        Some((replies, ReadPoint { index: self.state.index(), age }))
+        (self.state.generation() == Some(generation))
+            .then(|| (replies, ReadPoint { index: self.state.index(), age }))
     }
 
     /// Runs a long follower read on a thread of its own.

@@ -3,13 +3,32 @@
 //! `maxmemory` is a per-node limit on the total of its replicas, leaders and followers alike. Each replica updates its
 //! share after every entry. When the total exceeds the limit, the leaders evict in proportion to their shares, so that
 //! together they free the excess.
+//!
+//! Slots that move between two replicas of one node count once, so that their move evicts nothing and refuses no write.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicUsize, Ordering},
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
 };
 
+use meridian_engine::MovingBytes;
+use meridian_meta::plan::DUPLICATES_DIVISOR;
+use meridian_topology::{DatabaseId, ShardId};
+use parking_lot::Mutex;
 use tokio::sync::watch;
+
+/// One replica's end of a slot move.
+#[derive(Clone, Copy, Debug)]
+struct MoveEnd {
+    bytes: u64,
+    /// The replica imports from another on this node, which may not have applied the lending yet.
+    imports_locally: bool,
+    /// The replica has finished, and `bytes` is its last figure. The other end may still be freeing its keys.
+    is_done: bool,
+}
 
 /// The sums over the replicas of a node.
 #[derive(Debug)]
@@ -18,6 +37,12 @@ pub struct NodeMemory {
     peak: AtomicUsize,
     keys: AtomicUsize,
     expiring: AtomicUsize,
+    /// The shards with an open replica.
+    shards: Mutex<BTreeSet<ShardId>>,
+    /// The local ends of slot moves, by database and slot version.
+    moves: Mutex<BTreeMap<(DatabaseId, u64), BTreeMap<ShardId, MoveEnd>>>,
+    /// The bytes that both ends of those moves hold.
+    duplicates: AtomicUsize,
     /// Changes whenever a replica has found a limit exceeded.
     pressure: watch::Sender<()>,
 }
@@ -29,6 +54,9 @@ impl Default for NodeMemory {
             peak: AtomicUsize::new(0),
             keys: AtomicUsize::new(0),
             expiring: AtomicUsize::new(0),
+            shards: Mutex::default(),
+            moves: Mutex::default(),
+            duplicates: AtomicUsize::new(0),
             pressure: watch::Sender::new(()),
         }
     }
@@ -38,6 +66,12 @@ impl NodeMemory {
     /// Bytes of data.
     pub fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
+    }
+
+    /// The bytes that count against this `maxmemory`.
+    pub(super) fn counted_bytes(&self, limit: usize) -> usize {
+        let duplicates = self.duplicates.load(Ordering::Relaxed).min(limit / DUPLICATES_DIVISOR as usize);
+        self.bytes().saturating_sub(duplicates)
     }
 
     /// The peak of `bytes`.
@@ -65,15 +99,18 @@ impl NodeMemory {
 #[derive(Debug)]
 pub(super) struct ReplicaMemory {
     node: Arc<NodeMemory>,
+    shard: ShardId,
     bytes: AtomicUsize,
     keys: AtomicUsize,
     expiring: AtomicUsize,
+    has_moves: AtomicBool,
 }
 
 impl ReplicaMemory {
-    pub(super) fn new(node: Arc<NodeMemory>) -> ReplicaMemory {
+    pub(super) fn new(node: Arc<NodeMemory>, shard: ShardId) -> ReplicaMemory {
+        node.shards.lock().insert(shard);
         let [bytes, keys, expiring] = [0; 3].map(AtomicUsize::new);
-        ReplicaMemory { node, bytes, keys, expiring }
+        ReplicaMemory { node, shard, bytes, keys, expiring, has_moves: AtomicBool::new(false) }
     }
 
     pub(super) fn node(&self) -> &Arc<NodeMemory> {
@@ -95,9 +132,44 @@ impl ReplicaMemory {
         self.node.peak.fetch_max(sum, Ordering::Relaxed);
         replace(&self.node.keys, &self.keys, keys);
         replace(&self.node.expiring, &self.expiring, expiring);
-        if limit.is_some_and(|limit| self.node.bytes() > limit) {
+        if limit.is_some_and(|limit| self.node.counted_bytes(limit) > limit) {
             self.node.signal_pressure();
         }
+    }
+
+    /// Updates the slots that this replica has in transit.
+    pub(super) fn set_moving(&self, moving: impl Iterator<Item = MovingBytes>) {
+        let mut moving = moving.peekable();
+        let has_moves = moving.peek().is_some();
+        if !has_moves && !self.has_moves.load(Ordering::Relaxed) {
+            return;
+        }
+        self.has_moves.store(has_moves, Ordering::Relaxed);
+        let mut moves = self.node.moves.lock();
+        for end in moves.values_mut().filter_map(|ends| ends.get_mut(&self.shard)) {
+            end.is_done = true;
+        }
+        for MovingBytes { database, version, bytes, from } in moving {
+            let imports_locally = from.is_some_and(|from| self.node.shards.lock().contains(&from));
+            moves
+                .entry((database, version))
+                .or_default()
+                .insert(self.shard, MoveEnd { bytes, imports_locally, is_done: false });
+        }
+        moves.retain(|_, ends| ends.values().any(|end| !end.is_done));
+        let duplicated = |ends: &BTreeMap<ShardId, MoveEnd>| {
+            let imported = ends.values().find(|end| end.imports_locally && !end.is_done).map(|end| end.bytes);
+            imported.or_else(|| ends.values().map(|end| end.bytes).min().filter(|_| ends.len() > 1))
+        };
+        let duplicates: u64 = moves.values().filter_map(duplicated).sum();
+        self.node.duplicates.store(duplicates as usize, Ordering::Relaxed);
+    }
+
+    /// Removes the share of a replica that is closed.
+    pub(super) fn clear(&self) {
+        self.node.shards.lock().remove(&self.shard);
+        self.set(0, 0, 0, None);
+        self.set_moving(std::iter::empty());
     }
 }
 
@@ -122,8 +194,8 @@ mod tests {
     fn parts_add_up_and_wake_when_there_is_too_much() {
         let node = Arc::new(NodeMemory::default());
         let pressure = node.pressure();
-        let one = ReplicaMemory::new(Arc::clone(&node));
-        let other = ReplicaMemory::new(Arc::clone(&node));
+        let one = ReplicaMemory::new(Arc::clone(&node), ShardId(1));
+        let other = ReplicaMemory::new(Arc::clone(&node), ShardId(2));
         one.set(100, 5, 2, Some(150));
         other.set(50, 1, 1, Some(150));
         assert_eq!((node.bytes(), node.keys(false), node.keys(true)), (150, 6, 3));
@@ -135,5 +207,26 @@ mod tests {
         drop(other);
         assert_eq!((node.bytes(), node.keys(false), node.keys(true)), (20, 1, 0));
         assert_eq!(node.peak(), 151);
+    }
+
+    #[test]
+    fn slots_that_move_within_the_node_count_once_up_to_a_sixth_of_the_limit() {
+        let node = Arc::new(NodeMemory::default());
+        let replicas = [1, 2].map(|shard| ReplicaMemory::new(Arc::clone(&node), ShardId(shard)));
+        let counted = |at: usize, bytes, moving: Option<u64>| {
+            let from = Some(ShardId(1)).filter(|_| at == 1);
+            let moving = moving.map(|bytes| MovingBytes { database: DatabaseId(1), version: 2, bytes, from });
+            replicas[at].set_moving(moving.into_iter());
+            replicas[at].set(bytes, 0, 0, None);
+            node.counted_bytes(600)
+        };
+        assert_eq!(counted(0, 500, None), 500);
+        assert_eq!(counted(1, 70, Some(70)), 500, "the target imports while the source's follower lags");
+        assert_eq!(counted(0, 500, Some(120)), 500, "the source lends");
+        assert_eq!(counted(1, 120, Some(120)), 520);
+        assert_eq!(counted(1, 125, None), 525, "the target has opened, and takes a write");
+        assert_eq!(counted(0, 430, Some(50)), 505, "the source frees");
+        assert_eq!(counted(0, 380, None), 505);
+        assert!(node.moves.lock().is_empty());
     }
 }

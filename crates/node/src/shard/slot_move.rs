@@ -1,22 +1,26 @@
 //! Writes the steps of a slot move (*orders*) to a shard's log, and reads the data to be copied.
 
-use std::time::Duration;
+use std::{pin::Pin, time::Duration};
 
 use bytes::Bytes;
 use meridian_command::{EngineCommand, Protocol, ReplyError, wire};
 use meridian_engine::{
-    ImportState, NoSuchSlotMove, SectionResult, SlotMoveChunk, SlotMoveOrder, SlotMoveReply, SlotMoveStep,
-    entry::SectionHead,
+    Engine, ImportState, SectionResult, SlotMoveOrder, SlotMoveReply, SlotMoveStep, entry::SectionHead,
 };
-use meridian_raft::ProposeError;
 use meridian_router::limits::PART_BYTES;
 use meridian_rt::{Backoff, Retry};
 use meridian_topology::{ClusterMap, DatabaseId, Slot, SlotOwner, SlotRange};
 
-use super::Shard;
+use super::{Shard, state::AppliedEntry};
 
 /// Delay between two steps of freeing moved keys.
 const CLEANUP_STEP_DELAY: Duration = Duration::from_millis(5);
+/// The most such steps that wait for their commit together.
+const CLEANUP_STEPS_MAX: u64 = 64;
+
+/// An order that is proposed. It yields its outcome, and the time that applying it has taken.
+pub(crate) type ProposedOrder =
+    Pin<Box<dyn Future<Output = Result<(SlotMoveOutcome, Duration), SlotMoveOrderError>> + Send + Sync>>;
 
 /// The result of an order that was applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +49,22 @@ pub(crate) enum SlotMoveOrderError {
     Wrong(String),
 }
 
+fn outcome_of(applied: AppliedEntry) -> Result<(SlotMoveOutcome, Duration), SlotMoveOrderError> {
+    let Some(SectionResult::Done(reply)) = applied.sections.into_iter().next() else {
+        return Err(SlotMoveOrderError::Wrong("the migration command was not applied".to_owned()));
+    };
+    let reply = reply.slice(4.min(reply.len())..);
+    let outcome = match SlotMoveReply::read(&reply) {
+        SlotMoveReply::Done => SlotMoveOutcome::Nothing,
+        SlotMoveReply::Rest(rest) => SlotMoveOutcome::Rest(reply.slice_ref(rest)),
+        SlotMoveReply::Left(bytes) => SlotMoveOutcome::Left(bytes),
+        SlotMoveReply::Refused(why) => {
+            return Err(SlotMoveOrderError::Wrong(String::from_utf8_lossy(why).into_owned()));
+        }
+    };
+    Ok((outcome, applied.took))
+}
+
 impl Shard {
     /// Proposes a step of a slot move, and waits until it is applied. A step that must wait for transactions is repeated.
     pub(crate) async fn order(
@@ -54,7 +74,7 @@ impl Shard {
     ) -> Result<SlotMoveOutcome, SlotMoveOrderError> {
         let mut retry = Retry::within(LOCKED_BACKOFF, LOCKED_TIMEOUT);
         loop {
-            match self.order_once(database, &order).await {
+            match self.propose_order(database, &order)?.await.map(|(outcome, _)| outcome) {
                 Err(SlotMoveOrderError::Wrong(why)) if why.contains(&*ReplyError::LOCKED.text()) => {
                     retry.wait().await.map_err(|_| SlotMoveOrderError::Unsure)?;
                 }
@@ -63,11 +83,12 @@ impl Shard {
         }
     }
 
-    async fn order_once(
+    /// Proposes a step of a slot move. The steps of one task are applied in their order.
+    pub(crate) fn propose_order(
         &self,
         database: DatabaseId,
         order: &SlotMoveOrder<'_>,
-    ) -> Result<SlotMoveOutcome, SlotMoveOrderError> {
+    ) -> Result<ProposedOrder, SlotMoveOrderError> {
         if !self.group.can_propose() {
             return Err(SlotMoveOrderError::Unsure);
         }
@@ -81,20 +102,8 @@ impl Shard {
         }
         let mut builder = super::proposer::own_entry(self.format.get(), &self.state);
         builder.section(SectionHead { database, count: 1, ..SectionHead::default() }, &commands);
-        let applied =
-            self.commit(builder.finish()).await.map_err(|_: ProposeError| SlotMoveOrderError::Unsure)?;
-        let Some(SectionResult::Done(reply)) = applied.sections.into_iter().next() else {
-            return Err(SlotMoveOrderError::Wrong("the migration command was not applied".to_owned()));
-        };
-        let reply = reply.slice(4.min(reply.len())..);
-        match SlotMoveReply::read(&reply) {
-            SlotMoveReply::Done => Ok(SlotMoveOutcome::Nothing),
-            SlotMoveReply::Rest(rest) => Ok(SlotMoveOutcome::Rest(reply.slice_ref(rest))),
-            SlotMoveReply::Left(bytes) => Ok(SlotMoveOutcome::Left(bytes)),
-            SlotMoveReply::Refused(why) => {
-                Err(SlotMoveOrderError::Wrong(String::from_utf8_lossy(why).into_owned()))
-            }
-        }
+        let applied = self.commit(builder.finish());
+        Ok(Box::pin(async { outcome_of(applied.await.map_err(|_| SlotMoveOrderError::Unsure)?) }))
     }
 
     /// Whether this replica holds any data of `database`, including data that is still being moved here.
@@ -117,15 +126,9 @@ impl Shard {
         self.state.with_engine(|engine| engine.arrival(database, version))
     }
 
-    /// Reads the chunk after `position` from a database that is being moved away from this shard.
-    pub(crate) fn slot_move_chunk(
-        &self,
-        database: DatabaseId,
-        version: u64,
-        position: &[u8],
-        budget: usize,
-    ) -> Result<SlotMoveChunk, NoSuchSlotMove> {
-        self.state.with_engine(|engine| engine.slot_move_chunk(database, version, position, budget))
+    /// Runs `act` on this replica's copies of lent slots, while no entry is applied. It must change no replicated state.
+    pub(crate) fn with_copies<R>(&self, act: impl FnOnce(&mut Engine) -> R) -> R {
+        act(&mut self.state.engine.write().engine)
     }
 
     /// The databases with stray keys, each with the slots that this shard's log and the map both give to other shards.
@@ -177,15 +180,28 @@ impl Shard {
     pub(crate) async fn free_moved(&self) -> bool {
         let freeing: Vec<DatabaseId> = self.state.with_engine(|engine| engine.freeing().collect());
         for database in freeing {
-            while let SlotMoveOutcome::Left(_) = match self.order(database, SlotMoveOrder::Free).await {
-                Ok(outcome) => outcome,
-                Err(_) => return false,
-            } {
-                // Let client commands run between the steps.
-                tokio::time::sleep(CLEANUP_STEP_DELAY).await;
+            if self.free(database).await.is_err() {
+                return false;
             }
         }
         true
+    }
+
+    /// Frees a database's keys in slots that the shard does not serve, including those that it imports.
+    pub(crate) async fn free(&self, database: DatabaseId) -> Result<(), SlotMoveOrderError> {
+        let mut outcome = self.order(database, SlotMoveOrder::Free).await?;
+        while let SlotMoveOutcome::Left(keys) = outcome {
+            let mut steps = Vec::new();
+            for _ in 0..(keys / SlotMoveOrder::KEYS_FREED as u64).clamp(1, CLEANUP_STEPS_MAX) {
+                // Let client commands run between the steps.
+                tokio::time::sleep(CLEANUP_STEP_DELAY).await;
+                steps.push(self.propose_order(database, &SlotMoveOrder::Free)?);
+            }
+            for step in steps {
+                outcome = step.await?.0;
+            }
+        }
+        Ok(())
     }
 
     /// Whether the map shows that slots which were closed here are served elsewhere, or that their database is gone.

@@ -1,8 +1,10 @@
 //! Implements a replica's Raft state machine: the engine behind a lock.
 
+mod snapshots;
+
 use std::{
     collections::BTreeSet,
-    io, mem,
+    io,
     sync::{
         Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering},
@@ -14,9 +16,9 @@ use bytes::Bytes;
 use meridian_command::settings::eviction::Policy;
 use meridian_engine::{
     Allowance, Applied, Effect, Engine, Evictor, ExpectedCost, ExportChunk, ExportHandle, ExportLost,
-    LateReply, MemoryLimit, Moment, ReadError, ReadMode, ReadOutcome, Restorer, SectionResult, Stats, Victim,
-    entry,
+    LateReply, MemoryLimit, Moment, ReadError, ReadMode, ReadOutcome, SectionResult, Stats, Victim, entry,
 };
+use meridian_meta::gauge::BusyTime;
 use meridian_raft::{ProposalReply, SnapshotSource, StateMachine};
 use meridian_router::local::{BatchOutcome, BatchTicket};
 use meridian_rt::{blocking, clock::Instant, random};
@@ -34,7 +36,6 @@ use super::{
     engine_lock::{EngineLock, OwnedReadGuard},
     fairness::Fairness,
     lazy_free::LazyFreeCounters,
-    load::BusyTime,
     memory::{NodeMemory, ReplicaMemory},
     scripts::ReadOnlyScripts,
     search::ShardIndexes,
@@ -43,9 +44,7 @@ use super::{
 };
 use crate::{health::clock::NodeClock, hot_keys::HotKeysObserver, profile::Profiler};
 
-/// How many bytes of a snapshot are produced per acquisition of the lock.
-const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
-/// The same for an export or a digest. Scheduled backups make exports routine, and all databases of the shard wait for each chunk.
+/// How many bytes of an export or a digest are produced per acquisition of the lock. All databases of the shard wait for each.
 const EXPORT_CHUNK_BYTES: usize = 64 << 10;
 
 /// An entry that takes longer is logged.
@@ -64,6 +63,8 @@ pub struct ShardState {
     index: AtomicU64,
     /// Signalled when `index` advances.
     moved: Notify,
+    /// Counts how often the engine was discarded or restored. Odd while an empty one stands in. Changes under the engine's lock.
+    generation: AtomicU64,
     next_due_ms: AtomicU64,
     due_moved: Notify,
     clock: ShardClock,
@@ -111,10 +112,13 @@ pub(super) enum ReadAttempt {
 pub(super) struct ReplicatedState {
     pub(super) engine: Engine,
     applied: u64,
+    /// The engine is an empty stand-in for a discarded one.
+    is_discarded: bool,
 }
 
 impl ReplicatedState {
-    /// Executes reads that were routed with `slot_version`. Fails with `Moved` if their slots have moved since.
+    /// Executes reads that were routed with `slot_version`. Fails with `Moved` if their slots have moved since, or the
+    /// state is discarded.
     pub(super) fn read(
         &self,
         database: DatabaseId,
@@ -124,7 +128,7 @@ impl ReplicatedState {
         commands: &[u8],
         replies: &mut Vec<u8>,
     ) -> Result<ReadOutcome, ReadError> {
-        if self.engine.sends_away(database, slot_version, commands) {
+        if self.is_discarded || self.engine.sends_away(database, slot_version, commands) {
             return Err(ReadError::Moved);
         }
         self.engine.read_with_effects(database, moment, mode, commands, replies)
@@ -166,13 +170,14 @@ impl ShardState {
             this: Weak::clone(this),
             shard,
             hash_seed,
-            engine: EngineLock::new(ReplicatedState { engine, applied: 0 }),
+            engine: EngineLock::new(ReplicatedState { engine, applied: 0, is_discarded: false }),
             index: AtomicU64::new(0),
             moved: Notify::new(),
+            generation: AtomicU64::new(0),
             next_due_ms: AtomicU64::new(NEVER_DUE),
             due_moved: Notify::new(),
             clock: ShardClock::new(clock),
-            memory: ReplicaMemory::new(memory),
+            memory: ReplicaMemory::new(memory, shard),
             memory_limit: AtomicUsize::new(0),
             over_limit: AtomicBool::new(false),
             evictable: AtomicU8::new(Evictable::None as u8),
@@ -345,6 +350,7 @@ impl ShardState {
         retained_bytes_max: usize,
     ) -> Option<ExportHandle> {
         let engine = &mut self.engine.write().engine;
+        self.generation()?;
         let copying = engine.begin_copy(database, slot_version, slots, random::next_u64())?;
         engine.limit_copy(&copying, retained_bytes_max);
         Some(copying)
@@ -371,7 +377,8 @@ impl ShardState {
 
     /// See [`Engine::begin_export`].
     pub(super) fn begin_export(&self, database: DatabaseId) -> Option<ExportHandle> {
-        self.engine.write().engine.begin_export(database, random::next_u64())
+        let engine = &mut self.engine.write().engine;
+        self.generation().and_then(|_| engine.begin_export(database, random::next_u64()))
     }
 
     pub(super) fn consistency(&self) -> &ReplicaConsistency {
@@ -418,9 +425,9 @@ impl ShardState {
                 || self.memory.keys(evictable == Evictable::Volatile as u8) == 0)
     }
 
-    /// Whether the node holds more than `maxmemory`.
+    /// Whether more than `maxmemory` counts against the node.
     pub(super) fn is_node_over_limit(&self) -> bool {
-        self.memory_limit().is_some_and(|limit| self.memory.node().bytes() > limit)
+        self.memory_limit().is_some_and(|limit| self.memory.node().counted_bytes(limit) > limit)
     }
 
     /// The cooldowns of databases after heavy work.
@@ -503,7 +510,34 @@ impl ShardState {
         &self.busy
     }
 
+    /// Applies an entry that has arrived at `begun`, and charges a long one to its database.
+    fn apply_to(&self, engine: &mut Engine, index: u64, payload: &Bytes, begun: Instant) -> Applied {
+        let mut long = None;
+        let applied = match engine.effort_of_entry(payload) {
+            ExpectedCost::Short => engine.apply(index, payload),
+            cost => {
+                // Timed from here: the wait for the lock is the cost of another command.
+                long = engine.costliest_database(payload).map(|database| (database, Instant::now()));
+                let mut apply = || self.fairness.long_commands.timed(|| engine.apply(index, payload));
+                // Most scripts are shorter than a change of threads. The others leave the worker by themselves.
+                if cost == ExpectedCost::Script { apply() } else { self.engine.take_long(apply) }
+            }
+        };
+        let applied = applied.unwrap_or_else(|error| stop_at(self.shard, index, &error));
+        if applied.overrun && long.is_none() {
+            long = engine.costliest_database(payload).map(|database| (database, begun));
+        }
+        if let Some((database, since)) = long {
+            self.fairness.note_long_entry(database, since.elapsed(), &applied, engine);
+        }
+        applied
+    }
+
     fn note_memory(&self, engine: &Engine) {
+        // The room of a discarded engine stays reserved for its successor.
+        if self.generation().is_none() {
+            return;
+        }
         self.over_limit.store(engine.over_limit().len() > 0, Ordering::Relaxed);
         let MemoryLimit { bytes: limit, policy } = engine.memory_limit();
         let evictable = match policy {
@@ -514,6 +548,7 @@ impl ShardState {
         self.evictable.store(evictable as u8, Ordering::Relaxed);
         self.memory_limit.store(limit.unwrap_or(0), Ordering::Relaxed);
         let (keys, expiring) = engine.key_counts();
+        self.memory.set_moving(engine.moving_bytes());
         self.memory.set(engine.data_bytes(), keys, expiring, limit);
     }
 
@@ -554,33 +589,18 @@ impl StateMachine for ShardState {
         let mut spooler = None;
         let reads = self.scripts.due(payload, &self.engine);
         let work;
+        let mut worked;
         let (mut outcome, late, lazy_free, next_due) = {
             let mut state = self.engine.write();
             let _whole = self.engine.keep_whole();
+            let locked_at = Instant::now();
             state.applied = index;
             let engine = &mut state.engine;
             // A tracker added after this point needs no invalidations for this entry: its reads already see the
             // effects.
             engine.collect_effects(self.trackers.any());
             let durability = engine.durability();
-            let mut long = None;
-            let applied = match engine.effort_of_entry(payload) {
-                ExpectedCost::Short => engine.apply(index, payload),
-                cost => {
-                    // Timed from here: the wait for the lock is the cost of another command.
-                    long = engine.costliest_database(payload).map(|database| (database, Instant::now()));
-                    let mut apply = || self.fairness.long_commands.timed(|| engine.apply(index, payload));
-                    // Most scripts are shorter than a change of threads. The others leave the worker by themselves.
-                    if cost == ExpectedCost::Script { apply() } else { self.engine.take_long(apply) }
-                }
-            };
-            let applied = applied.unwrap_or_else(|error| stop_at(self.shard, index, &error));
-            if applied.overrun && long.is_none() {
-                long = engine.costliest_database(payload).map(|database| (database, begun));
-            }
-            if let Some((database, since)) = long {
-                self.fairness.note_long_entry(database, since.elapsed(), &applied, engine);
-            }
+            let applied = self.apply_to(engine, index, payload, begun);
             if engine.durability() != durability {
                 self.durability.set(engine.durability());
             }
@@ -602,6 +622,7 @@ impl StateMachine for ShardState {
             self.fairness.applied(index, applied.overrun.then(|| begun.elapsed()));
             self.questions.note(&state.engine);
             work = applied.work_by_database;
+            worked = locked_at.elapsed();
             let Applied { sections, effects, .. } = applied;
             let outcome = AppliedEntry { sections, read: Vec::new(), effects, took: Duration::ZERO };
             (outcome, applied.late, applied.lazy_free, state.engine.next_due_ms())
@@ -617,10 +638,12 @@ impl StateMachine for ShardState {
         // Last, as it may take long.
         if let Some(reads) = reads {
             let state = self.engine.read();
+            let locked_at = Instant::now();
             self.engine.take_long(|| self.scripts.read(&state, &self.fairness, reads, &mut outcome));
+            worked += locked_at.elapsed();
         }
         outcome.took = begun.elapsed();
-        self.busy.add(outcome.took, &work);
+        self.busy.add(worked, &work);
         warn_if_slow(self.shard, index, payload, outcome.took);
         Box::new(outcome)
     }
@@ -643,75 +666,11 @@ impl StateMachine for ShardState {
     }
 
     fn begin_snapshot(&self) -> Box<dyn SnapshotSource> {
-        self.engine.write().engine.begin_snapshot();
-        let state = self.this.upgrade().expect("a method of it runs");
-        Box::new(EngineSnapshotSource { state })
+        Box::new(self.snapshot_source())
     }
 
     fn restore(&self, chunks: &mut dyn Iterator<Item = io::Result<Bytes>>) -> io::Result<()> {
-        let corrupt = |error| io::Error::new(io::ErrorKind::InvalidData, error);
-        let mut restorer = Restorer::new(self.hash_seed);
-        for chunk in chunks {
-            restorer.feed(&chunk?).map_err(corrupt)?;
-        }
-        let mut engine = restorer.finish().map_err(corrupt)?;
-        engine.take_over_scripts(Arc::clone(self.scripts.running()));
-        engine.on_long(blocking::leave_worker);
-        let next_due = engine.next_due_ms();
-        self.clock.applied(engine.time_ms());
-        let mut restored = ReplicatedState { applied: engine.index(), engine };
-        let replaced = {
-            let mut state = self.engine.write();
-            let index = restored.applied;
-            restored.engine.succeed(&state.engine);
-            self.indexes.wake(state.engine.indexed_databases().chain(restored.engine.indexed_databases()));
-            self.note_memory(&restored.engine);
-            self.durability.set(restored.engine.durability());
-            self.consistency.restored(&restored.engine);
-            if let Some(spooler) = self.spooler() {
-                spooler.restored(&restored.engine);
-            }
-            if let Some(backlogs) = self.backlogs() {
-                backlogs.restored(index);
-            }
-            self.fairness.applied(index, None);
-            let replaced = mem::replace(&mut *state, restored);
-            // Publish the index before the lock is released and the new state can be read.
-            self.arrive(index);
-            replaced
-        };
-        // It is unknown which keys the snapshot changed, so trackers must invalidate everything.
-        self.end_tracking();
-        // Freeing a large state takes a while and needs no lock.
-        drop(replaced);
-        // The snapshot may hold replies to blocked clients that were never delivered here, so proxies must request
-        // them again.
-        self.questions.refuse_all();
-        self.questions.note(&self.engine.read().engine);
-        self.note_due(next_due);
-        Ok(())
-    }
-}
-
-/// Reads the state as of the start of the snapshot; the engine isolates it from later writes.
-struct EngineSnapshotSource {
-    state: Arc<ShardState>,
-}
-
-impl SnapshotSource for EngineSnapshotSource {
-    fn next_chunk(&mut self) -> Option<Vec<u8>> {
-        let chunk = self.state.engine.write().engine.snapshot_chunk(SNAPSHOT_CHUNK_BYTES);
-        // Once the snapshot is complete, a restart no longer replays the entries before it.
-        if let (None, Some(spooler)) = (&chunk, self.state.spooler()) {
-            spooler.sync();
-        }
-        chunk
-    }
-}
-
-impl Drop for EngineSnapshotSource {
-    fn drop(&mut self) {
-        self.state.engine.write().engine.abandon_snapshot();
+        self.replace_engine(chunks)
     }
 }
 
@@ -753,7 +712,8 @@ mod tests {
             first.apply(index, &Builder::new(Header { time_ms: index, seed: 0 }).finish());
         }
         let mut walk = first.begin_snapshot();
-        let mut chunks = std::iter::from_fn(|| walk.next_chunk()).map(|chunk| Ok(Bytes::from(chunk)));
+        let mut chunks =
+            std::iter::from_fn(|| walk.next_chunk().unwrap()).map(|chunk| Ok(Bytes::from(chunk)));
         let second = ShardState::new(ShardId(1), 7, Arc::default(), Arc::default());
         second.restore(&mut chunks).unwrap();
         assert_eq!(second.digest(), first.digest());

@@ -22,7 +22,7 @@ pub(crate) struct ReplicaSummary {
     pub(crate) prepared_transactions: u64,
     /// The oldest prepared transaction of each database, the oldest first.
     pub(crate) held_locks: Vec<HeldLocks>,
-    /// A long write holds the engine, so the other fields are outdated or zero.
+    /// A long write holds the engine or a snapshot replaces it, so the other fields are outdated or zero.
     pub(crate) busy: bool,
 }
 
@@ -66,8 +66,9 @@ impl Shard {
     /// The summary of the applied state. If a write lasts beyond `deadline`, it is [`busy`](ReplicaSummary::busy).
     pub(crate) fn summary(&self, deadline: Instant) -> ReplicaSummary {
         let timeout = deadline.saturating_duration_since(Instant::now());
-        let summarise = |engine: &Engine| ReplicaSummary::of(engine, self.now_ms());
-        let Some(summary) = self.state.with_engine_within(timeout, summarise) else {
+        let summarise =
+            |engine: &Engine| self.state.generation().map(|_| ReplicaSummary::of(engine, self.now_ms()));
+        let Some(summary) = self.state.with_engine_within(timeout, summarise).flatten() else {
             let previous = self.summary.lock().clone();
             return ReplicaSummary { busy: true, ..previous.unwrap_or_default() };
         };

@@ -3,10 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use meridian_admin::leader::{self, Resend, RetryPolicy};
-use meridian_proto::slots::{
-    self, CloseRequest, CloseResponse, LendRequest, LendResponse, ReadRequest, ReadResponse, ReopenRequest,
-    ReopenResponse,
-};
+use meridian_proto::slots::{self, PullRequest, PullResponse, ReopenRequest, ReopenResponse};
 use meridian_topology::{NodeId, ShardId};
 use tonic::{Code, Response, Status};
 
@@ -49,9 +46,7 @@ macro_rules! source_requests {
 }
 
 source_requests! {
-    LendRequest => LendResponse, lend;
-    ReadRequest => ReadResponse, read;
-    CloseRequest => CloseResponse, close;
+    PullRequest => PullResponse, pull;
     ReopenRequest => ReopenResponse, reopen;
 }
 

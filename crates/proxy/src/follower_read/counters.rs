@@ -61,11 +61,6 @@ impl FollowerReadCounters {
         (self.age_micros.load(Ordering::Relaxed), counts)
     }
 
-    /// The reads of all levels.
-    pub(crate) fn total(&self) -> u64 {
-        self.reads.iter().flatten().map(|count| count.load(Ordering::Relaxed)).sum()
-    }
-
     /// The counts of each read level.
     pub(crate) fn levels(&self) -> Vec<FollowerReadStats> {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);

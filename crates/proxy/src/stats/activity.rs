@@ -133,7 +133,6 @@ fn totals(db: &DatabaseState, before: &DatabaseSample) -> DatabaseSample {
         routine_errors: count(&ROUTINE_CODES),
         by_error: by_code(&errors),
         throttled: db.limiter.rejections(),
-        weak_reads: db.stats.follower_reads.total(),
         connections: counters.arrivals.load(Ordering::Relaxed),
         ..DatabaseSample::default()
     };
@@ -199,7 +198,6 @@ fn increase(now: &DatabaseSample, before: &DatabaseSample) -> DatabaseSample {
         errors: since(|sample| sample.errors),
         out_of_memory: since(|sample| sample.out_of_memory),
         throttled: since(|sample| sample.throttled),
-        weak_reads: since(|sample| sample.weak_reads),
         unavailable: since(|sample| sample.unavailable),
         routine_errors: since(|sample| sample.routine_errors),
         by_command: increase_by_name(&now.by_command, &before.by_command),

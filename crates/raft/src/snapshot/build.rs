@@ -36,7 +36,9 @@ impl SnapshotBuilder {
     /// A write failure is only logged, and the log grows until the next attempt. Returning an error would stop this
     /// replica, and probably the others too, since they write their snapshots at the same time.
     pub(crate) async fn build(&mut self) -> Snapshot {
-        if let Err(error) = self.write().await {
+        if let Err(error) = self.write().await
+            && error.kind() != io::ErrorKind::Interrupted
+        {
             tracing::error!(shard = self.store.group, %error, "no snapshot could be written: the log goes on growing");
         }
         self.store
@@ -76,7 +78,7 @@ struct BlockWriter(BytesMut);
 impl BlockWriter {
     /// Writes the next chunk. Returns false when none is left and everything is written.
     fn write(&mut self, writer: &mut SnapshotWriter, source: &mut dyn SnapshotSource) -> io::Result<bool> {
-        let next = source.next_chunk();
+        let next = source.next_chunk()?;
         if let Some(chunk) = &next {
             frames::put_head(&mut self.0, chunk);
             self.0.extend_from_slice(chunk);

@@ -123,7 +123,7 @@ impl StateMachine for Ledger {
 struct Chunks(VecDeque<Vec<u8>>);
 
 impl SnapshotSource for Chunks {
-    fn next_chunk(&mut self) -> Option<Vec<u8>> {
-        self.0.pop_front()
+    fn next_chunk(&mut self) -> io::Result<Option<Vec<u8>>> {
+        Ok(self.0.pop_front())
     }
 }

@@ -38,7 +38,7 @@ fn snapshot() -> (pb::SnapshotOffer, Vec<u8>) {
     }
     let mut chunks = source.begin_snapshot();
     let mut data = Vec::new();
-    while let Some(chunk) = chunks.next_chunk() {
+    while let Some(chunk) = chunks.next_chunk().unwrap() {
         data.extend((chunk.len() as u32).to_le_bytes());
         data.extend(chunk);
     }

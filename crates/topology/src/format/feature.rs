@@ -217,6 +217,10 @@ features! {
     RestoreMarks = 7,
     /// The archive of a new database starts from its creation; older formats make a backup due for it.
     CreationBases = 7,
+    /// A slot move sends an export and change records; in older formats the source logs the changed locations.
+    StreamedMoves = 7,
+    /// All shards are balanced by their numbers, a split has no probation, and a resharding divides the quota by size.
+    PlainScaling = 7,
 }
 
 #[cfg(test)]
@@ -296,7 +300,18 @@ mod tests {
                 DivergenceEnds,
             ],
         ),
-        (7, &[AtomicStops, FullStringHashes, WorkQuota, RestoreMarks, CreationBases]),
+        (
+            7,
+            &[
+                AtomicStops,
+                FullStringHashes,
+                WorkQuota,
+                RestoreMarks,
+                CreationBases,
+                StreamedMoves,
+                PlainScaling,
+            ],
+        ),
     ];
 
     #[test]

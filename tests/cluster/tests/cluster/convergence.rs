@@ -59,16 +59,35 @@ fn a_shard_that_is_created_while_a_node_is_down_has_two_copies_and_says_so() {
 }
 
 #[test]
-fn a_refused_move_is_a_blocker_and_is_carried_out_once_there_is_room() {
+fn a_move_without_room_is_a_blocker_and_is_carried_out_once_there_is_room() {
     Setup::new(1).shards(1).replication(1).run(|cluster| {
         db(cluster, &["create", "shop"])?;
         let mut shop = Application::new(cluster, "shop")?.client(cluster, 0)?;
         shop.call(&["SET", "large", &"x".repeat(4 << 20)])?;
         cluster.client(0)?.call(&["CONFIG", "SET", "maxmemory", "2mb"])?;
         expect(cluster, 0, &["db", "alter", "shop", "--spread", "1"], 3, "`maxmemory`")?;
-        expect(cluster, 0, &["db", "show", "shop"], 0, "could not move")?;
+        expect(cluster, 0, &["db", "show", "shop"], 0, "waits for memory")?;
+        let mut alter = Command::new(binary()?);
+        alter.args([
+            "db",
+            "alter",
+            "shop",
+            "--spread",
+            "2",
+            "--address",
+            &cluster.nodes()[0].listen().to_string(),
+        ]);
+        let waiting = std::thread::spawn(move || alter.output());
+        let is_recorded =
+            || db(cluster, &["show", "shop", "--json"]).is_ok_and(|shown| shown.contains("\"spread\":2"));
+        until(WITHIN, "the change", is_recorded)?;
+        db(cluster, &["move", "shop", "--give-up"])?;
+        let cancelled = waiting.join().expect("it does not panic")?;
+        let said = String::from_utf8_lossy(&cancelled.stderr);
+        ensure!(cancelled.status.code() == Some(3) && said.contains("has cancelled"), "{cancelled:?}");
+        db(cluster, &["alter", "shop", "--spread", "1", "--no-wait"])?;
         cluster.client(0)?.call(&["CONFIG", "SET", "maxmemory", "0"])?;
-        wait_strict(cluster, 0)?;
+        db(cluster, &["alter", "shop", "--spread", "1"])?;
         expect(cluster, 0, &["db", "show", "shop"], 0, "on a shard of its own\n")?;
         ensure!(shop.call(&["STRLEN", "large"])? == Value::Integer(4 << 20));
         Ok(())

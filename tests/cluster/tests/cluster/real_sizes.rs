@@ -4,6 +4,7 @@
 
 mod case;
 mod data;
+mod growth;
 
 use anyhow::Result;
 

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::{
     WITHIN,
-    databases::{Application, db},
+    databases::{Application, db, meridian},
     read_back,
     slot_moves::work,
     write,
@@ -66,6 +66,14 @@ pub(crate) fn administrator(cluster: &Cluster) -> Result<HttpClient> {
     HttpClient::connect(cluster.nodes()[0].http_listen(), TOKEN, WITHIN)
 }
 
+/// The bytes of data on each node, and its capacity.
+pub(crate) fn memory_of_nodes(cluster: &Cluster) -> Result<Vec<[u64; 2]>> {
+    let load: Value = serde_json::from_str(&administrator(cluster)?.get("/v1/load")?.body)?;
+    let nodes = load["nodes"].as_array().with_context(|| load.to_string())?;
+    let figures = |node: &Value| Some([node["data_bytes"].as_u64()?, node["memory_limit_bytes"].as_u64()?]);
+    nodes.iter().map(|node| figures(node).with_context(|| node.to_string())).collect()
+}
+
 #[test]
 fn the_heavy_writer_leaves_its_readers_and_the_log_says_why() {
     const HEAVY: &str =
@@ -113,8 +121,8 @@ fn the_heavy_writer_leaves_its_readers_and_the_log_says_why() {
 }
 
 #[test]
-fn a_new_node_takes_replicas_by_their_memory_once_the_mode_is_on() {
-    Setup::new(3).shards(1).setting("rebalance_after = \"1s\"").run(|cluster| {
+fn a_new_node_reports_maxmemory_and_takes_replicas_once_the_mode_is_not_paused() {
+    Setup::new(3).shards(1).http().setting("rebalance_after = \"1s\"").run(|cluster| {
         cluster.client(0)?.call(&["CONFIG", "SET", "maxmemory", "32mb"])?;
         let mut applications = Vec::new();
         for name in ["a", "b", "c", "d"] {
@@ -125,24 +133,17 @@ fn a_new_node_takes_replicas_by_their_memory_once_the_mode_is_on() {
             write(&mut client, "key", 200)?;
             applications.push(application);
         }
-        // The weights are recorded with a decision that needs them: a full node has no neighbour with room.
-        cluster.client(0)?.call(&["CONFIG", "SET", "maxmemory", "14mb"])?;
-        until_decided(cluster, "move_replica", "refused")?;
-        cluster.client(0)?.call(&["CONFIG", "SET", "maxmemory", "32mb"])?;
         scaling(cluster, &["set", "paused"])?;
         cluster.add_node("local")?;
-        ensure!(decisions(cluster, "move_replica", "done")?.is_empty());
+        let new_node = || memory_of_nodes(cluster).ok()?.get(3).copied();
+        until(WITHIN, "an empty node's capacity", || new_node() == Some([0, 32 << 20]))
+            .with_context(|| format!("{:?}", memory_of_nodes(cluster)))?;
         let clients =
             applications.iter().map(|application| application.client(cluster, 1)).collect::<Result<_>>()?;
         while_used(clients, || {
             scaling(cluster, &["set", "on"])?;
-            until_decided(cluster, "move_replica", "done")
+            until(WITHIN, "its share", || new_node().is_some_and(|[bytes, _]| bytes > 9 << 20))
         })?;
-        let moved = decisions(cluster, "move_replica", "done")?;
-        ensure!(
-            moved.iter().all(|one| one["to_node"] == 4 && one["bytes"].as_u64() > Some(3 << 20)),
-            "{moved:?}"
-        );
         applications
             .iter()
             .try_for_each(|application| read_back(&mut application.client(cluster, 3)?, "key", 200))

@@ -1,6 +1,7 @@
 //! From the previous release to this version, as `docs/operate/upgrade.md` says: one node after the other, while clients write.
 
 mod older;
+mod slot_moves;
 
 use std::{path::Path, process::Command};
 

@@ -130,8 +130,11 @@ fn run(seed: u64, digests: &mut String, coverage: &mut Coverage) {
     if !mover.needs_base {
         first_backup.assert_leads_to(&Backup::take(&mut logs, mover.owners), &logs, seed);
     }
-    let slot_move =
-        [("moves", mover.finished), ("moves given up", mover.given_up), ("late closes", mover.postponed)];
+    let slot_move = [
+        ("moves", mover.finished),
+        ("moves given up", mover.given_up),
+        ("late closes or new copies", mover.postponed + mover.restarted),
+    ];
     for (event, count) in
         logs.iter().flat_map(|log| log.seen.counts()).chain(slot_move).chain(coordinator.seen)
     {

@@ -33,7 +33,7 @@ fn weigh(draw: &mut Draw, map: &ClusterMap) -> Kind {
             apply_permille,
             read_permille: draw.between(0, 700) as u32,
         };
-        meta::ShardWeight { shard: shard.0, weight: Some(weight), peak_ms: 0, is_heavy: true }
+        meta::ShardWeight { shard: shard.0, weight: Some(weight), ..Default::default() }
     });
     Kind::RecordWeights(meta::RecordWeights { weights: weights.collect(), ..Default::default() })
 }

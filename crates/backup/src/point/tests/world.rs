@@ -246,20 +246,16 @@ impl World {
         let runs = vec![halves()[1]];
         self.order(1, &SlotMoveOrder::Expect { version, from: SHARDS[0], runs: runs.clone(), joins: false });
         self.order(0, &SlotMoveOrder::TrackChanges { version, to: SHARDS[1], runs, have: 0 });
-        let have = loop {
-            let ImportState::Importing { position, have, is_whole } =
-                self.shards[1].engine.arrival(self.id, version)
-            else {
-                panic!("not importing")
-            };
-            if is_whole {
-                break have;
-            }
-            let chunk =
-                self.shards[0].engine.slot_move_chunk(self.id, version, &position, 1 << 20).unwrap().chunk;
-            self.order(1, &SlotMoveOrder::Take { version, chunk: &chunk });
-        };
-        let closed = self.order(0, &SlotMoveOrder::Close { version, have });
+        let closed = self.order(0, &SlotMoveOrder::Close { version, have: u64::MAX });
+        let copy = (self.id, version);
+        while let ImportState::Importing(position) = self.shards[1].engine.arrival(self.id, version)
+            && !position.has_ended
+        {
+            let source = &mut self.shards[0].engine;
+            source.resume_slot_copy(copy, position, position.sequence, 0).unwrap();
+            let (_, chunk) = source.next_slot_chunk(copy, position.sequence, 1 << 20).unwrap().unwrap();
+            self.order(1, &SlotMoveOrder::Import { version, chunk: &chunk });
+        }
         let SlotMoveReply::Rest(rest) = SlotMoveReply::read(&closed) else { panic!("not closed") };
         self.order(1, &SlotMoveOrder::Open { version, rest });
         self.order(0, &SlotMoveOrder::Drop { version, keeps: true });

@@ -192,11 +192,7 @@ impl<'k> ShardHost<'_, 'k> {
 
     #[cold]
     fn trace(&self, command: EngineCommand, words: &[&[u8]], work: u64) {
-        let reader = match &self.place {
-            ExecutionTarget::Log(writer) => writer.reader(),
-            ExecutionTarget::Read(reader) => reader.again(),
-        };
-        self.meter().tracer.script_call(&reader, self.db_index, command, words, work);
+        self.meter().tracer.script_call(command, words, work);
     }
 
     /// Charges a call before it runs.

@@ -214,7 +214,7 @@ impl Writer<'_> {
         self.shared.replayed_ms = Some(time_ms);
     }
 
-    /// Whether the current command is a change record of a [`Replay`](crate::Replay).
+    /// Whether the current command is a change record of a [`Replay`](crate::Replay) or of a slot move.
     pub(crate) fn is_replaying(&self) -> bool {
         self.shared.replayed_ms.is_some()
     }

@@ -8,11 +8,15 @@ use meridian_topology::{DatabaseMode, SlotRange};
 use super::Writer;
 
 impl Writer<'_> {
-    /// The time up to which a write treats data as expired: the entry's, or 0 while the database follows. The source
-    /// may have extended an expiry since, and sends a deletion if it has not.
+    /// The time up to which a write treats data as expired: the entry's, or 0 while the database follows or a
+    /// change record is replayed. The source may have extended an expiry since, and sends a deletion if it has not.
     #[inline]
     pub(crate) fn expired_ms(&self) -> u64 {
-        if self.database.fence.mode == DatabaseMode::Following { 0 } else { self.time_ms }
+        if self.database.fence.mode == DatabaseMode::Following || self.is_replaying() {
+            0
+        } else {
+            self.time_ms
+        }
     }
 
     /// Whether the current command comes from the source.

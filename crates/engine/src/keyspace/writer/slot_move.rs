@@ -1,17 +1,23 @@
 //! Implements the writer's operations for slots that move to or from another shard. They raise no events or
 //! effects, because the database is unchanged for clients.
 
-use meridian_command::search::Catalog;
+use meridian_command::{Protocol, ReplyError, ReplyWriter, search::Catalog};
 use meridian_topology::{DatabaseId, Feature, Fence, Slot, SlotRange, have_slot, slot_of};
 
-use super::{KeyLocation, Record, Writer, dues};
+use super::{Key, KeyLocation, Record, Writer, dues};
 use crate::{
+    budget::Meter,
+    changes,
+    dispatch::{Handler, handler},
     idempotency::{IdempotencyKey, IdempotencyRecord},
     keyspace::{DB_COUNT, Keyspace, OwnSettings},
+    random::Random,
     slot_move::{
-        Change, Home, HostingState, SlotMoveItem, SlotMoveTail, bytes_left, encode_changes, memory_left,
+        Change, CopyPosition, Home, HostingState, ImportProgress, SlotMoveItem, SlotMoveTail,
+        StreamStatistics, bytes_left, encode_changes, memory_left,
     },
     snapshot::{CorruptSnapshot, Input},
+    value::stream::Stream,
 };
 
 impl Writer<'_> {
@@ -45,18 +51,32 @@ impl Writer<'_> {
     /// Frees about `count` keys of slots that have moved away. Returns how many are left.
     pub(crate) fn free_hidden(&mut self, count: usize) -> usize {
         let HostingState::Freeing(runs) = &self.database.home.standing else { return 0 };
-        let runs = runs.clone();
-        let mut freed = 0;
-        for db_index in 0..DB_COUNT {
-            self.select(db_index);
-            freed += self.free_runs(&runs, count.saturating_sub(freed));
-        }
-        let keyspaces = (0..DB_COUNT).filter_map(|db_index| self.database.keyspace(db_index));
-        let left = keyspaces.map(|keyspace| keyspace.keys_in(&runs)).sum();
+        let left = self.free_slots(&runs.clone(), count);
         if left == 0 {
             self.database.home.standing = HostingState::Here;
         }
         left
+    }
+
+    /// Frees about `count` keys of a streamed import, which begins again once none is left. Returns how many are left.
+    pub(crate) fn free_imported(&mut self, count: usize) -> usize {
+        let HostingState::Importing(importing) = &self.database.home.standing else { return 0 };
+        if !matches!(importing.progress, ImportProgress::Streamed(_)) {
+            return 0;
+        }
+        let left = self.free_slots(&importing.runs.clone(), count);
+        self.set_copy_position(if left == 0 { CopyPosition::default() } else { CopyPosition::LOST });
+        left
+    }
+
+    /// Frees about `count` keys of these slots. Returns how many are left.
+    fn free_slots(&mut self, runs: &[SlotRange], count: usize) -> usize {
+        let mut freed = 0;
+        for db_index in 0..DB_COUNT {
+            self.select(db_index);
+            freed += self.free_runs(runs, count.saturating_sub(freed));
+        }
+        self.database.keyspaces().map(|(_, keyspace)| keyspace.keys_in(runs)).sum()
     }
 
     /// Frees about `count` keys of these slots in the selected numbered database.
@@ -79,14 +99,56 @@ impl Writer<'_> {
     /// Stores the reply to a command with an idempotency key.
     pub(crate) fn keep_answer(&mut self, name: IdempotencyKey, answer: IdempotencyRecord) {
         self.database.home.note(|| Change::Answer { key: name.shared_key() });
+        if let Some(copy) = self.shared.copies.get_mut(&self.database.id) {
+            copy.answered.push(name.shared_key());
+        }
         self.shared.answers.keep(name, answer);
     }
 
-    /// Imports items from the source shard, replacing any existing data at their locations.
-    pub(crate) fn take_over(&mut self, items: Vec<SlotMoveItem>) {
+    fn set_copy_position(&mut self, position: CopyPosition) {
+        if let HostingState::Importing(importing) = &mut self.database.home.standing {
+            importing.progress = ImportProgress::Streamed(position);
+        }
+    }
+
+    /// Imports the chunk with this number, which follows `position`.
+    ///
+    /// # Errors
+    /// If an item does not fit the imported keys. The copy is lost then.
+    pub(crate) fn import(
+        &mut self,
+        mut position: CopyPosition,
+        sequence: u64,
+        items: Vec<SlotMoveItem<'_>>,
+    ) -> Result<(), ReplyError> {
+        let missing = position.missing;
+        position.sequence = sequence;
+        for item in &items {
+            position.has_ended = matches!(item, SlotMoveItem::End);
+            if let SlotMoveItem::Space { db_index } = item {
+                position.missing &= !(1 << db_index);
+            }
+        }
+        let imported = self.take_over(items, missing);
+        self.set_copy_position(if imported.is_ok() { position } else { CopyPosition::LOST });
+        imported
+    }
+
+    /// Imports items from the source shard. Changes of the `missing` numbered databases are skipped until these are reset.
+    ///
+    /// # Errors
+    /// If an item does not fit the imported keys.
+    pub(crate) fn take_over(
+        &mut self,
+        items: Vec<SlotMoveItem<'_>>,
+        mut missing: u16,
+    ) -> Result<(), ReplyError> {
+        let mut replies = Vec::new();
         for item in items {
+            let is_missing = |db_index: u8| missing >> db_index & 1 == 1;
             match item {
                 SlotMoveItem::Space { db_index } => {
+                    missing &= !(1 << db_index);
                     self.select(db_index);
                     match &self.database.home.standing {
                         HostingState::Importing(importing) if importing.joins => {
@@ -107,8 +169,63 @@ impl Writer<'_> {
                         false => self.shared.answers.keep(name, answer),
                     }
                 }
+                SlotMoveItem::Command { time_ms, call } if !is_missing(call.head.db_index) => {
+                    let Handler::Write(write) = handler(call.head.command) else {
+                        return Err(ReplyError::INTERNAL_MALFORMED);
+                    };
+                    replies.clear();
+                    let reply = &mut ReplyWriter::new(&mut replies, Protocol::Resp2);
+                    self.replaying(call.head.db_index, time_ms, |writer| write(writer, call.args(), reply))?;
+                }
+                SlotMoveItem::Piece { db_index, key, expiry, is_first, payload } if !is_missing(db_index) => {
+                    self.replaying(db_index, 0, |writer| match is_first {
+                        true => changes::restore(writer, writer.key(key), payload, expiry),
+                        false => changes::extend(writer, writer.key(key), payload),
+                    })?;
+                }
+                SlotMoveItem::Statistics { db_index, key, statistics } if !is_missing(db_index) => {
+                    self.replaying(db_index, 0, |writer| {
+                        writer.set_statistics(writer.key(key), &statistics)
+                    })?;
+                }
+                SlotMoveItem::Catalog(encoded) if !self.database.home.is_served() => {
+                    self.take_catalog(encoded).map_err(|_| ReplyError::INTERNAL_MALFORMED)?;
+                }
+                _ => {}
             }
         }
+        Ok(())
+    }
+
+    /// Runs a change that the source has made at `time_ms`: without a budget, events or expiry.
+    fn replaying<R>(&mut self, db_index: u8, time_ms: u64, change: impl FnOnce(&mut Writer<'_>) -> R) -> R {
+        let random = Random::new(0);
+        let meter = Meter::unlimited();
+        let mut writer = Writer::new(self.database, self.shared, &random, &meter, self.time_ms);
+        writer.select(db_index);
+        writer.replay_at(time_ms);
+        writer.shared.effects.mute(true);
+        let outcome = writer.uncounted(|writer| writer.without_blocking(change));
+        self.shared.effects.mute(false);
+        self.shared.replayed_ms = None;
+        outcome
+    }
+
+    fn set_statistics(&mut self, key: Key<'_>, statistics: &StreamStatistics<'_>) -> Result<(), ReplyError> {
+        let changed = self.change(key, |stream: &mut Box<Stream>, settings| {
+            if stream.producers().is_some() || statistics.duplicates > 0 {
+                stream.producers_mut(settings).duplicates = statistics.duplicates;
+            }
+            for (group, consumer, active_ms) in &statistics.consumers {
+                stream.change_group(group, |group| {
+                    group
+                        .find(consumer)
+                        .into_iter()
+                        .for_each(|id| group.consumer_mut(id).active_ms = *active_ms);
+                });
+            }
+        });
+        changed.map(drop)
     }
 
     /// Replaces the keys at a location with `records`.
@@ -241,7 +358,7 @@ impl Writer<'_> {
     pub(crate) fn take_rest(
         &mut self,
         rest: &SlotMoveTail<'_>,
-        items: Vec<SlotMoveItem>,
+        items: Vec<SlotMoveItem<'_>>,
         joins: bool,
     ) -> Result<(), CorruptSnapshot> {
         let id = self.database.id;
@@ -257,7 +374,7 @@ impl Writer<'_> {
             if self.format().has(Feature::SafeSlotMoves) {
                 self.shared.scripts.merge_of(id, &mut Input::new(rest.scripts))?;
             }
-            self.take_over(items);
+            self.take_over(items, 0).map_err(|_| CorruptSnapshot::Malformed)?;
             self.shared.key_watch.watched.pass(rest.moment);
             self.shared.time_min_ms = self.shared.time_min_ms.max(rest.time_ms);
             return Ok(());
@@ -270,7 +387,7 @@ impl Writer<'_> {
             self.set_own(OwnSettings::decode(&mut settings)?);
         }
         self.shared.scripts.decode_of(id, &mut Input::new(rest.scripts))?;
-        self.take_over(items);
+        self.take_over(items, 0).map_err(|_| CorruptSnapshot::Malformed)?;
         self.shared.key_watch.forget(id, rest.moment);
         self.shared.time_min_ms = self.shared.time_min_ms.max(rest.time_ms);
         Ok(())

@@ -53,17 +53,8 @@ fn move_slots(shards: &mut [Shard; 2], from: usize, version: u64) {
     let joins = from == 1;
     target.order(&SlotMoveOrder::Expect { version, from: SHARDS[from], runs: runs.clone(), joins });
     source.order(&SlotMoveOrder::TrackChanges { version, to: SHARDS[1 - from], runs, have: 0 });
-    let have = loop {
-        match target.engine.arrival(SHOP, version) {
-            ImportState::Importing { have, is_whole: true, .. } => break have,
-            ImportState::Importing { position, .. } => {
-                let chunk = source.engine.slot_move_chunk(SHOP, version, &position, 1 << 20).unwrap().chunk;
-                target.order(&SlotMoveOrder::Take { version, chunk: &chunk });
-            }
-            _ => panic!("not importing"),
-        }
-    };
-    let closed = source.order(&SlotMoveOrder::Close { version, have });
+    let closed = source.order(&SlotMoveOrder::Close { version, have: u64::MAX });
+    target.import(source, version);
     let SlotMoveReply::Rest(rest) = SlotMoveReply::read(&closed) else { panic!("not closed") };
     target.order(&SlotMoveOrder::Open { version, rest });
     source.order(&SlotMoveOrder::Drop { version, keeps: !joins });

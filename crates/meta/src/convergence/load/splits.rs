@@ -1,17 +1,14 @@
 //! Runs a database with an automatic spread against load curves. The forecasts of its leaders are given.
 
-use ScalingAction::{KeepSplit, MergeShards, SplitShard, UndoSplit};
-use meridian_proto::{
-    activity::DatabaseSample,
-    admin::{ShardProfile, SplitForecast, SplitObjection},
-};
+use ScalingAction::{MergeShards, SplitShard};
+use meridian_proto::admin::{ShardProfile, SplitForecast, SplitObjection};
 use meridian_topology::Database;
 
 use super::*;
 
 const SHOP: DatabaseId = DatabaseId(1);
 
-/// The reports of leaders and proxies about the commands of such a database.
+/// The reports of leaders about the commands of such a database.
 #[derive(Default)]
 pub(super) struct Commands {
     objection: Option<SplitObjection>,
@@ -20,14 +17,6 @@ pub(super) struct Commands {
     watched: u64,
     /// The slot version of the forecasts, if it is not the current one.
     version: Option<u64>,
-    /// The report of each node while the database has several shards, if that differs from before.
-    when_spread: Option<DatabaseSample>,
-}
-
-/// Commands that are all in one latency bucket.
-fn served(commands: u64, bucket: usize) -> DatabaseSample {
-    let latency = [vec![0; bucket], vec![commands]].concat();
-    DatabaseSample { database: SHOP.0, commands, latency, ..Default::default() }
 }
 
 fn objection(condition: &str) -> Option<SplitObjection> {
@@ -50,7 +39,7 @@ impl LoadModel {
             name: "db1".into(),
             limits: Some(limits)
         })));
-        model.commands.watched = DAY;
+        model.commands.watched = 7 * DAY;
         model
     }
 
@@ -73,10 +62,6 @@ impl LoadModel {
             by_work: Some(forecast.clone()),
             by_memory: Some(forecast),
         })
-    }
-
-    pub(super) fn clients(&self) -> Vec<DatabaseSample> {
-        vec![self.commands.when_spread.clone().filter(|_| self.shop().is_spread()).unwrap_or(served(1000, 4))]
     }
 
     fn shop(&self) -> &Database {
@@ -134,35 +119,29 @@ fn spikes_old_forecasts_other_modes_and_a_fixed_spread_cause_no_split() {
 }
 
 #[test]
-fn a_split_that_does_harm_is_undone_and_tried_ever_more_rarely() {
-    let timeouts = DatabaseSample { unavailable: 1, lock_waits: 9, ..served(1000, 4) };
-    for (after, verdict) in
-        [(served(1000, 6), UndoSplit), (timeouts, UndoSplit), (served(1500, 6), KeepSplit)]
+fn only_one_key_or_a_quota_that_fits_keeps_a_large_database_from_being_split() {
+    for (quota, big_key, expected) in
+        [(0, false, None), (0, true, Some("big_key")), (80 * GB, false, Some("crossing"))]
     {
-        let mut model = LoadModel::automatic(3, 8);
-        model.commands.when_spread = Some(after);
-        model.run(8, |_, _| busy(800));
-        model.change_meta_leader();
-        model.run(12, |_, _| busy(800));
-        assert_eq!(model.actions(), [SplitShard, verdict]);
+        let mut model = LoadModel::automatic(6, 2);
+        let limits = meta::DatabaseLimits {
+            total_memory_bytes: Some(quota),
+            auto_spread: Some(meta::AutoSpread { min: 1, max: 2 }),
+            ..Default::default()
+        };
+        assert!(model.cluster.apply(Kind::SetDatabaseLimits(meta::SetDatabaseLimits {
+            name: "db1".into(),
+            limits: Some(limits)
+        })));
+        let objection_by_size = objection("big_key").filter(|_| big_key);
+        model.commands =
+            Commands { objection: objection_by_size, hazard: objection("crossing"), ..Commands::default() };
+        model.run(45, |_, _| sized(40 * GB));
+        assert_eq!(
+            (model.refusals().first().copied(), model.shop().is_spread()),
+            (expected, expected.is_none())
+        );
     }
-    let mut model = LoadModel::automatic(3, 8);
-    model.commands.when_spread = Some(served(1000, 6));
-    model.run(4 * DAY, |_, _| busy(800));
-    let splits = model.decisions().into_iter().filter(|one| one.first_slot > 0);
-    assert_eq!(splits.map(|one| one.time_ms / 1000 / DAY).collect::<Vec<_>>(), [0, 1, 3]);
-    assert_eq!((model.shop().spread, model.refusals()), (1, vec!["undone"]));
-}
-
-#[test]
-fn the_way_back_waits_while_the_data_have_outgrown_the_old_shard() {
-    let mut model = LoadModel::automatic(6, 8);
-    model.commands.when_spread = Some(served(1000, 6));
-    model.run(8, |_, _| sized(40 * GB));
-    model.run(60, |_, _| sized(76 * GB));
-    assert_eq!((model.actions(), model.refusals()), (vec![SplitShard], vec!["no_room"]));
-    model.run(3, |_, _| sized(40 * GB));
-    assert_eq!(model.actions(), [SplitShard, UndoSplit]);
 }
 
 #[test]
@@ -171,7 +150,7 @@ fn a_split_whose_copy_cannot_keep_up_is_cancelled() {
     model.cluster.refuses_slot_moves = true;
     model.run(30, |_, _| busy(800));
     assert_eq!(model.summary(), [(SplitShard, ScalingOutcome::Cancelled, Some(SHOP.0))]);
-    assert_eq!((model.shop().spread, model.shop().next, model.shop().scaling.probation), (1, None, None));
+    assert_eq!((model.shop().spread, model.shop().next), (1, None));
 }
 
 #[test]
@@ -197,7 +176,7 @@ mod long_running {
     #[test]
     fn a_busy_database_is_split_keeps_its_quota_and_is_merged_a_week_after_its_peak() {
         let mut model = LoadModel::automatic(3, 8);
-        model.run(7, |_, _| busy(800));
+        model.run(8, |_, _| busy(800));
         assert_eq!(model.actions(), [SplitShard]);
         assert_eq!(model.shop().version, 5, "half of the slots move in eighths");
         let limits = |shop: &Database| {
@@ -208,9 +187,9 @@ mod long_running {
         model.run(60, |_, _| busy(800));
         assert_eq!(limits(model.shop()), [40, 40]);
         model.run(7 * DAY, |_, _| busy(50));
-        assert_eq!(model.actions(), [SplitShard, KeepSplit]);
+        assert_eq!(model.actions(), [SplitShard]);
         model.run(2 * DAY, |_, _| busy(50));
-        assert_eq!(model.actions(), [SplitShard, KeepSplit, MergeShards]);
+        assert_eq!(model.actions(), [SplitShard, MergeShards]);
         assert_eq!(limits(model.shop()), [80]);
     }
 
@@ -222,7 +201,7 @@ mod long_running {
                 let peak = if (minute / DAY).is_multiple_of(every) { 700.0 } else { 50.0 };
                 busy((peak * daylight(minute) * noise(minute, id)) as u32)
             });
-            assert_eq!(model.actions(), [SplitShard, KeepSplit]);
+            assert_eq!(model.actions(), [SplitShard]);
         }
     }
 
@@ -237,13 +216,13 @@ mod long_running {
         assert_eq!(model.scaler.refused_splits[0].call, "INCR hot:2");
         model.commands.objection = None;
         model.run(10, |_, _| busy(800));
-        model.commands.hazard = objection("scan");
+        model.commands.hazard = objection("crossing");
         model.run(1, |_, _| busy(800));
         model.commands.hazard = None;
         model.run(7 * DAY, |_, _| busy(800));
         let logged: Vec<String> =
             model.decisions().iter().map(|one| format!("{} {}", one.condition, one.call)).collect();
-        assert_eq!(logged, ["hot_key INCR hot:0", "unwatched ", "scan INCR hot"]);
+        assert_eq!(logged, ["hot_key INCR hot:0", "unwatched ", "crossing INCR hot"]);
         model.run(65, |_, _| busy(800));
         assert_eq!(model.actions(), [SplitShard]);
         assert!(model.cluster.apply(Kind::DropDatabase(meta::DropDatabase { name: "db1".into() })));

@@ -113,14 +113,15 @@ mod long_running {
     #[test]
     fn a_replica_that_restores_a_snapshot_at_any_step_has_the_same_scaling_state() {
         let mut outcomes = std::collections::BTreeSet::new();
-        for seed in 0..26 {
+        for seed in 0..30 {
             let mut count = seed << 32;
             let mut draw = |below: u64| {
                 count += 1;
                 meridian_rt::random::mix(count) % below
             };
             let mut state = three_nodes();
-            state.apply(raise(Feature::Scaling.format().number(), state.map.epoch)).unwrap();
+            let format = if seed % 3 == 0 { Feature::PlainScaling } else { Feature::Scaling }.format();
+            state.apply(raise(format.number(), state.map.epoch)).unwrap();
             let mut replica = MetaState::decode(&state.encode()).unwrap();
             for step in 1..400 {
                 let mut command = random_command(&state, step, &mut draw);

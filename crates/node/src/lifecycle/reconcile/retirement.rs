@@ -69,7 +69,10 @@ impl LocalReplicas {
             || map.shards.contains_key(&shard)
                 && self.group(shard).is_some_and(|group| group.was_led_within(QUORUM_TIMEOUT))
             || self.shards.get(shard).is_some_and(|replica| {
-                replica.state().index() >= last.index && replica.state().databases_with_keys(map).is_empty()
+                let state = replica.state();
+                state.index() >= last.index
+                    && state.databases_with_keys(map).is_empty()
+                    && state.generation().is_some()
             })
     }
 

@@ -207,7 +207,6 @@ impl<'a> Run<'a> {
     }
 
     fn patiently(&self, indexes: &DatabaseIndexes) -> Outcome {
-        let version = self.local.version();
         for run in 0..=OPTIMISTIC_RUNS {
             let holds = run == OPTIMISTIC_RUNS;
             let turn = holds.then(|| indexes.claim_engine()).flatten();
@@ -225,9 +224,6 @@ impl<'a> Run<'a> {
             };
             let begun = Instant::now();
             let answer = self.answer(&current, &engine, self.limits[1])?;
-            if self.request.is_some() && self.local.version_of_keys() != version {
-                self.state.profiler.note_contended_query(self.query.database, &self.definition.name);
-            }
             if let Some(mut rests_until) = turn {
                 *rests_until = Some(Instant::now() + begun.elapsed());
             }
@@ -319,7 +315,8 @@ impl<'a> Run<'a> {
         let timeout = self.request.as_ref().and_then(|request| request.timeout);
         let is_late = || timeout.is_some_and(|timeout| self.begun.elapsed() > timeout);
         let budget = &Budget::new(limits, &is_late);
-        Ok(match (&self.request, self.asked.operation, self.asked.args) {
+        let begun = Instant::now();
+        let answer = match (&self.request, self.asked.operation, self.asked.args) {
             (Some(request), operation, _) => {
                 let run =
                     if operation == Operation::CountWords { Index::word_counts } else { Index::execute };
@@ -331,14 +328,15 @@ impl<'a> Run<'a> {
             (_, Operation::TagValues, [_, field]) => index.tag_values(field, budget),
             (_, Operation::Keys, _) => Ok(index.some_keys()),
             _ => Ok(index.info(self.definition, BuildState::Done, self.local.uses())),
-        })
+        };
+        self.state.busy().add_read(self.query.database, begun.elapsed());
+        Ok(answer)
     }
 
     fn reply(&self, answer: Result<Value, SearchError>) -> ShardReply {
         if self.asked.operation != Operation::CountWords {
             self.local.count_use();
         }
-        self.state.busy().add_read(self.query.database, self.begun.elapsed());
         answer.map_or_else(
             |error| ShardReply::Refused(error.into()),
             |value| ShardReply::Done(value, self.limits[1]),

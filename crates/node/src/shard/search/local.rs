@@ -379,5 +379,7 @@ fn is_overdrawn(state: &ShardState, engine: &Engine, database: DatabaseId) -> bo
         limit.is_some_and(|limit| bytes.saturating_sub(limit) > limit / OVERDRAFT_SHARE)
     };
     exceeds(engine.database_size(database).bytes, engine.memory_limit_of(database).bytes)
-        || exceeds(state.memory().node().bytes(), state.memory_limit())
+        || state
+            .memory_limit()
+            .is_some_and(|limit| exceeds(state.memory().node().counted_bytes(limit), Some(limit)))
 }

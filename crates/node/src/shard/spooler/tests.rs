@@ -58,7 +58,7 @@ fn apply(state: &ShardState, first: u64, steps: &[Step]) {
 
 fn snapshot(state: &ShardState) -> Vec<Vec<u8>> {
     let mut source = state.begin_snapshot();
-    std::iter::from_fn(|| source.next_chunk()).collect()
+    std::iter::from_fn(|| source.next_chunk().unwrap()).collect()
 }
 
 fn restore(state: &ShardState, chunks: Vec<Vec<u8>>) {
@@ -79,7 +79,7 @@ async fn a_snapshot_and_the_log_after_it_bring_back_all_records_after_a_power_fa
     // An entry is applied while the snapshot is written, so the spool is synced beyond it.
     let mut source = state.begin_snapshot();
     apply(&state, 4, &[Step::Write]);
-    let chunks: Vec<Vec<u8>> = std::iter::from_fn(|| source.next_chunk()).collect();
+    let chunks: Vec<Vec<u8>> = std::iter::from_fn(|| source.next_chunk().unwrap()).collect();
     apply(&state, 5, &[Step::Write]);
     let before = state.spooler().unwrap().read(TIMELINE, 3, usize::MAX).unwrap();
     assert_eq!(read(&state, TIMELINE, 3), Some((3, 5, vec![3, 4, 5])));

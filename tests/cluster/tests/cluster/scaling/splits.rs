@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use meridian_testkit::Value as Reply;
 
 use super::*;
-use crate::databases::{http, meridian};
+use crate::databases::http;
 
-/// With it, the day that a split and a merge wait for lasts 29 seconds.
-const FAST: &str = "rebalance_after = \"100ms\"";
+/// With it, the week that a split waits for lasts 20 seconds.
+const FAST: &str = "rebalance_after = \"10ms\"";
 const COUNT: &str = "for i = 1, 1000000 do end return redis.call('HINCRBY', KEYS[1], ARGV[1], 1)";
 
 /// Runs `scene` while clients keep a shard busy with a script that counts in `keys` keys, and check the counts.
@@ -45,7 +45,7 @@ fn automatic(cluster: &Cluster, name: &str) -> Result<Application> {
 }
 
 #[test]
-fn a_busy_database_is_split_and_measured_and_a_calm_one_is_merged() {
+fn a_busy_database_is_split_and_a_calm_one_is_merged() {
     Setup::new(1).shards(1).replication(1).setting(FAST).run(|cluster| {
         let cluster = &*cluster;
         db(cluster, &["create", "calm", "--spread", "2"])?;
@@ -53,12 +53,7 @@ fn a_busy_database_is_split_and_measured_and_a_calm_one_is_merged() {
         write(&mut calm.client(cluster, 0)?, "key", 200)?;
         db(cluster, &["alter", "calm", "--spread", "auto"])?;
         let shop = automatic(cluster, "shop")?;
-        while_busy(cluster, &shop, (COUNT, 500), || {
-            until_decided(cluster, "split_shard", "done")?;
-            // The verdict depends on whether this machine has a core to spare.
-            let is_done = |action| decisions(cluster, action, "done").is_ok_and(|found| !found.is_empty());
-            until(DECISION_WITHIN, "a verdict", || is_done("keep_split") || is_done("undo_split"))
-        })?;
+        while_busy(cluster, &shop, (COUNT, 500), || until_decided(cluster, "split_shard", "done"))?;
         until_decided(cluster, "merge_shards", "done")?;
         let shown = db(cluster, &["show", "calm"])?;
         ensure!(shown.contains("on a shard of its own (auto:1-16)"), "{shown}");
@@ -80,7 +75,7 @@ fn a_refusal_names_the_key_or_the_script_to_those_who_may_see_keys() {
         let tokens = [(token("admin")?, true), (token("view")?, false)];
         let scanning = format!("redis.call('SCAN', 0) {COUNT}");
         for (name, script, keys, reason, key) in
-            [("hot", COUNT, 1, "a hot key", " count:0"), ("scan", &scanning, 500, "scans keys", "")]
+            [("hot", COUNT, 1, "a hot key", " count:0"), ("scan", &scanning, 500, "over shards", "")]
         {
             let application = automatic(cluster, name)?;
             let sha = application.client(cluster, 0)?.call(&["SCRIPT", "LOAD", script])?;

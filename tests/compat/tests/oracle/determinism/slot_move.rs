@@ -1,8 +1,11 @@
 //! Moves the halves of the slots between two shards, one step at a time, as their leaders do. Steps are repeated as after a
-//! failover, moves are given up, and chunks come from any replica.
+//! failover, moves are given up, and copies begin again. One replica of the source makes the copy, which the others must not
+//! notice. Up to format 6, chunks come from any replica.
 
 use meridian_command::EngineCommand;
-use meridian_engine::{Engine, ImportState, SlotAssignment, SlotMoveOrder, SlotMoveReply};
+use meridian_engine::{
+    CopyPosition, Engine, ImportState, SlotAssignment, SlotCopyError, SlotMoveOrder, SlotMoveReply,
+};
 use meridian_topology::{DatabaseId, Feature, ShardId, SlotMap, SlotRange, all_slots, other_slots};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
@@ -20,6 +23,8 @@ pub(super) struct Mover {
     pub(super) given_up: usize,
     /// How often too many changes were left to close the slots.
     pub(super) postponed: usize,
+    /// How often a target has freed its chunks to begin again.
+    pub(super) restarted: usize,
     /// A recovery has closed slots under a prepared transaction, whose commit then has no change records. No replay needs
     /// them: a recovery begins a new timeline, and its first backup waits for that commit.
     pub(super) needs_base: bool,
@@ -80,6 +85,7 @@ impl Mover {
             finished: 0,
             given_up: 0,
             postponed: 0,
+            restarted: 0,
             needs_base: false,
         }
     }
@@ -95,6 +101,7 @@ impl Mover {
         let joins = other_owner == Some(1 - from);
         let keeps = other_owner == Some(from);
         let runs = runs(half);
+        let is_streamed = source.format.has(Feature::StreamedMoves);
         let gives_up = self.random.random_bool(0.05);
         let recovers = source.format.has(Feature::StaleSurvivors) && self.random.random_bool(0.3);
         current.stage = match current.stage.clone() {
@@ -115,6 +122,9 @@ impl Mover {
             }
             Stage::Copy => self.copy(source, target),
             Stage::Close => self.close(source, target),
+            Stage::Open(rest) if is_streamed && !self.position(target).has_ended => {
+                self.end_copy(source, target, rest)
+            }
             // A transaction has locked the target, or a flush there has restarted the copy.
             Stage::Open(rest)
                 if order(target, &SlotMoveOrder::Open { version, rest: &rest }) != b"+OK\r\n" =>
@@ -174,15 +184,59 @@ impl Mover {
         }
     }
 
-    fn position(&self, target: &Log) -> (Vec<u8>, u64, bool) {
+    fn position(&self, target: &Log) -> CopyPosition {
         match target.engine.arrival(DatabaseId::DEFAULT, self.version) {
-            ImportState::Importing { position, have, is_whole } => (position, have, is_whole),
+            ImportState::Importing(position) => position,
             other => panic!("the slots are {other:?}"),
         }
     }
 
-    fn copy(&mut self, source: &Log, target: &mut Log) -> Stage {
-        let (position, ..) = self.position(target);
+    fn end_copy(&mut self, source: &mut Log, target: &mut Log, rest: Vec<u8>) -> Stage {
+        if matches!(self.stream(source, target), Stage::Refuse) { Stage::Refuse } else { Stage::Open(rest) }
+    }
+
+    /// Imports some chunks of the source's copy.
+    fn stream(&mut self, source: &mut Log, target: &mut Log) -> Stage {
+        let version = self.version;
+        let copy = (DatabaseId::DEFAULT, version);
+        if self.position(target).sequence > 0 && self.random.random_bool(0.03) {
+            self.restarted += 1;
+            order(target, &SlotMoveOrder::Free);
+        }
+        for _ in 0..self.random.random_range(1..6) {
+            let position = self.position(target);
+            let resumed =
+                source.engine.resume_slot_copy(copy, position, position.sequence, self.random.random());
+            let budget = 1 << self.random.random_range(8..20);
+            match resumed.and_then(|()| source.engine.next_slot_chunk(copy, position.sequence, budget)) {
+                Ok(Some((_, chunk))) => {
+                    done(target, &SlotMoveOrder::Import { version, chunk: &chunk });
+                    if self.random.random() {
+                        assert!(
+                            order(target, &SlotMoveOrder::Import { version, chunk: &chunk })
+                                .starts_with(b"-")
+                        );
+                    }
+                }
+                Ok(None) => return if self.random.random_bool(0.4) { Stage::Close } else { Stage::Copy },
+                Err(SlotCopyError::Lost) => drop(order(target, &SlotMoveOrder::Free)),
+                Err(SlotCopyError::LostWhileClosed | SlotCopyError::Overrun) => return Stage::Refuse,
+                Err(SlotCopyError::NotLent) => panic!("the slots are lent"),
+            }
+        }
+        Stage::Copy
+    }
+
+    /// Up to format 6: the target's position, the first change that it lacks, and whether only changes are left.
+    fn logged_position(&self, target: &Log) -> (Vec<u8>, u64, bool) {
+        target.engine.logged_import(DatabaseId::DEFAULT).expect("the slots are being imported")
+    }
+
+    fn copy(&mut self, source: &mut Log, target: &mut Log) -> Stage {
+        if source.format.has(Feature::StreamedMoves) {
+            return self.stream(source, target);
+        }
+        let (position, ..) = self.logged_position(target);
         let version = self.version;
         let budget = 1 << self.random.random_range(8..20);
         let lend =
@@ -195,11 +249,17 @@ impl Mover {
         for _ in 0..self.random.random_range(1..3) {
             done(target, &SlotMoveOrder::Take { version, chunk: &chunk });
         }
-        if self.position(target).2 && self.random.random_bool(0.4) { Stage::Close } else { Stage::Copy }
+        if self.logged_position(target).2 && self.random.random_bool(0.4) {
+            Stage::Close
+        } else {
+            Stage::Copy
+        }
     }
 
     fn close(&mut self, source: &mut Log, target: &Log) -> Stage {
-        let close = SlotMoveOrder::Close { version: self.version, have: self.position(target).1 };
+        let is_streamed = source.format.has(Feature::StreamedMoves);
+        let have = if is_streamed { u64::MAX } else { self.logged_position(target).1 };
+        let close = SlotMoveOrder::Close { version: self.version, have };
         // About as many changes as may be left, in a value whose capacity depends on how it has grown.
         if self.random.random_bool(0.3) {
             source.grow_large_value(self.random.random_range(600_000..1_200_000));

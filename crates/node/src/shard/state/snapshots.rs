@@ -1,0 +1,192 @@
+//! Writes a replica's engine to a snapshot, and replaces it with one. A replica never holds two engines.
+
+use std::{
+    io, mem,
+    sync::{Arc, atomic::Ordering},
+};
+
+use bytes::Bytes;
+use meridian_engine::{Engine, Restorer};
+use meridian_raft::SnapshotSource;
+use meridian_rt::{blocking, machine};
+
+use super::{ReplicatedState, ShardState};
+
+/// How many bytes of a snapshot are produced per acquisition of the lock.
+const SNAPSHOT_CHUNK_BYTES: usize = 256 << 10;
+/// The buffers of a restore and of the entries that arrive meanwhile go back to the system after this many chunks.
+const CHUNKS_PER_TRIM: usize = 64;
+
+impl ShardState {
+    /// Identifies the engine; `None` while it is discarded. A result from the engine counts only if this has not changed meanwhile.
+    pub(crate) fn generation(&self) -> Option<u64> {
+        Some(self.generation.load(Ordering::Acquire)).filter(|generation| generation.is_multiple_of(2))
+    }
+
+    pub(super) fn snapshot_source(&self) -> impl SnapshotSource + use<> {
+        let engine = &mut self.engine.write().engine;
+        engine.begin_snapshot();
+        EngineSnapshotSource {
+            state: self.this.upgrade().expect("a method of it runs"),
+            generation: self.generation(),
+        }
+    }
+
+    /// Frees the data of a replica that is closed, whoever still refers to it. Takes long.
+    pub(crate) fn release(&self) {
+        self.discard_engine();
+        self.memory.clear();
+    }
+
+    /// Frees the engine. Reads are refused from then on.
+    fn discard_engine(&self) {
+        let mut engine = Engine::new(self.hash_seed);
+        let discarded = {
+            let mut state = self.engine.write();
+            engine.succeed(&state.engine);
+            self.generation.fetch_or(1, Ordering::AcqRel);
+            self.indexes.wake(state.engine.indexed_databases());
+            mem::replace(&mut *state, ReplicatedState { engine, applied: 0, is_discarded: true })
+        };
+        // It is unknown which keys the next state changes, so trackers must invalidate everything.
+        self.end_tracking();
+        // Freeing a large state takes a while and needs no lock.
+        drop(discarded);
+        machine::trim_memory();
+    }
+
+    pub(super) fn replace_engine(
+        &self,
+        chunks: &mut dyn Iterator<Item = io::Result<Bytes>>,
+    ) -> io::Result<()> {
+        self.discard_engine();
+        let corrupt = |error| io::Error::new(io::ErrorKind::InvalidData, error);
+        let mut restorer = Restorer::new(self.hash_seed);
+        for (number, chunk) in (1_usize..).zip(chunks) {
+            restorer.feed(&chunk?).map_err(corrupt)?;
+            if number.is_multiple_of(CHUNKS_PER_TRIM) {
+                machine::trim_memory();
+            }
+        }
+        let mut engine = restorer.finish().map_err(corrupt)?;
+        engine.take_over_scripts(Arc::clone(self.scripts.running()));
+        engine.on_long(blocking::leave_worker);
+        let next_due = engine.next_due_ms();
+        self.clock.applied(engine.time_ms());
+        {
+            let mut state = self.engine.write();
+            let index = engine.index();
+            engine.succeed(&state.engine);
+            self.generation.fetch_add(1, Ordering::AcqRel);
+            self.indexes.wake(engine.indexed_databases());
+            self.note_memory(&engine);
+            self.durability.set(engine.durability());
+            self.consistency.restored(&engine);
+            if let Some(spooler) = self.spooler() {
+                spooler.restored(&engine);
+            }
+            if let Some(backlogs) = self.backlogs() {
+                backlogs.restored(index);
+            }
+            self.fairness.applied(index, None);
+            *state = ReplicatedState { engine, applied: index, is_discarded: false };
+            // Publish the index before the lock is released and the new state can be read.
+            self.arrive(index);
+        }
+        // The snapshot may hold replies to blocked clients that were never delivered here, so proxies must request
+        // them again.
+        self.questions.refuse_all();
+        self.questions.note(&self.engine.read().engine);
+        self.note_due(next_due);
+        Ok(())
+    }
+}
+
+/// Reads the state as of the start of the snapshot; the engine isolates it from later writes.
+struct EngineSnapshotSource {
+    state: Arc<ShardState>,
+    generation: Option<u64>,
+}
+
+impl EngineSnapshotSource {
+    /// Runs `act` on the engine, unless that is another than at the start.
+    fn with_engine<R>(&self, act: impl FnOnce(&mut Engine) -> R) -> Option<R> {
+        let engine = &mut self.state.engine.write().engine;
+        (self.generation.is_some() && self.generation == self.state.generation()).then(|| act(engine))
+    }
+}
+
+impl SnapshotSource for EngineSnapshotSource {
+    fn next_chunk(&mut self) -> io::Result<Option<Vec<u8>>> {
+        let chunk = self.with_engine(|engine| engine.snapshot_chunk(SNAPSHOT_CHUNK_BYTES));
+        let chunk = chunk.ok_or(io::ErrorKind::Interrupted)?;
+        // Once the snapshot is complete, a restart no longer replays the entries before it.
+        if let (None, Some(spooler)) = (&chunk, self.state.spooler()) {
+            spooler.sync();
+        }
+        Ok(chunk)
+    }
+}
+
+impl Drop for EngineSnapshotSource {
+    fn drop(&mut self) {
+        self.with_engine(Engine::abandon_snapshot);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meridian_command::{EngineCommand, wire};
+    use meridian_engine::{
+        Moment, ReadError,
+        entry::{Builder, Header, SectionHead},
+    };
+    use meridian_raft::StateMachine;
+    use meridian_topology::{DatabaseId, ShardId};
+
+    use super::*;
+    use crate::shard::{NodeMemory, state::ReadAttempt};
+
+    fn with_key(memory: &Arc<NodeMemory>) -> Arc<ShardState> {
+        let state = ShardState::new(ShardId(1), 7, Arc::clone(memory), Arc::default());
+        let mut entry = Builder::new(Header { time_ms: 1, seed: 0 });
+        let set = wire::record(EngineCommand::Set, &[b"key", b"value"]);
+        entry.section(SectionHead { count: 1, ..SectionHead::default() }, &set);
+        state.apply(1, &entry.finish());
+        state
+    }
+
+    fn is_refused(state: &ShardState) -> bool {
+        let get = wire::record(EngineCommand::Get, &[b"key"]);
+        let attempt = state.read(DatabaseId::DEFAULT, 1, 0, Moment::LastEntry, &get, &mut Vec::new());
+        matches!(attempt, ReadAttempt::Answered(Err(ReadError::Moved)))
+    }
+
+    #[test]
+    fn the_old_state_is_gone_before_the_first_chunk_and_nobody_reads_its_stand_in() {
+        let memory = Arc::default();
+        let state = with_key(&memory);
+        let bytes = memory.bytes();
+        let mut outdated = state.begin_snapshot();
+        let mut source = with_key(&Arc::default()).begin_snapshot();
+        let mut chunks = std::iter::from_fn(|| {
+            assert_eq!(state.with_engine(Engine::key_counts), (0, 0));
+            assert!(is_refused(&state) && state.begin_export(DatabaseId::DEFAULT).is_none());
+            assert_eq!(memory.bytes(), bytes, "its room stays reserved");
+            source.next_chunk().transpose().map(|chunk| chunk.map(Bytes::from))
+        });
+        state.restore(&mut chunks).unwrap();
+        assert!(!is_refused(&state));
+        assert_eq!(state.with_engine(Engine::key_counts), (1, 0));
+        assert_eq!(outdated.next_chunk().unwrap_err().kind(), io::ErrorKind::Interrupted);
+    }
+
+    #[test]
+    fn a_closed_replica_holds_no_memory_although_it_is_still_referred_to() {
+        let memory = Arc::default();
+        let state = with_key(&memory);
+        state.release();
+        assert_eq!((memory.bytes(), state.with_engine(Engine::key_counts)), (0, (0, 0)));
+        assert!(is_refused(&state) && state.begin_snapshot().next_chunk().is_err());
+    }
+}
