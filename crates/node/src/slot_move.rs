@@ -47,9 +47,10 @@ const QUICK_PULL: Duration = Duration::from_millis(500);
 const CLOSE_ATTEMPTS_MAX: u32 = 100;
 /// A move whose steps have been failing for this long is reported as stalled.
 const STALLED_AFTER: Duration = Duration::from_secs(10);
-/// The cutover waits for the target's search indexes at most so many times, each for this long.
+/// The cutover waits for the target's search indexes at most so many times.
 const INDEX_WAITS_MAX: u32 = 600;
-const INDEX_WAIT: Duration = Duration::from_millis(50);
+/// The length of one such wait, and of one for a source that still frees the keys of an earlier move.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Runs the moves that the map assigns to shards led by this node, and frees slots that have moved away. Ends
 /// with the member.
@@ -347,9 +348,9 @@ impl SlotMoveTarget {
         if self.closes >= CLOSE_ATTEMPTS_MAX {
             tracing::warn!(database = %self.database, "a slot migration cannot catch up: its keys change faster than they can be copied");
             self.refuse("its keys change faster than they can be copied");
-        } else if awaits_indexes {
-            self.index_waits -= 1;
-            tokio::time::sleep_until(begun + INDEX_WAIT).await;
+        } else if awaits_indexes || pulled == PullResponse::default() {
+            self.index_waits -= u32::from(awaits_indexes);
+            tokio::time::sleep_until(begun + POLL_INTERVAL).await;
         }
         Ok(())
     }

@@ -96,6 +96,10 @@ pub(crate) async fn pull(member: &Member, request: PullRequest) -> Result<PullRe
     if !member.format.get().has(Feature::StreamedMoves) {
         return Err(Status::unavailable("this node does not write the cluster's format yet"));
     }
+    // Freeing the previous step's keys may take minutes, and is no failure of this one.
+    if shard.slot_move_step(database) == Some(SlotMoveStep::Freeing) {
+        return Ok(PullResponse::default());
+    }
     let copy = (database, version);
     let imported = CopyPosition {
         sequence: request.imported,
