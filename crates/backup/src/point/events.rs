@@ -118,7 +118,7 @@ pub struct DatabaseEvent {
 }
 
 impl DatabaseEvent {
-    /// Its id, for [`PointInTime::Before`](super::PointInTime::Before).
+    /// Its id, for [`PointInTime::Before`].
     pub fn id(&self) -> EventId {
         *self.parts.first().expect("an event has a part")
     }
