@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use meridian_engine::RdbItem;
-use meridian_topology::{SLOT_COUNT, ShardId, Slot, SlotMap, slot_of};
+use meridian_topology::{SIZED_SLOTS, SLOT_COUNT, ShardId, Slot, SlotMap, slot_of};
 use meridian_transfer::DatabaseHandle;
 
 use super::KeySource;
@@ -15,7 +15,7 @@ const KEY_OVERHEAD_BYTES: u64 = 48;
 const SAMPLE_BYTES_MIN: u64 = 8 << 20;
 const SAMPLE_DIVISOR: u64 = 8;
 /// Sizes are kept for groups of this many slots. Hash tags may put most keys into one.
-const GROUP_SLOTS: usize = 64;
+const GROUP_SLOTS: usize = SIZED_SLOTS as usize;
 const GROUPS: usize = SLOT_COUNT as usize / GROUP_SLOTS;
 /// How long the sizes of existing keys are asked for while a shard is unavailable.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(60);
