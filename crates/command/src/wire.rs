@@ -22,7 +22,9 @@ pub use fenced::{HELD_WHILE_CLOSED, fenced, needs_token, unfenced};
 pub use follow::{FollowGroup, FollowHead, FollowPosition, FollowState, REPLICATION_ID_BYTES_MAX};
 use meridian_topology::Format;
 pub use once::{Once, fingerprint};
-pub use program::{KeySelection, ProgramResult, ProgramWrites, RunHead, prefix_pattern};
+pub use program::{
+    CopyAllowance, KeySelection, ProgramResult, ProgramWrites, RunHead, ScanRange, prefix_pattern,
+};
 pub use replies::Replies;
 use smallvec::SmallVec;
 pub use transaction::{
@@ -202,7 +204,8 @@ pub fn bytes_of_first(batch: &[u8], count: u32) -> usize {
 
 /// Whether the second argument of a command is a batch of records.
 fn has_inner_records(command: EngineCommand) -> bool {
-    matches!(command, EngineCommand::ExecuteAll | EngineCommand::TxPrepare | EngineCommand::TxVersion)
+    use EngineCommand as C;
+    matches!(command, C::ExecuteAll | C::TxPrepare | C::TxVersion | C::TxFirst)
 }
 
 /// The batch of records that a command wraps, if it has one.

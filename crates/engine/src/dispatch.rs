@@ -93,6 +93,8 @@ pub(crate) fn handler(command: EngineCommand) -> Handler {
         C::TxPrepare => Write(transactions::participant::prepare),
         C::TxOrder => Write(transactions::participant::order),
         C::TxVersion => Local(transactions::participant::version),
+        C::TxFirst => Local(transactions::participant::first),
+        C::TxList => Local(transactions::participant::list),
         C::TxFetch => Local(transactions::program::fetch),
         C::TxRun => Local(transactions::program::run),
         C::TxPut => Write(transactions::program_writes::put),

@@ -49,6 +49,8 @@ pub(crate) struct Transactions {
     /// The transactions that were aborted before their prepare, by their expiry.
     aborted: BTreeSet<(u64, TransactionId)>,
     pub(crate) wait: Option<LockWait>,
+    /// The locks that the calls of scripts need, while a prepare tries them.
+    pub(crate) called: Option<LockSet>,
     /// Set only in the scratch store on which a program runs.
     pub(crate) program: Option<Box<ProgramKeys>>,
     /// The keys that the scratch store lacks because they are large, if there are any.

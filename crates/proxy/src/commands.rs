@@ -1,8 +1,7 @@
 //! Dispatches the commands that the client's own process answers.
 //!
 //! There is one function per command and one exhaustive match. A handler writes its reply at once, or returns a future
-//! if the reply depends on other tasks or nodes. The connection awaits that future before it continues, so replies
-//! stay in order.
+//! if the reply depends on other tasks or nodes. The connection decides [what it waits for](crate::connection).
 
 mod acl;
 mod administration;
@@ -38,13 +37,13 @@ use std::{pin::Pin, sync::Arc};
 use futures_util::future::BoxFuture;
 use meridian_command::{Args, ProxyCommand, ReplyError, ReplyWriter, introspect};
 
-use meridian_router::pubsub::ChannelSpace;
+use meridian_router::pubsub::{ChannelSpace, Message};
 
 use crate::{DatabaseState, cluster::sentinel::role, connection::Output, session::Session};
 pub(crate) use info::ProcessStats;
 pub(crate) use sync::SyncOptions;
 
-pub(crate) use pubsub::unsubscribe_moved;
+pub(crate) use pubsub::{message_of, unsubscribe_moved};
 
 /// The state available to a handler besides its arguments.
 pub(crate) struct HandlerContext<'a> {
@@ -68,6 +67,8 @@ pub(crate) enum HandlerOutcome {
     Async(Pin<Box<dyn Future<Output = Vec<u8>> + Send>>),
     /// The future's output is sent even if the client has turned replies off. Held-back push messages follow it.
     Push(Pin<Box<dyn Future<Output = Vec<u8>> + Send>>),
+    /// The connection publishes the message in its turn, and replies with the number of its receivers.
+    Publish(Message),
 }
 
 /// The result of a synchronous handler: either it has written its reply, or the error is the reply.
@@ -186,8 +187,9 @@ fn answer(
         C::Punsubscribe => return Ok(pubsub::unsubscribe(context, ChannelSpace::Patterns, args)),
         C::Ssubscribe => return pubsub::subscribe(context, ChannelSpace::ShardChannels, args),
         C::Sunsubscribe => return Ok(pubsub::unsubscribe(context, ChannelSpace::ShardChannels, args)),
-        C::Publish => return Ok(pubsub::publish(context, ChannelSpace::Channels, args, reply)),
-        C::Spublish => return Ok(pubsub::publish(context, ChannelSpace::ShardChannels, args, reply)),
+        C::Publish | C::Spublish => {
+            return Ok(HandlerOutcome::Publish(message_of(context.db, command, args)));
+        }
         C::PubsubChannels => return pubsub::channels(context, ChannelSpace::Channels, args, reply),
         C::PubsubShardchannels => return pubsub::channels(context, ChannelSpace::ShardChannels, args, reply),
         C::PubsubNumsub => {

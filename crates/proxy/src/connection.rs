@@ -2,8 +2,9 @@
 //!
 //! This module is independent of the transport ([`requests`]): [`socket`] serves RESP clients, and other clients use a
 //! [`Caller`]. Commands that arrive together form a batch ([`batch_builder`]). The task that completes a batch orders
-//! and writes its replies ([`output`]), while the connection's own task keeps reading, up to a bound. A command that
-//! takes several steps (WAIT, INFO, FLUSHDB across shards) waits for all earlier commands and delays all later ones.
+//! and writes its replies ([`output`]), while the connection's own task keeps reading, up to its [`window`]. [`order`] says
+//! which earlier commands a command waits for. Only one that blocks, or changes what later ones depend on (WATCH, SUBSCRIBE,
+//! CONFIG SET, FLUSHDB across shards), delays all later ones.
 
 mod all_shards;
 mod arrival;
@@ -13,7 +14,6 @@ mod batch;
 mod batch_builder;
 mod blocking;
 mod caller;
-mod cross_shard;
 mod dispatch;
 mod end_scripts;
 mod exec;
@@ -21,15 +21,17 @@ mod follower_read;
 mod for_shards;
 mod function_stats;
 mod inherited;
+mod order;
+mod outbox;
 mod output;
 mod output_limit;
 mod random_key;
-mod read_ahead;
 mod requests;
 mod scan;
 mod script_report;
 mod socket;
 mod time_slice;
+mod window;
 
 use std::{
     sync::{
@@ -39,9 +41,8 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
-use futures_util::future::BoxFuture;
-use meridian_command::{Command, ProxyCommand, ReplyError, Route};
+use futures_util::future::{BoxFuture, poll_immediate};
+use meridian_command::{Command, ProxyCommand, ReplyError};
 use meridian_router::with_deadline;
 use meridian_rt::clock::Instant;
 use meridian_topology::ReadLevel;
@@ -64,6 +65,7 @@ pub use caller::{CallError, Caller, Calls, LoginOutcome};
 use dispatch::{SLOW_WORDS, note_denial, owned, refuse};
 pub(crate) use follower_read::read_level;
 pub(crate) use for_shards::note_seen;
+use order::{Place, Reach};
 pub(crate) use output::Output;
 use output_limit::OutputGuard;
 use requests::{InputFill, Requests};
@@ -76,10 +78,11 @@ const READ_BYTES: usize = 16 << 10;
 const READ_BYTES_MAX: usize = 1 << 20;
 /// A batch is sent once it has this many bytes of commands and local replies, even if more input is available.
 const BATCH_BYTES: usize = 1 << 20;
-/// A batch is also sent once it has this many commands, or fewer if their replies are expected to exceed
-/// `BATCH_REPLY_BYTES`.
-const BATCH_COMMANDS: usize = 256;
-const BATCH_REPLY_BYTES: usize = 4 << 20;
+/// A batch that later commands would have to wait for gives them this part of a write's time to arrive, each and together.
+const GATHER_DIVISOR: u32 = 64;
+const GATHER_TOTAL_DIVISOR: u32 = 16;
+/// The resolution of the runtime's timers.
+const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 /// The most unread bytes that a client which has not logged in may add to. No database's pool bounds them.
 const GUEST_REPLY_BYTES_MAX: usize = 512 << 10;
 
@@ -89,6 +92,8 @@ struct Connection {
     db: Arc<DatabaseState>,
     settings: Arc<ProcessSettings>,
     builder: BatchBuilder,
+    /// The place of the latest command.
+    last_place: Place,
     /// The router version for which `builder` was created.
     version: u64,
     output: Arc<Output>,
@@ -113,8 +118,6 @@ enum CommandStep {
         push: bool,
         /// The first words of the call, for the slow log.
         words: Vec<Vec<u8>>,
-        /// Keys that the client may cache once it has the reply.
-        reads: Vec<Bytes>,
     },
     /// WATCH: these keys must be registered before any later command runs.
     Watch(Vec<Vec<u8>>),
@@ -144,6 +147,7 @@ impl Connection {
         Connection {
             session,
             builder: BatchBuilder::new(db.process.router.table(), db.id),
+            last_place: Place::Command,
             version: db.process.router.version(),
             output,
             settings: db.process.config.load(),
@@ -166,13 +170,13 @@ impl Connection {
 
     /// Waits until no batch is in flight.
     async fn settle(&mut self) {
-        self.wait_for_batches(0).await;
+        self.wait_for_batches(|output| output.unfinished() == 0).await;
     }
 
-    /// Waits until at most `most` batches are in flight. Flushes replies meanwhile, because the remaining commands may
+    /// Waits until the batches in flight are few enough. Flushes replies meanwhile, because the remaining commands may
     /// be waiting for output space.
-    async fn wait_for_batches(&mut self, most: usize) {
-        while self.output.unfinished() > most {
+    async fn wait_for_batches(&mut self, are_few: fn(&Output) -> bool) {
+        while !are_few(&self.output) {
             let is_gone = self.output.is_broken() || self.exceeds_limit();
             // The remaining commands of a client that is gone still run, and over shards only this wait keeps them in order.
             if is_gone && !self.db.process.router.has_transactions(self.db.id) {
@@ -281,7 +285,10 @@ impl Connection {
         // request would allocate and copy it.
         let open = loop {
             if self.slice.is_over() {
-                self.send().await;
+                // The rest would have to wait for a batch that is ordered over shards.
+                if !self.builder.reach.is_ordered {
+                    self.send().await;
+                }
                 tokio::task::yield_now().await;
                 self.slice = TimeSlice::default();
             }
@@ -296,9 +303,9 @@ impl Connection {
                     self.keep_up().await;
                     self.arrivals.advance(|| reader.position());
                 }
-                CommandStep::Pending { command, reply, push, words, reads } => {
+                CommandStep::Pending { command, reply, push, words } => {
                     self.wait_for_reader().await;
-                    if !Box::pin(self.answer_later(reader, command, reply, push, &words, reads)).await {
+                    if !Box::pin(self.answer_later(reader, command, reply, push, &words)).await {
                         break false;
                     }
                     if let Some(next) = self.session.take_move() {
@@ -333,6 +340,7 @@ impl Connection {
                     }
                     self.arrivals.advance(|| reader.position());
                 }
+                CommandStep::Starved if self.may_gather(reader) && Box::pin(self.gather(reader)).await => {}
                 CommandStep::Starved => break true,
                 CommandStep::Close => break false,
             }
@@ -340,6 +348,42 @@ impl Connection {
         self.send().await;
         reader.forget();
         open
+    }
+
+    /// Whether the batch had better wait for more input, because the next one would have to wait for its replies.
+    #[inline]
+    fn may_gather(&self, reader: &impl Requests) -> bool {
+        self.builder.reach != Reach::default()
+            && reader.is_stream()
+            && reader.buffered().bytes < READ_BYTES_MAX
+    }
+
+    /// Waits until the batch may be sent, and reads the input that has arrived by then. Returns whether there was any.
+    async fn gather(&mut self, reader: &mut impl Requests) -> bool {
+        if self.builder.must_wait(&self.output, &self.db) {
+            self.settle().await;
+        } else if !self.builder.reach.is_ordered {
+            return false;
+        }
+        if self.output.has_timed_out() {
+            return false;
+        }
+        let write_time = self.builder.table().write_time(self.db.id);
+        let pause = write_time / GATHER_DIVISOR;
+        // Clients that share a connection write a burst of requests one by one.
+        let waits = pause >= TIMER_RESOLUTION
+            && self.builder.writes()
+            && self.arrivals.current().elapsed() < write_time / GATHER_TOTAL_DIVISOR;
+        let length = if waits {
+            tokio::time::timeout(pause, reader.more()).await.ok()
+        } else {
+            poll_immediate(reader.more()).await
+        };
+        let Some(length @ 1..) = length else { return false };
+        let now = self.received(length);
+        self.arrivals.read_ahead(reader.buffered().bytes - length, now);
+        self.charge_input(reader.buffered().bytes);
+        true
     }
 
     /// Waits for all replies. A whole-keyspace command must neither overtake other commands nor be overtaken.
@@ -408,16 +452,17 @@ impl Connection {
         waited.map(|()| false)
     }
 
+    #[inline]
     fn is_batch_full(&self) -> bool {
-        let light = (BATCH_REPLY_BYTES / self.output.reply_bytes().max(1)).clamp(1, BATCH_COMMANDS);
-        self.builder.bytes() >= BATCH_BYTES || self.builder.commands() >= light
+        self.builder.window_bytes(&self.output) >= window::WINDOW_BYTES / 2
+            || self.builder.bytes() >= BATCH_BYTES
     }
 
-    /// Backpressure: waits until all batches but the newest are answered and the client is reading its replies. A long
-    /// pipeline of small commands can request a lot of data.
+    /// Backpressure: waits until the window has room and the client is reading its replies. A long pipeline of small commands
+    /// can request a lot of data.
     async fn keep_up(&mut self) {
         self.builder.unchecked_reply_bytes = 0;
-        self.wait_for_batches(1).await;
+        self.wait_for_batches(Output::has_window).await;
         self.wait_for_reader().await;
     }
 
@@ -442,8 +487,35 @@ impl Connection {
         }
     }
 
-    /// Sends the current batch, first waiting for capacity if a shard's link is full.
+    /// Waits for the batches that the current one must not overtake, and gives its shards their scripts.
+    ///
+    /// # Errors
+    /// Fails if an earlier command has timed out, or a script cannot be fetched.
+    async fn clear_way(&mut self) -> Result<(), ReplyError> {
+        if self.builder.must_wait(&self.output, &self.db) {
+            self.settle().await;
+        }
+        if self.output.has_timed_out() {
+            return Err(ReplyError::NOT_APPLIED_BEHIND_TIMEOUT);
+        }
+        if !self.builder.may_lack_scripts(&self.db) {
+            return Ok(());
+        }
+        let (deadline, calls) = (self.deadline(), self.builder.calls());
+        let provided = self.db.process.router.provide_scripts(self.builder.table(), self.db.id, &calls);
+        let provided = with_deadline(deadline, provided).await;
+        provided.inspect_err(|_| self.output.set_timed_out(true))
+    }
+
+    /// Sends the current batch, first waiting for its turn, and for capacity if a shard's link is full.
     async fn send(&mut self) {
+        let mut way = Ok(());
+        if self.builder.may_have_to_wait() {
+            way = Box::pin(self.clear_way()).await;
+            if self.builder.reach.spans_shards() {
+                self.builder.join_parts();
+            }
+        }
         let mut deadline = None;
         if let Some(link) = self.builder.full_link() {
             // If the link stays full, send anyway: it answers the commands with a timeout error.
@@ -453,7 +525,10 @@ impl Connection {
                 tracing::debug!(shard = %link.shard(), "timed out waiting for capacity on the link");
             }
         }
-        self.read_from_followers().await;
+        match way {
+            Ok(()) => self.read_from_followers().await,
+            Err(error) => self.builder.refuse_parts(&error),
+        }
         self.builder.send(&mut self.session, &self.output, &self.db, self.arrivals.current(), deadline);
     }
 
@@ -466,14 +541,12 @@ impl Connection {
         reply: BoxFuture<'static, Vec<u8>>,
         push: bool,
         words: &[Vec<u8>],
-        reads: Vec<Bytes>,
     ) -> bool {
         let answered = self.session.finish_command() | push;
         self.send().await;
         self.settle().await;
         let started = Instant::now();
-        let is_script = command.spec().route == Route::Script;
-        let flight = self.session.begin_flight(reads, is_script);
+        let flight = self.session.begin_flight(Vec::new(), false);
         let is_for_shards = command.is_for_shards();
         let reply = match self.refusal_behind_timeout().filter(|_| is_for_shards) {
             None if is_for_shards => {
@@ -483,12 +556,10 @@ impl Connection {
             None => self.unless_disconnected(reader, reply).await,
             refusal => refusal,
         };
-        let Some(mut reply) = reply else { return false };
+        let Some(reply) = reply else { return false };
         if matches!(command, Command::Engine(_)) {
             self.note_unbatched_reply();
         }
-        script_report::extract(&mut reply, 0, &self.db, self.session.client());
-        self.db.diagnostics.monitors.show_scripts();
         let failed = self.db.stats.reply(&reply);
         audit::outcome(&self.db, self.session.client(), command, &reply);
         // As with BLPOP, time that the client has asked to wait does not count as latency.

@@ -19,7 +19,6 @@ mod listener;
 mod pubsub;
 mod replicas;
 mod saving;
-mod script_sync;
 mod server;
 mod session;
 mod socket_options;

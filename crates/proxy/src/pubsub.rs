@@ -8,7 +8,8 @@
 //! once for each of its matching patterns. A process that does not answer within a second counts as zero. Delivery is
 //! at most once, and the messages of one client on one channel keep their order.
 //!
-//! **The guarantee of SUBSCRIBE**: a message that is published after the reply, on a reachable node, is delivered.
+//! **The guarantee of SUBSCRIBE**: a message that is published after the reply, on a reachable node of this region, is
+//! delivered. The nodes of other regions learn of the subscription one trip later.
 //!
 //! A client that publishes to itself receives the message after the reply.
 
@@ -358,7 +359,7 @@ impl Subscriptions {
         let mut spent = 0;
         loop {
             let Some(queued) = self.queue.lock().take() else { return };
-            let (count, steps) = self.deliver_now(&queued.message, queued.publisher);
+            let (count, steps) = self.deliver_now(&queued.message, 0);
             // Only PUBLISH waits for the count.
             let _ = queued.receivers.send(count);
             spent += steps.max(HAND_STEPS);

@@ -14,10 +14,7 @@ use meridian_command::{
     Command, EngineCommand, Protocol, ProxyCommand, ReplyError, Route, Steps, acl::Denial, lookup,
     number::parse_i64, wire,
 };
-use meridian_router::{
-    RoutingTable, WaitFor, needs_several_shards,
-    plan::{Plan, plan},
-};
+use meridian_router::{RoutingTable, WaitFor, needs_several_shards, plan::plan};
 use meridian_topology::{DatabaseId, Feature, ShardId, Slot};
 
 use crate::{
@@ -98,8 +95,6 @@ pub(crate) struct PreparedTransaction {
     pub(crate) conditions: Vec<u8>,
     /// The records for the shard.
     pub(crate) records: Vec<u8>,
-    /// The scripts that are called by their SHA-1.
-    pub(crate) scripts: Vec<Vec<u8>>,
     /// The commands, in order.
     pub(crate) queued: Vec<QueuedCommand>,
     /// Set if the transaction runs under an idempotency key.
@@ -118,10 +113,14 @@ impl PreparedTransaction {
         wire::ExecutionMode { is_trial: manner.is_trial && has_script(), ..manner }
     }
 
-    /// Whether any command is answered by this process: a local or a denied one.
+    /// Whether this process answers any command other than a PUBLISH: a local or a denied one.
     pub(crate) fn has_local(&self) -> bool {
-        let is_local =
-            |queued: &QueuedCommand| queued.denied.is_some() || matches!(queued.command, Command::Proxy(_));
+        let is_local = |queued: &QueuedCommand| match queued.command {
+            Command::Proxy(ProxyCommand::Publish | ProxyCommand::Spublish) | Command::Engine(_) => {
+                queued.denied.is_some()
+            }
+            Command::Proxy(_) => true,
+        };
         self.queued.iter().any(is_local)
     }
 
@@ -378,7 +377,6 @@ impl Transaction {
             watched.encode_condition(stays, &mut conditions);
         }
         let mut records = Vec::new();
-        let mut scripts = Vec::new();
         let mut anywhere = false;
         for queued in self.queued.iter().filter(|queued| queued.denied.is_none()) {
             let command = match queued.command {
@@ -390,7 +388,6 @@ impl Transaction {
             };
             let planned = shards.plan(command, queued, table, setting.database)?;
             let words = queued.words();
-            scripts.extend(shas_in(command, &words[queued.name..]).iter().map(|sha| sha.to_vec()));
             let mut args = words[queued.name..].to_vec();
             let added;
             match &planned {
@@ -416,13 +413,10 @@ impl Transaction {
         if link.is_none() && (anywhere || !conditions.is_empty()) {
             link = Some(table.owners(setting.database).next().ok_or(ReplyError::NO_MAP)?);
         }
-        scripts.sort_unstable();
-        scripts.dedup();
         Ok(PreparedTransaction {
             link,
             conditions,
             records,
-            scripts,
             queued: self.queued,
             once: None,
             only_reads: false,
@@ -492,16 +486,11 @@ fn link_of(
 ) -> Result<Option<(usize, Option<String>)>, ReplyError> {
     let words = queued.words();
     let spec = command.spec();
-    match plan(spec, &words, queued.name, table, database)? {
-        Plan::One(link) => {
-            let keyless =
-                !spec.keys.is_empty() && spec.key_positions(&words).is_ok_and(|keys| keys.is_empty());
-            Ok(Some((link, None)).filter(|_| !keyless))
-        }
-        Plan::Cursor { link, last_slot } => Ok(Some((link, Some(last_slot.number().to_string())))),
-        Plan::Within { link, slots } => Ok(Some((link, Some(slots)))),
-        Plan::Split(_) | Plan::All | Plan::Random => Err(ReplyError::TRANSACTION_OVER_SHARDS),
-    }
+    let planned = plan(spec, &words, queued.name, table, database)?;
+    let link = planned.link().ok_or(ReplyError::TRANSACTION_OVER_SHARDS)?;
+    let argument = planned.into_argument();
+    let is_keyless = || !spec.keys.is_empty() && spec.key_positions(&words).is_ok_and(|keys| keys.is_empty());
+    Ok(if argument.is_none() && is_keyless() { None } else { Some((link, argument)) })
 }
 
 /// Discards the reply to an unwatch request, and only logs errors.
@@ -516,16 +505,4 @@ impl WaitFor for DiscardReply {
             tracing::debug!(error = %error.text(), "could not unwatch keys on a shard");
         }
     }
-}
-
-/// The SHA-1s of the scripts that a command with these arguments looks up.
-fn shas_in<'a>(command: EngineCommand, args: &'a [&'a [u8]]) -> &'a [&'a [u8]] {
-    /// Each costs a read on every shard. Further ones are looked up only where the transaction runs.
-    const ASKED_MAX: usize = 64;
-    let count = match command {
-        EngineCommand::Evalsha | EngineCommand::EvalshaRo => 1,
-        EngineCommand::ScriptExists => ASKED_MAX,
-        _ => 0,
-    };
-    &args[..count.min(args.len())]
 }

@@ -28,6 +28,7 @@ mod rate_shares;
 mod rdb_stream;
 mod redirect;
 mod router;
+mod scripts;
 pub mod search;
 mod settings;
 mod stats;
@@ -50,6 +51,7 @@ pub use meridian_proto::{
 pub use rate_shares::{LimitShare, RateLimited, RateShares};
 pub use rdb_stream::RdbStream;
 pub use router::{Router, RouterOptions};
+pub use scripts::CachedScript;
 pub use settings::SettingValues;
 pub use stats::activity::ActivityOutbox;
 pub use stats::load_report::{LoadReporter, ShardSizes};
@@ -58,5 +60,5 @@ pub use stats::usage_relay::{RelayedUsage, push_usage};
 pub use stats::warnings::CrossSlotWarnings;
 pub use table::RoutingTable;
 pub use transaction::{
-    DatabaseCounts, TransactionCounts, Turn, home_link, is_export_lock, needs_several_shards,
+    DatabaseCounts, FoundElements, TransactionCounts, Turn, home_link, is_export_lock, needs_several_shards,
 };

@@ -62,6 +62,8 @@ const LINK_BYTES: usize = 64 << 20;
 /// A link starts a new session after this long without a reply in the old one. The shard may have expired the old
 /// session, and would then treat a resend of its first command as a new command.
 const SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
+/// A longer answer to a write comes from a fault, not from distance.
+const WRITE_TIME_MAX: Duration = Duration::from_secs(1);
 /// The number of low bits in a wire ticket that identify the part. The higher bits hold the attempt.
 const TICKET_BITS: u32 = 40;
 const TICKET_MASK: u64 = (1 << TICKET_BITS) - 1;
@@ -169,6 +171,8 @@ pub struct Link {
     /// The node id of the target, or 0 for none. Duplicated here so that the per-command path can read it without the
     /// lock.
     leader: AtomicU64,
+    /// See [`Link::write_time`]; in microseconds.
+    write_time_us: AtomicU64,
 }
 
 impl fmt::Debug for Link {
@@ -215,6 +219,8 @@ struct LinkState {
     waiting: BlockedPolls,
     tracking: LinkTracking,
     stall: StallDetector,
+    /// The write that is being timed: its wire ticket, and when it was sent.
+    timed: Option<(u64, Instant)>,
 }
 
 struct QueuedPart {
@@ -319,15 +325,29 @@ impl Link {
                 waiting: BlockedPolls::new(),
                 tracking: LinkTracking::default(),
                 stall: StallDetector::default(),
+                timed: None,
             }),
             room: Notify::new(),
             leader: AtomicU64::new(0),
+            write_time_us: AtomicU64::new(0),
         })
     }
 
     /// The shard that this link sends to.
     pub fn shard(&self) -> ShardId {
         self.shard
+    }
+
+    /// How long the shard has recently taken to answer a write of this process; zero before the first.
+    pub(crate) fn write_time(&self) -> Duration {
+        Duration::from_micros(self.write_time_us.load(Ordering::Relaxed))
+    }
+
+    fn note_write_time(&self, took: Duration) {
+        let before = self.write_time();
+        // One late answer says little about the distance.
+        let time = if before.is_zero() || took < before { took } else { (before * 3 + took) / 4 };
+        self.write_time_us.store(time.min(WRITE_TIME_MAX).as_micros() as u64, Ordering::Relaxed);
     }
 
     /// Whether a write for a database that no client has sent, such as a commit, has no answer yet.
@@ -548,6 +568,9 @@ impl Link {
             }
             let wire_ticket = state.mark_sent(index);
             let item = &state.items[index];
+            if item.logged && item.client != 0 && state.timed.is_none() {
+                state.timed = Some((wire_ticket, Instant::now()));
+            }
             let refused = match target {
                 LinkTarget::Remote(peer) => {
                     let deadline_us = item.log_deadline().map_or(0, |deadline| peer.deadline_us(deadline));
@@ -639,6 +662,11 @@ impl Link {
         outcome: BatchOutcome,
         answers: &mut CompletedParts,
     ) {
+        if let Some((_, sent)) = state.timed.take_if(|(timed, _)| *timed == wire_ticket)
+            && matches!(outcome, BatchOutcome::Done(_))
+        {
+            self.note_write_time(sent.elapsed());
+        }
         let Some(index) = state.index_of(wire_ticket) else { return };
         let client = state.items[index].client;
         match outcome {

@@ -3,7 +3,7 @@
 //! Maps a command's spec, its arguments and the routing table to a [`Plan`]. Retries ([`crate::Link`]) and the merging
 //! of replies ([`crate::merge`]) are done elsewhere.
 
-use meridian_command::{CURSOR_HASH_BITS, CommandSpec, ReplyError, Route};
+use meridian_command::{CURSOR_HASH_BITS, CommandSpec, ReplyError, Route, wire::Record};
 use meridian_topology::{DatabaseId, SLOT_COUNT, Slot, hash_tag};
 use smallvec::SmallVec;
 
@@ -25,6 +25,39 @@ pub enum Plan {
     Within { link: usize, slots: String },
     /// Send the command to a random shard, weighted by its number of keys.
     Random,
+}
+
+impl Plan {
+    /// The link that gets the whole command, if there is one.
+    pub fn link(&self) -> Option<usize> {
+        match self {
+            Plan::One(link) | Plan::Cursor { link, .. } | Plan::Within { link, .. } => Some(*link),
+            Plan::Split(_) | Plan::All | Plan::Random => None,
+        }
+    }
+
+    /// The argument that the shard gets before those of the client.
+    pub fn into_argument(self) -> Option<String> {
+        match self {
+            Plan::Cursor { last_slot, .. } => Some(last_slot.number().to_string()),
+            Plan::Within { slots, .. } => Some(slots),
+            Plan::One(_) | Plan::Split(_) | Plan::All | Plan::Random => None,
+        }
+    }
+}
+
+/// The link to the shard that has all that a record needs: the keys of its commands, and its watched keys.
+pub(crate) fn link_of(record: &Record<'_>, table: &RoutingTable, database: DatabaseId) -> Option<usize> {
+    let spec = record.head.command.spec();
+    if spec.route == Route::Keys && spec.single_key().is_some() {
+        return record.find_map_key(|key| table.owner_of_key(database, key));
+    }
+    let watched = record.conditions()?.into_iter().map(|watched| table.owner_of_key(database, watched.key));
+    let planned = record.inner().map(|one| {
+        let (call, name) = one.call();
+        plan(one.head.command.spec(), &call, name, table, database).ok()?.link()
+    });
+    watched.chain(planned).reduce(|one, other| if one == other { one } else { None })?
 }
 
 /// A command that is split by the shards that own its keys.

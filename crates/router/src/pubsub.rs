@@ -20,7 +20,7 @@ use meridian_proto::pubsub::Space as WireSpace;
 use meridian_topology::DatabaseId;
 use tokio::sync::oneshot;
 
-pub use client::HubClient;
+pub use client::{HubClient, SubscriberCount};
 pub use hub::{Hub, HubRegistration, InFlightPublish};
 pub use index::{PatternIndex, spend, visit_prefixes};
 pub use questions::{InFlightQuery, ProcessDirectory, QueryHandler, QueryOutcome};

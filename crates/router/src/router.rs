@@ -9,8 +9,7 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
-use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use futures_util::{StreamExt, stream::FuturesUnordered};
 use meridian_command::ReplyError;
 use meridian_rt::{
     clock,
@@ -33,6 +32,7 @@ use crate::{
     peer::{ExecStream, PeerEvents},
     pubsub::Hub,
     redirect::{Redirects, slot_overrides::SlotOverrides},
+    scripts::ScriptPresence,
     search::Pauses,
     stats::{queries::poll_shard_stats, shards::ShardStatsCache},
     transaction::{TransactionCounts, TransactionGroups, Turns},
@@ -90,6 +90,8 @@ pub struct Router {
     /// Commands whose slots have moved.
     pub(crate) redirects: Redirects,
     pub(crate) turns: Turns,
+    /// Which shards have which scripts.
+    pub(crate) scripts: ScriptPresence,
     pub(crate) pauses: Pauses,
     pub(crate) groups: TransactionGroups,
     pub(crate) transaction_counts: TransactionCounts,
@@ -120,18 +122,8 @@ pub(crate) trait LeaderFinder: Send + Sync {
     /// Counts that a command has met a lock.
     fn waits_for_lock(&self, _database: DatabaseId) {}
 
-    /// Starts a client's record that needs several shards as a transaction. The result is its length-prefixed reply.
-    fn transact(
-        &self,
-        _from: (DatabaseId, u64),
-        _record: Bytes,
-        _deadline: Instant,
-    ) -> Option<BoxFuture<'static, Result<Bytes, ReplyError>>> {
-        None
-    }
-
-    /// Like [`Router::submit_in_order`].
-    fn submit_in_order(&self, part: BatchPart) {
+    /// Like [`Router::submit_strays`].
+    fn submit_strays(&self, part: BatchPart) {
         part.waiter.target.part_done(part.waiter.part, Err(ReplyError::NOT_APPLIED_NO_LEADER));
     }
 }
@@ -139,19 +131,9 @@ pub(crate) trait LeaderFinder: Send + Sync {
 struct RouterFinder(Weak<Router>);
 
 impl LeaderFinder for RouterFinder {
-    fn transact(
-        &self,
-        from: (DatabaseId, u64),
-        record: Bytes,
-        deadline: Instant,
-    ) -> Option<BoxFuture<'static, Result<Bytes, ReplyError>>> {
-        let router = self.0.upgrade()?;
-        Some(Box::pin(async move { router.transact_framed(from, &record, Some(deadline)).await }))
-    }
-
-    fn submit_in_order(&self, part: BatchPart) {
+    fn submit_strays(&self, part: BatchPart) {
         match self.0.upgrade() {
-            Some(router) => router.submit_in_order(part),
+            Some(router) => router.submit_strays(part),
             None => part.waiter.target.part_done(part.waiter.part, Err(ReplyError::NOT_APPLIED_NO_LEADER)),
         }
     }
@@ -246,6 +228,7 @@ impl Router {
             served: served.unwrap_or_default(),
             redirects: Redirects::default(),
             turns: Turns::default(),
+            scripts: ScriptPresence::default(),
             pauses: Pauses::default(),
             groups: TransactionGroups::default(),
             transaction_counts: TransactionCounts::default(),

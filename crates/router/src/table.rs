@@ -258,6 +258,11 @@ impl RoutingTable {
         self.databases.get(&database).is_some_and(|owners| owners.part.is_some())
     }
 
+    /// How long the slowest shard of a database has recently taken to answer a write of this process.
+    pub fn write_time(&self, database: DatabaseId) -> std::time::Duration {
+        self.owners(database).map(|link| self.link(link).write_time()).max().unwrap_or_default()
+    }
+
     /// The database's slots that a link's shard owns, as text: `0-5460,10923-16383`.
     pub fn slots_text(&self, database: DatabaseId, link: usize) -> String {
         let Some(owners) = self.databases.get(&database) else { return String::new() };

@@ -3,6 +3,7 @@
 //! This module chooses the path, and retries after conflicts. [`attempt`] has the commit protocol, and the README its rules.
 
 mod attempt;
+mod batch;
 mod counts;
 mod cut;
 mod groups;
@@ -16,14 +17,14 @@ mod streams;
 mod turns;
 mod waiting;
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_command::{
     EngineCommand, Flags, ReplyError, ReplyWriter, Route,
     wire::{self, Head, PrepareKind, Record, Records, Replies, WatchCondition},
 };
-use meridian_rt::{Backoff, Retry, clock::Instant};
+use meridian_rt::{Retry, clock::Instant};
 use meridian_topology::{DatabaseId, slot_of};
 
 use crate::{
@@ -38,24 +39,10 @@ pub use counts::{DatabaseCounts, TransactionCounts};
 use groups::Admission;
 pub(crate) use groups::TransactionGroups;
 pub(crate) use pipeline::RunWaiter;
+pub use pop::FoundElements;
 pub use program::home_link;
 pub use turns::Turn;
 pub(crate) use turns::Turns;
-
-/// The delay after a conflict. A lock usually lasts about a millisecond.
-const CONFLICT_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(20));
-
-/// After this many attempts that met locks, a pipeline goes shard by shard.
-const PIPELINE_ATTEMPTS_MAX: u32 = 3;
-
-/// The origin of commands that run as one batch.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum BatchSource {
-    /// One client. The batch may end after any command.
-    Pipeline,
-    /// The transactions of a [group](groups). All or none of them run.
-    Group,
-}
 
 /// Returns an error once a transaction must not commit any more, because its client has left.
 type Veto<'a> = &'a (dyn Fn() -> Option<ReplyError> + Sync);
@@ -136,8 +123,7 @@ impl Router {
         let call = Records::new(record).next().and_then(Result::ok).ok_or(ReplyError::INTERNAL_MALFORMED)?;
         let inner = wire::without_key(call.clone());
         let is_exec = inner.head.command == EngineCommand::ExecuteAll;
-        let conditions = inner.args().get(0).filter(|_| is_exec).map(WatchCondition::decode_all);
-        let conditions = conditions.unwrap_or(Some(Vec::new())).ok_or(ReplyError::INTERNAL_MALFORMED)?;
+        let conditions = call.conditions().ok_or(ReplyError::INTERNAL_MALFORMED)?;
         // The reply under an idempotency key must be known before the commit.
         let mut is_program = wire::Once::of(&call).is_some();
         let may_join = conditions.is_empty()
@@ -151,7 +137,7 @@ impl Router {
             false => None,
         };
         let mut coordinator = Coordinator::new(self, from, &conditions, veto);
-        let mut retry = Retry::until(CONFLICT_BACKOFF, deadline);
+        let mut retry = Retry::until(coordinator.conflict_backoff(), deadline);
         let outcome = loop {
             let outcome = coordinator.run(&call, is_program).await;
             coordinator.release();
@@ -202,7 +188,7 @@ impl Coordinator<'_> {
     /// Makes one attempt with the current routing table.
     async fn run(&mut self, call: &Record<'_>, is_program: bool) -> Result<Vec<u8>, Setback> {
         self.refresh_table()?;
-        if is_program {
+        if is_program || call.has_script() {
             return self.run_program(call).await;
         }
         let spec = call.head.command.spec();
@@ -224,57 +210,21 @@ impl Coordinator<'_> {
         {
             return Ok(streams::merge(call.head.protocol, &replies));
         }
-        match pop::is_pop(call.head.command) {
-            true => self.pop(call).await,
-            false => self.run_program(call).await,
-        }
+        if call.is_pop() { self.pop(call).await } else { self.run_program(call).await }
     }
 
     /// Runs commands that each have one shard or split by key, and returns their length-prefixed replies. `None` if there are
     /// others among them.
     async fn run_split(&mut self, kind: PrepareKind, records: &[u8]) -> Result<Option<Vec<u8>>, Setback> {
         let Some(mut planned) = split_by_shard(records, &self.table, self.database) else { return Ok(None) };
+        let calls: Vec<_> = planned.pieces.iter().map(|piece| (piece.link, &piece.commands[..])).collect();
+        self.router.provide_scripts(&self.table, self.database, &calls).await?;
         let shares = shares_of(&self.table, &mut planned);
         let answers = match self.try_cut(records, &shares).await? {
             Some(answers) => answers,
             None => self.commit(kind, shares).await?,
         };
         Ok(Some(assemble(&planned, answers)))
-    }
-}
-
-impl Router {
-    /// Runs commands that need not be atomic together as one transaction, and returns their length-prefixed replies.
-    async fn run_batch(
-        &self,
-        from: Sender,
-        records: &[u8],
-        deadline: Instant,
-        source: BatchSource,
-    ) -> Result<Vec<u8>, Setback> {
-        let mut coordinator = Coordinator::new(self, from, &[], &|| None);
-        let mut retry = Retry::until(CONFLICT_BACKOFF, deadline);
-        let has_script = has_script(records);
-        let is_pipeline = source == BatchSource::Pipeline;
-        // Alone, each script or member of a group would take locks too.
-        let mut left = if is_pipeline && !has_script { PIPELINE_ATTEMPTS_MAX } else { u32::MAX };
-        loop {
-            coordinator.refresh_table()?;
-            let outcome = match has_script {
-                true => with_deadline(deadline, Box::pin(coordinator.run_together(records, is_pipeline)))
-                    .await
-                    .map(Some),
-                false => with_deadline(deadline, coordinator.run_split(PrepareKind::Batch, records)).await,
-            };
-            coordinator.release();
-            left -= 1;
-            match outcome {
-                Err(Setback::Conflict) if left > 0 && retry.wait().await.is_ok() => {
-                    self.transaction_counts.note_retry(from.0);
-                }
-                outcome => return outcome?.ok_or(Setback::Conflict),
-            }
-        }
     }
 }
 
@@ -299,12 +249,10 @@ fn commands_of<'a>(call: &'a Record<'_>) -> &'a [u8] {
 
 /// The reply to a record, from the length-prefixed replies to its [commands](commands_of).
 fn reply_to(call: &Record<'_>, replies: &[u8]) -> Vec<u8> {
-    let mut reply = Vec::new();
     if call.head.command == EngineCommand::ExecuteAll {
-        ReplyWriter::new(&mut reply, call.head.protocol).array(Replies::new(replies).count());
+        return batch::transaction_reply(call.head.protocol, replies);
     }
-    Replies::new(replies).for_each(|one| reply.extend_from_slice(merge::without_mark(one)));
-    reply
+    Replies::new(replies).flat_map(merge::without_mark).copied().collect()
 }
 
 /// Takes the commands of each shard out of a plan.

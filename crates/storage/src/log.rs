@@ -312,6 +312,12 @@ impl GroupLog {
         self.cell.id
     }
 
+    /// Keeps the entries before `index` out of the cache once they are written. A replica that catches up behind a snapshot
+    /// would fill the cache just when its state needs the memory.
+    pub fn bypass_cache_before(&self, index: u64) {
+        self.cell.first_cached.store(index, Relaxed);
+    }
+
     /// The group's current state, including changes that are not yet durable.
     pub fn state(&self) -> GroupState {
         let memory = self.cell.memory.lock();

@@ -45,9 +45,21 @@ impl CallError {
 }
 
 /// A socket, or TLS over one.
-trait ClientStream: Read + Write + Send + fmt::Debug {}
+trait ClientStream: Read + Write + Send + fmt::Debug {
+    fn try_clone(&self) -> io::Result<TcpStream>;
+}
 
-impl<S: Read + Write + Send + fmt::Debug> ClientStream for S {}
+impl ClientStream for TcpStream {
+    fn try_clone(&self) -> io::Result<TcpStream> {
+        TcpStream::try_clone(self)
+    }
+}
+
+impl ClientStream for StreamOwned<ClientConnection, TcpStream> {
+    fn try_clone(&self) -> io::Result<TcpStream> {
+        Err(io::Error::new(io::ErrorKind::Unsupported, "a TLS connection has one handle"))
+    }
+}
 
 /// One connection.
 #[derive(Debug)]
@@ -94,6 +106,15 @@ impl Client {
             Ok(Client { stream: Box::new(stream), buffer: BytesMut::new() })
         };
         open().map_err(CallError::Unsent)
+    }
+
+    /// Another handle of this connection, so that one thread sends while another reads.
+    ///
+    /// # Errors
+    /// [`CallError::Unsent`] if the connection uses TLS, or the process has no descriptor left.
+    pub fn second_handle(&self) -> Result<Client, CallError> {
+        let stream = self.stream.try_clone().map_err(CallError::Unsent)?;
+        Ok(Client { stream: Box::new(stream), buffer: BytesMut::new() })
     }
 
     /// Sends one command and waits for its reply. An error reply is an error here.

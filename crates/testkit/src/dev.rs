@@ -133,6 +133,31 @@ impl Dev {
         Ok(String::from_utf8(output.stdout)?)
     }
 
+    /// The value of one of the variables that `db env` prints for a database.
+    ///
+    /// # Errors
+    /// If the command fails, or prints no such variable.
+    pub fn variable(&self, database: &str, name: &str) -> Result<String> {
+        let said = self.ask(&["db", "env", database])?;
+        let value = said.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix('='));
+        Ok(value.with_context(|| format!("no {name}:\n{said}"))?.trim_matches('"').to_owned())
+    }
+
+    /// A client of the proxy in the region of that number, logged in with the credentials of a `REDIS_URL`.
+    ///
+    /// # Errors
+    /// If there is no such region, or the login fails.
+    pub fn client_in(&self, region: usize, url: &str) -> Result<Client> {
+        let (login, _) = url.trim_start_matches("redis://").split_once('@').context("a login")?;
+        let (user, password) = login.split_once(':').context("a password")?;
+        let mut clients = self.greeting.lines().filter_map(|line| line.trim_start().strip_prefix("clients"));
+        let line = clients.nth(region).context("a region has a proxy")?;
+        let address: SocketAddr = line.split_whitespace().next().context("an address")?.parse()?;
+        let mut client = Client::connect(address, REPLY_TIMEOUT)?;
+        until(REPLY_TIMEOUT, "the user", || client.call(&["AUTH", user, password]).is_ok())?;
+        Ok(client)
+    }
+
     /// A client.
     ///
     /// # Errors

@@ -23,6 +23,7 @@ mod regions;
 mod scale;
 mod scaling;
 mod search;
+mod shared_connection;
 mod stalls;
 mod table;
 mod throughput;
@@ -85,6 +86,8 @@ enum Part {
     Transactions,
     /// Reads, writes and drills on nine nodes in three regions.
     Regions,
+    /// Many requests in flight on one connection, with 90 ms per commit.
+    SharedConnection,
     /// Clients for Redis Cluster against one process that forwards.
     Cluster,
     /// Pipelined SET with encryption at rest against without.
@@ -267,6 +270,9 @@ fn measure_features(
         table.forwarded("if another node of the region leads");
         regions::measure(binary, effort, table)?;
     }
+    if wanted(Part::SharedConnection) {
+        shared_connection::measure(binary, effort, table)?;
+    }
     if wanted(Part::Cluster) {
         table.forwarded("none, against 2 of 3");
         cluster::measure(binary, effort, table)?;
@@ -367,6 +373,12 @@ fn shard_leader(cluster: &Cluster) -> Result<SocketAddr> {
     // The meta group comes first.
     let leader = *cluster.leaders()?.get(1).context("the cluster has no shard")?;
     Ok(cluster.client_addresses()[leader])
+}
+
+/// The process of the node that clients reach at `address`.
+fn process_at(cluster: &Cluster, address: SocketAddr) -> Result<u32> {
+    let node = cluster.client_addresses().iter().position(|own| *own == address);
+    node.and_then(|node| cluster.process_ids().get(node).copied()).context("no node has this address")
 }
 
 /// Clients connect to the first node.

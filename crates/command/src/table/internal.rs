@@ -116,8 +116,20 @@ pub(super) const TX_VERSION: Row = Row::read("TX-VERSION", Server, Exactly(3))
     .since(Feature::Transactions)
     .doc("7.0.0", "Returns the version of keys.", "O(1) for each key");
 
-/// Returns the values of a `KeySelection` that a transaction has locked, and tries its calls: `head selection`.
-pub(super) const TX_FETCH: Row = Row::read("TX-FETCH", Server, Exactly(3))
+/// Finds the first of some reads whose key exists: `"" records`.
+pub(super) const TX_FIRST: Row = Row::read("TX-FIRST", Server, Exactly(3))
+    .flags(Flags::INTERNAL)
+    .since(Feature::PopsWithoutLocks)
+    .doc("7.0.0", "Finds the first key that exists.", "O(1) for each key");
+
+/// Returns the prepared transactions of all databases.
+pub(super) const TX_LIST: Row = Row::read("TX-LIST", Server, Exactly(1))
+    .flags(Flags::INTERNAL)
+    .since(Feature::UnloggedPreparedList)
+    .doc("7.0.0", "Lists the prepared transactions.", "O(N) for the prepared transactions");
+
+/// Returns the values of a `KeySelection` that a transaction has locked, and tries its calls: `head selection [allowance]`.
+pub(super) const TX_FETCH: Row = Row::read("TX-FETCH", Server, AtLeast(3))
     .flags(Flags::INTERNAL)
     .since(Feature::Transactions)
     .doc("7.0.0", "Returns locked keys.", "O(N) for the size of the values");

@@ -2,7 +2,7 @@
 
 use smallvec::SmallVec;
 
-use super::{Record, Records, has_inner_records, without_key};
+use super::{Record, Records, WatchCondition, has_inner_records, without_key};
 use crate::{Begin, EngineCommand, Find, KeySpec, Route};
 
 /// The words of a call, command name first.
@@ -77,6 +77,41 @@ impl<'a> Record<'a> {
         let [options, keys, ids] = self.streams()?;
         let read = |(key, id)| super::record_as(self.head, self.manner, &[options, &[key, id]].concat());
         Some(keys.iter().copied().zip(ids.iter().copied()).flat_map(read).collect())
+    }
+
+    /// The watched keys of a transaction; none for other records. `None` if they are malformed.
+    pub fn conditions(&self) -> Option<Vec<WatchCondition<'a>>> {
+        let inner = without_key(self.clone());
+        if inner.head.command != EngineCommand::ExecuteAll {
+            return Some(Vec::new());
+        }
+        WatchCondition::decode_all(inner.parts.first()?)
+    }
+
+    /// Whether the record pops from the first of its keys that exists.
+    pub fn is_pop(&self) -> bool {
+        use EngineCommand as C;
+        matches!(self.head.command, C::Blpop | C::Brpop | C::Bzpopmin | C::Bzpopmax) || self.counts_keys()
+    }
+
+    /// Whether the record is a pop whose keys follow their number.
+    fn counts_keys(&self) -> bool {
+        use EngineCommand as C;
+        matches!(self.head.command, C::Lmpop | C::Blmpop | C::Zmpop | C::Bzmpop)
+    }
+
+    /// The record of a [pop](Record::is_pop) with `key` in place of its keys. `None` if it has none.
+    pub fn pop_from(&self, key: &[u8]) -> Option<Vec<u8>> {
+        let (words, name) = self.call();
+        let positions = self.head.command.spec().key_positions(&words).ok()?;
+        let (first, last) = positions.first().zip(positions.last())?;
+        let mut args = [&words[name..*first], &[key], &words[last + 1..]].concat();
+        if self.counts_keys() {
+            args[first - name - 1] = b"1";
+            // A missing end is a syntax error, however few keys remain.
+            args.extend((last + 1 == words.len()).then_some(&b""[..]));
+        }
+        Some(super::record_as(self.head, self.manner, &args))
     }
 
     /// Whether the record has a command for the whole database: one that runs on all shards, or on a random one.

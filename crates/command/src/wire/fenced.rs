@@ -43,5 +43,6 @@ pub fn needs_token(command: EngineCommand) -> bool {
                 | C::FlushSlots
                 | C::TxPrepare
                 | C::TxVersion
+                | C::TxFirst
         )
 }

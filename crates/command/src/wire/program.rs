@@ -10,6 +10,14 @@ use super::{
     transaction::{put, take, take_all, take_shard},
 };
 
+/// The summands of the number that encodes the scope of a [`KeySelection`].
+const COVERS_ALL: u64 = 1;
+const LOCKS_ALL: u64 = 2;
+const ONE_SCAN: u64 = 4;
+/// The flags of a [`RunHead`].
+const IS_BATCH: u64 = 1;
+const SCANS_RANGES: u64 = 2;
+
 /// The keys that a program may use, in all numbered databases.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeySelection {
@@ -17,14 +25,36 @@ pub struct KeySelection {
     pub keys: BTreeSet<Vec<u8>>,
     /// Glob patterns, for KEYS, SCAN and SORT.
     pub patterns: BTreeSet<Vec<u8>>,
-    /// The whole database is locked. Patterns and flushes need that.
+    /// The whole database is locked. Patterns, scans and flushes need that.
     pub is_whole: bool,
+    /// A command covers all keys, so the selected ones are copied even if they are large. Implies `is_whole`.
+    pub covers_all: bool,
+    /// The ranges whose key names a script needs, by the record of a `SCAN` that has only its filters as arguments.
+    pub scans: BTreeMap<Vec<u8>, ScanRange>,
     /// The keys that are copied even if they are large. The other large ones stay at their shards, as *remote* keys.
     pub copied: BTreeSet<Vec<u8>>,
     /// The records of the commands that the last run has called on each remote key.
     pub calls: BTreeMap<Vec<u8>, Vec<u8>>,
     /// The idempotency key of a command that splits by key. Each shard may have executed its share under it.
     pub idempotency_key: Option<Vec<u8>>,
+}
+
+/// The keys that each shard looks at for the `SCAN` calls of a script.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ScanRange {
+    /// The cursor of the first.
+    pub cursor: u64,
+    /// Their number.
+    pub count: u64,
+}
+
+/// The third argument of `TX-FETCH`: a shard's part of the memory that the copies of all shards may take together.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CopyAllowance {
+    /// The bytes that other shards have copied.
+    pub used: u64,
+    /// The number of shards that share the rest.
+    pub shards: u64,
 }
 
 /// The first argument of `TX-FETCH` and `TX-RUN`.
@@ -39,6 +69,8 @@ pub struct RunHead {
     /// The program's commands need not be one transaction. It ends early where a shard would pause between them, and its
     /// reply is then a shorter array.
     pub is_batch: bool,
+    /// The coordinator knows [`KeySelection::scans`].
+    pub scans_ranges: bool,
     /// The shard that runs it.
     pub home: ShardId,
     /// The last slot of each range with its shard, in ascending order.
@@ -71,11 +103,15 @@ pub fn prefix_pattern(prefix: &[u8]) -> Vec<u8> {
 }
 
 impl KeySelection {
-    /// Adds another selection, whose calls replace the earlier ones.
+    /// Adds another selection, whose calls and scans replace the earlier ones.
     pub fn extend(&mut self, other: KeySelection) {
         self.keys.extend(other.keys);
         self.patterns.extend(other.patterns);
         self.is_whole |= other.is_whole;
+        self.covers_all |= other.covers_all;
+        self.scans.extend(other.scans);
+        // A remote key may have been selected by a pattern alone.
+        self.keys.extend(other.copied.iter().chain(other.calls.keys()).cloned());
         self.copied.extend(other.copied);
         self.calls.extend(other.calls);
     }
@@ -90,11 +126,16 @@ impl KeySelection {
         let mut out = Vec::new();
         let counts =
             [self.patterns.len(), self.copied.len(), self.calls.len(), self.idempotency_key.iter().len()];
-        put(&mut out, counts.map(|count| count as u64).into_iter().chain([self.is_whole.into()]));
+        // Format 6 knows no scans, and takes any other number than 0 for `covers_all`.
+        let scope = if self.covers_all { COVERS_ALL } else { u64::from(self.is_whole) * LOCKS_ALL };
+        put(&mut out, counts.map(|count| count as u64));
+        put(&mut out, [scope + self.scans.len() as u64 * ONE_SCAN]);
+        put(&mut out, self.scans.values().flat_map(|range| [range.cursor, range.count]));
         let calls = self.calls.iter().flat_map(|(key, records)| [key, records]);
         let texts = self
-            .patterns
-            .iter()
+            .scans
+            .keys()
+            .chain(&self.patterns)
             .chain(&self.copied)
             .chain(calls)
             .chain(&self.idempotency_key)
@@ -106,11 +147,17 @@ impl KeySelection {
     /// Decodes the output of [`KeySelection::encode`].
     pub fn decode(mut rest: &[u8]) -> Option<KeySelection> {
         let mut count = || usize::try_from(take(&mut rest)?).ok();
-        let [patterns, copied, calls, has_key, is_whole] = [count()?, count()?, count()?, count()?, count()?];
+        let [patterns, copied, calls, has_key] = [count()?, count()?, count()?, count()?];
+        let scope = take(&mut rest)?;
+        let ranges: Vec<ScanRange> = (0..scope / ONE_SCAN)
+            .map(|_| Some(ScanRange { cursor: take(&mut rest)?, count: take(&mut rest)? }))
+            .collect::<Option<_>>()?;
         let mut frames = Replies::new(rest);
         let mut texts = frames.by_ref().map(<[u8]>::to_vec);
         let selection = KeySelection {
-            is_whole: is_whole != 0,
+            is_whole: scope != 0,
+            covers_all: scope & COVERS_ALL != 0,
+            scans: ranges.into_iter().map(|range| Some((texts.next()?, range))).collect::<Option<_>>()?,
             patterns: texts.by_ref().take(patterns).collect(),
             copied: texts.by_ref().take(copied).collect(),
             calls: (0..calls).map(|_| texts.next().zip(texts.next())).collect::<Option<_>>()?,
@@ -118,6 +165,23 @@ impl KeySelection {
             keys: texts.collect(),
         };
         frames.rest().is_empty().then_some(selection)
+    }
+}
+
+impl CopyAllowance {
+    /// The bytes that the shard may copy, of `limit` for all.
+    pub fn of(self, limit: usize) -> usize {
+        ((limit as u64).saturating_sub(self.used) / self.shards.max(1)) as usize
+    }
+
+    /// Encodes the allowance.
+    pub fn encode(self) -> Vec<u8> {
+        [self.used, self.shards].map(u64::to_le_bytes).concat()
+    }
+
+    /// Decodes the output of [`CopyAllowance::encode`].
+    pub fn decode(mut rest: &[u8]) -> Option<CopyAllowance> {
+        Some(CopyAllowance { used: take(&mut rest)?, shards: take(&mut rest)? })
     }
 }
 
@@ -132,7 +196,8 @@ impl RunHead {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.id.put(&mut out);
-        put(&mut out, [self.time_ms, self.fill, self.is_batch.into(), self.home.0.into()]);
+        let flags = u64::from(self.is_batch) * IS_BATCH + u64::from(self.scans_ranges) * SCANS_RANGES;
+        put(&mut out, [self.time_ms, self.fill, flags, self.home.0.into()]);
         put(&mut out, self.slots.iter().flat_map(|(last, shard)| [*last, shard.0.into()]));
         out
     }
@@ -142,13 +207,14 @@ impl RunHead {
         let id = TransactionId::take(&mut rest)?;
         let time_ms = take(&mut rest)?;
         let fill = take(&mut rest)?;
-        let is_batch = take(&mut rest)? != 0;
+        let flags = take(&mut rest)?;
         let home = take_shard(&mut rest)?;
         Some(RunHead {
             id,
             time_ms,
             fill,
-            is_batch,
+            is_batch: flags & IS_BATCH != 0,
+            scans_ranges: flags & SCANS_RANGES != 0,
             home,
             slots: take_all(rest, |rest| Some((take(rest)?, take_shard(rest)?)))?,
         })
@@ -192,6 +258,8 @@ mod tests {
             keys: [b"".to_vec(), b"key".to_vec()].into(),
             patterns: [b"a*".to_vec()].into(),
             is_whole: true,
+            covers_all: false,
+            scans: [(b"filter".to_vec(), ScanRange { cursor: 7, count: 10 })].into(),
             copied: [b"key".to_vec()].into(),
             calls: [(b"list".to_vec(), b"records".to_vec())].into(),
         };
@@ -199,6 +267,7 @@ mod tests {
         let id = TransactionId { age_ms: 1, number: 2, expires_ms: 3 };
         let head = RunHead {
             is_batch: true,
+            scans_ranges: true,
             id,
             time_ms: 4,
             fill: 1,

@@ -30,7 +30,7 @@ pub enum PrepareKind {
     /// Inherits the locks of the attempt whose [successor](TransactionId::successor) it is, and fails without them.
     UnderLocks,
     /// Like `Commands`, for commands that need not be one transaction. It fails if they would differ outside one: if some
-    /// would be deferred, or a blocked client would be served between them.
+    /// would be deferred, or a blocked client would be served between them. From format 7 on, scripts may be among them.
     Batch,
 }
 
@@ -87,7 +87,7 @@ pub enum TransactionOrder {
     Abort(TransactionId),
     /// Asks for the state, and aborts the transaction unless it is prepared or committed.
     Status(TransactionId),
-    /// Asks for the prepared transactions of all databases.
+    /// Asks for the prepared transactions of all databases, like `TX-LIST` but through the log.
     ListPrepared,
     /// Drops the records of commits, because no participant is prepared any more.
     Forget(Vec<TransactionId>),
@@ -104,7 +104,7 @@ pub enum ParticipantReply<'a> {
     Committed(Decision),
     /// The transaction will never be prepared here.
     Aborted,
-    /// Refused: an older transaction holds or awaits a lock.
+    /// Refused: an older transaction holds or awaits a lock, or the keys of a `TX-FETCH` exceed its allowance.
     Busy,
     /// Refused: a watched key has changed.
     WatchBroken,
@@ -225,6 +225,11 @@ impl TransactionOrder {
             decision.put(&mut out);
         }
         out
+    }
+
+    /// Whether an encoded order is a commit or an abort.
+    pub fn ends_transaction(bytes: &[u8]) -> bool {
+        matches!(bytes.first(), Some(1 | 2))
     }
 
     /// Decodes the output of [`TransactionOrder::encode`].

@@ -7,6 +7,7 @@ pub(crate) mod participant;
 pub(crate) mod program;
 pub(crate) mod program_writes;
 pub(crate) mod remote;
+pub(crate) mod scans;
 pub(crate) mod timeout;
 pub(crate) mod waiting;
 pub(crate) mod watch;

@@ -317,6 +317,16 @@ impl<'a> Reader<'a> {
         self.shared.transactions.of(self.id).is_some_and(|locks| locks.get(id).is_some())
     }
 
+    /// The prepared transactions of all databases.
+    pub(crate) fn prepared_ids(&self) -> Vec<TransactionId> {
+        self.shared.transactions.prepared().map(|(_, prepared)| prepared.head.id).collect()
+    }
+
+    /// The `SCAN` cursor at which a key is found.
+    pub(crate) fn cursor_of(&self, key: &[u8]) -> u64 {
+        crate::transaction::lock_name(self.shared.placing.of(key))
+    }
+
     /// An empty store with this database's settings, scripts and fence, and with its reply under an idempotency key.
     pub(crate) fn scratch(&self, idempotency_key: Option<&[u8]>) -> ScratchStore {
         ScratchStore::new(self.id, self.database, self.shared, idempotency_key, self.now_ms)

@@ -123,7 +123,7 @@ impl LockSet {
         }
     }
 
-    pub(super) fn extend(&mut self, other: &LockSet) {
+    pub(crate) fn extend(&mut self, other: &LockSet) {
         self.scope = self.scope.max(other.scope);
         other
             .keys

@@ -7,7 +7,10 @@ use meridian_command::{
     wire::{KeySelection, prefix_pattern},
 };
 
-use crate::{budget::Meter, family::scripting::scan_pattern};
+use crate::{
+    budget::Meter,
+    family::{scripting::scan_pattern, transactions::scans::ScannedKeys},
+};
 
 /// From this many calls on, a run is checked whenever their number has doubled.
 const UNCHECKED_CALLS: usize = 256;
@@ -22,6 +25,8 @@ pub(crate) struct ProgramKeys {
     calls: usize,
     /// Set if the program is a [batch](meridian_command::wire::RunHead::is_batch).
     pub(crate) batch: Option<ProgramBatch>,
+    /// Set if the coordinator fetches the names of the keys that a script scans.
+    pub(crate) scanned: Option<ScannedKeys>,
 }
 
 /// Finds the command of a batch after which a blocked client must be served.
@@ -45,6 +50,19 @@ impl ProgramBatch {
 }
 
 impl ProgramKeys {
+    pub(crate) fn new(
+        given: KeySelection,
+        batch: Option<ProgramBatch>,
+        scanned: Option<ScannedKeys>,
+    ) -> ProgramKeys {
+        ProgramKeys { given, batch, scanned, ..ProgramKeys::default() }
+    }
+
+    /// Whether a script's next `SCAN` reads fetched names. After a flush, only copies of the keys give the right ones.
+    pub(crate) fn scans_ranges(&self) -> bool {
+        self.scanned.is_some() && !self.used.covers_all
+    }
+
     /// Notes a call of a script. Returns whether the run should end, because it will be discarded and may be looping over
     /// data that it lacks: a key, or a reply for which it `has_guessed`.
     pub(crate) fn note_call(
@@ -53,7 +71,10 @@ impl ProgramKeys {
         words: &[&[u8]],
         has_guessed: impl Fn() -> bool,
     ) -> bool {
-        select(&mut self.used, spec, words);
+        let has_types = || words.iter().any(|word| word.eq_ignore_ascii_case(b"WITHTYPE"));
+        if spec.route != Route::Cursor || !self.scans_ranges() || has_types() {
+            select(&mut self.used, spec, words);
+        }
         self.batch.iter_mut().for_each(|batch| batch.note_call(spec, words));
         self.calls += 1;
         self.calls >= UNCHECKED_CALLS.max(self.used.keys.len() * CALLS_PER_KEY_MAX)
@@ -78,7 +99,8 @@ pub(crate) fn missing(given: &KeySelection, mut used: KeySelection) -> Option<Ke
     let meter = Meter::unlimited();
     used.keys.retain(|key| !given.keys.contains(key) && has_match(&meter, given, key) != Ok(true));
     used.patterns.retain(|pattern| !given.patterns.contains(pattern));
-    used.is_whole &= !given.is_whole;
+    used.covers_all &= !given.covers_all;
+    used.is_whole = used.covers_all || !used.scans.is_empty();
     (used != KeySelection::default()).then_some(used)
 }
 
@@ -96,7 +118,9 @@ pub(crate) fn select(selection: &mut KeySelection, spec: &CommandSpec, words: &[
         _ => None,
     };
     selection.patterns.extend(pattern.map(<[u8]>::to_vec));
-    selection.is_whole |= !selection.patterns.is_empty() || spec.route == Route::AllShards && spec.is_write();
+    selection.covers_all |=
+        !selection.patterns.is_empty() || spec.route == Route::AllShards && spec.is_write();
+    selection.is_whole |= selection.covers_all;
 }
 
 /// A glob that matches all keys that a pattern of SORT can form.

@@ -38,23 +38,29 @@ impl PubSubService for PubSubHandler {
     }
 
     async fn publish(&self, request: Request<PublishRequest>) -> Result<Response<PublishResponse>, Status> {
-        let message = request.into_inner().message.ok_or_else(|| Status::invalid_argument("no message"))?;
+        let PublishRequest { message, later } = request.into_inner();
+        let message = message.ok_or_else(|| Status::invalid_argument("no message"))?;
         if message.space() == WireSpace::Processes {
             let asking = self.hub.ask(&message.channel, &message.payload);
             return Ok(Response::new(asking.answer().await.into()));
         }
-        let space = known(ChannelSpace::of_wire(message.space()))?;
-        let database = DatabaseId(message.database);
-        let counting = match message.census {
-            true => self.hub.census(database, space, &message.channel),
-            false => {
-                let channel = message.channel;
-                let payload = message.payload;
-                self.hub.publish(&Message { database, space, channel, payload }, 0)
-            }
-        };
-        let count = counting.count().await;
-        Ok(Response::new(PublishResponse { count, ..PublishResponse::default() }))
+        let mut pending = Vec::new();
+        for message in [message].into_iter().chain(later) {
+            let space = known(ChannelSpace::of_wire(message.space()))?;
+            let database = DatabaseId(message.database);
+            pending.push(if message.census {
+                self.hub.census(database, space, &message.channel)
+            } else {
+                self.hub.publish(
+                    &Message { database, space, channel: message.channel, payload: message.payload },
+                    0,
+                )
+            });
+        }
+        let mut later_counts =
+            futures_util::future::join_all(pending.into_iter().map(|one| one.count())).await;
+        let count = later_counts.remove(0);
+        Ok(Response::new(PublishResponse { count, later_counts, ..PublishResponse::default() }))
     }
 
     async fn names(&self, request: Request<NamesRequest>) -> Result<Response<NamesResponse>, Status> {

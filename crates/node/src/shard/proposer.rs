@@ -712,7 +712,8 @@ fn propose_with(
             EngineCommand::Throttle,
             &state.indexes.with_lagging(state.fairness().begin_entry()),
         )
-        + hold_back(&mut builder, EngineCommand::Rest, &state.fairness().penalized());
+        + hold_back(&mut builder, EngineCommand::Rest, &state.fairness().penalized())
+        + state.finished_commits.forget_in(&mut builder);
     let reads = take_out(&mut batches, own_sections);
     let has_reads = !reads.is_empty();
     if has_reads {

@@ -1,33 +1,62 @@
 //! Ends the overdue transactions of the shards that this node leads, and makes them forget their commits. The router has the
-//! rules.
+//! rules. Forgetting takes no log entry of its own: it waits for the shard's next one.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::Arc,
+    sync::{Arc, Weak},
     time::Duration,
 };
 
 use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
-use meridian_command::wire::{PrepareHead, TransactionId};
-use meridian_router::{Router, RouterOptions, local::LocalNode};
+use meridian_command::{
+    EngineCommand,
+    wire::{self, PrepareHead, TransactionId, TransactionOrder},
+};
+use meridian_engine::entry::{Builder, SectionHead};
+use meridian_router::{Router, RouterOptions, limits::ENTRY_ROOM, local::LocalNode};
 use meridian_rt::net::Dialer;
 use meridian_topology::{ClusterMap, DatabaseId, NodeId, ShardId};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::{Shard, Shards};
+use super::{Shard, ShardState, Shards};
 
 /// How often the shards are looked at. A slot move waits for about that long, until the commits are forgotten.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// How long another shard may take to answer.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The most transactions of a shard that one look resolves, and the most commits that it forgets.
+/// The most transactions of a shard that one look resolves, and the most commits that it checks.
 const RESOLVED_MAX: usize = 1024;
-const FORGOTTEN_MAX: usize = 100_000;
+const CHECKED_MAX: usize = 100_000;
+/// The most commits that one entry forgets.
+const FORGOTTEN_MAX: usize = ENTRY_ROOM / 8 / size_of::<TransactionId>();
+
+/// The commits of a shard that no other participant can ask for any more.
+#[derive(Debug, Default)]
+pub(super) struct FinishedCommits(Mutex<BTreeSet<TransactionId>>);
+
+impl FinishedCommits {
+    /// Lets an entry forget them. Returns the number of sections that this takes. If the entry is lost, they are found again.
+    #[inline]
+    pub(super) fn forget_in(&self, builder: &mut Builder) -> usize {
+        let mut finished = self.0.lock();
+        if finished.is_empty() {
+            return 0;
+        }
+        let ids = std::iter::from_fn(|| finished.pop_first()).take(FORGOTTEN_MAX).collect();
+        let order = wire::record(EngineCommand::TxOrder, &[&TransactionOrder::Forget(ids).encode()]);
+        builder.section(
+            SectionHead { database: DatabaseId::DEFAULT, count: 1, ..SectionHead::default() },
+            &order,
+        );
+        1
+    }
+}
 
 /// The work for one shard.
 enum Task {
     Resolve(DatabaseId, PrepareHead),
-    Forget(Vec<PrepareHead>),
+    Forget(Weak<ShardState>, Vec<PrepareHead>),
 }
 
 /// Tells apart the running tasks of a shard.
@@ -113,12 +142,16 @@ fn tasks_of(
             if running.contains(&name) {
                 continue;
             }
+            let finished = shard.state.finished_commits.0.lock();
             let is_own = |head: &&PrepareHead| {
-                is_slow == head.shards.iter().any(|other| *other != shard.id && silent.contains(other))
+                !finished.contains(&head.id)
+                    && is_slow == head.shards.iter().any(|other| *other != shard.id && silent.contains(other))
             };
             let commits: Vec<_> =
-                engine.committed_transactions().filter(is_own).take(FORGOTTEN_MAX).cloned().collect();
-            tasks.extend((!commits.is_empty()).then_some((name, Task::Forget(commits))));
+                engine.committed_transactions().filter(is_own).take(CHECKED_MAX).cloned().collect();
+            if !commits.is_empty() {
+                tasks.push((name, Task::Forget(Arc::downgrade(&shard.state), commits)));
+            }
         }
         tasks
     });
@@ -136,12 +169,13 @@ fn run(router: Arc<Router>, name: TaskName, task: Task) -> BoxFuture<'static, En
                     tracing::info!(%shard, %database, ?shards, %error, "keys stay locked until all shards of their transaction answer");
                 }
             }
-            Task::Forget(commits) => match router.forget_commits(shard, &commits).await {
-                Ok(asked) => answered = asked,
-                Err(error) => {
-                    tracing::debug!(%shard, %error, "failed to forget committed transactions; retrying")
+            Task::Forget(state, commits) => {
+                let (finished, asked) = router.finished_commits(shard, &commits).await;
+                if let Some(state) = state.upgrade() {
+                    state.finished_commits.0.lock().extend(finished);
                 }
-            },
+                answered = asked;
+            }
         }
         Ended { name, answered }
     })

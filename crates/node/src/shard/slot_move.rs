@@ -50,7 +50,7 @@ pub(crate) enum SlotMoveOrderError {
 }
 
 fn outcome_of(applied: AppliedEntry) -> Result<(SlotMoveOutcome, Duration), SlotMoveOrderError> {
-    let Some(SectionResult::Done(reply)) = applied.sections.into_iter().next() else {
+    let Some(SectionResult::Done(reply)) = applied.sections.into_iter().last() else {
         return Err(SlotMoveOrderError::Wrong("the migration command was not applied".to_owned()));
     };
     let reply = reply.slice(4.min(reply.len())..);
@@ -101,6 +101,8 @@ impl Shard {
             ));
         }
         let mut builder = super::proposer::own_entry(self.format.get(), &self.state);
+        // Slots do not close while the database has the record of a commit.
+        self.state.finished_commits.forget_in(&mut builder);
         builder.section(SectionHead { database, count: 1, ..SectionHead::default() }, &commands);
         let applied = self.commit(builder.finish());
         Ok(Box::pin(async { outcome_of(applied.await.map_err(|_| SlotMoveOrderError::Unsure)?) }))

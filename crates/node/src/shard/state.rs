@@ -85,6 +85,7 @@ pub struct ShardState {
     consistency: ReplicaConsistency,
     pub(super) durability: AppliedDurability,
     pub(super) indexes: ShardIndexes,
+    pub(super) finished_commits: super::resolver::FinishedCommits,
     spooler: OnceLock<Arc<Spooler>>,
     backlogs: OnceLock<ReplicaBacklogs>,
 }
@@ -191,6 +192,7 @@ impl ShardState {
             consistency: ReplicaConsistency::default(),
             durability: AppliedDurability::default(),
             indexes: ShardIndexes::default(),
+            finished_commits: Default::default(),
             spooler: OnceLock::new(),
             backlogs: OnceLock::new(),
         });

@@ -14,7 +14,6 @@ use meridian_resp::{Value, decode};
 use crate::{
     DatabaseState,
     admission::{gate::AdmittedCall, pause::ClientPause},
-    script_sync,
     session::Session,
 };
 
@@ -125,15 +124,12 @@ impl PausedCall {
     }
 }
 
-/// Returns the flags of a script, from the first shard that has it.
+/// Returns the flags of a script, from any shard that has it.
 async fn flags_of_script(db: &DatabaseState, sha: &[u8]) -> Option<ScriptFlags> {
-    let table = db.process.router.table();
-    for link in table.owners(db.id) {
-        match script_sync::fetch_script(&db.process.router, table.link(link), db.id, sha).await {
-            Ok(Some((_, text))) => return script_head(&text).ok().map(|head| head.flags),
-            Ok(None) => {}
-            Err(error) => tracing::debug!(error = %error.text(), "failed to fetch a script from a shard"),
-        }
+    let router = &db.process.router;
+    match router.find_script(&router.table(), db.id, sha).await {
+        Ok(found) => return script_head(&found?.text).ok().map(|head| head.flags),
+        Err(error) => tracing::debug!(error = %error.text(), "failed to fetch a script from a shard"),
     }
     None
 }
@@ -153,10 +149,9 @@ async fn flags_of_function(db: &DatabaseState, name: &[u8]) -> Option<ScriptFlag
 async fn libraries(db: &DatabaseState) -> Result<Value, ReplyError> {
     let table = db.process.router.table();
     let link = table.owners(db.id).next().ok_or(ReplyError::NO_MAP)?;
-    let list = EngineCommand::FunctionList;
-    let args = std::iter::empty::<&[u8]>();
-    let reply = script_sync::call(&db.process.router, table.link(link), db.id, list, args).await?;
-    let decoded = decode(&Bytes::from(reply)).ok().flatten();
+    let call = meridian_router::ShardCall::of(db.id, EngineCommand::FunctionList, std::iter::empty());
+    let replies = db.process.router.execute(table.link(link), call).await?;
+    let decoded = decode(&Bytes::copy_from_slice(replies.first()?)).ok().flatten();
     decoded.map(|(value, _)| value).ok_or(ReplyError::INTERNAL_MALFORMED)
 }
 

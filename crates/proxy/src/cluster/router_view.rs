@@ -232,7 +232,7 @@ impl ClusterView for RouterView {
                 only.as_ref().is_none_or(|only| only.contains(&ShardId(shard.shard)))
             };
             router.await_commits(database).await;
-            let shards = router.statistics().await;
+            let shards = router.statistics_for(database).await;
             let indexes = indexes(&router.map(), database, &shards);
             for shard in shards.into_iter().filter(is_wanted) {
                 let own = self::replication(&router, database, &shard);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
-use meridian_command::{Args, ReplyError, ReplyWriter, Steps};
+use meridian_command::{Args, ProxyCommand, ReplyError, ReplyWriter, Steps};
 use meridian_router::pubsub::{ChannelSpace, Message};
 
 use super::{HandlerContext, HandlerOutcome};
@@ -55,7 +55,7 @@ fn confirm(reply: &mut ReplyWriter<'_>, word: &[u8], name: Option<&[u8]>, count:
     reply.integer(count as i64);
 }
 
-/// Subscribes. The confirmation is sent once the nodes know of the subscription.
+/// Subscribes. The confirmation is sent once the nodes of this region know of the subscription.
 ///
 /// # Errors
 /// Fails for shard channels inside a transaction. Redis allows only the other kinds there, for backward compatibility.
@@ -150,29 +150,17 @@ pub(crate) fn unsubscribe_moved(session: &mut Session, db: &DatabaseState) -> Ve
     bytes
 }
 
-pub(super) fn publish(
-    context: &HandlerContext<'_>,
-    space: ChannelSpace,
-    args: &Args<'_>,
-    reply: &mut ReplyWriter<'_>,
-) -> HandlerOutcome {
-    let message = Message {
-        database: context.db.id,
-        space,
+/// The message of a PUBLISH or SPUBLISH.
+pub(crate) fn message_of(db: &DatabaseState, command: ProxyCommand, args: &Args<'_>) -> Message {
+    Message {
+        database: db.id,
+        space: if command == ProxyCommand::Spublish {
+            ChannelSpace::ShardChannels
+        } else {
+            ChannelSpace::Channels
+        },
         channel: Bytes::copy_from_slice(&args[0]),
         payload: Bytes::copy_from_slice(&args[1]),
-    };
-    let counting = context.db.pubsub.hub_client.publish(message, context.session.id());
-    match counting.now() {
-        Some(count) => {
-            reply.integer(count as i64);
-            HandlerOutcome::Done
-        }
-        None => {
-            HandlerOutcome::Async(Box::pin(
-                async move { format!(":{}\r\n", counting.count().await).into_bytes() },
-            ))
-        }
     }
 }
 

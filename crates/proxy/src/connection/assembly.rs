@@ -12,7 +12,7 @@ use meridian_rt::clock::Instant;
 use smallvec::SmallVec;
 
 use super::{
-    batch::{MergedReply, PartResult, PendingReply, ReplySource, name_as_sent},
+    batch::{ExecReply, MergedReply, PartResult, PendingReply, ReplySource, name_as_sent},
     script_report,
 };
 use crate::{
@@ -117,9 +117,13 @@ pub(super) fn write(
                     script_report::extract(out, start, db, client);
                 }
             }
+            ReplySource::Later(part) => append(out, &readers[*part].next()),
             ReplySource::Exec(exec) => {
-                append(out, &readers[exec.part].next());
+                append(out, &exec.part.map_or(b"*0\r\n".into(), |part| readers[part].next()));
                 script_report::extract(out, start, db, client);
+                if let Some(messages) = exec.messages {
+                    insert_counts(exec, &mut readers[messages], start, out);
+                }
                 let replies = elements(&out[start..]);
                 if replies.is_none() {
                     audit::aborted(
@@ -152,6 +156,22 @@ pub(super) fn write(
     tally.flush(stats);
 }
 
+/// Adds the replies to a transaction's messages to that of its shards, which begins at `start`.
+fn insert_counts(exec: &ExecReply, counts: &mut PartReader<'_>, start: usize, out: &mut Vec<u8>) {
+    let executed = out.split_off(start);
+    let Some(mut replies) = elements(&executed) else { return out.extend(executed) };
+    out.extend(format!("*{}\r\n", exec.commands.len()).into_bytes());
+    for (command, _) in &exec.commands {
+        match command {
+            Command::Proxy(_) => append(out, &counts.next()),
+            Command::Engine(_) => match replies.next() {
+                Some(reply) => append(out, reply),
+                None => ReplyError::INTERNAL_MALFORMED.write(out),
+            },
+        }
+    }
+}
+
 /// Adds the commands of a slow batch to the slow log. `texts` returns the encoded commands of a part.
 pub(super) fn note_slow<'a>(
     slots: &[PendingReply],
@@ -167,13 +187,15 @@ pub(super) fn note_slow<'a>(
     let mut records: BTreeMap<usize, Records<'_>> = BTreeMap::new();
     for slot in slots {
         let parts = match &slot.source {
-            ReplySource::Here(_) => continue,
+            ReplySource::Here(_) | ReplySource::Later(_) => continue,
             ReplySource::Exec(exec) => {
-                let whole = records.entry(exec.part).or_insert_with(|| Records::new(texts(exec.part))).next();
+                let Some(part) = exec.part else { continue };
+                let whole = records.entry(part).or_insert_with(|| Records::new(texts(part))).next();
                 if let Some(Ok(whole)) = whole.map(|whole| whole.map(without_key)) {
                     let inner = whole.args().iter().nth(1).unwrap_or_default();
                     let share = took.divided(exec.commands.len());
-                    for ((command, capitals), record) in exec.commands.iter().zip(Records::new(inner)) {
+                    let of_shards = exec.commands.iter().filter(|(command, _)| command.is_for_shards());
+                    for ((command, capitals), record) in of_shards.zip(Records::new(inner)) {
                         let Ok(record) = record else { break };
                         note(db, &settings, client, share, *command, *capitals, &record.args());
                     }

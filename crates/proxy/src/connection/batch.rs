@@ -1,6 +1,9 @@
 //! Tracks an in-flight batch: the commands of one socket read and the shard replies that each of them awaits.
 
+pub(super) mod missing_scripts;
+
 use std::{
+    collections::VecDeque,
     ops::Range,
     sync::{
         Arc,
@@ -11,10 +14,7 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use futures_util::future::BoxFuture;
-use meridian_command::{
-    Command, EngineCommand, Merge, Protocol, ReplyError, Route,
-    wire::{Record, Records, Replies},
-};
+use meridian_command::{Command, Merge, Protocol, ReplyError, acl::ScriptReport};
 use meridian_router::{RoutingTable, WaitFor, plan::ByKey};
 use meridian_rt::clock::Instant;
 use parking_lot::Mutex;
@@ -23,13 +23,13 @@ use smallvec::SmallVec;
 use super::{
     assembly::{self, CompletedCommands, PartReader, assemble, latency_of, note_slow},
     backlog::{Backlog, BacklogVerdict},
+    outbox::Post,
     output::{NOTABLE_BYTES, Output},
 };
 use crate::{
     DatabaseState,
     clients::ConnectedClient,
     follower_read::{level::SharedPositions, session_token::FollowedTokens},
-    script_sync::{self, ScriptCall},
     state::buffer_pool::BufferLease,
     tracking::{InFlightGuard, is_script},
 };
@@ -51,6 +51,8 @@ pub(super) enum ReplySource {
     Here(Range<usize>),
     /// The next reply of a part.
     Part(usize),
+    /// The only reply of a part that no shard gets: that of a query, or the count of a message's receivers.
+    Later(usize),
     /// The next reply of a part, which covers a whole transaction.
     Exec(Box<ExecReply>),
     /// The next replies of several parts, merged into one.
@@ -60,7 +62,10 @@ pub(super) enum ReplySource {
 /// A transaction that a shard executes.
 #[derive(Debug)]
 pub(super) struct ExecReply {
-    pub(super) part: usize,
+    /// `None` if it has only messages.
+    pub(super) part: Option<usize>,
+    /// The part with the replies to its messages, if it has any.
+    pub(super) messages: Option<usize>,
     /// The transaction's commands, for the statistics, with the [`capitals`] of their names.
     pub(super) commands: Vec<(Command, u64)>,
 }
@@ -76,6 +81,8 @@ pub(super) struct MergedReply {
     pub(super) parts: SmallVec<[usize; 4]>,
     /// For every key of the call, the index of its share.
     pub(super) by_key: ByKey,
+    /// The record of the whole command, if its batch may yet span shards.
+    pub(super) whole: Vec<u8>,
 }
 
 /// One command of a batch.
@@ -92,12 +99,12 @@ pub(super) struct PendingReply {
 
 impl PendingReply {
     /// The parts that each contribute one reply to this command.
-    fn parts(&self) -> &[usize] {
+    fn parts(&self) -> SmallVec<[usize; 4]> {
         match &self.source {
-            ReplySource::Here(_) => &[],
-            ReplySource::Part(part) => std::slice::from_ref(part),
-            ReplySource::Exec(exec) => std::slice::from_ref(&exec.part),
-            ReplySource::Merged(merged) => &merged.parts,
+            ReplySource::Here(_) => SmallVec::new(),
+            ReplySource::Part(part) | ReplySource::Later(part) => SmallVec::from_slice(&[*part]),
+            ReplySource::Exec(exec) => exec.part.into_iter().chain(exec.messages).collect(),
+            ReplySource::Merged(merged) => merged.parts.clone(),
         }
     }
 
@@ -137,14 +144,14 @@ pub(super) fn name_as_sent(command: Command, capitals: u64) -> String {
 
 /// Counts a connection's in-flight parts per link, so that its commands never overtake each other.
 ///
-/// The low 32 bits count parts that go through the Raft log, the high 32 bits those that do not. Links share a
+/// The low 32 bits count parts that write, the high 32 bits the others. Links share a
 /// counter as [`link_cell`] says, which can only make a link look busier.
 #[derive(Debug)]
 pub(super) struct InFlight {
     links: Box<[AtomicU64]>,
 }
 
-const LOGGED: u64 = 1;
+const WRITES: u64 = 1;
 const READS: u64 = 1 << 32;
 
 /// The position of a link in an array of `cells`, which is a power of two. Links share one only if their indexes are at least
@@ -162,16 +169,16 @@ impl InFlight {
         &self.links[link_cell(link, self.links.len())]
     }
 
-    fn weight(logged: bool) -> u64 {
-        if logged { LOGGED } else { READS }
+    fn weight(route: PartRoute) -> u64 {
+        if route.writes { WRITES } else { READS }
     }
 
-    pub(super) fn begin(&self, link: usize, logged: bool) {
-        self.of(link).fetch_add(Self::weight(logged), Ordering::AcqRel);
+    pub(super) fn begin(&self, route: PartRoute) {
+        self.of(route.link).fetch_add(Self::weight(route), Ordering::AcqRel);
     }
 
-    fn end(&self, link: usize, logged: bool) {
-        self.of(link).fetch_sub(Self::weight(logged), Ordering::AcqRel);
+    fn end(&self, route: PartRoute) {
+        self.of(route.link).fetch_sub(Self::weight(route), Ordering::AcqRel);
     }
 
     /// Whether no part is in flight on the link.
@@ -179,7 +186,7 @@ impl InFlight {
         self.of(link).load(Ordering::Acquire) == 0
     }
 
-    /// Whether a part that goes through the Raft log is in flight on the link.
+    /// Whether a part that writes is in flight on the link.
     pub(super) fn writes(&self, link: usize) -> bool {
         self.of(link).load(Ordering::Acquire) & (READS - 1) != 0
     }
@@ -190,6 +197,8 @@ impl InFlight {
 pub(super) struct PartRoute {
     pub(super) link: usize,
     pub(super) logged: bool,
+    /// The part contains a write. Reads may go through the Raft log too.
+    pub(super) writes: bool,
 }
 
 /// The commands of a batch that go over one link together.
@@ -201,7 +210,7 @@ pub(super) struct EncodedPart {
 /// Replies to a part, or one error for all its commands.
 pub(super) type PartResult = Result<Bytes, ReplyError>;
 
-/// The result of each part of a batch, once it has arrived. Most batches have one part.
+/// The result of each part of a batch, once it has arrived. Those for shards come first. Most batches have one part.
 pub(super) type PartResults = SmallVec<[Option<PartResult>; 1]>;
 
 /// The progress of a batch whose replies go out before it is complete, because a shard has deferred commands.
@@ -236,14 +245,22 @@ pub(crate) struct ReadBatch {
     awaited: AtomicUsize,
     /// This batch's share of [`Output::parked`].
     parked: AtomicUsize,
-    /// Number of unanswered parts. With EVALSHA it is one higher until it is known that no script is missing.
+    /// Number of unanswered parts for shards. With EVALSHA it is one higher until it is known that no script is missing.
     missing: AtomicUsize,
+    /// Number of the other unanswered parts.
+    missing_later: AtomicUsize,
+    /// The posts that are not due yet. Locked before `results`.
+    posts: Mutex<VecDeque<Post>>,
+    /// Counts the large replies of queries against the buffers of the database.
+    replies_lease: Mutex<Option<BufferLease>>,
+    /// The bytes with which it counts against the [window](super::window).
+    pub(super) window_bytes: usize,
     /// The routing table that the link indexes refer to. Set only if an EVALSHA may need a script from another shard.
     by_sha: Option<Arc<RoutingTable>>,
     /// The client-side caching guard, released once the replies are written.
     flight: Mutex<Option<InFlightGuard>>,
     seen: Option<BatchSession>,
-    calls_scripts: bool,
+    may_publish: bool,
     /// Counts `texts` against the buffers of the database, unless they are tiny.
     _running: Option<BufferLease>,
 }
@@ -260,6 +277,8 @@ pub(super) struct BatchOwner {
     pub(super) flight: Option<InFlightGuard>,
     /// Present if the client's session positions are recorded.
     pub(super) seen: Option<BatchSession>,
+    pub(super) posts: Vec<Post>,
+    pub(super) window_bytes: usize,
 }
 
 /// The session that the replies of a batch advance.
@@ -290,24 +309,27 @@ impl ReadBatch {
         results: PartResults,
         table: &Arc<RoutingTable>,
     ) -> Arc<ReadBatch> {
-        let BatchOwner { output, db, client, read_at, flight, seen } = owner;
-        let (parts, texts): (_, SmallVec<[Bytes; 1]>) = parts.map(|part| (part.route, part.commands)).unzip();
+        let BatchOwner { output, db, client, read_at, flight, seen, posts, window_bytes } = owner;
+        let (parts, texts): (SmallVec<_>, SmallVec<[Bytes; 1]>) =
+            parts.map(|part| (part.route, part.commands)).unzip();
         let bytes: usize = texts.iter().map(Bytes::len).sum();
         let running = (bytes >= UNCOUNTED_BYTES && !db.is_first()).then(|| {
             let mut lease = db.stats.pools.running.lease();
             lease.set(bytes);
             lease
         });
-        let missing = results.iter().filter(|result| result.is_none()).count();
+        let missing = results[..parts.len()].iter().filter(|result| result.is_none()).count();
+        let missing_later = AtomicUsize::new(results.len() - parts.len());
         let read = results.iter().flatten().flatten().map(Bytes::len).filter(|bytes| *bytes >= NOTABLE_BYTES);
         let parked = read.sum();
         if parked > 0 {
             output.parked().fetch_add(parked, Ordering::Relaxed);
         }
-        let by_sha = (missing > 0 && slots.iter().any(is_by_sha) && table.owners(db.id).len() > 1)
-            .then(|| Arc::clone(table));
+        let by_sha =
+            (missing > 0 && slots.iter().any(missing_scripts::is_by_sha) && table.owners(db.id).len() > 1)
+                .then(|| Arc::clone(table));
         let missing = missing + usize::from(by_sha.is_some());
-        let calls_scripts = slots.iter().any(PendingReply::calls_script);
+        let may_publish = !posts.is_empty() || slots.iter().any(PendingReply::calls_script);
         Arc::new(ReadBatch {
             output,
             in_flight,
@@ -329,7 +351,11 @@ impl ReadBatch {
             by_sha,
             flight: Mutex::new(flight),
             seen,
-            calls_scripts,
+            may_publish,
+            missing_later,
+            posts: Mutex::new(posts.into()),
+            replies_lease: Mutex::default(),
+            window_bytes,
         })
     }
 
@@ -338,14 +364,85 @@ impl ReadBatch {
         self.slots.len()
     }
 
-    /// Whether the batch calls scripts, which may publish messages to their own client.
-    pub(super) fn calls_scripts(&self) -> bool {
-        self.calls_scripts
+    /// Whether the batch has posts or scripts, which may publish messages to their own client.
+    pub(super) fn may_publish(&self) -> bool {
+        self.may_publish
     }
 
     /// Whether every part has its replies.
     pub(super) fn is_complete(&self) -> bool {
-        self.missing.load(Ordering::Acquire) == 0
+        self.missing.load(Ordering::Acquire) == 0 && self.missing_later.load(Ordering::Acquire) == 0
+    }
+
+    /// Takes the posts whose earlier commands are answered, without the messages of a transaction that has not run. Returns
+    /// whether the shards have answered all commands, so that the posts of later batches may be due.
+    pub(super) fn take_due_posts(self: &Arc<Self>, due: &mut Vec<(Arc<ReadBatch>, Post)>) -> bool {
+        let is_answered = self.missing.load(Ordering::SeqCst) == 0;
+        let mut posts = self.posts.lock();
+        let may_retry = !is_answered && self.by_sha.is_some() && !self.streams.load(Ordering::Acquire);
+        if posts.is_empty() || may_retry {
+            return is_answered;
+        }
+        let results = self.results.lock();
+        let mut stream = self.stream.lock();
+        stream.early.resize(results.len(), Bytes::new());
+        let readers =
+            stream.early.iter().zip(&*results).map(|(early, result)| PartReader::new(early, result));
+        let mut readers: Vec<PartReader<'_>> = readers.collect();
+        for (at, slot) in self.slots.iter().enumerate().skip(stream.written) {
+            let mut has_run = true;
+            for part in slot.parts().into_iter().filter(|part| *part < self.parts.len()) {
+                if results[part].is_none() && readers[part].early.rest().is_empty() {
+                    return false;
+                }
+                has_run = readers[part].answer().is_ok_and(is_array);
+            }
+            if let Some(mut post) = posts.pop_front_if(|post| post.slot == at) {
+                post.messages.retain(|_| has_run);
+                due.push((Arc::clone(self), post));
+            }
+        }
+        is_answered
+    }
+
+    /// Receives the result of a part that no shard gets.
+    pub(super) fn later_done(&self, part: usize, result: PartResult) {
+        let bytes = result.as_ref().map_or(0, Bytes::len);
+        if bytes > NOTABLE_BYTES {
+            let mut lease = self.replies_lease.lock();
+            let lease = lease.get_or_insert_with(|| self.db.stats.pools.replies.lease());
+            let is_first = lease.bytes() == 0 && self.output.unfinished() == 1;
+            lease.set(lease.bytes() + bytes);
+            if !is_first && lease.overflows() {
+                self.output.cut_off("the replies of its queries exceed the client buffers of its database");
+            }
+        }
+        self.results.lock()[part] = Some(result);
+        self.missing_later.fetch_sub(1, Ordering::AcqRel);
+        self.output.batch_done();
+    }
+
+    /// Advances the client's session position to cover the shard's reply.
+    fn note_seen(&self, link: usize) {
+        let Some(BatchSession { positions, table, followed }) = &self.seen else { return };
+        let link = table.link(link);
+        let mut positions = positions.lock();
+        positions.note_replies(&self.db, table, link);
+        if let Some(followed) = followed {
+            positions.advance_to_leader(link.shard(), link.index(), *followed);
+        }
+    }
+
+    /// Marks the batch as complete and writes its replies.
+    fn whole(&self) {
+        self.missing.store(0, Ordering::SeqCst);
+        self.output.note_answer();
+        self.put_out();
+    }
+
+    fn put_out(&self) {
+        self.output.batch_done();
+        self.db.diagnostics.monitors.show_scripts();
     }
 
     /// Takes the client-side caching guard, which is to be released once the replies are written.
@@ -356,6 +453,8 @@ impl ReadBatch {
     /// Appends the replies that are not written yet, in the order of the commands.
     pub(super) fn assemble(&self, out: &mut Vec<u8>) {
         let took = latency_of(self.started, self.slots.len());
+        // From now on they count as output.
+        self.replies_lease.lock().take();
         if self.streams.load(Ordering::Acquire) {
             self.stream_to(out);
         } else {
@@ -431,6 +530,7 @@ impl ReadBatch {
     async fn wait_for_room(self: Arc<Self>, part: usize) {
         // Start streaming: the batch's own completed parts may hold all the parked bytes.
         self.streams.store(true, Ordering::Release);
+        self.output.note_answer();
         self.output.batch_done();
         let output = &self.output;
         let mut backlog = Backlog::new();
@@ -459,15 +559,16 @@ impl ReadBatch {
         }
     }
 
-    /// When the commands were read from the client.
-    pub(super) fn read_at(&self) -> Instant {
-        self.read_at
-    }
-
     /// The time after which the batch's writes must not be applied.
     pub(super) fn deadline(&self) -> Instant {
         self.db.process.router.write_deadline(self.output.counts_from(self.read_at))
     }
+}
+
+/// Whether the reply to a transaction has those of its commands.
+fn is_array(reply: &[u8]) -> bool {
+    let reply = ScriptReport::split(reply).map_or(reply, |(_, bare)| bare);
+    reply.starts_with(b"*") && !reply.starts_with(b"*-")
 }
 
 /// Keeps only the last `length` bytes, and frees the buffer if none remain.
@@ -480,14 +581,15 @@ impl WaitFor for ReadBatch {
         self.note_missing_scripts(&replies);
         self.note_seen(self.parts[part].link);
         {
-            let _results = self.results.lock();
+            let results = self.results.lock();
             let mut stream = self.stream.lock();
             self.park(replies.len());
-            stream.early.resize(self.parts.len(), Bytes::new());
+            stream.early.resize(results.len(), Bytes::new());
             let early = &mut stream.early[part];
             *early = if early.is_empty() { replies } else { [&early[..], &replies].concat().into() };
         }
         self.streams.store(true, Ordering::Release);
+        self.output.note_answer();
         self.output.batch_done();
     }
 
@@ -511,7 +613,7 @@ impl WaitFor for ReadBatch {
     }
 
     fn part_done(self: Arc<Self>, part: usize, result: PartResult) {
-        let PartRoute { link, logged } = self.parts[part];
+        let route @ PartRoute { link, logged, .. } = self.parts[part];
         if let Ok(replies) = &result {
             self.note_missing_scripts(replies);
             self.note_seen(link);
@@ -525,8 +627,10 @@ impl WaitFor for ReadBatch {
             self.park(result.as_ref().map_or(0, Bytes::len));
             results[part] = Some(result);
         }
-        self.in_flight.end(link, logged);
-        match (self.missing.fetch_sub(1, Ordering::AcqRel), &self.by_sha) {
+        self.in_flight.end(route);
+        let missing = self.missing.fetch_sub(1, Ordering::SeqCst);
+        self.output.note_answer();
+        match (missing, &self.by_sha) {
             (1, None) => self.put_out(),
             (2, Some(table)) => {
                 // A streaming batch has already written replies, so it cannot retry. Its client gets NOSCRIPT, as from
@@ -536,144 +640,10 @@ impl WaitFor for ReadBatch {
                 if found_missing.is_empty() {
                     return self.whole();
                 }
-                tokio::spawn(Arc::clone(&self).sync_script(Arc::clone(table), found_missing));
+                tokio::spawn(Arc::clone(&self).retry_scripts(Arc::clone(table), found_missing));
             }
             _ if self.streams.load(Ordering::Acquire) => self.output.batch_done(),
             _ => {}
         }
-    }
-}
-
-/// Whether a script is called by its SHA-1.
-fn is_by_sha(slot: &PendingReply) -> bool {
-    matches!(slot.command, Some(Command::Engine(EngineCommand::Evalsha | EngineCommand::EvalshaRo)))
-}
-
-fn sha_of<'a>(call: &'a Record<'_>) -> Option<&'a [u8]> {
-    call.args()
-        .get(1)
-        .filter(|_| matches!(call.head.command, EngineCommand::Evalsha | EngineCommand::EvalshaRo))
-}
-
-/// Locates a call that its shard answered with NOSCRIPT, or a read that must be repeated behind it.
-#[derive(Clone, Copy, Debug)]
-struct MissingScript {
-    /// The client may have executed a later command that cannot be repeated.
-    is_overtaken: bool,
-    part: usize,
-    /// The index of the call's record within the part.
-    record: usize,
-    /// The byte range of its reply, including the length prefix.
-    start: usize,
-    end: usize,
-}
-
-impl ReadBatch {
-    /// Advances the client's session position to cover the shard's reply.
-    fn note_seen(&self, link: usize) {
-        let Some(BatchSession { positions, table, followed }) = &self.seen else { return };
-        let link = table.link(link);
-        let mut positions = positions.lock();
-        positions.note_replies(&self.db, table, link);
-        if let Some(followed) = followed {
-            positions.advance_to_leader(link.shard(), link.index(), *followed);
-        }
-    }
-
-    /// After a NOSCRIPT, the next call of any script checks its shard first.
-    #[inline]
-    fn note_missing_scripts(&self, replies: &[u8]) {
-        if self.by_sha.is_some() && script_sync::may_be_missing(replies) {
-            self.db.known_scripts.clear();
-        }
-    }
-
-    /// Marks the batch as complete and writes its replies.
-    fn whole(&self) {
-        self.missing.store(0, Ordering::Release);
-        self.put_out();
-    }
-
-    fn put_out(&self) {
-        self.output.batch_done();
-        self.db.diagnostics.monitors.show_scripts();
-    }
-
-    /// Finds the calls that were answered with NOSCRIPT. This is rare, since the shard was believed to have the
-    /// script.
-    fn missing_scripts(&self) -> Vec<MissingScript> {
-        let has_others = self.output.unfinished() > 1;
-        let results = self.results.lock();
-        let mut found = Vec::new();
-        for (part, (result, text)) in results.iter().zip(&self.texts).enumerate() {
-            let Some(Ok(replies)) = result else { continue };
-            let mut start = 0;
-            let mut frames = Replies::new(replies);
-            for (record, call) in Records::new(text).enumerate() {
-                let Some(reply) = frames.next() else { break };
-                let end = replies.len() - frames.rest().len();
-                let Ok(call) = call else { break };
-                let spec = call.head.command.spec();
-                let is_early_read = spec.route == Route::Keys
-                    && !spec.is_write()
-                    && found.last().is_some_and(|last: &MissingScript| !last.is_overtaken);
-                if is_early_read || sha_of(&call).is_some() && script_sync::is_missing(reply) {
-                    found.push(MissingScript { part, record, start, end, is_overtaken: has_others });
-                } else {
-                    let earlier = found.iter_mut().rev().take_while(|one| !one.is_overtaken);
-                    earlier.for_each(|one| one.is_overtaken = true);
-                }
-                start = end;
-            }
-        }
-        found
-    }
-
-    /// Copies a script to its shard, and returns the reply to another call. `None` if that call would be out of order.
-    async fn retry_script(&self, table: &Arc<RoutingTable>, missing: &MissingScript) -> Option<Vec<u8>> {
-        let call = Records::new(&self.texts[missing.part]).nth(missing.record)?.ok()?;
-        let sha = sha_of(&call).unwrap_or_default();
-        let PartRoute { link, logged } = self.parts[missing.part];
-        let database = self.db.id;
-        let link = meridian_router::home_link(table, database, &call)
-            .filter(|_| call.manner.is_trial)
-            .unwrap_or(link);
-        let by_sha = ScriptCall { table, database, link, sha };
-        let router = &self.db.process.router;
-        let known = &self.db.known_scripts;
-        let record = call.bytes.to_vec();
-        let is_there = sha.is_empty() || by_sha.sync_script(router, known).await.is_ok();
-        if !is_there || missing.is_overtaken {
-            return None;
-        }
-        let reply = match call.manner.is_trial {
-            true => router.transact((database, self.client.id), &record).await,
-            false => script_sync::call_script(router, known, self.client.id, by_sha, logged, record).await,
-        };
-        if let Some(seen) = &self.seen {
-            seen.positions.lock().note_all_replies(&self.db, table);
-        }
-        Some(reply)
-    }
-
-    /// Retries the calls whose scripts can be copied from other shards.
-    async fn sync_script(self: Arc<Self>, table: Arc<RoutingTable>, all: Vec<MissingScript>) {
-        let mut retried = Vec::new();
-        for missing in all {
-            let reply =
-                meridian_router::with_deadline(self.deadline(), self.retry_script(&table, &missing)).await;
-            retried.extend(reply.map(|reply| (missing, reply)));
-        }
-        // Go backwards, so that the offsets of earlier replies stay valid.
-        for (missing, reply) in retried.into_iter().rev() {
-            let mut results = self.results.lock();
-            if let Some(Ok(replies)) = &mut results[missing.part] {
-                let mut frames = replies[..missing.start].to_vec();
-                Replies::put(&mut frames, &reply);
-                frames.extend_from_slice(&replies[missing.end..]);
-                *replies = Bytes::from(frames);
-            }
-        }
-        self.whole();
     }
 }

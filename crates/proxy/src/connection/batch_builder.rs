@@ -2,30 +2,39 @@
 //!
 //! The commands for one shard form a part. Each link has at most one open part for reads and one that goes through the
 //! Raft log. A read that follows a write of the same connection to the same shard goes through the log with it. That
-//! way it sees this write and no later one, without waiting for it here.
+//! way it sees this write and no later one, without waiting for it here. If the commands must keep their order over several
+//! shards, the parts are joined, and the router plans them.
 
 use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
-use meridian_command::{Command, EngineCommand, Protocol, ProxyCommand, ReplyWriter, Route, wire};
+use futures_util::future::BoxFuture;
+use meridian_command::{
+    Command, EngineCommand, Group, Protocol, ProxyCommand, ReplyError, ReplyWriter, Route,
+    wire::{self, Replies},
+};
 use meridian_router::{
     BatchPart, DEADLINE_PASSED, Link, PartWaiter, RoutingTable,
     limits::PART_BYTES,
-    plan::{ByKey, Plan, SplitCommand},
+    plan::{ByKey, Plan, ShardShare, SplitCommand},
+    pubsub::Message,
 };
 use meridian_rt::clock::Instant;
 use meridian_topology::{CrossShard, DatabaseId, Feature, ReadLevel};
+use parking_lot::Mutex;
 use smallvec::SmallVec;
 
 use super::{
     assembly::{assemble, latency_of, note_slow},
     batch::{
         BatchOwner, BatchSession, EncodedPart, ExecReply, InFlight, MergedReply, PartResult, PartResults,
-        PartRoute, PendingReply, ReadBatch, ReplySource, capitals, link_cell,
+        PartRoute, PendingReply, ReadBatch, ReplySource, capitals, link_cell, missing_scripts,
     },
-    cross_shard::is_plain,
     follower_read::FollowerReplies,
+    order::Reach,
+    outbox::{self, Post},
     output::Output,
+    window::{self, QUERY_PLACE_BYTES},
 };
 use crate::{
     DatabaseState,
@@ -33,10 +42,9 @@ use crate::{
     auth::users::UserAccount,
     follower_read::level::{ReadRequirement, SharedPositions, is_follower_readable},
     idempotency::IdempotencyEnvelope,
-    script_sync,
     session::Session,
     tracking::{is_script, keys_read},
-    transaction::PreparedTransaction,
+    transaction::{ALL_SLOTS, PreparedTransaction},
 };
 
 /// The session state that applies to a command.
@@ -60,7 +68,6 @@ pub(super) struct CommandContext {
 }
 
 /// Collects commands for the next batch.
-#[derive(Debug)]
 pub(super) struct BatchBuilder {
     table: Arc<RoutingTable>,
     in_flight: Arc<InFlight>,
@@ -91,21 +98,27 @@ pub(super) struct BatchBuilder {
     expected: BatchSize,
     /// The database's mode in `table`.
     pub(super) cross_shard: CrossShard,
-    /// With transactions over shards, the only link that the unanswered commands go to, if there is one.
-    pub(super) ordered_link: Option<usize>,
-    order: BatchOrder,
+    /// The database has several shards in `table`.
+    pub(super) is_spread: bool,
+    /// The shards of the collected commands, and of the batches in flight.
+    pub(super) reach: Reach,
+    sent: Reach,
+    /// The sum of the commands' [places](window::place_bytes).
+    place_bytes: usize,
+    /// A part may call a script that its shard lacks.
+    calls_by_sha: bool,
+    /// The replies that no shard gives. Until the batch is sent, their commands have their positions here as parts.
+    later: Vec<LaterReply>,
 }
 
-/// How the commands of a batch keep their order over shards.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum BatchOrder {
-    /// All are [plain](is_plain), so the batch may yet span shards.
-    #[default]
-    Plain,
-    /// It has others, and each part goes to its link.
-    Mixed,
-    /// It goes to the router as one part.
-    Spanning,
+/// The part of a later reply, and the future that gives it.
+type RunningReply = (usize, BoxFuture<'static, Vec<u8>>);
+
+/// A reply that is neither known at once nor that of a shard.
+enum LaterReply {
+    /// The lock only lets the builder be shared.
+    Running(Mutex<BoxFuture<'static, Vec<u8>>>),
+    Post(Post),
 }
 
 /// The most bytes that are allocated for a part before its commands are known.
@@ -135,8 +148,6 @@ struct OpenPart {
     database: DatabaseId,
     count: u32,
     commands: Vec<u8>,
-    /// The part contains a write. Reads may go through the Raft log too.
-    writes: bool,
     /// The part calls scripts by their SHA-1.
     by_sha: bool,
     /// The part contains read-only scripts or transactions.
@@ -156,7 +167,6 @@ struct OpenPartHead {
     database: DatabaseId,
     count: u32,
     placed: bool,
-    writes: bool,
     spans: bool,
 }
 
@@ -172,8 +182,8 @@ impl OpenPart {
     }
 
     fn close(self) -> (OpenPartHead, Bytes) {
-        let OpenPart { of, database, count, commands, placed, writes, spans, .. } = self;
-        (OpenPartHead { of, database, count, placed, writes, spans }, Bytes::from(commands))
+        let OpenPart { of, database, count, commands, placed, spans, .. } = self;
+        (OpenPartHead { of, database, count, placed, spans }, Bytes::from(commands))
     }
 }
 
@@ -182,10 +192,15 @@ impl BatchBuilder {
     pub(super) fn new(table: Arc<RoutingTable>, database: DatabaseId) -> BatchBuilder {
         let span = table.owners(database).min().zip(table.owners(database).max());
         let cells = span.map_or(1, |(first, last)| last - first + 1).next_power_of_two();
+        let is_spread = table.owners(database).len() > 1;
         BatchBuilder {
             cross_shard: table.cross_shard(database),
-            ordered_link: None,
-            order: BatchOrder::Plain,
+            is_spread,
+            reach: Reach::default(),
+            sent: Reach::default(),
+            place_bytes: 0,
+            calls_by_sha: false,
+            later: Vec::new(),
             table,
             in_flight: InFlight::new(cells),
             slots: Vec::new(),
@@ -214,41 +229,70 @@ impl BatchBuilder {
         self.parts[..last].iter().rposition(|part| part.of.link == link)
     }
 
-    /// Lets plain commands for any shard follow the collected ones in order, if those allow it.
-    pub(super) fn span_shards(&mut self) -> bool {
-        let may_span = self.order != BatchOrder::Mixed && !self.has_follower_reads();
-        if may_span {
-            (self.order, self.ordered_link) = (BatchOrder::Spanning, None);
-        }
-        may_span
+    /// Whether the batch needs more than its links to keep its order.
+    #[inline]
+    pub(super) fn may_have_to_wait(&self) -> bool {
+        self.calls_by_sha || self.reach.spans_shards() || self.reach.waits_for(self.sent)
     }
 
-    /// Whether [`BatchBuilder::span_shards`] has succeeded for this batch.
-    pub(super) fn spans_shards(&self) -> bool {
-        self.order == BatchOrder::Spanning
+    /// Whether the batch must wait for the replies to those in flight: it would overtake them on another shard, or it may
+    /// call a script that they bring there.
+    #[inline]
+    pub(super) fn must_wait(&self, output: &Output, db: &DatabaseState) -> bool {
+        (self.reach.waits_for(self.sent) || self.may_lack_scripts(db)) && output.unfinished() > 0
+    }
+
+    /// Whether the scripts of the parts must be provided before they are sent. The router does that for a batch that spans shards.
+    #[inline]
+    pub(super) fn may_lack_scripts(&self, db: &DatabaseState) -> bool {
+        self.calls_by_sha
+            && !self.reach.spans_shards()
+            && db.process.router.may_lack_scripts(&self.table, db.id, &self.calls())
+    }
+
+    /// The link and the records of each part.
+    pub(super) fn calls(&self) -> Vec<(usize, &[u8])> {
+        self.parts.iter().map(|part| (part.of.link, &part.commands[..])).collect()
+    }
+
+    /// Answers all commands for shards with an error, instead of sending them.
+    pub(super) fn refuse_parts(&mut self, error: &ReplyError) {
+        self.answered.parts = vec![Some(Err(error.clone())); self.parts.len()];
     }
 
     /// Puts the commands of all parts into the first, in the client's order.
     #[cold]
-    fn join_parts(&mut self) {
+    pub(super) fn join_parts(&mut self) {
         let mut commands = Vec::with_capacity(self.parts.iter().map(|part| part.commands.len()).sum());
-        let mut records: Vec<_> =
-            self.parts.iter().map(|part| wire::Records::new(&part.commands).flatten()).collect();
+        let mut rests: Vec<&[u8]> = self.parts.iter().map(|part| &part.commands[..]).collect();
+        let mut next = |part: usize| {
+            let (record, rest) = rests[part].split_at(wire::bytes_of_first(rests[part], 1));
+            rests[part] = rest;
+            record
+        };
+        let mut count = 0;
         for slot in &mut self.slots {
-            if let ReplySource::Part(part) = &mut slot.source {
-                records[std::mem::take(part)]
-                    .next()
-                    .iter()
-                    .for_each(|record| commands.extend_from_slice(record.bytes));
+            match &mut slot.source {
+                ReplySource::Here(_) | ReplySource::Later(_) => continue,
+                ReplySource::Part(part) => commands.extend_from_slice(next(std::mem::take(part))),
+                ReplySource::Exec(exec) => {
+                    let Some(part) = &mut exec.part else { continue };
+                    commands.extend_from_slice(next(std::mem::take(part)));
+                }
+                ReplySource::Merged(merged) => {
+                    merged.parts.iter().for_each(|part| _ = next(*part));
+                    commands.extend_from_slice(&merged.whole);
+                    slot.source = ReplySource::Part(0);
+                }
             }
+            count += 1;
         }
-        drop(records);
-        let count = self.parts.iter().map(|part| part.count).sum();
-        let writes = self.parts.iter().any(|part| part.writes);
+        let writes = self.parts.iter().any(|part| part.of.writes);
         self.parts.truncate(1);
         let first = &mut self.parts[0];
-        (first.commands, first.count, first.writes, first.of.logged) = (commands, count, writes, writes);
-        first.spans = true;
+        (first.commands, first.count, first.spans) = (commands, count, true);
+        (first.of.writes, first.of.logged) = (writes, writes);
+        first.demand.add(ReadLevel::Linearizable);
     }
 
     /// Whether a follower may answer some of the collected commands.
@@ -299,14 +343,51 @@ impl BatchBuilder {
         self.parts.iter().fold(self.unchecked_reply_bytes, |bytes, part| bytes + part.commands.len())
     }
 
-    /// Whether any collected command goes to a shard.
-    pub(super) fn has_parts(&self) -> bool {
-        !self.parts.is_empty()
+    /// The bytes with which the batch counts against the [window].
+    #[inline]
+    pub(super) fn window_bytes(&self, output: &Output) -> usize {
+        window::batch_bytes(self.bytes(), self.slots.len() * output.reply_bytes(), self.place_bytes)
     }
 
-    /// Number of collected commands.
-    pub(super) fn commands(&self) -> usize {
-        self.slots.len()
+    /// Whether any collected command has no reply yet.
+    pub(super) fn has_unanswered(&self) -> bool {
+        !self.parts.is_empty() || !self.later.is_empty()
+    }
+
+    /// Whether any collected command writes.
+    pub(super) fn writes(&self) -> bool {
+        self.parts.iter().any(|part| part.of.writes)
+    }
+
+    /// Adds a command whose reply a future gives. That runs on its own task once the batch is sent.
+    pub(super) fn later(&mut self, command: Command, reply: BoxFuture<'static, Vec<u8>>) {
+        let spec = command.spec();
+        let is_message = matches!(command, Command::Proxy(ProxyCommand::Publish | ProxyCommand::Spublish));
+        self.place_bytes += if is_message { window::place_bytes(spec) } else { QUERY_PLACE_BYTES };
+        let source = ReplySource::Later(self.later.len());
+        self.later.push(LaterReply::Running(Mutex::new(reply)));
+        self.slots.push(PendingReply { command: Some(command), source, silent: false, capitals: 0 });
+    }
+
+    /// Adds a PUBLISH whose message waits for the replies to the earlier commands.
+    pub(super) fn publish(&mut self, command: Command, message: Message, output: &Output) {
+        let source = ReplySource::Later(self.post(vec![message], output));
+        self.slots.push(PendingReply { command: Some(command), source, silent: false, capitals: 0 });
+    }
+
+    /// Adds the messages of the next command, and returns their position among the later replies.
+    fn post(&mut self, messages: Vec<Message>, output: &Output) -> usize {
+        let place = window::place_bytes(ProxyCommand::Publish.spec());
+        self.place_bytes +=
+            messages.iter().map(|one| place + one.channel.len() + one.payload.len()).sum::<usize>();
+        let part = self.later.len();
+        self.later.push(LaterReply::Post(Post {
+            slot: self.slots.len(),
+            part,
+            messages,
+            timeouts: output.timeouts(),
+        }));
+        part
     }
 
     /// Adds a reply that is produced locally.
@@ -362,26 +443,21 @@ impl BatchBuilder {
         });
     }
 
-    /// Adds a command for one or more shards. `call` is the whole call, whose first `name` words are the command name.
+    /// Adds a command for one or more shards. `call` is the whole call, whose first `name` words are the command name. Without
+    /// a plan, it runs as a transaction over shards.
     ///
-    /// [`Plan::Random`] is not handled here, because the choice of shard depends on replies. Neither are writes with
-    /// [`Plan::All`].
+    /// A command for a random shard is not handled here, because the choice depends on replies. Neither is a write for all.
     pub(super) fn engine(
         &mut self,
         command: EngineCommand,
-        plan: Plan,
+        plan: Option<Plan>,
         context: CommandContext,
         call: &[&[u8]],
         name: usize,
         account: &UserAccount,
     ) {
-        self.is_barrier = command.spec().route.is_about_all();
-        if self.cross_shard == CrossShard::Atomic
-            && self.order == BatchOrder::Plain
-            && !(matches!(plan, Plan::One(_)) && self.once.is_none() && is_plain(command, call))
-        {
-            self.order = BatchOrder::Mixed;
-        }
+        let spec = command.spec();
+        self.is_barrier = spec.route.is_about_all();
         // A script that declares `no-writes` is executed like EVAL_RO.
         let reads =
             command == EngineCommand::Eval && call.get(name).is_some_and(|text| declares_no_writes(text));
@@ -390,46 +466,23 @@ impl BatchBuilder {
         if context.remembers {
             self.remember(keys_read(command, call), is_script(command));
         }
+        self.calls_by_sha |=
+            self.is_spread && matches!(command, EngineCommand::Evalsha | EngineCommand::EvalshaRo);
+        let args = &call[name..];
+        let first_link = self.table.owners(context.database).next().unwrap_or_default();
+        let mut add_whole = |link, added: Option<String>| {
+            let added = added.as_deref().map(|added| account.granted(spec.route, added, context.monitored));
+            let args: wire::Call<'_> = added.as_deref().into_iter().chain(args.iter().copied()).collect();
+            ReplySource::Part(self.add(link, head, context, args.iter().copied()))
+        };
         let source = match plan {
-            Plan::One(link) => ReplySource::Part(self.add(link, head, context, call[name..].iter().copied())),
-            Plan::Cursor { link, last_slot } => {
-                let last_slot = last_slot.number().to_string();
-                let mut args: Vec<&[u8]> = vec![last_slot.as_bytes()];
-                args.extend(&call[name..]);
-                ReplySource::Part(self.add(link, head, context, args.into_iter()))
+            Some(plan) if let Some(link) = plan.link() => add_whole(link, plan.into_argument()),
+            Some(plan) => self.add_shares(plan, head, context, call, name),
+            None => {
+                let source = add_whole(first_link, is_script(command).then(|| ALL_SLOTS.to_owned()));
+                self.reach = Reach::ALL;
+                source
             }
-            Plan::Within { link, slots } => {
-                let granted = account.granted(command.spec().route, &slots, context.monitored);
-                let mut args: Vec<&[u8]> = vec![&granted];
-                args.extend(&call[name..]);
-                ReplySource::Part(self.add(link, head, context, args.into_iter()))
-            }
-            Plan::All => {
-                let table = self.part.as_ref().unwrap_or(&self.table);
-                let links: Vec<usize> = table.owners(context.database).collect();
-                let parts = links
-                    .into_iter()
-                    .map(|link| self.add(link, head, context, call[name..].iter().copied()))
-                    .collect();
-                merged(command, context, parts, ByKey::new())
-            }
-            Plan::Split(split) => {
-                let SplitCommand { shares, by_key } = *split;
-                if let Some(once) =
-                    self.once.as_mut().filter(|_| self.table.format().has(Feature::SplitIdempotency))
-                {
-                    once.whole = Some(wire::fingerprint(head, &call[name..]));
-                }
-                let parts = shares
-                    .iter()
-                    .map(|share| {
-                        let args = share.arguments.iter().map(|position| call[*position]);
-                        self.add(share.link, head, context, args)
-                    })
-                    .collect();
-                merged(command, context, parts, by_key)
-            }
-            Plan::Random => unreachable!("drawn by the connection"),
         };
         let capitals = capitals(call[..name].iter().copied());
         self.slots.push(PendingReply {
@@ -440,16 +493,56 @@ impl BatchBuilder {
         });
     }
 
+    /// Adds each shard's share of a command that is split by its keys, or that all shards execute.
+    fn add_shares(
+        &mut self,
+        plan: Plan,
+        head: wire::Head,
+        context: CommandContext,
+        call: &[&[u8]],
+        name: usize,
+    ) -> ReplySource {
+        let spec = head.command.spec();
+        let whole =
+            if context.crosses { wire::record_as(head, context.manner, &call[name..]) } else { Vec::new() };
+        // A barrier keeps its order by itself.
+        let context = CommandContext { crosses: context.crosses && !self.is_barrier, ..context };
+        let (parts, by_key) = if let Plan::Split(split) = plan {
+            let SplitCommand { shares, by_key } = *split;
+            if let Some(once) = &mut self.once
+                && self.table.format().has(Feature::SplitIdempotency)
+            {
+                once.whole = Some(wire::fingerprint(head, &call[name..]));
+            }
+            let add = |share: &ShardShare| {
+                self.add(share.link, head, context, share.arguments.iter().map(|position| call[*position]))
+            };
+            (shares.iter().map(add).collect(), by_key)
+        } else {
+            let links: Vec<usize> =
+                self.part.as_ref().unwrap_or(&self.table).owners(context.database).collect();
+            let add = |link| self.add(link, head, context, call[name..].iter().copied());
+            (links.into_iter().map(add).collect(), ByKey::new())
+        };
+        let (how, writes, protocol) = (spec.merge, spec.is_write(), context.protocol);
+        ReplySource::Merged(Box::new(MergedReply { how, writes, protocol, parts, by_key, whole }))
+    }
+
     /// Notes keys that the client may cache, and whether scripts may read more.
     pub(super) fn remember(&mut self, reads: Vec<Bytes>, scripts: bool) {
         self.reads.extend(reads);
         self.scripts |= scripts;
     }
 
-    /// Adds a transaction for a shard.
-    pub(super) fn exec(&mut self, link: usize, prepared: &PreparedTransaction, context: CommandContext) {
+    /// Adds a transaction whose commands are for shards, or publish these `messages`.
+    pub(super) fn exec(
+        &mut self,
+        prepared: &PreparedTransaction,
+        messages: Vec<Message>,
+        context: CommandContext,
+        output: &Output,
+    ) {
         self.is_barrier = prepared.queued.iter().any(|queued| queued.command.spec().route.is_about_all());
-        self.order = BatchOrder::Mixed;
         if context.remembers {
             let (reads, scripts) = prepared.reads(None);
             self.remember(reads, scripts);
@@ -460,14 +553,20 @@ impl BatchBuilder {
         self.once.clone_from(&prepared.once);
         self.only_reads = prepared.only_reads;
         let context = CommandContext { manner: prepared.manner(context.manner), ..context };
-        let part = self.add(link, head, context, args.into_iter());
+        let part = prepared.link.map(|link| self.add(link, head, context, args.into_iter()));
         (self.once, self.only_reads) = (None, false);
+        self.calls_by_sha |= self.is_spread
+            && prepared.queued.iter().any(|queued| queued.command.spec().group == Group::Scripting);
+        if prepared.crosses {
+            self.reach = Reach::ALL;
+        }
         let commands = prepared
             .queued
             .iter()
             .map(|queued| (queued.command, capitals(queued.words().into_iter().take(queued.name))))
             .collect();
-        let source = ReplySource::Exec(Box::new(ExecReply { part, commands }));
+        let messages = (!messages.is_empty()).then(|| self.post(messages, output));
+        let source = ReplySource::Exec(Box::new(ExecReply { part, messages, commands }));
         let command = Some(Command::Proxy(ProxyCommand::Exec));
         self.slots.push(PendingReply { command, source, silent: false, capitals: 0 });
     }
@@ -498,13 +597,21 @@ impl BatchBuilder {
             newest.is_some_and(|newest| newest.of.logged == logged && newest.database == context.database);
         let part = match newest_at.filter(|_| fits) {
             Some(part) => part,
-            None => self.open(PartRoute { link, logged }, context.database, behind_writes && !logged),
+            None => self.open(PartRoute { link, logged, writes }, context.database, behind_writes && !logged),
         };
+        self.place_bytes += window::place_bytes(head.command.spec());
+        let level = if is_follower_readable(head.command) { context.reads } else { ReadLevel::Linearizable };
+        if context.crosses {
+            // A script may turn out to use the keys of any shard.
+            let may_stray = is_script(head.command)
+                || head.command == EngineCommand::ExecuteAll && context.manner.is_trial;
+            let is_strict = self.cross_shard == CrossShard::Atomic && level == ReadLevel::Linearizable;
+            self.reach = self.reach.and(Reach::of(link, may_stray || is_strict));
+        }
         let open = &mut self.parts[part];
         open.count += 1;
         open.scripts |= script;
-        open.writes |= writes;
-        let level = if is_follower_readable(head.command) { context.reads } else { ReadLevel::Linearizable };
+        open.of.writes |= writes;
         open.demand.add(level);
         let start = open.commands.len();
         open.by_sha |= head.command == EngineCommand::EvalshaRo;
@@ -517,10 +624,10 @@ impl BatchBuilder {
         let by_sha = open.by_sha;
         let placed = open.placed;
         let demand = open.demand;
-        let part = self.open(PartRoute { link, logged }, context.database, placed);
+        let part = self.open(PartRoute { link, logged, writes }, context.database, placed);
         let open = &mut self.parts[part];
         (open.count, open.commands, open.by_sha, open.scripts) = (1, record, by_sha, script);
-        (open.demand, open.writes) = (demand, writes);
+        open.demand = demand;
         part
     }
 
@@ -537,7 +644,6 @@ impl BatchBuilder {
             database,
             count: 0,
             commands: Vec::with_capacity(if self.parts.is_empty() { self.expected.part_bytes } else { 0 }),
-            writes: false,
             by_sha: false,
             scripts: false,
             placed,
@@ -564,12 +670,13 @@ impl BatchBuilder {
         if self.slots.is_empty() {
             return;
         }
-        if std::mem::take(&mut self.order) == BatchOrder::Spanning {
-            self.join_parts();
-        }
+        let window_bytes = self.window_bytes(output) - self.unchecked_reply_bytes + self.here.len();
+        let earlier = if output.unfinished() == 0 { Reach::default() } else { self.sent };
+        self.sent = earlier.and(std::mem::take(&mut self.reach));
+        (self.place_bytes, self.calls_by_sha) = (0, false);
         let FollowerReplies { since, parts: answered } = std::mem::take(&mut self.answered);
         let started = since.unwrap_or_else(Instant::now);
-        let slots = std::mem::take(&mut self.slots);
+        let mut slots = std::mem::take(&mut self.slots);
         let here = std::mem::take(&mut self.here);
         let mut parts = std::mem::take(&mut self.parts);
         self.newest.fill(None);
@@ -584,7 +691,7 @@ impl BatchBuilder {
         let read = |part| has_room.then(|| self.read_here(part, seen)).flatten();
         let results = parts.iter().map(|part| answered.next().flatten().or_else(|| read(part)));
         let mut results: PartResults = results.collect();
-        if output.unfinished() == 0 && results.iter().all(Option::is_some) {
+        if output.unfinished() == 0 && self.later.is_empty() && results.iter().all(Option::is_some) {
             let client = session.client();
             let took = latency_of(started, slots.len());
             output.write(flight, |out| assemble(&slots, &here, &mut results, db, client, took, out));
@@ -597,8 +704,8 @@ impl BatchBuilder {
             (0..parts.len()).filter(|part| results[*part].is_none()).collect();
         order_reads_before_writes(&mut parts, &pending);
         for part in &pending {
-            let PartRoute { link, logged } = parts[*part].of;
-            self.in_flight.begin(link, logged);
+            let route @ PartRoute { link, logged, .. } = parts[*part].of;
+            self.in_flight.begin(route);
             if logged {
                 session.note_write(self.table.link(link).shard());
             }
@@ -610,10 +717,20 @@ impl BatchBuilder {
         let client = Arc::clone(session.client());
         let spans = parts.iter().any(|(head, _)| head.spans);
         let seen = session.reads().seen().map(|seen| BatchSession::new(seen, &self.table, spans));
+        let (posts, running) = self.take_later(&mut slots, &mut results);
+        let starts_outbox = !posts.is_empty() && output.begin_posts(posts.len());
+        let (own_output, own_db) = (Arc::clone(output), Arc::clone(db));
         let owner =
-            BatchOwner { output: Arc::clone(output), db: Arc::clone(db), client, read_at, flight, seen };
+            BatchOwner { output: own_output, db: own_db, client, read_at, flight, seen, posts, window_bytes };
         let batch = ReadBatch::new(owner, Arc::clone(&self.in_flight), slots, here, of, results, &self.table);
         output.push(Arc::clone(&batch));
+        output.note_answer();
+        if starts_outbox {
+            tokio::spawn(outbox::run(Arc::clone(output), Arc::clone(db)));
+        }
+        for (part, reply) in running {
+            tokio::spawn(answer_later(Arc::clone(&batch), part, reply));
+        }
         if pending.is_empty() {
             output.batch_done();
             db.diagnostics.monitors.show_scripts();
@@ -622,16 +739,43 @@ impl BatchBuilder {
         for index in pending {
             let (head, commands) = &mut parts[index];
             let waiter = PartWaiter { target: Arc::clone(&batch) as _, part: index };
-            let deadline = match head.writes {
-                true => batch.deadline(),
-                false => waited_until.unwrap_or_else(|| db.process.router.deadline()),
-            };
-            if head.writes && deadline <= started {
+            let read_deadline = || waited_until.unwrap_or_else(|| db.process.router.deadline());
+            let deadline = if head.of.writes { batch.deadline() } else { read_deadline() };
+            if head.of.writes && deadline <= started {
                 waiter.target.part_done(index, Err(DEADLINE_PASSED));
             } else {
                 self.submit(*head, std::mem::take(commands), deadline, (db, session.id()), waiter);
             }
         }
+    }
+
+    /// Gives each later reply a part behind those of the shards. Returns the posts, and the futures with their parts.
+    #[inline]
+    fn take_later(
+        &mut self,
+        slots: &mut [PendingReply],
+        results: &mut PartResults,
+    ) -> (Vec<Post>, Vec<RunningReply>) {
+        let (mut posts, mut running) = (Vec::new(), Vec::new());
+        if self.later.is_empty() {
+            return (posts, running);
+        }
+        let first = results.len();
+        for slot in slots {
+            match &mut slot.source {
+                ReplySource::Later(part) => *part += first,
+                ReplySource::Exec(exec) => exec.messages.iter_mut().for_each(|part| *part += first),
+                ReplySource::Here(_) | ReplySource::Part(_) | ReplySource::Merged(_) => {}
+            }
+        }
+        for later in std::mem::take(&mut self.later) {
+            match later {
+                LaterReply::Post(post) => posts.push(Post { part: results.len(), ..post }),
+                LaterReply::Running(reply) => running.push((results.len(), reply.into_inner())),
+            }
+            results.push(None);
+        }
+        (posts, running)
     }
 
     /// Keeps the buffers of a small batch for the next one. An idle connection holds on to them.
@@ -647,7 +791,7 @@ impl BatchBuilder {
     /// Notes for `WAIT` that the writes of a batch may reach any shard, because a script may stray.
     #[inline]
     fn note_strays(&self, session: &mut Session, db: &DatabaseState, parts: &[OpenPart]) {
-        if self.cross_shard.has_transactions() && parts.iter().any(|part| part.writes) {
+        if self.cross_shard.has_transactions() && parts.iter().any(|part| part.of.writes) {
             self.table.owners(db.id).for_each(|link| session.note_write(self.table.link(link).shard()));
         }
     }
@@ -662,12 +806,16 @@ impl BatchBuilder {
         (db, client): (&DatabaseState, u64),
         waiter: PartWaiter,
     ) {
-        let OpenPartHead { of: PartRoute { link, logged }, database, count, placed, .. } = head;
+        let OpenPartHead { of: PartRoute { link, logged, .. }, database, count, placed, .. } = head;
         let link = self.table.link(link);
         let slot_version = self.table.version_on(database, link.shard());
         let part =
             BatchPart { database, logged, placed, count, commands, slot_version, deadline, client, waiter };
-        if head.spans { db.process.router.submit_in_order(part) } else { link.submit(part) }
+        if head.spans {
+            db.process.router.submit_in_order(part, Arc::clone(&self.table))
+        } else {
+            link.submit(part)
+        }
     }
 
     /// Answers a part of reads directly from this process, without queueing, if that is possible.
@@ -680,7 +828,7 @@ impl BatchBuilder {
         let version = self.table.version_on(part.database, link.shard());
         let read = link.read_here(part.database, version, &part.commands, &mut replies);
         // If the shard may lack a script, use the link instead, so that the script can be fetched from another shard.
-        let misses = read && part.by_sha && script_sync::may_be_missing(&replies);
+        let misses = read && part.by_sha && missing_scripts::may_be_missing(&replies);
         if let Some(mut seen) = seen.filter(|_| read).map(|seen| seen.lock()) {
             let followed = seen.followed();
             seen.note_routes(self.table.slot_version(part.database));
@@ -714,15 +862,10 @@ fn order_reads_before_writes(parts: &mut [OpenPart], pending: &[usize]) {
     }
 }
 
-fn merged(
-    command: EngineCommand,
-    context: CommandContext,
-    parts: SmallVec<[usize; 4]>,
-    by_key: ByKey,
-) -> ReplySource {
-    let how = command.spec().merge;
-    let writes = command.spec().is_write();
-    ReplySource::Merged(Box::new(MergedReply { how, writes, protocol: context.protocol, parts, by_key }))
+async fn answer_later(batch: Arc<ReadBatch>, part: usize, reply: BoxFuture<'static, Vec<u8>>) {
+    let mut framed = Vec::new();
+    Replies::put(&mut framed, &reply.await);
+    batch.later_done(part, Ok(framed.into()));
 }
 
 #[cfg(test)]
@@ -731,13 +874,12 @@ mod tests {
 
     #[test]
     fn a_record_that_makes_a_part_too_large_leaves_it() {
-        let of = PartRoute { link: 0, logged: true };
+        let of = PartRoute { link: 0, logged: true, writes: true };
         let mut part = OpenPart {
             of,
             database: DatabaseId::DEFAULT,
             count: 2,
             commands: b"abcdef".to_vec(),
-            writes: false,
             by_sha: false,
             scripts: false,
             placed: false,

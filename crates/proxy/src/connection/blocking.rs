@@ -259,17 +259,16 @@ impl Connection {
         !self.session.client().is_leaving()
     }
 
-    /// Sends the command and waits for its reply. `None` if the connection closes without one.
+    /// Sends a record of the command and waits for its reply, until `deadline` or else for the command's timeout. `None` if
+    /// the connection closes without one.
     async fn wait_for(
         &mut self,
         reader: &mut impl Requests,
         blocking: &BlockingCall,
-        shard: &PlannedShard,
-        started: Instant,
+        (shard, mut record): (&PlannedShard, Vec<u8>),
+        (started, mut deadline): (Instant, Option<Instant>),
         waited: &mut WaitOutcome,
     ) -> Option<Vec<u8>> {
-        let mut record = blocking.record.clone();
-        let mut deadline = None;
         loop {
             let reply = self.attempt(reader, blocking, shard, record, waited.since.is_some()).await?;
             let Some(parked) = ParkedWaiter::read(&reply) else { return Some(reply) };

@@ -1,8 +1,11 @@
 //! Takes one command through admission, then queues it, executes it here, or adds it to the batch for the shards.
 
+use std::sync::Arc;
+
 use futures_util::future::BoxFuture;
 use meridian_command::{Args, Command, ProxyCommand, ReplyError, acl::Denial, wire::ExecutionMode};
 use meridian_resp::RequestLimits;
+use meridian_router::{pubsub::Message, with_deadline};
 use meridian_rt::clock::Instant;
 use smallvec::SmallVec;
 
@@ -11,6 +14,8 @@ use super::{
     batch_builder::{BatchBuilder, CommandContext},
     exec,
     for_shards::{self, ShardCommand},
+    order::Place,
+    outbox::receivers,
     requests::{InputFill, Requests},
 };
 use crate::{
@@ -112,14 +117,15 @@ impl Connection {
                 (Some(call.command), answer_refusal(session, db, builder, context, refusal, &words))
             }
             AdmissionDecision::Admit(call, slot) => {
-                if !is_settled
-                    && (self.must_settle(&call, context)
-                        || context.crosses && self.changes_shard(&call, &words, context))
-                {
+                if self.takes_place_behind_wait(call.command, context) && !is_settled {
                     return CommandStep::Settle;
                 }
                 context.slot = slot;
-                (Some(call.command), self.execute(reader, context, &call, &words))
+                let step = self.execute(reader, context, &call, &words);
+                (
+                    Some(call.command),
+                    if self.last_place == Place::Query { self.start_query(step) } else { step },
+                )
             }
         };
         let Connection { session, builder, .. } = self;
@@ -145,21 +151,41 @@ impl Connection {
         step
     }
 
-    /// Whether a command must wait for the replies to earlier ones.
-    fn must_settle(&mut self, call: &AdmittedCall<'_>, context: CommandContext) -> bool {
-        let is_behind = match call.command {
-            // They could still be rerouted to another shard.
-            Command::Engine(command) => {
-                command.spec().route.is_about_all() && self.builder.commands() + self.output.unfinished() > 0
+    /// Notes the place of the next command, and returns whether it must wait for the replies to the earlier ones.
+    #[inline]
+    fn takes_place_behind_wait(&mut self, command: Command, context: CommandContext) -> bool {
+        let is_queued = self.session.transaction().is_some() && queues(command);
+        let place = if is_queued { Place::Command } else { Place::of(command, self.builder.is_spread) };
+        let earlier = std::mem::replace(&mut self.last_place, place);
+        place.waits_for(earlier) && (self.builder.has_unanswered() || self.output.unfinished() > 0)
+            || self.would_miss_replies(command, context.reads)
+    }
+
+    /// Lets the future of a query run beside those of the next ones.
+    fn start_query(&mut self, step: CommandStep) -> CommandStep {
+        let CommandStep::Pending { command, reply, words, .. } = step else { return step };
+        let db = Arc::clone(&self.db);
+        let client = Arc::clone(self.session.client());
+        let seen = self.session.reads().seen().cloned().map(|seen| (seen, Arc::clone(self.builder.table())));
+        let reply = with_deadline(self.deadline(), reply);
+        let query = async move {
+            let started = Instant::now();
+            let reply = tokio::select! {
+                biased;
+                reply = reply => reply,
+                () = client.killed() => return Vec::new(),
+            };
+            if let (Command::Engine(_), Some((seen, table))) = (command, seen) {
+                seen.lock().note_all_replies(&db, &table);
             }
-            // A subscriber must find their writes, and so must a search, which starts at once.
-            Command::Proxy(ProxyCommand::Publish | ProxyCommand::Spublish | ProxyCommand::FtSearch) => {
-                self.builder.has_parts() || self.output.unfinished() > 0
+            let (settings, took) = (db.process.config.load(), started.elapsed());
+            if Diagnostics::is_slow(&settings, took) {
+                db.diagnostics.note_slow(&settings, &client, command, took, words.iter().map(Vec::as_slice));
             }
-            Command::Proxy(_) => false,
+            reply
         };
-        is_behind && self.session.transaction().is_none()
-            || self.would_miss_replies(call.command, context.reads)
+        self.builder.later(command, Box::pin(query));
+        CommandStep::Taken
     }
 
     /// Executes an admitted call, or queues it in the open transaction.
@@ -180,7 +206,7 @@ impl Connection {
                 let call = ShardCommand { command, words, name: words.len() - call.args.len(), once: None };
                 for_shards::take(session, db, builder, context, call)
             }
-            Command::Proxy(ProxyCommand::Exec) => exec::begin(session, db, builder, context),
+            Command::Proxy(ProxyCommand::Exec) => exec::begin(session, db, builder, context, output),
             Command::Proxy(ProxyCommand::Watch) => exec::begin_watch(session, builder, context, call),
             Command::Proxy(command) => {
                 slice.time_command();
@@ -288,6 +314,11 @@ fn local(
     let (reply, push) = match outcome {
         HandlerOutcome::Async(reply) => (Some(reply), false),
         HandlerOutcome::Push(reply) => (Some(reply), true),
+        HandlerOutcome::Publish(message) => {
+            builder.take_back();
+            publish(&handler, builder, context, called, message);
+            return CommandStep::Taken;
+        }
         HandlerOutcome::Done if late.is_some() => (None, false),
         HandlerOutcome::Done | HandlerOutcome::Close => {
             let took = started.elapsed();
@@ -309,7 +340,26 @@ fn local(
         (Some(reply), None) => reply,
         (reply, late) => behind(late, reply, written),
     };
-    CommandStep::Pending { command: called, reply, push, words: owned(words), reads: Vec::new() }
+    CommandStep::Pending { command: called, reply, push, words: owned(words) }
+}
+
+/// Publishes a message at once if no earlier command is unanswered, and otherwise hands it to the outbox.
+fn publish(
+    handler: &commands::HandlerContext<'_>,
+    builder: &mut BatchBuilder,
+    context: CommandContext,
+    command: Command,
+    message: Message,
+) {
+    let hub_client = &handler.db.pubsub.hub_client;
+    if builder.has_unanswered() || handler.output.unfinished() > 0 || !hub_client.has_hub() {
+        return builder.publish(command, message, handler.output);
+    }
+    let count = hub_client.publish(message, context.client);
+    match count.now() {
+        Some(count) => builder.answer(Some(command), context, |reply| reply.integer(count as i64)),
+        None => builder.later(command, Box::pin(receivers(count))),
+    }
 }
 
 /// Delays a reply until `late` completes. The reply is the output of `reply` if there is one, otherwise `written`.

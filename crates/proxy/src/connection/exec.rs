@@ -1,7 +1,7 @@
 //! Handles transactions on a connection: queueing, WATCH and EXEC.
 //!
-//! A transaction with only shard commands is batched like any other command. One that contains process-local commands
-//! (SELECT, PING, PUBLISH) waits for all earlier commands, then for the shard's reply, and then runs the local
+//! A transaction with only shard commands and messages is batched like any other command. One that contains other
+//! process-local commands (SELECT, PING) waits for all earlier commands, then for the shard's reply, and then runs the local
 //! commands and inserts their replies in order.
 
 use std::time::Duration;
@@ -9,14 +9,15 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use meridian_command::{Args, Command, EngineCommand, Flags, ProxyCommand, ReplyError, ReplyWriter, wire};
 use meridian_resp::elements;
-use meridian_router::{RoutingTable, ShardCall, with_deadline};
+use meridian_router::{ShardCall, with_deadline};
 use meridian_rt::clock::Instant;
-use meridian_topology::DatabaseId;
 
 use super::{
-    CommandStep, Connection, TimeSlice,
+    CommandStep, Connection, Output, TimeSlice,
     batch_builder::{BatchBuilder, CommandContext},
-    cross_shard,
+    error_line,
+    for_shards::note_writes,
+    outbox::receivers,
     output::NOTABLE_BYTES,
     requests::Requests,
     script_report,
@@ -28,8 +29,7 @@ use crate::{
         gate::{AdmittedCall, GateRefusal},
     },
     auth::acl_log::{AclLogContext, AclLogKey, AclLogReason},
-    commands::{self, HandlerOutcome},
-    script_sync::ScriptCall,
+    commands::{self, HandlerOutcome, message_of},
     session::Session,
     stats::{counters::Latency, diagnostics::note_refused},
     transaction::{PreparedTransaction, QueuedCommand, TransactionContext, hold_watched, unwatch, watch},
@@ -110,6 +110,7 @@ pub(super) fn begin(
     db: &DatabaseState,
     builder: &mut BatchBuilder,
     context: CommandContext,
+    output: &Output,
 ) -> CommandStep {
     let Some(mut transaction) = session.take_transaction() else {
         let error = ReplyError::new("ERR EXEC without MULTI");
@@ -137,23 +138,23 @@ pub(super) fn begin(
                 .iter()
                 .any(|queued| queued.command == Command::Engine(EngineCommand::ScriptFlush))
             {
-                db.known_scripts.clear();
+                db.process.router.forget_scripts(db.id);
             }
             note_denied(session, db, &prepared);
             show(session, db, setting, &prepared.queued);
             // The shard releases the watches when it executes the transaction.
             session.take_watched();
-            let doubtful = || has_doubtful_scripts(&prepared, builder.table(), db.id);
-            match prepared.link {
-                link if prepared.crosses || prepared.has_local() || link.is_some() && doubtful() => {
-                    if prepared.crosses || prepared.manner(context.manner).is_trial {
-                        cross_shard::note_writes(session, builder.table(), db);
-                    }
-                    return CommandStep::Exec(Box::new(prepared));
+            if prepared.has_local() {
+                if prepared.crosses || prepared.manner(context.manner).is_trial {
+                    note_writes(session, builder.table(), db);
                 }
-                Some(link) => builder.exec(link, &prepared, context),
-                None => builder.answer(Some(EXEC), context, |reply| reply.array(0)),
+                return CommandStep::Exec(Box::new(prepared));
             }
+            let messages = prepared.queued.iter().filter_map(|queued| match queued.command {
+                Command::Proxy(command) => Some(message_of(db, command, &Args::new(&queued.words()[1..]))),
+                Command::Engine(_) => None,
+            });
+            builder.exec(&prepared, messages.collect(), context, output);
         }
     }
     CommandStep::Taken
@@ -169,12 +170,6 @@ fn note_denied(session: &Session, db: &DatabaseState, prepared: &PreparedTransac
         let subject = AclLogKey { reason, place: AclLogContext::Multi, object, user };
         db.acl_log.add(&db.process.config.load(), session.client(), subject, 1);
     }
-}
-
-/// Whether scripts may have to be copied to the shard before it executes the transaction. A retry afterwards is
-/// impossible, so the shard is checked every time.
-fn has_doubtful_scripts(prepared: &PreparedTransaction, table: &RoutingTable, database: DatabaseId) -> bool {
-    !prepared.scripts.is_empty() && table.owners(database).len() > 1
 }
 
 /// Shows the commands of a transaction to `MONITOR` clients.
@@ -233,7 +228,7 @@ impl Connection {
             }
             bytes
         });
-        self.answer_later(reader, WATCH, reply, false, &[b"watch".to_vec()], Vec::new()).await;
+        self.answer_later(reader, WATCH, reply, false, &[b"watch".to_vec()]).await;
         if let Ok((watched, held, is_whole)) = result.await {
             self.session.set_watched(watched, held);
             if has_missed || !is_whole {
@@ -242,7 +237,7 @@ impl Connection {
         }
     }
 
-    /// Executes a transaction that has process-local commands or needs scripts copied first. Returns whether the
+    /// Executes a transaction that has process-local commands. Returns whether the
     /// connection stays open.
     pub(super) async fn exec(&mut self, reader: &mut impl Requests, prepared: PreparedTransaction) -> bool {
         let answered = self.session.finish_command();
@@ -300,45 +295,27 @@ impl Connection {
             return Some(refusal);
         }
         let table = std::sync::Arc::clone(self.builder.table());
-        let link = std::sync::Arc::clone(table.link(index));
-        let scripts = prepared.scripts.clone();
-        let db = std::sync::Arc::clone(&self.db);
+        let router = std::sync::Arc::clone(&self.db.process.router);
         let record = self.record_of(prepared);
+        let from @ (database, client) = (self.db.id, self.session.id());
         if prepared.crosses {
-            let reply = cross_shard::transact(db, table, self.session.id(), record, scripts);
-            return self.await_exec(reader, reply).await;
+            return self
+                .await_exec(reader, Box::pin(async move { router.transact(from, &record).await }))
+                .await;
         }
         let logged = !prepared.only_reads;
         if logged {
-            self.session.note_write(link.shard());
+            self.session.note_write(table.link(index).shard());
         }
-        let client = self.session.id();
-        let call: BoxFuture<'static, Vec<u8>> = Box::pin(async move {
-            for sha in &scripts {
-                let by_sha = ScriptCall { table: &table, database: db.id, link: index, sha };
-                if by_sha.may_be_on_other_shards()
-                    && let Err(error) = by_sha.sync_script(&db.process.router, &db.known_scripts).await
-                {
-                    tracing::debug!(error = %error.text(), "failed to look up a script on the shards");
-                }
-            }
-            let version = table.version_on(db.id, link.shard());
-            let call = ShardCall::encoded(db.id, logged, 1, record).for_client(client).planned_at(version);
-            match db
-                .process
-                .router
-                .execute(&link, call)
-                .await
-                .and_then(|replies| replies.first().map(<[u8]>::to_vec))
-            {
-                Ok(reply) => reply,
-                Err(error) => {
-                    let mut bytes = Vec::new();
-                    error.write(&mut bytes);
-                    bytes
-                }
-            }
-        });
+        let execute = async move {
+            router.provide_scripts(&table, database, &[(index, &record)]).await?;
+            let link = table.link(index);
+            let call = ShardCall::encoded(database, logged, 1, record).for_client(client);
+            let replies =
+                router.execute(link, call.planned_at(table.version_on(database, link.shard()))).await?;
+            replies.first().map(<[u8]>::to_vec)
+        };
+        let call = Box::pin(async move { execute.await.unwrap_or_else(|error| error_line(error.line())) });
         self.await_exec(reader, call).await
     }
 
@@ -460,6 +437,11 @@ impl Connection {
             HandlerOutcome::Close => Some(false),
             HandlerOutcome::Async(reply) | HandlerOutcome::Push(reply) => {
                 out.extend_from_slice(&self.unless_disconnected(reader, reply).await?);
+                Some(true)
+            }
+            HandlerOutcome::Publish(message) => {
+                let count = self.db.pubsub.hub_client.publish(message, self.session.id());
+                out.extend_from_slice(&self.unless_disconnected(reader, Box::pin(receivers(count))).await?);
                 Some(true)
             }
         }

@@ -3,12 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use meridian_command::{
     Command, EngineCommand, Flags, ReplyError, Route,
     wire::{self, Head},
 };
 use meridian_router::{
-    AllShardsCall, RoutingTable,
+    AllShardsCall, RoutingTable, needs_several_shards,
     plan::{Plan, plan},
 };
 use meridian_topology::ReadLevel;
@@ -17,17 +18,14 @@ use super::{
     CommandStep, all_shards,
     batch_builder::{BatchBuilder, CommandContext},
     blocking::{BlockingCall, PlannedShard},
-    cross_shard, end_scripts, function_stats, owned, random_key, refuse, scan,
+    end_scripts, function_stats, owned, random_key, refuse, scan,
 };
 use crate::{
     DatabaseState,
     admission::{paused::declares_no_writes, redirect},
     idempotency::{self, IdempotencyEnvelope},
-    script_sync::{self, ScriptCall},
     session::Session,
     stats::diagnostics::note_refused,
-    tracking::keys_named,
-    transaction::ALL_SLOTS,
 };
 
 /// An admitted command for the shards.
@@ -41,23 +39,6 @@ pub(super) struct ShardCommand<'a> {
     pub(super) once: Option<IdempotencyEnvelope>,
 }
 
-/// Describes an EVALSHA call, whose script may have to be copied to the shard first. `None` for other commands.
-fn by_sha<'a>(
-    command: EngineCommand,
-    table: &'a RoutingTable,
-    context: CommandContext,
-    link: usize,
-    words: &[&'a [u8]],
-) -> Option<ScriptCall<'a>> {
-    let is_one = matches!(command, EngineCommand::Evalsha | EngineCommand::EvalshaRo);
-    is_one.then(|| ScriptCall {
-        table,
-        database: context.database,
-        link,
-        sha: words.get(1).copied().unwrap_or_default(),
-    })
-}
-
 /// Begins a command that every shard executes.
 fn on_all_shards(
     session: &mut Session,
@@ -65,12 +46,12 @@ fn on_all_shards(
     table: &RoutingTable,
     context: CommandContext,
     call: ShardCommand<'_>,
-) -> CommandStep {
+) -> BoxFuture<'static, Vec<u8>> {
     let ShardCommand { command, words, name, once } = call;
     if command == EngineCommand::ScriptFlush {
-        db.known_scripts.clear();
+        db.process.router.forget_scripts(db.id);
     }
-    table.owners(context.database).for_each(|link| session.note_write(table.link(link).shard()));
+    note_writes(session, table, db);
     let head = Head { command, protocol: context.protocol, db_index: context.db_index };
     let mut record = Vec::new();
     wire::encode(&mut record, head, words[name..].iter().copied());
@@ -80,53 +61,7 @@ fn on_all_shards(
     let client = session.id();
     let commands = Bytes::from(record);
     let call = AllShardsCall { database: context.database, everywhere: false, client, count: 1, commands };
-    let reply = Box::pin(all_shards::call(Arc::clone(&db.process.router), head, call));
-    let command = Command::Engine(command);
-    let words = owned(words);
-    CommandStep::Pending { command, reply, push: false, words, reads: Vec::new() }
-}
-
-/// Begins a call of a script that may have to be copied to the shard first.
-fn script(
-    session: &mut Session,
-    db: &Arc<DatabaseState>,
-    table: &Arc<RoutingTable>,
-    context: CommandContext,
-    call: ShardCommand<'_>,
-    link: usize,
-    slots: &str,
-) -> CommandStep {
-    let ShardCommand { command, words, name, once } = call;
-    let head = Head { command, protocol: context.protocol, db_index: context.db_index };
-    let mut record = Vec::new();
-    let granted = session.account().granted(command.spec().route, slots, context.monitored);
-    let args: Vec<&[u8]> = std::iter::once(&*granted).chain(words[name..].iter().copied()).collect();
-    wire::encode(&mut record, head, args.into_iter());
-    context.manner.note(&mut record);
-    if let Some(once) = once {
-        once.put(&mut record, 0);
-    }
-    // A caching client learns through the Raft log which keys the script has read.
-    let logged = command.spec().is_write() || context.remembers || context.manner.is_trial;
-    session.note_write(table.link(link).shard());
-    if context.manner.is_trial {
-        cross_shard::note_writes(session, table, db);
-    }
-    let db = Arc::clone(db);
-    let table = Arc::clone(table);
-    let sha = words[name].to_vec();
-    let client = session.id();
-    // The declared keys may be more than the script actually reads.
-    let reads = if context.remembers { keys_named(command, words) } else { Vec::new() };
-    let reply = Box::pin(async move {
-        let by_sha = ScriptCall { table: &table, database: context.database, link, sha: &sha };
-        let router = &db.process.router;
-        let known = &db.known_scripts;
-        script_sync::call_script(router, known, client, by_sha, logged, record).await
-    });
-    let command = Command::Engine(command);
-    let words = owned(words);
-    CommandStep::Pending { command, reply, push: false, words, reads }
+    Box::pin(all_shards::call(Arc::clone(&db.process.router), head, call))
 }
 
 /// Plans a command for the shards, then batches or starts it.
@@ -186,127 +121,90 @@ fn take_any(
         }
         Err(error) => (None, Err(error)),
     };
-    let planned = planned.map(|plan| match (plan, context.slot) {
-        // On a cluster listener a script may access only its own slot, since other slots may move later.
-        (Plan::Within { link, .. }, Some(slot)) => {
-            Plan::Within { link, slots: format!("{0}-{0}", slot.number()) }
-        }
-        (plan, _) => plan,
-    });
     note_seen(session, db, builder.table(), context.reads);
-    let call = ShardCommand { once, ..call };
-    if cross_shard::is_transaction(context, command, &planned) {
-        return over_shards(session, db, builder, context, call);
+    let mut plan = match planned {
+        planned if is_transaction(context, command, &planned) => None,
+        Ok(plan) => Some(plan),
+        Err(error) => return refused(db, builder, context, command, &error),
+    };
+    // On a cluster listener a script may access only its own slot, since other slots may move later.
+    if let (Some(Plan::Within { slots, .. }), Some(slot)) = (&mut plan, context.slot) {
+        *slots = format!("{0}-{0}", slot.number());
     }
-    execute(session, db, builder, context, call, planned, part)
+    execute(session, db, builder, context, ShardCommand { once, ..call }, plan, part)
 }
 
-/// Starts a command as a transaction over several shards.
-fn over_shards(
-    session: &mut Session,
-    db: &Arc<DatabaseState>,
-    builder: &mut BatchBuilder,
+/// Whether a command with this plan runs as a transaction. Reads below `linearizable` that can be split do not need one.
+fn is_transaction(
     context: CommandContext,
-    call: ShardCommand<'_>,
-) -> CommandStep {
-    let ShardCommand { command, words, name, .. } = call;
-    // A batch that spans shards has been sent unless this command was found to fit it.
-    let joins = builder.spans_shards()
-        || call.once.is_none() && cross_shard::script_may_join(db, builder.table(), context, command, words);
-    if joins
-        && command.spec().route == Route::Script
-        && let Some(link) = cross_shard::home_of(builder.table(), context, command, words)
-        && builder.span_shards()
-    {
-        cross_shard::note_writes(session, builder.table(), db);
-        let plan = Plan::Within { link, slots: ALL_SLOTS.to_owned() };
-        builder.engine(command, plan, context, words, name, session.account());
-        return CommandStep::Taken;
-    }
-    if !command.spec().may_block(words) {
-        return cross_shard::begin(session, db, builder.table(), context, call);
-    }
-    let head = Head { command, protocol: context.protocol, db_index: context.db_index };
-    match BlockingCall::new(db, None, head, words, name, context.remembers) {
-        Ok(blocking) => CommandStep::Block(Box::new(blocking)),
-        Err(error) => refused(db, builder, context, command, &error),
-    }
+    command: EngineCommand,
+    planned: &Result<Plan, ReplyError>,
+) -> bool {
+    let is_strict = context.reads == ReadLevel::Linearizable;
+    context.crosses
+        && match planned {
+            Ok(plan) if plan.link().is_some() => false,
+            Ok(Plan::Split(_)) => is_strict || command.spec().is_write(),
+            Ok(_) => is_strict && matches!(command, EngineCommand::Dbsize | EngineCommand::Keys),
+            Err(error) => needs_several_shards(error),
+        }
 }
 
-/// Starts a planned command or adds it to the batch. `part` is the routing table if the command is restricted to some
-/// shards.
+/// Starts a command or adds it to the batch. Without a plan, it runs as a transaction over shards. `part` is the routing table
+/// if the command is restricted to some shards.
 fn execute(
     session: &mut Session,
     db: &Arc<DatabaseState>,
     builder: &mut BatchBuilder,
     context: CommandContext,
     call: ShardCommand<'_>,
-    planned: Result<Plan, ReplyError>,
+    plan: Option<Plan>,
     part: Option<Arc<RoutingTable>>,
 ) -> CommandStep {
     let ShardCommand { command, words, name, .. } = call;
+    let spec = command.spec();
     let table = part.as_ref().unwrap_or_else(|| builder.table());
-    match planned {
-        Ok(Plan::Random) => {
-            let head = Head { command, protocol: context.protocol, db_index: context.db_index };
-            let router = Arc::clone(&db.process.router);
-            let reply = Box::pin(random_key::draw(router, Arc::clone(table), context.database, head));
-            let command = Command::Engine(command);
-            let words = owned(words);
-            CommandStep::Pending { command, reply, push: false, words, reads: Vec::new() }
+    let router = || Arc::clone(&db.process.router);
+    let head = Head { command, protocol: context.protocol, db_index: context.db_index };
+    let link = plan.as_ref().and_then(Plan::link);
+    let reply: BoxFuture<'static, Vec<u8>> = match (spec.route, link) {
+        _ if matches!(command, EngineCommand::ScriptKill | EngineCommand::FunctionKill) => {
+            Box::pin(end_scripts::call(router(), context, command))
         }
-        Ok(_) if matches!(command, EngineCommand::ScriptKill | EngineCommand::FunctionKill) => {
-            end_scripts::step(&db.process.router, context, command, words)
+        (_, Some(link)) if command == EngineCommand::FunctionStats => {
+            Box::pin(function_stats::reply(router(), Arc::clone(table), link, context.database, head))
         }
-        Ok(Plan::One(link)) if command == EngineCommand::FunctionStats => {
-            let head = Head { command, protocol: context.protocol, db_index: context.db_index };
-            let router = Arc::clone(&db.process.router);
-            let reply =
-                Box::pin(function_stats::reply(router, Arc::clone(table), link, context.database, head));
-            let command = Command::Engine(command);
-            CommandStep::Pending { command, reply, push: false, words: owned(words), reads: Vec::new() }
+        (Route::RandomShard, None) => {
+            Box::pin(random_key::draw(router(), Arc::clone(table), context.database, head))
         }
-        Ok(Plan::Cursor { .. })
-            if table.is_part(context.database) || table.owners(context.database).len() > 1 =>
-        {
-            scan::begin(db, table, context, command, words)
+        (Route::Cursor, _) if table.is_part(context.database) || table.owners(context.database).len() > 1 => {
+            scan::begin(db, table, context, head, words)
         }
-        Ok(Plan::All) if command.spec().is_write() => on_all_shards(session, db, table, context, call),
-        Ok(Plan::One(link)) if command.spec().may_block(words) => {
-            let head = Head { command, protocol: context.protocol, db_index: context.db_index };
-            let link = Arc::clone(table.link(link));
-            let slot_version = table.version_on(context.database, link.shard());
-            match BlockingCall::new(
-                db,
-                Some(PlannedShard { link, slot_version }),
-                head,
-                words,
-                name,
-                context.remembers,
-            ) {
+        (Route::AllShards, None) if spec.is_write() => on_all_shards(session, db, table, context, call),
+        _ if spec.may_block(words) => {
+            let shard = link.map(|link| table.link(link)).map(|link| PlannedShard {
+                link: Arc::clone(link),
+                slot_version: table.version_on(context.database, link.shard()),
+            });
+            return match BlockingCall::new(db, shard, head, words, name, context.remembers) {
                 Ok(blocking) => CommandStep::Block(Box::new(blocking)),
                 Err(error) => refused(db, builder, context, command, &error),
-            }
+            };
         }
-        Ok(Plan::Within { link, slots })
-            if by_sha(command, builder.table(), context, link, words)
-                // A call with an idempotency key is not retried automatically, so the script must be there first.
-                .is_some_and(|by_sha| {
-                    by_sha.may_need_copy(&db.known_scripts)
-                        || call.once.is_some() && by_sha.may_be_on_other_shards()
-                }) =>
-        {
-            script(session, db, builder.table(), context, call, link, &slots)
-        }
-        Ok(plan) => {
+        _ => {
             let account = session.account();
             builder.engine_with(call.once, part, |builder| {
                 builder.engine(command, plan, context, words, name, account);
             });
-            CommandStep::Taken
+            return CommandStep::Taken;
         }
-        Err(error) => refused(db, builder, context, command, &error),
-    }
+    };
+    CommandStep::Pending { command: Command::Engine(command), reply, push: false, words: owned(words) }
+}
+
+/// Notes for `WAIT` that the next command may write to any shard.
+pub(super) fn note_writes(session: &mut Session, table: &RoutingTable, db: &DatabaseState) {
+    table.owners(db.id).for_each(|link| session.note_write(table.link(link).shard()));
 }
 
 fn refused(

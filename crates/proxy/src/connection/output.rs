@@ -18,13 +18,13 @@ use meridian_rt::{clock::Instant, net::tls::ClientWriter};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::{backlog::STALL_TIMEOUT, batch::ReadBatch, inherited::InheritedReplies};
+use super::{
+    backlog::STALL_TIMEOUT, batch::ReadBatch, inherited::InheritedReplies, outbox::Post, window::WINDOW_BYTES,
+};
 use crate::{state::buffer_pool::BufferLease, stats::counters::DatabaseCounters, tracking::InFlightGuard};
 
 /// A buffer larger than this is freed once it is empty.
 const KEEP_BYTES: usize = 64 << 10;
-/// Assumed size of a reply until the first one has been measured.
-const REPLY_BYTES_UNKNOWN: usize = 32 << 10;
 
 /// A connection that buffers fewer bytes is never closed to relieve the buffers of its database.
 pub(super) const NOTABLE_BYTES: usize = 64 << 10;
@@ -37,6 +37,14 @@ pub(crate) struct Output {
     changed: Notify,
     /// Batches that are not complete.
     unfinished: AtomicUsize,
+    /// The bytes with which they count against the [window](super::window).
+    in_window: AtomicUsize,
+    /// Their posts that are not sent yet. An [outbox](super::outbox) runs while there are any.
+    posts: AtomicUsize,
+    /// Wakes the outbox when a shard has answered.
+    answered: Notify,
+    /// How often a command has timed out.
+    timeouts: AtomicU64,
     /// Bytes not yet written to the socket.
     waiting: AtomicUsize,
     /// Bytes that count against the buffers of the database: unsent, held back, or kept for a caller.
@@ -84,8 +92,8 @@ struct OutputState {
     buffer: Vec<u8>,
     /// Push messages that are held back until the pending reply is written.
     held: Option<Vec<u8>>,
-    /// Published messages that must follow the replies of in-flight scripts.
-    behind_scripts: Vec<u8>,
+    /// Published messages that must follow the replies of the commands in flight that may have published them.
+    behind_publishers: Vec<u8>,
     /// Bytes of `buffer` already written to the socket.
     written: usize,
     /// Total bytes written to the socket.
@@ -161,7 +169,7 @@ impl Output {
             queue: VecDeque::new(),
             buffer: Vec::new(),
             held: None,
-            behind_scripts: Vec::new(),
+            behind_publishers: Vec::new(),
             written: 0,
             taken: 0,
             last_taken: Arc::clone(&last_taken),
@@ -173,10 +181,14 @@ impl Output {
             state: Mutex::new(state),
             changed: Notify::new(),
             unfinished: AtomicUsize::new(0),
+            in_window: AtomicUsize::new(0),
+            posts: AtomicUsize::new(0),
+            answered: Notify::new(),
+            timeouts: AtomicU64::new(0),
             waiting: AtomicUsize::new(0),
             leased: AtomicUsize::new(0),
             parked: AtomicUsize::new(0),
-            reply_bytes: AtomicUsize::new(REPLY_BYTES_UNKNOWN),
+            reply_bytes: AtomicUsize::new(0),
             last_taken,
             broken: AtomicBool::new(false),
             timed_out: AtomicBool::new(false),
@@ -191,9 +203,9 @@ impl Output {
         self.unfinished.load(Ordering::SeqCst)
     }
 
-    /// The time since the oldest unfinished batch was read; zero if there is none.
-    pub(super) fn oldest_age(&self) -> Duration {
-        self.state.lock().queue.front().map_or(Duration::ZERO, |batch| batch.read_at().elapsed())
+    /// Whether the unfinished batches leave room in the [window](super::window).
+    pub(super) fn has_window(&self) -> bool {
+        self.in_window.load(Ordering::SeqCst) < WINDOW_BYTES
     }
 
     /// Sets whether the connection's task waits only for input, so that a completed batch need not wake it.
@@ -213,7 +225,45 @@ impl Output {
 
     /// See [`Output::has_timed_out`].
     pub(super) fn set_timed_out(&self, has_timed_out: bool) {
+        if has_timed_out {
+            self.timeouts.fetch_add(1, Ordering::AcqRel);
+        }
         self.timed_out.store(has_timed_out, Ordering::Release);
+    }
+
+    /// How often a command has timed out.
+    pub(super) fn timeouts(&self) -> u64 {
+        self.timeouts.load(Ordering::Acquire)
+    }
+
+    /// Counts the posts of a batch that is about to be queued. Returns whether the caller must start the outbox.
+    pub(super) fn begin_posts(&self, count: usize) -> bool {
+        self.posts.fetch_add(count, Ordering::SeqCst) == 0
+    }
+
+    /// Counts posts as sent. Returns whether the outbox must end.
+    pub(super) fn end_posts(&self, count: usize) -> bool {
+        self.posts.fetch_sub(count, Ordering::SeqCst) == count
+    }
+
+    /// Wakes the outbox, if it runs, because a shard has answered.
+    #[inline]
+    pub(super) fn note_answer(&self) {
+        if self.posts.load(Ordering::SeqCst) > 0 {
+            self.answered.notify_one();
+        }
+    }
+
+    /// Waits until the commands before some posts are answered, and takes those posts.
+    pub(super) async fn due_posts(&self) -> Vec<(Arc<ReadBatch>, Post)> {
+        let mut due = Vec::new();
+        loop {
+            let _ = self.state.lock().queue.iter().all(|batch| batch.take_due_posts(&mut due));
+            if !due.is_empty() {
+                return due;
+            }
+            self.answered.notified().await;
+        }
     }
 
     /// Records the end of a wait for the client to read. `taken` is [`Output::taken`] from before the wait.
@@ -288,6 +338,7 @@ impl Output {
     /// Queues a batch that waits for replies.
     pub(crate) fn push(&self, batch: Arc<ReadBatch>) {
         self.unfinished.fetch_add(1, Ordering::AcqRel);
+        self.in_window.fetch_add(batch.window_bytes, Ordering::AcqRel);
         self.state.lock().queue.push_back(batch);
     }
 
@@ -305,18 +356,18 @@ impl Output {
         drop(flight);
     }
 
-    /// Sends a published message. If a script is in flight, the message follows its reply, since the script may have
+    /// Sends a published message. If a script or a PUBLISH is in flight, the message follows its reply, since that may have
     /// published it. Returns the number of unsent bytes.
     pub(crate) fn publish(&self, message: &[u8]) -> usize {
         let mut state = self.state.lock();
         let at_once = state.way.is_none() || state.held.is_some();
-        if at_once || !state.queue.iter().any(|batch| batch.calls_scripts()) {
+        if at_once || !state.queue.iter().any(|batch| batch.may_publish()) {
             drop(state);
             return self.send_message(message);
         }
-        state.behind_scripts.extend_from_slice(message);
+        state.behind_publishers.extend_from_slice(message);
         self.account(&mut state);
-        self.waiting_bytes() + state.behind_scripts.len()
+        self.waiting_bytes() + state.behind_publishers.len()
     }
 
     /// Sends a push message at once, or after the pending reply if messages are held back. Returns the number of
@@ -371,6 +422,7 @@ impl Output {
     pub(crate) fn batch_done(&self) {
         let mut state = self.state.lock();
         let mut done = 0;
+        let mut freed = 0;
         let mut landed = Vec::new();
         while state.queue.front().is_some_and(|batch| batch.is_complete()) {
             let Some(batch) = state.queue.pop_front() else { break };
@@ -382,11 +434,12 @@ impl Output {
                 flight.finish_into(&mut state.buffer);
                 landed.push(flight);
             }
-            if batch.calls_scripts() {
-                let OutputState { buffer, behind_scripts, .. } = &mut *state;
-                buffer.append(behind_scripts);
+            if batch.may_publish() {
+                let OutputState { buffer, behind_publishers, .. } = &mut *state;
+                buffer.append(behind_publishers);
             }
             done += 1;
+            freed += batch.window_bytes;
         }
         let OutputState { queue, buffer, .. } = &mut *state;
         let streamed = queue.front().is_some_and(|batch| batch.assemble_front(buffer));
@@ -397,6 +450,7 @@ impl Output {
         drop(state);
         // Dropping the guards sends redirected invalidations to other clients, so it happens outside the lock.
         drop(landed);
+        self.in_window.fetch_sub(freed, Ordering::SeqCst);
         self.unfinished.fetch_sub(done, Ordering::SeqCst);
         if !self.is_idle.load(Ordering::SeqCst) || self.waiting_bytes() > 0 {
             self.changed.notify_one();
@@ -430,7 +484,7 @@ impl Output {
             Some(OutputSink::Inheriting(sink)) => unsent - sink.1.bytes(),
             Some(OutputSink::Socket(_)) | None => unsent,
         };
-        let held = state.held.as_ref().map_or(0, Vec::len) + state.behind_scripts.len();
+        let held = state.held.as_ref().map_or(0, Vec::len) + state.behind_publishers.len();
         let before = state.lease.bytes();
         let bytes = own + held;
         state.lease.set(bytes);
@@ -443,7 +497,7 @@ impl Output {
             self.drained.notify_waiters();
         }
         if state.way.is_none() {
-            (state.buffer, state.written, state.held, state.behind_scripts) = Default::default();
+            (state.buffer, state.written, state.held, state.behind_publishers) = Default::default();
             state.lease.set(0);
         }
         let waiting = state.buffer.len() - state.written;

@@ -53,4 +53,9 @@ pub(crate) trait Requests: Send {
     /// Waits for more input and returns the number of bytes received; 0 at the end of input. The future is
     /// cancellation safe.
     fn more(&mut self) -> impl Future<Output = usize> + Send;
+
+    /// Whether further commands may arrive.
+    fn is_stream(&self) -> bool {
+        false
+    }
 }

@@ -4,9 +4,8 @@
 
 use std::{sync::Arc, time::Duration};
 
-use meridian_command::{
-    CURSOR_HASH_BITS, Command, EngineCommand, ReplyError, ReplyWriter, number::parse_i64, wire,
-};
+use futures_util::future::BoxFuture;
+use meridian_command::{CURSOR_HASH_BITS, ReplyError, ReplyWriter, number::parse_i64, wire};
 use meridian_resp::elements;
 use meridian_router::{
     Router, RoutingTable, ShardCall,
@@ -15,12 +14,12 @@ use meridian_router::{
 use meridian_rt::clock::Instant;
 use meridian_topology::{DatabaseId, Slot};
 
-use super::{CommandStep, batch_builder::CommandContext, owned};
+use super::batch_builder::CommandContext;
 use crate::DatabaseState;
 
 /// The default for `COUNT`.
 const DEFAULT_COUNT: usize = 10;
-/// A partial page is returned after this long, since the next shards may be remote or without a leader.
+/// A partial page is returned after this long and a round trip for each shard, since the next may be without a leader.
 const PAGE_FILL_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Starts a SCAN call.
@@ -28,21 +27,19 @@ pub(super) fn begin(
     db: &DatabaseState,
     table: &Arc<RoutingTable>,
     context: CommandContext,
-    command: EngineCommand,
+    head: wire::Head,
     words: &[&[u8]],
-) -> CommandStep {
+) -> BoxFuture<'static, Vec<u8>> {
     let scan = Scan {
         router: Arc::clone(&db.process.router),
         table: Arc::clone(table),
         client: context.client,
         database: context.database,
-        head: wire::Head { command, protocol: context.protocol, db_index: context.db_index },
+        head,
         manner: context.manner,
         call: words.iter().map(|word| word.to_vec()).collect(),
     };
-    let command = Command::Engine(command);
-    let words = owned(words);
-    CommandStep::Pending { command, reply: Box::pin(scan.page()), push: false, words, reads: Vec::new() }
+    Box::pin(scan.page())
 }
 
 /// A SCAN call in progress.
@@ -71,7 +68,7 @@ impl Scan {
     /// Builds the reply to the call.
     async fn page(mut self) -> Vec<u8> {
         let (wanted, elements_per_key) = self.wanted();
-        let until = Instant::now() + PAGE_FILL_TIMEOUT;
+        let started = Instant::now();
         let mut page = match self.go_on() {
             true => match self.ask().await {
                 Ok(page) => page,
@@ -79,6 +76,8 @@ impl Scan {
             },
             false => ScanPage { next: b"0".to_vec(), found: Vec::new(), length: 0, ended: true },
         };
+        let until =
+            started + PAGE_FILL_TIMEOUT + started.elapsed() * self.table.owners(self.database).len() as u32;
         self.pass_over(&mut page);
         while page.ended && page.length / elements_per_key < wanted && page.next != b"0" {
             self.call[1].clone_from(&page.next);

@@ -27,7 +27,6 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::{
     Connection, Output, READ_BYTES, READ_BYTES_MAX,
-    read_ahead::ReadAhead,
     requests::{InputFill, Requests},
 };
 use crate::{
@@ -156,7 +155,6 @@ pub(crate) async fn run(
         unsubscribe_at: None,
         drain: Box::pin(connection.db.process.drain.clone().cancelled_owned()),
         has_read_backlog: false,
-        ahead: ReadAhead::default(),
         freezes: connection.db.process.router.long_freezes(),
     };
     tokio::select! {
@@ -182,7 +180,6 @@ struct SocketInput {
     drain: Pin<Box<WaitForCancellationFutureOwned>>,
     /// [`SocketInput::read_backlog`] has emptied the socket, so any further input is new.
     has_read_backlog: bool,
-    ahead: ReadAhead,
     /// The number of long freezes of this process from which the socket holds no input.
     freezes: u64,
 }
@@ -271,6 +268,10 @@ impl Requests for SocketInput {
         // A read error counts as the end of input.
         read(&mut self.reader, &mut self.input, READ_BYTES).await.unwrap_or(0)
     }
+
+    fn is_stream(&self) -> bool {
+        true
+    }
 }
 
 impl Connection {
@@ -319,8 +320,7 @@ impl Connection {
             }
             let is_slowed = self.is_slowed(socket);
             let router = &self.db.process.router;
-            let reads = socket.ahead.allows(output.unfinished(), router.timeout(), || output.oldest_age());
-            let reads = reads && !is_slowed;
+            let reads = output.has_window() && !is_slowed;
             if reads
                 && (output.has_timed_out() || socket.freezes != router.long_freezes())
                 && let Some(is_open) = self.take_old_input(socket, was_reading)
@@ -384,7 +384,6 @@ impl Connection {
         self.output.set_timed_out(false);
         let now = self.received(length);
         self.arrivals.restart(now);
-        socket.ahead.note(length);
         let freezes = self.db.process.router.long_freezes();
         // Input that does not date from the freeze has found the socket empty.
         if socket.freezes != freezes && self.deadline() > now {

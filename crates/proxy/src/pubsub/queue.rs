@@ -25,7 +25,6 @@ const OVERHEAD_BYTES: usize = 256;
 #[derive(Debug)]
 pub(super) struct QueuedMessage {
     pub(super) message: Message,
-    pub(super) publisher: u64,
     pub(super) receivers: oneshot::Sender<u64>,
     _lease: BufferLease,
 }
@@ -72,12 +71,7 @@ impl DeliveryQueue {
         }
         let lease = pool.charge(message.channel.len() + message.payload.len() + OVERHEAD_BYTES);
         let (sender, receivers) = oneshot::channel();
-        waiting.push_back(QueuedMessage {
-            message: message.clone(),
-            publisher,
-            receivers: sender,
-            _lease: lease,
-        });
+        waiting.push_back(QueuedMessage { message: message.clone(), receivers: sender, _lease: lease });
         Turn::Later { receivers: Receivers::Queued(receivers), is_first }
     }
 

@@ -21,7 +21,6 @@ use crate::{
     follower_read::{access_samples::AccessSamples, session_token::TokenScope},
     pubsub::PubSub,
     replicas::SnapshotPlaces,
-    script_sync::ScriptPresence,
     stats::{
         counters::DatabaseCounters, diagnostics::Diagnostics, gathering::PeerStats, held_keys::HeldKeys,
     },
@@ -63,8 +62,6 @@ pub struct DatabaseState {
     pub(crate) blocking_keys: Arc<HeldKeys>,
     /// The subset of `blocking_keys` whose deletion also unblocks a client.
     pub(crate) blocking_keys_on_none: Arc<HeldKeys>,
-    /// Which shards know which scripts.
-    pub(crate) known_scripts: ScriptPresence,
     pub(crate) snapshots: SnapshotPlaces,
     pub(crate) cluster: Arc<dyn ClusterView>,
 }
@@ -166,7 +163,6 @@ impl DatabaseState {
             watched_keys: Arc::default(),
             blocking_keys: Arc::default(),
             blocking_keys_on_none: Arc::default(),
-            known_scripts: ScriptPresence::new(stats.pools.caches.lease()),
             snapshots: SnapshotPlaces::default(),
             stats,
             cluster,

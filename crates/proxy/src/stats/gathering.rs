@@ -101,7 +101,7 @@ struct Peer {
     report: Option<(Instant, ClientStats)>,
     /// When the first request since the last report was sent.
     unanswered_since: Option<Instant>,
-    /// The last report took longer than [`WAIT_MAX`].
+    /// The last report took longer than [`WAIT_MAX`], or came from another region.
     was_late: bool,
 }
 
@@ -150,10 +150,10 @@ impl Reports {
         self.peers.iter().filter(|(_, peer)| peer.is_slow(asked)).map(|(process, _)| *process).collect()
     }
 
-    fn record(&mut self, process: ProcessName, asked: Instant, report: ClientStats) {
+    fn record(&mut self, process: ProcessName, asked: Instant, report: ClientStats, is_distant: bool) {
         let Some(peer) = self.peers.get_mut(&process) else { return };
         peer.unanswered_since = None;
-        peer.was_late = asked.elapsed() >= WAIT_MAX;
+        peer.was_late = asked.elapsed() >= WAIT_MAX || is_distant;
         let known = peer.report.as_ref().map(|(at, _)| *at);
         if known.max(self.reset_at).is_none_or(|known| known <= asked) {
             peer.report = Some((asked, report));
@@ -205,12 +205,14 @@ async fn ask_all(db: &DatabaseState, round: &Round) {
     };
     let processes: Vec<ProcessName> = answers.iter().map(|(process, _)| *process).collect();
     let slow = db.peer_stats.0.lock().begin(round.started, &processes, has_gaps);
+    let is_distant =
+        |process: &ProcessName| process.node.is_some_and(|node| db.process.router.is_distant(node));
     let (slow, prompt): (Vec<_>, Vec<_>) =
-        answers.into_iter().partition(|(process, _)| slow.contains(process));
+        answers.into_iter().partition(|(process, _)| slow.contains(process) || is_distant(process));
     let [slow, prompt] = [slow, prompt].map(|answers| {
         join_all(answers.into_iter().map(|(process, answer)| async move {
             if let Some(report) = answer.await.as_ref().and_then(ClientStats::decode) {
-                db.peer_stats.0.lock().record(process, round.started, report);
+                db.peer_stats.0.lock().record(process, round.started, report, is_distant(&process));
             }
         }))
     });
@@ -293,15 +295,15 @@ mod tests {
         assert_eq!(shown(&reports), (1, 1, false));
         let first = Instant::now();
         assert_eq!(reports.begin(first, &[ONE, TWO], false), []);
-        reports.record(ONE, first, with_clients(10));
+        reports.record(ONE, first, with_clients(10), false);
         assert_eq!(shown(&reports), (11, 2, false));
-        reports.record(TWO, first, with_clients(100));
+        reports.record(TWO, first, with_clients(100), false);
         assert_eq!(shown(&reports), (111, 3, true));
 
         advance(REPORT_AGE_MAX).await;
         let second = Instant::now();
         reports.begin(second, &[ONE, TWO], false);
-        reports.record(ONE, second, with_clients(20));
+        reports.record(ONE, second, with_clients(20), false);
         assert_eq!(shown(&reports), (121, 3, false), "a slow process keeps its last report");
         advance(WAIT_MAX).await;
         assert_eq!(reports.begin(Instant::now(), &[ONE, TWO], false), [TWO], "and is not waited for");
@@ -311,8 +313,8 @@ mod tests {
 
         advance(VANISHED_TTL).await;
         reports.begin(Instant::now(), &[ONE], false);
-        reports.record(ONE, Instant::now(), with_clients(20));
-        reports.record(ONE, first, with_clients(10));
+        reports.record(ONE, Instant::now(), with_clients(20), false);
+        reports.record(ONE, first, with_clients(10), false);
         assert_eq!(shown(&reports), (21, 2, true), "a late answer replaces no newer one");
         reports.begin(Instant::now(), &[ONE], true);
         assert_eq!(shown(&reports), (21, 2, false));

@@ -1,9 +1,11 @@
 //! Preserves the command order of each client although the shard may defer commands.
 //!
 //! A shard defers the end of a part when a budget is exhausted, and with it all later writes of that client. Each
-//! client has a *lane*, in which three rules preserve its order:
+//! client has a *lane*, in which four rules preserve its order:
 //!
 //! - A write is held until the client's earlier reads are answered: a read that is resent must not see it.
+//! - A read under the lease is held until the client's logged commands are answered: it must not see an older state. A
+//!   write that arrives meanwhile takes it into the log.
 //! - The reply to a read is accepted only after all earlier parts are answered: the read may have overtaken a deferred
 //!   write.
 //! - After a deferral the link takes back all parts of the client, and one task resends them in slices
@@ -13,7 +15,10 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use meridian_command::{ReplyError, wire::deferred};
+use meridian_command::{
+    EngineCommand, ReplyError, Route,
+    wire::{self, deferred},
+};
 use meridian_rt::clock::Instant;
 use smallvec::SmallVec;
 
@@ -58,7 +63,20 @@ enum LaneMode {
 
 impl Lane {
     fn admits(&self, part: &BatchPart) -> bool {
-        self.mode == LaneMode::Flowing && !(part.logged && self.reads > 0)
+        let is_in_order =
+            if part.logged { self.reads == 0 } else { part.placed || self.reads == self.open.len() };
+        self.mode == LaneMode::Flowing && is_in_order
+    }
+
+    /// Sends the reads that wait for the lease through the log instead, so that a write need not wait for them.
+    fn log_held_reads(&mut self) {
+        let is_plain = |command: EngineCommand| {
+            command != EngineCommand::ExecuteAll && command.spec().route != Route::Script
+        };
+        let may_log = |part: &BatchPart| !part.logged && wire::commands(&part.commands).all(is_plain);
+        if self.mode == LaneMode::Flowing && self.reads == 0 && self.held.iter().all(may_log) {
+            self.held.iter_mut().for_each(|part| (part.logged, part.placed) = (true, false));
+        }
     }
 
     fn open(&mut self, ticket: u64, part: &BatchPart) {
@@ -95,6 +113,10 @@ impl LinkState {
         if part.client != 0 {
             let lane = self.lanes.by_client.entry(part.client).or_default();
             if !lane.held.is_empty() || !lane.admits(&part) {
+                if part.logged && !lane.held.is_empty() {
+                    lane.log_held_reads();
+                    self.lanes.stirred.push(part.client);
+                }
                 return lane.held.push_back(part);
             }
             lane.open(self.first_ticket + self.items.len() as u64, &part);

@@ -145,6 +145,7 @@ impl LinkState {
     pub(super) fn restart(&mut self) {
         self.attempt += 1;
         self.sent = 0;
+        self.timed = None;
         self.items.iter_mut().for_each(|item| item.parked = None);
     }
 

@@ -140,14 +140,10 @@ async fn send_slice(
         return Err(DEADLINE_PASSED);
     }
     let commands = part.commands.slice(..wire::bytes_of_first(&part.commands, count));
-    if last == Progress::Strays && count > 1 {
-        let scripts = BatchPart { count, commands, ..part.clone() };
-        let rest = RunWaiter::execute(scripts, |scripts| link.finder.submit_in_order(scripts)).await;
-        return rest.map_err(|(error, _)| error);
-    }
     if last == Progress::Strays {
-        let reply = link.finder.transact((part.database, part.client), commands, part.deadline);
-        return reply.ok_or(ReplyError::NOT_APPLIED_NO_LEADER)?.await;
+        let strays = BatchPart { count, commands, ..part.clone() };
+        let rest = RunWaiter::execute(strays, |strays| link.finder.submit_strays(strays)).await;
+        return rest.map_err(|(error, _)| error);
     }
     let (waiter, replies) = CallWaiter::for_slice(part);
     let mut answers = CompletedParts::new();

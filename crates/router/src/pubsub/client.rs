@@ -1,7 +1,8 @@
 //! Registers this process's subscriptions and query names with the hubs of all nodes, and receives their messages.
 //!
 //! The streams to the nodes are opened with the first registration, and reopened when they break. A subscriber is
-//! guaranteed to get a message if it is published at a reachable node after [`HubClient::known`] has returned.
+//! guaranteed to get a message if it is published at a reachable node of its region after [`HubClient::known`] has returned. To
+//! other regions, the subscription is then on its way.
 
 use std::{
     collections::BTreeMap,
@@ -15,7 +16,7 @@ use meridian_proto::pubsub::{
     Interest, Interests, Message as WireMessage, Messages, NamesRequest, PublishRequest, Receipt,
     Space as WireSpace, pub_sub_service_client::PubSubServiceClient,
 };
-use meridian_rt::{Backoff, Retry};
+use meridian_rt::{Backoff, Retry, clock::Instant};
 use meridian_topology::{DatabaseId, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
@@ -26,6 +27,8 @@ use crate::{Router, limits::MESSAGE_BYTES};
 
 /// The longest time that a subscriber waits for the nodes to confirm its subscription.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A task that publishes many messages yields after this long.
+const PUBLISH_SLICE: Duration = Duration::from_millis(1);
 /// How long a stream may take to open.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Initial and maximum backoff before a stream is reopened.
@@ -121,14 +124,17 @@ impl HubClient {
         }
     }
 
-    /// Returns once every reachable node has confirmed the current subscriptions, or after a timeout.
+    /// Returns once every reachable node has confirmed the current subscriptions, or after a timeout. A distant node only needs
+    /// an open stream: whatever the subscriber does next travels there behind the subscription.
     pub fn known(&self) -> impl Future<Output = ()> + Send + 'static {
         let wanted = self.wanted.lock();
         let version = wanted.version;
-        let nodes: Vec<_> = wanted.streams.values().map(|stream| stream.known.subscribe()).collect();
+        let needed = |node: NodeId| if self.router.is_distant(node) { 1 } else { version };
+        let nodes: Vec<_> =
+            wanted.streams.iter().map(|(node, stream)| (stream.known.subscribe(), needed(*node))).collect();
         async move {
             let all = async {
-                for mut known in nodes {
+                for (mut known, version) in nodes {
                     // A stream that has been removed counts as unreachable.
                     drop(known.wait_for(|known| known.is_none_or(|known| known >= version)).await);
                 }
@@ -137,12 +143,38 @@ impl HubClient {
         }
     }
 
-    /// Publishes a message to all subscribers in the cluster. `publisher` is a client of this process.
+    /// Publishes a message to all subscribers in the cluster. `publisher` is a client of this process. Without a hub in this
+    /// process, that happens when the count is awaited.
     pub fn publish(self: &Arc<HubClient>, message: Message, publisher: u64) -> SubscriberCount {
         match &self.hub {
             Some(hub) => SubscriberCount::Here(hub.publish(&message, publisher)),
             None => SubscriberCount::There(Arc::clone(self), wire(&message, false)),
         }
+    }
+
+    /// Whether [`HubClient::publish`] sends a message at once.
+    pub fn has_hub(&self) -> bool {
+        self.hub.is_some()
+    }
+
+    /// Publishes messages in their order. Those that are published after this has returned follow them.
+    pub async fn publish_all(&self, messages: &[Message], publisher: u64) -> Vec<SubscriberCount> {
+        let mut counts = Vec::with_capacity(messages.len());
+        let mut yielded = Instant::now();
+        while let [message, later @ ..] = &messages[counts.len()..] {
+            if let Some(hub) = &self.hub {
+                counts.push(SubscriberCount::Here(hub.publish(message, publisher)));
+            } else {
+                let later = later.iter().map(|message| wire(message, false)).collect();
+                let known = self.publish_there(wire(message, false), later).await;
+                counts.extend(known.into_iter().map(SubscriberCount::Known));
+            }
+            if yielded.elapsed() >= PUBLISH_SLICE {
+                tokio::task::yield_now().await;
+                yielded = Instant::now();
+            }
+        }
+        counts
     }
 
     /// Counts the subscribers of a channel.
@@ -183,26 +215,31 @@ impl HubClient {
         self.router.map().nodes.keys().copied().collect()
     }
 
-    /// Publishes at the first node that accepts the message. That is the same node for as long as it is reachable,
-    /// which preserves the order of messages.
-    async fn publish_there(&self, message: WireMessage) -> u64 {
+    /// Publishes at the first node that accepts the messages. That is the same node for as long as it is reachable, which
+    /// preserves their order. Returns a count for each that need not be sent again: a node of 0.6 takes only the first.
+    async fn publish_there(&self, message: WireMessage, later: Vec<WireMessage>) -> Vec<u64> {
+        let total = 1 + later.len();
+        let request = PublishRequest { message: Some(message), later };
         let mut nodes = self.nodes();
         // Each process has its own order, so that no node carries the messages of all.
         nodes.sort_by_key(|node| meridian_rt::random::mix(self.router.served().process() ^ node.0));
         for node in nodes {
             let Some(channel) = self.router.channel(node) else { continue };
             let mut client = PubSubServiceClient::new(channel).max_encoding_message_size(MESSAGE_BYTES);
-            let asked = client.publish(PublishRequest { message: Some(message.clone()) });
+            let asked = client.publish(request.clone());
             match tokio::time::timeout(RECEIPT_TIMEOUT * 2, asked).await {
-                Ok(Ok(answer)) => return answer.into_inner().count,
+                Ok(Ok(answer)) => {
+                    let answer = answer.into_inner();
+                    return [answer.count].into_iter().chain(answer.later_counts).take(total).collect();
+                }
                 Ok(Err(status)) if status.code() == tonic::Code::Unavailable => {
                     tracing::debug!(%node, %status, "failed to publish at this node");
                 }
                 // Some subscribers may have received the message, so a retry could deliver it twice.
-                Ok(Err(_)) | Err(_) => return 0,
+                Ok(Err(_)) | Err(_) => break,
             }
         }
-        0
+        vec![0; total]
     }
 
     fn open_streams(self: &Arc<HubClient>, wanted: &mut LocalInterests) {
@@ -309,6 +346,8 @@ pub enum SubscriberCount {
     Here(InFlightPublish),
     /// The request has yet to be sent to the hub of another node.
     There(Arc<HubClient>, WireMessage),
+    /// That hub has answered.
+    Known(u64),
 }
 
 impl SubscriberCount {
@@ -317,6 +356,7 @@ impl SubscriberCount {
         match self {
             SubscriberCount::Here(publishing) => publishing.known(),
             SubscriberCount::There(..) => None,
+            SubscriberCount::Known(count) => Some(*count),
         }
     }
 
@@ -324,7 +364,10 @@ impl SubscriberCount {
     pub async fn count(self) -> u64 {
         match self {
             SubscriberCount::Here(publishing) => publishing.count().await,
-            SubscriberCount::There(hub_client, message) => hub_client.publish_there(message).await,
+            SubscriberCount::There(hub_client, message) => {
+                hub_client.publish_there(message, Vec::new()).await[0]
+            }
+            SubscriberCount::Known(count) => count,
         }
     }
 }

@@ -95,7 +95,7 @@ impl InFlightQuery {
 
 impl From<QueryOutcome> for PublishResponse {
     fn from(answer: QueryOutcome) -> PublishResponse {
-        let mut response = PublishResponse { count: 1, answer: Bytes::new(), unanswered: false };
+        let mut response = PublishResponse { count: 1, ..PublishResponse::default() };
         match answer {
             QueryOutcome::Given(bytes) => response.answer = bytes,
             QueryOutcome::NoSuchClient => {}
@@ -224,7 +224,7 @@ async fn relay(channel: Channel, process: Bytes, question: Bytes) -> QueryOutcom
         payload: question,
         ..WireMessage::default()
     };
-    let asked = client.publish(PublishRequest { message: Some(message) });
+    let asked = client.publish(PublishRequest { message: Some(message), later: Vec::new() });
     match tokio::time::timeout(QUERY_TIMEOUT + RELAY_MARGIN, asked).await {
         Ok(Ok(response)) => response.into_inner().into(),
         Ok(Err(_)) | Err(_) => QueryOutcome::Unknown,

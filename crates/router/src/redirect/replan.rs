@@ -15,7 +15,7 @@ use crate::{
     RoutingTable,
     merge::{self, ShareReply, merge},
     needs_several_shards,
-    plan::{ByKey, Plan, SplitCommand, plan},
+    plan::{ByKey, Plan, SplitCommand, link_of, plan},
 };
 
 /// The new destinations of a part's commands, and how to assemble their replies into those that the waiter expects.
@@ -104,7 +104,8 @@ fn needs_coordinator(record: &Record<'_>, plan: &Result<Plan, ReplyError>) -> bo
     crosses && wire::unfenced(record).is_none() && !inner.head.command.spec().may_block(&inner.call().0)
 }
 
-/// Divides the commands of a transaction among the shards. `None` if one of them is a script, or combines several shards.
+/// Divides the commands of a transaction among the shards. `None` if one of them combines several shards. A script goes to the
+/// shard of its declared keys.
 pub(crate) fn split_by_shard(
     commands: &[u8],
     table: &RoutingTable,
@@ -112,7 +113,7 @@ pub(crate) fn split_by_shard(
 ) -> Option<Replanned> {
     let mut planned = Replanned { is_transaction: true, ..Replanned::default() };
     for record in Records::new(commands) {
-        let record = record.ok().filter(|record| record.head.command.spec().route != Route::Script)?;
+        let record = record.ok()?;
         let reply = planned.take(&record, where_to(&record, table, database).ok()?, table, database);
         planned.replies.push(reply);
     }
@@ -121,9 +122,13 @@ pub(crate) fn split_by_shard(
 
 fn where_to(record: &Record<'_>, table: &RoutingTable, database: DatabaseId) -> Result<Plan, ReplyError> {
     use EngineCommand as C;
+    let spec = record.head.command.spec();
+    if spec.route == Route::Keys && spec.single_key().is_some() {
+        return link_of(record, table, database).map(Plan::One).ok_or(ReplyError::NO_MAP);
+    }
     let inner = wire::without_key(record.clone());
     let command = inner.head.command;
-    if matches!(command, C::TxPrepare | C::TxVersion | C::TxFetch | C::TxRun | C::TxWait) {
+    if matches!(command, C::TxPrepare | C::TxVersion | C::TxFirst | C::TxFetch | C::TxRun | C::TxWait) {
         // The other participants would ask the wrong shard for the outcome.
         return Err(ReplyError::TRANSACTION_MOVED);
     }

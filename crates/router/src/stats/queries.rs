@@ -39,8 +39,24 @@ impl Router {
     /// For a node that does not respond at once, its last report is used. Shards whose leaders have not reported yet
     /// are missing.
     pub async fn statistics(&self) -> Vec<ShardStatistics> {
+        self.statistics_for(DatabaseId::DEFAULT).await
+    }
+
+    /// Like [`Router::statistics`], but waits for a distant node only if it leads a shard that `database` sees.
+    pub async fn statistics_for(&self, database: DatabaseId) -> Vec<ShardStatistics> {
         let deadline = Instant::now() + REFRESH_TIMEOUT;
-        let answers = join_all(self.ask_nodes());
+        let table = self.table();
+        let links = if database == DatabaseId::DEFAULT {
+            self.data_links()
+        } else {
+            table.owners(database).map(|link| Arc::clone(table.link(link))).collect()
+        };
+        let is_needed = |node: NodeId| {
+            !self.is_distant(node)
+                || links.iter().any(|link| link.leader().is_none_or(|leader| leader == node))
+        };
+        let asked = self.ask_nodes().into_iter().filter(|(node, _)| is_needed(*node));
+        let answers = join_all(asked.map(|(_, answer)| answer));
         if tokio::time::timeout_at(deadline, answers).await.is_err() {
             tracing::debug!("a node is slow to report statistics; using its last report");
         }
@@ -63,6 +79,13 @@ impl Router {
         shards.into_iter().find(|one| one.shard == shard.0)
     }
 
+    /// Whether a node is in another region than this process, and as far away as regions are.
+    pub fn is_distant(&self, node: NodeId) -> bool {
+        let map = self.map();
+        let region = |node: NodeId| map.nodes.get(&node).map(|info| &info.region);
+        self.node().and_then(region) != region(node) && self.shard_stats.is_distant(node)
+    }
+
     /// Whether a node has not answered this process for some seconds.
     pub fn is_lost(&self, node: NodeId) -> bool {
         self.node() != Some(node) && self.shard_stats.is_lost(node, Instant::now())
@@ -70,7 +93,7 @@ impl Router {
 
     /// Polls all other nodes for the statistics of the shards that they lead. Returns the requests that are worth
     /// waiting for.
-    fn ask_nodes(&self) -> Vec<JoinHandle<()>> {
+    fn ask_nodes(&self) -> Vec<(NodeId, JoinHandle<()>)> {
         let Some(this) = self.this() else { return Vec::new() };
         let map = self.map();
         self.shard_stats.retain(|node| map.nodes.contains_key(&node));
@@ -82,7 +105,7 @@ impl Router {
                 return None;
             }
             let question = tokio::spawn(ask_node(Arc::clone(&this), node, now));
-            (turn == PollAction::Ask).then_some(question)
+            (turn == PollAction::Ask).then_some((node, question))
         });
         questions.collect()
     }

@@ -13,6 +13,8 @@ use parking_lot::Mutex;
 
 /// How long a caller waits for fresh reports from nodes that have responded in time so far.
 pub(crate) const REFRESH_TIMEOUT: Duration = Duration::from_millis(100);
+/// A node that needs this long for its fastest response is in another region.
+const DISTANT: Duration = Duration::from_millis(20);
 /// How often every node is polled. Less often in large clusters, see [`interval`].
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// On average, a process polls at most one node in this time.
@@ -82,6 +84,11 @@ impl ShardStatsCache {
         if asked.last_report.as_ref().is_none_or(|(known, _)| *known <= asked_at) {
             asked.last_report = Some((asked_at, last_report));
         }
+    }
+
+    /// Whether the round trip to a node is one between regions.
+    pub(crate) fn is_distant(&self, node: NodeId) -> bool {
+        self.0.lock().get(&node).and_then(|asked| asked.fastest).is_some_and(|fastest| fastest >= DISTANT)
     }
 
     /// Forgets the nodes for which `keep` is false.

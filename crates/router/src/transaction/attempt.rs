@@ -14,13 +14,18 @@ use meridian_command::{
         TransactionOrder, WatchCondition,
     },
 };
-use meridian_rt::{clock::Instant, random};
+use meridian_rt::{Backoff, Retry, clock::Instant, random};
 use meridian_topology::{DatabaseId, ShardId, slot_of};
 
 use super::{Sender, Veto, inputs::ProgramInputs};
 use crate::{Link, Router, RoutingTable, ShardCall, ShardReplies};
 
-/// How long a shard waits for the coordinator at first, and at most, in milliseconds. It doubles whenever that was too short.
+/// The delay after a conflict between nearby shards, where a lock lasts about a millisecond.
+const CONFLICT_BACKOFF: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(20)];
+/// A coordinator needs about as long as this many writes from its first prepare to its last.
+const PATIENCE_WRITES: u32 = 4;
+/// How long a shard waits for a nearby coordinator at first, and for any at most, in milliseconds. It doubles whenever that
+/// was too short.
 const PATIENCE_MS: u64 = 300;
 const PATIENCE_MS_MAX: u64 = 10_000;
 /// A shard refuses an attempt that is older than this, in milliseconds.
@@ -138,17 +143,19 @@ impl<'a> Coordinator<'a> {
         conditions: &'a [WatchCondition<'a>],
         veto: Veto<'a>,
     ) -> Coordinator<'a> {
+        let table = router.table();
+        let patience_ms = PATIENCE_MS + (table.write_time(database) * PATIENCE_WRITES).as_millis() as u64;
         Coordinator {
             router,
             database,
             client,
-            table: router.table(),
+            table,
             conditions,
             veto,
             id: new_id(router.wall_ms(), false),
             failed_cuts: 0,
             inputs: ProgramInputs::default(),
-            patience_ms: PATIENCE_MS,
+            patience_ms,
             prepared_at: Instant::now(),
             clock_offset_ms: 0,
             holders: BTreeMap::new(),
@@ -168,7 +175,7 @@ impl<'a> Coordinator<'a> {
         let mut coordinator = Coordinator::new(router, (database, 0), &[], &|| None);
         coordinator.id = new_id(coordinator.id.age_ms, true);
         coordinator.patience_ms = time.as_millis() as u64;
-        let mut retry = meridian_rt::Retry::until(super::CONFLICT_BACKOFF, router.deadline());
+        let mut retry = Retry::until(coordinator.conflict_backoff(), router.deadline());
         loop {
             let table = coordinator.refresh_table()?;
             let shares = table.owners(database).map(|link| whole_database(table.link(link))).collect();
@@ -180,6 +187,13 @@ impl<'a> Coordinator<'a> {
                 Err(_) => return Err(ReplyError::LOCKED),
             }
         }
+    }
+
+    /// The delays after a conflict. A lock lasts at least as long as a write.
+    pub(super) fn conflict_backoff(&self) -> Backoff {
+        let [first, longest] = CONFLICT_BACKOFF;
+        let write_time = self.table.write_time(self.database);
+        Backoff::new(first.max(write_time / 4), longest.max(write_time))
     }
 
     /// Adopts and returns the router's current table.

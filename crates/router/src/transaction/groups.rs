@@ -12,15 +12,18 @@ use std::{
 
 use meridian_command::{
     ReplyError, Route,
-    wire::{self, Records, Replies},
+    wire::{self, Record, Records, Replies},
 };
 use meridian_rt::{clock::Instant, random};
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::{BatchSource, has_script};
-use crate::{DEADLINE_PASSED, Router, redirect::replan::split_by_shard};
+use super::{
+    batch::{BatchCommands, BatchSource},
+    has_script,
+};
+use crate::{DEADLINE_PASSED, Router, plan::link_of};
 
 /// A transaction with more keys or bytes runs alone, and so does one that finds so many waiting.
 const KEYS_MAX: usize = 256;
@@ -278,9 +281,12 @@ impl Router {
             names.iter().filter_map(|key| table.owner_of_key(database, key)).collect();
         let keys: BTreeSet<u64> = names.into_iter().map(hash_of).collect();
         let has_script = has_script(records);
+        let is_split = |call: Record<'_>| {
+            call.head.command.spec().route == Route::SplitKeys || link_of(&call, &table, database).is_some()
+        };
         let fits = (1..=KEYS_MAX).contains(&keys.len())
             && links.iter().all(|link| table.link(*link).leader().is_some())
-            && (has_script || split_by_shard(records, &table, database).is_some());
+            && (has_script || Records::new(records).flatten().all(is_split));
         fits.then_some((keys, GroupKind { links, has_script }))
     }
 
@@ -289,7 +295,8 @@ impl Router {
         let members = std::mem::take(&mut group.members);
         let records: Vec<u8> = members.iter().flat_map(|member| &member.records).copied().collect();
         let deadline = members.iter().map(|member| member.deadline).fold(self.deadline(), Instant::min);
-        match self.run_batch((database, 0), &records, deadline, BatchSource::Group).await {
+        let batch = BatchCommands::atomic(records);
+        match self.run_batch((database, 0), &batch, deadline, BatchSource::Group).await {
             Ok(replies) => {
                 let mut frames = Replies::new(&replies);
                 for member in members {

@@ -1,7 +1,7 @@
-//! Runs a pipeline whose commands each have one shard or are scripts, so that they take effect in their order.
+//! Runs a pipeline over several shards so that its commands take effect in their order.
 //!
-//! One transaction does that in one round. Without it, each *run* of commands for one shard waits for the one before it. That is
-//! the fallback after any refusal, so each command gets the reply that it would get alone.
+//! A [batch](super::batch) does that in one round. Without it, each *run* of commands for one shard waits for the one before it.
+//! That is the fallback after any refusal, so each command gets the reply that it would get alone.
 
 use std::{
     ops::Range,
@@ -9,24 +9,49 @@ use std::{
         Arc,
         atomic::{AtomicUsize, Ordering::Relaxed},
     },
+    time::Duration,
 };
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use meridian_command::{
     ReplyError,
-    wire::{self, Records, Replies},
+    wire::{self, Record, Records, Replies},
 };
 use meridian_rt::clock::Instant;
-use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::{BatchSource, attempt::Setback, framed, groups::Admission, has_script};
-use crate::{BatchPart, DEADLINE_PASSED, PartWaiter, Router, RoutingTable, WaitFor};
+use super::{
+    attempt::Setback,
+    batch::{BatchCommands, BatchSource, may_join},
+    framed,
+    groups::Admission,
+    has_script, home_link,
+};
+use crate::{
+    BatchPart, DEADLINE_PASSED, PartWaiter, Router, RoutingTable, WaitFor, plan::link_of, with_deadline,
+};
 
-/// Fewer runs are as fast one after the other, and take no locks.
-const RUNS_MIN: usize = 3;
+/// Where a write takes less, two runs are as fast one after the other as in a batch, and take no locks.
+const NEARBY_WRITE_TIME: Duration = Duration::from_millis(10);
+/// A refused batch with fewer commands goes run by run. Halving it would take more rounds than it saves.
+const HALVED_COMMANDS_MIN: usize = 8;
+
+/// A pipeline, and the table with which its commands were encoded.
+struct Pipeline {
+    part: BatchPart,
+    table: Arc<RoutingTable>,
+    source: BatchSource,
+}
+
+/// Consecutive commands for one shard, or one that needs several.
+struct Run {
+    link: Option<usize>,
+    /// All of them [may join](may_join) a batch.
+    may_join: bool,
+    bytes: Range<usize>,
+}
 
 /// Consecutive commands of a pipeline.
 struct Piece {
@@ -45,16 +70,22 @@ enum Tried {
 }
 
 impl Router {
-    /// Executes a part whose commands are on several shards. Its client must have no other commands in flight.
-    pub fn submit_in_order(self: &Arc<Self>, part: BatchPart) {
-        let router = Arc::clone(self);
-        tokio::spawn(async move { router.run_in_order(part).await });
+    /// Executes a part whose commands are on several shards of `table`. Its client must have no other commands in flight.
+    pub fn submit_in_order(self: &Arc<Self>, part: BatchPart, table: Arc<RoutingTable>) {
+        tokio::spawn(Arc::clone(self).run_in_order(Pipeline { part, table, source: BatchSource::Pipeline }));
     }
 
-    async fn run_in_order(&self, mut part: BatchPart) {
-        let PartWaiter { target, part: number } = part.waiter.clone();
-        let mut pieces = vec![Piece { commands: part.commands.clone(), may_transact: true }];
+    /// Executes a script or a transaction that its shard has sent back because it needs others, and the scripts behind it.
+    pub(crate) fn submit_strays(self: &Arc<Self>, part: BatchPart) {
+        let pipeline = Pipeline { part, table: self.table(), source: BatchSource::Strays };
+        tokio::spawn(Arc::clone(self).run_in_order(pipeline));
+    }
+
+    async fn run_in_order(self: Arc<Self>, mut pipeline: Pipeline) {
+        let PartWaiter { target, part: number } = pipeline.part.waiter.clone();
+        let mut pieces = vec![Piece { commands: pipeline.part.commands.clone(), may_transact: true }];
         while let Some(piece) = pieces.pop() {
+            let part = &mut pipeline.part;
             if !target.has_room(number) {
                 Arc::clone(&target).room(number).await;
             }
@@ -64,7 +95,7 @@ impl Router {
             if !part.logged && !target.is_wanted() || part.deadline <= Instant::now() {
                 return target.part_done(number, Err(DEADLINE_PASSED));
             }
-            let replies = match self.try_piece(&part, piece).await {
+            let replies = match with_deadline(part.deadline, self.try_piece(&pipeline, piece)).await {
                 Tried::Divided(smaller) => {
                     pieces.extend(smaller.into_iter().rev());
                     continue;
@@ -77,7 +108,7 @@ impl Router {
                 // As on one shard, nothing runs behind a timeout.
                 Tried::Answered(Err((error, _)))
                     if matches!(error.code(), "TIMEOUT" | "CLUSTERDOWN")
-                        || part.deadline <= Instant::now() =>
+                        || pipeline.part.deadline <= Instant::now() =>
                 {
                     return target.part_done(number, Err(error));
                 }
@@ -96,88 +127,113 @@ impl Router {
         }
     }
 
-    async fn try_piece(&self, part: &BatchPart, Piece { commands, may_transact }: Piece) -> Tried {
-        let table = self.table();
+    async fn try_piece(&self, pipeline: &Pipeline, Piece { commands, may_transact }: Piece) -> Tried {
+        let Pipeline { part, table, .. } = pipeline;
+        let runs = pipeline.runs_of(&commands);
+        if let [run] = &runs[..] {
+            return Tried::Answered(Box::pin(self.execute_run(pipeline, run.link, commands)).await);
+        }
+        let is_nearby = || table.write_time(part.database) < NEARBY_WRITE_TIME;
+        let is_short = runs.len() == 2 && runs.iter().all(|run| run.link.is_some()) && is_nearby();
+        let may_transact = may_transact && !is_short;
+        if may_transact
+            && runs.iter().all(|run| run.may_join)
+            && let Some(tried) = self.try_batch(pipeline, &commands).await
+        {
+            return tried;
+        }
+        let may_transact = may_transact && runs.iter().any(|run| !run.may_join);
+        let pieces = runs.chunk_by(|run, next| may_transact && run.may_join && next.may_join).map(|runs| {
+            let bytes = runs[0].bytes.start..runs[runs.len() - 1].bytes.end;
+            Piece { commands: commands.slice(bytes), may_transact }
+        });
+        Tried::Divided(pieces.collect())
+    }
+
+    /// Runs commands as one batch. `None` if nothing was applied, and they must go run by run.
+    async fn try_batch(&self, pipeline: &Pipeline, commands: &Bytes) -> Option<Tried> {
+        let Pipeline { part, table, source } = pipeline;
+        let count = wire::commands(commands).count();
+        let batch = BatchCommands::of(commands, table, part.database);
+        if has_script(&batch.records) {
+            let home = |call: Record<'_>| home_link(table, part.database, &call);
+            let calls =
+                Records::new(commands).flatten().filter_map(|call| Some((home(call.clone())?, call.bytes)));
+            self.provide_scripts(table, part.database, &calls.collect::<Vec<_>>()).await.ok()?;
+        }
+        let outcome = match self.join(part.database, &batch.records, part.deadline).await {
+            Admission::Joined(replies) => replies.map_err(Setback::Error),
+            Admission::Alone(_in_flight) => {
+                self.run_batch((part.database, part.client), &batch, part.deadline, *source).await
+            }
+        };
+        match outcome {
+            Ok(replies) => {
+                self.transaction_counts.note_end(part.database, None);
+                let replies = batch.assemble(replies);
+                let answered = Replies::new(&replies).count();
+                if answered == count {
+                    return Some(Tried::Answered(Ok(replies.into())));
+                }
+                let commands = commands.slice(wire::bytes_of_first(commands, answered as u32)..);
+                Some(Tried::Begun(replies.into(), Piece { commands, may_transact: true }))
+            }
+            Err(Setback::Failed(_)) if count >= HALVED_COMMANDS_MIN => {
+                let middle = wire::bytes_of_first(commands, count as u32 / 2);
+                let halves = [commands.slice(..middle), commands.slice(middle..)];
+                Some(Tried::Divided(halves.map(|commands| Piece { commands, may_transact: true }).into()))
+            }
+            Err(setback) => {
+                let error = setback.if_unknown()?;
+                self.transaction_counts.note_end(part.database, Some(error));
+                Some(Tried::Answered(Err((error.clone(), count))))
+            }
+        }
+    }
+
+    /// Executes a run. The part's waiter gets the early replies to deferred commands directly.
+    async fn execute_run(
+        &self,
+        Pipeline { part, table, .. }: &Pipeline,
+        link: Option<usize>,
+        commands: Bytes,
+    ) -> Result<Bytes, (ReplyError, usize)> {
+        let Some(link) = link else {
+            let outcome =
+                self.transact_until((part.database, part.client), &commands, part.deadline, &|| None);
+            return outcome.await.map(|reply| framed(&reply)).map_err(|error| (error, 1));
+        };
         let count = wire::commands(&commands).count();
-        let runs = runs_of(&commands, &table, part.database);
-        let from = (part.database, part.client);
-        match runs[..] {
-            [] => return Tried::Answered(Err((ReplyError::INTERNAL_MALFORMED, count))),
-            [(Some(link), _)] => return Tried::Answered(send_run(&table, link, part, commands).await),
-            [(None, _)] => {
-                let outcome = self.transact_until(from, &commands, part.deadline, &|| None).await;
-                return Tried::Answered(outcome.map(|reply| framed(&reply)).map_err(|error| (error, 1)));
-            }
-            _ => {}
-        }
-        if may_transact && (has_script(&commands) || runs.len() >= RUNS_MIN) {
-            let outcome = match self.join(part.database, &commands, part.deadline).await {
-                Admission::Joined(replies) => replies.map_err(Setback::Error),
-                Admission::Alone(_in_flight) => {
-                    self.run_batch(from, &commands, part.deadline, BatchSource::Pipeline).await
-                }
-            };
-            match outcome {
-                Ok(replies) => {
-                    self.transaction_counts.note_end(part.database, None);
-                    let answered = Replies::new(&replies).count();
-                    if answered == count {
-                        return Tried::Answered(Ok(replies.into()));
-                    }
-                    let commands = commands.slice(wire::bytes_of_first(&commands, answered as u32)..);
-                    return Tried::Begun(replies.into(), Piece { commands, may_transact });
-                }
-                Err(Setback::Failed(_)) => {
-                    let middle = wire::bytes_of_first(&commands, count as u32 / 2);
-                    let halves = [commands.slice(..middle), commands.slice(middle..)];
-                    return Tried::Divided(halves.map(|commands| Piece { commands, may_transact }).into());
-                }
-                Err(setback) => {
-                    if let Some(error) = setback.if_unknown() {
-                        self.transaction_counts.note_end(part.database, Some(error));
-                        return Tried::Answered(Err((error.clone(), count)));
-                    }
-                }
-            }
-        }
-        Tried::Divided(
-            runs.into_iter().map(|(_, commands)| Piece { commands, may_transact: false }).collect(),
-        )
+        let provided = self.provide_scripts(table, part.database, &[(link, &commands)]).await;
+        provided.map_err(|error| (error, count))?;
+        let link = table.link(link);
+        // Only the log runs a script as a trial.
+        let logged =
+            has_script(&commands) || wire::commands(&commands).any(|command| command.spec().is_write());
+        let slot_version = table.version_on(part.database, link.shard());
+        let run = BatchPart { logged, count: count as u32, commands, slot_version, ..part.clone() };
+        RunWaiter::execute(run, |run| link.submit(run)).await
     }
 }
 
-/// The runs of commands, each with the link to its shard. A script is a run without one, and so is a command whose keys a slot
-/// move has separated.
-fn runs_of(commands: &Bytes, table: &RoutingTable, database: DatabaseId) -> Vec<(Option<usize>, Bytes)> {
-    let mut runs: Vec<(Option<usize>, Range<usize>)> = Vec::new();
-    for call in Records::new(commands).flatten() {
-        let owner = |key: &[u8]| table.owner_of_key(database, key);
-        let link = call
-            .find_map_key(owner)
-            .filter(|_| !has_script(call.bytes))
-            .filter(|link| call.find_map_key(|key| owner(key).filter(|other| other != link)).is_none());
-        let start = runs.last().map_or(0, |(_, bytes)| bytes.end);
-        match runs.last_mut().filter(|(last, _)| link.is_some() && *last == link) {
-            Some((_, bytes)) => bytes.end += call.bytes.len(),
-            None => runs.push((link, start..start + call.bytes.len())),
+impl Pipeline {
+    fn runs_of(&self, commands: &[u8]) -> Vec<Run> {
+        let mut runs: Vec<Run> = Vec::new();
+        for call in Records::new(commands).flatten() {
+            let is_planned = self.source == BatchSource::Pipeline;
+            let link = if is_planned { link_of(&call, &self.table, self.part.database) } else { None };
+            let start = runs.last().map_or(0, |run| run.bytes.end);
+            let own = Run { link, may_join: may_join(&call), bytes: start..start + call.bytes.len() };
+            match runs.last_mut() {
+                Some(last) if link.is_some() && last.link == link => {
+                    last.may_join &= own.may_join;
+                    last.bytes.end = own.bytes.end;
+                }
+                _ => runs.push(own),
+            }
         }
+        runs
     }
-    runs.into_iter().map(|(link, bytes)| (link, commands.slice(bytes))).collect()
-}
-
-/// Executes a run. The part's waiter gets the early replies to deferred commands directly.
-async fn send_run(
-    table: &RoutingTable,
-    link: usize,
-    part: &BatchPart,
-    commands: Bytes,
-) -> Result<Bytes, (ReplyError, usize)> {
-    let link = table.link(link);
-    let count = wire::commands(&commands).count();
-    let logged = wire::commands(&commands).any(|command| command.spec().is_write());
-    let slot_version = table.version_on(part.database, link.shard());
-    let run = BatchPart { logged, count: count as u32, commands, slot_version, ..part.clone() };
-    RunWaiter::execute(run, |run| link.submit(run)).await
 }
 
 /// Stands for the waiter of a pipeline while one of its runs is executed.

@@ -11,18 +11,18 @@ use futures_util::future::try_join_all;
 use meridian_command::{
     EngineCommand, ReplyError,
     wire::{
-        self, Head, KeySelection, ParticipantReply, PrepareKind, ProgramResult, ProgramWrites, Record,
-        Records, Replies, RunHead,
+        self, CopyAllowance, Head, KeySelection, ParticipantReply, PrepareKind, ProgramResult, ProgramWrites,
+        Record, Records, Replies, RunHead,
     },
 };
 use meridian_resp::elements;
 use meridian_rt::clock::Instant;
-use meridian_topology::{DatabaseId, ShardId};
+use meridian_topology::{DatabaseId, Feature, ShardId};
 
 use super::{
     Coordinator,
     attempt::{Setback, Share, Vote, whole_database},
-    internal, record,
+    commands_of, internal, record,
 };
 use crate::{Link, RoutingTable, deadline, local::TouchedKeys};
 
@@ -51,6 +51,8 @@ pub fn home_link(table: &RoutingTable, database: DatabaseId, call: &Record<'_>) 
 enum Answer {
     Data(Vec<u8>),
     Missing(KeySelection),
+    /// The keys exceed the shard's allowance.
+    TooLarge,
     LocksLost,
 }
 
@@ -61,15 +63,15 @@ impl Coordinator<'_> {
     }
 
     /// Runs scripts and commands that need not be atomic together as one program, and returns their length-prefixed replies.
-    /// With `may_end_early`, those may be only the first ones.
+    /// Those may be only the first ones, if the program `may_end_after` their number.
     ///
     /// # Errors
-    /// [`Setback::Failed`] if any might behave otherwise alone. They share a budget, so that holds for every error, also one
-    /// that a script has caught: its report then precedes the replies.
+    /// [`Setback::Failed`] if any might behave otherwise alone. They share a budget, and before format 7 any error
+    /// may come from it. A script's report cannot be told apart from those of the others.
     pub(super) async fn run_together(
         &mut self,
         records: &[u8],
-        may_end_early: bool,
+        may_end_after: &(dyn Fn(usize) -> bool + Sync),
     ) -> Result<Vec<u8>, Setback> {
         let db_index = Records::new(records).flatten().next().map_or(0, |first| first.head.db_index);
         // The locks count as the access to the keys, before the run and in one numbered database.
@@ -86,15 +88,19 @@ impl Coordinator<'_> {
         let mut replies = Vec::new();
         let parsed = elements(&reply).ok_or(Setback::Failed(NOT_TOGETHER))?;
         let executed = parsed.left();
+        let has_own_errors = self.table.format().has(Feature::AtomicStops);
         for one in parsed {
-            if ReplyError::from_reply(one).is_some() {
+            if ReplyError::from_reply(one)
+                .is_some_and(|error| !has_own_errors || matches!(error.code(), "OOM" | "NOSCRIPT"))
+            {
                 return Err(Setback::Failed(NOT_TOGETHER));
             }
             Replies::put(&mut replies, one);
         }
         let count = Replies::new(&replies).count();
         // A reply that cannot be parsed must not pass for an early end: its command would run again.
-        if count as u64 != executed.max(1) || count < wire::commands(records).count() && !may_end_early {
+        if count as u64 != executed.max(1) || count < wire::commands(records).count() && !may_end_after(count)
+        {
             return Err(Setback::Failed(NOT_TOGETHER));
         }
         self.commit_writes(writes).await.map(|()| replies)
@@ -103,7 +109,10 @@ impl Coordinator<'_> {
     /// Runs a program until it has had all its inputs, and keeps their locks. Nothing is written yet.
     async fn evaluate(&mut self, call: &Record<'_>, is_batch: bool) -> Result<ProgramResult, Setback> {
         let table = Arc::clone(&self.table);
-        let home = table.link(home_link(&table, self.database, call).ok_or(ReplyError::NO_MAP)?);
+        let home = home_link(&table, self.database, call).ok_or(ReplyError::NO_MAP)?;
+        let requests = if is_batch { commands_of(call) } else { call.bytes };
+        self.router.provide_scripts(&table, self.database, &[(home, requests)]).await?;
+        let home = table.link(home);
         self.inputs.begin(call);
         let may_write = call.inner().any(|one| one.head.command.spec().is_write());
         let kind = if may_write { PrepareKind::ExclusiveLocks } else { PrepareKind::SharedLocks };
@@ -112,6 +121,7 @@ impl Coordinator<'_> {
             time_ms: 0,
             fill: 0,
             is_batch,
+            scans_ranges: table.format().has(Feature::BoundedPrograms),
             home: home.shard(),
             slots: table.slot_ends(self.database),
         };
@@ -136,7 +146,7 @@ impl Coordinator<'_> {
                     return Ok(ProgramResult::decode(&result).ok_or(ReplyError::INTERNAL_MALFORMED)?);
                 }
                 Ok(Answer::Missing(missing)) => self.inputs.add(missing),
-                Ok(Answer::LocksLost) => return Err(self.was_too_slow()),
+                Ok(Answer::LocksLost | Answer::TooLarge) => return Err(self.was_too_slow()),
                 Err(_) if self.inputs.stop_prefetching() => false,
                 Err(error) => return Err(error.into()),
             };
@@ -226,13 +236,16 @@ impl Coordinator<'_> {
 
     /// The part of a selection that each shard locks.
     fn divide(&self, selection: &KeySelection, home: &Arc<Link>) -> Result<ShardSelections, ReplyError> {
-        let KeySelection { keys, patterns, is_whole, copied, calls, idempotency_key } = selection;
+        let KeySelection { keys, patterns, is_whole, covers_all, scans, copied, calls, idempotency_key } =
+            selection;
         let empty = |link: &Arc<Link>| {
             (
                 Arc::clone(link),
                 KeySelection {
                     patterns: patterns.clone(),
                     is_whole: *is_whole,
+                    covers_all: *covers_all,
+                    scans: scans.clone(),
                     idempotency_key: idempotency_key.clone(),
                     ..KeySelection::default()
                 },
@@ -252,15 +265,32 @@ impl Coordinator<'_> {
     }
 
     /// The selected keys of all shards but the home. `None` if one has released its locks.
+    ///
+    /// The shards share one limit of memory. Those that need more than an equal part get the rest, one after the other.
     async fn fetch(&self, by_shard: &ShardSelections, head: &RunHead) -> Result<Option<Vec<u8>>, ReplyError> {
         let encoded = head.encode();
-        let mut asked = Vec::new();
-        for (link, own) in by_shard.values().filter(|(link, _)| link.shard() != head.home) {
-            asked.push(self.ask(link, record(internal(EngineCommand::TxFetch), &[&encoded, &own.encode()])));
-        }
+        let is_bounded = self.table.format().has(Feature::BoundedPrograms);
+        let ask = |(link, own): &(Arc<Link>, KeySelection), allowance: CopyAllowance| {
+            let args = [&encoded[..], &own.encode(), &allowance.encode()];
+            (Arc::clone(link), record(internal(EngineCommand::TxFetch), &args[..2 + usize::from(is_bounded)]))
+        };
+        let others: Vec<_> = by_shard.values().filter(|(link, _)| link.shard() != head.home).collect();
+        let equal = CopyAllowance { used: 0, shards: others.len() as u64 };
+        let first = others.iter().map(|own| ask(own, equal));
+        let answers =
+            try_join_all(first.map(|(link, record)| async move { self.ask(&link, record).await })).await?;
         let mut fetched = Vec::new();
-        for answer in try_join_all(asked).await? {
-            let Answer::Data(records) = answer else { return Ok(None) };
+        let mut large = Vec::new();
+        for (own, answer) in others.into_iter().zip(answers) {
+            match answer {
+                Answer::Data(records) => fetched.extend(records),
+                Answer::TooLarge => large.push(own),
+                Answer::Missing(_) | Answer::LocksLost => return Ok(None),
+            }
+        }
+        for own in large {
+            let (link, record) = ask(own, CopyAllowance { used: fetched.len() as u64, shards: 1 });
+            let Answer::Data(records) = self.ask(&link, record).await? else { return Ok(None) };
             fetched.extend(records);
         }
         Ok(Some(fetched))
@@ -274,6 +304,7 @@ impl Coordinator<'_> {
             Some(ParticipantReply::Missing(keys)) => {
                 KeySelection::decode(keys).map(Answer::Missing).ok_or(ReplyError::INTERNAL_MALFORMED)
             }
+            Some(ParticipantReply::Busy) => Ok(Answer::TooLarge),
             Some(_) => Ok(Answer::LocksLost),
             None => Err(ReplyError::from_reply(reply).unwrap_or(ReplyError::INTERNAL_MALFORMED)),
         }

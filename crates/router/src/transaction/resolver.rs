@@ -1,4 +1,4 @@
-//! Ends the transactions of a shard whose coordinator is silent, and lets the shard forget its commits.
+//! Ends the transactions of a shard whose coordinator is silent, and finds the commits that the shard may forget.
 //!
 //! A resolver decides only for its own shard. All resolvers reach the same outcome, because asking a shard for the status
 //! forbids a prepare that it has not had yet.
@@ -13,7 +13,7 @@ use meridian_command::{
     EngineCommand, ReplyError,
     wire::{self, Decision, ParticipantReply, PrepareHead, TransactionId, TransactionOrder},
 };
-use meridian_topology::{DatabaseId, ShardId};
+use meridian_topology::{DatabaseId, Feature, ShardId};
 
 use crate::{Link, Router, ShardCall};
 
@@ -66,16 +66,13 @@ impl Router {
         self.order(shard, database, &order).await.map(drop)
     }
 
-    /// Makes `shard` forget those of its commits that no other participant has still prepared. Returns the participants that
-    /// it has asked, each with whether it has answered.
-    ///
-    /// # Errors
-    /// Fails if `shard` does not answer.
-    pub async fn forget_commits(
+    /// Those commits of `shard` that no other participant has still prepared, so that it may forget them. Also returns the
+    /// participants that it has asked, each with whether it has answered.
+    pub async fn finished_commits(
         &self,
         shard: ShardId,
         commits: &[PrepareHead],
-    ) -> Result<BTreeMap<ShardId, bool>, ReplyError> {
+    ) -> (Vec<TransactionId>, BTreeMap<ShardId, bool>) {
         let others: BTreeSet<ShardId> = commits.iter().flat_map(|head| self.others(shard, head)).collect();
         let lists = join_all(others.iter().map(|other| self.prepared_at(*other))).await;
         let prepared: BTreeMap<_, _> =
@@ -85,10 +82,7 @@ impl Router {
                 .all(|other| prepared.get(&other).is_some_and(|ids| !ids.contains(&head.id)))
         };
         let ids: Vec<TransactionId> = commits.iter().filter(is_over).map(|head| head.id).collect();
-        if !ids.is_empty() {
-            self.order(shard, DatabaseId::DEFAULT, &TransactionOrder::Forget(ids)).await?;
-        }
-        Ok(others.into_iter().map(|other| (other, prepared.contains_key(&other))).collect())
+        (ids, others.into_iter().map(|other| (other, prepared.contains_key(&other))).collect())
     }
 
     /// The participants besides `shard` that still exist.
@@ -98,7 +92,13 @@ impl Router {
 
     /// The transactions that a shard has prepared; `None` if it does not tell.
     async fn prepared_at(&self, shard: ShardId) -> Option<BTreeSet<TransactionId>> {
-        let reply = self.order(shard, DatabaseId::DEFAULT, &TransactionOrder::ListPrepared).await.ok()?;
+        let reply = if self.map().format.has(Feature::UnloggedPreparedList) {
+            let call = ShardCall::of(DatabaseId::DEFAULT, EngineCommand::TxList, std::iter::empty());
+            let replies = self.execute_as_given(&*self.link_to(shard)?, call.planned_at(0)).await.ok()?;
+            replies.first().ok()?.to_vec()
+        } else {
+            self.order(shard, DatabaseId::DEFAULT, &TransactionOrder::ListPrepared).await.ok()?
+        };
         let ParticipantReply::List(ids) = ParticipantReply::decode(&reply)? else { return None };
         Some(ids.into_iter().collect())
     }

@@ -1,6 +1,6 @@
 //! Waits for an element on behalf of a blocking command whose keys are on several shards.
 //!
-//! The waiters at the shards take nothing. When one of them replies, the client runs its command again as a transaction. The
+//! The waiters at the shards take nothing. When one of them replies, the client runs its command again. The
 //! clients of a process that wait for the same keys take turns, so that one element does not wake them all.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -10,7 +10,7 @@ use meridian_command::{
     EngineCommand, Group, ReplyError,
     wire::{Head, Record},
 };
-use meridian_topology::DatabaseId;
+use meridian_topology::{DatabaseId, Feature};
 
 use super::{Sender, Turn, Veto, internal, record, streams};
 use crate::{
@@ -47,6 +47,11 @@ fn awaited_keys<'a>(call: &Record<'a>) -> Vec<&'a [u8]> {
 }
 
 impl Router {
+    /// Whether a blocking command finds its key with [`Router::find_elements`].
+    pub fn pops_without_locks(&self, call: &Record<'_>) -> bool {
+        call.is_pop() && self.table().format().has(Feature::PopsWithoutLocks)
+    }
+
     /// Runs a blocking command without blocking. `None` if it has found no element. `veto` is asked before an element is taken,
     /// and its error is then the reply.
     pub async fn try_take(&self, from: Sender, record: &[u8], veto: Veto<'_>) -> Option<Vec<u8>> {
@@ -66,9 +71,16 @@ impl Router {
     ) -> Result<(), ReplyError> {
         let keys = awaited_keys(call);
         // A reader of streams takes nothing from others, and idle entries wake nobody.
+        turn.take_if(|turn| !turn.is_held());
         if turn.is_none() && call.head.command != EngineCommand::Xread && !streams::claims(call) {
-            let all: Vec<usize> = (0..keys.len()).collect();
+            // Workers may shuffle their queues.
+            let mut all: Vec<usize> = (0..keys.len()).collect();
+            all.sort_by_key(|at| keys[*at]);
             *turn = Some(self.turns.take(database, wait_record(call, &keys, &all), 1).await);
+            // The last client may have left elements, which a read finds sooner than a wait.
+            if self.pops_without_locks(call) {
+                return Ok(());
+            }
         }
         let table = self.table();
         let mut by_link: BTreeMap<usize, Vec<usize>> = BTreeMap::new();

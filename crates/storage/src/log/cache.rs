@@ -1,6 +1,9 @@
 //! Limits the memory that payloads of written entries occupy, across all groups, by evicting the oldest first.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{
+    collections::VecDeque,
+    sync::{Arc, atomic::Ordering},
+};
 
 use super::{LogEntry, group::SharedGroup, record::record_bytes};
 
@@ -26,6 +29,9 @@ impl Cache {
     /// Adds entries that were just written, and evicts the oldest while the cache exceeds its limit.
     pub(super) fn add(&mut self, cell: &Arc<SharedGroup>, entries: &[LogEntry]) {
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
+        if last.index < cell.first_cached.load(Ordering::Relaxed) {
+            return cell.memory.lock().forget_payloads(first.index..last.index + 1);
+        }
         let bytes = entries.iter().map(|entry| record_bytes(entry.data.len())).sum();
         self.bytes += bytes;
         self.oldest_first.push_back(Cached {

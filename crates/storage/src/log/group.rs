@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     ops::Range,
-    sync::Arc,
+    sync::{Arc, atomic::AtomicU64},
 };
 
 use bytes::Bytes;
@@ -199,6 +199,8 @@ impl Memory {
 pub(super) struct SharedGroup {
     pub(super) id: u32,
     pub(super) memory: Mutex<Memory>,
+    /// See [`GroupLog::bypass_cache_before`](super::GroupLog::bypass_cache_before).
+    pub(super) first_cached: AtomicU64,
 }
 
 /// All groups of a log.
@@ -214,7 +216,7 @@ impl Groups {
         if let Some(cell) = self.get(id) {
             return cell;
         }
-        let new = || Arc::new(SharedGroup { id, memory: Mutex::default() });
+        let new = || Arc::new(SharedGroup { id, memory: Mutex::default(), first_cached: 0.into() });
         self.0.write().entry(id).or_insert_with(new).clone()
     }
 

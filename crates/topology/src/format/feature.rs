@@ -221,6 +221,14 @@ features! {
     StreamedMoves = 7,
     /// All shards are balanced by their numbers, a split has no probation, and a resharding divides the quota by size.
     PlainScaling = 7,
+    /// The prepare of a pipeline runs its scripts; in older formats they need a program.
+    PreparedScripts = 7,
+    /// A program scans a database in ranges, and its copies have one bound; in older formats it copies all matching keys.
+    BoundedPrograms = 7,
+    /// A shard lists its prepared transactions outside the log.
+    UnloggedPreparedList = 7,
+    /// A blocking pop over shards finds its key by a read; in older formats it locks all its keys.
+    PopsWithoutLocks = 7,
 }
 
 #[cfg(test)]
@@ -310,6 +318,10 @@ mod tests {
                 CreationBases,
                 StreamedMoves,
                 PlainScaling,
+                PreparedScripts,
+                BoundedPrograms,
+                UnloggedPreparedList,
+                PopsWithoutLocks,
             ],
         ),
     ];

@@ -1,7 +1,6 @@
 //! What distance and lost machines cost clients: three regions in one process, and `meridian drill`.
 
 use std::{
-    net::SocketAddr,
     path::Path,
     sync::atomic::{AtomicBool, Ordering},
     thread,
@@ -33,8 +32,7 @@ const WRITE_EVERY: Duration = Duration::from_millis(200);
 /// A database in `fra`, with the login of an application.
 struct BenchDatabase {
     name: &'static str,
-    user: String,
-    password: String,
+    url: String,
 }
 
 /// Measures latencies first, then how long clients wait while something is broken.
@@ -156,9 +154,12 @@ fn gaps(dev: &Dev, database: &BenchDatabase, drill: &[&str], effort: Effort) -> 
 
 /// The longest time without an answer to a write, in milliseconds. Nothing may be lost, and no command fail.
 fn gap(dev: &Dev, database: &BenchDatabase, drill: &[&str]) -> Result<f64> {
-    let expected = ["--json", "--expect", "rpo=0,stale=0,errors=0", "--user", &database.user];
+    let url = database.url.strip_prefix("redis://").context("a URL")?;
+    let (user, password) =
+        url.split_once('@').and_then(|(login, _)| login.split_once(':')).context("a login")?;
+    let expected = ["--json", "--expect", "rpo=0,stale=0,errors=0", "--user", user];
     let arguments = [&["drill"], drill, &expected].concat();
-    let said = dev.ask_with(&arguments, &[("REDISCLI_AUTH", &database.password)])?;
+    let said = dev.ask_with(&arguments, &[("REDISCLI_AUTH", password)])?;
     let report: Value = serde_json::from_str(&said)?;
     report["write_gap_ms"].as_f64().with_context(|| format!("no gap: {said}"))
 }
@@ -194,21 +195,12 @@ fn gap_at_home(dev: &Dev, database: &BenchDatabase) -> Result<f64> {
 impl BenchDatabase {
     fn create(dev: &Dev, name: &'static str, placement: &[&str]) -> Result<BenchDatabase> {
         dev.ask(&[&["db", "create", name, "--home", "fra", "--spread", "1"], placement].concat())?;
-        let said = dev.ask(&["db", "env", name])?;
-        let url = said.lines().find_map(|line| line.strip_prefix("REDIS_URL=\"redis://")).context("a URL")?;
-        let (login, _) = url.split_once('@').context("a login")?;
-        let (user, password) = login.split_once(':').context("a password")?;
-        Ok(BenchDatabase { name, user: user.to_owned(), password: password.to_owned() })
+        Ok(BenchDatabase { name, url: dev.variable(name, "REDIS_URL")? })
     }
 
     /// A client in the region of that number.
     fn client(&self, dev: &Dev, region: usize) -> Result<Client> {
-        let clients = dev.greeting().lines().filter_map(|line| line.trim_start().strip_prefix("clients"));
-        let line = clients.into_iter().nth(region).context("a region has a proxy")?;
-        let address: SocketAddr = line.split_whitespace().next().context("an address")?.parse()?;
-        let mut client = Client::connect(address, WAIT_TIMEOUT)?;
-        until(WAIT_TIMEOUT, "the user", || client.call(&["AUTH", &self.user, &self.password]).is_ok())?;
-        Ok(client)
+        dev.client_in(region, &self.url)
     }
 
     /// Number, leader and voters of its only shard.

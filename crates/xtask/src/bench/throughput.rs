@@ -94,6 +94,8 @@ pub(super) struct Endpoint<T> {
     name: &'static str,
     address: SocketAddr,
     processes: Vec<u32>,
+    /// The process of the leader, if its CPU time is measured too, and its microseconds per request in each run.
+    leader: Option<(u32, Vec<f64>)>,
     /// What every key was last set to, if nothing has been written since.
     filled: Option<String>,
     _keeps: T,
@@ -101,7 +103,24 @@ pub(super) struct Endpoint<T> {
 
 impl<T> Endpoint<T> {
     pub(super) fn new(name: &'static str, address: SocketAddr, processes: Vec<u32>, keeps: T) -> Endpoint<T> {
-        Endpoint { name, address, processes, filled: None, _keeps: keeps }
+        Endpoint { name, address, processes, leader: None, filled: None, _keeps: keeps }
+    }
+
+    /// Also measures the CPU time of this process alone.
+    pub(super) fn led_by(self, process: u32) -> Endpoint<T> {
+        Endpoint { leader: Some((process, Vec::new())), ..self }
+    }
+
+    /// The leader's microseconds of CPU per request in the last `runs` runs.
+    pub(super) fn leader_micros(&self, runs: usize) -> Vec<f64> {
+        let all = self.leader.as_ref().map_or(&[][..], |(_, micros)| micros);
+        all[all.len().saturating_sub(runs)..].to_vec()
+    }
+
+    /// The CPU time so far of all processes, and of the leader.
+    fn cpu_times(&self) -> Result<[Duration; 2]> {
+        let leader: Vec<u32> = self.leader.iter().map(|(process, _)| *process).collect();
+        Ok([cpu_time(&self.processes)?, cpu_time(&leader)?])
     }
 
     /// The same, and `keeps` lives as long as it.
@@ -162,12 +181,12 @@ impl<T> Endpoint<T> {
     }
 
     /// Prepares a run. Returns the value of all keys, and the CPU time so far.
-    fn begin(&mut self, workload: Workload) -> Result<(String, Duration)> {
+    fn begin(&mut self, workload: Workload) -> Result<(String, [Duration; 2])> {
         let value = self.fill()?;
         if workload.write {
             self.filled = None;
         }
-        Ok((value, cpu_time(&self.processes)?))
+        Ok((value, self.cpu_times()?))
     }
 
     fn rate(&self, workload: Workload, requests: u64) -> Result<f64> {
@@ -175,8 +194,16 @@ impl<T> Endpoint<T> {
     }
 
     /// Checks that the requests of a run have had their effect, and returns the CPU time of each in microseconds.
-    fn end(&self, (value, before): (String, Duration), workload: Workload, requests: u64) -> Result<f64> {
-        let cpu = cpu_time(&self.processes)?.saturating_sub(before);
+    fn end(
+        &mut self,
+        (value, before): (String, [Duration; 2]),
+        workload: Workload,
+        requests: u64,
+    ) -> Result<f64> {
+        let after = self.cpu_times()?;
+        let [all, leader] =
+            [0, 1].map(|at| after[at].saturating_sub(before[at]).as_secs_f64() * 1e6 / requests as f64);
+        self.leader.iter_mut().for_each(|(_, micros)| micros.push(leader));
         let (same, other) = self.sample(&value)?;
         if same + other != SAMPLE {
             bail!("{}: {} of {SAMPLE} keys are lost", self.name, SAMPLE - same - other);
@@ -190,7 +217,7 @@ impl<T> Endpoint<T> {
             "{}: {workload}: {found:.3} of the keys were written, {written:.3} expected",
             self.name
         );
-        Ok(cpu.as_secs_f64() * 1e6 / requests as f64)
+        Ok(all)
     }
 }
 
@@ -221,6 +248,13 @@ impl Pair {
     /// How many times as fast the first is.
     pub(super) fn ratio(&self) -> Spread {
         Spread::of(self.rounds.iter().map(|[ours, theirs]| ours.rate / theirs.rate).collect())
+    }
+
+    /// The first one's CPU time at its leader in each round, against all of the second's.
+    pub(super) fn leader_cpu_ratio(&self, micros: &[f64]) -> Spread {
+        Spread::of(
+            self.rounds.iter().zip(micros).map(|([_, theirs], ours)| ours / theirs.cpu_micros).collect(),
+        )
     }
 
     /// Requests per second of both.

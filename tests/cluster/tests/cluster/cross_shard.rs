@@ -2,6 +2,7 @@
 
 pub(crate) mod bank;
 mod clients;
+mod costs;
 mod large_values;
 mod tenants;
 
@@ -60,6 +61,11 @@ MULTI; SCRIPT FLUSH; EVAL return~redis.call('mset',KEYS[1],8,KEYS[2],9) 2 a b; E
 DEL a b c; EVAL return~redis.call('append',KEYS[2],redis.call('incr',KEYS[1])) 2 a b; EVAL return~redis.call('append',KEYS[2],redis.call('incr',KEYS[1])) 2 a c; GET b; INCR a; EVAL return~redis.call('append',KEYS[2],redis.call('incr',KEYS[1])) 2 a b; EVAL return~redis.call('append',KEYS[2],redis.call('incr',KEYS[1])) 2 c b; MGET a b c
 EVAL return~redis.call('append',KEYS[2],redis.call('incr',KEYS[1])) 2 a b; EVAL return~redis.call('append',KEYS[2],redis.call('incr',KEYS[1])) 2 {d}none {a}list; LPUSH {c}list x; EVAL return~redis.call('append',KEYS[2],redis.call('incr',KEYS[1])) 2 a {c}list; EVAL return~redis.call('append',KEYS[2],redis.call('incr',KEYS[1])) 2 a b; MGET a b
 EVAL return~redis.call('incr',ARGV[1]) 1 a {b}i; EVAL return~redis.call('incr',ARGV[1]) 1 a {c}list; EVAL return~redis.call('incr',ARGV[1]) 1 a a; EVAL return~redis.call('incr',ARGV[1]) 1 a {b}i; GET a; EVAL return~redis.call('incr',ARGV[1]) 1 a {b}i
+FLUSHALL; EVAL return~redis.call('incr',KEYS[1]) 1 a; EVAL return~redis.call('incr',KEYS[1]..'x') 1 {b}; EVAL return~redis.call('lpush',KEYS[1],1) 1 a; EVAL return~redis.pcall('lpush',KEYS[1],1) 1 a; EVAL return~redis.call('incr',KEYS[1]) 1 c; EVAL nonsense 1 d; MGET a {b}x c
+MULTI; INCR a; EVAL return~redis.pcall('lpush',KEYS[1],1) 1 a; EXEC; MULTI; INCR b; PUBLISH c x; LPUSH b x; EXEC; MULTI; PUBLISH c x; EXEC; MULTI; EXEC; MULTI; INCR c; INCR d; EXEC; PUBLISH c x; GET a
+EVAL return~7 1 a; EVALSHA 59b6ab2fbe0ee4b25733de0f62e6cda4899ef8e9 1 b; EVALSHA 59b6ab2fbe0ee4b25733de0f62e6cda4899ef8e9 1 c; INCR d; EVALSHA 0000000000000000000000000000000000000000 1 d
+INCR a; EVAL return~redis.call('incr',KEYS[1]) 1 b; EVAL return~redis.call('incr','c') 1 d; INCR c; RENAME none a; RENAME a b; INCR a; LMPOP 2 {a}none {b}none LEFT; MGET a b c d
+EVAL redis.call('del','{a}gone','b')~redis.call('set','{c}new',1)~local~all=redis.call('scan',0,'count',99)[2]~table.sort(all)~return~all 0
 EVAL redis.call('flushall')~return~redis.call('set','b',1) 0; KEYS *";
 
 /// Creates a database with this many shards, and waits until every node runs commands over them.

@@ -76,6 +76,7 @@ mod scans;
 mod scripts;
 mod search;
 mod secrets;
+mod shared_connections;
 mod slot_moves;
 mod slow_disk;
 mod stops;

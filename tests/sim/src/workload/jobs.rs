@@ -1,8 +1,11 @@
-//! A job queue as libraries build it: one pipeline, without `MULTI`, stores a job and then pushes its id.
+//! A job queue as libraries build it: one pipeline stores a job and then pushes its id. No `MULTI` spans both.
 
 use meridian_resp::Value;
 
-use crate::{client::Client, proxy::call};
+use crate::{
+    client::Client,
+    proxy::{Call, call},
+};
 
 /// The most jobs of one pipeline.
 const JOBS_MAX: u64 = 3;
@@ -14,18 +17,34 @@ pub(crate) async fn run(mut producer: Client) {
     while !producer.world.finishing() {
         producer.think().await;
         let queue = producer.draw.pick(&queues);
-        let world = &producer.world;
         let jobs: Vec<String> = (0..producer.draw.between(1, JOBS_MAX))
-            .map(|_| world.scenario.joint_key("job", world.number()))
+            .map(|_| producer.world.scenario.joint_key("job", producer.world.number()))
             .collect();
-        let calls: Vec<_> =
-            jobs.iter().flat_map(|job| [call(["SET", job, "data"]), call(["LPUSH", queue, job])]).collect();
+        let mut calls = Vec::new();
+        let mut stores = Vec::new();
+        for job in &jobs {
+            calls.extend(in_any_form(&mut producer, ["SET", job, "data"]));
+            stores.push(calls.len() - 1);
+            calls.extend(in_any_form(&mut producer, ["LPUSH", queue, job]));
+        }
         let outcomes = producer.pipeline(&calls).await;
-        for (job, stored) in jobs.iter().zip(outcomes.iter().step_by(2)) {
-            if stored.is_ok() {
-                world.demand(world.jobs.lock().stored(job));
+        for (job, stored) in jobs.iter().zip(stores) {
+            if outcomes[stored].as_ref().is_ok_and(|reply| !matches!(reply, Value::Error(_))) {
+                producer.world.demand(producer.world.jobs.lock().stored(job));
             }
         }
+    }
+}
+
+/// A write with one key: as it is, in a script, or in a transaction of its own. The last reply is that of the write.
+fn in_any_form(client: &mut Client, [command, key, value]: [&str; 3]) -> Vec<Call> {
+    const SCRIPT: &str = "return redis.call(ARGV[1], ARGV[2], ARGV[3])";
+    let may_stray = client.world.scenario.cross_shard().has_transactions();
+    match client.draw.between(0, 9) {
+        0 if may_stray => vec![call(["EVAL", SCRIPT, "0", command, key, value])],
+        0..4 => vec![call(["EVAL", SCRIPT, "1", key, command, key, value])],
+        4..6 => vec![call(["MULTI"]), call([command, key, value]), call(["EXEC"])],
+        _ => vec![call([command, key, value])],
     }
 }
 

@@ -17,16 +17,16 @@ use crate::{
 const COUNT: usize = 10;
 
 #[derive(Debug)]
-struct KeyScanOptions<'a> {
-    count: usize,
-    pattern: Option<&'a [u8]>,
-    type_name: Option<&'a [u8]>,
+pub(in crate::family) struct KeyScanOptions<'a> {
+    pub(in crate::family) count: usize,
+    pub(in crate::family) pattern: Option<&'a [u8]>,
+    pub(in crate::family) type_name: Option<&'a [u8]>,
     /// Upstash's WITHTYPE: every key is followed by its type.
-    with_type: bool,
+    pub(in crate::family) with_type: bool,
 }
 
 impl<'a> KeyScanOptions<'a> {
-    fn read(args: Args<'a>) -> Result<KeyScanOptions<'a>, ReplyError> {
+    pub(in crate::family) fn read(args: Args<'a>) -> Result<KeyScanOptions<'a>, ReplyError> {
         let mut options = KeyScanOptions { count: COUNT, pattern: None, type_name: None, with_type: false };
         let mut rest = args.iter();
         while let Some(option) = rest.next() {
@@ -85,7 +85,7 @@ pub(crate) fn scan(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<
 }
 
 /// Scans from `cursor` up to the slot `last`. Returns the matching keys and the next cursor.
-fn scan_run<'a>(
+pub(in crate::family) fn scan_run<'a>(
     reader: &Reader<'a>,
     cursor: u64,
     last: Slot,

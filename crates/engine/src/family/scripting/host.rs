@@ -17,7 +17,10 @@ use crate::{
     budget::{Admitted, Meter, cost, tally},
     dispatch::{Handler, answer_locally, handler},
     engine::call::{bounded, exceeds_quota},
-    family::{generic::memory, transactions::remote},
+    family::{
+        generic::memory,
+        transactions::{remote, scans},
+    },
     keyspace::{DB_COUNT, Reader, Writer},
 };
 
@@ -430,6 +433,12 @@ impl<'k> ShardHost<'_, 'k> {
             .ok()
             .and_then(|text| text.parse().ok())
             .ok_or(ReplyError::INVALID_CURSOR)?;
+        if let ExecutionTarget::Log(writer) = &mut self.place
+            && writer.transactions().program.as_ref().is_some_and(|program| program.scans_ranges())
+        {
+            writer.select(self.db_index);
+            return scans::answer(writer, cursor, args.from(1), reply);
+        }
         let slot = u16::try_from(cursor >> CURSOR_HASH_BITS).unwrap_or(u16::MAX);
         let Some((first, last)) = self.slots.run_from(slot.min(SLOT_COUNT - 1)) else {
             reply.array(2);
@@ -533,7 +542,7 @@ impl<'k> ShardHost<'_, 'k> {
         if writer.meter().is_metering() {
             writer.meter().note(tally::copying(args[0].len() + args[1].len()) as u64);
         }
-        writer.publish(shard, &args[0], &args[1]);
+        writer.publish_for_script(shard, &args[0], &args[1]);
         reply.integer(0);
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! A shard's side of a transaction over several shards: TX-PREPARE, TX-ORDER and TX-VERSION.
+//! A shard's side of a transaction over several shards: TX-PREPARE, TX-ORDER, and the reads TX-LIST, TX-FIRST and TX-VERSION.
 
 use std::hash::Hasher;
 
@@ -9,10 +9,12 @@ use meridian_command::{
         Records, Replies, TransactionId, TransactionOrder,
     },
 };
+use meridian_topology::Feature;
 use siphasher::sip::SipHasher13;
 
 use super::{
     exec::{Queued, conditions, conditions_hold},
+    program::within_budget,
     program_writes,
 };
 use crate::{
@@ -20,7 +22,9 @@ use crate::{
     family::Outcome,
     keyspace::{Reader, Writer},
     local::Local,
-    transaction::{Claimant, Committed, LockSet, LockWait, Prepared, Touch, TrialContext, touches},
+    transaction::{
+        Claimant, Committed, DatabaseLocks, LockSet, LockWait, Prepared, Scope, Touch, TrialContext, touches,
+    },
     trial::Redo,
 };
 
@@ -44,11 +48,22 @@ pub(super) struct Proposal {
     pub(super) fill: u64,
 }
 
+/// The reason why the trial of a prepare has left nothing to commit.
+enum TrialEnd {
+    WatchBroken,
+    /// A script needs a lock that another transaction holds or awaits.
+    Locked,
+    Stopped(ReplyError),
+}
+
 /// `TX-PREPARE conditions records head terms`: locks the keys of the records, and stores their writes.
 pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let head = PrepareHead::decode(&args[2]).ok_or(ReplyError::INTERNAL_MALFORMED)?;
     let outer = Head { command: EngineCommand::TxPrepare, protocol: Protocol::Resp2, db_index: 0 };
-    let call = Call::of(outer, args.as_slice());
+    let mut call = Call::of(outer, args.as_slice());
+    let has_scripts = wire::commands(&args[1]).any(|command| command.spec().route == Route::Script);
+    call.manner.is_trial =
+        has_scripts && head.kind == PrepareKind::Batch && writer.format().has(Feature::PreparedScripts);
     writer.meter().note(TRANSACTION);
     let id = head.id;
     // A coordinator begins an attempt only when the earlier ones cannot commit any write.
@@ -64,21 +79,27 @@ pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
         true => earlier.into_iter().find(|one| one.head.id.successor() == id).map(|one| one.locks),
         false => Some(writer.locks_to_prepare(&call, head.kind == PrepareKind::ExclusiveLocks)),
     };
-    let Some(locks) = locks else { return answer(reply, &ParticipantReply::Aborted) };
+    let Some(mut locks) = locks else { return answer(reply, &ParticipantReply::Aborted) };
     if let Some(refusal) = refusal(writer, id, (!is_inherited).then_some(&locks), args[1].len())? {
         return answer(reply, &refusal);
     }
     let mut replies = Vec::new();
     let Proposal { redo, time_ms, growth, fill } = if args[3].is_empty() {
-        match writer.meter().with_script_budget(|| try_records(writer, &call, head.kind, &mut replies))? {
+        let tried = if call.manner.is_trial {
+            try_with_scripts(writer, &call, id, &mut locks, &mut replies)
+        } else {
+            writer.meter().with_script_budget(|| try_records(writer, &call, head.kind, &mut replies))
+        };
+        match tried? {
             Ok(redo) => Proposal {
                 redo,
                 time_ms: writer.time_ms(),
                 growth: writer.meter().grown(),
                 fill: writer.fill(),
             },
-            Err(None) => return answer(reply, &ParticipantReply::WatchBroken),
-            Err(Some(error)) => return answer(reply, &ParticipantReply::Failed(error.line())),
+            Err(TrialEnd::WatchBroken) => return answer(reply, &ParticipantReply::WatchBroken),
+            Err(TrialEnd::Locked) => return answer(reply, &ParticipantReply::Busy),
+            Err(TrialEnd::Stopped(error)) => return answer(reply, &ParticipantReply::Failed(error.line())),
         }
     } else {
         program_writes::admit(writer, &args[1], &args[3])?
@@ -109,8 +130,54 @@ pub(super) fn answer(reply: &mut ReplyWriter<'_>, answer: &ParticipantReply<'_>)
     Ok(())
 }
 
-/// Checks the conditions of a prepare, and runs its records as a trial. The inner error is the reason why the trial has
-/// stopped, or `None` if a watched key has changed.
+/// Like [`try_records`] for a batch with scripts. Adds the keys of their calls to `locks`.
+fn try_with_scripts(
+    writer: &mut Writer<'_>,
+    prepare: &Call<'_>,
+    id: TransactionId,
+    locks: &mut LockSet,
+    replies: &mut Vec<u8>,
+) -> Result<Result<Redo, TrialEnd>, ReplyError> {
+    let is_of_keys = |command: EngineCommand| {
+        matches!(command.spec().route, Route::Keys | Route::SplitKeys | Route::Script)
+    };
+    if !wire::commands(&prepare.args()[1]).all(is_of_keys) {
+        return Ok(Err(TrialEnd::Stopped(NO_BATCH)));
+    }
+    writer.transactions().called = Some(LockSet::default());
+    let tried =
+        within_budget(writer.meter(), false, || try_records(writer, prepare, PrepareKind::Batch, replies));
+    let called = writer.transactions().called.take().unwrap_or_default();
+    // The prepare must not wait for the locks of a call: their holder may be older, and wait for this transaction elsewhere.
+    let redo = match (writer.transactions().wait.take(), tried?) {
+        (Some(LockWait::Strays), _) => {
+            return Ok(Err(TrialEnd::Stopped(ReplyError::TRANSACTION_OVER_SHARDS)));
+        }
+        (Some(_), _) => return Ok(Err(TrialEnd::Locked)),
+        (None, Err(end)) => return Ok(Err(end)),
+        (None, Ok(redo)) => redo,
+    };
+    let is_alone = wire::commands(&prepare.args()[1]).nth(1).is_none();
+    if called.scope != Scope::Keys || !is_alone && redo.records().any(|call| wakes(writer, &call)) {
+        return Ok(Err(TrialEnd::Stopped(NO_BATCH)));
+    }
+    let is_taken = |table: &DatabaseLocks| {
+        table.oldest_holder(&called).is_some() || table.must_yield(id, &called, writer.time_ms())
+    };
+    if writer.locks().is_some_and(is_taken) {
+        return Ok(Err(TrialEnd::Locked));
+    }
+    locks.extend(&called);
+    // No lock covers the cache, and the client is answered before the commit.
+    for learn in redo.records().filter(|call| call.head.command == EngineCommand::ScriptLearn) {
+        if writer.scripts().by_text(&learn.args()[1]).is_none() {
+            nested(writer, &learn, &mut Vec::new());
+        }
+    }
+    Ok(Ok(redo))
+}
+
+/// Checks the conditions of a prepare, and runs its records as a trial.
 ///
 /// # Errors
 /// Fails if the records are malformed, or exceed the budget or the memory.
@@ -119,10 +186,12 @@ fn try_records(
     prepare: &Call<'_>,
     kind: PrepareKind,
     replies: &mut Vec<u8>,
-) -> Result<Result<Redo, Option<ReplyError>>, ReplyError> {
+) -> Result<Result<Redo, TrialEnd>, ReplyError> {
     let args = prepare.args();
     let queued = Queued::check(&args[1])?;
-    if wire::commands(&args[1]).any(|command| command.spec().route == Route::Script) {
+    if !prepare.manner.is_trial
+        && wire::commands(&args[1]).any(|command| command.spec().route == Route::Script)
+    {
         return Err(ReplyError::INTERNAL_MALFORMED);
     }
     if writer.is_full() && queued.needs_memory {
@@ -137,16 +206,16 @@ fn try_records(
         }
     });
     if !conditions_hold(writer, &conditions(&args[0])?) {
-        return Ok(Err(None));
+        return Ok(Err(TrialEnd::WatchBroken));
     }
     if kind == PrepareKind::Batch && wakes_before_its_end(writer, &args[1]) {
-        return Ok(Err(Some(NO_BATCH)));
+        return Ok(Err(TrialEnd::Stopped(NO_BATCH)));
     }
     writer.begin_trial();
     let (own, lookups) =
         writer.with_own_lookups(|writer| writer.without_blocking(|writer| try_all(writer, &args[1], kind)));
     *replies = own;
-    Ok(writer.end_trial().map_err(Some).map(|mut redo| {
+    Ok(writer.end_trial().map_err(TrialEnd::Stopped).map(|mut redo| {
         let misses = redo.keep_only_calls();
         // The records of the other kinds only name the keys to lock.
         if kind.is_final() {
@@ -160,15 +229,15 @@ fn try_records(
 /// Whether a record before the last writes a key on which a client is blocked. Outside a transaction, that client would be
 /// served before the next record.
 fn wakes_before_its_end(writer: &mut Writer<'_>, records: &[u8]) -> bool {
+    Records::new(records).flatten().skip_while(|call| !wakes(writer, call)).nth(1).is_some()
+}
+
+/// Whether a record may write a key on which a client is blocked.
+fn wakes(writer: &mut Writer<'_>, call: &Call<'_>) -> bool {
     let database = writer.database();
     let waiters = &writer.key_watch().waiters;
-    let wakes = |call: &Call<'_>| {
-        call.head.command.spec().is_write()
-            && call
-                .find_map_key(|key| waiters.is_awaited(database, call.head.db_index, key).then_some(()))
-                .is_some()
-    };
-    Records::new(records).flatten().skip_while(|call| !wakes(call)).nth(1).is_some()
+    let is_awaited = |key| waiters.is_awaited(database, call.head.db_index, key).then_some(());
+    call.head.command.spec().is_write() && call.find_map_key(is_awaited).is_some()
 }
 
 /// The reason why a transaction of about `bytes` cannot be prepared, if there is one. `wanted` is `None` if it has
@@ -220,6 +289,9 @@ fn try_all(writer: &mut Writer<'_>, records: &[u8], kind: PrepareKind) -> Vec<u8
     for record in Records::new(records).flatten() {
         one.clear();
         nested(writer, &record, &mut one);
+        if let Some(report) = writer.take_script_report() {
+            one.splice(..0, report.encode());
+        }
         let spec = record.head.command.spec();
         if let Some(line) = one.strip_prefix(b"-")
             && spec.is_write()
@@ -266,8 +338,7 @@ pub(crate) fn order(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
         }
         TransactionOrder::Status(id) => status(writer, id),
         TransactionOrder::ListPrepared => {
-            let ids: Vec<_> =
-                writer.transactions().prepared().map(|(_, prepared)| prepared.head.id).collect();
+            let ids = writer.reader().prepared_ids();
             writer.meter().note((ids.len() * LISTED) as u64);
             ParticipantReply::List(ids)
         }
@@ -291,6 +362,27 @@ fn status(writer: &mut Writer<'_>, id: TransactionId) -> ParticipantReply<'stati
     }
     transactions.forbid(database, id);
     ParticipantReply::Aborted
+}
+
+/// `TX-LIST`: replies with the prepared transactions of all databases.
+pub(crate) fn list(_: Local, reader: &Reader<'_>, _: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    answer(reply, &ParticipantReply::List(reader.prepared_ids()))
+}
+
+/// `TX-FIRST "" records`: replies with the position of the first record whose key exists and with the number of that key's
+/// elements, or with an empty array. It counts no hit or miss, and waits for exclusive locks.
+#[expect(clippy::unnecessary_wraps, reason = "it is a handler")]
+pub(crate) fn first(_: Local, reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    let mut inner = reader.again();
+    let found = Records::new(&args[1]).flatten().zip(0..).find_map(|(record, position)| {
+        inner.select(record.head.db_index);
+        let stored = record.find_map_key(|key| inner.peek(key))?;
+        Some([position, stored.value().whole_amount().elements as i64])
+    });
+    reader.absorb(&inner);
+    reply.array(found.map_or(0, |numbers| numbers.len()));
+    found.into_iter().flatten().for_each(|number| reply.integer(number));
+    Ok(())
 }
 
 /// `TX-VERSION "" records`: replies with a number that differs once a key of the records has changed or expired. Like

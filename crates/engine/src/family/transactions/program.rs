@@ -8,7 +8,8 @@ use std::{collections::BTreeSet, mem};
 use meridian_command::{
     Args, EngineCommand, ReplyError, ReplyWriter, Route,
     wire::{
-        KeySelection, Once, ParticipantReply, ProgramResult, Record as Call, Records, RunHead, without_key,
+        CopyAllowance, KeySelection, Once, ParticipantReply, ProgramResult, Record as Call, Records, RunHead,
+        without_key,
     },
 };
 use meridian_topology::{Slot, slot_of};
@@ -17,6 +18,7 @@ use super::{
     participant::answer,
     program_writes::WriteSplitter,
     remote::{self, RemoteKeys},
+    scans::{self, ScannedKeys},
 };
 use crate::{
     budget::{CommandLimits, Meter, cost, tally},
@@ -28,7 +30,7 @@ use crate::{
     local::Local,
     random::Random,
     snapshot::{Input, decode_record, encode_record, put_bytes},
-    transaction::{ProgramBatch, has_match, missing, select},
+    transaction::{ProgramBatch, ProgramKeys, has_match, missing, select},
     trial::{REDO_WORK, Redo},
     value::CopyPrice,
 };
@@ -41,9 +43,11 @@ const REMOTE: u8 = u8::MAX;
 const ANSWER: u8 = u8::MAX - 1;
 /// In the same place: a key follows on which a client is blocked.
 const AWAITED: u8 = u8::MAX - 2;
+/// In the same place: the [names in a range](scans) follow.
+const SCANNED: u8 = u8::MAX - 3;
 
-/// `TX-FETCH head selection`: replies with the selected keys, each as `db_index u8 | record` or as
-/// `REMOTE | key | results`, with the selected idempotency record, and for a batch with the awaited keys.
+/// `TX-FETCH head selection [allowance]`: replies with the selected keys, each as `db_index u8 | record` or as
+/// `REMOTE | key | results`, with the scanned names, the selected idempotency record, and for a batch with the awaited keys.
 pub(crate) fn fetch(
     local: Local,
     reader: &Reader<'_>,
@@ -55,12 +59,25 @@ pub(crate) fn fetch(
     if !reader.has_locks_of(head.id) {
         return answer(reply, &ParticipantReply::Aborted);
     }
-    within_budget(reader.meter(), !head.is_batch, || fetch_selection(local, reader, &head, &selection, reply))
+    let limits = reader.meter().limits();
+    let allowance =
+        args.get(2).map(|allowance| CopyAllowance::decode(allowance).ok_or(MALFORMED)).transpose()?;
+    let bytes_max = allowance.map_or(usize::MAX, |allowance| allowance.of(limits.memory));
+    let fetched = within_budget(reader.meter(), !head.is_batch, || {
+        fetch_selection(local, reader, &head, &selection, bytes_max)
+    })?;
+    match fetched {
+        Some(fetched) => answer(reply, &ParticipantReply::Data(&fetched)),
+        None if allowance.is_some_and(|allowance| allowance.shards > 1) => {
+            answer(reply, &ParticipantReply::Busy)
+        }
+        None => Err(reader.meter().out_of_memory()),
+    }
 }
 
 /// Runs a step of a program with the budget of a script, or else with that of a command, also for the scripts in it. The
 /// commands of a batch run alone after a refusal, so a long attempt together would be wasted.
-fn within_budget<R>(meter: &Meter, is_script: bool, step: impl FnOnce() -> R) -> R {
+pub(super) fn within_budget<R>(meter: &Meter, is_script: bool, step: impl FnOnce() -> R) -> R {
     let limits = meter.limits();
     meter.set_limits(limits.with_work(if is_script { limits.script_work } else { limits.work }));
     let outcome = step();
@@ -68,13 +85,14 @@ fn within_budget<R>(meter: &Meter, is_script: bool, step: impl FnOnce() -> R) ->
     outcome
 }
 
+/// The reply of `TX-FETCH`; `None` if it would exceed `bytes_max`.
 fn fetch_selection(
     local: Local,
     reader: &Reader<'_>,
     head: &RunHead,
     selection: &KeySelection,
-    reply: &mut ReplyWriter<'_>,
-) -> Outcome {
+    bytes_max: usize,
+) -> Result<Option<Vec<u8>>, ReplyError> {
     let found = selected(reader, selection, |_| true)?;
     let large =
         found.iter().map(|(_, record)| *record).filter(|record| remote::stays(local, selection, record));
@@ -85,6 +103,9 @@ fn fetch_selection(
         if !remote_keys.contains(record.key()) {
             let amount = record.value().whole_amount();
             let bytes = record.key().len() + amount.stored_bytes();
+            if out.len().saturating_add(bytes) > bytes_max {
+                return Ok(None);
+            }
             reader.meter().reserve(bytes)?;
             // This includes the work of the home, which builds the value again.
             reader.meter().spend(tally::copying(bytes) + amount.elements * cost::ELEMENT)?;
@@ -112,7 +133,15 @@ fn fetch_selection(
     if selection.idempotency_key.as_ref().is_some_and(|key| reader.encode_answer(key, &mut stored)) {
         out.extend(stored);
     }
-    answer(reply, &ParticipantReply::Data(&out))
+    fetch_names(reader, selection, &mut out)?;
+    Ok((out.len() <= bytes_max).then_some(out))
+}
+
+fn fetch_names(reader: &Reader<'_>, selection: &KeySelection, out: &mut Vec<u8>) -> Outcome {
+    selection.scans.iter().try_for_each(|(filter, range)| {
+        out.push(SCANNED);
+        scans::fetch(reader, filter, *range, out)
+    })
 }
 
 /// The keys of a batch on which clients are blocked at this shard. No client blocks on a key while it is locked for writing.
@@ -201,11 +230,15 @@ fn run_on(
     }
     let mut remote_keys = RemoteKeys::new(head);
     let mut batch = ProgramBatch { awaited: awaited(reader, head, given).cloned().collect(), wakes: false };
-    let input = &mut Input::new(fetched);
-    while !input.is_empty() {
+    let mut scanned = ScannedKeys::default();
+    let mut own_names = Vec::new();
+    fetch_names(reader, given, &mut own_names)?;
+    let inputs = &mut [Input::new(fetched), Input::new(&own_names)];
+    while let Some(input) = inputs.iter_mut().find(|input| !input.is_empty()) {
         match input.byte().map_err(|_| MALFORMED)? {
             REMOTE => remote_keys.read_one(input, given).map_err(|_| MALFORMED)?,
             AWAITED => _ = batch.awaited.insert(input.bytes().map_err(|_| MALFORMED)?.to_vec()),
+            SCANNED => scanned.read(reader, input).map_err(|_| MALFORMED)?,
             ANSWER => {
                 let (name, stored) = idempotency::decode(input).map_err(|_| MALFORMED)?;
                 scratch.load_answer(name, stored, head.time_ms);
@@ -216,7 +249,9 @@ fn run_on(
             _ => return Err(MALFORMED),
         }
     }
-    match execute(reader, (&mut scratch, remote_keys), head.is_batch.then_some(batch), head, given, call)? {
+    let batch = head.is_batch.then_some(batch);
+    let keys = ProgramKeys::new(given.clone(), batch, head.scans_ranges.then_some(scanned));
+    match execute(reader, (&mut scratch, remote_keys), keys, head, given, call)? {
         Ok(result) => answer(reply, &ParticipantReply::Data(&result.encode())),
         Err(missing) => answer(reply, &ParticipantReply::Missing(&missing.encode())),
     }
@@ -229,7 +264,7 @@ fn run_on(
 fn execute(
     reader: &Reader<'_>,
     (scratch, remote_keys): (&mut ScratchStore, RemoteKeys),
-    batch: Option<ProgramBatch>,
+    keys: ProgramKeys,
     head: &RunHead,
     given: &KeySelection,
     call: &Call<'_>,
@@ -246,9 +281,7 @@ fn execute(
     let earlier = name.as_ref().and_then(|name| writer.answers().get(name, head.time_ms).cloned());
     let mut reply = Vec::new();
     writer.transactions().remote = (!remote_keys.is_empty()).then(|| remote_keys.into());
-    if let Some(program) = &mut writer.transactions().program {
-        (program.given, program.batch) = (given.clone(), batch);
-    }
+    writer.transactions().program = Some(Box::new(keys));
     writer.begin_trial();
     let ((), lookups) =
         writer.with_own_lookups(|writer| writer.without_blocking(|writer| nested(writer, call, &mut reply)));

@@ -48,6 +48,7 @@ struct RemoteKey {
     called: Vec<u8>,
     count: usize,
     has_guessed: bool,
+    is_written: bool,
 }
 
 /// The result of one command on a remote key.
@@ -63,7 +64,7 @@ struct TriedCall {
 
 /// Whether a selected key stays at its shard. A scan of the whole database must find all keys in the scratch store.
 pub(super) fn stays(local: Local, selection: &KeySelection, record: &Record) -> bool {
-    !selection.is_whole
+    !selection.covers_all
         && record.heap_size().bytes(local) > COPIED_BYTES_MAX
         && !selection.copied.contains(record.key())
 }
@@ -131,6 +132,14 @@ impl RemoteKeys {
         !self.to_copy.is_empty() || self.keys.values().any(|key| key.has_guessed)
     }
 
+    /// Whether a key that a scan has found at its shard is unchanged; `None` if it is not remote. A changed one is copied for the
+    /// next run.
+    pub(super) fn scan(&mut self, name: &[u8]) -> Option<bool> {
+        let is_written = self.keys.get(name)?.is_written;
+        self.to_copy.extend(is_written.then(|| name.to_vec()));
+        Some(!is_written)
+    }
+
     /// Adds a key, and the results that [`try_calls`] has returned for its calls in `given`.
     pub(super) fn read_one(
         &mut self,
@@ -157,9 +166,21 @@ impl RemoteKeys {
             .keys
             .into_iter()
             .filter(|(_, key)| key.has_guessed)
-            .map(|(name, key)| (name, key.called))
+            .map(|(name, key)| (name, with_repetitions(key.called)))
             .collect();
     }
+}
+
+/// Doubles the calls on a key if they end in a cycle, as those of a loop that pops until a list is empty do. Each further run
+/// would reveal only one more of them.
+fn with_repetitions(mut called: Vec<u8>) -> Vec<u8> {
+    let records: Vec<&[u8]> = Records::new(&called).flatten().map(|call| call.bytes).collect();
+    let Some((last, earlier)) = records.split_last() else { return called };
+    let Some(before) = earlier.iter().rposition(|record| record == last) else { return called };
+    let cycle = records[before + 1..].concat();
+    let times = called.len() / cycle.len();
+    called.extend(cycle.repeat(times));
+    called
 }
 
 /// Answers a command that names a remote key. `None` if its handler must run, on the scratch store.
@@ -183,7 +204,8 @@ pub(crate) fn answer(
         return call_on(writer, keys[0], (head, &wire::record_as(head, manner, args.as_slice())), reply);
     }
     let moved = key_by_key(writer, head, args.as_slice(), reply)
-        .or_else(|| move_element(writer, head, args.as_slice(), reply));
+        .or_else(|| move_element(writer, head, args.as_slice(), reply))
+        .or_else(|| pop_first(writer, &Call::of(head, args.as_slice()), reply));
     let remote = writer.transactions().remote.as_deref_mut()?;
     let large = keys.into_iter().filter(|key| moved.is_none() && remote.keys.contains_key(*key));
     remote.to_copy.extend(large.map(<[u8]>::to_vec));
@@ -207,6 +229,7 @@ fn call_on(
         || !key.tried.get(key.called.len()..).is_some_and(|rest| rest.starts_with(record));
     key.called.extend_from_slice(record);
     key.count += 1;
+    key.is_written |= head.command.spec().is_write();
     let tried = key.results.get(position).filter(|_| !key.has_guessed)?.clone();
     let random = random_of(remote.seed, position);
     writer.reader().add_lookups(tried.lookups);
@@ -266,6 +289,29 @@ fn key_by_key(
     Some(Ok(()))
 }
 
+/// Runs a command with one key as a part of the client's, which counts no hit or miss and raises no `keymiss` event.
+fn call_quietly(writer: &mut Writer<'_>, call: &Call<'_>) -> Vec<u8> {
+    let key = call.args().get(0).unwrap_or_default();
+    let is_remote = writer.transactions().remote.as_ref().is_some_and(|remote| remote.keys.contains_key(key));
+    if call.head.command == EngineCommand::Type && !is_remote && writer.reader().peek(key).is_none() {
+        return b"+none\r\n".to_vec();
+    }
+    let mut reply = Vec::new();
+    writer.with_own_lookups(|writer| nested(writer, call, &mut reply));
+    reply
+}
+
+/// Runs LMPOP and the other pops on the first of their keys that exists. `None` for other commands.
+fn pop_first(writer: &mut Writer<'_>, call: &Call<'_>, reply: &mut ReplyWriter<'_>) -> Option<Outcome> {
+    let keys = call.is_pop().then(|| call.keys())?;
+    let type_of = Head { command: EngineCommand::Type, ..call.head };
+    let found = keys.iter().find(|key| call_quietly(writer, &Call::of(type_of, &[key])) != b"+none\r\n");
+    let record = call.pop_from(found.or(keys.first())?)?;
+    let mut popped = Vec::new();
+    nested(writer, &Records::new(&record).next()?.ok()?, &mut popped);
+    Some(end_move(writer, &popped, None, reply))
+}
+
 /// Runs LMOVE, SMOVE and the like as commands with one key each. `None` for other commands, and for invalid arguments.
 fn move_element(
     writer: &mut Writer<'_>,
@@ -278,18 +324,7 @@ fn move_element(
         |end: &[u8]| [&b"RIGHT"[..], b"LEFT"].iter().position(|name| end.eq_ignore_ascii_case(name));
     let is_timeout =
         |text: &[u8]| parse_f64(text).is_some_and(|seconds| (0.0..TIMEOUT_MAX).contains(&seconds));
-    let mut call = |command, args: &[&[u8]]| {
-        // The client's command counts no hit or miss, and raises no `keymiss` event.
-        let is_remote =
-            writer.transactions().remote.as_ref().is_some_and(|remote| remote.keys.contains_key(args[0]));
-        if command == C::Type && !is_remote && writer.reader().peek(args[0]).is_none() {
-            return b"+none\r\n".to_vec();
-        }
-        let mut reply = Vec::new();
-        writer
-            .with_own_lookups(|writer| nested(writer, &Call::of(Head { command, ..head }, args), &mut reply));
-        reply
-    };
+    let mut call = |command, args: &[&[u8]]| call_quietly(writer, &Call::of(Head { command, ..head }, args));
     let (from, to, ends) = match (head.command, args) {
         (C::Smove, &[from, to, member]) => {
             let types = [from, to].map(|key| call(C::Type, &[key]));

@@ -3,8 +3,8 @@
 use std::mem;
 
 use meridian_command::{
-    CommandSpec, EngineCommand, ReplyError,
-    wire::{Decision, PreparePoint, Record as Call, Records, TransactionId},
+    Args, CommandSpec, EngineCommand, Protocol, ReplyError,
+    wire::{Decision, Head, PreparePoint, Record as Call, Records, TransactionId},
 };
 use meridian_topology::{DatabaseId, Feature};
 
@@ -79,6 +79,14 @@ impl Writer<'_> {
         if program.as_mut().is_some_and(|program| program.note_call(spec, words, has_guessed)) {
             self.stop_trial(&LACKS_DATA);
             return Err(LACKS_DATA);
+        }
+        if let Some(mut called) = self.shared.transactions.called.take() {
+            let before = called.len();
+            touches_of(spec, self.db_index, words, true, &mut |touch| {
+                self.add_lock(&mut called, touch, false)
+            });
+            self.meter.note(((called.len() - before) * LOCK) as u64);
+            self.shared.transactions.called = Some(called);
         }
         let Some(locks) = self.locks() else { return Ok(()) };
         let mut wanted = LockSet::default();
@@ -163,21 +171,43 @@ impl Writer<'_> {
         is_stalled
     }
 
-    /// The locks that a prepare takes. A key with an expiry is locked exclusively: a client must not see it gone while a
-    /// transaction that has read it may yet commit.
+    /// The locks that a prepare takes before its trial. If that runs scripts, their calls add further ones.
     pub(crate) fn locks_to_prepare(&self, prepare: &Call<'_>, is_exclusive: bool) -> LockSet {
-        let placing = &self.shared.placing;
         let mut wanted = LockSet::default();
-        touches(prepare, false, &mut |mut touch| {
-            if let Touch::Key { db_index, key, writes } = &mut touch {
-                let stored = self.database.stored(*db_index, placing.of(key), key);
-                *writes |= is_exclusive || stored.is_some_and(|record| dues(record) != [None; 2]);
-            }
-            wanted.add(touch, placing);
+        let tries_scripts = prepare.manner.is_trial;
+        let names_empty = |call: Call<'_>| !call.has_script() && call.keys().contains(&&[][..]);
+        let skips_empty = tries_scripts && !prepare.inner().any(names_empty);
+        touches(prepare, true, &mut |touch| match touch {
+            Touch::Beyond(Scope::Scripts) if tries_scripts => {}
+            // Libraries pass an empty name for a key that a script does not use. Its lock would serialize all their calls.
+            Touch::Key { key: [], .. } if skips_empty => {}
+            touch => self.add_lock(&mut wanted, touch, is_exclusive),
         });
         let of_claims = self.locks().map_or(0, |locks| locks.price_of_claims(&wanted));
         self.meter.note((wanted.len() * LOCK + of_claims) as u64);
         if wanted.scope == Scope::Keys { wanted } else { LockSet::whole() }
+    }
+
+    /// Adds to the locks of a prepare. A key with an expiry is locked exclusively: a client must not see it gone while a
+    /// transaction that has read it may yet commit.
+    fn add_lock(&self, wanted: &mut LockSet, mut touch: Touch<'_>, is_exclusive: bool) {
+        let placing = &self.shared.placing;
+        if let Touch::Key { db_index, key, writes } = &mut touch {
+            let stored = self.database.stored(*db_index, placing.of(key), key);
+            *writes |= is_exclusive || stored.is_some_and(|record| dues(record) != [None; 2]);
+        }
+        wanted.add(touch, placing);
+    }
+
+    /// Publishes a script's message. That of a prepare becomes one of its writes, so that only the commit sends it.
+    pub(crate) fn publish_for_script(&mut self, is_shard: bool, channel: &[u8], message: &[u8]) {
+        if self.shared.transactions.called.is_none() {
+            return self.publish(is_shard, channel, message);
+        }
+        let head = Head { command: EngineCommand::TxPublish, protocol: Protocol::Resp2, db_index: 0 };
+        self.begin_call();
+        self.try_change();
+        self.end_call(head, false, Args::new(&[&[u8::from(is_shard)], channel, message]), b"+OK\r\n");
     }
 
     /// Whether the shard has archived the drop of the database, after which no commit would be recorded.

@@ -11,7 +11,10 @@
 
 use std::time::Duration;
 
-use meridian_command::{EngineCommand, wire};
+use meridian_command::{
+    EngineCommand,
+    wire::{self, TransactionOrder},
+};
 use meridian_router::local::Batch;
 use meridian_rt::clock::Instant;
 
@@ -25,13 +28,17 @@ const FEW_COMMANDS: std::ops::Range<usize> = 2..8;
 const SKIPPED_LINGERS_MAX: u32 = 64;
 
 /// How long [orders](is_order) wait for another batch. A command that needs their locks is such a batch.
-pub(super) const ORDER_DELAY: Duration = Duration::from_millis(1);
+pub(super) const ORDER_DELAY: Duration = Duration::from_millis(4);
 
-/// Whether a batch commits or otherwise ends transactions over shards. No client waits for it, and an entry of its own would
+/// Whether a batch commits or aborts a transaction over shards. No client waits for it, and an entry of its own would
 /// delay the client's next write.
 #[inline]
 pub(super) fn is_order(batch: &Batch) -> bool {
-    batch.lane == 0 && wire::commands(&batch.commands).next() == Some(EngineCommand::TxOrder)
+    let ends_one =
+        |call: wire::Record<'_>| call.args().get(0).is_some_and(TransactionOrder::ends_transaction);
+    batch.lane == 0
+        && wire::commands(&batch.commands).next() == Some(EngineCommand::TxOrder)
+        && wire::Records::new(&batch.commands).flatten().all(ends_one)
 }
 
 /// The commands of a batch whose senders may follow up.

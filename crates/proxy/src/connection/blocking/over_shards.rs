@@ -1,5 +1,6 @@
-//! Executes a blocking command whose keys are on several shards: as a transaction, and again whenever one of its keys may have
-//! an element. No shard holds anything for the client while it waits, so a wait can end without asking them.
+//! Executes a blocking command whose keys are on several shards, and again whenever one of its keys may have an element. A pop
+//! goes to the shard of the first key that exists, and other commands run as transactions. No shard holds anything for the
+//! client while it waits, so a wait can end without asking them.
 
 use std::{
     sync::{
@@ -14,14 +15,14 @@ use meridian_command::{
     number::{parse_f64, parse_i64},
     wire::{Record, Records, without_key},
 };
-use meridian_router::with_deadline;
+use meridian_router::{FoundElements, Turn, with_deadline};
 use meridian_rt::clock::Instant;
 
 use super::{
-    BlockingCall, Connection, INPUT_ENDED, ROLE_CHANGED, Requests, WaitEnd, WaitOutcome, ending,
-    timeout_reply, written,
+    BlockingCall, Connection, INPUT_ENDED, PlannedShard, ROLE_CHANGED, Requests, WaitEnd, WaitOutcome,
+    ending, timeout_reply, written,
 };
-use crate::{clients::UnblockRequest, connection::cross_shard::note_writes};
+use crate::{clients::UnblockRequest, connection::for_shards::note_writes};
 
 /// The timeout of a command whose arguments a shard has accepted; `None` for none.
 fn timeout_of(call: &Record<'_>) -> Option<Duration> {
@@ -36,6 +37,27 @@ fn timeout_of(call: &Record<'_>) -> Option<Duration> {
     Duration::try_from_secs_f64(seconds).ok().filter(|_| seconds > 0.0)
 }
 
+/// Whether a shard certainly accepts the arguments of a pop. Otherwise one must see them, even if no key exists.
+fn is_plainly_valid(call: &Record<'_>) -> bool {
+    let (words, _) = call.call();
+    let is_timeout = |text: &[u8]| parse_f64(text).is_some_and(|seconds| (0.0..1e9).contains(&seconds));
+    let is =
+        |word: &[u8], names: &[&str]| names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()));
+    let ends = match call.head.command {
+        EngineCommand::Blmpop => ["LEFT", "RIGHT"],
+        EngineCommand::Bzmpop => ["MIN", "MAX"],
+        _ => return words.last().is_some_and(|last| is_timeout(last)),
+    };
+    is_timeout(words[1])
+        && match words.get(3 + call.keys().len()..) {
+            Some([end]) => is(end, &ends),
+            Some([end, option, count]) => {
+                is(end, &ends) && is(option, &["COUNT"]) && parse_i64(count).is_some_and(|count| count > 0)
+            }
+            _ => false,
+        }
+}
+
 impl Connection {
     /// Waits for a command's reply at its shard, or at several. `None` if the connection closes without one.
     pub(super) async fn wait_anywhere(
@@ -47,7 +69,9 @@ impl Connection {
     ) -> Option<Vec<u8>> {
         if let Some(shard) = &blocking.shard {
             self.session.note_write(shard.link.shard());
-            let reply = self.wait_for(reader, blocking, shard, started, waited).await?;
+            let reply = self
+                .wait_for(reader, blocking, (shard, blocking.record.clone()), (started, None), waited)
+                .await?;
             // A slot move has separated its keys.
             let map = self.db.process.router.map();
             let mode = map
@@ -62,6 +86,66 @@ impl Connection {
             }
         }
         Box::pin(self.wait_over_shards(reader, blocking, started, waited)).await
+    }
+
+    /// The deadline of the next attempt. A command that has blocked gets a new timeout, because its client has asked to wait.
+    fn attempt_deadline(&self, waited: &WaitOutcome) -> Instant {
+        if waited.since.is_some() { self.db.process.router.deadline() } else { self.deadline() }
+    }
+
+    /// Runs the command as a transaction. The inner `None` means that it has found no element.
+    async fn try_transaction(
+        &mut self,
+        reader: &mut impl Requests,
+        blocking: &BlockingCall,
+        record: &[u8],
+        waited: &WaitOutcome,
+    ) -> Option<Option<Vec<u8>>> {
+        let router = Arc::clone(&self.db.process.router);
+        let from = (self.db.id, self.session.id());
+        let record = record.to_vec();
+        let has_left = Arc::new(AtomicBool::new(false));
+        let left = Arc::clone(&has_left);
+        // Even the first run may wait for locks, and then find an element that was pushed after the disconnect.
+        let takes = blocking.head.command != EngineCommand::Xread;
+        let veto = move || (takes && left.load(Ordering::Relaxed)).then_some(INPUT_ENDED);
+        let taken = async move { router.try_take(from, &record, &veto).await };
+        let taken = Box::pin(with_deadline(self.attempt_deadline(waited), taken));
+        self.unless_disconnected_noting(reader, taken, Some(&has_left)).await
+    }
+
+    /// Pops at the shard of the first key that exists. The inner `None` means that there is none, or that another client has
+    /// been faster.
+    async fn try_pop(
+        &mut self,
+        reader: &mut impl Requests,
+        blocking: &BlockingCall,
+        record: &[u8],
+        turn: &mut Option<Turn>,
+        waited: &mut WaitOutcome,
+    ) -> Option<Option<Vec<u8>>> {
+        let router = Arc::clone(&self.db.process.router);
+        let from = (self.db.id, self.session.id());
+        let record = record.to_vec();
+        let find = async move {
+            let call =
+                Records::new(&record).next().and_then(Result::ok).ok_or(ReplyError::INTERNAL_MALFORMED)?;
+            router.find_elements(from, &call, !is_plainly_valid(&call)).await
+        };
+        let find = Box::pin(with_deadline(self.attempt_deadline(waited), find));
+        let found = match self.unless_disconnected_noting(reader, find, Some(&AtomicBool::new(false))).await?
+        {
+            Ok(Some(found)) => found,
+            Ok(None) => return Some(None),
+            Err(error) => return Some(Some(written(error))),
+        };
+        let FoundElements { link, slot_version, record, count } = found;
+        turn.iter_mut().for_each(|turn| turn.share(count));
+        let now = Instant::now();
+        let shard = PlannedShard { link, slot_version };
+        let reply = self.wait_for(reader, blocking, (&shard, record), (now, Some(now)), waited).await?;
+        let has_lost = waited.unblocking.is_none() && reply == timeout_reply(blocking.head.protocol);
+        Some((!has_lost).then_some(reply))
     }
 
     async fn wait_over_shards(
@@ -86,22 +170,13 @@ impl Connection {
         note_writes(&mut self.session, &router.table(), &db);
         let mut turn = None;
         loop {
-            // A command that has blocked gets a new timeout, because its client has asked to wait.
-            let until = if waited.since.is_some() { router.deadline() } else { self.deadline() };
-            let own_router = Arc::clone(router);
-            let record = repeated.clone();
-            let has_left = Arc::new(AtomicBool::new(false));
-            let left = Arc::clone(&has_left);
-            // Even the first run may wait for locks, and then find an element that was pushed after the disconnect.
-            let takes = blocking.head.command != EngineCommand::Xread;
-            let veto = move || (takes && left.load(Ordering::Relaxed)).then_some(INPUT_ENDED);
-            let taken =
-                Box::pin(with_deadline(
-                    until,
-                    async move { own_router.try_take(from, &record, &veto).await },
-                ));
-            if let Some(reply) = self.unless_disconnected_noting(reader, taken, Some(&has_left)).await? {
-                return Some(reply);
+            let taken = if router.pops_without_locks(&call) {
+                Box::pin(self.try_pop(reader, blocking, &repeated, &mut turn, waited)).await?
+            } else {
+                self.try_transaction(reader, blocking, &repeated, waited).await?
+            };
+            if taken.is_some() {
+                return taken;
             }
             let _held = self.hold(blocking);
             self.session.client().set_blocked();

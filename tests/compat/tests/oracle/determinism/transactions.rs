@@ -21,6 +21,9 @@ use crate::random::KEYS;
 
 /// A key in each half of the slots.
 const JOINT_KEYS: [&str; 2] = ["{b}joint", "{a}joint"];
+/// Uses an undeclared key, random numbers and the time, and publishes.
+const PREPARED_SCRIPT: &str = "redis.call('sadd', KEYS[1] .. 's', math.random(9), redis.call('time')[2]) \
+    redis.call('publish', 'c', 'm') redis.call('pexpire', KEYS[1] .. 's', 50) return redis.call('spop', KEYS[1] .. 's')";
 /// Programs that combine the halves.
 const COMBINING: [&[&str]; 3] = [
     &["COPY", "{b}joint", "{a}copy", "REPLACE"],
@@ -98,11 +101,16 @@ impl Coordinator {
             let append = record(0, Protocol::Resp2, &texts(&["APPEND", JOINT_KEYS[half], "x"]));
             let others: Vec<_> =
                 (0..self.random.random_range(0..3)).map(|_| logs[shard].any_record()).collect();
-            let records =
-                append.into_iter().chain(others).filter(|(command, _)| command.spec().route != Route::Script);
-            let records: Vec<u8> = records.flat_map(|(_, record)| record).collect();
             let kind = if self.random.random() { PrepareKind::Commands } else { PrepareKind::Batch };
+            let script = texts(&["EVAL", PREPARED_SCRIPT, "1", JOINT_KEYS[half]]);
+            let script = if self.random.random() { record(0, Protocol::Resp2, &script) } else { None };
+            let records = append.into_iter().chain(script).chain(others);
+            let records = records
+                .filter(|(command, _)| kind == PrepareKind::Batch || command.spec().route != Route::Script);
+            let records: Vec<u8> = records.flat_map(|(_, record)| record).collect();
             let point = self.prepare(&mut logs[shard], kind, &records, &[]);
+            let has_script = wire::commands(&records).any(|command| command.spec().route == Route::Script);
+            *self.seen.entry("prepared scripts").or_default() += usize::from(has_script && point.is_some());
             self.asked.push((shard, point));
             if self.id.number.is_multiple_of(8) {
                 logs[shard].propose_in_lane(
@@ -168,7 +176,15 @@ impl Coordinator {
             .prepare(log, PrepareKind::ExclusiveLocks, &make(EngineCommand::Dbsize, &[]).1, &[])?
             .stamp_ms;
         let slots = [0, 1].map(|half| (runs(Some(half))[0].last.number().into(), SHARDS[half])).into();
-        let head = RunHead { id: self.id, time_ms, fill: 0, is_batch: false, home: SHARDS[0], slots };
+        let head = RunHead {
+            id: self.id,
+            time_ms,
+            fill: 0,
+            is_batch: false,
+            scans_ranges: false,
+            home: SHARDS[0],
+            slots,
+        };
         let writes = self.run(log, &head, &call)?;
         let ProgramWrites { records, terms, .. } =
             writes.get(self.random.random_range(0..writes.len().max(1)))?;
