@@ -361,7 +361,7 @@ impl Connection {
     /// Waits until the batch may be sent, and reads the input that has arrived by then. Returns whether there was any.
     async fn gather(&mut self, reader: &mut impl Requests) -> bool {
         if self.builder.must_wait(&self.output, &self.db) {
-            self.settle().await;
+            self.wait_for_batches(Output::have_shards_answered).await;
         } else if !self.builder.reach.is_ordered {
             return false;
         }
@@ -493,7 +493,7 @@ impl Connection {
     /// Fails if an earlier command has timed out, or a script cannot be fetched.
     async fn clear_way(&mut self) -> Result<(), ReplyError> {
         if self.builder.must_wait(&self.output, &self.db) {
-            self.settle().await;
+            self.wait_for_batches(Output::have_shards_answered).await;
         }
         if self.output.has_timed_out() {
             return Err(ReplyError::NOT_APPLIED_BEHIND_TIMEOUT);

@@ -374,10 +374,15 @@ impl ReadBatch {
         self.missing.load(Ordering::Acquire) == 0 && self.missing_later.load(Ordering::Acquire) == 0
     }
 
+    /// Whether the shards have answered all commands.
+    pub(super) fn is_answered(&self) -> bool {
+        self.missing.load(Ordering::SeqCst) == 0
+    }
+
     /// Takes the posts whose earlier commands are answered, without the messages of a transaction that has not run. Returns
     /// whether the shards have answered all commands, so that the posts of later batches may be due.
     pub(super) fn take_due_posts(self: &Arc<Self>, due: &mut Vec<(Arc<ReadBatch>, Post)>) -> bool {
-        let is_answered = self.missing.load(Ordering::SeqCst) == 0;
+        let is_answered = self.is_answered();
         let mut posts = self.posts.lock();
         let may_retry = !is_answered && self.by_sha.is_some() && !self.streams.load(Ordering::Acquire);
         if posts.is_empty() || may_retry {

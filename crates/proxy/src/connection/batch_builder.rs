@@ -239,7 +239,7 @@ impl BatchBuilder {
     /// call a script that they bring there.
     #[inline]
     pub(super) fn must_wait(&self, output: &Output, db: &DatabaseState) -> bool {
-        (self.reach.waits_for(self.sent) || self.may_lack_scripts(db)) && output.unfinished() > 0
+        (self.reach.waits_for(self.sent) || self.may_lack_scripts(db)) && !output.have_shards_answered()
     }
 
     /// Whether the scripts of the parts must be provided before they are sent. The router does that for a batch that spans shards.

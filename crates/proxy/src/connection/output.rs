@@ -203,6 +203,11 @@ impl Output {
         self.unfinished.load(Ordering::SeqCst)
     }
 
+    /// Whether the shards have answered all batches. Their messages may still await the numbers of receivers.
+    pub(super) fn have_shards_answered(&self) -> bool {
+        self.unfinished() == 0 || self.state.lock().queue.iter().all(|batch| batch.is_answered())
+    }
+
     /// Whether the unfinished batches leave room in the [window](super::window).
     pub(super) fn has_window(&self) -> bool {
         self.in_window.load(Ordering::SeqCst) < WINDOW_BYTES
@@ -443,7 +448,8 @@ impl Output {
         }
         let OutputState { queue, buffer, .. } = &mut *state;
         let streamed = queue.front().is_some_and(|batch| batch.assemble_front(buffer));
-        if done == 0 && !streamed {
+        // A wait for the shards may be over, although the first batch is not.
+        if done == 0 && !streamed && !queue.front().is_some_and(|batch| batch.is_answered()) {
             return;
         }
         self.write_out(&mut state);

@@ -11,7 +11,7 @@ pub(super) const WINDOW_BYTES: usize = 8 << 20;
 /// The place of a command whose work is about constant. A batch holds some thousands of them.
 const FAST_PLACE_BYTES: usize = 1 << 10;
 /// The place of a command whose work may grow with the data, and of a batch.
-const SLOW_PLACE_BYTES: usize = 16 << 10;
+const SLOW_PLACE_BYTES: usize = 8 << 10;
 /// The place of a query, which no shard can defer when its replies are not read.
 pub(super) const QUERY_PLACE_BYTES: usize = 64 << 10;
 

@@ -197,7 +197,8 @@ async fn a_pipeline_of_local_commands_stops_while_their_replies_cannot_be_sent()
     let mut peer = running.connect().await;
     let mut watcher = running.connect().await;
     let reply = peer.call("COMMAND DOCS").await.unwrap();
-    let count = (8 << 20) / reply.len();
+    // Three times the window.
+    let count = (24 << 20) / reply.len();
     peer.send(format!("GET gate\r\n{}CLIENT SETNAME done\r\n", "COMMAND DOCS\r\n".repeat(count)).as_bytes())
         .await;
     // All tasks share one thread, so a pipeline that goes on executes at least one command during each round trip.

@@ -90,12 +90,14 @@ fn a_script_takes_elements_without_copying_their_list() {
 fn the_copies_of_all_shards_share_one_limit() {
     with_little_memory(|client| {
         let script = "return #redis.call('KEYS', '*')";
-        pipeline(client, "SETRANGE {c}large 800000 x")?;
+        let pages =
+            |tag| (0..600).map(|n| format!("SETRANGE {{{tag}}}{n} 1000 x")).collect::<Vec<_>>().join("; ");
+        pipeline(client, &pages("c"))?;
         ensure!(
-            client.call(&["EVAL", script, "1", "a"])? == Value::Integer(1),
+            client.call(&["EVAL", script, "1", "a"])? == Value::Integer(600),
             "one shard may use all of it"
         );
-        pipeline(client, "SETRANGE {d}large 800000 x")?;
+        pipeline(client, &pages("d"))?;
         let refused = format!("{:?}", client.call(&["EVAL", script, "1", "a"]));
         ensure!(refused.contains("command-max-memory"), "{refused}");
         Ok(())
@@ -157,20 +159,18 @@ fn a_transaction_takes_two_entries_on_each_shard_and_its_slots_still_move() {
         let script = |tag| format!("EVAL return~redis.call('incr',KEYS[1]) 1 {{{tag}}}n");
         let scripts: Vec<String> = ["a", "b", "c", "d"].into_iter().cycle().take(100).map(script).collect();
         for line in ["MSET a 1 b 1 c 1 d 1".to_owned(), scripts.join("; ")] {
-            // The fewest of several, because a shard also logs checks and settings.
-            let mut fewest = f64::MAX;
-            for _ in 0..5 {
+            let first = entries()?;
+            for _ in 0..50 {
                 let before = entries()?;
                 pipeline(&mut client, &line)?;
                 until(WITHIN, "the commits", || entries().is_ok_and(|now| now >= before + 8.0))?;
-                // The resolvers look for finished commits meanwhile.
-                thread::sleep(std::time::Duration::from_millis(300));
-                fewest = fewest.min(entries()? - before);
             }
-            ensure!(fewest == 8.0, "{fewest} entries for {line:.40}");
+            // A shard also logs checks and settings.
+            let each = (entries()? - first) / 50.0;
+            ensure!(each < 9.0, "{each} entries for {line:.40}");
         }
         db(cluster, &["alter", "four", "--spread", "1"])?;
-        ensure!(client.call(&["GET", "{d}n"])?.as_str() == Some("125"));
+        ensure!(client.call(&["GET", "{d}n"])?.as_str() == Some("1250"));
         Ok(())
     });
 }

@@ -43,12 +43,14 @@ pub(super) struct Request(Vec<Vec<String>>);
 
 /// Whether a hundred calls of a command are independent of each other, and may run at once.
 fn is_independent(spec: &CommandSpec) -> bool {
-    let locks_database =
-        spec.route == Route::AllShards && spec.is_write() || spec.group == Group::Search && spec.is_write();
-    // Later commands depend on the state of the connection, on its user and on the settings.
+    let locks_database = spec.route == Route::AllShards
+        && (spec.is_write() || matches!(spec.name, "KEYS" | "DBSIZE"))
+        || spec.group == Group::Search && spec.is_write();
+    // Later commands depend on the state of the connection, on its user, on the settings and on cursors.
     let changes_state = matches!(spec.group, Group::Connection | Group::Transactions)
         || spec.flags.contains(Flags::ADMIN)
-        || spec.name.contains("SUBSCRIBE");
+        || spec.name.contains("SUBSCRIBE")
+        || spec.name.starts_with("FT.CURSOR");
     let blocks = spec.flags.contains(Flags::BLOCKING) || spec.name.starts_with("WAIT");
     !(spec.is_internal()
         || spec.flags.contains(Flags::CONTAINER)
@@ -95,6 +97,11 @@ pub(super) fn all() -> Vec<Request> {
 impl Request {
     pub(super) fn name(&self) -> String {
         self.0.iter().map(|words| words.join(" ")).collect::<Vec<_>>().join("; ")
+    }
+
+    /// Whether the proxy computes a long report for it, so that a hundred take their CPU time.
+    pub(super) fn is_report(&self) -> bool {
+        matches!(&self.0[0][0][..], "COMMAND" | "INFO" | "CLUSTER" | "SENTINEL")
     }
 
     /// Whether an HTTP pipeline may have it.

@@ -63,7 +63,8 @@ fn slow_requests(dev: &Dev, shards: &str, is_http: bool) -> Result<Vec<String>> 
         };
         let one = run(1)?;
         let hundred = run(100)?.min(run(100)?);
-        if hundred > (one * 2).max(one + SLACK) {
+        let is_computed = request.is_report() && hundred < COMMIT * 20 && one < COMMIT / 2;
+        if hundred > (one * 2).max(one + SLACK) && !is_computed {
             slow.push(format!("{name}: {}: {hundred:.0?} against {one:.0?}", request.name()));
         }
     }
