@@ -48,13 +48,15 @@ const PER_BACKUP: usize = 40;
 const HASH_SEED: u128 = 11;
 
 /// The commands that are not generated, and why.
-const EXCUSED: [(&str, &str); 11] = [
+const EXCUSED: [(&str, &str); 13] = [
     ("QUERY-INDEX", "the node answers it outside the log"),
     ("OBJECT|IDLETIME", "each replica answers its own access time; scripts call it"),
     ("OBJECT|FREQ", "each replica answers its own counter"),
     ("MEMORY|USAGE", "each replica answers its own footprint"),
     ("PFSELFTEST", "takes seconds, and has no key"),
     ("TX-VERSION", "each replica answers its own versions"),
+    ("TX-FIRST", "it only reads"),
+    ("TX-LIST", "it only reads"),
     ("TX-FETCH", "only the leader runs it; programs call it"),
     ("TX-RUN", "only the leader runs it; programs call it"),
     ("TX-PUT", "only within the TX-PREPARE of a program"),

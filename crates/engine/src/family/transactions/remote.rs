@@ -47,7 +47,8 @@ struct RemoteKey {
     /// The records that this run has called, and their number.
     called: Vec<u8>,
     count: usize,
-    has_guessed: bool,
+    /// The position of the first call for which it had no reply.
+    first_guess: Option<usize>,
     is_written: bool,
 }
 
@@ -129,7 +130,7 @@ impl RemoteKeys {
 
     /// Whether the run has made a call for which it has no reply.
     pub(crate) fn has_guessed(&self) -> bool {
-        !self.to_copy.is_empty() || self.keys.values().any(|key| key.has_guessed)
+        !self.to_copy.is_empty() || self.keys.values().any(|key| key.first_guess.is_some())
     }
 
     /// Whether a key that a scan has found at its shard is unchanged; `None` if it is not remote. A changed one is copied for the
@@ -165,22 +166,24 @@ impl RemoteKeys {
         used.calls = self
             .keys
             .into_iter()
-            .filter(|(_, key)| key.has_guessed)
-            .map(|(name, key)| (name, with_repetitions(key.called)))
+            .filter_map(|(name, key)| Some((name, next_tries(key.called, key.first_guess?))))
             .collect();
     }
 }
 
-/// Doubles the calls on a key if they end in a cycle, as those of a loop that pops until a list is empty do. Each further run
-/// would reveal only one more of them.
-fn with_repetitions(mut called: Vec<u8>) -> Vec<u8> {
+/// The calls to try for the next run. If the first guess has ended a loop, such as one that pops until a list is empty, its calls
+/// are doubled. Each further run would reveal only one more of them.
+fn next_tries(called: Vec<u8>, first_guess: usize) -> Vec<u8> {
     let records: Vec<&[u8]> = Records::new(&called).flatten().map(|call| call.bytes).collect();
-    let Some((last, earlier)) = records.split_last() else { return called };
-    let Some(before) = earlier.iter().rposition(|record| record == last) else { return called };
-    let cycle = records[before + 1..].concat();
-    let times = called.len() / cycle.len();
-    called.extend(cycle.repeat(times));
-    called
+    let Some((earlier, [guessed, later @ ..])) = records.split_at_checked(first_guess) else { return called };
+    let Some(before) = earlier.iter().rposition(|record| record == guessed) else { return called };
+    if later.contains(guessed) {
+        return called;
+    }
+    let mut tries = records[..=first_guess].concat();
+    let cycle = records[before + 1..=first_guess].concat();
+    tries.extend(cycle.repeat(tries.len() / cycle.len()));
+    tries
 }
 
 /// Answers a command that names a remote key. `None` if its handler must run, on the scratch store.
@@ -225,12 +228,15 @@ fn call_on(
     let remote = writer.transactions().remote.as_deref_mut()?;
     let key = remote.keys.get_mut(name)?;
     let position = key.count;
-    key.has_guessed |= position >= key.results.len()
-        || !key.tried.get(key.called.len()..).is_some_and(|rest| rest.starts_with(record));
+    let was_tried = position < key.results.len()
+        && key.tried.get(key.called.len()..).is_some_and(|rest| rest.starts_with(record));
+    if !was_tried {
+        key.first_guess.get_or_insert(position);
+    }
     key.called.extend_from_slice(record);
     key.count += 1;
     key.is_written |= head.command.spec().is_write();
-    let tried = key.results.get(position).filter(|_| !key.has_guessed)?.clone();
+    let tried = key.results.get(position).filter(|_| key.first_guess.is_none())?.clone();
     let random = random_of(remote.seed, position);
     writer.reader().add_lookups(tried.lookups);
     if let Some(error) = ReplyError::from_reply(&tried.reply) {

@@ -8,18 +8,18 @@ use meridian_testkit::{Client, Setup, Value, until};
 use super::{on_four_shards, on_one_and_four_shards, pipeline, spread};
 use crate::{WITHIN, databases::db};
 
-/// Runs a test with a client of four shards, on which a command may copy only 1 MB.
+/// Runs a test with a client of four shards, on which a command may copy only 32 MB.
 fn with_little_memory(test: impl FnOnce(&mut Client) -> Result<()>) {
     on_four_shards(|cluster, four| {
-        cluster.client(0)?.call(&["CONFIG", "SET", "command-max-memory", "1mb"])?;
+        cluster.client(0)?.call(&["CONFIG", "SET", "command-max-memory", "32mb"])?;
         test(&mut four.client(cluster, 0)?)
     });
 }
 
-/// Sets `count` keys of 1 KB.
+/// Sets `count` keys that are just small enough to be copied.
 fn fill(client: &mut Client, count: usize) -> Result<()> {
     let sets: Vec<_> =
-        (0..count).map(|n| vec!["SET".into(), format!("page:{n}"), "x".repeat(1000)]).collect();
+        (0..count).map(|n| vec!["SET".into(), format!("page:{n}"), "x".repeat(3900)]).collect();
     ensure!(client.pipeline(&sets)?.iter().all(|reply| reply.as_str() == Some("OK")));
     Ok(())
 }
@@ -27,7 +27,7 @@ fn fill(client: &mut Client, count: usize) -> Result<()> {
 #[test]
 fn a_script_scans_without_copying_values() {
     with_little_memory(|client| {
-        fill(client, 5000)?;
+        fill(client, 12_000)?;
         let step = "return redis.call('SCAN', ARGV[1], 'MATCH', 'page:*', 'COUNT', 100)";
         let mut cursor = "0".to_owned();
         let mut found = BTreeSet::new();
@@ -38,10 +38,10 @@ fn a_script_scans_without_copying_values() {
             ensure!(keys.iter().all(|key| found.insert(key.as_str().map(str::to_owned))), "a key came twice");
             cursor = next.as_str().context("a cursor")?.to_owned();
         }
-        ensure!(found.len() == 5000, "{} keys", found.len());
+        ensure!(found.len() == 12_000, "{} keys", found.len());
         let all = "local cursor, count = '0', 0 repeat local step = redis.call('SCAN', cursor, 'COUNT', 7) \
             cursor, count = step[1], count + #step[2] until cursor == '0' return count";
-        ensure!(client.call(&["EVAL", all, "0"])? == Value::Integer(5000));
+        ensure!(client.call(&["EVAL", all, "0"])? == Value::Integer(12_000));
         Ok(())
     });
 }
@@ -71,7 +71,7 @@ fn a_scan_in_a_script_sees_the_scripts_own_changes() {
 #[test]
 fn a_script_takes_elements_without_copying_their_list() {
     with_little_memory(|client| {
-        let push = |n| vec!["RPUSH".into(), "{b}queue".into(), format!("{n:01000}")];
+        let push = |n| vec!["RPUSH".into(), "{b}queue".into(), format!("{n:012000}")];
         client.pipeline(&(0..3000).map(push).collect::<Vec<_>>())?;
         // Each job is a further key, so the script locks the whole database.
         let script = "for i = 1, ARGV[1] do local id = redis.call('LPOP', KEYS[2]) if not id then break end \
@@ -91,10 +91,10 @@ fn the_copies_of_all_shards_share_one_limit() {
     with_little_memory(|client| {
         let script = "return #redis.call('KEYS', '*')";
         let pages =
-            |tag| (0..600).map(|n| format!("SETRANGE {{{tag}}}{n} 1000 x")).collect::<Vec<_>>().join("; ");
+            |tag| (0..5000).map(|n| format!("SETRANGE {{{tag}}}{n} 3900 x")).collect::<Vec<_>>().join("; ");
         pipeline(client, &pages("c"))?;
         ensure!(
-            client.call(&["EVAL", script, "1", "a"])? == Value::Integer(600),
+            client.call(&["EVAL", script, "1", "a"])? == Value::Integer(5000),
             "one shard may use all of it"
         );
         pipeline(client, &pages("d"))?;
