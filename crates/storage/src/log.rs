@@ -312,8 +312,8 @@ impl GroupLog {
         self.cell.id
     }
 
-    /// Keeps the entries before `index` out of the cache once they are written. A replica that catches up behind a snapshot
-    /// would fill the cache just when its state needs the memory.
+    /// Keeps the entries before `index` out of the cache once they are written. A replica that catches up would fill
+    /// the cache with entries that nobody else needs, just when its state needs the memory.
     pub fn bypass_cache_before(&self, index: u64) {
         self.cell.first_cached.store(index, Relaxed);
     }

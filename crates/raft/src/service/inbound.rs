@@ -214,8 +214,10 @@ async fn answer_append(
     sequence: u64,
 ) -> pb::AppendAnswer {
     let leader_last = wire::log_id(append.vote.leader_id.term, last_index);
-    if !replica.progress.is_restored() {
-        replica.progress.log().bypass_cache_before(last_index + 1);
+    if let (Some(last), Some(commit)) = (append.entries.last(), append.leader_commit)
+        && last.log_id.index < commit.index
+    {
+        replica.progress.log().bypass_cache_before(commit.index + 1);
     }
     if append.entries.iter().any(is_volatile) {
         replica.volatile.note_use();
