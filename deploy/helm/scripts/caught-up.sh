@@ -1,5 +1,6 @@
 # shellcheck shell=sh
-# The startup probe: succeeds once this node's replicas have applied what their leaders had committed when it began.
+# The startup probe: succeeds once this node's replicas have applied what their leaders had committed when it began,
+# and have built the search indexes that other replicas have.
 # /readyz does not wait for that, because a process can serve clients from the replicas of other nodes.
 
 [ -e "$MERIDIAN_DATA/identity" ] || fail "the node has not joined a cluster yet"
@@ -31,6 +32,7 @@ for attempt in 1 2 3; do
         $4 != node || ($2 == "null" && $1 in is_blocked && ($5 == "open" || $5 == "stopped")) { next }
         $5 != "open" { print "the replica of shard " $1 " is " $5; next }
         $2 == "null" { print "shard " $1 " has no leader"; next }
+        $7 == "true" { print "the replica of shard " $1 " is building search indexes"; next }
         !($1 in target) || target[$1] == "null" || $6 < target[$1] { print "the replica of shard " $1 " is behind" }')
     [ -n "$behind" ] || exit 0
 done

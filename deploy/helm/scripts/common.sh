@@ -34,7 +34,8 @@ status() {
     printf '%s\n' "$json" | flatten
 }
 
-# Prints "SHARD LEADER COMMITTED NODE STATE APPLIED" for each replica in a flattened status. Unknown values are "null".
+# Prints "SHARD LEADER COMMITTED NODE STATE APPLIED INDEXES_BEHIND" for each replica in a flattened status.
+# Unknown values are "null".
 replicas() {
     awk '
         $1 == "shards" && NF == 4 { shard[$2, $3] = $4 }
@@ -43,7 +44,7 @@ replicas() {
             for (r in shard_of) {
                 s = shard_of[r]
                 print shard[s, "name"], shard[s, "leader"], shard[s, "committed_index"],
-                    replica[r, "node"], replica[r, "state"], replica[r, "applied_index"]
+                    replica[r, "node"], replica[r, "state"], replica[r, "applied_index"], replica[r, "indexes_behind"]
             }
         }'
 }

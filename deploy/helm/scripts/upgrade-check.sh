@@ -9,6 +9,7 @@ missing=$(echo "$report" | replicas | awk -v leaving="$leaving " '
     $2 == "null" && !seen[$1]++ { print "shard " $1 " has no leader" }
     index(leaving, " " $4 " ") { next }
     $5 != "open" { print "node " $4 " does not run its replica of shard " $1; next }
+    $7 == "true" { print "node " $4 " is building search indexes of shard " $1 }
     $2 != "null" && $3 - $6 > 10000 { print "node " $4 " is " ($3 - $6) " entries behind in shard " $1 }')
 [ -z "$missing" ] || fail "$missing
 $advice"

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use meridian_proto::{
-    admin::{Blocker, ReplicaStatus, Role, StatusResponse, blocker::Subject},
+    admin::{Blocker, ReplicaStatus, Role, StatusResponse, blocker::Subject, index_problem::Kind},
     exec::RefusedCommands,
 };
 use meridian_rt::clock;
@@ -266,6 +266,8 @@ pub struct ReplicaSummary {
     pub applied_index: Option<u64>,
     /// The number of entries that the leader has committed and this replica has not applied.
     pub lag: Option<u64>,
+    /// Another voter is further with the search indexes of a database.
+    pub indexes_behind: bool,
 }
 
 impl ClusterStatus {
@@ -395,15 +397,16 @@ impl ClusterStatus {
         self.shards.iter().filter_map(|shard| Some((shard.id, shard.committed_index?))).collect()
     }
 
-    /// Describes the first voter that answers, and has not reached the [`ClusterStatus::commit_indexes`] of an earlier status.
-    /// The lag alone cannot tell that: under load, every follower has some.
+    /// Describes the first voter that answers, and has not reached the [`ClusterStatus::commit_indexes`] of an earlier status,
+    /// or lacks a search index that another has. The lag alone cannot tell that: under load, every follower has some.
     pub fn voter_behind(&self, committed: &BTreeMap<u32, u64>) -> Option<String> {
         self.shards.iter().find_map(|shard| {
             let index = committed.get(&shard.id).copied().or(shard.committed_index)?;
-            let is_behind =
-                |one: &&ReplicaSummary| one.voter && one.applied_index.is_some_and(|applied| applied < index);
-            let node = shard.replicas.iter().find(is_behind)?.node;
-            Some(format!("the replica of shard {} on node {node} is catching up", shard.name))
+            let is_behind = |one: &ReplicaSummary| one.applied_index.is_some_and(|applied| applied < index);
+            let replica =
+                shard.replicas.iter().find(|one| one.voter && (is_behind(one) || one.indexes_behind))?;
+            let activity = if is_behind(replica) { "catching up" } else { "building search indexes" };
+            Some(format!("the replica of shard {} on node {} is {activity}", shard.name, replica.node))
         })
     }
 
@@ -514,12 +517,31 @@ fn can_acknowledge(statuses: &NodeStatuses, node: NodeId, shard: ShardId) -> boo
         && replica_of(statuses, node, shard).is_some_and(|replica| !replica.forgetful)
 }
 
-fn shard(map: &ClusterMap, id: ShardId, info: &ShardInfo, statuses: &NodeStatuses) -> ShardSummary {
-    let known = info.replicas.keys().filter_map(|node| Some((*node, replica_of(statuses, *node, id)?)));
-    // A partitioned leader still reports its role. If two replicas claim to serve, the higher term wins.
-    let serves = |replica: &ReplicaStatus| replica.role() == Role::Leader && replica.serves.unwrap_or(true);
-    let leader = known.filter(|(_, replica)| serves(replica)).max_by_key(|(_, replica)| replica.term);
+/// Whether a replica is further than another with the search indexes of some database.
+fn has_better_indexes(one: &ReplicaStatus, other: &ReplicaStatus) -> bool {
+    let lack = |replica: &ReplicaStatus, database: u32| {
+        let problems = replica.index_problems.iter().filter(|problem| problem.database == database);
+        let lacks = problems.map(|problem| match problem.kind() {
+            Kind::Behind if problem.percent_built == 100 => 1,
+            Kind::Behind | Kind::Paused => 2,
+            Kind::Faulty | Kind::Unspecified => 0,
+        });
+        lacks.max().unwrap_or(0)
+    };
+    other.index_problems.iter().any(|problem| lack(one, problem.database) < lack(other, problem.database))
+}
+
+fn replicas(
+    id: ShardId,
+    info: &ShardInfo,
+    statuses: &NodeStatuses,
+    leader: Option<(NodeId, &ReplicaStatus)>,
+) -> Vec<ReplicaSummary> {
     let committed = leader.map(|(_, replica)| replica.committed_index);
+    let has_worse_indexes = |own| {
+        let voters = info.voters().filter_map(|voter| replica_of(statuses, voter, id));
+        voters.filter(|other| other.failure.is_empty()).any(|other| has_better_indexes(other, own))
+    };
     let replicas = info.replicas.iter().map(|(node, role)| {
         let known = replica_of(statuses, *node, id);
         let state = replica_state(statuses.get(node).and_then(Option::as_ref), known);
@@ -532,9 +554,19 @@ fn shard(map: &ClusterMap, id: ShardId, info: &ShardInfo, statuses: &NodeStatuse
             stopped: state == ReplicaHealth::Stopped,
             applied_index: applied,
             lag: applied.zip(committed).map(|(applied, committed)| committed.saturating_sub(applied)),
+            indexes_behind: known.is_some_and(has_worse_indexes),
         }
     });
-    let replicas: Vec<ReplicaSummary> = replicas.collect();
+    replicas.collect()
+}
+
+fn shard(map: &ClusterMap, id: ShardId, info: &ShardInfo, statuses: &NodeStatuses) -> ShardSummary {
+    let known = info.replicas.keys().filter_map(|node| Some((*node, replica_of(statuses, *node, id)?)));
+    // A partitioned leader still reports its role. If two replicas claim to serve, the higher term wins.
+    let serves = |replica: &ReplicaStatus| replica.role() == Role::Leader && replica.serves.unwrap_or(true);
+    let leader = known.filter(|(_, replica)| serves(replica)).max_by_key(|(_, replica)| replica.term);
+    let committed = leader.map(|(_, replica)| replica.committed_index);
+    let replicas = replicas(id, info, statuses, leader);
     let is_whole = |node: u64| can_acknowledge(statuses, NodeId(node), id);
     let works = |replica: &&ReplicaSummary| {
         replica.voter && replica.state == ReplicaHealth::Open && is_whole(replica.node)
@@ -661,6 +693,26 @@ mod tests {
         }
         assert_eq!(status.voter_behind(&[(SHARD.0, 500)].into()), None);
         assert!(status.voter_behind(&[(SHARD.0, 501)].into()).is_some_and(|text| text.contains("node 3")));
+    }
+
+    #[test]
+    fn only_an_index_that_another_replica_has_is_waited_for() {
+        let replica = |problems: &[(Kind, u32)]| {
+            let problem = |(kind, percent_built): &(Kind, u32)| meridian_proto::admin::IndexProblem {
+                kind: (*kind).into(),
+                percent_built: *percent_built,
+                ..Default::default()
+            };
+            ReplicaStatus {
+                index_problems: problems.iter().map(problem).collect(),
+                ..ReplicaStatus::default()
+            }
+        };
+        let [whole, lagging] = [replica(&[(Kind::Faulty, 100)]), replica(&[(Kind::Behind, 100)])];
+        let [building, paused] = [replica(&[(Kind::Behind, 30)]), replica(&[(Kind::Paused, 100)])];
+        assert!(has_better_indexes(&whole, &lagging) && has_better_indexes(&lagging, &building));
+        assert!(has_better_indexes(&whole, &paused) && !has_better_indexes(&paused, &whole));
+        assert!(!has_better_indexes(&paused, &paused) && !has_better_indexes(&building, &paused));
     }
 
     #[test]

@@ -2147,6 +2147,8 @@ export interface components {
              * @description The index of the last applied log entry.
              */
             applied_index?: number | null;
+            /** @description Another voter is further with the search indexes of a database. */
+            indexes_behind: boolean;
             /**
              * Format: uint64
              * @description The number of entries that the leader has committed and this replica has not applied.

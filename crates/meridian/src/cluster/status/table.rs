@@ -263,6 +263,7 @@ mod tests {
             stopped: false,
             applied_index: None,
             lag,
+            indexes_behind: false,
         };
         let shard = ShardSummary {
             consistency: ShardConsistency::Equal,
