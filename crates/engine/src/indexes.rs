@@ -1,7 +1,8 @@
 //! Stores the catalogs of search indexes, and marks the keys that their indexes must read again.
 //!
-//! Only a catalog is replicated state. Apply writes [`Marks`], and never reads them.
+//! Only a catalog is replicated state. Apply writes [`Marks`] and their history, and no result depends on them.
 
+mod history;
 mod marks;
 mod projection;
 mod view;
@@ -13,12 +14,14 @@ use meridian_topology::DatabaseId;
 
 use crate::{
     budget::tally,
+    keyspace::Record,
     local::Local,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
 };
+pub use history::{DocumentPin, PinKind, PinLost, Version};
 pub use marks::Marks;
 pub use projection::{Projection, check_json_paths};
-pub use view::{DocumentView, ScanCursor};
+pub use view::{DocumentView, Fetched, ScanCursor};
 
 /// Units of work to mark a key for one index.
 const MARK: usize = 20;
@@ -30,7 +33,7 @@ const BYTES_PER_UNIT: usize = 64;
 pub struct IndexedDatabase {
     pub catalog: Catalog,
     pub stamp: CatalogStamp,
-    /// One for each index. A changed definition gets new marks.
+    /// One for each index. A changed definition gets new marks, unless its arguments are only extended.
     pub marks: Vec<Arc<Marks>>,
     pub encoded: Vec<u8>,
     /// Units of work to compare a key with all prefixes.
@@ -43,6 +46,8 @@ pub(crate) struct Catalogs {
     databases: BTreeMap<u32, Arc<IndexedDatabase>>,
     /// The databases whose catalogs or marks the current entry may have changed.
     pub(crate) changed: Vec<DatabaseId>,
+    /// The index of the current entry, or else of the last.
+    pub(crate) entry: u64,
 }
 
 impl Catalogs {
@@ -67,9 +72,12 @@ impl Catalogs {
         self.changed.push(DatabaseId(database));
         let before = self.databases.remove(&database);
         let marks = catalog.indexes().iter().map(|index| {
-            let mut known =
-                before.iter().flat_map(|before| before.catalog.indexes().iter().zip(&before.marks));
-            let kept = known.find(|(old, _)| old.name == index.name && old.arguments == index.arguments);
+            let known = before.as_ref().and_then(|before| {
+                let at = before.catalog.position(&index.name)?;
+                Some((&before.catalog.indexes()[at], &before.marks[at]))
+            });
+            let kept = known
+                .filter(|(old, _)| old.name == index.name && index.arguments.starts_with(&old.arguments));
             kept.map_or_else(Arc::default, |(_, marks)| Arc::clone(marks))
         });
         let marks: Vec<_> = marks.collect();
@@ -90,6 +98,32 @@ impl Catalogs {
             tally::afford_arguments(|| {
                 self.of(database).map_or(0, |indexed| indexed.price + indexed.marks.len() * MARK)
             });
+        }
+    }
+
+    /// Keeps the `record` of a key for the running queries. Must be called before the key changes, outside of trials.
+    #[inline]
+    pub(crate) fn before_write<'r>(
+        &self,
+        database: u32,
+        db_index: u8,
+        key: &[u8],
+        record: impl Fn() -> Option<&'r Record>,
+    ) {
+        if !self.databases.is_empty() && db_index == 0 {
+            self.keep_covered(database, key, &record);
+        }
+    }
+
+    fn keep_covered<'r>(&self, database: u32, key: &[u8], record: &dyn Fn() -> Option<&'r Record>) {
+        let Some(indexed) = self.databases.get(&database) else { return };
+        let mut version = None;
+        for (_, marks) in
+            indexed.catalog.indexes().iter().zip(&indexed.marks).filter(|(index, _)| index.covers(key))
+        {
+            marks
+                .history
+                .keep(key, self.entry, || version.get_or_insert_with(|| Version::of(record())).clone());
         }
     }
 

@@ -63,7 +63,10 @@ pub use entry::CorruptEntry;
 pub use eviction::{Evictor, MemoryLimit, Victim};
 pub use family::scripting::place::{in_place_of_reads, runs_on_leader_alone};
 pub use fence::encode_fence;
-pub use indexes::{DocumentView, IndexedDatabase, Marks, Projection, ScanCursor, check_json_paths};
+pub use indexes::{
+    DocumentPin, DocumentView, Fetched, IndexedDatabase, Marks, PinKind, PinLost, Projection, ScanCursor,
+    Version, check_json_paths,
+};
 pub use key_watch::is_resent;
 pub use keyspace::{MovingBytes, Size};
 pub use lazy_free::LazyFree;

@@ -346,6 +346,16 @@ impl Replica for Shard {
         answer
     }
 
+    fn search(
+        &self,
+        database: DatabaseId,
+        slot_version: u64,
+        asked: meridian_search::ShardRequest<'_>,
+        request: &meridian_search::Request<'_>,
+    ) -> Option<meridian_search::Part> {
+        self.search_inline(database, slot_version, asked, request)
+    }
+
     fn read_blocking(&self, batch: Batch) -> Result<(), BatchOutcome> {
         if !self.state.clock().is_known() {
             return self.enqueue(batch);

@@ -65,7 +65,10 @@ pub fn begin(format: LogFormat, filter: &str, default: &str) -> Result<(), LogEr
     std::panic::set_hook(Box::new(|panic| {
         let place = panic.location().map(ToString::to_string).unwrap_or_default();
         let message = panic.payload_as_str().unwrap_or("no message");
-        tracing::error!(place, message, "panicked");
+        // The Greek stemmer panics on some ordinary words. Search expects that, and the message quotes the word.
+        if !place.contains("rust-stemmers") {
+            tracing::error!(place, message, "panicked");
+        }
     }));
     Ok(())
 }

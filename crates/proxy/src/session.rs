@@ -28,7 +28,7 @@ use crate::{
     replicas::ReplicaSession,
     stats::{held_keys::HeldKeysGuard, monitor::MonitorGuard},
     tracking::{self, InFlightGuard, TrackedClient},
-    transaction::{Transaction, WatchedKey},
+    transaction::{QueuedCommand, Transaction, WatchedKey},
 };
 
 /// The number of logical databases that `SELECT` accepts.
@@ -414,6 +414,11 @@ impl Session {
             self.client().set_queued(Some(QueuedSize::default()));
         }
         begins
+    }
+
+    /// The commands of the open transaction.
+    pub(crate) fn queued(&self) -> &[QueuedCommand] {
+        self.transaction.as_deref().map_or(&[], Transaction::queued)
     }
 
     /// The open transaction, if any.

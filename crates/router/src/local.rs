@@ -8,6 +8,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use meridian_command::{EngineCommand, Flags, Protocol, wire};
 use meridian_proto::exec::{HotKeysRequest, HotKeysResponse};
 use meridian_rt::clock::Instant;
+use meridian_search::{Part, Request, ShardRequest};
 use meridian_topology::{DatabaseId, NodeId, ShardId, SlotOwner};
 use tokio::sync::watch;
 
@@ -204,6 +205,19 @@ pub trait Replica: Send + Sync + Debug {
         commands: &[u8],
         replies: &mut Vec<u8>,
     ) -> LocalReadReply;
+
+    /// Answers a search query that is already parsed, if this node leads the shard and that is quick. After `None`, the query
+    /// must be sent like a read, which also tells the reason of a failure.
+    fn search(
+        &self,
+        database: DatabaseId,
+        slot_version: u64,
+        asked: ShardRequest<'_>,
+        request: &Request<'_>,
+    ) -> Option<Part> {
+        let _ = (database, slot_version, asked, request);
+        None
+    }
 
     /// Serves follower reads at once if the replica's state is as fresh as `wanted`. This node need not lead the
     /// shard.

@@ -16,11 +16,14 @@ use meridian_command::{
     wire::Replies,
 };
 use meridian_rt::{Backoff, Retry, blocking, clock::Instant};
-use meridian_search::{IndexPoint, Operation, Schema, ShardReply, ShardRequest, Value, WordCounts, edit};
-use meridian_topology::{DatabaseId, ShardId, Slot};
+use meridian_search::{
+    IndexPoint, Operation, Part, QueryOptions, Request, Schema, ShardReply, ShardRequest, Stage, Value,
+    WordCounts, edit,
+};
+use meridian_topology::{DatabaseId, Feature, ShardId, Slot};
 
 use crate::{
-    Link, Router, ShardCall,
+    Link, Router, RoutingTable, ShardCall,
     local::{ReadBound, ReadPoint},
 };
 use cut::FailedCuts;
@@ -29,6 +32,10 @@ pub(crate) use pause::Pauses;
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(20));
 /// A longer reply is not decoded on a runtime's thread.
 const QUICK_REPLY_BYTES: usize = 256 << 10;
+/// A shard gets this share of the time that is left, so that its refusal arrives before the link gives up.
+const TIME_SHARE: f64 = 0.9;
+/// A query that has spent its time on a failover or on locks still gets this long to run.
+pub const TIME_MIN: Duration = Duration::from_secs(1);
 const CONTENDED: ReplyError =
     ReplyError::new("TRYAGAIN The indexes or the slots of the database keep changing");
 const DROPPED_MEANWHILE: ReplyError =
@@ -55,8 +62,49 @@ pub struct SearchClient<'a> {
     pub permitted: &'a [Vec<u8>],
     /// Without it, the leaders answer.
     pub freshness: Option<&'a dyn Freshness>,
-    /// Sent with a query, for its scores.
-    pub word_counts: WordCounts<'a>,
+}
+
+/// An operation for all shards.
+#[derive(Clone, Copy, Debug)]
+pub struct Question<'a> {
+    pub operation: Operation,
+    pub args: &'a [&'a [u8]],
+    /// Its result [depends on the words](Request::scores_words) of all shards.
+    pub scores_words: bool,
+    /// Any but [`Stage::Whole`] needs [`Feature::LiveSearch`].
+    pub stage: Stage,
+}
+
+impl<'a> Question<'a> {
+    /// An operation that has no query.
+    pub fn plain(operation: Operation, args: &'a [&'a [u8]]) -> Question<'a> {
+        Question { operation, args, scores_words: false, stage: Stage::Whole }
+    }
+}
+
+/// One request to each shard of a routing table.
+#[derive(Clone, Copy)]
+struct Round<'a> {
+    question: Question<'a>,
+    table: &'a RoutingTable,
+    deadline: Instant,
+    may_follow: bool,
+    word_counts: WordCounts<'a>,
+    /// The [watch](QueryOptions::watch) for the shard at each position.
+    watch: &'a (dyn Fn(usize) -> u64 + Sync),
+}
+
+impl<'a> Round<'a> {
+    fn of_leaders(question: Question<'a>, table: &'a RoutingTable, deadline: Instant) -> Round<'a> {
+        Round {
+            question,
+            table,
+            deadline,
+            may_follow: false,
+            word_counts: WordCounts::default(),
+            watch: &|_| 0,
+        }
+    }
 }
 
 /// The parts of a result, one from each shard.
@@ -65,8 +113,8 @@ pub struct SearchParts {
     pub values: Vec<Value>,
     /// Their size in memory.
     pub bytes: usize,
-    /// The units of work and the bytes that merging may take.
-    pub limits: (u64, usize),
+    /// The bytes that merging may take.
+    pub bytes_max: usize,
     /// The shards of the values.
     shards: Vec<Asked>,
 }
@@ -86,6 +134,27 @@ fn unless_moved<T>(outcome: Result<T, ReplyError>, fallback: T) -> Result<T, Rep
 }
 
 impl SearchClient<'_> {
+    /// Parses and runs a query on this thread, if the database has one shard, which this process leads, and that is quick.
+    /// Otherwise the query must be [asked](SearchClient::ask).
+    pub fn search_here<'r>(&self, args: &'r [&'r [u8]]) -> Option<(Request<'r>, Part)> {
+        let table = self.router.table();
+        let mut owners = table.owners(self.database);
+        let (Some(only), None, None) = (owners.next(), owners.next(), self.freshness) else { return None };
+        let shard = table.link(only).shard();
+        let replica = self.router.replica_here(shard).filter(|replica| replica.leads().is_ok())?;
+        let request = Request::parse(Operation::Search, args).ok()?;
+        let permitted: Vec<&[u8]> = self.permitted.iter().map(Vec::as_slice).collect();
+        let asked = ShardRequest {
+            operation: Operation::Search,
+            permitted: &permitted,
+            args,
+            word_counts: WordCounts::default(),
+            options: None,
+        };
+        let part = replica.search(self.database, table.version_on(self.database, shard), asked, &request)?;
+        Some((request, part))
+    }
+
     /// Runs an operation on all shards. `None` if there is no such index.
     ///
     /// # Errors
@@ -93,28 +162,32 @@ impl SearchClient<'_> {
     #[meridian_rt::boxed]
     pub async fn ask(
         &self,
-        operation: Operation,
-        args: &[&[u8]],
+        question: &Question<'_>,
         deadline: Instant,
     ) -> Result<Option<SearchParts>, ReplyError> {
         let mut retry = Retry::until(BACKOFF, deadline);
         let mut may_follow = true;
         let mut failed_cuts = FailedCuts::default();
         // While one shard is not ready, the others need not repeat the query.
-        let mut asked = operation;
+        let mut is_loading = false;
         loop {
-            let answers = match self.needs_cut(asked) {
-                true => self.ask_at_one_moment(asked, args, &mut failed_cuts, deadline).await,
-                false => self.ask_once(asked, args, std::mem::take(&mut may_follow), usize::MAX).await,
+            let table = self.router.table();
+            let asked =
+                if is_loading { Question::plain(Operation::Info, &question.args[..1]) } else { *question };
+            let round = Round {
+                may_follow: std::mem::take(&mut may_follow),
+                ..Round::of_leaders(asked, &table, deadline)
             };
-            let answers = unless_moved(answers, Vec::new())?;
+            let answers = unless_moved(self.ask_all(round, &mut failed_cuts).await, Vec::new())?;
             let later = answers.iter().find_map(|(_, reply)| {
                 if let ShardReply::Later(error) = reply { Some(error.clone()) } else { None }
             });
-            if later.as_ref().is_some_and(|error| error.code() == "LOADING") && operation != Operation::Status
-            {
-                asked = Operation::Info;
-            } else if std::mem::replace(&mut asked, operation) == operation
+            let was_loading = std::mem::replace(
+                &mut is_loading,
+                later.as_ref().is_some_and(|error| error.code() == "LOADING")
+                    && question.operation != Operation::Status,
+            );
+            if !was_loading
                 && later.is_none()
                 && let [(first, _), others @ ..] = &answers[..]
             {
@@ -129,30 +202,52 @@ impl SearchClient<'_> {
         }
     }
 
-    /// The answers of the first `count` shards. That of slot 0 is the first.
-    async fn ask_once(
+    /// Notes the present state of all leaders in the [freshness](SearchClient::freshness), after a read by other means.
+    ///
+    /// # Errors
+    /// If a shard does not answer.
+    pub async fn note_leaders(&self, index: &[u8]) -> Result<(), ReplyError> {
+        let mut retry = Retry::until(BACKOFF, self.router.deadline());
+        while self.freshness.is_some()
+            && self.ask_leaders(Operation::Version, &[index], usize::MAX).await?.is_empty()
+        {
+            retry.wait().await.map_err(|_| CONTENDED)?;
+        }
+        Ok(())
+    }
+
+    /// The answers of the first `count` leaders; none if the slots have moved.
+    async fn ask_leaders(
         &self,
         operation: Operation,
         args: &[&[u8]],
-        may_follow: bool,
         count: usize,
     ) -> Result<Vec<(Asked, ShardReply)>, ReplyError> {
-        let permitted: Vec<&[u8]> = self.permitted.iter().map(Vec::as_slice).collect();
-        let record =
-            ShardRequest { operation, permitted: &permitted, args, word_counts: self.word_counts }.record();
         let table = self.router.table();
+        let round = Round::of_leaders(Question::plain(operation, args), &table, self.router.deadline());
+        unless_moved(self.ask_once(round, count).await, Vec::new())
+    }
+
+    /// The answers of the first `count` shards. That of slot 0 is the first.
+    async fn ask_once(&self, round: Round<'_>, count: usize) -> Result<Vec<(Asked, ShardReply)>, ReplyError> {
+        let Round { question: Question { operation, args, stage, .. }, table, word_counts, .. } = round;
+        let permitted: Vec<&[u8]> = self.permitted.iter().map(Vec::as_slice).collect();
+        let time_max =
+            round.deadline.saturating_duration_since(Instant::now()).mul_f64(TIME_SHARE).max(TIME_MIN);
+        let has_options = table.format().has(Feature::LiveSearch);
         let first = table.owner(self.database, Slot::default()).ok_or(ReplyError::NO_MAP)?;
+        let links = std::iter::once(first).chain(table.owners(self.database).filter(|link| *link != first));
         let mut asked = Vec::new();
-        for link in std::iter::once(first)
-            .chain(table.owners(self.database).filter(|link| *link != first))
-            .take(count)
-        {
+        for (at, link) in links.take(count).enumerate() {
+            let options = has_options.then(|| QueryOptions { time_max, watch: (round.watch)(at), stage });
+            let record =
+                ShardRequest { operation, permitted: &permitted, args, word_counts, options }.record();
             let link = Arc::clone(table.link(link));
             asked.push(self.ask_shard(
                 table.version_on(self.database, link.shard()),
                 link,
-                &record,
-                may_follow,
+                record,
+                round.may_follow,
             ));
         }
         try_join_all(asked).await
@@ -162,7 +257,7 @@ impl SearchClient<'_> {
         &self,
         slot_version: u64,
         link: Arc<Link>,
-        record: &Bytes,
+        record: Bytes,
         may_follow: bool,
     ) -> Result<(Asked, ShardReply), ReplyError> {
         let mut followed = None;
@@ -216,8 +311,7 @@ impl SearchClient<'_> {
     /// Gives the other shards the catalog of the deciding one.
     #[meridian_rt::boxed]
     async fn copy_catalog(&self) -> Result<(), ReplyError> {
-        let answers =
-            unless_moved(self.ask_once(Operation::Catalog, &[], false, usize::MAX).await, Vec::new())?;
+        let answers = self.ask_leaders(Operation::Catalog, &[], usize::MAX).await?;
         // The original is read last, so that it is no older than the copies that it replaces.
         let (first, catalog) = self.read_catalog(&[]).await?;
         let encoded = catalog.encode();
@@ -242,17 +336,14 @@ impl SearchClient<'_> {
     async fn read_catalog(&self, paths: &[&[u8]]) -> Result<(Asked, Catalog), ReplyError> {
         let mut retry = Retry::until(BACKOFF, self.router.deadline());
         loop {
-            let error =
-                match unless_moved(self.ask_once(Operation::Catalog, paths, false, 1).await, Vec::new())?
-                    .pop()
-                {
-                    Some((shard, ShardReply::Done(Value::Text(encoded), _))) => {
-                        return Ok((shard, Catalog::decode(&encoded).ok_or(ReplyError::INTERNAL_MALFORMED)?));
-                    }
-                    Some((_, ShardReply::Refused(error))) => return Err(error),
-                    Some((_, ShardReply::Later(error))) => error,
-                    _ => CONTENDED,
-                };
+            let error = match self.ask_leaders(Operation::Catalog, paths, 1).await?.pop() {
+                Some((shard, ShardReply::Done(Value::Text(encoded), _))) => {
+                    return Ok((shard, Catalog::decode(&encoded).ok_or(ReplyError::INTERNAL_MALFORMED)?));
+                }
+                Some((_, ShardReply::Refused(error))) => return Err(error),
+                Some((_, ShardReply::Later(error))) => error,
+                _ => CONTENDED,
+            };
             if retry.wait().await.is_err() {
                 return Err(error);
             }
@@ -315,7 +406,7 @@ impl SearchClient<'_> {
             args[0] = &begun.name;
         }
         let named = args.first().and_then(|name| before.find(name)).cloned();
-        let after = edit::apply(before, command, &args, self.permitted)?;
+        let after = edit::apply(before, command, &args, self.permitted, self.router.table().format())?;
         match (command, &args[..]) {
             (ProxyCommand::FtCreate | ProxyCommand::FtAlter, [name, ..]) => {
                 if let Some(index) =
@@ -349,7 +440,8 @@ impl SearchClient<'_> {
         let leaders = SearchClient { freshness: None, ..*self };
         let mut has_more = true;
         while std::mem::take(&mut has_more) {
-            let parts = leaders.ask(Operation::Keys, &[name], self.router.deadline()).await?;
+            let parts =
+                leaders.ask(&Question::plain(Operation::Keys, &[name]), self.router.deadline()).await?;
             let Some(parts) = parts.filter(|parts| parts.shards[0].stamp == stamp) else { return Ok(false) };
             for (shard, value) in parts.shards.iter().zip(parts.values) {
                 let mut keys = value.into_list();
@@ -373,13 +465,13 @@ impl SearchParts {
         let mut parts = SearchParts::default();
         for (shard, reply) in answers {
             match reply {
-                ShardReply::Done(value, limits) => {
+                ShardReply::Done(value, (_, bytes_max)) => {
                     parts.bytes += value.bytes();
-                    if parts.bytes > limits.1 {
-                        return Err(ReplyError::too_much_memory(limits.1));
+                    if parts.bytes > bytes_max {
+                        return Err(ReplyError::too_much_memory(bytes_max));
                     }
                     parts.values.push(value);
-                    parts.limits = limits;
+                    parts.bytes_max = bytes_max;
                 }
                 ShardReply::NoIndex => return Ok(None),
                 ShardReply::Refused(error) | ShardReply::Later(error) => return Err(error),

@@ -10,8 +10,7 @@ use bytes::Bytes;
 use meridian_command::ReplyError;
 
 use crate::{
-    Budget, Row, SearchError,
-    budget::BYTES_PER_UNIT,
+    Budget, Row, SearchError, Value,
     words::{Words, quoted, refusal},
 };
 pub(crate) use expression::Expression;
@@ -34,7 +33,34 @@ pub(crate) fn property(word: &[u8]) -> Bytes {
 }
 
 pub(crate) fn parse_sort(mut words: Words<'_>) -> Step {
-    Step::Sort(std::iter::from_fn(|| Some((property(words.pop()?), words.is_descending()))).collect())
+    let mut known = BTreeSet::new();
+    let fields = std::iter::from_fn(|| Some((property(words.pop()?), words.is_descending())));
+    // A repeated field decides nothing, and would only be compared again.
+    Step::Sort(fields.filter(|(name, _)| known.insert(name.clone())).collect())
+}
+
+/// Sorts rows by some of their fields. Those are looked up first, because the sort itself cannot be interrupted.
+fn sorted(
+    mut rows: Vec<Row>,
+    fields: &[(Bytes, bool)],
+    budget: &Budget<'_>,
+) -> Result<Vec<Row>, SearchError> {
+    budget.borrow(rows.len() * (1 + fields.len()) * size_of::<usize>())?;
+    let mut keys: Vec<&Value> = Vec::with_capacity(rows.len() * fields.len());
+    for row in &rows {
+        for (name, _) in fields {
+            budget.tick()?;
+            keys.push(row.get(name));
+        }
+    }
+    let keys_of = |at: usize| &keys[at * fields.len()..][..fields.len()];
+    let mut positions: Vec<usize> = (0..rows.len()).collect();
+    positions.sort_by(|one, other| {
+        let pairs = keys_of(*one).iter().zip(keys_of(*other)).zip(fields);
+        let mut orders = pairs.map(|((one, other), (_, is_descending))| one.order(other, *is_descending));
+        orders.find(|order| order.is_ne()).unwrap_or(std::cmp::Ordering::Equal)
+    });
+    Ok(positions.into_iter().map(|at| std::mem::take(&mut rows[at])).collect())
 }
 
 pub(crate) fn not_loaded(name: &[u8]) -> ReplyError {
@@ -77,7 +103,7 @@ impl Step {
     }
 
     /// Applies the step to all rows.
-    pub(crate) fn run(&self, mut rows: Vec<Row>, budget: &Budget<'_>) -> Result<Vec<Row>, SearchError> {
+    pub(crate) fn run(&self, rows: Vec<Row>, budget: &Budget<'_>) -> Result<Vec<Row>, SearchError> {
         match self {
             Step::Apply(..) | Step::Filter(_) => {
                 let kept =
@@ -87,20 +113,9 @@ impl Step {
             Step::Group(grouping) => {
                 let mut groups = Groups::new(grouping);
                 rows.iter().try_for_each(|row| groups.add(row, budget))?;
-                groups.finish(budget)
+                Ok(groups.finish())
             }
-            Step::Sort(fields) => {
-                let compared =
-                    rows.iter().map(Row::bytes).sum::<usize>() / (4 * BYTES_PER_UNIT) * fields.len();
-                budget.spend(compared * rows.len().max(1).ilog2() as usize)?;
-                rows.sort_by(|one, other| {
-                    let mut orders = fields
-                        .iter()
-                        .map(|(name, is_descending)| one.get(name).order(other.get(name), *is_descending));
-                    orders.find(|order| order.is_ne()).unwrap_or(std::cmp::Ordering::Equal)
-                });
-                Ok(rows)
-            }
+            Step::Sort(fields) => sorted(rows, fields, budget),
             Step::Limit(offset, count) => Ok(rows.into_iter().skip(*offset).take(*count).collect()),
         }
     }

@@ -1,23 +1,27 @@
-//! Limits the work, memory and time of a query.
+//! Limits the time and the memory of a query.
 
 use std::cell::Cell;
 
 use meridian_command::ReplyError;
 
-/// The deadline is checked after so many units of work.
-const CHECK_EVERY: u64 = 50_000;
-/// Comparing or copying so many bytes is a unit of work.
-pub(crate) const BYTES_PER_UNIT: usize = 32;
+/// The clock is read after so many short steps.
+const TICKS_PER_CHECK: u32 = 32;
+/// Copying more bytes is no short step.
+const SHORT_BYTES_MAX: usize = 4096;
+/// The memory of a [quick](Budget::quick) query.
+const QUICK_BYTES_MAX: usize = 8 << 20;
 
 /// Why a query has no result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SearchError {
     /// The client gets this error.
     Refused(ReplyError),
-    /// The same, unless a larger budget is available.
-    OverBudget(ReplyError),
-    /// A document has changed since the index has caught up, so the query must start again.
+    /// It needs more than a [quick](Budget::quick) budget.
+    Long,
+    /// The state from which it has begun is gone, so it must start again.
     Stale,
+    /// It needs a field that is still being added to the index.
+    Incomplete,
 }
 
 impl From<ReplyError> for SearchError {
@@ -29,74 +33,83 @@ impl From<ReplyError> for SearchError {
 impl From<SearchError> for ReplyError {
     fn from(error: SearchError) -> ReplyError {
         match error {
-            SearchError::Refused(error) | SearchError::OverBudget(error) => error,
-            SearchError::Stale => ReplyError::new("TRYAGAIN A document has changed during the query"),
+            SearchError::Refused(error) => error,
+            SearchError::Long | SearchError::Stale | SearchError::Incomplete => {
+                ReplyError::new("TRYAGAIN The query was interrupted")
+            }
         }
     }
 }
 
-/// The allowance of one query. A unit of work is about 10 ns.
+/// The allowance of one query.
 pub struct Budget<'a> {
-    work_max: u64,
     memory_max: usize,
-    work: Cell<u64>,
     memory: Cell<usize>,
-    checked_at: Cell<u64>,
+    ticks: Cell<u32>,
     is_late: &'a dyn Fn() -> bool,
+    is_quick: bool,
 }
 
 impl<'a> Budget<'a> {
-    /// The error of a query that has exceeded its `TIMEOUT`.
+    /// The error of a query that has run out of time.
     pub const TIMED_OUT: ReplyError = ReplyError::new("Timeout limit was reached");
 
-    /// A budget of so many units of work and bytes, until `is_late`.
-    pub fn new((work_max, memory_max): (u64, usize), is_late: &'a dyn Fn() -> bool) -> Budget<'a> {
-        let (work, memory, checked_at) = Default::default();
-        Budget { work_max, memory_max, work, memory, checked_at, is_late }
+    /// A budget of so many bytes, until `is_late`.
+    pub fn new(memory_max: usize, is_late: &'a dyn Fn() -> bool) -> Budget<'a> {
+        Budget { memory_max, memory: Cell::new(0), ticks: Cell::new(0), is_late, is_quick: false }
+    }
+
+    /// The budget of a first try on a thread that has other tasks. It ends with [`SearchError::Long`].
+    pub fn quick(memory_max: usize, is_late: &'a dyn Fn() -> bool) -> Budget<'a> {
+        Budget { is_quick: true, ..Budget::new(memory_max.min(QUICK_BYTES_MAX), is_late) }
     }
 
     pub(crate) fn unlimited() -> Budget<'static> {
-        Budget::new((u64::MAX, usize::MAX), &|| false)
+        Budget::new(usize::MAX, &|| false)
     }
 
-    /// Its units of work and bytes.
-    pub fn limits(&self) -> (u64, usize) {
-        (self.work_max, self.memory_max)
+    /// The bytes that the query holds.
+    pub fn held(&self) -> usize {
+        self.memory.get()
     }
 
+    /// Precedes work that is known to take long.
+    ///
     /// # Errors
-    /// If the work or the time is used up.
+    /// If the budget is a quick one.
+    pub fn expect_long(&self) -> Result<(), SearchError> {
+        if self.is_quick { Err(SearchError::Long) } else { Ok(()) }
+    }
+
+    /// Reads the clock.
+    ///
+    /// # Errors
+    /// If the time is used up.
+    pub fn check(&self) -> Result<(), SearchError> {
+        if (self.is_late)() { self.expect_long().and(Err(Budget::TIMED_OUT.into())) } else { Ok(()) }
+    }
+
+    /// Like [`Budget::check`], for a step of a few microseconds at most.
     #[inline]
-    pub fn spend(&self, units: usize) -> Result<(), SearchError> {
-        self.work.set(self.work.get().saturating_add(units as u64));
-        if self.work.get() > self.work_max.min(self.checked_at.get() + CHECK_EVERY) {
-            self.check()
-        } else {
-            Ok(())
-        }
+    pub(crate) fn tick(&self) -> Result<(), SearchError> {
+        self.ticks.set(self.ticks.get().wrapping_add(1));
+        if self.ticks.get().is_multiple_of(TICKS_PER_CHECK) { self.check() } else { Ok(()) }
     }
 
-    fn check(&self) -> Result<(), SearchError> {
-        self.expect(0)?;
-        self.checked_at.set(self.work.get());
-        if (self.is_late)() { Err(Budget::TIMED_OUT.into()) } else { Ok(()) }
-    }
-
-    /// Fails before work that cannot be finished.
-    pub(crate) fn expect(&self, units: usize) -> Result<(), SearchError> {
-        match self.work.get().saturating_add(units as u64) > self.work_max {
-            true => Err(SearchError::OverBudget(ReplyError::too_much_work(self.work_max))),
-            false => Ok(()),
-        }
-    }
-
-    /// Counts memory until the query ends or releases it, and the work of filling it.
-    pub(crate) fn hold(&self, bytes: usize) -> Result<(), SearchError> {
+    /// Counts memory until the query ends or releases it.
+    ///
+    /// # Errors
+    /// If the memory or the time is used up.
+    #[inline]
+    pub fn hold(&self, bytes: usize) -> Result<(), SearchError> {
         self.memory.set(self.memory.get().saturating_add(bytes));
         if self.memory.get() > self.memory_max {
-            return Err(SearchError::OverBudget(ReplyError::too_much_memory(self.memory_max)));
+            self.expect_long().and(Err(ReplyError::too_much_memory(self.memory_max).into()))
+        } else if bytes > SHORT_BYTES_MAX {
+            self.check()
+        } else {
+            self.tick()
         }
-        self.spend(bytes / BYTES_PER_UNIT)
     }
 
     pub(crate) fn release(&self, bytes: usize) {
@@ -106,11 +119,5 @@ impl<'a> Budget<'a> {
     /// Like [`Budget::hold`], for memory that is freed soon.
     pub(crate) fn borrow(&self, bytes: usize) -> Result<(), SearchError> {
         self.hold(bytes).map(|()| self.release(bytes))
-    }
-
-    /// Charges the choice of the first `kept` among `count` items, in order.
-    pub(crate) fn sort(&self, count: usize, kept: usize) -> Result<(), SearchError> {
-        let kept = kept.min(count);
-        self.spend(3 * count + 2 * kept * kept.max(1).ilog2() as usize)
     }
 }

@@ -4,10 +4,11 @@ use meridian_command::{
     ProxyCommand, ReplyError,
     search::{Catalog, IndexDefinition},
 };
+use meridian_topology::{Feature, Format};
 
 use crate::{
     Schema,
-    words::{Words, unsupported},
+    words::{Words, refusal},
 };
 
 /// The error for an index that covers keys which the user may not access.
@@ -24,7 +25,7 @@ pub fn define(name: &[u8], arguments: &[&[u8]]) -> Result<IndexDefinition, Reply
     Ok(IndexDefinition { name: name.to_vec(), aliases: Vec::new(), document_type, prefixes, arguments })
 }
 
-/// The catalog after a command of a user who may write under the `permitted` prefixes.
+/// The catalog after a command of a user who may write under the `permitted` prefixes, in a cluster of this format.
 ///
 /// # Errors
 /// The command's reply.
@@ -33,6 +34,7 @@ pub fn apply(
     command: ProxyCommand,
     args: &[&[u8]],
     permitted: &[Vec<u8>],
+    format: Format,
 ) -> Result<Catalog, ReplyError> {
     use ProxyCommand as C;
     let checked =
@@ -44,12 +46,16 @@ pub fn apply(
     let found = catalog.find(name);
     match command {
         C::FtCreate if found.is_some() => return Err(ReplyError::new("Index already exists")),
-        C::FtCreate => catalog.insert(checked(define(name, words.0)?)?),
+        C::FtCreate => {
+            if Schema::parse(words.0)?.has_later_options {
+                format.require(Feature::LiveSearch).map_err(|incomplete| refusal!("ERR {incomplete}"))?;
+            }
+            catalog.insert(checked(define(name, words.0)?)?);
+        }
         C::FtAlter => {
             let mut index = known(found, "Unknown index name")?;
-            if words.eat("SKIPINITIALSCAN") {
-                return Err(unsupported("SKIPINITIALSCAN"));
-            } else if !words.eat("SCHEMA") || !words.eat("ADD") {
+            words.eat("SKIPINITIALSCAN");
+            if !words.eat("SCHEMA") || !words.eat("ADD") {
                 return Err(ReplyError::new("ALTER must be followed by SCHEMA ADD"));
             }
             // The new words must not pass for options of the last field.
@@ -86,5 +92,5 @@ pub fn apply(
         }
         _ => return Err(ReplyError::INTERNAL_MALFORMED),
     }
-    catalog.check().map(|()| catalog)
+    catalog.check(format).map(|()| catalog)
 }

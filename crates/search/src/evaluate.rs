@@ -1,6 +1,9 @@
 //! Finds the documents that match a query.
 
-use std::collections::BTreeMap;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use meridian_command::{
@@ -11,10 +14,12 @@ use roaring::{MultiOps, RoaringBitmap};
 
 use crate::{
     Budget, Index, Request, SearchError, Source,
-    index::{GAP, Structure},
+    counts::OwnCounts,
+    execute::fetch,
+    index::{Dictionary, GAP, Structure},
     query::{Attributes, Node, Pattern, PatternKind, Probe},
     schema::{Field, Flag},
-    score::{Matches, Scoring, TermSet},
+    score::{Form, Matches, ScoredTerm, Scoring, TermSet},
     text::{folded, stem},
     vector::{Vectors, distance, query_vector, vectors_in},
     words::{quoted, refusal},
@@ -33,9 +38,12 @@ pub(crate) struct Evaluator<'a> {
     pub(crate) source: &'a dyn Source,
     pub(crate) budget: &'a Budget<'a>,
     /// The distances that the query yields, each with its name.
-    pub(crate) distances: Vec<(Bytes, BTreeMap<u32, f32>)>,
-    /// The number of documents with each word so far.
-    pub(crate) word_counts: Vec<u64>,
+    pub(crate) distances: Vec<(Bytes, Arc<BTreeMap<u32, f32>>)>,
+    pub(crate) counts: OwnCounts,
+    /// The number of [forms](Form) so far, and their terms if the request scores them.
+    pub(crate) forms: usize,
+    pub(crate) scored_terms: Vec<ScoredTerm>,
+    scores_words: bool,
 }
 
 /// The context that a part of a query inherits.
@@ -55,45 +63,48 @@ impl<'a> Evaluator<'a> {
         source: &'a dyn Source,
         budget: &'a Budget<'a>,
     ) -> Self {
-        Evaluator { index, request, source, budget, distances: Vec::new(), word_counts: Vec::new() }
+        let (distances, counts, scored_terms) = Default::default();
+        let scores_words = request.scores_words();
+        Evaluator { index, request, source, budget, distances, counts, forms: 0, scored_terms, scores_words }
     }
 
     /// The visible documents that match.
     pub(crate) fn filter(&mut self, node: &Node) -> Result<Matches, SearchError> {
         let Evaluator { index, request, .. } = *self;
         let fields = self.text_fields(request.in_fields)?;
-        let scope = Scope { fields: &fields, proximity: request.proximity, among: &index.visible };
+        let named = request.in_keys.map(|keys| {
+            keys.iter().filter_map(|key| index.id_of(key)).collect::<RoaringBitmap>() & &index.visible
+        });
+        let among = named.as_ref().unwrap_or(&index.visible);
+        let scope = Scope { fields: &fields, proximity: request.proximity, among };
         let mut matches = self.evaluate(node, scope)?.unwrap_or_default();
-        if !index.hidden.is_empty() {
-            matches.ids &= &index.visible;
-        }
-        if let Some(keys) = request.in_keys {
-            self.budget.spend(10 * keys.len())?;
-            matches.ids &= keys.iter().filter_map(|key| index.id_of(key)).collect::<RoaringBitmap>();
+        if named.is_some() || !index.hidden.is_empty() {
+            matches.ids &= among;
         }
         Ok(matches)
     }
 
     fn text_fields(&self, names: Option<&[impl AsRef<[u8]>]>) -> Result<Vec<usize>, SearchError> {
         let Index { schema, fields, .. } = self.index;
-        self.budget.spend(fields.len() * names.map_or(1, <[_]>::len))?;
-        let is_named = |at: usize| {
-            names.is_none_or(|names| names.iter().any(|name| name.as_ref() == schema.fields[at].name))
-        };
-        Ok((0..fields.len()).filter(|at| fields[*at].text().is_some() && is_named(*at)).collect())
+        let mut found = Vec::new();
+        for at in (0..fields.len()).filter(|at| fields[*at].text().is_some()) {
+            self.budget.borrow(names.map_or(0, size_of_val))?;
+            if names.is_none_or(|names| names.iter().any(|name| name.as_ref() == schema.fields[at].name)) {
+                found.push(at);
+            }
+        }
+        Ok(found)
     }
 
     /// A field that can be searched.
-    fn field(&self, name: &[u8]) -> Option<(&'a Field, &'a Structure)> {
-        let Index { schema, fields, .. } = self.index;
-        schema
-            .position(name)
-            .map(|at| (&schema.fields[at], &fields[at].structure))
-            .filter(|(field, _)| !field.has(Flag::NoIndex))
+    fn field(&self, name: &[u8]) -> Result<Option<(&'a Field, &'a Structure)>, SearchError> {
+        let index = self.index;
+        let at = index.schema.position(name).filter(|at| !index.schema.fields[*at].has(Flag::NoIndex));
+        at.map(|at| Ok((&index.schema.fields[at], &index.field(at)?.structure))).transpose()
     }
 
     fn evaluate(&mut self, node: &Node, scope: Scope<'_>) -> Found {
-        self.budget.spend(10 + self.index.fields.len() / 2)?;
+        self.budget.tick()?;
         let found = match node {
             Node::All => Some(Matches::new(scope.among.clone(), Scoring::Constant(1.0))),
             Node::Word(Pattern { kind, text }) => self.word(*kind, text, !self.request.is_verbatim, scope)?,
@@ -102,7 +113,11 @@ impl<'a> Evaluator<'a> {
                     .iter()
                     .filter_map(|word| self.word(PatternKind::Exact, word, false, scope).transpose())
                     .collect::<Result<_, _>>()?;
-                self.intersect(words, Attributes { slop: Some(0), is_ordered: Some(true), weight: None })?
+                self.intersect(
+                    words,
+                    Attributes { slop: Some(0), is_ordered: Some(true), weight: None },
+                    scope.among,
+                )?
             }
             Node::Scoped(names, inner) => {
                 let mut fields = self.text_fields(Some(names))?;
@@ -160,18 +175,25 @@ impl<'a> Evaluator<'a> {
                 parts.extend(self.evaluate(range, Scope { among: &among, ..scope })?);
             }
         }
-        self.intersect(parts, scope.proximity)
+        self.intersect(parts, scope.proximity, scope.among)
     }
 
-    fn intersect(&self, parts: Vec<Matches>, Attributes { slop, is_ordered, .. }: Attributes) -> Found {
+    fn intersect(
+        &self,
+        parts: Vec<Matches>,
+        Attributes { slop, is_ordered, .. }: Attributes,
+        among: &RoaringBitmap,
+    ) -> Found {
         let mut ids = parts.iter().map(|part| &part.ids).intersection();
         let is_ordered = is_ordered == Some(true);
         let positioned = parts.iter().filter(|part| (slop.is_some() || is_ordered) && part.has_positions());
         let words: Vec<Vec<&TermSet>> = positioned.map(Matches::term_sets).collect();
         if words.len() > 1 {
+            ids &= among;
             let span = slop.map_or(usize::MAX, |slop| slop.saturating_add(words.len()));
+            let fields = words[0].iter().map(|set| set.field).collect();
             let kept = ids.iter().filter_map(|id| {
-                self.are_near(id, &words, span, is_ordered).map(|are| are.then_some(id)).transpose()
+                self.are_near(id, &words, &fields, span, is_ordered).map(|are| are.then_some(id)).transpose()
             });
             ids = kept.collect::<Result<_, _>>()?;
         }
@@ -183,17 +205,18 @@ impl<'a> Evaluator<'a> {
         &self,
         id: u32,
         words: &[Vec<&TermSet>],
+        fields: &BTreeSet<usize>,
         span: usize,
         is_ordered: bool,
     ) -> Result<bool, SearchError> {
-        let sets: usize = words.iter().map(Vec::len).sum();
-        for field in words[0].iter().map(|set| set.field) {
+        for field in fields.iter().copied() {
             let terms = self.index.fields[field].text().map_or(&[][..], |text| text.terms_of(id));
-            self.budget.spend(5 + terms.len() * sets / 2)?;
+            self.budget.tick()?;
             for value in terms.split(|term| *term == GAP) {
                 // In order: the latest start of a run of the words up to each. Otherwise the last position of each.
                 let mut starts = vec![None; words.len()];
                 for (position, term) in value.iter().enumerate() {
+                    self.budget.tick()?;
                     for at in (0..words.len())
                         .rev()
                         .filter(|at| words[*at].iter().any(|set| set.field == field && set.has(*term)))
@@ -220,32 +243,68 @@ impl<'a> Evaluator<'a> {
         {
             return Err(NO_EMPTY.into());
         }
-        budget.spend(100)?;
-        let stem =
-            (is_exact && is_stemmed).then(|| stem(&text, request.language.unwrap_or(index.schema.language)));
+        scope.fields.last().map(|at| index.field(*at)).transpose()?;
+        // As in RediSearch, a word's other fields count for its score. A pattern would have to search them.
+        let counted =
+            (is_exact && self.scores_words).then(|| self.text_fields(None::<&[&[u8]]>)).transpose()?;
+        let fields = (counted.as_deref().unwrap_or(scope.fields), scope.fields);
+        let written =
+            self.form(Form::Written, fields, |dictionary| dictionary.matching(kind, &text, budget))?;
+        if !is_exact || !is_stemmed {
+            return Ok(Some(written));
+        }
+        let stem = stem(&text, request.language.unwrap_or(index.schema.language));
+        let mut forms = vec![
+            written,
+            self.form(Form::Inflected, fields, |dictionary| Ok(dictionary.inflections(&stem)))?,
+        ];
+        if stem != text {
+            forms.push(self.form(Form::Stem, fields, |dictionary| Ok(dictionary.bare_stem(&stem)))?);
+        }
+        Ok(Some(Matches::new(forms.iter().map(|form| &form.ids).union(), Scoring::Any(forms))))
+    }
+
+    /// The documents that have one of a form's terms in the `searched` fields. Those are among the `counted` ones.
+    fn form(
+        &mut self,
+        form: Form,
+        (counted, searched): (&[usize], &[usize]),
+        terms_in: impl Fn(&Dictionary) -> Result<Vec<u32>, SearchError>,
+    ) -> Result<Matches, SearchError> {
+        let Evaluator { index, request, budget, forms: number, .. } = *self;
+        self.forms += 1;
         let mut ids = RoaringBitmap::new();
+        let mut elsewhere = RoaringBitmap::new();
         let mut sets = Vec::new();
-        for (field, dictionary) in scope.fields.iter().filter_map(|at| Some((*at, index.fields[*at].text()?)))
-        {
-            let mut terms = dictionary.matching(kind, &text, budget)?;
-            terms.extend(stem.iter().flat_map(|stem| dictionary.with_stem(stem)));
-            terms.sort_unstable();
-            terms.dedup();
-            if !terms.is_empty() {
-                ids |= dictionary.documents(&terms, budget)?;
+        for (field, dictionary) in counted.iter().filter_map(|at| Some((*at, index.fields[*at].text()?))) {
+            let mut terms = terms_in(dictionary)?;
+            let found = dictionary.documents(&terms, budget)?;
+            budget.hold(terms.len() * 2 * size_of::<ScoredTerm>())?;
+            if self.scores_words {
+                let frequency = index.schema.fields[field].frequency(form.share());
+                self.scored_terms.extend(terms.iter().map(|&term| ScoredTerm {
+                    field,
+                    term,
+                    number,
+                    frequency,
+                }));
+            }
+            if searched.binary_search(&field).is_err() {
+                elsewhere |= found;
+            } else if !terms.is_empty() {
+                ids |= found;
+                terms.sort_unstable();
                 sets.push(TermSet { field, terms });
             }
         }
-        budget.hold(ids.serialized_size() + size_of_val(&sets[..]))?;
-        let count = request.word_counts.with_word(self.word_counts.len(), ids.len());
-        self.word_counts.push(ids.len());
+        budget.hold(ids.serialized_size() + size_of::<Matches>() + size_of_val(&sets[..]))?;
+        let count = request.word_counts.count(&mut self.counts, form, ids.union_len(&elsewhere));
         let rarity = request.scorer.rarity(count, request.word_counts.documents(index));
-        let mean_length = request.word_counts.words(index) / request.word_counts.documents(index);
-        Ok(Some(Matches::new(ids, Scoring::Word { sets, rarity, mean_length })))
+        Ok(Matches::new(ids, Scoring::Word { sets, number, rarity }))
     }
 
     fn tags(&self, name: &[u8], patterns: &[Pattern]) -> Result<RoaringBitmap, SearchError> {
-        let Some((field, Structure::Tags(dictionary))) = self.field(name) else {
+        let Some((field, Structure::Tags(dictionary))) = self.field(name)? else {
             return Ok(RoaringBitmap::new());
         };
         let mut terms = Vec::new();
@@ -264,29 +323,30 @@ impl<'a> Evaluator<'a> {
         let Evaluator { index, budget, .. } = *self;
         match node {
             Node::Range(name, least, most)
-                if let Some((_, Structure::Numbers(numbers))) = self.field(name) =>
+                if let Some((_, Structure::Numbers(numbers))) = self.field(name)? =>
             {
                 numbers.between(*least, *most, budget)
             }
             Node::Circle(name, centre, metres)
-                if let Some((_, Structure::Points(points))) = self.field(name) =>
+                if let Some((_, Structure::Points(points))) = self.field(name)? =>
             {
                 let (south, north) = centre.latitudes(*metres);
-                let band = points.between(south, north, budget)?;
-                budget.spend(band.iter().map(|id| 10 * points.values_of(id).len()).sum())?;
-                Ok(band
-                    .iter()
-                    .filter(|id| {
-                        points.values_of(*id).iter().any(|point| centre.metres_to(*point) <= *metres)
-                    })
-                    .collect())
+                let mut found = RoaringBitmap::new();
+                for id in points.between(south, north, budget)? {
+                    let own = points.values_of(id);
+                    budget.borrow(size_of_val(own))?;
+                    if own.iter().any(|point| centre.metres_to(*point) <= *metres) {
+                        found.insert(id);
+                    }
+                }
+                Ok(found)
             }
             Node::Missing(name) => match index
                 .schema
                 .position(name)
                 .filter(|at| index.schema.fields[*at].has(Flag::IndexMissing))
             {
-                Some(at) => Ok(among - &index.fields[at].present),
+                Some(at) => Ok(among - &index.field(at)?.present),
                 None => Err(refusal!(
                     "'ismissing' requires field '{}' to be defined with 'INDEXMISSING'",
                     quoted(name)
@@ -322,10 +382,10 @@ impl<'a> Evaluator<'a> {
         self.yield_distances(probe, &found).map(|()| found)
     }
 
-    pub(crate) fn vectors(&self, probe: &Probe) -> Result<(&'a Field, &'a Vectors), ReplyError> {
-        match self.field(&probe.field) {
+    pub(crate) fn vectors(&self, probe: &Probe) -> Result<(&'a Field, &'a Vectors), SearchError> {
+        match self.field(&probe.field)? {
             Some((field, Structure::Vectors(vectors))) => Ok((field, vectors)),
-            _ => Err(refusal!("Expected a VECTOR field, not `{}`", quoted(&probe.field))),
+            _ => Err(refusal!("Expected a VECTOR field, not `{}`", quoted(&probe.field)).into()),
         }
     }
 
@@ -341,7 +401,8 @@ impl<'a> Evaluator<'a> {
         let ids = choose(vectors, &query)?;
         self.budget.hold(ids.len() * 4 * size_of::<(u32, f32)>())?;
         let mut found = Vec::with_capacity(ids.len());
-        self.fetch(
+        fetch(
+            (&self.index.documents, self.source, self.budget),
             &ids,
             vec![Column { path: field.path.clone(), form: ColumnForm::Values }],
             false,
@@ -357,7 +418,7 @@ impl<'a> Evaluator<'a> {
                         .map(|vector| distance(options.metric, &query, vector))
                         .fold(f32::INFINITY, f32::min),
                 ));
-                self.budget.spend(30 + stored.len() * options.dimensions / 8)
+                self.budget.borrow(stored.len() * size_of_val(&query[..]))
             },
         )?;
         Ok(found)
@@ -365,13 +426,12 @@ impl<'a> Evaluator<'a> {
 
     fn yield_distances(&mut self, probe: &Probe, found: &[(u32, f32)]) -> Result<(), SearchError> {
         let Some(alias) = &probe.alias else { return Ok(()) };
-        self.budget.spend(self.distances.len())?;
         if self.index.schema.position(alias).is_some() {
             return Err(refusal!("Property `{}` already exists in schema", quoted(alias)).into());
         } else if self.distances.iter().any(|(name, _)| name == alias) {
             return Err(refusal!("Property `{}` specified more than once", quoted(alias)).into());
         }
-        self.distances.push((alias.clone(), found.iter().copied().collect()));
+        self.distances.push((alias.clone(), Arc::new(found.iter().copied().collect())));
         Ok(())
     }
 }

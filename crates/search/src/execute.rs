@@ -1,4 +1,5 @@
-//! Runs a request on one shard: chooses its documents, and turns them into rows.
+//! Runs a request on one shard, in two steps. The first finds its matches, and needs the index. The second ranks and loads
+//! them, and needs only snapshots, so the index can go on changing.
 
 mod layout;
 
@@ -10,30 +11,35 @@ use meridian_command::{
 };
 
 use crate::{
-    Budget, Index, Request, Row, SearchError, Value,
-    aggregate::{Groups, Step},
+    Budget, Index, KeyList, Merged, Part, Request, Row, SearchError, Stage, Value,
+    aggregate::{Groups, Step, inputs},
     evaluate::Evaluator,
-    index::Structure,
+    index::{Document, Paged, Structure},
     query::Query,
     request::Page,
     schema::Metric,
+    score::{Matches, Ranker},
 };
 use layout::Layout;
 
 /// Documents are ranked in batches of at least so many, so that memory follows the size of the result.
 const BATCH: usize = 4096;
+/// A [`Selection`] with more documents to rank or load is large.
+const SMALL_MAX: u64 = 20_000;
+/// Fetching more keys takes about a millisecond.
+const QUICK_KEYS_MAX: usize = 500;
 /// [`Index::some_keys`] stops at so many keys or bytes.
 const LISTED_MAX: (usize, usize) = (2000, 256 << 10);
 
 /// Takes the position of a key among those fetched, and its columns.
 pub type Receiver<'r> = &'r mut dyn FnMut(usize, Vec<Datum>) -> Result<(), SearchError>;
 
-/// The keys behind an index, as of the moment at which it has caught up.
+/// The keys behind an index, as of the moment at which the query has found its matches.
 pub trait Source {
-    /// Passes the columns of each key to `each`. If `is_use`, that counts as an access for eviction.
+    /// Passes the columns of each key to `each`, in their order. If `is_use`, that counts as an access for eviction.
     ///
     /// # Errors
-    /// [`SearchError::Stale`] if a key has changed since.
+    /// [`SearchError::Stale`] if that moment is no longer known.
     fn fetch(
         &self,
         keys: &[&[u8]],
@@ -42,6 +48,27 @@ pub trait Source {
         budget: &Budget<'_>,
         each: Receiver<'_>,
     ) -> Result<(), SearchError>;
+}
+
+/// [`Source::fetch`] for the documents with these ids.
+pub(crate) fn fetch(
+    (documents, source, budget): (&Paged<Document>, &dyn Source, &Budget<'_>),
+    ids: &[u32],
+    columns: Vec<Column>,
+    is_use: bool,
+    each: Receiver<'_>,
+) -> Result<(), SearchError> {
+    if columns.is_empty() || ids.is_empty() {
+        return (0..ids.len()).try_for_each(|at| each(at, Vec::new()));
+    }
+    if ids.len() > QUICK_KEYS_MAX {
+        budget.expect_long()?;
+    }
+    let keys: Vec<&[u8]> = ids.iter().map(|id| &documents.get(*id).key[..]).collect();
+    budget.hold(size_of_val(&keys[..]))?;
+    source.fetch(&keys, columns, is_use, budget, each)?;
+    budget.release(size_of_val(&keys[..]));
+    Ok(())
 }
 
 /// A chosen document, before its fields are loaded.
@@ -53,32 +80,66 @@ struct Hit {
     sort_key: Value,
 }
 
-/// The order in which a shard chooses documents. Ties are ordered by key.
-#[derive(Clone, Copy)]
-enum Order<'l> {
+/// The documents that a shard needs for its part of a result.
+enum Choice {
+    /// All matches, in any order.
+    All,
+    /// So many of the first. Ties are ordered by key.
+    First(usize, Order),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Order {
     Key,
     Score,
-    Field { layout: &'l Layout<'l>, is_descending: bool },
+    Field { is_descending: bool },
+}
+
+impl Choice {
+    fn of(request: &Request<'_>) -> Choice {
+        match (&request.page, &request.hybrid, request.local_steps()) {
+            (Some(Page { offset, count, sort_by, is_descending, .. }), ..) => {
+                let by_field = Order::Field { is_descending: *is_descending };
+                Choice::First(offset + count, if sort_by.is_some() { by_field } else { Order::Score })
+            }
+            (_, Some(hybrid), _) => Choice::First(hybrid.window, Order::Score),
+            (.., [Step::Limit(offset, count)]) => Choice::First(offset.saturating_add(*count), Order::Key),
+            (.., [.., Step::Limit(..)]) => Choice::First(usize::MAX, Order::Key),
+            _ => Choice::All,
+        }
+    }
+}
+
+/// The matches of a request on one shard, with the snapshots that their rows need.
+pub struct Selection {
+    documents: Paged<Document>,
+    /// For each of its queries.
+    candidates: Vec<Candidates>,
+}
+
+struct Candidates {
+    matches: Matches,
+    /// The nearest of them with their distances, and the metric.
+    nearest: Option<(Vec<(u32, f32)>, Metric)>,
+    ranker: Option<Ranker>,
+    sort_key: Option<Layout>,
+    layout: Layout,
 }
 
 impl Index {
-    /// This shard's part of a result: the number of matches and some rows, for each query of the request.
+    /// Finds the matches of a request.
     ///
     /// # Errors
-    /// If the request does not fit the schema or the budget, or a document has changed.
-    pub fn execute(
+    /// If the request does not fit the schema or the budget, or the source fails.
+    pub fn select(
         &self,
         request: &Request<'_>,
         source: &dyn Source,
         budget: &Budget<'_>,
-    ) -> Result<Value, SearchError> {
-        let run = |query| {
-            let mut evaluator = Evaluator::new(self, request, source, budget);
-            let (mut total, hits) = evaluator.choose(query)?;
-            let rows = evaluator.rows(hits, &mut total)?;
-            Ok(std::iter::once(total.into()).chain(rows.into_iter().map(Row::into_value)).collect::<Value>())
-        };
-        request.queries.iter().map(run).collect()
+    ) -> Result<Selection, SearchError> {
+        let candidates =
+            request.queries.iter().map(|query| Evaluator::new(self, request, source, budget).select(query));
+        Ok(Selection { documents: self.documents.clone(), candidates: candidates.collect::<Result<_, _>>()? })
     }
 
     /// The tags of a field.
@@ -87,7 +148,7 @@ impl Index {
     /// If it is no tag field, or they exceed the budget.
     pub fn tag_values(&self, field: &[u8], budget: &Budget<'_>) -> Result<Value, SearchError> {
         let at = self.schema.position(field).ok_or(ReplyError::new("No such field"))?;
-        let Structure::Tags(dictionary) = &self.fields[at].structure else {
+        let Structure::Tags(dictionary) = &self.field(at)?.structure else {
             return Err(ReplyError::new("Not a tag field").into());
         };
         let mut tags = Vec::new();
@@ -115,92 +176,136 @@ impl Index {
 }
 
 impl Evaluator<'_> {
-    pub(crate) fn fetch(
-        &self,
-        ids: &[u32],
-        columns: Vec<Column>,
-        is_use: bool,
-        each: Receiver<'_>,
-    ) -> Result<(), SearchError> {
-        if columns.is_empty() || ids.is_empty() {
-            return (0..ids.len()).try_for_each(|at| each(at, Vec::new()));
+    fn select(mut self, query: &Query) -> Result<Candidates, SearchError> {
+        let Evaluator { index, request, .. } = self;
+        let matches = self.filter(&query.filter)?;
+        let mut nearest = None;
+        if let Some((count, probe)) = &query.nearest {
+            nearest =
+                Some((self.nearest(*count, probe, &matches.ids)?, self.vectors(probe)?.1.options.metric));
         }
-        let keys: Vec<&[u8]> = ids.iter().map(|id| self.index.key(*id)).collect();
-        self.source.fetch(&keys, columns, is_use, self.budget, each)
+        let sort_by = request.page.as_ref().and_then(|page| page.sort_by.as_ref());
+        let sort_key = sort_by.map(|name| Layout::of_sort_key(&self, name)).transpose()?;
+        let layout = Layout::of_rows(&self)?;
+        let is_ranked = matches!(Choice::of(request), Choice::First(_, Order::Score)) && nearest.is_none();
+        let ranker = (request.with_scores || is_ranked)
+            .then(|| Ranker::new(index, request, self.forms, self.scored_terms));
+        Ok(Candidates { matches, nearest, ranker, sort_key, layout })
+    }
+}
+
+impl Selection {
+    /// Whether it takes long to [finish](Selection::finish).
+    pub fn is_large(&self, request: &Request<'_>) -> bool {
+        let count = |one: &Candidates| {
+            one.nearest.as_ref().map_or(one.matches.ids.len(), |(found, _)| found.len() as u64)
+        };
+        !matches!(Choice::of(request), Choice::First(0, _))
+            && self.candidates.iter().map(count).sum::<u64>() > SMALL_MAX
     }
 
-    /// The number of matches, and those that the result may need.
-    fn choose(&mut self, query: &Query) -> Result<(usize, Vec<Hit>), SearchError> {
-        let Evaluator { index, request, budget, .. } = *self;
-        let matches = self.filter(&query.filter)?;
-        let nearest = query
-            .nearest
-            .as_ref()
-            .map(|(count, probe)| self.nearest(*count, probe, &matches.ids))
-            .transpose()?;
-        let sort_by = request.page.as_ref().and_then(|page| page.sort_by.as_ref());
-        let layout = sort_by.map(|name| Layout::of_sort_key(self, name)).transpose()?;
-        let (order, count) = match (&request.page, &request.hybrid, request.local_steps()) {
-            (Some(Page { offset, count, is_descending, .. }), ..) => {
-                let by_field =
-                    layout.as_ref().map(|layout| Order::Field { layout, is_descending: *is_descending });
-                (by_field.unwrap_or(Order::Score), offset + count)
-            }
-            (_, Some(hybrid), _) => (Order::Score, hybrid.window),
-            (.., [Step::Limit(offset, count)]) => (Order::Key, offset.saturating_add(*count)),
-            _ => (Order::Key, usize::MAX),
-        };
-        let is_scored = request.with_scores || matches!(order, Order::Score) && nearest.is_none();
-        let hit = |id, distance: f32| {
-            let score = if is_scored { request.scorer.score(&matches, id, index, budget)? } else { 0.0 };
+    /// This shard's part of the result of the request that has selected it.
+    ///
+    /// # Errors
+    /// If a step or the source fails, or the budget does not suffice.
+    pub fn finish(
+        self,
+        request: &Request<'_>,
+        source: &dyn Source,
+        budget: &Budget<'_>,
+    ) -> Result<Part, SearchError> {
+        let loader = Loader { documents: &self.documents, request, source, budget };
+        let mut part = Part::default();
+        for (result, candidates) in part.iter_mut().zip(self.candidates) {
+            *result = loader.result(candidates)?;
+        }
+        Ok(part)
+    }
+}
+
+/// Turns candidates into rows.
+#[derive(Clone, Copy)]
+struct Loader<'a> {
+    documents: &'a Paged<Document>,
+    request: &'a Request<'a>,
+    source: &'a dyn Source,
+    budget: &'a Budget<'a>,
+}
+
+impl Loader<'_> {
+    fn key(&self, id: u32) -> &[u8] {
+        &self.documents.get(id).key
+    }
+
+    fn result(&self, candidates: Candidates) -> Result<Merged, SearchError> {
+        let Candidates { matches, nearest, mut ranker, sort_key, layout } = candidates;
+        let mut hit = |id, distance: f32| {
+            let score = ranker.as_mut().map_or(Ok(0.0), |ranker| ranker.score(&matches, id, self.budget))?;
             Ok(Hit { id, score, distance: distance.into(), sort_key: Value::Null })
         };
-        let Some((nearest, (_, probe))) = nearest.zip(query.nearest.as_ref()) else {
-            let total = matches.ids.len() as usize;
-            let ranked = if count == 0 { 0 } else { total };
-            budget.expect(3 * ranked)?;
-            return Ok((
-                total,
-                self.best(matches.ids.iter().take(ranked).map(|id| hit(id, 0.0)), order, count)?,
-            ));
-        };
-        let mut hits =
-            nearest.into_iter().map(|(id, distance)| hit(id, distance)).collect::<Result<Vec<_>, _>>()?;
-        self.load_sort_keys(&mut hits, order)?;
-        if request.hybrid.is_some() {
-            let is_euclidean = self.vectors(probe)?.1.options.metric == Metric::L2;
-            for hit in &mut hits {
-                hit.score = if is_euclidean { 1.0 / (1.0 + hit.distance) } else { 1.0 - hit.distance / 2.0 };
+        let mut total = matches.ids.len() as usize;
+        let hits = match (nearest, Choice::of(self.request)) {
+            (None, Choice::All) => {
+                let ids: Vec<u32> = matches.ids.iter().collect();
+                return self.rows(&layout, &ids, &mut ids.iter().map(|id| hit(*id, 0.0)), total);
             }
-        }
-        Ok((hits.len(), hits))
-    }
-
-    fn load_sort_keys(&self, hits: &mut [Hit], order: Order<'_>) -> Result<(), SearchError> {
-        let Order::Field { layout, .. } = order else {
-            return self.budget.hold(hits.len() * 2 * size_of::<Value>());
+            (None, Choice::First(0, _)) => Vec::new(),
+            (None, Choice::First(count, order)) => {
+                self.best(matches.ids.iter().map(|id| hit(id, 0.0)), count, order, sort_key.as_ref())?
+            }
+            (Some((found, metric)), _) => {
+                let mut hits = found
+                    .into_iter()
+                    .map(|(id, distance)| hit(id, distance))
+                    .collect::<Result<Vec<_>, _>>()?;
+                self.load_sort_keys(&mut hits, sort_key.as_ref())?;
+                if self.request.hybrid.is_some() {
+                    for hit in &mut hits {
+                        hit.score = if metric == Metric::L2 {
+                            1.0 / (1.0 + hit.distance)
+                        } else {
+                            1.0 - hit.distance / 2.0
+                        };
+                    }
+                }
+                total = hits.len();
+                hits
+            }
         };
         let ids: Vec<u32> = hits.iter().map(|hit| hit.id).collect();
-        self.fetch(&ids, layout.columns.clone(), false, &mut |at, values| {
-            hits[at].sort_key = layout.only(&hits[at], values);
-            self.budget.hold(size_of::<Value>() + hits[at].sort_key.bytes())
-        })
+        self.rows(&layout, &ids, &mut hits.into_iter().map(Ok), total)
+    }
+
+    fn load_sort_keys(&self, hits: &mut [Hit], layout: Option<&Layout>) -> Result<(), SearchError> {
+        let Some(layout) = layout else { return self.budget.hold(hits.len() * 2 * size_of::<Value>()) };
+        let ids: Vec<u32> = hits.iter().map(|hit| hit.id).collect();
+        fetch(
+            (self.documents, self.source, self.budget),
+            &ids,
+            layout.columns.clone(),
+            false,
+            &mut |at, values| {
+                hits[at].sort_key = layout.only(self.key(ids[at]), &hits[at], values);
+                self.budget.hold(size_of::<Value>() + hits[at].sort_key.bytes())
+            },
+        )
     }
 
     /// The first `count` hits, in order.
     fn best(
         &self,
         mut hits: impl Iterator<Item = Result<Hit, SearchError>>,
-        order: Order<'_>,
         count: usize,
+        order: Order,
+        sort_key: Option<&Layout>,
     ) -> Result<Vec<Hit>, SearchError> {
         let compare = |one: &Hit, other: &Hit| {
             let first = match order {
                 Order::Key => Ordering::Equal,
                 Order::Score => other.score.total_cmp(&one.score),
-                Order::Field { is_descending, .. } => one.sort_key.order(&other.sort_key, is_descending),
+                Order::Field { is_descending } => one.sort_key.order(&other.sort_key, is_descending),
             };
-            first.then_with(|| self.index.key(one.id).cmp(self.index.key(other.id)))
+            first.then_with(|| self.key(one.id).cmp(self.key(other.id)))
         };
         let mut best = Vec::new();
         loop {
@@ -209,26 +314,33 @@ impl Evaluator<'_> {
             if best.len() == kept {
                 break;
             }
-            self.load_sort_keys(&mut best[kept..], order)?;
+            self.load_sort_keys(&mut best[kept..], sort_key)?;
             if best.len() > count {
-                self.budget.sort(best.len(), 0)?;
                 best.select_nth_unstable_by(count, compare);
                 self.budget
                     .release(best.drain(count..).map(|hit| size_of::<Value>() + hit.sort_key.bytes()).sum());
             }
         }
-        self.budget.sort(best.len(), count)?;
         best.sort_unstable_by(compare);
         Ok(best)
     }
 
-    /// Loads the hits, and runs the [local steps](Request::local_steps) on them. A filter lowers `total`.
-    fn rows(&self, mut hits: Vec<Hit>, total: &mut usize) -> Result<Vec<Row>, SearchError> {
-        let Evaluator { request, budget, .. } = *self;
-        let layout = Layout::of_rows(self)?;
+    /// Loads the `hits`, which have these `ids`, and runs the [local steps](Request::local_steps) on them. A filter lowers
+    /// `total`.
+    fn rows(
+        &self,
+        layout: &Layout,
+        ids: &[u32],
+        hits: &mut dyn Iterator<Item = Result<Hit, SearchError>>,
+        mut total: usize,
+    ) -> Result<Merged, SearchError> {
+        let Loader { documents, request, source, budget } = *self;
         let steps = request.local_steps();
         let mut groups =
             if let [.., Step::Group(grouping)] = steps { Some(Groups::of_shard(grouping)) } else { None };
+        let mut keys = request.packs_keys().then(KeyList::default);
+        let by_row = steps.iter().take_while(|step| step.is_by_row()).count();
+        let needed = (request.stage == Stage::Keys).then(|| inputs(&request.steps[by_row..])).transpose()?;
         let most = if let [.., Step::Limit(offset, count)] = steps {
             offset.saturating_add(*count)
         } else {
@@ -242,22 +354,35 @@ impl Evaluator<'_> {
             Ok(())
         };
         let mut rows = Vec::new();
-        let ids: Vec<u32> = hits.iter().map(|hit| hit.id).collect();
-        self.fetch(&ids, layout.columns.clone(), request.page.is_some(), &mut |at, values| {
-            let mut row = layout.row(std::mem::take(&mut hits[at]), values, budget)?;
-            budget.hold(row.bytes())?;
-            let stays = steps.iter().try_fold(true, |stays, step| {
-                if stays { step.transform(&mut row, budget) } else { Ok(false) }
-            })?;
-            *total -= usize::from(!stays);
-            match &mut groups {
-                _ if !stays => budget.release(row.bytes()),
-                Some(groups) => groups.add(&row, budget).map(|()| budget.release(row.bytes()))?,
-                None => rows.push(row),
-            }
-            if rows.len() / 2 > most { trim(&mut rows) } else { Ok(()) }
-        })?;
+        fetch(
+            (documents, source, budget),
+            ids,
+            layout.columns.clone(),
+            request.page.is_some(),
+            &mut |at, values| {
+                let hit = hits.next().ok_or(SearchError::Stale)??;
+                let mut row = layout.row(self.key(ids[at]), hit, values, budget)?;
+                budget.hold(row.bytes())?;
+                let stays = steps.iter().try_fold(true, |stays, step| {
+                    if stays { step.transform(&mut row, budget) } else { Ok(false) }
+                })?;
+                budget.release(row.bytes());
+                match (&mut groups, &mut keys) {
+                    _ if !stays => total -= 1,
+                    (Some(groups), _) => groups.add(&row, budget)?,
+                    (_, Some(keys)) => budget.hold(keys.push(&row.key))?,
+                    (None, None) => {
+                        row.fields
+                            .retain(|(name, _)| needed.as_ref().is_none_or(|needed| needed.contains(&name)));
+                        budget.hold(row.bytes())?;
+                        rows.push(row);
+                    }
+                }
+                if rows.len() / 2 > most { trim(&mut rows) } else { Ok(()) }
+            },
+        )?;
         trim(&mut rows)?;
-        Ok(groups.map_or(rows, Groups::into_partial))
+        rows.extend(keys.map(KeyList::into_row));
+        Ok(Merged { total, rows: groups.map_or(rows, Groups::into_partial) })
     }
 }

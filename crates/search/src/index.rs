@@ -9,7 +9,7 @@ mod point;
 mod prepare;
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     hash::{BuildHasher, RandomState},
     sync::Arc,
 };
@@ -20,28 +20,51 @@ use meridian_topology::{Slot, SlotRange, have_slot, slot_of};
 use roaring::RoaringBitmap;
 use smallvec::SmallVec;
 
-use crate::{Schema, vector::Vectors};
-pub(crate) use dictionary::{Dictionary, GAP};
-pub(crate) use field::{FieldIndex, Structure};
+use crate::{Schema, SearchError, vector::Vectors};
+pub(crate) use dictionary::{Dictionary, GAP, Terms};
+pub(crate) use field::{FieldIndex, SortValues, Structure};
 use name::Name;
 pub(crate) use paged::{Ids, Paged};
 pub(crate) use point::Point;
-use prepare::{Prepared, fingerprint, prepare};
+use prepare::{Prepared, fingerprint, prepare, score};
 
 /// The memory of a document besides its key: its entry, its place in the table, and the allocation's rounding.
 const DOCUMENT_BYTES: usize = size_of::<Document>() + 16;
 const DUE_BYTES: usize = 32;
-/// An index with fewer unused ids is never [sparse](Index::is_sparse).
-const UNUSED_IDS_MIN: usize = 10_000;
+/// The memory of a postponed key or a stop word, besides its text.
+const LISTED_BYTES: usize = 48;
 
 #[derive(Clone, Debug, Default)]
-struct Document {
-    key: Name,
+pub(crate) struct Document {
+    pub(crate) key: Name,
     /// 0 if nothing of it expires.
     due_ms: u64,
     slot: Slot,
-    /// The number of words in all text fields.
-    words: u32,
+    /// The number of words in all text fields, each times the weight of its field.
+    pub(crate) words: u32,
+}
+
+/// Asks for the memory of one document, beyond that which its earlier values have freed.
+struct Growth<'g> {
+    may_grow: &'g mut dyn FnMut(usize) -> bool,
+    freed: usize,
+    wanted: usize,
+}
+
+impl Growth<'_> {
+    fn take(&mut self, bytes: usize) -> bool {
+        let more = bytes.saturating_sub(self.freed);
+        self.freed -= bytes - more;
+        self.wanted += more;
+        more == 0 || (self.may_grow)(more)
+    }
+}
+
+/// Why the fields of a document are not in the index.
+enum Rejection {
+    Unfit(Failure),
+    /// The fields from this one on lack memory.
+    NoRoom(usize),
 }
 
 /// The reason why a key is left out.
@@ -58,7 +81,13 @@ pub(crate) struct Failure {
 pub struct Index {
     pub(crate) schema: Arc<Schema>,
     pub(crate) fields: Vec<FieldIndex>,
-    documents: Paged<Document>,
+    /// The fields from this one on were added later, and lack some documents.
+    complete_fields: usize,
+    pub(crate) documents: Paged<Document>,
+    /// The values of the `SCORE_FIELD`.
+    pub(crate) scores: Paged<Option<f32>>,
+    /// The keys that have found no memory, each with the bytes that make another try worthwhile.
+    postponed: BTreeMap<Box<[u8]>, usize>,
     ids: Ids,
     by_key: HashTable<u32>,
     hasher: RandomState,
@@ -78,8 +107,11 @@ impl Index {
     pub fn new(schema: Arc<Schema>) -> Index {
         Index {
             fields: schema.fields.iter().map(|field| FieldIndex::new(field, &schema)).collect(),
+            complete_fields: schema.fields.len(),
             schema,
             documents: Paged::new(1),
+            scores: Paged::new(1),
+            postponed: BTreeMap::new(),
             ids: Ids::default(),
             by_key: HashTable::new(),
             hasher: RandomState::new(),
@@ -93,6 +125,31 @@ impl Index {
         }
     }
 
+    /// An index without documents, and otherwise like this one.
+    pub fn emptied(&self) -> Index {
+        let Index { complete_fields, ref hidden, .. } = *self;
+        Index { complete_fields, hidden: hidden.clone(), ..Index::new(Arc::clone(&self.schema)) }
+    }
+
+    /// Adds the further fields of `schema`, if it begins with the present ones. Queries cannot use them until all keys were
+    /// put again, and the index is [complete](Index::complete).
+    pub fn extend(&mut self, schema: &Arc<Schema>) -> bool {
+        let Some(added) = schema.fields.strip_prefix(&self.schema.fields[..]) else { return false };
+        self.fields.extend(added.iter().map(|field| FieldIndex::new(field, schema)));
+        self.schema = Arc::clone(schema);
+        true
+    }
+
+    /// Notes that all fields have all documents.
+    pub fn complete(&mut self) {
+        self.complete_fields = self.fields.len();
+    }
+
+    /// A field for a query.
+    pub(crate) fn field(&self, at: usize) -> Result<&FieldIndex, SearchError> {
+        self.fields[..self.complete_fields].get(at).ok_or(SearchError::Incomplete)
+    }
+
     pub(crate) fn id_of(&self, key: &[u8]) -> Option<u32> {
         self.by_key.find(self.hasher.hash_one(key), |id| self.key(*id) == key).copied()
     }
@@ -101,30 +158,37 @@ impl Index {
         &self.documents.get(id).key
     }
 
-    pub(crate) fn words_of(&self, id: u32) -> u32 {
-        self.documents.get(id).words
+    /// Brings one key up to date. Returns whether the index has differed from it.
+    pub fn put(&mut self, copy: DocumentCopy) -> bool {
+        self.put_within(copy, &mut |_| true)
     }
 
-    /// Brings one key up to date. Returns whether the index has differed from it.
-    pub fn put(&mut self, DocumentCopy { key, due_ms, contents }: DocumentCopy) -> bool {
+    /// Like [`Index::put`], but asks `may_grow` for the bytes that it adds, a word at a time. After a refusal the key is
+    /// [postponed](Index::postponed).
+    pub fn put_within(&mut self, copy: DocumentCopy, may_grow: &mut dyn FnMut(usize) -> bool) -> bool {
+        let DocumentCopy { key, due_ms, contents } = copy;
         let known = self.id_of(&key);
+        if self.postponed.remove(&key).is_some() {
+            self.key_bytes -= key.len();
+        }
         if contents == DocumentContents::Absent {
             return known.inspect(|id| self.remove(*id)).is_some();
+        }
+        let growth = &mut Growth { may_grow, freed: 0, wanted: 0 };
+        if known.is_none() && !growth.take(DOCUMENT_BYTES + key.len()) {
+            return self.postpone(key, growth);
         }
         let id = known.unwrap_or_else(|| self.add(&key));
         let is_changed = known.is_none() | self.set_due(id, due_ms.unwrap_or(0));
         let updated = match contents {
-            DocumentContents::Fields(values) => self.update(id, values),
-            _ => Err(Failure { id, field: None, reason: "The indexed fields are too large" }),
+            DocumentContents::Fields(values) => self.update(id, values, growth),
+            _ => {
+                Err(Rejection::Unfit(Failure { id, field: None, reason: "The indexed fields are too large" }))
+            }
         };
         match updated {
-            Ok(has_new_values) => {
-                if !have_slot(&self.hidden, self.documents.get(id).slot) {
-                    self.visible.insert(id);
-                }
-                is_changed | has_new_values | self.forget_failure(id)
-            }
-            Err(failure) => {
+            Ok(has_new_values) => is_changed | has_new_values | self.show(id),
+            Err(Rejection::Unfit(failure)) => {
                 self.clear(id);
                 self.last_failure = Some(failure);
                 if let Some(field) = failure.field {
@@ -132,7 +196,39 @@ impl Index {
                 }
                 is_changed | self.failed.insert(id)
             }
+            Err(Rejection::NoRoom(field)) => {
+                if field < self.complete_fields {
+                    self.remove(id);
+                } else {
+                    self.show(id);
+                }
+                self.postpone(key, growth)
+            }
         }
+    }
+
+    /// Lets queries see a document, unless its slot is hidden. Returns whether it had failed.
+    fn show(&mut self, id: u32) -> bool {
+        if !have_slot(&self.hidden, self.documents.get(id).slot) {
+            self.visible.insert(id);
+        }
+        self.forget_failure(id)
+    }
+
+    fn postpone(&mut self, key: Box<[u8]>, growth: &Growth<'_>) -> bool {
+        self.key_bytes += key.len();
+        // With a margin, a large document is not tried again for every byte that is freed.
+        self.postponed.insert(key, growth.wanted + growth.wanted / 8).is_none()
+    }
+
+    /// The keys that must be put again once there is room, each with the least bytes for which that is worthwhile.
+    pub fn postponed(&self) -> impl Iterator<Item = (&[u8], usize)> {
+        self.postponed.iter().map(|(key, bytes)| (&key[..], *bytes))
+    }
+
+    /// Whether a postponed key is missing altogether, and not only in fields that are being added.
+    pub fn lacks_documents(&self) -> bool {
+        self.postponed.keys().any(|key| self.id_of(key).is_none())
     }
 
     fn add(&mut self, key: &[u8]) -> u32 {
@@ -145,38 +241,53 @@ impl Index {
     }
 
     /// Replaces the fields whose values have changed, if all of them fit. Returns whether there were any.
-    fn update(&mut self, id: u32, values: Vec<Datum>) -> Result<bool, Failure> {
+    fn update(
+        &mut self,
+        id: u32,
+        mut values: Vec<Datum>,
+        growth: &mut Growth<'_>,
+    ) -> Result<bool, Rejection> {
+        let own_score = values.drain(self.fields.len().min(values.len())..).next().and_then(score);
         let mut changes: SmallVec<[(usize, u64, Prepared); 4]> = SmallVec::new();
         for (at, datum) in values.into_iter().enumerate() {
             let print = fingerprint(&datum, &self.hasher);
             if print != self.fields[at].fingerprint(id) {
-                let prepared = prepare(&self.schema.fields[at], datum).map_err(|reason| Failure {
-                    id,
-                    field: Some(at),
-                    reason,
-                })?;
+                let prepared = prepare(&self.schema.fields[at], datum)
+                    .map_err(|reason| Rejection::Unfit(Failure { id, field: Some(at), reason }))?;
                 changes.push((at, print, prepared));
             }
         }
-        let is_changed = !changes.is_empty();
-        for (at, print, prepared) in changes {
-            self.fields[at].remove(id);
-            self.fields[at].insert(id, print, prepared, &self.schema.fields[at], &self.schema);
+        let has_new_score = *self.scores.get(id) != own_score;
+        if has_new_score {
+            *self.scores.get_mut(id) = own_score;
         }
+        if changes.is_empty() {
+            return Ok(has_new_score);
+        }
+        growth.freed += changes.iter().map(|(at, ..)| self.fields[*at].remove(id)).sum::<usize>();
+        let refused = changes.into_iter().find_map(|(at, print, prepared)| {
+            let is_added =
+                self.fields[at].insert(id, print, prepared, (&self.schema.fields[at], &self.schema), growth);
+            (!is_added).then_some(at)
+        });
         self.count_words(id);
-        Ok(is_changed)
+        refused.map_or(Ok(true), |at| Err(Rejection::NoRoom(at)))
     }
 
     fn count_words(&mut self, id: u32) {
-        let words =
-            self.fields.iter().filter_map(FieldIndex::text).map(|text| text.terms_of(id).len() as u32).sum();
-        self.words += u64::from(words);
-        self.words -= u64::from(std::mem::replace(&mut self.documents.get_mut(id).words, words));
+        let fields = self.fields.iter().zip(&self.schema.fields);
+        let counts = fields
+            .filter_map(|(own, field)| Some(own.text()?.terms_of(id).len() as f64 * field.frequency(1.0)));
+        let words = counts.sum::<f64>() as u32;
+        if words != self.documents.get(id).words {
+            self.words += u64::from(words);
+            self.words -= u64::from(std::mem::replace(&mut self.documents.get_mut(id).words, words));
+        }
     }
 
     fn clear(&mut self, id: u32) {
         self.visible.remove(id);
-        self.fields.iter_mut().for_each(|field| field.remove(id));
+        self.fields.iter_mut().for_each(|field| _ = field.remove(id));
         self.count_words(id);
     }
 
@@ -195,11 +306,16 @@ impl Index {
             entry.remove();
         }
         self.ids.free(id);
+        if self.by_key.is_empty() {
+            let postponed = std::mem::take(&mut self.postponed);
+            *self = Index { postponed, key_bytes: self.key_bytes, ..self.emptied() };
+        }
     }
 
     fn set_due(&mut self, id: u32, due_ms: u64) -> bool {
-        let before = std::mem::replace(&mut self.documents.get_mut(id).due_ms, due_ms);
+        let before = self.documents.get(id).due_ms;
         if before != due_ms {
+            self.documents.get_mut(id).due_ms = due_ms;
             self.dues.remove(&(before, id));
             self.dues.extend((due_ms != 0).then_some((due_ms, id)));
         }
@@ -241,20 +357,17 @@ impl Index {
         self.by_key.len()
     }
 
-    /// Its memory, without the room that removed documents have left for later ones.
+    /// Its memory, with the [idle](Ids::idle) part of the room that removed documents have left for later ones.
     pub fn bytes(&self) -> usize {
         let fields: usize = self.fields.iter().map(|field| field.bytes(self.keys())).sum();
         size_of::<Index>()
             + self.keys() * DOCUMENT_BYTES
+            + self.ids.idle() * (DOCUMENT_BYTES + self.fields.len() * field::GAP_BYTES)
+            + self.scores.allocated.min(self.keys()) * self.scores.row_bytes()
+            + (self.postponed.len() + self.schema.stop_words.len()) * LISTED_BYTES
             + self.key_bytes
             + self.dues.len() * DUE_BYTES
             + fields
-    }
-
-    /// Whether three quarters of its room are unused. Only a rebuild frees them.
-    pub fn is_sparse(&self) -> bool {
-        let is_sparse = |ids: &Ids| ids.unused() > UNUSED_IDS_MIN.max(3 * ids.used());
-        is_sparse(&self.ids) || self.vectors().any(|vectors| is_sparse(vectors.ids()))
     }
 
     pub(crate) fn vectors(&self) -> impl Iterator<Item = &Vectors> {

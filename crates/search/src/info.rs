@@ -49,7 +49,7 @@ enum Figure {
 pub enum BuildState {
     /// The index has all documents.
     Done,
-    /// Its first build is in progress.
+    /// Its first build is in progress, or fields are being added.
     Running(f64),
     /// It waits for memory.
     Paused(f64),
@@ -180,17 +180,10 @@ impl IndexInfo {
         // Clients number new keys from this count, so one that is too low would make them overwrite documents.
         let documents = || if self.is_paused() { Unknown } else { count(Figure::Documents) };
         let megabytes = |bytes: f64| Float(bytes / f64::from(1 << 20));
-        let mut definition =
-            vec![("key_type", Word(schema.document_type.name())), ("prefixes", texts(&schema.prefixes))];
-        definition.extend(
-            (schema.language != Algorithm::English)
-                .then(|| ("default_language", Word(name_of(LANGUAGES, &schema.language)))),
-        );
-        definition.push(("default_score", Float(schema.score)));
         let mut all = vec![
             ("index_name", text(&self.definition.name)),
             ("index_options", List(schema.options.iter().copied().map(Word).collect())),
-            ("index_definition", Map(definition)),
+            ("index_definition", definition(&schema)),
             (
                 "attributes",
                 List(schema.fields.iter().map(|field| attribute(field, reply.protocol())).collect()),
@@ -265,6 +258,18 @@ impl IndexInfo {
         }
         ("Index Errors", Map(pairs))
     }
+}
+
+fn definition(schema: &Schema) -> Item {
+    let mut definition =
+        vec![("key_type", Word(schema.document_type.name())), ("prefixes", texts(&schema.prefixes))];
+    definition.extend(
+        (schema.language != Algorithm::English)
+            .then(|| ("default_language", Word(name_of(LANGUAGES, &schema.language)))),
+    );
+    definition.push(("default_score", Float(schema.score)));
+    definition.extend(schema.score_field.as_ref().map(|field| ("score_field", text(field))));
+    Map(definition)
 }
 
 fn names(field: &Field) -> impl Iterator<Item = (&'static str, Item)> {

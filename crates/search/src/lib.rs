@@ -5,7 +5,9 @@
 
 mod aggregate;
 mod budget;
+mod changes;
 mod counts;
+mod cursor;
 pub mod edit;
 mod evaluate;
 mod execute;
@@ -26,11 +28,12 @@ mod words;
 
 pub use budget::{Budget, SearchError};
 pub use counts::WordCounts;
-pub use execute::{Receiver, Source};
+pub use cursor::{KeyList, Stage};
+pub use execute::{Receiver, Selection, Source};
 pub use index::Index;
 pub use info::{BuildState, IndexInfo};
-pub use merge::{Merged, write_rows};
+pub use merge::{Merged, Part, write_rows};
 pub use request::{CursorOptions, Request};
 pub use schema::Schema;
-pub use shard::{IndexPoint, Operation, ShardReply, ShardRequest};
+pub use shard::{IndexPoint, Operation, QueryOptions, ShardReply, ShardRequest};
 pub use value::{Row, Value};

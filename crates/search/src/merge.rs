@@ -11,7 +11,10 @@ use crate::{
     request::{Fusion, Hybrid, Page, SCORE},
 };
 
-/// A whole result.
+/// A shard's result for each query of a request.
+pub type Part = [Merged; 2];
+
+/// A whole result, or a shard's share of it.
 #[derive(Debug, Default, PartialEq)]
 pub struct Merged {
     /// The number of matches or groups, before any `LIMIT`.
@@ -20,6 +23,14 @@ pub struct Merged {
 }
 
 impl Merged {
+    /// The form in which a shard sends its part.
+    pub fn encode(part: Part) -> Value {
+        let encode = |Merged { total, rows }| {
+            std::iter::once(total.into()).chain(rows.into_iter().map(Row::into_value)).collect::<Value>()
+        };
+        part.into_iter().map(encode).collect()
+    }
+
     fn add(&mut self, part: Value, budget: &Budget<'_>) -> Result<(), SearchError> {
         let mut values = part.into_list().into_iter();
         self.total +=
@@ -36,20 +47,27 @@ impl Merged {
 }
 
 impl Request<'_> {
-    /// Merges the results of [`Index::execute`](crate::Index::execute) on all shards.
+    /// Merges the parts of all shards, as they have [sent](Merged::encode) them.
     ///
     /// # Errors
     /// If a step fails, or the budget does not suffice.
     pub fn merge(&self, shards: Vec<Value>, budget: &Budget<'_>) -> Result<Merged, SearchError> {
-        let mut results: [Merged; 2] = Default::default();
+        let mut results = Part::default();
         for shard in shards {
             results
                 .iter_mut()
                 .zip(shard.into_list())
                 .try_for_each(|(result, part)| result.add(part, budget))?;
         }
+        self.finish(results, budget)
+    }
+
+    /// Turns the rows of all shards into the result.
+    ///
+    /// # Errors
+    /// As [`Request::merge`].
+    pub fn finish(&self, mut results: Part, budget: &Budget<'_>) -> Result<Merged, SearchError> {
         for (result, query) in results.iter_mut().zip(&self.queries) {
-            budget.sort(result.rows.len(), usize::MAX)?;
             result.rows.sort_by(|one, other| {
                 one.distance.total_cmp(&other.distance).then_with(|| one.key.cmp(&other.key))
             });
@@ -83,7 +101,7 @@ impl Request<'_> {
                 Step::Group(grouping) if at < local => {
                     let mut groups = Groups::new(grouping);
                     rows.into_iter().try_for_each(|row| groups.add_partial(row, budget))?;
-                    groups.finish(budget)?
+                    groups.finish()
                 }
                 _ => step.run(rows, budget)?,
             };
@@ -97,7 +115,7 @@ impl Request<'_> {
     fn fuse(
         &self,
         Hybrid { fusion, window, aliases }: &Hybrid,
-        mut results: [Merged; 2],
+        mut results: Part,
         budget: &Budget<'_>,
     ) -> Result<Merged, SearchError> {
         results[0].sort_by_score();
@@ -107,7 +125,7 @@ impl Request<'_> {
                 let own = row.score;
                 budget.release(row.bytes());
                 let fields = std::mem::take(&mut row.fields);
-                budget.spend(fields.len() * fields.len() / 4)?;
+                budget.check()?;
                 let fused = by_key.entry(row.key.clone()).or_insert(Row { score: 0.0, ..row });
                 // Each ranking yields distances of its own.
                 fields.into_iter().for_each(|(name, value)| fused.set(&name, value));
@@ -124,7 +142,6 @@ impl Request<'_> {
             loaded.chain(&aliases[2]).chain(inputs.into_iter().filter(|name| **name == SCORE)).collect();
         let mut merged = Merged { total: by_key.len(), rows: by_key.into_values().collect() };
         for row in &mut merged.rows {
-            budget.spend(names.len() * (names.len() + row.fields.len()) / 4)?;
             names.iter().for_each(|name| row.set(name, Value::Number(row.score)));
             budget.hold(row.bytes())?;
         }

@@ -1,4 +1,4 @@
-//! Parses `FT.SEARCH`, `FT.AGGREGATE` and `FT.HYBRID`. The proxy and each shard parse the same arguments.
+//! Parses `FT.SEARCH`, `FT.AGGREGATE` and `FT.HYBRID`. The proxy and the shards that it sends them to parse the same arguments.
 
 mod hybrid;
 
@@ -9,7 +9,7 @@ use meridian_command::ReplyError;
 use rust_stemmers::Algorithm;
 
 use crate::{
-    Operation, WordCounts,
+    Operation, Stage, WordCounts,
     aggregate::{Expression, Grouping, Step, parse_sort, property},
     query::{self, Attributes, Node, Parameters, Query, RESULTS_MAX},
     schema::FIELDS_MAX,
@@ -61,6 +61,7 @@ pub struct Request<'a> {
     pub(crate) steps: Vec<Step>,
     pub(crate) hybrid: Option<Hybrid>,
     pub cursor: Option<CursorOptions>,
+    pub(crate) stage: Stage,
     pub timeout: Option<Duration>,
     pub word_counts: WordCounts<'a>,
 }

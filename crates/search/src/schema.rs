@@ -25,14 +25,18 @@ pub struct Schema {
     pub(crate) prefixes: Vec<Vec<u8>>,
     pub(crate) language: Algorithm,
     pub(crate) score: f64,
+    /// The name or path of the field that replaces `score` for a document.
+    pub(crate) score_field: Option<Vec<u8>>,
     /// Sorted, and in lower case.
     pub(crate) stop_words: Vec<Vec<u8>>,
     pub(crate) has_own_stop_words: bool,
     pub(crate) options: Vec<&'static str>,
     pub(crate) fields: Vec<Field>,
+    /// Release 0.6 cannot read the definition.
+    pub(crate) has_later_options: bool,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Field {
     /// The name of a hash field, or a JSON path.
     pub(crate) path: Vec<u8>,
@@ -42,7 +46,7 @@ pub(crate) struct Field {
     flags: u8,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, PartialEq)]
 pub(crate) enum FieldKind {
     Tag { separator: Option<u8> },
     Text { weight: f64 },
@@ -78,6 +82,11 @@ pub(crate) const FLAGS: [(&str, Flag); 8] = [
 impl Field {
     pub(crate) fn has(&self, flag: Flag) -> bool {
         self.flags >> flag as u8 & 1 == 1
+    }
+
+    /// How many words each of its words counts as. Like RediSearch, it rounds a share of the weight down, but not to 0.
+    pub(crate) fn frequency(&self, share: f64) -> f64 {
+        if let FieldKind::Text { weight } = self.kind { (weight * share).floor().max(1.0) } else { 0.0 }
     }
 
     fn takes(&self, flag: Flag) -> bool {
@@ -159,10 +168,12 @@ impl Schema {
             prefixes: Vec::new(),
             language: Algorithm::English,
             score: 1.0,
+            score_field: None,
             stop_words: STOP_WORDS.split(' ').map(Vec::from).collect(),
             has_own_stop_words: false,
             options: Vec::new(),
             fields: Vec::new(),
+            has_later_options: false,
         };
         let words = &mut Words(arguments);
         while !words.eat("SCHEMA") {
@@ -198,19 +209,35 @@ impl Schema {
             "PREFIX" => {
                 self.prefixes = words.counted("PREFIX")?.0.iter().map(|prefix| prefix.to_vec()).collect()
             }
-            "LANGUAGE" => self.language = words.choice("LANGUAGE", LANGUAGES)?,
+            "LANGUAGE" => {
+                self.language = words.choice("LANGUAGE", LANGUAGES)?;
+                self.has_later_options |= self.language == Algorithm::Greek;
+            }
             "SCORE" => self.score = words.within("SCORE", 0.0, 1.0)?,
             "STOPWORDS" => {
                 self.stop_words = words.counted("STOPWORDS")?.0.iter().map(|word| folded(word)).collect();
                 self.has_own_stop_words = true;
             }
-            name @ ("FILTER" | "TEMPORARY" | "SKIPINITIALSCAN" | "LANGUAGE_FIELD" | "SCORE_FIELD"
-            | "PAYLOAD_FIELD" | "INDEXALL") => {
-                return Err(unsupported(name));
+            name @ ("FILTER" | "TEMPORARY" | "LANGUAGE_FIELD") => return Err(unsupported(name)),
+            name if let Some(option) = ACCEPTED_OPTIONS.iter().find(|one| **one == name) => {
+                self.options.push(option)
             }
-            name => self
-                .options
-                .push(ACCEPTED_OPTIONS.iter().find(|one| **one == name).ok_or_else(|| unknown(word))?),
+            _ => self.parse_later_option(word, words)?,
+        }
+        Ok(())
+    }
+
+    fn parse_later_option(&mut self, word: &[u8], words: &mut Words<'_>) -> Result<(), ReplyError> {
+        self.has_later_options = true;
+        match keyword(word).as_str() {
+            name @ "SCORE_FIELD" => self.score_field = Some(words.text(name)?.to_vec()),
+            "NOSTOPWORDS" => (self.stop_words, self.has_own_stop_words) = (Vec::new(), true),
+            // No query can ask for a payload.
+            name @ "PAYLOAD_FIELD" => _ = words.text(name)?,
+            name @ "INDEXALL" => words.choice(name, &[("ENABLE", ()), ("DISABLE", ())])?,
+            // A replica builds its indexes from all keys, since it cannot tell which of them are older.
+            "SKIPINITIALSCAN" | "ASYNC" | "WITHOFFSETS" => {}
+            _ => return Err(unknown(word)),
         }
         Ok(())
     }
@@ -224,11 +251,9 @@ impl Schema {
         self.stop_words.binary_search_by(|one| one[..].cmp(word)).is_ok()
     }
 
-    /// The parts of a document that the index needs.
+    /// The parts of a document that the index needs: its fields, and then its own score.
     pub fn columns(&self) -> Vec<Column> {
-        self.fields
-            .iter()
-            .map(|field| Column { path: field.path.clone(), form: ColumnForm::Values })
-            .collect()
+        let paths = self.fields.iter().map(|field| &field.path).chain(&self.score_field);
+        paths.map(|path| Column { path: path.clone(), form: ColumnForm::Values }).collect()
     }
 }

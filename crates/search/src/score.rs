@@ -1,12 +1,19 @@
-//! Scores the matches of a query.
+//! Scores the matches of a query, as RediSearch does.
 
 use roaring::RoaringBitmap;
 
-use crate::{Budget, Index, SearchError, schema::FieldKind};
+use crate::{
+    Budget, Index, Request, SearchError,
+    index::{Document, Paged, Terms},
+};
 
 /// BM25's `k1` and `b`.
 const SATURATION: f64 = 1.2;
 const LENGTH_WEIGHT: f64 = 0.75;
+/// An inflected word counts with this share of its field's weight.
+const INFLECTED_SHARE: f64 = 0.2;
+/// The size of the filter that spares most words of a document a search.
+const FILTER_SLOTS: usize = 4096;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Scorer {
@@ -34,6 +41,32 @@ pub(crate) const SCORERS: &[(&str, Scorer)] = &[
     ("DOCSCORE", Scorer::Document),
 ];
 
+/// A word of a query stands for up to three forms. Each has a rarity of its own, and their scores add up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Form {
+    /// The word itself, or the words that match its pattern.
+    Written,
+    /// The words that have its stem, and differ from that.
+    Inflected,
+    /// Its stem, if that is another word.
+    Stem,
+}
+
+impl Form {
+    pub(crate) fn share(self) -> f64 {
+        if self == Form::Inflected { INFLECTED_SHARE } else { 1.0 }
+    }
+}
+
+/// Each occurrence of a term in a field adds `frequency` to the form with this `number`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ScoredTerm {
+    pub(crate) field: usize,
+    pub(crate) term: u32,
+    pub(crate) number: usize,
+    pub(crate) frequency: f64,
+}
+
 /// The terms that a word of a query stands for in one field.
 #[derive(Debug)]
 pub(crate) struct TermSet {
@@ -59,7 +92,12 @@ pub(crate) struct Matches {
 #[derive(Debug)]
 pub(crate) enum Scoring {
     Constant(f64),
-    Word { sets: Vec<TermSet>, rarity: f64, mean_length: f64 },
+    /// One [`Form`], with its number in the query.
+    Word {
+        sets: Vec<TermSet>,
+        number: usize,
+        rarity: f64,
+    },
     All(Vec<Matches>),
     Any(Vec<Matches>),
     Optional(Box<Matches>),
@@ -103,66 +141,147 @@ impl Matches {
 impl Scorer {
     /// The inverse document frequency of a word in `count` of `all` documents.
     pub(crate) fn rarity(self, count: f64, all: f64) -> f64 {
+        let count = count.min(all);
         match self {
             Scorer::Bm25 | Scorer::Bm25Tanh => ((all - count + 0.5) / (count + 0.5)).ln_1p(),
-            Scorer::TfIdf | Scorer::TfIdfByLength => (1.0 + all / count.max(1.0)).log2(),
+            Scorer::TfIdf | Scorer::TfIdfByLength => (1.0 + (all + 1.0) / count.max(1.0)).log2().floor(),
             Scorer::DisMax | Scorer::Document => 1.0,
+        }
+    }
+}
+
+/// A snapshot of a text field, and the terms that a query counts in it.
+struct ScoredField {
+    documents: Paged<Terms>,
+    /// Sorted by term.
+    terms: Vec<ScoredTerm>,
+    /// By the lowest bits of a term, whether it may be one of them.
+    filter: Box<[bool; FILTER_SLOTS]>,
+}
+
+impl ScoredField {
+    fn new(documents: Paged<Terms>, terms: &[ScoredTerm]) -> ScoredField {
+        let mut filter = Box::new([false; FILTER_SLOTS]);
+        terms.iter().for_each(|scored| filter[scored.term as usize % FILTER_SLOTS] = true);
+        ScoredField { documents, terms: terms.to_vec(), filter }
+    }
+
+    /// Adds a document's words to the frequencies of all forms, in one pass.
+    fn count(&self, id: u32, frequencies: &mut [f64], budget: &Budget<'_>) -> Result<(), SearchError> {
+        for term in self.documents.get(id).iter() {
+            if self.filter[*term as usize % FILTER_SLOTS] {
+                let first = self.terms.partition_point(|scored| scored.term < *term);
+                for scored in self.terms[first..].iter().take_while(|scored| scored.term == *term) {
+                    budget.tick()?;
+                    frequencies[scored.number] += scored.frequency;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Scores the matches of one query, from snapshots of the index.
+pub(crate) struct Ranker {
+    scorer: Scorer,
+    documents: Paged<Document>,
+    scores: Paged<Option<f32>>,
+    default_score: f64,
+    mean_length: f64,
+    fields: Vec<ScoredField>,
+    /// For [`Scorer::TfIdf`], all text fields with the frequency of one word.
+    texts: Vec<(Paged<Terms>, f64)>,
+    /// Of the current document, by the numbers of the forms.
+    frequencies: Vec<f64>,
+}
+
+impl Ranker {
+    /// The query has so many `forms`, which consist of the `terms`.
+    pub(crate) fn new(
+        index: &Index,
+        request: &Request<'_>,
+        forms: usize,
+        mut terms: Vec<ScoredTerm>,
+    ) -> Ranker {
+        let snapshot = |at: usize| index.fields[at].text().map(|text| text.by_document.clone());
+        terms.sort_unstable_by_key(|scored| (scored.field, scored.term));
+        let by_field = terms.chunk_by(|one, next| one.field == next.field);
+        let texts = if request.scorer == Scorer::TfIdf { &index.schema.fields[..] } else { &[] };
+        Ranker {
+            scorer: request.scorer,
+            documents: index.documents.clone(),
+            scores: index.scores.clone(),
+            default_score: index.schema.score,
+            mean_length: request.word_counts.mean_length(index),
+            fields: by_field
+                .filter_map(|terms| Some(ScoredField::new(snapshot(terms[0].field)?, terms)))
+                .collect(),
+            texts: texts
+                .iter()
+                .enumerate()
+                .filter_map(|(at, field)| Some((snapshot(at)?, field.frequency(1.0))))
+                .collect(),
+            frequencies: vec![0.0; forms],
         }
     }
 
     /// The score of a document that matches.
     pub(crate) fn score(
-        self,
+        &mut self,
         matches: &Matches,
         id: u32,
-        index: &Index,
         budget: &Budget<'_>,
     ) -> Result<f64, SearchError> {
-        let sum = self.part(matches, id, index, budget)?;
-        let own = index.schema.score;
-        Ok(match self {
+        let mut length = 0.0;
+        if !self.fields.is_empty() || matches!(self.scorer, Scorer::TfIdf | Scorer::TfIdfByLength) {
+            budget.check()?;
+            length = f64::from(self.documents.get(id).words);
+            self.frequencies.fill(0.0);
+            self.fields.iter().try_for_each(|field| field.count(id, &mut self.frequencies, budget))?;
+        }
+        let damping = SATURATION * (1.0 - LENGTH_WEIGHT + LENGTH_WEIGHT * length / self.mean_length);
+        let sum = self.part(matches, id, damping, budget)?;
+        let own = self.scores.get(id).map_or(self.default_score, f64::from);
+        Ok(match self.scorer {
             Scorer::Bm25 => own * sum,
             Scorer::Bm25Tanh => (own * sum / 4.0).tanh(),
-            Scorer::TfIdfByLength => own * sum / f64::from(index.words_of(id).max(1)),
+            Scorer::TfIdfByLength => own * sum / length.max(1.0),
             Scorer::DisMax => sum,
             Scorer::Document => own,
             Scorer::TfIdf => {
-                budget.spend(index.fields.len() + 2 * index.words_of(id) as usize)?;
-                let counts = index.fields.iter().filter_map(|field| {
-                    let mut terms = field.text()?.terms_of(id).to_vec();
+                let highest = self.texts.iter().filter_map(|(documents, frequency)| {
+                    let mut terms = documents.get(id).to_vec();
                     terms.sort_unstable();
-                    terms.chunk_by(u32::eq).map(<[u32]>::len).max()
+                    terms.chunk_by(u32::eq).map(<[u32]>::len).max().map(|count| count as f64 * frequency)
                 });
-                own * sum / counts.max().unwrap_or(1) as f64
+                own * sum / highest.fold(1.0, f64::max)
             }
         })
     }
 
     fn part(
-        self,
+        &self,
         matches: &Matches,
         id: u32,
-        index: &Index,
+        damping: f64,
         budget: &Budget<'_>,
     ) -> Result<f64, SearchError> {
-        let of = |part: &Matches| {
-            budget.spend(2)?;
-            if part.ids.contains(id) { self.part(part, id, index, budget) } else { Ok(0.0) }
+        budget.tick()?;
+        let of = |part: &Matches| match part.scoring {
+            Scoring::Word { number, .. } if self.frequencies[number] == 0.0 => Ok(0.0),
+            _ if part.ids.contains(id) => self.part(part, id, damping, budget),
+            _ => Ok(0.0),
         };
         let score = match &matches.scoring {
             Scoring::Constant(score) => *score,
             Scoring::Optional(part) => of(part)?,
-            Scoring::Any(parts) if self == Scorer::DisMax => {
+            Scoring::Any(parts) if self.scorer == Scorer::DisMax => {
                 parts.iter().try_fold(0.0, |best, part| of(part).map(|score| score.max(best)))?
             }
             Scoring::All(parts) | Scoring::Any(parts) => parts.iter().map(of).sum::<Result<_, _>>()?,
-            Scoring::Word { sets, rarity, mean_length } => {
-                let words = index.words_of(id);
-                budget.spend(5 * sets.len() + words as usize / 4)?;
-                let frequency: f64 = sets.iter().map(|set| frequency(set, id, index)).sum();
-                let length = f64::from(words) / mean_length;
-                let damping = SATURATION * (1.0 - LENGTH_WEIGHT + LENGTH_WEIGHT * length);
-                match self {
+            Scoring::Word { number, rarity, .. } => {
+                let frequency = self.frequencies[*number];
+                match self.scorer {
                     Scorer::Bm25 | Scorer::Bm25Tanh => {
                         rarity * frequency * (SATURATION + 1.0) / (frequency + damping)
                     }
@@ -171,15 +290,5 @@ impl Scorer {
             }
         };
         Ok(matches.weight * score)
-    }
-}
-
-/// How often a document has the terms, times the weight of their field.
-fn frequency(set: &TermSet, id: u32, index: &Index) -> f64 {
-    match (&index.schema.fields[set.field].kind, index.fields[set.field].text()) {
-        (FieldKind::Text { weight }, Some(text)) => {
-            weight * text.terms_of(id).iter().filter(|term| set.has(**term)).count() as f64
-        }
-        _ => 0.0,
     }
 }

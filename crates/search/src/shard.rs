@@ -1,9 +1,11 @@
 //! The messages between a proxy and the indexes of a shard.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use meridian_command::{EngineCommand, ReplyError, search::CatalogStamp, wire};
 
-use crate::{Request, Value, WordCounts};
+use crate::{Request, Stage, Value, WordCounts};
 
 /// Lists in a reply nest at most this deep.
 const DEPTH_MAX: usize = 16;
@@ -23,13 +25,38 @@ pub enum Operation {
     Status = 6,
     /// Some keys of an index's documents, and then whether there are more.
     Keys = 7,
-    /// Only the [`IndexPoint`], without waiting for the index.
+    /// Only the [`IndexPoint`], without waiting for the index. Proxies of release 0.6 compare it with that of their query.
     Version = 8,
     /// The [`WordCounts`] of a query. The number of its operation follows its arguments.
     CountWords = 9,
 }
 
-/// The arguments of `QUERY-INDEX`: `operation u8` with the word counts, the number of prefixes (u32, little endian), those, and the arguments.
+/// The parts of a request that need [`Feature::LiveSearch`](meridian_topology::Feature::LiveSearch).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct QueryOptions {
+    /// How long the shard may work on it.
+    pub time_max: Duration,
+    /// If it is not 0, [`Operation::CountWords`] begins to watch the documents, and its [`IndexPoint::version`] names that watch.
+    /// An operation that names one fails with [`ShardReply::CHANGED`] if its result may have differed at any time since.
+    pub watch: u64,
+    pub stage: Stage,
+}
+
+impl QueryOptions {
+    fn encode(self, out: &mut Vec<u8>) {
+        let numbers = [self.time_max.as_millis() as u64, self.watch, self.stage as u64];
+        out.extend_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
+    }
+
+    fn decode(bytes: &[u8]) -> Option<QueryOptions> {
+        let [time_ms, watch, stage] = bytes.as_chunks::<8>().0.first_chunk()?.map(u64::from_le_bytes);
+        let stage = [Stage::Whole, Stage::Keys, Stage::Page].into_iter().find(|one| *one as u64 == stage)?;
+        Some(QueryOptions { time_max: Duration::from_millis(time_ms), watch, stage })
+    }
+}
+
+/// The arguments of `QUERY-INDEX`: `operation u8` with the word counts, the number of prefixes (u32, little endian) with the
+/// options, those prefixes, and the arguments.
 #[derive(Clone, Copy, Debug)]
 pub struct ShardRequest<'a> {
     pub operation: Operation,
@@ -37,19 +64,24 @@ pub struct ShardRequest<'a> {
     pub permitted: &'a [&'a [u8]],
     pub args: &'a [&'a [u8]],
     pub word_counts: WordCounts<'a>,
+    pub options: Option<QueryOptions>,
 }
 
 impl<'a> ShardRequest<'a> {
     /// Encodes it as a record.
     pub fn record(&self) -> Bytes {
         let first = [&[self.operation as u8], self.word_counts.0.as_flattened()].concat();
-        let head: [&[u8]; 2] = [&first, &(self.permitted.len() as u32).to_le_bytes()];
+        let mut second = (self.permitted.len() as u32).to_le_bytes().to_vec();
+        if let Some(options) = self.options {
+            options.encode(&mut second);
+        }
+        let head: [&[u8]; 2] = [&first, &second];
         wire::record(EngineCommand::QueryIndex, &[&head, self.permitted, self.args].concat())
     }
 
     pub fn decode(args: &'a [&'a [u8]]) -> Option<ShardRequest<'a>> {
         use Operation as O;
-        let [[number, sums @ ..], count, rest @ ..] = args else { return None };
+        let [[number, sums @ ..], second, rest @ ..] = args else { return None };
         let all = [
             O::Catalog,
             O::Search,
@@ -62,13 +94,14 @@ impl<'a> ShardRequest<'a> {
             O::Version,
             O::CountWords,
         ];
-        let (permitted, args) =
-            rest.split_at_checked(u32::from_le_bytes((*count).try_into().ok()?) as usize)?;
+        let (count, options) = second.split_first_chunk()?;
+        let (permitted, args) = rest.split_at_checked(u32::from_le_bytes(*count) as usize)?;
         Some(ShardRequest {
             operation: *all.get(usize::from(*number))?,
             permitted,
             args,
             word_counts: WordCounts(sums.as_chunks().0),
+            options: if options.is_empty() { None } else { Some(QueryOptions::decode(options)?) },
         })
     }
 
@@ -84,9 +117,10 @@ impl<'a> ShardRequest<'a> {
         let operation = [Operation::Search, Operation::Aggregate, Operation::Hybrid]
             .into_iter()
             .find(|one| *one as u8 == number);
+        let stage = self.options.map_or(Stage::Whole, |options| options.stage);
         operation
             .map(|operation| {
-                Ok(Request { word_counts: self.word_counts, ..Request::parse(operation, args)? })
+                Ok(Request { word_counts: self.word_counts, ..Request::parse(operation, args)?.at(stage) })
             })
             .transpose()
     }
@@ -131,7 +165,7 @@ impl IndexPoint {
 /// A shard's answer. It counts only if all shards name the same catalog.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ShardReply {
-    /// The result, and the units of work and the bytes that merging may take.
+    /// The result, and the units of work and the bytes that merging may take. Only release 0.6 counts the work.
     Done(Value, (u64, usize)),
     NoIndex,
     Refused(ReplyError),
@@ -140,6 +174,9 @@ pub enum ShardReply {
 }
 
 impl ShardReply {
+    /// The error of [`ShardReply::Later`] after a [watched](QueryOptions::watch) change.
+    pub const CHANGED: ReplyError = ReplyError::new("TRYAGAIN The result of the query keeps changing");
+
     /// Encodes it as one reply of a batch. Links take it for a bulk string.
     pub fn encode(self, stamp: CatalogStamp, point: IndexPoint) -> Vec<u8> {
         let (kind, value) = match self {

@@ -1,14 +1,16 @@
 //! Runs queries on indexes over plain maps, and compares the results with those of naive evaluation.
 
+mod live;
 mod naive;
 mod vectors;
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use meridian_command::{
-    ReplyError,
-    search::{Column, ColumnForm, Datum, DocumentContents, DocumentCopy},
+    ProxyCommand, ReplyError,
+    search::{Catalog, Column, ColumnForm, Datum, DocumentContents, DocumentCopy},
 };
+use meridian_topology::Format;
 
 use crate::*;
 
@@ -18,7 +20,8 @@ type Hash = BTreeMap<String, Vec<u8>>;
 struct Database {
     hashes: BTreeMap<Vec<u8>, Hash>,
     shards: Vec<Index>,
-    limits: (u64, usize),
+    bytes_max: usize,
+    is_late: bool,
 }
 
 fn project(hash: &Hash, columns: &[Column]) -> Vec<Datum> {
@@ -62,7 +65,7 @@ impl Database {
     fn new(fields: &str, shards: usize) -> Database {
         let schema = Arc::new(Schema::parse(&words(&format!("SCHEMA {fields}"))).unwrap());
         let shards = (0..shards).map(|_| Index::new(Arc::clone(&schema))).collect();
-        Database { hashes: BTreeMap::new(), shards, limits: (u64::MAX, usize::MAX) }
+        Database { hashes: BTreeMap::new(), shards, bytes_max: usize::MAX, is_late: false }
     }
 
     /// The keys are `a`, `b` and so on, and a document is `field=value;…`.
@@ -96,10 +99,15 @@ impl Database {
 
     fn run(&self, operation: Operation, args: &[&[u8]]) -> Result<Merged, ReplyError> {
         let args = [&[&b"index"[..]], args].concat();
-        let request = Request::parse(operation, &args)?;
-        let budget = || Budget::new(self.limits, &|| false);
+        self.answer(&Request::parse(operation, &args)?)
+    }
+
+    fn answer(&self, request: &Request<'_>) -> Result<Merged, ReplyError> {
+        let is_late = || self.is_late;
+        let budget = || Budget::new(self.bytes_max, &is_late);
         let parts = self.shards.iter().map(|index| {
-            let reply = ShardReply::Done(index.execute(&request, self, &budget())?, (0, 0));
+            let part = index.select(request, self, &budget())?.finish(request, self, &budget())?;
+            let reply = ShardReply::Done(Merged::encode(part), (0, 0));
             let (.., ShardReply::Done(value, _)) =
                 ShardReply::decode(&reply.encode([0; 16], IndexPoint::default()))?
             else {
@@ -142,7 +150,7 @@ fn queries_find_and_rank_their_documents() {
     let database =
         Database::of("t TEXT u TEXT NOSTEM WEIGHT 9 g TAG INDEXEMPTY INDEXMISSING p GEO", 1, &documents);
     for (query, options, wanted) in [
-        ("fox", "", "c b a"),
+        ("fox", "", "a c b"),
         ("fox", "VERBATIM INFIELDS 1 t", "b"),
         ("fox", "SCORER DOCSCORE INKEYS 3 c a z", "a c"),
         ("fox ~run=>{$weight: 50}", "LIMIT 0 1", "a"),
@@ -168,6 +176,66 @@ fn queries_find_and_rank_their_documents() {
     ] {
         assert_eq!(database.show(Operation::Search, query, options), wanted, "{query} {options}");
     }
+}
+
+/// The scores are those of the formula of RediSearch 8, for a word, the words with its stem, and the stem itself.
+#[test]
+fn each_form_of_a_word_scores_by_its_own_rarity() {
+    let database = Database::of("t TEXT", 1, &["t=run far", "t=runs far", "t=running far", "t=walk far"]);
+    assert_eq!(database.show(Operation::Search, "running", ""), "c a b");
+    assert_eq!(database.show(Operation::Search, "run", ""), "a b c");
+    let rarity = |count: f64| (1.0 + (4.0 - count + 0.5) / (count + 0.5)).ln();
+    let rows = database.run(Operation::Search, &words("running")).unwrap().rows;
+    for (row, wanted) in rows.iter().zip([rarity(1.0) + rarity(2.0), rarity(1.0), rarity(2.0)]) {
+        assert!((row.score - wanted).abs() < 1e-12, "{row:?}, not {wanted}");
+    }
+}
+
+#[test]
+fn a_query_is_split_like_a_text() {
+    let database = Database::of("t TEXT", 1, &["t=the customer’s “refund”", "t=customer refunds"]);
+    for (query, wanted) in [
+        ("customer’s", "a"),
+        ("“refu*", "a b"),
+        ("customer — refund…", "a b"),
+        ("\"customer’s refund\"", "a"),
+    ] {
+        assert_eq!(database.show(Operation::Search, query, "SORTBY t DESC"), wanted, "{query}");
+    }
+}
+
+#[test]
+fn the_options_of_a_definition_apply() {
+    let options = "LANGUAGE greek SCORE_FIELD s NOSTOPWORDS SKIPINITIALSCAN PAYLOAD_FIELD p INDEXALL ENABLE SCHEMA t TEXT";
+    let mut database = Database::of("t TEXT", 1, &[]);
+    database.shards = vec![Index::new(Arc::new(Schema::parse(&words(options)).unwrap()))];
+    for (key, text, score) in
+        [("a", "the ΑΝΘΡΩΠΟΣ", "0.2"), ("b", "the άνθρωποι", "0.9"), ("c", "the αντιθετε", "none")]
+    {
+        database.set(key, Some([("t".into(), text.into()), ("s".into(), score.into())].into()));
+    }
+    assert_eq!(database.show(Operation::Search, "the", ""), "c b a");
+    assert_eq!(database.show(Operation::Search, "ανθρώπων", ""), "b a");
+    assert_eq!(database.show(Operation::Search, "αντιθετε", ""), "c");
+}
+
+#[test]
+fn a_cluster_with_older_nodes_gets_no_definition_that_they_cannot_read() {
+    let create = |catalog: &Catalog, line: &str, format| {
+        edit::apply(catalog.clone(), ProxyCommand::FtCreate, &words(line), &[Vec::new()], format)
+    };
+    let mut catalog = Catalog::default();
+    for line in ["i LANGUAGE greek SCHEMA t TEXT", "i SKIPINITIALSCAN SCHEMA t TEXT"] {
+        assert!(
+            create(&catalog, line, Format::PREVIOUS).is_err()
+                && create(&catalog, line, Format::NEWEST).is_ok()
+        );
+    }
+    for number in 0..256 {
+        catalog = create(&catalog, &format!("i{number} SCHEMA t TAG"), Format::PREVIOUS).unwrap();
+    }
+    assert!(create(&catalog, "more SCHEMA t TAG", Format::PREVIOUS).is_err());
+    assert!(create(&catalog, "more SCHEMA t TAG", Format::NEWEST).is_ok());
 }
 
 #[test]
@@ -241,12 +309,12 @@ fn a_query_beyond_a_limit_fails() {
     for open in ["(", "-", "~", "@t:"] {
         assert!(database.show(Operation::Search, &open.repeat(100_000), "").contains("nesting"), "{open}");
     }
-    database.limits = (1 << 30, 1 << 20);
+    database.bytes_max = 1 << 20;
     let doubling = "APPLY format('%s%s',@t,@t) AS t ".repeat(60);
     assert_eq!(
         database.show(Operation::Aggregate, "*", &doubling),
         ReplyError::too_much_memory(1 << 20).text()
     );
-    database.limits.0 = 200;
-    assert_eq!(database.show(Operation::Search, "word", ""), ReplyError::too_much_work(200).text());
+    database.is_late = true;
+    assert_eq!(database.show(Operation::Search, "word", ""), Budget::TIMED_OUT.text());
 }

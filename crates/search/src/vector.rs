@@ -28,6 +28,8 @@ const SCANNED_SHARE: usize = 10;
 const SWEPT_SHARE: usize = 3;
 /// A scan of fewer compares so many at a time.
 const GATHERED_MAX: usize = 256;
+/// A scan of more codes takes over a millisecond.
+const QUICK_SCAN_BYTES_MAX: usize = 4 << 20;
 const EF_RUNTIME_MIN: usize = 32;
 /// Codes are prefetched so many places ahead.
 const PREFETCH_AHEAD: usize = 6;
@@ -37,6 +39,8 @@ const PREFETCH_AHEAD: usize = 6;
 struct Owner {
     id: u32,
     next: Option<u32>,
+    /// Meaningless for the first node.
+    previous: u32,
 }
 
 #[derive(Debug)]
@@ -70,15 +74,24 @@ impl Vectors {
         }
     }
 
+    #[cfg(test)]
     pub(crate) fn ids(&self) -> &Ids {
         &self.nodes
     }
 
-    pub(crate) fn bytes(&self) -> usize {
+    pub(crate) fn node_bytes(&self) -> usize {
         let node = self.codes.node_bytes() + self.owners.row_bytes() + self.first_nodes.row_bytes();
+        node + self.graph.as_ref().map_or(0, Graph::node_bytes)
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
         let whole =
             self.sample.as_ref().map_or(1, BTreeMap::len) * self.options.dimensions * size_of::<f64>();
-        size_of::<Vectors>() + whole + self.count * (node + self.graph.as_ref().map_or(0, Graph::node_bytes))
+        size_of::<Vectors>() + whole + self.count * self.node_bytes()
+    }
+
+    pub(crate) fn idle_bytes(&self) -> usize {
+        self.nodes.idle() * self.node_bytes()
     }
 
     pub(crate) fn unlinked(&self) -> usize {
@@ -94,7 +107,8 @@ impl Vectors {
         self.has_lists |= vectors.len() > 1;
         for vector in vectors {
             let node = self.nodes.take();
-            *self.owners.get_mut(node) = Owner { id, next: self.first_nodes.get_mut(id).replace(node) };
+            let next = self.first_nodes.get_mut(id).replace(node);
+            self.place(node, Owner { id, next, previous: node });
             self.count += 1;
             self.codes.set(node, &vector);
             if let Some(sample) = &mut self.sample {
@@ -112,17 +126,41 @@ impl Vectors {
     }
 
     pub(crate) fn remove(&mut self, id: u32) {
-        let mut next = self.first_nodes.get_mut(id).take();
-        while let Some(node) = next {
-            next = self.owners.get(node).next;
+        while let Some(node) = *self.first_nodes.get(id) {
+            *self.first_nodes.get_mut(id) = self.owners.get(node).next;
             self.count -= 1;
             if let Some(sample) = &mut self.sample {
                 sample.remove(&node);
             }
+            let unused = match self.graph.as_ref().and_then(|graph| graph.copies_of(node).next()) {
+                Some(copy) => {
+                    self.take_over(node, copy);
+                    copy
+                }
+                None => node,
+            };
             match &mut self.graph {
-                Some(graph) => graph.remove(node, &mut self.nodes),
-                None => self.nodes.free(node),
+                Some(graph) => graph.remove(&self.codes, unused, &mut self.nodes),
+                None => self.nodes.free(unused),
             }
+        }
+    }
+
+    fn place(&mut self, node: u32, owner: Owner) {
+        *self.owners.get_mut(node) = owner;
+        if let Some(next) = owner.next {
+            self.owners.get_mut(next).previous = node;
+        }
+    }
+
+    /// Puts a node in the place of its copy in that one's document, so that the graph keeps it.
+    fn take_over(&mut self, node: u32, copy: u32) {
+        let owner = *self.owners.get(copy);
+        self.place(node, owner);
+        if *self.first_nodes.get(owner.id) == Some(copy) {
+            *self.first_nodes.get_mut(owner.id) = Some(node);
+        } else {
+            self.owners.get_mut(owner.previous).next = Some(node);
         }
     }
 
@@ -135,14 +173,15 @@ impl Vectors {
         budget: &Budget<'_>,
         mut each: impl FnMut(u32, f32, f32) -> f32,
     ) -> Result<(), SearchError> {
-        let price = self.codes.price();
-        budget.expect(self.count.min(among.len() as usize) * price)?;
+        if self.count.min(among.len() as usize) * self.codes.node_bytes() > QUICK_SCAN_BYTES_MAX {
+            budget.expect_long()?;
+        }
         let mut visit = |id| -> Result<Option<f32>, SearchError> {
             let first = *self.first_nodes.get(id);
             let mut least = f32::INFINITY;
             let mut most = f32::INFINITY;
             for node in self.nodes_of(id) {
-                budget.spend(price)?;
+                budget.tick()?;
                 let (lower, upper) = self.codes.bounds(query, node);
                 (least, most) = (least.min(lower), most.min(upper));
             }
@@ -164,10 +203,9 @@ impl Vectors {
         if among.len() as usize > self.nodes.end() / SWEPT_SHARE {
             return self.codes.sweep(query, |first, lowers| {
                 (first..).zip(lowers).try_for_each(|(node, lower)| sift(node, *lower))?;
-                budget.spend(lowers.len() * price)
+                budget.check()
             });
         }
-        budget.spend(among.len() as usize)?;
         let mut all = among.iter().flat_map(|id| self.nodes_of(id));
         let mut nodes = Vec::new();
         loop {
@@ -176,7 +214,7 @@ impl Vectors {
             if nodes.is_empty() {
                 return Ok(());
             }
-            budget.spend(nodes.len() * price)?;
+            budget.check()?;
             nodes
                 .iter()
                 .zip(self.codes.gather(query, &nodes))
@@ -251,12 +289,15 @@ impl Vectors {
         };
         let Some(graph) = self.graph.as_ref().filter(is_worthwhile) else { return Ok(None) };
         let owner = |node| self.owners.get(node).id;
-        let near = graph.search(&self.codes, query, breadth, |node| among.contains(owner(node)), budget)?;
-        let mut found: RoaringBitmap = near.iter().map(|near| owner(near.node())).collect();
+        let owners = |node| {
+            std::iter::once(node).chain(graph.copies_of(node)).map(owner).filter(|id| among.contains(*id))
+        };
+        let near = graph.search(&self.codes, query, breadth, |node| owners(node).next().is_some(), budget)?;
+        let mut found: RoaringBitmap =
+            near.iter().flat_map(|near| owners(near.node()).take(breadth)).collect();
         if near.len() < breadth || (found.len() as usize) < count {
             return Ok(None);
         }
-        budget.spend(2 * graph.unlinked.len() as usize)?;
         found.extend(graph.unlinked.iter().map(owner).filter(|id| among.contains(*id)));
         Ok(Some(found))
     }

@@ -1,12 +1,12 @@
 //! A small search index, and the way of a request through it.
 
-use std::{sync::Arc, time::Duration};
+use std::{cell::Cell, sync::Arc, time::Duration};
 
 use meridian_command::{
     Protocol, ReplyWriter,
     search::{Column, ColumnForm, Datum, DocumentContents, DocumentCopy},
 };
-use meridian_search::{Budget, Index, Operation, Receiver, Request, Schema, SearchError, Source};
+use meridian_search::{Budget, Index, Merged, Operation, Receiver, Request, Schema, SearchError, Source};
 
 pub(crate) const SCHEMA: &str = "SCHEMA t TAG INDEXMISSING n NUMERIC SORTABLE w TEXT WEIGHT 2 g GEO \
     v VECTOR HNSW 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC COSINE";
@@ -56,9 +56,11 @@ pub(crate) fn answer(schema: &[u8], operation: Operation, arguments: &[u8]) -> R
             contents: DocumentContents::Fields(fields(key, &columns)),
         });
     }
-    let is_late = || false;
-    let budget = Budget::new((1_000_000, 16 << 20), &is_late);
-    let part = index.execute(&request, &Keys, &budget)?;
+    // Steps stand in for the clock, so that an input behaves the same in every run.
+    let checks = Cell::new(0);
+    let is_late = || checks.replace(checks.get() + 1) > 10_000;
+    let budget = Budget::new(16 << 20, &is_late);
+    let part = Merged::encode(index.select(&request, &Keys, &budget)?.finish(&request, &Keys, &budget)?);
     let merged = request.merge(vec![part; 2], &budget)?;
     for protocol in [Protocol::Resp2, Protocol::Resp3] {
         let mut reply = Vec::new();

@@ -3,12 +3,15 @@
 //! The encoding is empty for an empty catalog. Otherwise it is `version u8`, and for each index `is_json u8 | name |
 //! aliases | prefixes | arguments`. A string is `length u32 | bytes`, and a list `count u32 | strings`, in little endian.
 
+use meridian_topology::{Feature, Format};
 use sha2::{Digest, Sha256};
 
 use super::DocumentType;
 use crate::ReplyError;
 
 const VERSION: u8 = 1;
+/// The limit of a database's indexes without [`Feature::LiveSearch`].
+const INDEXES_MAX: usize = 256;
 
 /// Identifies a catalog by its contents. Unlike a counter, it cannot stand for two catalogs after a loss of writes.
 pub type CatalogStamp = [u8; 16];
@@ -50,7 +53,6 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    pub const INDEXES_MAX: usize = 256;
     /// The limit of an index's prefixes, and that of its aliases.
     pub const NAMES_MAX: usize = 64;
     /// The limit of the encoding.
@@ -62,7 +64,12 @@ impl Catalog {
 
     /// The position of the index with this name or alias.
     pub fn position(&self, name: &[u8]) -> Option<usize> {
-        self.indexes.iter().position(|index| index.is_called(name))
+        self.place_of(name).ok().or_else(|| self.indexes.iter().position(|index| index.is_called(name)))
+    }
+
+    /// The position of the index with this name, or else where it belongs.
+    fn place_of(&self, name: &[u8]) -> Result<usize, usize> {
+        self.indexes.binary_search_by(|index| index.name[..].cmp(name))
     }
 
     /// The index with this name or alias.
@@ -78,22 +85,22 @@ impl Catalog {
     /// Adds an index, or replaces the one of its name. It takes its name and aliases from the aliases of the others, and
     /// loses the aliases that are their names.
     pub fn insert(&mut self, mut index: IndexDefinition) {
-        self.indexes.retain(|other| other.name != index.name);
+        let at =
+            self.place_of(&index.name).inspect(|at| _ = self.indexes.remove(*at)).unwrap_or_else(|at| at);
         index.aliases.sort();
         for other in &mut self.indexes {
             index.aliases.retain(|alias| *alias != other.name);
             other.aliases.retain(|alias| *alias != index.name && index.aliases.binary_search(alias).is_err());
         }
-        let at = self.indexes.partition_point(|other| other.name < index.name);
         self.indexes.insert(at, index);
     }
 
     /// # Errors
-    /// Names the limit that the catalog exceeds.
-    pub fn check(&self) -> Result<(), ReplyError> {
+    /// Names the limit that the catalog exceeds in a cluster of this format.
+    pub fn check(&self, format: Format) -> Result<(), ReplyError> {
         let is_crowded =
             |index: &IndexDefinition| index.prefixes.len().max(index.aliases.len()) > Catalog::NAMES_MAX;
-        if self.indexes.len() > Catalog::INDEXES_MAX {
+        if self.indexes.len() > INDEXES_MAX && !format.has(Feature::LiveSearch) {
             Err(ReplyError::new("ERR A database can have at most 256 indexes"))
         } else if self.indexes.iter().any(is_crowded) {
             Err(ReplyError::new("ERR An index can have at most 64 prefixes and 64 aliases"))
@@ -147,7 +154,7 @@ impl Catalog {
             });
         }
         let is_ordered = catalog.indexes.is_sorted_by(|one, next| one.name < next.name);
-        (is_ordered && catalog.check().is_ok()).then_some(catalog)
+        (is_ordered && catalog.check(Format::NEWEST).is_ok()).then_some(catalog)
     }
 }
 

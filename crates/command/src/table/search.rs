@@ -16,11 +16,9 @@ const OPTIONS: Arg = Arg::string("option").optional().multiple();
 const CURSOR_ID: Arg = Arg::integer("cursor");
 const MATCHES: &str = "O(N) where N is the number of matching documents.";
 
-/// The client's proxy runs it outside the log, so no transaction or script can.
+/// The client's proxy runs it outside the log, so no script can.
 const fn at_proxy(row: Row) -> Row {
-    row.route(Route::Local, Merge::Single)
-        .flags(Flags::NOSCRIPT.union(Flags::NO_MULTI))
-        .since(Feature::Search)
+    row.route(Route::Local, Merge::Single).flags(Flags::NOSCRIPT).since(Feature::Search)
 }
 
 const fn query(name: &'static str, arity: Arity) -> Row {
@@ -28,7 +26,7 @@ const fn query(name: &'static str, arity: Arity) -> Row {
 }
 
 const fn change(name: &'static str, arity: Arity) -> Row {
-    at_proxy(Row::write(name, Search, arity))
+    at_proxy(Row::write(name, Search, arity)).flags(Flags::NOSCRIPT.union(Flags::NO_MULTI))
 }
 
 pub(super) const CREATE: Row = change("FT.CREATE", AtLeast(3))
@@ -37,7 +35,7 @@ pub(super) const CREATE: Row = change("FT.CREATE", AtLeast(3))
 
 pub(super) const ALTER: Row = change("FT.ALTER", AtLeast(6))
     .args(&[INDEX, Arg::word("schema", "SCHEMA"), Arg::string("field").token("ADD").multiple()])
-    .doc("1.0.0", "Adds fields to an index, and rebuilds it.", "O(N) in the background, for N keys.");
+    .doc("1.0.0", "Adds fields to an index.", "O(N) in the background, for N keys.");
 
 pub(super) const DROPINDEX: Row =
     change("FT.DROPINDEX", AtLeast(2)).args(&[INDEX, Arg::word("dd", "DD").optional()]).doc(

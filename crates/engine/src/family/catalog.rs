@@ -4,6 +4,7 @@ use meridian_command::{
     Args, ReplyError, ReplyWriter,
     search::{Catalog, DocumentType},
 };
+use meridian_topology::Feature;
 
 use super::Outcome;
 use crate::{
@@ -20,7 +21,9 @@ pub(crate) fn query(_: &Reader<'_>, _: Args<'_>, _: &mut ReplyWriter<'_>) -> Out
 /// Charges a change of the catalog, which copies and hashes all of it, and decodes its argument.
 fn decode(writer: &Writer<'_>, encoded: &[u8]) -> Result<Catalog, ReplyError> {
     writer.meter().spend(encoded.len() + writer.indexed().map_or(0, |indexed| indexed.encoded.len()))?;
-    Catalog::decode(encoded).ok_or(ReplyError::INTERNAL_MALFORMED)
+    Catalog::decode(encoded)
+        .filter(|catalog| catalog.check(writer.format()).is_ok())
+        .ok_or(ReplyError::INTERNAL_MALFORMED)
 }
 
 /// SET-CATALOG and COPY-CATALOG.
@@ -42,9 +45,11 @@ pub(crate) fn restore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
         b"KEEP" | b"REPLACE" => writer.indexed().map(|indexed| indexed.catalog.clone()).unwrap_or_default(),
         _ => return Err(ReplyError::INTERNAL_MALFORMED),
     };
+    // The largest catalog must fit the default budget.
+    let names_per_unit = if writer.format().has(Feature::LiveSearch) { 4 } else { 1 };
     for mut index in restored.indexes().iter().cloned() {
         let names: usize = catalog.indexes().iter().map(|other| 1 + other.aliases.len()).sum();
-        writer.meter().spend(names * (1 + index.aliases.len()))?;
+        writer.meter().spend(names * (1 + index.aliases.len()) / names_per_unit)?;
         if &args[1] == b"KEEP" {
             if catalog.find(&index.name).is_some() {
                 continue;
@@ -53,7 +58,7 @@ pub(crate) fn restore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
         }
         catalog.insert(index);
     }
-    catalog.check()?;
+    catalog.check(writer.format())?;
     writer.set_catalog(catalog);
     reply.ok();
     Ok(())

@@ -5,6 +5,8 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use super::history::History;
+
 /// The memory of a mark, besides its key.
 const MARK_BYTES: usize = 48;
 /// Marks may outnumber twice the keys by this many. Beyond that, a rebuild is less work.
@@ -12,7 +14,10 @@ const SURPLUS_MAX: usize = 100_000;
 
 /// The marks of one index on this replica. Only apply adds marks, so a reader of the engine sees none arrive.
 #[derive(Debug, Default)]
-pub struct Marks(Mutex<MarkSet>);
+pub struct Marks {
+    set: Mutex<MarkSet>,
+    pub(super) history: History,
+}
 
 #[derive(Debug, Default)]
 struct MarkSet {
@@ -30,7 +35,7 @@ struct MarkSet {
 
 impl Marks {
     fn lock(&self) -> MutexGuard<'_, MarkSet> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.set.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn add(&self, key: &Arc<[u8]>) {
@@ -40,8 +45,9 @@ impl Marks {
         }
     }
 
-    /// Forgets all marks, so that the index must be built again.
+    /// Forgets all marks, so that the index must be built again, and its queries must start again.
     pub fn demand_rebuild(&self) {
+        self.history.lose_pins();
         *self.lock() = MarkSet::default();
     }
 
@@ -78,6 +84,11 @@ impl Marks {
         set.index_bytes = bytes;
         set.bytes_per_document = bytes / documents.max(1);
         set.indexed_keys = keys.unwrap_or(set.indexed_keys);
+    }
+
+    /// Adds to the memory of the index, until its next [report](Marks::report).
+    pub fn grow(&self, bytes: usize) {
+        self.lock().index_bytes += bytes;
     }
 
     pub(super) fn bytes_per_document(&self) -> usize {

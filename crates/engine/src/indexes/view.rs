@@ -3,22 +3,30 @@
 use std::{borrow::Cow, sync::Arc};
 
 use meridian_command::{
-    ReplyError,
-    search::{DOCUMENT_BYTES_MAX, Datum, DocumentContents, DocumentCopy},
+    search::{Datum, DocumentContents, DocumentCopy},
     wire::TransactionId,
 };
 use meridian_topology::{DatabaseId, Format, Slot, SlotRange};
 
-use super::{IndexedDatabase, Projection};
+use super::{DocumentPin, IndexedDatabase, Marks, PinKind, PinLost, Projection, Version};
 use crate::{
-    budget::{Allowance, CommandLimits, Meter},
+    budget::{CommandLimits, Meter},
     keyspace::{Database, Keyspace, Record, Store},
 };
 
-/// The limit of the work to evaluate all paths of one document for an index.
-const DOCUMENT_WORK_MAX: u64 = 5_000_000;
 /// Units of work to look up a key.
 const LOOKUP: u64 = 30;
+/// The units of work and the bytes that a key may take while the engine is held.
+const FETCHED_MAX: (u64, usize) = (50_000, 512 << 10);
+
+/// The outcome of [`DocumentView::fetch`].
+#[derive(Debug)]
+pub enum Fetched {
+    /// `None` if the key is no document.
+    Columns(Option<Vec<Datum>>),
+    /// The key has changed, or is large. Its columns can be [fetched](Version::fetch) without the engine.
+    Version(Version),
+}
 
 /// A position in the order of slots and hashes. It stays valid while keys come and go.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -65,9 +73,9 @@ impl<'e> DocumentView<'e> {
         prepared.filter(|one| one.point.writes || one.locks.has_exclusive()).map(|one| one.head.id)
     }
 
-    /// The units of work and the bytes of memory that a query may use.
-    pub fn limits(&self, allowance: Allowance) -> (u64, usize) {
-        let limits = self.store.shared.limits(self.database).within(allowance);
+    /// The units of work and the bytes of memory of a command.
+    pub fn limits(&self) -> (u64, usize) {
+        let limits = self.store.shared.limits(self.database);
         (limits.work, limits.memory)
     }
 
@@ -101,39 +109,56 @@ impl<'e> DocumentView<'e> {
         None
     }
 
-    /// Copies a key for an index. Also returns the units of work that this took.
-    pub fn copy(&self, key: &[u8], projection: &Projection) -> (DocumentCopy, u64) {
-        let at_ms = self.time_ms;
-        let record = self.stored(key).filter(|record| {
-            record.expiry().is_none_or(|due_ms| due_ms > at_ms)
-                && (record.part_due().is_none() || record.has_parts(at_ms))
-        });
-        let meter = meter(DOCUMENT_WORK_MAX, DOCUMENT_BYTES_MAX);
-        let contents = match record.and_then(|record| projection.copy(record, at_ms, &meter)) {
-            None => DocumentContents::Absent,
-            Some(copied) => copied.map_or(DocumentContents::TooLarge, DocumentContents::Fields),
-        };
-        let due_ms =
-            record.and_then(|record| record.expiry().into_iter().chain(record.part_due_after(at_ms)).min());
-        (DocumentCopy { key: key.into(), due_ms, contents }, LOOKUP + meter.work())
+    /// Copies a key for an index. If that takes long, it returns the version to [copy](Version::copy) without the engine.
+    /// Also returns the units of work that this took.
+    pub fn copy(&self, key: &[u8], projection: &Projection) -> (Result<DocumentCopy, Version>, u64) {
+        let record = self.stored(key);
+        let meter = meter(FETCHED_MAX.0, FETCHED_MAX.1);
+        let copy = copy_of(key, record, projection, self.time_ms, &meter);
+        if copy.contents == DocumentContents::TooLarge {
+            (Err(Version::of(record)), FETCHED_MAX.0)
+        } else {
+            (Ok(copy), LOOKUP + meter.work())
+        }
     }
 
-    /// Copies a key for a query, as of the earlier time `at_ms`, since when it has not changed. Also returns the units of
-    /// work that this took. `None` if it is no document.
+    /// Pins this state of an index's documents. The pin is lost once the index has kept `bytes_max` of versions since.
+    pub fn pin(&self, marks: &Arc<Marks>, kind: PinKind, bytes_max: usize) -> DocumentPin {
+        DocumentPin::new(marks, self.store.shared.catalogs.entry, self.time_ms, kind, bytes_max)
+    }
+
+    /// Tells the pins of an index that a key has expired, wholly or in part. No entry need have changed it for that.
+    pub fn note_expiry(&self, marks: &Marks, key: &[u8]) {
+        marks.history.keep(key, self.store.shared.catalogs.entry + 1, || Version::of(self.stored(key)));
+    }
+
+    /// The pinned version of a key.
     ///
     /// # Errors
-    /// If that takes more than the given units of work or bytes.
+    /// If the pin is lost.
+    pub fn version(&self, pin: &DocumentPin, key: &[u8]) -> Result<Version, PinLost> {
+        Ok(pin.version(key)?.unwrap_or_else(|| Version::of(self.stored(key))))
+    }
+
+    /// Copies the pinned version of a key for a query. Also returns the units of work that this took.
+    ///
+    /// # Errors
+    /// If the pin is lost.
     pub fn fetch(
         &self,
+        pin: &DocumentPin,
         key: &[u8],
         projection: &Projection,
-        at_ms: u64,
-        (work, bytes): (u64, usize),
-    ) -> Result<Option<(Vec<Datum>, u64)>, ReplyError> {
-        let meter = meter(work, bytes);
-        let copied =
-            self.stored(key).and_then(|record| projection.copy(record, at_ms, &meter)).transpose()?;
-        Ok(copied.map(|values| (values, LOOKUP + meter.work())))
+    ) -> Result<(Fetched, u64), PinLost> {
+        if let Some(version) = pin.version(key)? {
+            return Ok((Fetched::Version(version), LOOKUP));
+        }
+        let meter = meter(FETCHED_MAX.0, FETCHED_MAX.1);
+        let record = self.stored(key);
+        Ok(match record.and_then(|record| projection.copy(record, pin.time_ms, &meter)).transpose() {
+            Ok(columns) => (Fetched::Columns(columns), LOOKUP + meter.work()),
+            Err(_) => (Fetched::Version(Version::of(record)), FETCHED_MAX.0),
+        })
     }
 
     /// Records an access to a key, for eviction.
@@ -142,6 +167,26 @@ impl<'e> DocumentView<'e> {
             self.store.access_of(self.id).touch(record, now_ms);
         }
     }
+}
+
+pub(super) fn copy_of(
+    key: &[u8],
+    record: Option<&Record>,
+    projection: &Projection,
+    at_ms: u64,
+    meter: &Meter,
+) -> DocumentCopy {
+    let record = record.filter(|record| {
+        record.expiry().is_none_or(|due_ms| due_ms > at_ms)
+            && (record.part_due().is_none() || record.has_parts(at_ms))
+    });
+    let contents = match record.and_then(|record| projection.copy(record, at_ms, meter)) {
+        None => DocumentContents::Absent,
+        Some(copied) => copied.map_or(DocumentContents::TooLarge, DocumentContents::Fields),
+    };
+    let due_ms =
+        record.and_then(|record| record.expiry().into_iter().chain(record.part_due_after(at_ms)).min());
+    DocumentCopy { key: key.into(), due_ms, contents }
 }
 
 pub(super) fn meter(work: u64, memory: usize) -> Meter {

@@ -126,6 +126,11 @@ fn take_due(
             table.locate(place.hash, record.key()).ok()
         });
         let Some(position) = found else { return done };
+        if shared.trial.is_none()
+            && let Some(record) = keyspace.table(place.slot).map(|table| table.at(position))
+        {
+            shared.catalogs.before_write(due.database, db_index, record.key(), || Some(record));
+        }
         if kind == KEYS {
             drop_key(keyspace, shared, due, position);
             counts.expired += 1;

@@ -145,6 +145,7 @@ impl Store {
 
     /// Derives the revision of the entry that begins. The engine's first entry gives it to all databases.
     pub(crate) fn begin_revision(&mut self, index: u64, seed: u64) {
+        self.shared.catalogs.entry = index;
         let revision = xxh3_64_with_seed(&index.to_le_bytes(), seed).max(1);
         if std::mem::replace(&mut self.shared.revision, revision) == 0 {
             // The entry's own changes follow, and get the same revision.

@@ -839,7 +839,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Runs before a change whose change record is provided for. Notes the change in a slot move's change log and in
-    /// the rolling hash, and lets snapshots in progress copy the old value if they still need it.
+    /// the rolling hash, and lets snapshots and queries copy the old value if they still need it.
     fn before_recorded_write(&mut self, key: Key<'_>) {
         tally::commit();
         if self.try_write(key) {
@@ -849,6 +849,9 @@ impl<'a> Writer<'a> {
         self.database.home.note(|| Change::of(db_index, key.place));
         self.shared.chain.add_change(db_index, key.place);
         self.shared.versions.note(key.place);
+        let database = &*self.database;
+        let record = || database.stored(db_index, key.place, key.bytes);
+        self.shared.catalogs.before_write(database.id, db_index, key.bytes, record);
         if !self.shared.walks.is_empty() {
             let keyspace = self.database.keyspace(self.db_index);
             let table = keyspace.and_then(|keyspace| keyspace.table(key.place.slot));

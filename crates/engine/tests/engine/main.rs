@@ -17,6 +17,7 @@ mod golden;
 mod grants;
 mod growth;
 mod idempotency;
+mod indexes;
 mod keys;
 mod lenient;
 mod locks;

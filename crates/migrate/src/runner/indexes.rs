@@ -49,13 +49,7 @@ impl Runner {
         if !router.map().format.has(Feature::Search) {
             return Ok(Vec::new());
         }
-        let client = SearchClient {
-            router,
-            database: record.database(),
-            permitted: &[],
-            freshness: None,
-            word_counts: Default::default(),
-        };
+        let client = SearchClient { router, database: record.database(), permitted: &[], freshness: None };
         let own = record
             .cluster
             .runtime

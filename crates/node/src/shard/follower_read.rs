@@ -107,7 +107,10 @@ impl Shard {
                 FollowerReadReply::Done(shown) => Some((replies.into(), shown)),
                 FollowerReadReply::Behind => None,
                 FollowerReadReply::Later if is_query(&commands) => {
-                    self.answer_query(database, wanted, commands).await
+                    // The caller's task may have other queries.
+                    tokio::spawn(async move { self.answer_query(database, wanted, commands).await })
+                        .await
+                        .ok()?
                 }
                 FollowerReadReply::Later => self.answer_blocking(database, wanted, commands).await,
             }

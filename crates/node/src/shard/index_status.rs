@@ -23,12 +23,13 @@ const NAME_BYTES_MAX: usize = 128;
 impl Shard {
     /// Whether an index or its graph is being built, or lags. Never waits for a long command.
     pub(crate) fn is_indexing(&self) -> bool {
-        let defined = self.try_with_engine(|engine| {
-            engine.indexed_databases().map(|database| index_count(engine, database)).sum::<usize>()
-        });
-        let states = self.index_states();
-        // An index gets its state shortly after its definition.
-        defined.is_some_and(|defined| states.len() < defined) || states.iter().any(is_behind)
+        self.defined_index_states().iter().any(is_behind)
+    }
+
+    /// The states of the indexes, also of those that the indexer has not seen yet. Never waits for a long command.
+    fn defined_index_states(&self) -> Vec<IndexState> {
+        self.try_with_engine(|engine| self.state.indexes.follow(engine));
+        self.index_states()
     }
 
     /// Whether a database's indexes have read its keys, as far as memory allows. Their graphs may lag.
@@ -56,7 +57,9 @@ impl Shard {
     }
 
     pub(crate) fn index_problems(&self) -> Vec<IndexProblem> {
-        let states = self.index_states();
+        let mut states = self.defined_index_states();
+        // Of each database, the last index is listed.
+        states.sort_by(|one, other| other.progress.total_cmp(&one.progress));
         let of_kind = |kind: Kind, has_it: fn(&IndexState) -> bool| {
             let found: BTreeMap<DatabaseId, &IndexState> =
                 states.iter().filter(|state| has_it(state)).map(|state| (state.database, state)).collect();

@@ -7,7 +7,11 @@ use meridian_command::{
     Access, Args, Command, Flags, ProxyCommand, ReplyError, Route, acl::Denial, lookup, resolve,
 };
 
-use crate::{clients::ClientFlags, commands::limits, session::Session};
+use crate::{
+    clients::ClientFlags,
+    commands::{limits, search},
+    session::Session,
+};
 
 /// A call that has passed the gate.
 #[derive(Clone, Copy, Debug)]
@@ -129,9 +133,10 @@ fn permitted(session: &Session, call: &AdmittedCall<'_>) -> Result<(), GateError
     }
 }
 
-/// Limits the arguments of commands that the process answers itself.
+/// Limits the arguments of commands that the process answers itself. Those of `EXEC` are the queued commands.
 fn bounded(session: &Session, call: &AdmittedCall<'_>) -> Result<(), GateError> {
     match call.command {
+        Command::Proxy(ProxyCommand::Exec) => Ok(search::check_transaction(session.queued())?),
         Command::Proxy(command) => Ok(limits::check(command, &call.args, session.client().database())?),
         Command::Engine(_) => Ok(()),
     }

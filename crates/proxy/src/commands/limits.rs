@@ -68,7 +68,12 @@ fn check_count(command: ProxyCommand, args: &Args<'_>) -> Result<(), ReplyError>
         | C::CommandGetkeysandflags
         | C::AclDryrun
         | C::AclDeluser
-        | C::HotkeysStart => Ok(()),
+        | C::HotkeysStart
+        | C::FtCreate
+        | C::FtAlter
+        | C::FtSearch
+        | C::FtAggregate
+        | C::FtHybrid => Ok(()),
         C::AclSetuser => {
             let rules = args.iter().map(|rule| rule.split(|byte| *byte == b' ').count());
             at_most("rules", rules.sum(), RULES_MAX)

@@ -19,7 +19,7 @@ use tokio::task::yield_now;
 use super::{
     client::line,
     kill::{KILL_ALL, PendingKill, parse},
-    search::cursors::CURSOR,
+    search::cursors::{self, CURSOR},
 };
 use crate::{
     DatabaseState,
@@ -70,7 +70,13 @@ impl DatabaseState {
                 let kind = kind.first().and_then(|kind| ClientKind::named(kind));
                 self.aside(move |db| async move { lines(&db.clients, kind) })
             }
-            [CURSOR, request @ ..] => answer(self.cursors.answer(request)),
+            [CURSOR, request @ ..] => {
+                let request: Vec<Vec<u8>> = request.iter().map(|word| word.to_vec()).collect();
+                self.aside(|db| async move {
+                    let request: Vec<&[u8]> = request.iter().map(Vec::as_slice).collect();
+                    answer(cursors::answer(&db, &request).await).await
+                })
+            }
             [STATS] => self.aside(|db| async move { ClientStats::of(&db).encode() }),
             [RESET_STATS] => self.aside(|db| async move {
                 reset_here(&db).await;

@@ -9,24 +9,32 @@ use std::{
 };
 
 use futures_util::FutureExt;
-use meridian_command::{Args, Command, ProxyCommand, ReplyError, ReplyWriter};
+use meridian_command::{Access, Args, Command, Group, ProxyCommand, ReplyError, ReplyWriter, Route};
 use meridian_router::{
     local::{ReadBound, ReadPoint},
-    search::{Freshness, SearchClient, SearchParts},
+    search::{Freshness, Question, SearchClient, SearchParts, TIME_MIN},
 };
 use meridian_rt::{blocking, clock::Instant};
-use meridian_search::{Budget, IndexInfo, Operation, Request, Value, WordCounts};
-use meridian_topology::ShardId;
+use meridian_search::{Budget, IndexInfo, Merged, Operation, Request, Stage, Value};
+use meridian_topology::{Feature, ShardId};
 
 use super::{HandlerContext, HandlerOutcome};
 use crate::{
     DatabaseState,
+    auth::users::UserAccount,
     connection::{note_seen, read_level},
     follower_read::level::{ReadRequirement, SharedPositions},
+    transaction::QueuedCommand,
 };
 
 /// After a longer command, the other tasks of its thread get a turn.
 const YIELD_AFTER: Duration = Duration::from_micros(100);
+/// A merge that takes longer leaves its thread's other tasks to another.
+const LEAVE_AFTER: Duration = Duration::from_micros(500);
+/// A query with longer arguments is not run without a future.
+const QUICK_BYTES_MAX: usize = 32 << 10;
+/// Sorting more keys of a cursor takes over a millisecond.
+const QUICK_KEYS_MAX: usize = 10_000;
 /// `FT.INFO` waits so long for the first build of an index, and then reports its progress.
 const FIRST_BUILD_WAIT: Duration = Duration::from_secs(1);
 
@@ -34,9 +42,27 @@ const FIRST_BUILD_WAIT: Duration = Duration::from_secs(1);
 struct SearchCall {
     db: Arc<DatabaseState>,
     command: ProxyCommand,
+    account: Arc<UserAccount>,
     permitted: Vec<Vec<u8>>,
     demand: ReadRequirement,
     seen: Option<SharedPositions>,
+}
+
+/// Checks the commands of a transaction. Its queries run after all commands of the shards.
+///
+/// # Errors
+/// If a query would therefore see a write that follows it.
+pub(crate) fn check_transaction(queued: &[QueuedCommand]) -> Result<(), ReplyError> {
+    let mut later = queued
+        .iter()
+        .map(|queued| queued.command.spec())
+        .skip_while(|spec| spec.group != Group::Search || spec.access == Access::Neither);
+    if later.any(|spec| spec.is_write() || spec.route == Route::Script) {
+        return Err(ReplyError::new(
+            "ERR A search query in a transaction must follow all of its writes and scripts",
+        ));
+    }
+    Ok(())
 }
 
 pub(super) fn execute(
@@ -46,7 +72,8 @@ pub(super) fn execute(
     reply: &mut ReplyWriter<'_>,
 ) -> Result<HandlerOutcome, ReplyError> {
     let HandlerContext { session, db, .. } = context;
-    if args.iter().map(|word| word.len() + 1).sum::<usize>() > Request::BYTES_MAX {
+    let bytes: usize = args.iter().map(|word| word.len() + 1).sum();
+    if bytes > Request::BYTES_MAX {
         return Err(ReplyError::new("ERR The arguments of a search command can take at most 1 MB"));
     } else if command == ProxyCommand::FtCreate && session.db_index() != 0 {
         return Err(ReplyError::new("Cannot create index on db != 0"));
@@ -60,8 +87,21 @@ pub(super) fn execute(
     let level = read_level(session, db);
     demand.add(level);
     note_seen(session, db, &db.process.router.table(), level);
-    let call =
-        SearchCall { db: Arc::clone(db), command, permitted, demand, seen: session.reads().seen().cloned() };
+    let seen = session.reads().seen().cloned();
+    if command == ProxyCommand::FtSearch && bytes <= QUICK_BYTES_MAX && seen.is_none() {
+        let client = SearchClient {
+            router: &db.process.router,
+            database: db.id,
+            permitted: &permitted,
+            freshness: None,
+        };
+        if let Some((request, part)) = client.search_here(args.as_slice()) {
+            request.write(&request.finish(part, &Budget::new(usize::MAX, &|| false))?, Duration::ZERO, reply);
+            return Ok(HandlerOutcome::Done);
+        }
+    }
+    let account = Arc::clone(session.account());
+    let call = SearchCall { db: Arc::clone(db), command, account, permitted, demand, seen };
     let args: Vec<Vec<u8>> = args.iter().map(<[u8]>::to_vec).collect();
     let protocol = reply.protocol();
     let mut answer = Box::pin(async move {
@@ -77,7 +117,7 @@ pub(super) fn execute(
         }
         reply
     });
-    // A leader in this process answers a small query at once, so a pipeline of them needs only one write.
+    // Leaders in this process answer a small query at once, so a pipeline of them needs only one write.
     let ready = if command == ProxyCommand::FtSearch { answer.as_mut().now_or_never() } else { None };
     Ok(ready.map_or(HandlerOutcome::Async(answer), |ready| {
         reply.raw(&ready);
@@ -113,6 +153,37 @@ impl Freshness for SearchCall {
     }
 }
 
+async fn ask(client: SearchClient<'_>, question: Question<'_>) -> Result<SearchParts, ReplyError> {
+    let parts = client.ask(&question, client.router.deadline()).await?;
+    parts.ok_or_else(|| ReplyError::from_bytes([question.args[0], b": no such index"].concat()))
+}
+
+/// Asks all shards for their parts of a request, and merges them.
+async fn run(
+    db: &DatabaseState,
+    client: SearchClient<'_>,
+    question: Question<'_>,
+    request: &Request<'_>,
+) -> Result<Merged, ReplyError> {
+    let begun = Instant::now();
+    let deadline = client.router.deadline();
+    let SearchParts { values, bytes, bytes_max, .. } = ask(client, question).await?;
+    let _lease = db.stats.pools.running.charge(bytes);
+    // Steps can take the whole time, however few the rows are.
+    let _permit = if question.operation == Operation::Search { None } else { db.merges.acquire().await.ok() };
+    let leaves_at = Instant::now() + LEAVE_AFTER;
+    let deadline = deadline.max(Instant::now() + TIME_MIN);
+    let has_left = Once::new();
+    let is_late = || {
+        let now = Instant::now();
+        if now > leaves_at {
+            has_left.call_once(blocking::leave_worker);
+        }
+        now > deadline || request.timeout.is_some_and(|timeout| now - begun > timeout)
+    };
+    Ok(request.merge(values, &Budget::new(bytes_max, &is_late))?)
+}
+
 impl SearchCall {
     fn client(&self) -> SearchClient<'_> {
         let freshness = self.seen.as_ref().map(|_| self as &dyn Freshness);
@@ -121,7 +192,6 @@ impl SearchCall {
             database: self.db.id,
             permitted: &self.permitted,
             freshness,
-            word_counts: WordCounts::default(),
         }
     }
 
@@ -140,8 +210,8 @@ impl SearchCall {
                 permitted.for_each(|index| reply.bulk(&index.name));
             }
             C::FtTagvals => {
-                let values =
-                    self.ask(Operation::TagValues, args).await?.values.into_iter().flat_map(Value::into_list);
+                let parts = ask(self.client(), Question::plain(Operation::TagValues, args)).await?;
+                let values = parts.values.into_iter().flat_map(Value::into_list);
                 let tags: BTreeSet<_> = values.filter_map(|tag| tag.text()).collect();
                 reply.set(tags.len());
                 tags.iter().for_each(|tag| reply.bulk(tag));
@@ -151,23 +221,6 @@ impl SearchCall {
         Ok(())
     }
 
-    async fn ask(&self, operation: Operation, args: &[&[u8]]) -> Result<SearchParts, ReplyError> {
-        let client = self.client();
-        let deadline = client.router.deadline();
-        let mut sums = Vec::new();
-        if operation != Operation::TagValues
-            && client.router.table().owners(self.db.id).len() > 1
-            && Request::parse(operation, args).is_ok_and(|request| request.scores_words())
-            && let Some(counts) =
-                client.ask(Operation::CountWords, &[args, &[&[operation as u8]]].concat(), deadline).await?
-        {
-            sums = WordCounts::sum(counts.values);
-        }
-        let parts =
-            SearchClient { word_counts: WordCounts(&sums), ..client }.ask(operation, args, deadline).await?;
-        parts.ok_or_else(|| ReplyError::from_bytes([args[0], b": no such index"].concat()))
-    }
-
     async fn query(
         &self,
         operation: Operation,
@@ -175,19 +228,24 @@ impl SearchCall {
         reply: &mut ReplyWriter<'_>,
     ) -> Result<(), ReplyError> {
         let begun = Instant::now();
-        let SearchParts { values, bytes, limits, .. } = self.ask(operation, args).await?;
-        let _lease = self.db.stats.pools.running.charge(bytes);
-        // Steps can take a whole budget, however few the rows are.
-        let _permit = if operation == Operation::Search { None } else { self.db.merges.acquire().await.ok() };
         let request = Request::parse(operation, args)?;
-        let has_left = Once::new();
-        let is_late = || {
-            has_left.call_once(blocking::leave_worker);
-            request.timeout.is_some_and(|timeout| begun.elapsed() > timeout)
-        };
-        let merged = request.merge(values, &Budget::new(limits, &is_late))?;
+        let has_stages =
+            request.has_stages() && self.db.process.router.table().format().has(Feature::LiveSearch);
+        let stage = if has_stages { Stage::Keys } else { Stage::Whole };
+        let request = request.at(stage);
+        let question = Question { operation, args, scores_words: request.scores_words(), stage };
+        let merged = run(&self.db, self.client(), question, &request).await?;
         match request.cursor {
-            Some(options) => cursors::open(self, args[0], merged, options, reply)?,
+            Some(options) if has_stages => {
+                if merged.total > QUICK_KEYS_MAX {
+                    blocking::leave_worker();
+                }
+                let keys = request.keys_of(&merged);
+                let rest = cursors::Rest { total: merged.total, rows: Default::default(), keys };
+                drop(merged);
+                cursors::open(self, args, rest, options, reply).await?;
+            }
+            Some(options) => cursors::open(self, args, merged.into(), options, reply).await?,
             None => request.write(&merged, begun.elapsed(), reply),
         }
         Ok(())
@@ -197,11 +255,11 @@ impl SearchCall {
         let client = self.client();
         let deadline = client.router.deadline();
         let parts = match client
-            .ask(Operation::Info, args, deadline.min(Instant::now() + FIRST_BUILD_WAIT))
+            .ask(&Question::plain(Operation::Info, args), deadline.min(Instant::now() + FIRST_BUILD_WAIT))
             .await
         {
             Err(error) if matches!(error.code(), "LOADING" | "TRYAGAIN") || error == ReplyError::LOCKED => {
-                client.ask(Operation::Status, args, deadline).await
+                client.ask(&Question::plain(Operation::Status, args), deadline).await
             }
             parts => parts,
         };

@@ -1,20 +1,29 @@
 //! Makes the parts of a query those of one moment, so that it is strictly serializable with transactions over shards.
 //!
-//! As in a cut of keys, a second round checks that no document has changed since the first. It waits for prepared
-//! transactions, so one that any part has seen is in all. A query that fails twice runs in a [pause](super::pause).
+//! In a first round, each shard begins to watch its documents. The query is the second, and counts only if no shard has had a
+//! change since then that could affect its part. All parts are then those of the moment between the rounds, however long the
+//! query takes. It waits for prepared transactions, so one that any part has seen is in all. A query that fails twice begins
+//! in a [pause](super::pause).
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
 use meridian_command::ReplyError;
-use meridian_rt::{Retry, clock::Instant};
-use meridian_search::{IndexPoint, Operation, ShardReply};
+use meridian_rt::clock::Instant;
+use meridian_search::{IndexPoint, Operation, ShardReply, WordCounts};
+use meridian_topology::Feature;
+use tokio::time::timeout;
 
-use super::{Asked, BACKOFF, SearchClient, pause::PAUSE_MIN};
+use super::{Asked, Question, Round, SearchClient, pause::PAUSE_MIN};
 
-/// After this many cuts, a query pauses its database.
+/// After this many cuts, a query pauses its database. One that is longer than such a pause does so at once.
 const CUTS_MAX: u32 = 2;
+/// The shards may take so many times as long to begin a query as to answer its first round, and at least this long.
+const BEGIN_FACTOR: u32 = 4;
+const BEGIN_MIN: Duration = Duration::from_millis(50);
 /// A pause may last so many times as long as the query's last run. That doubles whenever one has lapsed.
 const PAUSE_FACTOR: u32 = 4;
+
+type Answers = Vec<(Asked, ShardReply)>;
 
 /// The runs of a query that were not of one moment.
 #[derive(Debug, Default)]
@@ -23,70 +32,107 @@ pub(super) struct FailedCuts {
     last_took: Duration,
 }
 
-impl SearchClient<'_> {
-    /// Whether the shards must answer from one moment.
-    pub(super) fn needs_cut(&self, operation: Operation) -> bool {
-        use Operation as O;
-        let table = self.router.table();
-        matches!(operation, O::Search | O::Aggregate | O::Hybrid | O::TagValues)
-            && table.cross_shard(self.database).has_transactions()
-            && self.freshness.is_none_or(|freshness| !freshness.allows_follower())
-    }
+fn are_done(answers: &Answers) -> bool {
+    answers.iter().all(|(_, reply)| matches!(reply, ShardReply::Done(..)))
+}
 
-    /// Asks the leaders of all shards. Returns no answers if all have a result, but not of one moment.
-    pub(super) async fn ask_at_one_moment(
+impl SearchClient<'_> {
+    /// Asks all shards, with the words of all and from one moment where that is needed. Returns no answers if they are not of
+    /// one moment.
+    pub(super) async fn ask_all(
         &self,
-        operation: Operation,
-        args: &[&[u8]],
+        round: Round<'_>,
         failed: &mut FailedCuts,
-        deadline: Instant,
-    ) -> Result<Vec<(Asked, ShardReply)>, ReplyError> {
-        let pause = match failed.count.checked_sub(CUTS_MAX) {
-            None => None,
-            Some(lapsed) => {
-                let needed = (failed.last_took * PAUSE_FACTOR).max(PAUSE_MIN) * (1 << lapsed.min(5));
-                Some(self.router.pause(self.database, needed, deadline).await?)
-            }
-        };
-        let begun = Instant::now();
-        let answers = self.ask_once(operation, args, false, usize::MAX).await?;
-        if answers.len() == 1 || !answers.iter().all(|(_, reply)| matches!(reply, ShardReply::Done(..))) {
-            return Ok(answers);
+    ) -> Result<Answers, ReplyError> {
+        let Round { question, table, .. } = round;
+        let needs_cut = self.needs_cut(round);
+        if table.owners(self.database).len() == 1 || !(needs_cut || question.scores_words) {
+            return self.ask_once(round, usize::MAX).await;
         }
-        failed.last_took = begun.elapsed();
-        let is_one_moment = match pause {
-            Some(pause) => {
-                answers.iter().all(|(shard, _)| shard.point.lock == IndexPoint::name_of(pause.lock))
-            }
-            None => self.is_unchanged(&args[..1], &answers, deadline).await?,
+        let is_watched = needs_cut && failed.count < CUTS_MAX;
+        let begun = Instant::now();
+        let first = self.ask_first(round, is_watched).await?;
+        if !are_done(&first) {
+            return Ok(first);
+        }
+        let to_begin = (begun.elapsed() * BEGIN_FACTOR).max(BEGIN_MIN);
+        let points: Vec<IndexPoint> = first.iter().map(|(shard, _)| shard.point).collect();
+        let counts = first.into_iter().filter_map(|(_, reply)| match reply {
+            ShardReply::Done(counts, _) if question.scores_words => Some(counts),
+            _ => None,
+        });
+        let sums = WordCounts::sum(counts.collect());
+        let watch = |at: usize| if is_watched { points[at].version } else { 0 };
+        let round = Round { word_counts: WordCounts(&sums), watch: &watch, ..round };
+        let begun = Instant::now();
+        let (answers, is_one_moment) = if needs_cut && !is_watched {
+            self.ask_in_pause(round, failed, to_begin).await?
+        } else {
+            let answers = self.ask_once(round, usize::MAX).await?;
+            let is_one_moment = !needs_cut || is_unchanged(round, &points, &answers);
+            (answers, is_one_moment)
         };
         if is_one_moment {
             return Ok(answers);
         }
-        failed.count += 1;
+        failed.last_took = begun.elapsed();
+        failed.count = (failed.count + 1).max(if failed.last_took > to_begin { CUTS_MAX } else { 0 });
         self.router.transaction_counts.note_retry(self.database);
         Ok(Vec::new())
     }
 
-    async fn is_unchanged(
+    /// Whether the shards must answer from one moment.
+    fn needs_cut(&self, Round { question, table, .. }: Round<'_>) -> bool {
+        use Operation as O;
+        matches!(question.operation, O::Search | O::Aggregate | O::Hybrid | O::TagValues)
+            && table.cross_shard(self.database).has_transactions()
+            && self.freshness.is_none_or(|freshness| !freshness.allows_follower())
+    }
+
+    /// Counts the words of the query if it scores them, and otherwise those of an empty one.
+    async fn ask_first(&self, round: Round<'_>, is_watched: bool) -> Result<Answers, ReplyError> {
+        let Question { operation, args, scores_words, .. } = round.question;
+        let empty = [args[0], b""];
+        let (operation, args) =
+            if scores_words { (operation, args) } else { (Operation::Search, &empty[..]) };
+        let number = [operation as u8];
+        let args = [args, &[&number]].concat();
+        let question = Question { operation: Operation::CountWords, args: &args, ..round.question };
+        self.ask_once(Round { question, watch: &|_| is_watched.into(), ..round }, usize::MAX).await
+    }
+
+    /// Also returns whether all shards have begun within the pause. The first pause ends after the time `to_begin`, and a
+    /// later one with the answers.
+    async fn ask_in_pause(
         &self,
-        name: &[&[u8]],
-        answers: &[(Asked, ShardReply)],
-        deadline: Instant,
-    ) -> Result<bool, ReplyError> {
-        let mut retry = Retry::until(BACKOFF, deadline);
-        let again = loop {
-            let again = self.ask_once(Operation::Version, name, false, usize::MAX).await?;
-            let is_busy = again.iter().any(|(_, reply)| matches!(reply, ShardReply::Later(_)));
-            if !is_busy || retry.wait().await.is_err() {
-                break again;
-            }
+        round: Round<'_>,
+        failed: &FailedCuts,
+        to_begin: Duration,
+    ) -> Result<(Answers, bool), ReplyError> {
+        let lapsed = failed.count - CUTS_MAX;
+        let needed = (failed.last_took * PAUSE_FACTOR).max(PAUSE_MIN) * (1 << lapsed.min(5));
+        let pause = self.router.pause(self.database, needed, round.deadline).await?;
+        let lock = IndexPoint::name_of(pause.lock);
+        let mut asked = pin!(self.ask_once(round, usize::MAX));
+        let early = timeout(if lapsed == 0 { to_begin } else { needed }, &mut asked).await;
+        drop(pause);
+        let answers = match early {
+            Ok(answers) => answers?,
+            Err(_) => asked.await?,
         };
-        Ok(again.len() == answers.len()
-            && answers.iter().zip(&again).all(|((first, _), (second, reply))| {
-                matches!(reply, ShardReply::Done(..))
-                    && first.slot_version == second.slot_version
-                    && first.point.lasts_until(second.point)
-            }))
+        let is_one_moment = !are_done(&answers) || answers.iter().all(|(shard, _)| shard.point.lock == lock);
+        Ok((answers, is_one_moment))
+    }
+}
+
+/// Whether no shard has had a change since its `first` point that matters. Those of release 0.6 only tell whether it had any.
+fn is_unchanged(round: Round<'_>, first: &[IndexPoint], answers: &Answers) -> bool {
+    if round.table.format().has(Feature::LiveSearch) {
+        answers
+            .iter()
+            .all(|(_, reply)| !matches!(reply, ShardReply::Later(error) if *error == ShardReply::CHANGED))
+    } else {
+        !are_done(answers)
+            || first.iter().zip(answers).all(|(first, (shard, _))| first.lasts_until(shard.point))
     }
 }

@@ -1,4 +1,4 @@
-//! Pauses a database for the queries whose index changes too often for a cut.
+//! Pauses a database for the queries whose results change too often for a cut.
 //!
 //! The queries of a process share one lock of the database. After each pause, its other commands get as much time.
 

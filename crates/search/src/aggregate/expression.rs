@@ -119,26 +119,24 @@ impl Expression {
     }
 
     pub(super) fn evaluate(&self, row: &Row, budget: &Budget<'_>) -> Result<Value, SearchError> {
-        budget.spend(2 + row.fields.len() / 4)?;
+        budget.tick()?;
         let copy = |value: &Value| budget.borrow(value.bytes()).map(|()| value.clone());
         match self {
             Expression::Literal(value) => copy(value),
             Expression::Property(name) => copy(row.get(name)),
             Expression::Not(inner) => Ok(truth(!is_true(&inner.evaluate(row, budget)?))),
-            Expression::Chain(first, rest) => {
-                rest.iter().try_fold(first.evaluate(row, budget)?, |value, (operator, operand)| {
-                    budget.spend(1)?;
-                    match operator {
-                        Operator::Until(last) if is_true(&value) == *last => Ok(truth(*last)),
-                        _ => {
-                            budget.hold(value.bytes())?;
-                            let other = operand.evaluate(row, budget)?;
-                            budget.release(value.bytes());
-                            Ok(operator.apply(&value, &other)?)
-                        }
+            Expression::Chain(first, rest) => rest.iter().try_fold(
+                first.evaluate(row, budget)?,
+                |value, (operator, operand)| match operator {
+                    Operator::Until(last) if is_true(&value) == *last => Ok(truth(*last)),
+                    _ => {
+                        budget.hold(value.bytes())?;
+                        let other = operand.evaluate(row, budget)?;
+                        budget.release(value.bytes());
+                        Ok(operator.apply(&value, &other)?)
                     }
-                })
-            }
+                },
+            ),
             Expression::Call(Function::Case, arguments) => {
                 let holds = is_true(&arguments[0].evaluate(row, budget)?);
                 arguments[if holds { 1 } else { 2 }].evaluate(row, budget)

@@ -60,7 +60,6 @@ impl Function {
     pub(super) fn call(self, arguments: &[Value], budget: &Budget<'_>) -> Result<Value, SearchError> {
         let first = &arguments[0];
         let rest = &arguments[1..];
-        budget.spend(first.bytes() / 2)?;
         Ok(match (self, first) {
             (Function::Exists, _) => truth(*first != Value::Null),
             (Function::Case, _) | (_, Value::Null) => Value::Null,

@@ -4,10 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use meridian_command::ReplyError;
+use smallvec::{SmallVec, smallvec};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::property;
 use crate::{Budget, Row, SearchError, Value, words::Words};
+
+/// A partial result of a reducer, or the key of a group.
+type Values = SmallVec<[Value; 3]>;
 
 #[derive(Debug)]
 pub(crate) struct Grouping {
@@ -75,7 +79,7 @@ impl Grouping {
 /// The state of one reducer in one group. Only [`Kind::CountDistinct`], [`Kind::ToList`] and [`Kind::Sample`] use the set.
 #[derive(Clone, Default)]
 struct Partial {
-    list: Vec<Value>,
+    list: Values,
     set: BTreeSet<Value>,
 }
 
@@ -111,30 +115,30 @@ impl Reducer {
     }
 
     /// The partial result of a single row, which has this place in the order of all.
-    fn lift(&self, row: &Row, place: &Value) -> Vec<Value> {
-        let [value, order] = [&self.field, &self.order]
-            .map(|name| name.as_ref().map_or(Value::Null, |name| row.get(name).clone()));
+    fn lift(&self, row: &Row, place: impl Fn() -> Value) -> Values {
+        let [value, order] =
+            [&self.field, &self.order].map(|name| name.as_ref().map_or(&Value::Null, |name| row.get(name)));
         let number = || value.number().map(Value::Number);
         match self.kind {
-            Kind::Count => vec![1.into()],
+            Kind::Count => smallvec![1.into()],
             Kind::Sum | Kind::Average | Kind::Deviation => {
-                number().map_or_else(Vec::new, |number| vec![1.into(), number])
+                number().map_or_else(Values::new, |number| smallvec![1.into(), number])
             }
             Kind::Least | Kind::Most | Kind::Quantile(_) => number().into_iter().collect(),
-            Kind::CountDistinct | Kind::ToList => value.into_list(),
-            Kind::Sample(_) if value == Value::Null => Vec::new(),
-            Kind::Sample(_) => vec![Value::List(vec![
-                Value::Number(xxh3_64(&place.text().unwrap_or_default()) as f64),
-                value,
+            Kind::CountDistinct | Kind::ToList => value.clone().into_list().into(),
+            Kind::Sample(_) if *value == Value::Null => Values::new(),
+            Kind::Sample(_) => smallvec![Value::List(vec![
+                Value::Number(xxh3_64(&place().text().unwrap_or_default()) as f64),
+                value.clone(),
             ])],
-            Kind::First { .. } => vec![order, place.clone(), value],
+            Kind::First { .. } => smallvec![order.clone(), place(), value.clone()],
         }
     }
 
     fn merge(
         &self,
         Partial { list, set }: &mut Partial,
-        more: Vec<Value>,
+        more: Values,
         budget: &Budget<'_>,
     ) -> Result<(), SearchError> {
         let bytes = |values: &[Value]| values.iter().map(Value::bytes).sum::<usize>();
@@ -143,7 +147,6 @@ impl Reducer {
             Kind::Quantile(_) => return budget.hold(bytes(&more)).map(|()| list.extend(more)),
             Kind::CountDistinct | Kind::ToList | Kind::Sample(_) => {
                 for value in more {
-                    budget.spend(20)?;
                     budget.hold(value.bytes())?;
                     let dropped = set.replace(value);
                     let is_full = matches!(self.kind, Kind::Sample(size) if set.len() > size);
@@ -217,22 +220,22 @@ impl<'g> Groups<'g> {
     /// Adds a row. If a key is a list, the row joins the group of each element.
     pub(crate) fn add(&mut self, row: &Row, budget: &Budget<'_>) -> Result<(), SearchError> {
         let Grouping { keys, reducers } = self.grouping;
-        self.rows = self.rows.map(|rows| rows + 1);
-        let place = self.rows.map_or_else(|| Value::Text(row.key.clone()), Value::from);
+        let rows = self.rows.map(|rows| rows + 1);
+        self.rows = rows;
+        let place = || rows.map_or_else(|| Value::Text(row.key.clone()), Value::from);
         let choices = keys.iter().map(|name| match row.get(name) {
             Value::List(list) if !list.is_empty() => &list[..],
             value => std::slice::from_ref(value),
         });
-        let choices: Vec<&[Value]> = choices.collect();
+        let choices: SmallVec<[&[Value]; 3]> = choices.collect();
         for mut number in 0..choices.iter().fold(1_usize, |count, choice| count.saturating_mul(choice.len()))
         {
-            budget.spend((keys.len() + reducers.len()) * (10 + row.bytes() / 128))?;
             let chosen = choices.iter().map(|choice| {
                 let value = choice[number % choice.len()].clone();
                 number /= choice.len();
                 value
             });
-            self.merge(chosen.collect(), reducers.iter().map(|reducer| reducer.lift(row, &place)), budget)?;
+            self.merge(chosen.collect(), reducers.iter().map(|reducer| reducer.lift(row, place)), budget)?;
         }
         Ok(())
     }
@@ -242,27 +245,32 @@ impl<'g> Groups<'g> {
         budget.release(row.bytes());
         let mut values = row.fields.into_iter().map(|(_, value)| value);
         let key = values.by_ref().take(self.grouping.keys.len()).collect();
-        self.merge(key, values.map(Value::into_list), budget)
+        self.merge(key, values.map(|value| value.into_list().into()), budget)
     }
 
     fn merge(
         &mut self,
-        key: Vec<Value>,
-        more: impl Iterator<Item = Vec<Value>>,
+        key: Values,
+        more: impl Iterator<Item = Values>,
         budget: &Budget<'_>,
     ) -> Result<(), SearchError> {
         let reducers = &self.grouping.reducers;
-        budget.spend(20)?;
-        if !self.groups.contains_key(&key) {
-            let names: usize = self.grouping.outputs().map(|name| name.len() + size_of::<Partial>()).sum();
-            budget.hold(size_of::<Row>() + names + key.iter().map(Value::bytes).sum::<usize>())?;
+        let key_bytes = key.iter().map(Value::bytes).sum();
+        budget.borrow(key_bytes)?;
+        let partials = match self.groups.get_mut(&key[..]) {
+            Some(partials) => partials,
+            None => {
+                let names: usize =
+                    self.grouping.outputs().map(|name| name.len() + size_of::<Partial>()).sum();
+                budget.hold(size_of::<Row>() + names + key_bytes)?;
+                self.groups.entry(key.into_vec()).or_insert(vec![Partial::default(); reducers.len()])
+            }
+        };
+        for ((reducer, partial), more) in reducers.iter().zip(partials).zip(more) {
+            budget.tick()?;
+            reducer.merge(partial, more, budget)?;
         }
-        let partials = self.groups.entry(key).or_insert_with(|| vec![Partial::default(); reducers.len()]);
-        reducers
-            .iter()
-            .zip(partials)
-            .zip(more)
-            .try_for_each(|((reducer, partial), more)| reducer.merge(partial, more, budget))
+        Ok(())
     }
 
     fn into_rows(self, value: fn(&Reducer, Partial) -> Value) -> Vec<Row> {
@@ -281,8 +289,7 @@ impl<'g> Groups<'g> {
         self.into_rows(|_, Partial { list, set }| list.into_iter().chain(set).collect())
     }
 
-    pub(crate) fn finish(self, budget: &Budget<'_>) -> Result<Vec<Row>, SearchError> {
-        budget.spend(self.groups.len() * self.grouping.reducers.len())?;
-        Ok(self.into_rows(Reducer::finish))
+    pub(crate) fn finish(self) -> Vec<Row> {
+        self.into_rows(Reducer::finish)
     }
 }

@@ -1,55 +1,69 @@
 //! Decides where each field of a row comes from: the query, the index or the key.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use meridian_command::{
-    ReplyError,
-    search::{Column, ColumnForm, Datum, DocumentType},
-};
+use meridian_command::search::{Column, ColumnForm, Datum, DocumentType};
 
 use super::Hit;
 use crate::{
     Budget, Index, Row, SearchError, Value,
     aggregate::{inputs, not_loaded},
     evaluate::Evaluator,
-    index::FieldIndex,
+    index::{FieldIndex, SortValues},
     request::{KEY, SCORE},
     schema::FieldKind,
 };
 
-#[derive(Clone, Copy)]
-enum Origin<'a> {
+enum Origin {
     Key,
     Score,
-    Distance(&'a BTreeMap<u32, f32>),
-    Index(&'a FieldIndex),
+    Distance(Arc<BTreeMap<u32, f32>>),
+    Index(SortValues),
     /// The next column.
     Stored,
     /// The next column, which has all fields of a hash.
     Hash,
 }
 
-pub(super) struct Layout<'a> {
-    index: &'a Index,
-    fields: Vec<(Bytes, Origin<'a>)>,
+impl Origin {
+    fn value(&self, key: &[u8], hit: &Hit, columns: &mut impl Iterator<Item = Datum>) -> Option<Value> {
+        match self {
+            Origin::Key => Some(key.into()),
+            Origin::Score => Some(Value::Number(hit.score)),
+            Origin::Distance(distances) => {
+                distances.get(&hit.id).map(|distance| Value::Number((*distance).into()))
+            }
+            Origin::Index(values) => values.of(hit.id),
+            Origin::Stored | Origin::Hash => Value::stored(columns.next()?),
+        }
+    }
+}
+
+pub(super) struct Layout {
+    fields: Vec<(Bytes, Origin)>,
     pub(super) columns: Vec<Column>,
 }
 
-impl<'a> Layout<'a> {
+impl Layout {
     /// The distances that the query yields.
-    fn of_distances(evaluator: &'a Evaluator<'_>, is_wanted: impl Fn(&Bytes) -> bool) -> Layout<'a> {
+    fn of_distances(evaluator: &Evaluator<'_>, is_wanted: impl Fn(&Bytes) -> bool) -> Layout {
         let wanted = evaluator.distances.iter().filter(|(name, _)| is_wanted(name));
-        let fields = wanted.map(|(name, distances)| (name.clone(), Origin::Distance(distances))).collect();
-        Layout { index: evaluator.index, fields, columns: Vec::new() }
+        let fields =
+            wanted.map(|(name, distances)| (name.clone(), Origin::Distance(Arc::clone(distances)))).collect();
+        Layout { fields, columns: Vec::new() }
     }
 
-    pub(super) fn of_sort_key(evaluator: &'a Evaluator<'_>, name: &Bytes) -> Result<Layout<'a>, ReplyError> {
+    pub(super) fn of_sort_key(evaluator: &Evaluator<'_>, name: &Bytes) -> Result<Layout, SearchError> {
         let mut layout = Layout::of_distances(evaluator, |other| other == name);
-        if layout.has(name) || layout.add_implied(name, false) { Ok(layout) } else { Err(not_loaded(name)) }
+        if layout.has(name) || layout.add_implied(evaluator.index, name, false)? {
+            Ok(layout)
+        } else {
+            Err(not_loaded(name).into())
+        }
     }
 
-    pub(super) fn of_rows(evaluator: &'a Evaluator<'_>) -> Result<Layout<'a>, ReplyError> {
+    pub(super) fn of_rows(evaluator: &Evaluator<'_>) -> Result<Layout, SearchError> {
         let request = evaluator.request;
         let is_search = request.page.is_some();
         if request.page.as_ref().is_some_and(|page| !page.has_content) {
@@ -80,9 +94,9 @@ impl<'a> Layout<'a> {
             let form = if is_input { ColumnForm::First } else { form };
             let origin = match (distances, schema.position(source).map(|at| (at, &schema.fields[at]))) {
                 _ if layout.has(name) => continue,
-                (Some((_, distances)), _) => Origin::Distance(distances),
+                (Some((_, distances)), _) => Origin::Distance(Arc::clone(distances)),
                 (_, Some((at, field))) if is_input && matches!(field.kind, FieldKind::Numeric) => {
-                    Origin::Index(&evaluator.index.fields[at])
+                    Origin::Index(evaluator.index.field(at)?.sort_values())
                 }
                 (_, Some((_, field))) => layout.stored(&field.path, form),
                 _ if *source == KEY => Origin::Key,
@@ -98,8 +112,12 @@ impl<'a> Layout<'a> {
         };
         for name in inputs {
             let is_loaded = request.loads_all || request.loads.iter().any(|load| load.name == name);
-            if !(layout.has(name) || is_fused(name) || layout.add_implied(name, is_loaded) || is_loaded) {
-                return Err(not_loaded(name));
+            if !(layout.has(name)
+                || is_fused(name)
+                || layout.add_implied(evaluator.index, name, is_loaded)?
+                || is_loaded)
+            {
+                return Err(not_loaded(name).into());
             }
         }
         if request.loads_all {
@@ -113,68 +131,56 @@ impl<'a> Layout<'a> {
         self.fields.iter().any(|(own, _)| own == name)
     }
 
-    fn stored(&mut self, path: &[u8], form: ColumnForm) -> Origin<'a> {
+    fn stored(&mut self, path: &[u8], form: ColumnForm) -> Origin {
         self.columns.push(Column { path: path.to_vec(), form });
         if form == ColumnForm::Fields { Origin::Hash } else { Origin::Stored }
     }
 
     /// Adds a field that needs no `LOAD`. Returns whether it is one. If it `is_loaded` all the same, a text keeps its case.
-    fn add_implied(&mut self, name: &Bytes, is_loaded: bool) -> bool {
-        let Index { schema, fields, .. } = self.index;
-        let origin = match schema.position(name) {
-            Some(at) if matches!(schema.fields[at].kind, FieldKind::Numeric) => Origin::Index(&fields[at]),
-            Some(at) if !is_loaded && FieldIndex::keeps_values(&schema.fields[at]) => {
-                Origin::Index(&fields[at])
+    fn add_implied(&mut self, index: &Index, name: &Bytes, is_loaded: bool) -> Result<bool, SearchError> {
+        let origin = match index.schema.position(name).map(|at| (at, &index.schema.fields[at])) {
+            Some((at, field))
+                if field.kind == FieldKind::Numeric || !is_loaded && FieldIndex::keeps_values(field) =>
+            {
+                Origin::Index(index.field(at)?.sort_values())
             }
-            Some(at) => self.stored(&schema.fields[at].path, ColumnForm::First),
+            Some((_, field)) => self.stored(&field.path, ColumnForm::First),
             None if *name == KEY => Origin::Key,
-            None => return false,
+            None => return Ok(false),
         };
         self.fields.push((name.clone(), origin));
-        true
-    }
-
-    fn value(
-        &self,
-        origin: Origin<'_>,
-        hit: &Hit,
-        columns: &mut impl Iterator<Item = Datum>,
-    ) -> Option<Value> {
-        match origin {
-            Origin::Key => Some(self.index.key(hit.id).into()),
-            Origin::Score => Some(Value::Number(hit.score)),
-            Origin::Distance(distances) => {
-                distances.get(&hit.id).map(|distance| Value::Number((*distance).into()))
-            }
-            Origin::Index(field) => Some(field.sort_value(hit.id)).filter(|value| *value != Value::Null),
-            Origin::Stored | Origin::Hash => Value::stored(columns.next()?),
-        }
+        Ok(true)
     }
 
     /// The value of a [sort key](Layout::of_sort_key).
-    pub(super) fn only(&self, hit: &Hit, columns: Vec<Datum>) -> Value {
-        self.value(self.fields[0].1, hit, &mut columns.into_iter()).unwrap_or_default()
+    pub(super) fn only(&self, key: &[u8], hit: &Hit, columns: Vec<Datum>) -> Value {
+        self.fields[0].1.value(key, hit, &mut columns.into_iter()).unwrap_or_default()
     }
 
-    pub(super) fn row(&self, hit: Hit, columns: Vec<Datum>, budget: &Budget<'_>) -> Result<Row, SearchError> {
-        budget.spend(10 + 2 * self.fields.len())?;
+    pub(super) fn row(
+        &self,
+        key: &[u8],
+        hit: Hit,
+        columns: Vec<Datum>,
+        budget: &Budget<'_>,
+    ) -> Result<Row, SearchError> {
         let mut columns = columns.into_iter();
         let mut fields = Vec::with_capacity(self.fields.len());
         for (name, origin) in &self.fields {
             if !matches!(origin, Origin::Hash) {
-                fields.extend(self.value(*origin, &hit, &mut columns).map(|value| (name.clone(), value)));
+                fields.extend(origin.value(key, &hit, &mut columns).map(|value| (name.clone(), value)));
             } else if let Some(Datum::List(texts)) = columns.next() {
                 let known = fields.len();
-                budget.spend(texts.len() * known / 4)?;
                 let mut texts = texts.into_iter().filter_map(Value::stored);
                 while let Some((Value::Text(name), value)) = texts.next().zip(texts.next()) {
+                    budget.tick()?;
                     if fields[..known].iter().all(|(own, _)| *own != name) {
                         fields.push((name, value));
                     }
                 }
             }
         }
-        let Hit { id, score, distance, sort_key } = hit;
-        Ok(Row { key: Bytes::copy_from_slice(self.index.key(id)), score, distance, sort_key, fields })
+        let Hit { score, distance, sort_key, .. } = hit;
+        Ok(Row { key: Bytes::copy_from_slice(key), score, distance, sort_key, fields })
     }
 }

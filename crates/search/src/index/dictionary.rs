@@ -1,28 +1,41 @@
 //! The tags or words of one field, with the documents of each, and each document's in their order.
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::BTreeMap,
+    hash::{BuildHasher, RandomState},
     ops::Bound,
 };
 
-use meridian_command::Steps;
+use hashbrown::HashTable;
+use meridian_command::{ReplyError, Steps};
 use roaring::{MultiOps, RoaringBitmap};
 use rust_stemmers::Algorithm;
 use smallvec::SmallVec;
 
-use super::{Ids, Paged, name::Name};
-use crate::{Budget, SearchError, budget::BYTES_PER_UNIT, query::PatternKind, text::stem};
+use super::{
+    Ids, Paged,
+    name::{Inline, Name},
+};
+use crate::{Budget, SearchError, query::PatternKind, text::stem};
 
 /// Stands between the values of one document, so that no phrase spans two.
 pub(crate) const GAP: u32 = u32::MAX;
 
 /// The memory of a term, a stem, a bitmap and a document in it, each without its text.
-const TERM_BYTES: usize = 96;
+const TERM_BYTES: usize = 104;
 const STEM_BYTES: usize = 64;
 const BITMAP_BYTES: usize = 96;
 const POSTING_BYTES: usize = 4;
 
-pub(super) type Terms = SmallVec<[u32; 4]>;
+/// The steps that a glob pattern may take for one term.
+const GLOB_STEPS_MAX: u64 = 100_000;
+/// A longer word is near no other, because the distance takes quadratic time.
+const FUZZY_BYTES_MAX: usize = 128;
+/// So many bitmaps are united between two looks at the clock.
+const UNITED_MAX: usize = 64;
+
+/// The terms of a document, in their order.
+pub(crate) type Terms = Inline<u32, 5>;
 
 /// Most terms of a large field are in a single document.
 #[derive(Clone, Debug, Default)]
@@ -41,13 +54,16 @@ struct Term {
 
 #[derive(Debug)]
 pub(crate) struct Dictionary {
+    /// For patterns. Exact texts take a fraction of the time in `by_hash`.
     by_text: BTreeMap<Name, u32>,
+    by_hash: HashTable<u32>,
+    hasher: RandomState,
     /// The terms that differ from their stems.
-    by_stem: BTreeMap<Box<[u8]>, Terms>,
+    by_stem: BTreeMap<Box<[u8]>, SmallVec<[u32; 4]>>,
     language: Option<Algorithm>,
     terms: Paged<Term>,
     ids: Ids,
-    by_document: Paged<Terms>,
+    pub(crate) by_document: Paged<Terms>,
     /// The number of pairs of a term and a document.
     pub(crate) postings: usize,
     bytes: usize,
@@ -59,6 +75,8 @@ impl Dictionary {
         let (by_text, by_stem, ids) = Default::default();
         Dictionary {
             by_text,
+            by_hash: HashTable::new(),
+            hasher: RandomState::new(),
             by_stem,
             language,
             terms: Paged::new(1),
@@ -71,6 +89,10 @@ impl Dictionary {
 
     pub(super) fn bytes(&self) -> usize {
         self.bytes + self.postings * POSTING_BYTES
+    }
+
+    pub(super) fn idle_bytes(&self) -> usize {
+        self.ids.idle() * self.terms.row_bytes()
     }
 
     /// All terms with their ids, in order.
@@ -86,15 +108,17 @@ impl Dictionary {
         self.language.map(|language| stem(text, language)).filter(|stem| stem != text)
     }
 
-    /// The id of a term, which must be inserted with a document next.
-    pub(super) fn intern(&mut self, text: &[u8]) -> u32 {
-        let place = match self.by_text.entry(text.into()) {
-            Entry::Occupied(known) => return *known.get(),
-            Entry::Vacant(place) => place,
-        };
+    fn term(&self, text: &[u8]) -> Option<u32> {
+        self.by_hash.find(self.hasher.hash_one(text), |term| self.terms.get(*term).text[..] == *text).copied()
+    }
+
+    fn add_term(&mut self, text: &[u8]) -> u32 {
         let term = self.ids.take();
-        self.terms.get_mut(term).text = place.key().clone();
-        place.insert(term);
+        let name = Name::from(text);
+        self.terms.get_mut(term).text = name.clone();
+        self.by_text.insert(name, term);
+        let hash = |term: &u32| self.hasher.hash_one(&self.terms.get(*term).text[..]);
+        self.by_hash.insert_unique(hash(&term), term, hash);
         if let Some(stem) = self.other_stem(text) {
             self.bytes += STEM_BYTES + stem.len();
             self.by_stem.entry(stem.into()).or_default().push(term);
@@ -108,6 +132,9 @@ impl Dictionary {
         self.bytes -=
             TERM_BYTES + text.len() + if matches!(postings, Postings::Many(_)) { BITMAP_BYTES } else { 0 };
         self.by_text.remove(&text);
+        if let Ok(entry) = self.by_hash.find_entry(self.hasher.hash_one(&text[..]), |other| *other == term) {
+            entry.remove();
+        }
         self.ids.free(term);
         if let Some(stem) = self.other_stem(&text)
             && let Some(terms) = self.by_stem.get_mut(&stem[..])
@@ -120,33 +147,36 @@ impl Dictionary {
         }
     }
 
-    pub(super) fn insert(&mut self, id: u32, mut terms: Terms) {
-        for term in terms.iter().filter(|term| **term != GAP) {
-            let postings = &mut self.terms.get_mut(*term).postings;
-            match postings {
-                Postings::None => *postings = Postings::One(id),
-                Postings::One(other) if *other == id => continue,
-                Postings::One(other) => {
-                    self.bytes += BITMAP_BYTES;
-                    *postings = Postings::Many(Box::new([*other, id].into()));
-                }
-                Postings::Many(ids) => {
-                    if !ids.insert(id) {
-                        continue;
-                    }
-                }
+    /// Lists a document under a text, and returns the term. It must be among the document's [terms](Dictionary::set_terms).
+    pub(super) fn add(&mut self, id: u32, text: &[u8]) -> u32 {
+        let term = self.term(text).unwrap_or_else(|| self.add_term(text));
+        let postings = &mut self.terms.get_mut(term).postings;
+        let is_new = match postings {
+            Postings::None => {
+                *postings = Postings::One(id);
+                true
             }
-            self.postings += 1;
-        }
-        terms.shrink_to_fit();
-        self.bytes += bytes_of(&terms);
-        *self.by_document.get_mut(id) = terms;
+            Postings::One(other) if *other == id => false,
+            Postings::One(other) => {
+                self.bytes += BITMAP_BYTES;
+                *postings = Postings::Many(Box::new([*other, id].into()));
+                true
+            }
+            Postings::Many(ids) => ids.insert(id),
+        };
+        self.postings += usize::from(is_new);
+        term
+    }
+
+    pub(super) fn set_terms(&mut self, id: u32, terms: &[u32]) {
+        self.bytes += bytes_of(terms);
+        *self.by_document.get_mut(id) = terms.into();
     }
 
     pub(super) fn remove(&mut self, id: u32) {
         let terms = std::mem::take(self.by_document.get_mut(id));
         self.bytes -= bytes_of(&terms);
-        for term in terms.into_iter().filter(|term| *term != GAP) {
+        for term in terms.iter().copied().filter(|term| *term != GAP) {
             let (was_listed, is_unused) = match &mut self.terms.get_mut(term).postings {
                 Postings::None => (false, false),
                 Postings::One(_) => (true, true),
@@ -159,10 +189,14 @@ impl Dictionary {
         }
     }
 
-    /// The terms that have this stem, if the field is stemmed.
-    pub(crate) fn with_stem(&self, stem: &[u8]) -> impl Iterator<Item = u32> {
-        let itself = self.by_text.get(stem).filter(|_| self.language.is_some());
-        self.by_stem.get(stem).into_iter().flatten().chain(itself).copied()
+    /// The other terms that have this stem.
+    pub(crate) fn inflections(&self, stem: &[u8]) -> Vec<u32> {
+        self.by_stem.get(stem).map_or_else(Vec::new, |terms| terms.to_vec())
+    }
+
+    /// The term that equals a stem, if the field is stemmed.
+    pub(crate) fn bare_stem(&self, stem: &[u8]) -> Vec<u32> {
+        self.language.and_then(|_| self.term(stem)).into_iter().collect()
     }
 
     /// All terms that match a pattern.
@@ -172,11 +206,9 @@ impl Dictionary {
         pattern: &[u8],
         budget: &Budget<'_>,
     ) -> Result<Vec<u32>, SearchError> {
-        budget.spend(30 + pattern.len() / BYTES_PER_UNIT)?;
+        budget.tick()?;
         let prefix = match kind {
-            PatternKind::Exact => {
-                return Ok(self.by_text.get(&Name::from(pattern)).into_iter().copied().collect());
-            }
+            PatternKind::Exact => return Ok(self.term(pattern).into_iter().collect()),
             PatternKind::Prefix => pattern,
             PatternKind::Wildcard => pattern.split(|byte| b"*?\\".contains(byte)).next().unwrap_or_default(),
             _ => &[],
@@ -184,7 +216,7 @@ impl Dictionary {
         let mut found = Vec::new();
         let later = self.by_text.range::<[u8], _>((Bound::Included(prefix), Bound::Unbounded));
         for (text, term) in later.take_while(|(text, _)| text.starts_with(prefix)) {
-            budget.spend(4 + text.len() / 8)?;
+            budget.borrow(text.len())?;
             if is_match(kind, pattern, text, budget)? {
                 found.push(*term);
             }
@@ -194,20 +226,24 @@ impl Dictionary {
 
     /// The documents that have any of the terms.
     pub(crate) fn documents(&self, terms: &[u32], budget: &Budget<'_>) -> Result<RoaringBitmap, SearchError> {
-        let mut singles = RoaringBitmap::new();
-        let mut bitmaps = Vec::new();
-        budget.spend(8 * terms.len())?;
-        for term in terms {
-            match &self.terms.get(*term).postings {
-                Postings::None => {}
-                Postings::One(id) => _ = singles.insert(*id),
-                Postings::Many(ids) => {
-                    budget.spend(ids.serialized_size() / 16)?;
-                    bitmaps.push(&**ids);
+        let mut all = RoaringBitmap::new();
+        for terms in terms.chunks(UNITED_MAX) {
+            let mut bitmaps = Vec::new();
+            for term in terms {
+                match &self.terms.get(*term).postings {
+                    Postings::None => {}
+                    Postings::One(id) => _ = all.insert(*id),
+                    Postings::Many(ids) => bitmaps.push(&**ids),
                 }
             }
+            if bitmaps.is_empty() {
+                budget.tick()?;
+            } else {
+                budget.check()?;
+                all |= bitmaps.union();
+            }
         }
-        Ok(if bitmaps.is_empty() { singles } else { bitmaps.union() | singles })
+        Ok(all)
     }
 }
 
@@ -227,18 +263,20 @@ fn is_match(
         PatternKind::Suffix => text.ends_with(pattern),
         PatternKind::Infix => pattern.len() <= text.len() && memchr::memmem::find(text, pattern).is_some(),
         PatternKind::Wildcard => {
-            // Steps that run out are more than the budget has.
-            let allowed = budget.limits().0.saturating_add(1);
-            let mut steps = Steps(allowed);
+            let mut steps = Steps(GLOB_STEPS_MAX + 4 * text.len() as u64);
             let is_match = steps.glob(pattern, text, false);
-            budget.spend((allowed - steps.0) as usize)?;
+            if steps.0 == 0 {
+                return Err(ReplyError::new("ERR The wildcard pattern is too complex").into());
+            } else if steps.0 < GLOB_STEPS_MAX / 10 * 9 {
+                budget.check()?;
+            }
             is_match
         }
-        // A letter has up to four bytes.
-        PatternKind::Fuzzy(edits) if text.len().abs_diff(pattern.len()) > 4 * edits => false,
+        PatternKind::Fuzzy(_) if text.len().max(pattern.len()) > FUZZY_BYTES_MAX => text == pattern,
         PatternKind::Fuzzy(edits) => {
-            budget.spend(5 + text.len() * pattern.len() / 4)?;
-            strsim::levenshtein(&String::from_utf8_lossy(text), &String::from_utf8_lossy(pattern)) <= edits
+            let [text, pattern] = [text, pattern].map(String::from_utf8_lossy);
+            text.chars().count().abs_diff(pattern.chars().count()) <= edits
+                && strsim::levenshtein(&text, &pattern) <= edits
         }
     })
 }

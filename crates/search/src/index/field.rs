@@ -2,8 +2,13 @@
 
 use bytes::Bytes;
 use roaring::RoaringBitmap;
+use smallvec::SmallVec;
 
-use super::{Dictionary, GAP, Paged, Point, dictionary::Terms, ordered::Ordered, prepare::Prepared};
+use super::{
+    Dictionary, GAP, Growth, Paged, Point,
+    ordered::{ENTRY_BYTES, Ordered},
+    prepare::Prepared,
+};
 use crate::{
     Schema, Value,
     schema::{Field, FieldKind, Flag},
@@ -12,7 +17,7 @@ use crate::{
 };
 
 /// The memory of an unused fingerprint with its values, or of an unused text for sorting.
-const GAP_BYTES: usize = 32;
+pub(super) const GAP_BYTES: usize = 32;
 
 #[derive(Debug)]
 pub(crate) enum Structure {
@@ -21,6 +26,21 @@ pub(crate) enum Structure {
     Numbers(Ordered<f64>),
     Points(Ordered<Point>),
     Vectors(Box<Vectors>),
+}
+
+/// A snapshot of the first value of each document in a field that [keeps them](FieldIndex::keeps_values).
+pub(crate) enum SortValues {
+    Numbers(Paged<SmallVec<[f64; 1]>>),
+    Texts(Paged<Option<Bytes>>),
+}
+
+impl SortValues {
+    pub(crate) fn of(&self, id: u32) -> Option<Value> {
+        match self {
+            SortValues::Numbers(numbers) => numbers.get(id).first().copied().map(Value::Number),
+            SortValues::Texts(texts) => texts.get(id).clone().map(Value::Text),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -70,7 +90,7 @@ impl FieldIndex {
         *self.fingerprints.get(id)
     }
 
-    /// Whether [`FieldIndex::sort_value`] knows the values of this field.
+    /// Whether [`FieldIndex::sort_values`] knows the values of this field.
     pub(crate) fn keeps_values(field: &Field) -> bool {
         match field.kind {
             FieldKind::Numeric => true,
@@ -79,12 +99,10 @@ impl FieldIndex {
         }
     }
 
-    pub(crate) fn sort_value(&self, id: u32) -> Value {
+    pub(crate) fn sort_values(&self) -> SortValues {
         match &self.structure {
-            Structure::Numbers(numbers) => {
-                numbers.values_of(id).first().map_or(Value::Null, |number| Value::Number(*number))
-            }
-            _ => self.sort_texts.get(id).clone().map_or(Value::Null, Value::Text),
+            Structure::Numbers(numbers) => SortValues::Numbers(numbers.values.clone()),
+            _ => SortValues::Texts(self.sort_texts.clone()),
         }
     }
 
@@ -95,8 +113,16 @@ impl FieldIndex {
         let own = size_of::<FieldIndex>()
             + size_of::<Field>()
             + self.present.len() as usize * (1 + size_of::<u64>());
-        own + gaps
-            + self.sort_bytes
+        let idle = match &self.structure {
+            Structure::Tags(dictionary) | Structure::Text(dictionary) => dictionary.idle_bytes(),
+            Structure::Vectors(vectors) => vectors.idle_bytes(),
+            Structure::Numbers(_) | Structure::Points(_) => 0,
+        };
+        own + gaps + idle + self.value_bytes()
+    }
+
+    fn value_bytes(&self) -> usize {
+        self.sort_bytes
             + match &self.structure {
                 Structure::Tags(dictionary) | Structure::Text(dictionary) => dictionary.bytes(),
                 Structure::Numbers(numbers) => numbers.bytes,
@@ -105,39 +131,73 @@ impl FieldIndex {
             }
     }
 
-    /// Adds a document that it does not have.
+    /// Adds a document that it does not have. Returns false, and stays without it, if `growth` refuses.
     pub(super) fn insert(
         &mut self,
         id: u32,
         fingerprint: u64,
         prepared: Prepared,
-        field: &Field,
-        schema: &Schema,
-    ) {
+        (field, schema): (&Field, &Schema),
+        growth: &mut Growth<'_>,
+    ) -> bool {
+        let mut has_room = true;
         match (&mut self.structure, prepared) {
             (Structure::Tags(dictionary) | Structure::Text(dictionary), Prepared::Texts(texts)) => {
                 if let Some(first) = texts.first().filter(|_| field.has(Flag::Sortable)) {
                     let text = if field.has(Flag::Unnormalized) { first.clone() } else { folded(first) };
+                    has_room = growth.take(2 * size_of::<Bytes>() + text.len());
                     self.sort_bytes += 2 * size_of::<Bytes>() + text.len();
                     *self.sort_texts.get_mut(id) = Some(text.into());
                 }
-                let mut terms = Terms::new();
+                let mut terms = SmallVec::<[u32; 8]>::new();
                 for text in texts.into_iter().filter(|_| !field.has(Flag::NoIndex)) {
                     terms.extend(terms.first().map(|_| GAP));
-                    tokenize(text, field, schema, |term| terms.push(dictionary.intern(term)));
+                    tokenize(text, field, schema, |term| {
+                        if has_room {
+                            let before = dictionary.bytes();
+                            terms.push(dictionary.add(id, term));
+                            has_room = growth.take(dictionary.bytes() - before + size_of::<u32>());
+                        }
+                    });
                 }
-                dictionary.insert(id, terms);
+                dictionary.set_terms(id, &terms);
             }
-            (Structure::Numbers(numbers), Prepared::Numbers(values)) => numbers.insert(id, values),
-            (Structure::Points(points), Prepared::Points(values)) => points.insert(id, values),
-            (Structure::Vectors(vectors), Prepared::Vectors(values)) => vectors.insert(id, values),
-            _ => return,
+            (Structure::Numbers(numbers), Prepared::Numbers(values)) => {
+                if !growth.take(values.len() * (ENTRY_BYTES + size_of::<f64>())) {
+                    return false;
+                }
+                numbers.insert(id, values);
+            }
+            (Structure::Points(points), Prepared::Points(values)) => {
+                if !growth.take(values.len() * (ENTRY_BYTES + size_of::<Point>())) {
+                    return false;
+                }
+                points.insert(id, values);
+            }
+            (Structure::Vectors(vectors), Prepared::Vectors(values)) => {
+                if !growth.take(values.len() * vectors.node_bytes()) {
+                    return false;
+                }
+                vectors.insert(id, values);
+            }
+            _ => return true,
         }
         self.present.insert(id);
         *self.fingerprints.get_mut(id) = fingerprint;
+        if !has_room {
+            self.remove(id);
+        }
+        has_room
     }
 
-    pub(super) fn remove(&mut self, id: u32) {
+    /// Returns the bytes that this frees.
+    pub(super) fn remove(&mut self, id: u32) -> usize {
+        let before = self.value_bytes();
+        self.remove_values(id);
+        before.saturating_sub(self.value_bytes())
+    }
+
+    fn remove_values(&mut self, id: u32) {
         if !self.present.remove(id) {
             return;
         }

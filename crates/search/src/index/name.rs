@@ -1,40 +1,43 @@
-//! Keeps short keys and terms inline, so that comparing one follows no pointer.
+//! Keeps short keys, terms and lists of terms inline, so that reading one follows no pointer.
 
 use std::{borrow::Borrow, cmp::Ordering, ops::Deref, sync::Arc};
 
 const INLINE_BYTES: usize = 22;
 
-/// Bytes that compare like a slice. Clones of a long name share its memory.
+/// An immutable list. Clones of a long one share its memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Name {
-    /// The length, and the bytes padded with zeros.
-    Short(u8, [u8; INLINE_BYTES]),
-    Long(Arc<[u8]>),
+pub(crate) enum Inline<T, const N: usize> {
+    /// The length, and the elements padded with zeros.
+    Short(u8, [T; N]),
+    Long(Arc<[T]>),
 }
 
-impl Default for Name {
-    fn default() -> Name {
-        Name::Short(0, [0; INLINE_BYTES])
+/// Bytes that compare like a slice.
+pub(crate) type Name = Inline<u8, INLINE_BYTES>;
+
+impl<T: Copy + Default, const N: usize> Default for Inline<T, N> {
+    fn default() -> Self {
+        Inline::Short(0, [T::default(); N])
     }
 }
 
-impl From<&[u8]> for Name {
-    fn from(text: &[u8]) -> Name {
-        let mut bytes = [0; INLINE_BYTES];
-        let Some(used) = bytes.get_mut(..text.len()) else { return Name::Long(text.into()) };
-        used.copy_from_slice(text);
-        Name::Short(text.len() as u8, bytes)
+impl<T: Copy + Default, const N: usize> From<&[T]> for Inline<T, N> {
+    fn from(list: &[T]) -> Self {
+        let mut elements = [T::default(); N];
+        let Some(used) = elements.get_mut(..list.len()) else { return Inline::Long(list.into()) };
+        used.copy_from_slice(list);
+        Inline::Short(list.len() as u8, elements)
     }
 }
 
-impl Deref for Name {
-    type Target = [u8];
+impl<T, const N: usize> Deref for Inline<T, N> {
+    type Target = [T];
 
     #[inline]
-    fn deref(&self) -> &[u8] {
+    fn deref(&self) -> &[T] {
         match self {
-            Name::Short(length, bytes) => &bytes[..usize::from(*length)],
-            Name::Long(text) => text,
+            Inline::Short(length, elements) => &elements[..usize::from(*length)],
+            Inline::Long(list) => list,
         }
     }
 }

@@ -11,8 +11,10 @@ use crate::{Budget, SearchError};
 const BLOCK_ENTRIES_MAX: usize = 128;
 /// A range with more than one in so many ids sets bits instead of sorting its documents.
 const DENSE_SHARE: usize = 512;
+/// More entries take over a millisecond.
+const QUICK_ENTRIES_MAX: usize = 300_000;
 /// The memory of an entry, with the slack of its block.
-const ENTRY_BYTES: usize = 21;
+pub(super) const ENTRY_BYTES: usize = 21;
 
 /// A number as two halves that sort like it, and a document.
 type Entry = [u32; 3];
@@ -45,7 +47,7 @@ impl Ranked for Point {
 pub(crate) struct Ordered<T: Ranked> {
     /// By a lower bound of their entries.
     blocks: BTreeMap<Entry, Vec<Entry>>,
-    values: Paged<SmallVec<[T; 1]>>,
+    pub(super) values: Paged<SmallVec<[T; 1]>>,
     /// One more than the highest id so far.
     end: usize,
     pub(super) bytes: usize,
@@ -125,7 +127,10 @@ impl<T: Ranked> Ordered<T> {
             *run = &run[..run.partition_point(|one| *one <= last)];
         }
         let count: usize = runs.iter().map(|run| run.len()).sum();
-        budget.spend(10 + 4 * runs.len() + count / 4 + 2 * count.min(self.end / DENSE_SHARE))?;
+        if count > QUICK_ENTRIES_MAX {
+            budget.expect_long()?;
+        }
+        budget.check()?;
         let ids = runs.into_iter().flatten().map(|[.., id]| *id);
         if count <= self.end / DENSE_SHARE {
             let mut ids: Vec<u32> = ids.collect();
@@ -152,8 +157,7 @@ mod tests {
         // The bitmap changes its layout at 4,096 ids.
         for width in [0, 1, 100, 300, COUNT].into_iter().chain(6540..6590) {
             let range = 50.0..=f64::from(50 + width);
-            let found =
-                ordered.between(*range.start(), *range.end(), &Budget::new((1 << 40, 1 << 30), &|| false));
+            let found = ordered.between(*range.start(), *range.end(), &Budget::unlimited());
             let wanted = (0..COUNT).filter(|id| id % 3 != 0 && range.contains(&number_of(*id)));
             assert!(found.unwrap().into_iter().eq(wanted), "{width}");
         }

@@ -1,5 +1,7 @@
 //! Reused ids, and arrays by id that grow without large copies.
 
+use std::sync::Arc;
+
 use roaring::RoaringBitmap;
 
 const PAGE_ROWS: usize = 256;
@@ -8,11 +10,13 @@ const PAGE_ROWS: usize = 256;
 #[derive(Debug, Default)]
 pub(crate) struct Ids {
     end: u32,
+    used: usize,
     free: RoaringBitmap,
 }
 
 impl Ids {
     pub(crate) fn take(&mut self) -> u32 {
+        self.used += 1;
         let id = self.free.min().unwrap_or(self.end);
         if !self.free.remove(id) {
             self.end += 1;
@@ -21,7 +25,7 @@ impl Ids {
     }
 
     pub(crate) fn free(&mut self, id: u32) {
-        self.free.insert(id);
+        self.used -= usize::from(self.free.insert(id));
     }
 
     /// One more than the highest id so far.
@@ -29,12 +33,9 @@ impl Ids {
         self.end as usize
     }
 
-    pub(crate) fn unused(&self) -> usize {
-        self.free.len() as usize
-    }
-
-    pub(crate) fn used(&self) -> usize {
-        self.end() - self.unused()
+    /// The free ids whose room counts as memory. Up to three for each used one do not, so that eviction sees its effect.
+    pub(crate) fn idle(&self) -> usize {
+        (self.end() / 4).saturating_sub(self.used)
     }
 
     pub(crate) fn used_from(&self, first: u32) -> impl Iterator<Item = u32> {
@@ -42,10 +43,10 @@ impl Ids {
     }
 }
 
-/// A row of equal width for each id. Writing a row allocates it.
-#[derive(Debug)]
+/// A row of equal width for each id. Writing a row allocates it. A clone is a snapshot, whose pages are copied on write.
+#[derive(Clone, Debug)]
 pub(crate) struct Paged<T> {
-    pages: Vec<Vec<T>>,
+    pages: Arc<Vec<Arc<[T]>>>,
     width: usize,
     /// The number of allocated values.
     pub(crate) allocated: usize,
@@ -55,7 +56,7 @@ pub(crate) struct Paged<T> {
 
 impl<T: Clone + Default> Paged<T> {
     pub(crate) fn new(width: usize) -> Paged<T> {
-        Paged { pages: Vec::new(), width, allocated: 0, blank: T::default() }
+        Paged { pages: Arc::default(), width, allocated: 0, blank: T::default() }
     }
 
     /// The memory of a row.
@@ -75,23 +76,24 @@ impl<T: Clone + Default> Paged<T> {
 
     /// Runs of consecutive rows, each with its first id. They include rows that were never written.
     pub(crate) fn pages(&self) -> impl Iterator<Item = (u32, &[T])> {
-        (0..).step_by(PAGE_ROWS).zip(self.pages.iter().map(Vec::as_slice))
+        (0..).step_by(PAGE_ROWS).zip(self.pages.iter().map(|page| &page[..]))
     }
 
     pub(crate) fn row_mut(&mut self, id: u32) -> &mut [T] {
         let page = id as usize / PAGE_ROWS;
         let row = id as usize % PAGE_ROWS;
-        if self.pages.len() <= page {
-            self.pages.resize_with(page + 1, Vec::new);
+        let pages = Arc::make_mut(&mut self.pages);
+        if pages.len() <= page {
+            pages.resize_with(page + 1, Arc::default);
         }
-        let page = &mut self.pages[page];
+        let page = &mut pages[page];
         if page.len() <= row * self.width {
             let length = (row + 1).next_power_of_two() * self.width;
             self.allocated += length - page.len();
-            page.reserve_exact(length - page.len());
-            page.resize(length, T::default());
+            let kept = Arc::make_mut(page).iter_mut().map(std::mem::take);
+            *page = kept.chain(std::iter::repeat_with(T::default)).take(length).collect();
         }
-        &mut page[row * self.width..][..self.width]
+        &mut Arc::make_mut(page)[row * self.width..][..self.width]
     }
 
     #[inline]

@@ -52,6 +52,18 @@ fn feed(datum: &Datum, hasher: &mut impl Hasher) {
     }
 }
 
+/// The value of a `SCORE_FIELD`, if it is a finite number.
+pub(super) fn score(datum: Datum) -> Option<f32> {
+    let score = match datum {
+        Datum::Text(text) => number(&text)?,
+        Datum::Integer(number) => number as f32,
+        Datum::Float(number) => number as f32,
+        Datum::List(matches) => score(matches.into_iter().next()?)?,
+        _ => return None,
+    };
+    score.is_finite().then_some(score)
+}
+
 /// # Errors
 /// The reason why the value does not fit.
 pub(super) fn prepare(field: &Field, datum: Datum) -> Result<Prepared, &'static str> {

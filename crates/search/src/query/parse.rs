@@ -10,7 +10,7 @@ use super::{
     scanner::unescaped,
 };
 use crate::{
-    text::{is_letter, split},
+    text::{is_letter, pieces, split},
     words::{Words, keyword, quoted, refusal, unsupported},
 };
 
@@ -158,7 +158,13 @@ impl Parser<'_> {
         if before && !input.rest.first().is_some_and(|byte| is_letter(*byte) || b"\\$".contains(byte)) {
             return Ok(Node::All);
         }
-        Ok(Node::Word(starred(input.value(is_letter)?, before, input.eat_adjacent("*"))))
+        let text = input.value(is_letter)?;
+        let after = input.eat_adjacent("*");
+        let last = pieces(&text).count() - 1;
+        let words = pieces(&text).enumerate().filter(|(_, piece)| !piece.is_empty() || text.is_empty());
+        let words = words
+            .map(|(at, piece)| Node::Word(starred(piece.to_vec(), before && at == 0, after && at == last)));
+        Ok(joined(words.collect(), Node::And))
     }
 
     /// `w'…'`, also in double quotes.

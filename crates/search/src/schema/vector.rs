@@ -59,7 +59,7 @@ impl VectorAlgorithm {
     }
 }
 
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct VectorOptions {
     pub(crate) algorithm: VectorAlgorithm,
     pub(crate) element: Element,

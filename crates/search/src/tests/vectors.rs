@@ -3,7 +3,10 @@
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use super::*;
-use crate::vector::{distance, query_vector};
+use crate::{
+    vector::{distance, query_vector},
+    words::number,
+};
 
 fn blob(random: &mut StdRng, dimensions: usize, common: f32, spread: f32) -> Vec<u8> {
     (0..dimensions)
@@ -66,6 +69,62 @@ fn codes_never_hide_a_neighbour() {
                 }
             }
         }
+    }
+}
+
+#[test]
+fn equal_vectors_keep_the_recall_while_they_are_deleted() {
+    const KEYS: usize = 2400;
+    let random = &mut StdRng::seed_from_u64(3);
+    for copies in [2, 12, 30] {
+        let fields =
+            "n NUMERIC v VECTOR HNSW 10 TYPE FLOAT32 DIM 16 DISTANCE_METRIC COSINE M 8 EF_CONSTRUCTION 40";
+        let mut database = Database::new(fields, 1);
+        let blobs: Vec<_> = (0..KEYS / copies).map(|_| blob(random, 16, 0.0, 1.0)).collect();
+        (0..KEYS).for_each(|key| store(&mut database, key, blobs[key % blobs.len()].clone()));
+        // The first keys have the nodes that are linked.
+        for deleted in [0, KEYS / 3] {
+            (0..deleted).for_each(|key| database.set(&key.to_string(), None));
+            while database.shards[0].link() {}
+            let hits = (0..20).map(|_| {
+                let query = blob(random, 16, 0.0, 1.0);
+                let tenth = measured(&database, &query, 10)[9].0;
+                let found = search(&database, "*=>[KNN 10 @v $q]", &query).rows;
+                found.iter().filter(|row| row.distance <= tenth.into()).count()
+            });
+            let hits: usize = hits.sum();
+            assert!(hits >= 190, "{hits} of 200 with {copies} copies, after {deleted} deletions");
+        }
+    }
+}
+
+#[test]
+fn documents_with_several_vectors_share_them() {
+    let schema =
+        Schema::parse(&words("ON JSON SCHEMA $.v AS v VECTOR HNSW 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2"));
+    let mut index = Index::new(Arc::new(schema.unwrap()));
+    let copy = |key: usize, contents| DocumentCopy {
+        key: key.to_string().into_bytes().into(),
+        due_ms: None,
+        contents,
+    };
+    let components =
+        |key: usize| [key % 200, (key + 50) % 200, (key + 50) % 200].map(|component| component as f64);
+    for key in 0..600 {
+        let vectors = components(key).map(|component| Datum::Numbers(vec![component]));
+        index.put(copy(key, DocumentContents::Fields(vec![Datum::List(vectors.into())])));
+    }
+    while index.link() {}
+    (0..400).for_each(|key| _ = index.put(copy(key, DocumentContents::Absent)));
+    for wanted in (0..200).map(f64::from) {
+        let found =
+            index.vectors().next().unwrap().nearest(&[wanted], 2, None, &index.visible, &Budget::unlimited());
+        let keys: Vec<usize> = found.unwrap().iter().map(|id| number(index.key(*id)).unwrap()).collect();
+        assert_eq!(
+            keys.iter().filter(|key| components(**key).contains(&wanted)).count(),
+            2,
+            "{wanted}: {keys:?}"
+        );
     }
 }
 

@@ -3,7 +3,7 @@
 //! With `x` and `y` relative to a centre, every metric is `offset(x) + offset(y) - factor · x·y`. A code is `x` divided by a scale
 //! and rounded. By the Cauchy-Schwarz inequality, the lengths of the vectors and of their rounding errors bound the error of `x·y`.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, hash::BuildHasher};
 
 use fearless_simd::Level;
 
@@ -64,6 +64,14 @@ pub(super) struct Code<'c> {
     blocks: &'c [Block],
 }
 
+impl Code<'_> {
+    /// Equal for equal vectors.
+    pub(super) fn fingerprint(self, keys: &impl BuildHasher) -> u64 {
+        let Header { offset, scale, length, error } = *self.header;
+        keys.hash_one(([offset, scale, length, error].map(f32::to_bits), self.blocks))
+    }
+}
+
 pub(super) struct OwnedCode(Header, Vec<Block>);
 
 impl OwnedCode {
@@ -103,11 +111,6 @@ impl Codes {
 
     pub(super) fn node_bytes(&self) -> usize {
         self.headers.row_bytes() + self.blocks.row_bytes()
-    }
-
-    /// The units of work of one distance.
-    pub(super) fn price(&self) -> usize {
-        1 + self.planes * self.plane_blocks / 4
     }
 
     /// Moves the centre to the median of all vectors so far, which an outlier cannot spoil, and encodes them again.

@@ -1,10 +1,13 @@
 //! A hierarchical navigable small world graph (Malkov and Yashunin) over the codes.
 //!
 //! A deleted node gets no new links, and routes searches until a sweep has replaced all links to it. Then its id is free.
+//!
+//! Of equal vectors only one is linked. Its *copies* would otherwise fill the links of their neighbours, and the beam of a search.
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, BinaryHeap},
+    collections::{BTreeMap, BTreeSet, BinaryHeap},
+    hash::RandomState,
 };
 
 use roaring::RoaringBitmap;
@@ -29,6 +32,8 @@ const BREADTH_DIMENSIONS_MAX: usize = 2_000_000;
 const SWEEP_STEP: u32 = 16;
 /// The memory of the upper levels of a node that has any, besides its links.
 const UPPER_BYTES: usize = 96;
+/// The memory of a node in the set of originals or of copies.
+const FINGERPRINT_BYTES: usize = 20;
 
 #[derive(Debug)]
 pub(super) struct Graph {
@@ -44,6 +49,11 @@ pub(super) struct Graph {
     insertions: u64,
     pub(super) unlinked: RoaringBitmap,
     live: RoaringBitmap,
+    /// The live nodes by the fingerprints of their codes, which are keyed so that no client can make two collide.
+    originals: BTreeMap<u64, u32>,
+    hasher: RandomState,
+    /// Live nodes, each with a copy.
+    copies: BTreeSet<(u32, u32)>,
     deleted: RoaringBitmap,
     /// The deleted nodes that the current sweep removes, and the node that it repairs next.
     sweep: Option<(RoaringBitmap, u32)>,
@@ -65,13 +75,21 @@ impl Graph {
             insertions: 0,
             unlinked,
             live,
+            originals: BTreeMap::new(),
+            hasher: RandomState::new(),
+            copies: BTreeSet::new(),
             deleted,
             sweep: None,
         }
     }
 
     pub(super) fn node_bytes(&self) -> usize {
-        self.base.row_bytes() + size_of::<u32>() + UPPER_BYTES / self.options.degree
+        self.base.row_bytes() + size_of::<u32>() + FINGERPRINT_BYTES + UPPER_BYTES / self.options.degree
+    }
+
+    /// The nodes for which a live one stands.
+    pub(super) fn copies_of(&self, node: u32) -> impl Iterator<Item = u32> {
+        self.copies.range((node, 0)..=(node, u32::MAX)).map(|(_, copy)| *copy)
     }
 
     fn top_level(&self, node: u32) -> usize {
@@ -151,7 +169,7 @@ impl Graph {
             |found: &BinaryHeap<Near>, near: Near| found.len() == breadth && found.peek() < Some(&near);
         let mut next = Vec::from_iter(is_new(start.node()).then_some(start.node()));
         loop {
-            budget.spend(5 + 2 * next.len() * codes.price())?;
+            budget.tick()?;
             codes.rank(query, &next, &mut ranked);
             next.clear();
             for near in ranked.drain(..) {
@@ -175,6 +193,11 @@ impl Graph {
     }
 
     fn link(&mut self, codes: &Codes, node: u32) {
+        let original = *self.originals.entry(codes.of(node).fingerprint(&self.hasher)).or_insert(node);
+        if original != node {
+            self.copies.insert((original, node));
+            return;
+        }
         self.insertions += 1;
         let top = (u64::MAX / xxh3_64(&self.insertions.to_le_bytes()).max(1)).ilog(self.options.degree as u64)
             as usize;
@@ -221,16 +244,23 @@ impl Graph {
         ranked
     }
 
-    pub(super) fn remove(&mut self, node: u32, nodes: &mut Ids) {
+    /// Removes a node that has no copies.
+    pub(super) fn remove(&mut self, codes: &Codes, node: u32, nodes: &mut Ids) {
         if self.unlinked.remove(node) {
             return nodes.free(node);
         }
+        let fingerprint = codes.of(node).fingerprint(&self.hasher);
+        if self.originals.get(&fingerprint).is_some_and(|original| self.copies.remove(&(*original, node))) {
+            return nodes.free(node);
+        }
+        self.originals.remove(&fingerprint);
         self.live.remove(node);
         self.deleted.insert(node);
         // Repairs reach only two links far, which would not hold such a graph together.
         if self.deleted.len() > self.live.len() {
             self.deleted.iter().for_each(|node| nodes.free(node));
-            *self = Graph::new(self.options, &self.unlinked | &self.live);
+            let copies: RoaringBitmap = self.copies.iter().map(|(_, copy)| *copy).collect();
+            *self = Graph::new(self.options, copies | &self.unlinked | &self.live);
         }
     }
 
@@ -302,7 +332,7 @@ fn diversify(codes: &Codes, mut links: Vec<u32>, candidates: &[Near], count: usi
     for candidate in candidates {
         let code = codes.of(candidate.node());
         if links.len() < count
-            && links.iter().all(|link| codes.near(code, *link).distance() > candidate.distance())
+            && links.iter().all(|link| codes.near(code, *link).distance() >= candidate.distance())
         {
             links.push(candidate.node());
         }

@@ -5,7 +5,7 @@ use fearless_simd::{Level, dispatch, i8x16, i32x4, prelude::*};
 pub(super) const BLOCK: usize = 32;
 
 /// Components from -127 to 127, so that the sum of two products fits 16 bits.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Hash)]
 #[repr(align(32))]
 pub(super) struct Block(pub(super) [i8; BLOCK]);
 

@@ -221,6 +221,8 @@ features! {
     StreamedMoves = 7,
     /// All shards are balanced by their numbers, a split has no probation, and a resharding divides the quota by size.
     PlainScaling = 7,
+    /// A catalog may have more than 256 indexes, and a definition more options. Shards take the options of a query.
+    LiveSearch = 7,
 }
 
 #[cfg(test)]
@@ -310,6 +312,7 @@ mod tests {
                 CreationBases,
                 StreamedMoves,
                 PlainScaling,
+                LiveSearch,
             ],
         ),
     ];

@@ -3,6 +3,7 @@
 use meridian_client::{RoutedRequest, ServerClient, Words, bytes_of, field_of};
 use meridian_command::search::{Catalog, IndexDefinition};
 use meridian_resp::Value;
+use meridian_topology::Format;
 
 use crate::TransferError;
 
@@ -68,7 +69,7 @@ impl SearchIndexes {
     pub(crate) fn add(&mut self, index: IndexDefinition) -> Result<(), String> {
         let name = index.name.clone();
         self.catalog.insert(index);
-        self.catalog.check().map_err(|error| {
+        self.catalog.check(Format::NEWEST).map_err(|error| {
             self.catalog.remove(&name);
             error.text().into_owned()
         })

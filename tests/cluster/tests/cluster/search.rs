@@ -1,5 +1,6 @@
 //! Search indexes on running clusters: rights, limits, and the ways by which a query arrives.
 
+mod live;
 mod random;
 
 use std::{process::Command, thread};
@@ -60,9 +61,9 @@ fn rights_and_limits_hold_for_indexes() {
         &a_user_needs_all_keys_under_the_prefixes,
         &a_read_only_token_queries_over_resp_and_http,
         &databases_have_their_own_indexes,
-        &transactions_and_scripts_refuse_queries,
+        &a_transaction_ends_with_its_queries,
         &an_index_counts_as_memory_until_its_drop,
-        &a_query_has_a_budget,
+        &a_query_is_limited_by_time,
         &four_shards_score_like_one,
         &bad_definitions_change_nothing,
         &a_large_write_does_not_grow_every_index,
@@ -98,6 +99,11 @@ fn a_read_only_token_queries_over_resp_and_http(cluster: &mut Cluster) -> Result
         refused(&call(&mut client, line), "NOPERM").context(line)?;
     }
     ensure!(count(&mut client)? == BOOKS);
+    let page = call(&mut connect(cluster, &writer, 0)?, "FT.AGGREGATE books * WITHCURSOR COUNT 1")?;
+    let cursor = items(&page)[1].as_integer().context("no cursor")?;
+    refused(&call(&mut client, &format!("FT.CURSOR READ books {cursor}")), "Cursor not found")?;
+    refused(&call(&mut client, &format!("FT.CURSOR DEL books {cursor}")), "Cursor does not exist")?;
+    call(&mut connect(cluster, &writer, 0)?, &format!("FT.CURSOR DEL books {cursor}"))?;
     let reply = reader.http(cluster, 0)?.post("/", &[], r#"["FT.SEARCH","books","b7w0"]"#)?;
     ensure!(reply.body == r#"{"result":[1,"book:7",["text","b7w0"]]}"#, "{reply:?}");
     Ok(())
@@ -115,14 +121,19 @@ fn databases_have_their_own_indexes(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-fn transactions_and_scripts_refuse_queries(cluster: &mut Cluster) -> Result<()> {
+fn a_transaction_ends_with_its_queries(cluster: &mut Cluster) -> Result<()> {
     let mut client = fill(cluster.client(0)?, 1)?;
     let reply = call(&mut client, "EVAL return^redis.call('FT.SEARCH','books','*') 0");
     refused(&reply, "ERR This Redis command is not allowed from script")?;
-    client.pipeline(&["MULTI", "DEL book:1"].map(words))?;
-    refused(&call(&mut client, "FT.SEARCH books *"), "ERR")?;
-    refused(&call(&mut client, "EXEC"), "EXECABORT")?;
-    ensure!(count(&mut client)? == BOOKS);
+    for queued in [["FT.SEARCH books *", "DEL book:1"], ["DEL book:1", "FT.DROPINDEX books"]] {
+        client.pipeline(&["MULTI", queued[0], queued[1]].map(words))?;
+        refused(&call(&mut client, "EXEC"), "EXECABORT")?;
+        ensure!(count(&mut client)? == BOOKS);
+    }
+    client.pipeline(&["MULTI", "DEL book:1", "FT.SEARCH books * LIMIT 0 0", "DBSIZE"].map(words))?;
+    let left = Value::Integer(BOOKS - 1);
+    let reply = call(&mut client, "EXEC")?;
+    ensure!(items(&reply) == [Value::Integer(1), Value::Array(vec![left.clone()]), left], "{reply:?}");
     Ok(())
 }
 
@@ -169,6 +180,9 @@ fn a_large_write_does_not_grow_every_index(cluster: &mut Cluster) -> Result<()> 
         "{info:?}"
     );
     ensure!(field("create_arguments").is_some() && format!("{info:?}").contains("OOM failure"), "{info:?}");
+    let megabytes: f64 =
+        field("total_index_memory_sz_mb").and_then(Value::as_str).context("no size")?.parse()?;
+    ensure!(megabytes < 0.1, "the index has kept {megabytes} MB of the document");
     call(&mut client, "DEL large")?;
     until(WITHIN, "the rebuild", || call(&mut client, "FT.SEARCH i9 *").is_ok())
 }
@@ -242,13 +256,14 @@ fn four_shards_score_like_one(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-fn a_query_has_a_budget(cluster: &mut Cluster) -> Result<()> {
+fn a_query_is_limited_by_time(cluster: &mut Cluster) -> Result<()> {
     let mut client = fill(cluster.client(0)?, 200)?;
     // Each infix reads all words.
     let infixes: Vec<String> = (0..60).map(|number| format!("*x{number}*")).collect();
     let query = format!("FT.SEARCH books {} DIALECT 2", infixes.join("|"));
     call(&mut client, "CONFIG SET command-max-work 1000000")?;
-    refused(&call(&mut client, &query), "ERR the command exceeds the limit of 1000000 units of work")?;
+    call(&mut client, &query)?;
+    refused(&call(&mut client, &format!("{query} TIMEOUT 1")), "Timeout limit was reached")?;
     ensure!(count(&mut client)? == BOOKS);
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! Hashes whose tag is a register. Queries read it, so the history checks their linearizability.
 //!
-//! The index `kept` stays. The index `passing` is created and dropped all the time, and must be complete whenever it answers.
+//! The index `kept` stays. The index `passing` is created, altered and dropped all the time, and must be complete whenever it answers.
 //! Further hashes are funds, whose total every query must find exact.
 
 use bytes::Bytes;
@@ -20,8 +20,13 @@ const FUNDS: u64 = 4;
 /// The `id` of all funds.
 const FUND_ID: usize = 100;
 /// The errors that are answers.
-pub(crate) const ANSWERS: [&str; 3] =
-    ["Index already exists", "Unknown Index name", "passing: no such index"];
+pub(crate) const ANSWERS: [&str; 5] = [
+    "Index already exists",
+    "Unknown Index name",
+    "passing: no such index",
+    "Unknown index name",
+    "Duplicate field in schema - balance",
+];
 
 fn key(client: &Client, id: usize) -> String {
     client.world.scenario.joint_key("document", id)
@@ -78,7 +83,12 @@ pub(crate) async fn run(mut client: Client) {
         match client.draw.between(0, 159) {
             0..8 => drop(client.pipeline(&[creation("passing")]).await),
             8..12 => drop(client.pipeline(&[call(["FT.DROPINDEX", "passing"])]).await),
-            12..45 => read(&client, index, id, None).await,
+            12..15 => drop(
+                client
+                    .pipeline(&[call(["FT.ALTER", "passing", "SCHEMA", "ADD", "balance", "NUMERIC"])])
+                    .await,
+            ),
+            15..45 => read(&client, index, id, None).await,
             100..130 => transfer(&mut client).await,
             130.. => count_funds(&client, index).await,
             choice => {

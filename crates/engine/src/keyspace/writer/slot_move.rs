@@ -246,6 +246,7 @@ impl Writer<'_> {
             let taken = found.and_then(|position| keyspace?.take(place.slot, position));
             let Some(record) = taken else { break };
             self.reindex(place, dues(&record), [None; 2]);
+            self.shared.catalogs.before_write(id, db_index, record.key(), || Some(&record));
             self.shared.catalogs.mark(id, db_index, record.key());
             self.shared.lazy_free.add(record);
         }
@@ -255,6 +256,7 @@ impl Writer<'_> {
             let position =
                 table.map_or(Err(Default::default()), |table| table.locate(place.hash, record.key()));
             let Err(position) = position else { continue };
+            self.shared.catalogs.before_write(id, db_index, record.key(), || None);
             self.shared.catalogs.mark(id, db_index, record.key());
             self.access.put_in(&record, self.time_ms);
             self.database.keyspace_or_new(db_index).put(place, position, record);

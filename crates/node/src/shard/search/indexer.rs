@@ -2,23 +2,23 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, LazyLock, Weak},
+    sync::{Arc, LazyLock, Weak, atomic::AtomicUsize},
     time::Duration,
 };
 
-use meridian_engine::{DocumentView, IndexedDatabase};
+use meridian_command::search::IndexDefinition;
+use meridian_engine::{DocumentView, Engine, IndexedDatabase};
 use meridian_rt::{blocking, clock::Instant};
 use meridian_topology::DatabaseId;
-use parking_lot::{Mutex, MutexGuard, RwLockWriteGuard};
+use parking_lot::{Mutex, RwLockWriteGuard};
 use tokio::{
-    sync::{Notify, Semaphore, SemaphorePermit},
+    sync::{Notify, OwnedSemaphorePermit, Semaphore, SemaphorePermit},
     time::{sleep, timeout_at},
 };
 
 use super::{
     IndexState,
     local::{LocalIndex, Obstacle},
-    source::EngineAccess,
 };
 use crate::shard::ShardState;
 
@@ -30,8 +30,6 @@ const SLOW_INTERVAL: Duration = Duration::from_millis(100);
 const LAG_MAX: Duration = Duration::from_millis(200);
 /// The indexer works on a graph for so long at a time, or so many steps.
 const LINK_TURN: (Duration, usize) = (Duration::from_millis(2), 64);
-/// Such growth of an index is counted at once, so that the next index sees it.
-pub(super) const COUNTED_BYTES: usize = 64 << 10;
 /// With less work left, a throttled database writes again.
 const LAG_MIN: Duration = Duration::from_millis(1);
 /// It waits so long for the queries of an index, and then turns to the others.
@@ -39,17 +37,33 @@ const LOCK_TIMEOUT: Duration = Duration::from_millis(20);
 /// Databases whose ids differ by a multiple of this share their threads.
 const STRIPES: usize = 251;
 
-/// Queries may use all cores, and those of one database half. Indexing may use half too.
+/// The memory of the matches of a database's large queries on a shard, in KB. A query counts at least a 256th.
+const WAITING_KB_MAX: u32 = 256 << 10;
+
+/// The steps of a query have threads of their own, so that a small query never waits for the rows of a large one.
+#[derive(Clone, Copy)]
+pub(super) enum Step {
+    /// Catching up, finding the matches, and the rows of a small query.
+    Select,
+    /// The rows of a large query.
+    Finish,
+}
+
+/// Each step of queries may use all cores, and that of one database half. Indexing may use half too.
 struct Threads {
-    queries: Semaphore,
-    by_database: [Semaphore; STRIPES],
+    queries: [Semaphore; 2],
+    by_database: [[Semaphore; 2]; STRIPES],
     indexing: Semaphore,
 }
 
 static THREADS: LazyLock<Threads> = LazyLock::new(|| {
     let half = blocking::parallelism().div_ceil(2);
-    let by_database = std::array::from_fn(|_| Semaphore::new(half));
-    Threads { queries: Semaphore::new(2 * half), by_database, indexing: Semaphore::new(half) }
+    let by_step = |permits| [permits; 2].map(Semaphore::new);
+    Threads {
+        queries: by_step(2 * half),
+        by_database: std::array::from_fn(|_| by_step(half)),
+        indexing: Semaphore::new(half),
+    }
 });
 
 /// Simulated nodes share a process, and must not wait for each other.
@@ -58,10 +72,10 @@ async fn permit(of: impl FnOnce(&'static Threads) -> &'static Semaphore) -> Opti
 }
 
 /// Waits until a query of the database may use a thread.
-pub(super) async fn query_permits(database: DatabaseId) -> [Option<SemaphorePermit<'static>>; 2] {
+pub(super) async fn query_permits(database: DatabaseId, step: Step) -> [Option<SemaphorePermit<'static>>; 2] {
     [
-        permit(|threads| &threads.by_database[database.0 as usize % STRIPES]).await,
-        permit(|threads| &threads.queries).await,
+        permit(|threads| &threads.by_database[database.0 as usize % STRIPES][step as usize]).await,
+        permit(|threads| &threads.queries[step as usize]).await,
     ]
 }
 
@@ -70,13 +84,15 @@ pub(super) async fn query_permits(database: DatabaseId) -> [Option<SemaphorePerm
 pub(super) struct DatabaseIndexes {
     pub(super) indexed: Arc<IndexedDatabase>,
     pub(super) locals: Vec<Arc<LocalIndex>>,
-    rests_until: Mutex<Option<Instant>>,
+    uncounted: Arc<AtomicUsize>,
+    waiting_kb: Arc<Semaphore>,
 }
 
 impl DatabaseIndexes {
-    /// Lets one query hold the engine. It must set the end of an equally long rest.
-    pub(super) fn claim_engine(&self) -> Option<MutexGuard<'_, Option<Instant>>> {
-        self.rests_until.try_lock().filter(|until| until.is_none_or(|until| until <= Instant::now()))
+    /// Lets a large query keep so many bytes while it waits for a thread, unless the others keep too many.
+    pub(super) fn admit_large(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        let kb = (bytes >> 10).clamp(WAITING_KB_MAX as usize / 256, WAITING_KB_MAX as usize);
+        Arc::clone(&self.waiting_kb).try_acquire_many_owned(kb as u32).ok()
     }
 }
 
@@ -109,28 +125,31 @@ impl ShardIndexes {
         let before = databases.remove(&database);
         let is_edited = self.edited.lock().remove(&database);
         let indexes = view.indexed().map(|indexed| {
+            let (uncounted, waiting_kb) = match &before {
+                Some(before) => (Arc::clone(&before.uncounted), Arc::clone(&before.waiting_kb)),
+                None => (Arc::default(), Arc::new(Semaphore::new(WAITING_KB_MAX as usize))),
+            };
             let locals = indexed.catalog.indexes().iter().zip(&indexed.marks).map(|(definition, marks)| {
-                let kept = before
-                    .iter()
-                    .flat_map(|before| &before.locals)
-                    .find(|local| Arc::ptr_eq(&local.marks, marks));
-                kept.cloned().unwrap_or_else(|| {
-                    let is_new = before
-                        .as_ref()
-                        .is_none_or(|before| before.indexed.catalog.find(&definition.name).is_none());
+                let known = before.as_ref().and_then(|before| {
+                    Some(&before.locals[before.indexed.catalog.position(&definition.name)?])
+                });
+                known.filter(|local| Arc::ptr_eq(&local.marks, marks)).cloned().unwrap_or_else(|| {
+                    let is_first_build = is_edited && known.is_none();
+                    let uncounted = Arc::clone(&uncounted);
                     Arc::new(LocalIndex::new(
                         database,
                         definition.clone(),
                         Arc::clone(marks),
-                        is_edited && is_new,
+                        uncounted,
+                        is_first_build,
                     ))
                 })
             });
-
             Arc::new(DatabaseIndexes {
                 indexed: Arc::clone(indexed),
                 locals: locals.collect(),
-                rests_until: Mutex::default(),
+                uncounted,
+                waiting_kb,
             })
         });
         databases.extend(indexes.clone().map(|indexes| (database, indexes)));
@@ -140,6 +159,13 @@ impl ShardIndexes {
 
     fn locals(&self) -> Vec<Arc<LocalIndex>> {
         self.databases.lock().values().flat_map(|indexes| &indexes.locals).cloned().collect()
+    }
+
+    /// Gives each index of the engine a state. The indexer would do so shortly after its definition.
+    pub(in crate::shard) fn follow(&self, engine: &Engine) {
+        for database in engine.indexed_databases() {
+            self.of(database, &engine.documents(database));
+        }
     }
 
     pub(super) fn states(&self) -> Vec<IndexState> {
@@ -222,17 +248,22 @@ async fn serve(state: &Arc<ShardState>, database: DatabaseId) -> Next {
     let indexes = state.with_engine(|engine| state.indexes.of(database, &engine.documents(database)));
     let mut next = Next::OnChange;
     let mut lag = Duration::ZERO;
-    for local in indexes.iter().flat_map(|indexes| &indexes.locals) {
+    let locals =
+        indexes.iter().flat_map(|indexes| indexes.locals.iter().map(|local| (local, &indexes.indexed)));
+    for (at, (local, indexed)) in locals.enumerate().collect::<Vec<_>>() {
+        local.watches.end_overdue();
+        if local.is_idle(&indexed.catalog.indexes()[at]) {
+            continue;
+        }
         let _permit = permit(|threads| &threads.indexing).await;
-        let before = local.state().bytes;
         let shared = Arc::clone(state);
         let own = Arc::clone(local);
-        let wanted = blocking::offload(move || own.guarded(&shared.indexes, || turn(&shared, &own))).await;
-        next = next.max(wanted.unwrap_or(Next::Later));
+        let indexed = Arc::clone(indexed);
+        let wanted = blocking::offload(move || {
+            own.guarded(&shared.indexes, || turn(&shared, database, &own, &indexed.catalog.indexes()[at]))
+        });
+        next = next.max(wanted.await.unwrap_or(Next::Later));
         lag += local.lag();
-        if local.state().bytes > before + COUNTED_BYTES {
-            state.count_indexes(database);
-        }
     }
     state.count_indexes(database);
     // Its catalog may have been replaced meanwhile.
@@ -245,21 +276,24 @@ async fn serve(state: &Arc<ShardState>, database: DatabaseId) -> Next {
     next
 }
 
-fn turn(state: &ShardState, local: &LocalIndex) -> Next {
+fn turn(state: &ShardState, database: DatabaseId, local: &LocalIndex, definition: &IndexDefinition) -> Next {
     let Some(mut place) = local.built.try_write_for(LOCK_TIMEOUT) else { return Next::Now };
-    let next = match local.advance(&mut place, &EngineAccess::free(state), |_| true) {
-        Ok(Some(_)) if let Some(mut built) = place.take() => {
+    let next = match local.advance(&mut place, definition, state, |_| Some(())) {
+        Ok(Some(())) if let Some(mut built) = place.take() => {
             let begun = Instant::now();
             let steps = (0..LINK_TURN.1)
                 .take_while(|step| (*step == 0 || begun.elapsed() < LINK_TURN.0) && built.index.link());
             let next = match steps.count() {
+                0 if local.state().is_paused => Next::Later,
+                0 if !built.is_complete() => Next::Now,
                 0 if local.audit(&mut built, state) => Next::Later,
-                0 => Next::OnChange,
+                0 => {
+                    local.note_idle(&built);
+                    Next::OnChange
+                }
                 _ => Next::Now,
             };
-            if built.index.is_sparse() {
-                local.rebuild(&state.indexes);
-            }
+            state.busy().add_read(database, begun.elapsed());
             *place = Some(built);
             next
         }

@@ -11,9 +11,9 @@ use std::{
 
 use meridian_command::{
     ReplyError,
-    search::{Datum, DocumentContents, DocumentCopy, IndexDefinition},
+    search::{DocumentCopy, IndexDefinition},
 };
-use meridian_engine::{DocumentView, Engine, Marks, Projection, ScanCursor};
+use meridian_engine::{DocumentView, Engine, Marks, Projection, ScanCursor, Version};
 use meridian_rt::{blocking, clock::Instant, random};
 use meridian_search::{Index, Schema};
 use meridian_topology::DatabaseId;
@@ -21,16 +21,14 @@ use parking_lot::{Mutex, RwLock};
 
 use super::{
     ShardIndexes,
-    source::{EngineAccess, SLICE_WORK},
+    room::{Account, room_of},
+    source::SLICE_WORK,
+    watches::Watches,
 };
 use crate::shard::ShardState;
 
 /// Units of work to pass a key in a scan.
 const SCANNED_KEY: u64 = 10;
-/// A build may exceed a memory limit by one part in so many, so that a full database gets its indexes back after a restart.
-const OVERDRAFT_SHARE: usize = 4;
-/// Beyond that, an index that changed keys would grow by more than this is discarded.
-const OVERDRAWN_GROWTH_MAX: usize = 256 << 10;
 /// The delay of the rebuild after the first crash. It doubles with each further one, six times.
 const CRASH_DELAY: Duration = Duration::from_secs(1);
 
@@ -80,13 +78,44 @@ enum Audit {
 #[derive(Debug)]
 pub(super) struct Built {
     pub(super) index: Index,
-    schema: Arc<Schema>,
-    projection: Projection,
+    pub(super) projection: Arc<Projection>,
+    /// The number of its definition's arguments. Under the same marks, a definition only gets more.
+    arguments: usize,
     /// The rest of the build, and the number of keys before it.
     scan: Option<ScanCursor>,
     scanned: usize,
-    /// Its memory when the database was last within its overdraft.
-    covered_bytes: usize,
+    /// It has read all keys once, so a further scan only adds fields.
+    has_all_keys: bool,
+}
+
+impl Built {
+    fn new(definition: &IndexDefinition) -> Result<Built, Obstacle> {
+        let (schema, projection) = interpret(definition)?;
+        Ok(Built::of(Index::new(schema), projection, definition.arguments.len()))
+    }
+
+    fn of(index: Index, projection: Arc<Projection>, arguments: usize) -> Built {
+        Built {
+            index,
+            projection,
+            arguments,
+            scan: Some(ScanCursor::default()),
+            scanned: 0,
+            has_all_keys: false,
+        }
+    }
+
+    /// Whether all fields have all documents.
+    pub(super) fn is_complete(&self) -> bool {
+        self.scan.is_none() && self.index.postponed().next().is_none()
+    }
+}
+
+fn interpret(definition: &IndexDefinition) -> Result<(Arc<Schema>, Arc<Projection>), Obstacle> {
+    let schema = Schema::of(definition).map_err(Obstacle::Unusable)?;
+    let projection = Projection::new(definition.document_type, schema.columns(), |_| Ok(()))
+        .map_err(Obstacle::Unusable)?;
+    Ok((Arc::new(schema), Arc::new(projection)))
 }
 
 #[derive(Debug, Default)]
@@ -96,13 +125,32 @@ struct Status {
     pace: Duration,
     resumes_at: Option<Instant>,
     audit: Option<Audit>,
+    /// The [arguments](Built::arguments) with which its last turn has left nothing to do, unless it has changed since.
+    idle_with: Option<usize>,
 }
 
 /// The copies that one hold of the engine yields.
+#[derive(Default)]
+struct Copies {
+    quick: Vec<DocumentCopy>,
+    /// The keys that take long to copy, and the Unix time in milliseconds of their versions.
+    slow: Vec<(Box<[u8]>, Version, u64)>,
+}
+
+impl Copies {
+    /// Needs no engine.
+    fn finish(self, projection: &Projection) -> Vec<DocumentCopy> {
+        let Copies { mut quick, slow } = self;
+        quick.extend(slow.into_iter().map(|(key, version, at_ms)| version.copy(&key, projection, at_ms)));
+        quick
+    }
+}
+
+/// Collects [`Copies`] until the engine must be released.
 struct Slice<'v> {
     view: &'v DocumentView<'v>,
     projection: &'v Projection,
-    copies: Vec<DocumentCopy>,
+    copies: Copies,
     work: u64,
 }
 
@@ -110,18 +158,12 @@ impl Slice<'_> {
     /// Returns whether there is room for more.
     fn add(&mut self, key: &[u8]) -> bool {
         let (copy, units) = self.view.copy(key, self.projection);
-        self.copies.push(copy);
+        match copy {
+            Ok(copy) => self.copies.quick.push(copy),
+            Err(version) => self.copies.slow.push((key.into(), version, self.view.time_ms)),
+        }
         self.work += units + key.len() as u64 / 32;
         self.work < SLICE_WORK
-    }
-
-    /// The size of the copied fields.
-    fn bytes(&self) -> usize {
-        let bytes = |copy: &DocumentCopy| match &copy.contents {
-            DocumentContents::Fields(values) => values.iter().map(Datum::bytes).sum(),
-            _ => 0,
-        };
-        self.copies.iter().map(bytes).sum()
     }
 
     fn scan(
@@ -141,11 +183,14 @@ impl Slice<'_> {
 #[derive(Debug)]
 pub(super) struct LocalIndex {
     database: DatabaseId,
-    /// Its aliases may be outdated.
+    /// Its aliases and its fields may be outdated.
     pub(super) definition: IndexDefinition,
     pub(super) marks: Arc<Marks>,
     /// Locked before the engine. Only its writer removes marks.
     pub(super) built: RwLock<Option<Built>>,
+    pub(super) watches: Watches,
+    /// See [`Account::uncounted`].
+    uncounted: Arc<AtomicUsize>,
     status: Mutex<Status>,
     uses: AtomicUsize,
     /// Begins at random, and grows before marks are removed or a build begins.
@@ -157,6 +202,7 @@ impl LocalIndex {
         database: DatabaseId,
         definition: IndexDefinition,
         marks: Arc<Marks>,
+        uncounted: Arc<AtomicUsize>,
         is_first_build: bool,
     ) -> LocalIndex {
         let shown =
@@ -167,6 +213,8 @@ impl LocalIndex {
             definition,
             marks,
             built: RwLock::default(),
+            watches: Watches::new(),
+            uncounted,
             status,
             uses: AtomicUsize::default(),
             version: random::next_u64().into(),
@@ -179,6 +227,18 @@ impl LocalIndex {
             Some(marks) => IndexState { marks, ..shown },
             None => IndexState { progress: 0.0, ..shown },
         }
+    }
+
+    /// Whether a turn of the indexer would find nothing to do for this definition.
+    pub(super) fn is_idle(&self, definition: &IndexDefinition) -> bool {
+        let status = self.status.lock();
+        status.idle_with == Some(definition.arguments.len())
+            && status.audit.is_none()
+            && self.marks.count() == Some(0)
+    }
+
+    pub(super) fn note_idle(&self, built: &Built) {
+        self.status.lock().idle_with = Some(built.arguments);
     }
 
     /// About the time that its marks will take.
@@ -237,108 +297,144 @@ impl LocalIndex {
     /// The database's documents, if the engine still marks their changes for this index.
     pub(super) fn view<'e>(&self, engine: &'e Engine) -> Option<DocumentView<'e>> {
         let view = engine.documents(self.database);
-        view.indexed()?.marks.iter().any(|marks| Arc::ptr_eq(marks, &self.marks)).then_some(view)
+        let indexed = view.indexed()?;
+        Arc::ptr_eq(&indexed.marks[indexed.catalog.position(&self.definition.name)?], &self.marks)
+            .then_some(view)
     }
 
-    /// Whether the index equals the engine's state.
-    pub(super) fn is_current(&self, Built { index, scan, .. }: &Built, engine: &Engine) -> bool {
-        scan.is_none()
+    /// Whether the index equals the engine's state, in the fields that are complete.
+    pub(super) fn is_current(&self, built: &Built, definition: &IndexDefinition, engine: &Engine) -> bool {
+        let Built { index, arguments, has_all_keys, .. } = built;
+        *has_all_keys
+            && *arguments == definition.arguments.len()
+            && !index.lacks_documents()
             && self.marks.count() == Some(0)
             && self.view(engine).is_some_and(|view| {
                 index.due(view.time_ms).next().is_none() && index.hidden() == &*view.hidden()
             })
     }
 
-    /// Indexes a slice: marks first, then expired documents, then the keys that a build lacks. If nothing is left, returns the
-    /// time of the state that the index equals, in which `condition` has held.
-    pub(super) fn advance(
+    /// Indexes a slice: marks first, then expired and postponed documents, then the keys that a build lacks. `if_current` runs
+    /// on a state that the index may be about to equal, and fails the call with `None`. If the index does, its result is returned.
+    pub(super) fn advance<T>(
         &self,
         place: &mut Option<Built>,
-        engine: &EngineAccess<'_>,
-        condition: impl Fn(&Engine) -> bool,
-    ) -> Result<Option<u64>, Obstacle> {
+        definition: &IndexDefinition,
+        state: &ShardState,
+        if_current: impl FnOnce(&Engine) -> Option<T>,
+    ) -> Result<Option<T>, Obstacle> {
         if self.status.lock().resumes_at.is_some_and(|at| Instant::now() < at) {
             return Err(Obstacle::Crashed);
         }
+        if place.is_none() && state.with_engine(|engine| room_of(state, engine, self.database)) == 0 {
+            self.status.lock().shown.is_paused = true;
+            return Err(Obstacle::NoRoom);
+        }
         // A panic must not leave a half-changed index behind the lock.
-        let mut built = place.take().map_or_else(|| self.begin(), Ok)?;
-        let advanced = self.index_slice(&mut built, engine, condition);
+        let mut built = place.take().map_or_else(|| Built::new(definition), Ok)?;
+        let advanced = self
+            .add_fields(&mut built, definition)
+            .and_then(|()| self.index_slice(&mut built, state, if_current));
         *place = Some(built);
         advanced
     }
 
-    fn begin(&self) -> Result<Built, Obstacle> {
-        let schema = Arc::new(Schema::of(&self.definition).map_err(Obstacle::Unusable)?);
-        let projection = Projection::new(self.definition.document_type, schema.columns(), |_| Ok(()))
-            .map_err(Obstacle::Unusable)?;
-        Ok(Built {
-            index: Index::new(Arc::clone(&schema)),
-            schema,
-            projection,
-            scan: Some(ScanCursor::default()),
-            scanned: 0,
-            covered_bytes: 0,
-        })
+    /// Follows a definition that has got more arguments.
+    fn add_fields(&self, built: &mut Built, definition: &IndexDefinition) -> Result<(), Obstacle> {
+        if definition.arguments.len() > built.arguments {
+            let (schema, projection) = interpret(definition)?;
+            // Those of a restored definition may be options of the last field.
+            if !built.index.extend(&schema) {
+                self.marks.demand_rebuild();
+                blocking::discard(std::mem::replace(&mut built.index, Index::new(schema)));
+            }
+            (built.projection, built.arguments) = (projection, definition.arguments.len());
+            (built.scan, built.scanned) = (Some(ScanCursor::default()), 0);
+        }
+        Ok(())
     }
 
-    fn index_slice(
+    /// Copies the next keys while there is so much `room`. Also returns whether they include all that have changed.
+    fn copy_slice(&self, built: &mut Built, view: &DocumentView<'_>, room: usize) -> (Copies, bool) {
+        self.version.store(self.version_of_keys(), Ordering::SeqCst);
+        if self.marks.begin_tracking() {
+            let empty = Built::of(built.index.emptied(), Arc::clone(&built.projection), built.arguments);
+            blocking::discard(std::mem::replace(built, empty));
+        }
+        let Built { index, projection, scan, scanned, .. } = built;
+        let mut slice = Slice { view, projection, copies: Copies::default(), work: 0 };
+        let is_short = std::iter::from_fn(|| self.marks.take()).all(|key| slice.add(&key))
+            && index.due(view.time_ms).all(|key| {
+                view.note_expiry(&self.marks, key);
+                slice.add(key)
+            });
+        let is_caught_up =
+            is_short || self.marks.count() == Some(0) && index.due(view.time_ms).next().is_none();
+        // A build gets its share however many marks there are.
+        slice.work /= 2;
+        if index.postponed().next().is_some() {
+            _ = index.postponed().take_while(|(_, wanted)| *wanted < room).all(|(key, _)| slice.add(key));
+        } else if room > 0 {
+            *scan = scan.and_then(|from| slice.scan(from, &self.definition, scanned));
+        }
+        (slice.copies, is_caught_up)
+    }
+
+    fn index_slice<T>(
         &self,
         built: &mut Built,
-        access: &EngineAccess<'_>,
-        condition: impl Fn(&Engine) -> bool,
-    ) -> Result<Option<u64>, Obstacle> {
-        let Built { index, schema, projection, scan, scanned, covered_bytes } = built;
-        let mut is_caught_up = false;
-        let (copies, hidden, keys, outcome, begun) = access.with(|engine| {
-            let begun = Instant::now();
-            let view = &self.view(engine).filter(|_| condition(engine)).ok_or(Obstacle::Replaced)?;
-            self.version.store(self.version_of_keys(), Ordering::SeqCst);
-            if self.marks.begin_tracking() {
-                blocking::discard(std::mem::replace(index, Index::new(Arc::clone(schema))));
-                (*scan, *scanned, *covered_bytes) = (Some(ScanCursor::default()), 0, 0);
-            }
-            let mut slice = Slice { view, projection, copies: Vec::new(), work: 0 };
-            let has_room = std::iter::from_fn(|| self.marks.take()).all(|key| slice.add(&key))
-                && index.due(view.time_ms).all(|key| slice.add(key));
-            is_caught_up =
-                has_room || self.marks.count() == Some(0) && index.due(view.time_ms).next().is_none();
-            let outcome = if !is_overdrawn(access.state, engine, self.database) {
-                *covered_bytes = index.bytes();
-                // A build gets its share however many marks there are.
-                slice.work /= 2;
-                *scan = scan.and_then(|from| slice.scan(from, &self.definition, scanned));
-                Ok(is_caught_up && scan.is_none())
-            } else if slice.bytes() > 0
-                && index.bytes() + slice.bytes() > *covered_bytes + OVERDRAWN_GROWTH_MAX
-            {
-                self.rebuild(&access.state.indexes);
-                return Err(Obstacle::NoRoom);
-            } else if is_caught_up && scan.is_some() {
-                Err(Obstacle::NoRoom)
-            } else {
-                Ok(is_caught_up)
-            };
-            Ok((
-                slice.copies,
-                view.hidden().into_owned(),
-                view.keys(),
-                outcome.map(|is_done| is_done.then_some(view.time_ms)),
-                begun,
-            ))
+        state: &ShardState,
+        if_current: impl FnOnce(&Engine) -> Option<T>,
+    ) -> Result<Option<T>, Obstacle> {
+        let LocalIndex { database, ref marks, ref uncounted, .. } = *self;
+        let mut account =
+            Account { state, database, marks, uncounted, room: 0, grown: 0, since: Instant::now() };
+        let (copies, hidden, keys, is_caught_up, current) = state.with_engine(|engine| {
+            let view = &self.view(engine).ok_or(Obstacle::Replaced)?;
+            account.since = Instant::now();
+            account.room = room_of(state, engine, database);
+            let (copies, is_caught_up) = self.copy_slice(built, view, account.room);
+            built.has_all_keys |= built.scan.is_none();
+            let current = (is_caught_up && built.has_all_keys).then(|| if_current(engine));
+            Ok((copies, view.hidden().into_owned(), view.keys(), is_caught_up, current))
         })?;
+        let Account { room, since: begun, .. } = account;
+        let copies = copies.finish(&built.projection);
         let count = copies.len() as u32;
-        copies.into_iter().for_each(|copy| _ = index.put(copy));
+        for copy in copies {
+            built.index.put_within(copy, &mut |bytes| account.grow(bytes));
+        }
         let pace = begun.elapsed().checked_div(count);
+        if built.is_complete() {
+            built.index.complete();
+        }
+        let Built { index, scan, scanned, .. } = built;
         index.hide(hidden);
         let bytes = index.bytes();
-        self.marks.report(bytes, index.keys(), is_caught_up.then_some(keys));
-        let Status { shown, pace: recent, .. } = &mut *self.status.lock();
-        *recent = pace.map_or(*recent, |pace| (*recent * 3 + pace) / 4);
-        shown.progress = if scan.is_some() { (*scanned as f64 / keys.max(1) as f64).min(0.99) } else { 1.0 };
-        shown.is_first_build &= scan.is_some();
-        (shown.is_paused, shown.documents, shown.bytes, shown.unlinked) =
-            (outcome.is_err(), index.keys(), bytes, index.unlinked());
-        outcome
+        marks.report(bytes, index.keys(), is_caught_up.then_some(keys));
+        let is_paused =
+            index.postponed().next().map_or(room == 0 && scan.is_some(), |(_, wanted)| wanted >= room);
+        {
+            let Status { shown, pace: recent, idle_with, .. } = &mut *self.status.lock();
+            *recent = pace.map_or(*recent, |pace| (*recent * 3 + pace) / 4);
+            *idle_with = None;
+            account.grown = bytes.saturating_sub(shown.bytes);
+            shown.progress =
+                if scan.is_some() { (*scanned as f64 / keys.max(1) as f64).min(0.99) } else { 1.0 };
+            shown.is_first_build &= scan.is_some();
+            (shown.is_paused, shown.documents, shown.bytes, shown.unlinked) =
+                (is_paused, index.keys(), bytes, index.unlinked());
+        }
+        account.charge();
+        if count > 0 && index.postponed().next().is_some() {
+            // The other indexes can have the room of a document that was taken out again.
+            state.count_indexes(database);
+        }
+        match current {
+            Some(current) if !index.lacks_documents() => current.map(Some).ok_or(Obstacle::Replaced),
+            _ if is_paused && is_caught_up => Err(Obstacle::NoRoom),
+            _ => Ok(None),
+        }
     }
 
     /// Starts an audit, unless one is running.
@@ -350,11 +446,11 @@ impl LocalIndex {
     pub(super) fn audit(&self, Built { index, projection, .. }: &mut Built, state: &ShardState) -> bool {
         let Some(audit) = self.status.lock().audit else { return false };
         let (next, copies) = state.with_engine(|engine| {
-            let Some(view) = &self.view(engine) else { return (None, Vec::new()) };
+            let Some(view) = &self.view(engine) else { return (None, Copies::default()) };
             if index.due(view.time_ms).next().is_some() {
-                return (Some(audit), Vec::new());
+                return (Some(audit), Copies::default());
             }
-            let mut slice = Slice { view, projection, copies: Vec::new(), work: 0 };
+            let mut slice = Slice { view, projection, copies: Copies::default(), work: 0 };
             let next = match audit {
                 Audit::Keys(from) => {
                     Some(slice.scan(from, &self.definition, &mut 0).map_or(Audit::Documents(0), Audit::Keys))
@@ -364,22 +460,14 @@ impl LocalIndex {
                     .find(|(_, key)| !slice.add(key))
                     .map(|(id, _)| Audit::Documents(id + 1)),
             };
-            slice.copies.retain(|copy| !self.marks.has(&copy.key));
+            slice.copies.quick.retain(|copy| !self.marks.has(&copy.key));
+            slice.copies.slow.retain(|(key, ..)| !self.marks.has(key));
             (next, slice.copies)
         });
         self.status.lock().audit = next;
-        self.note_mismatches(copies.into_iter().map(|copy| usize::from(index.put(copy))).sum());
+        self.note_mismatches(
+            copies.finish(projection).into_iter().map(|copy| usize::from(index.put(copy))).sum(),
+        );
         true
     }
-}
-
-/// Whether the database or the node is well beyond its memory limit.
-fn is_overdrawn(state: &ShardState, engine: &Engine, database: DatabaseId) -> bool {
-    let exceeds = |bytes: usize, limit: Option<usize>| {
-        limit.is_some_and(|limit| bytes.saturating_sub(limit) > limit / OVERDRAFT_SHARE)
-    };
-    exceeds(engine.database_size(database).bytes, engine.memory_limit_of(database).bytes)
-        || state
-            .memory_limit()
-            .is_some_and(|limit| exceeds(state.memory().node().counted_bytes(limit), Some(limit)))
 }

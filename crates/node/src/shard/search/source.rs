@@ -1,53 +1,79 @@
-//! Gives indexes and queries the engine, for a short while at a time.
+//! Gives queries the engine for a short while at a time, and their documents as of one moment.
 
-use meridian_command::search::Column;
-use meridian_engine::{Engine, Projection};
+use meridian_command::search::{Column, Datum};
+use meridian_engine::{DocumentPin, Engine, Fetched, Projection, Version};
 use meridian_search::{Budget, Receiver, SearchError, Source};
-use parking_lot::RwLockReadGuard;
 
 use super::local::LocalIndex;
-use crate::shard::{ShardState, state::ReplicatedState};
+use crate::shard::ShardState;
 
 /// The engine is released after so many units of work, which take less than a millisecond.
 pub(super) const SLICE_WORK: u64 = 30_000;
 
-/// Locks the engine for each use, unless it holds the lock throughout.
+/// Locks the engine for each use.
+#[derive(Clone, Copy)]
 pub(super) struct EngineAccess<'s> {
     pub(super) state: &'s ShardState,
-    held: Option<RwLockReadGuard<'s, ReplicatedState>>,
+    /// The caller's thread has other tasks, so it must not wait for a long command.
+    pub(super) is_inline: bool,
 }
 
-impl<'s> EngineAccess<'s> {
-    pub(super) fn free(state: &'s ShardState) -> EngineAccess<'s> {
-        EngineAccess { state, held: None }
-    }
-
-    /// `None` if a long command has the engine.
-    pub(super) fn held_soon(state: &'s ShardState) -> Option<EngineAccess<'s>> {
-        Some(EngineAccess { state, held: Some(state.engine.read_soon()?) })
-    }
-
-    /// Holds the lock from now on. Returns false if it already does.
-    pub(super) fn hold(&mut self) -> bool {
-        self.held.is_none() && self.held.replace(self.state.engine.read()).is_none()
-    }
-
-    pub(super) fn with<R>(&self, look: impl FnOnce(&Engine) -> R) -> R {
-        match &self.held {
-            Some(held) => look(&held.engine),
-            None => self.state.with_engine(look),
+impl EngineAccess<'_> {
+    pub(super) fn with<R>(self, look: impl FnOnce(&Engine) -> R) -> Result<R, SearchError> {
+        if self.is_inline {
+            self.state.try_with_engine(look).ok_or(SearchError::Long)
+        } else {
+            Ok(self.state.with_engine(look))
         }
     }
 }
 
-/// The documents of an index that has caught up at `time_ms`, and is locked since.
-pub(super) struct EngineSource<'a> {
-    pub(super) engine: &'a EngineAccess<'a>,
+/// The documents of an index, as of the entry at which it has caught up.
+#[derive(Clone, Copy)]
+pub(super) struct PinnedSource<'a> {
+    pub(super) engine: EngineAccess<'a>,
     pub(super) local: &'a LocalIndex,
-    pub(super) time_ms: u64,
+    pub(super) pin: &'a DocumentPin,
+    /// The units of work and the bytes that one document may take.
+    pub(super) limits: (u64, usize),
 }
 
-impl Source for EngineSource<'_> {
+impl PinnedSource<'_> {
+    fn projection(&self, columns: Vec<Column>, budget: &Budget<'_>) -> Result<Projection, SearchError> {
+        let pay = |units| if units > SLICE_WORK { budget.expect_long() } else { Ok(()) };
+        Projection::new(self.local.definition.document_type, columns, pay)
+    }
+
+    /// The pinned version of a key.
+    pub(super) fn version(&self, key: &[u8]) -> Result<Version, SearchError> {
+        let version = self.engine.with(|engine| self.local.view(engine)?.version(self.pin, key).ok());
+        version?.ok_or(SearchError::Stale)
+    }
+
+    /// The columns of a key that the index has.
+    fn columns(
+        &self,
+        fetched: Fetched,
+        projection: &Projection,
+        budget: &Budget<'_>,
+    ) -> Result<Vec<Datum>, SearchError> {
+        let columns = match fetched {
+            Fetched::Columns(columns) => columns,
+            Fetched::Version(version) => {
+                budget.expect_long()?;
+                budget.check()?;
+                version.fetch(projection, self.pin.time_ms, self.limits)?
+            }
+        };
+        columns.ok_or_else(|| {
+            self.local.note_mismatches(1);
+            self.local.rebuild(&self.engine.state.indexes);
+            SearchError::Stale
+        })
+    }
+}
+
+impl Source for PinnedSource<'_> {
     fn fetch(
         &self,
         keys: &[&[u8]],
@@ -56,36 +82,56 @@ impl Source for EngineSource<'_> {
         budget: &Budget<'_>,
         each: Receiver<'_>,
     ) -> Result<(), SearchError> {
-        let projection = Projection::new(self.local.definition.document_type, columns, |units| {
-            budget.spend(units as usize)
-        })?;
+        let projection = self.projection(columns, budget)?;
         let now_ms = self.engine.state.clock().now_ms();
         let mut keys = keys.iter().enumerate();
-        let mut fetched = Vec::new();
+        let mut slice = Vec::new();
         while keys.len() > 0 {
-            let mut work = 0;
             self.engine.with(|engine| {
                 let view = self.local.view(engine).ok_or(SearchError::Stale)?;
+                let mut work = 0;
                 while work < SLICE_WORK
                     && let Some((at, key)) = keys.next()
                 {
-                    if self.local.marks.has(key) {
-                        return Err(SearchError::Stale);
-                    }
-                    let copied = view.fetch(key, &projection, self.time_ms, budget.limits());
-                    let (values, units) =
-                        copied.map_err(SearchError::OverBudget)?.ok_or(SearchError::Stale)?;
+                    let (fetched, units) =
+                        view.fetch(self.pin, key, &projection).map_err(|_| SearchError::Stale)?;
                     if is_use {
                         view.touch(key, now_ms);
                     }
                     work += units;
-                    fetched.push((at, values));
+                    slice.push((at, fetched));
                 }
-                Ok(())
-            })?;
-            budget.spend(work as usize)?;
-            fetched.drain(..).try_for_each(|(at, values)| each(at, values))?;
+                Ok::<_, SearchError>(())
+            })??;
+            slice
+                .drain(..)
+                .try_for_each(|(at, fetched)| each(at, self.columns(fetched, &projection, budget)?))?;
+            if keys.len() > 0 {
+                budget.check()?;
+            }
         }
         Ok(())
+    }
+}
+
+/// One version of a document, for an index that has nothing else.
+pub(super) struct VersionSource<'a> {
+    pub(super) pinned: PinnedSource<'a>,
+    pub(super) version: &'a Version,
+    /// A Unix time in milliseconds.
+    pub(super) at_ms: u64,
+}
+
+impl Source for VersionSource<'_> {
+    fn fetch(
+        &self,
+        _: &[&[u8]],
+        columns: Vec<Column>,
+        _: bool,
+        budget: &Budget<'_>,
+        each: Receiver<'_>,
+    ) -> Result<(), SearchError> {
+        let projection = self.pinned.projection(columns, budget)?;
+        each(0, self.version.fetch(&projection, self.at_ms, self.pinned.limits)?.ok_or(SearchError::Stale)?)
     }
 }

@@ -1,129 +1,211 @@
-//! Keeps the rows of `FT.AGGREGATE … WITHCURSOR`. A cursor's id is drawn like a client's, so any process can find its owner.
+//! Keeps the results of `FT.AGGREGATE … WITHCURSOR`. A cursor's id is drawn like a client's, so any process can find its owner.
+//!
+//! A cursor over documents keeps their keys, and runs its query again for each page of them. Any other keeps its rows.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use meridian_command::{Protocol, ProxyCommand, ReplyError, ReplyWriter, number::parse_u64};
-use meridian_router::pubsub::QueryOutcome;
-use meridian_rt::clock::Instant;
-use meridian_search::{CursorOptions, Merged, Row, write_rows};
+use meridian_router::{
+    pubsub::QueryOutcome,
+    search::{Question, SearchClient},
+};
+use meridian_rt::{blocking, clock::Instant};
+use meridian_search::{CursorOptions, KeyList, Merged, Operation, Request, Row, Stage, write_rows};
 use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::SearchCall;
 use crate::{DatabaseState, state::buffer_pool::BufferLease};
 
-/// A request to another process: `CURSOR id count|DEL 2|3 prefix…`, where a count of 0 is the cursor's own. The answer is
+/// A request to another process: `CURSOR id count|DEL 2|3 prefix… user`, where a count of 0 is the cursor's own. The answer is
 /// the reply to the client.
 pub(crate) const CURSOR: &[u8] = b"CURSOR";
+/// Precedes the user's name. Release 0.6 sends no user, and takes this word for a prefix that no index has.
+const USER: &[u8] = b"\0user\0";
 /// The limit of a database's cursors in one process.
 const CURSORS_MAX: usize = 1024;
 /// A page ends with the row that exceeds this size.
 const PAGE_BYTES: usize = 1 << 20;
+/// The most keys that are loaded at a time, and the bytes of their names.
+const LOADED_MAX: (usize, usize) = (10_000, 512 << 10);
+
+/// The part of a result that a cursor has yet to return.
+#[derive(Debug)]
+pub(super) struct Rest {
+    pub(super) total: usize,
+    pub(super) rows: VecDeque<Row>,
+    /// Those of the later rows.
+    pub(super) keys: KeyList,
+}
+
+impl From<Merged> for Rest {
+    fn from(Merged { total, mut rows }: Merged) -> Rest {
+        rows.iter_mut().for_each(Row::detach);
+        Rest { total, rows: rows.into(), keys: KeyList::default() }
+    }
+}
 
 #[derive(Debug)]
 struct Cursor {
-    index: Vec<u8>,
-    /// The prefixes that its creator may read. Its reader must be permitted as much.
+    /// The arguments of its query, from the index on.
+    args: Vec<Vec<u8>>,
+    user: Vec<u8>,
+    /// The prefixes that its user could read. The user must still be permitted as much.
     permitted: Vec<Vec<u8>>,
-    total: usize,
-    rows: std::vec::IntoIter<Row>,
     options: CursorOptions,
-    expires_at: Instant,
-    _lease: BufferLease,
+    expires_at: Mutex<Instant>,
+    rest: tokio::sync::Mutex<(Rest, BufferLease)>,
     _timer: AbortOnDropHandle<()>,
+}
+
+impl Cursor {
+    /// Loads the rows of the next `count` keys. Those that no longer match have none.
+    async fn load(&self, db: &DatabaseState, rest: &mut Rest, count: usize) -> Result<(), ReplyError> {
+        let mut bytes = 0;
+        let keys = rest.keys.iter().take(count.min(LOADED_MAX.0)).take_while(|key| {
+            bytes += key.len();
+            bytes - key.len() < LOADED_MAX.1
+        });
+        let keys: Vec<&[u8]> = keys.collect();
+        let count = keys.len();
+        let counted = count.to_string();
+        let own = self.args.iter().map(Vec::as_slice);
+        let args: Vec<&[u8]> = own.chain([b"INKEYS", counted.as_bytes()]).chain(keys).collect();
+        let request = Request::parse(Operation::Aggregate, &args)?.at(Stage::Page);
+        let scores_words = request.scores_words();
+        let question =
+            Question { operation: Operation::Aggregate, args: &args, scores_words, stage: Stage::Page };
+        let client = SearchClient {
+            router: &db.process.router,
+            database: db.id,
+            permitted: &self.permitted,
+            freshness: None,
+        };
+        rest.rows = super::run(db, client, question, &request).await?.rows.into();
+        rest.keys.skip(count);
+        Ok(())
+    }
+
+    /// Writes the next page, with `id` unless it is the last. Returns whether it is.
+    async fn write_page(
+        &self,
+        db: &DatabaseState,
+        id: u64,
+        count: usize,
+        reply: &mut ReplyWriter<'_>,
+    ) -> Result<bool, ReplyError> {
+        let (rest, lease) = &mut *self.rest.lock().await;
+        *self.expires_at.lock() = Instant::now() + self.options.idle_max;
+        let count = if count == 0 { self.options.count } else { count };
+        let deadline = db.process.router.deadline();
+        // Some clients take an empty page for the last.
+        while rest.rows.is_empty() && !rest.keys.is_empty() && Instant::now() < deadline {
+            self.load(db, rest, count).await?;
+            lease.set(lease.bytes() + rest.rows.iter().map(Row::bytes).sum::<usize>());
+        }
+        let mut bytes = 0;
+        let page = std::iter::from_fn(|| {
+            (bytes < PAGE_BYTES).then(|| rest.rows.pop_front())?.inspect(|row| bytes += row.bytes())
+        });
+        let page: Vec<Row> = page.take(count).collect();
+        lease.set(lease.bytes().saturating_sub(bytes));
+        *self.expires_at.lock() = Instant::now() + self.options.idle_max;
+        let is_last = rest.rows.is_empty() && rest.keys.is_empty();
+        reply.array(2);
+        write_rows(rest.total, &page, reply);
+        reply.unsigned(if is_last { 0 } else { id });
+        Ok(is_last)
+    }
 }
 
 /// The cursors of a database in this process.
 #[derive(Debug, Default)]
-pub(crate) struct Cursors(Mutex<BTreeMap<u64, Cursor>>);
+pub(crate) struct Cursors(Mutex<BTreeMap<u64, Arc<Cursor>>>);
 
 impl Cursors {
     /// The number of all, of those of an index, and their limit.
     pub(super) fn counts(&self, index: &[u8]) -> [usize; 3] {
         let cursors = self.0.lock();
-        [cursors.len(), cursors.values().filter(|cursor| cursor.index == index).count(), CURSORS_MAX]
-    }
-
-    /// Answers a request, without its first word. `None` if there is no such cursor here for that user.
-    pub(crate) fn answer(&self, request: &[&[u8]]) -> Option<Bytes> {
-        let [id, count, protocol, permitted @ ..] = request else { return None };
-        let id = parse_u64(id)?;
-        let is_permitted = |own: &Vec<u8>| permitted.iter().any(|prefix| own.starts_with(prefix));
-        self.0.lock().get(&id).filter(|cursor| cursor.permitted.iter().all(is_permitted))?;
-        let mut bytes = Vec::new();
-        let reply = &mut ReplyWriter::new(
-            &mut bytes,
-            if *protocol == b"3" { Protocol::Resp3 } else { Protocol::Resp2 },
-        );
-        match parse_u64(count) {
-            Some(count) => self.write_page(id, count as usize, reply)?,
-            None => self.remove(id).then(|| reply.ok())?,
-        }
-        Some(bytes.into())
+        [cursors.len(), cursors.values().filter(|cursor| cursor.args[0] == index).count(), CURSORS_MAX]
     }
 
     fn remove(&self, id: u64) -> bool {
-        self.0.lock().remove(&id).map(|cursor| meridian_rt::blocking::discard(cursor.rows)).is_some()
-    }
-
-    fn write_page(&self, id: u64, count: usize, reply: &mut ReplyWriter<'_>) -> Option<()> {
-        let mut cursors = self.0.lock();
-        let Cursor { total, rows, options, expires_at, .. } = cursors.get_mut(&id)?;
-        *expires_at = Instant::now() + options.idle_max;
-        let mut bytes = 0;
-        let page = std::iter::from_fn(|| {
-            (bytes < PAGE_BYTES).then(|| rows.next())?.inspect(|row| bytes += row.bytes())
-        });
-        let page: Vec<Row> = page.take(if count == 0 { options.count } else { count }).collect();
-        let total = *total;
-        let next = if rows.len() == 0 { cursors.remove(&id).map(|_| 0)? } else { id };
-        drop(cursors);
-        reply.array(2);
-        write_rows(total, &page, reply);
-        reply.unsigned(next);
-        Some(())
+        self.0.lock().remove(&id).map(blocking::discard).is_some()
     }
 }
 
+/// Answers a request, without its first word. `None` if there is no such cursor here for that user.
+pub(crate) async fn answer(db: &DatabaseState, request: &[&[u8]]) -> Option<Bytes> {
+    let [id, count, protocol, permitted @ ..] = request else { return None };
+    let id = parse_u64(id)?;
+    let cursor = db.cursors.0.lock().get(&id).cloned()?;
+    let is_own =
+        permitted.last().and_then(|word| word.strip_prefix(USER)).is_none_or(|user| user == cursor.user);
+    if !is_own || !cursor.permitted.iter().all(|own| permitted.iter().any(|prefix| own.starts_with(prefix))) {
+        return None;
+    }
+    let mut bytes = Vec::new();
+    let reply =
+        &mut ReplyWriter::new(&mut bytes, if *protocol == b"3" { Protocol::Resp3 } else { Protocol::Resp2 });
+    match parse_u64(count) {
+        Some(count) => match cursor.write_page(db, id, count as usize, reply).await {
+            Ok(true) => _ = db.cursors.remove(id),
+            Ok(false) => {}
+            Err(error) => reply.error(&error),
+        },
+        None => db.cursors.remove(id).then(|| reply.ok())?,
+    }
+    Some(bytes.into())
+}
+
 async fn expire(db: Arc<DatabaseState>, id: u64) {
-    let expires_at = || db.cursors.0.lock().get(&id).map(|cursor| cursor.expires_at);
+    let expires_at = || db.cursors.0.lock().get(&id).map(|cursor| *cursor.expires_at.lock());
     while let Some(at) = expires_at().filter(|at| *at > Instant::now()) {
         tokio::time::sleep_until(at).await;
     }
     db.cursors.remove(id);
 }
 
-/// Writes the first page of a result, and keeps the rest.
-pub(super) fn open(
+/// Writes the first page of the result of a query with these arguments, and keeps the rest.
+pub(super) async fn open(
     call: &SearchCall,
-    index: &[u8],
-    merged: Merged,
+    args: &[&[u8]],
+    rest: Rest,
     options: CursorOptions,
     reply: &mut ReplyWriter<'_>,
 ) -> Result<(), ReplyError> {
     let db = &call.db;
-    let mut rows = merged.rows;
-    rows.iter_mut().for_each(Row::detach);
-    let lease = db.stats.pools.requests.reserve(index.len() + rows.iter().map(Row::bytes).sum::<usize>())?;
+    let bytes =
+        args.iter().map(|word| size_of::<Vec<u8>>() + word.len()).chain(rest.rows.iter().map(Row::bytes));
+    let lease = db.stats.pools.requests.reserve(rest.keys.bytes() + bytes.sum::<usize>())?;
+    let loads = !rest.keys.is_empty();
     let id = db.clients.draw_id();
-    let mut cursors = db.cursors.0.lock();
-    if cursors.len() >= CURSORS_MAX {
-        return Err(ReplyError::new("ERR The database has too many open cursors"));
-    }
-    let cursor = Cursor {
-        index: index.to_vec(),
-        permitted: call.permitted.clone(),
-        total: merged.total,
-        rows: rows.into_iter(),
-        options,
-        expires_at: Instant::now() + options.idle_max,
-        _lease: lease,
-        _timer: AbortOnDropHandle::new(tokio::spawn(expire(Arc::clone(db), id))),
+    let cursor = {
+        let mut cursors = db.cursors.0.lock();
+        if cursors.len() >= CURSORS_MAX {
+            return Err(ReplyError::new("ERR The database has too many open cursors"));
+        }
+        let cursor = Cursor {
+            args: args.iter().map(|word| word.to_vec()).collect(),
+            user: call.account.name.clone(),
+            permitted: call.permitted.clone(),
+            options,
+            expires_at: Mutex::new(Instant::now() + options.idle_max),
+            rest: tokio::sync::Mutex::new((rest, lease)),
+            _timer: AbortOnDropHandle::new(tokio::spawn(expire(Arc::clone(db), id))),
+        };
+        Arc::clone(cursors.entry(id).or_insert(Arc::new(cursor)))
     };
-    cursors.insert(id, cursor);
-    drop(cursors);
-    db.cursors.write_page(id, 0, reply).ok_or(ReplyError::new("Cursor not found"))
+    let is_last = cursor.write_page(db, id, 0, reply).await;
+    if is_last != Ok(false) {
+        db.cursors.remove(id);
+    }
+    is_last?;
+    if loads { call.client().note_leaders(args[0]).await } else { Ok(()) }
 }
 
 /// `FT.CURSOR READ|DEL index id [COUNT count]`.
@@ -144,7 +226,9 @@ pub(super) async fn execute(
     let mut request =
         vec![CURSOR, args[1], count, if reply.protocol() == Protocol::Resp3 { b"3" } else { b"2" }];
     request.extend(call.permitted.iter().map(Vec::as_slice));
-    let outcome = match call.db.cursors.answer(&request[1..]) {
+    let user = [USER, &call.account.name].concat();
+    request.push(&user);
+    let outcome = match answer(&call.db, &request[1..]).await {
         Some(answer) => QueryOutcome::Given(answer),
         None => call.db.remote_clients.ask(id, &request).await,
     };
@@ -157,5 +241,6 @@ pub(super) async fn execute(
             ));
         }
     }
-    Ok(())
+    // The page may be newer than anything else that the client has read.
+    call.client().note_leaders(args[0]).await
 }

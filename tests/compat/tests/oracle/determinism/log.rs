@@ -558,6 +558,22 @@ impl Log {
             make(EngineCommand::SetCatalog, &[&stamp, &second]),
             make(EngineCommand::CopyCatalog, &[&stamp, &second]),
         ]);
+        if self.engine.index().is_multiple_of(3) {
+            // Only some formats allow so many.
+            let mut crowded = Catalog::default();
+            for number in 0..257_u16 {
+                let name = number.to_be_bytes().to_vec();
+                crowded.insert(IndexDefinition {
+                    prefixes: vec![name.clone()],
+                    name,
+                    ..IndexDefinition::default()
+                });
+            }
+            self.propose(&[
+                make(EngineCommand::RestoreCatalog, &[&crowded.encode(), policy.as_bytes()]),
+                make(EngineCommand::RestoreCatalog, &[&second, b"ONLY"]),
+            ]);
+        }
     }
 
     /// The first section of a new database, which the state of the archive notes.
