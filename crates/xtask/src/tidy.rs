@@ -5,6 +5,7 @@
 
 mod features;
 mod layers;
+mod optimized;
 mod paths;
 mod source;
 mod text;
@@ -103,6 +104,7 @@ pub(crate) fn run(verbose: bool) -> Result<()> {
     let metadata = serde_json::from_str(&metadata).context("cargo metadata")?;
     layers::check(&metadata, &mut findings)?;
     features::check(&metadata, &mut findings)?;
+    optimized::check(&read(&root, Path::new("Cargo.toml"))?.context("Cargo.toml")?, &mut findings)?;
     for finding in &findings {
         eprintln!("tidy: {finding}");
     }
