@@ -54,5 +54,5 @@ pub use skip::{SKIP_REPORT_VARIABLE, skip};
 pub use slow_sync::SlowSync;
 pub use tmpfs::Tmpfs;
 pub use usage::{allow_many_files, cpu_time, memory};
-pub use wait::{lasts, until, within, within_every};
+pub use wait::{lasts, paced, until, within, within_every};
 pub use wall_clock::WallClock;

@@ -61,6 +61,14 @@ pub fn lasts(time: Duration, what: &str, mut condition: impl FnMut() -> bool) ->
     Ok(())
 }
 
+/// Counts from 0 at a fixed rate, for a load. After a delay it catches up.
+pub fn paced(interval: Duration) -> impl Iterator<Item = u32> {
+    let begun = Instant::now();
+    (0..).inspect(move |turn| {
+        thread::sleep((begun + interval * *turn).saturating_duration_since(Instant::now()))
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -5,6 +5,7 @@
 mod case;
 mod data;
 mod growth;
+mod search;
 
 use anyhow::Result;
 
