@@ -229,6 +229,8 @@ features! {
     UnloggedPreparedList = 7,
     /// A blocking pop over shards finds its key by a read; in older formats it locks all its keys.
     PopsWithoutLocks = 7,
+    /// A catalog may have more than 256 indexes, and a definition more options. Shards take the options of a query.
+    LiveSearch = 7,
 }
 
 #[cfg(test)]
@@ -322,6 +324,7 @@ mod tests {
                 BoundedPrograms,
                 UnloggedPreparedList,
                 PopsWithoutLocks,
+                LiveSearch,
             ],
         ),
     ];
