@@ -472,7 +472,7 @@ impl ConnectedClient {
     /// Signals the connection's task to close the connection.
     pub(crate) fn kill(&self) {
         self.set(ClientFlags::CLOSE_ASAP, true);
-        self.wake.notify_one();
+        self.wake.notify_waiters();
     }
 
     /// Whether the connection is to be closed.
@@ -482,8 +482,12 @@ impl ConnectedClient {
 
     /// Resolves when the connection is to be closed. Only the connection's own task may await this.
     pub(crate) async fn killed(&self) {
-        while !self.is_killed() {
-            self.wake.notified().await;
+        loop {
+            let woken = self.wake.notified();
+            if self.is_killed() {
+                return;
+            }
+            woken.await;
         }
     }
 }

@@ -509,6 +509,10 @@ impl Connection {
 
     /// Sends the current batch, first waiting for its turn, and for capacity if a shard's link is full.
     async fn send(&mut self) {
+        let has_calls = self.builder.is_spread && self.builder.has_unanswered();
+        if has_calls && self.output.begin_sending() {
+            Box::pin(self.wait_for_batches(Output::have_shards_answered)).await;
+        }
         let mut way = Ok(());
         if self.builder.may_have_to_wait() {
             way = Box::pin(self.clear_way()).await;
@@ -530,6 +534,9 @@ impl Connection {
             Err(error) => self.builder.refuse_parts(&error),
         }
         self.builder.send(&mut self.session, &self.output, &self.db, self.arrivals.current(), deadline);
+        if has_calls {
+            self.output.end_sending();
+        }
     }
 
     /// Sends the current batch, waits for all earlier replies, then awaits and writes this one. Returns false if the

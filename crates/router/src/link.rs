@@ -662,6 +662,7 @@ impl Link {
         outcome: BatchOutcome,
         answers: &mut CompletedParts,
     ) {
+        let before = state.bytes;
         if let Some((_, sent)) = state.timed.take_if(|(timed, _)| *timed == wire_ticket)
             && matches!(outcome, BatchOutcome::Done(_))
         {
@@ -728,7 +729,6 @@ impl Link {
         if state.moved > 0 {
             self.send_moved(state, client);
         }
-        let before = state.bytes;
         state.pop_resolved();
         if before >= LINK_BYTES && state.bytes < LINK_BYTES {
             self.room.notify_waiters();

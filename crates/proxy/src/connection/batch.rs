@@ -420,6 +420,8 @@ impl ReadBatch {
             lease.set(lease.bytes() + bytes);
             if !is_first && lease.overflows() {
                 self.output.cut_off("the replies of its queries exceed the client buffers of its database");
+                // That ends its other queries.
+                self.client.kill();
             }
         }
         self.results.lock()[part] = Some(result);

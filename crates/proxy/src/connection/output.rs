@@ -43,6 +43,10 @@ pub(crate) struct Output {
     posts: AtomicUsize,
     /// Wakes the outbox when a shard has answered.
     answered: Notify,
+    /// The connection is about to send a batch, and a batch in flight may repeat a script. Each side sets its own flag before it
+    /// reads the other, so at most one goes ahead.
+    is_sending: AtomicBool,
+    is_repeating: AtomicBool,
     /// How often a command has timed out.
     timeouts: AtomicU64,
     /// Bytes not yet written to the socket.
@@ -181,6 +185,8 @@ impl Output {
             state: Mutex::new(state),
             changed: Notify::new(),
             unfinished: AtomicUsize::new(0),
+            is_sending: AtomicBool::new(false),
+            is_repeating: AtomicBool::new(false),
             in_window: AtomicUsize::new(0),
             posts: AtomicUsize::new(0),
             answered: Notify::new(),
@@ -206,6 +212,22 @@ impl Output {
     /// Whether the shards have answered all batches. Their messages may still await the numbers of receivers.
     pub(super) fn have_shards_answered(&self) -> bool {
         self.unfinished() == 0 || self.state.lock().queue.iter().all(|batch| batch.is_answered())
+    }
+
+    /// Keeps the batches in flight from repeating a script, until [`Output::end_sending`]. Returns whether one may have begun to.
+    pub(super) fn begin_sending(&self) -> bool {
+        self.is_sending.store(true, Ordering::SeqCst);
+        self.is_repeating.swap(false, Ordering::SeqCst)
+    }
+
+    pub(super) fn end_sending(&self) {
+        self.is_sending.store(false, Ordering::SeqCst);
+    }
+
+    /// Whether a batch may repeat a script, because it is the only one in flight. The next then waits for it.
+    pub(super) fn may_repeat(&self) -> bool {
+        self.is_repeating.store(true, Ordering::SeqCst);
+        !self.is_sending.load(Ordering::SeqCst) && self.unfinished() == 1
     }
 
     /// Whether the unfinished batches leave room in the [window](super::window).
@@ -342,7 +364,7 @@ impl Output {
 
     /// Queues a batch that waits for replies.
     pub(crate) fn push(&self, batch: Arc<ReadBatch>) {
-        self.unfinished.fetch_add(1, Ordering::AcqRel);
+        self.unfinished.fetch_add(1, Ordering::SeqCst);
         self.in_window.fetch_add(batch.window_bytes, Ordering::AcqRel);
         self.state.lock().queue.push_back(batch);
     }

@@ -69,6 +69,10 @@ impl LinkState {
         answers: &mut CompletedParts,
     ) {
         self.close(index);
+        // It stays in the queue for as long as an earlier part runs, such as a long query.
+        if index > 0 {
+            self.replace_commands(index, Bytes::new());
+        }
         if let Some(waiter) = self.items[index].waiter.take() {
             answers.push((waiter, result));
         }

@@ -72,10 +72,11 @@ async fn send_part(link: &Link, mut part: BatchPart, first: Option<Bytes>) -> Sl
     // Drop the replies to a read if the client cannot accept them now. The read is repeated.
     let mut answer = first.filter(|_| part.logged || target.has_room(part.waiter.part));
     let mut last = Progress::Made;
+    let mut has_claim = false;
     loop {
         let replies = match answer.take() {
             Some(replies) => replies,
-            None => match send_slice(link, &mut part, window, last).await {
+            None => match send_slice(link, &mut part, window, last, has_claim).await {
                 Ok(replies) if replies.is_empty() => return SliceOutcome::Moved(part),
                 Ok(replies) => replies,
                 Err(error) => {
@@ -86,6 +87,7 @@ async fn send_part(link: &Link, mut part: BatchPart, first: Option<Bytes>) -> Sl
         };
         let cut = deferred::find(&replies);
         was_deferred |= cut.is_some();
+        has_claim = cut.is_some_and(|cut| cut.reason == Reason::Locked);
         let (count, bytes) = cut.map_or((window, replies.len()), |cut| (cut.count, cut.bytes));
         if count == part.count {
             target.part_done(part.waiter.part, Ok(replies));
@@ -123,11 +125,14 @@ fn leading_scripts(commands: &[u8]) -> u32 {
 
 /// Sends the first `count` commands once their client can accept replies. An empty result means that the shard has
 /// redirected them.
+///
+/// A command that has met a lock has a claim, to which transactions yield. Only the log ends it, so a read goes there too.
 async fn send_slice(
     link: &Link,
     part: &mut BatchPart,
     count: u32,
     last: Progress,
+    has_claim: bool,
 ) -> Result<Bytes, ReplyError> {
     let target = Arc::clone(&part.waiter.target);
     Arc::clone(&target).room(part.waiter.part).await;
@@ -149,12 +154,16 @@ async fn send_slice(
     let mut answers = CompletedParts::new();
     {
         let mut state = link.state.lock();
-        state.push(BatchPart { placed: false, count, commands, waiter, ..part.clone() }, true);
+        let logged = part.logged || has_claim;
+        state.push(BatchPart { logged, placed: false, count, commands, waiter, ..part.clone() }, true);
         link.pump(&mut state, &mut answers);
         link.advance(&mut state, &mut answers);
     }
     hand_out(answers);
-    replies.await.unwrap_or(Err(ReplyError::OUTCOME_UNKNOWN))
+    replies.await.unwrap_or(Err(ReplyError::OUTCOME_UNKNOWN)).map_err(|error| {
+        let is_read = has_claim && !part.logged;
+        if is_read && error.is_outcome_unknown() { ReplyError::NOT_APPLIED_NO_LEADER } else { error }
+    })
 }
 
 /// Buffers the early replies of a deferred part, for a waiter that needs all replies at once.

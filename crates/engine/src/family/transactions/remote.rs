@@ -133,6 +133,11 @@ impl RemoteKeys {
         !self.to_copy.is_empty() || self.keys.values().any(|key| key.first_guess.is_some())
     }
 
+    /// The keys that the run has written.
+    pub(super) fn written(&self) -> Vec<Vec<u8>> {
+        self.keys.iter().filter(|(_, key)| key.is_written).map(|(name, _)| name.clone()).collect()
+    }
+
     /// Whether a key that a scan has found at its shard is unchanged; `None` if it is not remote. A changed one is copied for the
     /// next run.
     pub(super) fn scan(&mut self, name: &[u8]) -> Option<bool> {

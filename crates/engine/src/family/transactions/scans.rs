@@ -153,6 +153,19 @@ fn page(
             found.insert((*at, key.clone()));
         }
     }
+    // The script may have created a remote key in this numbered database, or changed its type.
+    for key in writer.transactions().remote.as_ref().map(|remote| remote.written()).unwrap_or_default() {
+        writer.meter().spend(cost::ELEMENT + key.len() / 8)?;
+        let matching = KeySelection {
+            patterns: [options.pattern.unwrap_or(b"*").to_vec()].into(),
+            ..KeySelection::default()
+        };
+        if (cursor..end).contains(&writer.reader().cursor_of(&key))
+            && has_match(writer.meter(), &matching, &key)?
+        {
+            is_as_fetched(writer, given, &key)?;
+        }
+    }
     Ok((found.into_iter().take_while(|(at, _)| *at < end).map(|(_, key)| key).collect(), end))
 }
 

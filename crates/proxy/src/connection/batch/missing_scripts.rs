@@ -57,7 +57,6 @@ impl ReadBatch {
     /// Finds the calls that were answered with NOSCRIPT. This is rare, since the shard was believed to have the
     /// script.
     pub(super) fn missing_scripts(&self) -> Vec<MissingScript> {
-        let has_others = self.output.unfinished() > 1;
         let results = self.results.lock();
         let mut found = Vec::new();
         for (part, (result, text)) in results.iter().zip(&self.texts).enumerate() {
@@ -75,13 +74,16 @@ impl ReadBatch {
                 if is_early_read
                     || sha_of(&call).is_some() && reply == error_line(ReplyError::NO_SCRIPT.line())
                 {
-                    found.push(MissingScript { part, record, start, end, is_overtaken: has_others });
+                    found.push(MissingScript { part, record, start, end, is_overtaken: false });
                 } else {
                     let earlier = found.iter_mut().rev().take_while(|one| !one.is_overtaken);
                     earlier.for_each(|one| one.is_overtaken = true);
                 }
                 start = end;
             }
+        }
+        if !found.is_empty() && !self.output.may_repeat() {
+            found.iter_mut().for_each(|one| one.is_overtaken = true);
         }
         found
     }

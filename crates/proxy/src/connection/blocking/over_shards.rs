@@ -24,6 +24,15 @@ use super::{
 };
 use crate::{clients::UnblockRequest, connection::for_shards::note_writes};
 
+/// The outcome of running a command without blocking.
+enum Attempt {
+    Answered(Vec<u8>),
+    /// No key has an element.
+    Empty,
+    /// Another client has emptied the first key that had any.
+    Lost,
+}
+
 /// The timeout of a command whose arguments a shard has accepted; `None` for none.
 fn timeout_of(call: &Record<'_>) -> Option<Duration> {
     let (words, _) = call.call();
@@ -114,8 +123,7 @@ impl Connection {
         self.unless_disconnected_noting(reader, taken, Some(&has_left)).await
     }
 
-    /// Pops at the shard of the first key that exists. The inner `None` means that there is none, or that another client has
-    /// been faster.
+    /// Pops at the shard of the first key that exists.
     async fn try_pop(
         &mut self,
         reader: &mut impl Requests,
@@ -123,7 +131,7 @@ impl Connection {
         record: &[u8],
         turn: &mut Option<Turn>,
         waited: &mut WaitOutcome,
-    ) -> Option<Option<Vec<u8>>> {
+    ) -> Option<Attempt> {
         let router = Arc::clone(&self.db.process.router);
         let from = (self.db.id, self.session.id());
         let record = record.to_vec();
@@ -136,16 +144,18 @@ impl Connection {
         let found = match self.unless_disconnected_noting(reader, find, Some(&AtomicBool::new(false))).await?
         {
             Ok(Some(found)) => found,
-            Ok(None) => return Some(None),
-            Err(error) => return Some(Some(written(error))),
+            Ok(None) => return Some(Attempt::Empty),
+            Err(error) => return Some(Attempt::Answered(written(error))),
         };
         let FoundElements { link, slot_version, record, count } = found;
         turn.iter_mut().for_each(|turn| turn.share(count));
         let now = Instant::now();
         let shard = PlannedShard { link, slot_version };
         let reply = self.wait_for(reader, blocking, (&shard, record), (now, Some(now)), waited).await?;
-        let has_lost = waited.unblocking.is_none() && reply == timeout_reply(blocking.head.protocol);
-        Some((!has_lost).then_some(reply))
+        if waited.unblocking.is_some() || reply != timeout_reply(blocking.head.protocol) {
+            return Some(Attempt::Answered(reply));
+        }
+        Some(if count > 0 { Attempt::Lost } else { Attempt::Empty })
     }
 
     async fn wait_over_shards(
@@ -170,13 +180,15 @@ impl Connection {
         note_writes(&mut self.session, &router.table(), &db);
         let mut turn = None;
         loop {
-            let taken = if router.pops_without_locks(&call) {
+            let attempt = if router.pops_without_locks(&call) {
                 Box::pin(self.try_pop(reader, blocking, &repeated, &mut turn, waited)).await?
             } else {
-                self.try_transaction(reader, blocking, &repeated, waited).await?
+                self.try_transaction(reader, blocking, &repeated, waited)
+                    .await?
+                    .map_or(Attempt::Empty, Attempt::Answered)
             };
-            if taken.is_some() {
-                return taken;
+            if let Attempt::Answered(reply) = attempt {
+                return Some(reply);
             }
             let _held = self.hold(blocking);
             self.session.client().set_blocked();
@@ -192,6 +204,8 @@ impl Connection {
             return match end {
                 WaitEnd::Late(Ok(())) => continue,
                 WaitEnd::Late(Err(error)) => Some(written(error)),
+                // Nil says that all keys were empty.
+                WaitEnd::TimedOut if matches!(attempt, Attempt::Lost) => continue,
                 WaitEnd::TimedOut => Some(timeout_reply(protocol)),
                 WaitEnd::Unblocked(UnblockRequest { how, reported }) => {
                     (waited.unblocking, waited.ended_by_request) = (Some(reported), true);

@@ -174,3 +174,37 @@ fn a_transaction_takes_two_entries_on_each_shard_and_its_slots_still_move() {
         Ok(())
     });
 }
+
+#[test]
+fn a_scan_in_a_script_finds_a_new_key_whose_name_is_large_elsewhere() {
+    on_four_shards(|cluster, four| {
+        let mut client = four.client(cluster, 0)?;
+        pipeline(&mut client, "SELECT 1; SETRANGE {b}large 9000 x; SELECT 0")?;
+        let script = "redis.call('SET', '{b}large', 1) return #redis.call('SCAN', 0, 'COUNT', 1000)[2]";
+        ensure!(client.call(&["EVAL", script, "1", "a"])? == Value::Integer(1));
+        Ok(())
+    });
+}
+
+#[test]
+fn a_pop_that_loses_its_first_key_takes_from_the_next() {
+    on_four_shards(|cluster, four| {
+        let mut producer = four.client(cluster, 0)?;
+        producer.call(&[&["LPUSH", "b"][..], &["job"; 2000]].concat())?;
+        let clients: Vec<Client> = (0..16).map(|_| four.client(cluster, 0)).collect::<Result<_>>()?;
+        let work = |mut client: Client| -> Result<()> {
+            for _ in 0..100 {
+                ensure!(client.call(&["BRPOP", "a", "b", "0.001"])? != Value::Null, "nil beside a full list");
+            }
+            Ok(())
+        };
+        thread::scope(|scope| {
+            let workers: Vec<_> =
+                clients.into_iter().map(|client| scope.spawn(move || work(client))).collect();
+            while !workers.iter().all(thread::ScopedJoinHandle::is_finished) {
+                producer.call(&["LPUSH", "a", "job"])?;
+            }
+            workers.into_iter().try_for_each(|worker| worker.join().expect("it does not panic"))
+        })
+    });
+}

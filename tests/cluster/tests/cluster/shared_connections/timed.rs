@@ -6,10 +6,13 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Client, Dev, HttpClient, Value, until};
+use meridian_testkit::{Client, Dev, HttpClient, Setup, Value, until};
 
 use super::requests::{self, LIBRARY, SCRIPT};
-use crate::{WITHIN, cross_shard::pipeline};
+use crate::{
+    WITHIN,
+    cross_shard::{pipeline, spread},
+};
 
 const COMMIT: Duration = Duration::from_millis(90);
 /// Room for the machine. A further commit exceeds it.
@@ -141,4 +144,24 @@ fn a_new_client_waits_for_no_other_region() -> Result<()> {
         })?;
     }
     Ok(())
+}
+
+#[test]
+fn a_reader_that_has_met_a_lock_holds_up_no_later_transaction() {
+    Setup::new(1).run(|cluster| {
+        let four = spread(cluster, "four", "4")?;
+        let [mut writer, mut reader] = [four.client(cluster, 0)?, four.client(cluster, 0)?];
+        thread::scope(|scope| {
+            let writes = scope.spawn(move || {
+                let mut write = || timed(|| pipeline(&mut writer, "MULTI; SET a 1; LPUSH b 1; EXEC"));
+                (0..1000).try_fold(Duration::ZERO, |longest, _| write().map(|took| took.max(longest)))
+            });
+            while !writes.is_finished() {
+                reader.call(&["EXISTS", "a", "b"])?;
+            }
+            let longest = writes.join().expect("it does not panic")?;
+            ensure!(longest < Duration::from_millis(800), "a transaction has waited {longest:?}");
+            Ok(())
+        })
+    });
 }
