@@ -212,13 +212,18 @@ impl Connection {
         self.output.counts_for(&to.stats);
         self.session.client().charge_labels(Some(&to.stats.pools.requests));
         self.input_lease = None;
-        self.version = to.process.router.version();
-        self.builder = BatchBuilder::new(to.process.router.table(), to.id);
         self.settings = to.process.config.load();
         self.db = to;
+        self.take_routes();
         if self.session.listener().kind == ListenerKind::Monitored {
             role::note(&mut self.session, &self.db);
         }
+    }
+
+    /// Plans later commands with the router's current table. No batch may be in flight.
+    fn take_routes(&mut self) {
+        self.version = self.db.process.router.version();
+        self.builder = BatchBuilder::new(self.db.process.router.table(), self.db.id);
     }
 
     /// Ends a wait since `began` that the client or an administrator has asked for. It counts towards no deadline.
@@ -276,8 +281,7 @@ impl Connection {
     async fn execute_all(&mut self, reader: &mut impl Requests) -> bool {
         if self.version != self.db.process.router.version() {
             self.settle().await;
-            self.version = self.db.process.router.version();
-            self.builder = BatchBuilder::new(self.db.process.router.table(), self.db.id);
+            self.take_routes();
         }
         let mut admission = Admission::new(&self.db);
         self.slice = TimeSlice::default();
@@ -299,12 +303,10 @@ impl Connection {
                 CommandStep::Taken if self.builder.is_barrier => self.pass_barrier().await,
                 CommandStep::Taken if !self.is_batch_full() => {}
                 CommandStep::Taken => {
-                    self.send().await;
                     self.keep_up().await;
                     self.arrivals.advance(|| reader.position());
                 }
                 CommandStep::Pending { command, reply, push, words } => {
-                    self.wait_for_reader().await;
                     if !Box::pin(self.answer_later(reader, command, reply, push, &words)).await {
                         break false;
                     }
@@ -458,9 +460,10 @@ impl Connection {
             || self.builder.bytes() >= BATCH_BYTES
     }
 
-    /// Backpressure: waits until the window has room and the client is reading its replies. A long pipeline of small commands
-    /// can request a lot of data.
+    /// Backpressure: sends the batch, and waits until the window has room and the client is reading its replies. A long pipeline
+    /// of small commands can request a lot of data.
     async fn keep_up(&mut self) {
+        self.send().await;
         self.builder.unchecked_reply_bytes = 0;
         self.wait_for_batches(Output::has_window).await;
         self.wait_for_reader().await;
@@ -549,6 +552,7 @@ impl Connection {
         push: bool,
         words: &[Vec<u8>],
     ) -> bool {
+        self.wait_for_reader().await;
         let answered = self.session.finish_command() | push;
         self.send().await;
         self.settle().await;

@@ -26,6 +26,8 @@ use layout::Layout;
 const BATCH: usize = 4096;
 /// A [`Selection`] with more documents to rank or load is large.
 const SMALL_MAX: u64 = 20_000;
+/// A step of an aggregation takes so many times as long for a row as ranking it.
+const STEP_COST: u64 = 8;
 /// Fetching more keys takes about a millisecond.
 const QUICK_KEYS_MAX: usize = 500;
 /// [`Index::some_keys`] stops at so many keys or bytes.
@@ -200,8 +202,9 @@ impl Selection {
         let count = |one: &Candidates| {
             one.nearest.as_ref().map_or(one.matches.ids.len(), |(found, _)| found.len() as u64)
         };
+        let cost = 1 + STEP_COST * request.local_steps().len() as u64;
         !matches!(Choice::of(request), Choice::First(0, _))
-            && self.candidates.iter().map(count).sum::<u64>() > SMALL_MAX
+            && self.candidates.iter().map(count).sum::<u64>() * cost > SMALL_MAX
     }
 
     /// This shard's part of the result of the request that has selected it.

@@ -71,7 +71,10 @@ pub(crate) fn fold(text: &mut Vec<u8>) {
     if !text.is_ascii()
         && let Ok(valid) = str::from_utf8(text)
     {
-        *text = valid.chars().flat_map(char::to_lowercase).collect::<String>().into_bytes();
+        // Both lower-case forms of sigma have one capital.
+        let lower =
+            valid.chars().flat_map(char::to_lowercase).map(|letter| if letter == 'ς' { 'σ' } else { letter });
+        *text = lower.collect::<String>().into_bytes();
     }
 }
 
@@ -120,6 +123,11 @@ pub(crate) fn stem(word: &[u8], language: Algorithm) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_final_sigma_equals_its_capital() {
+        assert_eq!(folded("ΟΔΟΣ".as_bytes()), folded("οδος".as_bytes()));
+    }
 
     #[test]
     fn words_end_at_the_punctuation_and_the_spaces_of_unicode() {

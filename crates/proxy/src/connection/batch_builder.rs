@@ -656,6 +656,23 @@ impl BatchBuilder {
         part
     }
 
+    /// Adds the batch's reach to that of the batches in flight, and forgets its other properties.
+    #[inline]
+    fn note_sent(&mut self, output: &Output) {
+        let earlier = if output.unfinished() == 0 { Reach::default() } else { self.sent };
+        self.sent = earlier.and(std::mem::take(&mut self.reach));
+        (self.place_bytes, self.calls_by_sha) = (0, false);
+        self.newest.fill(None);
+    }
+
+    #[inline]
+    fn note_in_flight(&self, session: &mut Session, route: PartRoute) {
+        self.in_flight.begin(route);
+        if route.logged {
+            session.note_write(self.table.link(route.link).shard());
+        }
+    }
+
     /// Sends the collected commands and starts a new batch. Parts that can be answered locally are answered at once.
     ///
     /// The deadline of writes counts from `read_at`. `waited_until` is the deadline of reads that have already waited.
@@ -671,15 +688,12 @@ impl BatchBuilder {
             return;
         }
         let window_bytes = self.window_bytes(output) - self.unchecked_reply_bytes + self.here.len();
-        let earlier = if output.unfinished() == 0 { Reach::default() } else { self.sent };
-        self.sent = earlier.and(std::mem::take(&mut self.reach));
-        (self.place_bytes, self.calls_by_sha) = (0, false);
+        self.note_sent(output);
         let FollowerReplies { since, parts: answered } = std::mem::take(&mut self.answered);
         let started = since.unwrap_or_else(Instant::now);
         let mut slots = std::mem::take(&mut self.slots);
         let here = std::mem::take(&mut self.here);
         let mut parts = std::mem::take(&mut self.parts);
-        self.newest.fill(None);
         let bytes = parts.first().map_or(0, |part| part.commands.len());
         self.expected = BatchSize { commands: slots.len(), part_bytes: bytes.min(EXPECTED_BYTES_MAX) };
         // Tracking must begin before any key is read.
@@ -703,13 +717,7 @@ impl BatchBuilder {
         let pending: SmallVec<[usize; 4]> =
             (0..parts.len()).filter(|part| results[*part].is_none()).collect();
         order_reads_before_writes(&mut parts, &pending);
-        for part in &pending {
-            let route @ PartRoute { link, logged, .. } = parts[*part].of;
-            self.in_flight.begin(route);
-            if logged {
-                session.note_write(self.table.link(link).shard());
-            }
-        }
+        pending.iter().for_each(|part| self.note_in_flight(session, parts[*part].of));
         self.note_strays(session, db, &parts);
         let mut parts: SmallVec<[(OpenPartHead, Bytes); 1]> =
             parts.into_iter().map(OpenPart::close).collect();

@@ -122,10 +122,8 @@ impl Connection {
                 }
                 context.slot = slot;
                 let step = self.execute(reader, context, &call, &words);
-                (
-                    Some(call.command),
-                    if self.last_place == Place::Query { self.start_query(step) } else { step },
-                )
+                let step = if self.last_place == Place::Query { self.start_query(step) } else { step };
+                (Some(call.command), step)
             }
         };
         let Connection { session, builder, .. } = self;

@@ -4,11 +4,16 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
 };
 
 use bytes::Bytes;
-use meridian_command::{Protocol, ProxyCommand, ReplyError, ReplyWriter, number::parse_u64};
+use meridian_command::{
+    Protocol, ProxyCommand, ReplyError, ReplyWriter, number::parse_u64, search::IndexDefinition,
+};
 use meridian_router::{
     pubsub::QueryOutcome,
     search::{Question, SearchClient},
@@ -38,7 +43,7 @@ const LOADED_MAX: (usize, usize) = (10_000, 512 << 10);
 pub(super) struct Rest {
     pub(super) total: usize,
     pub(super) rows: VecDeque<Row>,
-    /// Those of the later rows.
+    /// Those of the later rows. A cursor with keys keeps no rows between its pages.
     pub(super) keys: KeyList,
 }
 
@@ -53,6 +58,10 @@ impl From<Merged> for Rest {
 struct Cursor {
     /// The arguments of its query, from the index on.
     args: Vec<Vec<u8>>,
+    /// The definition of the index that has found its keys.
+    index: Option<IndexDefinition>,
+    /// So many rows probably fit into a page.
+    rows_max: AtomicUsize,
     user: Vec<u8>,
     /// The prefixes that its user could read. The user must still be permitted as much.
     permitted: Vec<Vec<u8>>,
@@ -63,10 +72,11 @@ struct Cursor {
 }
 
 impl Cursor {
-    /// Loads the rows of the next `count` keys. Those that no longer match have none.
-    async fn load(&self, db: &DatabaseState, rest: &mut Rest, count: usize) -> Result<(), ReplyError> {
+    /// Loads the rows of up to `count` next keys. Those that no longer match have none. If the rows exceed a page, it takes no
+    /// key, and the next call loads fewer.
+    async fn load(&self, db: &DatabaseState, rest: &mut Rest, count: usize) -> Result<Vec<Row>, ReplyError> {
         let mut bytes = 0;
-        let keys = rest.keys.iter().take(count.min(LOADED_MAX.0)).take_while(|key| {
+        let keys = rest.keys.iter().take(count.min(self.rows_max.load(Relaxed))).take_while(|key| {
             bytes += key.len();
             bytes - key.len() < LOADED_MAX.1
         });
@@ -85,9 +95,23 @@ impl Cursor {
             permitted: &self.permitted,
             freshness: None,
         };
-        rest.rows = super::run(db, client, question, &request).await?.rows.into();
+        let rows = super::run(db, client, question, &request).await?.rows;
+        let is_same = |(now, then): (&IndexDefinition, &IndexDefinition)| {
+            now.name == then.name && now.arguments.starts_with(&then.arguments)
+        };
+        if !client.catalog().await?.find(args[0]).zip(self.index.as_ref()).is_some_and(is_same) {
+            return Err(ReplyError::new("ERR The index of the cursor was replaced: repeat the query"));
+        }
+        let bytes: usize = rows.iter().map(Row::bytes).sum();
+        if !rows.is_empty() {
+            let fitting = PAGE_BYTES / 4 * 3 * rows.len() / bytes.max(1);
+            self.rows_max.store(fitting.clamp(1, LOADED_MAX.0), Relaxed);
+        }
+        if bytes > PAGE_BYTES && rows.len() > 1 {
+            return Ok(Vec::new());
+        }
         rest.keys.skip(count);
-        Ok(())
+        Ok(rows)
     }
 
     /// Writes the next page, with `id` unless it is the last. Returns whether it is.
@@ -102,17 +126,16 @@ impl Cursor {
         *self.expires_at.lock() = Instant::now() + self.options.idle_max;
         let count = if count == 0 { self.options.count } else { count };
         let deadline = db.process.router.deadline();
-        // Some clients take an empty page for the last.
-        while rest.rows.is_empty() && !rest.keys.is_empty() && Instant::now() < deadline {
-            self.load(db, rest, count).await?;
-            lease.set(lease.bytes() + rest.rows.iter().map(Row::bytes).sum::<usize>());
-        }
         let mut bytes = 0;
-        let page = std::iter::from_fn(|| {
+        let kept = std::iter::from_fn(|| {
             (bytes < PAGE_BYTES).then(|| rest.rows.pop_front())?.inspect(|row| bytes += row.bytes())
         });
-        let page: Vec<Row> = page.take(count).collect();
+        let mut page: Vec<Row> = kept.take(count).collect();
         lease.set(lease.bytes().saturating_sub(bytes));
+        // Some clients take an empty page for the last.
+        while page.is_empty() && !rest.keys.is_empty() && Instant::now() < deadline {
+            page = self.load(db, rest, count).await?;
+        }
         *self.expires_at.lock() = Instant::now() + self.options.idle_max;
         let is_last = rest.rows.is_empty() && rest.keys.is_empty();
         reply.array(2);
@@ -179,10 +202,13 @@ pub(super) async fn open(
     reply: &mut ReplyWriter<'_>,
 ) -> Result<(), ReplyError> {
     let db = &call.db;
+    let loads = !rest.keys.is_empty();
+    let index = if loads { call.client().catalog().await?.find(args[0]).cloned() } else { None };
+    // An alias may move to another index.
+    let args = &[&[index.as_ref().map_or(args[0], |index| &index.name)], &args[1..]].concat();
     let bytes =
         args.iter().map(|word| size_of::<Vec<u8>>() + word.len()).chain(rest.rows.iter().map(Row::bytes));
     let lease = db.stats.pools.requests.reserve(rest.keys.bytes() + bytes.sum::<usize>())?;
-    let loads = !rest.keys.is_empty();
     let id = db.clients.draw_id();
     let cursor = {
         let mut cursors = db.cursors.0.lock();
@@ -191,6 +217,8 @@ pub(super) async fn open(
         }
         let cursor = Cursor {
             args: args.iter().map(|word| word.to_vec()).collect(),
+            index: index.clone(),
+            rows_max: LOADED_MAX.0.into(),
             user: call.account.name.clone(),
             permitted: call.permitted.clone(),
             options,

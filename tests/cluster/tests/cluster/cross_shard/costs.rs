@@ -122,7 +122,7 @@ fn a_hundred_workers_take_their_jobs_without_locks() {
             .call(&["LPUSH".to_owned(), "c".to_owned()].into_iter().chain(ids).collect::<Vec<_>>())?;
         let before = total(cluster, "meridian_cross_shard_transactions")?;
         let work = |mut client: Client, first: usize| -> Result<Vec<String>> {
-            let mut call = vec!["a", "b", "c"];
+            let mut call = ["a", "b", "c"];
             call.rotate_left(first % 3);
             let call = [&["BRPOP"], &call[..], &["0.2"]].concat();
             let mut jobs = Vec::new();

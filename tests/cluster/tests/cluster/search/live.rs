@@ -218,3 +218,33 @@ fn the_newest_release_shares_its_indexes_with_this_version() -> Result<()> {
     });
     Ok(())
 }
+
+#[test]
+fn a_cursor_keeps_no_documents_and_stays_with_its_index() {
+    Setup::new(1).run(|cluster| {
+        let mut client = cluster.client(0)?;
+        let set = |n| vec!["HSET".to_owned(), format!("a:{n}"), "text".into(), "x".repeat(6000)];
+        client.pipeline(&(0..600).map(set).collect::<Vec<_>>())?;
+        let create = |name, prefix| ["FT.CREATE", name, "PREFIX", "1", prefix, "SCHEMA", "tag", "TAG"];
+        client.call(&create("one", "a:"))?;
+        client.call(&create("other", "b:"))?;
+        client.call(&["FT.ALIASADD", "alias", "one"])?;
+        let rows_and_id = |reply: Value| match reply.as_array() {
+            Some([Value::Array(rows), Value::Integer(id)]) => Ok((rows.len() - 1, id.to_string())),
+            _ => Err(anyhow::anyhow!("{reply:?}")),
+        };
+        let open = ["FT.AGGREGATE", "alias", "*", "LOAD", "*", "WITHCURSOR"];
+        let (_, id) = rows_and_id(client.call(&open)?)?;
+        let (_, replaced) = rows_and_id(client.call(&open)?)?;
+        client.call(&["FT.ALIASUPDATE", "alias", "other"])?;
+        let read = ["FT.CURSOR", "READ", "alias", &id];
+        ensure!(rows_and_id(client.call(&read)?)?.0 > 0, "the cursor has followed the alias");
+        client.pipeline(&(0..600).map(|n| vec!["DEL".to_owned(), format!("a:{n}")]).collect::<Vec<_>>())?;
+        ensure!(rows_and_id(client.call(&read)?)? == (0, "0".to_owned()), "it has shown deleted documents");
+        client.call(&["FT.DROPINDEX", "one"])?;
+        client.call(&create("one", "c:"))?;
+        let refused = format!("{:?}", client.call(&["FT.CURSOR", "READ", "one", &replaced]));
+        ensure!(refused.contains("was replaced"), "{refused}");
+        Ok(())
+    });
+}
