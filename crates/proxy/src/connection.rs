@@ -504,9 +504,9 @@ impl Connection {
         if !self.builder.may_lack_scripts(&self.db) {
             return Ok(());
         }
-        let (deadline, calls) = (self.deadline(), self.builder.calls());
+        let calls = self.builder.calls();
         let provided = self.db.process.router.provide_scripts(self.builder.table(), self.db.id, &calls);
-        let provided = with_deadline(deadline, provided).await;
+        let provided = with_deadline(self.deadline(), provided).await;
         provided.inspect_err(|_| self.output.set_timed_out(true))
     }
 

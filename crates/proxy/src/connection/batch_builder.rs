@@ -524,8 +524,14 @@ impl BatchBuilder {
             let add = |link| self.add(link, head, context, call[name..].iter().copied());
             (links.into_iter().map(add).collect(), ByKey::new())
         };
-        let (how, writes, protocol) = (spec.merge, spec.is_write(), context.protocol);
-        ReplySource::Merged(Box::new(MergedReply { how, writes, protocol, parts, by_key, whole }))
+        ReplySource::Merged(Box::new(MergedReply {
+            how: spec.merge,
+            writes: spec.is_write(),
+            protocol: context.protocol,
+            parts,
+            by_key,
+            whole,
+        }))
     }
 
     /// Notes keys that the client may cache, and whether scripts may read more.
@@ -727,7 +733,8 @@ impl BatchBuilder {
         let seen = session.reads().seen().map(|seen| BatchSession::new(seen, &self.table, spans));
         let (posts, running) = self.take_later(&mut slots, &mut results);
         let starts_outbox = !posts.is_empty() && output.begin_posts(posts.len());
-        let (own_output, own_db) = (Arc::clone(output), Arc::clone(db));
+        let own_output = Arc::clone(output);
+        let own_db = Arc::clone(db);
         let owner =
             BatchOwner { output: own_output, db: own_db, client, read_at, flight, seen, posts, window_bytes };
         let batch = ReadBatch::new(owner, Arc::clone(&self.in_flight), slots, here, of, results, &self.table);
@@ -764,7 +771,8 @@ impl BatchBuilder {
         slots: &mut [PendingReply],
         results: &mut PartResults,
     ) -> (Vec<Post>, Vec<RunningReply>) {
-        let (mut posts, mut running) = (Vec::new(), Vec::new());
+        let mut posts = Vec::new();
+        let mut running = Vec::new();
         if self.later.is_empty() {
             return (posts, running);
         }

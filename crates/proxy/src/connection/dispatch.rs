@@ -176,7 +176,8 @@ impl Connection {
             if let (Command::Engine(_), Some((seen, table))) = (command, seen) {
                 seen.lock().note_all_replies(&db, &table);
             }
-            let (settings, took) = (db.process.config.load(), started.elapsed());
+            let settings = db.process.config.load();
+            let took = started.elapsed();
             if Diagnostics::is_slow(&settings, took) {
                 db.diagnostics.note_slow(&settings, &client, command, took, words.iter().map(Vec::as_slice));
             }

@@ -62,7 +62,8 @@ fn a_scan_in_a_script_sees_the_scripts_own_changes() {
             )?;
             Ok((client.call(&["EVAL", script, "1", "a"])?, client.call(&["DBSIZE"])?))
         });
-        let (wanted, found) = (wanted?, found?);
+        let wanted = wanted?;
+        let found = found?;
         ensure!(found == wanted, "{found:?}, not\n{wanted:?}");
         Ok(())
     });

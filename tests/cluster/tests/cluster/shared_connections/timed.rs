@@ -6,7 +6,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Client, Dev, HttpClient, Setup, Value, until};
+use meridian_testkit::{Client, Dev, HttpClient, Setup, Value, paced, until};
 
 use super::requests::{self, LIBRARY, SCRIPT};
 use crate::{
@@ -88,13 +88,13 @@ fn a_hundred_requests_take_at_most_twice_as_long_as_one() -> Result<()> {
 
 /// Sends a request every 10 ms for two seconds, without waiting. Returns the longest wait of those of the last second.
 fn longest_late_wait(client: &mut Client, request: impl Fn(u32) -> String + Sync) -> Result<Duration> {
+    const INTERVAL: Duration = Duration::from_millis(10);
     let mut sender = client.second_handle()?;
     let begun = Instant::now();
-    let due = |number| begun + Duration::from_millis(10) * number;
+    let due = |number| begun + INTERVAL * number;
     thread::scope(|scope| {
         let sent = scope.spawn(|| {
-            (0..200).try_for_each(|number| {
-                thread::sleep(due(number).saturating_duration_since(Instant::now()));
+            paced(INTERVAL).take(200).try_for_each(|number| {
                 request(number)
                     .split("; ")
                     .try_for_each(|one| sender.send(&one.split(' ').collect::<Vec<_>>()))
