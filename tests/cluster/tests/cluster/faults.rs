@@ -264,7 +264,8 @@ fn wait_counts_those_who_have_it_and_no_others() {
 
 #[test]
 fn a_pipeline_is_not_resumed_after_one_of_its_commands_has_timed_out() {
-    const LONG: usize = 20_000;
+    // Several times the window, and the megabyte that a connection reads ahead.
+    const LONG: usize = 200_000;
     Setup::timed(3).setting("command_timeout = \"1s\"").run(|cluster| {
         let sets = |keys: std::ops::Range<usize>| {
             keys.map(|key| format!("SET key:{key} old\r\n")).collect::<String>()

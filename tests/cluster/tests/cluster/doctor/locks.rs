@@ -24,7 +24,7 @@ fn conflicts_show_in_the_metrics_top_and_doctor() {
         // The pops lock both keys, and never commit together.
         let mut conflict = || {
             for (at, client) in clients.iter_mut().enumerate() {
-                client.send(if at < 8 { &["BLPOP", "a", "b", "0.001"][..] } else { &["DEL", "a"] })?;
+                client.send(if at < 8 { &["LMPOP", "2", "a", "b", "LEFT"][..] } else { &["DEL", "a"] })?;
             }
             clients.iter_mut().try_for_each(|client| Ok(client.read().map(drop)?))
         };
