@@ -219,8 +219,8 @@ pub(super) fn take_out(batches: &mut [Batch], own_sections: usize) -> Vec<Script
                 slot_version: batch.slot_version,
                 count: mem::replace(&mut batch.count, count),
                 commands: mem::replace(&mut batch.commands, commands.into()),
-                // A read has no session of its own, and names that of its client's writes in this field.
-                session: batch.watermark,
+                // A read has no session of its own, and names that of its client's writes if it must follow any.
+                session: if batch.first_sequence == 0 { 0 } else { batch.watermark },
                 lane: batch.lane,
                 was_held_back: false,
             });

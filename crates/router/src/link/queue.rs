@@ -124,10 +124,11 @@ impl LinkState {
 
     /// The session, sequence number and watermark to send with an item.
     pub(super) fn place(&self, item: &QueuedPart) -> (u64, u64, u64) {
-        match (item.logged, item.before) {
-            (true, _) => (self.session, item.first_sequence, self.watermark),
-            (false, 0) => (0, 0, 0),
-            (false, before) => (0, before, self.session),
+        if item.logged {
+            (self.session, item.first_sequence, self.watermark)
+        } else {
+            // The claim of a read that meets a lock is that of this session, whose next logged command ends it.
+            (0, item.before, self.session)
         }
     }
 
