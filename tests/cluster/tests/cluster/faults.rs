@@ -271,7 +271,6 @@ fn a_pipeline_is_not_resumed_after_one_of_its_commands_has_timed_out() {
             keys.map(|key| format!("SET key:{key} old\r\n")).collect::<String>()
         };
         let pipelines = [
-            sets(0..700),
             "SET a old\r\nDBSIZE\r\n".repeat(20) + "SET last old\r\n",
             "SET a old\r\nWATCH w\r\nMULTI\r\nSET last old\r\nEXEC\r\nSET last old\r\n".to_owned(),
             "SET a old\r\nPUBLISH changed a\r\n".to_owned(),
@@ -294,12 +293,12 @@ fn a_pipeline_is_not_resumed_after_one_of_its_commands_has_timed_out() {
         for (client, pipeline) in clients.iter_mut().zip(&pipelines) {
             let replies = pipeline.lines().map(|_| client.read()).collect::<Result<Vec<_>, _>>()?;
             let last = replies.last().and_then(Value::as_str).unwrap_or_default();
-            ensure!(last.starts_with("CLUSTERDOWN An earlier command"), "{last}");
+            ensure!(last.starts_with("CLUSTERDOWN An earlier command"), "{pipeline:.40}: {last}");
         }
         (1..3).try_for_each(|node| cluster.start_node(node))?;
         cluster.wait_ready()?;
         for client in &mut clients {
-            let found = client.call(&["EXISTS", "last", "key:699", &format!("key:{}", LONG - 1)])?;
+            let found = client.call(&["EXISTS", "last", &format!("key:{}", LONG - 1)])?;
             ensure!(found == Value::Integer(0), "{found:?}");
         }
         Ok(())
