@@ -52,7 +52,10 @@ fn is_independent(spec: &CommandSpec) -> bool {
         || spec.name.contains("SUBSCRIBE")
         || spec.name.starts_with("FT.CURSOR");
     let blocks = spec.flags.contains(Flags::BLOCKING) || spec.name.starts_with("WAIT");
+    // They wait for nothing, and their CPU time would delay the requests that are measured beside them.
+    let describes_table = spec.name.starts_with("COMMAND");
     !(spec.is_internal()
+        || describes_table
         || spec.flags.contains(Flags::CONTAINER)
         || locks_database
         || changes_state
@@ -101,7 +104,7 @@ impl Request {
 
     /// Whether the proxy computes a long report for it, so that a hundred take their CPU time.
     pub(super) fn is_report(&self) -> bool {
-        matches!(&self.0[0][0][..], "COMMAND" | "INFO" | "CLUSTER" | "SENTINEL")
+        matches!(&self.0[0][0][..], "INFO" | "CLUSTER" | "SENTINEL")
     }
 
     /// Whether an HTTP pipeline may have it.
