@@ -1,4 +1,4 @@
-//! What a script or a transaction over shards costs follows what it touches, and more workers take more jobs.
+//! Checks the memory and the log entries that scripts, transactions and blocking pops over shards take.
 
 use std::{collections::BTreeSet, thread};
 
