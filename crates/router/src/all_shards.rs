@@ -1,4 +1,4 @@
-//! Executes commands that write on every shard: those on whole databases, scripts, functions and replicated settings.
+//! Executes commands that write on every shard: those on whole databases, scripts and replicated settings.
 //!
 //! Such a command is sent only after every shard has committed a probe, which shows that it accepts writes. The probe
 //! also holds off slot moves until the command has finished, so the command is executed exactly once for every
@@ -59,6 +59,15 @@ impl AllShardsCall {
         };
         self.count == 1 && !self.everywhere && wire::Records::new(&self.commands).flatten().all(is_public)
     }
+
+    /// Shards with different functions would answer wrongly for good, so these are transactions in every mode.
+    fn changes_functions(&self) -> bool {
+        use EngineCommand as C;
+        wire::Records::new(&self.commands).flatten().all(|call| {
+            let command = wire::without_key(call).head.command;
+            matches!(command, C::FunctionLoad | C::FunctionDelete | C::FunctionFlush | C::FunctionRestore)
+        })
+    }
 }
 
 type PendingShardReply = Result<Bytes, ReplyError>;
@@ -76,7 +85,7 @@ struct HeldShards {
 
 impl Router {
     /// Executes commands that write on all shards or on none, and returns the replies of each shard. In a database with
-    /// transactions over shards, a client's command runs as one, and has a single reply.
+    /// transactions over shards, a client's command runs as one, and has a single reply. So does any change of functions.
     ///
     /// # Errors
     /// Fails with nothing applied if a shard accepts no writes before the deadline. Inside [`with_deadline`], a shard
@@ -93,7 +102,9 @@ impl Router {
                 self.execute(link, commands.for_client(call.client).planned_at(version)).await?.0,
             ]);
         }
-        if table.cross_shard(call.database).has_transactions() && call.is_of_client() {
+        let is_transaction = table.cross_shard(call.database).has_transactions()
+            || call.changes_functions() && table.format().has(Feature::Transactions);
+        if is_transaction && call.is_of_client() {
             let reply =
                 self.transact_framed((call.database, call.client), &call.commands, deadline::current()).await;
             return Ok(vec![reply?]);

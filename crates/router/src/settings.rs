@@ -14,8 +14,8 @@ use crate::{AllShardsCall, Link, Router, ShardCall};
 
 /// How long a read waits for the first shard before it also asks the others.
 const HEDGE_DELAY: Duration = Duration::from_millis(100);
-/// Only concurrent changes of the same setting make a second round necessary.
-const RECONCILE_ROUNDS_MAX: u32 = 100;
+/// Only concurrent changes of the same setting make a third round necessary.
+const COPY_ROUNDS_MAX: u32 = 100;
 
 /// The name and the value of each setting.
 pub type SettingValues = Vec<(String, String)>;
@@ -74,77 +74,56 @@ impl Router {
         let replies = Arc::clone(self).call_all(call).await?;
         let refusal = replies.iter().find_map(|replies| refusal_in(replies));
         if refusal.is_none() {
-            self.reconcile_settings(database, &names).await.map_err(|_| ReplyError::OUTCOME_UNKNOWN)?;
+            let table = self.table();
+            let owners = table.owners(database).map(|link| Arc::clone(table.link(link)));
+            let links = if everywhere { self.data_links() } else { owners.collect() };
+            let copies = links.iter().map(|link| self.copy_settings(database, link, &names));
+            try_join_all(copies).await.map_err(|_| ReplyError::OUTCOME_UNKNOWN)?;
         }
         Ok(refusal)
     }
 
-    /// Gives all shards the first one's values of these settings.
-    async fn reconcile_settings(&self, database: DatabaseId, names: &[Vec<u8>]) -> Result<(), ReplyError> {
-        let is_changed = |name: &str| names.iter().any(|one| one.eq_ignore_ascii_case(name.as_bytes()));
-        for round in 1.. {
-            let table = self.table();
-            let mut owners = table.owners(database).map(|link| table.link(link));
-            let first = owners.next().ok_or(ReplyError::NO_MAP)?;
-            let written = try_join_all(owners.map(|link| async move {
-                let there = self.settings_at(database, link).await?;
-                let mut wanted = self.settings_at(database, first).await?;
-                wanted.retain(|(name, _)| is_changed(name));
-                self.write_differences(database, link, &there, wanted).await
-            }));
-            if !written.await?.contains(&true) {
-                break;
-            } else if round == RECONCILE_ROUNDS_MAX {
-                return Err(ReplyError::OUTCOME_UNKNOWN);
-            }
-        }
-        if database == DatabaseId::DEFAULT {
-            try_join_all(self.data_links().iter().map(|link| self.copy_settings(link))).await?;
-        }
-        Ok(())
-    }
-
-    /// Writes the wanted values that differ from those `there`. Returns whether there were any.
-    async fn write_differences(
+    /// Gives a shard the values of the database's first shard. One that has slots of the database gets only the `changed`
+    /// settings: the others have arrived with its slots, or belong to another writer.
+    ///
+    /// # Errors
+    /// If either shard has no leader, or the shard refuses a value.
+    pub async fn copy_settings(
         &self,
         database: DatabaseId,
         link: &Link,
-        there: &SettingValues,
-        mut wanted: SettingValues,
-    ) -> Result<bool, ReplyError> {
-        // The leader of an older version lists fewer settings.
-        wanted.retain(|(name, value)| there.iter().any(|own| own.0 == *name && own.1 != *value));
-        if wanted.is_empty() {
-            return Ok(false);
-        }
-        let records = wanted.iter().flat_map(|(name, value)| {
-            wire::record(EngineCommand::Setting, &[name.as_bytes(), value.as_bytes()])
-        });
-        let call = ShardCall::encoded(database, true, wanted.len() as u32, records.collect());
-        refusal_in(&self.execute(link, call).await?.0).map_or(Ok(true), Err)
-    }
-
-    /// Makes a shard's settings equal to those of the default database. A shard of that database is left alone: its settings
-    /// arrive with its slots.
-    ///
-    /// # Errors
-    /// If the shard or the database has no leader, or the shard refuses a value.
-    pub async fn copy_settings(&self, link: &Link) -> Result<(), ReplyError> {
-        let database = DatabaseId::DEFAULT;
-        let needs_copy = || {
+        changed: &[Vec<u8>],
+    ) -> Result<(), ReplyError> {
+        let is_changed = |name: &str| changed.iter().any(|one| one.eq_ignore_ascii_case(name.as_bytes()));
+        let is_owner = || {
             let table = self.table();
-            self.map().shards.contains_key(&link.shard())
-                && table.owners(database).all(|owner| table.link(owner).shard() != link.shard())
+            table.owners(database).any(|owner| table.link(owner).shard() == link.shard())
         };
-        while needs_copy() {
+        for _ in 0..COPY_ROUNDS_MAX {
+            if !self.map().shards.contains_key(&link.shard()) || changed.is_empty() && is_owner() {
+                return Ok(());
+            }
             // This may wait for a new shard's election, so the source is read afterwards.
             let there = self.settings_at(database, link).await?;
-            let wanted = self.settings(database).await?;
-            if !needs_copy() || !self.write_differences(database, link, &there, wanted).await? {
-                break;
+            let table = self.table();
+            let first = table.link(table.owners(database).next().ok_or(ReplyError::NO_MAP)?);
+            if first.shard() == link.shard() {
+                return Ok(());
             }
+            let mut wanted = self.settings_at(database, first).await?;
+            // The leader of an older version lists fewer settings.
+            wanted.retain(|(name, value)| there.iter().any(|own| own.0 == *name && own.1 != *value));
+            wanted.retain(|(name, _)| is_changed(name) || !is_owner());
+            if wanted.is_empty() {
+                return Ok(());
+            }
+            let records = wanted.iter().flat_map(|(name, value)| {
+                wire::record(EngineCommand::Setting, &[name.as_bytes(), value.as_bytes()])
+            });
+            let call = ShardCall::encoded(database, true, wanted.len() as u32, records.collect());
+            refusal_in(&self.execute(link, call).await?.0).map_or(Ok(()), Err)?;
         }
-        Ok(())
+        Err(ReplyError::OUTCOME_UNKNOWN)
     }
 }
 

@@ -15,16 +15,15 @@ use meridian_command::{
 
 use super::{Marks, Projection, view};
 use crate::{
-    budget::tally,
     keyspace::Record,
+    local::Local,
     value::{Hash, json::Document},
 };
 
 /// The limit of the work to evaluate all paths of one document for an index.
 const DOCUMENT_WORK_MAX: u64 = 5_000_000;
-/// The memory of a version, and of an element in it, besides their texts.
+/// The memory of a version besides its value.
 const VERSION_BYTES: usize = 256;
-const ELEMENT_BYTES: usize = 24;
 
 /// A copy of a key, which needs no lock.
 #[derive(Clone, Debug)]
@@ -35,17 +34,14 @@ pub struct Version {
 }
 
 impl Version {
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "its size decides only when a query on this replica starts again"
+    )]
     pub(super) fn of(record: Option<&Record>) -> Version {
         let record = record.filter(|record| record.is::<Hash>() || record.is::<Document>());
-        // Only the replicas with a query do this.
-        let (version, _) = tally::aside(|| {
-            let amount = record.map(|record| record.value().whole_amount());
-            Version {
-                record: record.map(|record| Arc::new(record.duplicate())),
-                bytes: amount.map_or(0, |amount| amount.bytes + amount.elements * ELEMENT_BYTES),
-            }
-        });
-        version
+        let bytes = record.map_or(0, |record| record.heap_size().bytes(Local::unobservable()));
+        Version { record: record.map(|record| Arc::new(record.duplicate())), bytes }
     }
 
     /// Its approximate size in memory.

@@ -284,7 +284,9 @@ async fn set_on_all_shards(db: &DatabaseState, commands: Bytes) -> Result<(), Re
 /// Copies the first database's settings to shards that were created for other databases, with retries.
 pub(crate) async fn copy_settings(db: Arc<DatabaseState>, links: Vec<Arc<Link>>) {
     for link in links {
-        while let Err(error) = db.process.router.copy_settings(&link).await {
+        while let Err(error) =
+            db.process.router.copy_settings(meridian_topology::DatabaseId::DEFAULT, &link, &[]).await
+        {
             tracing::debug!(shard = %link.shard(), error = %error.text(), "failed to copy the settings to a new shard");
             tokio::time::sleep(SHARD_TIMEOUT).await;
         }

@@ -165,6 +165,27 @@ fn a_pipeline_of_scripts_is_one_transaction() {
 }
 
 #[test]
+fn shards_agree_on_a_function_whose_load_was_interrupted_in_the_mode_refuse() {
+    Setup::new(3).run(|cluster| {
+        let four = spread(cluster, "four", "4")?;
+        db(cluster, &["alter", "four", "--cross-shard", "refuse"])?;
+        let mut loaders = [four.client(cluster, 0)?, four.client(cluster, 1)?];
+        for version in 0..200 {
+            let code = format!("#!lua name=l\nredis.register_function('f', function() return {version} end)");
+            loaders[version % 2].send(&["FUNCTION", "LOAD", "REPLACE", &code])?;
+        }
+        (0..20).try_for_each(|_| loaders[0].read().map(drop))?;
+        cluster.node(0).kill();
+        (0..100).try_for_each(|_| loaders[1].read().map(drop))?;
+        let mut caller = four.client(cluster, 2)?;
+        until(WITHIN, "one version on all shards", || {
+            pipeline(&mut caller, "FCALL f 1 a; FCALL f 1 b; FCALL f 1 c; FCALL f 1 d")
+                .is_ok_and(|all| all.iter().all(|one| matches!(one, Value::Integer(_)) && *one == all[0]))
+        })
+    });
+}
+
+#[test]
 fn a_message_follows_earlier_commands() {
     on_each_spread(clients::a_message_follows_earlier_commands);
 }

@@ -3,6 +3,8 @@
 //! Only the changed part is measured, never the whole document, so the cost of a change is proportional to the data
 //! that it touches.
 
+use std::sync::Arc;
+
 use super::{
     Arithmetic, DEPTH_MAX, Json, JsonElements, Location, LocationStep, Object, ObjectMember,
     object::take_each,
@@ -15,10 +17,10 @@ use crate::{
     value::{Amount, Collection},
 };
 
-/// A JSON document with its memory usage.
+/// A JSON document with its memory usage. Clones share their values until one of them is changed.
 #[derive(Clone, Debug)]
 pub(crate) struct Document {
-    root: Box<Json>,
+    root: Arc<Json>,
     /// The heap bytes of the root value, including all nested values.
     heap_size: usize,
 }
@@ -26,11 +28,19 @@ pub(crate) struct Document {
 impl Document {
     pub(crate) fn new(root: Json) -> Document {
         let heap_size = root.heap_size();
-        Document { root: Box::new(root), heap_size }
+        Document { root: Arc::new(root), heap_size }
     }
 
     pub(crate) fn root(&self) -> &Json {
         &self.root
+    }
+
+    fn at_mut(&mut self, location: &[u32]) -> Option<&mut Json> {
+        if Arc::get_mut(&mut self.root).is_none() {
+            // A copy has no spare capacity. Replicas differ in what they share, so it costs no work.
+            (*self, _) = tally::aside(|| Document::new(Json::clone(&self.root)));
+        }
+        Arc::make_mut(&mut self.root).at_mut(location, &mut self.heap_size)
     }
 
     /// Applies `change` to each location in turn, and returns how many values changed. A location may lie inside a
@@ -52,7 +62,7 @@ impl Document {
 
     /// Replaces the value at a location. Returns false if it no longer exists.
     pub(crate) fn replace(&mut self, location: &[u32], value: Json) -> bool {
-        let Some(old) = self.root.at_mut(location, &mut self.heap_size) else { return false };
+        let Some(old) = self.at_mut(location) else { return false };
         let added = value.heap_size();
         let removed = old.heap_size();
         *old = value;
@@ -63,7 +73,7 @@ impl Document {
     /// Adds a member to the object at a location, or replaces the member's value. Returns false if there is no object
     /// at the location.
     pub(crate) fn set_member(&mut self, location: &[u32], name: &str, value: Json) -> bool {
-        let Some(Json::Object(object)) = self.root.at_mut(location, &mut self.heap_size) else {
+        let Some(Json::Object(object)) = self.at_mut(location) else {
             return false;
         };
         let removed = object.own_size() + object.get(name).map_or(0, Json::heap_size);
@@ -77,7 +87,7 @@ impl Document {
     /// Removes the values at the ascending `positions` from the container at a location, and returns how many it
     /// removed. Makes a single pass over the container, regardless of their number.
     pub(crate) fn remove_each(&mut self, location: &[u32], positions: &[u32]) -> usize {
-        let Some(parent) = self.root.at_mut(location, &mut self.heap_size) else { return 0 };
+        let Some(parent) = self.at_mut(location) else { return 0 };
         let before = parent.own_size();
         let removed: Vec<Json> = match parent {
             Json::Array(elements) => take_each(elements.unpack(), positions),
@@ -104,21 +114,21 @@ impl Document {
 
     /// Negates the boolean at a location, and returns the new value.
     pub(crate) fn toggle(&mut self, location: &[u32]) -> Option<bool> {
-        let Some(Json::Bool(value)) = self.root.at_mut(location, &mut self.heap_size) else { return None };
+        let Some(Json::Bool(value)) = self.at_mut(location) else { return None };
         *value = !*value;
         Some(*value)
     }
 
     /// Applies an arithmetic operation to the number at a location, and returns the new value.
     pub(crate) fn compute(&mut self, location: &[u32], how: Arithmetic, operand: &Json) -> Option<&Json> {
-        let value = self.root.at_mut(location, &mut self.heap_size)?;
+        let value = self.at_mut(location)?;
         *value = value.computed(how, operand)?;
         Some(value)
     }
 
     /// Appends to the string at a location, and returns its new length in bytes.
     pub(crate) fn append_text(&mut self, location: &[u32], tail: &str) -> Option<usize> {
-        let Some(Json::Text(text)) = self.root.at_mut(location, &mut self.heap_size) else { return None };
+        let Some(Json::Text(text)) = self.at_mut(location) else { return None };
         tally::charge(tally::copying(text.len() + tail.len()));
         let mut longer = String::with_capacity(text.len() + tail.len());
         longer.extend([&**text, tail]);
@@ -131,7 +141,7 @@ impl Document {
 
     /// Inserts values at `position` in the array at a location, and returns the new length.
     pub(crate) fn insert(&mut self, location: &[u32], position: usize, values: &[Json]) -> Option<usize> {
-        let array = self.root.at_mut(location, &mut self.heap_size)?;
+        let array = self.at_mut(location)?;
         let before = array.own_size();
         let Json::Array(elements) = array else { return None };
         let position = position.min(elements.len());
@@ -145,7 +155,7 @@ impl Document {
 
     /// Removes and returns an element of the array at a location.
     pub(crate) fn pop(&mut self, location: &[u32], position: usize) -> Option<Json> {
-        let Json::Array(elements) = self.root.at_mut(location, &mut self.heap_size)? else { return None };
+        let Json::Array(elements) = self.at_mut(location)? else { return None };
         let before = elements.own_size();
         let popped = (position < elements.len()).then(|| elements.unpack().remove(position))?;
         let after = elements.own_size();
@@ -167,7 +177,7 @@ impl Document {
     }
 
     fn remeasured<R>(&mut self, location: &[u32], change: impl FnOnce(&mut Json) -> R) -> Option<R> {
-        let value = self.root.at_mut(location, &mut self.heap_size)?;
+        let value = self.at_mut(location)?;
         let before = value.heap_size();
         let outcome = change(value);
         let after = value.heap_size();
@@ -365,6 +375,7 @@ mod tests {
             for (step, which) in steps {
                 let locations = everything.locations(document.root(), &crate::budget::Meter::unlimited()).expect("few");
                 let Some(at) = locations.get(which % locations.len().max(1)) else { break };
+                let shared = (which % 2 == 0).then(|| (document.clone(), document.root().text()));
                 match step {
                     0 => drop(document.replace(at, other.clone())),
                     1 => drop(document.set_member(at, "new", other.clone())),
@@ -380,6 +391,7 @@ mod tests {
                     7 => drop(document.pop(at, which % 3)),
                     _ => drop(document.trim(at, which % 3..which % 5)),
                 }
+                prop_assert!(shared.is_none_or(|(clone, text)| clone.root().text() == text));
                 let measured = document.root.heap_size();
                 prop_assert_eq!(document.heap_size, measured);
             }
