@@ -21,7 +21,7 @@ use meridian_router::is_export_lock;
 use meridian_rt::clock::Instant;
 use meridian_search::{
     Budget, BuildState, Index, IndexPoint, Merged, Operation, Part, Request, Schema, SearchError, Selection,
-    ShardReply, ShardRequest, Source, Value, edit::NO_PERMISSION,
+    ShardReply, ShardRequest, Source, Stage, Value, edit::NO_PERMISSION,
 };
 use meridian_topology::{DatabaseId, SlotOwner};
 use parking_lot::{RwLockReadGuard, RwLockWriteGuard};
@@ -178,7 +178,9 @@ impl<'a> PendingQuery<'a> {
 
     pub(super) fn attempt(&mut self) -> Outcome {
         let ShardRequest { operation, permitted, args, .. } = self.asked;
-        if self.is_inline && operation == Operation::Catalog {
+        // A cursor's pages follow each other without a pause, on all shards at once.
+        let is_page = self.asked.options.is_some_and(|options| options.stage == Stage::Page);
+        if self.is_inline && (operation == Operation::Catalog || is_page) {
             return Err(Interruption::Again);
         }
         let admitted = self.engine().with(|engine| {

@@ -35,6 +35,8 @@ const USER: &[u8] = b"\0user\0";
 const CURSORS_MAX: usize = 1024;
 /// A page ends with the row that exceeds this size.
 const PAGE_BYTES: usize = 1 << 20;
+/// A longer page is written off the runtime's threads.
+const QUICK_ROWS_MAX: usize = 250;
 /// The most keys that are loaded at a time, and the bytes of their names.
 const LOADED_MAX: (usize, usize) = (10_000, 512 << 10);
 
@@ -138,6 +140,9 @@ impl Cursor {
         }
         *self.expires_at.lock() = Instant::now() + self.options.idle_max;
         let is_last = rest.rows.is_empty() && rest.keys.is_empty();
+        if page.len() > QUICK_ROWS_MAX {
+            blocking::leave_worker();
+        }
         reply.array(2);
         write_rows(rest.total, &page, reply);
         reply.unsigned(if is_last { 0 } else { id });
