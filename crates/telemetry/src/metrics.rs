@@ -300,9 +300,12 @@ impl From<bool> for SeriesValue {
     }
 }
 
+/// The names and values of a series' labels.
+pub(super) type Labels = Vec<(&'static str, String)>;
+
 #[derive(Debug)]
 pub(super) struct Series {
-    pub(super) labels: Vec<(&'static str, String)>,
+    pub(super) labels: Labels,
     pub(super) value: SeriesValue,
 }
 

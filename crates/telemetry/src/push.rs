@@ -1,6 +1,6 @@
 //! Pushes the metrics of `/metrics` to an OpenTelemetry collector, with the same names and labels.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use meridian_rt::{blocking, clock::wall_micros};
 use opentelemetry_proto::tonic::{
@@ -15,7 +15,7 @@ use prometheus_client::metrics::MetricType;
 
 use super::{
     CollectorUrlError, ExportOptions, Telemetry,
-    metrics::{Metric, Series, SeriesValue},
+    metrics::{Labels, Metric, Samples, Series, SeriesValue},
     otlp,
 };
 
@@ -36,11 +36,15 @@ pub fn start(options: &ExportOptions, telemetry: &Arc<Telemetry>) -> Result<(), 
     let telemetry = Arc::clone(telemetry);
     tokio::spawn(async move {
         let mut is_heard = true;
+        let mut history = History { at_nanos: (telemetry.started * 1e9) as u64, series: BTreeMap::new() };
         loop {
             tokio::time::sleep(interval).await;
             let source = Arc::clone(&telemetry);
             let mut failure = None;
-            for metrics in blocking::offload(move || batches(&source)).await {
+            let batches;
+            (batches, history) =
+                blocking::offload(move || history.batches(source.samples(), wall_micros() * 1000)).await;
+            for metrics in batches {
                 let scope_metrics =
                     vec![ScopeMetrics { scope: Some(otlp::scope()), metrics, ..Default::default() }];
                 let resource_metrics =
@@ -63,34 +67,66 @@ pub fn start(options: &ExportOptions, telemetry: &Arc<Telemetry>) -> Result<(), 
     Ok(())
 }
 
-/// The current metrics, split into requests.
-fn batches(telemetry: &Telemetry) -> Vec<Vec<WireMetric>> {
-    let times = ((telemetry.started * 1e9) as u64, wall_micros() * 1000);
-    let mut batches = Vec::new();
-    let mut batch = Vec::new();
-    let mut count = 0;
-    for (metric, all) in telemetry.samples().0 {
-        for series in all.chunks(SERIES_PER_REQUEST) {
-            if count + series.len() > SERIES_PER_REQUEST {
-                batches.push(std::mem::take(&mut batch));
-                count = 0;
-            }
-            count += series.len();
-            batch.push(on_the_wire(metric, series, times));
-        }
-    }
-    batches.push(batch);
-    batches
+/// The previous push. A database's counters begin anew after an idle period or a `CONFIG RESETSTAT`, which OTLP marks with a
+/// new start time.
+struct History {
+    at_nanos: u64,
+    series: BTreeMap<(Metric, Labels), Run>,
 }
 
-fn on_the_wire(
+/// A series since its last reset.
+#[derive(Clone, Copy)]
+struct Run {
+    start_nanos: u64,
+    total: f64,
+}
+
+impl History {
+    /// Splits the samples into requests. Also returns the history for the next push.
+    fn batches(self, samples: Samples, now_nanos: u64) -> (Vec<Vec<WireMetric>>, History) {
+        let mut next = History { at_nanos: now_nanos, series: BTreeMap::new() };
+        let mut batches = Vec::new();
+        let mut batch = Vec::new();
+        let mut count = 0;
+        for (metric, all) in samples.0 {
+            for chunk in all.chunks(SERIES_PER_REQUEST) {
+                if count + chunk.len() > SERIES_PER_REQUEST {
+                    batches.push(std::mem::take(&mut batch));
+                    count = 0;
+                }
+                count += chunk.len();
+                let timed = chunk.iter().map(|series| (series, next.record(&self, metric, series)));
+                batch.push(on_the_wire(metric, timed, now_nanos));
+            }
+        }
+        batches.push(batch);
+        (batches, next)
+    }
+
+    /// Returns the start time of a series. One that is new or has shrunk began after the `previous` push.
+    fn record(&mut self, previous: &History, metric: Metric, series: &Series) -> u64 {
+        let total = match &series.value {
+            SeriesValue::Integer(value) => *value as f64,
+            SeriesValue::Number(value) => *value,
+            SeriesValue::Histogram { buckets, .. } => buckets.iter().map(|(_, count)| *count as f64).sum(),
+        };
+        let key = (metric, series.labels.clone());
+        let continued = previous.series.get(&key).filter(|run| run.total <= total);
+        let start_nanos = continued.map_or(previous.at_nanos, |run| run.start_nanos);
+        self.series.insert(key, Run { start_nanos, total });
+        start_nanos
+    }
+}
+
+/// `all` gives each series with its start time.
+fn on_the_wire<'s>(
     metric: Metric,
-    all: &[Series],
-    (start_time_unix_nano, time_unix_nano): (u64, u64),
+    all: impl Iterator<Item = (&'s Series, u64)>,
+    time_unix_nano: u64,
 ) -> WireMetric {
     let mut numbers = Vec::new();
     let mut histograms = Vec::new();
-    for Series { labels, value } in all {
+    for (Series { labels, value }, start_time_unix_nano) in all {
         let attributes = labels
             .iter()
             .map(|(name, value)| otlp::attribute(name, Value::StringValue(value.clone())))
@@ -142,5 +178,23 @@ fn on_the_wire(
         description: description.help().to_owned(),
         data: Some(data),
         ..Default::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_counter_that_begins_anew_gets_a_new_start_time() {
+        let mut previous = History { at_nanos: 0, series: BTreeMap::new() };
+        let mut starts = Vec::new();
+        for (at_nanos, value) in (1..).zip([Some(5), Some(5), Some(2), Some(9), None, Some(20)]) {
+            let mut next = History { at_nanos, series: BTreeMap::new() };
+            let series = value.map(|value| Series { labels: Vec::new(), value: SeriesValue::Integer(value) });
+            starts.extend(series.map(|series| next.record(&previous, Metric::Commands, &series)));
+            previous = next;
+        }
+        assert_eq!(starts, [0, 0, 2, 2, 5]);
     }
 }
