@@ -53,3 +53,20 @@ test("an administrator is added and revoked", async (t) => {
   await row(page, "olga").waitFor({ state: "detached" });
   assert.equal((await send(token, "GET", "/v1/session")).status, 401);
 });
+
+test("a setting of the cluster is changed and reset", async (t) => {
+  const setting = async () => (await api("GET", "settings")).find(({ name }) => name === "rebalance_after");
+  const before = await setting();
+  const page = await open(t, devToken, "settings");
+  await button(row(page, "rebalance_after"), "Change").click();
+  await field(page, "Value").fill("soon");
+  await button(page, "Save").click();
+  await page.getByRole("dialog").getByRole("alert").waitFor();
+  await submit(page, "Save", { Value: "600 seconds" });
+  assert.deepEqual(await setting(), { ...before, value: "10m", source: "cluster" });
+  await sees(row(page, "rebalance_after"), "10m");
+
+  await button(row(page, "rebalance_after"), "Reset").click();
+  await submit(page, "Reset");
+  assert.deepEqual(await setting(), before);
+});

@@ -8,6 +8,7 @@ pub(crate) mod checks;
 mod cluster;
 mod databases;
 mod diagnosis;
+mod expiries;
 mod faults;
 mod finding;
 mod indexes;
@@ -40,6 +41,7 @@ use crate::{
 };
 pub use checks::check_names;
 pub use diagnosis::{Diagnosis, HealthCheck};
+pub use expiries::RENEW_CERTIFICATES;
 pub use finding::{DatabaseHealth, DatabaseVerdict, Finding, FindingReport, Severity};
 pub use secrets::{EXAMPLE_PASSWORD, EXAMPLE_SECRET};
 pub use tracker::FindingTracker;
@@ -147,15 +149,16 @@ impl ClusterClient {
         // Advice that takes a failure for the normal state would mislead.
         let advises =
             scope >= CheckScope::Advice && map.regions().len() > 1 && status.fault(u64::MAX).is_none();
-        let (recent, hour, usage) = tokio::join!(
+        let has_leader = status.leader(ShardId::META).is_some();
+        let (recent, hour, usage, expiring) = tokio::join!(
             self.inspect_nodes(Arc::clone(&map), &up, recent),
             async { if advises { Some(self.inspect(Arc::clone(&map), hour).await) } else { None } },
-            async {
-                if status.leader(ShardId::META).is_some() { self.budgeted_usage(&map).await } else { None }
-            },
+            async { if has_leader { self.budgeted_usage(&map).await } else { None } },
+            async { if has_leader { self.with_expiring_tokens(&map).await } else { Ok(Vec::new()) } },
         );
         let evidence = Evidence::new(poll, status, recent);
         let mut findings = evidence.problems(usage);
+        findings.extend(expiries::check(&evidence, expiring));
         if let Some(hour) = hour {
             let advice = tokio::time::timeout(QUERY_TIMEOUT, placement::advise(self, &evidence, &hour)).await;
             findings.extend(advice.unwrap_or_default());

@@ -33,6 +33,7 @@ pub mod recovery;
 pub mod regions;
 pub mod scaling;
 pub mod schedule;
+pub mod settings;
 pub mod spec;
 pub mod splits;
 pub mod status;

@@ -16,7 +16,7 @@ const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How much of each database a map has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MapDetail {
-    /// Only `default` has its users.
+    /// Only `default` has all its users. The others have those that expire soon.
     WithoutUsers,
     Whole,
 }

@@ -53,7 +53,7 @@ fn changed(values: SettingValues, database: DatabaseId) -> BTreeMap<String, Stri
 ///
 /// # Errors
 /// If a shard does not answer.
-pub async fn write(
+pub(crate) async fn write(
     router: &Arc<Router>,
     database: DatabaseId,
     name: &str,

@@ -39,7 +39,6 @@ pub use archive::{
 };
 pub use choose::{BackupIndex, by_backup, choose_backups, is_backup_name};
 pub use cluster::{BackupCluster, SavedCluster, select_databases};
-pub use config::write as write_setting;
 pub use contents::{ClusterContents, KnownDatabase, LaterWrites};
 pub use create::create;
 pub use error::BackupError;

@@ -4,7 +4,6 @@
 //! stop and restart a machine as if it were a separate process.
 
 use std::{
-    collections::BTreeSet,
     net::SocketAddr,
     path::PathBuf,
     sync::Arc,
@@ -12,10 +11,7 @@ use std::{
 };
 
 use meridian_audit::Audit;
-use meridian_node::{
-    ClientListeners, FaultHooks, LogLimits, Member, Node, NodeOptions, REBALANCE_AFTER, REPLACE_AFTER,
-    Secrets, StopOrder,
-};
+use meridian_node::{ClientListeners, FaultHooks, LogLimits, Member, Node, NodeOptions, Secrets, StopOrder};
 use meridian_proxy::{ListenerKind, ProcessSettings as ClientSettings};
 use meridian_raft::Timing;
 use meridian_router::local::{LocalNode, Replicas};
@@ -29,7 +25,7 @@ use meridian_server::{
     serve::{ListenAddresses, Proxy, ProxyOptions},
 };
 use meridian_telemetry::Telemetry;
-use meridian_topology::{Region, Zone};
+use meridian_topology::{ClusterSettings, Region, Zone};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -123,10 +119,8 @@ impl DevMachine {
             client_tls: None,
             secrets: Secrets::default(),
             limits: LogLimits::default(),
-            skipped: BTreeSet::new(),
+            settings: ClusterSettings::defaults(),
             surplus_delay: meridian_raft::SURPLUS_DELAY,
-            replace_after: Some(REPLACE_AFTER),
-            rebalance_after: Some(REBALANCE_AFTER),
             audit: self.place.audit.clone(),
             drills: Some(FaultHooks { cuts, disk, stop: Arc::new(stop), by_setting: false }),
         };
@@ -144,8 +138,8 @@ impl DevMachine {
     /// Starts the backup worker, and the proxy if the machine is configured to serve clients.
     pub(super) async fn serve(&mut self) -> Result<(), DevError> {
         let member = self.node().member().await;
-        backup_worker::attach(&member, self.dialer.clone(), PathBuf::new());
-        member.attach_monitor();
+        backup_worker::attach(&member, self.dialer.clone());
+        meridian_server::monitor::attach(&member);
         let Some(clients) = &mut self.clients else { return Ok(()) };
         let shards: Arc<dyn Replicas> = Arc::<meridian_node::Shards>::clone(&member.shards);
         let proxy = Proxy::start(ProxyOptions {

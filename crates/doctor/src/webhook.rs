@@ -9,14 +9,13 @@ use std::{
     sync::Arc,
 };
 
-use meridian_admin::doctor::{Finding, HealthCheck};
+use meridian_admin::doctor::{Finding, HealthCheck, Severity};
 use meridian_client::ServerTls;
 use meridian_rt::clock::{rfc3339, wall_micros};
 use meridian_topology::{ClusterId, NodeId};
 use reqwest::{Client, Url, header::CONTENT_TYPE};
 use serde_json::json;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
 
 use crate::{ClientError, http_client};
 
@@ -25,11 +24,15 @@ const ENDED_CHECKS: u32 = 12;
 
 type HealthChecks = watch::Receiver<Option<Arc<HealthCheck>>>;
 
-/// The receiver of notifications.
-#[derive(Clone)]
+/// The receiver of one node's notifications.
 pub struct Webhook {
     url: Url,
     client: Client,
+    cluster: ClusterId,
+    node: NodeId,
+    known: Notifications,
+    /// The last call has succeeded.
+    is_heard: bool,
 }
 
 /// Findings by their check and subject.
@@ -102,60 +105,74 @@ impl Notifications {
 }
 
 impl Webhook {
-    /// The webhook at `url`; `None` if that is empty.
-    ///
-    /// # Errors
-    /// Fails if it is not an HTTP URL.
-    pub fn of(url: &str) -> Result<Option<Webhook>, ClientError> {
-        if url.is_empty() {
-            return Ok(None);
-        }
+    fn new(url: &str, cluster: ClusterId, node: NodeId) -> Result<Webhook, ClientError> {
         let url = http_client::parse_url(url)
             .map_err(|reason| ClientError::Url { setting: "webhook", reason: reason.to_owned() })?;
         let client = http_client::builder(&url, &ServerTls::default())?.build()?;
-        Ok(Some(Webhook { url, client }))
+        Ok(Webhook { url, client, cluster, node, known: Notifications::default(), is_heard: true })
     }
 
-    /// Follows the health checks that `node` runs, until `stop`.
-    pub fn attach(&self, checks: HealthChecks, cluster: ClusterId, node: NodeId, stop: CancellationToken) {
-        let follow = Box::pin(self.clone().follow(checks, cluster, node));
-        tokio::spawn(stop.run_until_cancelled_owned(follow));
+    /// Sends a test message.
+    ///
+    /// # Errors
+    /// The reason why it was not accepted, which does not quote the URL.
+    pub async fn test(url: String, cluster: ClusterId, node: NodeId) -> Result<(), String> {
+        let webhook = Webhook::new(&url, cluster, node).map_err(|error| error.to_string())?;
+        let finding = Finding::new("webhook_test", Severity::Advice, "cluster", "this is a test", "none");
+        webhook.send(&finding, false).await.map_err(|failure| failure.reason)
     }
 
-    async fn follow(self, mut checks: HealthChecks, cluster: ClusterId, node: NodeId) {
-        let mut known = Notifications::default();
-        let mut is_heard = true;
+    /// Follows the health checks that `node` runs, with the `url` that is in force at each. A new receiver gets all
+    /// findings that hold.
+    pub async fn follow(
+        mut checks: HealthChecks,
+        cluster: ClusterId,
+        node: NodeId,
+        url: impl Fn() -> Option<String>,
+    ) {
+        let mut current = None;
+        let mut webhook = None;
         while checks.changed().await.is_ok() {
-            let Some(check) = checks.borrow_and_update().clone() else { continue };
-            let now: Findings =
-                check.firing.iter().map(|finding| (key_of(finding), finding.clone())).collect();
-            let is_sender = check.diagnosis.notifier.is_none_or(|notifier| notifier == node);
-            for (finding, is_firing) in known.changes(&now, is_sender) {
-                if known.sends(&finding, is_firing, is_sender) {
-                    let sent = self.send((cluster, node), &finding, is_firing).await;
-                    if let (Err(DeliveryFailure { reason, .. }), true) =
-                        (&sent, std::mem::replace(&mut is_heard, sent.is_ok()))
-                    {
-                        tracing::warn!(reason, "cannot call the webhook; retrying every few seconds");
-                    }
-                    match sent {
-                        Ok(()) => {}
-                        // One notification that the receiver rejects must not hold up the others.
-                        Err(DeliveryFailure { has_answered: true, .. }) => continue,
-                        Err(_) => break,
-                    }
-                }
-                known.note(finding, is_firing, is_sender);
+            let wanted = url();
+            if wanted != current {
+                let made = wanted.as_deref().map(|url| Webhook::new(url, cluster, node)).transpose();
+                webhook = made
+                    .inspect_err(|error| tracing::error!(%error, "the webhook cannot be used"))
+                    .ok()
+                    .flatten();
+                current = wanted;
+            }
+            let check = checks.borrow_and_update().clone();
+            if let Some((webhook, check)) = webhook.as_mut().zip(check) {
+                webhook.notify(&check).await;
             }
         }
     }
 
-    async fn send(
-        &self,
-        (cluster, node): (ClusterId, NodeId),
-        finding: &Finding,
-        is_firing: bool,
-    ) -> Result<(), DeliveryFailure> {
+    async fn notify(&mut self, check: &HealthCheck) {
+        let now: Findings = check.firing.iter().map(|finding| (key_of(finding), finding.clone())).collect();
+        let is_sender = check.diagnosis.notifier.is_none_or(|notifier| notifier == self.node);
+        for (finding, is_firing) in self.known.changes(&now, is_sender) {
+            if self.known.sends(&finding, is_firing, is_sender) {
+                let sent = self.send(&finding, is_firing).await;
+                if let (Err(DeliveryFailure { reason, .. }), true) =
+                    (&sent, std::mem::replace(&mut self.is_heard, sent.is_ok()))
+                {
+                    tracing::warn!(reason, "cannot call the webhook; retrying every few seconds");
+                }
+                match sent {
+                    Ok(()) => {}
+                    // One notification that the receiver rejects must not hold up the others.
+                    Err(DeliveryFailure { has_answered: true, .. }) => continue,
+                    Err(_) => break,
+                }
+            }
+            self.known.note(finding, is_firing, is_sender);
+        }
+    }
+
+    async fn send(&self, finding: &Finding, is_firing: bool) -> Result<(), DeliveryFailure> {
+        let Webhook { cluster, node, .. } = self;
         let Finding { check, severity, subject, evidence, remedy, .. } = finding;
         let text = match is_firing {
             true => format!(
@@ -188,8 +205,6 @@ impl Webhook {
 
 #[cfg(test)]
 mod tests {
-    use meridian_admin::doctor::Severity;
-
     use super::*;
 
     /// Runs one check with these findings about node 2. Returns the notifications that the node sends.

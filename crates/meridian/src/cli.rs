@@ -3,17 +3,16 @@
 use std::path::PathBuf;
 
 use clap::{Command, CommandFactory, FromArgMatches, Parser, Subcommand, error::ErrorKind};
-use meridian_security::key_source::{KeySource, load_backup_keys};
 
 use crate::{
     backup,
-    cluster::{check, endpoint, events, init, mute, name, node, recover, scaling, status},
+    cluster::{check, endpoint, events, init, mute, name, node, recover, scaling, settings, status},
     complaint,
     config::{self, Config, StartupSettings},
     db, doctor, drill, export,
     failure::Failure,
     health, import, key, migrate, output, prices,
-    security::{administrators, audit, cert, tls},
+    security::{administrators, audit, cert},
     server::{dev, run, start},
     setup, slow_log, top, usage,
 };
@@ -32,11 +31,12 @@ struct Cli {
 enum Verb {
     /// Run a complete cluster in one process, for evaluation and development
     Dev(dev::DevArguments),
-    /// Write the certificates, secrets and settings of a production cluster, or add a node or a name to them
+    /// Write the files of a production cluster, and print the commands that add, replace, restart or upgrade its nodes
+    #[command(after_help = setup::AFTER_HELP)]
     Setup(setup::SetupArguments),
     /// Run a cluster node or a proxy
     #[command(after_help = AFTER_START)]
-    Start(StartArguments),
+    Start(Box<StartArguments>),
     /// Initialize a new cluster. Run it once, after starting the nodes
     Init(init::InitArguments),
     /// Show nodes, shards, leaders and replication lag
@@ -87,7 +87,7 @@ enum Verb {
     Cert(cert::CertArguments),
     /// Create master keys, and show or rotate the keys that encrypt the data directories
     Key(key::KeyArguments),
-    /// Show the startup settings
+    /// Show or change the cluster's settings, or check the startup settings
     Config(ConfigArguments),
     /// Verify and print the audit log
     Audit(audit::AuditArguments),
@@ -120,7 +120,15 @@ struct ConfigArguments {
 enum ConfigVerb {
     /// Validate and print the settings that `start` would use
     #[command(after_help = AFTER_START)]
-    Print(StartArguments),
+    Print {
+        #[command(flatten)]
+        arguments: Box<StartArguments>,
+        /// Also run key_command, and check that the settings open the data directory and that the other nodes accept them
+        #[arg(long)]
+        check_node: bool,
+    },
+    #[command(flatten)]
+    Cluster(Box<settings::SettingsVerb>),
 }
 
 #[derive(Debug, clap::Args)]
@@ -182,16 +190,10 @@ pub(crate) fn run() -> Result<(), Failure> {
         }
         Verb::ManualPages { directory } => clap_mangen::generate_to(command(), &directory)
             .map_err(|error| Failure::running(format!("{}: {error}", directory.display()))),
-        Verb::Config(ConfigArguments { verb: ConfigVerb::Print(arguments) }) => {
-            let config = Config::load(arguments.settings, arguments.config.as_deref())?;
-            tls::Tls::check(&config)?;
-            // A key command may have effects, so only a file is checked.
-            if let Some(file @ KeySource::File(_)) = key::source::of(&config) {
-                file.load()?;
-            }
-            load_backup_keys(&config.backup_key_file)?;
-            output::print(&config.to_toml()?)
+        Verb::Config(ConfigArguments { verb: ConfigVerb::Print { arguments, check_node } }) => {
+            config::trial::print(&Config::load(arguments.settings, arguments.config.as_deref())?, check_node)
         }
+        Verb::Config(ConfigArguments { verb: ConfigVerb::Cluster(verb) }) => settings::run(&verb),
     }
 }
 

@@ -11,6 +11,7 @@ pub(crate) mod node;
 pub(crate) mod profile;
 pub(crate) mod recover;
 pub(crate) mod scaling;
+pub(crate) mod settings;
 pub(crate) mod status;
 pub(crate) mod target;
 pub(crate) mod wait;

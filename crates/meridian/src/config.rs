@@ -11,6 +11,7 @@ mod listener;
 mod log_filter;
 mod paths;
 mod secret;
+pub(crate) mod trial;
 
 use std::path::PathBuf;
 
@@ -18,7 +19,7 @@ use clap::{Args, Command};
 use meridian_process::logging;
 use meridian_proxy::TrustedProxies;
 use meridian_server::defaults::CLUSTER;
-use meridian_topology::AllowList;
+use meridian_topology::{AllowList, ClusterSetting, ClusterSettings};
 use serde::Serialize;
 
 use crate::failure::Failure;
@@ -266,8 +267,8 @@ settings! {
     #[arg(value_name = "DURATION")]
     metrics_push_interval: DurationSetting = DurationSetting(std::time::Duration::from_secs(15));
 
-    /// Send a POST to this URL when a finding of `meridian doctor` appears or resolves. Give it to all nodes; one of them
-    /// sends
+    /// Send a POST to this URL when a finding of `meridian doctor` appears or resolves. `meridian config set`
+    /// overrides it
     #[arg(value_name = "URL", hide_env_values = true)]
     webhook: String = String::new();
 
@@ -275,9 +276,9 @@ settings! {
     #[arg(value_name = "URL", hide_env_values = true)]
     traces: String = String::new();
 
-    /// Trace one in this many writes. Must be the same on all processes [default: 1000]
+    /// Trace one in this many writes. `meridian config set` overrides it [default: 1000]
     #[arg(value_name = "COUNT", value_parser = count::<u64>)]
-    trace_one_in: u64 = 1000;
+    trace_one_in: u64 = meridian_topology::TRACE_ONE_IN;
 
     /// Certificate presented to Redis and HTTP clients: a PEM file, with any intermediate certificates appended.
     /// Defaults to `node_cert`. All certificate and key files are reloaded when they change
@@ -346,8 +347,8 @@ settings! {
     #[arg(value_name = "TABLE")]
     wan: String = String::new();
 
-    /// Log entries to skip because no replica can apply them; the nodes' error logs identify them. Must be the same on
-    /// all nodes
+    /// Log entries to skip because no replica can apply them; the nodes' error logs identify them. They add to those of
+    /// `meridian config set`, and must be the same on all nodes
     #[arg(value_delimiter = ',', value_name = "SHARD:INDEX")]
     skip_entries: Vec<EntryName> = Vec::new();
 
@@ -356,15 +357,15 @@ settings! {
     #[arg(value_name = "DURATION")]
     surplus_delay: DurationSetting = DurationSetting(meridian_raft::SURPLUS_DELAY);
 
-    /// Replace a node that has been unresponsive for this long; 0 disables it. Must be the same on all nodes [default:
-    /// 5m]
+    /// Replace a node that has been unresponsive for this long; 0 disables it. `meridian config set` overrides it
+    /// [default: 5m]
     #[arg(value_name = "DURATION")]
-    replace_after: DurationSetting = DurationSetting(meridian_node::REPLACE_AFTER);
+    replace_after: DurationSetting = DurationSetting(meridian_topology::REPLACE_AFTER);
 
     /// When a shard has been overloaded for this long, move one of its databases away. The other periods of scaling are
-    /// multiples of it; 0 disables all its moves. Must be the same on all nodes [default: 5m]
+    /// multiples of it; 0 disables all its moves. `meridian config set` overrides it [default: 5m]
     #[arg(value_name = "DURATION")]
-    rebalance_after: DurationSetting = DurationSetting(meridian_node::REBALANCE_AFTER);
+    rebalance_after: DurationSetting = DurationSetting(meridian_topology::REBALANCE_AFTER);
 
     /// How long a command may wait for its shard before the client gets an error [default: 10s]
     #[arg(value_name = "DURATION")]
@@ -422,8 +423,8 @@ settings! {
     #[arg(value_name = "COUNT", value_parser = count::<usize>)]
     threads: usize = 0;
 
-    /// File with the master keys of `meridian backup schedule --encrypt`, one per line. Must be the same on all nodes. It
-    /// is read again for every backup
+    /// File with the master keys of `meridian backup schedule --encrypt`, one per line. All nodes need the same keys. It is
+    /// read again for every backup. `meridian config set` overrides the path
     #[arg(value_name = "FILE", value_parser = path)]
     backup_key_file: PathBuf = PathBuf::new();
 
@@ -616,6 +617,19 @@ impl Config {
     /// The settings of a file alone, unchecked and with its secret files unread.
     pub(crate) fn of_file(path: &std::path::Path) -> Result<Config, Failure> {
         Ok(file::read(path, &keys())?.or_default())
+    }
+
+    /// This process's values of the settings that the cluster can override.
+    pub(crate) fn cluster_settings(&self) -> ClusterSettings {
+        let skipped: Vec<String> = self.skip_entries.iter().map(ToString::to_string).collect();
+        ClusterSettings::from_iter([
+            (ClusterSetting::Webhook, self.webhook.clone()),
+            (ClusterSetting::ReplaceAfter, self.replace_after.to_string()),
+            (ClusterSetting::RebalanceAfter, self.rebalance_after.to_string()),
+            (ClusterSetting::TraceOneIn, self.trace_one_in.to_string()),
+            (ClusterSetting::BackupKeyFile, self.backup_key_file.display().to_string()),
+            (ClusterSetting::SkipEntries, skipped.join(",")),
+        ])
     }
 
     pub(crate) fn has_role(&self, role: ProcessRole) -> bool {

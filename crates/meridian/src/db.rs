@@ -5,6 +5,7 @@ mod env;
 mod explain;
 mod placement;
 mod relocate;
+mod rotation;
 mod show;
 
 use meridian_admin::{
@@ -67,8 +68,13 @@ enum DbVerb {
     Env(env::EnvArguments),
     /// Create, list and revoke credentials
     Token(credentials::TokenArguments),
-    /// Print new credentials like `env`, and revoke all others
-    Rotate(env::EnvArguments),
+    /// Print new credentials like `env`, and revoke all others, at once or after a time
+    Rotate {
+        #[command(flatten)]
+        arguments: env::EnvArguments,
+        #[command(flatten)]
+        rotation: rotation::Rotation,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -251,7 +257,7 @@ impl DbVerb {
             DbVerb::Drop(arguments) => &arguments.target,
             DbVerb::AcceptLoss(arguments) | DbVerb::Open(arguments) => &arguments.target,
             DbVerb::Move(arguments) => &arguments.target,
-            DbVerb::Env(arguments) | DbVerb::Rotate(arguments) => &arguments.target,
+            DbVerb::Env(arguments) | DbVerb::Rotate { arguments, .. } => &arguments.target,
             DbVerb::Token(arguments) => arguments.target(),
         }
     }
@@ -268,9 +274,9 @@ pub(crate) fn run(DbArguments { verb }: &DbArguments) -> Result<(), Failure> {
         DbVerb::AcceptLoss(arguments) => accept_loss(seed, arguments).await,
         DbVerb::Open(arguments) => open(seed, arguments).await,
         DbVerb::Move(arguments) => relocate::run(seed, arguments).await,
-        DbVerb::Env(arguments) => env::run(seed, arguments, false).await,
+        DbVerb::Env(arguments) => env::run(seed, arguments, None).await,
         DbVerb::Token(arguments) => credentials::run(seed, arguments).await,
-        DbVerb::Rotate(arguments) => env::run(seed, arguments, true).await,
+        DbVerb::Rotate { arguments, rotation } => env::run(seed, arguments, Some(rotation)).await,
     }))
 }
 

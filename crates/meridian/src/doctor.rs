@@ -75,8 +75,15 @@ pub(crate) fn run(arguments: &DoctorArguments) -> Result<(), Failure> {
                 output::note(&format!("only the URL was checked, not the cluster: {error}"));
             }
             Err(error) => {
-                let remedy =
-                    "give the `listen` address of a running node with --address, and its credentials";
+                let remedy = if matches!(error, meridian_admin::AdminError::Tls(_)) {
+                    format!(
+                        "give the credentials of this cluster. If a certificate has expired, {}",
+                        meridian_admin::doctor::RENEW_CERTIFICATES
+                    )
+                } else {
+                    "give the `listen` address of a running node with --address, and its credentials"
+                        .to_owned()
+                };
                 findings.push(Finding::new(
                     "unreachable",
                     Severity::Critical,

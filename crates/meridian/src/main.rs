@@ -28,6 +28,8 @@ mod page;
 mod prices;
 mod process;
 mod progress;
+#[cfg(all(target_os = "linux", target_env = "gnu", target_feature = "crt-static"))]
+mod resolver;
 mod security;
 mod server;
 mod setup;
@@ -40,6 +42,12 @@ mod usage;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    #[cfg(all(target_os = "linux", target_env = "gnu", target_feature = "crt-static"))]
+    if !resolver::use_built_in_services() {
+        output::note(
+            "warning: names are resolved by the modules of /etc/nsswitch.conf, which can crash a static binary",
+        );
+    }
     match cli::run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {

@@ -3,9 +3,12 @@
 //! The output folder has the CA, a folder for each machine, and one for the administrator. Its `setup.toml` remembers the
 //! arguments, so that a later run needs only the additions.
 
+mod certificates;
 mod haproxy;
+mod instructions;
 mod node_file;
 mod plan;
+mod recovery;
 mod secrets;
 
 use std::{
@@ -18,13 +21,13 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use meridian_security::authority::{self, CertDirectory, ExistingFiles};
+use meridian_security::authority;
 
 use crate::{
     cluster::profile::{InitSettings, PROFILE_FILE, ProfileFile},
     config::{self, NODE_PORT},
     failure::Failure,
-    output, process,
+    output,
     shell::word,
 };
 pub(crate) use plan::with_port;
@@ -32,10 +35,15 @@ use plan::{ADMIN_FOLDER, CLIENTS_CERT, CLIENTS_KEY, Machine, Plan};
 pub(crate) use secrets::{BACKUP_KEY, s3_variables};
 
 const PLAN_FILE: &str = "setup.toml";
-const AUTHORITY_DAYS: u32 = 3650;
-const CERTIFICATE_DAYS: u32 = 365;
 /// Installs a machine's folder.
 const INSTALL_SCRIPT: &str = include_str!("setup/install.sh");
+
+pub(crate) const AFTER_HELP: &str = "Each run prints the commands that remain:
+  meridian setup HOST=REGION                add a machine, or replace a dead one at its own address
+  meridian setup --forget OLD NEW=REGION    replace a dead machine at a new address
+  meridian setup                            renew the certificates; restart or upgrade all nodes in turn
+  meridian setup --new-ca                   replace the CA. If the folder is lost, first copy each
+                                            machine's /etc/meridian to cluster/HOST";
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct SetupArguments {
@@ -59,7 +67,17 @@ pub(crate) struct SetupArguments {
     /// Private key of --tls-cert
     #[arg(long, value_name = "FILE", requires = "tls_cert", value_parser = config::path)]
     tls_key: Option<PathBuf>,
-    /// Leave out a machine, name or balancer of an earlier run. A machine's folder is kept, and a running node is not removed
+    /// URL that gets a POST when a finding of `meridian doctor` appears or resolves. `meridian init` has a node test it
+    #[arg(long, value_name = "URL")]
+    webhook: Option<String>,
+    /// Shell command that prints a node's master key, so that the key of its data does not lie on its disk
+    #[arg(long, value_name = "COMMAND")]
+    key_command: Option<String>,
+    /// Take the next of three steps that give a running cluster a new CA and a new administrator
+    #[arg(long)]
+    new_ca: bool,
+    /// Leave out a machine, name or balancer of an earlier run. `meridian init` then removes the machine's node, unless that
+    /// still runs. Its folder is kept
     #[arg(long, value_name = "HOST")]
     forget: Vec<String>,
     /// Output directory
@@ -67,18 +85,39 @@ pub(crate) struct SetupArguments {
     dir: PathBuf,
 }
 
+impl SetupArguments {
+    /// Whether the run changes the files of machines that it does not name, beyond their `join`.
+    fn changes_all_machines(&self) -> bool {
+        let texts = [&self.endpoint, &self.backups, &self.key_command];
+        texts.iter().any(|text| text.is_some()) || self.tls_cert.is_some() || !self.balancer.is_empty()
+    }
+}
+
+/// The plan of the earlier runs, if there were any.
+fn earlier_plan(arguments: &SetupArguments) -> Result<Option<Plan>, Failure> {
+    let dir = &arguments.dir;
+    let file = dir.join(PLAN_FILE);
+    if file.try_exists().map_err(|error| about(&file, &error))? {
+        return config::read_toml(&file).map(Some);
+    }
+    if arguments.new_ca {
+        return recovery::plan_of_folders(dir).map(Some);
+    }
+    if dir.join(ADMIN_FOLDER).join(PROFILE_FILE).exists() {
+        return Err(Failure::usage(format!(
+            "{} is missing: put it back, because it lists the machines",
+            file.display()
+        )));
+    }
+    Ok(None)
+}
+
 /// Checks all arguments, and then writes or updates the files.
 pub(crate) fn run(arguments: &SetupArguments) -> Result<(), Failure> {
     let dir = &arguments.dir;
-    let plan_file = dir.join(PLAN_FILE);
-    let is_new = !plan_file.try_exists().map_err(|error| about(&plan_file, &error))?;
-    if is_new && dir.join(ADMIN_FOLDER).join(PROFILE_FILE).exists() {
-        return Err(Failure::usage(format!(
-            "{} is missing: put it back, because it lists the machines",
-            plan_file.display()
-        )));
-    }
-    let mut plan = if is_new { Plan::default() } else { config::read_toml(&plan_file)? };
+    let earlier = earlier_plan(arguments)?;
+    let is_new = earlier.is_none();
+    let mut plan = earlier.unwrap_or_default();
     let had_balancers = !plan.balancers.is_empty();
     let folders_of =
         |plan: &Plan| plan.machines.iter().map(|machine| dir.join(&machine.host)).collect::<Vec<_>>();
@@ -88,7 +127,7 @@ pub(crate) fn run(arguments: &SetupArguments) -> Result<(), Failure> {
     plan.check()?;
     let admin = dir.join(ADMIN_FOLDER);
     if !is_new {
-        secrets::check_kept(&admin, &known)?;
+        secrets::check_kept(&admin, &known, plan.key_command.is_none())?;
     }
     let public = plan.public_certificate(&admin, arguments.tls_cert.is_some())?;
     let node_files: Vec<String> = plan
@@ -97,28 +136,33 @@ pub(crate) fn run(arguments: &SetupArguments) -> Result<(), Failure> {
         .map(|machine| node_file::render(dir, &plan, machine, had_balancers))
         .collect::<Result<_, _>>()?;
     let environment = secrets::environment(&plan)?;
-    prepare_authority(dir, is_new)?;
-
     let folders = folders_of(&plan);
+    if arguments.new_ca {
+        // Without its key, a replacement that has begun must begin again.
+        let has_key = dir.join(certificates::CA_KEY).exists();
+        plan.authority_step = if has_key { plan.authority_step } else { Default::default() }.next()?;
+        certificates::take_step(dir, &folders, plan.authority_step)?;
+    } else {
+        certificates::prepare_authority(dir, is_new)?;
+    }
+
     folders.iter().chain([&admin]).try_for_each(|folder| create_private(folder))?;
-    secrets::distribute(&admin, &folders, environment.as_deref())?;
+    secrets::distribute(&admin, &folders, environment.as_deref(), plan.key_command.is_none())?;
     if let Some(public) = &public {
         for folder in folders.iter().chain([&admin]) {
             authority::write(&folder.join(CLIENTS_KEY), &public.key, true)?;
             authority::write(&folder.join(CLIENTS_CERT), &public.chain, false)?;
         }
     }
-    let place = CertDirectory { dir, existing: ExistingFiles::Reissue };
+    let valid_until = certificates::issue(dir, &plan, arguments.new_ca)?;
     for ((machine, folder), node_file) in plan.machines.iter().zip(&folders).zip(&node_files) {
-        authority::make_node(place, &machine.host, &plan.endpoints, CERTIFICATE_DAYS)?;
         authority::write(&folder.join(node_file::NAME), node_file, true)?;
         authority::write(&folder.join("haproxy.cfg"), &haproxy::render(&plan, &machine.region), false)?;
         write_installer(folder, &plan)?;
     }
-    let validity = authority::make_admin(place, ADMIN_FOLDER, None, CERTIFICATE_DAYS)?;
     write_toml(&admin.join(PROFILE_FILE), &profile(&plan))?;
     // Last, so that an interrupted run leaves no machine behind in the plan.
-    write_toml(&plan_file, &plan)?;
+    write_toml(&dir.join(PLAN_FILE), &plan)?;
 
     plan.warnings().for_each(|warning| output::note(&format!("warning: {warning}")));
     secrets::note_environment(&admin, &plan, environment.as_deref());
@@ -128,7 +172,7 @@ pub(crate) fn run(arguments: &SetupArguments) -> Result<(), Failure> {
             None => "warning: the certificate for clients has expired".to_owned(),
         });
     }
-    output::print(&instructions(dir, &plan, &validity.until))
+    output::print(&instructions::render(arguments, &plan, &valid_until))
 }
 
 fn about(path: &Path, error: &io::Error) -> Failure {
@@ -139,41 +183,23 @@ fn create_private(folder: &Path) -> Result<(), Failure> {
     DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(|error| about(folder, &error))
 }
 
-/// Creates the CA, unless the folder has one. A new one would cut the existing nodes off.
-fn prepare_authority(dir: &Path, is_new: bool) -> Result<(), Failure> {
-    let missing: Vec<PathBuf> =
-        ["ca.crt", "ca.key"].iter().map(|name| dir.join(name)).filter(|file| !file.exists()).collect();
-    let Some(first) = missing.first() else { return Ok(authority::CertAuthority::read(dir).map(drop)?) };
-    if !is_new || missing.len() == 1 {
-        return Err(Failure::usage(format!(
-            "{} is missing: put it back, because it signs the certificates",
-            first.display()
-        )));
-    }
-    if fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some()) {
-        return Err(Failure::usage(format!(
-            "{} has other files: name a new directory with --dir",
-            dir.display()
-        )));
-    }
-    create_private(dir)?;
-    authority::make_authority(CertDirectory { dir, existing: ExistingFiles::Refuse }, AUTHORITY_DAYS)?;
-    Ok(authority::write(&dir.join(".gitignore"), "*\n", false)?)
-}
-
+/// Writes a file that only its owner can read: it may have a webhook or a key command.
 fn write_toml(path: &Path, value: &impl serde::Serialize) -> Result<(), Failure> {
     let text = toml::to_string(value).map_err(Failure::running)?;
     Ok(authority::write(
         path,
         &format!("# `meridian setup` writes this file anew at every run.\n{text}"),
-        false,
+        true,
     )?)
 }
 
 fn write_installer(folder: &Path, plan: &Plan) -> Result<(), Failure> {
     let directory =
         plan.backups.as_deref().filter(|destination| destination.starts_with('/')).unwrap_or_default();
-    let script = INSTALL_SCRIPT.replacen("\nbackups=\n", &format!("\nbackups={}\n", word(directory)), 1);
+    let program = std::env::current_exe().map_err(Failure::running)?;
+    let script = INSTALL_SCRIPT
+        .replacen("\nbackups=\n", &format!("\nbackups={}\n", word(directory)), 1)
+        .replacen("\nprogram=\n", &format!("\nprogram={}\n", word(program.as_os_str().as_bytes())), 1);
     let path = folder.join("install");
     authority::write(&path, &script, false)?;
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).map_err(|error| about(&path, &error))
@@ -195,36 +221,10 @@ fn profile(plan: &Plan) -> ProfileFile {
             endpoint: plan.endpoints.last().cloned(),
             earlier_endpoints: [&plan.forgotten_endpoints, earlier].concat(),
             backups: plan.backups.clone(),
+            webhook: plan.webhook.clone(),
+            forgotten_nodes: plan.forgotten_machines.iter().map(|host| with_port(host, NODE_PORT)).collect(),
         }),
     }
-}
-
-/// The commands that remain, and the files to keep safe.
-fn instructions(dir: &Path, plan: &Plan, valid_until: &str) -> String {
-    // `scp` would take a relative path with a colon for another host, and one with a dash for an option.
-    let is_ambiguous =
-        dir.is_relative() && dir.to_string_lossy().starts_with('-') || dir.to_string_lossy().contains(':');
-    let dir =
-        word(if is_ambiguous { Path::new(".").join(dir) } else { dir.to_owned() }.as_os_str().as_bytes());
-    let hosts: Vec<&str> = plan.machines.iter().map(|machine| &*machine.host).collect();
-    let each = format!("for host in {}; do", hosts.join(" "));
-    let remote =
-        if hosts.iter().any(|host| host.contains(':')) { "\"root@[$host]:\"" } else { "root@$host:" };
-    let package = format!("meridian_{}_*.deb", env!("CARGO_PKG_VERSION"));
-    let program = word(process::program());
-    format!(
-        "{dir} has a folder for each machine, and one for the administrator. With the package in this directory, run:
-
-  {each} scp -r {dir}/$host {package} {remote}; done
-  {each} ssh root@$host \"dpkg --install {package} && $host/install\"; done
-  {each} ssh root@$host systemctl enable --now meridian; done
-  {program} init --profile {dir}/admin
-
-Keep these off the machines: {dir}/ca.key, which can issue credentials, and {dir}/admin.
-Keep a copy of {dir} in a safe place: without its backup.key, no backup can be restored.
-The certificates expire on {valid_until}. Another run of `meridian setup` renews them.
-"
-    )
 }
 
 #[cfg(test)]

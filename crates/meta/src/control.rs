@@ -19,8 +19,8 @@ use meridian_proto::{
 use meridian_raft::{Group, ProposeError};
 use meridian_rt::clock::{self, Instant};
 use meridian_topology::{
-    ChangeDatabaseError, ClusterMap, DatabaseId, Epoch, Feature, Format, NodeId, NodeState, Placement,
-    ShardId, SlotRange, UpgradeIncomplete, UserChange, slot_count,
+    ChangeDatabaseError, ClusterMap, ClusterSettings, DatabaseId, Epoch, Feature, Format, NodeId, NodeState,
+    Placement, ShardId, SlotRange, UpgradeIncomplete, UserChange, slot_count,
 };
 use parking_lot::Mutex;
 use prost::Message;
@@ -104,8 +104,8 @@ pub(crate) struct ControlContext {
     clocks: Mutex<ClusterClock>,
     pub(crate) loads: LongMutex<DatabaseLoads>,
     pub(crate) archives: Mutex<ArchiveReports>,
-    /// How long a shard must be overloaded before one of its databases moves away; `None`: never.
-    pub(crate) rebalance_after: Option<Duration>,
+    /// This node's startup values of the cluster's settings.
+    pub(crate) own_settings: ClusterSettings,
     pub(crate) history: Mutex<LoadHistory>,
     /// The regions that need more nodes, as the scaler has last found them.
     pub(crate) shortages: Mutex<Vec<admin::NodeShortage>>,
@@ -115,27 +115,18 @@ pub(crate) struct ControlContext {
 
 impl Control {
     /// Creates a handle to the replica. The driver runs only while [`Control::drive`] is polled.
-    ///
-    /// The replicas of a node that has been silent for `replace_after` are replaced. A shard that has been overloaded
-    /// for `rebalance_after` moves one database away. `None` turns the automatic action off.
-    pub fn new(
-        machine: Arc<MetaStateMachine>,
-        group: Group,
-        replace_after: Option<Duration>,
-        rebalance_after: Option<Duration>,
-    ) -> Control {
-        let liveness = Mutex::new(Liveness::new(replace_after));
+    pub fn new(machine: Arc<MetaStateMachine>, group: Group, own_settings: ClusterSettings) -> Control {
         let shared = ControlContext {
             machine,
             group,
-            liveness,
+            liveness: Mutex::new(Liveness::new(own_settings.replace_after())),
             liveness_changed: Notify::new(),
             overdue: Mutex::default(),
             clocks: Mutex::default(),
             loads: LongMutex::default(),
             archives: Mutex::default(),
-            rebalance_after,
-            history: Mutex::new(LoadHistory::new(Periods::of(rebalance_after))),
+            history: Mutex::new(LoadHistory::new(Periods::of(own_settings.rebalance_after()))),
+            own_settings,
             shortages: Mutex::default(),
             refused_splits: Mutex::default(),
         };

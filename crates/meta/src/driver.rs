@@ -65,8 +65,7 @@ pub(crate) async fn run(shared: &ControlContext, leaders: Arc<dyn Leaders>) {
         shared.shortages.lock().clear();
         shared.refused_splits.lock().clear();
         let map = Arc::clone(&shared.machine.map().borrow());
-        let mut scaler = Scaler::new(Periods::of(shared.rebalance_after), &map);
-        scaler.decides = shared.rebalance_after.is_some();
+        let scaler = Scaler::new(Periods::of(None), &map);
         drop(map);
         let driver = PlanDriver {
             shared,
@@ -159,6 +158,7 @@ impl PlanDriver<'_> {
     async fn step(&mut self) -> Result<Option<Instant>, ControlError> {
         let now = Instant::now();
         let map = Arc::clone(&self.shared.machine.map().borrow());
+        self.follow_settings(&map, now);
         self.raise_format(&map).await?;
         let mut present = self.update_liveness(&map, now);
         present.memory = self.shared.history.lock().memory.figures(&map, now);
@@ -272,11 +272,21 @@ impl PlanDriver<'_> {
         Ok(backoffs.into_values().min())
     }
 
+    fn follow_settings(&mut self, map: &ClusterMap, now: Instant) {
+        let settings = map.settings.over(&self.shared.own_settings);
+        let periods = Periods::of(settings.rebalance_after());
+        self.shared.liveness.lock().replace_after = settings.replace_after();
+        self.shared.history.lock().periods = periods;
+        let (scaler, due) = &mut self.scaler;
+        (scaler.periods, scaler.decides) = (periods, settings.rebalance_after().is_some());
+        *due = (*due).min(now + periods.step());
+    }
+
     /// Lets the scaler take its step if that is due. Returns when the next one is.
     async fn scale(&mut self, view: &View<'_>, now: Instant) -> Result<Instant, ControlError> {
         let (scaler, due) = &mut self.scaler;
         if now >= *due {
-            *due = now + Periods::of(self.shared.rebalance_after).step();
+            *due = now + scaler.periods.step();
             if let Some(decision) = self.shared.scale(scaler, view).await? {
                 self.leaders.report_decision(decision);
             }

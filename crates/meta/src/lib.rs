@@ -27,4 +27,3 @@ pub mod state;
 pub use control::{Control, Leaders};
 pub use liveness::ObservedLiveness;
 pub use machine::MetaStateMachine;
-pub use scale::REBALANCE_AFTER;

@@ -33,7 +33,7 @@ pub(crate) struct Liveness {
     /// When this replica last became the meta leader. Silence counts from then at the earliest.
     leads_since: Option<Instant>,
     /// A node's replicas are replaced after it has been silent for this long; `None`: never.
-    replace_after: Option<Duration>,
+    pub(crate) replace_after: Option<Duration>,
 }
 
 /// A node's last heartbeat, its arrival time, and the results of probes.

@@ -43,9 +43,6 @@ use crate::{
 };
 pub(crate) use history::LoadHistory;
 
-/// The default of the setting `rebalance_after`.
-pub const REBALANCE_AFTER: Duration = Duration::from_secs(300);
-
 /// All periods of the rules, as multiples of the setting `rebalance_after`. The comments give them for its default.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Periods(pub(crate) Duration);
@@ -53,7 +50,7 @@ pub(crate) struct Periods(pub(crate) Duration);
 impl Periods {
     /// The periods for a value of the setting. Without one, the weights are still recorded at the default pace.
     pub(crate) fn of(rebalance_after: Option<Duration>) -> Periods {
-        Periods(rebalance_after.unwrap_or(REBALANCE_AFTER))
+        Periods(rebalance_after.unwrap_or(meridian_topology::REBALANCE_AFTER))
     }
 
     /// Between two looks at the figures: 10 seconds.
@@ -209,7 +206,7 @@ impl<'s> Situation<'s> {
 /// The meta leader's judge of load and memory, for one term.
 #[derive(Debug)]
 pub(crate) struct Scaler {
-    periods: Periods,
+    pub(crate) periods: Periods,
     /// Without it, the scaler only records weights and cancels decisions, as in the mode `paused`.
     pub(crate) decides: bool,
     /// The map of the previous step.

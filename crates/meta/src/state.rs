@@ -171,6 +171,9 @@ pub enum CommandRejection {
     /// The change of a mute is invalid.
     #[error(transparent)]
     Mute(#[from] MuteError),
+    /// The change of a setting is invalid.
+    #[error(transparent)]
+    Setting(#[from] meridian_topology::InvalidSetting),
     /// The slot move is invalid.
     #[error(transparent)]
     SlotMove(#[from] SlotMoveError),
@@ -371,6 +374,7 @@ impl MetaState {
             Kind::RecordUsage(command) => self.usage.record(command, &self.map, time_ms),
             Kind::SetPrices(command) => self.map.prices = command.prices.map(Into::into),
             Kind::SetClusterName(command) => self.set_name(command.name)?,
+            Kind::SetSetting(meta::SetSetting { name, value }) => self.map.settings.change(name, value)?,
             Kind::SetMute(meta::SetMute { check, database, seconds, reason }) => {
                 self.map.change_mute(MuteChange { check, database, seconds, reason }, proposed_ms)?;
             }

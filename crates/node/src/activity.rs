@@ -8,8 +8,6 @@ mod sampler;
 mod sizes;
 mod slow_log;
 
-use std::sync::atomic::{AtomicBool, Ordering};
-
 use meridian_proto::{
     activity::{BigKey, ProxyActivity},
     admin::{InspectRequest, InspectResponse},
@@ -37,7 +35,6 @@ pub(crate) struct NodeActivity {
     /// The commands that have executed for long on this node.
     executions: Mutex<ClusterSlowLog>,
     big_keys: Mutex<BigKeys>,
-    has_webhook: AtomicBool,
     /// When the metrics were last scraped or pushed.
     monitored_at: Mutex<Option<Instant>>,
     unrecorded: Mutex<Option<UnrecordedFindings>>,
@@ -72,18 +69,9 @@ impl Shards {
         served.activity().delivered(node, last);
     }
 
-    /// Tells the callers of `Inspect` that this node sends findings to a webhook.
-    pub fn announce_webhook(&self) {
-        self.activity().has_webhook.store(true, Ordering::Relaxed);
-    }
-
     /// Tells the callers of `Inspect` that the metrics have just been scraped or pushed.
     pub fn announce_monitoring(&self) {
         *self.activity().monitored_at.lock() = Some(Instant::now());
-    }
-
-    pub(crate) fn has_webhook(&self) -> bool {
-        self.activity().has_webhook.load(Ordering::Relaxed)
     }
 
     /// The findings of the latest time in which this node saw no meta leader.
@@ -111,7 +99,6 @@ impl Shards {
             data_bytes: self.data_bytes(),
             memory_limit_bytes: self.memory_limit(),
             machine_memory_bytes: machine::memory_bytes(),
-            has_webhook: self.has_webhook(),
             is_monitored: activity.monitored_at.lock().is_some_and(|at| at.elapsed() < MONITORED_AGE_MAX),
             has_maxmemory: maxmemory.is_some(),
             evicts_any_key: maxmemory.is_some_and(|setting| setting.evicts_any_key),

@@ -6,7 +6,7 @@ pub(crate) mod conditions;
 pub(crate) mod disk;
 pub(crate) mod heartbeat;
 pub(crate) mod load_report;
-mod monitor;
+pub(crate) mod monitor;
 pub(crate) mod reach;
 pub(crate) mod stall;
 pub(crate) mod status;

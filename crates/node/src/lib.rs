@@ -23,17 +23,17 @@ mod storage;
 mod tasks;
 
 pub use archiver::ARCHIVE_INTERVAL;
-pub use cluster_map::watcher::MapWatcher;
+pub use cluster_map::{file::peek_data, watcher::MapWatcher};
 pub use consistency::Checker;
 pub use drills::{FaultHooks, StopOrder};
 pub use grpc::access::Secrets;
 pub use grpc::exec;
 pub use health::clock::{ClockStanding, NodeClock};
+pub use health::monitor::WebhookTest;
 pub use health::status::NodeObserver;
 pub use member::{BackupBrowser, BackupProbe, BackupRunner, ClientListeners, JobRunner, Member, SpoolUsage};
-pub use meridian_meta::REBALANCE_AFTER;
 pub use meridian_storage::{Keyring, Latency};
-pub use node::{InitError, LogLimits, Node, NodeOptions, PreparedNode, REPLACE_AFTER, StartError};
+pub use node::{InitError, LogLimits, Node, NodeOptions, PreparedNode, StartError};
 pub use shard::{Shard, Shards, WriteStage, backlog::NodeBacklogs};
 
 /// The version of the program.

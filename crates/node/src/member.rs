@@ -102,6 +102,8 @@ pub struct Member {
     /// Set by [`Member::attach_backups`].
     pub(crate) backup_probe: OnceLock<BackupProbe>,
     pub(crate) backup_browser: OnceLock<BackupBrowser>,
+    /// Set by [`Member::attach_monitor`].
+    pub(crate) webhook_test: OnceLock<crate::WebhookTest>,
     /// The latest health check, while this node runs them.
     pub(crate) health: watch::Sender<Option<Arc<HealthCheck>>>,
     pub(crate) dialer: Dialer,
@@ -110,6 +112,11 @@ pub struct Member {
 }
 
 impl Member {
+    /// The settings in force: those of the cluster, or else this node's own.
+    pub fn settings(&self) -> meridian_topology::ClusterSettings {
+        self.current_map.map().settings.over(&self.local_replicas.own_settings)
+    }
+
     /// The shards whose replicas are placed here but failed to open. The reasons are logged.
     pub fn unopened(&self) -> Vec<ShardId> {
         self.local_replicas.unopened.lock().iter().copied().collect()
@@ -163,6 +170,7 @@ impl Member {
             client_listeners: watch::Sender::new(None),
             backup_probe: OnceLock::new(),
             backup_browser: OnceLock::new(),
+            webhook_test: OnceLock::new(),
             health: watch::Sender::new(None),
             dialer: options.dialer.clone(),
             archive_gaps: AtomicU64::new(0),
@@ -401,7 +409,6 @@ fn start_raft(
         timing: options.timing,
         dialer: options.dialer.clone(),
         snapshot_log_bytes: options.limits.snapshot_log_bytes,
-        skipped: options.skipped.clone(),
         applying: open_applying_file(options),
         surplus_delay: options.surplus_delay,
         ..HostOptions::new(cluster, id, log.clone(), snapshots.clone(), addresses)
@@ -507,8 +514,7 @@ fn local_replicas(
         unopened: Mutex::default(),
         stalled_slot_moves: Mutex::default(),
         unreachable: watch::Sender::new(false),
-        replace_after: options.replace_after,
-        rebalance_after: options.rebalance_after,
+        own_settings: options.settings.clone(),
         heartbeat_bytes: Default::default(),
         forgotten: tokio::sync::Notify::new(),
         open_close_lock: tokio::sync::Mutex::default(),

@@ -4,13 +4,7 @@
 //! initialised, or joins through its seed addresses; from then on the directory holds its identity. Nothing here is
 //! global, so one OS process can run several nodes.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    io,
-    path::PathBuf,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, io, path::PathBuf, sync::Arc, time::Duration};
 
 use futures_util::{FutureExt, future::BoxFuture};
 use meridian_audit::Audit;
@@ -31,7 +25,7 @@ use meridian_rt::{
 };
 use meridian_storage::{DataDir, Identity, Keyring, LogOptions, OpenError, Storage, durable};
 use meridian_topology::{
-    ClusterId, ClusterMap, Epoch, Format, NodeId, NodeInfo, NodeState, Region, ShardId, Zone,
+    ClusterId, ClusterMap, ClusterSettings, Epoch, Format, NodeId, NodeInfo, NodeState, Region, Zone,
 };
 use parking_lot::Mutex;
 use tokio::{sync::watch, task::JoinHandle};
@@ -104,23 +98,15 @@ pub struct NodeOptions {
     pub secrets: Secrets,
     /// The size limits of the write-ahead log.
     pub limits: LogLimits,
-    /// Log entries to skip instead of applying them, by shard and index. Must be the same on every node.
-    pub skipped: BTreeSet<(ShardId, u64)>,
+    /// Its values of the cluster's settings, which apply while the cluster has none.
+    pub settings: ClusterSettings,
     /// How long log entries may be delayed for followers that are not needed for a quorum; zero disables the delay.
     pub surplus_delay: Duration,
-    /// How long a node may be silent before its replicas are replaced; `None` means never.
-    pub replace_after: Option<Duration>,
-    /// How long a shard may be overloaded before one of its databases is moved to a shard of its own; `None` means
-    /// never.
-    pub rebalance_after: Option<Duration>,
     /// The audit log, which records administrators' actions.
     pub audit: Audit,
     /// Hooks for fault injection; `None` disallows drills.
     pub drills: Option<FaultHooks>,
 }
-
-/// The default of `NodeOptions::replace_after`.
-pub const REPLACE_AFTER: Duration = Duration::from_secs(300);
 
 /// The size limits of a node's write-ahead log, spool and backlogs.
 #[derive(Clone, Copy, Debug)]

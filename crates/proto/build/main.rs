@@ -23,6 +23,6 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let path = Path::new(&env::var("OUT_DIR")?).join(format!("{name}.boxed.rs"));
         fs::write(path, boxed::generate(service))?;
     }
-    tonic_prost_build::configure().bytes(".").compile_fds(descriptors)?;
+    tonic_prost_build::configure().bytes(".").btree_map(".").compile_fds(descriptors)?;
     Ok(())
 }

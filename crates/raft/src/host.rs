@@ -168,7 +168,7 @@ pub struct RaftHost {
     snapshot_bytes_per_second: u64,
     surplus_delay: Duration,
     began: Instant,
-    skipped: BTreeSet<(ShardId, u64)>,
+    skipped: Mutex<BTreeSet<(ShardId, u64)>>,
     applying: Applying,
     groups: Arc<OpenReplicas>,
     links: Arc<PeerLinks>,
@@ -221,7 +221,7 @@ impl RaftHost {
             snapshot_bytes_per_second: options.snapshot_bytes_per_second.max(1),
             surplus_delay: options.surplus_delay,
             began: Instant::now(),
-            skipped: options.skipped,
+            skipped: Mutex::new(options.skipped),
             applying: options.applying,
             groups,
             links,
@@ -230,6 +230,11 @@ impl RaftHost {
             turns: Mutex::default(),
             stop,
         })
+    }
+
+    /// Replaces [`HostOptions::skipped`] for the replicas that are opened from now on.
+    pub fn skip(&self, entries: BTreeSet<(ShardId, u64)>) {
+        *self.skipped.lock() = entries;
     }
 
     /// Opens the replica of a shard, empty or as it was: restores its snapshot and applies its log as far as that is
@@ -281,7 +286,7 @@ impl RaftHost {
             let replica =
                 self.load(shard, Arc::clone(&machine)).await.map_err(|error| self.unless_stopping(error))?;
             halt(&replica).await;
-            let is_skipped = |index| self.skipped.contains(&(shard, index));
+            let is_skipped = |index| self.skipped.lock().contains(&(shard, index));
             let mark = self.applying.mark(shard);
             Ok(apply_rest(&self.log.group(shard.0), replica.progress.index(), &*machine, &mark, is_skipped)?)
         }
@@ -321,7 +326,8 @@ impl RaftHost {
         // Skip only entries that are already logged: the proposer of a new entry waits for its reply.
         let last = log.state().last.map_or(0, |last| last.index);
         let mark = self.applying.mark(shard);
-        let skipped = self.skipped.range((shard, 0)..=(shard, last)).map(|(_, index)| *index).collect();
+        let skipped =
+            self.skipped.lock().range((shard, 0)..=(shard, last)).map(|(_, index)| *index).collect();
         let applier =
             Applier::new(store.clone(), machine, snapshots.clone(), Arc::clone(&progress), skipped, mark);
         // A halt waits for this turn, and a replay or a restore may take minutes.

@@ -7,6 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::{select_ok, try_join_all};
+use meridian_admin::{AdminError, ClusterClient, settings::SettingChange};
 use meridian_command::{EngineCommand, ReplyError, wire};
 use meridian_topology::DatabaseId;
 
@@ -53,6 +54,30 @@ impl Router {
         // Names and values contain no line breaks, so every second line of the array of bulk strings is one of them.
         let texts: Vec<&str> = text.split("\r\n").skip(2).step_by(2).collect();
         Ok(texts.chunks_exact(2).map(|pair| (pair[0].to_owned(), pair[1].to_owned())).collect())
+    }
+
+    /// Changes one of the [settings of the cluster](meridian_admin::settings). `None` returns to the default.
+    ///
+    /// # Errors
+    /// As [`ClusterClient::plan_setting`], and if the meta group or a shard does not answer.
+    pub async fn set_cluster_setting(
+        self: &Arc<Router>,
+        admin: &ClusterClient,
+        name: &str,
+        value: Option<&str>,
+    ) -> Result<(), AdminError> {
+        let (name, value) = match admin.plan_setting(name, value).await? {
+            SettingChange::InMap(change) => return admin.change_database(*change).await.map(drop),
+            SettingChange::OnShards { name, value } => (name, value),
+        };
+        let record = wire::record(EngineCommand::Setting, &[name.as_bytes(), value.as_bytes()]);
+        let text = |error: &ReplyError| error.text().trim_end().to_owned();
+        match self.change_settings(DatabaseId::DEFAULT, record).await {
+            Ok(None) => Ok(()),
+            Ok(Some(refusal)) => Err(AdminError::Invalid(text(&refusal))),
+            Err(error) if error.is_not_applied() => Err(AdminError::NotApplied(text(&error))),
+            Err(error) => Err(AdminError::Unknown(text(&error))),
+        }
     }
 
     /// Executes `SETTING` records on all shards that a database's settings apply on. Returns the first refusal.

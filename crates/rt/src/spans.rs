@@ -13,7 +13,10 @@
 //! | `duration_nanos` | its duration, if it ended before it was closed |
 //! | `meridian.*` | attributes |
 
-use std::{sync::OnceLock, time::Duration};
+use std::{
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+    time::Duration,
+};
 
 use tracing::{Span, field::Empty, info_span};
 
@@ -22,16 +25,17 @@ use crate::random::mix;
 /// The target of all spans of writes.
 pub const TARGET: &str = "meridian_trace";
 
-static SAMPLE_ONE_IN: OnceLock<u64> = OnceLock::new();
+/// 0 while no write is sampled.
+static SAMPLE_ONE_IN: AtomicU64 = AtomicU64::new(0);
 
-/// Samples one in `one_in` writes from now on. Only the first call has an effect.
+/// Samples one in `one_in` writes from now on.
 pub fn enable(one_in: u64) {
-    SAMPLE_ONE_IN.get_or_init(|| one_in.max(1));
+    SAMPLE_ONE_IN.store(one_in.max(1), Relaxed);
 }
 
 /// Whether any write is sampled.
 pub fn are_enabled() -> bool {
-    SAMPLE_ONE_IN.get().is_some()
+    SAMPLE_ONE_IN.load(Relaxed) != 0
 }
 
 /// Opens the root span of a write that has no sequence number yet. Only [`SampledWrite::close_root`] makes it part of a trace.
@@ -62,7 +66,11 @@ pub struct SampledWrite {
 impl SampledWrite {
     /// The write with this sequence number in a session, if it is sampled.
     pub fn at(session: u64, sequence: u64) -> Option<SampledWrite> {
-        SampledWrite::sample(session, sequence, *SAMPLE_ONE_IN.get()?)
+        SampledWrite::sample(
+            session,
+            sequence,
+            Some(SAMPLE_ONE_IN.load(Relaxed)).filter(|one_in| *one_in != 0)?,
+        )
     }
 
     fn sample(session: u64, sequence: u64, one_in: u64) -> Option<SampledWrite> {

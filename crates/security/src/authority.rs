@@ -3,6 +3,8 @@
 //! Each certificate gets a directory with its key and the CA certificate, to be copied to the machine that uses it.
 //! The CA key is never copied.
 
+mod inspect;
+
 use std::{
     fmt::Display,
     fs::{self, OpenOptions},
@@ -20,8 +22,11 @@ use rcgen::{
 };
 use x509_parser::{extensions::GeneralName, pem::Pem, time::ASN1Time};
 
+pub use inspect::{certificates, further_names, have_one_issuer, is_valid_for, read_issued};
+
 /// The remedy for a CA that expires.
-pub const NEW_AUTHORITY: &str = "create a new CA with `meridian cert ca --dir DIR`";
+pub const NEW_AUTHORITY: &str =
+    "create a new CA with `meridian setup --new-ca`, or with `meridian cert ca --dir DIR`";
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Names added to every node certificate, because administrators often connect to the node on their own machine.
 const LOCAL: [&str; 3] = ["localhost", "127.0.0.1", "::1"];
@@ -96,11 +101,29 @@ pub fn make_node(
     others: &[String],
     days: u32,
 ) -> Result<Validity, CertError> {
+    let mut params = server_params(name, others, days)?;
+    params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
+    make(params, place, name, "node")
+}
+
+/// Like [`make_node`], but writes `clients.crt` and `clients.key`, which only serve clients.
+///
+/// # Errors
+/// As [`make_node`].
+pub fn make_for_clients(
+    place: CertDirectory<'_>,
+    name: &str,
+    others: &[String],
+    days: u32,
+) -> Result<Validity, CertError> {
+    make(server_params(name, others, days)?, place, name, "clients")
+}
+
+fn server_params(name: &str, others: &[String], days: u32) -> Result<CertificateParams, CertError> {
     let all = [name].into_iter().chain(others.iter().map(String::as_str)).chain(LOCAL);
     let mut params = params(name, all.map(str::to_owned).collect(), days)?;
-    params.extended_key_usages =
-        vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    make(params, place, name, "node")
+    params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
+    Ok(params)
 }
 
 /// Writes `admin.crt`, `admin.key` and `ca.crt` to the directory `name`. Without a `role`, the certificate has all rights
@@ -117,21 +140,6 @@ pub fn make_admin(
     let mut params = params(name, Vec::new(), days)?;
     make_client(&mut params, role)?;
     make(params, place, name, "admin")
-}
-
-/// Reads a node or admin certificate.
-///
-/// # Errors
-/// Fails if the file has no certificate, or that of a CA.
-pub fn read_issued(file: &Path) -> Result<Certificate, CertError> {
-    let wrong = |error: &dyn Display| unusable(file, error);
-    let text = without_byte_order_marks(&fs::read(file).map_err(|error| wrong(&error))?);
-    let pem = Pem::iter_from_buffer(text.as_bytes()).next().and_then(Result::ok);
-    let pem = pem.ok_or_else(|| wrong(&"there is no certificate in PEM format in it"))?;
-    if pem.parse_x509().map_err(|error| wrong(&error))?.is_ca() {
-        return Err(wrong(&"this is a CA certificate; specify a node or admin certificate"));
-    }
-    Certificate::parse(&pem.contents).ok_or_else(|| wrong(&"cannot parse the certificate"))
 }
 
 /// The parameters of a certificate with the common name `name` and the alternative names `others`. Its validity starts
@@ -176,24 +184,6 @@ fn new_key() -> Result<KeyPair, CertError> {
 fn read_key(path: &Path) -> Result<KeyPair, CertError> {
     let text = without_byte_order_marks(&fs::read(path).map_err(|error| unusable(path, &error))?);
     KeyPair::from_pem(&text).map_err(|_| unusable(path, &"expected an unencrypted key in PKCS #8 format"))
-}
-
-/// Whether the first certificate of a file is valid for a host name or an IP address.
-///
-/// # Errors
-/// Fails if the file has no certificate.
-pub fn is_valid_for(file: &Path, host: &str) -> Result<bool, CertError> {
-    let wrong = |error: &dyn Display| unusable(file, error);
-    let text = without_byte_order_marks(&fs::read(file).map_err(|error| wrong(&error))?);
-    let pem = Pem::iter_from_buffer(text.as_bytes()).flatten().find(|pem| pem.label == "CERTIFICATE");
-    let pem = pem.ok_or_else(|| wrong(&"there is no certificate in PEM format in it"))?;
-    let parsed = pem.parse_x509().map_err(|error| wrong(&error))?;
-    let names = parsed.subject_alternative_name().map_err(|error| wrong(&error))?;
-    let wildcard = host.split_once('.').map(|(_, domain)| format!("*.{domain}")).unwrap_or_default();
-    Ok(names.iter().flat_map(|names| &names.value.general_names).filter_map(same).any(|name| match name {
-        SanType::DnsName(name) => [host, &wildcard].iter().any(|one| one.eq_ignore_ascii_case(name.as_str())),
-        name => host.parse().is_ok_and(|address| name == SanType::IpAddress(address)),
-    }))
 }
 
 /// Writes the `ca.crt` and `ca.key` of a new CA.

@@ -6,7 +6,13 @@
 
 mod browse;
 
-use std::{error::Error, path::PathBuf, sync::Arc, thread, time::Duration};
+use std::{
+    error::Error,
+    path::PathBuf,
+    sync::{Arc, Weak},
+    thread,
+    time::Duration,
+};
 
 use futures_util::FutureExt;
 use meridian_admin::{ClusterClient, schedule::PROBE_TIMEOUT};
@@ -42,24 +48,25 @@ const JOB_RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The archiver repeats an upload itself, and reports the error meanwhile.
 const ARCHIVE_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Lets a node take part in scheduled backups until it stops. `key_file` may be empty, and is read for every job.
-pub fn attach(member: &Arc<Member>, dialer: Dialer, key_file: PathBuf) {
-    let worker = Worker { node: member.id, maps: member.map(), dialer, key_file: key_file.clone() };
+/// Lets a node take part in scheduled backups until it stops.
+pub fn attach(member: &Arc<Member>, dialer: Dialer) {
+    let worker = Worker { node: member.id, maps: member.map(), dialer, member: Arc::downgrade(member) };
     let watcher = worker.clone();
     member.attach_destination_watch(move |schedule, stop| watcher.clone().watch(schedule, stop).boxed());
     let runner = worker.clone();
     member.attach_jobs(Box::new(move |job, stop| runner.clone().attempt(job, stop).boxed()));
-    let archive_keys = key_file.clone();
+    let archiver = worker.clone();
     let writer = ArchiveWriter::new(move |schedule| {
-        let keys = if schedule.key.is_some() { load_backup_keys(&archive_keys) } else { Ok(None) };
+        let keys = if schedule.key.is_some() { load_backup_keys(&archiver.key_file()) } else { Ok(None) };
         let keys = keys.map_err(|error| BackupError::Invalid(error.to_string()))?;
         let store =
             BackupStore::open(&schedule.destination, ARCHIVE_RETRY_TIMEOUT, BackupReporter::new(|_| ()))?;
         Ok(store.with_keys(keys).expecting(schedule.marker))
     });
     member.attach_archive(Arc::new(writer), ARCHIVE_INTERVAL);
+    let prober = worker.clone();
     let probe = move |request| {
-        let key_file = key_file.clone();
+        let key_file = prober.key_file();
         on_own_thread(Priority::Lowest, async move || probe(&request, &key_file).await).boxed()
     };
     let run = move |map, job, stop| worker.clone().run(map, job, stop).boxed();
@@ -91,10 +98,15 @@ struct Worker {
     node: NodeId,
     maps: watch::Receiver<Arc<ClusterMap>>,
     dialer: Dialer,
-    key_file: PathBuf,
+    member: Weak<Member>,
 }
 
 impl Worker {
+    /// The file with the backup keys, which is read for every job. Empty if there is none.
+    fn key_file(&self) -> PathBuf {
+        self.member.upgrade().map(|member| member.settings().backup_key_file()).unwrap_or_default()
+    }
+
     async fn run(self, map: Arc<ClusterMap>, job: BackupJob, stop: CancellationToken) -> BackupOutcome {
         tracing::info!(job = job.number, "making a scheduled backup");
         let worker = self;
@@ -121,7 +133,7 @@ impl Worker {
         stop: &CancellationToken,
     ) -> Result<BackupOutcome, JobError> {
         let schedule = map.backups.schedule.as_ref().ok_or("no backups are scheduled")?;
-        let keys = if schedule.key.is_some() { load_backup_keys(&self.key_file)? } else { None };
+        let keys = if schedule.key.is_some() { load_backup_keys(&self.key_file())? } else { None };
         // A missing folder is not created: its file system may not be mounted.
         let store = BackupStore::open(&schedule.destination, JOB_RETRY_TIMEOUT, reporter())?;
         let store = store.with_keys(keys).expecting(schedule.marker).in_background();
@@ -162,12 +174,13 @@ impl Worker {
         let store = BackupStore::open(destination, JOB_RETRY_TIMEOUT, reporter())?;
         let store = store.expecting(schedule.as_ref().and_then(|schedule| schedule.marker));
         let JobWork::Backup { encrypt, .. } = job.request.work else {
-            return Ok(store.with_keys(load_backup_keys(&self.key_file)?));
+            return Ok(store.with_keys(load_backup_keys(&self.key_file())?));
         };
         if !encrypt {
             return Ok(store);
         }
-        let keys = load_backup_keys(&self.key_file)?.ok_or("`encrypt` needs the setting backup_key_file")?;
+        let keys =
+            load_backup_keys(&self.key_file())?.ok_or("`encrypt` needs the setting backup_key_file")?;
         Ok(store.with_keys(Some(keys)))
     }
 

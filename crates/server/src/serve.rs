@@ -94,6 +94,8 @@ impl Proxy {
     /// Starts to serve clients. Must be called in a runtime.
     pub fn start(options: ProxyOptions) -> BoxFuture<'static, Result<Proxy, ListenError>> {
         Box::pin(async move {
+            let for_peers = options.dialer.tls().and_then(|tls| tls.credentials());
+            let certificates = for_peers.into_iter().chain(&options.tls).cloned().collect();
             let router = Router::new(RouterOptions {
                 map: options.map,
                 local: options.local,
@@ -128,6 +130,7 @@ impl Proxy {
             }
             let drain = CancellationToken::new();
             let db = Arc::clone(server.default_database());
+            db.process().certificates.get_or_init(|| certificates);
             let mut tasks = Vec::new();
             if !for_http.is_empty() {
                 let http = meridian_http::HttpServer::new(for_http, Arc::clone(&db));

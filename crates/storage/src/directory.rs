@@ -223,7 +223,7 @@ fn encode(identity: Identity, format: Format) -> String {
     format!("{text}checksum {crc:08x}\n")
 }
 
-fn read_identity(
+pub(crate) fn read_identity(
     disk: &dyn Disk,
     path: &Path,
     newest: Format,

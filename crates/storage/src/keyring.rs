@@ -219,6 +219,12 @@ impl Keyring {
         Ok(())
     }
 
+    /// Checks that the master keys open the data keys of a directory, and loads nothing.
+    pub(crate) fn check_masters(&self, disk: &Arc<dyn Disk>, directory: &Path) -> Result<(), OpenError> {
+        let found = KeysFile { disk: Arc::new(ReadOnlyDisk::of(disk)), directory: directory.to_owned() };
+        found.load(self.masters().as_deref()).map(drop)
+    }
+
     /// Adds advice to an error of a start if the file `keys` of another node can have caused it.
     pub(crate) fn explain(&self, error: OpenError) -> OpenError {
         let fits = matches!(error, OpenError::Corrupt { .. } | OpenError::MissingDataKey { .. });

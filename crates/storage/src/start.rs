@@ -11,7 +11,7 @@ use meridian_topology::{Feature, Format};
 use crate::{
     DataDir, Identity, Keyring, LOG_FOLDER, Log, LogOptions, OpenError, SNAPSHOTS_FOLDER, SPOOL_FOLDER,
     Snapshots, Spool,
-    directory::{FoundDirectory, IDENTITY_FILE},
+    directory::{FoundDirectory, IDENTITY_FILE, read_identity},
     log::FoundLog,
     read_only::ReadOnlyDisk,
 };
@@ -72,6 +72,20 @@ impl Inspection {
         let directory = FoundDirectory::read(&ReadOnlyDisk::of(&disk), path, newest)?;
         keys.unlock(Arc::clone(&disk), path).map_err(|error| keys.explain(error))?;
         Ok(Inspection { disk, directory, keys })
+    }
+
+    /// The owner of a directory that another process may hold, or `None` if it was never claimed.
+    ///
+    /// # Errors
+    /// If it has a newer format, its identity is corrupt, or `keys` lack the master key of its data keys.
+    pub fn peek(
+        disk: &Arc<dyn Disk>,
+        path: &Path,
+        newest: Format,
+        keys: &Keyring,
+    ) -> Result<Option<Identity>, OpenError> {
+        let found = read_identity(&ReadOnlyDisk::of(disk), &path.join(IDENTITY_FILE), newest)?;
+        found.map(|(identity, _)| keys.check_masters(disk, path).map(|()| identity)).transpose()
     }
 
     /// The directory's owner, or `None` if it was never claimed.

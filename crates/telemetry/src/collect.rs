@@ -45,7 +45,7 @@ pub(super) fn process(samples: &mut Samples, started: f64) {
 
 /// Adds the expiry times of the certificates that the process's connections depend on.
 pub(super) fn certificates(samples: &mut Samples, expiries: &[Expiry]) {
-    for Expiry { role, file, subject, at } in expiries {
+    for Expiry { role, file, subject, at, .. } in expiries {
         samples.add(Metric::Certificate, &[&role.as_str(), file, subject], *at as f64);
     }
 }

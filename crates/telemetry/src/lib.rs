@@ -138,6 +138,7 @@ impl MonitoredProcess for Telemetry {
             if self.stop.is_cancelled() {
                 return Err("the process is stopping".to_owned());
             }
+            self.credentials.read().iter().try_for_each(|credentials| credentials.check_unexpired())?;
             match self.proxy() {
                 Some(db) => db.process().ready(level).await,
                 None if self.is_proxy || self.nodes().is_empty() => {

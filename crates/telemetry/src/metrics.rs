@@ -67,7 +67,7 @@ metrics! {
     Resident: Gauge "process_resident_memory_bytes" [];
     /// Expiry time of a certificate, in seconds since 1970. `role` is `own` for a listener's certificate, `chain` for
     /// the certificates after it in its file, `authority` for a CA, or `client` for one that a client or an
-    /// administrator presented in the last 25 hours and that expires within 14 days.
+    /// administrator presented in the last 25 hours and that expires soon.
     Certificate: Gauge "meridian_certificate_expiry_timestamp_seconds" ["role", "file", "subject"];
     /// Always 1, for each shard in the cluster map. Every process reports it, so a shard is visible even if none of
     /// its replicas is running.

@@ -46,6 +46,21 @@ impl Exporter {
     }
 }
 
+/// Lets the cluster's `trace_one_in` override that of this process, if it exports traces.
+pub fn follow_rate(
+    mut maps: tokio::sync::watch::Receiver<Arc<meridian_topology::ClusterMap>>,
+    own: meridian_topology::ClusterSettings,
+) {
+    if meridian_rt::spans::are_enabled() {
+        maps.mark_changed();
+        tokio::spawn(async move {
+            while maps.changed().await.is_ok() {
+                meridian_rt::spans::enable(maps.borrow_and_update().settings.over(&own).trace_one_in());
+            }
+        });
+    }
+}
+
 /// Starts exporting traces of one in `trace_one_in` writes to the collector in the setting `traces`. Returns `None` if
 /// that setting is empty.
 ///

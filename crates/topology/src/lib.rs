@@ -34,6 +34,7 @@ mod recording;
 mod restore_mark;
 mod runs;
 mod scaling;
+mod settings;
 mod slot;
 mod slot_map;
 mod slot_move;
@@ -82,6 +83,9 @@ pub use runs::{SlotRuns, are_all_slots, are_valid_ranges, have_slot, other_slots
 pub use scaling::{
     BUSY_PERMILLE_MAX, NODE_MEMORY_PERMILLE_MAX, NodeCapacity, ParseScalingModeError, Relocation,
     SHARD_MEMORY_PERMILLE_MAX, Scaling, ScalingMode, ShardScaling, Weight, permille,
+};
+pub use settings::{
+    ClusterSetting, ClusterSettings, InvalidSetting, REBALANCE_AFTER, REPLACE_AFTER, TRACE_ONE_IN,
 };
 pub use slot::{SLOT_COUNT, Slot, hash_tag, slot_of};
 pub use slot_map::{SlotMap, SlotRange};

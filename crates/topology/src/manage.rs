@@ -121,6 +121,13 @@ pub enum DatabaseChange {
     Job(crate::JobChange),
     /// Names the cluster; an empty name removes it.
     ClusterName(String),
+    /// Changes one of the [`ClusterSettings`](crate::ClusterSettings).
+    Setting {
+        /// The name of the setting.
+        name: String,
+        /// `None` removes it.
+        value: Option<String>,
+    },
     /// Mutes a check, or ends that.
     Mute(MuteChange),
     /// Sets the scaling mode.
@@ -167,6 +174,12 @@ impl DatabaseChange {
             {
                 Feature::Databases
             }
+            DatabaseChange::Users { changes, .. }
+                if changes.iter().any(|user| user.revision != 0 && user.token.expires_ms.is_some()) =>
+            {
+                Feature::EarlierExpiry
+            }
+            DatabaseChange::Setting { .. } => Feature::ClusterSettings,
             DatabaseChange::Job(_) => Feature::Jobs,
             DatabaseChange::EndRestore(_) => Feature::RestoreMarks,
             DatabaseChange::ClusterName(_) | DatabaseChange::Mute(_) => Feature::Journal,

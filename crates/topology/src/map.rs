@@ -56,6 +56,8 @@ pub struct ClusterMap {
     pub mutes: Vec<crate::Mute>,
     /// How the cluster balances itself. Since format 6.
     pub scaling: CopyOnWrite<crate::Scaling>,
+    /// The settings that override those of the processes. Since format 7.
+    pub settings: CopyOnWrite<crate::ClusterSettings>,
 }
 
 impl ClusterMap {

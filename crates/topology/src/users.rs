@@ -54,7 +54,7 @@ pub struct UserChange {
     pub revision: u64,
     /// The new rules. `None` removes the user.
     pub rules: Option<Vec<Vec<u8>>>,
-    /// Used only if the change creates the user.
+    /// Used if the change creates the user. Otherwise only its expiry counts, if that is earlier than the present one.
     pub token: Token,
 }
 
@@ -62,6 +62,12 @@ impl UserChange {
     /// The change that removes a user.
     pub fn removal(name: &[u8], user: &User) -> UserChange {
         UserChange { name: name.to_vec(), revision: user.revision, rules: None, token: Token::default() }
+    }
+
+    /// The change that lets a user expire at this Unix time in milliseconds at the latest.
+    pub fn expiry(name: &[u8], user: &User, expires_ms: u64) -> UserChange {
+        let token = Token { expires_ms: Some(expires_ms), ..Token::default() };
+        UserChange { rules: Some(user.rules.clone()), token, ..UserChange::removal(name, user) }
     }
 }
 
@@ -162,13 +168,20 @@ impl ClusterMap {
         {
             return Err(ChangeUsersError::Taken);
         }
-        let changed = self.databases.update(database, |database| database.change_users(changes, epoch));
+        let shortens = self.format.has(Feature::EarlierExpiry);
+        let changed =
+            self.databases.update(database, |database| database.change_users(changes, epoch, shortens));
         changed.ok_or(ChangeUsersError::UnknownDatabase)?
     }
 }
 
 impl Database {
-    fn change_users(&mut self, changes: Vec<UserChange>, epoch: u64) -> Result<(), ChangeUsersError> {
+    fn change_users(
+        &mut self,
+        changes: Vec<UserChange>,
+        epoch: u64,
+        shortens: bool,
+    ) -> Result<(), ChangeUsersError> {
         let users = &mut self.users;
         let expected =
             |change: &UserChange| users.get(&change.name).map_or(0, |user| user.revision) == change.revision;
@@ -178,10 +191,12 @@ impl Database {
         for UserChange { name, rules, token, .. } in changes {
             match (users.get_mut(&name), rules) {
                 (_, None) => drop(users.remove(&name)),
-                (Some(user), Some(rules)) if user.rules == rules => {}
                 (Some(user), Some(rules)) => {
-                    user.revision = epoch;
-                    user.rules = rules;
+                    let expires_ms =
+                        token.expires_ms.filter(|_| shortens).into_iter().chain(user.token.expires_ms).min();
+                    if (&rules, expires_ms) != (&user.rules, user.token.expires_ms) {
+                        (user.revision, user.rules, user.token.expires_ms) = (epoch, rules, expires_ms);
+                    }
                 }
                 (None, Some(rules)) => {
                     users.insert(name, User { made: epoch, revision: epoch, rules, token });
@@ -203,6 +218,25 @@ mod tests {
             revision,
             rules: rules.map(|rule| vec![rule.to_vec()]),
             token: Token::default(),
+        }
+    }
+
+    #[test]
+    fn an_expiry_only_comes_nearer_and_only_since_its_format() {
+        for (format, expected) in
+            [(crate::Format::from(6), [None; 3]), (crate::Format::NEWEST, [9, 9, 5].map(Some))]
+        {
+            let database = Database::new("default", SlotMap::spread(&[ShardId(1)]));
+            let databases = [(DatabaseId::DEFAULT, database.into())].into();
+            let mut map = ClusterMap { format, databases, ..ClusterMap::default() };
+            let user = |map: &ClusterMap| map.databases[&DatabaseId::DEFAULT].users[&b"a"[..]].clone();
+            map.change_users(DatabaseId::DEFAULT, vec![change(b"a", 0, Some(b"on"))]).expect("new");
+            let expiries = [9, 12, 5].map(|at_ms| {
+                let change = UserChange::expiry(b"a", &user(&map), at_ms);
+                map.change_users(DatabaseId::DEFAULT, vec![change]).expect("as expected");
+                user(&map).token.expires_ms
+            });
+            assert_eq!(expiries, expected);
         }
     }
 

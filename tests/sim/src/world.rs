@@ -277,6 +277,7 @@ fn static_map(scenario: &Scenario) -> ClusterMap {
     database.limits.cross_shard = scenario.cross_shard();
     ClusterMap {
         scaling: Default::default(),
+        settings: Default::default(),
         cluster: CLUSTER,
         epoch: Epoch(1),
         hash_seed: HASH_SEED,

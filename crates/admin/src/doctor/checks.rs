@@ -44,6 +44,7 @@ const CHECKS: &[(&str, &str)] = &[
     ("example_secret", "the {} is the example from the manual"),
     ("comment_secret", "a comment in the file of the {} is a secret"),
     ("expiring_certificate", "a certificate of {} expires"),
+    ("expiring_token", "a token of {} expires"),
     ("failed_logins", "logins to the {} fail"),
     ("connection_churn", "clients of {} do not reuse connections"),
     ("over_budget", "{} has spent its budget"),

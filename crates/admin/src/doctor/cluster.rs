@@ -1,4 +1,4 @@
-//! The checks of the cluster's state: replicas, migrations, certificates and access.
+//! The checks of the cluster's state: replicas, migrations and access.
 
 use std::collections::BTreeSet;
 
@@ -15,8 +15,6 @@ use crate::{
     status::{NodeSummary, ShardSummary},
 };
 
-/// A certificate that expires within this many days is critical.
-const URGENT_DAYS: i64 = 3;
 /// A voter is behind if it lacks more log entries than this.
 const LAG_ENTRIES_MAX: u64 = 10_000;
 /// Replicas are compared daily. A leader has this long for a comparison that is overdue.
@@ -27,11 +25,7 @@ const LOSS_SHOWN_MS: u64 = 15 * 60_000;
 
 pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     let status = &evidence.status;
-    let mut findings = Vec::new();
-    for node in &status.nodes {
-        findings.extend(certificate(node));
-        findings.extend(behind(evidence, node));
-    }
+    let mut findings: Vec<Finding> = status.nodes.iter().filter_map(|node| behind(evidence, node)).collect();
     if let Some(error) = evidence.recent.missing.values().next() {
         let nodes: Vec<u64> = evidence.recent.missing.keys().map(|NodeId(id)| *id).collect();
         let text = format!("disks, links and clients were not checked: {error}");
@@ -84,18 +78,6 @@ fn access(Evidence { status, .. }: &Evidence<'_>) -> Vec<Finding> {
         findings.push(Finding::new("open_client_port", Critical, "cluster", text, remedy));
     }
     findings
-}
-
-fn certificate(node: &NodeSummary) -> Option<Finding> {
-    let first = node.expiring_certificates.iter().min_by_key(|certificate| certificate.days)?;
-    let when =
-        if first.days < 0 { "has expired".to_owned() } else { format!("expires in {} days", first.days) };
-    let file = if first.file.is_empty() { String::new() } else { format!(" in {}", first.file) };
-    let text = format!("the certificate \"{}\" ({}){file} {when}", first.subject, first.role);
-    let severity = if first.days < URGENT_DAYS { Critical } else { Warning };
-    let remedy =
-        "issue a new one (`meridian cert --help`) and replace the file; it is reloaded without a restart";
-    Some(Finding::of_nodes("expiring_certificate", severity, &[node.id], text, remedy))
 }
 
 /// A learner is not judged: it may be receiving its first copy.

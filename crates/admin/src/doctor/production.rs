@@ -68,7 +68,13 @@ fn machines(Evidence { poll, recent, .. }: &Evidence<'_>, list: &mut Checklist) 
     let answers = || recent.answers.values();
     let is_unlimited = answers().next().is_some() && !answers().any(|answer| answer.has_maxmemory);
     let text = "the data may take all memory of a machine";
-    list.flag(is_unlimited, Warning, "maxmemory", text, "set a limit with CONFIG SET maxmemory");
+    list.flag(
+        is_unlimited,
+        Warning,
+        "maxmemory",
+        text,
+        "set a limit with `meridian config set maxmemory SIZE`",
+    );
 
     let limit = answers().filter(|answer| answer.has_maxmemory).map(|answer| answer.memory_limit_bytes).max();
     let known = answers().filter(|answer| answer.machine_memory_bytes > 0);
@@ -80,7 +86,8 @@ fn machines(Evidence { poll, recent, .. }: &Evidence<'_>, list: &mut Checklist) 
             smallest.node,
             size(memory)
         );
-        let remedy = "set it to two thirds of the memory with CONFIG SET maxmemory, or add memory";
+        let remedy =
+            "set it to two thirds of the memory with `meridian config set maxmemory SIZE`, or add memory";
         list.flag(limit > memory / 100 * MEMORY_PERCENT_MAX, Warning, "memory", &text, remedy);
     }
 
@@ -196,7 +203,7 @@ fn operations(Evidence { poll, recent, .. }: &Evidence<'_>, list: &mut Checklist
     list.flag(is_plain, Advice, "backup encryption", "backups are not encrypted", remedy);
 
     let answers = || recent.answers.values();
-    let remedy = "set `webhook`, unless Prometheus has the alerts";
+    let remedy = "run `meridian config set webhook URL`, unless Prometheus has the alerts";
     let lacks_webhook = !answers().any(|answer| answer.has_webhook);
     list.flag(lacks_webhook, Advice, "notifications", "no node has a webhook", remedy);
 

@@ -1,12 +1,18 @@
-//! The part of a manifest that describes the cluster as a whole: its databases, endpoints and prices.
+//! The part of a manifest that describes the cluster as a whole: its databases, endpoints, prices and settings.
 
 use std::collections::BTreeMap;
 
-use meridian_topology::{ClusterMap, DatabaseChange, Endpoint, Money, Prices, Region, RegionEndpoints};
+use meridian_topology::{
+    ClusterMap, ClusterSetting, DatabaseChange, Endpoint, Money, Prices, Region, RegionEndpoints,
+};
 use serde::{Deserialize, Serialize};
 
 use super::BackupCluster;
 use crate::{BackupError, RestoredSettings};
+
+/// The others are secret, or name the files and the log entries of one cluster.
+const SAVED_SETTINGS: [ClusterSetting; 3] =
+    [ClusterSetting::ReplaceAfter, ClusterSetting::RebalanceAfter, ClusterSetting::TraceOneIn];
 
 /// The cluster at the start of a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,6 +25,9 @@ pub struct SavedCluster {
     /// The URLs of each region.
     endpoints: BTreeMap<String, Vec<String>>,
     prices: Option<SavedPrices>,
+    /// The values of the [`SAVED_SETTINGS`], by name.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    settings: BTreeMap<String, String>,
 }
 
 /// All prices are in billionths of the currency.
@@ -71,10 +80,16 @@ impl SavedCluster {
             databases: existing.map(|(id, database)| (database.name.clone(), id.0)).collect(),
             endpoints: map.endpoints.iter().map(|(region, all)| (region.to_string(), urls(all))).collect(),
             prices: map.prices.as_ref().map(SavedPrices::from),
+            settings: SAVED_SETTINGS
+                .into_iter()
+                .filter_map(|setting| {
+                    Some((setting.name().to_owned(), map.settings.get(setting)?.to_owned()))
+                })
+                .collect(),
         }
     }
 
-    /// Sets the endpoints of the regions that have none, and the prices unless the cluster has some.
+    /// Sets the endpoints of the regions that have none, and the prices and settings unless the cluster has some.
     ///
     /// # Errors
     /// If the cluster is unavailable. A change that it refuses is part of the outcome.
@@ -119,6 +134,16 @@ impl SavedCluster {
             };
             changes.push(("the prices".to_owned(), change));
         }
+        for (name, value) in
+            SAVED_SETTINGS.iter().filter_map(|setting| self.settings.get_key_value(setting.name()))
+        {
+            let change = match present.settings.get(name) {
+                Some(there) if there == value => continue,
+                Some(_) => Err("the cluster has another value".to_owned()),
+                None => Ok(DatabaseChange::Setting { name: name.clone(), value: Some(value.clone()) }),
+            };
+            changes.push((format!("the setting {name} ({value})"), change));
+        }
         changes
     }
 }
@@ -151,6 +176,23 @@ mod tests {
         };
         let endpoints = [(Region("fra".into()), parse_endpoints(&[url.to_owned()]).unwrap())].into();
         ClusterMap { endpoints, prices: Some(prices), ..ClusterMap::default() }
+    }
+
+    #[test]
+    fn a_setting_is_restored_unless_it_is_secret() {
+        let settings = [(ClusterSetting::ReplaceAfter, "1h"), (ClusterSetting::Webhook, "http://secret")];
+        let lost = ClusterMap {
+            settings: meridian_topology::ClusterSettings::from_iter(settings).into(),
+            ..ClusterMap::default()
+        };
+        let saved = SavedCluster::of(&lost);
+        let change =
+            DatabaseChange::Setting { name: "replace_after".to_owned(), value: Some("1h".to_owned()) };
+        assert_eq!(
+            saved.changes(&ClusterMap::default()),
+            [("the setting replace_after (1h)".to_owned(), Ok(change))]
+        );
+        assert!(saved.changes(&lost).is_empty() && !serde_json::json!(saved).to_string().contains("secret"));
     }
 
     #[test]

@@ -42,6 +42,11 @@ impl ActingProcess {
         self.first.process().admin().for_author(self.author.clone())
     }
 
+    /// Changes a setting of the cluster.
+    pub(super) async fn set(&self, name: &str, value: Option<&str>) -> Result<(), AdminError> {
+        self.first.process().set_cluster_setting(&self.admin(), name, value).await
+    }
+
     pub(super) fn audit(&self) -> &Audit {
         self.first.process().audit()
     }

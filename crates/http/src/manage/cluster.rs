@@ -1,4 +1,4 @@
-//! The operations of the management API on the cluster: its name, nodes, endpoints, administrators, mutes, events and audit log.
+//! The operations of the management API on the cluster: its name, settings, nodes, endpoints, administrators, mutes, events and audit log.
 //!
 //! The doc comments of the response types become descriptions in the OpenAPI document.
 
@@ -10,6 +10,7 @@ use meridian_admin::{
     mutes::MuteDescription,
     regions::NewEndpoints,
     scaling::{ScalingPatch, ScalingReport},
+    settings::SettingDescription,
     status::ClusterPatch,
 };
 use meridian_topology::{AdministratorChange, DatabaseChange, NodeId, NodeState, Region};
@@ -38,6 +39,11 @@ pub(super) struct AdministratorList(Vec<AdministratorDescription>);
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Mutes")]
 pub(super) struct MuteList(Vec<MuteDescription>);
+
+/// The settings of the cluster.
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Settings")]
+pub(super) struct SettingList(pub(super) Vec<SettingDescription>);
 
 /// Events, newest first.
 #[derive(Serialize, JsonSchema)]

@@ -11,6 +11,7 @@ use meridian_admin::{
     },
     mutes::{NewMute, unmute},
     regions::RegionDescription,
+    settings::NewSetting,
     spec::{DatabasePatch, NewDatabase},
     usage::PriceList,
 };
@@ -108,9 +109,8 @@ pub(super) async fn execute(
     expires_ms: Option<u64>,
 ) -> Result<ManageOutput, ManageFailure> {
     request.check_options()?;
-    let admin = &request.process.admin();
-    let matched = &request.matched;
-    let body = &request.body[..];
+    let ManageRequest { process, matched, body, .. } = request;
+    let admin = &process.admin();
     let parameter = |at: usize| matched.parameters.get(at).map_or("", String::as_str);
     let name = parameter(0);
     Ok(ManageOutput::Json(match matched.route.operation {
@@ -150,6 +150,9 @@ pub(super) async fn execute(
         ManageOperation::CancelJob => json!(jobs::cancel(admin, parameter(0)).await?),
         ManageOperation::ListRegions => json!(RegionList(admin.regions().await?)),
         ManageOperation::NameCluster => change(admin, cluster::naming(body)?).await?,
+        ManageOperation::ListSettings => json!(cluster::SettingList(admin.settings().await?)),
+        ManageOperation::SetSetting => json!(process.set(name, Some(&NewSetting::parse(body)?.value)).await?),
+        ManageOperation::ResetSetting => json!(process.set(name, None).await?),
         ManageOperation::DrainNode => json!(cluster::retire(request, name, NodeState::Drained).await?),
         ManageOperation::RemoveNode => json!(cluster::retire(request, name, NodeState::Leaving).await?),
         ManageOperation::RestoreNode => json!(cluster::reactivate(request, name).await?),

@@ -13,6 +13,7 @@ use meridian_admin::{
     regions::NewEndpoints,
     scaling::{ScalingPatch, ScalingReport},
     schedule::SchedulePatch,
+    settings::NewSetting,
     spec::{DatabasePatch, NewDatabase},
     status::{BackupStatus, ClusterPatch, DatabaseBackups},
     usage::{PriceList, UsageReport},
@@ -21,7 +22,7 @@ use schemars::{Schema, SchemaGenerator};
 
 use super::{
     access::{Principal, RouteAccess},
-    cluster::{AdministratorList, DrainWarnings, EventList, MuteList},
+    cluster::{AdministratorList, DrainWarnings, EventList, MuteList, SettingList},
     databases::{DatabaseList, ReachableDatabase},
     jobs::JobList,
     openapi::OpenApiDocument,
@@ -65,6 +66,9 @@ pub(super) enum ManageOperation {
     RemovePrices,
     ListRegions,
     NameCluster,
+    ListSettings,
+    SetSetting,
+    ResetSetting,
     DrainNode,
     RemoveNode,
     RestoreNode,
@@ -374,6 +378,25 @@ pub(super) const ROUTES: &[ManageRoute] = {
         .takes::<NewEndpoints>(),
         Route::change(Method::PATCH, "/v1/cluster", Op::NameCluster, "Name the cluster")
             .takes::<ClusterPatch>(),
+        Route::read::<SettingList>(
+            "/v1/settings",
+            Op::ListSettings,
+            View,
+            "List the settings of the cluster",
+        ),
+        Route::change(
+            Method::PUT,
+            "/v1/settings/{id}",
+            Op::SetSetting,
+            "Change a setting. A webhook is tested first",
+        )
+        .takes::<NewSetting>(),
+        Route::change(
+            Method::DELETE,
+            "/v1/settings/{id}",
+            Op::ResetSetting,
+            "Return a setting to its default, or to the nodes' startup settings",
+        ),
         Route::change(
             Method::POST,
             "/v1/nodes/{id}/drain",

@@ -1,5 +1,6 @@
 //! `meridian init`: bootstraps the cluster, once, through any of its nodes.
 
+mod machines;
 mod settings;
 
 use std::time::Duration;
@@ -49,7 +50,7 @@ pub(crate) struct InitArguments {
     /// How long to wait for nodes that are still starting
     #[arg(long, value_name = "DURATION", default_value = "1m")]
     wait: DurationSetting,
-    /// Leave out the profile's memory limit, endpoints and backups, as for a cluster that is restored next
+    /// Leave out the profile's memory limit, endpoints, backups and webhook, as for a cluster that is restored next
     #[arg(long)]
     bare: bool,
 }

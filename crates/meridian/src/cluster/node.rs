@@ -143,27 +143,40 @@ async fn change(seed: &NodeClient, arguments: &NodesArguments, wanted: NodeState
     if !arguments.undo {
         confirm(arguments, wanted, &seed.leader_view(RPC_TIMEOUT).await?.map)?;
     }
-    let request = SetNodeStateRequest {
-        nodes: arguments.nodes.clone(),
+    let epoch = set_state(seed, &arguments.nodes, state).await?;
+    if arguments.undo || arguments.no_wait {
+        Ok(())
+    } else {
+        await_drain(seed, &arguments.nodes, wanted, epoch).await
+    }
+}
+
+/// Removes nodes permanently, and waits until others have their replicas.
+pub(super) async fn remove(seed: &NodeClient, nodes: &[u64]) -> Result<(), Failure> {
+    await_drain(seed, nodes, NodeState::Leaving, set_state(seed, nodes, NodeState::Leaving).await?).await
+}
+
+/// Returns the epoch of the change.
+async fn set_state(seed: &NodeClient, nodes: &[u64], state: NodeState) -> Result<u64, Failure> {
+    let request = &SetNodeStateRequest {
+        nodes: nodes.to_vec(),
         state: meta::NodeState::from(state).into(),
         ..SetNodeStateRequest::default()
     };
     // Setting a state is idempotent, so it is retried through an election like a query.
-    let request = &request;
-    let changed = seed
-        .query_leader(RPC_TIMEOUT, |mut stub| async move { stub.set_node_state(request.clone()).await })
-        .await?;
-    if arguments.undo || arguments.no_wait {
-        return Ok(());
-    }
+    let changed =
+        seed.query_leader(RPC_TIMEOUT, |mut stub| async move { stub.set_node_state(request.clone()).await });
+    Ok(changed.await?.epoch)
+}
+
+async fn await_drain(seed: &NodeClient, nodes: &[u64], wanted: NodeState, epoch: u64) -> Result<(), Failure> {
     let mut reported = None;
     let done = until_converged(seed, "the change is recorded, but", None, |map, _| {
-        let mut nodes = map.nodes.values().filter(|node| arguments.nodes.contains(&node.id.0));
-        if let Some(node) = nodes.find(|node| node.state == NodeState::Active && map.epoch.0 > changed.epoch)
-        {
+        let mut known = map.nodes.values().filter(|node| nodes.contains(&node.id.0));
+        if let Some(node) = known.find(|node| node.state == NodeState::Active && map.epoch.0 > epoch) {
             return Err(Failure::running(format!("another command has made node {} active again", node.id)));
         }
-        let Some(shards) = left(map, &arguments.nodes, wanted) else {
+        let Some(shards) = left(map, nodes, wanted) else {
             return Ok((ChangeScope::default(), true));
         };
         if reported.as_ref() != Some(&shards) {

@@ -54,7 +54,7 @@ pub(crate) struct ProfileFile {
     pub(crate) init: Option<InitSettings>,
 }
 
-/// The settings that `meridian init` gives a cluster that lacks them. It also limits the memory.
+/// The settings that `meridian init` gives a cluster. It also limits the memory.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct InitSettings {
@@ -65,6 +65,10 @@ pub(crate) struct InitSettings {
     pub(crate) earlier_endpoints: Vec<String>,
     /// The destination of encrypted backups and of the archive.
     pub(crate) backups: Option<String>,
+    pub(crate) webhook: Option<String>,
+    /// The addresses of machines that no longer belong to the cluster.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) forgotten_nodes: Vec<String>,
 }
 
 /// How to reach a cluster.

@@ -3,7 +3,7 @@
 mod certificates;
 mod table;
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use meridian_admin::{
     ClusterClient, NodeClient,
@@ -14,6 +14,7 @@ use meridian_rt::{Backoff, Retry};
 
 use crate::{
     cluster::target::{ClusterTarget, local_review},
+    config::DurationSetting,
     failure::Failure,
     output, process, signals,
 };
@@ -25,6 +26,8 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long `--strict` waits for voters to catch up, and for a new meta leader to judge the liveness of all nodes.
 const STRICT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The polling interval of `--wait`.
+const HEALTH_POLL_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(500));
 /// The polling interval while waiting for a failover.
 const FAILOVER_POLL_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(100));
 
@@ -41,6 +44,9 @@ pub(crate) struct StatusArguments {
     /// Exit with code 3 if the cluster has a blocker or reduced redundancy
     #[arg(long, conflicts_with = "watch")]
     strict: bool,
+    /// With --strict, first wait up to this long until the cluster passes
+    #[arg(long, value_name = "DURATION", requires = "strict")]
+    wait: Option<DurationSetting>,
 }
 
 /// A status, and the poll that it comes from.
@@ -58,6 +64,9 @@ struct StatusReport<'s> {
 /// Prints the status once or, with `--watch`, repeatedly until a signal arrives.
 pub(crate) fn run(arguments: &StatusArguments) -> Result<(), Failure> {
     process::run_client(async {
+        if let Some(wait) = arguments.wait {
+            await_health(&arguments.target, wait).await?;
+        }
         let stop = signals::watch().map_err(Failure::running)?;
         let seed = arguments.target.connect().await?;
         let polled = gather(&seed, &[], local_review).await?;
@@ -90,6 +99,34 @@ pub(crate) fn run(arguments: &StatusArguments) -> Result<(), Failure> {
         }
         Ok(())
     })
+}
+
+/// Returns once the cluster would pass `--strict`, or after `wait`. The node that is asked may itself be restarting.
+async fn await_health(target: &ClusterTarget, wait: DurationSetting) -> Result<(), Failure> {
+    let mut retry = Retry::within(HEALTH_POLL_BACKOFF, wait.0);
+    let mut committed = BTreeMap::new();
+    let mut has_noted = false;
+    loop {
+        let obstacle = match gather(&target.choose().await?.0, &[], local_review).await {
+            Ok((status, _)) => {
+                let behind = status.voter_behind(&std::mem::replace(&mut committed, status.commit_indexes()));
+                judge(&status)
+                    .err()
+                    .map(|failure| failure.to_string())
+                    .or_else(|| status.shortfall())
+                    .or(behind)
+            }
+            Err(error) if error.is_refusal() => return Err(error.into()),
+            Err(error) => Some(error.to_string()),
+        };
+        let Some(obstacle) = obstacle else { return Ok(()) };
+        if !std::mem::replace(&mut has_noted, true) {
+            output::note(&format!("waiting up to {wait}: {obstacle}"));
+        }
+        if retry.wait().await.is_err() {
+            return Ok(());
+        }
+    }
 }
 
 /// Polls again while the status `is_pending`, for at most `timeout`.

@@ -6,12 +6,13 @@ use meridian_admin::{
     credentials::{AuthorityNeed, ClientAddresses, ClientEnvironment, Credential, HostOverride},
     regions::all_regions,
 };
-use meridian_topology::{ClusterMap, DEFAULT_USER, DatabaseId, Endpoint, Region, UserChange};
+use meridian_topology::{ClusterMap, Endpoint, Region};
 use serde_json::{Map, Value, json};
 
 use super::{
     credentials::{CredentialFlags, add},
     find,
+    rotation::Rotation,
 };
 use crate::{
     cluster::target::{ClusterTarget, RPC_TIMEOUT},
@@ -38,10 +39,14 @@ pub(super) struct EnvArguments {
     pub(super) target: ClusterTarget,
 }
 
-/// Creates and prints a read-write and a read-only credential. If `alone` is set, also revokes all other credentials.
+/// Creates and prints a read-write and a read-only credential. With a `rotation`, they replace others.
 ///
 /// The addresses are determined first, so that a mistake in them leaves the credentials unchanged.
-pub(super) async fn run(seed: &NodeClient, arguments: &EnvArguments, alone: bool) -> Result<(), Failure> {
+pub(super) async fn run(
+    seed: &NodeClient,
+    arguments: &EnvArguments,
+    rotation: Option<&Rotation>,
+) -> Result<(), Failure> {
     check_hosts(&arguments.host)?;
     let found = find(seed, &arguments.name).await?;
     let map = seed.leader_view(RPC_TIMEOUT).await?.map;
@@ -69,11 +74,8 @@ pub(super) async fn run(seed: &NodeClient, arguments: &EnvArguments, alone: bool
 
     let full = arguments.details.generate(&found, false)?;
     let read_only = arguments.details.generate(&found, true)?;
-    // The user `default` of the default database holds the cluster's password, so rotation keeps it.
-    let stays = |name: &[u8]| found.id == DatabaseId::DEFAULT && name == DEFAULT_USER;
-    let others = found.database.users.iter().filter(|(name, _)| alone && !stays(name));
-    let revoked = others.map(|(name, user)| UserChange::removal(name, user));
-    add(seed, &found, &[&full, &read_only], revoked.collect()).await?;
+    let ended = rotation.map(|rotation| rotation.changes(&found, &full.details.label)).transpose()?;
+    add(seed, &found, &[&full, &read_only], ended.unwrap_or_default()).await?;
 
     note_limits(&map, &addresses);
     let urls = ClientUrls::of(&addresses, &full);

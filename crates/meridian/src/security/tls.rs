@@ -70,9 +70,8 @@ impl Tls {
     ///
     /// # Errors
     /// As [`Tls::load`].
-    pub(crate) fn check(config: &Config) -> Result<(), Failure> {
-        note_expiries(&Tls::load(config)?.credentials());
-        Ok(())
+    pub(crate) fn check(config: &Config) -> Result<Tls, Failure> {
+        Tls::load(config).inspect(|tls| note_expiries(&tls.credentials()))
     }
 
     /// Spawns the task that reloads changed certificate files. Must be called in a runtime.

@@ -5,7 +5,6 @@ mod addresses;
 use std::{path::Path, sync::Arc, time::Duration};
 
 use meridian_audit::Audit;
-use meridian_doctor::Webhook;
 use meridian_node::{FaultHooks, Keyring, LogLimits, MapWatcher, Node, NodeOptions, Secrets, StopOrder};
 use meridian_process::logging;
 use meridian_proxy::{AdvertisedTopology, ProcessSettings as ClientSettings};
@@ -19,13 +18,13 @@ use meridian_security::{key_reload, key_source::load_backup_keys};
 use meridian_server::{
     ServerExit,
     audit_log::{self, AuditLogOptions},
-    backup_worker,
+    backup_worker, monitor,
     serve::{ListenAddresses, Proxy, ProxyOptions},
     sockets,
     wan::{NodeRegions, Wan},
 };
 use meridian_telemetry::{ExportOptions, Telemetry, push, traces};
-use meridian_topology::{ClusterMap, Database, Region, ShardId, Zone};
+use meridian_topology::{ClusterMap, Database, Region, Zone};
 use tokio::{signal::unix::Signal, sync::watch};
 use tokio_util::sync::CancellationToken;
 
@@ -48,7 +47,6 @@ struct StartContext<'a> {
     keys: Keyring,
     /// The audit log, whose file is not open yet.
     audit: Audit,
-    webhook: Option<Webhook>,
     /// Cancelled by a shutdown signal.
     stop: CancellationToken,
 }
@@ -80,18 +78,9 @@ pub(crate) fn run(config: &Config, file: Option<&Path>) -> Result<(), Failure> {
         let export = export_options(config);
         let traces = traces::export(&export, &telemetry).map_err(Failure::usage)?;
         push::start(&export, &telemetry).map_err(Failure::usage)?;
-        let webhook = Webhook::of(&config.webhook).map_err(Failure::usage)?;
         let audit = audit::of(config, keys.clone());
-        let context = StartContext {
-            config,
-            config_file: file,
-            tls: &tls,
-            telemetry: &telemetry,
-            keys,
-            audit,
-            webhook,
-            stop,
-        };
+        let context =
+            StartContext { config, config_file: file, tls: &tls, telemetry: &telemetry, keys, audit, stop };
         let end = match config.has_role(ProcessRole::Node) {
             true => run_node(&context, places, key_hangups).await,
             false => run_proxy(&context, key_hangups).await,
@@ -184,10 +173,8 @@ async fn run_node(
             backlog_bytes: config.replication_backlog.0,
             ..LogLimits::default()
         },
-        skipped: config.skip_entries.iter().map(|entry| (ShardId(entry.shard), entry.index)).collect(),
+        settings: config.cluster_settings(),
         surplus_delay: config.surplus_delay.0,
-        replace_after: Some(config.replace_after.0).filter(|after| !after.is_zero()),
-        rebalance_after: Some(config.rebalance_after.0).filter(|after| !after.is_zero()),
         audit: audit.clone(),
         drills,
     };
@@ -245,12 +232,9 @@ async fn serve(
         () = stop.cancelled() => return Ok(ServerExit::Stop),
     };
     telemetry.node.get_or_init(|| member.id);
-    backup_worker::attach(&member, context.tls.dialer.clone(), config.backup_key_file.clone());
-    member.attach_monitor();
-    if let Some(webhook) = &context.webhook {
-        member.shards.announce_webhook();
-        webhook.attach(member.health(), member.cluster, member.id, stop.clone());
-    }
+    backup_worker::attach(&member, context.tls.dialer.clone());
+    monitor::attach(&member);
+    traces::follow_rate(member.map(), config.cluster_settings());
     if let Some(places) = places {
         places.follow(member.map());
     }
@@ -320,6 +304,7 @@ async fn run_proxy(context: &StartContext<'_>, hangups: Signal) -> Result<Server
         () = stop.cancelled() => return Ok(ServerExit::Stop),
     }
     check_password(config, &follower.map().borrow());
+    traces::follow_rate(follower.map(), config.cluster_settings());
     follower.serves_at(listen.first());
     let options = proxy_options(context, listen, follower.map(), None)?;
     let proxy = Proxy::start(options).await?;

@@ -1,56 +1,74 @@
 #!/bin/sh
-# Installs the files beside this script into /etc/meridian. Run it as root, after the package is installed.
-# It replaces no secret and no file that was edited on this machine, and restarts nothing.
+# Installs the files beside this script into /etc/meridian, if they start this node and open its data. Run it as root, after
+# the package is installed. It restarts nothing. It deletes the copied folder, which has secrets.
 set -eu
 cd "$(dirname "$0")"
 into=/etc/meridian
 # The directory of the backups, unless they go to S3.
 backups=
+# The program that has written this script, for a machine that has it outside the PATH.
+program=
+# node.toml comes last, because it names the others.
+files="data.key backup.key cluster-secret password environment ca.crt node.key node.crt clients.key clients.crt node.toml"
+staged=$into.new
 
 fail() {
     echo "install: $1" >&2
     exit 1
 }
-differs() {
-    [ -e "$1" ] && [ -e "$into/$1" ] && ! cmp -s "$1" "$into/$1"
+clean_up() {
+    rm -rf "$staged"
+    # The original lies beside setup.toml.
+    if [ ! -e ../setup.toml ] && [ "$(pwd -P)" != "$into" ]; then
+        for file in $files haproxy.cfg install .installed node.toml.previous; do rm -f "$file"; done
+        rmdir --ignore-fail-on-non-empty "$PWD"
+    fi
 }
 
-# Whether a file is as this script or the package has left it.
-is_unedited() {
-    grep -qsxF "$(cd "$into" && sha256sum "$1")" "$into/.installed" || cmp -s "$into/$1" "/usr/share/meridian/$1"
-}
+# The check runs as the node will.
+set -- env -i "PATH=$PATH" HOME=/var/lib/meridian
+if [ "$(id -u)" = 0 ]; then set -- setpriv --reuid meridian --regid meridian --init-groups "$@"; else fail "it needs root"; fi
+getent passwd meridian >/dev/null || fail "there is no user meridian: install the package first"
+[ -s node.toml ] || fail "$PWD/node.toml is missing or empty: copy the folder again"
+trap clean_up EXIT
 
-[ "$(id -u)" = 0 ] || fail "it needs root"
-getent group meridian >/dev/null || fail "there is no group meridian: install the package first"
-for file in data.key backup.key cluster-secret password node.key ca.crt node.crt node.toml; do
-    [ -s "$file" ] || fail "$PWD/$file is missing or empty: copy the folder again"
+rm -rf "$staged"
+install -d -g meridian -m 750 "$into" "$staged"
+cp -pR "$into/." "$staged"
+for file in $files; do
+    [ ! -e "$file" ] || install -g meridian -m 640 "$file" "$staged/$file"
 done
-for file in data.key backup.key cluster-secret password node.key ca.crt; do
-    ! differs "$file" || fail "$into/$file differs from $PWD/$file, so nothing was changed. Keep the machine's file: the node may need it to read its data. If this folder is for this machine, copy that file into the folder of \`meridian setup\`"
-done
-for file in node.toml environment clients.key; do
-    ! differs "$file" || is_unedited "$file" || fail "$into/$file was edited on this machine, so nothing was changed. Make the same edit in the folder of \`meridian setup\`, then move this machine's file away"
-done
-if [ -e /var/lib/meridian/identity ] && [ ! -e "$into/data.key" ]; then
-    fail "/var/lib/meridian has the data of a node that \`meridian setup\` has not made, so nothing was changed"
-fi
+# With a key command, the key must not stay on this disk.
+grep -qF data.key node.toml || rm -f "$staged/data.key"
+# shellcheck disable=SC2016
+(cd "$staged" && "$@" sh -ac '[ ! -e environment ] || . ./environment; exec "$0" config print --config node.toml --check-node' \
+    "$(command -v meridian || echo "$program")" >/dev/null) ||
+    fail "nothing was changed, because these files would not run this node. \`meridian setup --help\` tells how to replace a lost folder"
 
-install -d -g meridian -m 750 "$into"
-# node.toml comes last, because it names the others.
-for file in data.key backup.key cluster-secret password environment ca.crt node.key node.crt clients.key clients.crt node.toml; do
-    [ -e "$file" ] || continue
-    case $file in node.toml | environment | clients.key)
-        if [ "$file" != clients.key ] && differs "$file" && [ -e /var/lib/meridian/identity ]; then
-            echo "install: $into/$file has changed, which takes effect at the next restart"
-        fi
-        (umask 077 && sha256sum "$file" >>"$into/.installed")
-        ;;
-    esac
-    install -g meridian -m 640 "$file" "$into/$file.new"
-    sync "$into/$file.new"
-    mv "$into/$file.new" "$into/$file"
+for file in $files; do
+    if [ ! -e "$staged/$file" ]; then
+        rm -f "$into/$file"
+        continue
+    fi
+    if [ -e "$into/$file" ] && ! cmp -s "$into/$file" "$staged/$file"; then
+        case $file in
+        node.toml | environment)
+            [ ! -e /var/lib/meridian/identity ] || echo "install: $into/$file has changed, which takes effect at the next restart"
+            [ "$file" != node.toml ] || cp -p "$into/node.toml" "$into/node.toml.previous"
+            ;;
+        backup.key)
+            if grep -qvxFf "$staged/backup.key" "$into/backup.key"; then
+                kept=$into/backup.key.$(date +%Y%m%dT%H%M%S)
+                cp -p "$into/backup.key" "$kept"
+                echo "install: older backups may need the replaced key, so it is now $kept"
+            fi
+            ;;
+        esac
+    fi
+    sync "$staged/$file"
+    mv "$staged/$file" "$into/$file"
 done
-sync "$into/.installed" "$into"
+sync "$into"
 
 if [ -n "$backups" ]; then
     drop_in=/etc/systemd/system/meridian.service.d/backups.conf
@@ -60,3 +78,5 @@ if [ -n "$backups" ]; then
     [ ! -d /run/systemd/system ] || systemctl daemon-reload
     [ -d "$backups" ] || echo "install: warning: mount $backups, writable by the user meridian, before the node starts" >&2
 fi
+# The next machine's check must meet the new certificates.
+if systemctl is-active --quiet meridian 2>/dev/null; then systemctl reload meridian; fi

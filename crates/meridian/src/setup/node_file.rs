@@ -27,8 +27,9 @@ pub(super) fn render(
     had_balancers: bool,
 ) -> Result<String, Failure> {
     let path = dir.join(&machine.host).join(NAME);
+    let mut has_own_certificate = false;
     let mut text = if path.exists() {
-        Config::of_file(&path)?;
+        has_own_certificate = !Config::of_file(&path)?.tls_cert.as_os_str().is_empty();
         fs::read_to_string(&path)
             .map_err(|error| about(&path, &error))?
             .trim_start_matches('\u{feff}')
@@ -43,8 +44,11 @@ pub(super) fn render(
         ("advertise", Value::from(with_port(&machine.host, NODE_PORT))),
         ("join", Value::from(join)),
     ];
-    if plan.tls_cert.is_some() {
+    if plan.tls_cert.is_some() || !has_own_certificate {
         settings.extend([("tls_cert", CLIENTS_CERT.into()), ("tls_key", CLIENTS_KEY.into())]);
+    }
+    if let Some(command) = &plan.key_command {
+        settings.extend([("key_command", command.as_str().into()), ("key_file", "".into())]);
     }
     // The nodes must expect the PROXY protocol exactly if haproxy.cfg sends it.
     if !plan.balancers.is_empty() || had_balancers {
@@ -79,6 +83,8 @@ shutdown_delay = "3s"
 node_ca = "ca.crt"
 node_cert = "node.crt"
 node_key = "node.key"
+tls_cert = ""
+tls_key = ""
 cluster_secret_file = "{CLUSTER_SECRET}"
 password_file = "{PASSWORD}"
 key_file = "{DATA_KEY}"

@@ -15,12 +15,12 @@ use meridian_rt::{
 use meridian_security::authority;
 use serde::{Deserialize, Serialize};
 
-use super::{SetupArguments, about};
+use super::{SetupArguments, about, certificates::AuthorityStep};
 use crate::{cluster::profile::ADDRESSES_MAX, config, failure::Failure, output};
 
 /// The name of the administrator's folder and certificate.
 pub(super) const ADMIN_FOLDER: &str = "admin";
-/// The copies of `--tls-cert` and `--tls-key` in each folder.
+/// The certificate that clients see, and its key: copies of `--tls-cert` and `--tls-key`, or else those of the cluster's CA.
 pub(super) const CLIENTS_CERT: &str = "clients.crt";
 pub(super) const CLIENTS_KEY: &str = "clients.key";
 /// The other entries of the output directory, which no machine's folder may replace.
@@ -44,6 +44,13 @@ pub(super) struct Plan {
     /// The absolute paths of the certificate for clients, and of its key.
     pub(super) tls_cert: Option<PathBuf>,
     pub(super) tls_key: Option<PathBuf>,
+    pub(super) webhook: Option<String>,
+    pub(super) key_command: Option<String>,
+    #[serde(skip_serializing_if = "AuthorityStep::is_done")]
+    pub(super) authority_step: AuthorityStep,
+    /// The hosts whose nodes `init` removes once they are dead.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(super) forgotten_machines: Vec<String>,
     pub(super) machines: Vec<Machine>,
 }
 
@@ -151,7 +158,8 @@ impl Plan {
             let name = host(given).unwrap_or_else(|_| given.clone());
             let count = |plan: &Plan| plan.machines.len() + plan.endpoints.len() + plan.balancers.len();
             let before = count(self);
-            self.machines.retain(|machine| machine.host != name);
+            self.forgotten_machines
+                .extend(self.machines.extract_if(.., |machine| machine.host == name).map(|one| one.host));
             self.forgotten_endpoints.extend(self.endpoints.extract_if(.., |endpoint| *endpoint == name));
             self.balancers.retain(|network| *network != name);
             if count(self) == before {
@@ -170,6 +178,7 @@ impl Plan {
                     machine.host
                 )));
             }
+            self.forgotten_machines.retain(|host| *host != machine.host);
             match self.machines.iter_mut().find(|known| known.host == machine.host) {
                 Some(known) => known.clone_from(machine),
                 None => self.machines.push(machine.clone()),
@@ -185,6 +194,8 @@ impl Plan {
             self.balancers.push(network.clone());
         }
         self.backups = arguments.backups.clone().or(self.backups.take());
+        self.webhook = arguments.webhook.clone().or(self.webhook.take());
+        self.key_command = arguments.key_command.clone().or(self.key_command.take());
         if let Some((certificate, key)) = arguments.tls_cert.as_ref().zip(arguments.tls_key.as_ref()) {
             // Links stay unresolved, because a renewal points them to new files.
             let absolute = |file: &Path| path::absolute(file).map_err(|error| about(file, &error));
@@ -218,6 +229,13 @@ impl Plan {
                     machine.host
                 )));
             }
+        }
+        // Neither is quoted, because it may hold a secret.
+        if let Some(Err(reason)) = self.webhook.as_deref().map(meridian_doctor::parse_url) {
+            return Err(Failure::usage(format!("--webhook: {reason}")));
+        }
+        if self.key_command.as_ref().is_some_and(|command| command.trim().is_empty()) {
+            return Err(Failure::usage("--key-command: the command is empty"));
         }
         self.endpoints.iter().try_for_each(|name| check(name, host))?;
         self.backups.iter().try_for_each(|text| check(text, destination))?;
@@ -287,7 +305,7 @@ impl Plan {
                 self.endpoints.is_empty(),
                 "without --endpoint, applications are given the address of a single node",
             ),
-            (self.backups.is_none(), "without --backups, there are no backups"),
+            (self.backups.is_none(), "without --backups, `meridian init` schedules no backups"),
         ];
         warnings.into_iter().filter_map(|(applies, text)| applies.then_some(text))
     }

@@ -37,8 +37,9 @@ const S3_VARIABLES: [&str; 10] = [
 
 /// Checks that the folders of the `known` machines, which may be running, still have their secrets. New ones would look like
 /// a complete copy, and decrypt nothing.
-pub(super) fn check_kept(admin: &Path, known: &[PathBuf]) -> Result<(), Failure> {
-    let own = known.iter().flat_map(|folder| [DATA_KEY, "node.key"].map(|name| folder.join(name)));
+pub(super) fn check_kept(admin: &Path, known: &[PathBuf], has_data_keys: bool) -> Result<(), Failure> {
+    let names = || has_data_keys.then_some(DATA_KEY).into_iter().chain(["node.key"]);
+    let own = known.iter().flat_map(|folder| names().map(|name| folder.join(name)));
     let is_lost =
         |name: &&str| !admin.join(name).exists() && !known.iter().any(|folder| folder.join(name).exists());
     let shared = SHARED.into_iter().filter(is_lost).map(|name| admin.join(name));
@@ -52,14 +53,17 @@ pub(super) fn check_kept(admin: &Path, known: &[PathBuf]) -> Result<(), Failure>
     }
 }
 
-/// Gives each machine its own master key, and all folders the same shared secrets.
+/// Gives each machine its own master key if it `has_data_keys`, and all folders the same shared secrets.
 pub(super) fn distribute(
     admin: &Path,
     machines: &[PathBuf],
     environment: Option<&str>,
+    has_data_keys: bool,
 ) -> Result<(), Failure> {
     let generate = || MasterKeys::generate_line().map_err(Failure::running);
-    for file in machines.iter().map(|folder| folder.join(DATA_KEY)).filter(|file| !file.exists()) {
+    for file in
+        machines.iter().map(|folder| folder.join(DATA_KEY)).filter(|file| has_data_keys && !file.exists())
+    {
         authority::write(&file, &generate()?, true)?;
     }
     let folders: Vec<&Path> = [admin].into_iter().chain(machines.iter().map(PathBuf::as_path)).collect();
@@ -157,6 +161,17 @@ pub(super) fn environment(plan: &Plan) -> Result<Option<String>, Failure> {
 pub(super) fn note_environment(admin: &Path, plan: &Plan, of_shell: Option<&str>) {
     let file = admin.join(ENVIRONMENT);
     let kept = read_environment(admin).map(|(_, of_s3)| of_s3).unwrap_or_default();
+    let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    for name in names
+        .filter(|name| of_shell.is_some() && name.starts_with("AWS_") && !S3_VARIABLES.contains(&&**name))
+    {
+        if !kept.lines().any(|line| line.split('=').next() == Some(&name)) {
+            output::note(&format!(
+                "warning: the nodes do not get {}. If they need it, add it to the file {ENVIRONMENT} in all folders",
+                name.escape_debug()
+            ));
+        }
+    }
     if of_shell.is_some_and(|text| !text.lines().all(|line| kept.lines().any(|other| other == line))) {
         return output::note(&format!(
             "warning: the nodes keep the S3 credentials in {}, not those of this shell. To replace them, delete the AWS_ lines \

@@ -12,6 +12,8 @@ use crate::state::MetaState;
 #[derive(Clone, Copy, Debug)]
 pub(super) enum JournalEvent {
     Name(u8),
+    /// One of a few settings, and its new value.
+    Setting(u8, Option<u8>),
     /// Mutes a check for a database, or for all, for some seconds.
     Mute(usize, u64),
     /// The subjects of the findings, as bits.
@@ -23,6 +25,7 @@ pub(super) enum JournalEvent {
 pub(super) fn event() -> impl Strategy<Value = JournalEvent> {
     prop_oneof![
         (0_u8..3).prop_map(JournalEvent::Name),
+        (0_u8..2, prop::option::of(0_u8..2)).prop_map(|(name, value)| JournalEvent::Setting(name, value)),
         (0_usize..4, 0_u64..3).prop_map(|(name, seconds)| JournalEvent::Mute(name, seconds)),
         (0_u8..8).prop_map(JournalEvent::Findings),
         (1_usize..3, prop::option::of(0_u64..3))
@@ -54,6 +57,17 @@ impl ClusterModel {
                         name: "n".repeat(length.into())
                     }))
                 );
+            }
+            JournalEvent::Setting(name, value) => {
+                let name = format!("setting{name}");
+                let value = value.map(|value| value.to_string());
+                assert!(
+                    self.apply(Kind::SetSetting(meta::SetSetting {
+                        name: name.clone(),
+                        value: value.clone()
+                    }))
+                );
+                assert_eq!(self.map().settings.0.get(&name), value.as_ref());
             }
             JournalEvent::Mute(name, seconds) => {
                 let database = NAMES.get(name).map(|name| (*name).to_owned());

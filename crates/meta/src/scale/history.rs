@@ -20,7 +20,7 @@ const PARTS_MAX: usize = 16;
 /// The recent figures of all shards and nodes.
 #[derive(Debug)]
 pub(crate) struct LoadHistory {
-    periods: Periods,
+    pub(crate) periods: Periods,
     shards: BTreeMap<ShardId, ShardHistory>,
     pub(crate) memory: MemoryReports,
     pub(super) profiles: Profiles,

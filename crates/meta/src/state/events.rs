@@ -180,8 +180,19 @@ fn settings(before: &ClusterMap, after: &ClusterMap) -> Option<Event> {
         (before.administrators != after.administrators).then(|| "administrators".to_owned()),
         (schedule(before) != schedule(after)).then(|| "backup_schedule".to_owned()),
     ];
-    let changed: Vec<String> = changed.into_iter().flatten().collect();
+    let changed: Vec<String> = changed.into_iter().flatten().chain(cluster_settings(before, after)).collect();
     (!changed.is_empty()).then(|| event(EventKind::SettingChanged, changed))
+}
+
+fn cluster_settings(before: &ClusterMap, after: &ClusterMap) -> Vec<String> {
+    let [old, new] = [before, after].map(|map| &map.settings.0);
+    let mut shown = new.clone();
+    meridian_topology::ClusterSettings::hide_secrets(&mut shown);
+    let names = new.keys().chain(old.keys().filter(|name| !new.contains_key(*name)));
+    let changed = names.filter(|name| {
+        old.get(*name) != new.get(*name) && !name.starts_with(meridian_topology::ClusterSettings::INIT_PREFIX)
+    });
+    changed.map(|name| format!("{name}={}", shown.get(name).map_or("default", String::as_str))).collect()
 }
 
 fn backup(before: &ClusterMap, after: &ClusterMap) -> Option<Event> {

@@ -5,14 +5,19 @@
 //!
 //! An encrypted record carries its own key, because a standalone proxy has no data keys.
 
-use std::{io, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use meridian_cipher::KeyId;
 use meridian_proto::meta;
-use meridian_rt::disk::Disk;
-use meridian_storage::{Envelope, Keyring, RecordFile, durable};
-use meridian_topology::{ClusterMap, Database, Feature};
+use meridian_rt::disk::{Disk, RealDisk};
+use meridian_storage::{Envelope, Inspection, Keyring, OpenError, RecordFile, durable};
+use meridian_topology::{ClusterMap, Database, Feature, Format, NodeId};
 use parking_lot::Mutex;
 use prost::Message;
 
@@ -141,6 +146,18 @@ impl MapFile {
     }
 }
 
+/// The node and the saved map of a data directory, which may be in use. `None` if it belongs to no cluster yet.
+///
+/// # Errors
+/// If a start with these keys would refuse the directory for its format, its identity, its data keys or its map.
+pub fn peek_data(directory: &Path, keys: Keyring) -> Result<Option<(NodeId, ClusterMap)>, OpenError> {
+    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+    let Some(identity) = Inspection::peek(&disk, directory, Format::NEWEST, &keys)? else { return Ok(None) };
+    let map = MapFile::new(disk, directory.to_owned(), keys).load();
+    let map = map.map_err(|source| OpenError::Io { path: directory.join(MAP_FILE), source })?;
+    Ok(Some((NodeId(identity.node), map)))
+}
+
 /// How soon a changed map must be saved to disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SaveUrgency {
@@ -158,8 +175,13 @@ pub(crate) const SAVE_DELAY_MAX: Duration = Duration::from_secs(1);
 
 impl SaveUrgency {
     pub(crate) fn of(before: &ClusterMap, after: &ClusterMap) -> SaveUrgency {
-        let is_urgent = differs_in_replicas(before, after) || differs_in_users(before, after);
-        match (is_urgent, before.databases != after.databases) {
+        let is_urgent = differs_in_replicas(before, after)
+            || differs_in_users(before, after)
+            || before.settings != after.settings;
+        match (
+            is_urgent,
+            before.databases != after.databases || before.backups.schedule != after.backups.schedule,
+        ) {
             (true, _) => SaveUrgency::Now,
             (false, true) => SaveUrgency::Soon,
             (false, false) => SaveUrgency::Nothing,

@@ -133,7 +133,7 @@ fn needed(path: &str) -> CallerRank {
             "AdminService",
             "Init" | "ChangeUsers" | "SetNodeState" | "ChangeDatabase" | "MoveDatabase" | "GoOnAlone",
         )
-        | ("AdminService", "TransferLeader" | "Heal" | "RecordRestore" | "ProbeBackups")
+        | ("AdminService", "TransferLeader" | "Heal" | "RecordRestore" | "ProbeBackups" | "TestWebhook")
         | ("Copies", "Changes" | "LastChange")
         | ("Consistency", "Check")
         | ("AdminService", "RotateKey" | "ReportUsage" | "ReportLoad" | "ReadAudit")
@@ -319,6 +319,14 @@ impl GrpcCaller {
             if !self.may_read_data() {
                 database.users.iter_mut().for_each(|user| user.rules.retain(|rule| !rule.starts_with(b"#")));
             }
+        }
+    }
+
+    /// Like [`GrpcCaller::redact`], for a whole map.
+    pub(crate) fn redact_map(&self, map: &mut meta::ClusterMap) {
+        self.redact(&mut map.databases);
+        if !self.may_change() {
+            meridian_topology::ClusterSettings::hide_secrets(&mut map.settings);
         }
     }
 

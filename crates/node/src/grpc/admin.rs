@@ -30,8 +30,8 @@ use meridian_proto::{
         RecordRestoreResponse, ReportLoadRequest, ReportLoadResponse, ReportRequest, ReportResponse,
         ReportUsageRequest, ReportUsageResponse, RotateKeyRequest, RotateKeyResponse, SetNodeStateRequest,
         SetNodeStateResponse, ShardFenceRequest, ShardFenceResponse, StatusRequest, StatusResponse,
-        TransferLeaderRequest, TransferLeaderResponse, WatchMapRequest, WatchMapResponse,
-        admin_service_server::AdminService,
+        TestWebhookRequest, TestWebhookResponse, TransferLeaderRequest, TransferLeaderResponse,
+        WatchMapRequest, WatchMapResponse, admin_service_server::AdminService,
     },
     convert::bytes_of_u128,
     meta::{self, command::Kind},
@@ -112,6 +112,13 @@ fn known_cluster(member: &Member, claimed: &[u8]) -> Result<(), Status> {
 }
 
 /// Converts a control plane error to a gRPC status, whose code and [`ErrorKind`] tell the client whether to retry.
+/// Whether the doctor may have a finding about the user's expiry.
+fn expires_soon(user: &meridian_proto::meta::User) -> bool {
+    let soon_ms =
+        meridian_rt::clock::wall_ms() + meridian_rt::net::tls::WARNING_DAYS_MAX.unsigned_abs() * 86_400_000;
+    user.token.as_ref().and_then(|token| token.expires_ms).is_some_and(|expires_ms| expires_ms <= soon_ms)
+}
+
 fn refused(error: control::ControlError) -> Status {
     let kind = match &error {
         control::ControlError::NotLeader(_) | control::ControlError::NoQuorum(_) => ErrorKind::NotApplied,
@@ -252,9 +259,9 @@ impl AdminService for AdminHandler {
             changed
                 .flat_map(|map| &mut map.databases)
                 .filter(|one| request.omits_users && one.id != 0)
-                .for_each(|one| one.users = Vec::new());
+                .for_each(|one| one.users.retain(expires_soon));
             let changed = next.delta.iter_mut().flat_map(|delta| &mut delta.changed);
-            caller.redact(next.map.iter_mut().chain(changed).flat_map(|map| &mut map.databases));
+            next.map.iter_mut().chain(changed).for_each(|map| caller.redact_map(map));
             Ok(next)
         });
         Ok(Response::new(Box::pin(maps)))
@@ -380,6 +387,18 @@ impl AdminService for AdminHandler {
         let probe = member.backup_probe.get().ok_or_else(|| Status::unavailable("this node is starting"))?;
         let event = caller.event("backup probe", "", vec![request.destination.clone()]);
         self.audited(event, async { probe(request).await.map_err(Status::failed_precondition) }).await
+    }
+
+    async fn test_webhook(
+        &self,
+        request: Request<TestWebhookRequest>,
+    ) -> Result<Response<TestWebhookResponse>, Status> {
+        let member = self.member()?;
+        let event = GrpcCaller::of(&request).event("webhook test", "", Vec::new());
+        let TestWebhookRequest { cluster, url } = request.into_inner();
+        known_cluster(&member, &cluster)?;
+        let test = member.webhook_test.get().ok_or_else(|| Status::unavailable("this node is starting"))?;
+        self.audited(event, async { Ok(TestWebhookResponse { failure: test(url).await.err() }) }).await
     }
 
     async fn change_database(

@@ -5,6 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::BoxFuture;
 use meridian_admin::{
     ClusterClient,
     doctor::{CheckScope, Finding, FindingTracker, HealthCheck, Severity},
@@ -15,7 +16,7 @@ use meridian_proto::{
     meta::{ObservedSettings, RecordFindings, RecordedFinding, UnrecordedFindings},
 };
 use meridian_router::local::Replica;
-use meridian_topology::DatabaseId;
+use meridian_topology::{ClusterSettings, DatabaseId};
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
@@ -29,6 +30,9 @@ const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 const UNRECORDED_MAX: usize = 16;
 /// A leader records the findings of a time without one only if that has ended so shortly before it began to lead.
 const UNRECORDED_AGE_MS_MAX: u64 = 120_000;
+
+/// Sends a test message to the webhook at a URL. The error is the message for the administrator.
+pub type WebhookTest = Box<dyn Fn(String) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
 /// The state of an unbroken series of checks.
 #[derive(Default)]
@@ -45,14 +49,15 @@ struct HealthMonitor {
 
 impl Member {
     /// Checks the cluster's health until the member stops. Call it once.
-    pub fn attach_monitor(self: &Arc<Member>) {
+    pub fn attach_monitor(self: &Arc<Member>, webhook_test: WebhookTest) {
+        self.webhook_test.get_or_init(|| webhook_test);
         self.tasks.spawn("probes", super::reach::run(Arc::clone(self)));
         let member = Arc::clone(self);
         self.tasks.spawn("health monitor", async move {
             let mut monitor = HealthMonitor::default();
             loop {
                 sleep(CHECK_INTERVAL).await;
-                if member.lacks_other_monitor() || member.shards.has_webhook() {
+                if member.lacks_other_monitor() || member.settings().webhook().is_some() {
                     Box::pin(monitor.check(&member)).await;
                 } else {
                     monitor = HealthMonitor::default();
@@ -67,8 +72,11 @@ impl Member {
         self.health.subscribe()
     }
 
-    /// Adds the facts from which the meta leader's checks derive events.
+    /// Adds the settings, and the facts from which the meta leader's checks derive events.
     pub(crate) fn add_journal_facts(&self, response: &mut InspectResponse) {
+        response.has_webhook = self.settings().webhook().is_some();
+        response.own_settings.clone_from(&self.local_replicas.own_settings.0);
+        ClusterSettings::hide_secrets(&mut response.own_settings);
         response.findings = self.control().map(|control| control.findings()).unwrap_or_default();
         response.unrecorded.clone_from(&self.shards.unrecorded_findings().lock());
         let map = self.current_map.map();
@@ -88,7 +96,8 @@ impl Member {
 
 impl HealthMonitor {
     async fn check(&mut self, member: &Member) {
-        let scope = if member.shards.has_webhook() { CheckScope::Advice } else { CheckScope::Health };
+        let scope =
+            if member.settings().webhook().is_some() { CheckScope::Advice } else { CheckScope::Health };
         let admin = self.admin.get_or_insert_with(|| member.admin()).clone();
         // With many databases the checks compute for long, which must not delay heartbeats.
         let diagnosis = match meridian_rt::blocking::drive(async move { admin.diagnose(scope).await }).await {

@@ -54,7 +54,7 @@ fn expiring_certificates(process: &NodeProcess) -> Vec<ExpiringCertificate> {
     let for_peers = process.options.dialer.tls().and_then(PeerTls::credentials);
     let expiries = tls::expiries(for_peers.into_iter().chain(&process.options.client_tls));
     let expiring = expiries.into_iter().filter(Expiry::is_near).take(CERTIFICATES_MAX);
-    let to_wire = |Expiry { role, file, subject, at }| ExpiringCertificate {
+    let to_wire = |Expiry { role, file, subject, at, .. }| ExpiringCertificate {
         role: role.as_str().to_owned(),
         file,
         subject,
@@ -63,9 +63,11 @@ fn expiring_certificates(process: &NodeProcess) -> Vec<ExpiringCertificate> {
     expiring.map(to_wire).collect()
 }
 
-/// The message of a map, without its databases.
+/// The message of a map, without its databases and its secrets.
 pub(crate) fn map_message(map: &ClusterMap) -> meta::ClusterMap {
-    (&map.without_databases()).into()
+    let mut message = meta::ClusterMap::from(&map.without_databases());
+    meridian_topology::ClusterSettings::hide_secrets(&mut message.settings);
+    message
 }
 
 pub(crate) fn of(process: &NodeProcess) -> StatusResponse {
@@ -87,7 +89,7 @@ pub(crate) fn of(process: &NodeProcess) -> StatusResponse {
         expiring_certificates: expiring_certificates(process),
         presents_node_certificate: for_peers
             .zip(process.options.client_tls.as_ref())
-            .is_some_and(|(peers, clients)| peers.certificate() == clients.certificate()),
+            .is_some_and(|(peers, clients)| peers.has_issuer_of(clients)),
         ..StatusResponse::default()
     };
     if let Some(member) = member {

@@ -76,11 +76,8 @@ pub(crate) struct LocalReplicas {
     pub(crate) stalled_slot_moves: Mutex<BTreeMap<DatabaseId, String>>,
     /// Whether the meta leader reports that it cannot reach this node.
     pub(crate) unreachable: watch::Sender<bool>,
-    /// How long a node may be silent before its replicas are replaced; `None` means never. Applies while this node is
-    /// the meta leader.
-    pub(crate) replace_after: Option<Duration>,
-    /// How long a shard may be overloaded before one of its databases is moved away; `None` means never.
-    pub(crate) rebalance_after: Option<Duration>,
+    /// This node's startup values of the cluster's settings.
+    pub(crate) own_settings: meridian_topology::ClusterSettings,
     /// The size of the last accepted heartbeat with its response.
     pub(crate) heartbeat_bytes: std::sync::atomic::AtomicUsize,
     /// Signalled when a map has [forgotten](is_forgotten) this node.
@@ -138,6 +135,7 @@ impl LocalReplicas {
 
     async fn take_over(self: &Arc<Self>, map: &Arc<ClusterMap>, saved: &mut SavedMap) -> bool {
         self.shards.hot_keys().follow(map);
+        self.host.skip(map.settings.over(&self.own_settings).skipped());
         let fallback;
         let mut done = true;
         let mut map = map;
@@ -292,7 +290,7 @@ impl LocalReplicas {
         let machine = Arc::new(MetaStateMachine::default());
         let group = self.host.open(ShardId::META, Arc::<MetaStateMachine>::clone(&machine)).await?;
         self.watch(ShardId::META, group.clone());
-        let control = Control::new(machine, group.clone(), self.replace_after, self.rebalance_after);
+        let control = Control::new(machine, group.clone(), self.own_settings.clone());
         let driver = self.tasks.spawn("driver", control.clone().drive(Arc::clone(&self.leaders)));
         *self.driver.lock() = Some(driver);
         self.control.send_replace(Some(control));

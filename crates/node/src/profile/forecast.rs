@@ -29,9 +29,9 @@ const WRITE_GUESS_MS: f64 = 1.0;
 
 /// Profiles the shards of databases with an automatic spread while this node leads them.
 pub(crate) async fn run(member: Arc<Member>) {
-    let period = member.local_replicas.rebalance_after.unwrap_or(crate::REBALANCE_AFTER);
     loop {
         tokio::time::sleep(TICK).await;
+        let period = member.settings().rebalance_after().unwrap_or(meridian_topology::REBALANCE_AFTER);
         let map = member.current_map.map();
         for shard in member.shards.all() {
             if let Some((id, workload)) = follow(&shard, &map, period) {

@@ -33,6 +33,7 @@ impl From<&ClusterMap> for meta::ClusterMap {
             protected: map.protected,
             prices: map.prices.clone().map(Into::into),
             name: map.name.clone(),
+            settings: map.settings.0.clone(),
             scaling: (*map.scaling != Scaling::default()).then(|| (&*map.scaling).into()),
             mutes: map.mutes.iter().cloned().map(Into::into).collect(),
             jobs: map.jobs.iter().cloned().map(Into::into).collect(),
@@ -82,6 +83,7 @@ impl TryFrom<meta::ClusterMap> for ClusterMap {
             dependents: map.dependents.into_iter().map(meta::Dependent::parsed).collect::<Result<_, _>>()?,
             prices: map.prices.map(Into::into),
             name: map.name,
+            settings: meridian_topology::ClusterSettings(map.settings).into(),
             scaling: Scaling::from(map.scaling.unwrap_or_default()).into(),
             mutes: map.mutes.into_iter().map(Into::into).collect(),
             jobs: map.jobs.into_iter().map(TryInto::try_into).collect::<Result<Vec<_>, _>>()?.into(),
@@ -230,6 +232,7 @@ pub(super) mod tests {
             cluster: ClusterId(u128::MAX - 5),
             epoch: Epoch(12),
             hash_seed: 77,
+            settings: meridian_topology::ClusterSettings::defaults().into(),
             name: "staging".to_owned(),
             scaling: Scaling {
                 mode: meridian_topology::ScalingMode::Paused,

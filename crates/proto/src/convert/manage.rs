@@ -72,6 +72,7 @@ impl From<DatabaseChange> for Change {
             }
             DatabaseChange::Backups(change) => Change::Backups(change.into()),
             DatabaseChange::Job(change) => Change::Job(change.into()),
+            DatabaseChange::Setting { name, value } => Change::Setting(meta::SetSetting { name, value }),
             DatabaseChange::ClusterName(name) => Change::ClusterName(meta::SetClusterName { name }),
             DatabaseChange::Mute(MuteChange { check, database, seconds, reason }) => {
                 Change::Mute(meta::SetMute { check, database, seconds, reason })

@@ -76,6 +76,8 @@ pub struct ProcessState {
     is_leaving: AtomicBool,
     pub(crate) departure: Departure,
     pub(crate) readiness: Readiness,
+    /// The process is not ready once one of them has expired.
+    pub certificates: OnceLock<Vec<Arc<meridian_rt::net::tls::Credentials>>>,
     pub(crate) quorum: QuorumWatch,
     listeners: OnceLock<Vec<BoundListener>>,
     /// Writes snapshot files of the default database.
@@ -105,6 +107,7 @@ impl ProcessState {
             is_leaving: AtomicBool::new(false),
             departure: Departure::default(),
             readiness: Readiness::default(),
+            certificates: OnceLock::new(),
             quorum: QuorumWatch::default(),
             listeners: OnceLock::new(),
             saving: Arc::default(),
@@ -157,6 +160,19 @@ impl ProcessState {
     /// The node in this process, if there is one.
     pub fn node(&self) -> Option<meridian_topology::NodeId> {
         self.router.node()
+    }
+
+    /// See [`Router::set_cluster_setting`].
+    ///
+    /// # Errors
+    /// As there.
+    pub async fn set_cluster_setting(
+        &self,
+        admin: &meridian_admin::ClusterClient,
+        name: &str,
+        value: Option<&str>,
+    ) -> Result<(), AdminError> {
+        self.router.set_cluster_setting(admin, name, value).await
     }
 
     /// The findings of all checks of the cluster, at most a second old.

@@ -47,6 +47,11 @@ impl ProcessState {
         if self.is_stopping() || self.drain.is_cancelled() {
             return Err("the process is stopping".to_owned());
         }
+        self.certificates
+            .get()
+            .into_iter()
+            .flatten()
+            .try_for_each(|credentials| credentials.check_unexpired())?;
         let mut last = self.readiness.0.lock().await;
         let answer = match &*last {
             Some((found, answer)) if found.elapsed() < CACHE_TTL => answer.clone(),

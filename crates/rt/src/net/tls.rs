@@ -28,7 +28,7 @@ use rustls::{
 
 pub use accept::{Accepted, ApplicationProtocol, ListenEndpoint, SocketListener};
 pub use certificate::{Certificate, Remote};
-pub use expiry::{CertificateRole, Expiry, WARNING_DAYS};
+pub use expiry::{CertificateRole, Expiry, WARNING_DAYS_MAX, warning_days};
 pub use peers::{NO_TLS, PeerTls};
 pub use pem::without_byte_order_marks;
 pub use stream::{ClientReader, ClientWriter, MaybeTls};
@@ -68,6 +68,8 @@ struct Loaded {
     /// The expiries of all certificates in the files, the process's own first.
     expiries: Vec<Expiry>,
     is_for_servers: bool,
+    /// The encoded name of the authority that has signed the certificate.
+    issuer: Vec<u8>,
 }
 
 #[derive(PartialEq, Eq)]
@@ -120,6 +122,19 @@ impl Credentials {
     /// See [`Certificate::is_for_servers`].
     pub fn is_for_servers(&self) -> bool {
         self.current.read().is_for_servers
+    }
+
+    /// Whether one authority has signed both certificates.
+    pub fn has_issuer_of(&self, other: &Credentials) -> bool {
+        self.current().issuer == other.current().issuer
+    }
+
+    /// Fails with the reason if the process's own certificate has expired, so that no new connection can verify it.
+    pub fn check_unexpired(&self) -> Result<(), String> {
+        if self.current.read().expiries[0].days_left() < 0 {
+            return Err(format!("the certificate in {} has expired", self.certificate().display()));
+        }
+        Ok(())
     }
 
     /// Whether clients must present a certificate.
@@ -182,6 +197,7 @@ impl Loaded {
         let chain = pem::certificates(&files.certificate, &texts.certificate)?;
         let mut expiries = Expiry::in_file(CertificateRole::Own, &files.certificate, &chain)?;
         let is_for_servers = Certificate::parse(&chain[0]).is_some_and(|own| own.is_for_servers);
+        let issuer = pem::parse(&files.certificate, &chain[0])?.issuer().as_raw().to_vec();
         let provider = Arc::new(provider());
         let own: Own = Arc::new(pem::certified(files, chain, &texts.key, &provider, for_peers)?.into());
         let mut roots = None;
@@ -202,6 +218,7 @@ impl Loaded {
             client: client.map(Arc::new),
             expiries,
             is_for_servers,
+            issuer,
         })
     }
 }

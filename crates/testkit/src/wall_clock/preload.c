@@ -30,3 +30,13 @@ int clock_gettime(clockid_t clock, struct timespec *time)
         time->tv_sec += ahead();
     return result;
 }
+
+/* OpenSSL checks certificates by this. */
+time_t time(time_t *into)
+{
+    struct timespec now;
+    clock_gettime(CLOCK_REALTIME, &now);
+    if (into)
+        *into = now.tv_sec;
+    return now.tv_sec;
+}

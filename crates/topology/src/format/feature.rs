@@ -231,6 +231,10 @@ features! {
     PopsWithoutLocks = 7,
     /// A catalog may have more than 256 indexes, and a definition more options. Shards take the options of a query.
     LiveSearch = 7,
+    /// The cluster map holds settings.
+    ClusterSettings = 7,
+    /// A change of an existing user can give it an earlier expiry; older formats ignore that.
+    EarlierExpiry = 7,
 }
 
 #[cfg(test)]
@@ -325,6 +329,8 @@ mod tests {
                 UnloggedPreparedList,
                 PopsWithoutLocks,
                 LiveSearch,
+                ClusterSettings,
+                EarlierExpiry,
             ],
         ),
     ];

@@ -7,7 +7,7 @@ mod locks;
 mod machines;
 mod placement;
 mod way;
-mod webhook;
+pub(crate) mod webhook;
 
 use std::process::{Command, Stdio};
 

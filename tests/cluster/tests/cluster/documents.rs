@@ -7,6 +7,7 @@
 mod markdown;
 mod packaged;
 mod reader;
+mod years;
 
 use std::{fs, path::Path};
 

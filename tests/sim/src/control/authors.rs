@@ -33,6 +33,12 @@ pub(super) async fn come_and_go(world: Arc<World>, router: Arc<Router>, number: 
     let create = DatabaseChange::Administrators(AdministratorChange::Create(name.clone(), token));
     let created = operator.change_database(create).await.is_ok();
     let browses = leaver.change_database(user(name.clone())).await.is_ok();
+    if let Some(user) = router.map().databases[&DatabaseId::DEFAULT].users.get(name.as_bytes()) {
+        let changes = vec![UserChange::expiry(name.as_bytes(), user, u64::MAX - number as u64)];
+        let outcome =
+            operator.change_database(DatabaseChange::Users { database: DatabaseId::DEFAULT, changes }).await;
+        world.note(format!("the user {name} is to expire: {outcome:?}"));
+    }
     let revoke = DatabaseChange::Administrators(AdministratorChange::Revoke(name.clone()));
     let revoked = operator.change_database(revoke).await.is_ok();
     let is_late = leaver.change_database(user(format!("late{number}"))).await.is_ok();

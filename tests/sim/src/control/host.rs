@@ -9,7 +9,7 @@ use meridian_rt::{
     net::{Dialer, TcpListener},
 };
 use meridian_storage::OpenError;
-use meridian_topology::{NodeId, Zone};
+use meridian_topology::{ClusterSetting, ClusterSettings, NodeId, Zone};
 
 use super::{
     comparisons,
@@ -71,7 +71,7 @@ async fn serve(world: &World, host: NodeId, node: &Node) -> Action {
     let member = node.member().await;
     world.note(format!("host {host} is node {}", member.id));
     comparisons::note_start(world, &member);
-    member.attach_monitor();
+    member.attach_monitor(Box::new(|_| Box::pin(async { Err("the simulation has no webhook".to_owned()) })));
     world.members.lock().insert(host, Arc::clone(&member));
     if let Some(restores) = &world.restores {
         restores.attach(&member);
@@ -116,10 +116,11 @@ fn options(world: &World, host: NodeId) -> NodeOptions {
             spool_bytes: plan.and_then(|plan| plan.spool_bytes).unwrap_or(LogLimits::default().spool_bytes),
             ..LogLimits::default()
         },
-        skipped: Default::default(),
+        settings: ClusterSettings::from_iter([
+            (ClusterSetting::ReplaceAfter, format!("{}ms", REPLACE_AFTER.as_millis())),
+            (ClusterSetting::RebalanceAfter, if plan.is_none() { "500ms" } else { "0ms" }.to_owned()),
+        ]),
         surplus_delay: meridian_raft::SURPLUS_DELAY,
-        replace_after: Some(REPLACE_AFTER),
-        rebalance_after: plan.is_none().then_some(Duration::from_millis(500)),
         audit: Default::default(),
         drills: None,
     }

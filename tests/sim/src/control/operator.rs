@@ -183,7 +183,7 @@ impl Operator {
         }
     }
 
-    /// The consistency check also compares the replicas' names, mutes and events.
+    /// The consistency check also compares the replicas' names, mutes, settings and events.
     async fn name_and_mute(&self, map: &ClusterMap, number: usize) {
         let database = map.databases.values().rfind(|one| !one.dropped).map(|one| one.name.clone());
         let mute = MuteChange {
@@ -199,6 +199,10 @@ impl Operator {
         };
         let outcome = self.router.admin().change_database(change).await;
         self.world.note(format!("the name or the mute {number}: {outcome:?}"));
+        let value = (!number.is_multiple_of(3)).then(|| number.to_string());
+        let setting = DatabaseChange::Setting { name: "trace_one_in".to_owned(), value };
+        let outcome = self.router.admin().change_database(setting).await;
+        self.world.note(format!("the setting {number}: {outcome:?}"));
     }
 
     async fn change(&mut self, name: String, change: DatabaseChange, state: Option<(Placement, u32)>) {

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use meridian_node::{InitError, LogLimits, Member, Node, NodeOptions, REPLACE_AFTER, Secrets};
+use meridian_node::{InitError, LogLimits, Member, Node, NodeOptions, Secrets};
 use meridian_raft::Timing;
 use meridian_router::{
     Router, RouterOptions,
@@ -79,10 +79,8 @@ fn options(world: &World, host: NodeId) -> NodeOptions {
             snapshot_log_bytes: world.scenario.snapshot_log_bytes,
             ..LogLimits::default()
         },
-        skipped: Default::default(),
+        settings: [(meridian_topology::ClusterSetting::RebalanceAfter, "0ms")].into_iter().collect(),
         surplus_delay: world.scenario.surplus_delay(),
-        replace_after: Some(REPLACE_AFTER),
-        rebalance_after: None,
         audit: Default::default(),
         drills: None,
     }

@@ -626,6 +626,41 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/v1/settings": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** List the settings of the cluster */
+        get: operations["ListSettings"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/settings/{id}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /** Change a setting. A webhook is tested first */
+        put: operations["SetSetting"];
+        post?: never;
+        /** Return a setting to its default, or to the nodes' startup settings */
+        delete: operations["ResetSetting"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/v1/usage": {
         parameters: {
             query?: never;
@@ -1789,6 +1824,11 @@ export interface components {
             /** @description Also adds the saved users to an existing database, including those that were revoked since. */
             users?: boolean;
         };
+        /** @description The new value of a setting. */
+        NewSetting: {
+            /** @description The value, as `meridian config set` takes it. */
+            value: string;
+        };
         /** @description The options of a new credential. */
         NewToken: {
             /** @description The credential is revoked together with the one that creates it, and expires no later. */
@@ -2309,6 +2349,23 @@ export interface components {
             /** @description `view`, `backup` or `admin`; null for a tenant. */
             role?: string | null;
         };
+        /** @description A setting of the whole cluster. */
+        Setting: {
+            /** @description If the nodes that answer differ, their values by their numbers. */
+            by_node: {
+                [key: string]: string;
+            };
+            /** @description The name of the setting. */
+            name: string;
+            /** @description Where the value comes from. */
+            source: components["schemas"]["SettingSource"];
+            /** @description The value in force; null if it is unknown, or the nodes differ. A webhook is shown as `(hidden)`. */
+            value?: string | null;
+        };
+        /** @description Where a value comes from. */
+        SettingSource: "cluster" | "nodes";
+        /** @description The settings of the cluster. */
+        Settings: components["schemas"]["Setting"][];
         /** @description How urgent a finding is. */
         Severity: "critical" | "warning" | "advice";
         /** @description The result of the consistency checks of a shard. */
@@ -4172,6 +4229,97 @@ export interface operations {
                 content: {
                     "application/json": components["schemas"]["Session"];
                 };
+            };
+            /** @description The request failed */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Error"];
+                };
+            };
+        };
+    };
+    ListSettings: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description List the settings of the cluster */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Settings"];
+                };
+            };
+            /** @description The request failed */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Error"];
+                };
+            };
+        };
+    };
+    SetSetting: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: {
+            content: {
+                "application/json": components["schemas"]["NewSetting"];
+            };
+        };
+        responses: {
+            /** @description Change a setting. A webhook is tested first */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+            /** @description The request failed */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Error"];
+                };
+            };
+        };
+    };
+    ResetSetting: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Return a setting to its default, or to the nodes' startup settings */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
             };
             /** @description The request failed */
             default: {

@@ -8,6 +8,7 @@ export type ClusterNode = Cluster["nodes"][number];
 export type Shard = Cluster["shards"][number];
 export type Replica = Shard["replicas"][number];
 export type Region = Result<"GET /v1/regions">[number];
+export type Setting = Result<"GET /v1/settings">[number];
 export type Administrator = Result<"GET /v1/administrators">[number];
 
 export type Findings = Result<"GET /v1/findings">;

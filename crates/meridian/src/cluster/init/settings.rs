@@ -1,14 +1,16 @@
-//! Gives a cluster the settings of its profile that it lacks. Settings that it has are kept, so `init` can be repeated.
+//! Gives a cluster the settings of its profile that it lacks. The cluster records each value that `init` has offered, so
+//! `init` can be repeated, and never brings back one that an administrator has changed or removed.
 
 use std::{collections::BTreeSet, time::Duration};
 
-use meridian_admin::{ClusterClient, NodeClient, schedule::ScheduleChange, status::StatusPoll};
+use meridian_admin::{ClusterClient, NodeClient, schedule::ScheduleChange};
 use meridian_proto::{admin::InspectRequest, convert::bytes_of_u128};
-use meridian_rt::{Backoff, Retry};
+use meridian_rt::net::sha256;
 use meridian_topology::{
-    AdminRole, ClusterMap, DatabaseChange, DatabaseId, NodeState, Region, RegionEndpoints,
+    AdminRole, ClusterMap, ClusterSettings, DatabaseChange, Feature, NodeState, Region, RegionEndpoints,
 };
 
+use super::machines::Members;
 use crate::{
     backup::{cluster::ClusterConnection, status::describe},
     cluster::{
@@ -21,7 +23,8 @@ use crate::{
     setup::with_port,
 };
 
-const JOIN_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(250));
+/// The record of a value has so many digits of its hash, since it may be secret.
+const RECORDED_DIGITS: usize = 8;
 
 /// Applies the settings, after waiting up to `wait` for their nodes.
 ///
@@ -32,42 +35,61 @@ pub(super) async fn apply(
     settings: &InitSettings,
     wait: Duration,
 ) -> Result<(), Failure> {
-    let connection = ClusterConnection::open(target, AdminRole::Admin).await?;
-    let seed = &connection.node;
-    let mut retry = Retry::within(JOIN_BACKOFF, wait);
-    let (map, absent) = loop {
-        let view = seed.leader_view(RPC_TIMEOUT).await?;
-        let mut present = view.present();
-        let map = view.map;
-        // The meta leader counts a node as present for some seconds after it has stopped.
-        let answers = StatusPoll::of(map.without_databases(), seed.pool()).await.statuses;
-        present.retain(|node| answers.get(node).is_some_and(Option::is_some));
-        let has_joined = |address: &&String| {
-            map.nodes.values().any(|node| {
-                node.address == **address && present.contains(&node.id) && !map.is_decommissioned(node.id)
-            })
-        };
-        let absent: Vec<&str> =
-            settings.nodes.iter().filter(|address| !has_joined(address)).map(String::as_str).collect();
-        if absent.is_empty() || retry.wait().await.is_err() {
-            break (map, absent);
-        }
-    };
-    let outcomes = [
-        ("no memory limit is set", limit_memory(&connection, &map).await),
-        ("the endpoints are not set", set_endpoints(seed, &map, settings).await),
-        ("no backups are scheduled", schedule_backups(seed, &map, settings.backups.as_deref()).await),
-    ];
     const ADVICE: &str = "`meridian init` can be repeated";
+    let connection = &ClusterConnection::open(target, AdminRole::Admin).await?;
+    let seed = &connection.node;
+    let members = Members::await_all(seed, settings, wait).await?;
+    let absent = members.absent(settings).join(", ");
+    let map = &if absent.is_empty() { members.remove_replaced(seed, settings).await? } else { members.map };
+    let mut outcomes = vec![
+        ("no memory limit is set", once(seed, map, "maxmemory", "", limit_memory(connection, map)).await),
+        ("the endpoints are not set", set_endpoints(seed, map, settings).await),
+    ];
+    if let Some(destination) = &settings.backups {
+        let scheduled = once(seed, map, "backups", destination, schedule_backups(seed, map, destination));
+        outcomes.push(("no backups are scheduled", scheduled.await));
+    }
+    if let Some(url) = &settings.webhook {
+        outcomes
+            .push(("no webhook is set", once(seed, map, "webhook", url, set_webhook(connection, url)).await));
+    }
     let failures =
         outcomes.into_iter().filter_map(|(lack, outcome)| Some(format!("{lack}: {}", outcome.err()?)));
-    match (failures.collect::<Vec<_>>().join("; "), absent.join(", ")) {
-        (failures, _) if !failures.is_empty() => Err(Failure::running(failures).with_advice(ADVICE)),
-        (_, absent) if !absent.is_empty() => {
+    match failures.collect::<Vec<_>>().join("; ") {
+        failures if !failures.is_empty() => Err(Failure::running(failures).with_advice(ADVICE)),
+        _ if !absent.is_empty() => {
             Err(Failure::blocked(format!("these nodes have not joined, or are down: {absent}. Start them, or leave them out with `meridian setup --forget`")).with_advice(ADVICE))
         }
         _ => Ok(()),
     }
+}
+
+/// Runs `offer`, unless an earlier `init` has offered the same value for this setting.
+async fn once(
+    seed: &NodeClient,
+    map: &ClusterMap,
+    setting: &str,
+    value: &str,
+    offer: impl Future<Output = Result<(), Failure>>,
+) -> Result<(), Failure> {
+    let name = format!("{}{setting}", ClusterSettings::INIT_PREFIX);
+    let record = sha256(value.as_bytes())[..RECORDED_DIGITS].to_owned();
+    if map.settings.0.get(&name) == Some(&record) {
+        return Ok(());
+    }
+    Box::pin(offer).await?;
+    if map.format.has(Feature::ClusterSettings) {
+        apply_change(seed, DatabaseChange::Setting { name, value: Some(record) }).await?;
+    }
+    Ok(())
+}
+
+async fn set_webhook(
+    ClusterConnection { cluster, .. }: &ClusterConnection,
+    url: &str,
+) -> Result<(), Failure> {
+    cluster.router.set_cluster_setting(&cluster.admin, "webhook", Some(url)).await?;
+    output::print("webhook: it has accepted a test message\n")
 }
 
 /// Sets `maxmemory` to two thirds of the smallest machine, unless the data would not fit then.
@@ -90,18 +112,16 @@ async fn limit_memory(connection: &ClusterConnection, map: &ClusterMap) -> Resul
         .map(|answer| answer.memory_limit_bytes)
         .min()
         .filter(|bytes| (1..u64::MAX).contains(bytes));
-    let smallest =
-        smallest.ok_or_else(|| Failure::running("no node knows its memory: use CONFIG SET maxmemory"))?;
+    let smallest = smallest
+        .ok_or_else(|| Failure::running("no node knows its memory: use `meridian config set maxmemory`"))?;
     let limit = (smallest / 3 * 2) >> 20 << 20;
     if answers.iter().any(|answer| answer.data_bytes >= limit) {
         return Err(Failure::running(
-            "the data takes two thirds of a machine already: use CONFIG SET maxmemory",
+            "the data takes two thirds of a machine already: use `meridian config set maxmemory`",
         ));
     }
-    let bytes = limit.to_string();
-    let written =
-        meridian_backup::write_setting(&connection.cluster.router, DatabaseId::DEFAULT, "maxmemory", &bytes);
-    written.await.map_err(Failure::running)?.map_or(Ok(()), |refusal| Err(Failure::running(refusal)))?;
+    let cluster = &connection.cluster;
+    cluster.router.set_cluster_setting(&cluster.admin, "maxmemory", Some(&limit.to_string())).await?;
     output::print(&format!("maxmemory: {}, two thirds of the smallest machine\n", output::size(limit)))
 }
 
@@ -114,19 +134,19 @@ async fn set_endpoints(seed: &NodeClient, map: &ClusterMap, settings: &InitSetti
     let regions: BTreeSet<&Region> = active.map(|node| &node.region).collect();
     for region in regions {
         let current = map.endpoints.get(region).cloned().unwrap_or_default();
-        if current == endpoints {
-            continue;
-        }
-        if current != RegionEndpoints::default() && !earlier.contains(&current) {
-            output::note(&format!("{region} keeps its own endpoints: {}", urls(&current)));
-            continue;
-        }
-        apply_change(
-            seed,
-            DatabaseChange::Endpoints { region: region.clone(), endpoints: endpoints.clone() },
-        )
-        .await?;
-        output::print(&format!("endpoints of {region}: {}\n", urls(&endpoints)))?;
+        let offer = async {
+            if current == endpoints {
+                return Ok(());
+            }
+            if current != RegionEndpoints::default() && !earlier.contains(&current) {
+                output::note(&format!("{region} keeps its own endpoints: {}", urls(&current)));
+                return Ok(());
+            }
+            let change = DatabaseChange::Endpoints { region: region.clone(), endpoints: endpoints.clone() };
+            apply_change(seed, change).await?;
+            output::print(&format!("endpoints of {region}: {}\n", urls(&endpoints)))
+        };
+        once(seed, map, &format!("endpoints.{region}"), &urls(&endpoints), offer).await?;
     }
     Ok(())
 }
@@ -144,12 +164,7 @@ fn endpoints_of(name: &str) -> Result<RegionEndpoints, Failure> {
     Ok(RegionEndpoints { redis: endpoint("rediss", CLIENT_TLS_PORT)?, http: endpoint("https", HTTPS_PORT)? })
 }
 
-async fn schedule_backups(
-    seed: &NodeClient,
-    map: &ClusterMap,
-    destination: Option<&str>,
-) -> Result<(), Failure> {
-    let Some(destination) = destination else { return Ok(()) };
+async fn schedule_backups(seed: &NodeClient, map: &ClusterMap, destination: &str) -> Result<(), Failure> {
     if let Some(current) = &map.backups.schedule {
         if current.destination.trim_end_matches('/') != destination.trim_end_matches('/') {
             let current = &current.destination;

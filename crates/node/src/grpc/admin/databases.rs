@@ -126,6 +126,7 @@ pub(super) fn describe(map: &ClusterMap, caller: &GrpcCaller, request: &ChangeDa
             caller.event("scaling set", "", vec![ScalingMode::from(set.mode()).to_string()])
         }
         Some(Change::ClusterName(set)) => caller.event("name", "", vec![set.name.clone()]),
+        Some(Change::Setting(set)) => caller.event("config set", "", vec![set.name.clone()]),
         Some(Change::Mute(mute)) => {
             let command = if mute.seconds == 0 { "unmute" } else { "mute" };
             caller.event(command, mute.database(), vec![mute.check.clone()])
@@ -160,6 +161,7 @@ pub(super) async fn change(
         Some(Change::Job(change)) => Kind::ChangeJob(change),
         Some(Change::Prices(change)) => Kind::SetPrices(change),
         Some(Change::ClusterName(name)) => Kind::SetClusterName(name),
+        Some(Change::Setting(set)) => Kind::SetSetting(set),
         Some(Change::Mute(mute)) => Kind::SetMute(mute),
         Some(Change::Scaling(set)) => Kind::SetScaling(set),
         None => return Err(Status::invalid_argument("the request changes nothing")),

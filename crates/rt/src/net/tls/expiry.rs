@@ -10,12 +10,19 @@ use super::pem;
 use crate::clock::{self, Instant};
 
 const DAY_SECONDS: i64 = 24 * 3600;
-/// A certificate with fewer days left causes a warning.
-pub const WARNING_DAYS: i64 = 14;
 /// The maximum number of expiring client certificates that are tracked.
 const CLIENTS_MAX: usize = 100;
 /// How long a client certificate is tracked after its last connection. Long enough to cover a nightly job.
 const CLIENT_RETENTION: Duration = Duration::from_secs(25 * 3600);
+
+/// No credential causes a warning earlier than this before its expiry.
+pub const WARNING_DAYS_MAX: i64 = 60;
+
+/// With how many days left a credential of this lifetime causes a warning. A certificate of 90 days is usually renewed with 30
+/// left, and must cause none until then.
+pub fn warning_days(lifetime_days: i64) -> i64 {
+    (lifetime_days / 6).clamp(14, WARNING_DAYS_MAX)
+}
 
 /// The role of a certificate in a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -53,6 +60,7 @@ pub struct Expiry {
     pub subject: String,
     /// The expiry, as a Unix time in seconds.
     pub at: i64,
+    lifetime_days: i64,
 }
 
 impl Expiry {
@@ -63,6 +71,9 @@ impl Expiry {
             file: file.display().to_string(),
             subject: name.map_or_else(|| certificate.subject().to_string(), str::to_owned),
             at: certificate.validity().not_after.timestamp(),
+            lifetime_days: (certificate.validity().not_after.timestamp()
+                - certificate.validity().not_before.timestamp())
+                / DAY_SECONDS,
         }
     }
 
@@ -96,7 +107,7 @@ impl Expiry {
 
     /// Whether the expiry is close enough for a warning.
     pub fn is_near(&self) -> bool {
-        self.days_left() < WARNING_DAYS
+        self.days_left() < warning_days(self.lifetime_days)
     }
 }
 

@@ -3,19 +3,22 @@
 //! Each machine has a network, mount and process namespace, with overlays on its system directories, so `dpkg` really installs
 //! the package. Commands run on the administrator's machine, unless they use `ssh`. Only these things are not as printed:
 //!
-//! - The addresses and the bucket are the test's, and `/etc/hosts` has the endpoint's names.
+//! - The addresses and the bucket are the test's, and `/etc/hosts` has the endpoint's names, and `n1.test` to `n4.test`.
 //! - `ssh` and `scp` enter a machine's namespaces, and the script `systemctl` beside this file stands in for systemd.
 //! - A second private CA stands in for Let's Encrypt.
 
 use std::{
+    cell::Cell,
     env, fs,
-    os::unix::fs::PermissionsExt,
+    net::IpAddr,
+    os::unix::fs::{PermissionsExt, symlink},
     path::{Path, PathBuf},
     process::{Command, Stdio},
+    time::Duration,
 };
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use meridian_testkit::{Network, Process, binary, until, within};
+use meridian_testkit::{Network, Process, WallClock, binary, until, within};
 use tempfile::TempDir;
 
 use super::markdown::{Step, checkout, matches, read_page};
@@ -48,7 +51,16 @@ process=/proc/$(cat "$machine/process")/ns
 exec nsenter --net=$process/net --mount=$process/mnt --pid=$process/pid_for_children \
     env -i PATH=$PATH sh -c "cd $machine/home && $*"
 "#;
+/// Keeps the test's wall clock in an emptied environment.
+const ENV: &str = r#"#!/bin/sh
+[ "$1" != -i ] || { shift && set -- -i "LD_PRELOAD=$LD_PRELOAD" "CLOCK_AHEAD=$CLOCK_AHEAD" "$@"; }
+exec /usr/bin/env "$@"
+"#;
 const SCP: &str = r#"#!/bin/bash
+if [[ $2 == root@*:/* ]]; then
+    mkdir -p "$3" && ssh "${2%%:*}" tar -cC "${2#*:}" . | tar -xC "$3"
+    exit
+fi
 host=${!#}
 host=${host#root@}
 exec cp "${@:1:$#-1}" "FOLDER/${host%:}/home/"
@@ -66,6 +78,9 @@ pub(super) struct Site {
     s3: S3,
     /// The `export` and `source` commands so far, which each further command repeats.
     prelude: String,
+    /// The wall clock of all machines.
+    clock: WallClock,
+    clock_ahead: Cell<Duration>,
     folder: TempDir,
 }
 
@@ -74,11 +89,21 @@ impl Site {
     pub(super) fn new() -> Result<Option<Site>> {
         let Some(network) = Network::new(MACHINES.len())? else { return Ok(None) };
         let s3 = S3::start_at(network.outside_address())?;
-        let mut site =
-            Site { machines: Vec::new(), network, s3, prelude: String::new(), folder: tempfile::tempdir()? };
+        let folder = tempfile::tempdir()?;
+        let mut site = Site {
+            machines: Vec::new(),
+            network,
+            s3,
+            prelude: String::new(),
+            clock: WallClock::new(folder.path(), 0)?,
+            clock_ahead: Cell::default(),
+            folder,
+        };
         let programs = site.folder.path().join("bin");
         fs::create_dir(&programs)?;
-        for (name, text) in [("ssh", SSH), ("scp", SCP), ("systemctl", include_str!("systemctl"))] {
+        for (name, text) in
+            [("ssh", SSH), ("scp", SCP), ("env", ENV), ("systemctl", include_str!("systemctl"))]
+        {
             fs::write(
                 programs.join(name),
                 text.replace("FOLDER", &site.folder.path().display().to_string()),
@@ -99,9 +124,31 @@ impl Site {
         ensure!(packed.status.success(), "{}", String::from_utf8_lossy(&packed.stderr));
         site.run("sha256sum --check SHA256SUMS && dpkg --install meridian_*.deb", &[])?;
         // The mount on this file, which `ip netns exec` or a container may add, is not part of the overlay.
-        site.run("printf '10.0.0.2 kv.example.com kv.example.org\\n' >> /etc/hosts", &[])?;
+        let names = (0..ADMIN).map(|at| format!("{} n{}.test\\n", MACHINES[at], at + 1)).collect::<Vec<_>>();
+        let add_names =
+            format!("printf '{}10.0.0.2 kv.example.com kv.example.org\\n' >> /etc/hosts", names.concat());
+        site.run(&add_names, &[])?;
+        for (at, host) in MACHINES[..ADMIN].iter().enumerate() {
+            symlink(site.place(at), site.folder.path().join(format!("n{}.test", at + 1)))?;
+            site.run(&format!("ssh root@{host} \"{add_names}\""), &[])?;
+        }
         site.run(PUBLIC_CERTIFICATE, &[])?;
         Ok(Some(site))
+    }
+
+    /// The address at which the machines reach the test.
+    pub(super) fn outside_address(&self) -> IpAddr {
+        self.network.outside_address()
+    }
+
+    /// Sets a variable for all further commands.
+    pub(super) fn export(&mut self, assignment: &str) {
+        self.prelude += &format!("export {assignment}\n");
+    }
+
+    pub(super) fn advance_clock(&self, by: Duration) -> Result<()> {
+        self.clock_ahead.update(|ahead| ahead + by);
+        self.clock.set(self.clock_ahead.get().as_secs().cast_signed())
     }
 
     fn place(&self, machine: usize) -> PathBuf {
@@ -185,14 +232,25 @@ impl Site {
         self.run("meridian db create without-the-first-node", &[])?;
         self.run("meridian init --wait 1s || code=$?; test $code = 3", &[])?;
         self.run("ssh root@10.0.0.1 'dpkg --purge meridian && test -s /etc/meridian/data.key -a -s /var/lib/meridian/identity'", &[])?;
-        // An edit on a machine must not be undone.
-        self.run("ssh root@10.0.0.3 'echo max_clients = 7 >> /etc/meridian/node.toml && ! 10.0.0.3/install && grep max_clients /etc/meridian/node.toml'", &[])?;
+        // Files that would not start the node change nothing.
+        let refused = "scp -r cluster/10.0.0.3 root@10.0.0.3: && ssh root@10.0.0.3 \
+                       'echo no_such = 7 >> 10.0.0.3/node.toml && ! 10.0.0.3/install && ! grep no_such /etc/meridian/node.toml'";
+        self.run(refused, &[])?;
         // The folder of another machine must not replace the key of the data.
         self.run("scp -r cluster/10.0.0.3 root@10.0.0.2: && ! ssh root@10.0.0.2 10.0.0.3/install", &[])
     }
 
     /// Runs a command once: a person does not expect to repeat it.
-    fn run(&self, line: &str, expected: &[String]) -> Result<()> {
+    pub(super) fn run(&self, line: &str, expected: &[String]) -> Result<()> {
+        self.execute(line, expected).map(drop)
+    }
+
+    /// Runs a command, and returns its standard output.
+    pub(super) fn output(&self, line: &str) -> Result<String> {
+        self.execute(line, &[])
+    }
+
+    fn execute(&self, line: &str, expected: &[String]) -> Result<String> {
         let real = |text: &str| {
             let text = text.replace("s3://bucket/", &format!("s3://{BUCKET}/"));
             MACHINES
@@ -209,6 +267,7 @@ impl Site {
             .args(["bash", "-ec"]);
         command.arg(format!("cd {}\n{}{}", home.display(), self.prelude, real(line)));
         command.env_clear().envs([("PATH", PATH), ("FAKETTY", "1")]).envs(self.s3.environment());
+        command.envs(self.clock.environment());
         let output =
             command.env("SSL_CERT_FILE", home.join("public/ca.crt")).stdin(Stdio::null()).output()?;
         let [said, complaint] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
@@ -223,10 +282,10 @@ impl Site {
             output.status,
             self.logs()
         );
-        Ok(())
+        Ok(said.into_owned())
     }
 
-    fn retry(&self, line: &str, expected: &[String]) -> Result<()> {
+    pub(super) fn retry(&self, line: &str, expected: &[String]) -> Result<()> {
         let mut last = anyhow!("it was not run");
         within(WITHIN, line, || self.run(line, expected).map_err(|error| last = error).ok()).map_err(|_| last)
     }

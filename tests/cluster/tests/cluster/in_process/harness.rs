@@ -8,7 +8,7 @@ use meridian_rt::{
     disk::RealDisk,
     net::{Dialer, TcpListener},
 };
-use meridian_topology::{ClusterMap, NodeId, Region, ReplicaRole, ShardId, Zone};
+use meridian_topology::{ClusterMap, ClusterSetting, NodeId, Region, ReplicaRole, ShardId, Zone};
 use tempfile::TempDir;
 
 /// The timeout of every wait, long enough for a busy machine.
@@ -93,10 +93,10 @@ impl Nodes {
                 spool_bytes: self.spool_bytes.get(index).copied().unwrap_or(u64::MAX),
                 ..LogLimits::default()
             },
-            skipped: Default::default(),
             surplus_delay: meridian_raft::SURPLUS_DELAY,
-            replace_after: None,
-            rebalance_after: None,
+            settings: [(ClusterSetting::ReplaceAfter, "0s"), (ClusterSetting::RebalanceAfter, "0s")]
+                .into_iter()
+                .collect(),
             audit: Default::default(),
             drills: None,
         };

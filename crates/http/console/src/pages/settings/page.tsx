@@ -6,6 +6,7 @@ import { FormDialog } from "../../ui/dialog";
 import { TextField } from "../../ui/fields";
 import { Card, Page } from "../../ui/layout";
 import { Administrators } from "./administrators";
+import { ClusterSettings } from "./cluster";
 import { Endpoints } from "./endpoints";
 
 function Name() {
@@ -39,6 +40,7 @@ function Name() {
 export const SettingsPage = () => (
   <Page title="Settings" note="They apply to the whole cluster.">
     <Name />
+    <ClusterSettings />
     <Endpoints />
     <Administrators />
   </Page>

@@ -1,0 +1,217 @@
+//! Lists the settings of the cluster, and checks their changes. The doc comments of the JSON types become descriptions in the
+//! OpenAPI document.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use meridian_command::settings::{Setting, Settings};
+use meridian_proto::{
+    admin::{InspectRequest, TestWebhookRequest},
+    convert::bytes_of_u128,
+};
+use meridian_rt::{Backoff, Retry};
+use meridian_topology::{ClusterMap, ClusterSetting, ClusterSettings, DatabaseChange, Feature};
+use meridian_units::{ByteSize, size};
+use schemars::JsonSchema;
+use serde::Serialize;
+
+use crate::{
+    AdminError, AdminStub, ClusterClient, NodeClient,
+    activity::Inspection,
+    client::SEED_TIMEOUT,
+    json_fields::{JsonFields, invalid},
+};
+
+/// The settings of `CONFIG SET` that are listed too. The data shards hold them.
+const OF_SHARDS: [&str; 2] = [MAXMEMORY, "maxmemory-policy"];
+const MAXMEMORY: &str = "maxmemory";
+/// A smaller limit lacks its unit.
+const MAXMEMORY_BYTES_MIN: u64 = 1 << 20;
+/// The leader reports no settings while it applies an entry.
+const READ_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(100));
+const READ_RETRIES: u32 = 10;
+
+/// Where a value comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum SettingSource {
+    /// The cluster holds it.
+    Cluster,
+    /// The cluster has none, so each node uses its startup setting.
+    Nodes,
+}
+
+/// A setting of the whole cluster.
+#[derive(Debug, Serialize, JsonSchema)]
+#[schemars(rename = "Setting")]
+pub struct SettingDescription {
+    /// The name of the setting.
+    pub name: &'static str,
+    /// The value in force; null if it is unknown, or the nodes differ. A webhook is shown as `(hidden)`.
+    pub value: Option<String>,
+    /// Where the value comes from.
+    pub source: SettingSource,
+    /// If the nodes that answer differ, their values by their numbers.
+    pub by_node: BTreeMap<String, String>,
+}
+
+/// The new value of a setting.
+#[derive(Debug, JsonSchema)]
+#[schemars(deny_unknown_fields)]
+pub struct NewSetting {
+    /// The value, as `meridian config set` takes it.
+    pub value: String,
+}
+
+impl NewSetting {
+    /// Parses the body of a request.
+    ///
+    /// # Errors
+    /// [`AdminError::Invalid`] if a field is missing, unknown or of the wrong type.
+    pub fn parse(body: &[u8]) -> Result<NewSetting, AdminError> {
+        let mut fields = JsonFields::parse(body)?;
+        let value = fields.take("value")?.ok_or_else(|| invalid("missing field `value`"))?;
+        fields.finish().map(|()| NewSetting { value })
+    }
+}
+
+/// A checked change of a setting.
+#[derive(Debug)]
+pub enum SettingChange {
+    /// The meta group makes it.
+    InMap(Box<DatabaseChange>),
+    /// The data shards make it, as for `CONFIG SET`.
+    OnShards { name: &'static str, value: String },
+}
+
+/// The usual spelling of a setting's name, in which dashes and underscores are the same.
+///
+/// # Errors
+/// [`AdminError::NotFound`] if the cluster has no such setting.
+pub fn known_name(given: &str) -> Result<&'static str, AdminError> {
+    let names = || OF_SHARDS.into_iter().chain(ClusterSetting::ALL.map(ClusterSetting::name));
+    let is_meant = |name: &&str| name.replace('-', "_").eq_ignore_ascii_case(&given.trim().replace('-', "_"));
+    names().find(is_meant).ok_or_else(|| {
+        let names = names().collect::<Vec<_>>().join(", ");
+        AdminError::NotFound(format!("{given:?} is no setting of the cluster, which has {names}"))
+    })
+}
+
+fn of_shards(name: &str) -> &'static Setting {
+    meridian_command::settings::find(name.as_bytes()).expect("it is one of the replicated settings")
+}
+
+fn describe_of_shards(name: &'static str, inspection: &Inspection) -> SettingDescription {
+    let changed = inspection.answers.values().find_map(|answer| answer.settings.as_ref());
+    let value = changed.map(|changed| {
+        let own = changed.values.iter().find_map(|one| one.strip_prefix(name)?.strip_prefix('='));
+        let text = own.map_or_else(|| of_shards(name).text(&Settings::default()), str::to_owned);
+        text.parse().map_or(text, |bytes| ByteSize(bytes).to_string())
+    });
+    SettingDescription { name, value, source: SettingSource::Cluster, by_node: BTreeMap::new() }
+}
+
+fn describe(setting: ClusterSetting, inspection: &Inspection) -> SettingDescription {
+    let mut held = inspection.map.settings.clone();
+    ClusterSettings::hide_secrets(&mut held.0);
+    let source = if held.get(setting).is_some() { SettingSource::Cluster } else { SettingSource::Nodes };
+    // An earlier version reports none.
+    let answers = inspection.answers.values().filter(|answer| !answer.own_settings.is_empty());
+    let in_force = answers.map(|answer| {
+        let all = held.over(&ClusterSettings(answer.own_settings.clone()));
+        (answer.node.to_string(), all.get(setting).unwrap_or_default().to_owned())
+    });
+    let mut by_node: BTreeMap<String, String> = in_force.collect();
+    let value =
+        by_node.values().next().filter(|first| by_node.values().all(|other| other == *first)).cloned();
+    by_node.retain(|_, _| value.is_none());
+    SettingDescription { name: setting.name(), value, source, by_node }
+}
+
+impl ClusterClient {
+    /// The settings of the cluster, as the nodes that answer have them.
+    ///
+    /// # Errors
+    /// If no seed answers.
+    #[meridian_rt::boxed]
+    pub async fn settings(&self) -> Result<Vec<SettingDescription>, AdminError> {
+        let map = self.any_map().await?;
+        let mut retry = Retry::times(READ_BACKOFF, READ_RETRIES);
+        let inspection = loop {
+            let request = InspectRequest { with_details: true, ..InspectRequest::default() };
+            let inspection = self.inspect(Arc::clone(&map), request).await;
+            let is_whole = inspection.answers.values().any(|answer| answer.settings.is_some());
+            if is_whole || !inspection.missing.is_empty() || retry.wait().await.is_err() {
+                break inspection;
+            }
+        };
+        let in_map = ClusterSetting::ALL.map(|setting| describe(setting, &inspection));
+        Ok(OF_SHARDS.map(|name| describe_of_shards(name, &inspection)).into_iter().chain(in_map).collect())
+    }
+
+    /// Checks a new value, or with `None` the return to the default. A webhook gets a test message.
+    ///
+    /// # Errors
+    /// If there is no such setting, the value is invalid, or the webhook fails its test.
+    #[meridian_rt::boxed]
+    pub async fn plan_setting(&self, name: &str, value: Option<&str>) -> Result<SettingChange, AdminError> {
+        let name = known_name(name)?;
+        let value = value.map(str::trim);
+        let wrong = |reason: String| AdminError::Invalid(format!("{name}: {reason}"));
+        let map = self.map().await?;
+        let Some(setting) = ClusterSetting::ALL.into_iter().find(|setting| setting.name() == name) else {
+            let mut values = Settings::default();
+            if let Some(text) = value {
+                let bytes = text.parse::<ByteSize>().ok().filter(|_| name == MAXMEMORY);
+                let text = bytes.map_or_else(|| text.to_owned(), |bytes| bytes.0.to_string());
+                of_shards(name).set(&mut values, text.as_bytes()).map_err(wrong)?;
+            }
+            self.check_memory_limit(map, values.maxmemory.unsigned_abs()).await.map_err(wrong)?;
+            return Ok(SettingChange::OnShards { name, value: of_shards(name).text(&values) });
+        };
+        map.format.require(Feature::ClusterSettings)?;
+        let value = value.map(|text| setting.parse(text)).transpose().map_err(wrong)?;
+        if let Some(url) = value.as_ref().filter(|url| setting == ClusterSetting::Webhook && !url.is_empty())
+        {
+            self.test_webhook(&map, url).await?;
+        }
+        Ok(SettingChange::InMap(Box::new(DatabaseChange::Setting { name: name.to_owned(), value })))
+    }
+
+    /// Refuses a limit that looks like a slip, since it would evict most keys or stop all writes.
+    async fn check_memory_limit(&self, map: Arc<ClusterMap>, bytes: u64) -> Result<(), String> {
+        if bytes == 0 {
+            return Ok(());
+        } else if bytes < MAXMEMORY_BYTES_MIN {
+            return Err("write at least 1MB, with a unit, or 0 for no limit".to_owned());
+        }
+        let answers = self.inspect(map, InspectRequest::default()).await.answers;
+        answers.values().find(|answer| answer.data_bytes / 2 > bytes).map_or(Ok(()), |answer| {
+            let data = size(answer.data_bytes);
+            Err(format!(
+                "node {} has {data} of data, over twice as much. CONFIG SET does not refuse that",
+                answer.node
+            ))
+        })
+    }
+
+    /// Has the node that would send the findings send a test.
+    async fn test_webhook(&self, map: &ClusterMap, url: &str) -> Result<(), AdminError> {
+        let mut nodes: Vec<_> = map.nodes.values().collect();
+        nodes.sort_by_key(|node| (node.generation, node.id));
+        let mut last = AdminError::NotApplied("no node is known".to_owned());
+        for node in nodes {
+            let request = TestWebhookRequest { cluster: bytes_of_u128(map.cluster.0), url: url.to_owned() };
+            let call = |mut stub: AdminStub| async move { stub.test_webhook(request).await };
+            match NodeClient::new(&node.address, &self.pool)?.call(SEED_TIMEOUT, call).await {
+                Ok(answer) => {
+                    let failed =
+                        |reason| format!("the webhook has failed a test from node {}: {reason}", node.id);
+                    return answer.failure.map(failed).map(AdminError::Invalid).map_or(Ok(()), Err);
+                }
+                Err(error) if error.is_refusal() => return Err(error),
+                Err(error) => last = error,
+            }
+        }
+        Err(last)
+    }
+}
