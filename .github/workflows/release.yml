@@ -7,6 +7,9 @@ permissions:
 env:
   RUSTUP_TOOLCHAIN: "1.95"
 jobs:
+  tests:
+    uses: ./.github/workflows/ci.yml
+
   linux:
     strategy:
       matrix:
@@ -20,6 +23,9 @@ jobs:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - uses: azure/setup-helm@v4
       - run: cargo xtask package
+        env:
+          DEBEMAIL: ${{ vars.MAINTAINER_ADDRESS || 'maintainers@meridian.invalid' }}
+      - run: sudo env "PATH=$PATH" scripts/start-artifacts target/package
       # The chart is the same for both architectures.
       - if: runner.arch != 'X64'
         run: cd target/package && rm ./*.tgz && sed --in-place '/\.tgz$/d' SHA256SUMS
@@ -37,13 +43,8 @@ jobs:
       - uses: actions/checkout@v4
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: cargo build --locked --release --package meridian
-      - name: Try `meridian dev`
-        run: |
-          target/release/meridian dev &
-          for _ in $(seq 60); do target/release/meridian status && break || sleep 1; done
-          target/release/meridian db create smoke
-          kill $!
       - run: cargo xtask package --only tarball --binary target/release/meridian
+      - run: scripts/start-artifacts target/package
       - uses: actions/upload-artifact@v4
         with:
           name: macos
@@ -51,7 +52,7 @@ jobs:
           if-no-files-found: error
 
   publish:
-    needs: [linux, macos]
+    needs: [tests, linux, macos]
     runs-on: ubuntu-24.04
     permissions:
       contents: write

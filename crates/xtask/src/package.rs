@@ -20,6 +20,8 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The notice of the C library, which a static binary contains, on Debian and Ubuntu.
 const C_LIBRARY_NOTICE: &str = "/usr/share/doc/libc6/copyright";
 const C_LIBRARY_LICENSE: &str = "/usr/share/common-licenses/LGPL-2.1";
+/// The maintainer's address in the Debian package, unless `DEBEMAIL` gives one.
+const NO_ADDRESS: &str = "maintainers@meridian.invalid";
 /// Each shell, and the place of its completions below `share`.
 const COMPLETIONS: [(&str, &str); 3] = [
     ("bash", "bash-completion/completions/meridian"),
@@ -31,7 +33,7 @@ const COMPLETIONS: [(&str, &str); 3] = [
 enum Artifact {
     /// The binary with its manual pages, completions, unit and licences
     Tarball,
-    /// The Debian package. It needs dpkg-deb
+    /// The Debian package. It needs dpkg-deb, and takes the maintainer's address from DEBEMAIL
     Deb,
     /// The container image, as a file for `docker load`. It needs Docker
     Image,
@@ -206,14 +208,16 @@ fn deb(Places { checkout, staging, into }: &Places) -> Result<String> {
     output(Command::new("cp").args(["-Rp", "usr", "deb/"]).current_dir(staging))?;
     let unit = tree.join("usr/lib/systemd/system/meridian.service");
     write(&unit, fs::read_to_string(&unit)?.replace("/usr/local/bin/", "/usr/bin/"), 0o644)?;
-    copy(&checkout.join("LICENSE"), &tree.join("usr/share/doc/meridian/copyright"), 0o644)?;
-    copy(&sources.join("node.toml"), &tree.join("etc/meridian/node.toml"), 0o644)?;
-    // The installer of `meridian setup` compares the machine's file with this copy.
+    let documents = tree.join("usr/share/doc/meridian");
+    copy(&sources.join("copyright"), &documents.join("copyright"), 0o644)?;
+    fs::remove_file(documents.join("LICENSE"))?;
+    fs::rename(documents.join("CHANGELOG.md"), documents.join("changelog"))?;
+    output(Command::new("gzip").args(["-9", "-n", "changelog"]).current_dir(&documents))?;
+    // It is no conffile, because the installer of `meridian setup` replaces the machine's copy.
     copy(&sources.join("node.toml"), &tree.join("usr/share/meridian/node.toml"), 0o644)?;
     for script in ["postinst", "prerm", "postrm"] {
         copy(&sources.join(script), &tree.join("DEBIAN").join(script), 0o755)?;
     }
-    write(&tree.join("DEBIAN/conffiles"), "/etc/meridian/node.toml\n", 0o644)?;
     let architecture = output(Command::new("dpkg").arg("--print-architecture"))?.trim().to_owned();
     let libraries = if is_static(&tree.join("usr/bin/meridian"))? { "" } else { ", libc6, libgcc-s1" };
     let size = output(Command::new("du").arg("-sk").arg(&tree))?;
@@ -221,6 +225,7 @@ fn deb(Places { checkout, staging, into }: &Places) -> Result<String> {
         .replace("@VERSION@", VERSION)
         .replace("@ARCHITECTURE@", &architecture)
         .replace("@LIBRARIES@", libraries)
+        .replace("@ADDRESS@", &env::var("DEBEMAIL").unwrap_or_else(|_| NO_ADDRESS.to_owned()))
         .replace("@SIZE@", size.split_whitespace().next().unwrap_or_default());
     write(&tree.join("DEBIAN/control"), control, 0o644)?;
     output(Command::new("chmod").args(["-R", "u=rwX,go=rX"]).arg(&tree))?;
