@@ -141,7 +141,7 @@ impl SearchClient<'_> {
         let mut owners = table.owners(self.database);
         let (Some(only), None, None) = (owners.next(), owners.next(), self.freshness) else { return None };
         let shard = table.link(only).shard();
-        let replica = self.router.replica_here(shard).filter(|replica| replica.leads().is_ok())?;
+        let replica = self.router.replica_here(shard)?;
         let request = Request::parse(Operation::Search, args).ok()?;
         let permitted: Vec<&[u8]> = self.permitted.iter().map(Vec::as_slice).collect();
         let asked = ShardRequest {

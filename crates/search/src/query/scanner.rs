@@ -132,6 +132,9 @@ impl<'a> Scanner<'a> {
 }
 
 pub(super) fn unescaped(raw: &[u8]) -> Vec<u8> {
+    if !raw.contains(&b'\\') {
+        return raw.to_vec();
+    }
     let mut bytes = raw.iter().copied();
     std::iter::from_fn(|| bytes.next().and_then(|byte| if byte == b'\\' { bytes.next() } else { Some(byte) }))
         .collect()
