@@ -1,5 +1,6 @@
 //! Parses and formats the times of a point-in-time restore, which are exact to the millisecond.
 
+use chrono::NaiveDateTime;
 use meridian_rt::clock::rfc3339;
 
 use crate::AdminError;
@@ -52,16 +53,10 @@ fn number(digits: &str) -> Option<u64> {
     digits.bytes().all(|byte| byte.is_ascii_digit()).then(|| digits.parse().ok())?
 }
 
-/// The inverse of [`rfc3339`], which also rejects dates that do not exist.
+/// The inverse of [`rfc3339`], which rejects leap seconds and other spellings.
 fn local_ms(text: &str) -> Option<u64> {
-    let field = |at: usize, digits: usize| number(text.get(at..at + digits)?);
-    let month = field(5, 2)?;
-    let day = field(8, 2)?;
-    // Years count from March, so that the leap day comes last.
-    let year = field(0, 4)?.checked_sub(u64::from(month <= 2))?;
-    let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * ((month + 9) % 12) + 2) / 5 + day;
-    let hours = days.checked_sub(719_469)? * 24 + field(11, 2)?;
-    let time_ms = ((hours * 60 + field(14, 2)?) * 60 + field(17, 2)?) * 1000;
+    let time = NaiveDateTime::parse_from_str(text, "%Y-%m-%dT%H:%M:%S").ok()?;
+    let time_ms = u64::try_from(time.and_utc().timestamp_millis()).ok()?;
     format_time(time_ms).starts_with(text).then_some(time_ms)
 }
 

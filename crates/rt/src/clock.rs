@@ -2,6 +2,7 @@
 
 use std::{mem::MaybeUninit, time::Duration};
 
+use chrono::{DateTime, SecondsFormat, Utc};
 pub use tokio::time::Instant;
 
 /// A reading of all clocks of the machine, for deadlines that must hold even if the machine is suspended.
@@ -97,25 +98,8 @@ fn realtime() -> libc::timespec {
 
 /// Formats a Unix time in microseconds as RFC 3339: `2026-03-01T12:00:00.000000Z`.
 pub fn rfc3339(micros: u64) -> String {
-    let seconds = micros / 1_000_000;
-    let micros = micros % 1_000_000;
-    let days = seconds / 86_400;
-    let second = seconds % 86_400;
-    // Counts years from March, so that the leap day comes last. Year 0 then began 719,468 days before 1970, and 400
-    // years have 146,097 days.
-    let days = days + 719_468;
-    let era = days / 146_097;
-    let day = days % 146_097;
-    let year = (day - day / 1460 + day / 36_524 - day / 146_096) / 365;
-    let day = day - (365 * year + year / 4 - year / 100);
-    let month = (5 * day + 2) / 153;
-    let day = day - (153 * month + 2) / 5 + 1;
-    let month = if month < 10 { month + 3 } else { month - 9 };
-    let year = era * 400 + year + u64::from(month <= 2);
-    let hour = second / 3600;
-    let minute = second / 60 % 60;
-    let second = second % 60;
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{micros:06}Z")
+    let time = i64::try_from(micros).ok().and_then(DateTime::from_timestamp_micros);
+    time.unwrap_or(DateTime::<Utc>::MAX_UTC).to_rfc3339_opts(SecondsFormat::Micros, true)
 }
 
 mod steady;

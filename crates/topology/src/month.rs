@@ -2,6 +2,8 @@
 
 use std::{fmt, str::FromStr};
 
+use chrono::{DateTime, Datelike, Months};
+
 /// Milliseconds in an hour.
 pub const HOUR_MS: u64 = 3_600_000;
 
@@ -20,12 +22,8 @@ impl Month {
 
     /// The month of a Unix time in milliseconds.
     pub fn at(time_ms: u64) -> Month {
-        // No month has more than 31 days, so this is never too late.
-        let mut month = Month((time_ms / (31 * 24 * HOUR_MS)).min(Month::LAST.0.into()) as u32);
-        while month < Month::LAST && month.next().start_ms() <= time_ms {
-            month = month.next();
-        }
-        month
+        let time = DateTime::from_timestamp_millis(time_ms.min(Month::LAST.start_ms()).cast_signed());
+        time.map_or(Month::LAST, |time| Month((time.year().unsigned_abs() - 1970) * 12 + time.month0()))
     }
 
     /// The following month.
@@ -36,11 +34,8 @@ impl Month {
 
     /// Its first hour, counted from 1970.
     pub fn first_hour(self) -> u32 {
-        // Years count from March, so that the leap day comes last.
-        let from_march = self.0 + 1970 * 12 - 2;
-        let year = from_march / 12;
-        let month = from_march % 12;
-        (365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 - 719_468) * 24
+        let start = DateTime::UNIX_EPOCH.checked_add_months(Months::new(self.0));
+        start.and_then(|start| u32::try_from(start.timestamp() / 3600).ok()).unwrap_or(u32::MAX)
     }
 
     /// Its start as a Unix time in milliseconds.
