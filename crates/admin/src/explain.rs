@@ -5,13 +5,14 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use meridian_proto::admin::{PredictPlacementRequest, ShardLayout};
+use meridian_rt::net::Pool;
 use meridian_topology::{ClusterMap, Database, Durability, Money, NodeId, Placement, Region, ReplicaRole};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
-    AdminError, AdminStub, ClusterClient, regions::RoundTrips, spec::DatabaseSpec, splits::SplitDescription,
-    usage::Amount,
+    AdminError, AdminStub, ClusterClient, doctor::named, regions::RoundTrips, spec::DatabaseSpec,
+    splits::SplitDescription, status::StatusPoll, usage::Amount,
 };
 
 /// The estimated latency of a write apart from the network: syncs on two disks, and processing.
@@ -198,15 +199,16 @@ impl<'a> PlacementModel<'a> {
         }
     }
 
-    /// The effect of losing the nodes of a region, or without one the worst single node.
-    pub(crate) fn failure(&self, region: Option<&Region>) -> FailureEffect {
-        let is_lost = |node: &&u64| region.is_some() && self.region(**node) == region;
+    /// The effect of losing the nodes of a region, or without one the worst single node, besides the `silent` nodes.
+    pub(crate) fn failure(&self, region: Option<&Region>, silent: &[u64]) -> FailureEffect {
+        let is_lost =
+            |node: &&u64| silent.contains(node) || region.is_some() && self.region(**node) == region;
         let has_quorum = |shard: &ShardLayout| {
-            let lost = if region.is_some() { shard.voters.iter().filter(is_lost).count() } else { 1 };
+            let lost = shard.voters.iter().filter(is_lost).count() + usize::from(region.is_none());
             shard.voters.len().saturating_sub(lost) > shard.voters.len() / 2
         };
         let available = self.shards.iter().all(has_quorum);
-        let effect = if !available && self.is_in_memory() {
+        let mut effect = if !available && self.is_in_memory() {
             format!("unavailable until it returns; {CRASH_LOSS}")
         } else if !available {
             "unavailable until it returns; no data is lost".to_owned()
@@ -225,6 +227,9 @@ impl<'a> PlacementModel<'a> {
         } else {
             "available".to_owned()
         };
+        if !silent.is_empty() {
+            effect += &format!("; no answer from {} now", named("node", silent));
+        }
         let loss = region.map_or_else(|| "any one node".to_owned(), |region| format!("region {region}"));
         FailureEffect { loss, available, effect }
     }
@@ -233,8 +238,8 @@ impl<'a> PlacementModel<'a> {
         self.shards.iter().any(|shard| shard.in_memory)
     }
 
-    /// All estimates.
-    pub fn explain(&self) -> Explanation {
+    /// All estimates, while the `silent` voters do not answer.
+    fn explain(&self, silent: &[u64]) -> Explanation {
         let millis = |time: Option<Duration>| time.map(|time| time.as_micros() as f64 / 1e3);
         let latency = self.map.regions().into_iter().map(|region| RegionLatency {
             region: region.to_string(),
@@ -257,7 +262,7 @@ impl<'a> PlacementModel<'a> {
             failures: [None]
                 .into_iter()
                 .chain(regions.into_iter().map(Some))
-                .map(|lost| self.failure(lost))
+                .map(|lost| self.failure(lost, silent))
                 .chain(self.is_in_memory().then(|| FailureEffect {
                     loss: "a majority of voters".to_owned(),
                     available: false,
@@ -267,6 +272,18 @@ impl<'a> PlacementModel<'a> {
             cost: self.cost(),
             splits: None,
         }
+    }
+}
+
+impl Explanation {
+    /// Explains a layout for the cluster as it is now: with its round trips, and without the nodes that do not answer.
+    #[meridian_rt::boxed]
+    pub async fn measured(pool: &Pool, map: &ClusterMap, shards: &[ShardLayout]) -> Explanation {
+        let statuses = StatusPoll::of(map.clone(), pool).await.statuses;
+        let voters: BTreeSet<u64> = shards.iter().flat_map(|shard| &shard.voters).copied().collect();
+        let is_silent = |node: &u64| statuses.get(&NodeId(*node)).is_none_or(Option::is_none);
+        let silent: Vec<u64> = voters.into_iter().filter(is_silent).collect();
+        PlacementModel { map, distances: &RoundTrips::of(&statuses), shards }.explain(&silent)
     }
 }
 
@@ -290,8 +307,7 @@ impl ClusterClient {
             (_, Some((_, database))) => current_layout(&map, database),
             (_, None) => return Err(AdminError::no_database(name)),
         };
-        let distances = RoundTrips::measured(&self.pool, &map).await;
-        Ok(PlacementModel { map: &map, distances: &distances, shards: &shards }.explain())
+        Ok(Explanation::measured(&self.pool, &map, &shards).await)
     }
 
     pub(crate) async fn predict(
@@ -309,5 +325,25 @@ impl ClusterClient {
             }
         };
         Ok(self.query(None, call).await?.shards)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_voters_that_answer_survive_a_failure() {
+        let survives = |voters: u64, silent: &[u64]| {
+            let shards = [ShardLayout { voters: (1..=voters).collect(), ..ShardLayout::default() }];
+            let model = PlacementModel {
+                map: &ClusterMap::default(),
+                distances: &RoundTrips::default(),
+                shards: &shards,
+            };
+            model.failure(None, silent).available
+        };
+        assert_eq!([survives(3, &[]), survives(3, &[2])], [true, false]);
+        assert_eq!([survives(5, &[2]), survives(5, &[2, 4])], [true, false]);
     }
 }

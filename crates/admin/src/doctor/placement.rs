@@ -157,7 +157,7 @@ async fn advise_one(
     let now = mix.estimate(&current, follower_reads)?;
     let survived = |model: &PlacementModel<'_>| {
         let losses = [None].into_iter().chain(evidence.poll.map.regions().into_iter().map(Some));
-        losses.filter(|lost| model.failure(*lost).available).count()
+        losses.filter(|lost| model.failure(*lost, &[]).available).count()
     };
     let survive = if survived(&current) > evidence.poll.map.regions().len() {
         Survive::Region

@@ -80,8 +80,7 @@ async fn print(
     map: &ClusterMap,
     shards: &[ShardLayout],
 ) -> Result<(), Failure> {
-    let distances = RoundTrips::measured(seed.pool(), map).await;
-    let explanation = PlacementModel { map, distances: &distances, shards }.explain();
+    let explanation = Explanation::measured(seed.pool(), map, shards).await;
     output::print(&format!("database {name}: {place}\n\n{}", text(map, explanation)))
 }
 
