@@ -378,7 +378,7 @@ impl MetaState {
             Kind::SetMute(meta::SetMute { check, database, seconds, reason }) => {
                 self.map.change_mute(MuteChange { check, database, seconds, reason }, proposed_ms)?;
             }
-            Kind::RecordFindings(command) => self.journal.record_findings(&command),
+            Kind::RecordFindings(command) => self.journal.record_findings(&command, self.map.format),
             Kind::SetScaling(command) => self.set_scaling(command.mode().into(), proposed_ms),
             Kind::RecordWeights(command) => self.record_weights(command),
             Kind::DecideScaling(decision) => self.decide(decision, proposed_ms)?,

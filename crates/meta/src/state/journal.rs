@@ -9,7 +9,7 @@ use meridian_proto::{
     admin::{ListEventsRequest, ListEventsResponse},
     meta::{self, Event, EventKind, RecordFindings, RecordedFinding},
 };
-use meridian_topology::{ClusterMap, Feature};
+use meridian_topology::{ClusterMap, Feature, Format};
 
 use super::events;
 
@@ -34,6 +34,24 @@ pub(super) fn shorten(text: &mut String) {
     if let Some((end, _)) = text.char_indices().nth(TEXT_CHARS_MAX) {
         text.truncate(end);
     }
+}
+
+/// Whether an event is one of those that a platform causes by the thousand.
+fn is_routine(event: &Event) -> bool {
+    use EventKind as K;
+    matches!(
+        event.kind(),
+        K::DatabaseCreated
+            | K::DatabaseChanged
+            | K::DatabaseDropped
+            | K::DatabaseMode
+            | K::MoveStarted
+            | K::MoveEnded
+            | K::MigrationStep
+            | K::BackupEnded
+            | K::JobStarted
+            | K::JobEnded
+    )
 }
 
 fn is_same(one: &RecordedFinding, other: &RecordedFinding) -> bool {
@@ -110,20 +128,24 @@ impl Journal {
         self.events.back().map_or(0, |event| event.id)
     }
 
-    fn add(&mut self, mut event: Event, time_ms: u64) {
+    fn add(&mut self, mut event: Event, time_ms: u64, format: Format) {
         for texts in [&mut event.databases, &mut event.details] {
             texts.truncate(NAMES_MAX);
             texts.iter_mut().for_each(shorten);
         }
         self.events.push_back(Event { id: self.last_id() + 1, time_ms, ..event });
         if self.events.len() > EVENTS_MAX {
-            self.events.pop_front();
+            let routine = || (0..self.events.len()).filter(|at| is_routine(&self.events[*at]));
+            let crowds = format.has(Feature::RoutineEvents) && routine().count() > EVENTS_MAX / 2;
+            self.events.remove(routine().next().filter(|_| crowds).unwrap_or(0));
         }
     }
 
     pub(super) fn note_changes(&mut self, before: &ClusterMap, after: &ClusterMap, time_ms: u64) {
         if after.format.has(Feature::Journal) {
-            events::between(before, after).into_iter().for_each(|event| self.add(event, time_ms));
+            events::between(before, after)
+                .into_iter()
+                .for_each(|event| self.add(event, time_ms, after.format));
         }
     }
 
@@ -149,14 +171,14 @@ impl Journal {
         })
     }
 
-    pub(super) fn record_findings(&mut self, record: &RecordFindings) {
+    pub(super) fn record_findings(&mut self, record: &RecordFindings, format: Format) {
         let at_ms = record.at_ms;
         if let Some(settings) = bounded_settings(record) {
-            self.settings_event(&settings).into_iter().for_each(|event| self.add(event, at_ms));
+            self.settings_event(&settings).into_iter().for_each(|event| self.add(event, at_ms, format));
             self.settings = settings;
         }
         let mut findings = bounded(&record.findings);
-        self.finding_events(&findings).into_iter().for_each(|event| self.add(event, at_ms));
+        self.finding_events(&findings).into_iter().for_each(|event| self.add(event, at_ms, format));
         for new in &mut findings {
             new.since_ms =
                 self.findings.iter().find(|old| is_same(old, new)).map_or(at_ms, |old| old.since_ms);
@@ -192,7 +214,7 @@ mod tests {
             let findings = if at_ms % 3 == 2 { Vec::new() } else { vec![finding.clone()] };
             let record = RecordFindings { at_ms, findings, settings: None };
             assert_eq!(journal.differs_from(&record), at_ms % 3 != 1);
-            journal.record_findings(&record);
+            journal.record_findings(&record, Format::NEWEST);
             assert!(journal.findings().iter().all(|finding| finding.since_ms == at_ms / 3 * 3));
         }
         let listed = journal.list(&ListEventsRequest { limit: u32::MAX, ..ListEventsRequest::default() });
@@ -203,13 +225,29 @@ mod tests {
     }
 
     #[test]
+    fn neither_routine_events_nor_the_others_take_the_whole_history() {
+        let mut journal = Journal::default();
+        let mut add = |kind: EventKind, count: usize| {
+            (0..count).for_each(|_| {
+                journal.add(Event { kind: kind.into(), ..Event::default() }, 0, Format::NEWEST)
+            });
+            journal.events.iter().filter(|event| event.kind() == EventKind::LeaderChanged).count()
+        };
+        assert_eq!(add(EventKind::LeaderChanged, 3), 3);
+        assert_eq!(add(EventKind::DatabaseCreated, 5000), 3);
+        assert_eq!(add(EventKind::LeaderChanged, 5000), EVENTS_MAX);
+        assert_eq!(add(EventKind::DatabaseCreated, 5000), EVENTS_MAX / 2);
+    }
+
+    #[test]
     fn settings_are_compared_with_the_last_that_were_read() {
         let mut journal = Journal::default();
         let mut record = |values: Option<&[&str]>| {
             let values = values.map(|values| values.iter().map(|&one| one.to_owned()).collect());
             let settings = values.map(|values| meta::ObservedSettings { values });
             let before = journal.last_id();
-            journal.record_findings(&RecordFindings { settings, ..RecordFindings::default() });
+            journal
+                .record_findings(&RecordFindings { settings, ..RecordFindings::default() }, Format::NEWEST);
             journal.events.back().filter(|event| event.id > before).map(|event| event.details.join(" "))
         };
         assert_eq!(record(Some(&[])), None);
@@ -223,7 +261,7 @@ mod tests {
         let mut journal = Journal::default();
         for count in [NAMES_MAX - 1, NAMES_MAX + 1] {
             let databases = (0..count).map(|number| number.to_string()).collect();
-            journal.add(Event { databases, ..Event::default() }, 0);
+            journal.add(Event { databases, ..Event::default() }, 0, Format::NEWEST);
         }
         let database = Some(NAMES_MAX.to_string());
         let listed = journal.list(&ListEventsRequest { limit: 9, database, ..ListEventsRequest::default() });

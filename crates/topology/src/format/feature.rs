@@ -235,6 +235,8 @@ features! {
     ClusterSettings = 7,
     /// A change of an existing user can give it an earlier expiry; older formats ignore that.
     EarlierExpiry = 7,
+    /// Routine events displace others only up to half of the history.
+    RoutineEvents = 7,
 }
 
 #[cfg(test)]
@@ -331,6 +333,7 @@ mod tests {
                 LiveSearch,
                 ClusterSettings,
                 EarlierExpiry,
+                RoutineEvents,
             ],
         ),
     ];
