@@ -30,6 +30,7 @@ test("endpoints are set, shown with a database, and removed", async (t) => {
   await follow(page, "default");
   await button(page, "ioredis").click();
   assert.match(await field(page, "Code").inputValue(), /rediss:\/\/kv\.example\.com:6380/);
+  await page.getByText("NODE_EXTRA_CA_CERTS").waitFor();
 
   await follow(page, "Settings");
   await button(row(page, "us-west"), "Edit").click();

@@ -11,6 +11,7 @@ use meridian_proto::{
     meta::{Event, EventKind},
 };
 use meridian_topology::{Feature, ShardId};
+use meridian_units::{DurationSetting, counted, size};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -86,6 +87,22 @@ pub fn loss_text(kept_ms: u64) -> String {
     )
 }
 
+/// Words a detail of the form `name=value`.
+fn change(detail: &str) -> String {
+    let Some((name, value)) = detail.split_once('=') else { return detail.replace('_', " ") };
+    let of_bytes = name.strip_suffix("_bytes").or((name == "maxmemory").then_some(name));
+    let (name, value) = match (of_bytes, name.strip_suffix("_seconds"), value.parse::<u64>()) {
+        (Some(name), _, Ok(0)) | (_, Some(name), Ok(0)) => (name.replace('_', " "), "unset".to_owned()),
+        (Some(name), _, Ok(bytes)) => (name.replace('_', " "), size(bytes)),
+        (_, Some(name), Ok(seconds)) => {
+            (name.to_owned(), DurationSetting(Duration::from_secs(seconds)).to_string())
+        }
+        _ if value.is_empty() => (name.to_owned(), "unset".to_owned()),
+        _ => (name.to_owned(), value.to_owned()),
+    };
+    format!("{name} is now {value}")
+}
+
 fn text(event: &Event) -> String {
     let detail = |at: usize| event.details.get(at).map_or("", String::as_str);
     let node = |at: usize| event.nodes.get(at).copied().unwrap_or_default();
@@ -96,6 +113,7 @@ fn text(event: &Event) -> String {
     let databases = named("database", &event.databases);
     let of = if event.databases.is_empty() { String::new() } else { format!(" of {databases}") };
     let first = detail(0);
+    let changes = || event.details.iter().map(|detail| change(detail)).collect::<Vec<_>>().join(", ");
     match event.kind() {
         EventKind::Unspecified => "an event of a later version".to_owned(),
         EventKind::NodeJoined => format!("node {} has joined in region {first}", node(0)),
@@ -110,13 +128,13 @@ fn text(event: &Event) -> String {
             format!("{shards}{of}: {}", loss_text(first.parse().unwrap_or_default()))
         }
         EventKind::DatabaseCreated => format!("{databases} was created"),
-        EventKind::DatabaseChanged => format!("{databases} was changed: {}", event.details.join(", ")),
+        EventKind::DatabaseChanged => format!("{databases} was changed: {}", changes()),
         EventKind::DatabaseDropped => format!("{databases} was dropped"),
         EventKind::DatabaseMode => format!("{databases} is now {first}"),
-        EventKind::MoveStarted => format!("{first} slots{of} are moving {route}"),
+        EventKind::MoveStarted => format!("a move of {}{of} has begun {route}", counted(first, "slot")),
         EventKind::MoveEnded => format!("the move{of} {route} is {first}"),
         EventKind::MigrationStep => format!("the migration{of}: {first}"),
-        EventKind::SettingChanged => format!("the cluster was changed: {}", event.details.join(", ")),
+        EventKind::SettingChanged => format!("the cluster was changed: {}", changes()),
         EventKind::BackupEnded if first == "done" => "a scheduled backup is done".to_owned(),
         EventKind::BackupEnded => format!("a scheduled backup{of} has failed: {}", detail(1)),
         EventKind::JobStarted => format!("a {first}{of} was requested as job {}", detail(1)),
@@ -176,5 +194,27 @@ impl ClusterClient {
         let answers: Vec<T> =
             answers.filter_map(|answer| answer.map_err(|error| last_error = error).ok()).collect();
         if answers.is_empty() { Err(last_error) } else { Ok(answers) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn changes_are_worded_with_units() {
+        let details =
+            ["total_memory_bytes=3145728", "memory_bytes=0", "rto_seconds=120", "home=", "name=a=b"];
+        let event = Event {
+            kind: EventKind::DatabaseChanged.into(),
+            databases: vec!["shop".to_owned()],
+            details: details.map(str::to_owned).into(),
+            ..Event::default()
+        };
+        assert_eq!(
+            text(&event),
+            "database shop was changed: total memory is now 3MB, memory is now unset, rto is now 2m, home is now unset, \
+             name is now a=b"
+        );
     }
 }

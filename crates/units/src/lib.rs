@@ -203,6 +203,17 @@ pub fn size(bytes: u64) -> String {
     }
 }
 
+/// A number with its noun: `1 node`, `3 nodes`, `2 retries`.
+pub fn counted(count: impl fmt::Display, noun: &str) -> String {
+    let count = count.to_string();
+    let has_vowel = |stem: &str| stem.ends_with(['a', 'e', 'o', 'u']);
+    match noun.strip_suffix('y').filter(|stem| !has_vowel(stem)) {
+        _ if count == "1" => format!("1 {noun}"),
+        Some(stem) => format!("{count} {stem}ies"),
+        None => format!("{count} {noun}s"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -215,6 +226,14 @@ mod tests {
         for text in ["512B", "64KB", "3MB", "1GB"] {
             assert_eq!(text.parse::<ByteSize>().unwrap().to_string(), text);
         }
+    }
+
+    #[test]
+    fn a_noun_agrees_with_its_number() {
+        assert_eq!(
+            [counted(1, "retry"), counted(0, "retry"), counted(2, "key")],
+            ["1 retry", "0 retries", "2 keys"]
+        );
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use meridian_command::Stop;
 use meridian_proto::activity::DatabaseSample;
 use meridian_topology::{Database, Limits};
+use meridian_units::counted;
 
 use super::{
     Evidence, Finding, STEP_MS, STEPS,
@@ -133,14 +134,17 @@ fn memory(
         (0, keys) => (
             "evictions",
             Advice,
-            format!("{keys} keys were evicted before their expiry in the last minute to stay within {limit}"),
+            format!(
+                "eviction removed {} before expiry in the last minute to stay within {limit}",
+                counted(keys, "key")
+            ),
         ),
         // The finding about the nodes has these writes.
         (_, _) if bytes == 0 && super::machines::memory(evidence).is_some() => return None,
         (writes, _) => (
             "memory_pressure",
             Critical,
-            format!("{writes} writes got OOM in the last minute because of {limit}"),
+            format!("{} got OOM in the last minute because of {limit}", counted(writes, "write")),
         ),
     };
     Some(Finding::of_database(check, severity, name, text, remedy))
@@ -151,8 +155,13 @@ fn clients(Database { name, limits, .. }: &Database, sample: &DatabaseSample, op
     let mut findings = Vec::new();
     if throttled > 0 {
         let text = format!(
-            "its quotas ({}) rejected {throttled} commands or connections in the last minute",
-            quotas(limits)
+            "its quotas ({}) rejected {} in the last minute",
+            quotas(limits),
+            if throttled == 1 {
+                "a command or connection".to_owned()
+            } else {
+                format!("{throttled} commands or connections")
+            }
         );
         let remedy = format!(
             "raise the quota or the budget with `meridian db alter {name}`, or make the clients back off"

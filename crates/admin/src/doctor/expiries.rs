@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use futures_util::future::try_join_all;
 use meridian_rt::{clock::wall_ms, net::tls::warning_days};
 use meridian_topology::{ClusterMap, Database, DatabaseId, Dependent, ListedDatabase, Token};
+use meridian_units::counted;
 
 use super::{
     Evidence, Finding, QUERY_TIMEOUT,
@@ -94,8 +95,11 @@ pub(super) fn check(
 
 fn certificate(node: &NodeSummary) -> Option<Finding> {
     let first = node.expiring_certificates.iter().min_by_key(|certificate| certificate.days)?;
-    let when =
-        if first.days < 0 { "has expired".to_owned() } else { format!("expires in {} days", first.days) };
+    let when = if first.days < 0 {
+        "has expired".to_owned()
+    } else {
+        format!("expires in {}", counted(first.days, "day"))
+    };
     let file = if first.file.is_empty() { String::new() } else { format!(" in {}", first.file) };
     let text = format!("the certificate \"{}\" ({}){file} {when}", first.subject, first.role);
     let severity = if first.days < URGENT_DAYS { Critical } else { Warning };

@@ -7,6 +7,7 @@ use std::{
 
 use meridian_proto::activity::{NodeSample, Timing};
 use meridian_topology::NodeId;
+use meridian_units::counted;
 
 use super::{Evidence, Finding, STEP_MS, STEPS, Severity::Warning};
 use crate::status::ShardSummary;
@@ -163,10 +164,13 @@ pub(super) fn lossy(evidence: &Evidence<'_>) -> Vec<Finding> {
     let findings = links.into_iter().filter_map(|(link, (stalls, drops))| {
         let Timing { count, micros } = stalls.unwrap_or_default();
         let text = format!(
-            "in the last minute, {count} messages stalled for {} ms in all, and the connection broke {drops} times",
-            micros / 1000
+            "in the last minute, {} stalled for {} ms in all, and the connection broke {}",
+            counted(count, "message"),
+            micros / 1000,
+            counted(drops, "time")
         );
-        let remedy = "look for packet loss between them (`ss -ti` shows retransmissions), and for a saturated network";
+        let remedy =
+            "look for packet loss between them (`ss -ti` shows retransmissions), and for a saturated network";
         (count >= STALLS_MIN || drops >= DROPS_MIN).then_some((link, text, remedy))
     });
     by_route(evidence, "lossy_link", findings.collect())

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use meridian_proto::activity::{NodeSample, Timing};
 use meridian_topology::NodeId;
+use meridian_units::counted;
 
 use super::{
     Evidence, Finding,
@@ -130,7 +131,7 @@ pub(super) fn memory(evidence: &Evidence<'_>) -> Option<Finding> {
     );
     let writes: u64 = refused.iter().map(|(_, sample)| sample.out_of_memory).sum();
     if writes > 0 {
-        text += &format!("; {writes} writes got OOM in the last minute");
+        text += &format!("; {} got OOM in the last minute", counted(writes, "write"));
     }
     let severity = if writes > 0 || *percent > 100 && !fullest.has_maxmemory { Critical } else { Warning };
     let remedy = "add nodes or memory, raise maxmemory, or delete data";

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use meridian_proto::{activity::DatabaseSample, admin::HeldLocks};
 use meridian_topology::{Database, DatabaseId};
+use meridian_units::counted;
 
 use super::{
     Evidence, Finding,
@@ -47,7 +48,7 @@ fn conflicts(database: &Database, minute: &DatabaseSample) -> Option<Finding> {
     let DatabaseSample { transactions, transaction_retries, lock_waits, .. } = *minute;
     (transaction_retries.saturating_add(lock_waits) >= CONFLICTS_MIN.max(transactions)).then(|| {
         let text = format!(
-            "{transactions} transactions over shards caused {transaction_retries} retries and {lock_waits} waits for locks in the last minute"
+            "{} over shards caused {} and {} for locks in the last minute", counted(transactions, "transaction"), counted(transaction_retries, "retry"), counted(lock_waits, "wait")
         );
         let remedy = "give the keys that are used together one hash tag; the console's page Activity lists the hot keys";
         Finding::of_database("lock_conflicts", Advice, &database.name, text, remedy)

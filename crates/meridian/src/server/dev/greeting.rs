@@ -8,6 +8,7 @@ use std::{
 use meridian_admin::credentials::ClientEnvironment;
 use meridian_dev::{DataDirectory, DevMachine};
 use meridian_topology::ClusterMap;
+use meridian_units::counted;
 
 use crate::{failure::Failure, process};
 
@@ -59,11 +60,6 @@ pub(super) fn greeting(
     };
     text += &format!("            {} status{address}\n", process::program());
     Ok(text + "\n" + &environment(&tokens, redis[0], http))
-}
-
-/// Formats a count with its noun, such as `1 node` or `3 nodes`.
-fn counted(count: usize, name: &str) -> String {
-    format!("{count} {name}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Formats the environment variables for clients, one per line. `clients` and `http` are the Redis and HTTP listen

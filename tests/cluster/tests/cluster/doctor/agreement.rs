@@ -101,7 +101,7 @@ fn a_lost_region_is_one_finding_in_every_report_and_no_size_is_0() {
             has_event("resolved: region sin is down") && has_event("resolved: region iad is down")
         })?;
         cluster.client(0)?.call(&["CONFIG", "SET", "maxmemory-samples", "7"])?;
-        until(WITHIN, "the setting", || has_event("the cluster was changed: maxmemory-samples=7"))
+        until(WITHIN, "the setting", || has_event("the cluster was changed: maxmemory-samples is now 7"))
     });
 }
 

@@ -88,6 +88,13 @@ function Panel({ target, dotenv }: { target: Target; dotenv?: string }) {
       />
       <Segments label="Client" value={chosen} options={all.map(({ title }) => [title, title])} onChange={setChosen} />
       <CopyField label="Code" text={code} hint={hint} />
+      {(target.http.startsWith("https:") || target.redis.startsWith("rediss:")) && (
+        <p class="muted">
+          If the certificate comes from a private CA, as that of <code>meridian setup</code> does, clients need its{" "}
+          <code>ca.crt</code>: <code>NODE_EXTRA_CA_CERTS</code> for Node.js, <code>ssl_ca_certs</code> for redis-py, and{" "}
+          <code>--cacert</code> for redis-cli.
+        </p>
+      )}
     </>
   );
 }
