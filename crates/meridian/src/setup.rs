@@ -18,7 +18,7 @@ use std::{
         ffi::OsStrExt,
         fs::{DirBuilderExt, PermissionsExt},
     },
-    path::{Path, PathBuf},
+    path::{self, Path, PathBuf},
 };
 
 use meridian_security::authority;
@@ -74,7 +74,7 @@ pub(crate) struct SetupArguments {
     #[arg(long, value_name = "COMMAND")]
     key_command: Option<String>,
     /// Take the next of three steps that give a running cluster a new CA and a new administrator
-    #[arg(long)]
+    #[arg(long, conflicts_with = "endpoint")]
     new_ca: bool,
     /// Leave out a machine, name or balancer of an earlier run. `meridian init` then removes the machine's node, unless that
     /// still runs. Its folder is kept
@@ -101,7 +101,7 @@ fn earlier_plan(arguments: &SetupArguments) -> Result<Option<Plan>, Failure> {
         return config::read_toml(&file).map(Some);
     }
     if arguments.new_ca {
-        return recovery::plan_of_folders(dir).map(Some);
+        return recovery::plan_of_folders(dir, &arguments.forget).map(Some);
     }
     if dir.join(ADMIN_FOLDER).join(PROFILE_FILE).exists() {
         return Err(Failure::usage(format!(
@@ -137,12 +137,8 @@ pub(crate) fn run(arguments: &SetupArguments) -> Result<(), Failure> {
         .collect::<Result<_, _>>()?;
     let environment = secrets::environment(&plan)?;
     let folders = folders_of(&plan);
-    if arguments.new_ca {
-        // Without its key, a replacement that has begun must begin again.
-        let has_key = dir.join(certificates::CA_KEY).exists();
-        plan.authority_step = if has_key { plan.authority_step } else { Default::default() }.next()?;
-        certificates::take_step(dir, &folders, plan.authority_step)?;
-    } else {
+    let has_stepped = arguments.new_ca && certificates::advance(dir, &folders, &mut plan)?;
+    if !arguments.new_ca {
         certificates::prepare_authority(dir, is_new)?;
     }
 
@@ -154,7 +150,7 @@ pub(crate) fn run(arguments: &SetupArguments) -> Result<(), Failure> {
             authority::write(&folder.join(CLIENTS_CERT), &public.chain, false)?;
         }
     }
-    let valid_until = certificates::issue(dir, &plan, arguments.new_ca)?;
+    let valid_until = certificates::issue(dir, &plan, has_stepped)?;
     for ((machine, folder), node_file) in plan.machines.iter().zip(&folders).zip(&node_files) {
         authority::write(&folder.join(node_file::NAME), node_file, true)?;
         authority::write(&folder.join("haproxy.cfg"), &haproxy::render(&plan, &machine.region), false)?;
@@ -163,9 +159,17 @@ pub(crate) fn run(arguments: &SetupArguments) -> Result<(), Failure> {
     write_toml(&admin.join(PROFILE_FILE), &profile(&plan))?;
     // Last, so that an interrupted run leaves no machine behind in the plan.
     write_toml(&dir.join(PLAN_FILE), &plan)?;
+    if has_stepped {
+        authority::write(&dir.join(certificates::STEP_PENDING), "", false)?;
+    }
 
     plan.warnings().for_each(|warning| output::note(&format!("warning: {warning}")));
     secrets::note_environment(&admin, &plan, environment.as_deref());
+    if plan.tls_cert.as_ref().is_some_and(|file| path::absolute(dir).is_ok_and(|dir| file.starts_with(dir))) {
+        output::note(
+            "warning: the certificate for clients is a copy that nothing renews: name its source with --tls-cert",
+        );
+    }
     if let Some(public) = &public {
         output::note(&match public.days_left {
             Some(days) => format!("the certificate for clients expires in {days} days"),

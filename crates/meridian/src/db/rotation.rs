@@ -35,8 +35,10 @@ impl Rotation {
         if self.only && ended.is_empty() {
             return Err(Failure::usage(format!("--only: no credential has the label {label:?}")));
         }
-        let when = ends_ms.map_or_else(|| "now".to_owned(), |ends_ms| format!("by {}", format_time(ends_ms)));
         for (name, user) in &ended {
+            let own_ms = ends_ms.map(|ends_ms| ends_ms.min(user.token.expires_ms.unwrap_or(u64::MAX)));
+            let when =
+                own_ms.map_or_else(|| "now".to_owned(), |own_ms| format!("at {}", format_time(own_ms)));
             let label = Some(&user.token.label).filter(|label| !label.is_empty());
             let label = label.map(|label| format!(" ({label:?})")).unwrap_or_default();
             output::note(&format!("{}{label} ends {when}", name.escape_ascii()));

@@ -18,8 +18,10 @@ use super::{
 use crate::{failure::Failure, output};
 
 const CA_CERT: &str = "ca.crt";
-pub(super) const CA_KEY: &str = "ca.key";
+const CA_KEY: &str = "ca.key";
 pub(super) const NODE_CERT: &str = "node.crt";
+/// This file exists from a step towards a new CA until the printed line has installed it on all machines.
+pub(super) const STEP_PENDING: &str = "not-installed";
 const AUTHORITY_DAYS: u32 = 3650;
 /// Apple's systems accept at most 825 days, and a certificate begins a day before it is issued.
 const CLIENTS_DAYS: u32 = 820;
@@ -43,7 +45,7 @@ impl AuthorityStep {
     }
 
     /// The next step, once the operator has agreed to its effect.
-    pub(super) fn next(self) -> Result<AuthorityStep, Failure> {
+    fn next(self) -> Result<AuthorityStep, Failure> {
         let (next, effect) = match self {
             AuthorityStep::Done => (
                 AuthorityStep::TrustBoth,
@@ -92,8 +94,21 @@ fn create_authority(dir: &Path) -> Result<(), Failure> {
     Ok(authority::write(&dir.join(".gitignore"), "*\n", false)?)
 }
 
+/// Takes the next step towards a new CA, unless the last has not reached all machines. Returns whether it has taken one.
+pub(super) fn advance(dir: &Path, folders: &[PathBuf], plan: &mut Plan) -> Result<bool, Failure> {
+    // Without its key, a replacement that has begun must begin again.
+    let has_key = dir.join(CA_KEY).exists();
+    if has_key && dir.join(STEP_PENDING).exists() {
+        output::note("no further step is taken until the following line has succeeded");
+        return Ok(false);
+    }
+    plan.authority_step = if has_key { plan.authority_step } else { AuthorityStep::Done }.next()?;
+    take_step(dir, folders, plan.authority_step)?;
+    Ok(true)
+}
+
 /// Gives `ca.crt` the CAs that the machines in `folders` trust after a step. The one that signs comes first.
-pub(super) fn take_step(dir: &Path, folders: &[PathBuf], step: AuthorityStep) -> Result<(), Failure> {
+fn take_step(dir: &Path, folders: &[PathBuf], step: AuthorityStep) -> Result<(), Failure> {
     let mut others = Vec::new();
     if step == AuthorityStep::TrustBoth {
         for file in folders.iter().map(|folder| folder.join(CA_CERT)).filter(|file| file.exists()) {

@@ -4,7 +4,7 @@ use std::{fmt::Write, os::unix::ffi::OsStrExt, path::Path};
 
 use super::{
     SetupArguments,
-    certificates::{AuthorityStep, ValidUntil},
+    certificates::{AuthorityStep, STEP_PENDING, ValidUntil},
     plan::Plan,
 };
 use crate::{process, shell::word};
@@ -40,8 +40,7 @@ impl Commands {
             "{dir} has a folder for each machine, and one for the administrator. With the package in this directory, run:
 
   for host in {hosts}; do scp -r {dir}/$host {package} {remote}; done
-  for host in {hosts}; do ssh root@$host \"dpkg --install {package} && $host/install\"; done
-  for host in {hosts}; do ssh root@$host systemctl enable --now meridian; done
+  (for host in {hosts}; do ssh root@$host \"dpkg --install {package} && $host/install && systemctl enable --now meridian\" || exit; done)
 "
         )
     }
@@ -55,11 +54,12 @@ impl Commands {
         )
     }
 
-    fn install(&self, hosts: &str) -> String {
+    fn install(&self, hosts: &str, is_step: bool) -> String {
         let Commands { dir, remote, .. } = self;
+        let confirmation = if is_step { format!(" && rm {dir}/{STEP_PENDING}") } else { String::new() };
         format!(
             "Install the files. The nodes reload their certificates:
-  (for host in {hosts}; do scp -r {dir}/$host {remote} && ssh root@$host $host/install || exit; done)
+  (for host in {hosts}; do scp -r {dir}/$host {remote} && ssh root@$host $host/install || exit; done){confirmation}
 "
         )
     }
@@ -67,7 +67,7 @@ impl Commands {
     fn restart(&self, hosts: &str) -> String {
         let wait = format!("{} status --strict --wait 10m --profile {}/admin", self.program, self.dir);
         format!(
-            "After an upgrade, or if node.toml has changed, restart the nodes in turn:
+            "After an upgrade, or if `install` names a changed file, restart the nodes in turn:
   (for host in {hosts}; do {wait} && ssh root@$host systemctl restart meridian || exit; done; {wait})
 "
         )
@@ -84,14 +84,11 @@ pub(super) fn render(arguments: &SetupArguments, plan: &Plan, valid_until: &Vali
     let [named, others] = [named, others].map(|hosts| hosts.join(" "));
     let mut text = String::new();
     if arguments.new_ca {
-        text += &commands.install(&others);
+        text += &commands.install(&others, true);
     } else if !others.is_empty() && (named.is_empty() || arguments.changes_all_machines()) {
-        text += &[commands.upgrade(&others), commands.install(&others), commands.restart(&others)].join("\n");
-        text += if named.is_empty() {
-            "\nGive the cluster the names, backups and webhook of this run:\n"
-        } else {
-            "\n"
-        };
+        text += &[commands.upgrade(&others), commands.install(&others, false), commands.restart(&others)]
+            .join("\n");
+        text += if named.is_empty() { "\nGive the cluster the new settings of this run:\n" } else { "\n" };
     }
     if !named.is_empty() {
         text += &commands.start(&named);
@@ -113,7 +110,10 @@ Keep a copy of {dir} in a safe place: without its backup.key, no backup can be r
 The CA and the certificates of nodes and administrators expire on {}.",
         valid_until.others
     );
-    if let Some(day) = &valid_until.clients {
+    if plan.authority_step == AuthorityStep::TrustBoth {
+        text +=
+            "Until step 2 of --new-ca, the nodes keep their present certificates, and no run renews them.\n";
+    } else if let Some(day) = &valid_until.clients {
         let _ = writeln!(
             text,
             "The certificates that clients see expire on {day}. Another run of `meridian setup` renews them."

@@ -24,7 +24,8 @@ pub(super) const ADMIN_FOLDER: &str = "admin";
 pub(super) const CLIENTS_CERT: &str = "clients.crt";
 pub(super) const CLIENTS_KEY: &str = "clients.key";
 /// The other entries of the output directory, which no machine's folder may replace.
-const RESERVED: [&str; 4] = [ADMIN_FOLDER, "ca.crt", "ca.key", super::PLAN_FILE];
+const RESERVED: [&str; 5] =
+    [ADMIN_FOLDER, "ca.crt", "ca.key", super::PLAN_FILE, super::certificates::STEP_PENDING];
 const HOST_BYTES_MAX: usize = 253;
 const LABEL_BYTES_MAX: usize = 63;
 /// The unit's `ProtectHome` and `PrivateTmp`.
@@ -185,6 +186,11 @@ impl Plan {
             }
         }
         if let Some(name) = &arguments.endpoint {
+            if self.authority_step == AuthorityStep::TrustBoth && !self.endpoints.contains(name) {
+                return Err(Failure::usage(
+                    "--endpoint: the certificates get no new name before step 2 of --new-ca",
+                ));
+            }
             self.forgotten_endpoints.retain(|known| known != name);
             self.endpoints.retain(|known| known != name);
             self.endpoints.push(name.clone());

@@ -1,6 +1,6 @@
 //! Derives the plan of a lost folder from copies of the machines' `/etc/meridian`.
 
-use std::{fs, path::Path};
+use std::{collections::BTreeSet, fs, path::Path};
 
 use meridian_security::authority;
 
@@ -8,25 +8,42 @@ use super::{
     about,
     certificates::NODE_CERT,
     node_file,
-    plan::{CLIENTS_CERT, CLIENTS_KEY, Machine, Plan, with_port},
+    plan::{self, CLIENTS_CERT, CLIENTS_KEY, Machine, Plan, with_port},
 };
 use crate::{
     config::{Config, NODE_PORT},
     failure::Failure,
 };
 
-/// The plan that has made the machines whose folders are in `dir`. The cluster holds the backups' destination and the webhook.
+/// The plan that has made the machines whose folders are in `dir`. They have neither the backups' destination nor the webhook.
 ///
 /// # Errors
-/// Fails if there is no such folder, or one is not named after its machine.
-pub(super) fn plan_of_folders(dir: &Path) -> Result<Plan, Failure> {
+/// Fails if there is no such folder, one is not named after its machine, or a machine that another joins has none and is not
+/// `forgotten`: the new CA would cut it off.
+pub(super) fn plan_of_folders(dir: &Path, forgotten: &[String]) -> Result<Plan, Failure> {
     let entries = fs::read_dir(dir).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect());
     let mut folders: Vec<_> = entries.unwrap_or_else(|_: std::io::Error| Vec::new());
     folders.retain(|folder| folder.join(node_file::NAME).exists());
     folders.sort();
     let mut plan = Plan::default();
+    let mut joined = BTreeSet::new();
     for folder in &folders {
-        add_machine(&mut plan, folder)?;
+        joined.extend(add_machine(&mut plan, folder)?);
+    }
+    let has_folder = |host: &String| plan.machines.iter().any(|machine| machine.host == *host);
+    let lacking = forgotten.iter().filter_map(|name| plan::host(name).ok()).filter(|host| !has_folder(host));
+    // `Plan::forget` removes these again, and has `init` remove their nodes.
+    let stand_ins: Vec<_> =
+        lacking.map(|host| Machine { host, region: String::new(), zone: String::new() }).collect();
+    plan.machines.extend(stand_ins);
+    joined.retain(|address| {
+        plan.machines.iter().all(|machine| with_port(&machine.host, NODE_PORT) != *address)
+    });
+    if let Some(address) = joined.first() {
+        return Err(Failure::usage(format!(
+            "--new-ca: {} has no folder for the node at {address}: copy its /etc/meridian too, or if it is dead add --forget HOST",
+            dir.display()
+        )));
     }
     if plan.machines.is_empty() {
         return Err(Failure::usage(format!(
@@ -37,7 +54,8 @@ pub(super) fn plan_of_folders(dir: &Path) -> Result<Plan, Failure> {
     Ok(plan)
 }
 
-fn add_machine(plan: &mut Plan, folder: &Path) -> Result<(), Failure> {
+/// Returns the addresses that the machine joins.
+fn add_machine(plan: &mut Plan, folder: &Path) -> Result<Vec<String>, Failure> {
     let config = Config::of_file(&folder.join(node_file::NAME))?;
     let host = folder.file_name().unwrap_or_default().to_string_lossy().into_owned();
     if config.advertise != with_port(&host, NODE_PORT) {
@@ -60,5 +78,5 @@ fn add_machine(plan: &mut Plan, folder: &Path) -> Result<(), Failure> {
     plan.balancers = config.proxy_protocol_from;
     plan.key_command = Some(config.key_command).filter(|command| !command.is_empty());
     plan.machines.push(Machine { host, region: config.region, zone: config.zone });
-    Ok(())
+    Ok(config.join)
 }

@@ -46,6 +46,14 @@ pub(super) async fn apply(
         ("the endpoints are not set", set_endpoints(seed, map, settings).await),
     ];
     if let Some(destination) = &settings.backups {
+        let current = map.backups.schedule.as_ref().map(|schedule| &schedule.destination);
+        if let Some(current) =
+            current.filter(|one| one.trim_end_matches('/') != destination.trim_end_matches('/'))
+        {
+            output::note(&format!(
+                "warning: backups go to {current}, but a restore with this profile reads {destination}. Move them with `meridian backup schedule`, or run `meridian setup --backups {current}`"
+            ));
+        }
         let scheduled = once(seed, map, "backups", destination, schedule_backups(seed, map, destination));
         outcomes.push(("no backups are scheduled", scheduled.await));
     }
@@ -165,13 +173,7 @@ fn endpoints_of(name: &str) -> Result<RegionEndpoints, Failure> {
 }
 
 async fn schedule_backups(seed: &NodeClient, map: &ClusterMap, destination: &str) -> Result<(), Failure> {
-    if let Some(current) = &map.backups.schedule {
-        if current.destination.trim_end_matches('/') != destination.trim_end_matches('/') {
-            let current = &current.destination;
-            output::note(&format!(
-                "backups still go to {current}; `meridian backup schedule` moves them to {destination}"
-            ));
-        }
+    if map.backups.schedule.is_some() {
         return Ok(());
     }
     let change = ScheduleChange {

@@ -35,6 +35,7 @@ fn a_cluster_from_setup_gets_through_three_years() -> Result<()> {
     let_certificates_expire(&site, &webhook)?;
     replace_machines(&site)?;
     rotate_a_token(&site)?;
+    refuse_wrong_files(&site)?;
     move_the_key_off_the_disk(&site)?;
     lose_the_folder(&site)
 }
@@ -124,12 +125,24 @@ fn rotate_a_token(site: &Site) -> Result<()> {
     run_all(site, &[READS, &with("worker.env")])
 }
 
+/// Each edit of a copied folder would keep the node from its data.
+fn refuse_wrong_files(site: &Site) -> Result<()> {
+    let edits = [
+        "sed -i s,/var/lib/meridian,/var/lib/other, node.toml",
+        "sed -i s,data.key,/etc/meridian/data.key, node.toml; cp backup.key data.key",
+    ];
+    edits.iter().try_for_each(|edit| {
+        let line = format!("scp -r cluster/n1.test root@n1.test: && ssh root@n1.test '(cd n1.test && {edit}) && ! n1.test/install'");
+        site.run(&line, &[])
+    })
+}
+
 fn move_the_key_off_the_disk(site: &Site) -> Result<()> {
     let with_wrong_key = "meridian setup --key-command 'cat /etc/meridian/backup.key' && \
                           scp -r cluster/n1.test root@n1.test: && ! ssh root@n1.test n1.test/install";
     site.run(with_wrong_key, &[])?;
-    site.run("for n in 1 2 3 4; do ssh root@n$n.test cp -p /etc/meridian/data.key /run/key; done", &[])?;
-    setup(site, "--key-command 'cat /run/key'")?;
+    site.run("for n in 1 2 3 4; do ssh root@n$n.test cp -p /etc/meridian/data.key /run/; done", &[])?;
+    setup(site, "--key-command 'cat /run/data.key'")?;
     run_all(site, &["! ssh root@n1.test test -e /etc/meridian/data.key", READS])
 }
 
@@ -140,10 +153,14 @@ fn lose_the_folder(site: &Site) -> Result<()> {
             "mv cluster lost",
             // A folder that is made again has other secrets.
             "meridian setup n1.test=fra --dir other && scp -r other/n1.test root@n1.test: && ! ssh root@n1.test n1.test/install",
-            "mkdir cluster; for n in 1 2 3 4; do scp -r root@n$n.test:/etc/meridian cluster/n$n.test; done",
+            "mkdir cluster; for n in 1 2 3; do scp -r root@n$n.test:/etc/meridian cluster/n$n.test; done",
+            "meridian setup --new-ca 2>&1 | grep 'no folder for the node at n4.test'",
+            "scp -r root@n4.test:/etc/meridian cluster/n4.test",
         ],
     )?;
     for _ in 0..3 {
+        // A repeated command takes no second step.
+        site.run("meridian setup --new-ca", &[])?;
         setup(site, "--new-ca")?;
         site.retry("meridian status --strict", &[])?;
         site.run(READS, &[])?;
