@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use meridian_command::settings::{Setting, Settings};
 use meridian_proto::{
-    admin::{InspectRequest, TestWebhookRequest},
+    admin::{InspectRequest, TestSettingRequest},
     convert::bytes_of_u128,
 };
 use meridian_rt::{Backoff, Retry};
@@ -24,6 +24,8 @@ use crate::{
 /// The settings of `CONFIG SET` that are listed too. The data shards hold them.
 const OF_SHARDS: [&str; 2] = [MAXMEMORY, "maxmemory-policy"];
 const MAXMEMORY: &str = "maxmemory";
+/// The value that removes a setting.
+const DEFAULT: &str = "default";
 /// A smaller limit lacks its unit.
 const MAXMEMORY_BYTES_MIN: u64 = 1 << 20;
 /// The leader reports no settings while it applies an entry.
@@ -148,17 +150,17 @@ impl ClusterClient {
         Ok(OF_SHARDS.map(|name| describe_of_shards(name, &inspection)).into_iter().chain(in_map).collect())
     }
 
-    /// Checks a new value, or with `None` the return to the default. A webhook gets a test message.
+    /// Checks a new value, or with `None` or `default` the return to the default. The nodes try a webhook and a key file.
     ///
     /// # Errors
-    /// If there is no such setting, the value is invalid, or the webhook fails its test.
+    /// If there is no such setting, the value is invalid, or it fails its test.
     #[meridian_rt::boxed]
     pub async fn plan_setting(&self, name: &str, value: Option<&str>) -> Result<SettingChange, AdminError> {
         let name = known_name(name)?;
-        let value = value.map(str::trim);
+        let value = value.map(str::trim).filter(|value| *value != DEFAULT);
         let wrong = |reason: String| AdminError::Invalid(format!("{name}: {reason}"));
         let map = self.map().await?;
-        let Some(setting) = ClusterSetting::ALL.into_iter().find(|setting| setting.name() == name) else {
+        let Some(setting) = ClusterSetting::named(name) else {
             let mut values = Settings::default();
             if let Some(text) = value {
                 let bytes = text.parse::<ByteSize>().ok().filter(|_| name == MAXMEMORY);
@@ -170,9 +172,8 @@ impl ClusterClient {
         };
         map.format.require(Feature::ClusterSettings)?;
         let value = value.map(|text| setting.parse(text)).transpose().map_err(wrong)?;
-        if let Some(url) = value.as_ref().filter(|url| setting == ClusterSetting::Webhook && !url.is_empty())
-        {
-            self.test_webhook(&map, url).await?;
+        if let (ClusterSetting::Webhook | ClusterSetting::BackupKeyFile, Some(value)) = (setting, &value) {
+            self.test_setting(&map, setting, value).await?;
         }
         Ok(SettingChange::InMap(Box::new(DatabaseChange::Setting { name: name.to_owned(), value })))
     }
@@ -194,24 +195,41 @@ impl ClusterClient {
         })
     }
 
-    /// Has the node that would send the findings send a test.
-    async fn test_webhook(&self, map: &ClusterMap, url: &str) -> Result<(), AdminError> {
+    /// Has the nodes that answer try a value. A webhook is tried only by the one that would send the findings.
+    async fn test_setting(
+        &self,
+        map: &ClusterMap,
+        setting: ClusterSetting,
+        value: &str,
+    ) -> Result<(), AdminError> {
         let mut nodes: Vec<_> = map.nodes.values().collect();
         nodes.sort_by_key(|node| (node.generation, node.id));
-        let mut last = AdminError::NotApplied("no node is known".to_owned());
+        let name = setting.name();
+        let mut outcome = Err(AdminError::NotApplied("no node is known".to_owned()));
         for node in nodes {
-            let request = TestWebhookRequest { cluster: bytes_of_u128(map.cluster.0), url: url.to_owned() };
-            let call = |mut stub: AdminStub| async move { stub.test_webhook(request).await };
-            match NodeClient::new(&node.address, &self.pool)?.call(SEED_TIMEOUT, call).await {
-                Ok(answer) => {
-                    let failed =
-                        |reason| format!("the webhook has failed a test from node {}: {reason}", node.id);
-                    return answer.failure.map(failed).map(AdminError::Invalid).map_or(Ok(()), Err);
+            let request = TestSettingRequest {
+                cluster: bytes_of_u128(map.cluster.0),
+                name: name.to_owned(),
+                value: value.to_owned(),
+            };
+            let call = |mut stub: AdminStub| async move { stub.test_setting(request).await };
+            match NodeClient::new(&node.address, &self.pool)?
+                .call(SEED_TIMEOUT, call)
+                .await
+                .map(|answer| answer.failure)
+            {
+                Ok(Some(reason)) => {
+                    return Err(AdminError::Invalid(format!(
+                        "{name}: the value has failed a test on node {}: {reason}",
+                        node.id
+                    )));
                 }
+                Ok(None) if setting == ClusterSetting::Webhook => return Ok(()),
+                Ok(None) => outcome = Ok(()),
                 Err(error) if error.is_refusal() => return Err(error),
-                Err(error) => last = error,
+                Err(error) => outcome = outcome.or(Err(error)),
             }
         }
-        Err(last)
+        outcome
     }
 }

@@ -31,8 +31,8 @@ pub struct Webhook {
     cluster: ClusterId,
     node: NodeId,
     known: Notifications,
-    /// The last call has succeeded.
-    is_heard: bool,
+    /// Why the last call has failed, while notifications remain to be sent.
+    failure: Option<String>,
 }
 
 /// Findings by their check and subject.
@@ -109,7 +109,7 @@ impl Webhook {
         let url = http_client::parse_url(url)
             .map_err(|reason| ClientError::Url { setting: "webhook", reason: reason.to_owned() })?;
         let client = http_client::builder(&url, &ServerTls::default())?.build()?;
-        Ok(Webhook { url, client, cluster, node, known: Notifications::default(), is_heard: true })
+        Ok(Webhook { url, client, cluster, node, known: Notifications::default(), failure: None })
     }
 
     /// Sends a test message.
@@ -123,28 +123,31 @@ impl Webhook {
     }
 
     /// Follows the health checks that `node` runs, with the `url` that is in force at each. A new receiver gets all
-    /// findings that hold.
+    /// findings that hold. After each check, `report` learns why notifications remain undelivered, if any do.
     pub async fn follow(
         mut checks: HealthChecks,
         cluster: ClusterId,
         node: NodeId,
         url: impl Fn() -> Option<String>,
+        report: impl Fn(Option<&str>),
     ) {
         let mut current = None;
-        let mut webhook = None;
+        let mut webhook = Ok(None);
         while checks.changed().await.is_ok() {
             let wanted = url();
             if wanted != current {
                 let made = wanted.as_deref().map(|url| Webhook::new(url, cluster, node)).transpose();
-                webhook = made
-                    .inspect_err(|error| tracing::error!(%error, "the webhook cannot be used"))
-                    .ok()
-                    .flatten();
+                webhook = made.map_err(|error| error.to_string());
                 current = wanted;
             }
             let check = checks.borrow_and_update().clone();
-            if let Some((webhook, check)) = webhook.as_mut().zip(check) {
-                webhook.notify(&check).await;
+            match (&mut webhook, check) {
+                (Ok(Some(webhook)), Some(check)) => {
+                    webhook.notify(&check).await;
+                    report(webhook.failure.as_deref());
+                }
+                (Ok(_), _) => report(None),
+                (Err(reason), _) => report(Some(reason)),
             }
         }
     }
@@ -152,20 +155,20 @@ impl Webhook {
     async fn notify(&mut self, check: &HealthCheck) {
         let now: Findings = check.firing.iter().map(|finding| (key_of(finding), finding.clone())).collect();
         let is_sender = check.diagnosis.notifier.is_none_or(|notifier| notifier == self.node);
+        let had_failed = self.failure.take().is_some();
         for (finding, is_firing) in self.known.changes(&now, is_sender) {
-            if self.known.sends(&finding, is_firing, is_sender) {
-                let sent = self.send(&finding, is_firing).await;
-                if let (Err(DeliveryFailure { reason, .. }), true) =
-                    (&sent, std::mem::replace(&mut self.is_heard, sent.is_ok()))
-                {
+            if self.known.sends(&finding, is_firing, is_sender)
+                && let Err(DeliveryFailure { reason, has_answered }) = self.send(&finding, is_firing).await
+            {
+                if !had_failed && self.failure.is_none() {
                     tracing::warn!(reason, "cannot call the webhook; retrying every few seconds");
                 }
-                match sent {
-                    Ok(()) => {}
-                    // One notification that the receiver rejects must not hold up the others.
-                    Err(DeliveryFailure { has_answered: true, .. }) => continue,
-                    Err(_) => break,
+                self.failure = Some(reason);
+                // One notification that the receiver rejects must not hold up the others.
+                if has_answered {
+                    continue;
                 }
+                break;
             }
             self.known.note(finding, is_firing, is_sender);
         }

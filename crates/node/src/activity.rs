@@ -37,6 +37,8 @@ pub(crate) struct NodeActivity {
     big_keys: Mutex<BigKeys>,
     /// When the metrics were last scraped or pushed.
     monitored_at: Mutex<Option<Instant>>,
+    /// See [`InspectResponse::failing_channels`].
+    failing_channels: Mutex<std::collections::BTreeMap<String, String>>,
     unrecorded: Mutex<Option<UnrecordedFindings>>,
 }
 
@@ -74,6 +76,13 @@ impl Shards {
         *self.activity().monitored_at.lock() = Some(Instant::now());
     }
 
+    /// Tells them whether the receiver that a setting names has failed at the last attempt, and why.
+    pub fn announce_channel(&self, setting: &str, failure: Option<&str>) {
+        let mut failing = self.activity().failing_channels.lock();
+        failing.remove(setting);
+        failing.extend(failure.map(|reason| (setting.to_owned(), reason.to_owned())));
+    }
+
     /// The findings of the latest time in which this node saw no meta leader.
     pub(crate) fn unrecorded_findings(&self) -> &Mutex<Option<UnrecordedFindings>> {
         &self.activity().unrecorded
@@ -100,6 +109,7 @@ impl Shards {
             memory_limit_bytes: self.memory_limit(),
             machine_memory_bytes: machine::memory_bytes(),
             is_monitored: activity.monitored_at.lock().is_some_and(|at| at.elapsed() < MONITORED_AGE_MAX),
+            failing_channels: activity.failing_channels.lock().clone(),
             has_maxmemory: maxmemory.is_some(),
             evicts_any_key: maxmemory.is_some_and(|setting| setting.evicts_any_key),
             ..InspectResponse::default()

@@ -29,7 +29,7 @@ pub use drills::{FaultHooks, StopOrder};
 pub use grpc::access::Secrets;
 pub use grpc::exec;
 pub use health::clock::{ClockStanding, NodeClock};
-pub use health::monitor::WebhookTest;
+pub use health::monitor::SettingTest;
 pub use health::status::NodeObserver;
 pub use member::{BackupBrowser, BackupProbe, BackupRunner, ClientListeners, JobRunner, Member, SpoolUsage};
 pub use meridian_storage::{Keyring, Latency};

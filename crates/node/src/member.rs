@@ -103,7 +103,7 @@ pub struct Member {
     pub(crate) backup_probe: OnceLock<BackupProbe>,
     pub(crate) backup_browser: OnceLock<BackupBrowser>,
     /// Set by [`Member::attach_monitor`].
-    pub(crate) webhook_test: OnceLock<crate::WebhookTest>,
+    pub(crate) setting_test: OnceLock<crate::SettingTest>,
     /// The latest health check, while this node runs them.
     pub(crate) health: watch::Sender<Option<Arc<HealthCheck>>>,
     pub(crate) dialer: Dialer,
@@ -170,7 +170,7 @@ impl Member {
             client_listeners: watch::Sender::new(None),
             backup_probe: OnceLock::new(),
             backup_browser: OnceLock::new(),
-            webhook_test: OnceLock::new(),
+            setting_test: OnceLock::new(),
             health: watch::Sender::new(None),
             dialer: options.dialer.clone(),
             archive_gaps: AtomicU64::new(0),

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use meridian_node::NodeObserver;
 use meridian_rt::{blocking, clock::wall_micros};
 use opentelemetry_proto::tonic::{
     collector::metrics::v1::{ExportMetricsServiceRequest, metrics_service_client::MetricsServiceClient},
@@ -53,6 +54,11 @@ pub fn start(options: &ExportOptions, telemetry: &Arc<Telemetry>) -> Result<(), 
                 if failure.is_some() {
                     break;
                 }
+            }
+            for member in telemetry.nodes().iter().filter_map(NodeObserver::member) {
+                member
+                    .shards
+                    .announce_channel("metrics_push", failure.as_ref().map(|status| status.message()));
             }
             // The values are cumulative, so the next push makes up for a failed one.
             match (&failure, std::mem::replace(&mut is_heard, failure.is_none())) {

@@ -52,6 +52,10 @@ impl ClusterSetting {
         }
     }
 
+    pub fn named(name: &str) -> Option<ClusterSetting> {
+        ClusterSetting::ALL.into_iter().find(|setting| setting.name() == name)
+    }
+
     /// The usual spelling of a value.
     ///
     /// # Errors

@@ -38,6 +38,7 @@ const CHECKS: &[(&str, &str)] = &[
     ("disk_low", "the disk of {} is filling up"),
     ("backup_failed", "backups fail: {}"),
     ("old_backup", "{} has no recent backup"),
+    ("alerts_undelivered", "the receiver of {} fails"),
     ("older_proxy", "the {} runs an earlier version"),
     ("open_admin_port", "other machines can administer {} without a credential"),
     ("open_client_port", "clients of the {} need no password"),

@@ -1,6 +1,6 @@
 //! The checks of the cluster's state: replicas, migrations and access.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_rt::clock::wall_ms;
 use meridian_topology::{NodeId, ShardId};
@@ -33,11 +33,27 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
         findings.push(Finding::of_nodes("unchecked", Warning, &nodes, text, remedy));
     }
     findings.extend(older_proxies(evidence));
+    findings.extend(failing_channels(evidence));
     findings.extend(access(evidence));
     findings.extend(not_compared(evidence));
     findings.extend(modes(evidence));
     findings.extend(status.shards.iter().filter_map(|shard| lost_writes(evidence, shard)));
     findings
+}
+
+fn failing_channels(evidence: &Evidence<'_>) -> Vec<Finding> {
+    let mut failing: BTreeMap<&String, (Vec<u64>, &String)> = BTreeMap::new();
+    for answer in evidence.recent.answers.values() {
+        for (setting, reason) in &answer.failing_channels {
+            failing.entry(setting).or_insert_with(|| (Vec::new(), reason)).0.push(answer.node);
+        }
+    }
+    let findings = failing.into_iter().map(|(setting, (nodes, reason))| {
+        let text = format!("{} cannot deliver to it: {reason}", named("node", &nodes));
+        let remedy = format!("repair the receiver, or correct the setting `{setting}`");
+        Finding::new("alerts_undelivered", Warning, setting, text, remedy)
+    });
+    findings.collect()
 }
 
 fn older_proxies(Evidence { poll, .. }: &Evidence<'_>) -> Vec<Finding> {

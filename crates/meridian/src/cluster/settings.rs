@@ -11,9 +11,6 @@ use crate::{
     backup::cluster::ClusterConnection, cluster::target::ClusterTarget, failure::Failure, output, process,
 };
 
-/// The value that removes a setting.
-const DEFAULT: &str = "default";
-
 #[derive(Debug, clap::Subcommand)]
 pub(crate) enum SettingsVerb {
     /// Change a setting of the whole cluster, without a restart
@@ -48,8 +45,7 @@ pub(crate) fn run(verb: &SettingsVerb) -> Result<(), Failure> {
             SettingsVerb::Set { name, value, target } => {
                 let name = known_name(name).map_err(Failure::usage)?;
                 let cluster = &ClusterConnection::open(target, AdminRole::Admin).await?.cluster;
-                let value = Some(value.as_str()).filter(|value| value.trim() != DEFAULT);
-                cluster.router.set_cluster_setting(&cluster.admin, name, value).await?;
+                cluster.router.set_cluster_setting(&cluster.admin, name, Some(value)).await?;
                 output::print("changed\n")
             }
             SettingsVerb::Get { name, target } => {

@@ -133,7 +133,7 @@ fn needed(path: &str) -> CallerRank {
             "AdminService",
             "Init" | "ChangeUsers" | "SetNodeState" | "ChangeDatabase" | "MoveDatabase" | "GoOnAlone",
         )
-        | ("AdminService", "TransferLeader" | "Heal" | "RecordRestore" | "ProbeBackups" | "TestWebhook")
+        | ("AdminService", "TransferLeader" | "Heal" | "RecordRestore" | "ProbeBackups" | "TestSetting")
         | ("Copies", "Changes" | "LastChange")
         | ("Consistency", "Check")
         | ("AdminService", "RotateKey" | "ReportUsage" | "ReportLoad" | "ReadAudit")

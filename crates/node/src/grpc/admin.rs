@@ -30,7 +30,7 @@ use meridian_proto::{
         RecordRestoreResponse, ReportLoadRequest, ReportLoadResponse, ReportRequest, ReportResponse,
         ReportUsageRequest, ReportUsageResponse, RotateKeyRequest, RotateKeyResponse, SetNodeStateRequest,
         SetNodeStateResponse, ShardFenceRequest, ShardFenceResponse, StatusRequest, StatusResponse,
-        TestWebhookRequest, TestWebhookResponse, TransferLeaderRequest, TransferLeaderResponse,
+        TestSettingRequest, TestSettingResponse, TransferLeaderRequest, TransferLeaderResponse,
         WatchMapRequest, WatchMapResponse, admin_service_server::AdminService,
     },
     convert::bytes_of_u128,
@@ -111,14 +111,13 @@ fn known_cluster(member: &Member, claimed: &[u8]) -> Result<(), Status> {
         .map_err(|status| ErrorKind::WrongCluster.attach(status))
 }
 
-/// Converts a control plane error to a gRPC status, whose code and [`ErrorKind`] tell the client whether to retry.
 /// Whether the doctor may have a finding about the user's expiry.
-fn expires_soon(user: &meridian_proto::meta::User) -> bool {
-    let soon_ms =
-        meridian_rt::clock::wall_ms() + meridian_rt::net::tls::WARNING_DAYS_MAX.unsigned_abs() * 86_400_000;
+fn expires_soon(user: &meta::User) -> bool {
+    let soon_ms = clock::wall_ms() + meridian_rt::net::tls::WARNING_DAYS_MAX.unsigned_abs() * 86_400_000;
     user.token.as_ref().and_then(|token| token.expires_ms).is_some_and(|expires_ms| expires_ms <= soon_ms)
 }
 
+/// Converts a control plane error to a gRPC status, whose code and [`ErrorKind`] tell the client whether to retry.
 fn refused(error: control::ControlError) -> Status {
     let kind = match &error {
         control::ControlError::NotLeader(_) | control::ControlError::NoQuorum(_) => ErrorKind::NotApplied,
@@ -389,16 +388,19 @@ impl AdminService for AdminHandler {
         self.audited(event, async { probe(request).await.map_err(Status::failed_precondition) }).await
     }
 
-    async fn test_webhook(
+    async fn test_setting(
         &self,
-        request: Request<TestWebhookRequest>,
-    ) -> Result<Response<TestWebhookResponse>, Status> {
+        request: Request<TestSettingRequest>,
+    ) -> Result<Response<TestSettingResponse>, Status> {
         let member = self.member()?;
-        let event = GrpcCaller::of(&request).event("webhook test", "", Vec::new());
-        let TestWebhookRequest { cluster, url } = request.into_inner();
+        let event = GrpcCaller::of(&request).event("setting test", "", vec![request.get_ref().name.clone()]);
+        let TestSettingRequest { cluster, name, value } = request.into_inner();
+        let setting = meridian_topology::ClusterSetting::named(&name)
+            .ok_or_else(|| Status::invalid_argument("no such setting"))?;
         known_cluster(&member, &cluster)?;
-        let test = member.webhook_test.get().ok_or_else(|| Status::unavailable("this node is starting"))?;
-        self.audited(event, async { Ok(TestWebhookResponse { failure: test(url).await.err() }) }).await
+        let test = member.setting_test.get().ok_or_else(|| Status::unavailable("this node is starting"))?;
+        self.audited(event, async { Ok(TestSettingResponse { failure: test(setting, value).await.err() }) })
+            .await
     }
 
     async fn change_database(

@@ -31,8 +31,10 @@ const UNRECORDED_MAX: usize = 16;
 /// A leader records the findings of a time without one only if that has ended so shortly before it began to lead.
 const UNRECORDED_AGE_MS_MAX: u64 = 120_000;
 
-/// Sends a test message to the webhook at a URL. The error is the message for the administrator.
-pub type WebhookTest = Box<dyn Fn(String) -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+/// Tries a value of a setting on this node. The error is the message for the administrator.
+pub type SettingTest = Box<
+    dyn Fn(meridian_topology::ClusterSetting, String) -> BoxFuture<'static, Result<(), String>> + Send + Sync,
+>;
 
 /// The state of an unbroken series of checks.
 #[derive(Default)]
@@ -49,8 +51,8 @@ struct HealthMonitor {
 
 impl Member {
     /// Checks the cluster's health until the member stops. Call it once.
-    pub fn attach_monitor(self: &Arc<Member>, webhook_test: WebhookTest) {
-        self.webhook_test.get_or_init(|| webhook_test);
+    pub fn attach_monitor(self: &Arc<Member>, setting_test: SettingTest) {
+        self.setting_test.get_or_init(|| setting_test);
         self.tasks.spawn("probes", super::reach::run(Arc::clone(self)));
         let member = Arc::clone(self);
         self.tasks.spawn("health monitor", async move {

@@ -71,7 +71,8 @@ async fn serve(world: &World, host: NodeId, node: &Node) -> Action {
     let member = node.member().await;
     world.note(format!("host {host} is node {}", member.id));
     comparisons::note_start(world, &member);
-    member.attach_monitor(Box::new(|_| Box::pin(async { Err("the simulation has no webhook".to_owned()) })));
+    member
+        .attach_monitor(Box::new(|_, _| Box::pin(async { Err("the simulation has no webhook".to_owned()) })));
     world.members.lock().insert(host, Arc::clone(&member));
     if let Some(restores) = &world.restores {
         restores.attach(&member);

@@ -85,6 +85,7 @@ fn the_cluster_tests_a_new_webhook_and_prefers_it_to_that_of_the_nodes() -> Resu
         ensure!(
             String::from_utf8(refused.stderr)?.contains("has failed a test") && !refused.status.success()
         );
+        ensure!(!config(&["set", "backup_key_file", "/no/such.key"])?.status.success());
         ensure!(config(&["set", "webhook", &new.url])?.status.success());
         ensure!(new.bodies()[0]["finding"]["check"] == "webhook_test", "{:?}", new.bodies());
         let listed = String::from_utf8(config(&["list"])?.stdout)?;
@@ -93,6 +94,29 @@ fn the_cluster_tests_a_new_webhook_and_prefers_it_to_that_of_the_nodes() -> Resu
         until(WITHIN, "the finding", || new.node_down() == ["firing"])?;
         ensure!(old.node_down().is_empty());
         Ok(())
+    });
+    Ok(())
+}
+
+#[test]
+fn receivers_that_fail_are_findings() -> Result<()> {
+    let closed = format!("http://{}", TcpListener::bind("127.0.0.1:0")?.local_addr()?);
+    let settings =
+        format!("webhook = \"{closed}\"\nmetrics_push = \"{closed}\"\nmetrics_push_interval = \"1s\"");
+    Setup::new(1).setting(&settings).run(|cluster| {
+        let seed = cluster.node(0).listen().to_string();
+        let failing = || -> Result<Vec<Json>> {
+            let report: Json =
+                serde_json::from_slice(&cluster.command(&["doctor", "--json", "--address", &seed])?.stdout)?;
+            let findings = report["findings"].as_array().into_iter().flatten();
+            Ok(findings
+                .filter(|one| one["check"] == "alerts_undelivered")
+                .map(|one| one["subject"].clone())
+                .collect())
+        };
+        until(WITHIN, "both findings", || failing().is_ok_and(|found| found == ["metrics_push", "webhook"]))?;
+        ensure!(cluster.command(&["config", "set", "webhook", "", "--address", &seed])?.status.success());
+        until(WITHIN, "the end of one", || failing().is_ok_and(|found| found == ["metrics_push"]))
     });
     Ok(())
 }
