@@ -1,6 +1,7 @@
 //! The waits of one connection in the home region, with 90 ms per commit.
 
 use std::{
+    sync::RwLock,
     thread,
     time::{Duration, Instant},
 };
@@ -38,8 +39,9 @@ fn timed<T>(run: impl FnOnce() -> Result<T>) -> Result<Duration> {
     run().map(|_| begun.elapsed())
 }
 
-/// The requests of which a hundred take more than twice as long as one, by the faster of two samples.
-fn slow_requests(dev: &Dev, shards: &str, is_http: bool) -> Result<Vec<String>> {
+/// The requests of which a hundred take more than twice as long as one, by the fastest of three samples. A report takes
+/// `cores` alone, because its CPU time would delay the requests that other threads measure.
+fn slow_requests(dev: &Dev, cores: &RwLock<()>, shards: &str, is_http: bool) -> Result<Vec<String>> {
     let name = format!("on{shards}{is_http}");
     let url = at_home(dev, &name, shards)?;
     let mut client = dev.client_in(0, &url)?;
@@ -64,8 +66,10 @@ fn slow_requests(dev: &Dev, shards: &str, is_http: bool) -> Result<Vec<String>> 
                 timed(|| Ok(client.pipeline(&commands)?))
             }
         };
+        let _turn =
+            if request.is_report() { (None, Some(cores.write())) } else { (Some(cores.read()), None) };
         let one = run(1)?;
-        let hundred = run(100)?.min(run(100)?);
+        let hundred = run(100)?.min(run(100)?).min(run(100)?);
         let is_computed = request.is_report() && hundred < COMMIT * 20 && one < COMMIT / 2;
         if hundred > (one * 2).max(one + SLACK) && !is_computed {
             slow.push(format!("{name}: {}: {hundred:.0?} against {one:.0?}", request.name()));
@@ -77,9 +81,11 @@ fn slow_requests(dev: &Dev, shards: &str, is_http: bool) -> Result<Vec<String>> 
 #[test]
 fn a_hundred_requests_take_at_most_twice_as_long_as_one() -> Result<()> {
     let dev = &three_regions()?;
+    let cores = &RwLock::new(());
     let slow: Vec<Vec<String>> = thread::scope(|scope| {
         let cases = [("1", false), ("1", true), ("4", false), ("4", true)];
-        let runs = cases.map(|(shards, is_http)| scope.spawn(move || slow_requests(dev, shards, is_http)));
+        let runs =
+            cases.map(|(shards, is_http)| scope.spawn(move || slow_requests(dev, cores, shards, is_http)));
         runs.into_iter().map(|run| run.join().expect("it does not panic")).collect::<Result<_>>()
     })?;
     ensure!(slow.concat().is_empty(), "{:#?}", slow.concat());
