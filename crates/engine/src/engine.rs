@@ -17,13 +17,7 @@ pub use key_sizes::{KeySize, SizeCursor};
 pub use read::{Moment, ReadError, ReadMode, ReadOutcome};
 pub use slot_move::{ImportState, SlotMoveStep};
 
-use std::{
-    collections::BTreeSet,
-    sync::{
-        Arc,
-        atomic::{AtomicU64, Ordering},
-    },
-};
+use std::sync::{Arc, atomic::AtomicU64};
 
 use bytes::Bytes;
 use meridian_command::wire::first_keys;
@@ -47,7 +41,7 @@ use crate::{
     running::RunningScripts,
     session::Sessions,
     snapshot::{WHOLE, Walk},
-    stats::{Stats, stats},
+    stats::{DatabaseFigures, Stats, stats, take_figures},
     transaction::KeyVersions,
     verdict::Verdict,
 };
@@ -510,26 +504,18 @@ impl Engine {
 
     /// Statistics for `INFO` and metrics. Iterates over all tables, but not over keys.
     pub fn stats(&self) -> Stats {
-        stats(&self.store, &self.sessions, None)
+        stats(&self.store, &self.sessions, usize::MAX)
     }
 
-    /// Like [`Engine::stats`], with only the default database and `databases`. The others cost no time.
-    pub fn stats_of(&self, databases: &BTreeSet<DatabaseId>) -> Stats {
-        stats(&self.store, &self.sessions, Some(databases))
+    /// Like [`Engine::stats`], with only the default database. The others cost no time.
+    pub fn totals(&self) -> Stats {
+        stats(&self.store, &self.sessions, 1)
     }
 
-    /// The hits, misses and evicted keys of each database that has any, since this replica started.
-    pub fn lookups(&self) -> impl Iterator<Item = (DatabaseId, [u64; 3])> {
-        self.store.databases.iter().filter_map(|(id, database)| {
-            let (hits, misses) = database.counts.lookups.counts();
-            let counts = [hits, misses, database.counts.evicted];
-            (counts != [0; 3]).then_some((DatabaseId(*id), counts))
-        })
-    }
-
-    /// A number that changes with every entry and every batch of reads, and so whenever [`Engine::lookups`] may have.
-    pub fn use_count(&self) -> u64 {
-        self.index.wrapping_add(self.reads.load(Ordering::Relaxed))
+    /// The figures of the databases that were read or changed since the last call, which for a new engine are all. The idle
+    /// ones cost no time.
+    pub fn take_figures(&self) -> Vec<DatabaseFigures> {
+        take_figures(&self.store).collect()
     }
 
     /// Sets whether [`Applied::effects`] are collected. Off by default.

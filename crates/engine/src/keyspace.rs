@@ -89,6 +89,7 @@ pub(crate) struct Store {
     pub(crate) databases: BTreeMap<u32, Database>,
     pub(crate) shared: StoreContext,
     sizes: Sizes,
+    pub(crate) used: crate::stats::UsedDatabases,
 }
 
 /// The state that all databases of the shard share.
@@ -254,7 +255,7 @@ impl Store {
         };
         // The default database always exists, so that its misses are counted.
         let databases = [(0, Database::new(0))].into();
-        Store { databases, shared, sizes: Sizes::default() }
+        Store { databases, shared, sizes: Sizes::default(), used: Default::default() }
     }
 
     /// Inserts a record from a snapshot. Returns false if its key belongs to another slot or already exists.
@@ -308,7 +309,7 @@ pub(crate) enum Fill {
 /// One database, with its 16 numbered databases.
 #[derive(Debug)]
 pub(crate) struct Database {
-    id: u32,
+    pub(crate) id: u32,
     keyspaces: [Option<Box<Keyspace>>; DB_COUNT as usize],
     settings: Option<OwnSettings>,
     /// Units of work for one command, script or transaction; 0 if the shard's settings apply. Since format 7.

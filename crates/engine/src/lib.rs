@@ -81,7 +81,7 @@ pub use slot_move::{
     CopyPosition, NoSuchSlotMove, SlotAssignment, SlotCopyError, SlotMoveChunk, SlotMoveOrder, SlotMoveReply,
 };
 pub use snapshot::{CorruptSnapshot, Restorer};
-pub use stats::{CallCount, DatabaseStats, KeyspaceStats, ScriptStats, Stats};
+pub use stats::{CallCount, DatabaseFigures, DatabaseStats, KeyspaceStats, ScriptStats, Stats};
 pub use trace::{CallTrace, TracedKey};
 pub use value::bloom::BloomFilter;
 pub use verdict::Verdict;

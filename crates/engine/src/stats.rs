@@ -1,8 +1,8 @@
 //! Gathers the engine's statistics for `INFO` and metrics.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, PoisonError},
+    collections::BTreeMap,
+    sync::{Mutex, PoisonError, atomic::Ordering},
 };
 
 use meridian_command::CommandSpec;
@@ -132,30 +132,56 @@ pub struct KeyspaceStats {
     pub expiry_bytes: usize,
 }
 
-/// The default database, and then the `wanted` ones that the store has; all without a selection.
-fn selected<'s>(store: &'s Store, wanted: Option<&BTreeSet<DatabaseId>>) -> Vec<(u32, &'s Database)> {
-    let default = DatabaseId::DEFAULT;
-    match wanted {
-        Some(wanted) if wanted.len() < store.databases.len() => {
-            let ids = std::iter::once(&default).chain(wanted.iter().filter(|id| **id != default));
-            ids.filter_map(|id| Some((id.0, store.databases.get(&id.0)?))).collect()
-        }
-        _ => {
-            let is_wanted =
-                |id: DatabaseId| id == default || wanted.is_none_or(|wanted| wanted.contains(&id));
-            let all = store.databases.iter().map(|(id, database)| (*id, database));
-            all.filter(|(id, _)| is_wanted(DatabaseId(*id))).collect()
+/// Everything that reports say about one database on a replica.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct DatabaseFigures {
+    /// Its counters.
+    pub stats: DatabaseStats,
+    /// Its numbered databases that hold keys, in order.
+    pub keyspaces: Vec<KeyspaceStats>,
+    /// See [`crate::Engine::database_size`].
+    pub size: Size,
+    /// See [`crate::Engine::storage_bytes`].
+    pub storage_bytes: u64,
+}
+
+/// The databases whose figures may have changed since they were last taken. Reads on several threads may add to it.
+#[derive(Debug, Default)]
+pub(crate) struct UsedDatabases(Mutex<Vec<u32>>);
+
+impl UsedDatabases {
+    #[inline]
+    pub(crate) fn note(&self, database: &Database) {
+        let is_listed = &database.counts.is_listed;
+        if !is_listed.load(Ordering::Relaxed) && !is_listed.swap(true, Ordering::AcqRel) {
+            self.0.lock().unwrap_or_else(PoisonError::into_inner).push(database.id);
         }
     }
 }
 
-pub(crate) fn stats(store: &Store, sessions: &Sessions, wanted: Option<&BTreeSet<DatabaseId>>) -> Stats {
+/// See [`crate::Engine::take_figures`].
+pub(crate) fn take_figures(store: &Store) -> impl Iterator<Item = DatabaseFigures> {
+    let used = std::mem::take(&mut *store.used.0.lock().unwrap_or_else(PoisonError::into_inner));
+    used.into_iter().filter_map(|id| store.databases.get(&id)).map(|database| {
+        database.counts.is_listed.swap(false, Ordering::AcqRel);
+        DatabaseFigures {
+            stats: of_database(store, database.id, &database.counts),
+            keyspaces: keyspaces(store, database).collect(),
+            size: store.served_size(database.id),
+            storage_bytes: database.storage.bytes(),
+        }
+    })
+}
+
+/// The statistics with the first `count` databases, of which the default one is the first.
+pub(crate) fn stats(store: &Store, sessions: &Sessions, count: usize) -> Stats {
     let settings = &store.shared.settings;
-    let databases = selected(store, wanted);
-    let mut all = databases.iter().map(|(id, database)| of_database(store, *id, &database.counts));
+    let databases = || store.databases.values().take(count);
+    let mut all = databases().map(|database| of_database(store, database.id, &database.counts));
     let first = all.next().unwrap_or_default();
     let data_bytes = store.size().bytes;
-    let mut stats = Stats {
+    Stats {
+        keyspaces: databases().flat_map(|database| keyspaces(store, database)).collect(),
         hits: first.hits,
         misses: first.misses,
         changes: first.changes,
@@ -171,29 +197,26 @@ pub(crate) fn stats(store: &Store, sessions: &Sessions, wanted: Option<&BTreeSet
         scripts: first.scripts,
         script_calls: first.script_calls,
         others: all.collect(),
-        ..Stats::default()
-    };
-    let served = databases.iter().filter(|(_, known)| known.home.is_served());
-    let keyspaces =
-        served.flat_map(|(id, known)| known.keyspaces().map(move |keyspace| (*id, known, keyspace)));
-    for (database, known, (db_index, keyspace)) in keyspaces {
-        let keys = known.visible_keys(db_index, store.shared.format);
-        if keys > 0 {
-            let expiries = store.shared.expiries.iter().map(|index| index.bytes_of(database, db_index));
-            stats.keyspaces.push(KeyspaceStats {
-                database: DatabaseId(database),
-                db_index,
-                keys,
-                // The count of expiring keys includes hidden keys of moving slots, so cap it.
-                expiring: keyspace.expiring().min(keys),
-                average_expiry_ms: keyspace.average_expiry_ms(),
-                expiring_parts: keyspace.expiring_parts(),
-                table_bytes: keyspace.table_bytes().bytes(Local::of(store)),
-                expiry_bytes: expiries.sum(),
-            });
-        }
     }
-    stats
+}
+
+fn keyspaces(store: &Store, database: &Database) -> impl Iterator<Item = KeyspaceStats> {
+    let served = database.keyspaces().filter(|_| database.home.is_served());
+    served.filter_map(move |(db_index, keyspace)| {
+        let keys = database.visible_keys(db_index, store.shared.format);
+        let expiries = store.shared.expiries.iter().map(|index| index.bytes_of(database.id, db_index));
+        (keys > 0).then(|| KeyspaceStats {
+            database: DatabaseId(database.id),
+            db_index,
+            keys,
+            // The count of expiring keys includes hidden keys of moving slots, so cap it.
+            expiring: keyspace.expiring().min(keys),
+            average_expiry_ms: keyspace.average_expiry_ms(),
+            expiring_parts: keyspace.expiring_parts(),
+            table_bytes: keyspace.table_bytes().bytes(Local::of(store)),
+            expiry_bytes: expiries.sum(),
+        })
+    })
 }
 
 fn of_database(store: &Store, id: u32, counts: &Counts) -> DatabaseStats {

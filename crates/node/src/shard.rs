@@ -18,6 +18,7 @@ mod engine_lock;
 mod evictions;
 pub(crate) mod export;
 mod fairness;
+pub(crate) mod figures;
 mod follower_read;
 pub(crate) mod hashes;
 mod index_status;
@@ -36,11 +37,11 @@ mod sizes;
 pub(crate) mod slot_move;
 pub(crate) mod spooler;
 mod state;
-pub(crate) mod summary;
+mod statistics;
 mod tracking;
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeMap,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -50,7 +51,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use meridian_command::{EngineCommand, Flags, Protocol, Route, wire};
-use meridian_engine::{Moment, ReadError, Stats};
+use meridian_engine::{Moment, ReadError};
 use meridian_proto::exec::{HotKeysRequest, HotKeysResponse};
 use meridian_raft::{Group, Leadership};
 use meridian_router::{
@@ -66,7 +67,7 @@ use meridian_topology::{DatabaseId, NodeId, ShardId, WrittenFormat};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
-use crate::{activity::NodeActivity, grpc::exec, health::clock::NodeClock, hot_keys::HotKeys};
+use crate::{activity::NodeActivity, health::clock::NodeClock, hot_keys::HotKeys};
 pub use load::WriteStage;
 pub use memory::NodeMemory;
 use proposer::Proposer;
@@ -102,8 +103,8 @@ pub struct Shard {
     archive_error: Mutex<Option<archive::UploadFailure>>,
     /// The cluster had an archive when the shard had neither a timeline nor any database but `default`.
     is_new_to_archive: AtomicBool,
-    sizes: Mutex<Option<sizes::MeasuredSizes>>,
-    summary: Mutex<Option<summary::ReplicaSummary>>,
+    sizes: Mutex<Option<sizes::ListedSizes>>,
+    figures: Mutex<figures::LastFigures>,
     pub(crate) meter: meter::ReplicationMeter,
 }
 
@@ -151,7 +152,7 @@ impl Shard {
             archive_error: Mutex::default(),
             is_new_to_archive: false.into(),
             sizes: Mutex::default(),
-            summary: Mutex::default(),
+            figures: Mutex::default(),
             meter: meter::ReplicationMeter::default(),
         });
         // Apply any quarantine before the replica serves its first read.
@@ -172,16 +173,6 @@ impl Shard {
     /// Its Raft group.
     pub fn group(&self) -> &Group {
         &self.group
-    }
-
-    /// Statistics of the applied state.
-    pub fn stats(&self) -> Stats {
-        self.state.stats()
-    }
-
-    /// See [`meridian_engine::Engine::stats_of`].
-    pub fn stats_of(&self, databases: &BTreeSet<DatabaseId>) -> Stats {
-        self.state.with_engine(|engine| engine.stats_of(databases))
     }
 
     /// Runs `look` on the applied state; `None` if a long command holds it.
@@ -619,7 +610,8 @@ impl Replicas for Shards {
     }
 
     fn statistics(&self, databases: &[DatabaseId]) -> Vec<ShardStatistics> {
-        exec::statistics_of_led(self, databases)
+        let led = self.all().into_iter().filter(|shard| shard.leads().is_ok());
+        led.filter_map(|shard| shard.statistics(databases)).collect()
     }
 
     fn cross_slot(&self) -> Arc<CrossSlotWarnings> {

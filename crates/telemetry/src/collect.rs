@@ -31,9 +31,6 @@ use meridian_topology::{ClusterMap, DatabaseId, LABELLED_DATABASES_MAX, Money, S
 
 use super::metrics::{Metric, Samples, SeriesValue};
 
-/// How long a scrape waits for the long writes of all replicas. Prometheus gives up after 10 s by default.
-const LONG_WRITES_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// Adds the metrics of the process itself. `started` is its start time in seconds since 1970.
 pub(super) fn process(samples: &mut Samples, started: f64) {
     let process = ProcessMetrics::read();
@@ -230,7 +227,11 @@ pub(super) fn node(samples: &mut Samples, observer: &NodeObserver) {
         samples.add(Metric::SpoolDropped, &[&node], usage.dropped_bytes);
         samples.add(Metric::ArchiveGaps, &[&node], usage.gaps);
     }
-    engines(samples, &map, &member, node);
+    if let Some(limit) = member.shards.maxmemory_bytes() {
+        samples.add(Metric::DataLimit, &[&node], limit);
+    }
+    let databases: Vec<DatabaseId> = map.databases.keys().copied().collect();
+    member.shards.statistics(&databases).iter().for_each(|led| shard(samples, &map, led));
     for (database, in_flight) in
         map.databases.exceptional().filter_map(|(_, one)| Some((one, one.moving.as_ref()?)))
     {
@@ -241,21 +242,6 @@ pub(super) fn node(samples: &mut Samples, observer: &NodeObserver) {
         }
     }
     sizes(samples, &map, &member);
-}
-
-/// Adds the series that need a replica's engine, except those of a shard that a long write holds.
-fn engines(samples: &mut Samples, map: &ClusterMap, member: &Member, node: u64) {
-    let deadline = Instant::now() + LONG_WRITES_TIMEOUT;
-    let replicas = member.shards.all();
-    let first = replicas.first().and_then(|replica| replica.stats_by(deadline, &BTreeSet::new()));
-    if let Some(limit) = first.map(|stats| stats.maxmemory).filter(|limit| *limit > 0) {
-        samples.add(Metric::DataLimit, &[&node], limit);
-    }
-    let databases = map.databases.keys().copied().collect();
-    let led = replicas.iter().filter(|replica| replica.leads().is_ok());
-    for statistics in led.filter_map(|replica| replica.statistics_by(deadline, &databases)) {
-        shard(samples, map, &statistics);
-    }
 }
 
 fn indexes(samples: &mut Samples, labels: &[&dyn std::fmt::Display], states: &[IndexState]) {
@@ -277,7 +263,7 @@ fn indexes(samples: &mut Samples, labels: &[&dyn std::fmt::Display], states: &[I
 fn sizes(samples: &mut Samples, map: &ClusterMap, member: &Member) {
     let first_unlabelled = map.databases.first_unlabelled();
     let mut sizes: BTreeMap<(u32, DatabaseId), [u64; 2]> = BTreeMap::new();
-    for held in member.shards.held(map).iter().flat_map(|sizes| sizes.iter()) {
+    for held in member.shards.held(map).iter().flat_map(|sizes| sizes.values()) {
         let [memory, storage] =
             sizes.entry((held.shard, first_unlabelled.min(DatabaseId(held.database)))).or_default();
         (*memory, *storage) = (*memory + held.memory_bytes, *storage + held.storage_bytes);

@@ -191,6 +191,7 @@ impl Engine {
             spent.add(meter.take());
         }
         trace::end(observed, &meter);
+        database.inspect(|database| self.store.used.note(database));
         Ok(ReadOutcome {
             effects: reader.take_misses(),
             killed: reader.was_killed(),

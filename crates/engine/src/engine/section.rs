@@ -182,6 +182,7 @@ impl Engine {
         let shared = &mut self.store.shared;
         let database = self.store.databases.entry(id).or_insert_with(|| Database::new(id));
         database.storage.log(commands.len());
+        self.store.used.note(database);
         let limits = run.enter(database, shared);
         let account = run.account(id);
         let may_defer = format.has(Feature::Budgets) && head.lane != 0;

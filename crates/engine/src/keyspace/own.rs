@@ -91,6 +91,8 @@ pub(crate) struct Counts {
     pub(crate) changes: u64,
     pub(crate) lookups: Lookups,
     pub(crate) script_calls: ScriptCalls,
+    /// Whether [`Store::used`] has the database.
+    pub(crate) is_listed: std::sync::atomic::AtomicBool,
 }
 
 impl Store {

@@ -127,6 +127,7 @@ impl Store {
             let local = Local::of(self);
             let Some(database) = self.databases.get_mut(&id) else { continue };
             database.revision = self.shared.revision;
+            self.used.note(database);
             let size = Size::of(database, &self.shared, local);
             let old = self.sizes.databases.insert(id, size).unwrap_or_default();
             self.sizes.total.replace(old, size);

@@ -43,9 +43,14 @@ impl Store {
 
     /// Records a completed snapshot, with its size in bytes per database.
     pub(crate) fn end_snapshot(&mut self, bytes: &BTreeMap<u32, u64>) {
-        for (id, Database { storage, .. }) in &mut self.databases {
+        for (id, database) in &mut self.databases {
+            let storage = &mut database.storage;
+            let before = storage.bytes();
             storage.snapshot = bytes.get(id).copied().unwrap_or_default();
             storage.log -= std::mem::take(&mut storage.replaced);
+            if storage.bytes() != before {
+                self.used.note(database);
+            }
         }
     }
 }

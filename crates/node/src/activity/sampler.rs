@@ -7,7 +7,7 @@ use meridian_router::local::Replica;
 use meridian_rt::{blocking, clock::Instant, random};
 use meridian_topology::{DatabaseId, ShardId};
 
-use crate::{Member, Shard};
+use crate::{Member, Shard, shard::figures::Figures};
 
 /// A sample is taken after this many ticks.
 const TICKS_PER_SAMPLE: u32 = 10;
@@ -15,23 +15,10 @@ const TICK: Duration = Duration::from_millis(100);
 /// A tick that is this late shows a pause of the process, which also delays its messages.
 const PAUSE: Duration = Duration::from_millis(60);
 
-/// Hits, misses and evictions.
-type Lookups = [u64; 3];
-
-/// The lookups of a shard's databases.
-#[derive(Clone)]
-struct ShardLookups {
-    /// The engine's count of entries and reads. While it stays, the databases need no visit.
-    use_count: u64,
-    /// The sample before had the same count. A read counts at its start, and may add lookups after a sample.
-    is_settled: bool,
-    databases: BTreeMap<DatabaseId, Lookups>,
-}
-
 /// The cumulative counters at the time of the last sample.
 #[derive(Default)]
 struct NodeSampler {
-    lookups: BTreeMap<ShardId, ShardLookups>,
+    figures: BTreeMap<ShardId, Arc<Figures>>,
     stages: BTreeMap<&'static str, Timing>,
     sizes: super::sizes::SizeSampler,
     /// The late ticks since the last sample.
@@ -84,41 +71,38 @@ impl NodeSampler {
         sample.add_failed_logins(member.logins.take_recent());
         let map = member.current_map.map();
         self.sizes.sample(&map, member.shards.held(&map), &mut sample);
+        let before = std::mem::take(&mut self.figures);
         for shard in member.shards.all() {
             // Followers apply the same writes, so only the leader counts them.
             let leads = led.iter().any(|led| led.id() == shard.id());
             for (database, timing) in shard.take_long_commands(leads) {
                 Timing::add_to(&mut sample.database(database.0).long_commands, Some(timing));
             }
-        }
-        self.lookups.retain(|id, _| led.iter().any(|shard| shard.id() == *id));
-        for shard in led {
-            let last = self.lookups.get(&shard.id());
-            let now = shard.try_with_engine(|engine| {
-                let use_count = engine.use_count();
-                let same = last.filter(|last| last.use_count == use_count);
-                let visit = || ShardLookups {
-                    use_count,
-                    is_settled: same.is_some(),
-                    databases: engine.lookups().collect(),
-                };
-                same.is_none_or(|last| !last.is_settled).then(visit)
-            });
-            let Some(now) = now.flatten() else { continue };
-            let Some(before) = self.lookups.insert(shard.id(), now.clone()) else { continue };
-            for (id, now) in now.databases {
-                let before = before.databases.get(&id).copied().unwrap_or_default();
-                let [hits, misses, evictions] = [0, 1, 2].map(|at| now[at].saturating_sub(before[at]));
-                if hits + misses + evictions > 0 {
-                    self.sizes.note_use(id);
-                    let database = sample.database(id.0);
-                    database.hits += hits;
-                    database.misses += misses;
-                    database.evictions += evictions;
-                }
+            // Followers are measured too, so that a new leader need not visit every database.
+            let Some(now) = shard.figures().filter(|_| leads) else { continue };
+            if let Some(before) = before.get(&shard.id()) {
+                self.add_lookups(before, &now, &mut sample);
             }
+            self.figures.insert(shard.id(), now);
         }
         sample
+    }
+
+    fn add_lookups(&mut self, before: &Figures, now: &Figures, sample: &mut Sample) {
+        for id in now.databases.changed_since(&before.databases) {
+            let [before, now] = [before, now].map(|figures| {
+                let stats = figures.databases.get(&id).map(|own| &own.stats);
+                stats.map_or([0; 3], |stats| [stats.hits, stats.misses, stats.evicted_keys])
+            });
+            let [hits, misses, evictions] = [0, 1, 2].map(|at| now[at].saturating_sub(before[at]));
+            if hits + misses + evictions > 0 {
+                self.sizes.note_use(id);
+                let database = sample.database(id.0);
+                database.hits += hits;
+                database.misses += misses;
+                database.evictions += evictions;
+            }
+        }
     }
 
     fn of_node(&mut self, member: &Member, span_ms: u64) -> NodeSample {

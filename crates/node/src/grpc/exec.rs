@@ -19,12 +19,11 @@ use std::{
 
 use futures_util::{Stream, StreamExt, stream::BoxStream};
 use meridian_command::Protocol;
-use meridian_engine::{CallCount, ScriptStats, Stats};
 use meridian_proto::exec::{
-    AwaitReplicasRequest, AwaitReplicasResponse, CommandCalls, DatabaseStatistics, EndScriptsRequest,
+    AwaitReplicasRequest, AwaitReplicasResponse, EndScriptsRequest,
     EndScriptsResponse, ExecRequest, ExecRequests, ExecResponse, ExecResponses, ExecStatus,
-    FollowerStatistics, HotKeysRequest, HotKeysResponse, KeyspaceStatistics, RunningFunctionRequest,
-    RunningFunctionResponse, ScriptStatistics, ShardStatistics, ShareRatesRequest, ShareRatesResponse,
+    HotKeysRequest, HotKeysResponse, RunningFunctionRequest,
+    RunningFunctionResponse, ShareRatesRequest, ShareRatesResponse,
     StatisticsRequest, StatisticsResponse, TrackingAsked,
     exec_service_server::{ExecService, ExecServiceServer},
 };
@@ -111,7 +110,7 @@ impl ExecService for ExecHandler {
             self.shards.cross_slot().record_report(refused);
         }
         let databases: Vec<DatabaseId> = request.databases.into_iter().map(DatabaseId).collect();
-        let shards = statistics_of_led(&self.shards, &databases);
+        let shards = self.shards.statistics(&databases);
         Ok(Response::new(StatisticsResponse { shards }))
     }
 
@@ -189,104 +188,6 @@ pub async fn await_replicas(shard: &Shard, wanted: usize, timeout: Option<Durati
             return (true, replicas);
         }
     }
-}
-
-/// The statistics of the shards that this node leads, for the default database and `databases`.
-pub(crate) fn statistics_of_led(shards: &Shards, databases: &[DatabaseId]) -> Vec<ShardStatistics> {
-    let databases = databases.iter().copied().collect();
-    let led = shards.all().into_iter().filter(|shard| shard.leads().is_ok());
-    led.map(|shard| statistics(&shard, &databases, &shard.stats_of(&databases))).collect()
-}
-
-/// A shard's `stats` in wire format, for the default database and `databases`.
-pub(crate) fn statistics(
-    shard: &Shard,
-    databases: &std::collections::BTreeSet<DatabaseId>,
-    stats: &Stats,
-) -> ShardStatistics {
-    let now_ms = shard.now_ms();
-    let is_wanted = |database: DatabaseId| database == DatabaseId::DEFAULT || databases.contains(&database);
-    let keyspaces = stats.keyspaces.iter().filter(|keyspace| is_wanted(keyspace.database));
-    let keyspaces = keyspaces.map(|keyspace| KeyspaceStatistics {
-        database: keyspace.database.0,
-        db_index: u32::from(keyspace.db_index),
-        keys: keyspace.keys as u64,
-        expiring: keyspace.expiring as u64,
-        expiring_parts: keyspace.expiring_parts as u64,
-        average_ttl_ms: keyspace.average_expiry_ms.saturating_sub(now_ms),
-        table_bytes: keyspace.table_bytes as u64,
-        expiry_bytes: keyspace.expiry_bytes as u64,
-    });
-    let others =
-        stats.others.iter().filter(|other| is_wanted(other.database)).map(|other| DatabaseStatistics {
-            database: other.database.0,
-            data_bytes: other.data_bytes as u64,
-            expired_keys: other.expired_keys,
-            expired_fields: other.expired_fields,
-            evicted_keys: other.evicted_keys,
-            hits: other.hits,
-            misses: other.misses,
-            changes: other.changes,
-            scripts: Some(script_statistics(&other.scripts)),
-            script_calls: command_calls(&other.script_calls),
-        });
-    let (freed_values, values_to_free) = shard.freed_values();
-    let status = shard.group().status();
-    let followers = status.voters.iter().filter(|voter| Some(**voter) != status.leader).map(|voter| {
-        let silent = status.silent_for.get(voter);
-        FollowerStatistics {
-            node: voter.0,
-            matched: status.matched.get(voter).copied().unwrap_or_default(),
-            silent_ms: silent.map(|silent| u64::try_from(silent.as_millis()).unwrap_or(u64::MAX)),
-        }
-    });
-    ShardStatistics {
-        shard: shard.id().0,
-        keyspaces: keyspaces.collect(),
-        memory_bytes: stats.memory_bytes as u64,
-        expired_keys: stats.expired_keys,
-        expired_fields: stats.expired_fields,
-        hits: stats.hits,
-        misses: stats.misses,
-        changes: stats.changes,
-        evicted_keys: stats.evicted_keys,
-        node_data_bytes: shard.node_data_bytes() as u64,
-        maxmemory: stats.maxmemory,
-        maxmemory_policy: stats.maxmemory_policy.to_owned(),
-        scripts: Some(script_statistics(&stats.scripts)),
-        script_calls: command_calls(&stats.script_calls),
-        databases: others.collect(),
-        node_data_bytes_peak: shard.node_data_bytes_peak() as u64,
-        last_index: status.last_index,
-        log_bytes: status.log_bytes,
-        log_begins_behind: status.purged,
-        freed_values,
-        values_to_free,
-        followers: followers.collect(),
-        indexes: shard.index_statistics(),
-        term: Some(status.term),
-        default_data_bytes: stats.default_data_bytes as u64,
-    }
-}
-
-fn script_statistics(scripts: &ScriptStats) -> ScriptStatistics {
-    ScriptStatistics {
-        loaded: scripts.loaded as u64,
-        run: scripts.run as u64,
-        libraries: scripts.libraries as u64,
-        functions: scripts.functions as u64,
-        script_bytes: scripts.script_bytes as u64,
-        library_bytes: scripts.library_bytes as u64,
-    }
-}
-
-fn command_calls(calls: &BTreeMap<&'static str, CallCount>) -> Vec<CommandCalls> {
-    let calls = calls.iter().map(|(name, count)| CommandCalls {
-        name: (*name).to_owned(),
-        calls: count.calls,
-        failed: count.failed,
-    });
-    calls.collect()
 }
 
 /// An open exec stream. Polling it for responses executes its requests.

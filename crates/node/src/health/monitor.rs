@@ -85,7 +85,7 @@ impl Member {
         let first =
             map.databases.get(&DatabaseId::DEFAULT).and_then(|one| one.slots.shards().first().copied());
         let led = first.and_then(|shard| self.shards.get(shard)).filter(|shard| shard.leads().is_ok());
-        let values = led.and_then(|shard| shard.try_with_engine(meridian_engine::Engine::changed_settings));
+        let values = led.and_then(|shard| Some(shard.figures()?.changed_settings.clone()));
         response.settings = values.map(|values| ObservedSettings { values });
     }
 

@@ -21,7 +21,7 @@ use meridian_topology::{ClusterMap, Format, NodeId, ShardId};
 
 use crate::{
     VERSION, health::heartbeat::logged_voters, lifecycle::reconcile::LocalReplicas, member::Member,
-    node::NodeProcess, shard::summary::ReplicaSummary,
+    node::NodeProcess,
 };
 
 /// A weak handle for inspecting a node; it does not keep the node alive.
@@ -47,8 +47,6 @@ impl NodeObserver {
 
 /// The maximum number of expiring certificates listed in a status.
 const CERTIFICATES_MAX: usize = 10;
-/// How long a status waits for the long writes of all replicas. A node that takes much longer counts as down.
-const LONG_WRITES_TIMEOUT: Duration = Duration::from_millis(500);
 
 fn expiring_certificates(process: &NodeProcess) -> Vec<ExpiringCertificate> {
     let for_peers = process.options.dialer.tls().and_then(PeerTls::credentials);
@@ -127,17 +125,17 @@ pub(crate) fn of(process: &NodeProcess) -> StatusResponse {
         status.older_proxies = member.proxies.too_old(member.current_map.map().format);
         status.map = Some(map_message(&member.current_map.map()));
         let groups = member.local_replicas.groups.read().clone();
-        let deadline = Instant::now() + LONG_WRITES_TIMEOUT;
         status.replicas =
-            groups.iter().map(|(shard, group)| replica(&member, *shard, group, deadline)).collect();
+            groups.iter().map(|(shard, group)| replica(&member, *shard, group)).collect();
     }
     status
 }
 
-fn replica(member: &Member, shard: ShardId, group: &Group, deadline: Instant) -> ReplicaStatus {
+fn replica(member: &Member, shard: ShardId, group: &Group) -> ReplicaStatus {
     let status = group.status();
-    let ReplicaSummary { keys, memory_bytes, prepared_transactions, held_locks, busy } =
-        member.shards.get(shard).map(|shard| shard.summary(deadline)).unwrap_or_default();
+    let replica = member.shards.get(shard);
+    let figures = replica.as_ref().and_then(|replica| replica.figures());
+    let figures = figures.as_deref();
     let progress = |(node, matched): (&NodeId, &u64)| Progress { node: node.0, matched_index: *matched };
     ReplicaStatus {
         shard: shard.0,
@@ -151,16 +149,16 @@ fn replica(member: &Member, shard: ShardId, group: &Group, deadline: Instant) ->
         joint_voters: if status.changing { logged_voters(shard, &status) } else { Vec::new() },
         learners: status.learners.iter().map(|node| node.0).collect(),
         progress: status.matched.iter().map(progress).collect(),
-        keys,
+        keys: figures.map_or(0, |figures| figures.keys),
         serves: (status.role == RaftRole::Leader).then(|| group.can_propose()),
-        memory_bytes,
+        memory_bytes: figures.map_or(0, |figures| figures.totals.memory_bytes as u64),
         forgetful: status.lost_acked_data,
         failure: status.failure.unwrap_or_default(),
         consistency: member.checker.status(shard),
-        prepared_transactions,
-        held_locks,
-        busy,
-        index_problems: member.shards.get(shard).map(|shard| shard.index_problems()).unwrap_or_default(),
+        prepared_transactions: figures.map_or(0, |figures| figures.prepared_transactions),
+        held_locks: figures.map(|figures| figures.held_locks.clone()).unwrap_or_default(),
+        busy: replica.is_some() && figures.is_none(),
+        index_problems: replica.map(|shard| shard.index_problems()).unwrap_or_default(),
     }
 }
 

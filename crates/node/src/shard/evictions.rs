@@ -282,7 +282,7 @@ mod tests {
                 assert_eq!(leader.call(&follower, EngineCommand::Setex, &args), "+OK\r\n", "{policy}");
                 assert!(leader.state.memory().bytes() < limit + 2000, "{policy}");
             }
-            let stats = leader.state.stats();
+            let stats = leader.state.with_engine(meridian_engine::Engine::stats);
             assert!(stats.evicted_keys > 500, "{policy}: {}", stats.evicted_keys);
             assert_eq!(stats.keyspaces[0].keys as u64 + stats.evicted_keys, 1500);
             assert_eq!(leader.state.digest(), follower.digest(), "{policy}");

@@ -1,13 +1,10 @@
-//! Summarizes a replica's search indexes for the status, for INFO, and for leadership transfers and slot moves.
+//! Summarizes a replica's search indexes for the status, and for leadership transfers and slot moves.
 
 use std::collections::BTreeMap;
 
 use meridian_command::quotes::printable;
 use meridian_engine::Engine;
-use meridian_proto::{
-    admin::{IndexProblem, index_problem::Kind},
-    exec::IndexStatistics,
-};
+use meridian_proto::admin::{IndexProblem, index_problem::Kind};
 use meridian_topology::DatabaseId;
 
 use super::{Shard, search::IndexState};
@@ -41,21 +38,6 @@ impl Shard {
         done.count() >= defined
     }
 
-    pub(crate) fn index_statistics(&self) -> Vec<IndexStatistics> {
-        let mut bytes: BTreeMap<DatabaseId, u64> = BTreeMap::new();
-        for state in self.index_states() {
-            *bytes.entry(state.database).or_default() += state.bytes as u64;
-        }
-        self.state.with_engine(|engine| {
-            let statistics = engine.indexed_databases().map(|database| IndexStatistics {
-                database: database.0,
-                count: index_count(engine, database) as u64,
-                memory_bytes: bytes.get(&database).copied().unwrap_or(0),
-            });
-            statistics.collect()
-        })
-    }
-
     pub(crate) fn index_problems(&self) -> Vec<IndexProblem> {
         let mut states = self.defined_index_states();
         // Of each database, the last index is listed.
@@ -72,7 +54,7 @@ impl Shard {
     }
 }
 
-fn index_count(engine: &Engine, database: DatabaseId) -> usize {
+pub(super) fn index_count(engine: &Engine, database: DatabaseId) -> usize {
     engine.documents(database).indexed().map_or(0, |indexed| indexed.catalog.indexes().len())
 }
 

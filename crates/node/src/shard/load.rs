@@ -79,9 +79,14 @@ impl Shards {
         self.gauge.lock().maxmemory(self.all().iter().map(|shard| shard.maxmemory()))
     }
 
+    /// The setting `maxmemory`, if it sets a limit.
+    pub fn maxmemory_bytes(&self) -> Option<u64> {
+        self.maxmemory().map(|setting| setting.bytes)
+    }
+
     /// The memory available for data on this node, in bytes: `maxmemory`, or else the machine's memory.
     pub(crate) fn memory_limit(&self) -> u64 {
-        self.maxmemory().map_or_else(machine::memory_bytes, |setting| setting.bytes)
+        self.maxmemory_bytes().unwrap_or_else(machine::memory_bytes)
     }
 
     /// The part of a heartbeat that describes the node's capacity and load.

@@ -360,8 +360,14 @@ mod tests {
         }
         assert_eq!(leader.digest(), follower.digest());
         // The script ran once, and only on the leader.
-        let calls =
-            |state: &ShardState| state.stats().script_calls.values().map(|count| count.calls).sum::<u64>();
+        let calls = |state: &ShardState| {
+            state
+                .with_engine(meridian_engine::Engine::stats)
+                .script_calls
+                .values()
+                .map(|count| count.calls)
+                .sum::<u64>()
+        };
         assert_eq!((calls(&leader), calls(&follower)), (1, 0));
     }
 

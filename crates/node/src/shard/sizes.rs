@@ -1,15 +1,17 @@
-//! Measures the sizes of the databases in the shards that this node leads.
+//! Lists the sizes of the databases in the shards that this node leads.
+
+use std::sync::Arc;
 
 use meridian_proto::admin::HeldDatabase;
 use meridian_router::ShardSizes;
-use meridian_topology::{ClusterMap, DatabaseTable};
+use meridian_topology::{ClusterMap, DatabaseId, DatabaseTable};
 
-use super::{Shard, Shards};
+use super::{Shard, Shards, figures::Figures};
 
-/// The last measurement of a shard. It holds while neither the log advances nor one of the shard's databases changes.
+/// The last list of a shard, and what it was made from.
 #[derive(Debug)]
-pub(super) struct MeasuredSizes {
-    index: u64,
+pub(super) struct ListedSizes {
+    figures: Arc<Figures>,
     databases: DatabaseTable,
     sizes: ShardSizes,
 }
@@ -17,44 +19,39 @@ pub(super) struct MeasuredSizes {
 impl Shard {
     /// The size of each database in this shard. `None` unless this node holds the leader's lease.
     fn held(&self, map: &ClusterMap) -> Option<ShardSizes> {
-        let mut last = self.sizes.lock();
-        if !self.group.can_read() {
-            *last = None;
-            return None;
-        }
-        let index = self.state.index();
-        let is_current = |last: &MeasuredSizes| {
-            let changed = map.databases.changed_since(&last.databases);
-            let mut versions =
-                changed.iter().flat_map(|id| [map.databases.get(id), last.databases.get(id)]).flatten();
-            last.index == index && !versions.any(|one| one.has_slots_on(self.id))
+        let figures = self.group.can_read().then(|| self.figures()).flatten();
+        let last = self.sizes.lock().take();
+        let figures = figures?;
+        let (mut sizes, mut changed) = match last {
+            Some(last) => {
+                let used = figures.databases.changed_since(&last.figures.databases);
+                (last.sizes, [used, map.databases.changed_since(&last.databases)].concat())
+            }
+            None => (ShardSizes::default(), map.databases.on(self.id).map(|(id, _)| id).collect()),
         };
         // The end of a dropped database also depends on the archive.
-        let has_dropped =
-            map.databases.exceptional().any(|(_, one)| one.dropped && one.has_slots_on(self.id));
-        if let Some(last) = last.as_mut().filter(|last| !has_dropped && is_current(last)) {
-            last.databases = map.databases.clone();
-        } else {
-            // The report must not wait for a long command.
-            let sizes = self.state.try_with_engine(|engine| {
-                let held = map.databases.on(self.id).map(|(id, database)| {
-                    let size = engine.database_size(id);
-                    HeldDatabase {
-                        database: id.0,
-                        shard: self.id.0,
-                        memory_bytes: size.bytes as u64,
-                        keys: size.keys as u64,
-                        gone: database.dropped && !engine.holds(id) && self.has_archived_drop(map, id),
-                        storage_bytes: engine.storage_bytes(id),
-                    }
-                });
-                held.collect()
-            });
-            *last = sizes
-                .map(|sizes| MeasuredSizes { index, databases: map.databases.clone(), sizes })
-                .or(last.take());
+        changed.extend(map.databases.exceptional().filter(|(_, one)| one.dropped).map(|(id, _)| id));
+        for id in changed {
+            sizes.set(id, self.size_of(id, map, &figures));
         }
-        last.as_ref().map(|last| ShardSizes::clone(&last.sizes))
+        *self.sizes.lock() =
+            Some(ListedSizes { figures, databases: map.databases.clone(), sizes: sizes.clone() });
+        Some(sizes)
+    }
+
+    fn size_of(&self, id: DatabaseId, map: &ClusterMap, figures: &Figures) -> Option<HeldDatabase> {
+        let database = map.databases.get(&id).filter(|database| database.has_slots_on(self.id))?;
+        let (size, storage_bytes) =
+            figures.databases.get(&id).map(|own| (own.size, own.storage_bytes)).unwrap_or_default();
+        let is_empty = || self.try_with_engine(|engine| !engine.holds(id)) == Some(true);
+        Some(HeldDatabase {
+            database: id.0,
+            shard: self.id.0,
+            memory_bytes: size.bytes as u64,
+            keys: size.keys as u64,
+            gone: database.dropped && is_empty() && self.has_archived_drop(map, id),
+            storage_bytes,
+        })
     }
 }
 

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use meridian_command::settings::eviction::Policy;
 use meridian_engine::{
     Allowance, Applied, Effect, Engine, Evictor, ExpectedCost, ExportChunk, ExportHandle, ExportLost,
-    LateReply, MemoryLimit, Moment, ReadError, ReadMode, ReadOutcome, SectionResult, Stats, Victim, entry,
+    LateReply, MemoryLimit, Moment, ReadError, ReadMode, ReadOutcome, SectionResult, Victim, entry,
 };
 use meridian_meta::gauge::BusyTime;
 use meridian_raft::{ProposalReply, SnapshotSource, StateMachine};
@@ -24,6 +24,7 @@ use meridian_router::local::{BatchOutcome, BatchTicket};
 use meridian_rt::{blocking, clock::Instant, random};
 use meridian_storage::Spool;
 use meridian_topology::{ClusterMap, DatabaseId, ShardId, Slot, SlotOwner};
+use parking_lot::{MappedRwLockReadGuard, RwLockReadGuard};
 use tokio::sync::Notify;
 
 use super::{
@@ -387,10 +388,6 @@ impl ShardState {
         &self.consistency
     }
 
-    pub(super) fn stats(&self) -> Stats {
-        self.with_engine(Engine::stats)
-    }
-
     pub(super) fn digest(&self) -> (u64, u128) {
         let state = self.engine.read();
         (state.applied, state.engine.digest())
@@ -493,13 +490,10 @@ impl ShardState {
         Some(look(&self.engine.read_soon()?.engine))
     }
 
-    /// Like `with_engine`, but waits for no long read, and returns `None` if a write holds the engine for `timeout`.
-    pub(super) fn with_engine_within<R>(
-        &self,
-        timeout: Duration,
-        look: impl FnOnce(&Engine) -> R,
-    ) -> Option<R> {
-        Some(look(&self.engine.read_ahead_of_writer(timeout)?.engine))
+    /// The engine, also beside a long read for which an entry waits. `None` if a write holds it for `timeout`.
+    pub(super) fn engine_beside_reads(&self, timeout: Duration) -> Option<MappedRwLockReadGuard<'_, Engine>> {
+        let state = self.engine.read_soon().or_else(|| self.engine.read_ahead_of_writer(timeout))?;
+        Some(RwLockReadGuard::map(state, |state| &state.engine))
     }
 
     /// See [`LazyFreeCounters::counts`].

@@ -16,7 +16,7 @@ use meridian_proto::{
     meta::{DatabaseUsage, ProcessUsage, ServedDatabases},
 };
 use meridian_rt::clock::{Instant, wall_ms};
-use meridian_topology::ClusterMap;
+use meridian_topology::{ClusterMap, DatabaseId, IdMap};
 use tokio::sync::watch;
 
 use crate::ServedUsage;
@@ -32,8 +32,8 @@ const START_INTERVAL: Duration = Duration::from_millis(100);
 /// A meta leader that has taken reports for this long has recorded the counters from before.
 const REST_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The sizes of the databases in one shard, in the order of their ids. An unchanged list keeps its allocation.
-pub type ShardSizes = Arc<[HeldDatabase]>;
+/// The sizes of the databases in one shard.
+pub type ShardSizes = IdMap<DatabaseId, HeldDatabase>;
 
 /// The entries of a table that the meta leader has confirmed, and those that differ from them.
 #[derive(Debug)]
@@ -50,9 +50,9 @@ impl<K, V> Default for Outbox<K, V> {
 }
 
 impl<K: Ord + Copy, V: PartialEq + Copy> Outbox<K, V> {
-    /// Queues the entries of `current` that are not confirmed, or for which `is_repeated` holds.
-    fn fill(&mut self, current: &BTreeMap<K, V>, is_repeated: impl Fn(&V) -> bool) {
-        self.confirmed.retain(|key, value| current.get(key) == Some(value) && !is_repeated(value));
+    /// Queues the entries of `current` that are not confirmed.
+    fn fill(&mut self, current: &BTreeMap<K, V>) {
+        self.confirmed.retain(|key, value| current.get(key) == Some(value));
         let changed = current.iter().filter(|(key, _)| !self.confirmed.contains_key(key));
         self.pending = changed.map(|(key, value)| (*key, *value)).collect();
     }
@@ -67,35 +67,35 @@ impl<K: Ord + Copy, V: PartialEq + Copy> Outbox<K, V> {
     }
 }
 
-/// The outbox of each shard, with the list that it was filled from.
+/// The sizes that have changed since the meta leader has confirmed them.
 #[derive(Debug, Default)]
-struct SizeOutboxes(BTreeMap<u32, (ShardSizes, Outbox<u32, HeldDatabase>)>);
+struct SizeOutbox {
+    /// The last list of each shard.
+    seen: BTreeMap<u32, ShardSizes>,
+    /// By shard and database.
+    pending: BTreeMap<(u32, DatabaseId), HeldDatabase>,
+}
 
-impl SizeOutboxes {
-    /// Queues the changes of the shards whose lists are new.
-    fn fill(&mut self, held: &[ShardSizes]) {
-        let mut before = std::mem::take(&mut self.0);
-        for (shard, sizes) in held.iter().filter_map(|sizes| Some((sizes.first()?.shard, sizes))) {
-            let (known, mut outbox) = before.remove(&shard).unwrap_or_default();
-            if !Arc::ptr_eq(&known, sizes) {
-                // A late page of the shard's previous leader may overwrite that a database is gone.
-                outbox.fill(&sizes.iter().map(|one| (one.database, *one)).collect(), |one| one.gone);
+impl SizeOutbox {
+    fn fill(&mut self, map: &ClusterMap, held: &[ShardSizes]) {
+        let lists = held.iter().filter_map(|sizes| Some((sizes.values().next()?.shard, sizes.clone())));
+        let mut before = std::mem::replace(&mut self.seen, lists.collect());
+        self.pending.retain(|(shard, _), _| self.seen.contains_key(shard));
+        for (shard, sizes) in &self.seen {
+            // A late page of the shard's previous leader may overwrite that a database is gone.
+            let exceptional = map.databases.exceptional().map(|(id, _)| id);
+            let gone = exceptional.filter(|id| sizes.get(id).is_some_and(|held| held.gone));
+            for id in gone.chain(sizes.changed_since(&before.remove(shard).unwrap_or_default())) {
+                self.pending.remove(&(*shard, id));
+                self.pending.extend(sizes.get(&id).map(|held| ((*shard, id), *held)));
             }
-            self.0.insert(shard, (Arc::clone(sizes), outbox));
         }
     }
 
-    fn pending(&self) -> usize {
-        self.0.values().map(|(_, outbox)| outbox.pending.len()).sum()
-    }
-
-    /// The outboxes of the next page: those whose pages fit into one together.
-    fn next(&mut self) -> impl Iterator<Item = &mut Outbox<u32, HeldDatabase>> {
-        let mut entries = 0;
-        self.0.values_mut().map(|(_, outbox)| outbox).take_while(move |outbox| {
-            entries += outbox.page().len();
-            entries <= PAGE_ENTRIES
-        })
+    fn confirm_page(&mut self) {
+        for _ in 0..PAGE_ENTRIES.min(self.pending.len()) {
+            self.pending.pop_first();
+        }
     }
 }
 
@@ -111,7 +111,7 @@ pub struct LoadReporter {
     own: Outbox<u32, (DatabaseUsage, u64)>,
     /// By process and database.
     relayed: Outbox<(u64, u32), DatabaseUsage>,
-    held: SizeOutboxes,
+    held: SizeOutbox,
 }
 
 impl LoadReporter {
@@ -126,7 +126,7 @@ impl LoadReporter {
         held: &[ShardSizes],
         mut send: impl FnMut(ReportLoadRequest) -> F,
     ) -> Result<(), E> {
-        let mut whole = self.fill(served, held);
+        let mut whole = self.fill(served, map, held);
         for _ in 0..PAGES_MAX {
             let request = ReportLoadRequest { cluster: bytes_of_u128(map.cluster.0), ..self.page(&whole) };
             let is_last = request.is_last;
@@ -139,13 +139,13 @@ impl LoadReporter {
                     ..LoadReporter::default()
                 };
                 served.wake_resting();
-                whole = self.fill(served, held);
+                whole = self.fill(served, map, held);
                 continue;
             }
             whole.served.iter_mut().for_each(|served| served.uses.clear());
             self.own.confirm_page();
             self.relayed.confirm_page();
-            self.held.next().for_each(Outbox::confirm_page);
+            self.held.confirm_page();
             self.loads_version = response.loads_version;
             served.update_loads(response.loads);
             if is_last && !response.has_more {
@@ -165,16 +165,16 @@ impl LoadReporter {
     }
 
     /// Queues the changes, and returns the parts of a request that are sent whole.
-    fn fill(&mut self, served: &ServedUsage, held: &[ShardSizes]) -> ReportLoadRequest {
+    fn fill(&mut self, served: &ServedUsage, map: &ClusterMap, held: &[ShardSizes]) -> ReportLoadRequest {
         let ServedDatabases { usage, connections, uses } = served.own();
         let ProcessUsage { process, databases } = usage.unwrap_or_default();
         let own = databases.into_iter().zip(connections);
-        self.own.fill(&own.map(|one| (one.0.database, one)).collect(), |_| false);
+        self.own.fill(&own.map(|one| (one.0.database, one)).collect());
         let relayed = served.of_other_ids().into_iter().flat_map(|ProcessUsage { process, databases }| {
             databases.into_iter().map(move |usage| ((process, usage.database), usage))
         });
-        self.relayed.fill(&relayed.collect(), |_| false);
-        self.held.fill(held);
+        self.relayed.fill(&relayed.collect());
+        self.held.fill(map, held);
         let usage = Some(ProcessUsage { process, databases: Vec::new() });
         let served_here = Some(ServedDatabases { usage, connections: Vec::new(), uses });
         ReportLoadRequest { served: served_here, ..ReportLoadRequest::default() }
@@ -187,8 +187,8 @@ impl LoadReporter {
             session: self.session,
             sequence: self.sequence,
             loads_version: self.loads_version,
-            held: self.held.next().flat_map(|outbox| outbox.page()).map(|(_, held)| *held).collect(),
-            is_last: self.own.pending.len().max(self.relayed.pending.len()).max(self.held.pending())
+            held: self.held.pending.values().take(PAGE_ENTRIES).copied().collect(),
+            is_last: self.own.pending.len().max(self.relayed.pending.len()).max(self.held.pending.len())
                 <= PAGE_ENTRIES,
             ..whole.clone()
         };
@@ -231,6 +231,10 @@ mod tests {
     use meridian_rt::random;
 
     use super::*;
+
+    fn listed(held: &[HeldDatabase]) -> ShardSizes {
+        held.iter().map(|one| (DatabaseId(one.database), *one)).collect()
+    }
 
     /// The sizes that a meta leader has received in its session.
     #[derive(Default)]
@@ -287,16 +291,14 @@ mod tests {
                 let response = (!is_one_in(8)).then(|| leader.take(&request));
                 ready(response.filter(|_| !is_one_in(8)).ok_or(()))
             };
-            if reporter.report(&served, &map, &[held[..].into()], send).await.is_ok() {
+            if reporter.report(&served, &map, &[listed(&held)], send).await.is_ok() {
                 assert!(held.iter().all(|one| leader.bytes.get(&one.database) == Some(&one.memory_bytes)));
             }
         }
         for is_idle in [false, true] {
             leader.entries = 0;
             reporter
-                .report(&served, &map, &[held[..].into()], |request| {
-                    ready(Ok::<_, ()>(leader.take(&request)))
-                })
+                .report(&served, &map, &[listed(&held)], |request| ready(Ok::<_, ()>(leader.take(&request))))
                 .await
                 .unwrap();
             assert!(!is_idle || leader.entries == 0, "{} entries", leader.entries);

@@ -418,7 +418,7 @@ fn a_deposed_leader_with_a_running_function_reports_no_stale_libraries() {
 }
 
 #[test]
-fn the_keys_of_a_shard_are_unknown_during_a_long_write() {
+fn reports_have_the_figures_from_before_a_long_write() {
     Setup::new(1).metrics().run(|cluster| {
         with_endless_scripts(cluster)?;
         let mut client = cluster.client(0)?;
@@ -432,10 +432,15 @@ fn the_keys_of_a_shard_are_unknown_during_a_long_write() {
             Ok(shard["keys"].clone())
         };
         ensure!(keys()? == 1);
-        client.call(&["SET", "second", "1"])?;
-        client.send(&["EVAL", "redis.call('DEL', 'none') while true do end", "0"])?;
-        until(WITHIN, "unknown keys", || keys().is_ok_and(|keys| keys.is_null()))?;
-        ensure!(crate::metrics::ask(cluster, 0, "/metrics")?.status == 200);
+        client.send(&["EVAL", "redis.call('SET', 'second', 1) while true do end", "0"])?;
+        let mut other = cluster.client(0)?;
+        until(WITHIN, "the script", || {
+            let impatient = Client::connect(cluster.nodes()[0].client_listen(), WITHIN / 30);
+            impatient.is_ok_and(|mut client| client.call(&["GET", "first"]).is_err())
+        })?;
+        ensure!(keys()? == 1);
+        ensure!(other.call(&["INFO", "keyspace"])?.as_str().is_some_and(|text| text.contains("db0:keys=1,")));
+        ensure!(crate::metrics::ask(cluster, 0, "/metrics")?.body.contains("meridian_keys{"));
         cluster.node(0).kill();
         Ok(())
     });
