@@ -7,6 +7,5 @@ pub(crate) mod disk;
 pub(crate) mod heartbeat;
 pub(crate) mod load_report;
 pub(crate) mod monitor;
-pub(crate) mod reach;
 pub(crate) mod stall;
 pub(crate) mod status;

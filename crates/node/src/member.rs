@@ -22,8 +22,9 @@ use meridian_raft::{Applying, HostOptions, RaftHost};
 use meridian_router::local::Replicas;
 use meridian_rt::{
     clock,
-    net::{Dialer, Pool},
+    net::Dialer,
 };
+use meridian_router::PeerTable;
 use meridian_storage::{DataDir, Keyring, Log, Snapshots, Storage};
 use meridian_topology::{ClusterId, ClusterMap, Epoch, NodeId, NodeInfo, ShardId, SlotRange, WrittenFormat};
 use parking_lot::{Mutex, RwLock};
@@ -72,7 +73,7 @@ pub struct Member {
     pub checker: Arc<Checker>,
     /// The failed logins at its gRPC listener.
     pub logins: meridian_admin::credentials::LoginThrottle,
-    pub(crate) map_lease: crate::grpc::guard::MapLease,
+    pub(crate) peer_table: Arc<PeerTable>,
     pub(crate) current_map: Arc<CurrentMap>,
     pub(crate) local_replicas: Arc<LocalReplicas>,
     pub(crate) peers: Arc<PeerClients>,
@@ -144,13 +145,17 @@ impl Member {
         let (generation, current_map) = begin_generation(options, id, saved.clone());
         let local_replicas = local_replicas(options, storage, cluster, id, Arc::clone(&current_map), cache);
         let shards = Arc::clone(&local_replicas.shards);
+        let (peer_table, probes) =
+            PeerTable::probed(Some(id), current_map.watch(), local_replicas.peers.pool().clone());
+        shards.peer_table.get_or_init(|| Arc::clone(&peer_table));
+        local_replicas.tasks.spawn("probes", probes);
         let member = Arc::new(Member {
             id,
             cluster,
             checker: Checker::of_member(options, cluster, &local_replicas),
             format: shards.format().clone(),
             logins: Default::default(),
-            map_lease: Default::default(),
+            peer_table,
             shards,
             current_map,
             tasks: local_replicas.tasks.clone(),
@@ -255,9 +260,9 @@ impl Member {
         });
     }
 
-    /// A client for administration with the credentials of this node, and with connections of its own.
+    /// A client for administration with the credentials of this node.
     pub fn admin(&self) -> ClusterClient {
-        ClusterClient::from_map(self.map(), Pool::new(self.dialer.clone()))
+        ClusterClient::from_map(self.map(), self.peers.pool().clone())
     }
 
     /// The usage of the databases that have limits or that this node serves, as the meta leader last reported it.

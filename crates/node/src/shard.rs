@@ -43,7 +43,7 @@ mod tracking;
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
@@ -55,7 +55,7 @@ use meridian_engine::{Moment, ReadError};
 use meridian_proto::exec::{HotKeysRequest, HotKeysResponse};
 use meridian_raft::{Group, Leadership};
 use meridian_router::{
-    CrossSlotWarnings, ServedUsage, ShardStatistics,
+    PeerTable, ServedUsage, ShardStatistics,
     limits::PART_BYTES,
     local::{
         Batch, BatchOutcome, BatchTicket, FollowerReadReply, LocalReadReply, OutcomeSink, ReadBound,
@@ -491,7 +491,7 @@ pub struct Shards {
     memory: Arc<NodeMemory>,
     format: WrittenFormat,
     clock: Arc<NodeClock>,
-    cross_slot: Arc<CrossSlotWarnings>,
+    pub(crate) peer_table: OnceLock<Arc<PeerTable>>,
     served: Arc<ServedUsage>,
     hot_keys: Arc<HotKeys>,
     activity: NodeActivity,
@@ -572,6 +572,11 @@ impl Shards {
         self.all().iter().filter(|shard| shard.end_scripts(database, functions)).count() > 0
     }
 
+    /// The replicas that lead their shards.
+    pub(crate) fn led(&self) -> Vec<Arc<Shard>> {
+        self.shards.read().values().filter(|shard| shard.leads().is_ok()).cloned().collect()
+    }
+
     /// All replicas, in order of their shard's number.
     pub fn all(&self) -> Vec<Arc<Shard>> {
         self.shards.read().values().cloned().collect()
@@ -610,12 +615,11 @@ impl Replicas for Shards {
     }
 
     fn statistics(&self, databases: &[DatabaseId]) -> Vec<ShardStatistics> {
-        let led = self.all().into_iter().filter(|shard| shard.leads().is_ok());
-        led.filter_map(|shard| shard.statistics(databases)).collect()
+        self.led().iter().filter_map(|shard| shard.statistics(databases)).collect()
     }
 
-    fn cross_slot(&self) -> Arc<CrossSlotWarnings> {
-        Arc::clone(&self.cross_slot)
+    fn peer_table(&self) -> Option<Arc<PeerTable>> {
+        self.peer_table.get().cloned()
     }
 
     fn served(&self) -> Arc<ServedUsage> {

@@ -4,14 +4,13 @@
 //! stream. A replica in this process is read by a function call, any other by a separate RPC. A replica that cannot
 //! serve a read rejects it, and the caller falls back to the leader.
 
-mod distance;
-
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use meridian_proto::exec::{ExecRequest, ExecStatus, exec_service_client::ExecServiceClient};
 use meridian_rt::clock::Instant;
 use meridian_topology::{DatabaseId, NodeId, ShardId};
+use parking_lot::Mutex;
 use tonic::Status;
 
 use crate::{
@@ -20,13 +19,28 @@ use crate::{
     local::{FollowerReadReply, ReadBound, ReadPoint, Replica},
     peer::with_cluster_id,
 };
-pub(crate) use distance::Distances;
 
 /// Time allowed for a read at another node on top of the network round trips: the replica may have to wait for a log
 /// entry.
 const READ_TIMEOUT_MARGIN: Duration = Duration::from_millis(30);
 /// How long a replica is skipped after it has failed to catch up for a read, or to respond in time.
 const REPLICA_COOLDOWN: Duration = Duration::from_secs(1);
+
+/// The end of the cooldown of each replica that has failed a read.
+#[derive(Debug, Default)]
+pub(crate) struct Cooldowns(Mutex<BTreeMap<(NodeId, ShardId), Instant>>);
+
+impl Cooldowns {
+    fn begin(&self, node: NodeId, shard: ShardId) {
+        let mut ends = self.0.lock();
+        ends.retain(|_, end| *end > Instant::now());
+        ends.insert((node, shard), Instant::now() + REPLICA_COOLDOWN);
+    }
+
+    fn lasts(&self, node: NodeId, shard: ShardId) -> bool {
+        self.0.lock().get(&(node, shard)).is_some_and(|end| *end > Instant::now())
+    }
+}
 
 impl Router {
     /// The highest slot version of a database that this process knows of, from the map or from shards. It has routed no
@@ -73,12 +87,12 @@ impl Router {
     ) -> Option<(Bytes, ReadPoint)> {
         let shard = link.shard();
         if let (Some(replica), Some(node)) = (self.replica_here(shard), self.node()) {
-            if self.distances.rests(node, shard) {
+            if self.cooldowns.lasts(node, shard) {
                 return None;
             }
             let answer = replica.follower_read_soon(database, wanted, commands).await;
             if answer.is_none() {
-                self.distances.rest(node, shard, REPLICA_COOLDOWN);
+                self.cooldowns.begin(node, shard);
             }
             return answer;
         }
@@ -106,11 +120,11 @@ impl Router {
             }
             Ok(Err(status)) => {
                 tracing::debug!(%shard, %node, %status, "a replica did not answer a read");
-                self.distances.rest(node, shard, REPLICA_COOLDOWN);
+                self.cooldowns.begin(node, shard);
                 None
             }
             Err(_) => {
-                self.distances.rest(node, shard, REPLICA_COOLDOWN);
+                self.cooldowns.begin(node, shard);
                 None
             }
         }
@@ -127,15 +141,12 @@ impl Router {
         let leader = link.target();
         let map = self.map();
         let nodes: Vec<NodeId> = map.shards.get(&shard)?.replicas.keys().copied().collect();
-        if self.distances.are_old(&nodes) {
-            tokio::spawn(measure(self.this()?, nodes.clone()));
-        }
         let place = |node: &NodeId| map.nodes.get(node).map(|info| (&info.region, &info.zone));
         let own = self.node().and_then(|node| place(&node));
-        let known = nodes.iter().filter_map(|node| Some((*node, self.distances.to(*node)?)));
+        let known = nodes.iter().filter_map(|node| Some((*node, self.peer_table.round_trip(*node)?)));
         let is_elsewhere = |node: &NodeId| own.is_none() || place(node) != own;
         let nearest = known
-            .filter(|(node, _)| !self.distances.rests(*node, shard))
+            .filter(|(node, _)| !self.cooldowns.lasts(*node, shard))
             .min_by_key(|(node, round_trip)| (is_elsewhere(node), *round_trip))?;
         (Some(nearest.0) != leader).then_some(nearest)
     }
@@ -169,20 +180,16 @@ impl Router {
     }
 }
 
-/// Measures the round-trip times to nodes.
-async fn measure(router: Arc<Router>, nodes: Vec<NodeId>) {
-    let measured = nodes.into_iter().map(|node| {
-        let router = &router;
-        async move {
-            // Measure twice: the first call may have to open the connection.
-            for _ in 0..2 {
-                let begun = Instant::now();
-                let answer = router.call_replica(node, ExecRequest::default());
-                let answered = tokio::time::timeout(distance::PROBE_TIMEOUT, answer).await;
-                let round_trip = matches!(answered, Ok(Ok(_))).then(|| begun.elapsed());
-                router.distances.measured(node, round_trip);
-            }
-        }
-    });
-    futures_util::future::join_all(measured).await;
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_cooldown_is_for_one_shard_and_for_a_while() {
+        let cooldowns = Cooldowns::default();
+        cooldowns.begin(NodeId(7), ShardId(1));
+        assert!(cooldowns.lasts(NodeId(7), ShardId(1)) && !cooldowns.lasts(NodeId(7), ShardId(2)));
+        tokio::time::advance(REPLICA_COOLDOWN).await;
+        assert!(!cooldowns.lasts(NodeId(7), ShardId(1)));
+    }
 }

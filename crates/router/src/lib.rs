@@ -9,7 +9,6 @@
 //! always safe.
 
 mod all_shards;
-mod auth_lease;
 mod call;
 mod changes;
 mod deadline;
@@ -22,6 +21,7 @@ mod link;
 pub mod local;
 pub mod merge;
 mod peer;
+mod peer_table;
 pub mod plan;
 pub mod pubsub;
 mod rate_shares;
@@ -48,6 +48,7 @@ pub use meridian_proto::{
     },
     meta::{DatabaseLoad, DatabaseUsage},
 };
+pub use peer_table::{LEASE_DURATION, PeerTable};
 pub use rate_shares::{LimitShare, RateLimited, RateShares};
 pub use rdb_stream::RdbStream;
 pub use router::{Router, RouterOptions};

@@ -12,7 +12,7 @@ use meridian_search::{Part, Request, ShardRequest};
 use meridian_topology::{DatabaseId, NodeId, ShardId, SlotOwner};
 use tokio::sync::watch;
 
-use crate::{CrossSlotWarnings, ServedUsage, ShardStatistics, pubsub::Hub};
+use crate::{PeerTable, ServedUsage, ShardStatistics, pubsub::Hub};
 
 /// The node that runs in the router's process.
 #[derive(Debug)]
@@ -339,9 +339,9 @@ pub trait Replicas: Send + Sync + Debug {
         Vec::new()
     }
 
-    /// This process's counters of commands rejected with `CROSSSLOT`.
-    fn cross_slot(&self) -> Arc<CrossSlotWarnings> {
-        Arc::default()
+    /// The node's table of its peers. Without one, the router keeps its own.
+    fn peer_table(&self) -> Option<Arc<PeerTable>> {
+        None
     }
 
     /// This process's usage counters per database.

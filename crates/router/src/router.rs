@@ -21,10 +21,9 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
 use crate::{
-    BatchPart, ClientCaches, CrossSlotWarnings, Link, RoutingTable, ServedUsage,
-    auth_lease::AuthLease,
+    BatchPart, ClientCaches, CrossSlotWarnings, Link, PeerTable, RoutingTable, ServedUsage,
     deadline::FreezeDetector,
-    follower_read::Distances,
+    follower_read::Cooldowns,
     late_stops::LateStops,
     leader_search::{find_leader, follow_replica, verify, watch_stalled},
     link::{LeaderReport, LinkTarget, TrackedDatabases},
@@ -34,12 +33,14 @@ use crate::{
     redirect::{Redirects, slot_overrides::SlotOverrides},
     scripts::ScriptPresence,
     search::Pauses,
-    stats::{queries::poll_shard_stats, shards::ShardStatsCache},
+    stats::shards::ShardStatsCache,
     transaction::{TransactionCounts, TransactionGroups, Turns},
 };
 
 /// How often parts are checked for expired deadlines.
 const EXPIRE_INTERVAL: Duration = Duration::from_millis(50);
+/// How often the links are compared with the leaders in the table of peers.
+const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a node may take to answer whether it leads a shard. It covers the round trip between any two regions.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -82,10 +83,9 @@ pub struct Router {
     tracks: Mutex<TrackedDatabases>,
     /// The latest shard statistics from the other nodes.
     pub(crate) shard_stats: ShardStatsCache,
-    pub(crate) auth_lease: AuthLease,
-    /// Round-trip times to nodes, for follower reads.
-    pub(crate) distances: Distances,
-    cross_slot: Arc<CrossSlotWarnings>,
+    pub(crate) peer_table: Arc<PeerTable>,
+    /// The replicas that follower reads skip.
+    pub(crate) cooldowns: Cooldowns,
     served: Arc<ServedUsage>,
     /// Commands whose slots have moved.
     pub(crate) redirects: Redirects,
@@ -181,8 +181,7 @@ impl Router {
     pub fn new(options: RouterOptions) -> Arc<Router> {
         let router = Router::without_clients(options);
         tokio::spawn(crate::rate_shares::follow(Arc::downgrade(&router)));
-        tokio::spawn(crate::auth_lease::keep_renewed(Arc::downgrade(&router)));
-        tokio::spawn(poll_shard_stats(Arc::downgrade(&router)));
+        tokio::spawn(follow_leaders(Arc::downgrade(&router)));
         // A node does this for its whole process.
         if router.local.is_none() {
             tokio::spawn(crate::stats::load_report::report_loads(
@@ -200,15 +199,24 @@ impl Router {
         router
     }
 
-    /// Like [`Router::new`], for a router that serves no clients, and so reports no usage and polls no statistics.
+    /// Like [`Router::new`], for a router that serves no clients, and so reports no usage.
     pub fn without_clients(options: RouterOptions) -> Arc<Router> {
-        let cross_slot = options.local.as_ref().map(|local| local.replicas.cross_slot());
+        let pool = Pool::new(options.dialer);
+        let of_node = options.local.as_ref().and_then(|local| local.replicas.peer_table());
+        let peer_table = of_node.unwrap_or_else(|| {
+            let own = options.local.as_ref().map(|local| local.id);
+            let (table, probes) = PeerTable::probed(own, options.map.clone(), pool.clone());
+            // The process has just fetched its map.
+            table.renew(Instant::now(), Epoch(0));
+            tokio::spawn(probes);
+            table
+        });
         let served = options.local.as_ref().map(|local| local.replicas.served());
         let router = Arc::new_cyclic(|this| Router {
             this: Weak::clone(this),
             map: options.map,
             local: options.local,
-            pool: Pool::new(options.dialer),
+            pool,
             deadline: options.deadline,
             freezes: Mutex::new(FreezeDetector::new(Instant::now())),
             long_freezes: AtomicU64::new(0),
@@ -222,9 +230,8 @@ impl Router {
             caches: OnceLock::new(),
             tracks: Mutex::default(),
             shard_stats: ShardStatsCache::default(),
-            auth_lease: AuthLease::new(),
-            distances: Distances::default(),
-            cross_slot: cross_slot.unwrap_or_default(),
+            peer_table,
+            cooldowns: Cooldowns::default(),
             served: served.unwrap_or_default(),
             redirects: Redirects::default(),
             turns: Turns::default(),
@@ -280,7 +287,7 @@ impl Router {
 
     /// This process's counters of commands rejected with `CROSSSLOT`.
     pub fn cross_slot(&self) -> &CrossSlotWarnings {
-        &self.cross_slot
+        self.served.cross_slot()
     }
 
     /// This process's usage counters per database.
@@ -351,23 +358,25 @@ impl Router {
         self.this.upgrade()
     }
 
-    /// Retargets a shard's link to `leader`, if the link has another target and that node confirms its leadership.
-    pub(crate) async fn follow_leader_hint(&self, shard: ShardId, leader: NodeId) {
-        let link = self.links.read().get(&shard).cloned();
-        if let Some(link) = link.filter(|link| link.target() != Some(leader)) {
-            verify(Weak::clone(&self.this), link, leader).await;
-        }
+    /// The map epoch that this process's users must have reached before tokens are accepted. `None` if no node has responded
+    /// lately, unless the cluster has no credentials to revoke.
+    pub fn confirmed_epoch(&self) -> Option<Epoch> {
+        self.peer_table.confirmed_epoch().or_else(|| {
+            let map = self.map.borrow();
+            (map.databases.user_bytes() == 0 && map.administrators.tokens.is_empty()).then_some(Epoch(0))
+        })
     }
 
-    /// As [`Router::follow_leader_hint`], for the shards that this process leads.
-    pub(crate) async fn follow_local_leaders(&self) {
-        let Some(LocalNode { id: node, replicas }) = &self.local else { return };
-        let leads = |shard: ShardId| replicas.replica(shard).is_some_and(|replica| replica.leads().is_ok());
-        for link in self.all_links() {
-            if link.target() != Some(*node) && leads(link.shard()) {
-                self.follow_leader_hint(link.shard(), *node).await;
-            }
-        }
+    /// Whether a node is in another region than this process, and as far away as regions are.
+    pub fn is_distant(&self, node: NodeId) -> bool {
+        let map = self.map();
+        let region = |node: NodeId| map.nodes.get(&node).map(|info| &info.region);
+        self.node().and_then(region) != region(node) && self.peer_table.is_distant(node)
+    }
+
+    /// Whether a node has not answered this process for some seconds.
+    pub fn is_lost(&self, node: NodeId) -> bool {
+        self.peer_table.is_lost(node)
     }
 
     /// Sets the recipient of key invalidations, which start with [`Router::track`]. Only the first call has an effect.
@@ -641,6 +650,21 @@ async fn follow_map(router: Weak<Router>, mut map: watch::Receiver<Arc<ClusterMa
     while map.changed().await.is_ok() {
         let Some(router) = router.upgrade() else { return };
         router.rebuild();
+    }
+}
+
+/// Finds the leaders of the shards that no client of this process uses.
+async fn follow_leaders(router: Weak<Router>) {
+    while let Some(held) = router.upgrade() {
+        let shards = held.all_links().into_iter().map(|link| link.shard());
+        let own = shards.filter(|shard| held.leads(*shard)).filter_map(|shard| Some((shard, held.node()?)));
+        for (shard, leader) in own.chain(held.peer_table.leaders()) {
+            if let Some(link) = held.link_to(shard).filter(|link| link.target() != Some(leader)) {
+                tokio::spawn(verify(Weak::clone(&router), link, leader));
+            }
+        }
+        drop(held);
+        tokio::time::sleep(FOLLOW_INTERVAL).await;
     }
 }
 

@@ -3,7 +3,6 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use meridian_proto::activity::{NodeSample, Sample, Source, Timing};
-use meridian_router::local::Replica;
 use meridian_rt::{blocking, clock::Instant, random};
 use meridian_topology::{DatabaseId, ShardId};
 
@@ -41,7 +40,7 @@ pub(crate) async fn run(member: Arc<Member>) {
             sampler.pauses += u64::from(last.elapsed() > TICK * tick + PAUSE);
         }
         let span = std::mem::replace(&mut last, Instant::now()).elapsed();
-        let led: Vec<Arc<Shard>> = shards.all().into_iter().filter(|shard| shard.leads().is_ok()).collect();
+        let led = shards.led();
         let mut take = || sampler.sample(&member, &led, span);
         let sample =
             if member.current_map.map().databases.is_large() { blocking::in_place(take) } else { take() };

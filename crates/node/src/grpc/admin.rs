@@ -354,6 +354,7 @@ impl AdminService for AdminHandler {
             epoch: member.current_map.map().epoch.0,
             node: member.id.0,
             proxies,
+            leads: member.shards.led().iter().map(|shard| shard.id().0).collect(),
         }))
     }
 

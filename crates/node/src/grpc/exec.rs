@@ -107,7 +107,7 @@ impl ExecService for ExecHandler {
             self.shards.add_activity(activity);
         }
         if let Some(refused) = request.refused {
-            self.shards.cross_slot().record_report(refused);
+            self.shards.served().cross_slot().record_report(refused);
         }
         let databases: Vec<DatabaseId> = request.databases.into_iter().map(DatabaseId).collect();
         let shards = self.shards.statistics(&databases);

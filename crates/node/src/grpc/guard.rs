@@ -1,8 +1,6 @@
 //! Enforces the rules of [`crate::grpc::access`] for the whole duration of each call, limits failed logins, and logs
 //! refused calls and an unprotected listener.
 
-mod lease;
-
 use std::{
     collections::BTreeMap,
     net::{IpAddr, SocketAddr},
@@ -14,7 +12,9 @@ use std::{
 use futures_util::{StreamExt, stream};
 use http_body_util::{BodyStream, StreamBody};
 use meridian_admin::{ErrorKind, credentials::LoginThrottle};
+use meridian_router::LEASE_DURATION;
 use meridian_rt::{
+    Backoff, Retry,
     clock::{self, Instant},
     net::{AUTHORIZATION, Bearer},
 };
@@ -28,14 +28,16 @@ use crate::{
         access::{CallCredentials, CallRefusal, GrpcCaller, RequestCheck},
         window,
     },
+    member::Member,
     node::NodeProcess,
 };
-pub(crate) use lease::MapLease;
 
 /// How long the name of a node may take to resolve, before its call is throttled like any other.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 /// Identical refusals are logged at most once per interval.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
+/// How often a call that waits for the map's lease looks again.
+const LEASE_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(5));
 /// The maximum number of distinct refusals logged per interval.
 const REFUSALS_MAX: usize = 1000;
 
@@ -260,5 +262,23 @@ impl NodeProcess {
             was_unprotected = is_unprotected;
             tokio::time::sleep(Duration::from_secs(1)).await;
         }
+    }
+}
+
+impl Member {
+    /// Waits until this node's map is confirmed to have every revocation.
+    ///
+    /// # Errors
+    /// If no other node answers in time.
+    pub(crate) async fn confirm_map(&self) -> Result<(), Status> {
+        let mut retry = Retry::within(LEASE_BACKOFF, LEASE_DURATION);
+        while self.peer_table.confirmed_epoch().is_none_or(|epoch| self.current_map.map().epoch < epoch) {
+            if retry.next_poll().await.is_err() {
+                let reason =
+                    "this node reaches no other, so it cannot confirm that the credential is still valid";
+                return Err(ErrorKind::NotApplied.attach(Status::unavailable(reason)));
+            }
+        }
+        Ok(())
     }
 }

@@ -18,13 +18,19 @@ pub(crate) const MESSAGE_LIMITS: MessageLimits = MessageLimits::receiving(64 << 
 pub(crate) struct PeerClients {
     current_map: Arc<CurrentMap>,
     pool: Pool,
+    /// For keys and log entries, which would delay heartbeats and probes on a slow link.
+    bulk: Pool,
 }
 
 pub(crate) type AdminClient = admin::Client;
 
 impl PeerClients {
     pub(crate) fn new(current_map: Arc<CurrentMap>, dialer: Dialer) -> PeerClients {
-        PeerClients { current_map, pool: Pool::new(dialer) }
+        PeerClients { current_map, pool: Pool::new(dialer.clone()), bulk: Pool::new(dialer) }
+    }
+
+    pub(crate) fn pool(&self) -> &Pool {
+        &self.pool
     }
 
     pub(crate) fn dialer(&self) -> &Dialer {
@@ -33,7 +39,7 @@ impl PeerClients {
 
     /// An admin client for `node`.
     pub(crate) fn node(&self, node: NodeId) -> Result<AdminClient, Status> {
-        Ok(AdminClient::new(self.channel_to(node)?, MESSAGE_LIMITS))
+        Ok(AdminClient::new(self.channel_to(node, &self.pool)?, MESSAGE_LIMITS))
     }
 
     /// An admin client for `host:port` over a new connection. A pooled one would not reveal a firewall that refuses
@@ -50,34 +56,37 @@ impl PeerClients {
 
     /// A client for the service `Slots` of `node`.
     pub(crate) fn slots(&self, node: NodeId) -> Result<slots::Client, Status> {
-        Ok(slots::Client::new(self.channel_to(node)?, MessageLimits::both(LARGE_MESSAGE_BYTES)))
+        Ok(slots::Client::new(self.channel_to(node, &self.bulk)?, MessageLimits::both(LARGE_MESSAGE_BYTES)))
     }
 
     /// A client for the service `Spools` of `node`.
     pub(crate) fn spools(&self, node: NodeId) -> Result<spools::Client, Status> {
-        Ok(spools::Client::new(self.channel_to(node)?, MessageLimits::receiving(LARGE_MESSAGE_BYTES)))
+        Ok(spools::Client::new(
+            self.channel_to(node, &self.bulk)?,
+            MessageLimits::receiving(LARGE_MESSAGE_BYTES),
+        ))
     }
 
     /// A client for the consistency service of `node`.
     pub(crate) fn consistency(&self, node: NodeId) -> Result<consistency::Client, Status> {
-        Ok(consistency::Client::new(self.channel_to(node)?, MESSAGE_LIMITS))
+        Ok(consistency::Client::new(self.channel_to(node, &self.pool)?, MESSAGE_LIMITS))
     }
 
     /// An admin client for `host:port`.
     pub(crate) fn at(&self, address: &str) -> Result<AdminClient, Status> {
-        Ok(AdminClient::new(self.channel(address)?, MESSAGE_LIMITS))
+        Ok(AdminClient::new(channel(&self.pool, address)?, MESSAGE_LIMITS))
     }
 
-    fn channel_to(&self, node: NodeId) -> Result<Channel, Status> {
+    fn channel_to(&self, node: NodeId, pool: &Pool) -> Result<Channel, Status> {
         let address = self
             .address(node)
             .ok_or_else(|| Status::not_found(format!("node {node} is not in this node's cluster map")))?;
-        self.channel(&address)
+        channel(pool, &address)
     }
+}
 
-    fn channel(&self, address: &str) -> Result<Channel, Status> {
-        self.pool.channel(address).map_err(|error| invalid_address(address, &error))
-    }
+fn channel(pool: &Pool, address: &str) -> Result<Channel, Status> {
+    pool.channel(address).map_err(|error| invalid_address(address, &error))
 }
 
 fn invalid_address(address: &str, error: &tonic::transport::Error) -> Status {

@@ -15,7 +15,7 @@ use meridian_topology::{ClusterMap, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::{reach::Reach, stall::StallDetector};
+use super::stall::StallDetector;
 
 /// A node that has not been heard from for this long is silent. Heartbeats are sent every second, so this spans three
 /// missed ones.
@@ -35,7 +35,6 @@ pub(crate) struct ConditionTracker {
     known: watch::Sender<ClusterCondition>,
     disk_full_here: AtomicBool,
     pub(crate) stall: StallDetector,
-    pub(crate) reach: Reach,
     /// The heartbeats that this node has received as meta leader.
     reports: Mutex<ConditionReports>,
     /// When each node was last known to be alive.
@@ -77,7 +76,6 @@ impl ConditionTracker {
             known: watch::Sender::default(),
             disk_full_here: AtomicBool::new(false),
             stall: StallDetector::default(),
-            reach: Reach::default(),
             reports: Mutex::new(ConditionReports {
                 term: 0,
                 heard: LastHeartbeats::since(now),

@@ -6,10 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
-use meridian_admin::{
-    ClusterClient,
-    doctor::{CheckScope, Finding, FindingTracker, HealthCheck, Severity},
-};
+use meridian_admin::doctor::{CheckScope, Finding, FindingTracker, HealthCheck, Severity};
 use meridian_meta::control::Control;
 use meridian_proto::{
     admin::InspectResponse,
@@ -39,8 +36,6 @@ pub type SettingTest = Box<
 /// The state of an unbroken series of checks.
 #[derive(Default)]
 struct HealthMonitor {
-    /// Its connections last from one check to the next: a slow or lossy link may not allow a new one in time.
-    admin: Option<ClusterClient>,
     tracker: FindingTracker,
     has_checked: bool,
     /// The time of the first of the latest checks that found no meta leader.
@@ -53,7 +48,6 @@ impl Member {
     /// Checks the cluster's health until the member stops. Call it once.
     pub fn attach_monitor(self: &Arc<Member>, setting_test: SettingTest) {
         self.setting_test.get_or_init(|| setting_test);
-        self.tasks.spawn("probes", super::reach::run(Arc::clone(self)));
         let member = Arc::clone(self);
         self.tasks.spawn("health monitor", async move {
             let mut monitor = HealthMonitor::default();
@@ -100,7 +94,7 @@ impl HealthMonitor {
     async fn check(&mut self, member: &Member) {
         let scope =
             if member.settings().webhook().is_some() { CheckScope::Advice } else { CheckScope::Health };
-        let admin = self.admin.get_or_insert_with(|| member.admin()).clone();
+        let admin = member.admin();
         // With many databases the checks compute for long, which must not delay heartbeats.
         let diagnosis = match meridian_rt::blocking::drive(async move { admin.diagnose(scope).await }).await {
             Ok(diagnosis) => diagnosis,

@@ -103,10 +103,10 @@ pub(crate) fn of(process: &NodeProcess) -> StatusResponse {
         (status.disk_free_bytes, status.disk_total_bytes) =
             space.map(|space| (space.free, space.total)).unzip();
         status.silent = conditions.watch().borrow().silent.iter().map(|node| node.0).collect();
-        status.reached = conditions.reach.reached();
-        status.unreached = conditions.reach.unreached();
+        status.reached = member.peer_table.reached();
+        status.unreached = member.peer_table.unreached();
         status.clock_offset_ms = member.shards.clock().standing().borrow().offset_ms;
-        status.refused = member.shards.cross_slot().all();
+        status.refused = member.shards.served().cross_slot().all();
         status.client_ports = Some(member.shards.served().ports());
         let times = member.raft.round_trips().into_iter();
         let time = |(node, time): (NodeId, Duration)| RoundTrip {

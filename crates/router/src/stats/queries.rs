@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Weak},
+    sync::Arc,
     time::Duration,
 };
 
@@ -11,19 +11,23 @@ use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
 use meridian_command::Protocol;
 use meridian_proto::exec::{
     AwaitReplicasRequest, EndScriptsRequest, HotKeysReport, HotKeysRequest, RunningFunctionRequest,
-    ShardStatistics, StatisticsRequest, StatisticsResponse, exec_service_client::ExecServiceClient,
+    ShardStatistics, StatisticsRequest, exec_service_client::ExecServiceClient,
 };
 use meridian_rt::{Backoff, Retry, clock::Instant};
 use meridian_topology::{DatabaseId, NodeId, ShardId};
-use tokio::task::JoinHandle;
 
 use crate::{
     Link, Router,
     limits::MESSAGE_BYTES,
     peer::with_cluster_id,
-    stats::shards::{self, PollAction, REFRESH_TIMEOUT},
 };
 
+/// How long a caller waits for fresh statistics, beyond the round trips to a distant node.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(100);
+/// A new connection with TLS and its first call take this many round trips.
+const CONNECT_ROUND_TRIPS: u32 = 3;
+/// No caller waits for a distant node whose last report is younger.
+const DISTANT_REPORT_TTL: Duration = Duration::from_secs(2);
 /// How long a node may take to return its statistics or hot keys.
 const STATISTICS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node may take to kill or describe its running scripts.
@@ -35,79 +39,60 @@ const LEADER_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration
 const REPLY_MARGIN: Duration = Duration::from_millis(200);
 
 impl Router {
-    /// The statistics of every shard, as reported by its leader. They are current for shards that this process leads.
-    /// For a node that does not respond at once, its last report is used. Shards whose leaders have not reported yet
-    /// are missing.
-    pub async fn statistics(&self) -> Vec<ShardStatistics> {
-        self.statistics_for(DatabaseId::DEFAULT).await
-    }
-
-    /// Like [`Router::statistics`], but waits for a distant node only if it leads a shard that `database` sees.
+    /// The statistics of the shards that `database` sees, and perhaps of others, as their leaders report them. The last report
+    /// stands in for a leader that does not respond at once. A shard without any report is missing.
     pub async fn statistics_for(&self, database: DatabaseId) -> Vec<ShardStatistics> {
-        let deadline = Instant::now() + REFRESH_TIMEOUT;
+        let asked_at = Instant::now();
         let table = self.table();
         let links = if database == DatabaseId::DEFAULT {
             self.data_links()
         } else {
             table.owners(database).map(|link| Arc::clone(table.link(link))).collect()
         };
-        let is_needed = |node: NodeId| {
-            !self.is_distant(node)
-                || links.iter().any(|link| link.leader().is_none_or(|leader| leader == node))
-        };
-        let asked = self.ask_nodes().into_iter().filter(|(node, _)| is_needed(*node));
-        let answers = join_all(asked.map(|(_, answer)| answer));
-        if tokio::time::timeout_at(deadline, answers).await.is_err() {
+        let map = self.map();
+        let mut databases = self.served().databases();
+        databases.extend((!databases.contains(&database)).then_some(database));
+        let others = map.nodes.keys().copied().filter(|node| self.node() != Some(*node) && !self.is_lost(*node));
+        let answers = others.filter_map(|node| {
+            // A link may not know yet that a node nearby has become the leader.
+            let led = links.iter().filter(|link| link.leader().is_none_or(|leader| leader == node));
+            let oldest = led.map(|link| self.shard_stats.asked_at(link.shard(), database)).min();
+            let round_trip = match oldest {
+                _ if !self.is_distant(node) => Some(Duration::ZERO),
+                None => return None,
+                Some(Some(at)) if at.elapsed() < DISTANT_REPORT_TTL => None,
+                Some(_) => self.peer_table.round_trip(node),
+            };
+            let answer = tokio::spawn(refresh_statistics(self.this()?, node, databases.clone(), asked_at));
+            // The call may have to open its connection.
+            Some(tokio::time::timeout_at(asked_at + round_trip? * CONNECT_ROUND_TRIPS + REFRESH_TIMEOUT, answer))
+        });
+        if join_all(answers.collect::<Vec<_>>()).await.iter().any(Result::is_err) {
             tracing::debug!("a node is slow to report statistics; using its last report");
         }
-        let own = self.replicas_here().map(|replicas| replicas.statistics(&self.served().databases()));
-        let own = own.unwrap_or_default();
-        self.shard_stats.shards(own, Instant::now())
+        let own = self.replicas_here().map(|replicas| replicas.statistics(&databases));
+        self.shard_stats.record(Instant::now(), own.unwrap_or_default());
+        self.shard_stats.shards(|shard| map.shards.contains_key(&shard))
     }
 
-    /// The current statistics of a shard, for the default database and `database`. Unlike [`Router::statistics`], it never
-    /// returns an earlier report. `None` if no leader answers.
+    /// The current statistics of a shard, for the default database and `database`. Unlike [`Router::statistics_for`], it never
+    /// returns an earlier report. `None` if no leader answers, or a long write lasts.
     #[meridian_rt::boxed]
     pub async fn leader_statistics(&self, shard: ShardId, database: DatabaseId) -> Option<ShardStatistics> {
+        let begun = Instant::now();
         let (leader, _) = self.ask_all(shard).await?;
-        let shards = if self.node() == Some(leader) {
-            self.replicas_here()?.statistics(&[database])
-        } else {
-            let request = StatisticsRequest { databases: vec![database.0], ..StatisticsRequest::default() };
-            self.request_statistics(leader, request).await?.shards
-        };
-        shards.into_iter().find(|one| one.shard == shard.0)
-    }
-
-    /// Whether a node is in another region than this process, and as far away as regions are.
-    pub fn is_distant(&self, node: NodeId) -> bool {
-        let map = self.map();
-        let region = |node: NodeId| map.nodes.get(&node).map(|info| &info.region);
-        self.node().and_then(region) != region(node) && self.shard_stats.is_distant(node)
-    }
-
-    /// Whether a node has not answered this process for some seconds.
-    pub fn is_lost(&self, node: NodeId) -> bool {
-        self.node() != Some(node) && self.shard_stats.is_lost(node, Instant::now())
-    }
-
-    /// Polls all other nodes for the statistics of the shards that they lead. Returns the requests that are worth
-    /// waiting for.
-    fn ask_nodes(&self) -> Vec<(NodeId, JoinHandle<()>)> {
-        let Some(this) = self.this() else { return Vec::new() };
-        let map = self.map();
-        self.shard_stats.retain(|node| map.nodes.contains_key(&node));
-        let others = map.nodes.keys().copied().filter(|node| self.node() != Some(*node));
-        let questions = others.filter_map(|node| {
-            let now = Instant::now();
-            let turn = self.shard_stats.begin(node, now);
-            if turn == PollAction::Leave {
-                return None;
+        let mut retry = Retry::within(LEADER_BACKOFF, STATISTICS_TIMEOUT);
+        loop {
+            let shards = match self.node() == Some(leader) {
+                true => self.replicas_here()?.statistics(&[database]),
+                false => self.request_statistics(leader, &[database]).await?,
+            };
+            let statistics = shards.into_iter().find(|one| one.shard == shard.0)?;
+            if Duration::from_millis(statistics.age_ms) <= begun.elapsed() {
+                return Some(statistics);
             }
-            let question = tokio::spawn(ask_node(Arc::clone(&this), node, now));
-            (turn == PollAction::Ask).then_some((node, question))
-        });
-        questions.collect()
+            retry.next_poll().await.ok()?;
+        }
     }
 
     /// The shards for which no leader responds now. Every leader is probed, so one that has lost its quorum does not
@@ -130,30 +115,11 @@ impl Router {
         with_cluster_id(self.map().cluster, message)
     }
 
-    async fn statistics_of(&self, node: NodeId) -> Option<Vec<ShardStatistics>> {
-        // Only a process without a node attaches its reports: a node reports to `meridian status` itself.
-        let is_alone = self.node().is_none();
-        let refused = is_alone.then(|| self.cross_slot().own());
-        let databases = self.served().databases().into_iter().map(|database| database.0).collect();
-        let activity = self.served().activity().pending(node).filter(|_| is_alone);
-        let last_sample =
-            activity.as_ref().and_then(|activity| activity.samples.last()).map(|last| last.sequence);
-        let request = StatisticsRequest { refused, databases, activity };
-        let response = self.request_statistics(node, request).await?;
-        if let Some(sequence) = last_sample {
-            self.served().activity().delivered(node, sequence);
-        }
-        Some(response.shards)
-    }
-
-    async fn request_statistics(
-        &self,
-        node: NodeId,
-        request: StatisticsRequest,
-    ) -> Option<StatisticsResponse> {
+    async fn request_statistics(&self, node: NodeId, databases: &[DatabaseId]) -> Option<Vec<ShardStatistics>> {
+        let databases = databases.iter().map(|database| database.0).collect();
         let mut client = ExecServiceClient::new(self.channel(node)?);
-        let call = client.statistics(self.for_this_cluster(request));
-        response_within(STATISTICS_TIMEOUT, node, "statistics", call).await
+        let call = client.statistics(self.for_this_cluster(StatisticsRequest { databases, ..Default::default() }));
+        Some(response_within(STATISTICS_TIMEOUT, node, "statistics", call).await?.shards)
     }
 
     /// Kills the running read-only scripts or functions of a database on all nodes. Returns whether there were any, or
@@ -219,18 +185,8 @@ impl Router {
 
     async fn hot_keys_of(&self, node: NodeId, request: HotKeysRequest) -> Option<HotKeysReport> {
         let mut client = ExecServiceClient::new(self.channel(node)?).max_decoding_message_size(MESSAGE_BYTES);
-        match tokio::time::timeout(STATISTICS_TIMEOUT, client.hot_keys(self.for_this_cluster(request))).await
-        {
-            Ok(Ok(response)) => response.into_inner().report,
-            Ok(Err(status)) => {
-                tracing::debug!(%node, %status, "the request for hot keys failed");
-                None
-            }
-            Err(_) => {
-                tracing::debug!(%node, "the request for hot keys timed out");
-                None
-            }
-        }
+        let call = client.hot_keys(self.for_this_cluster(request));
+        response_within(STATISTICS_TIMEOUT, node, "hot keys", call).await?.report
     }
 
     /// Waits until `wanted` replicas besides the leader have persisted everything that the shard has applied so far,
@@ -292,31 +248,7 @@ async fn response_within<T>(
     None
 }
 
-/// Polls a node for statistics, and retargets the links of the shards that it turns out to lead.
-async fn ask_node(router: Arc<Router>, node: NodeId, now: Instant) {
-    let reports = router.statistics_of(node).await;
-    let leads = reports.iter().flatten().map(|shard| ShardId(shard.shard));
-    let news: Vec<ShardId> = leads.filter(|shard| router.leader(*shard) != Some(node)).collect();
-    router.shard_stats.end(node, now, reports);
-    if !news.is_empty() {
-        // Spawned, so that callers who only need the statistics do not wait for it.
-        tokio::spawn(async move {
-            for shard in news {
-                router.follow_leader_hint(shard, node).await;
-            }
-        });
-    }
-}
-
-/// Polls all nodes periodically for as long as the router lives. This keeps the statistics cache warm, and finds the
-/// leaders of shards that this process's clients do not use.
-pub(crate) async fn poll_shard_stats(router: Weak<Router>) {
-    loop {
-        let Some(held) = router.upgrade() else { return };
-        let pause = shards::interval(held.map().nodes.len());
-        held.ask_nodes();
-        held.follow_local_leaders().await;
-        drop(held);
-        tokio::time::sleep(pause).await;
-    }
+async fn refresh_statistics(router: Arc<Router>, node: NodeId, databases: Vec<DatabaseId>, asked_at: Instant) {
+    let reports = router.request_statistics(node, &databases).await;
+    router.shard_stats.record(asked_at, reports.unwrap_or_default());
 }

@@ -114,6 +114,7 @@ pub struct ServedUsage {
     resting: Mutex<BTreeMap<DatabaseId, DatabaseUsage>>,
     relayed: RelayedUsage,
     activity: ActivityOutbox,
+    cross_slot: crate::CrossSlotWarnings,
     loads: Mutex<BTreeMap<DatabaseId, DatabaseLoad>>,
     ports: Mutex<ClientPorts>,
     rates: RateShares,
@@ -131,6 +132,7 @@ impl Default for ServedUsage {
             meters: Mutex::default(),
             resting: Mutex::default(),
             relayed: RelayedUsage::default(),
+            cross_slot: Default::default(),
             activity: ActivityOutbox::default(),
             loads: Mutex::default(),
             ports: Mutex::default(),
@@ -198,6 +200,11 @@ impl ServedUsage {
     /// The activity samples of this process's proxy.
     pub fn activity(&self) -> &ActivityOutbox {
         &self.activity
+    }
+
+    /// This process's counters of commands rejected with `CROSSSLOT`.
+    pub fn cross_slot(&self) -> &crate::CrossSlotWarnings {
+        &self.cross_slot
     }
 
     /// Counts bytes of a database that have gone from one region to another.
