@@ -104,13 +104,13 @@ impl ClusterClient {
         }
     }
 
-    /// Hands the counters of this process to a node, which relays them to the meta leader.
+    /// Hands the report of this process to a node, which relays its counters to the meta leader.
     ///
     /// # Errors
     /// If the node does not accept them in time.
     #[meridian_rt::boxed]
-    pub async fn hand_over_usage(&self, node: NodeId, usage: ProcessUsage) -> Result<(), AdminError> {
-        let request = ReportUsageRequest { cluster: self.cluster_id(), usage: Some(usage), is_final: false };
+    pub async fn hand_over_usage(&self, node: NodeId, report: ReportUsageRequest) -> Result<(), AdminError> {
+        let request = ReportUsageRequest { cluster: self.cluster_id(), ..report };
         let report = |mut stub: AdminStub| async move { stub.report_usage(request).await };
         self.node_client(Some(node))?.call(HAND_OVER_TIMEOUT, report).await.map(drop)
     }
@@ -138,7 +138,12 @@ impl ClusterClient {
         if is_unused {
             return Ok(());
         }
-        let request = ReportUsageRequest { cluster: self.cluster_id(), usage: Some(usage), is_final: true };
+        let request = ReportUsageRequest {
+            cluster: self.cluster_id(),
+            usage: Some(usage),
+            is_final: true,
+            ..Default::default()
+        };
         let call = |mut stub: AdminStub| {
             let request = request.clone();
             async move { stub.report_usage(request).await }

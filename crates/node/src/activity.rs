@@ -11,6 +11,7 @@ mod slow_log;
 use meridian_proto::{
     activity::{BigKey, ProxyActivity},
     admin::{InspectRequest, InspectResponse},
+    exec::RefusedCommands,
     meta::UnrecordedFindings,
 };
 use meridian_router::local::Replicas;
@@ -50,8 +51,14 @@ impl NodeActivity {
 }
 
 impl Shards {
+    /// Stores the report of a proxy without a node.
+    pub(crate) fn add_proxy_report(&self, activity: Option<ProxyActivity>, refused: Option<RefusedCommands>) {
+        activity.into_iter().for_each(|activity| self.add_activity(activity));
+        refused.into_iter().for_each(|refused| self.served().cross_slot().record_report(refused));
+    }
+
     /// Stores the samples of a proxy, except those that have arrived before.
-    pub(crate) fn add_activity(&self, ProxyActivity { source, samples }: ProxyActivity) {
+    fn add_activity(&self, ProxyActivity { source, samples }: ProxyActivity) {
         let (Some(source), now_ms) = (source, self.clock().now_ms()) else { return };
         for one in samples {
             let at_ms = now_ms.saturating_sub(one.age_ms);
@@ -63,12 +70,12 @@ impl Shards {
     }
 
     /// Stores the new samples of the proxy in this process.
-    fn collect_own_activity(&self, node: NodeId) {
+    fn collect_own_activity(&self) {
         let served = self.served();
-        let Some(activity) = served.activity().pending(node) else { return };
+        let Some(activity) = served.activity().pending() else { return };
         let last = activity.samples.last().map_or(0, |last| last.sequence);
         self.add_activity(activity);
-        served.activity().delivered(node, last);
+        served.activity().delivered(last);
     }
 
     /// Tells the callers of `Inspect` that the metrics have just been scraped or pushed.
@@ -95,7 +102,7 @@ impl Shards {
         request: &InspectRequest,
         shows_keys: bool,
     ) -> InspectResponse {
-        self.collect_own_activity(node);
+        self.collect_own_activity();
         let activity = self.activity();
         let now_ms = self.clock().now_ms();
         let stored = activity.history.lock().select(request, now_ms);

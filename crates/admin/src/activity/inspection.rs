@@ -17,25 +17,25 @@ const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The answers of all nodes to one request.
 #[derive(Debug)]
-pub(crate) struct Inspection {
-    pub(crate) map: Arc<ClusterMap>,
+pub struct Inspection {
+    pub map: Arc<ClusterMap>,
     /// The cluster time, in milliseconds since 1970.
-    pub(crate) now_ms: u64,
+    pub now_ms: u64,
     /// Without their series.
-    pub(crate) answers: BTreeMap<NodeId, InspectResponse>,
-    pub(crate) missing: BTreeMap<NodeId, AdminError>,
+    pub answers: BTreeMap<NodeId, InspectResponse>,
+    pub missing: BTreeMap<NodeId, AdminError>,
     /// The samples of each source by the start of their step.
-    pub(crate) sources: BTreeMap<u64, (Source, BTreeMap<u64, Sample>)>,
+    pub sources: BTreeMap<u64, (Source, BTreeMap<u64, Sample>)>,
 }
 
 impl ClusterClient {
-    pub(crate) async fn inspect(&self, map: Arc<ClusterMap>, request: InspectRequest) -> Inspection {
+    pub async fn inspect(&self, map: Arc<ClusterMap>, request: InspectRequest) -> Inspection {
         let nodes: Vec<NodeId> = map.nodes.keys().copied().collect();
         self.inspect_nodes(map, &nodes, request).await
     }
 
     /// Asks only these nodes, so that those which are known to be down cause no delay.
-    pub(crate) async fn inspect_nodes(
+    pub async fn inspect_nodes(
         &self,
         map: Arc<ClusterMap>,
         nodes: &[NodeId],
@@ -74,7 +74,7 @@ impl Inspection {
             let source = source.unwrap_or_default();
             let (_, known) = self.sources.entry(source.id).or_insert((source, BTreeMap::new()));
             for Step { start_ms, sample } in steps {
-                // A proxy without a node reports to all nodes. The most complete copy counts.
+                // A proxy without a node may have reported to several nodes. The most complete copy counts.
                 let sample = sample.unwrap_or_default();
                 let known = known.entry(start_ms).or_default();
                 if sample.span_ms > known.span_ms {
@@ -86,7 +86,7 @@ impl Inspection {
     }
 
     /// Fails if no node has answered.
-    pub(crate) fn answered(mut self) -> Result<Inspection, AdminError> {
+    pub fn answered(mut self) -> Result<Inspection, AdminError> {
         match self.missing.first_entry().filter(|_| self.answers.is_empty()) {
             Some(first) => Err(first.remove()),
             None => Ok(self),
@@ -94,7 +94,7 @@ impl Inspection {
     }
 
     /// The sum of all steps of each source.
-    pub(crate) fn totals(&self) -> Vec<(&Source, Sample)> {
+    pub fn totals(&self) -> Vec<(&Source, Sample)> {
         let totals = self.sources.values().map(|(source, steps)| {
             let mut total = Sample::default();
             steps.values().for_each(|step| total.add(step));
@@ -104,14 +104,14 @@ impl Inspection {
     }
 
     /// The sum of all steps and sources for each database.
-    pub(crate) fn by_database(&self) -> Vec<DatabaseSample> {
+    pub fn by_database(&self) -> Vec<DatabaseSample> {
         let mut total = Sample::default();
         self.totals().iter().for_each(|(_, sample)| total.add(sample));
         total.databases
     }
 
     /// The name of a database, unless it was dropped.
-    pub(crate) fn name(&self, database: u32) -> Option<&str> {
+    pub fn name(&self, database: u32) -> Option<&str> {
         self.map.databases.get(&DatabaseId(database)).filter(|known| !known.dropped).map(|known| &*known.name)
     }
 }

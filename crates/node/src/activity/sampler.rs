@@ -45,7 +45,7 @@ pub(crate) async fn run(member: Arc<Member>) {
         let sample =
             if member.current_map.map().databases.is_large() { blocking::in_place(take) } else { take() };
         let now_ms = shards.clock().now_ms();
-        shards.collect_own_activity(member.id);
+        shards.collect_own_activity();
         {
             let mut history = activity.history.lock();
             history.add(&source, sequence, now_ms, &sample);

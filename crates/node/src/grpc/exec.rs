@@ -20,10 +20,9 @@ use std::{
 use futures_util::{Stream, StreamExt, stream::BoxStream};
 use meridian_command::Protocol;
 use meridian_proto::exec::{
-    AwaitReplicasRequest, AwaitReplicasResponse, EndScriptsRequest,
-    EndScriptsResponse, ExecRequest, ExecRequests, ExecResponse, ExecResponses, ExecStatus,
-    HotKeysRequest, HotKeysResponse, RunningFunctionRequest,
-    RunningFunctionResponse, ShareRatesRequest, ShareRatesResponse,
+    AwaitReplicasRequest, AwaitReplicasResponse, EndScriptsRequest, EndScriptsResponse, ExecRequest,
+    ExecRequests, ExecResponse, ExecResponses, ExecStatus, HotKeysRequest, HotKeysResponse,
+    RunningFunctionRequest, RunningFunctionResponse, ShareRatesRequest, ShareRatesResponse,
     StatisticsRequest, StatisticsResponse, TrackingAsked,
     exec_service_server::{ExecService, ExecServiceServer},
 };
@@ -98,16 +97,10 @@ impl ExecService for ExecHandler {
         request: Request<StatisticsRequest>,
     ) -> Result<Response<StatisticsResponse>, Status> {
         let is_process = GrpcCaller::of(&request).may_change();
-        let mut request = request.into_inner();
-        // A viewer must not add to a database's bill.
-        if !is_process {
-            request = StatisticsRequest { databases: request.databases, ..StatisticsRequest::default() };
-        }
-        if let Some(activity) = request.activity {
-            self.shards.add_activity(activity);
-        }
-        if let Some(refused) = request.refused {
-            self.shards.served().cross_slot().record_report(refused);
+        let request = request.into_inner();
+        // A viewer must not add to a database's activity.
+        if is_process {
+            self.shards.add_proxy_report(request.activity, request.refused);
         }
         let databases: Vec<DatabaseId> = request.databases.into_iter().map(DatabaseId).collect();
         let shards = self.shards.statistics(&databases);

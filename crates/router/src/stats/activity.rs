@@ -1,54 +1,51 @@
-//! Holds the latest activity samples of this process's proxy until the nodes have received them.
+//! Holds the latest activity samples of this process's proxy until a node has received them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use meridian_proto::activity::{ProxyActivity, ProxySample, Sample, SlowCommand, Source};
 use meridian_rt::clock::Instant;
-use meridian_topology::NodeId;
 use parking_lot::Mutex;
 
-/// A node that is unreachable for longer misses samples.
+/// A proxy that reaches no node for longer loses samples.
 const SAMPLES_MAX: usize = 10;
 
-/// The samples that wait for their delivery. A proxy with a node delivers them to that node, any other to all nodes.
+/// The samples that wait for their delivery. A proxy with a node delivers them to that node, any other to its relay.
 #[derive(Debug, Default)]
 pub struct ActivityOutbox(Mutex<PendingSamples>);
 
 #[derive(Debug, Default)]
 struct PendingSamples {
     source: Option<Source>,
+    sequence: u64,
     samples: VecDeque<(Instant, ProxySample)>,
-    /// The sequence number of the last sample that each node has received.
-    delivered: BTreeMap<NodeId, u64>,
 }
 
 impl ActivityOutbox {
     /// Adds the sample whose span has just ended.
     pub fn push(&self, source: Source, sample: Sample, slow: Vec<SlowCommand>) {
         let mut pending = self.0.lock();
-        let sequence = pending.samples.back().map_or(1, |(_, last)| last.sequence + 1);
+        pending.sequence += 1;
         pending.source = Some(source);
-        pending
-            .samples
-            .push_back((Instant::now(), ProxySample { sequence, age_ms: 0, sample: Some(sample), slow }));
+        let sample = ProxySample { sequence: pending.sequence, age_ms: 0, sample: Some(sample), slow };
+        pending.samples.push_back((Instant::now(), sample));
         if pending.samples.len() > SAMPLES_MAX {
             pending.samples.pop_front();
         }
     }
 
-    /// The samples that `node` has not received, if there are any.
-    pub fn pending(&self, node: NodeId) -> Option<ProxyActivity> {
+    /// The samples that are not delivered, if there are any.
+    pub fn pending(&self) -> Option<ProxyActivity> {
         let pending = self.0.lock();
-        let delivered = pending.delivered.get(&node).copied().unwrap_or(0);
-        let new = pending.samples.iter().filter(|(_, one)| one.sequence > delivered);
-        let samples: Vec<ProxySample> = new
-            .map(|(at, one)| ProxySample { age_ms: at.elapsed().as_millis() as u64, ..one.clone() })
-            .collect();
+        let aged = |(at, one): &(Instant, ProxySample)| ProxySample {
+            age_ms: at.elapsed().as_millis() as u64,
+            ..one.clone()
+        };
+        let samples: Vec<ProxySample> = pending.samples.iter().map(aged).collect();
         (!samples.is_empty()).then(|| ProxyActivity { source: pending.source.clone(), samples })
     }
 
-    /// Records that `node` has received the samples up to `sequence`.
-    pub fn delivered(&self, node: NodeId, sequence: u64) {
-        self.0.lock().delivered.insert(node, sequence);
+    /// Drops the samples up to `sequence`.
+    pub fn delivered(&self, sequence: u64) {
+        self.0.lock().samples.retain(|(_, one)| one.sequence > sequence);
     }
 }

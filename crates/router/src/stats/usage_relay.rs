@@ -1,7 +1,7 @@
 //! Hands the usage counters of this process to a node elsewhere, so that they are billed even if the process dies.
 //!
 //! That node, the relay, repeats them in its reports. Counters are cumulative, so the meta leader may get them by
-//! any number of ways.
+//! any number of ways. The same message has the activity and the rejected commands of a proxy without a node.
 
 use std::{
     collections::BTreeMap,
@@ -10,7 +10,10 @@ use std::{
 };
 
 use meridian_admin::ClusterClient;
-use meridian_proto::meta::{DatabaseUsage, ProcessUsage};
+use meridian_proto::{
+    admin::ReportUsageRequest,
+    meta::{DatabaseUsage, ProcessUsage},
+};
 use meridian_rt::{
     clock::{Instant, wall_ms},
     random::mix,
@@ -84,7 +87,8 @@ pub async fn push_usage(
         let all = served.counters();
         let is_new = |usage: &&DatabaseUsage| sent.get(&usage.database) != Some(*usage);
         let databases: Vec<DatabaseUsage> = all.databases.iter().filter(is_new).copied().collect();
-        if databases.is_empty() {
+        let activity = served.activity().pending().filter(|_| own.is_none());
+        if databases.is_empty() && activity.is_none() {
             continue;
         }
         // Nodes of other regions come first, so that the counters survive the loss of this one.
@@ -98,10 +102,20 @@ pub async fn push_usage(
             (failures, sent) = (0, BTreeMap::new());
             continue;
         }
-        drop(served);
         let Some(usage_relay) = failures.checked_rem(others.len()).map(|at| others[at].id) else { continue };
-        match cluster.hand_over_usage(usage_relay, ProcessUsage { process: all.process, databases }).await {
-            Ok(()) => sent = all.databases.into_iter().map(|usage| (usage.database, usage)).collect(),
+        let last_sample =
+            activity.iter().flat_map(|activity| &activity.samples).last().map(|last| last.sequence);
+        let report = ReportUsageRequest {
+            usage: Some(ProcessUsage { process: all.process, databases }),
+            refused: activity.is_some().then(|| served.cross_slot().own()),
+            activity,
+            ..ReportUsageRequest::default()
+        };
+        match cluster.hand_over_usage(usage_relay, report).await {
+            Ok(()) => {
+                sent = all.databases.into_iter().map(|usage| (usage.database, usage)).collect();
+                served.activity().delivered(last_sample.unwrap_or(0));
+            }
             Err(error) => {
                 tracing::debug!(%usage_relay, %error, "usage counters were not handed over");
                 // The relay may have died with the counters that it had.

@@ -24,8 +24,9 @@ pub(super) async fn list(member: &Member, request: ListUsageRequest) -> Result<L
 }
 
 /// Takes the counters of another process.
-pub(super) async fn report(member: &Member, request: ReportUsageRequest) -> Result<(), Status> {
+pub(super) async fn report(member: &Member, mut request: ReportUsageRequest) -> Result<(), Status> {
     known_cluster(member, &request.cluster)?;
+    member.shards.add_proxy_report(request.activity.take(), request.refused.take());
     let usage =
         request.usage.as_ref().ok_or_else(|| Status::invalid_argument("the request has no counters"))?;
     member.shards.served().relayed().insert(usage);
