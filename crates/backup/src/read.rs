@@ -13,7 +13,6 @@ use tokio::{sync::mpsc, task::spawn_blocking};
 use crate::{
     BackupError, BackupStore, ByteThrottle, SavedDatabase,
     encryption::{DATA, Decryptor},
-    store::hex,
 };
 
 /// The capacity of the channels to and from the parser's thread.
@@ -147,7 +146,10 @@ impl FileParser {
             (parse(&mut tee, self.in_pieces, emit), tee.to, tee.written)
         };
         written.and_then(|()| copy.map_or(Ok(()), |mut copy| copy.flush()))?;
-        Ok(keys.map(|keys| ParsedFile { keys, sha256: hex(&chunks.sha256.finalize()) }))
+        Ok(keys.map(|keys| ParsedFile {
+            keys,
+            sha256: data_encoding::HEXLOWER.encode(&chunks.sha256.finalize()),
+        }))
     }
 }
 

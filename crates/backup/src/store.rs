@@ -471,10 +471,6 @@ impl BackupStore {
     }
 }
 
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}
-
 fn invalid(destination: &str, why: &dyn std::fmt::Display) -> BackupError {
     BackupError::Invalid(format!("{destination}: {why}"))
 }

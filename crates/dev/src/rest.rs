@@ -20,15 +20,12 @@ const USERS: [(&str, TokenAccess); 2] =
 pub(super) fn create_tokens(db: &DatabaseState, secret: &str) -> Result<[Option<String>; 2], DevError> {
     let mut tokens = [None, None];
     for ((user, access), shown) in USERS.into_iter().zip(&mut tokens) {
-        let password = hex(&Sha256::digest(format!("meridian dev {user} {secret}"))[..16]);
+        let password =
+            data_encoding::HEXLOWER.encode(&Sha256::digest(format!("meridian dev {user} {secret}"))[..16]);
         let secret_rule = format!(">{password}");
         let rules = [&["on", &secret_rule], access.rules()].concat();
         let is_known = db.add_local_user(user, &rules).map_err(|error| DevError::User(error.text()))?;
         *shown = is_known.then(|| token::encode(user, &password));
     }
     Ok(tokens)
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

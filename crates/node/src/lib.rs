@@ -32,7 +32,7 @@ pub use health::clock::{ClockStanding, NodeClock};
 pub use health::monitor::SettingTest;
 pub use health::status::NodeObserver;
 pub use member::{BackupBrowser, BackupProbe, BackupRunner, ClientListeners, JobRunner, Member, SpoolUsage};
-pub use meridian_storage::{Keyring, Latency};
+pub use meridian_storage::Keyring;
 pub use node::{InitError, LogLimits, Node, NodeOptions, PreparedNode, StartError};
 pub use shard::{Shard, Shards, WriteStage, backlog::NodeBacklogs};
 

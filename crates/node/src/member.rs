@@ -126,7 +126,7 @@ impl Member {
     /// The latencies of the stages of a write on this node, since it started.
     pub fn write_parts(&self) -> Vec<WriteStage> {
         let in_log = ["log", "sync"].into_iter().zip(self.log.times());
-        let in_log = in_log.map(|(name, times)| (name, times.latency(), times.sum()));
+        let in_log = in_log.map(|(name, times)| (name, meridian_rt::Histogram::sum([times])));
         self.shards.write_parts().into_iter().chain(in_log).collect()
     }
 

@@ -6,7 +6,6 @@ pub(crate) mod counters;
 pub(crate) mod diagnostics;
 pub(crate) mod gathering;
 pub(crate) mod held_keys;
-pub(crate) mod histogram;
 pub(crate) mod latency;
 pub(crate) mod metrics;
 pub(crate) mod monitor;

@@ -7,6 +7,7 @@ mod backoff;
 pub mod blocking;
 pub mod clock;
 pub mod disk;
+mod histogram;
 pub mod machine;
 pub mod net;
 pub mod random;
@@ -19,4 +20,5 @@ pub mod worker;
 /// optimization. A plain `async fn` is compiled in every crate that awaits it. A generic one is, even with this attribute.
 pub use async_recursion::async_recursion as boxed;
 pub use backoff::Backoff;
+pub use histogram::Histogram;
 pub use retry::Retry;

@@ -72,7 +72,7 @@ fn measure(directory: PathBuf, groups: u32, per_append: u64, time: Duration) -> 
     }
     let took = begun.elapsed().as_secs_f64();
     let stats = log.stats();
-    let quantile = |share| stats.sync_latency.quantile(share).map_or(0, |time| time.as_micros());
+    let quantile = |share: f64| log.times()[1].percentile(share * 100.0);
     Ok(format!(
         "T{groups} B{per_append}: {:.0} entries/s, {:.2} us CPU each, {:.0} syncs/s (p50 < {} us, p99 < {} us), {} segments of {} MiB",
         entries as f64 / took,

@@ -45,10 +45,7 @@ use self::{
     writer::Op,
 };
 pub(crate) use self::{open::FoundLog, segment::key_use};
-pub use self::{
-    record::PAYLOAD_MAX as ENTRY_BYTES_MAX,
-    stats::{Latency, LogStats, Times},
-};
+pub use self::{record::PAYLOAD_MAX as ENTRY_BYTES_MAX, stats::LogStats};
 use crate::{Keyring, OpenError, read_only::ReadOnlyDisk};
 
 /// An entry of a group's log; clones share the data.
@@ -244,13 +241,8 @@ impl Log {
         LogStats { groups, ..self.0.counters.read() }
     }
 
-    /// The histogram of sync latencies since the log was opened.
-    pub fn sync_latency(&self) -> Latency {
-        self.0.counters.syncs.latency()
-    }
-
     /// The durations of batch writes and of their syncs, in that order, since the log was opened.
-    pub fn times(&self) -> [&Times; 2] {
+    pub fn times(&self) -> [&meridian_rt::Histogram; 2] {
         [&self.0.counters.writes, &self.0.counters.syncs]
     }
 

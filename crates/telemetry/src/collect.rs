@@ -14,7 +14,7 @@ use meridian_admin::{
     doctor::HealthCheck,
     status::{BackupProblem, BackupStatus, MigrationSummary},
 };
-use meridian_node::{IndexState, Latency, Member, NodeObserver};
+use meridian_node::{IndexState, Member, NodeObserver};
 use meridian_proto::admin::{Blocker, ReplicaStatus, StatusResponse, blocker::Subject};
 use meridian_proxy::{
     DatabaseMetrics, DatabaseState, LATENCY_LIMITS, OTHER_DATABASES, ProcessMetrics, REPLICA_TIMEOUT,
@@ -30,6 +30,9 @@ use meridian_rt::{
 use meridian_topology::{ClusterMap, DatabaseId, LABELLED_DATABASES_MAX, Money, ShardId, slot_count};
 
 use super::metrics::{Metric, Samples, SeriesValue};
+
+/// The buckets of a write's stages end at this many powers of two, from a microsecond to eight seconds.
+const WRITE_BUCKETS: u32 = 24;
 
 /// Adds the metrics of the process itself. `started` is its start time in seconds since 1970.
 pub(super) fn process(samples: &mut Samples, started: f64) {
@@ -184,10 +187,11 @@ pub(super) fn node(samples: &mut Samples, observer: &NodeObserver) {
     if let Some(offset) = status.clock_offset_ms {
         samples.add(Metric::ClockOffset, &[&node], offset as f64 / 1e3);
     }
-    for (part, all, took) in member.write_parts() {
-        let limits = (0..Latency::BUCKETS - 1).map(|power| seconds(1 << power)).chain([f64::INFINITY]);
-        let buckets = limits.zip(all.0).collect();
-        let value = SeriesValue::Histogram { sum: took.as_secs_f64(), buckets };
+    let limits: Vec<u64> = (0..WRITE_BUCKETS).map(|power| 1 << power).collect();
+    for (part, times) in member.write_parts() {
+        let bounds = limits.iter().copied().map(seconds).chain([f64::INFINITY]);
+        let buckets = bounds.zip(times.between(&limits)).collect();
+        let value = SeriesValue::Histogram { sum: seconds(times.sum_micros()), buckets };
         samples.add(Metric::WriteParts, &[&node, &part], value);
     }
     disk(samples, &status);

@@ -7,7 +7,7 @@ use object_store::ObjectStoreExt;
 use sha2::{Digest, Sha256};
 use tokio::task::spawn_blocking;
 
-use super::{BackupStore, hex};
+use super::BackupStore;
 use crate::{BackupError, SavedDatabase};
 
 impl BackupStore {
@@ -36,7 +36,7 @@ impl BackupStore {
         let (_, chunks) = self.read(to, &saved.file).await.map_err(failed)?;
         let add = |sha256: Sha256, chunk| async move { Ok(sha256.chain_update(chunk)) };
         let sha256 = chunks.try_fold(Sha256::new(), add).await.map_err(failed)?.finalize();
-        if hex(&sha256) == saved.sha256 {
+        if data_encoding::HEXLOWER.encode(&sha256) == saved.sha256 {
             Ok(())
         } else {
             Err(saved.damaged(from, "its SHA-256 differs from the manifest's".to_owned()))

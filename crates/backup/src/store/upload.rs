@@ -9,8 +9,6 @@ use object_store::{Error, MultipartUpload, ObjectStore, ObjectStoreExt, PutPaylo
 use sha2::{Digest, Sha256};
 use tokio::task::JoinSet;
 
-use super::hex;
-
 /// The size of a part. Large files get larger parts, because S3 accepts at most [`PARTS_MAX`] parts.
 const PART_BYTES: u64 = 16 << 20;
 const PARTS_MAX: u64 = 10_000;
@@ -105,7 +103,7 @@ impl FileUpload {
                 }
             }
         }
-        Ok(hex(&self.sha256.finalize_reset()))
+        Ok(data_encoding::HEXLOWER.encode(&self.sha256.finalize_reset()))
     }
 
     /// Abandons the file and frees the parts that were sent.

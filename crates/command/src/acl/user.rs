@@ -50,7 +50,7 @@ impl Default for User {
 
 /// The stored form of a password: its SHA-256 hash in hexadecimal.
 pub fn password_hash(password: &[u8]) -> String {
-    Sha256::digest(password).iter().map(|byte| format!("{byte:02x}")).collect()
+    data_encoding::HEXLOWER.encode(&Sha256::digest(password))
 }
 
 /// Whether `name` is a valid user name: it has no whitespace and no NUL byte.

@@ -105,9 +105,9 @@ impl NodeSampler {
     }
 
     fn of_node(&mut self, member: &Member, span_ms: u64) -> NodeSample {
-        let stages = member.write_parts().into_iter().map(|(name, latency, took)| {
-            (name, Timing { count: latency.0.iter().sum(), micros: took.as_micros() as u64 })
-        });
+        let stages = member.write_parts().into_iter();
+        let stages =
+            stages.map(|(name, times)| (name, Timing { count: times.calls(), micros: times.sum_micros() }));
         let before = std::mem::replace(&mut self.stages, stages.collect());
         let stage = |name| {
             let timing = self.stages.get(name)?.since(before.get(name).copied().unwrap_or_default());

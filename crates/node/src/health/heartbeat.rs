@@ -17,8 +17,8 @@ use meridian_proto::{
     meta::GroupRecord,
 };
 use meridian_raft::{Group, GroupStatus};
+use meridian_rt::Histogram;
 use meridian_rt::clock::{Instant, steady_micros};
-use meridian_storage::Latency;
 use meridian_topology::{ClusterId, Epoch, Format, NodeId, ShardId};
 use parking_lot::Mutex;
 use prost::Message;
@@ -55,7 +55,7 @@ pub(crate) struct HeartbeatSender {
 /// The figures last sent to the meta leader, from which the next heartbeat's deltas are computed.
 #[derive(Debug, Default)]
 pub(crate) struct SentHeartbeat {
-    syncs: Latency,
+    syncs: Histogram,
     /// Since when each replica has been building search indexes.
     indexing: BTreeMap<ShardId, Instant>,
 }
@@ -91,10 +91,11 @@ impl HeartbeatSender {
     /// Sends one heartbeat. Returns the meta leader that accepted it.
     async fn report(&self, last: Option<NodeId>) -> Option<NodeId> {
         let report = self.build();
-        let syncs = self.local_replicas.log.sync_latency();
-        let sync = syncs.since(&self.reported.lock().syncs).quantile(0.5).unwrap_or_default();
-        let report =
-            ReportRequest { sync_micros: u64::try_from(sync.as_micros()).unwrap_or(u64::MAX), ..report };
+        let [_, syncs] = self.local_replicas.log.times().map(|times| Histogram::sum([times]));
+        let report = ReportRequest {
+            sync_micros: syncs.since(&self.reported.lock().syncs).percentile(50.0),
+            ..report
+        };
         let mut asked = Vec::new();
         let mut answered = Vec::new();
         let mut next = self.local_leader().or(last).or_else(|| self.leader_in_map());

@@ -9,14 +9,14 @@ use meridian_proto::{
     admin::{Maxmemory, ReportRequest},
 };
 use meridian_rt::{clock::Instant, machine};
-use meridian_storage::{Latency, Times};
+use meridian_rt::Histogram;
 use meridian_topology::{ClusterMap, DatabaseId, NodeCapacity, ShardId};
 
 use super::{Shard, Shards, proposer::WriteTimes};
 use crate::profile::Profiler;
 
 /// One stage of a write: its name, its latency histogram and its total time.
-pub type WriteStage = (&'static str, Latency, Duration);
+pub type WriteStage = (&'static str, Histogram);
 
 impl Shard {
     pub(crate) fn profiler(&self) -> &Profiler {
@@ -48,7 +48,7 @@ impl Shard {
     pub(crate) fn write_times(&self) -> [Timing; 3] {
         let WriteTimes { queue, majority, apply } = self.proposer.times();
         [queue, majority, apply].map(|times| Timing {
-            count: times.latency().0.iter().sum(),
+            count: times.calls(),
             micros: times.sum().as_micros() as u64,
         })
     }
@@ -58,14 +58,8 @@ impl Shards {
     /// The latencies of the stages of writes proposed on this node.
     pub(crate) fn write_parts(&self) -> Vec<WriteStage> {
         let shards = self.all();
-        let sum = |name: &'static str, part: fn(&WriteTimes) -> &Times| {
-            let mut all = Latency::default();
-            let mut took = Duration::ZERO;
-            for times in shards.iter().map(|shard| part(shard.proposer.times())) {
-                all.0.iter_mut().zip(times.latency().0).for_each(|(sum, count)| *sum += count);
-                took += times.sum();
-            }
-            (name, all, took)
+        let sum = |name: &'static str, part: fn(&WriteTimes) -> &Histogram| {
+            (name, Histogram::sum(shards.iter().map(|shard| part(shard.proposer.times()))))
         };
         vec![
             sum("queue", |times| &times.queue),

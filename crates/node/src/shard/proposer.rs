@@ -35,11 +35,11 @@ use meridian_router::{
     local::{Batch, BatchOutcome, BatchTicket, Liveness, OutcomeSink, may_block},
     pubsub::Hub,
 };
+use meridian_rt::Histogram;
 use meridian_rt::{
     clock, random,
     spans::{self, SampledWrite},
 };
-use meridian_storage::Times;
 use meridian_topology::{DatabaseId, Format, NodeId, ShardId, WrittenFormat};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
@@ -112,11 +112,11 @@ struct ProposalQueue {
 #[derive(Debug, Default)]
 pub(super) struct WriteTimes {
     /// From the arrival of an entry's first command to its proposal.
-    pub(super) queue: Times,
+    pub(super) queue: Histogram,
     /// From the proposal until a quorum has acknowledged the entry.
-    pub(super) majority: Times,
+    pub(super) majority: Histogram,
     /// The time taken to apply the entry.
-    pub(super) apply: Times,
+    pub(super) apply: Histogram,
 }
 
 #[derive(Debug, Default)]
@@ -590,7 +590,7 @@ impl ProposalQueue {
         waiting.held_back = false;
         waiting.left_at = Some(now);
         if let Some(since) = waiting.since.take() {
-            self.times.queue.add(now.saturating_duration_since(since));
+            self.times.queue.record(now.saturating_duration_since(since));
         }
         if waiting.bytes <= ENTRY_TARGET_BYTES && waiting.scripts == 0 {
             waiting.bytes = 0;
@@ -755,8 +755,8 @@ fn propose_with(
             let applied = answer(&queue.hub, tickets, own_sections, result);
             if let Some(applied) = applied {
                 let majority = took.saturating_sub(applied);
-                queue.times.majority.add(majority);
-                queue.times.apply.add(applied);
+                queue.times.majority.record(majority);
+                queue.times.apply.record(applied);
                 for write in traced {
                     let ago = proposed_at.elapsed();
                     write.record_phase("majority", ago, majority);

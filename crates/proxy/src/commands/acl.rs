@@ -57,7 +57,7 @@ pub(super) fn categories(args: &Args<'_>, reply: &mut ReplyWriter<'_>) -> Handle
 
 /// The SHA-256 of `bytes`, in hexadecimal.
 fn hex(bytes: &[u8]) -> String {
-    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+    data_encoding::HEXLOWER.encode(&Sha256::digest(bytes))
 }
 
 pub(super) fn list(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {

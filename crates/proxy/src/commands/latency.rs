@@ -3,10 +3,11 @@
 use std::{fmt::Write, sync::Arc};
 
 use meridian_command::{Args, Command, ReplyError, ReplyWriter, lookup};
+use meridian_rt::Histogram;
 use meridian_rt::clock::wall_micros;
 
 use super::{HandlerContext, HandlerOutcome, HandlerResult};
-use crate::stats::{histogram::Histogram, latency::LatencySeries};
+use crate::stats::latency::LatencySeries;
 
 pub(super) fn latest(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     let events = context.db.diagnostics.latency.all();

@@ -9,7 +9,7 @@ use std::{
 };
 
 use super::level::ReadRequirement;
-use crate::stats::histogram::Histogram;
+use meridian_rt::Histogram;
 
 /// Names of the read levels that allow follower reads.
 const LEVELS: [&str; 3] = ["session", "bounded", "eventual"];

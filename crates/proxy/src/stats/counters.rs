@@ -14,12 +14,12 @@ use std::{
 };
 
 use meridian_command::{Command, EngineCommand, ProxyCommand, ReplyError};
-use meridian_rt::clock::Instant;
+use meridian_rt::{Histogram, clock::Instant};
 use parking_lot::Mutex;
 
 use crate::{
     BufferLease, LeaderCounters, follower_read::counters::FollowerReadCounters,
-    state::buffer_pool::BufferPools, stats::histogram::Histogram,
+    state::buffer_pool::BufferPools,
 };
 
 /// Maximum number of error codes counted separately. Further codes count only towards the total.

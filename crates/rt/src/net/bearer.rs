@@ -15,7 +15,7 @@ pub const AUTHORIZATION: &str = "authorization";
 
 /// The SHA-256 of `bytes`, in hexadecimal.
 pub fn sha256(bytes: &[u8]) -> String {
-    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+    data_encoding::HEXLOWER.encode(&Sha256::digest(bytes))
 }
 
 /// A gRPC interceptor that sends a cluster secret, an administrator's token, or no credential.

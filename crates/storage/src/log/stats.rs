@@ -1,9 +1,8 @@
 //! Collects a log's statistics, which the writer updates and any thread can read.
 
-use std::{
-    sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
-    time::Duration,
-};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+
+use meridian_rt::Histogram;
 
 /// A log's statistics. Cumulative values count from when it was opened.
 #[derive(Clone, Debug, Default)]
@@ -24,62 +23,6 @@ pub struct LogStats {
     pub written_bytes: u64,
     /// Bytes of records that were rewritten to free old segments.
     pub moved_bytes: u64,
-    /// The histogram of sync latencies.
-    pub sync_latency: Latency,
-}
-
-/// A latency histogram. Bucket `n` counts durations of at least 2^(n-1) and less than 2^n microseconds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Latency(pub [u64; Latency::BUCKETS]);
-
-impl Latency {
-    /// The last bucket begins at 8 seconds.
-    pub const BUCKETS: usize = 25;
-
-    /// An upper bound on the quantile `share` (0 to 1), or `None` if the histogram is empty.
-    pub fn quantile(&self, share: f64) -> Option<Duration> {
-        let all: u64 = self.0.iter().sum();
-        let wanted = (all as f64 * share).ceil().max(1.0) as u64;
-        let mut seen = 0;
-        let bucket = self.0.iter().position(|count| {
-            seen += count;
-            seen >= wanted
-        })?;
-        Some(Duration::from_micros(1 << bucket))
-    }
-
-    /// The histogram of the samples recorded since the copy `earlier` was taken.
-    #[must_use]
-    pub fn since(&self, earlier: &Latency) -> Latency {
-        Latency(std::array::from_fn(|bucket| self.0[bucket].saturating_sub(earlier.0[bucket])))
-    }
-}
-
-/// Records durations in a histogram and sums them. It can be shared between threads.
-#[derive(Debug, Default)]
-pub struct Times {
-    counts: [AtomicU64; Latency::BUCKETS],
-    micros: AtomicU64,
-}
-
-impl Times {
-    /// Records one duration.
-    pub fn add(&self, took: Duration) {
-        let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let bucket = (u64::BITS - micros.leading_zeros()) as usize;
-        self.counts[bucket.min(Latency::BUCKETS - 1)].fetch_add(1, Relaxed);
-        self.micros.fetch_add(micros, Relaxed);
-    }
-
-    /// A copy of the histogram.
-    pub fn latency(&self) -> Latency {
-        Latency(std::array::from_fn(|bucket| self.counts[bucket].load(Relaxed)))
-    }
-
-    /// The sum of all recorded durations.
-    pub fn sum(&self) -> Duration {
-        Duration::from_micros(self.micros.load(Relaxed))
-    }
 }
 
 #[derive(Default)]
@@ -99,24 +42,22 @@ pub(super) struct Counters {
     pub(super) written_bytes: AtomicU64,
     pub(super) moved_bytes: AtomicU64,
     /// The durations of batch writes.
-    pub(super) writes: Times,
+    pub(super) writes: Histogram,
     /// The durations of the syncs that follow them.
-    pub(super) syncs: Times,
+    pub(super) syncs: Histogram,
 }
 
 impl Counters {
     pub(super) fn read(&self) -> LogStats {
-        let sync_latency = self.syncs.latency();
         LogStats {
             groups: Vec::new(),
             segments: self.segments.load(Relaxed),
             used_bytes: self.used_bytes.load(Relaxed),
             live_bytes: self.live_bytes.load(Relaxed),
-            syncs: sync_latency.0.iter().sum(),
+            syncs: self.syncs.calls(),
             entries: self.entries.load(Relaxed),
             written_bytes: self.written_bytes.load(Relaxed),
             moved_bytes: self.moved_bytes.load(Relaxed),
-            sync_latency,
         }
     }
 }

@@ -207,7 +207,7 @@ impl Work for LogWriter {
             match self.write(bytes) {
                 Ok(()) => {
                     self.flight.written_at = Instant::now();
-                    self.counters.writes.add(self.flight.written_at - begun);
+                    self.counters.writes.record(self.flight.written_at - begun);
                     self.flight.written = true;
                 }
                 Err(error) => self.fail("write", &error),
@@ -223,7 +223,7 @@ impl Work for LogWriter {
         if self.flight.written {
             match self.active.segment.file.sync() {
                 Ok(()) => {
-                    self.counters.syncs.add(self.flight.written_at.elapsed());
+                    self.counters.syncs.record(self.flight.written_at.elapsed());
                     self.counters.durable.store(self.active.mark().0, Release);
                     self.tell_appends();
                     self.account();

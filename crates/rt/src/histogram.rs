@@ -1,6 +1,9 @@
 //! A log-linear histogram of durations, with 16 buckets per power of two.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
 
 /// Base 2 logarithm of the number of buckets per power of two.
 const PRECISION_BITS: u32 = 4;
@@ -10,13 +13,14 @@ const CLASSES: usize = ((32 - PRECISION_BITS as usize) + 1) << PRECISION_BITS;
 
 /// A lock-free histogram of durations in microseconds.
 #[derive(Debug)]
-pub(crate) struct Histogram {
+pub struct Histogram {
     classes: Box<[AtomicU64]>,
+    sum_micros: AtomicU64,
 }
 
 impl Default for Histogram {
     fn default() -> Histogram {
-        Histogram { classes: std::iter::repeat_with(AtomicU64::default).take(CLASSES).collect() }
+        Histogram { classes: (0..CLASSES).map(|_| 0.into()).collect(), sum_micros: 0.into() }
     }
 }
 
@@ -43,8 +47,34 @@ fn end_of(class: usize) -> u64 {
 
 impl Histogram {
     /// Counts `calls` calls that took `micros` each.
-    pub(crate) fn add(&self, micros: u64, calls: u64) {
+    pub fn add(&self, micros: u64, calls: u64) {
         self.classes[class_of(micros)].fetch_add(calls, Ordering::Relaxed);
+        self.sum_micros.fetch_add(micros.min(MICROS_MAX).saturating_mul(calls), Ordering::Relaxed);
+    }
+
+    /// Counts one duration.
+    pub fn record(&self, took: Duration) {
+        self.add(u64::try_from(took.as_micros()).unwrap_or(u64::MAX), 1);
+    }
+
+    /// The sum of several histograms, or the copy of one.
+    pub fn sum<'h>(parts: impl IntoIterator<Item = &'h Histogram>) -> Histogram {
+        parts.into_iter().fold(Histogram::default(), |sum, part| sum.combined(part, u64::saturating_add))
+    }
+
+    /// The calls since the copy `earlier` was taken.
+    #[must_use]
+    pub fn since(&self, earlier: &Histogram) -> Histogram {
+        self.combined(earlier, u64::saturating_sub)
+    }
+
+    fn combined(&self, other: &Histogram, combine: fn(u64, u64) -> u64) -> Histogram {
+        let classes =
+            self.counts().into_iter().zip(other.counts()).map(|(own, other)| combine(own, other).into());
+        Histogram {
+            classes: classes.collect(),
+            sum_micros: combine(self.sum_micros(), other.sum_micros()).into(),
+        }
     }
 
     fn counts(&self) -> Vec<u64> {
@@ -52,23 +82,18 @@ impl Histogram {
     }
 
     /// How many calls were counted.
-    pub(crate) fn calls(&self) -> u64 {
+    pub fn calls(&self) -> u64 {
         self.counts().iter().sum()
     }
 
-    /// The sum of all durations, each taken as the middle of its bucket, which is within 3 %.
-    pub(crate) fn sum_micros(&self) -> u64 {
-        let middle = |class: usize| {
-            class.checked_sub(1).map_or(0, |below| (end_of(below) + 1).midpoint(end_of(class)))
-        };
-        let sums =
-            self.counts().into_iter().enumerate().map(|(class, count)| middle(class).saturating_mul(count));
-        sums.fold(0, u64::saturating_add)
+    /// The sum of all durations.
+    pub fn sum_micros(&self) -> u64 {
+        self.sum_micros.load(Ordering::Relaxed)
     }
 
     /// Cumulative counts for the bounds 1, 2, 4, … microseconds, up to the longest call. Bounds that add no calls are
     /// omitted.
-    pub(crate) fn cumulative(&self) -> Vec<(u64, u64)> {
+    pub fn cumulative(&self) -> Vec<(u64, u64)> {
         let counts = self.counts();
         let total: u64 = counts.iter().sum();
         let mut steps = Vec::new();
@@ -94,7 +119,7 @@ impl Histogram {
 
     /// Non-cumulative counts for the ascending, inclusive upper bounds `limits`, followed by the count above the last
     /// bound. Durations are rounded up to the end of their bucket.
-    pub(crate) fn between(&self, limits: &[u64]) -> Vec<u64> {
+    pub fn between(&self, limits: &[u64]) -> Vec<u64> {
         let mut found = vec![0; limits.len() + 1];
         for (class, count) in self.classes.iter().enumerate() {
             // Most buckets are empty, and this runs every second for each command of each active database.
@@ -106,7 +131,7 @@ impl Histogram {
     }
 
     /// The duration in microseconds that `percent` per cent of the calls did not exceed.
-    pub(crate) fn percentile(&self, percent: f64) -> u64 {
+    pub fn percentile(&self, percent: f64) -> u64 {
         let counts = self.counts();
         let total: u64 = counts.iter().sum();
         let wanted = ((total as f64 * percent / 100.0).ceil() as u64).clamp(1, total.max(1));
@@ -121,8 +146,8 @@ impl Histogram {
     }
 
     /// Clears all counts.
-    pub(crate) fn reset(&self) {
-        self.classes.iter().for_each(|class| class.store(0, Ordering::Relaxed));
+    pub fn reset(&self) {
+        self.classes.iter().chain([&self.sum_micros]).for_each(|class| class.store(0, Ordering::Relaxed));
     }
 }
 
