@@ -1,11 +1,7 @@
 //! Sends cluster-wide requests that do not go through a link: shard statistics, leader checks, running scripts, hot keys
 //! and replication progress.
 
-use std::{
-    collections::BTreeSet,
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
 use meridian_command::Protocol;
@@ -16,11 +12,7 @@ use meridian_proto::exec::{
 use meridian_rt::{Backoff, Retry, clock::Instant};
 use meridian_topology::{DatabaseId, NodeId, ShardId};
 
-use crate::{
-    Link, Router,
-    limits::MESSAGE_BYTES,
-    peer::with_cluster_id,
-};
+use crate::{Link, Router, limits::MESSAGE_BYTES, peer::with_cluster_id};
 
 /// How long a caller waits for fresh statistics, beyond the round trips to a distant node.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(100);
@@ -50,29 +42,31 @@ impl Router {
             table.owners(database).map(|link| Arc::clone(table.link(link))).collect()
         };
         let map = self.map();
-        let mut databases = self.served().databases();
-        databases.extend((!databases.contains(&database)).then_some(database));
-        let others = map.nodes.keys().copied().filter(|node| self.node() != Some(*node) && !self.is_lost(*node));
+        let others =
+            map.nodes.keys().copied().filter(|node| self.node() != Some(*node) && !self.is_lost(*node));
         let answers = others.filter_map(|node| {
             // A link may not know yet that a node nearby has become the leader.
             let led = links.iter().filter(|link| link.leader().is_none_or(|leader| leader == node));
-            let oldest = led.map(|link| self.shard_stats.asked_at(link.shard(), database)).min();
+            let oldest = led.map(|link| self.shard_stats.asked_at(database, link.shard())).min();
             let round_trip = match oldest {
                 _ if !self.is_distant(node) => Some(Duration::ZERO),
                 None => return None,
                 Some(Some(at)) if at.elapsed() < DISTANT_REPORT_TTL => None,
                 Some(_) => self.peer_table.round_trip(node),
             };
-            let answer = tokio::spawn(refresh_statistics(self.this()?, node, databases.clone(), asked_at));
+            let answer = tokio::spawn(refresh_statistics(self.this()?, node, database, asked_at));
             // The call may have to open its connection.
-            Some(tokio::time::timeout_at(asked_at + round_trip? * CONNECT_ROUND_TRIPS + REFRESH_TIMEOUT, answer))
+            Some(tokio::time::timeout_at(
+                asked_at + round_trip? * CONNECT_ROUND_TRIPS + REFRESH_TIMEOUT,
+                answer,
+            ))
         });
         if join_all(answers.collect::<Vec<_>>()).await.iter().any(Result::is_err) {
             tracing::debug!("a node is slow to report statistics; using its last report");
         }
-        let own = self.replicas_here().map(|replicas| replicas.statistics(&databases));
-        self.shard_stats.record(Instant::now(), own.unwrap_or_default());
-        self.shard_stats.shards(|shard| map.shards.contains_key(&shard))
+        let own = self.replicas_here().map(|replicas| replicas.statistics(&[database]));
+        self.shard_stats.record(database, Instant::now(), own.unwrap_or_default());
+        map.shards.keys().filter_map(|shard| self.shard_stats.get(database, *shard)).collect()
     }
 
     /// The current statistics of a shard, for the default database and `database`. Unlike [`Router::statistics_for`], it never
@@ -85,7 +79,7 @@ impl Router {
         loop {
             let shards = match self.node() == Some(leader) {
                 true => self.replicas_here()?.statistics(&[database]),
-                false => self.request_statistics(leader, &[database]).await?,
+                false => self.request_statistics(leader, database).await?,
             };
             let statistics = shards.into_iter().find(|one| one.shard == shard.0)?;
             if Duration::from_millis(statistics.age_ms) <= begun.elapsed() {
@@ -115,10 +109,11 @@ impl Router {
         with_cluster_id(self.map().cluster, message)
     }
 
-    async fn request_statistics(&self, node: NodeId, databases: &[DatabaseId]) -> Option<Vec<ShardStatistics>> {
-        let databases = databases.iter().map(|database| database.0).collect();
+    async fn request_statistics(&self, node: NodeId, database: DatabaseId) -> Option<Vec<ShardStatistics>> {
+        let databases = vec![database.0];
         let mut client = ExecServiceClient::new(self.channel(node)?);
-        let call = client.statistics(self.for_this_cluster(StatisticsRequest { databases, ..Default::default() }));
+        let call =
+            client.statistics(self.for_this_cluster(StatisticsRequest { databases, ..Default::default() }));
         Some(response_within(STATISTICS_TIMEOUT, node, "statistics", call).await?.shards)
     }
 
@@ -248,7 +243,7 @@ async fn response_within<T>(
     None
 }
 
-async fn refresh_statistics(router: Arc<Router>, node: NodeId, databases: Vec<DatabaseId>, asked_at: Instant) {
-    let reports = router.request_statistics(node, &databases).await;
-    router.shard_stats.record(asked_at, reports.unwrap_or_default());
+async fn refresh_statistics(router: Arc<Router>, node: NodeId, database: DatabaseId, asked_at: Instant) {
+    let reports = router.request_statistics(node, database).await;
+    router.shard_stats.record(database, asked_at, reports.unwrap_or_default());
 }

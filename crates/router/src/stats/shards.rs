@@ -1,54 +1,54 @@
 //! Keeps the last statistics that other nodes have reported for the shards that they lead. They stand in for a node that is
 //! distant or does not respond.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use meridian_proto::exec::ShardStatistics;
 use meridian_rt::clock::Instant;
 use meridian_topology::{DatabaseId, ShardId};
 use parking_lot::Mutex;
 
-/// The last report on each shard, and when the request for it was sent.
+/// The most reports that are kept. Beyond that, those older than `CROWDED_TTL` go.
+const REPORTS_MAX: usize = 1000;
+const CROWDED_TTL: Duration = Duration::from_secs(2);
+
+/// The last report for each database on each shard, and when the request for it was sent.
 #[derive(Debug, Default)]
-pub(crate) struct ShardStatsCache(Mutex<BTreeMap<u32, (Instant, ShardStatistics)>>);
+pub(crate) struct ShardStatsCache(Mutex<BTreeMap<(DatabaseId, ShardId), (Instant, ShardStatistics)>>);
 
 impl ShardStatsCache {
     /// Stores the reports that answer a request of `asked_at`, except those that a later request has overtaken.
-    pub(crate) fn record(&self, asked_at: Instant, reports: Vec<ShardStatistics>) {
-        let mut shards = self.0.lock();
+    pub(crate) fn record(&self, database: DatabaseId, asked_at: Instant, reports: Vec<ShardStatistics>) {
+        let mut known = self.0.lock();
+        if known.len() > REPORTS_MAX {
+            known.retain(|(other, _), (at, _)| *other == database || at.elapsed() < CROWDED_TTL);
+        }
         for report in reports {
-            if shards.get(&report.shard).is_none_or(|(known, _)| *known <= asked_at) {
-                shards.insert(report.shard, (asked_at, report));
+            let key = (database, ShardId(report.shard));
+            if known.get(&key).is_none_or(|(at, _)| *at <= asked_at) {
+                known.insert(key, (asked_at, report));
             }
         }
     }
 
-    /// When the last report on a shard was requested, if it covers `database`.
-    pub(crate) fn asked_at(&self, shard: ShardId, database: DatabaseId) -> Option<Instant> {
-        let shards = self.0.lock();
-        let (at, report) = shards.get(&shard.0)?;
-        (database == DatabaseId::DEFAULT || report.databases.iter().any(|one| one.database == database.0)).then_some(*at)
+    /// When the last report was requested.
+    pub(crate) fn asked_at(&self, database: DatabaseId, shard: ShardId) -> Option<Instant> {
+        self.0.lock().get(&(database, shard)).map(|(at, _)| *at)
     }
 
-    /// The last report on every shard that `exists`, with its times as of now.
-    pub(crate) fn shards(&self, exists: impl Fn(ShardId) -> bool) -> Vec<ShardStatistics> {
-        let mut shards = self.0.lock();
-        shards.retain(|shard, _| exists(ShardId(*shard)));
-        let aged = shards.values().cloned().map(|(at, mut shard)| {
-            let silences = shard.followers.iter_mut().filter_map(|follower| follower.silent_ms.as_mut());
-            for ms in silences.chain([&mut shard.age_ms]) {
-                *ms = ms.saturating_add(at.elapsed().as_millis() as u64);
-            }
-            shard
-        });
-        aged.collect()
+    /// The last report, with its times as of now.
+    pub(crate) fn get(&self, database: DatabaseId, shard: ShardId) -> Option<ShardStatistics> {
+        let (at, mut report) = self.0.lock().get(&(database, shard))?.clone();
+        let silences = report.followers.iter_mut().filter_map(|follower| follower.silent_ms.as_mut());
+        for ms in silences.chain([&mut report.age_ms]) {
+            *ms = ms.saturating_add(at.elapsed().as_millis() as u64);
+        }
+        Some(report)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use meridian_proto::exec::FollowerStatistics;
 
     use super::*;
@@ -63,11 +63,12 @@ mod tests {
         let cache = ShardStatsCache::default();
         let first = Instant::now();
         tokio::time::advance(Duration::from_millis(50)).await;
-        cache.record(Instant::now(), vec![shard(2, 2)]);
-        cache.record(first, vec![shard(1, 1), shard(2, 1), shard(3, 1)]);
+        cache.record(DatabaseId::DEFAULT, Instant::now(), vec![shard(2, 2)]);
+        cache.record(DatabaseId::DEFAULT, first, vec![shard(1, 1), shard(2, 1), shard(3, 1)]);
         tokio::time::advance(Duration::from_millis(50)).await;
-        let known = cache.shards(|shard| shard != ShardId(3));
-        let seen: Vec<_> = known.iter().map(|one| (one.hits, one.age_ms, one.followers[0].silent_ms)).collect();
+        let known = [1, 2].map(|shard| cache.get(DatabaseId::DEFAULT, ShardId(shard)).unwrap());
+        let seen: Vec<_> =
+            known.iter().map(|one| (one.hits, one.age_ms, one.followers[0].silent_ms)).collect();
         assert_eq!(seen, [(1, 100, Some(110)), (2, 50, Some(60))]);
     }
 }

@@ -28,8 +28,6 @@ const DROPPED_RETENTION: Duration = Duration::from_secs(30);
 
 /// How long the use of a token is repeated in reports, because some reports get lost.
 const TOKEN_USE_RETENTION: Duration = Duration::from_secs(15);
-/// The shards' statistics of a database are polled until it has had no client for this long.
-const POLLED_AFTER_USE: Duration = Duration::from_secs(600);
 
 /// A process that has not reached the meta leader for this long counts on under a new id.
 const RENEW_ID_AFTER_MS: u64 = 10 * 60_000;
@@ -55,8 +53,6 @@ struct MeteredDatabase {
     /// The counters when idle databases were last put to rest.
     at_last_rest: Option<DatabaseUsage>,
     dropped_at: Option<Instant>,
-    /// The number of commands, and when it was last seen to change or to have a connection.
-    used: Option<(u64, Instant)>,
 }
 
 impl MeteredDatabase {
@@ -83,7 +79,6 @@ impl MeteredDatabase {
         self.base = self.usage(database);
         self.meter = meter;
         self.skipped = DatabaseUsage::default();
-        self.used = None;
     }
 
     /// Returns the counters, and restarts them at zero.
@@ -297,23 +292,6 @@ impl ServedUsage {
             }
             metered.dropped_at.get_or_insert_with(Instant::now).elapsed() < DROPPED_RETENTION
         });
-    }
-
-    /// The databases that have or recently had clients in this process, except the default one.
-    pub(crate) fn databases(&self) -> Vec<DatabaseId> {
-        let now = Instant::now();
-        let mut meters = self.meters.lock();
-        let others = meters
-            .iter_mut()
-            .filter(|(id, metered)| **id != DatabaseId::DEFAULT && metered.dropped_at.is_none());
-        let used = others.filter_map(|(id, metered)| {
-            let meter = metered.meter.as_ref()?;
-            let commands = meter.usage().commands;
-            let idle = metered.used.filter(|(before, _)| *before == commands && meter.connections() == 0);
-            let (_, at) = *metered.used.insert(idle.unwrap_or((commands, now)));
-            (now < at + POLLED_AFTER_USE).then_some(*id)
-        });
-        used.collect()
     }
 
     /// The counters of this process since it started.
