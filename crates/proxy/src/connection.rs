@@ -237,6 +237,11 @@ impl Connection {
         self.db.process.router.write_deadline(self.output.counts_from(self.arrivals.current()))
     }
 
+    /// For how long the current command has waited to start.
+    fn queued(&self) -> Duration {
+        self.output.counts_from(self.arrivals.current()).elapsed()
+    }
+
     /// Counts input, and returns the time of its arrival.
     fn received(&mut self, length: usize) -> Instant {
         let now = Instant::now();
@@ -556,7 +561,7 @@ impl Connection {
         let answered = self.session.finish_command() | push;
         self.send().await;
         self.settle().await;
-        let started = Instant::now();
+        let (queued, started) = (self.queued(), Instant::now());
         let flight = self.session.begin_flight(Vec::new(), false);
         let is_for_shards = command.is_for_shards();
         let reply = match self.refusal_behind_timeout().filter(|_| is_for_shards) {
@@ -581,7 +586,7 @@ impl Connection {
             self.skip_wait(started);
         }
         self.arrivals.advance(|| reader.position());
-        self.db.stats.executed(command, 1, took, u64::from(failed));
+        self.db.stats.executed(command, 1, Latency::from(took).after(queued), u64::from(failed));
         self.note_slow(command, took, words.iter().map(Vec::as_slice));
         if !self.output.is_broken() {
             let own = self.session.take_messages();

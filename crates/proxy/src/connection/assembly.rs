@@ -61,9 +61,9 @@ fn append(out: &mut Vec<u8>, reply: &[u8]) {
     out.extend_from_slice(reply);
 }
 
-/// The latency of each command of a batch that ends now.
-pub(super) fn latency_of(started: Instant, commands: usize) -> Latency {
-    Latency::of_batch(started.elapsed(), commands)
+/// The latency of each command of a batch that ends now. `arrived` is the time from which its commands count.
+pub(super) fn latency_of(arrived: Instant, started: Instant, commands: usize) -> Latency {
+    Latency::of_batch(started.elapsed(), commands).after(started.saturating_duration_since(arrived))
 }
 
 /// Appends the replies of a complete batch in command order. `took` is the latency of each command.

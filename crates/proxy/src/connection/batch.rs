@@ -228,6 +228,8 @@ pub(crate) struct ReadBatch {
     output: Arc<Output>,
     in_flight: Arc<InFlight>,
     db: Arc<DatabaseState>,
+    /// The start of its latency.
+    arrived: Instant,
     started: Instant,
     /// When the commands were read from the client.
     read_at: Instant,
@@ -310,6 +312,7 @@ impl ReadBatch {
         table: &Arc<RoutingTable>,
     ) -> Arc<ReadBatch> {
         let BatchOwner { output, db, client, read_at, flight, seen, posts, window_bytes } = owner;
+        let arrived = output.counts_from(read_at);
         let (parts, texts): (SmallVec<_>, SmallVec<[Bytes; 1]>) =
             parts.map(|part| (part.route, part.commands)).unzip();
         let bytes: usize = texts.iter().map(Bytes::len).sum();
@@ -334,6 +337,7 @@ impl ReadBatch {
             output,
             in_flight,
             db,
+            arrived,
             started: Instant::now(),
             read_at,
             slots,
@@ -459,7 +463,7 @@ impl ReadBatch {
 
     /// Appends the replies that are not written yet, in the order of the commands.
     pub(super) fn assemble(&self, out: &mut Vec<u8>) {
-        let took = latency_of(self.started, self.slots.len());
+        let took = latency_of(self.arrived, self.started, self.slots.len());
         // From now on they count as output.
         self.replies_lease.lock().take();
         if self.streams.load(Ordering::Acquire) {
@@ -496,7 +500,7 @@ impl ReadBatch {
             missing.is_none()
         });
         let slots = &slots[..ready.count()];
-        let took = latency_of(self.started, self.slots.len());
+        let took = latency_of(self.arrived, self.started, self.slots.len());
         let completed = CompletedCommands { slots, here: &self.here, took, taken_over: false };
         assembly::write(completed, &mut readers, &self.db, &self.client, out);
         let left = readers

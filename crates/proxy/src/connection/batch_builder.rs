@@ -713,7 +713,7 @@ impl BatchBuilder {
         let mut results: PartResults = results.collect();
         if output.unfinished() == 0 && self.later.is_empty() && results.iter().all(Option::is_some) {
             let client = session.client();
-            let took = latency_of(started, slots.len());
+            let took = latency_of(output.counts_from(read_at), started, slots.len());
             output.write(flight, |out| assemble(&slots, &here, &mut results, db, client, took, out));
             db.diagnostics.monitors.show_scripts();
             note_slow(&slots, &|part| &parts[part].commands[..], db, client, took);

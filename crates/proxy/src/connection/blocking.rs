@@ -216,6 +216,7 @@ impl Connection {
         self.send().await;
         self.settle().await;
         let command = Command::Engine(blocking.head.command);
+        let queued = self.queued();
         let started = Instant::now();
         let mut waited = WaitOutcome::default();
         self.session.client().begin_waiting();
@@ -248,7 +249,7 @@ impl Connection {
         if reply.starts_with(DENIED) {
             self.db.stats.rejected(Some(command));
         } else {
-            self.db.stats.executed(command, 1, took, u64::from(failed));
+            self.db.stats.executed(command, 1, super::Latency::from(took).after(queued), u64::from(failed));
             blocking
                 .with_words(|words| self.note_slow(command, took, words.iter().take(SLOW_WORDS).copied()));
         }

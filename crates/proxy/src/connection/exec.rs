@@ -243,6 +243,7 @@ impl Connection {
         let answered = self.session.finish_command();
         self.send().await;
         self.settle().await;
+        let queued = self.queued();
         let started = Instant::now();
         let (reads, scripts) =
             self.session.tracked().map_or_else(Default::default, |tracked| prepared.reads(Some(&**tracked)));
@@ -255,7 +256,7 @@ impl Connection {
         self.session.begin_skip();
         let Some((reply, open)) = composed else { return true };
         let failed = self.db.stats.reply(&reply);
-        self.db.stats.executed(EXEC, 1, started.elapsed(), u64::from(failed));
+        self.db.stats.executed(EXEC, 1, Latency::from(started.elapsed()).after(queued), u64::from(failed));
         if !self.output.is_broken() {
             let own = self.session.take_messages();
             self.output.write(flight, |out| {

@@ -33,7 +33,9 @@ pub(crate) const ALERTED_CODES: [&str; 4] = ["CLUSTERDOWN", "MISCONF", "OOM", "T
 /// How long a command took. The commands of a batch are answered together, so each of them waits for all.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Latency {
-    waited_micros: u64,
+    /// The time before its start: behind earlier commands of its connection, or for room.
+    queued_micros: u64,
+    took_micros: u64,
     /// The number of commands that have shared this time, at least 1.
     together: u64,
 }
@@ -42,9 +44,15 @@ impl Latency {
     /// The latency of each of so many `commands` that were answered after `waited`.
     pub(crate) fn of_batch(waited: Duration, commands: usize) -> Latency {
         Latency {
-            waited_micros: u64::try_from(waited.as_micros()).unwrap_or(u64::MAX),
+            queued_micros: 0,
+            took_micros: u64::try_from(waited.as_micros()).unwrap_or(u64::MAX),
             together: commands.max(1) as u64,
         }
+    }
+
+    /// This latency, of commands that have started `queued` after their arrival.
+    pub(crate) fn after(self, queued: Duration) -> Latency {
+        Latency { queued_micros: queued.as_micros() as u64, ..self }
     }
 
     /// The latency of each of so many `commands` inside this one.
@@ -52,14 +60,14 @@ impl Latency {
         Latency { together: self.together.saturating_mul(commands.max(1) as u64), ..self }
     }
 
-    /// How long the client has waited.
+    /// How long the client has waited, from the command's arrival.
     pub(crate) fn waited_micros(self) -> u64 {
-        self.waited_micros
+        self.took_micros.saturating_add(self.queued_micros)
     }
 
-    /// An even share of the wait, which stands for the execution time that Redis reports.
+    /// An even share of the time since the start, which stands for the execution time that Redis reports.
     pub(crate) fn share_micros(self) -> u64 {
-        self.waited_micros / self.together
+        self.took_micros / self.together
     }
 }
 
@@ -247,16 +255,16 @@ impl DatabaseCounters {
 
     /// Counts executed calls, of which `failed` returned an error. `took` is the latency of each.
     pub(crate) fn executed(&self, command: Command, calls: u64, took: impl Into<Latency>, failed: u64) {
-        let Latency { waited_micros, together } = took.into();
+        let took = took.into();
         if matches!(command, Command::Proxy(ProxyCommand::Auth | ProxyCommand::Hello)) {
             self.logins.commands.fetch_add(calls, Ordering::Relaxed);
         }
         self.totals.commands.fetch_add(calls, Ordering::Relaxed);
         let Some(counter) = self.counter(command) else { return };
         counter.calls.fetch_add(calls, Ordering::Relaxed);
-        counter.micros.fetch_add(waited_micros.saturating_mul(calls) / together, Ordering::Relaxed);
+        counter.micros.fetch_add(took.took_micros.saturating_mul(calls) / took.together, Ordering::Relaxed);
         if calls > 0 && self.tracks_latency.load(Ordering::Relaxed) {
-            counter.histogram.get_or_init(Histogram::default).add(waited_micros, calls);
+            counter.histogram.get_or_init(Histogram::default).add(took.waited_micros(), calls);
         }
         if failed > 0 {
             counter.failed.fetch_add(failed, Ordering::Relaxed);
