@@ -528,11 +528,9 @@ impl Connection {
                 self.builder.join_parts();
             }
         }
-        let mut deadline = None;
         if let Some(link) = self.builder.full_link() {
             // If the link stays full, send anyway: it answers the commands with a timeout error.
-            let until = *deadline.insert(self.deadline());
-            let waited = Box::pin(tokio::time::timeout_at(until, link.room())).await;
+            let waited = Box::pin(tokio::time::timeout_at(self.deadline(), link.room())).await;
             if waited.is_err() {
                 tracing::debug!(shard = %link.shard(), "timed out waiting for capacity on the link");
             }
@@ -541,7 +539,7 @@ impl Connection {
             Ok(()) => self.read_from_followers().await,
             Err(error) => self.builder.refuse_parts(&error),
         }
-        self.builder.send(&mut self.session, &self.output, &self.db, self.arrivals.current(), deadline);
+        self.builder.send(&mut self.session, &self.output, &self.db, self.arrivals.current());
         if has_calls {
             self.output.end_sending();
         }
@@ -561,7 +559,8 @@ impl Connection {
         let answered = self.session.finish_command() | push;
         self.send().await;
         self.settle().await;
-        let (queued, started) = (self.queued(), Instant::now());
+        let queued = self.queued();
+        let started = Instant::now();
         let flight = self.session.begin_flight(Vec::new(), false);
         let is_for_shards = command.is_for_shards();
         let reply = match self.refusal_behind_timeout().filter(|_| is_for_shards) {

@@ -201,7 +201,7 @@ impl Router {
     ) -> Result<ShardReplies, ReplyError> {
         let ShardCall { database, logged, client, slot_version, count, records, caller } = call;
         let slot_version = slot_version.unwrap_or_else(|| self.table().version_on(database, link.shard()));
-        let limit = deadline::current().filter(|_| logged);
+        let limit = deadline::current();
         if limit.is_some_and(|limit| limit <= Instant::now()) {
             return Err(deadline::DEADLINE_PASSED);
         }

@@ -1,4 +1,4 @@
-//! Gives a client's write one deadline, which counts from its arrival and which no wait in this process renews.
+//! Gives a client's command one deadline, which counts from its arrival and which no wait in this process renews.
 //!
 //! A write that is applied after its client has given up can overwrite a newer value. A batch carries its deadline in
 //! its parts, and a command of several steps runs inside [`with_deadline`]. The shard's leader logs nothing after the
@@ -24,7 +24,7 @@ tokio::task_local! {
     static DEADLINE: Instant;
 }
 
-/// Runs the steps of one client's command. Every logged call that `steps` makes on its own task ends at `deadline`,
+/// Runs the steps of one client's command. Every call that `steps` makes on its own task ends at `deadline`,
 /// instead of getting a command timeout of its own.
 pub fn with_deadline<F: Future>(deadline: Instant, steps: F) -> impl Future<Output = F::Output> {
     DEADLINE.scope(deadline, steps)

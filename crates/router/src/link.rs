@@ -97,11 +97,7 @@ impl BatchPart {
     /// Postpones the deadline to `wanted`, because the shard is making progress with the client's commands. A part that
     /// writes is not postponed beyond [`WaitFor::write_deadline`].
     pub(crate) fn renew(&mut self, wanted: Instant) {
-        let writes = |command: EngineCommand| {
-            command.spec().is_write() || command.spec().flags.contains(Flags::INTERNAL)
-        };
-        let writes = self.logged && wire::commands(&self.commands).any(writes);
-        let limit = if writes { self.waiter.target.write_deadline() } else { None };
+        let limit = self.waiter.target.write_deadline();
         self.deadline = self.deadline.max(limit.map_or(wanted, |limit| limit.min(wanted)));
     }
 }

@@ -57,7 +57,8 @@ impl Shard {
     fn serves_since(&self, database: DatabaseId, wanted: ReadBound) -> bool {
         // Version 1 means that the database was never moved, so no lookup is needed.
         wanted.slot_version <= 1
-            || self.state.with_engine(|engine| engine.serves_since(database, wanted.slot_version))
+            || self.state.try_with_engine(|engine| engine.serves_since(database, wanted.slot_version))
+                == Some(true)
     }
 
     pub(super) fn answer_follower_read(
@@ -126,9 +127,9 @@ impl Shard {
     ) -> Option<(Bytes, ReadPoint)> {
         let generation = self.state.generation()?;
         // Only the leader knows that a database is still closed.
-        let age = self
-            .fresh(wanted)
-            .filter(|_| !self.state.with_engine(|engine| engine.documents(database).is_closed()))?;
+        let age = self.fresh(wanted).filter(|_| {
+            self.state.try_with_engine(|engine| engine.documents(database).is_closed()) == Some(false)
+        })?;
         let BatchOutcome::Done(replies) = self.query(database, wanted.slot_version, commands, false).await
         else {
             return None;

@@ -681,14 +681,13 @@ impl BatchBuilder {
 
     /// Sends the collected commands and starts a new batch. Parts that can be answered locally are answered at once.
     ///
-    /// The deadline of writes counts from `read_at`. `waited_until` is the deadline of reads that have already waited.
+    /// Their deadlines and their latency count from `read_at`.
     pub(super) fn send(
         &mut self,
         session: &mut Session,
         output: &Arc<Output>,
         db: &Arc<DatabaseState>,
         read_at: Instant,
-        waited_until: Option<Instant>,
     ) {
         if self.slots.is_empty() {
             return;
@@ -754,7 +753,8 @@ impl BatchBuilder {
         for index in pending {
             let (head, commands) = &mut parts[index];
             let waiter = PartWaiter { target: Arc::clone(&batch) as _, part: index };
-            let read_deadline = || waited_until.unwrap_or_else(|| db.process.router.deadline());
+            // A read that has waited in a socket while the process was frozen does no harm.
+            let read_deadline = || output.counts_from(read_at) + db.process.router.timeout();
             let deadline = if head.of.writes { batch.deadline() } else { read_deadline() };
             if head.of.writes && deadline <= started {
                 waiter.target.part_done(index, Err(DEADLINE_PASSED));
