@@ -81,6 +81,7 @@ impl DatabaseSample {
         NamedCount::add_to(&mut self.by_command, &more.by_command);
         NamedCount::add_to(&mut self.by_error, &more.by_error);
         NamedCount::add_to(&mut self.stops, &more.stops);
+        NamedCount::add_to(&mut self.refusals, &more.refusals);
         for (sums, counts) in
             [(&mut self.latency, &more.latency), (&mut self.latency_parts, &more.latency_parts)]
         {

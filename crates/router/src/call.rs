@@ -229,7 +229,7 @@ impl Router {
 pub(crate) struct CallWaiter {
     sender: Mutex<Option<oneshot::Sender<Result<Bytes, ReplyError>>>>,
     collected: Mutex<CollectedReplies>,
-    write_deadline: Option<Instant>,
+    latest_deadline: Option<Instant>,
     caller: Caller,
 }
 
@@ -237,9 +237,9 @@ impl CallWaiter {
     /// Returns the waiter to put in the part, and the receiver of the result.
     #[expect(clippy::new_ret_no_self, reason = "the link holds it")]
     pub(crate) fn new(
-        write_deadline: Option<Instant>,
+        latest_deadline: Option<Instant>,
     ) -> (PartWaiter, oneshot::Receiver<Result<Bytes, ReplyError>>) {
-        CallWaiter::of(write_deadline, Caller::default())
+        CallWaiter::of(latest_deadline, Caller::default())
     }
 
     /// The waiter for one slice of a part.
@@ -250,14 +250,14 @@ impl CallWaiter {
     }
 
     fn of(
-        write_deadline: Option<Instant>,
+        latest_deadline: Option<Instant>,
         caller: Caller,
     ) -> (PartWaiter, oneshot::Receiver<Result<Bytes, ReplyError>>) {
         let (sender, receiver) = oneshot::channel();
         let target = Arc::new(CallWaiter {
             sender: Mutex::new(Some(sender)),
             collected: Mutex::default(),
-            write_deadline,
+            latest_deadline,
             caller,
         });
         (PartWaiter { target, part: 0 }, receiver)
@@ -276,8 +276,8 @@ impl WaitFor for CallWaiter {
         self.collected.lock().push(&replies);
     }
 
-    fn write_deadline(&self) -> Option<Instant> {
-        self.write_deadline
+    fn latest_deadline(&self) -> Option<Instant> {
+        self.latest_deadline
     }
 
     fn is_wanted(&self) -> bool {

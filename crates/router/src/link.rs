@@ -26,7 +26,7 @@ use std::{
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use meridian_command::{EngineCommand, Flags, ReplyError, wire};
+use meridian_command::{ReplyError, wire};
 use meridian_proto::exec::ExecRequest;
 use meridian_rt::{
     clock::{Instant, Moment},
@@ -94,10 +94,9 @@ pub struct BatchPart {
 }
 
 impl BatchPart {
-    /// Postpones the deadline to `wanted`, because the shard is making progress with the client's commands. A part that
-    /// writes is not postponed beyond [`WaitFor::write_deadline`].
+    /// Postpones the deadline to `wanted`, because the shard is making progress, but not beyond [`WaitFor::latest_deadline`].
     pub(crate) fn renew(&mut self, wanted: Instant) {
-        let limit = self.waiter.target.write_deadline();
+        let limit = self.waiter.target.latest_deadline();
         self.deadline = self.deadline.max(limit.map_or(wanted, |limit| limit.min(wanted)));
     }
 }
@@ -141,7 +140,7 @@ pub trait WaitFor: Send + Sync + fmt::Debug {
 
     /// The time after which the recipient's writes must not be applied, because a client may have given up on them.
     /// `None` if they may take as long as the shard makes progress. Called with the link's lock held.
-    fn write_deadline(&self) -> Option<Instant> {
+    fn latest_deadline(&self) -> Option<Instant> {
         None
     }
 

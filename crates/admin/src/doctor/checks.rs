@@ -20,6 +20,7 @@ const CHECKS: &[(&str, &str)] = &[
     ("wrong_clock", "the clock of {} is wrong"),
     ("memory_pressure", "memory is short in {}"),
     ("script_stopped", "a limit stops scripts of {}"),
+    ("limit_reached", "a limit refuses commands of {}"),
     ("slow_commands", "{} runs slow commands"),
     ("throttled", "{} is at a quota"),
     ("migration_stalled", "the migration of {} does not advance"),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use meridian_command::Stop;
+use meridian_command::{Refusal, Stop};
 use meridian_proto::activity::DatabaseSample;
 use meridian_topology::{Database, Limits};
 use meridian_units::counted;
@@ -37,6 +37,7 @@ pub(super) fn check(evidence: &Evidence<'_>, usage: Option<Result<UsageReport, A
         findings.extend(memory(evidence, database, sample, &now));
         findings.extend(clients(database, sample, now.clients));
         findings.extend(stopped_scripts(database, sample));
+        findings.extend(refusals(database, sample));
         findings.extend(super::service::check(evidence, database, sample));
         let since_ms = evidence.recent.now_ms.saturating_sub(STEP_MS * u64::from(STEPS));
         let recent =
@@ -166,7 +167,7 @@ fn clients(Database { name, limits, .. }: &Database, sample: &DatabaseSample, op
         let remedy = format!(
             "raise the quota or the budget with `meridian db alter {name}`, or make the clients back off"
         );
-        findings.push(Finding::of_database("throttled", Warning, name, text, remedy));
+        findings.push(Finding::of_database("throttled", Critical, name, text, remedy));
     }
     if connections >= CHURN_CONNECTIONS_MIN.max(3 * open) && commands < connections * CHURN_COMMANDS_MAX {
         let text =
@@ -190,6 +191,16 @@ fn quotas(limits: &Limits) -> String {
         .map(|(limit, unit)| format!("{limit} {unit}"))
         .collect();
     if set.is_empty() { "since removed".to_owned() } else { set.join(", ") }
+}
+
+/// Names every limit that has refused commands, and the remedy for the most frequent.
+fn refusals(Database { name, .. }: &Database, sample: &DatabaseSample) -> Option<Finding> {
+    let known = sample.refusals.iter().filter_map(|one| Some((Refusal::named(&one.name)?, one.count)));
+    let remedy = known.clone().next()?.0.remedy(name);
+    let limits: Vec<String> =
+        known.map(|(limit, count)| format!("the limit on {} refused {}", limit.name, counted(count, "request"))).collect();
+    let text = format!("{} in the last minute", limits.join(", and "));
+    Some(Finding::of_database("limit_reached", Critical, name, text, remedy))
 }
 
 /// Names the script that was stopped most often.

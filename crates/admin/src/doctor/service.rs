@@ -81,7 +81,7 @@ fn latency(evidence: &Evidence<'_>, database: &Database, steps: &[DatabaseSample
 fn failed(sample: &DatabaseSample) -> u64 {
     let explained =
         sample.routine_errors.saturating_add(sample.out_of_memory).saturating_add(sample.throttled);
-    sample.errors.saturating_sub(explained)
+    sample.refusals.iter().fold(sample.errors.saturating_sub(explained), |left, one| left.saturating_sub(one.count))
 }
 
 fn errors(database: &Database, minute: &DatabaseSample, steps: &[DatabaseSample]) -> Option<Finding> {

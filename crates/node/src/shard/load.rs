@@ -1,21 +1,19 @@
 //! Measures the load, capacity and write latencies of this node's shards. The meta leader uses the first two to move
 //! databases, replicas and leaders.
 
-use std::time::Duration;
-
 use meridian_meta::gauge::{self, ReplicaReading};
 use meridian_proto::{
     activity::Timing,
     admin::{Maxmemory, ReportRequest},
 };
-use meridian_rt::{clock::Instant, machine};
 use meridian_rt::Histogram;
+use meridian_rt::{clock::Instant, machine};
 use meridian_topology::{ClusterMap, DatabaseId, NodeCapacity, ShardId};
 
 use super::{Shard, Shards, proposer::WriteTimes};
 use crate::profile::Profiler;
 
-/// One stage of a write: its name, its latency histogram and its total time.
+/// One stage of a write: its name and its latencies.
 pub type WriteStage = (&'static str, Histogram);
 
 impl Shard {
@@ -47,10 +45,7 @@ impl Shard {
     /// The total times that the entries of this replica have spent in the queue, on the way to a quorum, and in apply.
     pub(crate) fn write_times(&self) -> [Timing; 3] {
         let WriteTimes { queue, majority, apply } = self.proposer.times();
-        [queue, majority, apply].map(|times| Timing {
-            count: times.calls(),
-            micros: times.sum().as_micros() as u64,
-        })
+        [queue, majority, apply].map(|times| Timing { count: times.calls(), micros: times.sum_micros() })
     }
 }
 

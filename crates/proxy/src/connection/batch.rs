@@ -615,7 +615,7 @@ impl WaitFor for ReadBatch {
         Box::pin(self.wait_for_room(part))
     }
 
-    fn write_deadline(&self) -> Option<Instant> {
+    fn latest_deadline(&self) -> Option<Instant> {
         Some(self.deadline())
     }
 

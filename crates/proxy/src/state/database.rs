@@ -264,6 +264,7 @@ impl DatabaseState {
         let is_full = self.clients.len().max(connections) as u64 >= self.process.config.load().max_clients;
         if is_full {
             self.stats.totals.rejected_connections.fetch_add(1, Ordering::Relaxed);
+            self.stats.note_refusal(meridian_command::ReplyError::MAX_CLIENTS.line());
         }
         is_full
     }

@@ -84,6 +84,7 @@ impl ActivitySampler {
                 transaction_retries: retries,
                 lock_waits,
                 stops: db.diagnostics.take_stops(),
+                refusals: std::mem::take(&mut db.stats.refusals.lock()),
                 ..increase(&totals, &before)
             };
             if active != DatabaseSample::default() {

@@ -13,7 +13,8 @@ use std::{
     time::Duration,
 };
 
-use meridian_command::{Command, EngineCommand, ProxyCommand, ReplyError};
+use meridian_command::{Command, EngineCommand, ProxyCommand, Refusal, ReplyError};
+use meridian_proto::activity::NamedCount;
 use meridian_rt::{Histogram, clock::Instant};
 use parking_lot::Mutex;
 
@@ -207,6 +208,8 @@ pub(crate) struct DatabaseCounters {
     proxy: CommandCounterTable,
     /// The count of each error code, and the charge for its memory.
     errors: Mutex<BTreeMap<String, (u64, BufferLease)>>,
+    /// The refusals since the last sample of activity.
+    pub(super) refusals: Mutex<Vec<NamedCount>>,
     sampled: Mutex<(RateSample, Rates)>,
     /// The value of the setting `latency-tracking`.
     pub(crate) tracks_latency: AtomicBool,
@@ -231,6 +234,7 @@ impl DatabaseCounters {
             engine: CommandCounterTable::new(EngineCommand::ALL.iter().map(|command| command.id())),
             proxy: CommandCounterTable::new(ProxyCommand::ALL.iter().map(|command| command.id())),
             errors: Mutex::default(),
+            refusals: Mutex::default(),
             sampled: Mutex::new((sample, Rates::default())),
             tracks_latency: AtomicBool::new(true),
             counted: Mutex::default(),
@@ -283,7 +287,18 @@ impl DatabaseCounters {
         let Some((b'-', text)) = reply.split_first() else { return false };
         let code = text.split(|byte| matches!(byte, b' ' | b'\r' | b'\n')).next().unwrap_or_default();
         self.failed(std::str::from_utf8(code).unwrap_or_default(), 1);
+        self.note_refusal(text);
         true
+    }
+
+    /// Counts an error line if it is that of a limit.
+    pub(crate) fn note_refusal(&self, line: &[u8]) {
+        if let Some(refusal) = Refusal::of_error(line) {
+            NamedCount::add_to(
+                &mut self.refusals.lock(),
+                &[NamedCount { name: refusal.name.to_owned(), count: 1 }],
+            );
+        }
     }
 
     /// Counts `count` errors with this code.

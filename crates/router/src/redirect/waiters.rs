@@ -68,8 +68,8 @@ impl WaitFor for RedirectWaiter {
         target.part_done(part, result);
     }
 
-    fn write_deadline(&self) -> Option<Instant> {
-        self.inner.target.write_deadline()
+    fn latest_deadline(&self) -> Option<Instant> {
+        self.inner.target.latest_deadline()
     }
 
     fn is_wanted(&self) -> bool {
@@ -115,8 +115,8 @@ impl WaitFor for CountedWaiter {
         target.part_done(part, result);
     }
 
-    fn write_deadline(&self) -> Option<Instant> {
-        self.inner.target.write_deadline()
+    fn latest_deadline(&self) -> Option<Instant> {
+        self.inner.target.latest_deadline()
     }
 
     fn is_wanted(&self) -> bool {
@@ -171,8 +171,8 @@ impl WaitFor for ReplyGatherer {
         }
     }
 
-    fn write_deadline(&self) -> Option<Instant> {
-        self.inner.target.write_deadline()
+    fn latest_deadline(&self) -> Option<Instant> {
+        self.inner.target.latest_deadline()
     }
 
     fn is_wanted(&self) -> bool {
@@ -191,7 +191,7 @@ pub(super) async fn call_all(
     let is_for_all = head.command.spec().route == Route::AllShards;
     if !is_for_all {
         let reply = router
-            .transact_framed((part.database, part.client), &record, waiter.target.write_deadline())
+            .transact_framed((part.database, part.client), &record, waiter.target.latest_deadline())
             .await;
         return waiter.target.part_done(waiter.part, reply);
     }
@@ -204,7 +204,7 @@ pub(super) async fn call_all(
         count: 1,
         commands: record.into(),
     };
-    let answers = match waiter.target.write_deadline() {
+    let answers = match waiter.target.latest_deadline() {
         Some(deadline) => with_deadline(deadline, router.call_all(call)).await,
         None => router.call_all(call).await,
     };

@@ -291,7 +291,7 @@ impl WaitFor for RunWaiter {
         self.whole.target.is_wanted()
     }
 
-    fn write_deadline(&self) -> Option<Instant> {
-        self.whole.target.write_deadline()
+    fn latest_deadline(&self) -> Option<Instant> {
+        self.whole.target.latest_deadline()
     }
 }
