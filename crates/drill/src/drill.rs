@@ -1,6 +1,11 @@
 //! Runs a drill: the safety checks, the traffic, each fault in turn, and the evaluation.
 
-use std::{collections::BTreeSet, fmt::Display, net::SocketAddr, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Display,
+    net::SocketAddr,
+    time::Duration,
+};
 
 use futures_util::future::join_all;
 use meridian_admin::NodeClient;
@@ -187,11 +192,7 @@ impl Drill {
         let ends = Instant::now() + self.duration;
         self.faults.inject(self.kind, nodes, self.duration).await?;
         times.starts.push(traffic.now());
-        if !matches!(self.kind, DrillKind::SlowDisk | DrillKind::RollingRestart) {
-            self.outages.lost.lock().clone_from(nodes);
-        }
         sleep_until(ends).await;
-        self.outages.lost.lock().clear();
         if !self.kind.restarts_nodes() {
             self.faults.heal().await;
         }
@@ -229,6 +230,8 @@ impl Drill {
         traffic: &mut DrillTraffic,
         times: &FaultTimes,
     ) -> Result<DrillReport, DrillError> {
+        let database_outages_ms = self.outages.outages_ms(&self.map);
+        let missed = self.missed_objectives(&database_outages_ms);
         let history = traffic.stop().await?;
         let anomalies = history.compare(&traffic.read_back(&history).await?);
         traffic.delete_keys(&history).await?;
@@ -242,7 +245,7 @@ impl Drill {
             read_gap_ms: millis(history.longest_gap(true, from)),
             recovery_ms: millis(history.recovery(&times.starts)),
             whole_ms: millis(times.catch_up),
-            database_outages_ms: self.outages.outages_ms(),
+            database_outages_ms,
             writes: history.count(false),
             reads: history.count(true),
             errors: history.errors(),
@@ -250,8 +253,19 @@ impl Drill {
             lost_period_ms: lost.map_or(0, |lost| millis(lost).max(1)),
             unwanted_writes: anomalies.unwanted,
             stale_reads: history.stale(),
-            missed: Vec::new(),
+            missed,
         })
+    }
+
+    /// Holds each database to its own recovery time objective.
+    fn missed_objectives(&self, outages_ms: &BTreeMap<String, u64>) -> Vec<String> {
+        let missed = outages_ms.iter().filter_map(|(name, outage_ms)| {
+            let rto = self.map.database_named(name)?.1.limits.rto_seconds;
+            (rto > 0 && *outage_ms > rto.saturating_mul(1000)).then(|| {
+                format!("the database {name} took no write for {outage_ms} ms, and its --rto is {rto}s")
+            })
+        });
+        missed.collect()
     }
 
     /// Heals all faults and deletes the keys, as far as possible. Both also expire by themselves.

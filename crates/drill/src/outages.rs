@@ -1,74 +1,86 @@
-//! Measures for how long each database has a shard without a leader. The traffic uses only one database, and would miss the others.
+//! Measures for how long each database takes no write. The traffic uses only one database, and would miss the others.
+//!
+//! A router, as every proxy has one, commits entries without an effect on all shards.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    convert::Infallible,
-    time::Duration,
-};
+use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
 
-use meridian_admin::status::{ShardHealth, StatusPoll};
-use meridian_rt::{
-    clock::Instant,
-    net::{Dialer, Pool},
-};
-use meridian_topology::{ClusterMap, NodeId};
+use futures_util::future::join_all;
+use meridian_router::{Router, RouterOptions};
+use meridian_rt::{clock::Instant, net::Dialer};
+use meridian_topology::{ClusterMap, DatabaseId, ShardId};
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use crate::report::millis;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const WRITE_INTERVAL: Duration = Duration::from_millis(20);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+const CONNECTING_MAX: Duration = Duration::from_secs(2);
+/// A gap is an outage if it exceeds twice the shard's shortest by this much.
+const OUTAGE_MIN: Duration = Duration::from_millis(100);
 
-/// The outages that were observed. Each counts from its first observation to its last, so none is overstated.
+/// The gaps between the writes of each shard.
 #[derive(Default)]
-pub(crate) struct OutageMeter {
-    /// The nodes that the fault has killed or cut off. Their leaders serve no client of the other nodes.
-    pub(crate) lost: Mutex<BTreeSet<NodeId>>,
-    longest: Mutex<BTreeMap<String, Duration>>,
+pub(crate) struct OutageMeter(Mutex<BTreeMap<ShardId, Gaps>>);
+
+struct Gaps {
+    last_write: Instant,
+    shortest: Option<Duration>,
+    longest: Duration,
+}
+
+impl Gaps {
+    /// The longest gap, which may still last, if it stands out.
+    fn outage(&self) -> Option<Duration> {
+        let longest = self.longest.max(self.last_write.elapsed());
+        (longest > self.shortest.unwrap_or_default() * 2 + OUTAGE_MIN).then_some(longest)
+    }
 }
 
 impl OutageMeter {
-    /// Polls the nodes until the future is dropped.
+    /// Writes until the future is dropped.
     pub(crate) async fn watch(&self, map: &ClusterMap, dialer: &Dialer) -> Infallible {
-        let mut since: BTreeMap<String, Instant> = BTreeMap::new();
+        let (_unchanging, maps) = watch::channel(Arc::new(map.clone()));
+        let options =
+            RouterOptions { map: maps, local: None, dialer: dialer.clone(), deadline: WRITE_TIMEOUT };
+        let router = Router::without_clients(options);
+        let used = map.shards.keys().filter(|shard| !map.is_abandoned(**shard)).filter_map(|shard| {
+            let (database, _) = map.databases.on(*shard).find(|(_, database)| !database.dropped)?;
+            Some(self.write(&router, *shard, database))
+        });
+        join_all(used.collect::<Vec<_>>()).await;
+        std::future::pending().await
+    }
+
+    async fn write(&self, router: &Router, shard: ShardId, database: DatabaseId) {
+        self.0
+            .lock()
+            .insert(shard, Gaps { last_write: Instant::now(), shortest: None, longest: Duration::ZERO });
         loop {
-            let asked = Instant::now();
-            let down = self.databases_down(map, dialer).await;
-            since.retain(|name, _| down.contains(name));
-            for name in down {
-                let lasted =
-                    asked.saturating_duration_since(*since.entry(name.clone()).or_insert_with(Instant::now));
-                self.longest
-                    .lock()
-                    .entry(name)
-                    .and_modify(|longest| *longest = lasted.max(*longest))
-                    .or_insert(lasted);
+            if router.commit_nothing(shard, database).await.is_ok() {
+                self.0.lock().entry(shard).and_modify(|gaps| {
+                    let gap = std::mem::replace(&mut gaps.last_write, Instant::now()).elapsed();
+                    // The first write also opens connections.
+                    if gaps.shortest.is_some() || gap > CONNECTING_MAX {
+                        gaps.longest = gaps.longest.max(gap);
+                    }
+                    gaps.shortest = gaps.shortest.into_iter().chain([gap]).min();
+                });
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(WRITE_INTERVAL).await;
         }
     }
 
-    async fn databases_down(&self, map: &ClusterMap, dialer: &Dialer) -> BTreeSet<String> {
-        let lost = self.lost.lock().clone();
-        let mut asked = map.clone();
-        asked.nodes.retain(|node, _| !lost.contains(node));
-        // New connections, because a fault may have left the old ones hanging.
-        let mut statuses = StatusPoll::of(asked, &Pool::new(dialer.clone())).await.statuses;
-        statuses.extend(lost.into_iter().map(|node| (node, None)));
-        let shards = StatusPoll { map: map.clone(), statuses }.status().shards;
-        shards
-            .into_iter()
-            .filter(|shard| shard.state == ShardHealth::Down)
-            .flat_map(|shard| shard.databases)
-            .collect()
-    }
-
-    /// The longest outage of each database that had one, in milliseconds.
-    pub(crate) fn outages_ms(&self) -> BTreeMap<String, u64> {
-        let longest = self.longest.lock();
+    /// The longest outage of each database that has had one until now, in milliseconds.
+    pub(crate) fn outages_ms(&self, map: &ClusterMap) -> BTreeMap<String, u64> {
+        let mut longest = BTreeMap::new();
+        for (shard, outage) in self.0.lock().iter().filter_map(|(shard, gaps)| Some((shard, gaps.outage()?)))
+        {
+            for (_, database) in map.databases.on(*shard).filter(|(_, database)| !database.dropped) {
+                let known: &mut u64 = longest.entry(database.name.clone()).or_default();
+                *known = millis(outage).max(*known);
+            }
+        }
         longest
-            .iter()
-            .filter(|(_, lasted)| !lasted.is_zero())
-            .map(|(name, lasted)| (name.clone(), millis(*lasted)))
-            .collect()
     }
 }

@@ -21,7 +21,7 @@ pub struct DrillReport {
     pub recovery_ms: u64,
     /// The time from the end of the fault until all replicas had caught up.
     pub whole_ms: u64,
-    /// The longest time for which a shard of each database had no leader, for all databases that were affected.
+    /// The longest time for which a shard of each database took no write, for all databases that were affected.
     pub database_outages_ms: BTreeMap<String, u64>,
     /// The number of writes.
     pub writes: u64,
@@ -37,7 +37,7 @@ pub struct DrillReport {
     pub unwanted_writes: u64,
     /// Reads whose value was older than one that any client had received before.
     pub stale_reads: u64,
-    /// The objectives that were missed. The caller fills this in.
+    /// The objectives that were missed: those of the databases, and those that the caller adds.
     pub missed: Vec<String>,
 }
 

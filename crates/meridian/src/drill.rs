@@ -69,10 +69,11 @@ impl From<KindArgument> for DrillKind {
     }
 }
 
-/// Runs the drill, prints its report, and fails if the report misses `--expect`.
+/// Runs the drill, prints its report, and fails if the report misses `--expect` or a database's objective.
 pub(crate) fn run(arguments: &DrillArguments) -> Result<(), Failure> {
     let mut report = process::run_client(Box::pin(run_drill(arguments)))?;
-    report.missed = arguments.expect.as_ref().map(|expect| expect.missed(&report)).unwrap_or_default();
+    let missed = arguments.expect.as_ref().map(|expect| expect.missed(&report));
+    report.missed.extend(missed.unwrap_or_default());
     output::print(&match arguments.json {
         true => serde_json::to_string(&report).map_err(Failure::running)? + "\n",
         false => table(&report),
@@ -128,7 +129,7 @@ fn table(report: &DrillReport) -> String {
         ("longest read gap", seconds(report.read_gap_ms)),
         ("recovery time", seconds(report.recovery_ms)),
         (
-            "without a leader",
+            "databases paused",
             if outages.is_empty() { "no database".to_owned() } else { output::abbreviate_list(&outages) },
         ),
         ("all copies again", format!("{} after the end of the fault", seconds(report.whole_ms))),

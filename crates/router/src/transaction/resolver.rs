@@ -121,6 +121,14 @@ impl Router {
         self.execute_as_given(&link, call.planned_at(0)).await?.first().map(<[u8]>::to_vec)
     }
 
+    /// Commits an entry without any effect on a shard of `database`, which takes as long as a write.
+    ///
+    /// # Errors
+    /// If the shard does not commit it within the command timeout.
+    pub async fn commit_nothing(&self, shard: ShardId, database: DatabaseId) -> Result<(), ReplyError> {
+        self.order(shard, database, &TransactionOrder::Forget(Vec::new())).await.map(drop)
+    }
+
     /// Waits briefly until the commits that this process has sent for a database are applied. Their clients have their
     /// replies already, and a report of the shards does not wait for locks.
     pub async fn await_commits(&self, database: DatabaseId) {
@@ -132,8 +140,7 @@ impl Router {
     pub(super) async fn await_commits_at(&self, database: DatabaseId, links: Vec<&Link>) {
         let pending =
             links.into_iter().filter(|link| self.has_transactions(database) && link.has_own_writes(database));
-        let nothing = TransactionOrder::Forget(Vec::new());
-        let behind = join_all(pending.map(|link| self.order(link.shard(), database, &nothing)));
+        let behind = join_all(pending.map(|link| self.commit_nothing(link.shard(), database)));
         // A shard that does not answer is missing from the report anyway.
         drop(tokio::time::timeout(COMMITS_TIMEOUT, behind).await);
     }
