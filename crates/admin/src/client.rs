@@ -24,7 +24,7 @@ pub(crate) const SEED_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub struct ClusterClient {
     pub(crate) pool: Pool,
-    pub(crate) discovery: Discovery,
+    discovery: Discovery,
     /// The attempt of a job on whose behalf all changes are made.
     pub(crate) attempt: Option<JobAttempt>,
     /// The credentials on whose behalf all changes are made, besides the one that this client sends.
@@ -33,7 +33,7 @@ pub struct ClusterClient {
 
 /// How a client learns of the cluster's nodes.
 #[derive(Clone, Debug)]
-pub(crate) enum Discovery {
+enum Discovery {
     /// Addresses that the user has named.
     Seeds(Arc<[NodeClient]>),
     /// The map that this process follows.
@@ -80,18 +80,58 @@ impl ClusterClient {
     /// If no seed reaches the meta leader.
     #[meridian_rt::boxed]
     pub async fn map(&self) -> Result<Arc<ClusterMap>, AdminError> {
+        self.map_from(|seed| async move { Ok(seed.leader_view(SEED_TIMEOUT).await?.map) }).await
+    }
+
+    /// The map and its updates, if this process follows them.
+    pub(crate) fn maps(&self) -> Option<&watch::Receiver<Arc<ClusterMap>>> {
         match &self.discovery {
-            Discovery::Map(maps) => Ok(current(maps)),
-            Discovery::Seeds(seeds) => Ok(Arc::new(locate(seeds).await?.1)),
+            Discovery::Map(maps) => Some(maps),
+            Discovery::Seeds(_) => None,
         }
+    }
+
+    /// The map that this process follows, if any.
+    pub(crate) fn followed_map(&self) -> Option<Arc<ClusterMap>> {
+        self.maps().map(|maps| Arc::clone(&maps.borrow()))
+    }
+
+    /// The followed map, or else the one that `fetch` gets from the first seed that answers.
+    pub(crate) async fn map_from<F>(&self, fetch: impl Fn(NodeClient) -> F) -> Result<Arc<ClusterMap>, AdminError>
+    where
+        F: Future<Output = Result<ClusterMap, AdminError>>,
+    {
+        match self.followed_map() {
+            Some(map) => Ok(map),
+            None => self.first_node(fetch).await.map(Arc::new),
+        }
+    }
+
+    /// The nodes to call, in order: the seeds, or those of the map with `first`, or else the meta leader, at the head.
+    fn nodes(&self, first: Option<NodeId>) -> Vec<NodeClient> {
+        match &self.discovery {
+            Discovery::Seeds(seeds) => seeds.to_vec(),
+            Discovery::Map(maps) => {
+                let map = maps.borrow();
+                let first = first.or(map.shards.get(&ShardId::META).and_then(|meta| meta.leader_hint));
+                let nodes = leader::distinct(first.into_iter().chain(map.nodes.keys().copied()));
+                nodes.iter().filter_map(|node| NodeClient::new(&map.nodes.get(node)?.address, &self.pool).ok()).collect()
+            }
+        }
+    }
+
+    /// A client of one node: the first seed, or of the map `node` or else the meta leader.
+    ///
+    /// # Errors
+    /// If there is none.
+    pub fn node_client(&self, node: Option<NodeId>) -> Result<NodeClient, AdminError> {
+        let is_known = |node| self.followed_map().is_none_or(|map| map.nodes.contains_key(&node));
+        self.nodes(node).into_iter().next().filter(|_| node.is_none_or(is_known)).ok_or_else(no_node)
     }
 
     /// The cluster id for a request. Empty with seeds: the user means the cluster at that address.
     pub(crate) fn cluster_id(&self) -> Bytes {
-        match &self.discovery {
-            Discovery::Map(maps) => bytes_of_u128(maps.borrow().cluster.0),
-            Discovery::Seeds(_) => Bytes::new(),
-        }
+        self.followed_map().map(|map| bytes_of_u128(map.cluster.0)).unwrap_or_default()
     }
 
     /// Makes a read-only call that any node forwards to the meta leader. `retry` applies to a client with a map; one with
@@ -104,41 +144,40 @@ impl ClusterClient {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        match &self.discovery {
-            Discovery::Map(maps) => {
-                self.call_any_node(maps, RetryPolicy { retry, ..RetryPolicy::new(Resend::Always) }, call)
-                    .await
-            }
-            Discovery::Seeds(seeds) => {
-                let call = &call;
-                first_seed(seeds, |seed| async move { seed.query_leader(SEED_TIMEOUT, call).await }).await
-            }
+        if self.maps().is_some() {
+            return self.call_any_node(RetryPolicy { retry, ..RetryPolicy::new(Resend::Always) }, call).await;
         }
+        let call = &call;
+        self.first_node(|seed| async move { seed.query_leader(SEED_TIMEOUT, call).await }).await
     }
 
-    /// Calls the meta leader, or else a node of the map that forwards the call.
+    /// Calls the meta leader, or else a node that forwards the call.
     pub(crate) async fn call_any_node<T, F>(
         &self,
-        maps: &watch::Receiver<Arc<ClusterMap>>,
         policy: RetryPolicy,
         call: impl Fn(AdminStub) -> F,
     ) -> Result<T, AdminError>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let candidates = || {
-            let map = current(maps);
-            let hint = map.shards.get(&ShardId::META).and_then(|meta| meta.leader_hint);
-            leader::distinct(hint.into_iter().chain(map.nodes.keys().copied()))
-        };
-        let attempt = |node| {
-            let answer = self.stub_of(&current(maps), node).map(&call);
-            async move { answer?.await }
-        };
-        let answer =
-            leader::call(RetryPolicy { timeout: Some(ADMIN_CALL_TIMEOUT), ..policy }, candidates, attempt)
-                .await;
+        let policy = RetryPolicy { timeout: Some(ADMIN_CALL_TIMEOUT), ..policy };
+        let answer = leader::call(policy, || self.nodes(None), |node| call(node.stub())).await;
         answer.map(|(_, answer)| answer.into_inner()).map_err(|status| AdminError::from_cluster(&status))
+    }
+
+    /// Makes a query on one node after the other, until one answers or refuses.
+    pub(crate) async fn first_node<T, F>(&self, query: impl Fn(NodeClient) -> F) -> Result<T, AdminError>
+    where
+        F: Future<Output = Result<T, AdminError>>,
+    {
+        let mut last = no_node();
+        for node in self.nodes(None) {
+            match query(node).await {
+                Err(error) if !error.is_refusal() => last = error,
+                answer => return answer,
+            }
+        }
+        Err(last)
     }
 
     pub(crate) fn stub_of(&self, map: &ClusterMap, node: NodeId) -> Result<AdminStub, Status> {
@@ -147,32 +186,6 @@ impl ClusterClient {
     }
 }
 
-pub(crate) fn current(maps: &watch::Receiver<Arc<ClusterMap>>) -> Arc<ClusterMap> {
-    Arc::clone(&maps.borrow())
-}
-
-/// The first seed that reaches the meta leader, and the leader's map.
-pub(crate) async fn locate(seeds: &[NodeClient]) -> Result<(NodeClient, ClusterMap), AdminError> {
-    first_seed(seeds, |seed| async move {
-        seed.leader_view(SEED_TIMEOUT).await.map(|leader_view| (seed, leader_view.map))
-    })
-    .await
-}
-
-/// Makes a query on one seed after the other, until one answers or refuses.
-pub(crate) async fn first_seed<T, F>(
-    seeds: &[NodeClient],
-    query: impl Fn(NodeClient) -> F,
-) -> Result<T, AdminError>
-where
-    F: Future<Output = Result<T, AdminError>>,
-{
-    let mut last = AdminError::NotApplied("no node is known".to_owned());
-    for seed in seeds {
-        match query(seed.clone()).await {
-            Err(error) if !error.is_refusal() => last = error,
-            answer => return answer,
-        }
-    }
-    Err(last)
+fn no_node() -> AdminError {
+    AdminError::NotApplied("no node is known".to_owned())
 }

@@ -1,7 +1,5 @@
 //! Creates, alters and lists databases.
 
-use std::{sync::Arc, time::Duration};
-
 use meridian_proto::{
     admin::{
         ChangeDatabaseRequest, ListDatabasesRequest, ListDatabasesResponse, ListNodesRequest,
@@ -11,19 +9,15 @@ use meridian_proto::{
 };
 use meridian_rt::{Retry, random};
 use meridian_topology::{
-    ClusterMap, Database, DatabaseChange, DatabasePage, ListedDatabase, ShardId, TooOld, UserChange,
+    Database, DatabaseChange, DatabasePage, ListedDatabase, ShardId, TooOld, UserChange,
 };
-use tokio::sync::watch;
 
 use crate::{
-    AdminError, AdminStub, ClusterClient, NodeClient,
-    client::{ADMIN_CALL_TIMEOUT, Discovery, SEED_TIMEOUT, current, first_seed},
-    node_client::{ELECTION_BACKOFF, change_policy},
+    AdminError, AdminStub, ClusterClient,
+    client::{ADMIN_CALL_TIMEOUT, SEED_TIMEOUT},
+    node_client::{CHANGE_RETRY_DEADLINE, ELECTION_BACKOFF, change_policy},
     spec::{DatabasePatch, DatabaseSpec},
 };
-
-/// How long a client with seeds waits for all processes to confirm a change.
-const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of [`ClusterClient::alter_database`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -120,19 +114,10 @@ impl ClusterClient {
         change: DatabaseChange,
         confirms: bool,
     ) -> Result<Vec<String>, AdminError> {
-        match &self.discovery {
-            Discovery::Map(maps) => self.change_by_map(maps, change, confirms).await,
-            Discovery::Seeds(seeds) => self.change_by_seed(seeds, change, confirms).await,
-        }
-    }
-
-    async fn change_by_map(
-        &self,
-        maps: &watch::Receiver<Arc<ClusterMap>>,
-        change: DatabaseChange,
-        confirms: bool,
-    ) -> Result<Vec<String>, AdminError> {
-        current(maps).format.require(change.needs())?;
+        // The map is fetched before the change, which may revoke the credential of this client.
+        let mut map =
+            self.map_from(|seed| async move { Ok(seed.leader_members(SEED_TIMEOUT).await?.map) }).await?;
+        map.format.require(change.needs())?;
         let request = ChangeDatabaseRequest {
             cluster: self.cluster_id(),
             change: Some(change.into()),
@@ -144,34 +129,17 @@ impl ClusterClient {
             let request = request.clone();
             async move { stub.change_database(request).await }
         };
-        let answer = self.call_any_node(maps, change_policy(ADMIN_CALL_TIMEOUT), call).await?;
+        let answer = self.call_any_node(change_policy(CHANGE_RETRY_DEADLINE), call).await?;
         if answer.conflict {
             return Err(AdminError::Conflict);
         }
-        // The change is committed even if this process gets the map late.
-        let mut updates = maps.clone();
-        let arrived = async { updates.wait_for(|map| map.epoch.0 >= answer.epoch).await.is_ok() };
-        let _ = tokio::time::timeout(ADMIN_CALL_TIMEOUT, arrived).await;
-        Ok(if confirms { self.propagate(&current(maps), answer.epoch).await } else { Vec::new() })
-    }
-
-    async fn change_by_seed(
-        &self,
-        seeds: &[NodeClient],
-        change: DatabaseChange,
-        confirms: bool,
-    ) -> Result<Vec<String>, AdminError> {
-        // Locates the leader before sending the change, which may revoke the credential of this client.
-        let located = first_seed(seeds, |seed| async move {
-            seed.leader_members(SEED_TIMEOUT).await.map(|view| (seed, view.map))
-        });
-        let (seed, map) = located.await?;
-        map.format.require(change.needs())?;
-        let answer = seed.send_change(change.into()).await?;
-        if answer.conflict {
-            return Err(AdminError::Conflict);
+        if let Some(mut maps) = self.maps().cloned() {
+            // The change is committed even if this process gets the map late.
+            let arrived = async { maps.wait_for(|map| map.epoch.0 >= answer.epoch).await.is_ok() };
+            let _ = tokio::time::timeout(ADMIN_CALL_TIMEOUT, arrived).await;
+            map = self.followed_map().unwrap_or(map);
         }
-        Ok(if confirms { self.unconfirmed(&map, answer.epoch, CONFIRM_TIMEOUT).await } else { Vec::new() })
+        Ok(if confirms { self.propagate(&map, answer.epoch).await } else { Vec::new() })
     }
 
     /// All databases, with their usage. With a name only that one.

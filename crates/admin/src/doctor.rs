@@ -34,7 +34,6 @@ use meridian_topology::{ClusterMap, Database, DatabaseId, Money, NodeId, ShardId
 use crate::{
     AdminError, ClusterClient,
     activity::Inspection,
-    client::Discovery,
     regions::RoundTrips,
     status::{ClusterStatus, ShardHealth, ShardSummary, StatusPoll},
     usage::{UsageQuery, UsageReport},
@@ -175,7 +174,7 @@ impl ClusterClient {
         loop {
             let mut poll = StatusPoll::of(map.clone(), &self.pool).await;
             // A process of the cluster is at one end of its links.
-            if matches!(self.discovery, Discovery::Map(_)) {
+            if self.maps().is_some() {
                 poll.complete_through_others(&self.pool).await;
             }
             // Listing very many databases would take longer than the poll.

@@ -29,7 +29,7 @@ const MAX_MESSAGE_BYTES: usize = 64 << 20;
 /// How long a change may take, with all retries.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a change is retried. The last attempt has the rest of [`CHANGE_TIMEOUT`].
-const CHANGE_RETRY_DEADLINE: Duration = Duration::from_secs(8);
+pub(crate) const CHANGE_RETRY_DEADLINE: Duration = Duration::from_secs(8);
 /// How long a query waits for the meta group to elect a leader.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(4);
 /// Backoff while the meta group elects a leader.
@@ -49,6 +49,12 @@ pub struct NodeClient {
     address: String,
     pool: Pool,
     stub: AdminStub,
+}
+
+impl std::fmt::Display for NodeClient {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(&self.address)
+    }
 }
 
 impl NodeClient {

@@ -27,7 +27,6 @@ use meridian_rt::net::Pool;
 
 use crate::{
     AdminError, ClusterClient, NodeClient, Reviewer,
-    client::Discovery,
     json_fields::{JsonFields, invalid},
     map_fetch::MapDetail,
 };
@@ -79,7 +78,7 @@ impl StatusPoll {
     }
 
     /// Fetches the missing statuses through nodes that have answered, so that one broken link does not pass for a lost node.
-    pub(crate) async fn complete_through_others(&mut self, pool: &Pool) {
+    pub async fn complete_through_others(&mut self, pool: &Pool) {
         let (answering, missing): (Vec<_>, Vec<_>) =
             self.map.nodes.values().partition(|node| self.of_node(node.id.0).is_some());
         let step = answering.len().div_ceil(RELAYS_MAX).max(1);
@@ -102,7 +101,7 @@ impl StatusPoll {
     }
 
     /// The status of a node, if it has answered.
-    pub(crate) fn of_node(&self, node: u64) -> Option<&StatusResponse> {
+    pub fn of_node(&self, node: u64) -> Option<&StatusResponse> {
         self.statuses.get(&NodeId(node))?.as_ref()
     }
 
@@ -153,13 +152,7 @@ impl ClusterClient {
     /// If no seed answers.
     #[meridian_rt::boxed]
     pub async fn any_map(&self) -> Result<std::sync::Arc<ClusterMap>, AdminError> {
-        match &self.discovery {
-            Discovery::Map(_) => self.map().await,
-            Discovery::Seeds(seeds) => {
-                crate::client::first_seed(seeds, |seed| async move { fetch_map(&seed).await.map(Into::into) })
-                    .await
-            }
-        }
+        self.map_from(|seed| async move { fetch_map(&seed).await }).await
     }
 
     /// Like [`ClusterClient::any_map`], but the map may have no databases.
@@ -168,16 +161,7 @@ impl ClusterClient {
     /// If no seed answers.
     #[meridian_rt::boxed]
     pub async fn any_members(&self) -> Result<std::sync::Arc<ClusterMap>, AdminError> {
-        match &self.discovery {
-            Discovery::Map(_) => self.map().await,
-            Discovery::Seeds(seeds) => {
-                crate::client::first_seed(
-                    seeds,
-                    |seed| async move { fetch_members(&seed).await.map(Into::into) },
-                )
-                .await
-            }
-        }
+        self.map_from(|seed| async move { fetch_members(&seed).await }).await
     }
 
     /// Fetches the status of every node.
@@ -193,23 +177,6 @@ impl ClusterClient {
     #[meridian_rt::boxed]
     pub async fn complete_status(&self, poll: &StatusPoll) -> ClusterStatus {
         ClusterStatus { breakable: poll.breakable_nodes(&self.pool).await, ..poll.status() }
-    }
-
-    /// A client of one node: the first seed, or a node of the map, preferably `node`.
-    ///
-    /// # Errors
-    /// If there is none.
-    pub fn node_client(&self, node: Option<NodeId>) -> Result<NodeClient, AdminError> {
-        let unknown = || AdminError::NotApplied("no node is known".to_owned());
-        match &self.discovery {
-            Discovery::Seeds(seeds) => seeds.first().cloned().ok_or_else(unknown),
-            Discovery::Map(maps) => {
-                let map = crate::client::current(maps);
-                let leader = map.shards.get(&ShardId::META).and_then(|meta| meta.leader_hint);
-                let info = node.or(leader).and_then(|node| map.nodes.get(&node)).ok_or_else(unknown)?;
-                NodeClient::new(&info.address, &self.pool)
-            }
-        }
     }
 }
 

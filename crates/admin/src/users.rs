@@ -18,7 +18,6 @@ use tonic::{Code, Response, Status};
 
 use crate::{
     ClusterClient, ErrorKind,
-    client::{Discovery, current},
     leader::{self, Resend, RetryPolicy},
 };
 
@@ -62,10 +61,7 @@ impl ClusterClient {
             Err(error) if error.is_refusal() => return UsersChanged::Refused(error.to_string()),
             Err(_) => return UsersChanged::Unreachable { sent: false },
         };
-        let map = || match &self.discovery {
-            Discovery::Map(maps) => current(maps),
-            Discovery::Seeds(_) => first.clone(),
-        };
+        let map = || self.followed_map().unwrap_or_else(|| first.clone());
         let changes = changes.into_iter().map(meta::UserChange::from).collect();
         let change = meta::ChangeUsers { database: database.0, changes, dependent: false };
         let request = ChangeUsersRequest {
