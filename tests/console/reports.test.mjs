@@ -57,6 +57,7 @@ test("a full database has a finding, which is muted, and charts with its limit a
   const article = page.getByRole("article").filter({ has: page.getByText(finding.check, { exact: true }) });
   await sees(article, "Critical");
   await sees(status(page), "Critical");
+  assert.match(await article.getByRole("link", { name: "Alter the database" }).getAttribute("href"), /databases\/full$/);
   await button(article, "Mute").click();
   await field(page, "For").selectOption("An hour");
   await submit(page, "Mute", { Reason: "<b>known</b>" });

@@ -6,6 +6,7 @@ mod healthy;
 mod locks;
 mod machines;
 mod placement;
+mod rule;
 mod way;
 pub(crate) mod webhook;
 

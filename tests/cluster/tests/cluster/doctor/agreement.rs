@@ -12,7 +12,7 @@ use crate::{
     write,
 };
 
-fn json(cluster: &Cluster, node: usize, arguments: &[&str]) -> Result<Json> {
+pub(super) fn json(cluster: &Cluster, node: usize, arguments: &[&str]) -> Result<Json> {
     let address = cluster.nodes()[node].listen().to_string();
     let output = cluster.command(&[arguments, &["--json", "--address", &address]].concat())?;
     serde_json::from_slice(&output.stdout).with_context(|| format!("{output:?}"))

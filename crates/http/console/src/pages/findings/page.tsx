@@ -12,6 +12,7 @@ import { DatabasePicker } from "../../ui/scope";
 import { Empty, Loaded, Notice } from "../../ui/states";
 import { Severity, SEVERITY_TONES } from "../../ui/status";
 import { MuteDialog, Mutes } from "./mutes";
+import { Remedy } from "./remedy";
 import { Affected } from "./summary";
 
 function Article({ finding, onMute }: { finding: Finding; onMute: (finding: Finding) => void }) {
@@ -20,7 +21,7 @@ function Article({ finding, onMute }: { finding: Finding; onMute: (finding: Find
   const { isAdmin } = useAccount();
   const rows = {
     Evidence: <Prose text={finding.evidence} />,
-    Remedy: <Prose text={finding.remedy} />,
+    Remedy: <Remedy finding={finding} />,
     ...(databases.length > 0 && { Affects: <Affected finding={finding} /> }),
     ...(nodes.length + shards.length > 0 && { Where: <Links nodes={nodes} shards={shards} /> }),
     ...(key_base64 != null && database && { Key: <KeyLink database={database} name={fromBase64(key_base64)} /> }),
