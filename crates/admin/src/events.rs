@@ -11,7 +11,7 @@ use meridian_proto::{
     meta::{Event, EventKind},
 };
 use meridian_topology::{Feature, ShardId};
-use meridian_units::{DurationSetting, counted, size};
+use meridian_topology::units::{DurationSetting, counted, size};
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -9,8 +9,8 @@ use meridian_proto::{
     convert::bytes_of_u128,
 };
 use meridian_rt::{Backoff, Retry};
+use meridian_topology::units::{ByteSize, size};
 use meridian_topology::{ClusterMap, ClusterSetting, ClusterSettings, DatabaseChange, Feature};
-use meridian_units::{ByteSize, size};
 use schemars::JsonSchema;
 use serde::Serialize;
 

@@ -9,7 +9,7 @@ use futures_util::future::LocalBoxFuture;
 use meridian_admin::doctor::{Finding, Severity};
 use meridian_client::RespClient;
 use meridian_proxy::Rejection;
-use meridian_units::size;
+use meridian_topology::units::size;
 use serde::Serialize;
 use tokio::{net::lookup_host, time::timeout};
 

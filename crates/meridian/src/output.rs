@@ -6,7 +6,7 @@ use std::{
 };
 
 use meridian_command::quotes::printable;
-pub(crate) use meridian_units::size;
+pub(crate) use meridian_topology::units::size;
 use tabled::{
     builder::Builder,
     settings::{Padding, Style},

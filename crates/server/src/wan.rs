@@ -9,7 +9,7 @@ use std::{
 
 use meridian_rt::net::Dialer;
 use meridian_topology::ClusterMap;
-use meridian_units::DurationSetting;
+use meridian_topology::units::DurationSetting;
 use tokio::sync::watch;
 
 /// A symmetric table of round-trip times between regions.

@@ -39,6 +39,7 @@ mod slot;
 mod slot_map;
 mod slot_move;
 mod slot_sizes;
+pub mod units;
 mod user_table;
 mod users;
 

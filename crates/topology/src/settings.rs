@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use meridian_units::{DurationSetting, EntryName, count};
+use crate::units::{DurationSetting, EntryName, count};
 
 use crate::ShardId;
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use meridian_command::{Refusal, Stop};
 use meridian_proto::activity::DatabaseSample;
 use meridian_topology::{Database, Limits};
-use meridian_units::counted;
+use meridian_topology::units::counted;
 
 use super::{
     Evidence, Finding, STEP_MS, STEPS,

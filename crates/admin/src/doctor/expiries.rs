@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use futures_util::future::try_join_all;
 use meridian_rt::{clock::wall_ms, net::tls::warning_days};
 use meridian_topology::{ClusterMap, Database, DatabaseId, Dependent, ListedDatabase, Token};
-use meridian_units::counted;
+use meridian_topology::units::counted;
 
 use super::{
     Evidence, Finding, QUERY_TIMEOUT,

@@ -7,7 +7,7 @@ use std::{
 
 use meridian_proto::activity::{NodeSample, Timing};
 use meridian_topology::NodeId;
-use meridian_units::counted;
+use meridian_topology::units::counted;
 
 use super::{Evidence, Finding, STEP_MS, STEPS, Severity::Warning};
 use crate::status::ShardSummary;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use meridian_proto::activity::{NodeSample, Timing};
 use meridian_topology::NodeId;
-use meridian_units::counted;
+use meridian_topology::units::counted;
 
 use super::{
     Evidence, Finding,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use meridian_proto::{activity::DatabaseSample, admin::HeldLocks};
 use meridian_topology::{Database, DatabaseId};
-use meridian_units::counted;
+use meridian_topology::units::counted;
 
 use super::{
     Evidence, Finding,

@@ -4,8 +4,8 @@
 
 use std::time::Duration;
 
+use meridian_topology::units::DurationSetting;
 use meridian_topology::{BackupSchedule, Retention};
-use meridian_units::DurationSetting;
 use schemars::JsonSchema;
 
 use crate::{

@@ -10,8 +10,8 @@ use meridian_admin::{
     convergence::{self, ChangeScope, Convergence, describe_blocker},
 };
 use meridian_proto::admin::{CopyProgress, Review};
+use meridian_topology::units::size;
 use meridian_topology::{ClusterMap, DatabaseId, ShardId, slot_count};
-use meridian_units::size;
 
 use crate::{cluster::target::local_review, failure::Failure, output};
 

@@ -71,7 +71,7 @@ fn to_text(nodes: &[NodeStatus]) -> String {
         for (master, paths) in files {
             let list = output::abbreviate_list(&paths);
             if master.is_empty() {
-                plain.push(meridian_units::counted(paths.len(), "file"));
+                plain.push(meridian_topology::units::counted(paths.len(), "file"));
                 notes.push(format!("node {node}: not encrypted: {list}"));
             } else {
                 older.push(master.to_owned());

@@ -13,7 +13,6 @@ use crate::test_build::FEATURES_PACKAGE;
 /// Our crates from the lowest layer to the highest. A crate may use those of lower layers, and earlier ones of its own.
 const LAYERS: &[&[&str]] = &[
     &[
-        "meridian-units",
         "meridian-topology",
         "meridian-command",
         "meridian-resp",

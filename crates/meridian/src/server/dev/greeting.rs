@@ -8,7 +8,7 @@ use std::{
 use meridian_admin::credentials::ClientEnvironment;
 use meridian_dev::{DataDirectory, DevMachine};
 use meridian_topology::ClusterMap;
-use meridian_units::counted;
+use meridian_topology::units::counted;
 
 use crate::{failure::Failure, process};
 
