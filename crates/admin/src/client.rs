@@ -24,7 +24,7 @@ pub(crate) const SEED_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub struct ClusterClient {
     pub(crate) pool: Pool,
-    discovery: Discovery,
+    pub(crate) discovery: Discovery,
     /// The attempt of a job on whose behalf all changes are made.
     pub(crate) attempt: Option<JobAttempt>,
     /// The credentials on whose behalf all changes are made, besides the one that this client sends.
@@ -33,7 +33,7 @@ pub struct ClusterClient {
 
 /// How a client learns of the cluster's nodes.
 #[derive(Clone, Debug)]
-enum Discovery {
+pub(crate) enum Discovery {
     /// Addresses that the user has named.
     Seeds(Arc<[NodeClient]>),
     /// The map that this process follows.
@@ -83,6 +83,16 @@ impl ClusterClient {
         self.map_from(|seed| async move { Ok(seed.leader_view(SEED_TIMEOUT).await?.map) }).await
     }
 
+    /// The pool, for connections to single nodes with the same credentials.
+    pub fn pool(&self) -> &Pool {
+        &self.pool
+    }
+
+    /// Whether this process follows the cluster map, and so belongs to the cluster.
+    pub fn follows_map(&self) -> bool {
+        self.maps().is_some()
+    }
+
     /// The map and its updates, if this process follows them.
     pub(crate) fn maps(&self) -> Option<&watch::Receiver<Arc<ClusterMap>>> {
         match &self.discovery {
@@ -97,7 +107,10 @@ impl ClusterClient {
     }
 
     /// The followed map, or else the one that `fetch` gets from the first seed that answers.
-    pub(crate) async fn map_from<F>(&self, fetch: impl Fn(NodeClient) -> F) -> Result<Arc<ClusterMap>, AdminError>
+    pub(crate) async fn map_from<F>(
+        &self,
+        fetch: impl Fn(NodeClient) -> F,
+    ) -> Result<Arc<ClusterMap>, AdminError>
     where
         F: Future<Output = Result<ClusterMap, AdminError>>,
     {
@@ -115,7 +128,10 @@ impl ClusterClient {
                 let map = maps.borrow();
                 let first = first.or(map.shards.get(&ShardId::META).and_then(|meta| meta.leader_hint));
                 let nodes = leader::distinct(first.into_iter().chain(map.nodes.keys().copied()));
-                nodes.iter().filter_map(|node| NodeClient::new(&map.nodes.get(node)?.address, &self.pool).ok()).collect()
+                nodes
+                    .iter()
+                    .filter_map(|node| NodeClient::new(&map.nodes.get(node)?.address, &self.pool).ok())
+                    .collect()
             }
         }
     }

@@ -10,15 +10,15 @@ use meridian_proto::{
     convert::bytes_of_u128,
     meta::{Event, EventKind},
 };
-use meridian_topology::{Feature, ShardId};
 use meridian_topology::units::{DurationSetting, counted, size};
+use meridian_topology::{Feature, ShardId};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
     AdminError, AdminStub, ClusterClient, NodeClient,
     credentials::format_time,
-    doctor::{Severity, checks, named},
+    findings::{Severity, checks, named},
 };
 
 /// How long a replica may take to answer. A dead node delays the result by this much.

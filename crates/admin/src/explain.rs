@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
-    AdminError, AdminStub, ClusterClient, doctor::named, regions::RoundTrips, spec::DatabaseSpec,
+    AdminError, AdminStub, ClusterClient, findings::named, regions::RoundTrips, spec::DatabaseSpec,
     splits::SplitDescription, status::StatusPoll, usage::Amount,
 };
 
@@ -149,26 +149,26 @@ impl<'a> PlacementModel<'a> {
     }
 
     /// The latency of a read from the leader.
-    pub(crate) fn read(&self, clients: &Region) -> Option<Duration> {
+    pub fn read(&self, clients: &Region) -> Option<Duration> {
         self.worst(|shard| self.distance(clients, shard.leader?))
     }
 
     /// The latency of a read from the nearest replica.
-    pub(crate) fn follower_read(&self, clients: &Region) -> Option<Duration> {
+    pub fn follower_read(&self, clients: &Region) -> Option<Duration> {
         self.worst(|shard| {
             shard.voters.iter().chain(&shard.readers).filter_map(|node| self.distance(clients, *node)).min()
         })
     }
 
     /// Whether every shard has its leader in a region, or with `any_copy` any replica.
-    pub(crate) fn is_in(&self, region: &Region, any_copy: bool) -> bool {
+    pub fn is_in(&self, region: &Region, any_copy: bool) -> bool {
         self.shards.iter().all(|shard| {
             let copies = shard.voters.iter().chain(&shard.readers).filter(|_| any_copy);
             shard.leader.iter().chain(copies).any(|node| self.region(*node) == Some(region))
         })
     }
 
-    pub(crate) fn cost(&self) -> PlacementCost {
+    pub fn cost(&self) -> PlacementCost {
         let most = |counts: fn(Option<&Region>, Option<&Region>) -> bool| {
             let count = |shard: &ShardLayout| {
                 let home = shard.leader.and_then(|leader| self.region(leader));
@@ -200,7 +200,7 @@ impl<'a> PlacementModel<'a> {
     }
 
     /// The effect of losing the nodes of a region, or without one the worst single node, besides the `silent` nodes.
-    pub(crate) fn failure(&self, region: Option<&Region>, silent: &[u64]) -> FailureEffect {
+    pub fn failure(&self, region: Option<&Region>, silent: &[u64]) -> FailureEffect {
         let is_lost =
             |node: &&u64| silent.contains(node) || region.is_some() && self.region(**node) == region;
         let has_quorum = |shard: &ShardLayout| {
@@ -310,7 +310,7 @@ impl ClusterClient {
         Ok(Explanation::measured(&self.pool, &map, &shards).await)
     }
 
-    pub(crate) async fn predict(
+    pub async fn predict(
         &self,
         name: &str,
         placement: &Placement,

@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::{
     AdminError,
-    doctor::check_names,
+    findings::check_names,
     json_fields::{JsonFields, invalid},
 };
 

@@ -13,7 +13,7 @@ use serde::Serialize;
 
 use crate::{
     AdminError, AdminStub, ClusterClient,
-    doctor::size,
+    findings::size,
     json_fields::{JsonFields, invalid},
     splits::with_call,
 };

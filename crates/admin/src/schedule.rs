@@ -13,7 +13,7 @@ use meridian_proto::{
 use meridian_rt::{net::Pool, random};
 use meridian_topology::{BackupChange, BackupSchedule, ClusterMap, DatabaseChange, Feature, NodeInfo};
 
-use crate::{AdminError, AdminStub, ClusterClient, NodeClient, client::SEED_TIMEOUT, doctor::named};
+use crate::{AdminError, AdminStub, ClusterClient, NodeClient, client::SEED_TIMEOUT, findings::named};
 pub use change::{ScheduleChange, SchedulePatch, losses, parse_time_of_day};
 
 /// How long a node may take for one step of a probe.

@@ -708,7 +708,7 @@ impl Config {
             return refuse("metrics_push_interval: must be at least 1s");
         }
         if let Some(Err(reason)) =
-            (!self.webhook.is_empty()).then(|| meridian_doctor::parse_url(&self.webhook))
+            (!self.webhook.is_empty()).then(|| meridian_server::outside::parse_url(&self.webhook))
         {
             return Err(Failure::usage(format!("webhook: {reason}")));
         }

@@ -10,9 +10,9 @@ mod show;
 
 use meridian_admin::{
     AlterOutcome, ClusterClient, NodeClient,
-    doctor::CheckScope,
     spec::{DatabasePatch, DatabaseSpec, LimitsPatch, parse_eviction},
 };
+use meridian_doctor::CheckScope;
 use meridian_topology::{
     AllowList, Database, DatabaseChange, DatabaseId, DatabaseMode, DatabasePage, Durability, ListedDatabase,
     ReadLevel,
@@ -283,8 +283,10 @@ pub(crate) fn run(DbArguments { verb }: &DbArguments) -> Result<(), Failure> {
 async fn list(seed: &NodeClient, arguments: &DatabaseListArguments) -> Result<(), Failure> {
     let cluster = ClusterClient::from(seed.clone());
     let page = arguments.page.page()?;
-    let (page, diagnosis) =
-        tokio::try_join!(cluster.page_of_databases(&page), cluster.diagnose(CheckScope::Health))?;
+    let (page, diagnosis) = tokio::try_join!(
+        cluster.page_of_databases(&page),
+        meridian_doctor::diagnose(&cluster, CheckScope::Health)
+    )?;
     let listed = page.databases;
     output::print(&show::all(&listed, &diagnosis, arguments.json)?)?;
     if let Some(last) = listed.last().filter(|_| page.has_more) {
@@ -302,7 +304,7 @@ async fn list(seed: &NodeClient, arguments: &DatabaseListArguments) -> Result<()
 async fn show_one(seed: &NodeClient, arguments: &ShowArguments) -> Result<(), Failure> {
     let found = find(seed, &arguments.name).await?;
     let leader_view = seed.leader_view(RPC_TIMEOUT).await?;
-    let diagnosis = ClusterClient::from(seed.clone()).diagnose(CheckScope::Health).await?;
+    let diagnosis = meridian_doctor::diagnose(&ClusterClient::from(seed.clone()), CheckScope::Health).await?;
     output::print(&show::one(&found, &leader_view, &diagnosis, arguments.json)?)?;
     show::warn_of_stale_usage(&[found], &diagnosis);
     Ok(())

@@ -1,10 +1,8 @@
 //! `meridian doctor`: prints the findings about the cluster, and about the way to it from an application.
 
-use meridian_admin::{
-    ClusterClient,
-    doctor::{CheckScope, Finding, FindingReport, Severity},
-};
-use meridian_doctor::{
+use meridian_admin::ClusterClient;
+use meridian_doctor::{CheckScope, Finding, FindingReport, Severity};
+use meridian_server::outside::{
     ApplicationUrl, ClientError,
     way::{self, PassedStep},
 };
@@ -66,7 +64,8 @@ pub(crate) fn run(arguments: &DoctorArguments) -> Result<(), Failure> {
             None => (Vec::new(), Vec::new()),
         };
         let scope = if arguments.production { CheckScope::Production } else { CheckScope::Advice };
-        let diagnosis = ClusterClient::from(arguments.target.connect().await?).diagnose(scope).await;
+        let diagnosis =
+            meridian_doctor::diagnose(&ClusterClient::from(arguments.target.connect().await?), scope).await;
         let mut report = FindingReport::new(Vec::new());
         let cluster_checked = diagnosis.is_ok();
         match diagnosis {
@@ -78,7 +77,7 @@ pub(crate) fn run(arguments: &DoctorArguments) -> Result<(), Failure> {
                 let remedy = if matches!(error, meridian_admin::AdminError::Tls(_)) {
                     format!(
                         "give the credentials of this cluster. If a certificate has expired, {}",
-                        meridian_admin::doctor::RENEW_CERTIFICATES
+                        meridian_doctor::RENEW_CERTIFICATES
                     )
                 } else {
                     "give the `listen` address of a running node with --address, and its credentials"

@@ -15,16 +15,14 @@ use std::{
     time::Duration,
 };
 
-use meridian_admin::{ClusterClient, doctor::HealthCheck};
+use meridian_admin::ClusterClient;
+use meridian_doctor::HealthCheck;
 use meridian_meta::{Control, control};
 use meridian_proto::admin::Review;
 use meridian_raft::{Applying, HostOptions, RaftHost};
-use meridian_router::local::Replicas;
-use meridian_rt::{
-    clock,
-    net::Dialer,
-};
 use meridian_router::PeerTable;
+use meridian_router::local::Replicas;
+use meridian_rt::{clock, net::Dialer};
 use meridian_storage::{DataDir, Keyring, Log, Snapshots, Storage};
 use meridian_topology::{ClusterId, ClusterMap, Epoch, NodeId, NodeInfo, ShardId, SlotRange, WrittenFormat};
 use parking_lot::{Mutex, RwLock};

@@ -5,6 +5,7 @@ pub mod audit_log;
 pub mod backup_worker;
 pub mod defaults;
 pub mod monitor;
+pub mod outside;
 pub mod serve;
 pub mod sockets;
 pub mod wan;

@@ -5,8 +5,8 @@ use std::{
     sync::{Arc, Weak},
 };
 
+use crate::outside::Webhook;
 use futures_util::FutureExt;
-use meridian_doctor::Webhook;
 use meridian_node::Member;
 use meridian_security::key_source::load_backup_keys;
 use meridian_topology::ClusterSetting;

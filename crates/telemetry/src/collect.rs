@@ -10,10 +10,8 @@ use std::{
     time::Duration,
 };
 
-use meridian_admin::{
-    doctor::HealthCheck,
-    status::{BackupProblem, BackupStatus, MigrationSummary},
-};
+use meridian_admin::status::{BackupProblem, BackupStatus, MigrationSummary};
+use meridian_doctor::HealthCheck;
 use meridian_node::{IndexState, Member, NodeObserver};
 use meridian_proto::admin::{Blocker, ReplicaStatus, StatusResponse, blocker::Subject};
 use meridian_proxy::{
@@ -23,10 +21,7 @@ use meridian_router::{
     ShardStatistics, TransactionCounts,
     local::{Replica, Replicas},
 };
-use meridian_rt::{
-    clock::{Instant, wall_ms},
-    net::tls::Expiry,
-};
+use meridian_rt::{clock::wall_ms, net::tls::Expiry};
 use meridian_topology::{ClusterMap, DatabaseId, LABELLED_DATABASES_MAX, Money, ShardId, slot_count};
 
 use super::metrics::{Metric, Samples, SeriesValue};

@@ -92,8 +92,8 @@ impl DatabaseDescription {
 
     /// Makes the load unknown unless the meta group has a leader, which collects it.
     #[must_use]
-    pub fn checked_by(mut self, diagnosis: &crate::doctor::Diagnosis) -> DatabaseDescription {
-        if !diagnosis.has_meta_leader() {
+    pub fn checked_by(mut self, has_meta_leader: bool) -> DatabaseDescription {
+        if !has_meta_leader {
             self.usage = UsageDescription { connections: None, commands_per_second: None, ..self.usage };
         }
         self

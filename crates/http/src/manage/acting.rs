@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use http::StatusCode;
-use meridian_admin::{AdminError, ClusterClient, doctor::Diagnosis};
+use meridian_admin::{AdminError, ClusterClient};
 use meridian_audit::Audit;
+use meridian_doctor::Diagnosis;
 use meridian_proxy::DatabaseState;
 use meridian_topology::{Author, ClusterMap, NodeId};
 

@@ -4,12 +4,8 @@
 
 use std::time::Duration;
 
-use meridian_admin::{
-    AdminError,
-    doctor::{DatabaseHealth, Diagnosis},
-    regions::EndpointsDescription,
-    spec::DatabaseDescription,
-};
+use meridian_admin::{AdminError, regions::EndpointsDescription, spec::DatabaseDescription};
+use meridian_doctor::{DatabaseHealth, Diagnosis};
 use meridian_topology::{ClusterMap, Database, DatabasePage};
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -100,7 +96,7 @@ fn reachable(
     let description = description.placed_in(map, database);
     let endpoints = EndpointsDescription::of(map, map.client_region(database));
     ReachableDatabase {
-        database: description.checked_by(diagnosis),
+        database: description.checked_by(diagnosis.has_meta_leader()),
         state: diagnosis.state_of(database),
         endpoints,
     }

@@ -7,7 +7,6 @@ use std::{fmt::Display, num::NonZeroUsize, str::FromStr};
 use meridian_admin::{
     AdminError, ClusterClient,
     activity::Activity,
-    doctor::FindingReport,
     explain::Explanation,
     regions::RoundTrips,
     schedule::SchedulePatch,
@@ -15,6 +14,7 @@ use meridian_admin::{
     status::{ClusterStatus, DatabaseBackups},
     usage::{PriceList, UsageQuery},
 };
+use meridian_doctor::FindingReport;
 use schemars::JsonSchema;
 use serde::Serialize;
 use serde_json::json;

@@ -6,7 +6,6 @@ use meridian_admin::{
     administrators::{CreatedAdministrator, NewAdministrator},
     audit::AuditRecords,
     credentials::{CreatedToken, NewToken},
-    doctor::FindingReport,
     explain::Explanation,
     jobs::{JobDescription, NewBackup, NewRestore},
     mutes::NewMute,
@@ -18,6 +17,7 @@ use meridian_admin::{
     status::{BackupStatus, ClusterPatch, DatabaseBackups},
     usage::{PriceList, UsageReport},
 };
+use meridian_doctor::FindingReport;
 use schemars::{Schema, SchemaGenerator};
 
 use super::{

@@ -7,9 +7,9 @@ use std::{collections::BTreeMap, time::Duration};
 
 use meridian_admin::{
     ClusterClient, NodeClient,
-    doctor::{CheckScope, Finding},
     status::{ClusterStatus, StatusPoll, gather},
 };
+use meridian_doctor::{CheckScope, Finding};
 use meridian_rt::{Backoff, Retry};
 
 use crate::{
@@ -162,7 +162,8 @@ async fn show(
     seed: &NodeClient,
     (status, poll): PolledStatus,
 ) -> Result<ClusterStatus, Failure> {
-    let diagnosis = ClusterClient::from(seed.clone()).diagnose_poll(&poll, CheckScope::Health).await;
+    let diagnosis =
+        meridian_doctor::diagnose_poll(&ClusterClient::from(seed.clone()), &poll, CheckScope::Health).await;
     let mut findings = diagnosis.report(None, false).findings;
     findings.retain(Finding::is_problem);
     match (arguments.json, arguments.watch) {

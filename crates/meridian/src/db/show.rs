@@ -5,11 +5,11 @@ use std::time::Duration;
 use meridian_admin::{
     LeaderView,
     convergence::{ChangeScope, describe_blocker},
-    doctor::Diagnosis,
     spec::{DatabaseDescription, eviction_name},
     status::MigrationSummary,
 };
 use meridian_command::quotes::printable;
+use meridian_doctor::Diagnosis;
 use meridian_topology::{
     ClusterMap, Database, DatabaseMode, Durability, ListedDatabase, LiveStep, SLOT_COUNT, SlotMove,
     slot_count,
@@ -23,7 +23,7 @@ use crate::{
 };
 
 fn json_of(listed: &ListedDatabase, diagnosis: &Diagnosis) -> serde_json::Value {
-    let description = DatabaseDescription::of(listed).checked_by(diagnosis);
+    let description = DatabaseDescription::of(listed).checked_by(diagnosis.has_meta_leader());
     let mut shown = serde_json::json!(description.placed_in(&diagnosis.map, &listed.database));
     shown["state"] = diagnosis.state_of(&listed.database).as_str().into();
     shown

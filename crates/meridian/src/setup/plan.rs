@@ -237,7 +237,7 @@ impl Plan {
             }
         }
         // Neither is quoted, because it may hold a secret.
-        if let Some(Err(reason)) = self.webhook.as_deref().map(meridian_doctor::parse_url) {
+        if let Some(Err(reason)) = self.webhook.as_deref().map(meridian_server::outside::parse_url) {
             return Err(Failure::usage(format!("--webhook: {reason}")));
         }
         if self.key_command.as_ref().is_some_and(|command| command.trim().is_empty()) {

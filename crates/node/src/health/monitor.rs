@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
-use meridian_admin::doctor::{CheckScope, Finding, FindingTracker, HealthCheck, Severity};
+use meridian_doctor::{CheckScope, Finding, FindingTracker, HealthCheck, Severity};
 use meridian_meta::control::Control;
 use meridian_proto::{
     admin::InspectResponse,
@@ -96,10 +96,13 @@ impl HealthMonitor {
             if member.settings().webhook().is_some() { CheckScope::Advice } else { CheckScope::Health };
         let admin = member.admin();
         // With many databases the checks compute for long, which must not delay heartbeats.
-        let diagnosis = match meridian_rt::blocking::drive(async move { admin.diagnose(scope).await }).await {
-            Ok(diagnosis) => diagnosis,
-            Err(error) => return tracing::warn!(%error, "the cluster's health cannot be checked"),
-        };
+        let diagnosis =
+            match meridian_rt::blocking::drive(async move { meridian_doctor::diagnose(&admin, scope).await })
+                .await
+            {
+                Ok(diagnosis) => diagnosis,
+                Err(error) => return tracing::warn!(%error, "the cluster's health cannot be checked"),
+            };
         let report = diagnosis.findings(false);
         for (finding, is_firing) in self.tracker.update(&report.findings, &diagnosis.unjudged) {
             log(&finding, is_firing);

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use meridian_admin::doctor::EXAMPLE_SECRET;
+use meridian_doctor::EXAMPLE_SECRET;
 use meridian_proto::{
     admin::{ExpiringCertificate, Progress, ReplicaStatus, Role, RoundTrip, StatusResponse},
     convert::bytes_of_u128,
@@ -125,8 +125,7 @@ pub(crate) fn of(process: &NodeProcess) -> StatusResponse {
         status.older_proxies = member.proxies.too_old(member.current_map.map().format);
         status.map = Some(map_message(&member.current_map.map()));
         let groups = member.local_replicas.groups.read().clone();
-        status.replicas =
-            groups.iter().map(|(shard, group)| replica(&member, *shard, group)).collect();
+        status.replicas = groups.iter().map(|(shard, group)| replica(&member, *shard, group)).collect();
     }
     status
 }

@@ -5,8 +5,8 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
-use meridian_admin::doctor::EXAMPLE_PASSWORD;
 use meridian_command::acl::{RuleError, User};
+use meridian_doctor::EXAMPLE_PASSWORD;
 use meridian_router::Router;
 use meridian_topology::{ClusterMap, DatabaseId, ReadLevel};
 use parking_lot::RwLock;

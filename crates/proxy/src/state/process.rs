@@ -8,11 +8,9 @@ use std::{
     },
 };
 
-use meridian_admin::{
-    AdminError,
-    doctor::{CheckScope, Diagnosis},
-};
+use meridian_admin::AdminError;
 use meridian_audit::Audit;
+use meridian_doctor::{CheckScope, Diagnosis};
 use meridian_router::Router;
 use meridian_rt::{blocking, clock::Instant};
 use meridian_topology::Epoch;
@@ -178,7 +176,7 @@ impl ProcessState {
     /// The findings of all checks of the cluster, at most a second old.
     ///
     /// # Errors
-    /// As [`meridian_admin::ClusterClient::diagnose`].
+    /// As [`meridian_doctor::diagnose`].
     pub async fn diagnosis(&self) -> Result<Arc<Diagnosis>, AdminError> {
         let mut last = self.diagnosis.lock().await;
         if let Some((_, diagnosis)) = last.as_ref().filter(|(at, _)| at.elapsed() < DIAGNOSIS_TTL) {
@@ -186,7 +184,8 @@ impl ProcessState {
         }
         let admin = self.admin();
         // With many databases the checks compute for long, which must not delay heartbeats.
-        let diagnose = blocking::drive(async move { admin.diagnose(CheckScope::Advice).await });
+        let diagnose =
+            blocking::drive(async move { meridian_doctor::diagnose(&admin, CheckScope::Advice).await });
         let diagnosis = Arc::new(Box::pin(diagnose).await?);
         *last = Some((Instant::now(), Arc::clone(&diagnosis)));
         Ok(diagnosis)

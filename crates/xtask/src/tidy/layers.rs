@@ -12,13 +12,7 @@ use crate::test_build::FEATURES_PACKAGE;
 
 /// Our crates from the lowest layer to the highest. A crate may use those of lower layers, and earlier ones of its own.
 const LAYERS: &[&[&str]] = &[
-    &[
-        "meridian-topology",
-        "meridian-command",
-        "meridian-resp",
-        "meridian-rt",
-        "meridian-cipher",
-    ],
+    &["meridian-topology", "meridian-command", "meridian-resp", "meridian-rt", "meridian-cipher"],
     &[
         "meridian-script",
         "meridian-engine",
@@ -29,11 +23,18 @@ const LAYERS: &[&[&str]] = &[
         "meridian-client",
         "meridian-process",
     ],
-    &["meridian-raft", "meridian-meta", "meridian-admin", "meridian-router", "meridian-security"],
+    &[
+        "meridian-raft",
+        "meridian-meta",
+        "meridian-admin",
+        "meridian-router",
+        "meridian-doctor",
+        "meridian-security",
+    ],
     &["meridian-transfer", "meridian-feed", "meridian-backup", "meridian-migrate", "meridian-drill"],
     &["meridian-node", "meridian-proxy"],
     &["meridian-http"],
-    &["meridian-telemetry", "meridian-doctor", "meridian-server", "meridian-dev"],
+    &["meridian-telemetry", "meridian-server", "meridian-dev"],
     &["meridian"],
     &[
         "meridian-testkit",

@@ -5,14 +5,11 @@ use std::{
     time::Duration,
 };
 
-use meridian_admin::{
-    doctor::Finding,
-    status::{
-        ClusterStatus, NodeSummary, ReplicaHealth, ReplicaSummary, ShardConsistency, ShardHealth,
-        ShardSummary,
-    },
+use meridian_admin::status::{
+    ClusterStatus, NodeSummary, ReplicaHealth, ReplicaSummary, ShardConsistency, ShardHealth, ShardSummary,
 };
 use meridian_command::quotes::printable;
+use meridian_doctor::Finding;
 use meridian_topology::ShardId;
 use tabled::builder::Builder;
 

@@ -4,15 +4,15 @@ use std::collections::BTreeSet;
 
 use meridian_command::{Refusal, Stop};
 use meridian_proto::activity::DatabaseSample;
-use meridian_topology::{Database, Limits};
 use meridian_topology::units::counted;
+use meridian_topology::{Database, Limits};
 
 use super::{
     Evidence, Finding, STEP_MS, STEPS,
     Severity::{Advice, Critical, Warning},
     size,
 };
-use crate::{
+use meridian_admin::{
     AdminError,
     activity::SlowCommandSummary,
     usage::{DatabaseUsage, UsageReport},
@@ -29,7 +29,7 @@ const BIG_BYTES: u64 = 8 << 20;
 const BIG_ELEMENTS: u64 = 100_000;
 
 /// `usage` is `None` if no database has a budget.
-pub(super) fn check(evidence: &Evidence<'_>, usage: Option<Result<UsageReport, AdminError>>) -> Vec<Finding> {
+pub(crate) fn check(evidence: &Evidence<'_>, usage: Option<Result<UsageReport, AdminError>>) -> Vec<Finding> {
     let mut findings = Vec::new();
     let slow_log = evidence.recent.slow_log(false);
     for (database, sample) in evidence.databases() {
@@ -197,8 +197,9 @@ fn quotas(limits: &Limits) -> String {
 fn refusals(Database { name, .. }: &Database, sample: &DatabaseSample) -> Option<Finding> {
     let known = sample.refusals.iter().filter_map(|one| Some((Refusal::named(&one.name)?, one.count)));
     let remedy = known.clone().next()?.0.remedy(name);
-    let limits: Vec<String> =
-        known.map(|(limit, count)| format!("the limit on {} refused {}", limit.name, counted(count, "request"))).collect();
+    let limits: Vec<String> = known
+        .map(|(limit, count)| format!("the limit on {} refused {}", limit.name, counted(count, "request")))
+        .collect();
     let text = format!("{} in the last minute", limits.join(", and "));
     Some(Finding::of_database("limit_reached", Critical, name, text, remedy))
 }

@@ -7,7 +7,7 @@ use meridian_resp::Value;
 use reqwest::Url;
 use rustls::pki_types::ServerName;
 
-use crate::{ClientError, http_client};
+use super::{ClientError, http_client};
 
 /// How long each step may take.
 pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(5);

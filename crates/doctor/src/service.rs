@@ -20,7 +20,7 @@ const FAILED_PERCENT_MAX: u64 = 10;
 /// Fewer errors of the application in a minute are not reported.
 const FAILED_MIN: u64 = 100;
 
-pub(super) fn check(evidence: &Evidence<'_>, database: &Database, minute: &DatabaseSample) -> Vec<Finding> {
+pub(crate) fn check(evidence: &Evidence<'_>, database: &Database, minute: &DatabaseSample) -> Vec<Finding> {
     if minute.commands == 0 && minute.errors == 0 {
         return Vec::new();
     }
@@ -81,7 +81,10 @@ fn latency(evidence: &Evidence<'_>, database: &Database, steps: &[DatabaseSample
 fn failed(sample: &DatabaseSample) -> u64 {
     let explained =
         sample.routine_errors.saturating_add(sample.out_of_memory).saturating_add(sample.throttled);
-    sample.refusals.iter().fold(sample.errors.saturating_sub(explained), |left, one| left.saturating_sub(one.count))
+    sample
+        .refusals
+        .iter()
+        .fold(sample.errors.saturating_sub(explained), |left, one| left.saturating_sub(one.count))
 }
 
 fn errors(database: &Database, minute: &DatabaseSample, steps: &[DatabaseSample]) -> Option<Finding> {

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use meridian_topology::DatabaseId;
 
 use super::{Evidence, Finding, Severity};
-use crate::{activity::ShownKey, splits};
+use meridian_admin::{activity::ShownKey, splits};
 
 /// One finding for each such database.
-pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
+pub(crate) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     let refusals = evidence.recent.answers.values().flat_map(|answer| &answer.refused_splits);
     let by_database: BTreeMap<_, _> = refusals.map(|refusal| (refusal.database, refusal)).collect();
     let findings = by_database.into_iter().filter_map(|(id, refusal)| {

@@ -5,7 +5,7 @@ use std::{error::Error, time::Duration};
 use meridian_client::ServerTls;
 use reqwest::{ClientBuilder, Url, redirect::Policy};
 
-use crate::ClientError;
+use super::ClientError;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -6,14 +6,14 @@ use super::{
     Evidence, Finding,
     Severity::{self, Critical, Warning},
 };
-use crate::status::{BackupProblem, BackupStatus, DatabaseBackups};
+use meridian_admin::status::{BackupProblem, BackupStatus, DatabaseBackups};
 
 const REMEDY: &str =
     "`meridian backup status` has the details; check the destination, its credentials and its free space";
 /// The evidence mentions a job that has run for longer.
 const LONG_JOB_MS: u64 = 60_000;
 
-pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
+pub(crate) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     let status = &evidence.status.backups;
     // All other findings would follow from this one.
     if let Some(error) = &status.destination_error {
@@ -48,7 +48,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
 }
 
 /// The ids of the findings about archives whose lag is unknown, as without a leader.
-pub(super) fn unjudged(Evidence { poll, status, .. }: &Evidence<'_>) -> BTreeSet<String> {
+pub(crate) fn unjudged(Evidence { poll, status, .. }: &Evidence<'_>) -> BTreeSet<String> {
     let records = poll.map.backups.databases.iter().filter(|(_, record)| record.is_archived);
     let archived: BTreeSet<&str> =
         records.filter_map(|(id, _)| Some(&*poll.map.databases.get(id)?.name)).collect();

@@ -10,7 +10,7 @@ use super::{
     Severity::{Critical, Warning},
     named,
 };
-use crate::{
+use meridian_admin::{
     events::loss_text,
     status::{NodeSummary, ShardSummary},
 };
@@ -23,7 +23,7 @@ const COMPARISON_GRACE_MS: u64 = 2 * 3_600_000;
 /// A loss of writes is a finding for this long. Its event stays.
 const LOSS_SHOWN_MS: u64 = 15 * 60_000;
 
-pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
+pub(crate) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     let status = &evidence.status;
     let mut findings: Vec<Finding> = status.nodes.iter().filter_map(|node| behind(evidence, node)).collect();
     if let Some(error) = evidence.recent.missing.values().next() {

@@ -10,7 +10,7 @@ use meridian_topology::NodeId;
 use meridian_topology::units::counted;
 
 use super::{Evidence, Finding, STEP_MS, STEPS, Severity::Warning};
-use crate::status::ShardSummary;
+use meridian_admin::status::ShardSummary;
 
 /// A link is slow from these round-trip times.
 const SLOW_IN_REGION: Duration = Duration::from_millis(20);
@@ -77,7 +77,7 @@ fn finding(
 }
 
 /// The links between running nodes that carry nothing. `cut_off` are the nodes that have lost all of theirs.
-pub(super) fn down(evidence: &Evidence<'_>, cut_off: &[u64]) -> Vec<Finding> {
+pub(crate) fn down(evidence: &Evidence<'_>, cut_off: &[u64]) -> Vec<Finding> {
     let is_judged = |node: u64| {
         !cut_off.contains(&node)
             && evidence.poll.of_node(node).is_some_and(|status| status.uptime_ms > CONNECTED_MS)
@@ -98,7 +98,7 @@ pub(super) fn down(evidence: &Evidence<'_>, cut_off: &[u64]) -> Vec<Finding> {
 }
 
 /// The `starved` nodes keep missing their timers, which also delays their messages.
-pub(super) fn slow(
+pub(crate) fn slow(
     evidence: &Evidence<'_>,
     slow_disks: &BTreeSet<NodeId>,
     starved: &BTreeSet<NodeId>,
@@ -133,7 +133,7 @@ pub(super) fn slow(
     by_route(evidence, "slow_link", findings.collect())
 }
 
-pub(super) fn lossy(evidence: &Evidence<'_>) -> Vec<Finding> {
+pub(crate) fn lossy(evidence: &Evidence<'_>) -> Vec<Finding> {
     let has_restarted = |id: NodeId| {
         evidence
             .status

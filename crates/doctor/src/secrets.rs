@@ -10,7 +10,7 @@ pub const EXAMPLE_PASSWORD: &str = "s3cret";
 /// The cluster secret in the manual's examples.
 pub const EXAMPLE_SECRET: &str = "change-this-secret";
 
-pub(super) fn check(Evidence { poll, .. }: &Evidence<'_>) -> Vec<Finding> {
+pub(crate) fn check(Evidence { poll, .. }: &Evidence<'_>) -> Vec<Finding> {
     let statuses = || poll.statuses.values().flatten();
     let mut users =
         poll.map.databases.get(&DatabaseId::DEFAULT).into_iter().flat_map(|database| database.users.values());

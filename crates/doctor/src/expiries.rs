@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
 use meridian_rt::{clock::wall_ms, net::tls::warning_days};
-use meridian_topology::{ClusterMap, Database, DatabaseId, Dependent, ListedDatabase, Token};
 use meridian_topology::units::counted;
+use meridian_topology::{ClusterMap, Database, DatabaseId, Dependent, ListedDatabase, Token};
 
 use super::{
     Evidence, Finding, QUERY_TIMEOUT,
     Severity::{Critical, Warning},
 };
-use crate::{AdminError, ClusterClient, credentials::format_time, status::NodeSummary};
+use meridian_admin::{AdminError, ClusterClient, credentials::format_time, status::NodeSummary};
 
 /// The remedy for a certificate.
 pub const RENEW_CERTIFICATES: &str = "run `meridian setup` beside its folder, and the lines that it prints. Without that folder, \
@@ -55,27 +55,25 @@ fn expiring_users<'m>(
     near.filter(move |(_, name, _)| !map.dependents.contains_key(&Dependent::User(id, name.to_vec())))
 }
 
-impl ClusterClient {
-    /// The databases that have a token with a near expiry, with the last uses of their tokens.
-    pub(super) async fn with_expiring_tokens(
-        &self,
-        map: &ClusterMap,
-    ) -> Result<Vec<ListedDatabase>, AdminError> {
-        let now_ms = wall_ms();
-        let existing = map.databases.iter().filter(|(_, database)| !database.dropped);
-        let expiring =
-            existing.filter(|(id, database)| expiring_users(map, (**id, database), now_ms).next().is_some());
-        let mut names: Vec<Option<&str>> = expiring.map(|(_, database)| Some(&database.name[..])).collect();
-        if names.len() > SINGLE_QUERIES_MAX {
-            names = vec![None];
-        }
-        let listed = try_join_all(names.into_iter().map(|name| self.list_databases(name)));
-        let late = |_| AdminError::Unknown("the meta leader does not answer".to_owned());
-        Ok(tokio::time::timeout(QUERY_TIMEOUT, listed).await.map_err(late)??.into_iter().flatten().collect())
+/// The databases that have a token with a near expiry, with the last uses of their tokens.
+pub(crate) async fn with_expiring_tokens(
+    admin: &ClusterClient,
+    map: &ClusterMap,
+) -> Result<Vec<ListedDatabase>, AdminError> {
+    let now_ms = wall_ms();
+    let existing = map.databases.iter().filter(|(_, database)| !database.dropped);
+    let expiring =
+        existing.filter(|(id, database)| expiring_users(map, (**id, database), now_ms).next().is_some());
+    let mut names: Vec<Option<&str>> = expiring.map(|(_, database)| Some(&database.name[..])).collect();
+    if names.len() > SINGLE_QUERIES_MAX {
+        names = vec![None];
     }
+    let listed = try_join_all(names.into_iter().map(|name| admin.list_databases(name)));
+    let late = |_| AdminError::Unknown("the meta leader does not answer".to_owned());
+    Ok(tokio::time::timeout(QUERY_TIMEOUT, listed).await.map_err(late)??.into_iter().flatten().collect())
 }
 
-pub(super) fn check(
+pub(crate) fn check(
     evidence: &Evidence<'_>,
     listed: Result<Vec<ListedDatabase>, AdminError>,
 ) -> Vec<Finding> {

@@ -7,7 +7,7 @@ use meridian_rt::clock::{Instant, wall_ms};
 use meridian_topology::{ClusterMap, Database, NodeId, ShardId};
 
 use super::{DatabaseHealth, DatabaseVerdict, Evidence, Finding, FindingReport, Severity, checks};
-use crate::status::ShardHealth;
+use meridian_admin::status::ShardHealth;
 
 const NODE_FAULTS: [&str; 6] =
     ["region_down", "region_cut_off", "node_down", "node_cut_off", "disk_stalled", "disk_full"];
@@ -104,7 +104,7 @@ fn causes(all: &[Finding]) -> Vec<Finding> {
 }
 
 impl Diagnosis {
-    pub(super) fn new(evidence: &Evidence<'_>, mut all: Vec<Finding>) -> Diagnosis {
+    pub(crate) fn new(evidence: &Evidence<'_>, mut all: Vec<Finding>) -> Diagnosis {
         let Evidence { poll, status, recent, .. } = evidence;
         debug_assert!(all.iter().all(|finding| checks::rank(finding.check).is_some()), "{all:?}");
         let time_ms = if recent.now_ms > 0 { recent.now_ms } else { wall_ms() };

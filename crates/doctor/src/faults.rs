@@ -10,7 +10,9 @@ use super::{
     Severity::{self, Critical, Warning},
     links, named,
 };
-use crate::status::{BlockerSummary, ClusterStatus, NodeSummary, ReplicaHealth, ShardHealth, ShardSummary};
+use meridian_admin::status::{
+    BlockerSummary, ClusterStatus, NodeSummary, ReplicaHealth, ShardHealth, ShardSummary,
+};
 
 /// A node that has just started may not have sent a heartbeat yet.
 const FIRST_HEARTBEAT_MS: u64 = 5000;
@@ -18,7 +20,7 @@ const FIRST_HEARTBEAT_MS: u64 = 5000;
 const OF_NODES: [&str; 5] =
     ["node_silent", "node_unreachable", "disk_full", "disk_stalled", "replica_stopped"];
 
-pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
+pub(crate) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     let status = &evidence.status;
     let leader = status.leader(ShardId::META).and_then(|leader| evidence.poll.of_node(leader.0));
     let is_silent =
@@ -58,7 +60,7 @@ pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
 
 /// The shards that hold data. A reshard also has empty ones, which are being set up or removed: if that is stuck, a
 /// blocker says so.
-pub(super) fn in_use<'s>(
+pub(crate) fn in_use<'s>(
     status: &'s ClusterStatus,
     map: &'s ClusterMap,
 ) -> impl Iterator<Item = &'s ShardSummary> {
@@ -123,7 +125,7 @@ impl NodeGroup<'_> {
 }
 
 /// Adds the effects on the shards that have lost a replica to the fault.
-pub(super) fn with_effects(mut finding: Finding, shards: &[&ShardSummary]) -> Finding {
+pub(crate) fn with_effects(mut finding: Finding, shards: &[&ShardSummary]) -> Finding {
     let (down, up): (Vec<&ShardSummary>, Vec<&ShardSummary>) =
         shards.iter().partition(|shard| shard.state == ShardHealth::Down);
     let names = |shards: &[&ShardSummary]| {

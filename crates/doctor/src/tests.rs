@@ -8,7 +8,7 @@ use meridian_proto::{
 use meridian_topology::{Format, Limits, NodeInfo, ReplicaRole, ShardInfo, SlotMap};
 
 use super::*;
-use crate::status::{BackupProblem, DatabaseBackups};
+use meridian_admin::status::{BackupProblem, DatabaseBackups};
 
 const SHARD: ShardId = ShardId(1);
 const NOW_MS: u64 = 1_000_000;

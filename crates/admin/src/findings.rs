@@ -2,14 +2,19 @@
 //!
 //! The doc comments of the types and their fields become descriptions in the OpenAPI document.
 
-use std::fmt;
+pub mod checks;
+
+use std::fmt::{self, Display};
 
 use meridian_command::quotes::printable;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use super::checks;
 use crate::activity::ShownKey;
+pub use checks::check_names;
+
+/// A sentence names at most this many nodes, shards or databases.
+const NAMED_MAX: usize = 8;
 
 /// How urgent a finding is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
@@ -23,7 +28,7 @@ pub enum Severity {
     Advice,
 }
 
-impl fmt::Display for Severity {
+impl Display for Severity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Severity::Critical => "critical",
@@ -71,7 +76,7 @@ pub struct Finding {
     key: ShownKey,
     /// The errors that it is about are those of an outage, not those of an application.
     #[serde(skip)]
-    pub(super) comes_from_cluster: bool,
+    pub comes_from_cluster: bool,
 }
 
 impl Finding {
@@ -106,18 +111,18 @@ impl Finding {
     }
 
     /// A finding about one node, or about several that have the same problem.
-    pub(super) fn of_nodes(
+    pub fn of_nodes(
         check: &'static str,
         severity: Severity,
         nodes: &[u64],
         evidence: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Finding {
-        Finding::new(check, severity, super::named("node", nodes), evidence, remedy).on(nodes)
+        Finding::new(check, severity, named("node", nodes), evidence, remedy).on(nodes)
     }
 
     /// Adds shards, and their databases, to those that the finding affects.
-    pub(super) fn affecting<'s>(
+    pub fn affecting<'s>(
         mut self,
         shards: impl IntoIterator<Item = &'s crate::status::ShardSummary>,
     ) -> Finding {
@@ -132,17 +137,17 @@ impl Finding {
         self
     }
 
-    pub(super) fn affecting_database(mut self, name: &str) -> Finding {
+    pub fn affecting_database(mut self, name: &str) -> Finding {
         self.databases.push(name.to_owned());
         self
     }
 
     /// Names the nodes that the finding concerns.
-    pub(super) fn on(self, nodes: &[u64]) -> Finding {
+    pub fn on(self, nodes: &[u64]) -> Finding {
         Finding { nodes: nodes.to_vec(), ..self }
     }
 
-    pub(super) fn affects(&self, database: &str) -> bool {
+    pub fn affects(&self, database: &str) -> bool {
         self.databases.iter().any(|name| name == database)
     }
 
@@ -152,7 +157,7 @@ impl Finding {
     }
 
     /// A finding that the database's tenants may see.
-    pub(super) fn of_database(
+    pub fn of_database(
         check: &'static str,
         severity: Severity,
         name: &str,
@@ -166,11 +171,11 @@ impl Finding {
         }
     }
 
-    pub(super) fn with_key(self, key: ShownKey) -> Finding {
+    pub fn with_key(self, key: ShownKey) -> Finding {
         Finding { key, ..self }
     }
 
-    pub(super) fn shown(&self, shows_keys: bool) -> Finding {
+    pub fn shown(&self, shows_keys: bool) -> Finding {
         let mut shown = self.clone();
         let ShownKey { key, key_base64 } = std::mem::take(&mut shown.key);
         if let Some(key) = key.filter(|_| shows_keys) {
@@ -281,7 +286,7 @@ impl FindingReport {
     }
 }
 
-impl fmt::Display for FindingReport {
+impl Display for FindingReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for Finding { check, severity, subject, database, databases, evidence, remedy, .. } in &self.findings
         {
@@ -289,7 +294,7 @@ impl fmt::Display for FindingReport {
                 [subject, evidence, remedy].map(|text| printable(text.as_bytes()));
             writeln!(f, "{severity}: {check}, {subject}\n  evidence: {evidence}")?;
             if database.is_none() && !databases.is_empty() {
-                writeln!(f, "  affects:  {}", super::named("database", databases))?;
+                writeln!(f, "  affects:  {}", named("database", databases))?;
             }
             writeln!(f, "  remedy:   {remedy}\n")?;
         }
@@ -305,4 +310,23 @@ impl fmt::Display for FindingReport {
             }
         }
     }
+}
+
+/// A size for a sentence.
+pub fn size(bytes: u64) -> String {
+    match bytes {
+        ..1_048_576 => format!("{} KB", bytes >> 10),
+        1_048_576..1_073_741_824 => format!("{:.1} MB", bytes as f64 / f64::from(1 << 20)),
+        _ => format!("{:.1} GB", bytes as f64 / f64::from(1 << 30)),
+    }
+}
+
+/// Things of one kind for a sentence: `node 2`, `nodes 1, 2, 3`.
+pub fn named(kind: &str, names: &[impl Display]) -> String {
+    let shown: Vec<String> = names.iter().take(NAMED_MAX).map(ToString::to_string).collect();
+    let more = match names.len() - shown.len() {
+        0 => String::new(),
+        more => format!(" and {more} more"),
+    };
+    format!("{kind}{} {}{more}", if names.len() == 1 { "" } else { "s" }, shown.join(", "))
 }

@@ -6,7 +6,7 @@ use meridian_proto::activity::DatabaseSample;
 use meridian_topology::{Database, DatabaseId, GB, Placement, ReadLevel, Region, Survive};
 
 use super::{Evidence, Finding, Severity::Advice};
-use crate::{
+use meridian_admin::{
     ClusterClient,
     activity::Inspection,
     explain::{PlacementModel, current_layout},
@@ -108,7 +108,7 @@ impl Estimate {
     }
 }
 
-pub(super) async fn advise(
+pub(crate) async fn advise(
     cluster: &ClusterClient,
     evidence: &Evidence<'_>,
     hour: &Inspection,

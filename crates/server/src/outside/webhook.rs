@@ -9,15 +9,15 @@ use std::{
     sync::Arc,
 };
 
-use meridian_admin::doctor::{Finding, HealthCheck, Severity};
 use meridian_client::ServerTls;
+use meridian_doctor::{Finding, HealthCheck, Severity};
 use meridian_rt::clock::{rfc3339, wall_micros};
 use meridian_topology::{ClusterId, NodeId};
 use reqwest::{Client, Url, header::CONTENT_TYPE};
 use serde_json::json;
 use tokio::sync::watch;
 
-use crate::{ClientError, http_client};
+use super::{ClientError, http_client};
 
 /// A node repeats the ends of this many checks when it takes over: the sender may have failed so long before.
 const ENDED_CHECKS: u32 = 12;

@@ -11,7 +11,7 @@ use super::{
     Severity::{Critical, Warning},
     faults, links, size,
 };
-use crate::status::{NodeSummary, ShardHealth, ShardSummary};
+use meridian_admin::status::{NodeSummary, ShardHealth, ShardSummary};
 
 /// A disk is slow from this mean duration of a sync, in milliseconds.
 const SLOW_SYNC_MS: f64 = 50.0;
@@ -24,7 +24,7 @@ const FREE_BYTES_AMPLE: u64 = 20 << 30;
 const MEMORY_PERCENT_MAX: u64 = 90;
 const CACHE_PERCENT_MAX: u64 = 125;
 
-pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
+pub(crate) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     // The steps of each node, oldest first.
     let mut nodes: BTreeMap<NodeId, Vec<&NodeSample>> = BTreeMap::new();
     for (source, steps) in evidence.recent.sources.values() {
@@ -79,7 +79,7 @@ fn low_disk(node: &NodeSummary) -> Option<Finding> {
 }
 
 /// The regions in which scaling finds no room for the replicas of a full node.
-pub(super) fn shortages(evidence: &Evidence<'_>) -> Vec<Finding> {
+pub(crate) fn shortages(evidence: &Evidence<'_>) -> Vec<Finding> {
     let reviews = evidence.poll.statuses.values().flatten().filter_map(|status| status.review.as_ref());
     let shortages = reviews.take(1).flat_map(|review| &review.shortages);
     let finding = |shortage: &meridian_proto::admin::NodeShortage| {
@@ -110,7 +110,7 @@ fn clocks(evidence: &Evidence<'_>) -> impl Iterator<Item = Finding> {
 }
 
 /// All nodes that are short of memory, with the writes that `maxmemory` has refused.
-pub(super) fn memory(evidence: &Evidence<'_>) -> Option<Finding> {
+pub(crate) fn memory(evidence: &Evidence<'_>) -> Option<Finding> {
     let refused = evidence
         .databases()
         .filter(|(database, sample)| database.memory_limit() == 0 && sample.out_of_memory > 0);

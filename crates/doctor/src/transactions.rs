@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use meridian_proto::{activity::DatabaseSample, admin::HeldLocks};
-use meridian_topology::{Database, DatabaseId};
 use meridian_topology::units::counted;
+use meridian_topology::{Database, DatabaseId};
 
 use super::{
     Evidence, Finding,
@@ -17,7 +17,7 @@ const LOCK_AGE_MS_MAX: u64 = 5000;
 /// Conflicts are reported from this many in a minute, if there are more of them than transactions.
 const CONFLICTS_MIN: u64 = 600;
 
-pub(super) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
+pub(crate) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
     let conflicts = evidence.databases().filter_map(|(database, minute)| conflicts(database, minute));
     lasting_locks(evidence).into_iter().chain(conflicts).collect()
 }

@@ -6,9 +6,9 @@ use meridian_proto::admin::{IndexProblem, index_problem::Kind};
 use meridian_topology::{ClusterMap, DatabaseId};
 
 use super::{Evidence, Finding, Severity::Warning, named};
-use crate::activity::ShownKey;
+use meridian_admin::activity::ShownKey;
 
-pub(super) fn check(Evidence { poll, .. }: &Evidence<'_>) -> Vec<Finding> {
+pub(crate) fn check(Evidence { poll, .. }: &Evidence<'_>) -> Vec<Finding> {
     let mut found = BTreeMap::new();
     for status in poll.statuses.values().flatten() {
         for problem in status.replicas.iter().flat_map(|replica| &replica.index_problems) {

@@ -70,12 +70,12 @@ pub fn check_names() -> impl Iterator<Item = &'static str> {
 
 /// The place of a check among findings of the same severity. Those that are not listed, such as the steps on the way from
 /// an application, come first.
-pub(super) fn rank(check: &str) -> Option<usize> {
+pub fn rank(check: &str) -> Option<usize> {
     CHECKS.iter().position(|(name, _)| *name == check)
 }
 
 /// A finding in a few words.
-pub(crate) fn title(check: &str, subject: &str) -> String {
+pub fn title(check: &str, subject: &str) -> String {
     match rank(check) {
         Some(_) if subject == "backups" => "backups fail".to_owned(),
         Some(at) => CHECKS[at].1.replacen("{}", subject, 1),

@@ -6,8 +6,8 @@ use std::{
 };
 
 use futures_util::future::LocalBoxFuture;
-use meridian_admin::doctor::{Finding, Severity};
 use meridian_client::RespClient;
+use meridian_doctor::{Finding, Severity};
 use meridian_proxy::Rejection;
 use meridian_topology::units::size;
 use serde::Serialize;

@@ -9,7 +9,7 @@ const FAILURES_MIN: u64 = 20;
 /// The most addresses that the finding names.
 const NAMED_MAX: usize = 3;
 
-pub(super) fn check(evidence: &Evidence<'_>) -> Option<Finding> {
+pub(crate) fn check(evidence: &Evidence<'_>) -> Option<Finding> {
     let mut sum = Sample::default();
     sum.add_failed_logins(evidence.recent.totals().into_iter().flat_map(|(_, sample)| sample.failed_logins));
     let count = sum.failed_logins.iter().fold(0_u64, |count, one| count.saturating_add(one.count));

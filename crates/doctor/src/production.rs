@@ -28,7 +28,7 @@ impl Checklist {
     }
 }
 
-pub(super) fn check(evidence: &Evidence<'_>, allows_drills: bool) -> Vec<Finding> {
+pub(crate) fn check(evidence: &Evidence<'_>, allows_drills: bool) -> Vec<Finding> {
     let mut list = Checklist::default();
     for section in [topology, machines, security, applications, operations] {
         section(evidence, &mut list);
