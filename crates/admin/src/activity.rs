@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use crate::{AdminError, ClusterClient};
 pub use details::{BigKeySummary, HotKeySummary, ShownKey, SlowCommandSummary};
-pub(crate) use inspection::Inspection;
+pub use inspection::Inspection;
 pub use rates::Rates;
 use rates::{by_name, databases_to_cover};
 

@@ -56,12 +56,12 @@ impl SplitDescription {
 }
 
 /// Appends the call that is the cause, if it is known.
-pub(crate) fn with_call(reason: String, call: &str) -> String {
+pub fn with_call(reason: String, call: &str) -> String {
     if call.is_empty() { reason } else { format!("{reason}: \"{call}\"") }
 }
 
 /// The remedy for the unmet condition of this name.
-pub(crate) fn remedy(condition: &str) -> &'static str {
+pub fn remedy(condition: &str) -> &'static str {
     match condition {
         "hot_key" | "big_key" => "divide the key or the hash tag into several",
         "locked_key" | "slower_call" => "give the keys of that call one hash tag, or a database of their own",

@@ -104,7 +104,7 @@ pub struct BigKeySummary {
 
 impl Inspection {
     /// The longest execution first, then the newest.
-    pub(crate) fn slow_log(&self, shows_keys: bool) -> Vec<SlowCommandSummary> {
+    pub fn slow_log(&self, shows_keys: bool) -> Vec<SlowCommandSummary> {
         // A proxy without a node reports to all nodes.
         let entries = self.answers.values().flat_map(|answer| &answer.slow_log);
         let distinct: BTreeMap<_, _> = entries
@@ -135,7 +135,7 @@ impl Inspection {
     }
 
     /// The most called first.
-    pub(crate) fn hot_keys(&self, shows_keys: bool) -> Vec<HotKeySummary> {
+    pub fn hot_keys(&self, shows_keys: bool) -> Vec<HotKeySummary> {
         let mut totals: BTreeMap<u32, f64> = BTreeMap::new();
         let mut keys = BTreeMap::new();
         for answer in self.answers.values() {
@@ -163,7 +163,7 @@ impl Inspection {
     }
 
     /// The largest first.
-    pub(crate) fn big_keys(&self, shows_keys: bool) -> Vec<BigKeySummary> {
+    pub fn big_keys(&self, shows_keys: bool) -> Vec<BigKeySummary> {
         let keys = self
             .answers
             .values()

@@ -51,15 +51,15 @@ pub struct ClusterStatus {
 /// A difference from the desired state that needs an operator.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct BlockerSummary {
-    pub(crate) why: String,
-    pub(crate) shard: Option<u32>,
-    pub(crate) database: Option<String>,
+    pub why: String,
+    pub shard: Option<u32>,
+    pub database: Option<String>,
     /// The problem, as a sentence.
     pub text: String,
     /// The advice to the operator.
     pub remedy: String,
     /// The desired state is reached, except for its redundancy.
-    pub(crate) only_redundancy: bool,
+    pub only_redundancy: bool,
 }
 
 impl From<&Blocker> for BlockerSummary {
@@ -468,7 +468,7 @@ fn cross_slot_counts(statuses: &NodeStatuses) -> Vec<CrossSlotCount> {
 }
 
 impl ShardSummary {
-    pub(crate) fn shortfall(&self) -> Option<String> {
+    pub fn shortfall(&self) -> Option<String> {
         let name = &self.name;
         Some(match self.state {
             ShardHealth::Ok => return None,
@@ -485,12 +485,12 @@ impl ShardSummary {
     }
 
     /// Whether a quorum needs one of the chosen nodes.
-    pub(crate) fn needs_any_of(&self, is_chosen: impl Fn(u64) -> bool) -> bool {
+    pub fn needs_any_of(&self, is_chosen: impl Fn(u64) -> bool) -> bool {
         let voters = self.replicas.iter().filter(|replica| replica.voter);
         voters.clone().filter(|replica| !is_chosen(replica.node)).count() <= voters.count() / 2
     }
 
-    pub(crate) fn hosted_by(&self, node: NodeId) -> bool {
+    pub fn hosted_by(&self, node: NodeId) -> bool {
         self.replicas.iter().any(|replica| replica.node == node.0)
     }
 }
