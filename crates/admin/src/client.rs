@@ -141,8 +141,10 @@ impl ClusterClient {
     /// # Errors
     /// If there is none.
     pub fn node_client(&self, node: Option<NodeId>) -> Result<NodeClient, AdminError> {
-        let is_known = |node| self.followed_map().is_none_or(|map| map.nodes.contains_key(&node));
-        self.nodes(node).into_iter().next().filter(|_| node.is_none_or(is_known)).ok_or_else(no_node)
+        if node.zip(self.followed_map()).is_some_and(|(node, map)| !map.nodes.contains_key(&node)) {
+            return Err(no_node());
+        }
+        self.nodes(node).into_iter().next().ok_or_else(no_node)
     }
 
     /// The cluster id for a request. Empty with seeds: the user means the cluster at that address.

@@ -1,5 +1,7 @@
 //! Creates, alters and lists databases.
 
+use std::time::Duration;
+
 use meridian_proto::{
     admin::{
         ChangeDatabaseRequest, ListDatabasesRequest, ListDatabasesResponse, ListNodesRequest,
@@ -16,8 +18,12 @@ use crate::{
     AdminError, AdminStub, ClusterClient,
     client::{ADMIN_CALL_TIMEOUT, SEED_TIMEOUT},
     node_client::{CHANGE_RETRY_DEADLINE, ELECTION_BACKOFF, change_policy},
+    propagation::PROPAGATION_TIMEOUT,
     spec::{DatabasePatch, DatabaseSpec},
 };
+
+/// How long a client with seeds waits for all processes to confirm a change: as long as their lease on the map.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of [`ClusterClient::alter_database`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -139,7 +145,8 @@ impl ClusterClient {
             let _ = tokio::time::timeout(ADMIN_CALL_TIMEOUT, arrived).await;
             map = self.followed_map().unwrap_or(map);
         }
-        Ok(if confirms { self.propagate(&map, answer.epoch).await } else { Vec::new() })
+        let timeout = if self.follows_map() { PROPAGATION_TIMEOUT } else { CONFIRM_TIMEOUT };
+        Ok(if confirms { self.unconfirmed(&map, answer.epoch, timeout).await } else { Vec::new() })
     }
 
     /// All databases, with their usage. With a name only that one.

@@ -13,7 +13,7 @@ use tonic::Response;
 use crate::{ClusterClient, ErrorKind};
 
 /// How long a change waits for processes that do not confirm it.
-const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const PROPAGATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Time for the answer of a node that has waited out the whole timeout.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(300);
 

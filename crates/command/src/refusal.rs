@@ -63,10 +63,10 @@ impl Refusal {
     /// The limit that an error names, if any. The line lacks the leading `-`.
     pub fn of_error(line: &[u8]) -> Option<&'static Refusal> {
         let text = str::from_utf8(line).ok().filter(|text| text.len() <= ERROR_BYTES_MAX)?;
-        let is_stop = || text.starts_with("EXECABORT") || text.contains("script");
-        let names =
-            |refusal: &&Refusal| text.starts_with(refusal.error[0]) && text.contains(refusal.error[1]);
-        REFUSALS.iter().find(names).filter(|_| !is_stop())
+        if text.starts_with("EXECABORT") || text.contains("script") {
+            return None;
+        }
+        REFUSALS.iter().find(|refusal| text.starts_with(refusal.error[0]) && text.contains(refusal.error[1]))
     }
 
     /// The limit with this name. `None` for one of a later version.

@@ -201,11 +201,10 @@ pub(crate) fn stats(store: &Store, sessions: &Sessions, count: usize) -> Stats {
 }
 
 fn keyspaces(store: &Store, database: &Database) -> impl Iterator<Item = KeyspaceStats> {
-    let served = database.keyspaces().filter(|_| database.home.is_served());
-    served.filter_map(move |(db_index, keyspace)| {
+    database.keyspaces().filter_map(move |(db_index, keyspace)| {
         let keys = database.visible_keys(db_index, store.shared.format);
         let expiries = store.shared.expiries.iter().map(|index| index.bytes_of(database.id, db_index));
-        (keys > 0).then(|| KeyspaceStats {
+        (keys > 0 && database.home.is_served()).then(|| KeyspaceStats {
             database: DatabaseId(database.id),
             db_index,
             keys,

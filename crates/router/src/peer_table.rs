@@ -60,6 +60,8 @@ struct Peer {
     /// The outcome of the probe that has ended last.
     outcome: Outcome,
     round_trip: Option<Duration>,
+    /// These come from the last probe, if it was answered.
+    epoch: Option<u64>,
     leads: Vec<ShardId>,
 }
 
@@ -108,6 +110,14 @@ impl PeerTable {
     #[inline]
     pub fn confirmed_epoch(&self) -> Option<Epoch> {
         self.has_lease_at(Instant::now()).then(|| Epoch(self.epoch.load(Ordering::Acquire)))
+    }
+
+    /// Like [`PeerTable::confirmed_epoch`], but without the nodes that no longer answer. One may have died with a map that no
+    /// other has, and an administrator must still be able to recover the cluster.
+    pub fn reachable_epoch(&self) -> Option<Epoch> {
+        self.confirmed_epoch()?;
+        let peers = self.peers.lock();
+        Some(Epoch(peers.values().filter_map(|peer| peer.epoch).max().unwrap_or(0)))
     }
 
     /// Whether a node has not answered for some seconds.
@@ -185,10 +195,10 @@ impl PeerTable {
         // Another process may have taken over the address.
         let answer =
             answer.and_then(|one| if one.node == node.0 { Ok(one) } else { Err(Code::FailedPrecondition) });
+        let mut peers = self.peers.lock();
         if let Ok(answer) = &answer {
             self.renew(sent_at, Epoch(answer.epoch));
         }
-        let mut peers = self.peers.lock();
         let Some(peer) = peers.get_mut(&node) else { return };
         let outcome = match answer {
             // A process that serves only commands has no map to report.
@@ -201,6 +211,7 @@ impl PeerTable {
             return;
         }
         peer.outcome = outcome;
+        peer.epoch = answer.as_ref().ok().map(|answer| answer.epoch);
         peer.leads = answer.iter().flat_map(|answer| &answer.leads).copied().map(ShardId).collect();
         if outcome == Outcome::Answered {
             let took = sent_at.elapsed();

@@ -78,7 +78,10 @@ impl NodeSampler {
                 Timing::add_to(&mut sample.database(database.0).long_commands, Some(timing));
             }
             // Followers are measured too, so that a new leader need not visit every database.
-            let Some(now) = shard.figures().filter(|_| leads) else { continue };
+            let Some(now) = shard.figures() else { continue };
+            if !leads {
+                continue;
+            }
             if let Some(before) = before.get(&shard.id()) {
                 self.add_lookups(before, &now, &mut sample);
             }

@@ -272,7 +272,7 @@ impl Member {
     /// If no other node answers in time.
     pub(crate) async fn confirm_map(&self) -> Result<(), Status> {
         let mut retry = Retry::within(LEASE_BACKOFF, LEASE_DURATION);
-        while self.peer_table.confirmed_epoch().is_none_or(|epoch| self.current_map.map().epoch < epoch) {
+        while self.peer_table.reachable_epoch().is_none_or(|epoch| self.current_map.map().epoch < epoch) {
             if retry.next_poll().await.is_err() {
                 let reason =
                     "this node reaches no other, so it cannot confirm that the credential is still valid";

@@ -19,9 +19,11 @@ pub(super) struct ListedSizes {
 impl Shard {
     /// The size of each database in this shard. `None` unless this node holds the leader's lease.
     fn held(&self, map: &ClusterMap) -> Option<ShardSizes> {
-        let figures = self.group.can_read().then(|| self.figures()).flatten();
         let last = self.sizes.lock().take();
-        let figures = figures?;
+        if !self.group.can_read() {
+            return None;
+        }
+        let figures = self.figures()?;
         let (mut sizes, mut changed) = match last {
             Some(last) => {
                 let used = figures.databases.changed_since(&last.figures.databases);

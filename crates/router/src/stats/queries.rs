@@ -77,9 +77,10 @@ impl Router {
         let (leader, _) = self.ask_all(shard).await?;
         let mut retry = Retry::within(LEADER_BACKOFF, STATISTICS_TIMEOUT);
         loop {
-            let shards = match self.node() == Some(leader) {
-                true => self.replicas_here()?.statistics(&[database]),
-                false => self.request_statistics(leader, database).await?,
+            let shards = if self.node() == Some(leader) {
+                self.replicas_here()?.statistics(&[database])
+            } else {
+                self.request_statistics(leader, database).await?
             };
             let statistics = shards.into_iter().find(|one| one.shard == shard.0)?;
             if Duration::from_millis(statistics.age_ms) <= begun.elapsed() {

@@ -87,7 +87,7 @@ pub async fn push_usage(
         let all = served.counters();
         let is_new = |usage: &&DatabaseUsage| sent.get(&usage.database) != Some(*usage);
         let databases: Vec<DatabaseUsage> = all.databases.iter().filter(is_new).copied().collect();
-        let activity = served.activity().pending().filter(|_| own.is_none());
+        let activity = if own.is_none() { served.activity().pending() } else { None };
         if databases.is_empty() && activity.is_none() {
             continue;
         }
