@@ -349,8 +349,8 @@ async fn the_leader_gets_the_deadline_of_a_write_but_none_for_the_gap_that_it_le
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_deferred_write_of_a_client_keeps_its_deadline_and_a_deferred_read_does_not() {
-    for (command, times_out) in [(EngineCommand::Incr, true), (EngineCommand::Get, false)] {
+async fn a_deferred_command_of_a_client_keeps_its_deadline() {
+    for command in [EngineCommand::Incr, EngineCommand::Get] {
         let world = world();
         world.lead();
         let part = world.part(0);
@@ -365,7 +365,7 @@ async fn a_deferred_write_of_a_client_keeps_its_deadline_and_a_deferred_read_doe
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        assert_eq!(result.try_recv().ok(), times_out.then_some(Err(crate::DEADLINE_PASSED)));
+        assert_eq!(result.try_recv().ok(), Some(Err(crate::DEADLINE_PASSED)));
     }
 }
 
