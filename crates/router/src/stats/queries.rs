@@ -54,12 +54,10 @@ impl Router {
                 Some(Some(at)) if at.elapsed() < DISTANT_REPORT_TTL => None,
                 Some(_) => self.peer_table.round_trip(node),
             };
+            let since = self.shard_stats.begin(node, asked_at);
             let answer = tokio::spawn(refresh_statistics(self.this()?, node, database, asked_at));
             // The call may have to open its connection.
-            Some(tokio::time::timeout_at(
-                asked_at + round_trip? * CONNECT_ROUND_TRIPS + REFRESH_TIMEOUT,
-                answer,
-            ))
+            Some(tokio::time::timeout_at(since + round_trip? * CONNECT_ROUND_TRIPS + REFRESH_TIMEOUT, answer))
         });
         if join_all(answers.collect::<Vec<_>>()).await.iter().any(Result::is_err) {
             tracing::debug!("a node is slow to report statistics; using its last report");
@@ -247,4 +245,5 @@ async fn response_within<T>(
 async fn refresh_statistics(router: Arc<Router>, node: NodeId, database: DatabaseId, asked_at: Instant) {
     let reports = router.request_statistics(node, database).await;
     router.shard_stats.record(database, asked_at, reports.unwrap_or_default());
+    router.shard_stats.end(node);
 }

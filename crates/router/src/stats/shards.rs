@@ -5,21 +5,35 @@ use std::{collections::BTreeMap, time::Duration};
 
 use meridian_proto::exec::ShardStatistics;
 use meridian_rt::clock::Instant;
-use meridian_topology::{DatabaseId, ShardId};
+use meridian_topology::{DatabaseId, NodeId, ShardId};
 use parking_lot::Mutex;
 
 /// The most reports that are kept. Beyond that, those older than `CROWDED_TTL` go.
 const REPORTS_MAX: usize = 1000;
 const CROWDED_TTL: Duration = Duration::from_secs(2);
 
-/// The last report for each database on each shard, and when the request for it was sent.
+/// The last reports, and the nodes that owe one.
 #[derive(Debug, Default)]
-pub(crate) struct ShardStatsCache(Mutex<BTreeMap<(DatabaseId, ShardId), (Instant, ShardStatistics)>>);
+pub(crate) struct ShardStatsCache {
+    /// Each with the time at which its request was sent.
+    reports: Mutex<BTreeMap<(DatabaseId, ShardId), (Instant, ShardStatistics)>>,
+    unanswered_since: Mutex<BTreeMap<NodeId, Instant>>,
+}
 
 impl ShardStatsCache {
+    /// Notes a request to a node, and returns the time of the first since one has ended. A caller's wait counts from
+    /// then, so that a frozen node delays only one.
+    pub(crate) fn begin(&self, node: NodeId, now: Instant) -> Instant {
+        *self.unanswered_since.lock().entry(node).or_insert(now)
+    }
+
+    pub(crate) fn end(&self, node: NodeId) {
+        self.unanswered_since.lock().remove(&node);
+    }
+
     /// Stores the reports that answer a request of `asked_at`, except those that a later request has overtaken.
     pub(crate) fn record(&self, database: DatabaseId, asked_at: Instant, reports: Vec<ShardStatistics>) {
-        let mut known = self.0.lock();
+        let mut known = self.reports.lock();
         if known.len() > REPORTS_MAX {
             known.retain(|(other, _), (at, _)| *other == database || at.elapsed() < CROWDED_TTL);
         }
@@ -33,12 +47,12 @@ impl ShardStatsCache {
 
     /// When the last report was requested.
     pub(crate) fn asked_at(&self, database: DatabaseId, shard: ShardId) -> Option<Instant> {
-        self.0.lock().get(&(database, shard)).map(|(at, _)| *at)
+        self.reports.lock().get(&(database, shard)).map(|(at, _)| *at)
     }
 
     /// The last report, with its times as of now.
     pub(crate) fn get(&self, database: DatabaseId, shard: ShardId) -> Option<ShardStatistics> {
-        let (at, mut report) = self.0.lock().get(&(database, shard))?.clone();
+        let (at, mut report) = self.reports.lock().get(&(database, shard))?.clone();
         let silences = report.followers.iter_mut().filter_map(|follower| follower.silent_ms.as_mut());
         for ms in silences.chain([&mut report.age_ms]) {
             *ms = ms.saturating_add(at.elapsed().as_millis() as u64);

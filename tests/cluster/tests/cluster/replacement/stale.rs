@@ -94,6 +94,11 @@ fn merge_without_first(cluster: &mut Cluster) -> Result<()> {
 }
 
 fn leave_only_first(cluster: &mut Cluster) -> Result<()> {
+    // Only the fourth node can then tell the first of the last change.
+    for node in (1..3).filter(|node| cluster.nodes()[*node].is_running()) {
+        let epoch = cluster.status(node)?.epoch();
+        until(WITHIN, "the map", || cluster.status(3).is_ok_and(|status| status.epoch() >= epoch))?;
+    }
     (1..3).for_each(|node| cluster.node(node).kill());
     cluster.start_node(0)?;
     let epoch = cluster.status(3)?.epoch();
