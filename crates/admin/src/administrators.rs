@@ -7,12 +7,12 @@ use std::time::Duration;
 use meridian_rt::net::sha256;
 use meridian_topology::{AdminRole, Administrator, AdministratorChange, ClusterMap, DatabaseChange};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::{
     AdminError,
     credentials::{format_time, generate_password, token_details},
-    json_fields::{JsonFields, invalid},
+    json_body,
 };
 
 /// The token of an administrator, without its secret.
@@ -46,17 +46,23 @@ impl AdministratorDescription {
 }
 
 /// The token of a new administrator.
-#[derive(Debug, JsonSchema)]
-#[schemars(deny_unknown_fields)]
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
 pub struct NewAdministrator {
     /// The name of its holder: letters, digits and `-_.@`.
     pub name: String,
     /// Its role.
+    #[serde(deserialize_with = "json_body::from_text")]
     #[schemars(with = "String", extend("enum" = ["view", "backup", "admin"]))]
     pub role: AdminRole,
     /// Its lifetime. Without one, it does not expire.
-    #[schemars(with = "Option<u64>", rename = "expires_in_seconds")]
+    #[serde(rename = "expires_in_seconds", default, deserialize_with = "seconds")]
+    #[schemars(with = "Option<u64>", !default)]
     pub lifetime: Option<Duration>,
+}
+
+fn seconds<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
+    Ok(Option::deserialize(from)?.map(Duration::from_secs))
 }
 
 /// A new token of an administrator, which is shown only once.
@@ -71,19 +77,6 @@ pub struct CreatedAdministrator {
 }
 
 impl NewAdministrator {
-    /// Parses the body of a request.
-    ///
-    /// # Errors
-    /// [`AdminError::Invalid`] if a field is missing, unknown or has a wrong value.
-    pub fn parse(body: &[u8]) -> Result<NewAdministrator, AdminError> {
-        let mut fields = JsonFields::parse(body)?;
-        let name = fields.take("name")?.ok_or_else(|| invalid("missing field `name`"))?;
-        let role: String = fields.take("role")?.ok_or_else(|| invalid("missing field `role`"))?;
-        let role = role.parse().map_err(|error| invalid(format!("`role`: {error}")))?;
-        let lifetime = fields.count("expires_in_seconds")?.map(Duration::from_secs);
-        fields.finish().map(|()| NewAdministrator { name, role, lifetime })
-    }
-
     /// Generates the token, and the change that makes it valid.
     ///
     /// # Errors

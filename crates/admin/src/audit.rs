@@ -10,7 +10,7 @@ use meridian_topology::NodeId;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::{AdminError, AdminStub, ClusterClient, NodeClient, time::parse_time};
+use crate::{AdminError, ClusterClient, time::parse_time};
 
 /// How long a node may take to search its log.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -93,9 +93,7 @@ impl ClusterClient {
         let request =
             ReadAuditRequest { cluster: bytes_of_u128(map.cluster.0), limit, before, database, user };
         let calls = map.nodes.values().filter(|node| only.is_none_or(|only| only == node.id.0)).map(|node| {
-            let request = request.clone();
-            let read = |mut stub: AdminStub| async move { stub.read_audit(request).await };
-            let answer = async { NodeClient::new(&node.address, &self.pool)?.call(READ_TIMEOUT, read).await };
+            let answer = self.call_node(node, READ_TIMEOUT, request.clone());
             async { (node.id, answer.await) }
         });
         let mut all = AuditRecords { records: Vec::new(), missing: Vec::new() };

@@ -3,16 +3,16 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use meridian_proto::{convert::bytes_of_u128, meta};
+use meridian_proto::{admin::Call, convert::bytes_of_u128, meta};
 use meridian_rt::{Retry, net::Pool};
-use meridian_topology::{Author, ClusterMap, JobAttempt, NodeId, ShardId};
+use meridian_topology::{Author, ClusterMap, JobAttempt, NodeId, NodeInfo, ShardId};
 use tokio::sync::watch;
-use tonic::{Response, Status};
+use tonic::Status;
 
 use crate::{
-    AdminError, AdminStub, ErrorKind, NodeClient,
+    AdminError, ErrorKind, NodeClient,
     leader::{self, Resend, RetryPolicy},
-    node_client::stub,
+    node_client::{ELECTION_BACKOFF, stub},
 };
 
 /// How long a node of the map may take to answer, including its own call to the meta leader.
@@ -154,32 +154,35 @@ impl ClusterClient {
 
     /// Makes a read-only call that any node forwards to the meta leader. `retry` applies to a client with a map; one with
     /// seeds always waits out an election.
-    pub(crate) async fn query<T, F>(
+    pub(crate) async fn query<C: Call>(
         &self,
         retry: Option<Retry>,
-        call: impl Fn(AdminStub) -> F,
-    ) -> Result<T, AdminError>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
+        request: &C,
+    ) -> Result<C::Response, AdminError> {
         if self.maps().is_some() {
-            return self.call_any_node(RetryPolicy { retry, ..RetryPolicy::new(Resend::Always) }, call).await;
+            return self.call_any_node(retry, request).await;
         }
-        let call = &call;
-        self.first_node(|seed| async move { seed.query_leader(SEED_TIMEOUT, call).await }).await
+        self.first_node(|seed| async move { seed.query_leader(SEED_TIMEOUT, request).await }).await
     }
 
-    /// Calls the meta leader, or else a node that forwards the call.
-    pub(crate) async fn call_any_node<T, F>(
+    /// Like [`ClusterClient::query`], and every client waits out an election.
+    pub(crate) async fn query_through_election<C: Call>(
         &self,
-        policy: RetryPolicy,
-        call: impl Fn(AdminStub) -> F,
-    ) -> Result<T, AdminError>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
-        let policy = RetryPolicy { timeout: Some(ADMIN_CALL_TIMEOUT), ..policy };
-        let answer = leader::call(policy, || self.nodes(None), |node| call(node.stub())).await;
+        request: &C,
+    ) -> Result<C::Response, AdminError> {
+        self.query(Some(Retry::within(ELECTION_BACKOFF, ADMIN_CALL_TIMEOUT)), request).await
+    }
+
+    /// Calls the meta leader, or else a node that forwards the call. The request must be safe to send again.
+    pub(crate) async fn call_any_node<C: Call>(
+        &self,
+        retry: Option<Retry>,
+        request: &C,
+    ) -> Result<C::Response, AdminError> {
+        let policy =
+            RetryPolicy { retry, timeout: Some(ADMIN_CALL_TIMEOUT), ..RetryPolicy::new(Resend::Always) };
+        let answer =
+            leader::call(policy, || self.nodes(None), |node| request.clone().send(node.stub())).await;
         answer.map(|(_, answer)| answer.into_inner()).map_err(|status| AdminError::from_cluster(&status))
     }
 
@@ -198,9 +201,29 @@ impl ClusterClient {
         Err(last)
     }
 
-    pub(crate) fn stub_of(&self, map: &ClusterMap, node: NodeId) -> Result<AdminStub, Status> {
+    /// Makes one call to a node of the map.
+    pub(crate) async fn call_node<C: Call>(
+        &self,
+        node: &NodeInfo,
+        timeout: Duration,
+        request: C,
+    ) -> Result<C::Response, AdminError> {
+        NodeClient::new(&node.address, &self.pool)?.call(timeout, request).await
+    }
+
+    /// Like [`ClusterClient::call_node`], for callers that handle the status themselves.
+    pub(crate) async fn send<C: Call>(
+        &self,
+        map: &ClusterMap,
+        node: NodeId,
+        timeout: Duration,
+        request: C,
+    ) -> Result<C::Response, Status> {
         let channel = map.nodes.get(&node).and_then(|info| self.pool.channel(&info.address).ok());
-        channel.map(stub).ok_or_else(|| ErrorKind::NotApplied.attach(Status::unavailable("no such node")))
+        let channel =
+            channel.ok_or_else(|| ErrorKind::NotApplied.attach(Status::unavailable("no such node")))?;
+        let answer = tokio::time::timeout(timeout, request.send(stub(channel))).await;
+        Ok(answer.map_err(|_| Status::unavailable(format!("node {node} is silent")))??.into_inner())
     }
 }
 

@@ -113,7 +113,8 @@ impl TokenAccess {
 }
 
 /// A new user of a database, with its password in plain text.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug)]
+#[debug("Credential({name})")]
 pub struct Credential {
     /// The name of the user, by which the credential is listed and revoked.
     pub name: String,
@@ -165,12 +166,6 @@ impl Credential {
             rules: Some(user.rules()),
             token: self.details.clone(),
         })
-    }
-}
-
-impl std::fmt::Debug for Credential {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Credential").field("name", &self.name).finish_non_exhaustive()
     }
 }
 

@@ -15,15 +15,17 @@ use meridian_topology::{
 };
 
 use crate::{
-    AdminError, AdminStub, ClusterClient,
+    AdminError, ClusterClient,
     client::{ADMIN_CALL_TIMEOUT, SEED_TIMEOUT},
-    node_client::{CHANGE_RETRY_DEADLINE, ELECTION_BACKOFF, change_policy},
+    node_client::ELECTION_BACKOFF,
     propagation::PROPAGATION_TIMEOUT,
     spec::{DatabasePatch, DatabaseSpec},
 };
 
 /// How long a client with seeds waits for all processes to confirm a change: as long as their lease on the map.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a change is retried.
+const CHANGE_RETRY_DEADLINE: Duration = Duration::from_secs(8);
 
 /// The result of [`ClusterClient::alter_database`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -131,11 +133,9 @@ impl ClusterClient {
             attempt: self.attempt.map(Into::into),
             authors: self.authors.clone(),
         };
-        let call = |mut stub: AdminStub| {
-            let request = request.clone();
-            async move { stub.change_database(request).await }
-        };
-        let answer = self.call_any_node(change_policy(CHANGE_RETRY_DEADLINE), call).await?;
+        let answer = self
+            .call_any_node(Some(Retry::within(ELECTION_BACKOFF, CHANGE_RETRY_DEADLINE)), &request)
+            .await?;
         if answer.conflict {
             return Err(AdminError::Conflict);
         }
@@ -199,12 +199,7 @@ impl ClusterClient {
 
     async fn list(&self, request: ListDatabasesRequest) -> Result<ListDatabasesResponse, AdminError> {
         let request = ListDatabasesRequest { cluster: self.cluster_id(), ..request };
-        let call = |mut stub: AdminStub| {
-            let request = request.clone();
-            async move { stub.list_databases(request).await }
-        };
-        let retry = Retry::within(ELECTION_BACKOFF, ADMIN_CALL_TIMEOUT);
-        self.query(Some(retry), call).await
+        self.query_through_election(&request).await
     }
 
     /// The shards that no node can serve, according to the meta leader.
@@ -213,11 +208,8 @@ impl ClusterClient {
     /// If the meta leader is unavailable.
     #[meridian_rt::boxed]
     pub async fn shards_down(&self) -> Result<Vec<ShardId>, AdminError> {
-        let call = |mut stub: AdminStub| {
-            let request = ListNodesRequest { cluster: self.cluster_id(), omits_databases: true };
-            async move { stub.list_nodes(request).await }
-        };
-        let blockers = self.query(None, call).await?.review.unwrap_or_default().blockers;
+        let request = ListNodesRequest { cluster: self.cluster_id(), omits_databases: true };
+        let blockers = self.query(None, &request).await?.review.unwrap_or_default().blockers;
         let down = blockers.into_iter().filter_map(|blocker| match blocker.subject {
             Some(Subject::Shard(shard)) if blocker.shard_is_down => Some(ShardId(shard)),
             _ => None,

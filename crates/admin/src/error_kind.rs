@@ -6,13 +6,15 @@
 use std::error::Error as _;
 
 use meridian_rt::net::tls::NO_TLS;
+use strum::VariantArray as _;
 use tonic::{Code, ConnectError, Status, metadata::MetadataValue};
 
 /// The metadata key.
 const KIND_HEADER: &str = "meridian-error-kind";
 
 /// Why a gRPC call failed, and whether it may have taken effect.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantArray)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum ErrorKind {
     /// The database that the request names does not exist.
     NotFound,
@@ -33,40 +35,16 @@ pub enum ErrorKind {
 }
 
 impl ErrorKind {
-    const ALL: [ErrorKind; 8] = [
-        ErrorKind::NotFound,
-        ErrorKind::Exists,
-        ErrorKind::Invalid,
-        ErrorKind::Denied,
-        ErrorKind::Revoked,
-        ErrorKind::WrongCluster,
-        ErrorKind::NotApplied,
-        ErrorKind::Unknown,
-    ];
-
-    fn wire_name(self) -> &'static str {
-        match self {
-            ErrorKind::NotFound => "not-found",
-            ErrorKind::Exists => "exists",
-            ErrorKind::Invalid => "invalid",
-            ErrorKind::Denied => "denied",
-            ErrorKind::Revoked => "revoked",
-            ErrorKind::WrongCluster => "wrong-cluster",
-            ErrorKind::NotApplied => "not-applied",
-            ErrorKind::Unknown => "unknown",
-        }
-    }
-
     /// Adds this kind to a status. Its code and text stay.
     pub fn attach(self, mut status: Status) -> Status {
-        status.metadata_mut().insert(KIND_HEADER, MetadataValue::from_static(self.wire_name()));
+        status.metadata_mut().insert(KIND_HEADER, MetadataValue::from_static(self.into_str()));
         status
     }
 
     /// The kind that the node sent. Without one that this version knows, the kind is inferred from code and text.
     pub fn of(status: &Status) -> ErrorKind {
         let sent = status.metadata().get(KIND_HEADER).and_then(|name| name.to_str().ok());
-        let known = ErrorKind::ALL.into_iter().find(|kind| Some(kind.wire_name()) == sent);
+        let known = ErrorKind::VARIANTS.iter().copied().find(|kind| Some(kind.into_str()) == sent);
         known.unwrap_or_else(|| ErrorKind::infer(status))
     }
 
@@ -145,7 +123,7 @@ mod tests {
 
     #[test]
     fn a_kind_that_was_sent_overrides_the_text() {
-        for kind in ErrorKind::ALL {
+        for &kind in ErrorKind::VARIANTS {
             let status = kind.attach(Status::failed_precondition("there is no database \"a\""));
             assert_eq!(ErrorKind::of(&status), kind);
             assert_eq!(status.code(), Code::FailedPrecondition);

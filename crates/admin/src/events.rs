@@ -6,17 +6,19 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use meridian_proto::{
-    admin::ListEventsRequest,
+    admin::{Call, ListEventsRequest},
     convert::bytes_of_u128,
     meta::{Event, EventKind},
 };
-use meridian_topology::units::{DurationSetting, counted, size};
-use meridian_topology::{Feature, ShardId};
+use meridian_topology::{
+    Feature, ShardId,
+    units::{DurationSetting, counted, size},
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
-    AdminError, AdminStub, ClusterClient, NodeClient,
+    AdminError, ClusterClient,
     credentials::format_time,
     findings::{Severity, checks, named},
 };
@@ -106,7 +108,7 @@ fn change(detail: &str) -> String {
 fn text(event: &Event) -> String {
     let detail = |at: usize| event.details.get(at).map_or("", String::as_str);
     let node = |at: usize| event.nodes.get(at).copied().unwrap_or_default();
-    let name = |shard: &u32| if *shard == ShardId::META.0 { "meta".to_owned() } else { shard.to_string() };
+    let name = |shard: &u32| ShardId(*shard).label();
     let names: Vec<String> = event.shards.iter().map(name).collect();
     let shards = named("shard", &names);
     let route = format!("from shard {}", names.join(" to shard "));
@@ -163,12 +165,8 @@ impl ClusterClient {
         let EventQuery { limit, before, database, node } = query;
         let request =
             ListEventsRequest { cluster: bytes_of_u128(map.cluster.0), limit, before, database, node };
-        let list = |mut stub: AdminStub| {
-            let request = request.clone();
-            async move { stub.list_events(request).await }
-        };
         let newest =
-            self.ask_meta_replicas(&map, list).await?.into_iter().max_by_key(|answer| answer.last_id);
+            self.ask_meta_replicas(&map, &request).await?.into_iter().max_by_key(|answer| answer.last_id);
         Ok(newest.unwrap_or_default().events.into_iter().map(EventDescription::from).collect())
     }
 
@@ -176,22 +174,18 @@ impl ClusterClient {
     ///
     /// # Errors
     /// If none answers.
-    pub(crate) async fn ask_meta_replicas<T, F>(
+    pub(crate) async fn ask_meta_replicas<C: Call>(
         &self,
         map: &meridian_topology::ClusterMap,
-        call: impl Fn(AdminStub) -> F,
-    ) -> Result<Vec<T>, AdminError>
-    where
-        F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-    {
+        request: &C,
+    ) -> Result<Vec<C::Response>, AdminError> {
         let replicas = map.shards.get(&ShardId::META).into_iter().flat_map(|info| info.replicas.keys());
-        let calls = replicas.filter_map(|node| map.nodes.get(node)).map(|node| {
-            let call = &call;
-            async move { NodeClient::new(&node.address, &self.pool)?.call(LIST_TIMEOUT, call).await }
-        });
+        let calls = replicas
+            .filter_map(|node| map.nodes.get(node))
+            .map(|node| self.call_node(node, LIST_TIMEOUT, request.clone()));
         let mut last_error = AdminError::NotApplied("no node is known".to_owned());
         let answers = join_all(calls.collect::<Vec<_>>()).await.into_iter();
-        let answers: Vec<T> =
+        let answers: Vec<_> =
             answers.filter_map(|answer| answer.map_err(|error| last_error = error).ok()).collect();
         if answers.is_empty() { Err(last_error) } else { Ok(answers) }
     }

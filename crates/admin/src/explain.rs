@@ -11,7 +11,7 @@ use schemars::JsonSchema;
 use serde::Serialize;
 
 use crate::{
-    AdminError, AdminStub, ClusterClient, findings::named, regions::RoundTrips, spec::DatabaseSpec,
+    AdminError, ClusterClient, findings::named, regions::RoundTrips, spec::DatabaseSpec,
     splits::SplitDescription, status::StatusPoll, usage::Amount,
 };
 
@@ -316,15 +316,9 @@ impl ClusterClient {
         placement: &Placement,
         spread: u32,
     ) -> Result<Vec<ShardLayout>, AdminError> {
-        let call = |mut stub: AdminStub| {
-            let cluster = self.cluster_id();
-            let name = name.to_owned();
-            let placement = Some(placement.into());
-            async move {
-                stub.predict_placement(PredictPlacementRequest { cluster, name, placement, spread }).await
-            }
-        };
-        Ok(self.query(None, call).await?.shards)
+        let (cluster, name) = (self.cluster_id(), name.to_owned());
+        let request = PredictPlacementRequest { cluster, name, placement: Some(placement.into()), spread };
+        Ok(self.query(None, &request).await?.shards)
     }
 }
 

@@ -186,14 +186,10 @@ impl ClusterClient {
             shard: shard.0,
             runs,
         };
-        let attempt = |node| async move {
-            let mut stub = self.stub_of(map, node)?;
-            let answer = tokio::time::timeout(REPLICA_TIMEOUT, stub.shard_fence(request.clone())).await;
-            answer.unwrap_or_else(|_| Err(Status::unavailable(format!("node {node} is silent"))))
-        };
+        let attempt = |node| self.send(map, node, REPLICA_TIMEOUT, request.clone());
         let candidates = || leader::candidates(map, shard, None);
         let (_, answer) = leader::call(RetryPolicy::new(Resend::Always), candidates, attempt).await?;
-        Ok(answer.into_inner().fence.unwrap_or_default().token)
+        Ok(answer.fence.unwrap_or_default().token)
     }
 }
 

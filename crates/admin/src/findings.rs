@@ -17,8 +17,9 @@ pub use checks::check_names;
 const NAMED_MAX: usize = 8;
 
 /// How urgent a finding is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, JsonSchema, derive_more::Display)]
 #[serde(rename_all = "snake_case")]
+#[display(rename_all = "lowercase")]
 pub enum Severity {
     /// Data is unavailable or at risk.
     Critical,
@@ -26,16 +27,6 @@ pub enum Severity {
     Warning,
     /// Nothing is wrong, but something could be faster or cheaper.
     Advice,
-}
-
-impl Display for Severity {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Severity::Critical => "critical",
-            Severity::Warning => "warning",
-            Severity::Advice => "advice",
-        })
-    }
 }
 
 /// A problem, with its evidence and its remedy.
@@ -187,9 +178,10 @@ impl Finding {
 }
 
 /// Whether a database serves its clients.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, JsonSchema, strum::IntoStaticStr)]
 #[serde(rename_all = "snake_case")]
 #[schemars(rename = "DatabaseState")]
+#[strum(serialize_all = "snake_case", const_into_str)]
 pub enum DatabaseHealth {
     /// No finding affects it, except for advice and muted ones.
     Ok,
@@ -204,17 +196,6 @@ pub enum DatabaseHealth {
 }
 
 impl DatabaseHealth {
-    /// Its name in JSON, tables and metrics.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            DatabaseHealth::Ok => "ok",
-            DatabaseHealth::Degraded => "degraded",
-            DatabaseHealth::PartlyDown => "partly_down",
-            DatabaseHealth::Down => "down",
-            DatabaseHealth::Unknown => "unknown",
-        }
-    }
-
     /// Whether some of its keys are known to be unavailable.
     pub fn is_unavailable(self) -> bool {
         matches!(self, DatabaseHealth::PartlyDown | DatabaseHealth::Down)

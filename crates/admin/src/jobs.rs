@@ -8,7 +8,7 @@ use meridian_topology::{DatabaseChange, Job, JobAttempt, JobChange, JobError, Jo
 
 use crate::{AdminError, ClusterClient};
 pub use description::JobDescription;
-pub(crate) use request::named_destination;
+pub(crate) use request::without_credentials;
 pub use request::{NewBackup, NewRestore};
 
 impl ClusterClient {

@@ -48,8 +48,7 @@ pub async fn gather(
 impl NodeKeys {
     async fn status(&self) -> Result<KeyStatusResponse, AdminError> {
         let request = KeyStatusRequest { cluster: bytes_of_u128(self.cluster), node: self.node.0 };
-        let call = |mut stub: crate::AdminStub| async move { stub.key_status(request).await };
-        self.client.call(CALL_TIMEOUT, call).await
+        self.client.call(CALL_TIMEOUT, request).await
     }
 
     /// Gives the node a new data key, or none if `plain`, and waits until it has rewritten its log and snapshots.
@@ -59,8 +58,7 @@ impl NodeKeys {
     /// If the node refuses, stalls, or changes its key again meanwhile. After a stall it continues by itself.
     pub async fn rotate(&self, plain: bool, progress: impl Fn()) -> Result<KeyStatusResponse, AdminError> {
         let request = RotateKeyRequest { cluster: bytes_of_u128(self.cluster), node: self.node.0, plain };
-        let rotated =
-            self.client.call(CALL_TIMEOUT, |mut stub| async move { stub.rotate_key(request).await });
+        let rotated = self.client.call(CALL_TIMEOUT, request);
         let data_key = rotated.await?.data_key;
         let mut retry = Retry::within(POLL_BACKOFF, STALL_TIMEOUT);
         loop {

@@ -19,7 +19,7 @@ pub mod explain;
 mod fence;
 pub mod findings;
 pub mod jobs;
-mod json_fields;
+pub mod json_body;
 pub mod keys;
 pub mod leader;
 mod leader_view;

@@ -8,7 +8,7 @@ use meridian_proto::{
 };
 use meridian_topology::ClusterMap;
 
-use crate::{AdminError, AdminStub, NodeClient};
+use crate::{AdminError, NodeClient};
 
 /// How long a node may take to send a page, or to catch up with the meta leader.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,9 +38,7 @@ impl NodeClient {
             since_epoch: 0,
             omits_users: detail == MapDetail::WithoutUsers,
         };
-        let mut pages = self
-            .call(PAGE_TIMEOUT, |mut stub: AdminStub| async move { stub.watch_map(request).await })
-            .await?;
+        let mut pages = self.call(PAGE_TIMEOUT, request).await?;
         let mut assembler = MapAssembler::new(Arc::default());
         loop {
             let page = self.within(PAGE_TIMEOUT, pages.message()).await?;

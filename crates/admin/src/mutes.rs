@@ -3,13 +3,9 @@
 use meridian_rt::clock::wall_ms;
 use meridian_topology::{ClusterMap, DatabaseChange, MuteChange};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
-use crate::{
-    AdminError,
-    findings::check_names,
-    json_fields::{JsonFields, invalid},
-};
+use crate::{AdminError, findings::check_names};
 
 /// A check whose findings are not reported.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -42,8 +38,8 @@ impl MuteDescription {
 }
 
 /// Mutes a check for a time, or replaces its mute.
-#[derive(Debug, JsonSchema)]
-#[schemars(deny_unknown_fields)]
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
 pub struct NewMute {
     /// The name of the check.
     pub check: String,
@@ -56,23 +52,6 @@ pub struct NewMute {
 }
 
 impl NewMute {
-    /// Parses the body of a request.
-    ///
-    /// # Errors
-    /// [`AdminError::Invalid`] if a field is missing, unknown or of the wrong type.
-    pub fn parse(body: &[u8]) -> Result<NewMute, AdminError> {
-        let mut fields = JsonFields::parse(body)?;
-        let mute = NewMute {
-            check: fields.take("check")?.ok_or_else(|| invalid("missing field `check`"))?,
-            database: fields.take("database")?,
-            for_seconds: fields
-                .count("for_seconds")?
-                .ok_or_else(|| invalid("missing field `for_seconds`"))?,
-            reason: fields.take("reason")?,
-        };
-        fields.finish().map(|()| mute)
-    }
-
     /// The change that mutes the check.
     ///
     /// # Errors

@@ -4,16 +4,11 @@ use std::{error::Error as _, time::Duration};
 
 use meridian_proto::{
     MessageLimits,
-    admin::{
-        self, ChangeDatabaseRequest, ChangeDatabaseResponse, ListNodesRequest, StatusRequest, StatusResponse,
-        change_database_request::Change,
-    },
-    convert::bytes_of_u128,
+    admin::{self, Call, ListNodesRequest, StatusRequest, StatusResponse},
 };
 use meridian_rt::{
     Backoff, Retry,
     net::{Bearer, Channel, Pool},
-    random,
 };
 use meridian_topology::{AdminRole, Format, TooOld};
 use tonic::{Code, Response, Status};
@@ -26,10 +21,6 @@ use crate::{
 
 /// Fits a map with thousands of shards or databases.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;
-/// How long a change may take, with all retries.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a change is retried. The last attempt has the rest of [`CHANGE_TIMEOUT`].
-pub(crate) const CHANGE_RETRY_DEADLINE: Duration = Duration::from_secs(8);
 /// How long a query waits for the meta group to elect a leader.
 const FAILOVER_TIMEOUT: Duration = Duration::from_secs(4);
 /// Backoff while the meta group elects a leader.
@@ -44,17 +35,12 @@ pub(crate) fn stub(channel: Channel) -> AdminStub {
 }
 
 /// Calls one process, which need not belong to a cluster yet. Errors name its address.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, derive_more::Display)]
+#[display("{address}")]
 pub struct NodeClient {
     address: String,
     pool: Pool,
     stub: AdminStub,
-}
-
-impl std::fmt::Display for NodeClient {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(&self.address)
-    }
 }
 
 impl NodeClient {
@@ -95,15 +81,16 @@ impl NodeClient {
     ///
     /// # Errors
     /// If the call fails or takes longer than `timeout`.
-    pub async fn call<T, F>(
+    pub async fn call<C: Call>(&self, timeout: Duration, request: C) -> Result<C::Response, AdminError> {
+        self.response(timeout, request.send(self.stub())).await
+    }
+
+    async fn response<T>(
         &self,
         timeout: Duration,
-        call: impl FnOnce(AdminStub) -> F,
-    ) -> Result<T, AdminError>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
-        let answer = self.within(timeout, call(self.stub())).await?;
+        call: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Result<T, AdminError> {
+        let answer = self.within(timeout, call).await?;
         answer.map(Response::into_inner).map_err(|status| AdminError::from_node(&self.address, &status))
     }
 
@@ -111,48 +98,24 @@ impl NodeClient {
     ///
     /// # Errors
     /// As [`NodeClient::call`], and [`AdminError::NoLeader`] if the election does not end in time.
-    pub async fn query_leader<T, F>(
+    pub async fn query_leader<C: Call>(
         &self,
         timeout: Duration,
-        call: impl Fn(AdminStub) -> F,
-    ) -> Result<T, AdminError>
-    where
-        F: Future<Output = Result<Response<T>, Status>>,
-    {
+        request: &C,
+    ) -> Result<C::Response, AdminError> {
         let retry = Retry::within(ELECTION_BACKOFF, FAILOVER_TIMEOUT.min(timeout / 2));
         let policy = RetryPolicy {
             retry: Some(retry),
             is_final: |status| !lacks_leader(status),
             ..RetryPolicy::new(Resend::Always)
         };
-        let attempts = leader::call(policy, || vec![self.address.clone()], |_| call(self.stub()));
+        let attempts =
+            leader::call(policy, || vec![self.address.clone()], |_| request.clone().send(self.stub()));
         match self.within(timeout, attempts).await? {
             Ok((_, answer)) => Ok(answer.into_inner()),
             Err(status) if lacks_leader(&status) => Err(AdminError::no_leader(&self.address, &status)),
             Err(status) => Err(AdminError::from_node(&self.address, &status)),
         }
-    }
-
-    /// Sends a change. Does not wait for other processes to learn of it.
-    ///
-    /// # Errors
-    /// If the change is refused, or its outcome is not known in time. A conflict is part of the response.
-    #[meridian_rt::boxed]
-    pub async fn send_change(&self, change: Change) -> Result<ChangeDatabaseResponse, AdminError> {
-        let id = bytes_of_u128(random::next_u128());
-        let request = ChangeDatabaseRequest { change: Some(change), request: id, ..Default::default() };
-        let policy =
-            RetryPolicy { is_final: |status| !is_transient(status), ..change_policy(CHANGE_RETRY_DEADLINE) };
-        let attempt = |_| {
-            let mut stub = self.stub();
-            let request = request.clone();
-            async move { stub.change_database(request).await }
-        };
-        let attempts = leader::call(policy, || vec![self.address.clone()], attempt);
-        let answer = self.within(CHANGE_TIMEOUT, attempts).await?;
-        answer
-            .map(|(_, answer)| answer.into_inner())
-            .map_err(|status| AdminError::from_node(&self.address, &status))
     }
 
     /// Checks that the client's credential has a role.
@@ -163,7 +126,7 @@ impl NodeClient {
     pub async fn require(&self, role: AdminRole, timeout: Duration) -> Result<(), AdminError> {
         let mut request = tonic::Request::new(ListNodesRequest::default());
         request.metadata_mut().insert(Bearer::ROLE_HEADER, role.to_string().parse().expect("it is a word"));
-        self.call(timeout, |mut stub| async move { stub.list_nodes(request).await }).await.map(drop)
+        self.response(timeout, self.stub().list_nodes(request)).await.map(drop)
     }
 
     /// The process's own status, whose map has no databases. Needs no meta leader.
@@ -173,7 +136,7 @@ impl NodeClient {
     #[meridian_rt::boxed]
     pub async fn status(&self, timeout: Duration) -> Result<StatusResponse, AdminError> {
         let request = StatusRequest { of_node: None, omits_databases: true };
-        let status = self.call(timeout, |mut stub| async move { stub.status(request).await }).await?;
+        let status = self.call(timeout, request).await?;
         if !Format::from(status.format).includes(Format::PREVIOUS) {
             return Err(AdminError::invalid(TooOld(&self.address)));
         }
@@ -196,9 +159,8 @@ impl NodeClient {
     /// As [`NodeClient::query_leader`].
     #[meridian_rt::boxed]
     pub async fn leader_members(&self, timeout: Duration) -> Result<LeaderView, AdminError> {
-        let request = || ListNodesRequest { omits_databases: true, ..ListNodesRequest::default() };
-        let list = |mut stub: AdminStub| async move { stub.list_nodes(request()).await };
-        LeaderView::decode(self.query_leader(timeout, list).await?, &self.address)
+        let request = ListNodesRequest { omits_databases: true, ..ListNodesRequest::default() };
+        LeaderView::decode(self.query_leader(timeout, &request).await?, &self.address)
     }
 
     pub(crate) async fn within<T>(
@@ -209,12 +171,6 @@ impl NodeClient {
         let answer = tokio::time::timeout(timeout, work).await;
         answer.map_err(|_| AdminError::Unknown(format!("{} does not answer", self.address)))
     }
-}
-
-/// The policy of a change with a request id, which makes it safe to send again.
-pub(crate) fn change_policy(retry_for: Duration) -> RetryPolicy {
-    let retry = Retry::within(ELECTION_BACKOFF, retry_for);
-    RetryPolicy { retry: Some(retry), ..RetryPolicy::new(Resend::Always) }
 }
 
 /// Whether an error may be caused by a failover, so that a retry can succeed.

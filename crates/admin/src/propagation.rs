@@ -8,7 +8,6 @@ use meridian_proto::{
     convert::bytes_of_u128,
 };
 use meridian_topology::ClusterMap;
-use tonic::Response;
 
 use crate::{ClusterClient, ErrorKind};
 
@@ -40,7 +39,7 @@ impl ClusterClient {
     /// processes that have not confirmed it. Nodes know the proxies that they have heard from in the last minute.
     #[meridian_rt::boxed]
     pub async fn unconfirmed(&self, map: &ClusterMap, epoch: u64, timeout: Duration) -> Vec<String> {
-        let request = AwaitEpochRequest {
+        let request = &AwaitEpochRequest {
             cluster: bytes_of_u128(map.cluster.0),
             epoch,
             timeout_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
@@ -48,24 +47,18 @@ impl ClusterClient {
             ..AwaitEpochRequest::default()
         };
         let nodes = map.nodes.keys().copied().filter(|node| !map.is_decommissioned(*node));
-        let calls = nodes.map(|node| {
-            let stub = self.stub_of(map, node);
-            let request = request.clone();
-            async move {
-                let Ok(mut stub) = stub else { return (node, None) };
-                match tokio::time::timeout(timeout + RESPONSE_MARGIN, stub.await_epoch(request)).await {
-                    // The change has revoked this client's credential, so the node has the change.
-                    Ok(Err(status)) if ErrorKind::of(&status) == ErrorKind::Revoked => {
-                        (node, Some(AwaitEpochResponse { epoch, ..AwaitEpochResponse::default() }))
-                    }
-                    answer => (node, answer.ok().and_then(Result::ok).map(Response::into_inner)),
+        let calls = nodes.map(|node| async move {
+            match self.send(map, node, timeout + RESPONSE_MARGIN, request.clone()).await {
+                // The change has revoked this client's credential, so the node has the change.
+                Err(status) if ErrorKind::of(&status) == ErrorKind::Revoked => {
+                    (node, AwaitEpochResponse { epoch, ..AwaitEpochResponse::default() })
                 }
+                answer => (node, answer.unwrap_or_default()),
             }
         });
         let mut names = Vec::new();
         let mut proxies = BTreeMap::new();
         for (node, answer) in join_all(calls).await {
-            let answer = answer.unwrap_or_default();
             if answer.epoch < epoch {
                 names.push(format!("node {node}"));
             }

@@ -15,13 +15,13 @@ use std::{
 use bytes::Bytes;
 use meridian_proto::{
     admin::{
-        GoOnAloneRequest, ListReplicasRequest, ListReplicasResponse, MoveDatabaseRequest,
-        SetNodeStateRequest, change_database_request::Change,
+        ChangeDatabaseRequest, GoOnAloneRequest, ListReplicasRequest, ListReplicasResponse,
+        MoveDatabaseRequest, SetNodeStateRequest, change_database_request::Change,
     },
     convert::bytes_of_u128,
     meta,
 };
-use meridian_rt::{Backoff, Retry};
+use meridian_rt::{Backoff, Retry, random};
 use meridian_topology::{ClusterMap, NodeId, NodeInfo, ShardId, SlotMove};
 
 use crate::{AdminError, NodeClient};
@@ -184,7 +184,7 @@ impl Survivors {
 
     async fn replicas_of(&self, client: &NodeClient) -> Result<ListReplicasResponse, AdminError> {
         let request = ListReplicasRequest { cluster: self.cluster_id() };
-        client.call(SURVIVOR_CALL_TIMEOUT, |mut stub| async move { stub.list_replicas(request).await }).await
+        client.call(SURVIVOR_CALL_TIMEOUT, request).await
     }
 
     /// Gives up the slot moves from the groups that are `alive`, because those close the moving slots when they recover. A move to
@@ -212,9 +212,7 @@ impl Survivors {
                 }
                 let request =
                     MoveDatabaseRequest { name: database.name.clone(), give_up: true, ..Default::default() };
-                client
-                    .call(SURVIVOR_CALL_TIMEOUT, |mut stub| async move { stub.move_database(request).await })
-                    .await?;
+                client.call(SURVIVOR_CALL_TIMEOUT, request).await?;
             }
             Ok(names)
         };
@@ -298,7 +296,7 @@ impl Survivors {
         };
         let attempt = || {
             let request = request.clone();
-            client.call(SURVIVOR_CALL_TIMEOUT, |mut stub| async move { stub.go_on_alone(request).await })
+            client.call(SURVIVOR_CALL_TIMEOUT, request)
         };
         retry_step(&format!("{} does not recover", group_name(group.shard)), attempt).await?;
         Ok(RecoveryEvent::Recovered { shard: group.shard, node: best.node })
@@ -319,9 +317,7 @@ impl Survivors {
             let state = meta::NodeState::Lost.into();
             let request =
                 SetNodeStateRequest { cluster: self.cluster_id(), nodes, state, authors: Vec::new() };
-            client
-                .call(SURVIVOR_CALL_TIMEOUT, |mut stub| async move { stub.set_node_state(request).await })
-                .await?;
+            client.call(SURVIVOR_CALL_TIMEOUT, request).await?;
             Ok(map)
         };
         let before = self.at_any_node("the lost nodes cannot be removed", attempt).await?;
@@ -347,11 +343,15 @@ impl Survivors {
             return Ok(Vec::new());
         }
         let abandon = meta::AbandonShards { shards: shards.iter().map(|shard| shard.0).collect() };
-        // The format may have to rise first, now that the lost nodes do not hold it back.
-        let attempt = |client: NodeClient| {
-            let change = Change::Abandon(abandon.clone());
-            async move { client.send_change(change).await }
+        let id = bytes_of_u128(random::next_u128());
+        let request = &ChangeDatabaseRequest {
+            change: Some(Change::Abandon(abandon)),
+            request: id,
+            ..Default::default()
         };
+        // The format may have to rise first, now that the lost nodes do not hold it back.
+        let attempt =
+            |client: NodeClient| async move { client.query_leader(SURVIVOR_CALL_TIMEOUT, request).await };
         self.at_any_node("the shards without a copy cannot be abandoned", attempt).await?;
         let databases = self.map.databases.values().filter(|database| !database.dropped);
         let events = databases.filter_map(|database| {

@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use crate::{
     AdminError, ClusterClient, NodeClient,
-    json_fields::{JsonFields, invalid},
+    json_body::{self, invalid},
 };
 
 /// How long a node may take to report its status. A dead node delays a listing by this much.
@@ -123,8 +123,8 @@ impl EndpointsDescription {
 }
 
 /// The public endpoints of a region. One that is left out is removed.
-#[derive(Debug, JsonSchema)]
-#[schemars(deny_unknown_fields)]
+#[derive(Debug, serde::Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
 pub struct NewEndpoints {
     /// A `redis://` or `rediss://` URL.
     redis: Option<String>,
@@ -138,9 +138,7 @@ impl NewEndpoints {
     /// # Errors
     /// [`AdminError::Invalid`] if a field is unknown, or its URL is malformed or for the other protocol.
     pub fn parse(body: &[u8]) -> Result<RegionEndpoints, AdminError> {
-        let mut fields = JsonFields::parse(body)?;
-        let urls = NewEndpoints { redis: fields.take("redis")?, http: fields.take("http")? };
-        fields.finish()?;
+        let urls: NewEndpoints = json_body::parse(body)?;
         let parse = |field: &str, url: Option<String>, protocol| match url.map(|url| url.parse::<Endpoint>())
         {
             Some(Ok(endpoint)) if endpoint.protocol != protocol => {

@@ -9,14 +9,9 @@ use meridian_proto::{
 };
 use meridian_topology::{ScalingMode, Weight};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
-use crate::{
-    AdminError, AdminStub, ClusterClient,
-    findings::size,
-    json_fields::{JsonFields, invalid},
-    splits::with_call,
-};
+use crate::{AdminError, ClusterClient, findings::size, json_body, splits::with_call};
 
 /// The scaling mode, and the latest decisions.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -142,25 +137,13 @@ fn name_of(action: ScalingAction) -> &'static str {
 }
 
 /// The settings of scaling.
-#[derive(Debug, JsonSchema)]
-#[schemars(deny_unknown_fields)]
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
 pub struct ScalingPatch {
     /// `basic`, `advise`, `on` or `paused`.
+    #[serde(deserialize_with = "json_body::from_text")]
     #[schemars(with = "String")]
     pub mode: ScalingMode,
-}
-
-impl ScalingPatch {
-    /// Parses the body of a request.
-    ///
-    /// # Errors
-    /// [`AdminError::Invalid`] if the mode is missing or unknown, or there is another field.
-    pub fn parse(body: &[u8]) -> Result<ScalingPatch, AdminError> {
-        let mut fields = JsonFields::parse(body)?;
-        let mode: String = fields.take("mode")?.ok_or_else(|| invalid("missing field `mode`"))?;
-        fields.finish()?;
-        Ok(ScalingPatch { mode: mode.parse().map_err(AdminError::invalid)? })
-    }
 }
 
 impl ClusterClient {
@@ -179,11 +162,7 @@ impl ClusterClient {
     ) -> Result<ScalingReport, AdminError> {
         let map = self.any_members().await?;
         let request = ListDecisionsRequest { cluster: bytes_of_u128(map.cluster.0), limit, before, database };
-        let list = |mut stub: AdminStub| {
-            let request = request.clone();
-            async move { stub.list_decisions(request).await }
-        };
-        let answers = self.ask_meta_replicas(&map, list).await?;
+        let answers = self.ask_meta_replicas(&map, &request).await?;
         // A replica that lags has an older map, or lacks a decision that has not changed the map.
         let newest = answers.into_iter().max_by_key(|answer| {
             (answer.epoch, answer.decisions.first().map(|last| (last.number, last.ended_ms)))
@@ -191,7 +170,7 @@ impl ClusterClient {
         let mut newest = newest.unwrap_or_default();
         newest.decisions.iter_mut().filter(|_| !shows_keys).for_each(|decision| decision.call.clear());
         Ok(ScalingReport {
-            mode: ScalingMode::from(newest.mode()).as_str(),
+            mode: ScalingMode::from(newest.mode()).into_str(),
             decisions: newest.decisions.into_iter().map(Into::into).collect(),
         })
     }

@@ -13,7 +13,7 @@ use meridian_proto::{
 use meridian_rt::{net::Pool, random};
 use meridian_topology::{BackupChange, BackupSchedule, ClusterMap, DatabaseChange, Feature, NodeInfo};
 
-use crate::{AdminError, AdminStub, ClusterClient, NodeClient, client::SEED_TIMEOUT, findings::named};
+use crate::{AdminError, ClusterClient, NodeClient, client::SEED_TIMEOUT, findings::named};
 pub use change::{ScheduleChange, SchedulePatch, losses, parse_time_of_day};
 
 /// How long a node may take for one step of a probe.
@@ -159,9 +159,8 @@ impl<'p> Probe<'p> {
 
     async fn on(&self, node: &NodeInfo, step: ProbeStep) -> Result<ProbeBackupsResponse, AdminError> {
         let request = ProbeBackupsRequest { node: node.id.0, step: step.into(), ..self.request.clone() };
-        let call = |mut stub: AdminStub| async move { stub.probe_backups(request).await };
         let answer =
-            NodeClient::new(&node.address, self.pool)?.call(PROBE_TIMEOUT + SEED_TIMEOUT, call).await;
+            NodeClient::new(&node.address, self.pool)?.call(PROBE_TIMEOUT + SEED_TIMEOUT, request).await;
         answer.map_err(|error| {
             let text = format!("node {}: {error}", node.id);
             if error.is_refusal() { AdminError::Invalid(text) } else { AdminError::NotApplied(text) }

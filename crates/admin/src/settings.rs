@@ -12,14 +12,10 @@ use meridian_rt::{Backoff, Retry};
 use meridian_topology::units::{ByteSize, size};
 use meridian_topology::{ClusterMap, ClusterSetting, ClusterSettings, DatabaseChange, Feature};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
+use strum::VariantArray as _;
 
-use crate::{
-    AdminError, AdminStub, ClusterClient, NodeClient,
-    activity::Inspection,
-    client::SEED_TIMEOUT,
-    json_fields::{JsonFields, invalid},
-};
+use crate::{AdminError, ClusterClient, activity::Inspection, client::SEED_TIMEOUT};
 
 /// The settings of `CONFIG SET` that are listed too. The data shards hold them.
 const OF_SHARDS: [&str; 2] = [MAXMEMORY, "maxmemory-policy"];
@@ -57,23 +53,11 @@ pub struct SettingDescription {
 }
 
 /// The new value of a setting.
-#[derive(Debug, JsonSchema)]
-#[schemars(deny_unknown_fields)]
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
 pub struct NewSetting {
     /// The value, as `meridian config set` takes it.
     pub value: String,
-}
-
-impl NewSetting {
-    /// Parses the body of a request.
-    ///
-    /// # Errors
-    /// [`AdminError::Invalid`] if a field is missing, unknown or of the wrong type.
-    pub fn parse(body: &[u8]) -> Result<NewSetting, AdminError> {
-        let mut fields = JsonFields::parse(body)?;
-        let value = fields.take("value")?.ok_or_else(|| invalid("missing field `value`"))?;
-        fields.finish().map(|()| NewSetting { value })
-    }
 }
 
 /// A checked change of a setting.
@@ -90,7 +74,7 @@ pub enum SettingChange {
 /// # Errors
 /// [`AdminError::NotFound`] if the cluster has no such setting.
 pub fn known_name(given: &str) -> Result<&'static str, AdminError> {
-    let names = || OF_SHARDS.into_iter().chain(ClusterSetting::ALL.map(ClusterSetting::name));
+    let names = || OF_SHARDS.into_iter().chain(ClusterSetting::VARIANTS.iter().map(ClusterSetting::into_str));
     let is_meant = |name: &&str| name.replace('-', "_").eq_ignore_ascii_case(&given.trim().replace('-', "_"));
     names().find(is_meant).ok_or_else(|| {
         let names = names().collect::<Vec<_>>().join(", ");
@@ -126,7 +110,7 @@ fn describe(setting: ClusterSetting, inspection: &Inspection) -> SettingDescript
     let value =
         by_node.values().next().filter(|first| by_node.values().all(|other| other == *first)).cloned();
     by_node.retain(|_, _| value.is_none());
-    SettingDescription { name: setting.name(), value, source, by_node }
+    SettingDescription { name: setting.into_str(), value, source, by_node }
 }
 
 impl ClusterClient {
@@ -146,7 +130,7 @@ impl ClusterClient {
                 break inspection;
             }
         };
-        let in_map = ClusterSetting::ALL.map(|setting| describe(setting, &inspection));
+        let in_map = ClusterSetting::VARIANTS.iter().map(|&setting| describe(setting, &inspection));
         Ok(OF_SHARDS.map(|name| describe_of_shards(name, &inspection)).into_iter().chain(in_map).collect())
     }
 
@@ -204,7 +188,7 @@ impl ClusterClient {
     ) -> Result<(), AdminError> {
         let mut nodes: Vec<_> = map.nodes.values().collect();
         nodes.sort_by_key(|node| (node.generation, node.id));
-        let name = setting.name();
+        let name = setting.into_str();
         let mut outcome = Err(AdminError::NotApplied("no node is known".to_owned()));
         for node in nodes {
             let request = TestSettingRequest {
@@ -212,12 +196,7 @@ impl ClusterClient {
                 name: name.to_owned(),
                 value: value.to_owned(),
             };
-            let call = |mut stub: AdminStub| async move { stub.test_setting(request).await };
-            match NodeClient::new(&node.address, &self.pool)?
-                .call(SEED_TIMEOUT, call)
-                .await
-                .map(|answer| answer.failure)
-            {
+            match self.call_node(node, SEED_TIMEOUT, request).await.map(|answer| answer.failure) {
                 Ok(Some(reason)) => {
                     return Err(AdminError::Invalid(format!(
                         "{name}: the value has failed a test on node {}: {reason}",

@@ -1,18 +1,20 @@
 //! The settings of a database: limits, placement and read level.
 //!
-//! The command line and the HTTP API both express a request as a [`DatabasePatch`]. Creating a database applies the
-//! patch to the default [`DatabaseSpec`]; altering applies it to the current one.
+//! The command line, the HTTP API and the manifests of backups all express them as a [`DatabasePatch`]. Creating a database
+//! applies the patch to the default [`DatabaseSpec`]; altering applies it to the current one.
 
 mod description;
 mod patch;
 
-pub use description::{DatabaseDescription, creation_from_description};
+pub use description::DatabaseDescription;
 pub use patch::{DatabasePatch, LimitsPatch, NewDatabase, PlacementPatch, requested_name};
+
+use std::{fmt::Display, str::FromStr};
 
 use meridian_command::settings::eviction;
 use meridian_topology::{
-    AllowList, Database, DatabaseChange, DatabaseId, Limits, Placement, PlacementError, ReadLevel, Region,
-    UserChange, is_label,
+    AllowList, Database, DatabaseChange, DatabaseId, Limits, Placement, ReadLevel, Region, UserChange,
+    is_label,
 };
 
 use crate::{AdminError, usage::Amount};
@@ -49,25 +51,35 @@ impl DatabaseSpec {
     /// # Errors
     /// [`AdminError::Invalid`] if a value of the patch does not parse, or a setting conflicts with an automatic spread.
     pub fn apply(&self, patch: &DatabasePatch) -> Result<DatabaseSpec, AdminError> {
+        let mut spec = self.overlaid(patch)?;
+        spec.limits.check_auto_spread().map_err(AdminError::invalid)?;
+        spec.limits.check_max_work().map_err(AdminError::invalid)?;
+        if let Some(bounds) = spec.limits.auto_spread {
+            // A description that is sent back may have a number that the cluster has changed since.
+            spec.spread =
+                bounds.nearest(if self.limits.auto_spread.is_some() { self.spread } else { spec.spread });
+        }
+        Ok(spec)
+    }
+
+    /// Like [`DatabaseSpec::apply`], for settings that a cluster has accepted before.
+    ///
+    /// # Errors
+    /// [`AdminError::Invalid`] if a value of the patch does not parse.
+    pub fn overlaid(&self, patch: &DatabasePatch) -> Result<DatabaseSpec, AdminError> {
+        let PlacementPatch { spread, auto_spread, .. } = &patch.placement;
         let mut limits = apply_limits(&self.limits, &patch.limits)?;
         if let Some(project) = &patch.project {
             limits.project = parse_project(project)?;
         }
-        let PlacementPatch { spread, auto_spread, .. } = &patch.placement;
-        limits.auto_spread = match auto_spread {
-            Some(bounds) => Some(bounds.parse().map_err(AdminError::invalid)?),
-            None => limits.auto_spread.filter(|_| spread.is_none()),
-        };
-        limits.check_auto_spread().map_err(AdminError::invalid)?;
-        limits.check_max_work().map_err(AdminError::invalid)?;
-        // A description that is sent back may have a number that the cluster has changed since.
-        let stays_automatic = self.limits.auto_spread.and(limits.auto_spread).is_some();
-        let spread = spread.filter(|_| !stays_automatic).unwrap_or(self.spread);
+        if spread.is_some() || auto_spread.is_some() {
+            limits.auto_spread = parsed(auto_spread.as_ref())?;
+        }
         Ok(DatabaseSpec {
-            placement: apply_placement(&self.placement, &patch.placement)?,
-            spread: limits.auto_spread.map_or(spread, |bounds| bounds.nearest(spread)),
             limits,
-            reads: patch.reads.unwrap_or(self.reads),
+            placement: apply_placement(&self.placement, &patch.placement)?,
+            spread: spread.unwrap_or(self.spread),
+            reads: parsed(patch.reads.as_ref())?.unwrap_or(self.reads),
         })
     }
 
@@ -123,12 +135,12 @@ fn apply_limits(before: &Limits, patch: &LimitsPatch) -> Result<Limits, AdminErr
         auto_spread: before.auto_spread,
         budget: patch.budget.map_or(before.budget, |Amount(budget)| budget),
         budget_throttle: patch.budget_throttle.unwrap_or(before.budget_throttle),
-        cross_shard: patch
-            .cross_shard
-            .as_deref()
-            .map_or(Ok(before.cross_shard), str::parse)
-            .map_err(AdminError::invalid)?,
+        cross_shard: parsed(patch.cross_shard.as_ref())?.unwrap_or(before.cross_shard),
     })
+}
+
+fn parsed<T: FromStr<Err: Display>>(text: Option<&String>) -> Result<Option<T>, AdminError> {
+    text.map(|text| text.parse()).transpose().map_err(AdminError::invalid)
 }
 
 fn parse_project(project: &str) -> Result<String, AdminError> {
@@ -138,20 +150,18 @@ fn parse_project(project: &str) -> Result<String, AdminError> {
 
 fn apply_placement(before: &Placement, patch: &PlacementPatch) -> Result<Placement, AdminError> {
     let region = |name: &String| Region(name.as_str().into());
-    let survive = patch.survive.as_ref().map_or(Ok(before.survive), |word| word.parse());
     Ok(Placement {
-        home: patch.home.as_ref().map_or_else(|| before.home.clone(), |home| home.as_ref().map(region)),
-        survive: survive.map_err(|error: PlacementError| AdminError::invalid(error))?,
+        home: match &patch.home {
+            Some(home) => home.as_ref().filter(|name| !name.is_empty()).map(region),
+            None => before.home.clone(),
+        },
+        survive: parsed(patch.survive.as_ref())?.unwrap_or(before.survive),
         read_regions: match &patch.read_regions {
             Some(names) => names.iter().map(region).collect(),
             None => before.read_regions.clone(),
         },
         voters: patch.voters.unwrap_or(before.voters),
-        durability: patch
-            .durability
-            .as_deref()
-            .map_or(Ok(before.durability), str::parse)
-            .map_err(AdminError::invalid)?,
+        durability: parsed(patch.durability.as_ref())?.unwrap_or(before.durability),
     })
 }
 

@@ -13,7 +13,7 @@ use meridian_topology::{ClusterMap, SLOT_COUNT, ShardId};
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::{AdminError, AdminStub, ClusterClient, NodeClient};
+use crate::{AdminError, ClusterClient};
 
 /// A leader samples for 3 seconds before it answers.
 const FORECAST_TIMEOUT: Duration = Duration::from_secs(8);
@@ -107,8 +107,7 @@ impl ClusterClient {
                 shard: shard.0,
                 parts: spread.div_ceil(count),
             };
-            let call = |mut stub: AdminStub| async move { stub.forecast_split(request).await };
-            let answer = NodeClient::new(&leader.address, &self.pool)?.call(FORECAST_TIMEOUT, call).await?;
+            let answer = self.call_node(leader, FORECAST_TIMEOUT, request).await?;
             Ok(SplitDescription::of(shard, answer.forecast, shows_keys))
         });
         try_join_all(forecasts).await

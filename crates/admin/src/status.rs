@@ -25,11 +25,7 @@ use meridian_topology::{ClusterMap, NodeId, ReplicaRole, ShardId};
 
 use meridian_rt::net::Pool;
 
-use crate::{
-    AdminError, ClusterClient, NodeClient, Reviewer,
-    json_fields::{JsonFields, invalid},
-    map_fetch::MapDetail,
-};
+use crate::{AdminError, ClusterClient, NodeClient, Reviewer, map_fetch::MapDetail};
 
 /// How long a node may take to report its status.
 const NODE_STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -87,8 +83,7 @@ impl StatusPoll {
         let calls = routes.map(|(node, relay)| async move {
             let request = StatusRequest { of_node: Some(node.0), omits_databases: true };
             let relay = NodeClient::new(&relay.address, pool).ok()?;
-            let status =
-                relay.call(NODE_STATUS_TIMEOUT, |mut stub| async move { stub.status(request).await }).await;
+            let status = relay.call(NODE_STATUS_TIMEOUT, request).await;
             status.ok().filter(|status| status.node == node.0).map(|status| (node, Some(status)))
         });
         let relayed = join_all(calls.collect::<Vec<_>>()).await;
@@ -136,8 +131,7 @@ impl StatusPoll {
             let request = BreakRequest { cluster, node: node.id.0, ..BreakRequest::default() };
             let client = NodeClient::new(&node.address, pool).ok()?;
             // Earlier versions lack the call, and allow no faults.
-            let answer =
-                client.call(NODE_STATUS_TIMEOUT, |mut stub| async move { stub.r#break(request).await }).await;
+            let answer = client.call(NODE_STATUS_TIMEOUT, request).await;
             answer.ok()?.by_setting.then_some(node.id.0)
         });
         join_all(calls).await.into_iter().flatten().collect()
@@ -221,21 +215,9 @@ async fn fetch_members(node: &NodeClient) -> Result<ClusterMap, AdminError> {
 }
 
 /// The settings of the cluster itself.
-#[derive(Debug, schemars::JsonSchema)]
-#[schemars(deny_unknown_fields)]
+#[derive(Debug, serde::Deserialize, schemars::JsonSchema)]
+#[serde(deny_unknown_fields)]
 pub struct ClusterPatch {
     /// Its name, of at most 63 characters. An empty one removes it.
     pub name: String,
-}
-
-impl ClusterPatch {
-    /// Parses the body of a request.
-    ///
-    /// # Errors
-    /// [`AdminError::Invalid`] if the name is missing, or a field is unknown.
-    pub fn parse(body: &[u8]) -> Result<ClusterPatch, AdminError> {
-        let mut fields = JsonFields::parse(body)?;
-        let name: String = fields.take("name")?.ok_or_else(|| invalid("missing field `name`"))?;
-        fields.finish().map(|()| ClusterPatch { name: name.trim().to_owned() })
-    }
 }

@@ -9,7 +9,7 @@ use meridian_topology::NodeId;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::{AdminError, AdminStub, ClusterClient, client::ADMIN_CALL_TIMEOUT};
+use crate::{AdminError, ClusterClient, client::ADMIN_CALL_TIMEOUT};
 
 /// How long a node reads the destination before it gives up.
 pub const BROWSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -111,7 +111,6 @@ impl ClusterClient {
         flushes_since_ms: Option<u64>,
     ) -> Result<BrowseBackupsResponse, AdminError> {
         let request = BrowseBackupsRequest { cluster: self.cluster_id(), database, flushes_since_ms };
-        let browse = |mut stub: AdminStub| async move { stub.browse_backups(request).await };
-        self.node_client(asked)?.call(BROWSE_TIMEOUT + ADMIN_CALL_TIMEOUT, browse).await
+        self.node_client(asked)?.call(BROWSE_TIMEOUT + ADMIN_CALL_TIMEOUT, request).await
     }
 }

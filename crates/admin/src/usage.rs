@@ -10,12 +10,9 @@ use meridian_proto::{
     admin::{ListUsageRequest, ReportLoadRequest, ReportLoadResponse, ReportUsageRequest},
     meta::ProcessUsage,
 };
-use meridian_rt::Retry;
 use meridian_topology::{DatabaseId, DatabasePage, Month, NodeId};
 
-use crate::{
-    AdminError, AdminStub, ClusterClient, client::ADMIN_CALL_TIMEOUT, node_client::ELECTION_BACKOFF,
-};
+use crate::{AdminError, ClusterClient};
 pub use prices::{Amount, PriceList};
 pub use report::{DatabaseUsage, PeriodUsage, ProjectUsage, UsageAmounts, UsageReport};
 
@@ -86,12 +83,7 @@ impl ClusterClient {
             after: query.page.after.clone(),
             limit: query.page.limit,
         };
-        let call = |mut stub: AdminStub| {
-            let request = request.clone();
-            async move { stub.list_usage(request).await }
-        };
-        let retry = Retry::within(ELECTION_BACKOFF, ADMIN_CALL_TIMEOUT);
-        let mut listed = self.query(Some(retry), call).await?;
+        let mut listed = self.query_through_election(&request).await?;
         listed.databases.retain(|one| {
             query.id.is_none_or(|id| id.0 == one.database)
                 && query.name.as_ref().is_none_or(|name| *name == one.name)
@@ -111,8 +103,7 @@ impl ClusterClient {
     #[meridian_rt::boxed]
     pub async fn hand_over_usage(&self, node: NodeId, report: ReportUsageRequest) -> Result<(), AdminError> {
         let request = ReportUsageRequest { cluster: self.cluster_id(), ..report };
-        let report = |mut stub: AdminStub| async move { stub.report_usage(request).await };
-        self.node_client(Some(node))?.call(HAND_OVER_TIMEOUT, report).await.map(drop)
+        self.node_client(Some(node))?.call(HAND_OVER_TIMEOUT, request).await.map(drop)
     }
 
     /// Sends a page of this process's usage to the meta leader.
@@ -121,11 +112,7 @@ impl ClusterClient {
     /// If no node reaches the meta leader.
     #[meridian_rt::boxed]
     pub async fn report_load(&self, request: ReportLoadRequest) -> Result<ReportLoadResponse, AdminError> {
-        let call = |mut stub: AdminStub| {
-            let request = request.clone();
-            async move { stub.report_load(request).await }
-        };
-        self.query(None, call).await
+        self.query(None, &request).await
     }
 
     /// Has the counters of this stopping process recorded at once.
@@ -144,11 +131,7 @@ impl ClusterClient {
             is_final: true,
             ..Default::default()
         };
-        let call = |mut stub: AdminStub| {
-            let request = request.clone();
-            async move { stub.report_usage(request).await }
-        };
-        let recorded = tokio::time::timeout(FINAL_RECORD_TIMEOUT, self.query(None, call)).await;
+        let recorded = tokio::time::timeout(FINAL_RECORD_TIMEOUT, self.query(None, &request)).await;
         recorded.map_err(|_| AdminError::Unknown("the meta leader does not answer".to_owned()))?.map(drop)
     }
 }

@@ -14,7 +14,7 @@ use meridian_proto::{
 };
 use meridian_rt::{Backoff, Retry, clock::Instant};
 use meridian_topology::{ClusterMap, DatabaseId, NodeId, ShardId, UserChange};
-use tonic::{Code, Response, Status};
+use tonic::{Code, Status};
 
 use crate::{
     ClusterClient, ErrorKind,
@@ -115,11 +115,7 @@ impl UsersCall<'_> {
         if Instant::now() >= self.deadline {
             return Err(Status::deadline_exceeded("the deadline has passed"));
         }
-        let mut stub = self.client.stub_of(map, node)?;
-        let answer =
-            tokio::time::timeout(CHANGE_USERS_TIMEOUT, stub.change_users(self.request.clone())).await;
-        let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")));
-        answer.map(Response::into_inner).inspect_err(|status| {
+        self.client.send(map, node, CHANGE_USERS_TIMEOUT, self.request.clone()).await.inspect_err(|status| {
             tracing::debug!(%node, status = status.message(), "the request to change users failed at this node");
             self.sent.store(true, Ordering::Relaxed);
         })

@@ -74,8 +74,8 @@ mod writer;
 pub use layout::{ARCHIVE_FOLDER, ArchiveObject, ListedObject};
 pub(crate) use segment::branch_at;
 pub use segment::{
-    ArchiveChange, ArchiveEvent, ArchivedCreation, ArchivedFence, Block, DatabaseBlocks, DescribedDatabase,
-    SegmentError, SegmentIndex,
+    ArchiveChange, ArchiveEvent, ArchivedFence, Block, DatabaseBlocks, DescribedDatabase, SegmentError,
+    SegmentIndex,
 };
 pub use writer::ArchiveWriter;
 

@@ -34,8 +34,8 @@ mod verify;
 mod watch;
 
 pub use archive::{
-    ARCHIVE_FOLDER, ArchiveChange, ArchiveEvent, ArchiveObject, ArchiveWriter, ArchivedCreation,
-    ArchivedFence, Block, DatabaseBlocks, DescribedDatabase, ListedObject, SegmentError, SegmentIndex,
+    ARCHIVE_FOLDER, ArchiveChange, ArchiveEvent, ArchiveObject, ArchiveWriter, ArchivedFence, Block,
+    DatabaseBlocks, DescribedDatabase, ListedObject, SegmentError, SegmentIndex,
 };
 pub use choose::{BackupIndex, by_backup, choose_backups, is_backup_name};
 pub use cluster::{BackupCluster, SavedCluster, select_databases};

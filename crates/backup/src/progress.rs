@@ -1,6 +1,6 @@
 //! The progress callback of backups.
 
-use std::{fmt, sync::Arc};
+use std::sync::Arc;
 
 /// The progress of an operation on a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -18,7 +18,8 @@ pub enum BackupEvent<'a> {
 }
 
 /// Receives [`BackupEvent`]s. The callback is called for every batch of keys, and must not block.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("BackupReporter")]
 pub struct BackupReporter(Arc<dyn Fn(BackupEvent<'_>) + Send + Sync>);
 
 impl BackupReporter {
@@ -33,11 +34,5 @@ impl BackupReporter {
 
     pub(crate) fn note(&self, line: &str) {
         self.report(BackupEvent::Note(line));
-    }
-}
-
-impl fmt::Debug for BackupReporter {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("BackupReporter")
     }
 }

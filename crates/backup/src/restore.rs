@@ -16,7 +16,7 @@ mod write;
 
 use std::time::Duration;
 
-use meridian_admin::{AdminError, AdminStub, ClosedDatabase, NodeClient};
+use meridian_admin::{AdminError, ClosedDatabase, NodeClient};
 use meridian_proto::admin::RecordRestoreRequest;
 use meridian_topology::{DatabaseId, ExistingKeys, RestoreStage};
 use tokio::time::timeout;
@@ -142,8 +142,7 @@ impl<'r> Restore<'r> {
     }
 
     async fn audit(&self, record: RecordRestoreRequest) -> Result<(), AdminError> {
-        let call = |mut stub: AdminStub| async move { stub.record_restore(record).await };
-        self.audit_node.call(AUDIT_TIMEOUT, call).await.map(drop)
+        self.audit_node.call(AUDIT_TIMEOUT, record).await.map(drop)
     }
 
     fn probe(&self) -> MemoryProbe<'r> {

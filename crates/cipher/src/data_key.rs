@@ -1,7 +1,5 @@
 //! Data keys, their wrapped form, and the derivation of file keys.
 
-use std::fmt;
-
 use zeroize::Zeroizing;
 
 use crate::{CHUNK_OVERHEAD, Error, FileKey, KEY_BYTES, KeyId, MasterKeys, fill_random};
@@ -49,7 +47,8 @@ impl WrappedKey {
 }
 
 /// A random key from which the keys of files are derived.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("DataKey(..)")]
 pub struct DataKey(Zeroizing<[u8; KEY_BYTES]>);
 
 impl DataKey {
@@ -75,12 +74,6 @@ impl DataKey {
     /// The key of the file with this salt. `purpose` names the kind of file, and is part of its format.
     pub fn file_key(&self, salt: &Salt, purpose: &str) -> FileKey {
         FileKey::derive(&*self.0, &salt.0, purpose)
-    }
-}
-
-impl fmt::Debug for DataKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("DataKey(..)")
     }
 }
 

@@ -1,7 +1,5 @@
 //! Master keys, and the text in which an operator keeps them.
 
-use std::fmt;
-
 use data_encoding::{BASE64, HEXLOWER, HEXLOWER_PERMISSIVE};
 use ring::hmac;
 use zeroize::Zeroizing;
@@ -9,18 +7,13 @@ use zeroize::Zeroizing;
 use crate::{Error, FileKey, KEY_BYTES, fill_random};
 
 /// The public name of a master key. It is derived from the key, and reveals nothing of it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
+#[display("{}", HEXLOWER.encode(_0))]
 pub struct KeyId(pub [u8; KeyId::BYTES]);
 
 impl KeyId {
     /// Length of an id.
     pub const BYTES: usize = 8;
-}
-
-impl fmt::Display for KeyId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&HEXLOWER.encode(&self.0))
-    }
 }
 
 /// The keys of a key file; there is at least one. The first wraps data keys, and all of them unwrap.

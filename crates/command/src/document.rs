@@ -13,7 +13,7 @@ pub fn page() -> String {
     groups.sort_unstable();
     groups.dedup();
     for group in groups {
-        page += &format!("\n### {}\n\n{TABLE_HEADER}", group.redis());
+        page += &format!("\n### {}\n\n{TABLE_HEADER}", group.into_str());
         for spec in rows().filter(|spec| spec.group == group && !is_bare_container(spec)) {
             page += &line(spec);
         }

@@ -5,21 +5,12 @@ mod catalog;
 pub use catalog::{Catalog, CatalogStamp, IndexDefinition};
 
 /// The type of the keys that an index covers.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "UPPERCASE", const_into_str)]
 pub enum DocumentType {
     #[default]
     Hash,
     Json,
-}
-
-impl DocumentType {
-    /// Its name in `FT.CREATE`.
-    pub fn name(self) -> &'static str {
-        match self {
-            DocumentType::Hash => "HASH",
-            DocumentType::Json => "JSON",
-        }
-    }
 }
 
 /// A part of a document to copy.

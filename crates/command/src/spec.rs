@@ -175,13 +175,15 @@ impl Flags {
 }
 
 /// The family a command belongs to, as in Redis' documentation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum Group {
     Generic,
     String,
     Bitmap,
     List,
     Set,
+    #[strum(serialize = "sorted-set")]
     SortedSet,
     Hash,
     Stream,
@@ -197,34 +199,6 @@ pub enum Group {
     Connection,
     Server,
     Cluster,
-}
-
-impl Group {
-    /// The group's name in `COMMAND DOCS`.
-    pub const fn redis(self) -> &'static str {
-        match self {
-            Group::Generic => "generic",
-            Group::String => "string",
-            Group::Bitmap => "bitmap",
-            Group::List => "list",
-            Group::Set => "set",
-            Group::SortedSet => "sorted-set",
-            Group::Hash => "hash",
-            Group::Stream => "stream",
-            Group::Geo => "geo",
-            Group::HyperLogLog => "hyperloglog",
-            Group::Array => "array",
-            Group::Json => "json",
-            Group::Search => "search",
-            Group::Bloom => "bloom",
-            Group::PubSub => "pubsub",
-            Group::Transactions => "transactions",
-            Group::Scripting => "scripting",
-            Group::Connection => "connection",
-            Group::Server => "server",
-            Group::Cluster => "cluster",
-        }
-    }
 }
 
 /// The definition of one command: a row of the command table.

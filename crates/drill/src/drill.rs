@@ -154,7 +154,7 @@ impl Drill {
         let progress = StepReporter { report, traffic };
         progress.during("traffic begins", traffic.wait_steady()).await;
         let mut times = FaultTimes::default();
-        let name = self.kind.name();
+        let name = self.kind.into_str();
         for (number, nodes) in self.target.steps.iter().enumerate() {
             let down = if self.kind == DrillKind::SlowDisk { BTreeSet::new() } else { nodes.clone() };
             traffic.avoid(&down).await;
@@ -238,7 +238,7 @@ impl Drill {
         let from = times.starts.first().copied().unwrap_or_default();
         let lost = anomalies.first_lost.map(|acknowledged| history.duration.saturating_sub(acknowledged));
         Ok(DrillReport {
-            drill: self.kind.name().to_owned(),
+            drill: self.kind.into_str().to_owned(),
             target: self.target.name.clone(),
             nodes: self.target.steps.iter().flatten().map(|node| node.0).collect(),
             write_gap_ms: millis(history.longest_gap(false, from)),

@@ -6,36 +6,25 @@ use meridian_topology::{ClusterMap, NodeId, ShardId};
 
 use crate::{DrillError, health::ClusterHealth};
 
-/// The fault that a drill injects.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The fault that a drill injects. The comments of the variants are the help of `meridian drill`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr, clap::ValueEnum)]
+#[strum(serialize_all = "kebab-case", const_into_str)]
 pub enum DrillKind {
-    /// Kills the node that leads a shard.
+    /// Kill the node that leads a shard, then restart it
     KillLeader,
-    /// Kills a node.
+    /// Kill a node, then restart it
     KillNode,
-    /// Kills all nodes of a region.
+    /// Kill all nodes of a region, then restart them
     RegionLoss,
-    /// Cuts a region or a node off from all others.
+    /// Isolate a region or a node from the rest of the cluster
     Partition,
-    /// Delays every log sync of a node or a region.
+    /// Add 250 ms to every log sync of a node, or of all nodes in a region
     SlowDisk,
-    /// Restarts all nodes gracefully, one at a time.
+    /// Restart all nodes gracefully, one at a time
     RollingRestart,
 }
 
 impl DrillKind {
-    /// Its name on the command line and in reports.
-    pub fn name(self) -> &'static str {
-        match self {
-            DrillKind::KillLeader => "kill-leader",
-            DrillKind::KillNode => "kill-node",
-            DrillKind::RegionLoss => "region-loss",
-            DrillKind::Partition => "partition",
-            DrillKind::SlowDisk => "slow-disk",
-            DrillKind::RollingRestart => "rolling-restart",
-        }
-    }
-
     /// Whether the fault stops nodes, which then restart.
     pub(crate) fn restarts_nodes(self) -> bool {
         !matches!(self, DrillKind::Partition | DrillKind::SlowDisk)

@@ -4,10 +4,7 @@
 //! Reading such a fact requires a [`Local`]. A command gets one only as a `Handler::Local`, which cannot write, and
 //! whose reply goes only to the client. Apply therefore cannot depend on these facts.
 
-use std::{
-    iter::Sum,
-    ops::{Add, AddAssign, Sub, SubAssign},
-};
+use derive_more::{Add, AddAssign, Sub, SubAssign, Sum};
 
 use crate::keyspace::Store;
 
@@ -29,7 +26,8 @@ impl Local {
 }
 
 /// Bytes of memory on this replica. They can be added up, but not compared.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, Add, AddAssign, Sub, SubAssign, Sum, derive_more::Debug)]
+#[debug("Footprint")]
 pub(crate) struct Footprint(usize);
 
 impl Footprint {
@@ -44,45 +42,5 @@ impl Footprint {
     #[cfg(test)]
     pub(crate) fn in_test(self) -> usize {
         self.0
-    }
-}
-
-impl std::fmt::Debug for Footprint {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Footprint")
-    }
-}
-
-impl Add for Footprint {
-    type Output = Footprint;
-
-    fn add(self, other: Footprint) -> Footprint {
-        Footprint(self.0 + other.0)
-    }
-}
-
-impl Sub for Footprint {
-    type Output = Footprint;
-
-    fn sub(self, other: Footprint) -> Footprint {
-        Footprint(self.0 - other.0)
-    }
-}
-
-impl AddAssign for Footprint {
-    fn add_assign(&mut self, other: Footprint) {
-        self.0 += other.0;
-    }
-}
-
-impl SubAssign for Footprint {
-    fn sub_assign(&mut self, other: Footprint) {
-        self.0 -= other.0;
-    }
-}
-
-impl Sum for Footprint {
-    fn sum<I: Iterator<Item = Footprint>>(all: I) -> Footprint {
-        all.fold(Footprint(0), Add::add)
     }
 }

@@ -3,26 +3,17 @@
 //! The encoding is a count, then the name and value of every setting that is not at its default. Adding a setting in a
 //! later version therefore does not change the bytes.
 
-use std::ops::Deref;
-
 use meridian_command::settings::{SETTINGS, Setting, Settings as Values, find};
 
 use crate::snapshot::{CorruptSnapshot, Input, put_bytes, put_varint};
 
 /// The replicated settings, with the seed that orders large tables.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, derive_more::Deref)]
 pub(crate) struct EngineSettings {
+    #[deref]
     values: Values,
     /// The shard's seed, which determines the order within large tables. Clients do not know it.
     seed: u128,
-}
-
-impl Deref for EngineSettings {
-    type Target = Values;
-
-    fn deref(&self) -> &Values {
-        &self.values
-    }
 }
 
 impl EngineSettings {

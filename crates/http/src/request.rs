@@ -73,18 +73,12 @@ pub(crate) struct RequestCommands {
 }
 
 /// The error line for a body that cannot be parsed into commands.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
 pub(crate) struct MalformedBody(String);
 
 impl MalformedBody {
     fn new(reason: impl fmt::Display, example: &str) -> MalformedBody {
         MalformedBody(format!("ERR invalid request: {reason}; a command is written like {example}"))
-    }
-}
-
-impl fmt::Display for MalformedBody {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
 

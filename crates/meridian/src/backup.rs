@@ -182,15 +182,6 @@ fn throttle(rate: Option<ByteSize>) -> ByteThrottle {
     ByteThrottle::new(rate.map_or(0, |rate| rate.0))
 }
 
-impl From<BackupError> for Failure {
-    fn from(error: BackupError) -> Failure {
-        match error {
-            BackupError::Invalid(_) => Failure::usage(error),
-            _ => Failure::running(error),
-        }
-    }
-}
-
 /// Runs `work`, and cancels it with an "interrupted" error if a signal arrives first.
 async fn interruptible<T>(
     stop: &CancellationToken,

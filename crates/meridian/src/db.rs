@@ -107,7 +107,7 @@ impl ChangeArguments {
             project: self.project.clone(),
             limits: self.limits.patch()?,
             placement: self.placement.patch(),
-            reads: self.reads,
+            reads: self.reads.map(|level| level.to_string()),
         })
     }
 }

@@ -3,7 +3,7 @@
 use meridian_admin::ClusterClient;
 use meridian_doctor::{CheckScope, Finding, FindingReport, Severity};
 use meridian_server::outside::{
-    ApplicationUrl, ClientError,
+    ApplicationUrl,
     way::{self, PassedStep},
 };
 use serde::Serialize;
@@ -41,15 +41,6 @@ struct DoctorReport {
     cluster_checked: bool,
     /// The steps on the way to the URL that have succeeded.
     steps: Vec<PassedStep>,
-}
-
-impl From<ClientError> for Failure {
-    fn from(error: ClientError) -> Failure {
-        match error {
-            ClientError::Url { .. } | ClientError::Tls(_) => Failure::usage(error),
-            ClientError::Http(_) => Failure::running(error),
-        }
-    }
 }
 
 /// Fails if there is a finding other than advice.

@@ -2,7 +2,7 @@
 
 mod expect;
 
-use meridian_drill::{Drill, DrillError, DrillEvent, DrillKind, DrillLogin, DrillOptions, DrillReport};
+use meridian_drill::{Drill, DrillEvent, DrillKind, DrillLogin, DrillOptions, DrillReport};
 
 use crate::{
     cluster::target::ClusterTarget, config::DurationSetting, failure::Failure, import::TlsArguments, output,
@@ -14,7 +14,7 @@ use expect::DrillObjectives;
 pub(crate) struct DrillArguments {
     /// The fault to inject
     #[arg(value_name = "DRILL")]
-    kind: KindArgument,
+    kind: DrillKind,
     /// Target of the fault: a shard for kill-leader, a node for kill-node, a region for region-loss, and a region or a
     /// node for partition and slow-disk. Defaults to the leader of the first shard, or its region
     target: Option<String>,
@@ -40,35 +40,6 @@ pub(crate) struct DrillArguments {
     tls: TlsArguments,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-enum KindArgument {
-    /// Kill the node that leads a shard, then restart it
-    KillLeader,
-    /// Kill a node, then restart it
-    KillNode,
-    /// Kill all nodes of a region, then restart them
-    RegionLoss,
-    /// Isolate a region or a node from the rest of the cluster
-    Partition,
-    /// Add 250 ms to every log sync of a node, or of all nodes in a region
-    SlowDisk,
-    /// Restart all nodes gracefully, one at a time
-    RollingRestart,
-}
-
-impl From<KindArgument> for DrillKind {
-    fn from(kind: KindArgument) -> DrillKind {
-        match kind {
-            KindArgument::KillLeader => DrillKind::KillLeader,
-            KindArgument::KillNode => DrillKind::KillNode,
-            KindArgument::RegionLoss => DrillKind::RegionLoss,
-            KindArgument::Partition => DrillKind::Partition,
-            KindArgument::SlowDisk => DrillKind::SlowDisk,
-            KindArgument::RollingRestart => DrillKind::RollingRestart,
-        }
-    }
-}
-
 /// Runs the drill, prints its report, and fails if the report misses `--expect` or a database's objective.
 pub(crate) fn run(arguments: &DrillArguments) -> Result<(), Failure> {
     let mut report = process::run_client(Box::pin(run_drill(arguments)))?;
@@ -88,7 +59,7 @@ async fn run_drill(arguments: &DrillArguments) -> Result<DrillReport, Failure> {
     // The same authority often signs the certificates for nodes and for clients.
     tls.ca.extend(arguments.cluster.resolve()?.access.authority());
     let options = DrillOptions {
-        kind: arguments.kind.into(),
+        kind: arguments.kind,
         target: arguments.target.clone(),
         duration: arguments.duration.map(|span| span.0),
         force: arguments.force,
@@ -139,27 +110,4 @@ fn table(report: &DrillReport) -> String {
     ];
     let rows = rows.iter().map(|(name, value)| format!("{name:<19}{value}\n"));
     format!("{} of {}\n\n{}", report.drill, report.target, rows.collect::<String>())
-}
-
-impl From<DrillError> for Failure {
-    fn from(error: DrillError) -> Failure {
-        match error {
-            DrillError::InvalidTarget(_) => Failure::usage(error),
-            _ => Failure::running(error),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use clap::ValueEnum;
-
-    use super::*;
-
-    #[test]
-    fn a_report_names_a_drill_as_the_command_line_does() {
-        for kind in KindArgument::value_variants() {
-            assert_eq!(DrillKind::from(*kind).name(), kind.to_possible_value().unwrap().get_name());
-        }
-    }
 }

@@ -2,8 +2,18 @@
 
 use std::{fmt, process::ExitCode};
 
+use meridian_audit::ChainError;
+use meridian_backup::BackupError;
+use meridian_dev::DevError;
+use meridian_drill::DrillError;
+use meridian_process::logging::LogError;
+use meridian_security::{authority::CertError, key_source::KeyError};
+use meridian_server::{audit_log::AuditLogError, outside::ClientError, sockets::ListenError, wan::WanError};
+use meridian_transfer::TransferError;
+
 /// A fatal error, with a one-line message for the user and an exit code.
-#[derive(Debug)]
+#[derive(Debug, derive_more::Display)]
+#[display("{line}")]
 pub(crate) struct Failure {
     line: String,
     kind: FailureKind,
@@ -74,13 +84,34 @@ impl From<meridian_admin::AdminError> for Failure {
     }
 }
 
+/// Converts errors: those that match the pattern are usage errors, and the others runtime errors.
+macro_rules! usage_errors {
+    ($($error:ty: $usage:pat,)+) => {$(
+        impl From<$error> for Failure {
+            fn from(error: $error) -> Failure {
+                if matches!(error, $usage) { Failure::usage(error) } else { Failure::running(error) }
+            }
+        }
+    )+};
+}
+
+usage_errors! {
+    AuditLogError: _,
+    BackupError: BackupError::Invalid(_),
+    CertError: CertError::Exists(_) | CertError::Unusable { .. } | CertError::Name(_),
+    ChainError: ChainError::Io { .. },
+    ClientError: ClientError::Url { .. } | ClientError::Tls(_),
+    DevError: DevError::DataUnreadable { .. } | DevError::DataForeign(_) | DevError::DataLarger { .. }
+        | DevError::OtherCluster(_) | DevError::Port { .. } | DevError::Listen(_) | DevError::Start(_),
+    DrillError: DrillError::InvalidTarget(_),
+    KeyError: _,
+    ListenError: _,
+    LogError: LogError::Filter(_),
+    TransferError: TransferError::Invalid(_) | TransferError::NoMeridian { .. },
+    WanError: _,
+}
+
 fn one_line(text: &impl fmt::Display) -> String {
     let text = text.to_string();
     text.split_whitespace().collect::<Vec<_>>().join(" ")
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.line)
-    }
 }

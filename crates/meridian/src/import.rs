@@ -134,12 +134,3 @@ pub(crate) fn reporter(progress: &Arc<ProgressDisplay>) -> TransferReporter {
         }
     })
 }
-
-impl From<TransferError> for Failure {
-    fn from(error: TransferError) -> Failure {
-        match error {
-            TransferError::Invalid(_) | TransferError::NoMeridian { .. } => Failure::usage(error),
-            _ => Failure::running(error),
-        }
-    }
-}

@@ -76,6 +76,11 @@ pub(crate) fn confirm() -> Result<(), Failure> {
     }
 }
 
+/// Begins a table with its heading.
+pub(crate) fn table<'h>(heading: impl IntoIterator<Item = &'h str>) -> Builder {
+    Builder::from_iter([heading])
+}
+
 /// Renders a table with two spaces between columns. Control characters in cells are escaped.
 pub(crate) fn columns(table: Builder) -> String {
     let rows = Vec::<Vec<String>>::from(table).into_iter();

@@ -2,7 +2,6 @@
 
 use meridian_admin::{ClusterClient, activity::ActivityRange};
 use meridian_rt::clock::rfc3339;
-use tabled::builder::Builder;
 
 use crate::{cluster::target::ClusterTarget, config::count, failure::Failure, output, process};
 
@@ -37,8 +36,8 @@ pub(crate) fn run(arguments: &SlowLogArguments) -> Result<(), Failure> {
         if arguments.json {
             return output::print_json(&activity.slow_log);
         }
-        let mut table = Builder::default();
-        table.push_record(["TIME", "WAITED", "EXECUTED", "DATABASE", "PROCESS", "CLIENT", "COMMAND"]);
+        let mut table =
+            output::table(["TIME", "WAITED", "EXECUTED", "DATABASE", "PROCESS", "CLIENT", "COMMAND"]);
         for entry in activity.slow_log {
             table.push_record([
                 rfc3339(entry.time_ms / 1000 * 1_000_000).replace(".000000", ""),

@@ -3,7 +3,6 @@
 use std::{io::IsTerminal, time::Duration};
 
 use meridian_admin::{ClusterClient, activity::Load};
-use tabled::builder::Builder;
 
 use crate::{
     cluster::target::ClusterTarget,
@@ -73,8 +72,7 @@ fn millis(value: Option<f64>) -> String {
 }
 
 fn database_table(load: &Load, databases_max: usize) -> String {
-    let mut databases = Builder::default();
-    databases.push_record([
+    let mut databases = output::table([
         "DATABASE",
         "COMMANDS/S",
         "READS/S",
@@ -108,8 +106,7 @@ fn database_table(load: &Load, databases_max: usize) -> String {
 
 /// The databases that have transactions over shards, after an empty line. Empty if there are none.
 fn transaction_table(load: &Load, databases_max: usize) -> String {
-    let mut table = Builder::default();
-    table.push_record(["DATABASE", "OVER SHARDS/S", "RETRIES/S", "LOCK WAITS/S"]);
+    let mut table = output::table(["DATABASE", "OVER SHARDS/S", "RETRIES/S", "LOCK WAITS/S"]);
     for database in load.databases.iter().take(databases_max) {
         let rates = &database.rates;
         let figures = [
@@ -125,8 +122,7 @@ fn transaction_table(load: &Load, databases_max: usize) -> String {
 }
 
 fn node_table(load: &Load) -> String {
-    let mut nodes = Builder::default();
-    nodes.push_record([
+    let mut nodes = output::table([
         "NODE",
         "REGION",
         "COMMANDS/S",

@@ -5,7 +5,6 @@ use meridian_admin::{
     usage::{UsageAmounts, UsageInterval, UsageQuery, UsageReport},
 };
 use meridian_topology::Month;
-use tabled::builder::Builder;
 
 use crate::{
     cluster::target::ClusterTarget,
@@ -67,9 +66,9 @@ fn next_page(report: &UsageReport) -> Option<String> {
 }
 
 fn text(report: &UsageReport) -> String {
-    let mut table = Builder::default();
     let head = ["DATABASE", "COMMANDS", "IN", "OUT", "BETWEEN REGIONS", "MEMORY GB-H", "STORAGE GB-H"];
-    table.push_record(head.into_iter().chain(report.currency.iter().flat_map(|_| ["COST", "BUDGET"])));
+    let mut table =
+        output::table(head.into_iter().chain(report.currency.iter().flat_map(|_| ["COST", "BUDGET"])));
     let mut add = |name: String, used: &UsageAmounts, budget: Option<String>| {
         let cells = [
             name,

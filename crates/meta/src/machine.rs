@@ -33,7 +33,7 @@ const CHARGES_PER_SNAPSHOT: u64 = 10_000_000;
 const CHARGES_PER_COMMAND: u64 = 500;
 
 /// A replica of the control plane's state.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct MetaStateMachine {
     state: LongMutex<MetaState>,
     /// The index of the last applied entry; 0 after a restore. Written under the lock of `state`.
@@ -41,17 +41,6 @@ pub struct MetaStateMachine {
     /// The work of the entries since the last request for a snapshot, in charges.
     charges: AtomicU64,
     map: watch::Sender<Arc<ClusterMap>>,
-}
-
-impl Default for MetaStateMachine {
-    fn default() -> Self {
-        MetaStateMachine {
-            state: LongMutex::default(),
-            index: AtomicU64::new(0),
-            charges: AtomicU64::new(0),
-            map: watch::Sender::new(Arc::new(MetaState::default().map().clone())),
-        }
-    }
 }
 
 impl MetaStateMachine {

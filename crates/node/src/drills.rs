@@ -1,7 +1,7 @@
 //! Injects faults for `meridian drill`. Only processes that allow drills accept them, and every fault has a time
 //! limit.
 
-use std::{collections::BTreeSet, fmt, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use meridian_proto::admin::break_request::Fault;
 use meridian_rt::{disk::SlowDisk, net::Partitions};
@@ -16,7 +16,8 @@ use crate::{member::Member, node::NodeProcess};
 const FAULT_DURATION_MAX: Duration = Duration::from_secs(600);
 
 /// The hooks through which faults are injected into a node.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("FaultHooks(by_setting: {by_setting})")]
 pub struct FaultHooks {
     /// Cuts connections between this process and others, in both directions.
     pub cuts: Partitions,
@@ -27,12 +28,6 @@ pub struct FaultHooks {
     pub stop: Arc<dyn Fn(StopOrder) + Send + Sync>,
     /// Whether drills are allowed by the `drills` setting, which administrators are warned about.
     pub by_setting: bool,
-}
-
-impl fmt::Debug for FaultHooks {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("FaultHooks").field("by_setting", &self.by_setting).finish_non_exhaustive()
-    }
 }
 
 /// How a drill stops a node.
@@ -52,6 +47,8 @@ pub(crate) struct InjectedFaults {
 }
 
 /// Ends a fault when it is dropped, or when the fault's time is over.
+#[derive(derive_more::Debug)]
+#[debug("FaultGuard")]
 struct FaultGuard {
     end: Arc<dyn Fn() + Send + Sync>,
     timer: AbortHandle,
@@ -74,12 +71,6 @@ impl Drop for FaultGuard {
     fn drop(&mut self) {
         self.timer.abort();
         (self.end)();
-    }
-}
-
-impl fmt::Debug for FaultGuard {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("FaultGuard").finish_non_exhaustive()
     }
 }
 

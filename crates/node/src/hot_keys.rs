@@ -281,17 +281,13 @@ impl HotKeyCounts {
 }
 
 /// Feeds the commands that one replica executes into the node's counters and the replica's profile.
+#[derive(derive_more::Debug)]
+#[debug("HotKeysObserver({node:?})")]
 pub(crate) struct HotKeysObserver {
     pub(crate) hot_keys: Arc<HotKeys>,
     pub(crate) node: NodeId,
     pub(crate) profiler: Arc<Profiler>,
     pub(crate) leadership: watch::Receiver<Leadership>,
-}
-
-impl std::fmt::Debug for HotKeysObserver {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("HotKeysObserver").field("node", &self.node).finish_non_exhaustive()
-    }
 }
 
 impl Observer for HotKeysObserver {

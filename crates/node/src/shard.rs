@@ -79,6 +79,8 @@ pub use state::ShardState;
 const UNLIMITED_ROOM: u64 = u64::MAX;
 
 /// A replica with its Raft group and its queue.
+#[derive(derive_more::Debug)]
+#[debug("Shard({id})")]
 pub struct Shard {
     this: Weak<Shard>,
     id: ShardId,
@@ -106,12 +108,6 @@ pub struct Shard {
     sizes: Mutex<Option<sizes::ListedSizes>>,
     figures: Mutex<figures::LastFigures>,
     pub(crate) meter: meter::ReplicationMeter,
-}
-
-impl std::fmt::Debug for Shard {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Shard").field("id", &self.id).finish_non_exhaustive()
-    }
 }
 
 impl Shard {

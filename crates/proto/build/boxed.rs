@@ -89,6 +89,42 @@ fn call(client: &str, method: &MethodDescriptorProto) -> String {
     )
 }
 
+/// The source of the trait `Call`, and of its implementation for the request of each method of `service`.
+pub(crate) fn generate_calls(service: &ServiceDescriptorProto) -> String {
+    let future =
+        "futures_util::future::BoxFuture<'static, Result<tonic::Response<Self::Response>, tonic::Status>>";
+    let implementation = |method: &MethodDescriptorProto| {
+        let name = function_name(method);
+        let input = path(method.input_type());
+        let output = streamed_if(method.server_streaming(), path(method.output_type()));
+        format!(
+            "
+            impl Call for {input} {{
+                type Response = {output};
+
+                fn send(self, mut client: Client) -> {future} {{
+                    Box::pin(async move {{ client.0.{name}(self.into_request()).await }})
+                }}
+            }}
+            "
+        )
+    };
+    let implementations: String = service.method.iter().map(implementation).collect();
+    format!(
+        "
+        use tonic::IntoRequest as _;
+
+        /// A request that knows its method.
+        pub trait Call: Clone + Send + Sync + 'static {{
+            type Response: Send;
+
+            fn send(self, client: Client) -> {future};
+        }}
+        {implementations}
+        "
+    )
+}
+
 /// A method of the server, which calls the boxed handler.
 fn forward(method: &MethodDescriptorProto) -> String {
     let name = function_name(method);

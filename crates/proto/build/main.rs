@@ -21,7 +21,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let mut files = descriptors.file.iter().filter(|file| file.package() == name);
         let service = files.find_map(|file| file.service.first()).ok_or(format!("{name} has no service"))?;
         let path = Path::new(&env::var("OUT_DIR")?).join(format!("{name}.boxed.rs"));
-        fs::write(path, boxed::generate(service))?;
+        let calls = if package == "admin" { boxed::generate_calls(service) } else { String::new() };
+        fs::write(path, boxed::generate(service) + &calls)?;
     }
     tonic_prost_build::configure().bytes(".").btree_map(".").compile_fds(descriptors)?;
     Ok(())

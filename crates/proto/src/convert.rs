@@ -3,6 +3,9 @@
 //! Converting to a message always succeeds. Converting from one fails with [`InvalidField`] if a field is invalid, because
 //! data from the network or a disk is never trusted.
 
+#[macro_use]
+mod field;
+
 mod access;
 mod auto_spread;
 mod backups;
@@ -26,9 +29,10 @@ pub use map_delta::changed_databases;
 pub use map_stream::{MapAssembler, MapDigest, MapPages};
 
 /// A field of a protobuf message has an invalid value.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the field {field} of a message is invalid")]
 pub struct InvalidField {
-    /// The field, as `message.field`.
+    /// The field, as `message.field`, or its enum.
     pub field: &'static str,
 }
 
@@ -38,10 +42,8 @@ impl InvalidField {
     }
 }
 
-impl std::fmt::Display for InvalidField {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "the field {} of a message is invalid", self.field)
+impl From<std::convert::Infallible> for InvalidField {
+    fn from(never: std::convert::Infallible) -> InvalidField {
+        match never {}
     }
 }
-
-impl std::error::Error for InvalidField {}

@@ -40,7 +40,7 @@ use meridian_command::{Args, ProxyCommand, ReplyError, ReplyWriter, introspect};
 use meridian_router::pubsub::{ChannelSpace, Message};
 
 use crate::{DatabaseState, cluster::sentinel::role, connection::Output, session::Session};
-pub(crate) use info::ProcessStats;
+pub use info::ProcessStats;
 pub(crate) use sync::SyncOptions;
 
 pub(crate) use pubsub::{message_of, unsubscribe_moved};

@@ -37,6 +37,7 @@ pub use cluster::view::{
     LeaderCounters, ListedReplica, ListedReplicaState, MemoryUse, Replication, ScriptTotals, ShardView,
     Topology,
 };
+pub use commands::ProcessStats;
 pub use config::{OutputLimit, OutputLimits, ProcessSettings, StoredSettings, settings_page};
 pub use connection::{CallError, Caller, Calls, LoginOutcome};
 pub use follower_read::counters::FollowerReadStats;
@@ -49,5 +50,5 @@ pub use state::buffer_pool::{BufferLease, PoolUsage};
 pub use state::database::DatabaseState;
 pub use state::process::{ProcessIdentity, ProcessState};
 pub use state::readiness::ReadinessLevel;
-pub use stats::metrics::{CommandMetrics, DatabaseMetrics, OTHER_DATABASES, ProcessMetrics};
+pub use stats::metrics::{CommandMetrics, DatabaseMetrics, OTHER_DATABASES};
 pub use trusted_proxies::{InvalidForwardedFor, TrustedProxies};

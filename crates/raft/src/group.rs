@@ -115,14 +115,9 @@ pub struct GroupStatus {
 pub type ProposalCallback = Box<dyn FnOnce(Result<ProposalReply, ProposeError>) + Send>;
 
 /// A replica of a shard on this node.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Group({})", _0.shard)]
 pub struct Group(pub(crate) Arc<RaftReplica>);
-
-impl std::fmt::Debug for Group {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Group({})", self.0.shard)
-    }
-}
 
 impl Group {
     /// The shard.

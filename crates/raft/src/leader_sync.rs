@@ -10,7 +10,8 @@ use parking_lot::Mutex;
 use crate::types::RaftTypeConfig;
 
 /// Holds the leader's pending sync notification until a follower acknowledges or the next heartbeat is due.
-#[derive(Default)]
+#[derive(Default, derive_more::Debug)]
+#[debug("LeaderSyncNotifier(leads in {:?})", _0.lock().leads_in)]
 pub(crate) struct LeaderSyncNotifier(Mutex<LeaderSyncState>);
 
 #[derive(Default)]
@@ -21,13 +22,6 @@ struct LeaderSyncState {
     answered: u64,
     /// The pending notification and its last index. It also covers all earlier entries.
     pending: Option<(u64, IOFlushed<RaftTypeConfig>)>,
-}
-
-impl std::fmt::Debug for LeaderSyncNotifier {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let state = self.0.lock();
-        f.debug_struct("LeaderSyncNotifier").field("leads_in", &state.leads_in).finish_non_exhaustive()
-    }
 }
 
 impl LeaderSyncNotifier {

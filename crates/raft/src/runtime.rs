@@ -3,7 +3,7 @@
 //! One type for production and simulation. (openraft's own seeded wrapper keeps its generator in a task-local and
 //! panics in tasks that tonic spawned.)
 
-use std::{fmt, future::Future, time::Duration};
+use std::{future::Future, time::Duration};
 
 use meridian_rt::random;
 use openraft_rt::AsyncRuntime;
@@ -11,13 +11,9 @@ use openraft_rt_tokio::TokioRuntime;
 use rand::{SeedableRng, rngs::StdRng};
 
 /// Tokio, with seedable randomness.
+#[derive(derive_more::Debug)]
+#[debug("SeededRuntime")]
 pub(crate) struct SeededRuntime(TokioRuntime);
-
-impl fmt::Debug for SeededRuntime {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SeededRuntime")
-    }
-}
 
 impl AsyncRuntime for SeededRuntime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;

@@ -3,7 +3,7 @@
 //! One entry carries one opaque [`Proposal`]: the same bytes go to the log, to every follower and to the state
 //! machine.
 
-use std::{any::Any, fmt};
+use std::any::Any;
 
 use bytes::Bytes;
 use meridian_topology::Durability;
@@ -56,23 +56,13 @@ pub(crate) type VoteRequest = openraft::raft::VoteRequest<RaftTypeConfig>;
 pub(crate) type VoteResponse = openraft::raft::VoteResponse<RaftTypeConfig>;
 
 /// The payload of an entry, as the proposer encoded it. With [`Durability::Memory`] the entry is [volatile](crate::volatile).
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug, derive_more::Display)]
+#[debug("{} bytes", _0.len())]
+#[display("{self:?}")]
 pub(crate) struct Proposal(pub(crate) Bytes, pub(crate) Durability);
 
 pub(crate) fn is_volatile(entry: &Entry) -> bool {
     matches!(entry.payload, EntryPayload::Normal(Proposal(_, Durability::Memory)))
-}
-
-impl fmt::Debug for Proposal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} bytes", self.0.len())
-    }
-}
-
-impl fmt::Display for Proposal {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Debug::fmt(self, f)
-    }
 }
 
 /// The state machine's reply; empty for entries that are not proposals.

@@ -2,21 +2,12 @@
 //!
 //! Scanning neither recurses nor allocates: one counter tracks the values outstanding in all nested aggregates.
 
-use std::fmt;
-
 use crate::number;
 
 /// The bytes are not a valid RESP reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("malformed RESP reply")]
 pub struct Malformed;
-
-impl fmt::Display for Malformed {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("malformed RESP reply")
-    }
-}
-
-impl std::error::Error for Malformed {}
 
 /// Incrementally finds the end of one reply in a growing buffer.
 #[derive(Clone, Copy, Debug)]

@@ -3,8 +3,6 @@
 //! An error raised in Rust passes through Lua as this module's error type. When a script catches it, it is converted
 //! to the value that Redis would have raised: a string with the caller's position, or a table with the field `err`.
 
-use std::fmt;
-
 use mlua::{Error, Lua, Value};
 
 use crate::work;
@@ -13,20 +11,13 @@ use crate::work;
 pub(crate) const TOO_MANY_RESULTS: &str = "too many results to unpack";
 
 /// An error raised by a Rust function that scripts call.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{}", String::from_utf8_lossy(text))]
 pub(crate) struct Raised {
     pub(crate) text: Vec<u8>,
     /// Whether scripts see the error as a table instead of a string.
     pub(crate) table: bool,
 }
-
-impl fmt::Display for Raised {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&String::from_utf8_lossy(&self.text))
-    }
-}
-
-impl std::error::Error for Raised {}
 
 /// Creates an error whose message starts with the caller's source position, as Lua's own libraries do.
 pub(crate) fn positioned(lua: &Lua, text: impl AsRef<[u8]>) -> Error {

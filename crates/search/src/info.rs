@@ -262,7 +262,7 @@ impl IndexInfo {
 
 fn definition(schema: &Schema) -> Item {
     let mut definition =
-        vec![("key_type", Word(schema.document_type.name())), ("prefixes", texts(&schema.prefixes))];
+        vec![("key_type", Word(schema.document_type.into_str())), ("prefixes", texts(&schema.prefixes))];
     definition.extend(
         (schema.language != Algorithm::English)
             .then(|| ("default_language", Word(name_of(LANGUAGES, &schema.language)))),

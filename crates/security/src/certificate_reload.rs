@@ -81,7 +81,7 @@ fn remind(watched: &[WatchedCredentials], reminded: &mut BTreeMap<Expiry, Instan
             continue;
         }
         let Expiry { file, subject, .. } = &expiry;
-        let role = expiry.role.as_str();
+        let role = expiry.role.into_str();
         match expiry.days_left() {
             ..0 => tracing::warn!(%file, role, subject, "the certificate has expired: peers reject it"),
             days => tracing::warn!(%file, role, subject, days, "the certificate expires soon"),

@@ -10,7 +10,7 @@ mod file;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt, io,
+    io,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -36,7 +36,8 @@ use crate::{
 pub const PLAIN: u32 = 0;
 
 /// The keys of a process; clones share them. The default value has none, and encrypts nothing.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Keyring(..)")]
 pub struct Keyring(Arc<Shared>);
 
 struct Shared {
@@ -135,12 +136,6 @@ pub(crate) struct KeyUse {
 impl Default for Keyring {
     fn default() -> Keyring {
         Keyring::new(None)
-    }
-}
-
-impl fmt::Debug for Keyring {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Keyring(..)")
     }
 }
 

@@ -43,7 +43,8 @@ const CRAMPED_BYTES: u64 = 32 << 20;
 const REWRITTEN: &str = "rewritten";
 
 /// The spool of a node; clones share it.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("Spool({} bytes)", self.bytes())]
 pub struct Spool(Arc<Shared>);
 
 struct Shared {
@@ -73,12 +74,6 @@ struct SpoolFile {
     is_synced: bool,
     /// Set while the file takes more payloads.
     encoder: Option<Encoder>,
-}
-
-impl std::fmt::Debug for Spool {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Spool").field("bytes", &self.bytes()).finish_non_exhaustive()
-    }
 }
 
 fn of_group(group: u32) -> RangeInclusive<FileId> {

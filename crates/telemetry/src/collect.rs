@@ -15,7 +15,7 @@ use meridian_doctor::HealthCheck;
 use meridian_node::{IndexState, Member, NodeObserver};
 use meridian_proto::admin::{Blocker, ReplicaStatus, StatusResponse, blocker::Subject};
 use meridian_proxy::{
-    DatabaseMetrics, DatabaseState, LATENCY_LIMITS, OTHER_DATABASES, ProcessMetrics, REPLICA_TIMEOUT,
+    DatabaseMetrics, DatabaseState, LATENCY_LIMITS, OTHER_DATABASES, ProcessStats, REPLICA_TIMEOUT,
 };
 use meridian_router::{
     ShardStatistics, TransactionCounts,
@@ -31,17 +31,17 @@ const WRITE_BUCKETS: u32 = 24;
 
 /// Adds the metrics of the process itself. `started` is its start time in seconds since 1970.
 pub(super) fn process(samples: &mut Samples, started: f64) {
-    let process = ProcessMetrics::read();
+    let process = ProcessStats::read();
     samples.add(Metric::Build, &[&env!("CARGO_PKG_VERSION")], 1);
     samples.add(Metric::Started, &[], started);
-    samples.add(Metric::Cpu, &[], process.cpu_seconds);
-    samples.add(Metric::Resident, &[], process.resident_bytes);
+    samples.add(Metric::Cpu, &[], process.cpu_seconds());
+    samples.add(Metric::Resident, &[], process.resident);
 }
 
 /// Adds the expiry times of the certificates that the process's connections depend on.
 pub(super) fn certificates(samples: &mut Samples, expiries: &[Expiry]) {
     for Expiry { role, file, subject, at, .. } in expiries {
-        samples.add(Metric::Certificate, &[&role.as_str(), file, subject], *at as f64);
+        samples.add(Metric::Certificate, &[&role.into_str(), file, subject], *at as f64);
     }
 }
 
@@ -49,7 +49,7 @@ pub(super) fn certificates(samples: &mut Samples, expiries: &[Expiry]) {
 pub(super) fn cluster(samples: &mut Samples, map: &ClusterMap) {
     let others = map.shards.keys().filter(|shard| **shard != ShardId::META);
     for shard in others.chain([&ShardId::META]) {
-        samples.add(Metric::Shard, &[&shard_label(shard.0)], 1);
+        samples.add(Metric::Shard, &[&shard.label()], 1);
     }
     for database in map
         .databases
@@ -72,9 +72,9 @@ pub(super) fn health(samples: &mut Samples, checks: impl Iterator<Item = Arc<Hea
     }
     let mut states = check.diagnosis.states();
     for (database, state) in states.by_ref().take(LABELLED_DATABASES_MAX) {
-        samples.add(Metric::DatabaseState, &[&database.name, &state.as_str()], true);
+        samples.add(Metric::DatabaseState, &[&database.name, &state.into_str()], true);
     }
-    for state in states.map(|(_, state)| state.as_str()).collect::<BTreeSet<_>>() {
+    for state in states.map(|(_, state)| state.into_str()).collect::<BTreeSet<_>>() {
         samples.add(Metric::DatabaseState, &[&OTHER_DATABASES, &state], true);
     }
     samples.add(Metric::HealthAge, &[], check.diagnosis.findings(false).age_ms as f64 / 1e3);
@@ -95,7 +95,7 @@ pub(super) fn clients(samples: &mut Samples, db: &DatabaseState) {
     samples.add(Metric::ClientsLimit, &[], db.process().settings().max_clients);
     samples.add(Metric::FailedLogins, &[&"client"], db.process().failed_logins());
     transactions(samples, db.process().transaction_counts());
-    let (mut databases, others) = db.process().metrics();
+    let (databases, mut others) = db.process().metrics();
     let has_others = db.process().map().databases.len() > LABELLED_DATABASES_MAX;
     for database in databases.iter().chain(has_others.then_some(&others)) {
         let name = &database.name;
@@ -131,20 +131,8 @@ pub(super) fn clients(samples: &mut Samples, db: &DatabaseState) {
     for (database, code) in db.process().unseen_errors(&databases) {
         samples.add(Metric::Errors, &[&database, &code], 0);
     }
-    databases.push(others);
-    latency(samples, &databases);
-    follower_read_staleness(samples, &databases);
-}
-
-fn follower_read_staleness(samples: &mut Samples, databases: &[DatabaseMetrics]) {
-    let mut all = (0, vec![0; LATENCY_LIMITS.len() + 1]);
-    for (micros, counts) in databases.iter().map(|database| &database.follower_read_staleness) {
-        all.0 += micros;
-        all.1.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
-    }
-    if all.1.iter().any(|count| *count > 0) {
-        samples.add(Metric::NearAge, &[], histogram(all.0, all.1));
-    }
+    databases.iter().for_each(|database| others.add(database, false));
+    latencies(samples, others);
 }
 
 /// Builds a histogram in seconds from a sum in microseconds and the counts of the buckets that [`LATENCY_LIMITS`]
@@ -154,18 +142,14 @@ fn histogram(micros: u64, counts: Vec<u64>) -> SeriesValue {
     SeriesValue::Histogram { sum: seconds(micros), buckets: limits.zip(counts).collect() }
 }
 
-/// Adds the command latencies, summed over all databases: a label for the database would create too many series.
-fn latency(samples: &mut Samples, databases: &[DatabaseMetrics]) {
-    let mut commands: BTreeMap<&str, (u64, Vec<u64>)> = BTreeMap::new();
-    let all = databases.iter().flat_map(|database| &database.commands);
-    for command in all.filter(|command| !command.latency.is_empty()) {
-        let (micros, counts) = commands.entry(&command.name).or_default();
-        *micros += command.micros;
-        counts.resize(command.latency.len(), 0);
-        counts.iter_mut().zip(&command.latency).for_each(|(sum, count)| *sum += count);
+/// Adds the histograms of `all` databases together: a label for the database would create too many series.
+fn latencies(samples: &mut Samples, all: DatabaseMetrics) {
+    for command in all.commands.into_iter().filter(|command| !command.latency.is_empty()) {
+        samples.add(Metric::Latency, &[&command.name], histogram(command.micros, command.latency));
     }
-    for (command, (micros, counts)) in commands {
-        samples.add(Metric::Latency, &[&command], histogram(micros, counts));
+    let (micros, counts) = all.follower_read_staleness;
+    if counts.iter().any(|count| *count > 0) {
+        samples.add(Metric::NearAge, &[], histogram(micros, counts));
     }
 }
 
@@ -199,7 +183,7 @@ pub(super) fn node(samples: &mut Samples, observer: &NodeObserver) {
     status.replicas.iter().for_each(|one| replica(samples, &status, one));
     let is_open = |shard: &ShardId| status.replicas.iter().any(|one| one.shard == shard.0);
     for shard in member.unopened().iter().filter(|shard| !is_open(shard)) {
-        samples.add(Metric::Stopped, &[&node, &shard_label(shard.0)], true);
+        samples.add(Metric::Stopped, &[&node, &shard.label()], true);
     }
     for shard in member.shards.all() {
         let labels: [&dyn std::fmt::Display; 2] = [&node, &shard.id()];
@@ -284,7 +268,7 @@ fn disk(samples: &mut Samples, status: &StatusResponse) {
 
 fn backups(samples: &mut Samples, status: &BackupStatus) {
     if status.error.is_some() {
-        samples.add(Metric::BackupProblem, &[&"", &BackupProblem::Failed.as_str()], true);
+        samples.add(Metric::BackupProblem, &[&"", &BackupProblem::Failed.into_str()], true);
     }
     let (labelled, others) = status.databases.split_at(status.databases.len().min(LABELLED_DATABASES_MAX));
     for database in labelled
@@ -299,7 +283,7 @@ fn backups(samples: &mut Samples, status: &BackupStatus) {
             millis.into_iter().for_each(|millis| samples.add(metric, &[&database.name], millis as f64 / 1e3));
         }
         for problem in &database.problems {
-            samples.add(Metric::BackupProblem, &[&database.name, &problem.as_str()], true);
+            samples.add(Metric::BackupProblem, &[&database.name, &problem.into_str()], true);
         }
     }
 }
@@ -330,15 +314,11 @@ fn live_migration(samples: &mut Samples, summary: &MigrationSummary) {
 
 fn blocker(samples: &mut Samples, blocker: &Blocker) {
     let (shard, database) = match &blocker.subject {
-        Some(Subject::Shard(shard)) => (shard_label(*shard), ""),
+        Some(Subject::Shard(shard)) => (ShardId(*shard).label(), ""),
         Some(Subject::Database(name)) => (String::new(), name.as_str()),
         None => return,
     };
     samples.add(Metric::Blocked, &[&shard, &database, &blocker.why], true);
-}
-
-fn shard_label(shard: u32) -> String {
-    if ShardId(shard) == ShardId::META { "meta".to_owned() } else { shard.to_string() }
 }
 
 /// The label of a database.
@@ -355,7 +335,7 @@ pub(super) fn map(member: &Member) -> Arc<ClusterMap> {
 }
 
 fn replica(samples: &mut Samples, status: &StatusResponse, replica: &ReplicaStatus) {
-    let shard = shard_label(replica.shard);
+    let shard = ShardId(replica.shard).label();
     let labels: [&dyn std::fmt::Display; 2] = [&status.node, &shard];
     samples.add(Metric::Leads, &labels, replica.serves == Some(true));
     samples.add(Metric::KnowsLeader, &labels, replica.leader != 0);

@@ -270,28 +270,17 @@ metrics! {
 }
 
 /// The value of a series.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, PartialEq, derive_more::From)]
 pub(super) enum SeriesValue {
     Integer(u64),
     Number(f64),
     /// The sum of all observations, and each bucket's upper bound and count. Counts are not cumulative: a bucket holds
     /// the observations above the previous bound, up to and including its own. The last bound is infinite.
+    #[from(skip)]
     Histogram {
         sum: f64,
         buckets: Vec<(f64, u64)>,
     },
-}
-
-impl From<u64> for SeriesValue {
-    fn from(value: u64) -> SeriesValue {
-        SeriesValue::Integer(value)
-    }
-}
-
-impl From<f64> for SeriesValue {
-    fn from(value: f64) -> SeriesValue {
-        SeriesValue::Number(value)
-    }
 }
 
 impl From<bool> for SeriesValue {

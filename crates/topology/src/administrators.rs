@@ -1,14 +1,15 @@
 //! Defines the administrator tokens and revoked certificates that the cluster map stores.
 
-use std::{collections::BTreeMap, fmt, str::FromStr};
+use std::{collections::BTreeMap, str::FromStr};
 
-use crate::{Author, Token};
+use crate::{Author, Token, units::variant_named};
 
 /// Maximum number of tokens, and separately of revoked certificates.
 const ENTRIES_MAX: usize = 1024;
 
 /// The permissions of an administrator. Each role includes those of the roles before it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display, strum::VariantArray)]
+#[display(rename_all = "lowercase")]
 pub enum AdminRole {
     /// May view nodes, shards and databases, but not data.
     View,
@@ -18,24 +19,11 @@ pub enum AdminRole {
     Admin,
 }
 
-impl fmt::Display for AdminRole {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            AdminRole::View => "view",
-            AdminRole::Backup => "backup",
-            AdminRole::Admin => "admin",
-        })
-    }
-}
-
 impl FromStr for AdminRole {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<AdminRole, Self::Err> {
-        let mut roles = [AdminRole::View, AdminRole::Backup, AdminRole::Admin].into_iter();
-        roles
-            .find(|role| text.trim().eq_ignore_ascii_case(&role.to_string()))
-            .ok_or("write view, backup or admin")
+        variant_named(text).ok_or("write view, backup or admin")
     }
 }
 

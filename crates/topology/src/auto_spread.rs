@@ -1,11 +1,12 @@
 //! Defines the setting and the state of a database that the cluster splits and merges by itself. Since format 6.
 
-use std::{collections::BTreeMap, fmt, str::FromStr};
+use std::{collections::BTreeMap, str::FromStr};
 
 use crate::{Limits, SLOT_COUNT, ShardId, Slot, SlotMap, SlotRange};
 
 /// The numbers of shards between which the cluster splits and merges a database: `1 <= min <= max <= SLOT_COUNT`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("auto:{min}-{max}")]
 pub struct AutoSpread {
     min: u32,
     max: u32,
@@ -36,12 +37,6 @@ impl AutoSpread {
 impl Default for AutoSpread {
     fn default() -> AutoSpread {
         AutoSpread { min: 1, max: 16 }
-    }
-}
-
-impl fmt::Display for AutoSpread {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "auto:{}-{}", self.min, self.max)
     }
 }
 

@@ -265,7 +265,8 @@ pub struct DestinationSurvey {
 }
 
 /// The empty state in which a database was created. Its archive starts from there, until it has a backup. Since format 7.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// Archives store it as JSON, under the names of its fields.
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Creation {
     /// In cluster time.
     pub time_ms: u64,

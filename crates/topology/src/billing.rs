@@ -1,6 +1,6 @@
 //! Defines the quantities that a database consumes, the price list, and amounts of money.
 
-use std::{fmt, iter::Sum, ops::AddAssign, str::FromStr};
+use std::{iter::Sum, ops::AddAssign, str::FromStr};
 
 /// Bytes in the GB of prices and reports.
 pub const GB: f64 = (1_u64 << 30) as f64;
@@ -8,7 +8,20 @@ pub const GB: f64 = (1_u64 << 30) as f64;
 const GB_HOUR: f64 = GB / 1024.0 * 3600.0;
 
 /// An amount of the price list's currency, in billionths. An integer, so that replicas agree on it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    derive_more::Display,
+    serde::Serialize,
+    serde::Deserialize,
+)]
+#[display("{}", self.units())]
 pub struct Money(pub u64);
 
 /// The text or number is not an amount of money.
@@ -37,12 +50,6 @@ impl FromStr for Money {
 
     fn from_str(text: &str) -> Result<Money, InvalidMoney> {
         text.trim().parse::<f64>().map_err(|_| InvalidMoney)?.try_into()
-    }
-}
-
-impl fmt::Display for Money {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.units().fmt(f)
     }
 }
 
@@ -108,8 +115,9 @@ impl Sum for Consumption {
     }
 }
 
-/// The operator's price list.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// The operator's price list. Manifests store it as JSON, under the names of its fields.
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[serde(default)]
 pub struct Prices {
     /// The name of the currency; see [`is_label`].
     pub currency: String,

@@ -1,12 +1,17 @@
 //! Defines how a spread database treats commands whose keys are on several shards.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
-use crate::{Feature, Format};
+use strum::VariantArray as _;
+
+use crate::{Feature, Format, units::variant_named};
 
 /// The behaviour of commands, transactions and scripts over several shards. Its number is stored. Before format 6, every
 /// database has the default and behaves as with [`CrossShard::Refuse`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, derive_more::Display, strum::VariantArray,
+)]
+#[display(rename_all = "lowercase")]
 pub enum CrossShard {
     /// They are refused with `CROSSSLOT`, or split without atomicity, as MSET is.
     Refuse = 0,
@@ -18,11 +23,9 @@ pub enum CrossShard {
 }
 
 impl CrossShard {
-    const ALL: [CrossShard; 3] = [CrossShard::Refuse, CrossShard::Unordered, CrossShard::Atomic];
-
     /// The mode with this number.
     pub fn from_number(number: u32) -> Option<CrossShard> {
-        CrossShard::ALL.into_iter().find(|mode| *mode as u32 == number)
+        CrossShard::VARIANTS.iter().copied().find(|mode| *mode as u32 == number)
     }
 
     /// Whether commands over several shards run as transactions.
@@ -42,18 +45,10 @@ impl CrossShard {
     }
 }
 
-impl fmt::Display for CrossShard {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(["refuse", "unordered", "atomic"][*self as usize])
-    }
-}
-
 impl FromStr for CrossShard {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<CrossShard, &'static str> {
-        let found =
-            CrossShard::ALL.into_iter().find(|mode| mode.to_string().eq_ignore_ascii_case(text.trim()));
-        found.ok_or("the cross-shard mode is atomic, unordered or refuse")
+        variant_named(text).ok_or("the cross-shard mode is atomic, unordered or refuse")
     }
 }

@@ -2,9 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fmt,
     hash::{DefaultHasher, Hasher},
-    ops::Deref,
 };
 
 use crate::{ClusterMap, CopyOnWrite, Database, DatabaseId, DatabaseMode, IdMap, Placement, ShardId};
@@ -21,8 +19,10 @@ const LARGE: usize = 2000;
 type DatabaseSet = IdMap<DatabaseId, ()>;
 
 /// The databases by id. The indexes follow from them, and are neither stored nor sent.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, derive_more::Debug, derive_more::Deref)]
+#[debug("{all:?}")]
 pub struct DatabaseTable {
+    #[deref]
     all: IdMap<DatabaseId, CopyOnWrite<Database>>,
     /// By the hash of a database's name, and of each of its users' names.
     by_name: IdMap<u32, CopyOnWrite<Vec<DatabaseId>>>,
@@ -210,14 +210,6 @@ impl ClusterMap {
     }
 }
 
-impl Deref for DatabaseTable {
-    type Target = IdMap<DatabaseId, CopyOnWrite<Database>>;
-
-    fn deref(&self) -> &Self::Target {
-        &self.all
-    }
-}
-
 impl PartialEq for DatabaseTable {
     fn eq(&self, other: &DatabaseTable) -> bool {
         self.all == other.all
@@ -225,12 +217,6 @@ impl PartialEq for DatabaseTable {
 }
 
 impl Eq for DatabaseTable {}
-
-impl fmt::Debug for DatabaseTable {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.all.fmt(f)
-    }
-}
 
 impl FromIterator<(DatabaseId, CopyOnWrite<Database>)> for DatabaseTable {
     fn from_iter<I: IntoIterator<Item = (DatabaseId, CopyOnWrite<Database>)>>(databases: I) -> DatabaseTable {

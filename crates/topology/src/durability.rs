@@ -1,11 +1,14 @@
 //! Defines when a database's writes are acknowledged, and what the cluster map knows of their loss. Since format 6.
 
-use std::{fmt, str::FromStr, time::Duration};
+use std::{str::FromStr, time::Duration};
 
-use crate::{ClusterMap, Database, Epoch, PlacementError, ShardInfo};
+use crate::{ClusterMap, Database, Epoch, PlacementError, ShardInfo, units::variant_named};
 
 /// The place where a majority of the voters holds a write when it is acknowledged.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, derive_more::Display, strum::VariantArray,
+)]
+#[display(rename_all = "lowercase")]
 pub enum Durability {
     /// Synced to disk.
     #[default]
@@ -27,24 +30,11 @@ impl Durability {
     }
 }
 
-impl fmt::Display for Durability {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Durability::Disk => "disk",
-            Durability::Memory => "memory",
-        })
-    }
-}
-
 impl FromStr for Durability {
     type Err = PlacementError;
 
     fn from_str(text: &str) -> Result<Durability, PlacementError> {
-        match text.trim().to_ascii_lowercase().as_str() {
-            "disk" => Ok(Durability::Disk),
-            "memory" => Ok(Durability::Memory),
-            _ => Err(PlacementError::Durability(text.to_owned())),
-        }
+        variant_named(text).ok_or_else(|| PlacementError::Durability(text.to_owned()))
     }
 }
 

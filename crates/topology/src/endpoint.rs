@@ -1,6 +1,6 @@
 //! Defines the public endpoints: the addresses, usually of load balancers, at which applications reach each region.
 
-use std::{fmt, net::Ipv6Addr, str::FromStr};
+use std::{net::Ipv6Addr, str::FromStr};
 
 use crate::{ClusterMap, Database, Region};
 
@@ -17,11 +17,12 @@ pub enum EndpointProtocol {
 }
 
 /// A host name or an IP address in the form that a URL needs. It is safe to print in a shell script.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
 pub struct UrlHost(String);
 
 /// The address at which clients connect with one protocol.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, derive_more::Display)]
+#[display("{}", self.url(""))]
 pub struct Endpoint {
     /// The protocol.
     pub protocol: EndpointProtocol,
@@ -101,12 +102,6 @@ impl FromStr for UrlHost {
     }
 }
 
-impl fmt::Display for UrlHost {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
 impl Endpoint {
     /// The scheme of its URL.
     pub fn scheme(&self) -> &'static str {
@@ -143,12 +138,6 @@ impl FromStr for Endpoint {
         };
         let (host, port) = UrlHost::with_port(rest.trim_end_matches('/'))?;
         Ok(Endpoint { protocol, tls, host, port: port.unwrap_or(usual) })
-    }
-}
-
-impl fmt::Display for Endpoint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.url(""))
     }
 }
 

@@ -5,7 +5,8 @@ use std::fmt;
 use crate::{ChangeDatabaseError, ClusterMap, DatabaseId, RestoreMark};
 
 /// Determines which commands of clients a database executes. The numbers appear in logs and snapshots.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, derive_more::Display)]
+#[display(rename_all = "kebab-case")]
 pub enum DatabaseMode {
     /// Clients read and write.
     #[default]
@@ -24,17 +25,6 @@ impl DatabaseMode {
     pub fn from_number(number: u8) -> Option<DatabaseMode> {
         use DatabaseMode as M;
         [M::Open, M::Loading, M::Following, M::ReadOnly].into_iter().find(|mode| *mode as u8 == number)
-    }
-}
-
-impl fmt::Display for DatabaseMode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            DatabaseMode::Open => "open",
-            DatabaseMode::Loading => "loading",
-            DatabaseMode::Following => "following",
-            DatabaseMode::ReadOnly => "read-only",
-        })
     }
 }
 

@@ -2,12 +2,9 @@
 
 mod feature;
 
-use std::{
-    fmt,
-    sync::{
-        Arc,
-        atomic::{AtomicU32, Ordering},
-    },
+use std::sync::{
+    Arc,
+    atomic::{AtomicU32, Ordering},
 };
 
 pub use feature::Feature;
@@ -19,7 +16,7 @@ pub use feature::Feature;
 /// a node can be rolled back to that build.
 ///
 /// Formats have no ordering operators: code that depends on the format asks for a [`Feature`] with [`Format::has`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, derive_more::Display)]
 pub struct Format(u32);
 
 impl Format {
@@ -102,12 +99,6 @@ impl From<u32> for Format {
     #[inline]
     fn from(number: u32) -> Format {
         Format(number).raised_to(Format::FIRST)
-    }
-}
-
-impl fmt::Display for Format {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
     }
 }
 

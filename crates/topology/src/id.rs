@@ -1,22 +1,42 @@
 //! Defines a newtype for every identifier, so that a node id cannot be used as a shard id.
 
-use std::{fmt, str::FromStr, sync::Arc};
+use std::{str::FromStr, sync::Arc};
+
+use derive_more::Display;
 
 /// Identifies a node for the life of the cluster. Assigned by the meta group, starts at 1, never reused.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Display)]
 pub struct NodeId(pub u64);
 
 /// Identifies a shard, which is one Raft group. Shard 0 is the meta group; data shards start at 1.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    Display,
+    serde::Serialize,
+    serde::Deserialize,
+)]
 pub struct ShardId(pub u32);
 
 impl ShardId {
     /// The group that holds the cluster map.
     pub const META: ShardId = ShardId(0);
+
+    /// Its name in tables, events and metrics: its number, or `meta`.
+    pub fn label(self) -> String {
+        if self == ShardId::META { "meta".to_owned() } else { self.to_string() }
+    }
 }
 
 /// Identifies a database. 0 is the database `default`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Display)]
 pub struct DatabaseId(pub u32);
 
 impl DatabaseId {
@@ -25,24 +45,18 @@ impl DatabaseId {
 }
 
 /// Version of the cluster map; grows by one with every change of it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Display)]
 pub struct Epoch(pub u64);
 
 /// Identifies a cluster permanently: 128 random bits, generated at bootstrap.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Display)]
+#[display("{_0:032x}")]
 pub struct ClusterId(pub u128);
 
 /// The text is not 32 hexadecimal digits.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a cluster id is 32 hexadecimal digits")]
 pub struct ParseClusterIdError;
-
-impl fmt::Display for ParseClusterIdError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a cluster id is 32 hexadecimal digits")
-    }
-}
-
-impl std::error::Error for ParseClusterIdError {}
 
 impl FromStr for ClusterId {
     type Err = ParseClusterIdError;
@@ -56,32 +70,12 @@ impl FromStr for ClusterId {
 }
 
 /// A geographic failure domain, whose nodes can all fail together.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Display)]
 pub struct Region(pub Arc<str>);
 
 /// A failure domain inside a region.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Display)]
 pub struct Zone(pub Arc<str>);
-
-macro_rules! display_inner {
-    ($($name:ident => $format:literal),+ $(,)?) => {
-        $(impl fmt::Display for $name {
-            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                write!(f, $format, self.0)
-            }
-        })+
-    };
-}
-
-display_inner!(
-    NodeId => "{}",
-    ShardId => "{}",
-    DatabaseId => "{}",
-    Epoch => "{}",
-    ClusterId => "{:032x}",
-    Region => "{}",
-    Zone => "{}",
-);
 
 #[cfg(test)]
 mod tests {

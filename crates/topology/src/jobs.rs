@@ -6,7 +6,7 @@
 
 mod request;
 
-use std::{fmt, str::FromStr, time::Duration};
+use std::{str::FromStr, time::Duration};
 
 use crate::{BackupChangeError, ChangeDatabaseError, ClusterMap, DatabaseId, Fence, NodeId, backups::cut};
 pub use request::{ExistingKeys, JobRequest, JobWork, RequestedPoint, RestoreRequest};
@@ -22,14 +22,9 @@ const NOTE_CHARS_MAX: usize = 400;
 const ERROR_CHARS_MAX: usize = 2000;
 
 /// Identifies a job. It is random, because a recovery takes counters back.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{_0:016x}")]
 pub struct JobId(pub u64);
-
-impl fmt::Display for JobId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:016x}", self.0)
-    }
-}
 
 impl FromStr for JobId {
     type Err = JobError;

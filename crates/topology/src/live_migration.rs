@@ -3,7 +3,7 @@
 //! The step of the migration determines the database's mode, and one command changes both. Every change names the
 //! revision that it is based on, so a process that has missed a change cannot make one. Times are Unix milliseconds.
 
-use std::{collections::BTreeMap, fmt};
+use std::collections::BTreeMap;
 
 use crate::{
     ChangeDatabaseError, ClusterMap, Database, DatabaseId, DatabaseMode, Feature, Fence, ServerVersion,
@@ -18,7 +18,8 @@ const DETAILS_BYTES_MAX: usize = 64 << 10;
 const RANGES_MAX: usize = crate::SLOT_COUNT as usize;
 
 /// How a migration reads its source.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub enum LiveMethod {
     /// As a replica of one server.
     Psync,
@@ -28,19 +29,10 @@ pub enum LiveMethod {
     Scan,
 }
 
-impl fmt::Display for LiveMethod {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            LiveMethod::Psync => "psync",
-            LiveMethod::Cluster => "cluster",
-            LiveMethod::Scan => "scan",
-        })
-    }
-}
-
 /// The step that a migration has begun. A step is recorded before anything is done for it, so after a crash it says
 /// what may have happened.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, derive_more::Display, strum::VariantArray)]
+#[display(rename_all = "kebab-case")]
 pub enum LiveStep {
     /// The database lacks keys of the source.
     Copying,
@@ -61,18 +53,6 @@ pub enum LiveStep {
 }
 
 impl LiveStep {
-    /// All steps, in order.
-    pub const ALL: [LiveStep; 8] = [
-        LiveStep::Copying,
-        LiveStep::Following,
-        LiveStep::Pausing,
-        LiveStep::Demoting,
-        LiveStep::CutOver,
-        LiveStep::Draining,
-        LiveStep::Promoting,
-        LiveStep::RolledBack,
-    ];
-
     /// The database's mode during this step.
     pub fn mode(self) -> DatabaseMode {
         use LiveStep as S;
@@ -106,35 +86,15 @@ impl LiveStep {
     }
 }
 
-impl fmt::Display for LiveStep {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            LiveStep::Copying => "copying",
-            LiveStep::Following => "following",
-            LiveStep::Pausing => "pausing",
-            LiveStep::Demoting => "demoting",
-            LiveStep::CutOver => "cut-over",
-            LiveStep::Draining => "draining",
-            LiveStep::Promoting => "promoting",
-            LiveStep::RolledBack => "rolled-back",
-        })
-    }
-}
-
 /// The process that runs a migration.
-#[derive(Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Default, PartialEq, Eq, derive_more::Debug)]
+#[debug("LiveRunner({address})")]
 pub struct LiveRunner {
     /// The `host:port` at which other `migrate` commands reach it.
     pub address: String,
     /// A random text that identifies the process, and that it may require of its callers. Empty in a map or a listing
     /// for a caller without the role `admin`.
     pub secret: String,
-}
-
-impl fmt::Debug for LiveRunner {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LiveRunner").field("address", &self.address).finish_non_exhaustive()
-    }
 }
 
 /// One server of the source. Its index in [`LiveMigration::streams`] identifies its position in the shards.

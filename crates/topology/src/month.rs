@@ -1,6 +1,6 @@
 //! Defines calendar months in UTC, the periods of usage reports and budgets.
 
-use std::{fmt, str::FromStr};
+use std::str::FromStr;
 
 use chrono::{DateTime, Datelike, Months};
 
@@ -8,7 +8,8 @@ use chrono::{DateTime, Datelike, Months};
 pub const HOUR_MS: u64 = 3_600_000;
 
 /// A month, counted from January 1970.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, derive_more::Display)]
+#[display("{}-{:02}", 1970 + _0 / 12, _0 % 12 + 1)]
 pub struct Month(pub u32);
 
 /// The text is not a month.
@@ -53,12 +54,6 @@ impl FromStr for Month {
             (Ok(year @ 1970..=9999), Ok(month @ 1..=12)) => Ok(Month((year - 1970) * 12 + month - 1)),
             _ => Err(InvalidMonth),
         }
-    }
-}
-
-impl fmt::Display for Month {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}-{:02}", 1970 + self.0 / 12, self.0 % 12 + 1)
     }
 }
 

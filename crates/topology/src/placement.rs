@@ -8,6 +8,7 @@ use std::{
 
 use crate::{
     ClusterMap, Database, DatabaseId, Durability, Feature, NodeId, NodeState, Region, ShardId, ShardInfo,
+    units::variant_named,
 };
 
 /// The number of voters needed to survive the loss of a zone, and of a region (two in each of two regions, one in a
@@ -25,7 +26,10 @@ const SHARDS_PER_NODE_MAX: usize = 16;
 pub const SHARED_DATABASES_MAX: usize = 2000;
 
 /// The failure that a shard must survive without losing availability or data.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, derive_more::Display, strum::VariantArray,
+)]
+#[display(rename_all = "lowercase")]
 pub enum Survive {
     /// The loss of a node, and of a zone if the home region has three zones.
     #[default]
@@ -34,24 +38,11 @@ pub enum Survive {
     Region,
 }
 
-impl fmt::Display for Survive {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Survive::Zone => "zone",
-            Survive::Region => "region",
-        })
-    }
-}
-
 impl FromStr for Survive {
     type Err = PlacementError;
 
     fn from_str(text: &str) -> Result<Survive, PlacementError> {
-        match text.trim().to_ascii_lowercase().as_str() {
-            "zone" => Ok(Survive::Zone),
-            "region" => Ok(Survive::Region),
-            _ => Err(PlacementError::Survive(text.to_owned())),
-        }
+        variant_named(text).ok_or_else(|| PlacementError::Survive(text.to_owned()))
     }
 }
 

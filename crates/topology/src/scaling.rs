@@ -1,9 +1,9 @@
 //! Defines the part of the map by which the cluster balances itself: the mode, the capacities of nodes and the weights of
 //! shards. Since format 6.
 
-use std::{collections::BTreeMap, fmt, str::FromStr};
+use std::{collections::BTreeMap, str::FromStr};
 
-use crate::{ClusterMap, NodeId, ShardId, ShardInfo};
+use crate::{ClusterMap, NodeId, ShardId, ShardInfo, units::variant_named};
 
 /// A shared shard is overloaded if its leader is busy for this share of the time, in thousandths.
 pub const BUSY_PERMILLE_MAX: u32 = 600;
@@ -13,7 +13,19 @@ pub const SHARD_MEMORY_PERMILLE_MAX: u32 = 250;
 pub const NODE_MEMORY_PERMILLE_MAX: u32 = 700;
 
 /// How far the cluster acts by itself on load and memory.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    derive_more::Display,
+    strum::IntoStaticStr,
+    strum::VariantArray,
+)]
+#[display(rename_all = "lowercase")]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum ScalingMode {
     /// Replicas and leaders are balanced by their numbers, and an overloaded shard sheds a database to a new one.
     #[default]
@@ -31,25 +43,9 @@ impl ScalingMode {
     pub const ALL: [ScalingMode; 4] =
         [ScalingMode::Basic, ScalingMode::Advise, ScalingMode::On, ScalingMode::Paused];
 
-    /// Its name in commands and in JSON.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            ScalingMode::Basic => "basic",
-            ScalingMode::Advise => "advise",
-            ScalingMode::On => "on",
-            ScalingMode::Paused => "paused",
-        }
-    }
-
     /// Whether the placement follows the weights of shards.
     pub fn uses_weights(self) -> bool {
         matches!(self, ScalingMode::On | ScalingMode::Paused)
-    }
-}
-
-impl fmt::Display for ScalingMode {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
     }
 }
 
@@ -62,8 +58,7 @@ impl FromStr for ScalingMode {
     type Err = ParseScalingModeError;
 
     fn from_str(text: &str) -> Result<ScalingMode, ParseScalingModeError> {
-        let mut modes = ScalingMode::ALL.into_iter();
-        modes.find(|mode| mode.as_str().eq_ignore_ascii_case(text.trim())).ok_or(ParseScalingModeError)
+        variant_named(text).ok_or(ParseScalingModeError)
     }
 }
 

@@ -7,9 +7,12 @@ use std::{
     time::Duration,
 };
 
-use crate::units::{DurationSetting, EntryName, count};
+use strum::VariantArray as _;
 
-use crate::ShardId;
+use crate::{
+    ShardId,
+    units::{DurationSetting, EntryName, count},
+};
 
 /// The default of [`ClusterSetting::ReplaceAfter`].
 pub const REPLACE_AFTER: Duration = Duration::from_secs(300);
@@ -25,7 +28,8 @@ const VALUE_BYTES_MAX: usize = 4096;
 const HIDDEN: &str = "(hidden)";
 
 /// A setting of the cluster. Each is also a startup setting of the same name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantArray)]
+#[strum(serialize_all = "snake_case", const_into_str)]
 pub enum ClusterSetting {
     Webhook,
     ReplaceAfter,
@@ -36,24 +40,8 @@ pub enum ClusterSetting {
 }
 
 impl ClusterSetting {
-    pub const ALL: [ClusterSetting; 6] = {
-        use ClusterSetting::{BackupKeyFile, RebalanceAfter, ReplaceAfter, SkipEntries, TraceOneIn, Webhook};
-        [Webhook, ReplaceAfter, RebalanceAfter, TraceOneIn, BackupKeyFile, SkipEntries]
-    };
-
-    pub fn name(self) -> &'static str {
-        match self {
-            ClusterSetting::Webhook => "webhook",
-            ClusterSetting::ReplaceAfter => "replace_after",
-            ClusterSetting::RebalanceAfter => "rebalance_after",
-            ClusterSetting::TraceOneIn => "trace_one_in",
-            ClusterSetting::BackupKeyFile => "backup_key_file",
-            ClusterSetting::SkipEntries => "skip_entries",
-        }
-    }
-
     pub fn named(name: &str) -> Option<ClusterSetting> {
-        ClusterSetting::ALL.into_iter().find(|setting| setting.name() == name)
+        ClusterSetting::VARIANTS.iter().copied().find(|setting| setting.into_str() == name)
     }
 
     /// The usual spelling of a value.
@@ -93,7 +81,8 @@ pub struct ClusterSettings(pub BTreeMap<String, String>);
 
 impl<T: ToString> FromIterator<(ClusterSetting, T)> for ClusterSettings {
     fn from_iter<I: IntoIterator<Item = (ClusterSetting, T)>>(values: I) -> ClusterSettings {
-        let named = values.into_iter().map(|(setting, value)| (setting.name().to_owned(), value.to_string()));
+        let named =
+            values.into_iter().map(|(setting, value)| (setting.into_str().to_owned(), value.to_string()));
         ClusterSettings(named.collect())
     }
 }
@@ -111,7 +100,7 @@ impl ClusterSettings {
     }
 
     pub fn get(&self, setting: ClusterSetting) -> Option<&str> {
-        self.0.get(setting.name()).map(String::as_str)
+        self.0.get(setting.into_str()).map(String::as_str)
     }
 
     /// Sets or removes a value.
@@ -141,7 +130,7 @@ impl ClusterSettings {
         let skipped =
             [self, own].map(|settings| settings.get(ClusterSetting::SkipEntries).unwrap_or_default());
         all.0.insert(
-            ClusterSetting::SkipEntries.name().to_owned(),
+            ClusterSetting::SkipEntries.into_str().to_owned(),
             skipped.join(",").trim_matches(',').to_owned(),
         );
         all
@@ -149,7 +138,7 @@ impl ClusterSettings {
 
     /// Hides the URL of the webhook among stored values: whoever knows it can send alerts.
     pub fn hide_secrets(values: &mut BTreeMap<String, String>) {
-        if let Some(url) = values.get_mut(ClusterSetting::Webhook.name()).filter(|url| !url.is_empty()) {
+        if let Some(url) = values.get_mut(ClusterSetting::Webhook.into_str()).filter(|url| !url.is_empty()) {
             HIDDEN.clone_into(url);
         }
     }

@@ -2,13 +2,11 @@
 //!
 //! Source: Redis cluster specification, "Key distribution model" and "Hash tags".
 
-use std::fmt;
-
 /// How many slots a database has.
 pub const SLOT_COUNT: u16 = 16_384;
 
 /// One of the 16384 parts of a database's keyspace.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, derive_more::Display)]
 pub struct Slot(u16);
 
 impl Slot {
@@ -30,12 +28,6 @@ impl Slot {
     /// All slots in order.
     pub fn all() -> impl Iterator<Item = Slot> {
         (0..SLOT_COUNT).map(Slot)
-    }
-}
-
-impl fmt::Display for Slot {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0)
     }
 }
 

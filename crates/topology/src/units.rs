@@ -16,8 +16,9 @@ pub struct DurationSetting(pub Duration);
 pub struct ByteSize(pub u64);
 
 /// Identifies an entry of a shard's Raft log as `SHARD:INDEX`, the form in which nodes report it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, derive_more::Display)]
 #[serde(into = "String")]
+#[display("{shard}:{index}")]
 pub struct EntryName {
     pub shard: u32,
     pub index: u64,
@@ -111,6 +112,11 @@ impl DurationSetting {
     }
 }
 
+/// The variant that is displayed as `text`, in any case and between any spaces.
+pub fn variant_named<T: strum::VariantArray + fmt::Display + Copy>(text: &str) -> Option<T> {
+    T::VARIANTS.iter().copied().find(|variant| variant.to_string().eq_ignore_ascii_case(text.trim()))
+}
+
 impl FromStr for DurationSetting {
     type Err = String;
 
@@ -162,12 +168,6 @@ impl FromStr for EntryName {
             Some(EntryName { shard: shard.parse().ok()?, index: index.parse().ok()? })
         });
         name.ok_or_else(|| "write an entry as SHARD:INDEX, like \"3:12345\"".to_owned())
-    }
-}
-
-impl fmt::Display for EntryName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}:{}", self.shard, self.index)
     }
 }
 

@@ -9,7 +9,7 @@ use meridian_command::{CommandSpec, EngineCommand, Flags, Group, ProxyCommand};
 
 fn path_of(spec: &CommandSpec) -> PathBuf {
     let file = spec.name.to_ascii_lowercase().replace('|', "-") + ".case";
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("cases").join(spec.group.redis()).join(file)
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("cases").join(spec.group.into_str()).join(file)
 }
 
 /// Further files of a command: what a later version of Redis added to it, as in `set.8.4.case`.

@@ -32,7 +32,7 @@ fn redis_knows(spec: &CommandSpec) -> bool {
 }
 
 fn is_of_module(spec: &CommandSpec) -> bool {
-    matches!(spec.group.redis(), "json" | "search" | "bloom")
+    matches!(spec.group.into_str(), "json" | "search" | "bloom")
 }
 
 /// Whether the installed Redis has all options of a command.

@@ -10,7 +10,7 @@ use meridian_proto::{
 };
 use meridian_topology::{ClusterMap, DatabaseId, NodeId};
 
-use crate::{AdminError, AdminStub, ClusterClient, NodeClient};
+use crate::{AdminError, ClusterClient};
 
 /// How long a node may take to answer. A dead node delays the result by this much.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,10 +43,7 @@ impl ClusterClient {
     ) -> Inspection {
         let request = InspectRequest { cluster: bytes_of_u128(map.cluster.0), ..request };
         let calls = map.nodes.values().filter(|node| nodes.contains(&node.id)).map(|node| {
-            let request = request.clone();
-            let inspect = |mut stub: AdminStub| async move { stub.inspect(request).await };
-            let answer =
-                async { NodeClient::new(&node.address, &self.pool)?.call(INSPECT_TIMEOUT, inspect).await };
+            let answer = self.call_node(node, INSPECT_TIMEOUT, request.clone());
             async { (node.id, answer.await) }
         });
         let answers = join_all(calls).await;

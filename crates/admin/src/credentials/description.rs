@@ -7,10 +7,10 @@ use std::time::Duration;
 use meridian_rt::clock::rfc3339;
 use meridian_topology::{DatabaseId, ListedDatabase, Token};
 use schemars::JsonSchema;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::{Credential, TokenAccess, token_details};
-use crate::{AdminError, json_fields::JsonFields};
+use crate::{AdminError, json_body};
 
 /// How far the clocks of a proxy and the meta leader may differ, in milliseconds.
 const CLOCK_SKEW_MS: u64 = 60_000;
@@ -83,35 +83,23 @@ impl From<&Credential> for CreatedToken {
 }
 
 /// The options of a new credential.
-#[derive(Debug, Default, JsonSchema)]
-#[schemars(default, deny_unknown_fields)]
+#[derive(Debug, Default, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
 pub struct NewToken {
+    #[serde(deserialize_with = "json_body::or_default")]
     read_only: bool,
+    #[serde(deserialize_with = "json_body::or_default")]
     no_admin: bool,
+    #[serde(deserialize_with = "json_body::or_default")]
     label: String,
     #[schemars(with = "u64")]
     expires_in_seconds: Option<u64>,
     /// The credential is revoked together with the one that creates it, and expires no later.
+    #[serde(deserialize_with = "json_body::or_default")]
     pub ends_with_creator: bool,
 }
 
 impl NewToken {
-    /// Parses the body of a request.
-    ///
-    /// # Errors
-    /// [`AdminError::Invalid`] if a field is unknown or has the wrong type.
-    pub fn parse(body: &[u8]) -> Result<NewToken, AdminError> {
-        let mut fields = JsonFields::parse(body)?;
-        let options = NewToken {
-            read_only: fields.take("read_only")?.unwrap_or_default(),
-            no_admin: fields.take("no_admin")?.unwrap_or_default(),
-            label: fields.take("label")?.unwrap_or_default(),
-            expires_in_seconds: fields.count("expires_in_seconds")?,
-            ends_with_creator: fields.take("ends_with_creator")?.unwrap_or_default(),
-        };
-        fields.finish().map(|()| options)
-    }
-
     /// Generates a credential with these options.
     ///
     /// # Errors

@@ -6,19 +6,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     AdminError,
-    json_fields::{JsonFields, invalid},
+    json_body::{self, invalid},
     time::{format_time, parse_time},
 };
 
 const LATEST: &str = "latest";
 
 /// A backup to make now.
-#[derive(Debug, Default, Serialize, JsonSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct NewBackup {
     /// A folder that all nodes share, or `s3://BUCKET/PREFIX`. The default is the schedule's.
     destination: Option<String>,
     /// The names of the databases. The default is all.
+    #[serde(deserialize_with = "json_body::or_default")]
     databases: Vec<String>,
     /// Encrypts the backup with the nodes' `backup_key_file`. The default is the schedule's choice.
     encrypt: Option<bool>,
@@ -42,7 +43,7 @@ enum RestoreMode {
 }
 
 /// The restore of one database.
-#[derive(Debug, Default, Serialize, JsonSchema)]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct NewRestore {
     /// A folder that all nodes share, or `s3://BUCKET/PREFIX`. The default is the schedule's.
@@ -59,36 +60,35 @@ pub struct NewRestore {
     #[serde(rename = "as")]
     rename_to: Option<String>,
     /// The default is `empty`.
+    #[serde(deserialize_with = "json_body::or_default")]
     mode: RestoreMode,
     /// Restores only the keys that match this pattern of `SCAN`.
     #[serde(rename = "match")]
     pattern: Option<String>,
     /// Also adds the saved users to an existing database, including those that were revoked since.
+    #[serde(deserialize_with = "json_body::or_default")]
     users: bool,
     /// The limit in bytes per second.
     rate: Option<u64>,
 }
 
-fn destination(fields: &mut JsonFields, map: &ClusterMap) -> Result<Option<String>, AdminError> {
+/// The named destination, or else the schedule's.
+fn destination(named: Option<String>, map: &ClusterMap) -> Result<String, AdminError> {
     let scheduled = || map.backups.schedule.as_ref().map(|schedule| schedule.destination.clone());
-    Ok(named_destination(fields)?.or_else(scheduled))
+    let destination = named.map(without_credentials).transpose()?.or_else(scheduled);
+    destination.ok_or_else(|| invalid("`destination` is missing, and the cluster has no backup schedule"))
 }
 
-/// The field `destination`, if it is given.
-pub(crate) fn named_destination(fields: &mut JsonFields) -> Result<Option<String>, AdminError> {
-    let named: Option<String> = fields.take("destination")?;
-    // The destination is stored in the map and shown in reports. A secret key may contain slashes.
+/// A destination is stored in the map and shown in reports, so it must have no credentials.
+pub(crate) fn without_credentials(destination: String) -> Result<String, AdminError> {
+    // A secret key may contain slashes.
     let has_credentials = |rest: &str| rest.split_once('@').is_some_and(|(before, _)| before.contains(':'));
-    if named.as_deref().and_then(|text| text.strip_prefix("s3://")).is_some_and(has_credentials) {
+    if destination.strip_prefix("s3://").is_some_and(has_credentials) {
         return Err(invalid(
             "`destination` must not contain credentials: nodes take them from their environment",
         ));
     }
-    Ok(named)
-}
-
-fn no_destination() -> AdminError {
-    invalid("`destination` is missing, and the cluster has no backup schedule")
+    Ok(destination)
 }
 
 impl NewBackup {
@@ -97,18 +97,13 @@ impl NewBackup {
     /// # Errors
     /// [`AdminError::Invalid`] for a wrong field; [`AdminError::NotFound`] for a database that the map lacks.
     pub fn parse(body: &[u8], map: &ClusterMap) -> Result<JobRequest, AdminError> {
-        let mut fields = JsonFields::parse(body)?;
-        let destination = destination(&mut fields, map)?;
-        let databases: Vec<String> = fields.take("databases")?.unwrap_or_default();
+        let NewBackup { destination: named, databases, encrypt, rate } = json_body::parse(body)?;
         let is_encrypted = map.backups.schedule.as_ref().is_some_and(|schedule| schedule.key.is_some());
-        let encrypt = fields.take("encrypt")?.unwrap_or(is_encrypted);
-        let rate = fields.count("rate")?.unwrap_or(0);
-        fields.finish()?;
         if let Some(unknown) = databases.iter().find(|name| map.database_named(name).is_none()) {
             return Err(AdminError::no_database(unknown));
         }
-        let work = JobWork::Backup { databases, encrypt };
-        Ok(JobRequest { destination: destination.ok_or_else(no_destination)?, rate, work })
+        let work = JobWork::Backup { databases, encrypt: encrypt.unwrap_or(is_encrypted) };
+        Ok(JobRequest { destination: destination(named, map)?, rate: rate.unwrap_or(0), work })
     }
 
     pub(super) fn of(request: &JobRequest, databases: &[String], encrypt: bool) -> NewBackup {
@@ -127,9 +122,8 @@ impl NewRestore {
     /// # Errors
     /// [`AdminError::Invalid`] for a wrong field.
     pub fn parse(body: &[u8], database: &str, map: &ClusterMap) -> Result<JobRequest, AdminError> {
-        let mut fields = JsonFields::parse(body)?;
-        let destination = destination(&mut fields, map)?;
-        let point = match (fields.take::<String>("at")?, fields.take("before")?) {
+        let new: NewRestore = json_body::parse(body)?;
+        let point = match (new.at, new.before) {
             (Some(_), Some(_)) => return Err(invalid("`at` and `before` exclude each other")),
             (Some(at), None) if at.trim().eq_ignore_ascii_case(LATEST) => Some(RequestedPoint::Latest),
             (Some(at), None) => {
@@ -139,23 +133,21 @@ impl NewRestore {
         };
         let restore = RestoreRequest {
             database: database.to_owned(),
-            rename_to: fields.take("as")?,
-            backup: fields.take("backup")?,
-            cluster: fields.take("cluster")?,
+            rename_to: new.rename_to,
+            backup: new.backup,
+            cluster: new.cluster,
             point,
-            existing: match fields.take("mode")?.unwrap_or_default() {
+            existing: match new.mode {
                 RestoreMode::Empty => ExistingKeys::Refuse,
                 RestoreMode::Missing => ExistingKeys::Keep,
                 RestoreMode::Replace => ExistingKeys::Replace,
                 RestoreMode::Rewind => ExistingKeys::Rewind,
             },
-            pattern: fields.take("match")?,
-            users: fields.take("users")?.unwrap_or_default(),
+            pattern: new.pattern,
+            users: new.users,
         };
-        let rate = fields.count("rate")?.unwrap_or(0);
-        fields.finish()?;
         let work = JobWork::Restore(Box::new(restore));
-        Ok(JobRequest { destination: destination.ok_or_else(no_destination)?, rate, work })
+        Ok(JobRequest { destination: destination(new.destination, map)?, rate: new.rate.unwrap_or(0), work })
     }
 
     pub(super) fn of(request: &JobRequest, restore: &RestoreRequest) -> NewRestore {

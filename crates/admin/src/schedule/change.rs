@@ -7,10 +7,11 @@ use std::time::Duration;
 use meridian_topology::units::DurationSetting;
 use meridian_topology::{BackupSchedule, Retention};
 use schemars::JsonSchema;
+use serde::Deserialize;
 
 use crate::{
     AdminError,
-    json_fields::{JsonFields, invalid},
+    json_body::{self, invalid},
 };
 
 const DAY_MS: u64 = 86_400_000;
@@ -69,15 +70,16 @@ impl ScheduleChange {
 
 /// A change of the backup schedule. Omitted fields keep their values. A first schedule is daily, keeps `7d,4w,12mo`, and has
 /// an archive of 7 days.
-#[derive(Debug, JsonSchema)]
-#[schemars(deny_unknown_fields)]
+#[derive(Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
 pub struct SchedulePatch {
     /// A folder that all nodes share, or `s3://BUCKET/PREFIX`.
     destination: Option<String>,
     /// The interval between backups.
     every_seconds: Option<u64>,
     /// The time of day in UTC, as `HH:MM`; null removes it.
-    #[schemars(with = "Option<String>")]
+    #[serde(default, deserialize_with = "json_body::nullable")]
+    #[schemars(with = "Option<String>", !default)]
     at: Option<Option<String>>,
     /// The numbers of hourly, daily, weekly and monthly backups to keep, such as `24h,7d,4w,12mo`.
     keep: Option<String>,
@@ -92,26 +94,6 @@ pub struct SchedulePatch {
 }
 
 impl SchedulePatch {
-    /// Parses the body of a request.
-    ///
-    /// # Errors
-    /// [`AdminError::Invalid`] if a field is unknown or has the wrong type.
-    pub fn parse(body: &[u8]) -> Result<SchedulePatch, AdminError> {
-        let mut fields = JsonFields::parse(body)?;
-        let removes_time = fields.is_null("at");
-        let patch = SchedulePatch {
-            destination: crate::jobs::named_destination(&mut fields)?,
-            every_seconds: fields.count("every_seconds")?,
-            at: fields.take::<String>("at")?.map(Some).or(removes_time.then_some(None)),
-            keep: fields.take("keep")?,
-            archive_seconds: fields.count("archive_seconds")?,
-            encrypt: fields.take("encrypt")?,
-            dry_run: fields.take("dry_run")?,
-            accept_losses: fields.take("accept_losses")?,
-        };
-        fields.finish().map(|()| patch)
-    }
-
     /// The change that it asks for.
     ///
     /// # Errors
@@ -122,7 +104,7 @@ impl SchedulePatch {
         };
         let keep = self.keep.as_deref().map(str::parse::<Retention>).transpose();
         Ok(ScheduleChange {
-            destination: self.destination.clone(),
+            destination: self.destination.clone().map(crate::jobs::without_credentials).transpose()?,
             every_ms: self.every_seconds.map(|seconds| seconds.saturating_mul(1000)),
             at_ms: self.at.as_ref().map(|at| at.as_deref().map(time).transpose()).transpose()?,
             keep: keep.map_err(|error| invalid(format!("`keep`: {error}")))?,

@@ -1,14 +1,13 @@
-//! A database as JSON, for the HTTP API, `meridian db show --json` and the manifest of a backup.
+//! A database as JSON, for the HTTP API and `meridian db show --json`.
 //!
 //! The doc comments of the types and their fields become descriptions in the OpenAPI document.
 
-use meridian_topology::{AllowList, Database, DatabaseChange, ListedDatabase, Traffic, slot_count};
+use meridian_topology::{Database, ListedDatabase, Traffic, slot_count};
 use schemars::JsonSchema;
 use serde::Serialize;
-use serde_json::Value;
 
-use super::{DatabasePatch, DatabaseSpec, LimitsPatch, PlacementPatch, eviction_name};
-use crate::{AdminError, status::MigrationSummary};
+use super::{LimitsPatch, PlacementPatch};
+use crate::status::MigrationSummary;
 
 /// A database with its settings and its usage.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -108,42 +107,15 @@ impl DatabaseDescription {
 
     /// Describes a database while no meta leader tells its usage.
     pub fn without_usage(database: &Database) -> DatabaseDescription {
-        let limits = &database.limits;
-        let placement = &database.placement;
         DatabaseDescription {
             name: database.name.clone(),
-            project: limits.project.clone(),
+            project: database.limits.project.clone(),
             mode: database.fence.mode.to_string(),
             migration: MigrationSummary::of(database, meridian_rt::clock::wall_ms()),
-            limits: LimitsPatch {
-                memory_bytes: Some(limits.memory_bytes),
-                total_memory_bytes: Some(limits.total_memory_bytes).filter(|bytes| *bytes > 0),
-                eviction: Some(eviction_name(limits).to_owned()),
-                connections: Some(limits.connections),
-                commands_per_second: Some(limits.commands_per_second),
-                burst: Some(limits.burst),
-                request_bytes: Some(limits.request_bytes),
-                commands_per_day: Some(limits.commands_per_day),
-                max_work: Some(limits.max_work).filter(|units| *units > 0),
-                allowed_ips: (limits.allowed != AllowList::default()).then(|| limits.allowed.networks()),
-                rpo_seconds: Some(limits.rpo_seconds).filter(|seconds| *seconds > 0),
-                rto_seconds: Some(limits.rto_seconds).filter(|seconds| *seconds > 0),
-                archive: limits.is_unarchived.then_some(false),
-                budget: (limits.budget.0 > 0).then_some(crate::usage::Amount(limits.budget)),
-                budget_throttle: Some(limits.budget_throttle).filter(|rate| *rate > 0),
-                cross_shard: limits.cross_shard.unless_default().map(|mode| mode.to_string()),
-            },
+            limits: LimitsPatch::of(&database.limits),
             memory_limit_bytes: Some(database.memory_limit()).filter(|bytes| *bytes > 0),
             reads: database.reads.to_string(),
-            placement: PlacementPatch {
-                home: Some(placement.home.as_ref().map(ToString::to_string)),
-                survive: Some(placement.survive.to_string()),
-                read_regions: Some(placement.read_regions.iter().map(ToString::to_string).collect()),
-                voters: Some(placement.voters),
-                spread: Some(database.spread),
-                durability: placement.durability.unless_default().map(|level| level.to_string()),
-                auto_spread: limits.auto_spread.map(|bounds| bounds.to_string()),
-            },
+            placement: PlacementPatch::of(database),
             durability_pending: None,
             slots: SlotsDescription {
                 shards: database.slots.shards().len(),
@@ -154,20 +126,6 @@ impl DatabaseDescription {
     }
 }
 
-/// The change that creates the database `name` with the settings in the JSON of a [`DatabaseDescription`].
-///
-/// # Errors
-/// [`AdminError::Invalid`] if the JSON is no object, or has a setting that this version does not know.
-pub fn creation_from_description(name: &str, description: &Value) -> Result<DatabaseChange, AdminError> {
-    if !description.is_object() {
-        return Err(AdminError::invalid("the description of the database is not a JSON object"));
-    }
-    let settings =
-        ["project", "limits", "placement", "reads"].map(|field| (field, description[field].clone()));
-    let patch = DatabasePatch::parse(Value::from_iter(settings).to_string().as_bytes())?;
-    Ok(DatabaseSpec::default().apply(&patch)?.creation(name, Vec::new()))
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -175,6 +133,7 @@ mod tests {
     use meridian_topology::{DatabaseId, Limits, ReadLevel, Region, ShardId, SlotMap};
 
     use super::*;
+    use crate::spec::{DatabasePatch, DatabaseSpec};
 
     #[test]
     fn a_database_is_created_from_its_description() {
@@ -195,9 +154,10 @@ mod tests {
         let description = json!(DatabaseDescription::of(&listed));
         assert!(description["limits"].get("allowed_ips").is_none());
         assert!(description["usage"]["keys"].is_null() && description["usage"]["connections"] == 1);
-        let create = DatabaseSpec::of(&database).creation("copy", Vec::new());
-        assert_eq!(creation_from_description("copy", &description), Ok(create));
-        let unknown = json!({ "name": "shop", "limits": { "wishes": 3 } });
-        assert!(creation_from_description("copy", &unknown).is_err());
+        let settings =
+            ["project", "limits", "placement", "reads"].map(|field| (field, description[field].clone()));
+        let patch =
+            DatabasePatch::parse(serde_json::Value::from_iter(settings).to_string().as_bytes()).unwrap();
+        assert_eq!(DatabaseSpec::default().apply(&patch), Ok(DatabaseSpec::of(&database)));
     }
 }

@@ -4,41 +4,22 @@
 
 use std::borrow::Cow;
 
-use meridian_topology::{Database, DatabaseChange, DatabaseId, ReadLevel};
+use meridian_topology::{AllowList, Database, DatabaseChange, DatabaseId, Limits};
 use schemars::{JsonSchema, Schema, SchemaGenerator};
-use serde::Serialize;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
 
-use super::DatabaseSpec;
+use super::{DatabaseSpec, eviction_name};
 use crate::{
     AdminError,
-    json_fields::{JsonFields, invalid},
+    json_body::{self, invalid},
     usage::Amount,
 };
 
-/// The fields of `limits`, which may stand at the top level too.
-const LIMIT_FIELDS: [&str; 16] = [
-    "memory_bytes",
-    "total_memory_bytes",
-    "eviction",
-    "connections",
-    "commands_per_second",
-    "burst",
-    "request_bytes",
-    "commands_per_day",
-    "max_work",
-    "allowed_ips",
-    "rpo_seconds",
-    "rto_seconds",
-    "archive",
-    "budget",
-    "budget_throttle",
-    "cross_shard",
-];
-
 /// The limits of a database. 0 is no limit.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
-#[schemars(rename = "Limits", default, deny_unknown_fields)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[schemars(rename = "Limits")]
 pub struct LimitsPatch {
     /// Bytes of data on each shard, counted for one replica.
     #[schemars(with = "u64")]
@@ -100,34 +81,36 @@ pub struct LimitsPatch {
 }
 
 impl LimitsPatch {
-    fn read(mut fields: JsonFields) -> Result<LimitsPatch, AdminError> {
-        let patch = LimitsPatch {
-            memory_bytes: fields.count("memory_bytes")?,
-            total_memory_bytes: fields.count("total_memory_bytes")?,
-            eviction: fields.take("eviction")?,
-            connections: fields.count("connections")?,
-            commands_per_second: fields.count("commands_per_second")?,
-            burst: fields.count("burst")?,
-            request_bytes: fields.count("request_bytes")?,
-            commands_per_day: fields.count("commands_per_day")?,
-            max_work: fields.count("max_work")?,
-            allowed_ips: fields.take("allowed_ips")?,
-            rpo_seconds: fields.count("rpo_seconds")?,
-            rto_seconds: fields.count("rto_seconds")?,
-            archive: fields.take("archive")?,
-            budget: fields.take("budget")?,
-            budget_throttle: fields.count("budget_throttle")?,
-            cross_shard: fields.take("cross_shard")?,
-        };
-        fields.finish().map(|()| patch)
+    /// The patch that gives a new database these limits.
+    pub fn of(limits: &Limits) -> LimitsPatch {
+        LimitsPatch {
+            memory_bytes: Some(limits.memory_bytes),
+            total_memory_bytes: Some(limits.total_memory_bytes).filter(|bytes| *bytes > 0),
+            eviction: Some(eviction_name(limits).to_owned()),
+            connections: Some(limits.connections),
+            commands_per_second: Some(limits.commands_per_second),
+            burst: Some(limits.burst),
+            request_bytes: Some(limits.request_bytes),
+            commands_per_day: Some(limits.commands_per_day),
+            max_work: Some(limits.max_work).filter(|units| *units > 0),
+            allowed_ips: (limits.allowed != AllowList::default()).then(|| limits.allowed.networks()),
+            rpo_seconds: Some(limits.rpo_seconds).filter(|seconds| *seconds > 0),
+            rto_seconds: Some(limits.rto_seconds).filter(|seconds| *seconds > 0),
+            archive: limits.is_unarchived.then_some(false),
+            budget: (limits.budget.0 > 0).then_some(Amount(limits.budget)),
+            budget_throttle: Some(limits.budget_throttle).filter(|rate| *rate > 0),
+            cross_shard: limits.cross_shard.unless_default().map(|mode| mode.to_string()),
+        }
     }
 }
 
 /// Where the replicas of a database should be.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, JsonSchema)]
-#[schemars(rename = "Placement", default, deny_unknown_fields)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[schemars(rename = "Placement")]
 pub struct PlacementPatch {
     /// The region where writes are fastest; null: none.
+    #[serde(deserialize_with = "json_body::nullable")]
     #[schemars(with = "Option<String>")]
     pub home: Option<Option<String>>,
     /// The failure that the database must survive.
@@ -153,26 +136,24 @@ pub struct PlacementPatch {
 }
 
 impl PlacementPatch {
-    fn read(mut fields: JsonFields) -> Result<PlacementPatch, AdminError> {
-        // Both `null` and an empty name remove the home region.
-        let is_null = fields.is_null("home");
-        let home = fields.take::<String>("home")?.map(|name| Some(name).filter(|name| !name.is_empty()));
-        let patch = PlacementPatch {
-            home: home.or(is_null.then_some(None)),
-            survive: fields.take("survive")?,
-            read_regions: fields.take("read_regions")?,
-            voters: fields.count("voters")?,
-            spread: fields.count("spread")?,
-            auto_spread: fields.take("auto_spread")?,
-            durability: fields.take("durability")?,
-        };
-        fields.finish().map(|()| patch)
+    /// The patch that gives a new database the placement of this one.
+    pub fn of(Database { placement, spread, limits, .. }: &Database) -> PlacementPatch {
+        PlacementPatch {
+            home: Some(placement.home.as_ref().map(ToString::to_string)),
+            survive: Some(placement.survive.to_string()),
+            read_regions: Some(placement.read_regions.iter().map(ToString::to_string).collect()),
+            voters: Some(placement.voters),
+            spread: Some(*spread),
+            durability: placement.durability.unless_default().map(|level| level.to_string()),
+            auto_spread: limits.auto_spread.map(|bounds| bounds.to_string()),
+        }
     }
 }
 
 /// Settings of a database. Omitted fields keep their values. Limits may stand in `limits` or at the top level.
-#[derive(Clone, Debug, Default, PartialEq, Eq, JsonSchema)]
-#[schemars(rename = "Alteration", default, deny_unknown_fields, transform = add_top_level_limits)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[schemars(rename = "Alteration", transform = add_top_level_limits)]
 pub struct DatabasePatch {
     /// The name of the database. It cannot change.
     #[schemars(with = "String")]
@@ -186,15 +167,18 @@ pub struct DatabasePatch {
     pub placement: PlacementPatch,
     /// The default read level.
     #[schemars(with = "String")]
-    pub reads: Option<ReadLevel>,
+    pub reads: Option<String>,
+}
+
+/// The schemas of the limits, by their names.
+fn limit_properties() -> Map<String, Value> {
+    let limits = LimitsPatch::json_schema(&mut SchemaGenerator::default());
+    limits.get("properties").and_then(Value::as_object).cloned().unwrap_or_default()
 }
 
 fn add_top_level_limits(schema: &mut Schema) {
-    let limits = LimitsPatch::json_schema(&mut SchemaGenerator::default());
-    if let (Some(Value::Object(properties)), Some(Value::Object(limits))) =
-        (schema.get_mut("properties"), limits.get("properties"))
-    {
-        properties.extend(limits.clone());
+    if let Some(Value::Object(properties)) = schema.get_mut("properties") {
+        properties.extend(limit_properties());
     }
 }
 
@@ -204,16 +188,24 @@ impl DatabasePatch {
     /// # Errors
     /// [`AdminError::Invalid`] if a field is unknown or has a wrong value.
     pub fn parse(body: &[u8]) -> Result<DatabasePatch, AdminError> {
-        let mut fields = JsonFields::parse(body)?;
-        let name = fields.take("name")?;
-        let project = fields.take("project")?;
-        let mut limits = fields.object("limits")?;
-        let placement = PlacementPatch::read(fields.object("placement")?)?;
-        let reads = fields.take::<String>("reads")?.map(|level| level.parse::<ReadLevel>());
-        let reads = reads.transpose().map_err(AdminError::invalid)?;
-        fields.nest(&LIMIT_FIELDS, &mut limits)?;
-        fields.finish()?;
-        let patch = DatabasePatch { name, project, limits: LimitsPatch::read(limits)?, placement, reads };
+        let mut fields = json_body::object(body)?;
+        let [limits, placement] = ["limits", "placement"].map(|name| match fields.remove(name) {
+            None | Some(Value::Null) => Ok(Map::new()),
+            Some(Value::Object(nested)) => Ok(nested),
+            Some(_) => Err(invalid(format!("`{name}`: expected an object"))),
+        });
+        let mut limits = limits?;
+        for name in limit_properties().keys() {
+            if let Some(value) = fields.remove(name).filter(|value| !value.is_null())
+                && limits
+                    .insert(name.clone(), value.clone())
+                    .is_some_and(|other| other != value && !other.is_null())
+            {
+                return Err(invalid(format!("`{name}` is given twice, with different values")));
+            }
+        }
+        let (limits, placement) = (json_body::read(limits)?, json_body::read(placement?)?);
+        let patch = DatabasePatch { limits, placement, ..json_body::read(fields)? };
         DatabaseSpec::default().apply(&patch).map(|_| patch)
     }
 
@@ -274,14 +266,12 @@ impl JsonSchema for NewDatabase {
 
 /// The `name` in the body of a request, even if its other fields are invalid. For the audit log.
 pub fn requested_name(body: &[u8]) -> Option<String> {
-    JsonFields::parse(body).ok()?.take("name").ok()?
+    Some(json_body::object(body).ok()?.get("name")?.as_str()?.to_owned())
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
-    use meridian_topology::{Limits, Region, ShardId, SlotMap};
+    use meridian_topology::{ReadLevel, Region, ShardId, SlotMap};
 
     use super::*;
 
@@ -350,22 +340,6 @@ mod tests {
     }
 
     #[test]
-    fn the_parser_and_the_schema_have_the_same_fields() {
-        let generator = &mut SchemaGenerator::default();
-        for (schema, body) in [
-            (DatabasePatch::json_schema(generator), r#"{"x":1}"#),
-            (LimitsPatch::json_schema(generator), r#"{"limits":{"x":1}}"#),
-            (PlacementPatch::json_schema(generator), r#"{"placement":{"x":1}}"#),
-        ] {
-            let error = patch(body).unwrap_err();
-            let (_, expected) = error.split_once("expected one of ").unwrap();
-            let parsed: BTreeSet<&str> = expected.split(", ").map(|name| name.trim_matches('`')).collect();
-            let properties = schema.get("properties").and_then(Value::as_object).unwrap();
-            assert_eq!(parsed, properties.keys().map(String::as_str).collect::<BTreeSet<_>>());
-        }
-    }
-
-    #[test]
     fn a_wrong_field_is_named() {
         for (body, named) in [
             (r#"{"limit":{"memory_bytes":1}}"#, "unknown field `limit`"),
@@ -373,6 +347,7 @@ mod tests {
             (r#"{"limits":{"memory":1}}"#, "unknown field `memory`"),
             (r#"{"placement":{"region":null}}"#, "unknown field `region`"),
             (r#"{"burst":1,"limits":{"burst":2}}"#, "`burst` is given twice"),
+            (r#"{"placement":["fra"]}"#, "`placement`: expected an object"),
             (r#"{"burst":1.5}"#, "`burst`"),
             (r#"{"burst":-1}"#, "`burst`"),
             (r#"{"burst":1e30}"#, "`burst`"),

@@ -6,7 +6,7 @@ use meridian_topology::{
     BackupRecord, BackupSchedule, ClusterMap, Database, DatabaseId, RestorableRange, ShardId,
 };
 use schemars::JsonSchema;
-use serde::{Serialize, Serializer};
+use serde::Serialize;
 
 /// The least time by which a backup may exceed the schedule's interval, for its copy and its test.
 const GRACE_MS_MIN: u64 = 10 * 60_000;
@@ -110,7 +110,9 @@ pub struct DatabaseBackups {
 }
 
 /// A reason to look at a database's backups.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr, Serialize)]
+#[strum(serialize_all = "snake_case", const_into_str)]
+#[serde(rename_all = "snake_case")]
 pub enum BackupProblem {
     /// The destination lacks its marker or cannot be reached, so nothing is known to be restorable.
     DestinationLost,
@@ -126,27 +128,6 @@ pub enum BackupProblem {
     RpoMissed,
     /// The last restore test took longer than the recovery time objective.
     RtoMissed,
-}
-
-impl BackupProblem {
-    /// Its name in JSON and in metrics.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            BackupProblem::DestinationLost => "destination_lost",
-            BackupProblem::TooOld => "too_old",
-            BackupProblem::Failed => "failed",
-            BackupProblem::TestFailed => "test_failed",
-            BackupProblem::ArchiveLags => "archive_lags",
-            BackupProblem::RpoMissed => "rpo_missed",
-            BackupProblem::RtoMissed => "rto_missed",
-        }
-    }
-}
-
-impl Serialize for BackupProblem {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(self.as_str())
-    }
 }
 
 impl BackupStatus {

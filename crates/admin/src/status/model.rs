@@ -600,7 +600,7 @@ fn shard(map: &ClusterMap, id: ShardId, info: &ShardInfo, statuses: &NodeStatuse
     }
     ShardSummary {
         id: id.0,
-        name: if id == ShardId::META { "meta".to_owned() } else { id.to_string() },
+        name: id.label(),
         slots,
         database_count: databases.len() as u64,
         databases,

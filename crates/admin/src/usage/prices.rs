@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::{
     AdminError,
-    json_fields::{JsonFields, invalid},
+    json_body::{self, invalid},
 };
 
 /// An amount of money, as a number in the currency of the price list.
@@ -24,13 +24,19 @@ impl Serialize for Amount {
 
 impl<'de> Deserialize<'de> for Amount {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Amount, D::Error> {
-        f64::deserialize(deserializer)?.try_into().map(Amount).map_err(serde::de::Error::custom)
+        let null = || serde::de::Error::custom("expected a price, not null; write 0 or leave it out");
+        Option::<f64>::deserialize(deserializer)?
+            .ok_or_else(null)?
+            .try_into()
+            .map(Amount)
+            .map_err(serde::de::Error::custom)
     }
 }
 
 /// The price list. An omitted price is 0. A GB is 2^30 bytes.
-#[derive(Debug, Default, Serialize, JsonSchema)]
-#[schemars(rename = "Prices", default, deny_unknown_fields, extend("required" = ["currency"]))]
+#[derive(Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields)]
+#[schemars(rename = "Prices", extend("required" = ["currency"]))]
 pub struct PriceList {
     /// The name of the currency, such as USD.
     currency: String,
@@ -68,27 +74,17 @@ impl PriceList {
     /// # Errors
     /// [`AdminError::Invalid`] if a field is unknown or has a wrong value, or the currency is missing.
     pub fn parse(body: &[u8]) -> Result<Prices, AdminError> {
-        let mut fields = JsonFields::parse(body)?;
-        let currency = fields.take::<String>("currency")?.unwrap_or_default();
-        let mut price = |name| {
-            if fields.is_null(name) {
-                return Err(invalid(format!(
-                    "`{name}`: expected a price, not null; write 0 or leave it out"
-                )));
-            }
-            fields.take::<Amount>(name).map(|price| price.unwrap_or_default().0)
-        };
-        let prices = Prices {
-            currency: PriceList::currency(&currency)
+        let list: PriceList = json_body::parse(body)?;
+        Ok(Prices {
+            currency: PriceList::currency(&list.currency)
                 .map_err(|error| invalid(format!("`currency`: {error}")))?,
-            million_commands: price("million_commands")?,
-            input_gb: price("input_gb")?,
-            output_gb: price("output_gb")?,
-            region_gb: price("region_gb")?,
-            memory_gb_hour: price("memory_gb_hour")?,
-            storage_gb_hour: price("storage_gb_hour")?,
-        };
-        fields.finish().map(|()| prices)
+            million_commands: list.million_commands.0,
+            input_gb: list.input_gb.0,
+            output_gb: list.output_gb.0,
+            region_gb: list.region_gb.0,
+            memory_gb_hour: list.memory_gb_hour.0,
+            storage_gb_hour: list.storage_gb_hour.0,
+        })
     }
 
     /// Validates the name of a currency.

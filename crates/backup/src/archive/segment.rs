@@ -134,37 +134,11 @@ pub struct DatabaseBlocks {
     pub description: Option<Block>,
     /// Beside the description of a database that has no backup yet. Since format 7.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub creation: Option<ArchivedCreation>,
+    pub creation: Option<Creation>,
     /// Its events, in log order.
     pub events: Vec<ArchiveEvent>,
     /// The number of flushes and swaps beyond the first 100, which are only in the batches.
     pub events_omitted: u64,
-}
-
-/// A [`Creation`], as it is stored.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ArchivedCreation {
-    time_ms: u64,
-    shards: Vec<u32>,
-    is_closed: bool,
-    is_archived: bool,
-}
-
-impl From<Creation> for ArchivedCreation {
-    fn from(Creation { time_ms, shards, is_closed, is_archived }: Creation) -> ArchivedCreation {
-        ArchivedCreation {
-            time_ms,
-            shards: shards.into_iter().map(|shard| shard.0).collect(),
-            is_closed,
-            is_archived,
-        }
-    }
-}
-
-impl From<ArchivedCreation> for Creation {
-    fn from(ArchivedCreation { time_ms, shards, is_closed, is_archived }: ArchivedCreation) -> Creation {
-        Creation { time_ms, shards: shards.into_iter().map(ShardId).collect(), is_closed, is_archived }
-    }
 }
 
 /// A [`FenceMark`](meridian_engine::FenceMark), as it is stored.
@@ -507,7 +481,7 @@ impl SegmentDraft {
         let mut stored = Vec::new();
         let mut end = 0;
         for (id, DraftPart { name, uid, description, creation, key, mut blocks, batches }) in parts {
-            (blocks.uid, blocks.creation) = (uid, creation.map(Into::into));
+            (blocks.uid, blocks.creation) = (uid, creation);
             (blocks.id, blocks.name, blocks.key) = (id.0, name, key.as_ref().map(|key| key.name.clone()));
             let mut store = |purpose: String, mut pieces: Vec<Bytes>| -> Result<Block, SegmentError> {
                 if let Some(key) = &key {

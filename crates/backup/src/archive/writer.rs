@@ -33,6 +33,8 @@ type OpenStore = dyn Fn(&BackupSchedule) -> Result<BackupStore, BackupError> + S
 type Descriptions = BTreeMap<DatabaseId, CopyOnWrite<Database>>;
 
 /// Writes the archive for one node.
+#[derive(derive_more::Debug)]
+#[debug("ArchiveWriter(..)")]
 pub struct ArchiveWriter {
     open: Arc<OpenStore>,
     session: Mutex<Option<Arc<Session>>>,
@@ -47,12 +49,6 @@ struct Session {
     job: u64,
     store: BackupStore,
     keys: Mutex<BTreeMap<DatabaseId, NamedKey>>,
-}
-
-impl std::fmt::Debug for ArchiveWriter {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("ArchiveWriter(..)")
-    }
 }
 
 impl ArchiveWriter {

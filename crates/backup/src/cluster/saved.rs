@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use meridian_topology::{
-    ClusterMap, ClusterSetting, DatabaseChange, Endpoint, Money, Prices, Region, RegionEndpoints,
+    ClusterMap, ClusterSetting, DatabaseChange, Endpoint, Prices, Region, RegionEndpoints,
 };
 use serde::{Deserialize, Serialize};
 
@@ -24,51 +24,10 @@ pub struct SavedCluster {
     pub databases: BTreeMap<String, u32>,
     /// The URLs of each region.
     endpoints: BTreeMap<String, Vec<String>>,
-    prices: Option<SavedPrices>,
+    prices: Option<Prices>,
     /// The values of the [`SAVED_SETTINGS`], by name.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     settings: BTreeMap<String, String>,
-}
-
-/// All prices are in billionths of the currency.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-struct SavedPrices {
-    currency: String,
-    million_commands: u64,
-    input_gb: u64,
-    output_gb: u64,
-    region_gb: u64,
-    memory_gb_hour: u64,
-    storage_gb_hour: u64,
-}
-
-impl From<&Prices> for SavedPrices {
-    fn from(prices: &Prices) -> SavedPrices {
-        SavedPrices {
-            currency: prices.currency.clone(),
-            million_commands: prices.million_commands.0,
-            input_gb: prices.input_gb.0,
-            output_gb: prices.output_gb.0,
-            region_gb: prices.region_gb.0,
-            memory_gb_hour: prices.memory_gb_hour.0,
-            storage_gb_hour: prices.storage_gb_hour.0,
-        }
-    }
-}
-
-impl From<&SavedPrices> for Prices {
-    fn from(saved: &SavedPrices) -> Prices {
-        Prices {
-            currency: saved.currency.clone(),
-            million_commands: Money(saved.million_commands),
-            input_gb: Money(saved.input_gb),
-            output_gb: Money(saved.output_gb),
-            region_gb: Money(saved.region_gb),
-            memory_gb_hour: Money(saved.memory_gb_hour),
-            storage_gb_hour: Money(saved.storage_gb_hour),
-        }
-    }
 }
 
 impl SavedCluster {
@@ -79,11 +38,11 @@ impl SavedCluster {
             epoch: map.epoch.0,
             databases: existing.map(|(id, database)| (database.name.clone(), id.0)).collect(),
             endpoints: map.endpoints.iter().map(|(region, all)| (region.to_string(), urls(all))).collect(),
-            prices: map.prices.as_ref().map(SavedPrices::from),
+            prices: map.prices.clone(),
             settings: SAVED_SETTINGS
                 .into_iter()
                 .filter_map(|setting| {
-                    Some((setting.name().to_owned(), map.settings.get(setting)?.to_owned()))
+                    Some((setting.into_str().to_owned(), map.settings.get(setting)?.to_owned()))
                 })
                 .collect(),
         }
@@ -130,12 +89,12 @@ impl SavedCluster {
         if let Some(prices) = self.prices.as_ref().filter(|_| self.prices != present.prices) {
             let change = match present.prices {
                 Some(_) => taken(),
-                None => Ok(DatabaseChange::Prices(Some(prices.into()))),
+                None => Ok(DatabaseChange::Prices(Some(prices.clone()))),
             };
             changes.push(("the prices".to_owned(), change));
         }
         for (name, value) in
-            SAVED_SETTINGS.iter().filter_map(|setting| self.settings.get_key_value(setting.name()))
+            SAVED_SETTINGS.iter().filter_map(|setting| self.settings.get_key_value(setting.into_str()))
         {
             let change = match present.settings.get(name) {
                 Some(there) if there == value => continue,
@@ -163,7 +122,7 @@ mod tests {
 
     fn map(url: &str, currency: &str) -> ClusterMap {
         let [million_commands, input_gb, output_gb, region_gb, memory_gb_hour, storage_gb_hour] =
-            [1, 2, 3, 4, 5, 6].map(Money);
+            [1, 2, 3, 4, 5, 6].map(meridian_topology::Money);
         let currency = currency.to_owned();
         let prices = Prices {
             currency,

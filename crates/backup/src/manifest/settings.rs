@@ -1,22 +1,16 @@
 //! The settings of a database in a manifest.
 //!
-//! This JSON is a stored format. It resembles that of the HTTP API, but must not change with it. A missing field takes its
-//! default. An unknown limit or placement field fails a restore, which would lose it, but not a listing or a verification.
+//! This JSON is a stored format, with the fields of the HTTP API. A missing field takes its default. An unknown limit or
+//! placement field fails a restore, which would lose it, but not a listing or a verification.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_command::settings::eviction;
-use meridian_topology::{
-    AllowList, Database, DatabaseChange, DatabaseId, Limits, Placement, ReadLevel, Region, RestoreIntent,
-    slot_count,
-};
+use meridian_admin::spec::{DatabasePatch, DatabaseSpec, LimitsPatch, PlacementPatch};
+use meridian_topology::{Database, DatabaseChange, DatabaseId, Money, RestoreIntent, slot_count};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::BackupError;
-
-/// The policy that [`Limits::eviction`] stores as an empty string.
-const NO_EVICTION: &str = "noeviction";
 
 /// The limits, placement and read level of a database, and its settings from `CONFIG SET`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,8 +20,10 @@ pub struct SavedSettings {
     /// unknown, as in the archive and in backups before format 6.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) config: Option<BTreeMap<String, String>>,
+    #[serde(skip_serializing_if = "is_default")]
     limits: SavedLimits,
     name: String,
+    #[serde(skip_serializing_if = "is_default")]
     placement: SavedPlacement,
     #[serde(skip_serializing_if = "String::is_empty")]
     project: String,
@@ -35,54 +31,30 @@ pub struct SavedSettings {
     slots: SavedSlots,
 }
 
-/// 0 means no limit.
+/// Release 0.6 cannot read the nulls of an empty patch.
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct SavedLimits {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    allowed_ips: Option<Vec<String>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    archive: Option<bool>,
+    /// Without the budget, which a float would round.
+    #[serde(flatten)]
+    known: LimitsPatch,
     #[serde(skip_serializing_if = "Option::is_none")]
     budget_billionths: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    budget_throttle: Option<u64>,
-    burst: u64,
-    commands_per_day: u64,
-    commands_per_second: u64,
-    connections: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    cross_shard: Option<String>,
-    eviction: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    max_work: Option<u64>,
-    memory_bytes: u64,
     /// The total memory limit is still divided by size, after the end of an automatic spread.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     quota_by_size: bool,
-    request_bytes: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    rpo_seconds: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    rto_seconds: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    total_memory_bytes: Option<u64>,
     #[serde(flatten)]
     unknown: BTreeMap<String, Value>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
 struct SavedPlacement {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    auto_spread: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    durability: Option<String>,
-    home: Option<String>,
-    read_regions: BTreeSet<String>,
-    spread: u32,
-    survive: Option<String>,
-    voters: u32,
+    #[serde(flatten)]
+    known: PlacementPatch,
     #[serde(flatten)]
     unknown: BTreeMap<String, Value>,
 }
@@ -99,17 +71,14 @@ struct SavedSlots {
 /// [`SavedSettings`] that are valid for this version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CheckedSettings {
-    pub(crate) limits: Limits,
-    pub(crate) placement: Placement,
-    pub(crate) spread: u32,
-    pub(crate) reads: ReadLevel,
+    pub(crate) spec: DatabaseSpec,
     quota_by_size: bool,
 }
 
 impl CheckedSettings {
     /// The change that creates a closed database with these settings and no users.
     pub(crate) fn creation(self, name: &str, restore: Option<RestoreIntent>) -> DatabaseChange {
-        let CheckedSettings { limits, placement, spread, reads, quota_by_size } = self;
+        let CheckedSettings { spec: DatabaseSpec { limits, placement, spread, reads }, quota_by_size } = self;
         DatabaseChange::Create {
             name: name.to_owned(),
             limits,
@@ -126,63 +95,28 @@ impl CheckedSettings {
     /// The change that gives a database these settings, unless it has them. It fails after a concurrent change.
     pub(crate) fn alteration(mut self, id: DatabaseId, database: &Database) -> Option<DatabaseChange> {
         // A backup from before the cross-shard mode has the default, and must not change that of a spread database.
-        if self.limits.auto_spread.is_none() {
-            self.limits.cross_shard =
-                self.limits.cross_shard.unless_default().unwrap_or(database.limits.cross_shard);
+        let limits = &mut self.spec.limits;
+        if limits.auto_spread.is_none() {
+            limits.cross_shard = limits.cross_shard.unless_default().unwrap_or(database.limits.cross_shard);
         }
-        let limits = Some(self.limits).filter(|limits| *limits != database.limits);
-        let reads = Some(self.reads).filter(|reads| *reads != database.reads);
-        let placement = Some((self.placement, self.spread))
-            .filter(|(placement, spread)| (placement, *spread) != (&database.placement, database.spread));
-        let seen = (id, database.revision);
-        (limits.is_some() || reads.is_some() || placement.is_some()).then(|| DatabaseChange::Alter {
-            name: database.name.clone(),
-            seen,
-            limits,
-            reads,
-            placement,
-        })
+        self.spec.alteration(id, database)
     }
 }
 
 impl SavedSettings {
     /// The current settings of a database.
     pub fn of(database: &Database) -> SavedSettings {
-        let Database { limits, placement, .. } = database;
-        let eviction = if limits.eviction.is_empty() { NO_EVICTION } else { &limits.eviction };
+        let limits = &database.limits;
         SavedSettings {
             config: None,
             limits: SavedLimits {
-                allowed_ips: (limits.allowed != AllowList::default()).then(|| limits.allowed.networks()),
-                burst: limits.burst,
-                commands_per_day: limits.commands_per_day,
-                commands_per_second: limits.commands_per_second,
-                connections: limits.connections,
-                eviction: eviction.to_owned(),
-                max_work: Some(limits.max_work).filter(|units| *units > 0),
-                memory_bytes: limits.memory_bytes,
-                quota_by_size: limits.auto_spread.is_none() && database.divides_quota_by_size(),
-                request_bytes: limits.request_bytes,
-                rpo_seconds: Some(limits.rpo_seconds).filter(|seconds| *seconds > 0),
-                rto_seconds: Some(limits.rto_seconds).filter(|seconds| *seconds > 0),
-                archive: limits.is_unarchived.then_some(false),
-                cross_shard: limits.cross_shard.unless_default().map(|mode| mode.to_string()),
-                total_memory_bytes: Some(limits.total_memory_bytes).filter(|bytes| *bytes > 0),
+                known: LimitsPatch { budget: None, ..LimitsPatch::of(limits) },
                 budget_billionths: Some(limits.budget.0).filter(|budget| *budget > 0),
-                budget_throttle: Some(limits.budget_throttle).filter(|rate| *rate > 0),
+                quota_by_size: limits.auto_spread.is_none() && database.divides_quota_by_size(),
                 unknown: BTreeMap::new(),
             },
             name: database.name.clone(),
-            placement: SavedPlacement {
-                auto_spread: limits.auto_spread.map(|bounds| bounds.to_string()),
-                home: placement.home.as_ref().map(ToString::to_string),
-                read_regions: placement.read_regions.iter().map(ToString::to_string).collect(),
-                spread: database.spread,
-                durability: placement.durability.unless_default().map(|level| level.to_string()),
-                survive: Some(placement.survive.to_string()),
-                voters: placement.voters,
-                unknown: BTreeMap::new(),
-            },
+            placement: SavedPlacement { known: PlacementPatch::of(database), unknown: BTreeMap::new() },
             project: limits.project.clone(),
             reads: Some(database.reads.to_string()),
             slots: SavedSlots {
@@ -194,7 +128,7 @@ impl SavedSettings {
 
     /// The number of shards that `meridian init` gave the database; `None` if it has a spread of its own.
     pub(crate) fn initial_shards(&self) -> Option<u64> {
-        (self.placement.spread == 0 && self.slots.moving == 0).then_some(self.slots.shards)
+        (self.placement.known.spread.unwrap_or(0) == 0 && self.slots.moving == 0).then_some(self.slots.shards)
     }
 
     /// Checks that this version can restore the settings.
@@ -223,64 +157,28 @@ impl SavedSettings {
     }
 
     pub(crate) fn check(&self) -> Result<CheckedSettings, BackupError> {
-        self.convert().map_err(|reason| BackupError::Settings { database: self.name.clone(), reason })
-    }
-
-    fn convert(&self) -> Result<CheckedSettings, String> {
-        let SavedSettings { limits, placement, reads, .. } = self;
+        let SavedSettings { limits, placement, .. } = self;
+        let refusal = |reason| BackupError::Settings { database: self.name.clone(), reason };
         if let Some(field) = limits.unknown.keys().chain(placement.unknown.keys()).next() {
-            return Err(format!("unknown field `{field}`"));
+            return Err(refusal(format!("unknown field `{field}`")));
         }
-        let eviction = match limits.eviction.trim().to_ascii_lowercase().as_str() {
-            "" | NO_EVICTION => String::new(),
-            policy if eviction::WORDS.contains(&policy) => policy.to_owned(),
-            policy => return Err(format!("unknown eviction policy \"{policy}\"")),
+        let patch = DatabasePatch {
+            limits: limits.known.clone(),
+            placement: placement.known.clone(),
+            reads: self.reads.clone(),
+            ..DatabasePatch::default()
         };
-        let cross_shard = limits.cross_shard.as_deref().map(str::parse).transpose()?.unwrap_or_default();
-        let allowed = limits.allowed_ips.clone().map(AllowList::parse).transpose();
-        let region = |name: &String| Region(name.as_str().into());
-        Ok(CheckedSettings {
-            limits: Limits {
-                allowed: allowed.map_err(|error| error.to_string())?.unwrap_or_default(),
-                burst: limits.burst,
-                commands_per_day: limits.commands_per_day,
-                commands_per_second: limits.commands_per_second,
-                connections: limits.connections,
-                eviction,
-                memory_bytes: limits.memory_bytes,
-                request_bytes: limits.request_bytes,
-                rpo_seconds: limits.rpo_seconds.unwrap_or(0),
-                rto_seconds: limits.rto_seconds.unwrap_or(0),
-                is_unarchived: limits.archive == Some(false),
-                cross_shard,
-                auto_spread: placement.auto_spread.as_deref().map(str::parse).transpose()?,
-                total_memory_bytes: limits.total_memory_bytes.unwrap_or(0),
-                project: self.project.clone(),
-                budget: meridian_topology::Money(limits.budget_billionths.unwrap_or(0)),
-                budget_throttle: limits.budget_throttle.unwrap_or(0),
-                max_work: limits.max_work.unwrap_or(0),
-            },
-            placement: Placement {
-                home: placement.home.as_ref().filter(|home| !home.is_empty()).map(region),
-                read_regions: placement.read_regions.iter().map(region).collect(),
-                survive: parse_or(placement.survive.as_deref(), Placement::default().survive)?,
-                durability: parse_or(placement.durability.as_deref(), Placement::default().durability)?,
-                voters: placement.voters,
-            },
-            spread: placement.spread,
-            quota_by_size: limits.quota_by_size,
-            reads: parse_or(reads.as_deref(), ReadLevel::default())?,
-        })
+        let mut spec =
+            DatabaseSpec::default().overlaid(&patch).map_err(|error| refusal(error.to_string()))?;
+        spec.limits.budget = Money(limits.budget_billionths.unwrap_or(0));
+        spec.limits.project.clone_from(&self.project);
+        Ok(CheckedSettings { spec, quota_by_size: limits.quota_by_size })
     }
-}
-
-fn parse_or<T: std::str::FromStr<Err: ToString>>(text: Option<&str>, default: T) -> Result<T, String> {
-    text.map_or(Ok(default), |text| text.parse().map_err(|error: T::Err| error.to_string()))
 }
 
 #[cfg(test)]
 mod tests {
-    use meridian_topology::{ShardId, SlotMap};
+    use meridian_topology::{AllowList, Limits, Placement, ReadLevel, Region, ShardId, SlotMap};
 
     use super::*;
 
@@ -299,13 +197,13 @@ mod tests {
         serde_json::from_str::<SavedSettings>(text).unwrap().check()
     }
 
-    fn settings_of(Database { limits, placement, spread, reads, .. }: Database) -> CheckedSettings {
-        CheckedSettings { limits, placement, spread, reads, quota_by_size: false }
+    fn settings_of(database: Database) -> CheckedSettings {
+        CheckedSettings { spec: DatabaseSpec::of(&database), quota_by_size: false }
     }
 
     #[test]
     fn the_json_is_that_of_the_previous_release() {
-        assert_eq!(serde_json::to_string(&SavedSettings::of(&shop())).unwrap(), RELEASED);
+        assert_eq!(json!(SavedSettings::of(&shop())), RELEASED.parse::<Value>().unwrap());
         assert_eq!(check(RELEASED).unwrap(), settings_of(shop()));
     }
 
@@ -328,7 +226,7 @@ mod tests {
             rto_seconds: 8,
             is_unarchived: true,
             project: "web".to_owned(),
-            budget: meridian_topology::Money(5),
+            budget: Money(5),
             budget_throttle: 6,
             max_work: 2_000_000,
         };

@@ -48,37 +48,24 @@ pub(super) struct Summary {
 
 impl From<SegmentIndex> for Summary {
     fn from(index: SegmentIndex) -> Summary {
-        let SegmentIndex {
-            first,
-            held_back,
-            lag_ms,
-            clock_ahead_ms,
-            wall_offset_ms,
-            branches,
-            fences,
-            unrecorded,
-            newest_database,
-            databases,
-            ..
-        } = index;
         let mut summary = Summary {
-            held_back,
-            lag_ms,
-            clock_ahead_ms,
-            wall_offset_ms,
-            branches,
-            fences,
-            unrecorded,
-            newest_database,
+            held_back: index.held_back,
+            lag_ms: index.lag_ms,
+            clock_ahead_ms: index.clock_ahead_ms,
+            wall_offset_ms: index.wall_offset_ms,
+            branches: index.branches,
+            fences: index.fences,
+            unrecorded: index.unrecorded,
+            newest_database: index.newest_database,
             ..Summary::default()
         };
-        let is_unproven = summary.branch_at(first.saturating_sub(1)) == 0;
-        for blocks in databases {
+        let is_unproven = summary.branch_at(index.first.saturating_sub(1)) == 0;
+        for blocks in index.databases {
             let id = blocks.id;
             summary
                 .changed
                 .extend(blocks.changes.map(|_| (id, blocks.times_ms.map_or(0, |[_, latest]| latest))));
-            summary.creations.extend(blocks.creation.map(|creation| (id, creation.into())));
+            summary.creations.extend(blocks.creation.map(|creation| (id, creation)));
             summary.described.extend(blocks.description.map(|_| (id, (blocks.name.clone(), blocks.uid))));
             summary
                 .earliest_ms

@@ -332,7 +332,7 @@ async fn a_dropped_database_comes_back_beside_its_successor_without_revoked_user
     assert_eq!(refused(&world, 4, "it was dropped at").await, [Some(3000), Some(5000)]);
     let saved =
         find(&world, PointInTime::At(START_MS + 1000)).await.unwrap().described(&world.store).await.unwrap();
-    assert_eq!(saved.settings.check().unwrap().limits.connections, 2);
+    assert_eq!(saved.settings.check().unwrap().spec.limits.connections, 2);
     assert_eq!(saved.users.iter().map(|user| user.change().name).collect::<Vec<_>>(), [b"kept"]);
 }
 

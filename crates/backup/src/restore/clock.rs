@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use meridian_admin::{AdminStub, NodeClient};
+use meridian_admin::NodeClient;
 use meridian_proto::{admin::InspectRequest, convert::bytes_of_u128};
 use meridian_rt::clock::Instant;
 use meridian_topology::ClusterId;
@@ -24,8 +24,7 @@ impl ClusterClock {
     pub(super) async fn read(node: &NodeClient, cluster: ClusterId) -> Result<ClusterClock, BackupError> {
         let cluster = bytes_of_u128(cluster.0);
         let request = InspectRequest { cluster, step_ms: 1000, steps: 1, ..InspectRequest::default() };
-        let call = |mut stub: AdminStub| async move { stub.inspect(request).await };
-        let read_ms = node.call(READ_TIMEOUT, call).await?.now_ms;
+        let read_ms = node.call(READ_TIMEOUT, request).await?.now_ms;
         Ok(ClusterClock { read_ms, read_at: Instant::now() })
     }
 

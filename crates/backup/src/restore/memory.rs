@@ -178,9 +178,9 @@ impl Reading {
         reserved: &NodeBytes,
     ) -> Result<NodeBytes, BackupError> {
         let shards: Vec<ShardId> =
-            (1..=settings.spread.clamp(1, meridian_topology::SLOT_COUNT.into())).map(ShardId).collect();
+            (1..=settings.spec.spread.clamp(1, meridian_topology::SLOT_COUNT.into())).map(ShardId).collect();
         let active: Vec<_> = self.nodes.iter().filter(|(node, _)| map.is_active(**node)).collect();
-        let voters = map.group_size_for(map.requested_voters(&settings.placement).min(active.len()));
+        let voters = map.group_size_for(map.requested_voters(&settings.spec.placement).min(active.len()));
         let mut growth = NodeBytes::new();
         for bytes in demand.footprint.on(&SlotMap::spread(&shards)).into_values().filter(|bytes| *bytes > 0) {
             let taken = |node| [reserved, &growth].iter().filter_map(|sum| sum.get(node)).sum::<u64>();

@@ -47,7 +47,7 @@ fn feasible(
 ) -> Result<CheckedSettings, BackupError> {
     let name = &task.name;
     let mut settings = task.saved.settings.check()?;
-    let placement = &settings.placement;
+    let placement = &settings.spec.placement;
     if let Err(reason) = placement.check_consistent().and_then(|()| map.check_placement(placement)) {
         let reason = format!(
             "{reason}. It is spread over all regions now; `meridian db alter {name} --home` changes that"
@@ -56,7 +56,7 @@ fn feasible(
         let Placement { voters, durability, .. } = *placement;
         let anywhere = Placement { voters, durability, ..Placement::default() };
         let is_valid = anywhere.check_consistent().and_then(|()| map.check_placement(&anywhere)).is_ok();
-        settings.placement = if is_valid { anywhere } else { Placement::default() };
+        settings.spec.placement = if is_valid { anywhere } else { Placement::default() };
     }
     if let Some(saved) = task.saved.settings.initial_shards().filter(|saved| *saved > present as u64) {
         let reason =

@@ -9,7 +9,7 @@ const BITS: usize = 1600;
 const WORDS: usize = BITS / 64;
 
 /// A set of commands, subcommands and containers, with one bit each.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub(super) struct CommandSet([u64; WORDS]);
 
 /// The bit index of a command or container.

@@ -4,7 +4,8 @@ use crate::{CommandSpec, ReplyError};
 
 /// The part of a call that is denied, from the least to the most specific. If selectors deny a call for different
 /// reasons, the most specific one is reported.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum AclDenial {
     /// The command itself.
     Command,
@@ -24,15 +25,6 @@ pub struct Denial {
 }
 
 impl AclDenial {
-    /// The reason as `ACL LOG` shows it.
-    pub const fn name(self) -> &'static str {
-        match self {
-            AclDenial::Command => "command",
-            AclDenial::Key => "key",
-            AclDenial::Channel => "channel",
-        }
-    }
-
     /// The reason as EXEC reports it if the user's rules changed after the command was queued.
     const fn at_exec(self) -> &'static str {
         match self {

@@ -69,7 +69,7 @@ impl KeyPattern {
 
 /// A set of permissions. A call is permitted only if a single selector permits its command and all its keys and
 /// channels.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Selector {
     pub(super) all_keys: bool,
     pub(super) keys: Vec<KeyPattern>,
@@ -85,22 +85,6 @@ pub struct Selector {
     pub(super) first_args: Vec<(usize, Vec<u8>)>,
     /// The command rules in the order in which they apply, such as `+get` and `-@write`.
     pub(super) command_rules: Vec<String>,
-}
-
-impl Default for Selector {
-    fn default() -> Selector {
-        Selector {
-            all_keys: false,
-            keys: Vec::new(),
-            all_channels: false,
-            channels: Vec::new(),
-            all_commands: false,
-            begins_with_all: false,
-            commands: CommandSet::NONE,
-            first_args: Vec::new(),
-            command_rules: Vec::new(),
-        }
-    }
 }
 
 /// The positions of a call's keys and the access that each needs, computed once for all selectors.

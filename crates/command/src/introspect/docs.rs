@@ -41,7 +41,7 @@ fn write_row(reply: &mut ReplyWriter<'_>, spec: &'static CommandSpec) {
     reply.map(4 + deprecation + optional.into_iter().filter(|present| *present).count());
     text_pair(reply, "summary", docs.summary);
     text_pair(reply, "since", docs.since);
-    text_pair(reply, "group", spec.group.redis());
+    text_pair(reply, "group", spec.group.into_str());
     text_pair(reply, "complexity", docs.complexity);
     if has_flags {
         key(reply, "doc_flags");

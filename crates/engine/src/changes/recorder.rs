@@ -49,7 +49,7 @@ pub(crate) fn price_of_value(value: &ValueRef<'_>, amount: Amount) -> usize {
 }
 
 /// Writes the change records of a shard. It is local to the replica.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Recorder {
     /// Whether changes are recorded at this moment. While it is false, nothing is unrecorded.
     is_on: bool,
@@ -66,7 +66,8 @@ pub(crate) struct Recorder {
     copied: BTreeSet<u32>,
     /// While the shard has an archive, all databases but these are recorded too.
     unarchived: Option<BTreeSet<DatabaseId>>,
-    excess_bytes: usize,
+    /// Replaces [`EXCESS_BYTES`].
+    excess_bytes: Option<usize>,
     /// The log index of the current entry.
     index: u64,
     /// The limit for all batches of the current entry, in bytes.
@@ -106,31 +107,6 @@ struct Unrecorded {
     is_new: bool,
     /// No short form can describe the change.
     needs_value: bool,
-}
-
-impl Default for Recorder {
-    fn default() -> Recorder {
-        Recorder {
-            is_on: false,
-            is_wanted: false,
-            may_charge: false,
-            is_declared: false,
-            is_charged: false,
-            databases: BTreeSet::new(),
-            copied: BTreeSet::new(),
-            unarchived: None,
-            excess_bytes: EXCESS_BYTES,
-            index: 0,
-            bytes_max: 0,
-            room: 0,
-            current: Draft::default(),
-            others: Vec::new(),
-            stamp: Stamp::default(),
-            group_flag: 0,
-            unrecorded: Unrecorded::default(),
-            last_bytes: 0,
-        }
-    }
 }
 
 impl Draft {
@@ -217,7 +193,7 @@ impl Recorder {
 
     /// Sets the bytes by which an entry's records may exceed the size of the entry.
     pub(crate) fn limit(&mut self, excess_bytes: usize) {
-        self.excess_bytes = excess_bytes;
+        self.excess_bytes = Some(excess_bytes);
     }
 
     /// Copies the configuration of another recorder.
@@ -238,7 +214,7 @@ impl Recorder {
     pub(crate) fn begin_entry(&mut self, index: u64, format: Format, entry_bytes: usize) {
         self.index = index;
         self.may_charge = format.has(Feature::MeteredData);
-        self.bytes_max = self.excess_bytes.saturating_add(entry_bytes);
+        self.bytes_max = self.excess_bytes.unwrap_or(EXCESS_BYTES).saturating_add(entry_bytes);
         self.room = self.bytes_max;
     }
 

@@ -7,6 +7,7 @@ use meridian_admin::{
     administrators::{AdministratorDescription, CreatedAdministrator, NewAdministrator},
     audit::{AuditQuery, AuditRecords},
     events::{EventDescription, EventQuery},
+    json_body,
     mutes::MuteDescription,
     regions::NewEndpoints,
     scaling::{ScalingPatch, ScalingReport},
@@ -51,11 +52,11 @@ pub(super) struct SettingList(pub(super) Vec<SettingDescription>);
 pub(super) struct EventList(Vec<EventDescription>);
 
 pub(super) fn naming(body: &[u8]) -> Result<DatabaseChange, AdminError> {
-    Ok(DatabaseChange::ClusterName(ClusterPatch::parse(body)?.name))
+    Ok(DatabaseChange::ClusterName(json_body::parse::<ClusterPatch>(body)?.name.trim().to_owned()))
 }
 
 pub(super) fn scaling_mode(body: &[u8]) -> Result<DatabaseChange, AdminError> {
-    Ok(DatabaseChange::Scaling(ScalingPatch::parse(body)?.mode))
+    Ok(DatabaseChange::Scaling(json_body::parse::<ScalingPatch>(body)?.mode))
 }
 
 pub(super) async fn scaling(request: &ManageRequest) -> Result<ScalingReport, AdminError> {
@@ -93,7 +94,7 @@ pub(super) async fn retire(
 }
 
 pub(super) async fn reactivate(request: &ManageRequest, id: &str) -> Result<(), AdminError> {
-    request.process.admin().set_node_state(&[node(request, id)?], NodeState::Active).await
+    request.process.admin().set_node_state(&[node(request, id)?], NodeState::Active).await.map(drop)
 }
 
 pub(super) fn endpoints(region: &str, body: &[u8]) -> Result<DatabaseChange, AdminError> {
@@ -108,7 +109,7 @@ pub(super) async fn create_administrator(
     admin: &ClusterClient,
     body: &[u8],
 ) -> Result<CreatedAdministrator, AdminError> {
-    let (created, change) = NewAdministrator::parse(body)?.generate()?;
+    let (created, change) = json_body::parse::<NewAdministrator>(body)?.generate()?;
     admin.change_database(change).await.map(|_| created)
 }
 

@@ -9,6 +9,7 @@ use meridian_admin::{
     credentials::{
         ClientAddresses, ClientEnvironment, CreatedToken, Credential, NewToken, TokenAccess, TokenDescription,
     },
+    json_body,
     mutes::{NewMute, unmute},
     regions::RegionDescription,
     settings::NewSetting,
@@ -151,7 +152,9 @@ pub(super) async fn execute(
         ManageOperation::ListRegions => json!(RegionList(admin.regions().await?)),
         ManageOperation::NameCluster => change(admin, cluster::naming(body)?).await?,
         ManageOperation::ListSettings => json!(cluster::SettingList(admin.settings().await?)),
-        ManageOperation::SetSetting => json!(process.set(name, Some(&NewSetting::parse(body)?.value)).await?),
+        ManageOperation::SetSetting => {
+            json!(process.set(name, Some(&json_body::parse::<NewSetting>(body)?.value)).await?)
+        }
         ManageOperation::ResetSetting => json!(process.set(name, None).await?),
         ManageOperation::DrainNode => json!(cluster::retire(request, name, NodeState::Drained).await?),
         ManageOperation::RemoveNode => json!(cluster::retire(request, name, NodeState::Leaving).await?),
@@ -161,7 +164,7 @@ pub(super) async fn execute(
         ManageOperation::CreateAdministrator => json!(cluster::create_administrator(admin, body).await?),
         ManageOperation::RevokeAdministrator => change(admin, cluster::revocation(request, name)?).await?,
         ManageOperation::ListMutes => json!(cluster::mutes(request)),
-        ManageOperation::Mute => change(admin, NewMute::parse(body)?.change()?).await?,
+        ManageOperation::Mute => change(admin, json_body::parse::<NewMute>(body)?.change()?).await?,
         ManageOperation::Unmute => change(admin, unmute(name, request.option("database")?)).await?,
         ManageOperation::Events => json!(cluster::events(request).await?),
         ManageOperation::Scaling => json!(cluster::scaling(request).await?),
@@ -192,7 +195,7 @@ async fn create_token(
     body: &[u8],
     expires_ms: Option<u64>,
 ) -> Result<CreatedToken, ManageFailure> {
-    let options = NewToken::parse(body)?;
+    let options: NewToken = json_body::parse(body)?;
     let credential = options.generate(name)?.expiring_by(expires_ms.filter(|_| options.ends_with_creator));
     let database = admin.database(name).await?.id;
     let changes = vec![new_user(&credential)?];

@@ -54,9 +54,8 @@ impl ManageRequest {
             ManageOperation::DrainNode | ManageOperation::RemoveNode => {
                 matches!(self.option("dry_run"), Ok(Some(true)))
             }
-            ManageOperation::SetSchedule => {
-                SchedulePatch::parse(&self.body).is_ok_and(|patch| patch.dry_run == Some(true))
-            }
+            ManageOperation::SetSchedule => meridian_admin::json_body::parse::<SchedulePatch>(&self.body)
+                .is_ok_and(|patch| patch.dry_run == Some(true)),
             _ => false,
         }
     }

@@ -3,7 +3,7 @@
 //! The doc comments of the response types become descriptions in the OpenAPI document.
 
 use meridian_admin::{
-    AdminError, ClusterClient,
+    AdminError, ClusterClient, json_body,
     schedule::SchedulePatch,
     status::ScheduleSummary,
     stored::{StoredBackup, StoredFlush},
@@ -40,7 +40,7 @@ pub(super) struct BackupList(Vec<StoredBackup>);
 pub(super) struct FlushList(Vec<StoredFlush>);
 
 pub(super) async fn set(admin: &ClusterClient, body: &[u8]) -> Result<ChangedSchedule, AdminError> {
-    let patch = SchedulePatch::parse(body)?;
+    let patch: SchedulePatch = json_body::parse(body)?;
     let map = admin.map().await?;
     let mut plan = admin.plan_schedule(&map, &patch.change()?).await?;
     let applied = patch.dry_run != Some(true);

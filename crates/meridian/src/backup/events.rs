@@ -3,7 +3,6 @@
 use meridian_backup::{BackupReporter, DatabaseEvent, format_time, list_events};
 use meridian_rt::clock::wall_ms;
 use serde_json::{Value, json};
-use tabled::builder::Builder;
 
 use super::{KeyArguments, source::SourceArguments};
 use crate::{config::DurationSetting, failure::Failure, output};
@@ -34,8 +33,7 @@ pub(super) async fn run(arguments: &EventsArguments, reporter: BackupReporter) -
     if events.is_empty() {
         return output::print("no events; the last 15 seconds may not be archived yet\n");
     }
-    let mut table = Builder::default();
-    table.push_record(["EVENT", "TIME", "DATABASE", "WHAT", "KEYS BEFORE"]);
+    let mut table = output::table(["EVENT", "TIME", "DATABASE", "WHAT", "KEYS BEFORE"]);
     for event in events {
         let (name, db_indexes) = event.kind.words();
         let what = db_indexes.iter().fold(name.to_uppercase(), |what, db_index| format!("{what} {db_index}"));

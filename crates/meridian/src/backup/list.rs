@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use meridian_backup::{BackupReporter, BackupState, BackupStore, ListedBackup, Manifest, SavedDatabase};
 use serde_json::{Value, json};
-use tabled::builder::Builder;
 
 use super::source::SourceArguments;
 use crate::{
@@ -41,8 +40,7 @@ pub(super) async fn run(arguments: &BackupListArguments, reporter: BackupReporte
     if listed.is_empty() {
         return output::print("no backups\n");
     }
-    let mut table = Builder::default();
-    table.push_record(["BACKUP", "STATE", "KEYS", "SIZE", "DATABASES"]);
+    let mut table = output::table(["BACKUP", "STATE", "KEYS", "SIZE", "DATABASES"]);
     for ListedBackup { name, state } in listed {
         let unknown = || "-".to_owned();
         let row = match state {

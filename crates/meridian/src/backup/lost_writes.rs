@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use meridian_admin::{AdminStub, ClusterClient, NodeClient};
+use meridian_admin::{ClusterClient, NodeClient};
 use meridian_backup::{
     BackupError, BackupReporter, BackupState, BackupStore, ListedBackup, PointFinder, PointInTime,
     SavedDatabase, creation_name, format_time,
@@ -35,8 +35,7 @@ impl LostWrites {
     pub(crate) async fn before(seed: &NodeClient, cluster: ClusterId, shards: Vec<ShardId>) -> LostWrites {
         let cluster = bytes_of_u128(cluster.0);
         let request = InspectRequest { cluster, step_ms: 1000, steps: 1, ..InspectRequest::default() };
-        let answer =
-            seed.call(RPC_TIMEOUT, |mut stub: AdminStub| async move { stub.inspect(request).await }).await;
+        let answer = seed.call(RPC_TIMEOUT, request).await;
         LostWrites { shards, before_ms: answer.map_or_else(|_| wall_ms(), |answer| answer.now_ms) }
     }
 

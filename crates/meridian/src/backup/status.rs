@@ -10,7 +10,6 @@ use meridian_backup::format_time;
 use meridian_command::quotes::printable;
 use meridian_rt::clock::wall_ms;
 use meridian_topology::Retention;
-use tabled::builder::Builder;
 
 use crate::{
     cluster::target::{ClusterTarget, RPC_TIMEOUT},
@@ -123,8 +122,7 @@ fn text(status: &BackupStatus) -> String {
         Some(job) => format!("node {} has been making a backup for {}", job.node, age(job.elapsed_ms)),
         None => format!("the next backup begins in {}", age(status.next_in_ms.unwrap_or(0))),
     };
-    let mut table = Builder::default();
-    table.push_record([
+    let mut table = output::table([
         "DATABASE",
         "LAST GOOD BACKUP",
         "AGE",

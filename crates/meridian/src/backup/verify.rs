@@ -2,7 +2,6 @@
 
 use meridian_backup::{BackupReporter, Manifest, SavedDatabase, StoredBackup};
 use serde_json::{Value, json};
-use tabled::builder::Builder;
 
 use super::{
     KeyArguments,
@@ -64,8 +63,7 @@ pub(super) async fn run(
 }
 
 fn text(backup: &str, manifest: &Manifest, damage: &[Option<String>]) -> String {
-    let mut table = Builder::default();
-    table.push_record(["DATABASE", "KEYS", "SIZE", "STATE"]);
+    let mut table = output::table(["DATABASE", "KEYS", "SIZE", "STATE"]);
     for (SavedDatabase { name, keys, bytes, .. }, why) in manifest.databases.iter().zip(damage) {
         let state = why.as_ref().map_or_else(|| "ok".to_owned(), |why| format!("damaged: {why}"));
         table.push_record([name.clone(), keys.to_string(), size(*bytes), state]);

@@ -6,7 +6,6 @@ use meridian_admin::{
 };
 use meridian_topology::{DatabaseChange, Endpoint, Region, RegionEndpoints};
 use serde_json::json;
-use tabled::builder::Builder;
 
 use super::target::ClusterTarget;
 use crate::{failure::Failure, output, process};
@@ -82,8 +81,7 @@ async fn change(target: &ClusterTarget, region: &str, endpoints: RegionEndpoints
 fn table(regions: &[RegionDescription]) -> String {
     let url =
         |endpoint: &Option<EndpointDescription>| endpoint.as_ref().map_or("-", |one| &one.url).to_owned();
-    let mut table = Builder::default();
-    table.push_record(["REGION", "NODES", "REDIS", "HTTP", "ROUND-TRIPS"]);
+    let mut table = output::table(["REGION", "NODES", "REDIS", "HTTP", "ROUND-TRIPS"]);
     for RegionDescription { name, nodes, endpoints, round_trips_ms } in regions {
         let times = round_trips_ms.iter().filter_map(|(other, ms)| Some(format!("{other} {} ms", (*ms)?)));
         let times = times.collect::<Vec<_>>().join(", ");

@@ -3,7 +3,6 @@
 use meridian_admin::{ClusterClient, credentials::format_time, events::EventQuery};
 use meridian_command::quotes::printable;
 use meridian_topology::ShardId;
-use tabled::builder::Builder;
 
 use crate::{cluster::target::ClusterTarget, config::count, failure::Failure, output, process};
 
@@ -44,8 +43,7 @@ pub(crate) fn run(arguments: &EventsArguments) -> Result<(), Failure> {
         if arguments.json {
             return output::print_json(&events);
         }
-        let mut table = Builder::default();
-        table.push_record(["EVENT", "TIME", "KIND", "DESCRIPTION"]);
+        let mut table = output::table(["EVENT", "TIME", "KIND", "DESCRIPTION"]);
         for event in events.into_iter().rev() {
             table.push_record([
                 event.id.to_string(),

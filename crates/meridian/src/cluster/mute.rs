@@ -5,7 +5,6 @@ use meridian_admin::{
     credentials::format_time,
     mutes::{MuteDescription, NewMute, unmute},
 };
-use tabled::builder::Builder;
 
 use crate::{cluster::target::ClusterTarget, config::DurationSetting, failure::Failure, output, process};
 
@@ -56,8 +55,7 @@ async fn list(target: &ClusterTarget, json: bool) -> Result<(), Failure> {
     if json {
         return output::print_json(&mutes);
     }
-    let mut table = Builder::default();
-    table.push_record(["CHECK", "DATABASE", "UNTIL", "REASON"]);
+    let mut table = output::table(["CHECK", "DATABASE", "UNTIL", "REASON"]);
     for MuteDescription { check, database, until_ms, reason } in mutes {
         table.push_record([check, database.unwrap_or_else(|| "-".to_owned()), format_time(until_ms), reason]);
     }

@@ -1,11 +1,11 @@
 //! `meridian node`: lists, drains and decommissions nodes.
 
-use meridian_admin::{LeaderView, NodeClient, NodeLiveness, convergence::ChangeScope, recovery::group_name};
+use meridian_admin::{
+    ClusterClient, LeaderView, NodeClient, NodeLiveness, convergence::ChangeScope, recovery::group_name,
+};
 use meridian_meta::plan;
-use meridian_proto::{admin::SetNodeStateRequest, meta};
 use meridian_topology::{ClusterMap, NodeId, NodeState, ShardId};
 use serde::Serialize;
-use tabled::builder::Builder;
 
 use crate::{
     cluster::{
@@ -101,8 +101,7 @@ async fn list(seed: &NodeClient, arguments: &NodeListArguments) -> Result<(), Fa
     if arguments.json {
         return output::print(&(serde_json::to_string(&rows).map_err(Failure::running)? + "\n"));
     }
-    let mut table = Builder::default();
-    table.push_record(["NODE", "REGION", "ZONE", "ADDRESS", "VERSION", "REPLICAS", "STATE"]);
+    let mut table = output::table(["NODE", "REGION", "ZONE", "ADDRESS", "VERSION", "REPLICAS", "STATE"]);
     for row in rows {
         let id = row.id.to_string();
         let replicas = row.replicas.to_string();
@@ -143,7 +142,7 @@ async fn change(seed: &NodeClient, arguments: &NodesArguments, wanted: NodeState
     if !arguments.undo {
         confirm(arguments, wanted, &seed.leader_view(RPC_TIMEOUT).await?.map)?;
     }
-    let epoch = set_state(seed, &arguments.nodes, state).await?;
+    let epoch = ClusterClient::from(seed.clone()).set_node_state(&arguments.nodes, state).await?;
     if arguments.undo || arguments.no_wait {
         Ok(())
     } else {
@@ -153,20 +152,8 @@ async fn change(seed: &NodeClient, arguments: &NodesArguments, wanted: NodeState
 
 /// Removes nodes permanently, and waits until others have their replicas.
 pub(super) async fn remove(seed: &NodeClient, nodes: &[u64]) -> Result<(), Failure> {
-    await_drain(seed, nodes, NodeState::Leaving, set_state(seed, nodes, NodeState::Leaving).await?).await
-}
-
-/// Returns the epoch of the change.
-async fn set_state(seed: &NodeClient, nodes: &[u64], state: NodeState) -> Result<u64, Failure> {
-    let request = &SetNodeStateRequest {
-        nodes: nodes.to_vec(),
-        state: meta::NodeState::from(state).into(),
-        ..SetNodeStateRequest::default()
-    };
-    // Setting a state is idempotent, so it is retried through an election like a query.
-    let changed =
-        seed.query_leader(RPC_TIMEOUT, |mut stub| async move { stub.set_node_state(request.clone()).await });
-    Ok(changed.await?.epoch)
+    let epoch = ClusterClient::from(seed.clone()).set_node_state(nodes, NodeState::Leaving).await?;
+    await_drain(seed, nodes, NodeState::Leaving, epoch).await
 }
 
 async fn await_drain(seed: &NodeClient, nodes: &[u64], wanted: NodeState, epoch: u64) -> Result<(), Failure> {

@@ -3,7 +3,6 @@
 use meridian_admin::{ClusterClient, credentials::format_time};
 use meridian_command::quotes::printable;
 use meridian_topology::{DatabaseChange, ScalingMode};
-use tabled::builder::Builder;
 
 use crate::{cluster::target::ClusterTarget, config::count, failure::Failure, output, process};
 
@@ -70,8 +69,7 @@ async fn log(arguments: &LogArguments) -> Result<(), Failure> {
     if report.decisions.is_empty() {
         return output::print(&format!("{mode}no decisions\n"));
     }
-    let mut table = Builder::default();
-    table.push_record(["DECISION", "TIME", "OUTCOME", "DESCRIPTION"]);
+    let mut table = output::table(["DECISION", "TIME", "OUTCOME", "DESCRIPTION"]);
     for decision in report.decisions.into_iter().rev() {
         let text = printable(decision.text.as_bytes());
         table.push_record([

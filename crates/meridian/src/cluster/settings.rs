@@ -5,7 +5,6 @@ use meridian_admin::{
     settings::{SettingDescription, SettingSource, known_name},
 };
 use meridian_topology::AdminRole;
-use tabled::builder::Builder;
 
 use crate::{
     backup::cluster::ClusterConnection, cluster::target::ClusterTarget, failure::Failure, output, process,
@@ -80,8 +79,7 @@ fn lack(setting: &SettingDescription) -> String {
 }
 
 fn table(settings: &[SettingDescription]) -> String {
-    let mut table = Builder::default();
-    table.push_record(["SETTING", "FROM", "VALUE"]);
+    let mut table = output::table(["SETTING", "FROM", "VALUE"]);
     for setting in settings {
         let source = if setting.source == SettingSource::Cluster { "cluster" } else { "nodes" };
         let value = setting.value.clone().unwrap_or_else(|| lack(setting));

@@ -7,7 +7,6 @@ use meridian_admin::{
 use meridian_command::quotes::printable;
 use meridian_topology::{DatabaseChange, DatabaseId, ListedDatabase, UserChange};
 use serde_json::json;
-use tabled::builder::Builder;
 
 use super::find;
 use crate::{
@@ -122,8 +121,8 @@ pub(super) async fn run(seed: &NodeClient, arguments: &TokenArguments) -> Result
             if arguments.json {
                 return output::print(&format!("{}\n", json!(tokens)));
             }
-            let mut table = Builder::default();
-            table.push_record(["ID", "ACCESS", "ADMIN", "CREATED", "LAST-USED", "EXPIRES", "LABEL"]);
+            let mut table =
+                output::table(["ID", "ACCESS", "ADMIN", "CREATED", "LAST-USED", "EXPIRES", "LABEL"]);
             for token in &tokens {
                 let [created, last_used, expires] = [&token.created, &token.last_used, &token.expires]
                     .map(|time| time.as_deref().unwrap_or("-"));

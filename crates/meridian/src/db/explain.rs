@@ -90,8 +90,7 @@ fn text(map: &ClusterMap, Explanation { shards, latency, failures, cost, .. }: E
         None => node.to_string(),
     };
     let all = |nodes: &[u64]| nodes.iter().map(node).collect::<Vec<_>>().join(", ");
-    let mut replicas = Builder::default();
-    replicas.push_record(["SHARD", "LEADER", "VOTERS", "READ ONLY"]);
+    let mut replicas = output::table(["SHARD", "LEADER", "VOTERS", "READ ONLY"]);
     for shard in shards {
         let leader = shard.leader.as_ref().map_or_else(|| "none".to_owned(), node);
         replicas.push_record([shard.shard.to_string(), leader, all(&shard.voters), all(&shard.readers)]);
@@ -101,13 +100,11 @@ fn text(map: &ClusterMap, Explanation { shards, latency, failures, cost, .. }: E
         Some(millis) => format!("{} ms", millis.floor()),
         None => "not known".to_owned(),
     };
-    let mut times = Builder::default();
-    times.push_record(["CLIENTS IN", "WRITE", "READ", "READ OF A COPY"]);
+    let mut times = output::table(["CLIENTS IN", "WRITE", "READ", "READ OF A COPY"]);
     for one in latency {
         times.push_record([one.region, time(one.write_ms), time(one.read_ms), time(one.follower_read_ms)]);
     }
-    let mut losses = Builder::default();
-    losses.push_record(["LOSS OF", "EFFECT"]);
+    let mut losses = output::table(["LOSS OF", "EFFECT"]);
     failures.into_iter().for_each(|failure| losses.push_record([failure.loss, failure.effect]));
     [replicas, times, losses, costs(&cost)].map(columns).join("\n")
 }
@@ -119,8 +116,7 @@ fn costs(cost: &PlacementCost) -> Builder {
     };
     let stored = price(cost.per_gb_stored, " per month");
     let written = price(cost.per_gb_written, "");
-    let mut table = Builder::default();
-    table.push_record(["1 GB", "COSTS"]);
+    let mut table = output::table(["1 GB", "COSTS"]);
     table.push_record([
         "stored".to_owned(),
         format!("{0} GB of memory and of disk in {0} copies{stored}", cost.copies),

@@ -33,7 +33,7 @@ pub(super) async fn run(seed: &NodeClient, arguments: &MoveArguments) -> Result<
     let to = arguments.to.unwrap_or_default();
     let give_up = arguments.give_up;
     let request = MoveDatabaseRequest { name: name.clone(), to, give_up, ..Default::default() };
-    let begun = seed.call(RPC_TIMEOUT, |mut stub| async move { stub.move_database(request).await }).await?;
+    let begun = seed.call(RPC_TIMEOUT, request).await?;
     let mut shards = Vec::new();
     let mut durability = Durability::Disk;
     let over = until_converged(seed, "the move has not finished:", None, |map, _| {

@@ -25,7 +25,7 @@ use crate::{
 fn json_of(listed: &ListedDatabase, diagnosis: &Diagnosis) -> serde_json::Value {
     let description = DatabaseDescription::of(listed).checked_by(diagnosis.has_meta_leader());
     let mut shown = serde_json::json!(description.placed_in(&diagnosis.map, &listed.database));
-    shown["state"] = diagnosis.state_of(&listed.database).as_str().into();
+    shown["state"] = diagnosis.state_of(&listed.database).into_str().into();
     shown
 }
 
@@ -40,7 +40,7 @@ fn state(listed: &ListedDatabase, diagnosis: &Diagnosis) -> String {
         .size
         .age_ms()
         .map(|age_ms| format!(", sizes {} old", output::age(Duration::from_millis(age_ms))));
-    diagnosis.state_of(&listed.database).as_str().replace('_', " ") + &age.unwrap_or_default()
+    diagnosis.state_of(&listed.database).into_str().replace('_', " ") + &age.unwrap_or_default()
 }
 
 /// Renders all databases as a table or a JSON array.
@@ -49,10 +49,9 @@ pub(super) fn all(listed: &[ListedDatabase], diagnosis: &Diagnosis, json: bool) 
         let shown: Vec<_> = listed.iter().map(|one| json_of(one, diagnosis)).collect();
         return Ok(serde_json::to_string(&shown).map_err(Failure::running)? + "\n");
     }
-    let mut table = Builder::default();
     let has_projects = listed.iter().any(|one| !one.database.limits.project.is_empty());
     let head = ["DATABASE", "KEYS", "MEMORY", "LIMIT", "CONNECTIONS", "COMMANDS/S", "TODAY", "STATE"];
-    table.push_record(head.into_iter().chain(has_projects.then_some("PROJECT")));
+    let mut table = output::table(head.into_iter().chain(has_projects.then_some("PROJECT")));
     let mut grouped: Vec<&ListedDatabase> = listed.iter().collect();
     grouped.sort_by_key(|one| &one.database.limits.project);
     for one in grouped {
@@ -175,8 +174,7 @@ fn usage_table(listed: &ListedDatabase, diagnosis: &Diagnosis) -> Builder {
     let limits = &listed.database.limits;
     let number = |number: u64| number.to_string();
     let policy = eviction_name(limits);
-    let mut table = Builder::default();
-    table.push_record(["", "USED", "LIMIT"]);
+    let mut table = output::table(["", "USED", "LIMIT"]);
     let rows = [
         (
             "memory",

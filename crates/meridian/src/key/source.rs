@@ -4,19 +4,13 @@ use std::path::{Path, PathBuf};
 
 use meridian_cipher::MasterKeys;
 use meridian_rt::blocking::offload;
-use meridian_security::key_source::{KeyError, KeySource};
+use meridian_security::key_source::KeySource;
 use meridian_storage::Keyring;
 
 use crate::{
     config::{self, Config},
     failure::Failure,
 };
-
-impl From<KeyError> for Failure {
-    fn from(error: KeyError) -> Failure {
-        Failure::usage(error)
-    }
-}
 
 /// The source that the settings name, if any.
 pub(crate) fn of(config: &Config) -> Option<KeySource> {

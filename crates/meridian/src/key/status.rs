@@ -7,7 +7,6 @@ use meridian_command::quotes::printable;
 use meridian_proto::admin::KeyStatusResponse;
 use meridian_topology::NodeId;
 use serde_json::{Value, json};
-use tabled::builder::Builder;
 
 use crate::{cluster::target::ClusterTarget, failure::Failure, output};
 
@@ -49,9 +48,8 @@ fn to_json((node, status): &NodeStatus) -> Value {
 }
 
 fn to_text(nodes: &[NodeStatus]) -> String {
-    let mut table = Builder::new();
     let mut notes = Vec::new();
-    table.push_record(["NODE", "MASTER KEY", "DATA KEY", "OLDER KEYS", "NOT ENCRYPTED"]);
+    let mut table = output::table(["NODE", "MASTER KEY", "DATA KEY", "OLDER KEYS", "NOT ENCRYPTED"]);
     for (node, status) in nodes {
         let Ok(status) = status else {
             table.push_record([&*node.to_string(), "?", "?", "?", "?"]);

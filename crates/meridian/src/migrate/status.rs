@@ -3,7 +3,6 @@
 use meridian_admin::{ClusterClient, status::MigrationSummary};
 use meridian_rt::clock::wall_ms;
 use meridian_topology::LiveStep;
-use tabled::builder::Builder;
 
 use crate::{cluster::target::ClusterTarget, failure::Failure, output, process};
 
@@ -43,8 +42,7 @@ fn text(migrations: &[MigrationSummary]) -> String {
     if migrations.is_empty() {
         return "no database is being migrated\n".to_owned();
     }
-    let mut table = Builder::default();
-    table.push_record(["DATABASE", "SOURCE", "METHOD", "STEP", "PROGRESS"]);
+    let mut table = output::table(["DATABASE", "SOURCE", "METHOD", "STEP", "PROGRESS"]);
     for one in migrations {
         let progress = describe(
             &one.step,

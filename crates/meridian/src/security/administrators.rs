@@ -3,7 +3,6 @@
 
 use meridian_admin::administrators::{AdministratorDescription, NewAdministrator};
 use meridian_topology::{AdminRole, AdministratorChange, DatabaseChange};
-use tabled::builder::Builder;
 
 use crate::{
     cluster::target::{ClusterTarget, RPC_TIMEOUT, report_revocation},
@@ -87,8 +86,7 @@ async fn list(target: &ClusterTarget, json: bool) -> Result<(), Failure> {
     if json {
         return output::print_json(&tokens);
     }
-    let mut table = Builder::default();
-    table.push_record(["NAME", "ROLE", "CREATED", "EXPIRES"]);
+    let mut table = output::table(["NAME", "ROLE", "CREATED", "EXPIRES"]);
     for AdministratorDescription { name, role, created, expires } in tokens {
         table.push_record([
             name,

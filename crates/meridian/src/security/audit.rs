@@ -5,7 +5,7 @@ use std::{
     path::PathBuf,
 };
 
-use meridian_audit::{Audit, ChainError, DecryptError, Decryptor, Scope, VerifiedChain, verify, verify_each};
+use meridian_audit::{Audit, DecryptError, Decryptor, Scope, VerifiedChain, verify, verify_each};
 use meridian_storage::Keyring;
 
 use crate::{
@@ -45,15 +45,6 @@ pub(crate) fn run(arguments: &AuditArguments) -> Result<(), Failure> {
     match &arguments.verb {
         AuditVerb::Verify { paths } => output::print(&report(verify(paths)?)),
         AuditVerb::Show { paths, key } => show(paths, Decryptor::new(key.load()?)),
-    }
-}
-
-impl From<ChainError> for Failure {
-    fn from(error: ChainError) -> Failure {
-        match error {
-            ChainError::Io { .. } => Failure::usage(error),
-            ChainError::Record { .. } => Failure::running(error),
-        }
     }
 }
 

@@ -118,15 +118,6 @@ fn host(text: &str) -> Result<String, String> {
     }
 }
 
-impl From<CertError> for Failure {
-    fn from(error: CertError) -> Failure {
-        match error {
-            CertError::Exists(_) | CertError::Unusable { .. } | CertError::Name(_) => Failure::usage(error),
-            CertError::Sign(_) | CertError::Write { .. } => Failure::running(error),
-        }
-    }
-}
-
 pub(crate) fn run(arguments: &CertArguments) -> Result<(), Failure> {
     match &arguments.verb {
         CertVerb::Ca { place, days } => make_authority(place, *days),

@@ -95,26 +95,6 @@ impl DevArguments {
     }
 }
 
-impl From<DevError> for Failure {
-    fn from(error: DevError) -> Failure {
-        match error {
-            DevError::DataUnreadable { .. }
-            | DevError::DataForeign(_)
-            | DevError::DataLarger { .. }
-            | DevError::OtherCluster(_)
-            | DevError::Port { .. }
-            | DevError::Listen(_)
-            | DevError::Start(_) => Failure::usage(error),
-            DevError::Init(_)
-            | DevError::JoinTimeout
-            | DevError::ReadyTimeout
-            | DevError::User(_)
-            | DevError::Disk(_)
-            | DevError::Io(_) => Failure::running(error),
-        }
-    }
-}
-
 fn ip(text: &str) -> Result<IpAddr, String> {
     let address = text.trim().trim_start_matches('[').trim_end_matches(']').parse();
     address.map_err(|_| "write an IP address, like 0.0.0.0, and set the port with --port".to_owned())

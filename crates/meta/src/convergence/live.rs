@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use super::{ClusterModel, MetaState, NAMES};
 
 pub(super) fn step() -> impl Strategy<Value = LiveStep> {
-    prop::sample::select(LiveStep::ALL.to_vec())
+    prop::sample::select(<LiveStep as strum::VariantArray>::VARIANTS)
 }
 
 pub(super) fn check(map: &ClusterMap) {

@@ -145,7 +145,7 @@ impl MetaState {
     pub(super) fn set_scaling(&mut self, mode: ScalingMode, time_ms: u64) {
         if mode != self.map.scaling.mode {
             self.map.scaling.mode = mode;
-            self.decisions.add(record(ScalingAction::SetMode, mode.as_str()), time_ms);
+            self.decisions.add(record(ScalingAction::SetMode, mode.into_str()), time_ms);
         }
     }
 

@@ -4,7 +4,6 @@
 //! its place in the file.
 
 use std::{
-    fmt,
     fs::File,
     io::{self, Read},
     os::unix::fs::{FileExt, OpenOptionsExt},
@@ -18,14 +17,9 @@ const HEAD_BYTES: usize = 16;
 const KEY_PURPOSE: &str = "meridian migration spool";
 
 /// The key with which the spools of one folder are encrypted.
-#[derive(Clone)]
+#[derive(Clone, derive_more::Debug)]
+#[debug("SpoolKey")]
 pub struct SpoolKey(pub(crate) DataKey);
-
-impl fmt::Debug for SpoolKey {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SpoolKey")
-    }
-}
 
 pub(crate) fn damaged() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "a file is damaged, or of another version")

@@ -49,6 +49,7 @@ use crate::{
     grpc::{
         access::GrpcCaller,
         cluster_id::{self, OnMismatch},
+        peers::AdminClient,
         window,
     },
     health::{heartbeat, status},
@@ -59,7 +60,7 @@ use crate::{
 pub(crate) use inspections::InspectionQueue;
 
 /// The longest that an `AwaitEpoch` call waits for a map.
-const AWAIT_EPOCH_TIMEOUT_MAX: Duration = Duration::from_secs(10);
+const AWAIT_EPOCH_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 /// The most characters of a refusal. It may quote the request, and travels in a header, whose size is limited.
 const REFUSAL_CHARS_MAX: usize = 600;
 
@@ -303,8 +304,8 @@ impl AdminService for AdminHandler {
         let request = GrpcCaller::signed(request, |request| &mut request.authors);
         known_cluster(&member, &request.cluster)?;
         let change = request.change.ok_or_else(|| Status::invalid_argument("the request changes nothing"))?;
-        let result = match member.control_for(&request.authors) {
-            Some(control) => control.propose(Kind::ChangeUsers(change)).await,
+        let result = match member.control() {
+            Some(control) => control.for_authors(&request.authors).propose(Kind::ChangeUsers(change)).await,
             None => Err(control::ControlError::NotLeader(member.meta_leader())),
         };
         let epoch = member.control().map_or(0, |control| control.map().borrow().epoch.0);
@@ -457,9 +458,7 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<ReportUsageRequest>,
     ) -> Result<Response<ReportUsageResponse>, Status> {
-        usage::report(&*self.member()?, request.into_inner())
-            .await
-            .map(|()| Response::new(ReportUsageResponse {}))
+        usage::report(&*self.member()?, request.into_inner()).await.map(Response::new)
     }
 
     async fn report_load(
@@ -686,9 +685,22 @@ impl AdminService for AdminHandler {
 }
 
 impl Member {
-    /// This node's replica of meta, for the commands of a request with these authors.
-    fn control_for(&self, authors: &[meta::Author]) -> Option<control::Control> {
-        self.control().map(|control| control.for_authors(authors))
+    /// Answers a request by `lead` if this node is the meta leader, and otherwise by `forward` to that.
+    async fn at_meta_leader<T, F: Future<Output = Result<T, control::ControlError>>, G>(
+        &self,
+        lead: impl FnOnce(control::Control) -> F,
+        forward: impl FnOnce(AdminClient) -> G,
+    ) -> Result<T, Status>
+    where
+        G: Future<Output = Result<Response<T>, Status>>,
+    {
+        if let Some(control) = self.control() {
+            match lead(control).await {
+                Err(control::ControlError::NotLeader(_)) => {}
+                answer => return answer.map_err(refused),
+            }
+        }
+        Ok(forward(self.remote_meta_leader()?).await?.into_inner())
     }
 
     fn group(&self, shard: u32) -> Result<(ShardId, meridian_raft::Group), Status> {

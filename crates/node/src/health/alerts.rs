@@ -94,20 +94,16 @@ impl AlertChanges {
             let voters = self.without_majority.iter().filter_map(|shard| map.shards.get(shard));
             let voters: BTreeSet<NodeId> = voters.flat_map(|info| info.voters()).collect();
             tracing::error!(
-                shards = list(self.without_majority.iter().map(name)),
+                shards = list(self.without_majority.iter().copied().map(ShardId::label)),
                 missing_nodes = list(voters.intersection(silent)),
                 "shards have lost their majority: their data cannot be read or written until enough of these nodes are back"
             );
         }
         if !self.served_again.is_empty() {
-            let shards = list(self.served_again.iter().map(name));
+            let shards = list(self.served_again.iter().copied().map(ShardId::label));
             tracing::info!(shards, "shards have their majority again");
         }
     }
-}
-
-fn name(shard: &ShardId) -> String {
-    if *shard == ShardId::META { "meta".to_owned() } else { shard.to_string() }
 }
 
 fn list<T: ToString>(items: impl Iterator<Item = T>) -> String {

@@ -53,7 +53,7 @@ fn expiring_certificates(process: &NodeProcess) -> Vec<ExpiringCertificate> {
     let expiries = tls::expiries(for_peers.into_iter().chain(&process.options.client_tls));
     let expiring = expiries.into_iter().filter(Expiry::is_near).take(CERTIFICATES_MAX);
     let to_wire = |Expiry { role, file, subject, at, .. }| ExpiringCertificate {
-        role: role.as_str().to_owned(),
+        role: role.into_str().to_owned(),
         file,
         subject,
         expires_s: at,

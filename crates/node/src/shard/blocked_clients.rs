@@ -34,22 +34,12 @@ const PROXY_CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) type CommandOrigin = (u64, u64);
 
 /// The proxies' open requests for the replies to blocking commands.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct LateReplyRequests {
     asked: Mutex<BTreeMap<CommandOrigin, BatchTicket>>,
     claims: SessionClaims,
     /// Whether any client is blocked, or there is any request or claim.
     any: watch::Sender<bool>,
-}
-
-impl Default for LateReplyRequests {
-    fn default() -> LateReplyRequests {
-        LateReplyRequests {
-            asked: Mutex::default(),
-            claims: SessionClaims::default(),
-            any: watch::Sender::new(false),
-        }
-    }
 }
 
 impl LateReplyRequests {

@@ -31,7 +31,7 @@ struct MoveEnd {
 }
 
 /// The sums over the replicas of a node.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct NodeMemory {
     bytes: AtomicUsize,
     peak: AtomicUsize,
@@ -45,21 +45,6 @@ pub struct NodeMemory {
     duplicates: AtomicUsize,
     /// Changes whenever a replica has found a limit exceeded.
     pressure: watch::Sender<()>,
-}
-
-impl Default for NodeMemory {
-    fn default() -> NodeMemory {
-        NodeMemory {
-            bytes: AtomicUsize::new(0),
-            peak: AtomicUsize::new(0),
-            keys: AtomicUsize::new(0),
-            expiring: AtomicUsize::new(0),
-            shards: Mutex::default(),
-            moves: Mutex::default(),
-            duplicates: AtomicUsize::new(0),
-            pressure: watch::Sender::new(()),
-        }
-    }
 }
 
 impl NodeMemory {

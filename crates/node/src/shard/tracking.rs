@@ -26,16 +26,10 @@ pub(super) const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) const FAILED_LEASE_POLLS_MAX: u32 = 4;
 
 /// The trackers of a replica.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Trackers {
     all: Mutex<Vec<Arc<dyn Tracker>>>,
     any: watch::Sender<bool>,
-}
-
-impl Default for Trackers {
-    fn default() -> Trackers {
-        Trackers { all: Mutex::default(), any: watch::Sender::new(false) }
-    }
 }
 
 impl Trackers {

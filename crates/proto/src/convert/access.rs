@@ -4,43 +4,26 @@ use meridian_topology::{
     AdminRole, Administrator, AdministratorChange, Author, DatabaseId, Dependent, JobId, Token,
 };
 
-use super::InvalidField;
+use super::{InvalidField, field::Field};
 use crate::meta::{self, author::Credential, change_administrators::Change};
 
-impl meta::Token {
-    /// Builds the message for a token, or returns `None` if the token has neither a label nor a timestamp.
-    pub fn of(token: &Token) -> Option<meta::Token> {
-        let Token { label, created_ms, expires_ms } = token.clone();
-        (*token != Token::default()).then_some(meta::Token { label, created_ms, expires_ms })
-    }
-}
-
-impl From<meta::Token> for Token {
-    fn from(meta::Token { label, created_ms, expires_ms }: meta::Token) -> Token {
-        Token { label, created_ms, expires_ms }
-    }
+twins! { Token = meta::Token { label, created_ms, expires_ms } }
+enum_twins! { AdminRole = meta::AdminRole { View = Unspecified, Backup, Admin } }
+entries! { RevokedKey { key: String, name: String } }
+twins! {
+    Administrator = meta::Administrator { role, hash } omits { token }
+    encodes |_| { name: String::new() }
+    decodes |_| {}
 }
 
 impl meta::Administrator {
     /// Builds the message for a named administrator token.
     pub fn of(name: &str, administrator: &Administrator) -> meta::Administrator {
-        let role = match administrator.role {
-            AdminRole::View => meta::AdminRole::Unspecified,
-            AdminRole::Backup => meta::AdminRole::Backup,
-            AdminRole::Admin => meta::AdminRole::Admin,
-        };
-        let hash = administrator.hash.clone();
-        let token = meta::Token::of(&administrator.token);
-        meta::Administrator { name: name.to_owned(), role: role.into(), hash, token }
+        meta::Administrator { name: name.to_owned(), ..administrator.into() }
     }
 
     pub(super) fn named(self) -> (String, Administrator) {
-        let role = match self.role() {
-            meta::AdminRole::Unspecified => AdminRole::View,
-            meta::AdminRole::Backup => AdminRole::Backup,
-            meta::AdminRole::Admin => AdminRole::Admin,
-        };
-        (self.name, Administrator { role, hash: self.hash, token: self.token.unwrap_or_default().into() })
+        (self.name.clone(), self.into())
     }
 }
 

@@ -2,7 +2,7 @@
 
 use meridian_topology::{AutoSpread, ClientLatency, DatabaseScaling, Probation, ShardId, Slot, SlotTarget};
 
-use super::InvalidField;
+use super::{InvalidField, field::Field};
 use crate::meta;
 
 impl From<AutoSpread> for meta::AutoSpread {
@@ -22,70 +22,12 @@ impl meta::AutoSpread {
     }
 }
 
-impl From<ClientLatency> for meta::ClientLatency {
-    fn from(ClientLatency { commands_per_second, median_micros, p99_micros }: ClientLatency) -> Self {
-        meta::ClientLatency { commands_per_second, median_micros, p99_micros }
-    }
+twins! { ClientLatency = meta::ClientLatency { commands_per_second, median_micros, p99_micros } }
+twins! { Probation = meta::Probation { from, to, before } }
+entries! { QuotaShare { shard: ShardId, millionths: u32 } }
+twins! {
+    checked SlotTarget = meta::SlotTarget { from, to }
+    encodes |target| { first_slot: target.first.encode() }
+    decodes |message| { first: Slot::decode(message.first_slot)? }
 }
-
-impl From<meta::ClientLatency> for ClientLatency {
-    fn from(latency: meta::ClientLatency) -> Self {
-        let meta::ClientLatency { commands_per_second, median_micros, p99_micros } = latency;
-        ClientLatency { commands_per_second, median_micros, p99_micros }
-    }
-}
-
-impl TryFrom<meta::SlotTarget> for SlotTarget {
-    type Error = InvalidField;
-
-    fn try_from(meta::SlotTarget { from, to, first_slot }: meta::SlotTarget) -> Result<Self, InvalidField> {
-        let first = u16::try_from(first_slot).ok().and_then(Slot::new);
-        let first = first.ok_or(InvalidField::at("SlotTarget.first_slot"))?;
-        Ok(SlotTarget { from: ShardId(from), to: ShardId(to), first })
-    }
-}
-
-impl From<&DatabaseScaling> for meta::DatabaseScaling {
-    fn from(scaling: &DatabaseScaling) -> Self {
-        let shares = scaling.quota_shares.iter();
-        meta::DatabaseScaling {
-            target: scaling.target.map(|SlotTarget { from, to, first }| meta::SlotTarget {
-                from: from.0,
-                to: to.0,
-                first_slot: first.number().into(),
-            }),
-            probation: scaling.probation.map(|Probation { from, to, before }| meta::Probation {
-                from: from.0,
-                to: to.0,
-                before: Some(before.into()),
-            }),
-            split_ms: scaling.split_ms,
-            undone: scaling.undone,
-            quota_shares: shares
-                .map(|(shard, share)| meta::QuotaShare { shard: shard.0, millionths: *share })
-                .collect(),
-        }
-    }
-}
-
-impl TryFrom<meta::DatabaseScaling> for DatabaseScaling {
-    type Error = InvalidField;
-
-    fn try_from(scaling: meta::DatabaseScaling) -> Result<Self, InvalidField> {
-        Ok(DatabaseScaling {
-            target: scaling.target.map(TryInto::try_into).transpose()?,
-            probation: scaling.probation.map(|meta::Probation { from, to, before }| Probation {
-                from: ShardId(from),
-                to: ShardId(to),
-                before: before.unwrap_or_default().into(),
-            }),
-            split_ms: scaling.split_ms,
-            undone: scaling.undone,
-            quota_shares: scaling
-                .quota_shares
-                .iter()
-                .map(|one| (ShardId(one.shard), one.millionths))
-                .collect(),
-        })
-    }
-}
+twins! { checked DatabaseScaling = meta::DatabaseScaling { target, probation, split_ms, undone, quota_shares } }

@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use meridian_topology::{
-    Backups, ClusterId, ClusterMap, Database, DatabaseId, Epoch, Format, Mute, NodeId, Scaling, ShardId,
+    Administrators, ClusterId, ClusterMap, ClusterSettings, Database, DatabaseId, DatabaseTable, Mute,
+    NodeId, ShardId,
 };
 
-use super::InvalidField;
+use super::{InvalidField, field::Field};
 use crate::meta;
 
 /// Encodes a 128-bit number for a message, as 16 big-endian bytes.
@@ -18,112 +19,63 @@ pub fn u128_of_bytes(bytes: &[u8]) -> Option<u128> {
     bytes.try_into().ok().map(u128::from_be_bytes)
 }
 
-impl From<&ClusterMap> for meta::ClusterMap {
-    fn from(map: &ClusterMap) -> Self {
-        meta::ClusterMap {
-            cluster: bytes_of_u128(map.cluster.0),
-            epoch: map.epoch.0,
-            hash_seed: bytes_of_u128(map.hash_seed),
-            replication: map.replication,
-            nodes: map.nodes.values().map(meta::Node::from).collect(),
-            shards: map.shards.iter().map(|(id, shard)| meta::Shard::of(*id, shard)).collect(),
-            databases: map.databases.iter().map(|(id, database)| meta::Database::of(*id, database)).collect(),
-            format: map.format.number(),
-            removed: map.removed.iter().map(|node| node.0).collect(),
-            protected: map.protected,
-            prices: map.prices.clone().map(Into::into),
-            name: map.name.clone(),
-            settings: map.settings.0.clone(),
-            scaling: (*map.scaling != Scaling::default()).then(|| (&*map.scaling).into()),
-            mutes: map.mutes.iter().cloned().map(Into::into).collect(),
-            jobs: map.jobs.iter().cloned().map(Into::into).collect(),
-            backups: (*map.backups != Backups::default()).then(|| Backups::clone(&map.backups).into()),
-            dependents: map
-                .dependents
-                .iter()
-                .map(|(one, authors)| meta::Dependent::of(one, authors))
-                .collect(),
-            expected_nodes: map.expected_nodes,
-            endpoints: map
-                .endpoints
-                .iter()
-                .map(|(region, one)| meta::RegionEndpoints::of(region, one))
-                .collect(),
-            administrators: map
-                .administrators
-                .tokens
-                .iter()
-                .map(|(name, one)| meta::Administrator::of(name, one))
-                .collect(),
-            revoked_keys: (map.administrators.revoked.iter())
-                .map(|(key, name)| meta::RevokedKey { key: key.clone(), name: name.clone() })
-                .collect(),
+twins! { Mute = meta::Mute { check, database, until_ms, reason } }
+twins! {
+    checked ClusterMap = meta::ClusterMap {
+        epoch, replication, format, removed, protected, prices, name, mutes, jobs, expected_nodes
+    }
+    omits { scaling, backups }
+    encodes |map| {
+        cluster: bytes_of_u128(map.cluster.0),
+        hash_seed: bytes_of_u128(map.hash_seed),
+        nodes: map.nodes.values().map(meta::Node::from).collect(),
+        shards: map.shards.iter().map(|(id, shard)| meta::Shard::of(*id, shard)).collect(),
+        databases: map.databases.iter().map(|(id, database)| meta::Database::of(*id, database)).collect(),
+        settings: map.settings.0.clone(),
+        dependents: map.dependents.iter().map(|(one, authors)| meta::Dependent::of(one, authors)).collect(),
+        endpoints: map.endpoints.iter().map(|(region, one)| meta::RegionEndpoints::of(region, one)).collect(),
+        administrators: map.administrators.tokens.iter().map(|(name, one)| meta::Administrator::of(name, one)).collect(),
+        revoked_keys: map.administrators.revoked.encode(),
+    }
+    decodes |map| {
+        cluster: ClusterId(u128_of_bytes(&map.cluster).ok_or(InvalidField::at("ClusterMap.cluster"))?),
+        hash_seed: u128_of_bytes(&map.hash_seed).ok_or(InvalidField::at("ClusterMap.hash_seed"))?,
+        nodes: map.nodes.into_iter().map(|node| (NodeId(node.id), node.into())).collect(),
+        shards: all(map.shards, |shard| Ok((ShardId(shard.id), shard.try_into()?)))?,
+        databases: table_of(map.databases)?,
+        settings: ClusterSettings(map.settings).into(),
+        dependents: all(map.dependents, meta::Dependent::parsed)?,
+        endpoints: all(map.endpoints, meta::RegionEndpoints::parsed)?,
+        administrators: Administrators {
+            tokens: map.administrators.into_iter().map(meta::Administrator::named).collect(),
+            revoked: Field::decode(map.revoked_keys)?,
         }
+        .into(),
     }
 }
 
-impl TryFrom<meta::ClusterMap> for ClusterMap {
-    type Error = InvalidField;
-
-    fn try_from(map: meta::ClusterMap) -> Result<Self, InvalidField> {
-        let mut known = ClusterMap {
-            cluster: ClusterId(u128_of_bytes(&map.cluster).ok_or(InvalidField::at("ClusterMap.cluster"))?),
-            epoch: Epoch(map.epoch),
-            hash_seed: u128_of_bytes(&map.hash_seed).ok_or(InvalidField::at("ClusterMap.hash_seed"))?,
-            replication: map.replication,
-            format: Format::from(map.format),
-            removed: map.removed.into_iter().map(NodeId).collect(),
-            protected: map.protected,
-            expected_nodes: map.expected_nodes,
-            endpoints: map
-                .endpoints
-                .into_iter()
-                .map(meta::RegionEndpoints::parsed)
-                .collect::<Result<_, _>>()?,
-            dependents: map.dependents.into_iter().map(meta::Dependent::parsed).collect::<Result<_, _>>()?,
-            prices: map.prices.map(Into::into),
-            name: map.name,
-            settings: meridian_topology::ClusterSettings(map.settings).into(),
-            scaling: Scaling::from(map.scaling.unwrap_or_default()).into(),
-            mutes: map.mutes.into_iter().map(Into::into).collect(),
-            jobs: map.jobs.into_iter().map(TryInto::try_into).collect::<Result<Vec<_>, _>>()?.into(),
-            backups: Backups::try_from(map.backups.unwrap_or_default())?.into(),
-            ..ClusterMap::default()
-        };
-        known.administrators.tokens =
-            map.administrators.into_iter().map(meta::Administrator::named).collect();
-        known.administrators.revoked = map.revoked_keys.into_iter().map(|one| (one.key, one.name)).collect();
-        for node in map.nodes {
-            known.nodes.insert(NodeId(node.id), node.into());
-        }
-        for shard in map.shards {
-            known.shards.insert(ShardId(shard.id), shard.try_into()?);
-        }
-        for database in map.databases {
-            known.databases.insert(DatabaseId(database.id), Database::try_from(database)?.into());
-        }
-        Ok(known)
-    }
+/// Decodes each message of a list.
+pub(super) fn all<M, T, C: FromIterator<T>>(
+    messages: Vec<M>,
+    decode: impl Fn(M) -> Result<T, InvalidField>,
+) -> Result<C, InvalidField> {
+    messages.into_iter().map(decode).collect()
 }
 
-impl From<Mute> for meta::Mute {
-    fn from(Mute { check, database, until_ms, reason }: Mute) -> Self {
-        meta::Mute { check, database: database.map(|id| id.0), until_ms, reason }
+fn table_of(databases: Vec<meta::Database>) -> Result<DatabaseTable, InvalidField> {
+    let mut table = DatabaseTable::default();
+    for database in databases {
+        table.insert(DatabaseId(database.id), Database::try_from(database)?.into());
     }
-}
-
-impl From<meta::Mute> for Mute {
-    fn from(meta::Mute { check, database, until_ms, reason }: meta::Mute) -> Self {
-        Mute { check, database: database.map(DatabaseId), until_ms, reason }
-    }
+    Ok(table)
 }
 
 #[cfg(test)]
 pub(super) mod tests {
     use meridian_topology::{
-        AdminRole, Administrator, Administrators, AllowList, Author, Database, Dependent, Limits, NodeInfo,
-        NodeState, Placement, ReadLevel, Region, RegionEndpoints, ReplicaRole, ShardInfo, SlotMap, SlotMove,
-        Survive, Token, User, Zone, all_slots,
+        AdminRole, Administrator, AllowList, Author, Backups, Dependent, Epoch, Format, Limits, NodeInfo,
+        NodeState, Placement, ReadLevel, Region, RegionEndpoints, ReplicaRole, Scaling, ShardInfo, SlotMap,
+        SlotMove, Survive, Token, User, Zone, all_slots,
     };
 
     use super::*;

@@ -27,7 +27,7 @@ impl meta::RegionEndpoints {
     pub fn parsed(self) -> Result<(Region, RegionEndpoints), InvalidField> {
         let decode = |endpoint: meta::Endpoint, protocol| {
             let port = u16::try_from(endpoint.port).ok().filter(|port| *port != 0);
-            Ok(Endpoint {
+            Ok::<_, InvalidField>(Endpoint {
                 protocol,
                 tls: endpoint.tls,
                 host: endpoint.host.parse().map_err(|_| InvalidField::at("Endpoint.host"))?,

@@ -4,7 +4,7 @@ use meridian_topology::{
     DataSize, Database, DatabaseChange, DatabaseId, ListedDatabase, Measured, MuteChange, ReadLevel, Traffic,
 };
 
-use super::{InvalidField, placement::unless_default};
+use super::{InvalidField, field::unless_default};
 use crate::{
     admin::{ListDatabasesResponse, change_database_request::Change},
     meta,

@@ -2,29 +2,8 @@
 
 use meridian_topology::{NodeCapacity, NodeId, Relocation, Scaling, ScalingMode, ShardScaling, Weight};
 
+use super::field::Field;
 use crate::meta;
-
-impl From<ScalingMode> for meta::ScalingMode {
-    fn from(mode: ScalingMode) -> Self {
-        match mode {
-            ScalingMode::Basic => meta::ScalingMode::Basic,
-            ScalingMode::Advise => meta::ScalingMode::Advise,
-            ScalingMode::On => meta::ScalingMode::On,
-            ScalingMode::Paused => meta::ScalingMode::Paused,
-        }
-    }
-}
-
-impl From<meta::ScalingMode> for ScalingMode {
-    fn from(mode: meta::ScalingMode) -> Self {
-        match mode {
-            meta::ScalingMode::Basic => ScalingMode::Basic,
-            meta::ScalingMode::Advise => ScalingMode::Advise,
-            meta::ScalingMode::On => ScalingMode::On,
-            meta::ScalingMode::Paused => ScalingMode::Paused,
-        }
-    }
-}
 
 impl meta::NodeCapacity {
     /// Builds the message for a node.
@@ -38,58 +17,22 @@ impl meta::NodeCapacity {
     }
 }
 
-impl From<&Scaling> for meta::Scaling {
-    fn from(scaling: &Scaling) -> Self {
-        meta::Scaling {
-            mode: meta::ScalingMode::from(scaling.mode).into(),
-            capacities: scaling
-                .capacities
-                .iter()
-                .map(|(node, one)| meta::NodeCapacity::of(*node, *one))
-                .collect(),
-        }
+enum_twins! { ScalingMode = meta::ScalingMode { Basic = Basic, Advise, On, Paused } }
+twins! { Weight = meta::Weight { memory_bytes, apply_permille, read_permille } }
+twins! {
+    Scaling = meta::Scaling { mode }
+    encodes |scaling| {
+        capacities: scaling.capacities.iter().map(|(node, one)| meta::NodeCapacity::of(*node, *one)).collect()
     }
+    decodes |message| { capacities: message.capacities.into_iter().map(meta::NodeCapacity::parsed).collect() }
 }
-
-impl From<meta::Scaling> for Scaling {
-    fn from(scaling: meta::Scaling) -> Self {
-        Scaling {
-            mode: scaling.mode().into(),
-            capacities: scaling.capacities.into_iter().map(meta::NodeCapacity::parsed).collect(),
-        }
+twins! {
+    ShardScaling = meta::ShardScaling { weight, peak_ms, leader, is_overflow }
+    encodes |scaling| {
+        from: scaling.relocation.map_or(0, |relocation| relocation.from.0),
+        to: scaling.relocation.map_or(0, |relocation| relocation.to.0),
     }
-}
-
-impl From<Weight> for meta::Weight {
-    fn from(Weight { memory_bytes, apply_permille, read_permille }: Weight) -> Self {
-        meta::Weight { memory_bytes, apply_permille, read_permille }
-    }
-}
-
-impl From<meta::Weight> for Weight {
-    fn from(meta::Weight { memory_bytes, apply_permille, read_permille }: meta::Weight) -> Self {
-        Weight { memory_bytes, apply_permille, read_permille }
-    }
-}
-
-impl From<ShardScaling> for meta::ShardScaling {
-    fn from(ShardScaling { weight, peak_ms, leader, relocation, is_overflow }: ShardScaling) -> Self {
-        let (from, to) = relocation.map_or((0, 0), |relocation| (relocation.from.0, relocation.to.0));
-        let leader = leader.map_or(0, |node| node.0);
-        meta::ShardScaling { weight: Some(weight.into()), peak_ms, leader, from, to, is_overflow }
-    }
-}
-
-impl From<meta::ShardScaling> for ShardScaling {
-    fn from(
-        meta::ShardScaling { weight, peak_ms, leader, from, to, is_overflow }: meta::ShardScaling,
-    ) -> Self {
-        ShardScaling {
-            weight: weight.unwrap_or_default().into(),
-            peak_ms,
-            leader: (leader != 0).then_some(NodeId(leader)),
-            relocation: (to != 0).then_some(Relocation { from: NodeId(from), to: NodeId(to) }),
-            is_overflow,
-        }
+    decodes |meta::ShardScaling { from, to, .. }| {
+        relocation: (to != 0).then_some(Relocation { from: NodeId(from), to: NodeId(to) })
     }
 }

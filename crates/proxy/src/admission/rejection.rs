@@ -4,9 +4,10 @@
 //! that other protocols can map a reply to a status without knowing its text.
 
 use meridian_command::ReplyError;
+use strum::VariantArray as _;
 
 /// Why a command or a connection was rejected.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::VariantArray)]
 pub enum Rejection {
     /// The database has used up its commands for the day.
     DailyLimit,
@@ -27,17 +28,6 @@ pub enum Rejection {
 }
 
 impl Rejection {
-    const ALL: [Rejection; 8] = [
-        Rejection::DailyLimit,
-        Rejection::RateLimit,
-        Rejection::ConnectionLimit,
-        Rejection::BufferLimit,
-        Rejection::AuditRate,
-        Rejection::FailedLogins,
-        Rejection::OutOfMemory,
-        Rejection::Address,
-    ];
-
     /// The fixed start of the error line.
     pub const fn prefix(self) -> &'static str {
         match self {
@@ -61,6 +51,6 @@ impl Rejection {
 
     /// Classifies an error line, without its leading `-`.
     pub fn of(line: &[u8]) -> Option<Rejection> {
-        Rejection::ALL.into_iter().find(|rejection| line.starts_with(rejection.prefix().as_bytes()))
+        Rejection::VARIANTS.iter().copied().find(|rejection| line.starts_with(rejection.prefix().as_bytes()))
     }
 }

@@ -38,27 +38,18 @@ impl AclLogReason {
     pub(crate) const fn name(self) -> &'static str {
         match self {
             AclLogReason::Auth => "auth",
-            AclLogReason::Denied(refused) => refused.name(),
+            AclLogReason::Denied(refused) => refused.into_str(),
         }
     }
 }
 
 /// The context in which the denied command was issued.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub(crate) enum AclLogContext {
     TopLevel,
     Multi,
     Lua,
-}
-
-impl AclLogContext {
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            AclLogContext::TopLevel => "toplevel",
-            AclLogContext::Multi => "multi",
-            AclLogContext::Lua => "lua",
-        }
-    }
 }
 
 /// The fields that must match for two denials to share an entry.

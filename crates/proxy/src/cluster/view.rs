@@ -64,23 +64,15 @@ pub struct ListedReplica {
 }
 
 /// The way in which a replica receives data.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum ListedReplicaState {
     /// The replica receives the log.
     #[default]
     Online,
     /// The replica is so far behind that it needs a snapshot first.
+    #[strum(serialize = "send_bulk")]
     GetsSnapshot,
-}
-
-impl ListedReplicaState {
-    /// The name of the state in INFO.
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            ListedReplicaState::Online => "online",
-            ListedReplicaState::GetsSnapshot => "send_bulk",
-        }
-    }
 }
 
 /// Memory usage and its limit.

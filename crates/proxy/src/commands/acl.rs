@@ -228,7 +228,7 @@ pub(super) fn log(
         reply.integer(entry.count as i64);
         for (name, value) in [
             ("reason", entry.subject.reason.name().as_bytes()),
-            ("context", entry.subject.place.name().as_bytes()),
+            ("context", entry.subject.place.into_str().as_bytes()),
             ("object", &entry.subject.object),
             ("username", &entry.subject.user),
         ] {

@@ -24,7 +24,7 @@ use crate::{
     },
     stats::gathering::GatheredStats,
 };
-pub(crate) use process::ProcessStats;
+pub use process::ProcessStats;
 pub(super) use sections::Excess;
 use sections::SECTIONS;
 
@@ -42,26 +42,17 @@ struct InfoReport {
     advertised: Option<ClusterNodes>,
 }
 
-/// When a section is shown.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum SectionVisibility {
-    /// Shown by INFO without arguments.
-    Default,
-    /// Shown only by name, or with `all`.
-    All,
-}
-
+/// The sections that are shown only by name, or with `all`.
+const ON_REQUEST: [&str; 3] = ["Commandstats", "Latencystats", "Search"];
 /// The sections that need statistics from the shards.
 const ASKS_SHARDS: [&str; 7] =
-    ["memory", "persistence", "stats", "replication", "commandstats", "keyspace", "search"];
+    ["Memory", "Persistence", "Stats", "Replication", "Commandstats", "Keyspace", "Search"];
 /// The sections that need the statistics of clients.
-const COUNTS_CLIENTS: [&str; 4] = ["clients", "stats", "commandstats", "errorstats"];
+const COUNTS_CLIENTS: [&str; 4] = ["Clients", "Stats", "Commandstats", "Errorstats"];
 
 struct InfoSection {
-    /// The name by which clients request the section.
-    name: &'static str,
+    /// Clients request the section by it, in any case.
     title: &'static str,
-    shown: SectionVisibility,
     write: fn(&InfoReport, &mut String),
 }
 
@@ -127,29 +118,20 @@ fn report(
     InfoReport { db, summary, process, contents, clients, now: Instant::now(), port, advertised }
 }
 
-/// The names of the sections that the arguments request. Unknown names are ignored.
+/// The titles of the sections that the arguments request. Unknown names are ignored.
 fn wanted(args: &Args<'_>) -> BTreeSet<&'static str> {
-    let of = |shown: &dyn Fn(SectionVisibility) -> bool| {
-        SECTIONS.iter().filter(|section| shown(section.shown)).collect()
-    };
-    if args.is_empty() {
-        let sections: Vec<&InfoSection> = of(&|shown| shown == SectionVisibility::Default);
-        return sections.iter().map(|section| section.name).collect();
-    }
-    let sections = args.iter().flat_map(|arg| {
-        let found: Vec<&InfoSection> = match arg.to_ascii_lowercase().as_slice() {
-            b"default" => of(&|shown| shown == SectionVisibility::Default),
-            b"all" | b"everything" => of(&|_| true),
-            name => SECTIONS.iter().filter(|section| section.name.as_bytes() == name).collect(),
-        };
-        found
-    });
-    sections.map(|section| section.name).collect()
+    let is_given = |word: &str| args.iter().any(|arg| arg.eq_ignore_ascii_case(word.as_bytes()));
+    let wants_all = is_given("all") || is_given("everything");
+    let wants_default = args.is_empty() || is_given("default");
+    let titles = SECTIONS.iter().map(|section| section.title);
+    titles
+        .filter(|title| wants_all || is_given(title) || wants_default && !ON_REQUEST.contains(title))
+        .collect()
 }
 
 fn render(report: &InfoReport, wanted: &BTreeSet<&str>) -> String {
     let mut text = String::with_capacity(4096);
-    for section in SECTIONS.iter().filter(|section| wanted.contains(section.name)) {
+    for section in SECTIONS.iter().filter(|section| wanted.contains(section.title)) {
         if !text.is_empty() {
             text.push_str("\r\n");
         }
@@ -168,11 +150,11 @@ mod tests {
     #[test]
     fn sections_are_chosen_by_name_in_any_case() {
         let chosen = |names: &[&[u8]]| wanted(&Args::new(names));
-        assert!(chosen(&[]).contains("keyspace"));
-        assert!(!chosen(&[]).contains("commandstats"));
+        assert!(chosen(&[]).contains("Keyspace"));
+        assert!(!chosen(&[]).contains("Commandstats"));
         assert_eq!(chosen(&[b"everything"]).len(), SECTIONS.len());
         assert_eq!(chosen(&[b"CPU", b"Clients", b"nope"]).len(), 2);
-        assert!(chosen(&[b"default", b"commandstats"]).contains("commandstats"));
+        assert!(chosen(&[b"default", b"commandstats"]).contains("Commandstats"));
         assert!(chosen(&[b"nope"]).is_empty());
     }
 }

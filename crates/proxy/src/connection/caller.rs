@@ -137,6 +137,8 @@ pub enum LoginOutcome {
 /// A client without a socket of its own. Its replies are in RESP2.
 ///
 /// Dropping it is like closing a connection: commands in flight are still executed, and their replies are discarded.
+#[derive(derive_more::Debug)]
+#[debug("Caller({})", connection.session.id())]
 pub struct Caller {
     connection: Connection,
     limit: usize,
@@ -370,12 +372,6 @@ impl Caller {
 impl Drop for Caller {
     fn drop(&mut self) {
         self.connection.close();
-    }
-}
-
-impl std::fmt::Debug for Caller {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Caller").field("id", &self.connection.session.id()).finish_non_exhaustive()
     }
 }
 

@@ -28,6 +28,8 @@ use crate::{
 };
 
 /// The state that all connections to a database share.
+#[derive(derive_more::Debug)]
+#[debug("DatabaseState({id})")]
 pub struct DatabaseState {
     pub(crate) id: DatabaseId,
     pub(crate) process: Arc<ProcessState>,
@@ -280,10 +282,4 @@ fn limiter(router: &Router, database: DatabaseId) -> Arc<QuotaLimiter> {
 /// Whether the peer is on this machine: it is a loopback address, or equals the local address.
 pub(crate) fn is_same_host(peer: IpAddr, local: IpAddr) -> bool {
     peer.to_canonical().is_loopback() || peer == local
-}
-
-impl std::fmt::Debug for DatabaseState {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("DatabaseState").field("id", &self.id).finish_non_exhaustive()
-    }
 }

@@ -58,6 +58,8 @@ impl ProcessIdentity {
 }
 
 /// The settings, the router and the services that exist once per process.
+#[derive(derive_more::Debug)]
+#[debug("ProcessState({identity:?})")]
 pub struct ProcessState {
     pub(crate) identity: ProcessIdentity,
     pub(crate) config: Arc<Config>,
@@ -212,11 +214,5 @@ impl ProcessState {
             // Epoch 0 means that there is no map yet: the cluster is still being bootstrapped.
             map.protected || map.epoch == Epoch(0)
         })
-    }
-}
-
-impl std::fmt::Debug for ProcessState {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ProcessState").field("identity", &self.identity).finish_non_exhaustive()
     }
 }

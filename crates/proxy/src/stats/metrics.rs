@@ -12,7 +12,7 @@ use meridian_topology::ClusterMap;
 
 use crate::{
     DatabaseState, FollowerReadStats, LATENCY_LIMITS, PoolUsage, ProcessState, clients::ClientFlags,
-    commands::ProcessStats, stats::counters::ALERTED_CODES,
+    stats::counters::ALERTED_CODES,
 };
 
 /// The name under which the databases beyond the labelled ones are summed. No database can have it.
@@ -55,7 +55,7 @@ fn add_counts(sums: &mut Vec<u64>, more: &[u64]) {
 
 impl DatabaseMetrics {
     /// Adds the latencies of another database, and with `counts` also its counters and clients.
-    pub(crate) fn add(&mut self, more: &DatabaseMetrics, counts: bool) {
+    pub fn add(&mut self, more: &DatabaseMetrics, counts: bool) {
         self.follower_read_staleness.0 += more.follower_read_staleness.0;
         add_counts(&mut self.follower_read_staleness.1, &more.follower_read_staleness.1);
         for command in &more.commands {
@@ -102,26 +102,6 @@ pub struct CommandMetrics {
     /// Non-cumulative call counts per bucket of [`LATENCY_LIMITS`], plus an overflow bucket. Empty if no call was
     /// timed (`latency-tracking`).
     pub latency: Vec<u64>,
-}
-
-/// The resource usage of this process, as the operating system reports it.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct ProcessMetrics {
-    /// Resident memory in bytes.
-    pub resident_bytes: u64,
-    /// User and system CPU time in seconds.
-    pub cpu_seconds: f64,
-}
-
-impl ProcessMetrics {
-    /// Reads the current values from the operating system.
-    pub fn read() -> ProcessMetrics {
-        let process = ProcessStats::read();
-        ProcessMetrics {
-            resident_bytes: process.resident,
-            cpu_seconds: process.cpu_user + process.cpu_system,
-        }
-    }
 }
 
 impl ProcessState {

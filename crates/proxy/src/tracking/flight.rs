@@ -1,7 +1,7 @@
 //! Client-side caching: tracks a client's batches from just before they are sent until their replies are written, so that
 //! invalidations can be repeated after stale replies.
 
-use std::{collections::BTreeSet, fmt, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc};
 
 use bytes::Bytes;
 use meridian_command::ReplyWriter;
@@ -101,6 +101,8 @@ impl InFlightReads {
 }
 
 /// Marks a batch as in flight. Dropping it ends the flight and sends the invalidations that were deferred until then.
+#[derive(derive_more::Debug)]
+#[debug("InFlightGuard({number:?})")]
 pub(crate) struct InFlightGuard {
     tracking: Arc<Tracking>,
     tracked: Arc<TrackedClient>,
@@ -128,12 +130,6 @@ impl InFlightGuard {
                 message(tracked.client(), false, &invalid, buffer);
             }
         }
-    }
-}
-
-impl fmt::Debug for InFlightGuard {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("InFlightGuard").field("number", &self.number).finish_non_exhaustive()
     }
 }
 

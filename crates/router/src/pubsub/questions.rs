@@ -47,7 +47,8 @@ pub enum QueryOutcome {
 }
 
 /// A query in flight to the processes registered under a name.
-#[derive(Default)]
+#[derive(Default, derive_more::Debug)]
+#[debug("InFlightQuery(is_here: {is_here})")]
 pub struct InFlightQuery {
     /// This process is one of the targets.
     pub(super) is_here: bool,
@@ -55,12 +56,6 @@ pub struct InFlightQuery {
     pub(super) receipts: Vec<oneshot::Receiver<Receipt>>,
     /// The query could not be sent to one of the targets.
     pub(super) unanswered: bool,
-}
-
-impl Debug for InFlightQuery {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("InFlightQuery").field("is_here", &self.is_here).finish_non_exhaustive()
-    }
 }
 
 impl InFlightQuery {

@@ -36,17 +36,11 @@ const REST_INTERVAL: Duration = Duration::from_secs(60);
 pub type ShardSizes = IdMap<DatabaseId, HeldDatabase>;
 
 /// The entries of a table that the meta leader has confirmed, and those that differ from them.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Outbox<K, V> {
     confirmed: BTreeMap<K, V>,
     /// In ascending order. Pages are taken from the end.
     pending: Vec<(K, V)>,
-}
-
-impl<K, V> Default for Outbox<K, V> {
-    fn default() -> Self {
-        Outbox { confirmed: BTreeMap::new(), pending: Vec::new() }
-    }
 }
 
 impl<K: Ord + Copy, V: PartialEq + Copy> Outbox<K, V> {

@@ -92,12 +92,22 @@ impl MeteredDatabase {
     }
 }
 
+/// Begins as a random number.
+#[derive(Debug)]
+struct ProcessId(AtomicU64);
+
+impl Default for ProcessId {
+    fn default() -> ProcessId {
+        ProcessId(random::next_u64().into())
+    }
+}
+
 /// The usage of the databases that this process serves, the reports that it relays, and the last known cluster-wide
 /// loads.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct ServedUsage {
     /// Changes only while `meters` is locked.
-    process: AtomicU64,
+    process: ProcessId,
     /// When the meta leader last took a report under this id, in Unix milliseconds; 0 if it has not.
     reported_ms: AtomicU64,
     /// The final counters of the earlier ids, until the meta leader has recorded them.
@@ -117,30 +127,10 @@ pub struct ServedUsage {
     uses: Mutex<VecDeque<(TokenUse, Instant)>>,
 }
 
-impl Default for ServedUsage {
-    fn default() -> ServedUsage {
-        ServedUsage {
-            process: random::next_u64().into(),
-            reported_ms: AtomicU64::default(),
-            earlier: Mutex::default(),
-            region: OnceLock::new(),
-            meters: Mutex::default(),
-            resting: Mutex::default(),
-            relayed: RelayedUsage::default(),
-            cross_slot: Default::default(),
-            activity: ActivityOutbox::default(),
-            loads: Mutex::default(),
-            ports: Mutex::default(),
-            rates: RateShares::default(),
-            uses: Mutex::default(),
-        }
-    }
-}
-
 impl ServedUsage {
     /// The id of this process, drawn at random when it started or was last cut off for long.
     pub fn process(&self) -> u64 {
-        self.process.load(Ordering::Relaxed)
+        self.process.0.load(Ordering::Relaxed)
     }
 
     /// Notes that the meta leader has taken a report.
@@ -161,7 +151,7 @@ impl ServedUsage {
         let mut meters = self.meters.lock();
         self.resting.lock().clear();
         let databases = meters.iter_mut().map(|(id, metered)| metered.take(*id)).collect();
-        let process = self.process.swap(random::next_u64(), Ordering::Relaxed);
+        let process = self.process.0.swap(random::next_u64(), Ordering::Relaxed);
         self.earlier.lock().push(ProcessUsage { process, databases });
     }
 

@@ -1,7 +1,5 @@
 //! The credential and the format that a process sends with every call to a node.
 
-use std::fmt;
-
 use meridian_topology::Format;
 use sha2::{Digest, Sha256};
 use tonic::{
@@ -19,7 +17,8 @@ pub fn sha256(bytes: &[u8]) -> String {
 }
 
 /// A gRPC interceptor that sends a cluster secret, an administrator's token, or no credential.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, derive_more::Debug)]
+#[debug("Bearer({})", _0.is_some())]
 pub struct Bearer(Option<AsciiMetadataValue>);
 
 impl Bearer {
@@ -63,12 +62,5 @@ impl Interceptor for Bearer {
             request.metadata_mut().insert(AUTHORIZATION, value.clone());
         }
         Ok(request)
-    }
-}
-
-impl fmt::Debug for Bearer {
-    /// Omits the credential.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Bearer").field(&self.0.is_some()).finish()
     }
 }

@@ -48,6 +48,8 @@ pub struct Files {
 }
 
 /// A process's certificate and key, and the authorities that it trusts.
+#[derive(derive_more::Debug)]
+#[debug("Credentials({files:?})")]
 pub struct Credentials {
     files: Files,
     /// Other processes of the cluster verify these credentials, which restricts the kinds of key and certificate.
@@ -172,13 +174,6 @@ pub fn expiries<'c>(all: impl IntoIterator<Item = &'c Arc<Credentials>>) -> Vec<
     });
     expiries.sort_by_key(|expiry| expiry.at);
     expiries
-}
-
-impl fmt::Debug for Credentials {
-    /// Omits the private key.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Credentials").field("files", &self.files).finish_non_exhaustive()
-    }
 }
 
 impl Texts {

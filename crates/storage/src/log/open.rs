@@ -8,13 +8,15 @@ use std::{
 use meridian_rt::{disk::Disk, worker};
 
 use super::{
-    Log, LogOptions, LogState, head,
+    Log, LogOptions, LogState,
+    cache::Cache,
+    head,
     recover::{Recovered, recover},
     scan::SegmentEnd,
     segment::Segment,
     spare::Spares,
     stats::Counters,
-    writer::{Active, LogWriter, WriterParts, begin_segment},
+    writer::{Active, Flight, HeadState, LogWriter, begin_segment},
 };
 use crate::{OpenError, read_only::ReadOnlyDisk};
 
@@ -93,7 +95,10 @@ impl FoundLog {
         usage.segments.entry(active.segment.stamp.generation).or_default().used = active.offset;
         let counters = Arc::new(Counters::default());
         counters.durable.store(active.mark().0, Relaxed);
-        let mut writer = LogWriter::new(WriterParts {
+        let mut writer = LogWriter {
+            cache: Cache::new(options.cache_bytes),
+            flight: Flight::new(),
+            head_state: HeadState::Untried,
             disk: disk.clone(),
             directory: directory.to_owned(),
             options,
@@ -103,7 +108,7 @@ impl FoundLog {
             spares: spares.clone(),
             active,
             usage,
-        });
+        };
         writer.start(rotate).map_err(failed())?;
         let queue = worker::spawn("log", writer).map_err(failed())?;
         Ok(Log(Arc::new(LogState { groups, segments, counters, spares, keys, queue })))

@@ -22,8 +22,9 @@ use std::{
 use bytes::Bytes;
 use meridian_rt::{clock::Instant, disk::Disk, worker::Work};
 
+use self::collect::Moved;
+pub(super) use self::rotate::HeadState;
 pub(super) use self::rotate::begin_segment;
-use self::{collect::Moved, rotate::HeadState};
 use super::{
     Completions, LogEntry, LogOptions, LogPosition, Mark, SyncCallback,
     batch::RecordBatch,
@@ -161,7 +162,7 @@ pub(super) struct LogWriter {
     pub(super) usage: Usage,
     pub(super) cache: Cache,
     pub(super) flight: Flight,
-    head_state: HeadState,
+    pub(super) head_state: HeadState,
 }
 
 /// The batch in flight, from its write until its completion.
@@ -398,41 +399,7 @@ fn encode(op: &Op, batch: &mut RecordBatch) {
     }
 }
 
-/// The initial state of a writer.
-pub(super) struct WriterParts {
-    pub(super) disk: Arc<dyn Disk>,
-    pub(super) directory: PathBuf,
-    pub(super) options: LogOptions,
-    pub(super) groups: Groups,
-    pub(super) segments: Segments,
-    pub(super) counters: Arc<Counters>,
-    pub(super) spares: Spares,
-    pub(super) active: Active,
-    pub(super) usage: Usage,
-}
-
 impl LogWriter {
-    pub(super) fn new(parts: WriterParts) -> LogWriter {
-        let WriterParts { disk, directory, options, groups, segments, counters, spares, active, usage } =
-            parts;
-        let cache = Cache::new(options.cache_bytes);
-        let flight = Flight::new();
-        LogWriter {
-            disk,
-            directory,
-            options,
-            groups,
-            segments,
-            counters,
-            spares,
-            active,
-            usage,
-            cache,
-            flight,
-            head_state: HeadState::Untried,
-        }
-    }
-
     /// Prepares the log for its first batch. `rotate` is true if the active segment must not be continued.
     pub(super) fn start(&mut self, rotate: bool) -> io::Result<()> {
         if rotate {

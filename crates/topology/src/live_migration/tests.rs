@@ -44,7 +44,9 @@ fn the_steps_set_the_mode_and_only_a_cutover_opens_the_database() {
     assert_eq!(set(&mut map, |live| live.step = S::CutOver), Ok(open));
     assert_eq!(end(&mut map.clone()), Ok(Fence::new(M::Open, 7)));
     assert_eq!(go(&mut map, &[S::Draining, S::Promoting, S::RolledBack]), [(M::ReadOnly, 7); 3]);
-    for step in LiveStep::ALL.into_iter().filter(|step| *step != S::RolledBack) {
+    for step in
+        <LiveStep as strum::VariantArray>::VARIANTS.iter().copied().filter(|step| *step != S::RolledBack)
+    {
         assert_eq!(
             set(&mut map, |live| live.step = step),
             Err(LiveMigrationError::Step(S::RolledBack, step).into())

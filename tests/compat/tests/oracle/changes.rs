@@ -274,7 +274,7 @@ impl Pair {
             Group::Stream => "x",
             Group::HyperLogLog => "p",
             Group::Generic => ["s", "h", "l", "e", "z", "x"].choose(random).expect("some"),
-            group => &group.redis()[..1],
+            group => &group.into_str()[..1],
         };
         let words: Vec<&[u8]> = call.iter().map(Vec::as_slice).collect();
         for at in spec.key_positions(&words).unwrap_or_default() {

@@ -3,7 +3,7 @@
 //! A bucket with a default Object Lock retention refuses every upload without one, while not every service that speaks S3
 //! accepts the header. A multipart upload needs no retry of its own: a small object is always written before it.
 
-use std::{fmt, sync::OnceLock};
+use std::sync::OnceLock;
 
 use futures_util::stream::BoxStream;
 use object_store::{
@@ -15,7 +15,10 @@ use object_store::{
 
 use crate::store::root_cause;
 
-/// The client of a bucket.
+/// The client of a bucket. Its text leaves out the builder, which holds the credentials.
+#[derive(derive_more::Debug, derive_more::Display)]
+#[debug("{plain}")]
+#[display("{plain}")]
 pub(in crate::store) struct ChecksumsOnDemand {
     plain: AmazonS3,
     builder: AmazonS3Builder,
@@ -31,19 +34,6 @@ impl ChecksumsOnDemand {
 
     fn uploader(&self) -> &AmazonS3 {
         self.with_checksums.get().unwrap_or(&self.plain)
-    }
-}
-
-/// Leaves out the builder, which holds the credentials.
-impl fmt::Debug for ChecksumsOnDemand {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
-
-impl fmt::Display for ChecksumsOnDemand {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&self.plain, f)
     }
 }
 

@@ -82,7 +82,7 @@ impl ShardReport {
         };
         ShardReport {
             id: shard.0,
-            name: if shard == ShardId::META { "meta".to_owned() } else { shard.to_string() },
+            name: shard.label(),
             outcome,
             index,
             groups: groups.into_values().collect::<BTreeSet<_>>().into_iter().collect(),

@@ -106,8 +106,7 @@ async fn limit_memory(connection: &ClusterConnection, map: &ClusterMap) -> Resul
     let mut unanswered = None;
     for node in map.nodes.values().filter(|node| node.state == NodeState::Active) {
         let request = InspectRequest { cluster: bytes_of_u128(map.cluster.0), ..InspectRequest::default() };
-        let inspect = |mut stub: meridian_admin::AdminStub| async move { stub.inspect(request).await };
-        match connection.node.to(&node.address)?.call(RPC_TIMEOUT, inspect).await {
+        match connection.node.to(&node.address)?.call(RPC_TIMEOUT, request).await {
             Ok(answer) if answer.has_maxmemory => return Ok(()),
             Ok(answer) => answers.push(answer),
             Err(error) => unanswered = Some(error),

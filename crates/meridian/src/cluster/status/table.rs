@@ -11,12 +11,11 @@ use meridian_admin::status::{
 use meridian_command::quotes::printable;
 use meridian_doctor::Finding;
 use meridian_topology::ShardId;
-use tabled::builder::Builder;
 
 use super::certificates;
 use crate::{
     backup, db,
-    output::{abbreviate_list, age, columns},
+    output::{self, abbreviate_list, age, columns},
 };
 
 /// The placeholder for an unknown value.
@@ -164,8 +163,7 @@ fn consistency(view: &ClusterStatus) -> String {
 }
 
 fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
-    let mut builder = Builder::default();
-    builder.push_record(header);
+    let mut builder = output::table(header);
     for row in rows {
         builder.push_record(row);
     }

@@ -1,7 +1,10 @@
 //! Handles admin calls that create, change, move and list databases. Nodes forward them to the meta leader.
 
 use meridian_audit::Event;
-use meridian_meta::{control, state::CommandRejection};
+use meridian_meta::{
+    control::{Control, ControlError},
+    state::CommandRejection,
+};
 use meridian_proto::{
     admin::{
         ChangeDatabaseRequest, ChangeDatabaseResponse, ListDatabasesRequest, ListDatabasesResponse,
@@ -18,7 +21,7 @@ use meridian_topology::{
 };
 use tonic::Status;
 
-use super::{nodes::check_cluster, refused};
+use super::nodes::check_cluster;
 use crate::{
     grpc::{access::GrpcCaller, window},
     member::Member,
@@ -166,25 +169,20 @@ pub(super) async fn change(
         Some(Change::Scaling(set)) => Kind::SetScaling(set),
         None => return Err(Status::invalid_argument("the request changes nothing")),
     };
-    let result = match member.control_for(&request.authors) {
-        Some(control) => control.change_database(kind, request.request.clone(), request.attempt).await,
-        None => Err(control::ControlError::NotLeader(None)),
+    let request = &request;
+    let lead = |control: Control| async move {
+        let control = control.for_authors(&request.authors);
+        match control.change_database(kind, request.request.clone(), request.attempt).await {
+            Err(ControlError::Refused(
+                CommandRejection::Users(ChangeUsersError::Changed)
+                | CommandRejection::Databases(ChangeDatabaseError::Changed(_)),
+            )) => Ok(ChangeDatabaseResponse { epoch: member.current_map.map().epoch.0, conflict: true }),
+            applied => Ok(ChangeDatabaseResponse { epoch: applied?.epoch.0, conflict: false }),
+        }
     };
-    match result {
-        Ok(applied) => Ok(ChangeDatabaseResponse { epoch: applied.epoch.0, conflict: false }),
-        Err(control::ControlError::NotLeader(_)) => {
-            let answer = member.remote_meta_leader()?.change_database(request).await?;
-            Ok(answer.into_inner())
-        }
-        Err(control::ControlError::Refused(
-            CommandRejection::Users(ChangeUsersError::Changed)
-            | CommandRejection::Databases(ChangeDatabaseError::Changed(_)),
-        )) => {
-            let epoch = member.current_map.map().epoch.0;
-            Ok(ChangeDatabaseResponse { epoch, conflict: true })
-        }
-        Err(error) => Err(refused(error)),
-    }
+    member
+        .at_meta_leader(lead, |mut leader| async move { leader.change_database(request.clone()).await })
+        .await
 }
 
 /// The fence that a shard enforces, if this node leads it.
@@ -207,21 +205,17 @@ pub(super) async fn relocate(
     request: MoveDatabaseRequest,
 ) -> Result<MoveDatabaseResponse, Status> {
     check_cluster(member, &request.cluster)?;
-    let result = match member.control_for(&request.authors) {
-        Some(control) if request.give_up => control.give_up_slot_move(&request.name).await,
-        Some(control) => control.move_database(&request.name, ShardId(request.to)).await,
-        None => Err(control::ControlError::NotLeader(None)),
+    let request = &request;
+    let lead = |control: Control| async move {
+        let control = control.for_authors(&request.authors);
+        let applied = if request.give_up {
+            control.give_up_slot_move(&request.name).await?
+        } else {
+            control.move_database(&request.name, ShardId(request.to)).await?
+        };
+        Ok(MoveDatabaseResponse { cluster: bytes_of_u128(member.cluster.0), epoch: applied.epoch.0 })
     };
-    match result {
-        Ok(applied) => {
-            let cluster = bytes_of_u128(member.cluster.0);
-            Ok(MoveDatabaseResponse { cluster, epoch: applied.epoch.0 })
-        }
-        Err(control::ControlError::NotLeader(_)) => {
-            Ok(member.remote_meta_leader()?.move_database(request).await?.into_inner())
-        }
-        Err(error) => Err(refused(error)),
-    }
+    member.at_meta_leader(lead, |mut leader| async move { leader.move_database(request.clone()).await }).await
 }
 
 /// Lists the databases with their load and usage: a page of them, or the one that the request names.

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use meridian_admin::ErrorKind;
-use meridian_meta::control;
+use meridian_meta::control::Control;
 use meridian_proto::admin::{
     ListNodesRequest, ListNodesResponse, SeenNode, SetNodeStateRequest, SetNodeStateResponse, StatusRequest,
     StatusResponse,
@@ -11,7 +11,7 @@ use meridian_proto::admin::{
 use meridian_topology::{NodeId, NodeState};
 use tonic::{Code, Status};
 
-use super::{known_cluster, refused};
+use super::known_cluster;
 use crate::{
     grpc::peers::{AdminClient, within},
     member::Member,
@@ -37,47 +37,34 @@ pub(super) async fn set_state(
     check_cluster(member, &request.cluster)?;
     let state = NodeState::from(request.state());
     let nodes: Vec<NodeId> = request.nodes.iter().map(|node| NodeId(*node)).collect();
-    let result = match member.control_for(&request.authors) {
-        Some(control) => control.set_node_state(&nodes, state).await,
-        None => Err(control::ControlError::NotLeader(None)),
+    let request = &request;
+    let lead = |control: Control| async move {
+        let applied = control.for_authors(&request.authors).set_node_state(&nodes, state).await?;
+        Ok(SetNodeStateResponse { epoch: applied.epoch.0 })
     };
-    match result {
-        Ok(applied) => Ok(SetNodeStateResponse { epoch: applied.epoch.0 }),
-        Err(control::ControlError::NotLeader(_)) => {
-            let answer = member.remote_meta_leader()?.set_node_state(request).await?;
-            Ok(answer.into_inner())
-        }
-        Err(error) => Err(refused(error)),
-    }
+    member
+        .at_meta_leader(lead, |mut leader| async move { leader.set_node_state(request.clone()).await })
+        .await
 }
 
 pub(super) async fn list(member: &Member, request: ListNodesRequest) -> Result<ListNodesResponse, Status> {
     check_cluster(member, &request.cluster)?;
-    let seen = match member.control() {
-        Some(control) => control.nodes().map(|seen| (seen, control)),
-        None => Err(control::ControlError::NotLeader(None)),
+    let lead = |control: Control| async move {
+        let nodes = control.nodes()?.into_iter().map(|(node, seen)| SeenNode {
+            node: node.0,
+            silent_ms: u64::try_from(seen.silent_for.as_millis()).unwrap_or(u64::MAX),
+            unreached: seen.unreached,
+            lost: seen.lost,
+        });
+        let map = control.map().borrow().clone();
+        Ok(ListNodesResponse {
+            nodes: nodes.collect(),
+            review: control.review(&map),
+            map: Some(crate::health::status::map_message(&map)),
+        })
     };
-    match seen {
-        Ok((seen, control)) => {
-            let nodes = seen.into_iter().map(|(node, seen)| SeenNode {
-                node: node.0,
-                silent_ms: u64::try_from(seen.silent_for.as_millis()).unwrap_or(u64::MAX),
-                unreached: seen.unreached,
-                lost: seen.lost,
-            });
-            let map = control.map().borrow().clone();
-            Ok(ListNodesResponse {
-                nodes: nodes.collect(),
-                review: control.review(&map),
-                map: Some(crate::health::status::map_message(&map)),
-            })
-        }
-        Err(control::ControlError::NotLeader(_)) => {
-            let request = ListNodesRequest { omits_databases: true, ..request };
-            Ok(member.remote_meta_leader()?.list_nodes(request).await?.into_inner())
-        }
-        Err(error) => Err(refused(error)),
-    }
+    let request = ListNodesRequest { omits_databases: true, ..request };
+    member.at_meta_leader(lead, |mut leader| async move { leader.list_nodes(request).await }).await
 }
 
 pub(super) fn check_cluster(member: &Member, claimed: &[u8]) -> Result<(), Status> {

@@ -1,46 +1,43 @@
 //! Handles admin calls about usage, and about the placement that a database would get.
 
 use meridian_admin::ErrorKind;
-use meridian_meta::{control::ControlError, plan};
+use meridian_meta::{control::Control, plan};
 use meridian_proto::admin::{
     ListUsageRequest, ListUsageResponse, PredictPlacementRequest, PredictPlacementResponse,
-    ReportLoadRequest, ReportLoadResponse, ReportUsageRequest,
+    ReportLoadRequest, ReportLoadResponse, ReportUsageRequest, ReportUsageResponse,
 };
 use meridian_router::local::Replicas;
 use tonic::Status;
 
-use super::{known_cluster, nodes::check_cluster, refused};
+use super::{known_cluster, nodes::check_cluster};
 use crate::member::Member;
 
 /// The usage history of a month, from the meta leader.
 pub(super) async fn list(member: &Member, request: ListUsageRequest) -> Result<ListUsageResponse, Status> {
     check_cluster(member, &request.cluster)?;
-    match member.control().map_or(Err(ControlError::NotLeader(None)), |control| control.usage(&request)) {
-        Err(ControlError::NotLeader(_)) => {
-            Ok(member.remote_meta_leader()?.list_usage(request).await?.into_inner())
-        }
-        listed => listed.map_err(refused),
-    }
+    let request = &request;
+    let lead = |control: Control| async move { control.usage(request) };
+    member.at_meta_leader(lead, |mut leader| async move { leader.list_usage(request.clone()).await }).await
 }
 
 /// Takes the counters of another process.
-pub(super) async fn report(member: &Member, mut request: ReportUsageRequest) -> Result<(), Status> {
+pub(super) async fn report(
+    member: &Member,
+    mut request: ReportUsageRequest,
+) -> Result<ReportUsageResponse, Status> {
     known_cluster(member, &request.cluster)?;
     member.shards.add_proxy_report(request.activity.take(), request.refused.take());
     let usage =
         request.usage.as_ref().ok_or_else(|| Status::invalid_argument("the request has no counters"))?;
     member.shards.served().relayed().insert(usage);
     if !request.is_final {
-        return Ok(());
+        return Ok(ReportUsageResponse {});
     }
-    let recorded = match member.control() {
-        Some(control) => control.record_final_usage(usage).await,
-        None => Err(ControlError::NotLeader(None)),
+    let request = &request;
+    let lead = |control: Control| async move {
+        control.record_final_usage(usage).await.map(|()| ReportUsageResponse {})
     };
-    match recorded {
-        Err(ControlError::NotLeader(_)) => member.remote_meta_leader()?.report_usage(request).await.map(drop),
-        recorded => recorded.map_err(refused),
-    }
+    member.at_meta_leader(lead, |mut leader| async move { leader.report_usage(request.clone()).await }).await
 }
 
 /// Passes a page of a process's usage to the meta leader.
@@ -49,16 +46,9 @@ pub(super) async fn report_load(
     request: ReportLoadRequest,
 ) -> Result<ReportLoadResponse, Status> {
     known_cluster(member, &request.cluster)?;
-    let response = match member.control() {
-        Some(control) => control.report_load(&request).await,
-        None => Err(ControlError::NotLeader(None)),
-    };
-    match response {
-        Err(ControlError::NotLeader(_)) => {
-            Ok(member.remote_meta_leader()?.report_load(request).await?.into_inner())
-        }
-        response => response.map_err(refused),
-    }
+    let request = &request;
+    let lead = |control: Control| async move { control.report_load(request).await };
+    member.at_meta_leader(lead, |mut leader| async move { leader.report_load(request.clone()).await }).await
 }
 
 /// Predicts a layout from this node's map and the nodes that it knows to be alive.

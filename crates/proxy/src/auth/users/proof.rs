@@ -16,16 +16,11 @@ pub(crate) struct LoginProof {
 }
 
 /// A login lasts only if the revisions of its user up to an epoch accept its password too.
+#[derive(derive_more::Debug)]
+#[debug("PasswordCondition(until {until_epoch:?})")]
 struct PasswordCondition {
     password: Vec<u8>,
     until_epoch: u64,
-}
-
-impl std::fmt::Debug for PasswordCondition {
-    /// Omits the password.
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("PasswordCondition").field("until_epoch", &self.until_epoch).finish_non_exhaustive()
-    }
 }
 
 impl LoginProof {

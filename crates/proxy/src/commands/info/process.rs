@@ -7,12 +7,12 @@ const PAGE_BYTES: u64 = 4096;
 
 /// A snapshot of the process's resource usage.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct ProcessStats {
+pub struct ProcessStats {
     pub(crate) id: u32,
     pub(crate) system: String,
     pub(crate) executable: String,
-    /// Current and peak resident memory, in bytes.
-    pub(crate) resident: u64,
+    /// Resident memory, in bytes.
+    pub resident: u64,
     pub(crate) resident_peak: u64,
     /// Total memory of the machine, in bytes.
     pub(crate) machine_memory: u64,
@@ -27,7 +27,8 @@ pub(crate) struct ProcessStats {
 }
 
 impl ProcessStats {
-    pub(crate) fn read() -> ProcessStats {
+    /// Reads the current values.
+    pub fn read() -> ProcessStats {
         let mut process = ProcessStats {
             id: std::process::id(),
             system: system(),
@@ -42,6 +43,11 @@ impl ProcessStats {
         process.resident_peak = kilobytes(&status, "VmHWM:").max(process.resident);
         process.machine_memory = kilobytes(&proc_file("meminfo"), "MemTotal:");
         process
+    }
+
+    /// User and system processor time, in seconds.
+    pub fn cpu_seconds(&self) -> f64 {
+        self.cpu_user + self.cpu_system
     }
 
     fn read_stat(&mut self, stat: &str) {

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use meridian_command::{Module, REDIS_VERSION, lookup};
 use meridian_rt::clock::wall_micros;
 
-use super::{InfoReport, InfoSection, SectionVisibility};
+use super::{InfoReport, InfoSection};
 use crate::{
     ListedReplica, PoolUsage, cluster::nodes::ClusterNodes, commands::memory::in_use,
     stats::counters::CommandCount,
@@ -13,54 +13,34 @@ use crate::{
 
 /// All sections, in display order.
 pub(super) const SECTIONS: &[InfoSection] = &[
-    InfoSection { name: "server", title: "Server", shown: SectionVisibility::Default, write: server },
-    InfoSection { name: "clients", title: "Clients", shown: SectionVisibility::Default, write: clients },
-    InfoSection { name: "memory", title: "Memory", shown: SectionVisibility::Default, write: memory },
-    InfoSection {
-        name: "persistence",
-        title: "Persistence",
-        shown: SectionVisibility::Default,
-        write: persistence,
-    },
-    InfoSection { name: "stats", title: "Stats", shown: SectionVisibility::Default, write: stats },
-    InfoSection {
-        name: "replication",
-        title: "Replication",
-        shown: SectionVisibility::Default,
-        write: replication,
-    },
-    InfoSection { name: "cpu", title: "CPU", shown: SectionVisibility::Default, write: cpu },
-    InfoSection { name: "modules", title: "Modules", shown: SectionVisibility::Default, write: modules },
-    InfoSection {
-        name: "commandstats",
-        title: "Commandstats",
-        shown: SectionVisibility::All,
-        write: commandstats,
-    },
-    InfoSection {
-        name: "errorstats",
-        title: "Errorstats",
-        shown: SectionVisibility::Default,
-        write: errorstats,
-    },
-    InfoSection {
-        name: "latencystats",
-        title: "Latencystats",
-        shown: SectionVisibility::All,
-        write: latencystats,
-    },
-    InfoSection { name: "cluster", title: "Cluster", shown: SectionVisibility::Default, write: cluster },
-    InfoSection { name: "keyspace", title: "Keyspace", shown: SectionVisibility::Default, write: keyspace },
-    InfoSection { name: "search", title: "Search", shown: SectionVisibility::All, write: search },
+    InfoSection { title: "Server", write: server },
+    InfoSection { title: "Clients", write: clients },
+    InfoSection { title: "Memory", write: memory },
+    InfoSection { title: "Persistence", write: persistence },
+    InfoSection { title: "Stats", write: stats },
+    InfoSection { title: "Replication", write: replication },
+    InfoSection { title: "CPU", write: cpu },
+    InfoSection { title: "Modules", write: modules },
+    InfoSection { title: "Commandstats", write: commandstats },
+    InfoSection { title: "Errorstats", write: errorstats },
+    InfoSection { title: "Latencystats", write: latencystats },
+    InfoSection { title: "Cluster", write: cluster },
+    InfoSection { title: "Keyspace", write: keyspace },
+    InfoSection { title: "Search", write: search },
 ];
+
+/// Writes a line.
+macro_rules! row {
+    ($out:expr, $($text:tt)+) => {
+        // Writing to a String cannot fail.
+        let _ = write!($out, "{}\r\n", format_args!($($text)+));
+    };
+}
 
 /// Writes `name:value` lines.
 macro_rules! fields {
     ($out:expr, $($name:literal => $value:expr),+ $(,)?) => {
-        $(
-            // Writing to a String cannot fail.
-            let _ = write!($out, concat!($name, ":{}\r\n"), $value);
-        )+
+        $(row!($out, concat!($name, ":{}"), $value);)+
     };
 }
 
@@ -202,8 +182,7 @@ fn memory(report: &InfoReport, out: &mut String) {
 /// The memory that this process keeps for the database's clients. As for `maxmemory`, a limit of 0 means none.
 fn pools(report: &InfoReport, out: &mut String) {
     for PoolUsage { name, bytes, limit } in report.db.stats.pools.usage() {
-        // Writing to a String cannot fail.
-        let _ = write!(out, "meridian_pool_{name}:used={bytes},limit={}\r\n", limit.unwrap_or(0));
+        row!(out, "meridian_pool_{name}:used={bytes},limit={}", limit.unwrap_or(0));
     }
 }
 
@@ -337,11 +316,9 @@ fn replication(report: &InfoReport, out: &mut String) {
     fields!(out, "connected_slaves" => replication.replicas.len() + replication.unlisted);
     for (place, replica) in replication.replicas.iter().enumerate() {
         let ListedReplica { id: _, host, port, state, matched, silent_for } = replica;
-        let state = state.name();
+        let state = state.into_str();
         let lag = silent_for.as_secs();
-        // Writing to a String cannot fail.
-        let _ =
-            write!(out, "slave{place}:ip={host},port={port},state={state},offset={matched},lag={lag}\r\n");
+        row!(out, "slave{place}:ip={host},port={port},state={state},offset={matched},lag={lag}");
     }
     fields!(out,
         "master_failover_state" => "no-failover",
@@ -370,10 +347,9 @@ fn cpu(report: &InfoReport, out: &mut String) {
 
 fn modules(report: &InfoReport, out: &mut String) {
     for Module { name, version } in meridian_command::modules(report.db.process.router.table().format()) {
-        // Writing to a String cannot fail.
-        let _ = write!(
+        row!(
             out,
-            "module:name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[handle-io-errors]\r\n"
+            "module:name={name},ver={version},api=1,filters=0,usedby=[],using=[],options=[handle-io-errors]"
         );
     }
 }
@@ -392,10 +368,9 @@ fn commandstats(report: &InfoReport, out: &mut String) {
     }));
     for (command, count) in counts {
         let per_call = if count.calls == 0 { 0.0 } else { count.micros as f64 / count.calls as f64 };
-        // Writing to a String cannot fail.
-        let _ = write!(
+        row!(
             out,
-            "cmdstat_{}:calls={},usec={},usec_per_call={per_call:.2},rejected_calls={},failed_calls={}\r\n",
+            "cmdstat_{}:calls={},usec={},usec_per_call={per_call:.2},rejected_calls={},failed_calls={}",
             command.spec().name.to_ascii_lowercase(),
             count.calls,
             count.micros,
@@ -419,10 +394,9 @@ fn latencystats(report: &InfoReport, out: &mut String) {
                 Some(format!("p{share}={:.3}", histogram.percentile(share.parse().ok()?) as f64))
             })
             .collect();
-        // Writing to a String cannot fail.
-        let _ = write!(
+        row!(
             out,
-            "latency_percentiles_usec_{}:{}\r\n",
+            "latency_percentiles_usec_{}:{}",
             command.spec().name.to_ascii_lowercase(),
             parts.join(",")
         );
@@ -431,8 +405,7 @@ fn latencystats(report: &InfoReport, out: &mut String) {
 
 fn errorstats(report: &InfoReport, out: &mut String) {
     for (code, count) in &report.clients.stats.errors {
-        // Writing to a String cannot fail.
-        let _ = write!(out, "errorstat_{code}:count={count}\r\n");
+        row!(out, "errorstat_{code}:count={count}");
     }
 }
 
@@ -458,11 +431,14 @@ fn cluster(report: &InfoReport, out: &mut String) {
 
 fn keyspace(report: &InfoReport, out: &mut String) {
     for one in &report.contents.keyspaces {
-        // Writing to a String cannot fail.
-        let _ = write!(
+        row!(
             out,
-            "db{}:keys={},expires={},avg_ttl={},subexpiry={}\r\n",
-            one.db_index, one.keys, one.expires, one.avg_ttl_ms, one.subexpiry
+            "db{}:keys={},expires={},avg_ttl={},subexpiry={}",
+            one.db_index,
+            one.keys,
+            one.expires,
+            one.avg_ttl_ms,
+            one.subexpiry
         );
     }
 }

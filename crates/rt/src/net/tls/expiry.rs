@@ -25,7 +25,8 @@ pub fn warning_days(lifetime_days: i64) -> i64 {
 }
 
 /// The role of a certificate in a process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, strum::IntoStaticStr)]
+#[strum(serialize_all = "lowercase", const_into_str)]
 pub enum CertificateRole {
     /// The certificate that the process presents.
     Own,
@@ -35,18 +36,6 @@ pub enum CertificateRole {
     Authority,
     /// A certificate that a client or an administrator has presented.
     Client,
-}
-
-impl CertificateRole {
-    /// Its name in metrics, in the log and in `meridian status`.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            CertificateRole::Own => "own",
-            CertificateRole::Chain => "chain",
-            CertificateRole::Authority => "authority",
-            CertificateRole::Client => "client",
-        }
-    }
 }
 
 /// The end of a certificate's validity.

@@ -20,7 +20,7 @@ use crate::{
 
 /// The outcome of this writer's last attempt to save the file `head`.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum HeadState {
+pub(in crate::log) enum HeadState {
     Untried,
     Saved,
     Failed,
