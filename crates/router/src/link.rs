@@ -157,6 +157,8 @@ pub trait WaitFor: Send + Sync + fmt::Debug {
 }
 
 /// The ordered, exactly-once channel from this process to the leader of one shard.
+#[derive(derive_more::Debug)]
+#[debug("Link({shard})")]
 pub struct Link {
     shard: ShardId,
     this: Weak<Link>,
@@ -168,12 +170,6 @@ pub struct Link {
     leader: AtomicU64,
     /// See [`Link::write_time`]; in microseconds.
     write_time_us: AtomicU64,
-}
-
-impl fmt::Debug for Link {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Link").field("shard", &self.shard).finish_non_exhaustive()
-    }
 }
 
 #[derive(Clone)]

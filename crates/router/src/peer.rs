@@ -9,7 +9,6 @@ mod outgoing;
 
 use std::{
     collections::BTreeMap,
-    fmt,
     sync::{
         Arc, Weak,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -66,6 +65,8 @@ pub(crate) trait PeerEvents: Send + Sync {
 }
 
 /// The stream to one node.
+#[derive(derive_more::Debug)]
+#[debug("ExecStream({node})")]
 pub(crate) struct ExecStream {
     node: NodeId,
     sender: mpsc::UnboundedSender<ExecRequest>,
@@ -74,12 +75,6 @@ pub(crate) struct ExecStream {
     next_probe: AtomicU64,
     /// The deadlines of queued requests count from this time, until they are sent.
     epoch: Instant,
-}
-
-impl fmt::Debug for ExecStream {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Peer").field("node", &self.node).finish_non_exhaustive()
-    }
 }
 
 /// Unregisters a probe on drop, because callers cancel probes by timeout and a silent node never answers them.

@@ -20,7 +20,10 @@ use meridian_proto::{
     admin::{self, AwaitEpochRequest, AwaitEpochResponse},
     convert::bytes_of_u128,
 };
-use meridian_rt::{clock::Instant, net::Pool};
+use meridian_rt::{
+    clock::Instant,
+    net::{DISTANT, Pool},
+};
 use meridian_topology::{ClusterMap, Epoch, NodeId, ShardId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -35,11 +38,9 @@ const NEAREST_NODES: usize = 2;
 const INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL_PER_NODE: Duration = Duration::from_millis(50);
 /// A distant node that leads no shard is probed this many times less often, because its traffic costs money.
-const DISTANT_FACTOR: u32 = 3;
+const DISTANT_FACTOR: u32 = 6;
 /// A node is lost once its probes have been unanswered for this long.
 const SILENCE_MAX: Duration = Duration::from_millis(3500);
-/// A longer round trip is one between regions.
-const DISTANT: Duration = Duration::from_millis(20);
 
 /// The other nodes, as this process reaches them.
 #[derive(Debug)]
@@ -296,7 +297,7 @@ mod tests {
             let probed = round(&table, &[Some(1), Some(2), Some(3), Some(90)]).await;
             probed.into_iter().for_each(|node| probes[node as usize] += 1);
         }
-        assert_eq!(probes, [12, 12, 6, 2]);
+        assert_eq!(probes, [12, 12, 6, 1]);
         assert!(table.is_distant(NodeId(3)) && !table.is_distant(NodeId(2)));
         for _ in 0..8 {
             round(&table, &[None, None, None, Some(90)]).await;

@@ -8,6 +8,7 @@ mod bearer;
 mod dialer;
 mod keepalive;
 mod partition;
+mod ping_gate;
 mod pool;
 pub mod proxy_header;
 #[cfg(feature = "sim")]
@@ -19,6 +20,7 @@ pub use bearer::{AUTHORIZATION, Bearer, sha256};
 pub use dialer::{Dialer, RoundTrip};
 pub use keepalive::KeepaliveStream;
 pub use partition::Partitions;
+pub use ping_gate::PingGate;
 pub use pool::Pool;
 use tls::{MaybeTls, PeerTls};
 
@@ -61,6 +63,10 @@ pub type Channel = InterceptedService<tonic::transport::Channel, Bearer>;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// A peer that has been silent for this long gets an HTTP/2 ping.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
+/// The same for a peer in another region, while nothing waits for its answer. That traffic costs money.
+const DISTANT_IDLE_INTERVAL: Duration = Duration::from_secs(20);
+/// A longer round trip is one between regions.
+pub const DISTANT: Duration = Duration::from_millis(20);
 /// A peer that does not answer a ping for this long counts as dead. The time starts when the ping has arrived, see
 /// [`KeepaliveStream`].
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(1000);
@@ -79,9 +85,7 @@ const STREAM_WINDOW: u32 = 4 << 20;
 const CONNECTION_WINDOW: u32 = 128 << 20;
 
 /// Accepted connections of a listener, for [`tonic::transport::Server::serve_with_incoming`].
-pub fn incoming(
-    listener: TcpListener,
-) -> impl tokio_stream::Stream<Item = io::Result<MaybeTls<KeepaliveStream>>> {
+pub fn incoming(listener: TcpListener) -> impl tokio_stream::Stream<Item = io::Result<PingGate>> {
     Dialer::direct().incoming(listener)
 }
 
@@ -89,7 +93,7 @@ fn accept_all(
     listener: TcpListener,
     tls: Option<PeerTls>,
     cuts: Option<Partitions>,
-) -> tokio_stream::wrappers::ReceiverStream<io::Result<MaybeTls<KeepaliveStream>>> {
+) -> tokio_stream::wrappers::ReceiverStream<io::Result<PingGate>> {
     let (sender, receiver) = tokio::sync::mpsc::channel(16);
     tokio::spawn(async move {
         loop {
@@ -111,13 +115,13 @@ fn accept_all(
                     tokio::spawn(async move {
                         if let Some(stream) = tls.accept(stream, hold).await {
                             // The server may have stopped during the handshake.
-                            let _ = sender.send(Ok(stream)).await;
+                            let _ = sender.send(Ok(PingGate::of_server(stream))).await;
                         }
                     });
                 }
                 (stream, _) => {
                     let watched = |stream| KeepaliveStream::new(stream, KEEPALIVE_TIMEOUT).held_by(hold);
-                    let stream = stream.map(|stream| MaybeTls::Plain(watched(stream)));
+                    let stream = stream.map(|stream| PingGate::of_server(MaybeTls::Plain(watched(stream))));
                     if sender.send(stream).await.is_err() {
                         return;
                     }

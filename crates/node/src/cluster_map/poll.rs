@@ -22,6 +22,8 @@ use crate::{
 
 /// How long a node holds a long poll open.
 pub(crate) const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(5);
+/// The same for a node. Only the polls of proxies are a sign of life.
+const NODE_POLL_TIMEOUT: Duration = Duration::from_secs(30);
 /// Added to the long-poll time to give the RPC timeout.
 const RPC_TIMEOUT_MARGIN: Duration = Duration::from_secs(1);
 /// How long to wait for a newer map to arrive from the usual source before fetching it from the polled node.
@@ -155,10 +157,11 @@ async fn ask(
 ) -> Result<(), Status> {
     let mut maps = current_map.watch();
     let map = current_map.map();
+    let timeout = if matches!(asker, MapPoller::Node(_)) { NODE_POLL_TIMEOUT } else { LONG_POLL_TIMEOUT };
     let request = AwaitEpochRequest {
         cluster: bytes_of_u128(map.cluster.0),
         epoch: map.epoch.0 + 1,
-        timeout_ms: u64::try_from(LONG_POLL_TIMEOUT.as_millis()).unwrap_or(u64::MAX),
+        timeout_ms: u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX),
         proxy: match asker {
             MapPoller::Proxy(proxy) => Some(ProxyState { epoch: map.epoch.0, ..proxy.clone() }),
             MapPoller::Node(_) | MapPoller::Other => None,
@@ -170,9 +173,8 @@ async fn ask(
         },
     };
     drop(map);
-    let theirs = Epoch(
-        within(LONG_POLL_TIMEOUT + RPC_TIMEOUT_MARGIN, peers.at(address)?.await_epoch(request)).await?.epoch,
-    );
+    let theirs =
+        Epoch(within(timeout + RPC_TIMEOUT_MARGIN, peers.at(address)?.await_epoch(request)).await?.epoch);
     let has_come = async { drop(maps.wait_for(|map| map.epoch >= theirs).await) };
     let fetch = async {
         tokio::time::sleep(FETCH_DELAY).await;

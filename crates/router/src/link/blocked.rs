@@ -298,7 +298,8 @@ impl Link {
         self.tell(record);
     }
 
-    /// Renews the claims of the sessions that have blocked clients, or a blocking command in flight.
+    /// Renews the claims of the sessions that have blocked clients, or a blocking command in flight. A link that tracks keys
+    /// sends a probe, because an idle connection between regions finds a dead leader late.
     pub(super) fn send_heartbeats_if_due(&self, now: Instant) {
         let mut state = self.state.lock();
         if now < state.waiting.heartbeat_at + HEARTBEAT_INTERVAL {
@@ -308,7 +309,10 @@ impl Link {
         let Some((_, LinkTarget::Remote(peer))) = &state.target else { return };
         let is_blocking = state.items.iter().any(|item| item.logged && may_block(item.count, &item.commands));
         let polled = state.waiting.asked.keys().map(|(session, _)| *session);
-        let sessions: BTreeSet<u64> = polled.chain(is_blocking.then_some(state.session)).collect();
+        let sessions: BTreeSet<u64> = polled
+            .chain(is_blocking.then_some(state.session))
+            .chain(state.tracking.is_wanted().then_some(0))
+            .collect();
         let ticket = HEARTBEAT_TICKET | state.attempt;
         let heartbeat =
             |session| ExecRequest { ticket, shard: self.shard.0, session, ..ExecRequest::default() };

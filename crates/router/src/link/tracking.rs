@@ -30,7 +30,7 @@ pub trait ClientCaches: Send + Sync + fmt::Debug {
 /// The databases that have tracking clients in this process.
 pub(crate) type TrackedDatabases = Arc<BTreeSet<DatabaseId>>;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct LinkTracking {
     wanted: bool,
     databases: TrackedDatabases,
@@ -46,22 +46,11 @@ pub(super) struct LinkTracking {
     begun: watch::Sender<bool>,
 }
 
-impl Default for LinkTracking {
-    fn default() -> LinkTracking {
-        LinkTracking {
-            wanted: false,
-            databases: TrackedDatabases::default(),
-            is_selective: false,
-            unconfirmed: 0,
-            asked: 0,
-            next: 0,
-            here: None,
-            begun: watch::Sender::new(false),
-        }
-    }
-}
-
 impl LinkTracking {
+    pub(super) fn is_wanted(&self) -> bool {
+        self.wanted
+    }
+
     fn next_ticket(&mut self) -> u64 {
         self.next = (self.next + 1) & (TICKET - 1);
         self.asked = blocked::TICKET | TICKET | self.next;
@@ -70,15 +59,11 @@ impl LinkTracking {
 }
 
 /// Forwards the key changes of a leader in this process to the link.
+#[derive(derive_more::Debug)]
+#[debug("LocalInvalidations({ticket})")]
 struct LocalInvalidations {
     link: std::sync::Weak<Link>,
     ticket: u64,
-}
-
-impl fmt::Debug for LocalInvalidations {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("LocalInvalidations").field("ticket", &self.ticket).finish_non_exhaustive()
-    }
 }
 
 impl Tracker for LocalInvalidations {

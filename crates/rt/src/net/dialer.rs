@@ -1,6 +1,6 @@
 //! Creates gRPC channels to other processes, optionally with TLS, injected partitions or emulated latency.
 
-use std::{fmt, io, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use bytes::{Bytes, BytesMut};
 use hyper_util::{client::legacy::connect::HttpConnector, rt::TokioIo};
@@ -14,7 +14,7 @@ use tower::{BoxError, ServiceExt};
 
 use super::{
     Bearer, CONNECT_TIMEOUT, CONNECTION_WINDOW, HTTP2_KEEPALIVE_INTERVAL, KEEPALIVE_INTERVAL,
-    KEEPALIVE_TIMEOUT, KeepaliveStream, STREAM_WINDOW, TcpListener, TcpStream, accept_all,
+    KEEPALIVE_TIMEOUT, KeepaliveStream, PingGate, STREAM_WINDOW, TcpListener, TcpStream, accept_all,
     partition::{PartitionGuard, Partitions},
     tls::{MaybeTls, PeerTls},
 };
@@ -35,23 +35,13 @@ const TLS_ROUND_TRIPS: u32 = 4;
 pub type RoundTrip = Arc<dyn Fn(&str) -> Duration + Send + Sync>;
 
 /// The settings with which this process connects to others.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, derive_more::Debug)]
+#[debug("Dialer({tls:?}, {cuts:?}, {bearer:?})")]
 pub struct Dialer {
     round_trip: Option<RoundTrip>,
     tls: Option<PeerTls>,
     cuts: Option<Partitions>,
     bearer: Bearer,
-}
-
-impl fmt::Debug for Dialer {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Dialer")
-            .field("emulates", &self.round_trip.is_some())
-            .field("tls", &self.tls)
-            .field("cuts", &self.cuts)
-            .field("bearer", &self.bearer)
-            .finish()
-    }
 }
 
 impl Dialer {
@@ -99,7 +89,7 @@ impl Dialer {
     pub fn incoming(
         &self,
         listener: TcpListener,
-    ) -> impl tokio_stream::Stream<Item = io::Result<MaybeTls<KeepaliveStream>>> + use<> {
+    ) -> impl tokio_stream::Stream<Item = io::Result<PingGate>> + use<> {
         accept_all(listener, self.tls.clone(), self.cuts.clone())
     }
 
@@ -121,25 +111,34 @@ impl Dialer {
         let cuts = self.cuts.clone();
         // An address without latency skips the emulated link, which would add overhead to each message.
         let far = self.round_trip.as_ref().filter(|round_trip| !round_trip(address).is_zero());
-        Ok(match (far, &self.tls) {
-            (None, None) => {
-                let endpoint =
-                    endpoint.keep_alive_timeout(HTTP2_KEEPALIVE_INTERVAL).connect_timeout(CONNECT_TIMEOUT);
-                connect(&endpoint, address, cuts)
+        if let Some(round_trip) = far {
+            let distance = round_trip(address);
+            let endpoint = endpoint
+                .connect_timeout(CONNECT_TIMEOUT + distance * 2)
+                .keep_alive_timeout(KEEPALIVE_TIMEOUT + distance * 2);
+            return Ok(connect_far(endpoint, address, Arc::clone(round_trip), cuts));
+        }
+        let round_trips = if self.tls.is_some() { TLS_ROUND_TRIPS } else { 1 };
+        let endpoint = endpoint
+            .keep_alive_timeout(HTTP2_KEEPALIVE_INTERVAL)
+            .connect_timeout(CONNECT_TIMEOUT * round_trips);
+        let (dialer, address) = (self.clone(), address.to_owned());
+        Ok(endpoint.connect_with_connector_lazy(tower::service_fn(move |uri: http::Uri| {
+            let (dialer, address) = (dialer.clone(), address.clone());
+            async move { dialer.connect(&address, uri).await.map(PingGate::of_client).map(TokioIo::new) }
+        })))
+    }
+
+    async fn connect(&self, address: &str, uri: http::Uri) -> Result<MaybeTls<KeepaliveStream>, BoxError> {
+        if let Some(tls) = &self.tls {
+            let held = hold(self.cuts.as_ref(), address)?;
+            match tls.connect(address, dial(address, uri.clone()).await?, held).await {
+                Err(_) if !tls.is_required() => {}
+                connected => return Ok(connected?),
             }
-            (None, Some(tls)) => {
-                let endpoint = endpoint.keep_alive_timeout(HTTP2_KEEPALIVE_INTERVAL);
-                let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT * TLS_ROUND_TRIPS);
-                connect_with_tls(&endpoint, address, tls, cuts)
-            }
-            (Some(round_trip), _) => {
-                let distance = round_trip(address);
-                let endpoint = endpoint
-                    .connect_timeout(CONNECT_TIMEOUT + distance * 2)
-                    .keep_alive_timeout(KEEPALIVE_TIMEOUT + distance * 2);
-                connect_far(endpoint, address, Arc::clone(round_trip), cuts)
-            }
-        })
+        }
+        let held = hold(self.cuts.as_ref(), address)?;
+        Ok(MaybeTls::Plain(KeepaliveStream::new(dial(address, uri).await?, KEEPALIVE_TIMEOUT).held_by(held)))
     }
 }
 
@@ -149,40 +148,6 @@ impl Dialer {
 /// If the address is currently cut off.
 fn hold(cuts: Option<&Partitions>, address: &str) -> io::Result<Option<PartitionGuard>> {
     cuts.map(|cuts| cuts.hold(Some(address))).transpose()
-}
-
-fn connect(endpoint: &Endpoint, address: &str, cuts: Option<Partitions>) -> Channel {
-    let address: Arc<str> = address.into();
-    endpoint.connect_with_connector_lazy(tower::service_fn(move |uri: http::Uri| {
-        let address = Arc::clone(&address);
-        let cuts = cuts.clone();
-        async move {
-            let hold = hold(cuts.as_ref(), &address)?;
-            let stream = KeepaliveStream::new(dial(&address, uri).await?, KEEPALIVE_TIMEOUT);
-            Ok::<_, BoxError>(TokioIo::new(stream.held_by(hold)))
-        }
-    }))
-}
-
-fn connect_with_tls(endpoint: &Endpoint, address: &str, tls: &PeerTls, cuts: Option<Partitions>) -> Channel {
-    let address: Arc<str> = address.into();
-    let tls = tls.clone();
-    endpoint.connect_with_connector_lazy(tower::service_fn(move |uri: http::Uri| {
-        let address = Arc::clone(&address);
-        let tls = tls.clone();
-        let cuts = cuts.clone();
-        async move {
-            let held = hold(cuts.as_ref(), &address)?;
-            let stream = match tls.connect(&address, dial(&address, uri.clone()).await?, held).await {
-                Err(_) if !tls.is_required() => {
-                    let stream = KeepaliveStream::new(dial(&address, uri).await?, KEEPALIVE_TIMEOUT);
-                    MaybeTls::Plain(stream.held_by(hold(cuts.as_ref(), &address)?))
-                }
-                connected => connected?,
-            };
-            Ok::<_, BoxError>(TokioIo::new(stream))
-        }
-    }))
 }
 
 #[cfg_attr(not(feature = "sim"), expect(clippy::useless_conversion, reason = "only `sim` wraps the socket"))]

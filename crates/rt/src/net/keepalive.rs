@@ -44,6 +44,18 @@ impl KeepaliveStream {
         KeepaliveStream { hold, ..self }
     }
 
+    /// The shortest round trip that the kernel has measured; 0 if it is unknown.
+    pub(super) fn round_trip(&self) -> Duration {
+        unconfirmed::round_trip(&self.stream)
+    }
+
+    /// Makes the timeout begin only at `due`, because the ping is held back until then.
+    pub(super) fn defer_ping(&mut self, due: Instant) {
+        let watch = &mut self.watch;
+        (watch.deferred_to, watch.question) = (due, None);
+        watch.timer.as_mut().reset(due);
+    }
+
     fn check_hold(&mut self, cx: &mut Context<'_>) -> io::Result<()> {
         self.hold.as_mut().map_or(Ok(()), |hold| hold.check(cx))
     }
@@ -62,6 +74,8 @@ struct KeepaliveState {
     heard: Instant,
     /// The total number of bytes written to the socket.
     written: u64,
+    /// When a ping that is held back will be sent.
+    deferred_to: Instant,
     /// The ping that HTTP/2 is assumed to have sent since `heard`.
     question: Option<KeepaliveProbe>,
     timer: Pin<Box<Sleep>>,
@@ -82,7 +96,7 @@ impl KeepaliveState {
     fn new(patience: Duration) -> KeepaliveState {
         let heard = Instant::now();
         let timer = Box::pin(tokio::time::sleep_until(heard + KEEPALIVE_INTERVAL));
-        KeepaliveState { patience, heard, written: 0, question: None, timer }
+        KeepaliveState { patience, heard, written: 0, deferred_to: heard, question: None, timer }
     }
 
     fn heard(&mut self) {
@@ -102,8 +116,9 @@ impl KeepaliveState {
         while self.timer.as_mut().poll(cx).is_ready() {
             let now = Instant::now();
             let confirmed = || self.written.saturating_sub(unconfirmed());
+            let ping_at = (self.heard + KEEPALIVE_INTERVAL).max(self.deferred_to);
             let next = match &mut self.question {
-                None if now < self.heard + KEEPALIVE_INTERVAL => self.heard + KEEPALIVE_INTERVAL,
+                None if now < ping_at => ping_at,
                 None => {
                     self.question =
                         Some(KeepaliveProbe { behind: self.written, confirmed: confirmed(), since: now });

@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeSet,
-    fmt,
     future::poll_fn,
     io,
     pin::Pin,
@@ -79,6 +78,8 @@ impl Partitions {
 }
 
 /// Tells a connection when it is cut. Holds `None` from then on.
+#[derive(derive_more::Debug)]
+#[debug("PartitionGuard(is_cut: {})", _0.is_none())]
 pub(super) struct PartitionGuard(Option<Pin<Box<dyn Future<Output = ()> + Send>>>);
 
 impl PartitionGuard {
@@ -94,12 +95,6 @@ impl PartitionGuard {
     /// Returns once the connection is cut.
     pub(super) async fn ended(mut self) {
         poll_fn(|cx| if self.check(cx).is_err() { Poll::Ready(()) } else { Poll::Pending }).await;
-    }
-}
-
-impl fmt::Debug for PartitionGuard {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("PartitionGuard").field("is_cut", &self.0.is_none()).finish()
     }
 }
 

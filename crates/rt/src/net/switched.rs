@@ -36,6 +36,8 @@ macro_rules! either {
 }
 
 /// A listening socket.
+#[derive(derive_more::Debug)]
+#[debug("TcpListener({:?})", self.local_addr())]
 pub struct TcpListener(Kind<tokio::net::TcpListener, turmoil::net::TcpListener>);
 
 impl TcpListener {
@@ -71,12 +73,6 @@ impl TcpListener {
     /// If the operating system does not tell it.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         either!(&self.0, listener => listener.local_addr())
-    }
-}
-
-impl std::fmt::Debug for TcpListener {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("TcpListener").field(&self.local_addr()).finish()
     }
 }
 

@@ -1,9 +1,8 @@
-//! Measures and limits the kernel's send queue of a TCP socket.
+//! Measures and limits the kernel's send queue of a TCP socket, and reads its round trip.
 
-#![cfg_attr(
-    target_os = "linux",
-    expect(unsafe_code, reason = "no library exposes the number of unacknowledged bytes")
-)]
+#![cfg_attr(target_os = "linux", expect(unsafe_code, reason = "no library exposes these figures"))]
+
+use std::time::Duration;
 
 use super::TcpStream;
 
@@ -21,6 +20,34 @@ pub(super) fn bytes(stream: &TcpStream) -> u64 {
     // SAFETY: the descriptor is open as long as the stream is, and SIOCOUTQ writes one integer.
     let asked = unsafe { libc::ioctl(stream.as_raw_fd(), libc::TIOCOUTQ, &raw mut bytes) };
     if asked == 0 { u64::try_from(bytes).unwrap_or(0) } else { 0 }
+}
+
+/// The kernel's estimate of the round trip to the peer's machine; 0 if unknown.
+#[cfg(target_os = "linux")]
+pub(super) fn round_trip(stream: &TcpStream) -> Duration {
+    use std::os::fd::AsRawFd;
+
+    /// The place of `tcpi_min_rtt` in `struct tcp_info`. The smoothed time would include delayed acknowledgements.
+    const MIN_RTT: usize = 37;
+    let Some(stream) = super::os_socket(stream) else { return Duration::ZERO };
+    let mut info = [0_u32; MIN_RTT + 1];
+    let mut bytes = size_of_val(&info) as libc::socklen_t;
+    // SAFETY: the descriptor is open as long as the stream is, and the kernel writes at most `bytes`. A failure writes nothing.
+    unsafe {
+        libc::getsockopt(
+            stream.as_raw_fd(),
+            libc::IPPROTO_TCP,
+            libc::TCP_INFO,
+            info.as_mut_ptr().cast(),
+            &raw mut bytes,
+        )
+    };
+    Duration::from_micros(if info[MIN_RTT] == u32::MAX { 0 } else { info[MIN_RTT].into() })
+}
+
+#[cfg(not(target_os = "linux"))]
+pub(super) fn round_trip(_: &TcpStream) -> Duration {
+    Duration::ZERO
 }
 
 /// Limits the unsent bytes in the socket, to bound the queueing delay.

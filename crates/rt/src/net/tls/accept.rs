@@ -1,6 +1,6 @@
 //! Accepts client connections, with or without TLS.
 
-use std::{fmt, io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use rustls::ServerConfig;
 use tokio::{
@@ -38,6 +38,8 @@ impl From<SocketAddr> for ListenEndpoint {
 }
 
 /// A listener for clients.
+#[derive(derive_more::Debug)]
+#[debug("SocketListener({address:?}, {tls:?})")]
 pub struct SocketListener {
     socket: TcpListener,
     address: SocketAddr,
@@ -71,15 +73,6 @@ impl SocketListener {
     pub async fn accept(&self) -> io::Result<(Accepted, SocketAddr)> {
         let (stream, address) = self.socket.accept().await?;
         Ok((Accepted { stream: with_reported_input(stream)?, tls: self.tls.clone() }, address))
-    }
-}
-
-impl fmt::Debug for SocketListener {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Listener")
-            .field("address", &self.address)
-            .field("tls", &self.tls)
-            .finish_non_exhaustive()
     }
 }
 

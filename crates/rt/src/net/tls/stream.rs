@@ -78,6 +78,14 @@ impl<S> MaybeTls<S> {
 }
 
 impl MaybeTls<KeepaliveStream> {
+    /// The stream below TLS.
+    pub(in crate::net) fn socket(&mut self) -> &mut KeepaliveStream {
+        match self {
+            MaybeTls::Plain(socket) => socket,
+            MaybeTls::Tls(stream) => stream.get_mut().0,
+        }
+    }
+
     /// The certificate of the other side.
     pub(super) fn certificate(&self) -> Option<Certificate> {
         let der = self.peer_der()?;
