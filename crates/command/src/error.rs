@@ -14,12 +14,14 @@ mod scripting;
 mod streams;
 mod users;
 
-use std::{borrow::Cow, fmt};
+use std::borrow::Cow;
 
 use crate::CommandSpec;
 
 /// An error reply: a code and Redis' exact text.
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, derive_more::Debug, thiserror::Error)]
+#[debug("ReplyError({:?})", self.text())]
+#[error("{}", self.text())]
 pub struct ReplyError(Cow<'static, [u8]>);
 
 impl ReplyError {
@@ -74,20 +76,6 @@ impl ReplyError {
         buffer.extend_from_slice(b"\r\n");
     }
 }
-
-impl fmt::Debug for ReplyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "ReplyError({:?})", self.text())
-    }
-}
-
-impl fmt::Display for ReplyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text())
-    }
-}
-
-impl std::error::Error for ReplyError {}
 
 fn is_break(byte: u8) -> bool {
     byte == b'\r' || byte == b'\n'
@@ -241,16 +229,11 @@ impl ReplyError {
     /// The cursor is not a number.
     pub const INVALID_CURSOR: ReplyError = ReplyError::new("ERR invalid cursor");
     /// Memory is full, and the command may need more.
-    pub const OUT_OF_MEMORY: ReplyError = ReplyError::new(ReplyError::OUT_OF_MEMORY_TEXT);
-    /// The text of `OUT_OF_MEMORY`.
-    pub const OUT_OF_MEMORY_TEXT: &'static str = "OOM command not allowed when used memory > 'maxmemory'.";
+    pub const OUT_OF_MEMORY: ReplyError =
+        ReplyError::new("OOM command not allowed when used memory > 'maxmemory'.");
     /// Memory is full, and the script does not have the flag `allow-oom`.
     pub const SCRIPT_OUT_OF_MEMORY: ReplyError = ReplyError::new(
         "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
-    );
-    /// Memory is full, and a command of the transaction may need more.
-    pub const EXEC_OUT_OF_MEMORY: ReplyError = ReplyError::new(
-        "EXECABORT Transaction discarded because of: OOM command not allowed when used memory > 'maxmemory'.",
     );
     /// The timeout is not an integer.
     pub const TIMEOUT_NOT_AN_INTEGER: ReplyError =
@@ -664,11 +647,6 @@ impl ReplyError {
     pub const INVALID_SLOT: ReplyError = ReplyError::new("ERR Invalid slot");
     /// The slot is invalid, or the number of keys is negative.
     pub const INVALID_SLOT_OR_COUNT: ReplyError = ReplyError::new("ERR Invalid slot or number of keys");
-    /// The slot has no owner. The command was not applied.
-    pub const SLOT_NOT_SERVED: ReplyError = ReplyError::new("CLUSTERDOWN Hash slot not served");
-    /// The keys are being moved. The command was not applied.
-    pub const TRY_AGAIN: ReplyError =
-        ReplyError::new("TRYAGAIN Multiple keys request during rehashing of slot");
     /// A write was sent to a read-only replica. The command was not applied.
     pub const READ_ONLY: ReplyError =
         ReplyError::new("READONLY You can't write against a read only replica.");

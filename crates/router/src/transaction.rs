@@ -158,8 +158,10 @@ impl Router {
                     ReplyWriter::new(&mut reply, inner.head.protocol).null_array();
                     break Ok(reply);
                 }
-                Err(Setback::Error(error)) if is_exec && error == ReplyError::OUT_OF_MEMORY => {
-                    break Err(ReplyError::EXEC_OUT_OF_MEMORY);
+                Err(Setback::Error(error))
+                    if is_exec && ReplyError::OUT_OF_MEMORY.is_for_any_limit(error.line()) =>
+                {
+                    break Err(error.aborting_transaction());
                 }
                 Err(Setback::Failed(error) | Setback::Error(error)) => {
                     break stops::report(&inner, error, coordinator.has_memory_quota());

@@ -2,6 +2,8 @@
 
 use crate::ReplyError;
 
+const QUOTA_REACHED: &[u8] = b". The database has reached its memory quota.";
+
 impl ReplyError {
     /// A pattern takes too many steps to match.
     pub const PATTERN_TOO_HARD: ReplyError =
@@ -48,6 +50,18 @@ impl ReplyError {
         }
         let text = self.line().strip_prefix(b"ERR ").unwrap_or(self.line());
         ReplyError::from_bytes([b"EXECABORT Transaction discarded because of: ", text].concat())
+    }
+
+    /// This `OOM` error for a database that has reached its own quota. Clients still recognize the start, which is Redis'.
+    #[must_use]
+    pub fn of_quota(&self) -> ReplyError {
+        let line = self.line();
+        ReplyError::from_bytes([line.strip_suffix(b".").unwrap_or(line), QUOTA_REACHED].concat())
+    }
+
+    /// Whether `line` is this `OOM` error, for either limit.
+    pub fn is_for_any_limit(&self, line: &[u8]) -> bool {
+        line == self.line() || line.ends_with(QUOTA_REACHED) && line == self.of_quota().line()
     }
 
     /// A whole transaction is rejected, because its commands alone would take more than `limit` units of work.

@@ -672,6 +672,12 @@ impl<'a> Writer<'a> {
         self.shared.full || self.database.fill >= Fill::Full
     }
 
+    /// Makes an `OOM` error say which limit is reached. A scratch store does not know that.
+    pub(crate) fn naming_limit(&self, error: ReplyError) -> ReplyError {
+        let is_quota = self.database.fill >= Fill::Full && !self.is_scratch();
+        if is_quota && self.shared.format.has(Feature::QuotaErrors) { error.of_quota() } else { error }
+    }
+
     /// Whether the database has reached its own memory limit. From format 5 on, scripts count against that limit.
     pub(crate) fn is_over_quota(&self) -> bool {
         self.database.fill >= Fill::Full && self.shared.format.has(Feature::ScriptQuota)

@@ -320,10 +320,9 @@ impl DatabaseCounters {
     /// Whether a reply means that the command was rejected before execution: an `OOM` error, or an `EXECABORT` with a
     /// reason.
     pub(crate) fn is_rejection(reply: &[u8]) -> bool {
-        const REFUSED: &str = ReplyError::OUT_OF_MEMORY_TEXT;
         const ABORTED: &[u8] = b"EXECABORT Transaction discarded because of: ";
         let text = reply.strip_prefix(b"-").and_then(|reply| reply.strip_suffix(b"\r\n"));
-        text.is_some_and(|text| text == REFUSED.as_bytes() || text.starts_with(ABORTED))
+        text.is_some_and(|text| ReplyError::OUT_OF_MEMORY.is_for_any_limit(text) || text.starts_with(ABORTED))
     }
 
     /// Counters of all commands that were called or rejected.

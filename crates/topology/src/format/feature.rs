@@ -237,6 +237,8 @@ features! {
     EarlierExpiry = 7,
     /// Routine events displace others only up to half of the history.
     RoutineEvents = 7,
+    /// An `OOM` error says so if the limit is the quota of the database. A script can store that text.
+    QuotaErrors = 7,
 }
 
 #[cfg(test)]
@@ -334,6 +336,7 @@ mod tests {
                 ClusterSettings,
                 EarlierExpiry,
                 RoutineEvents,
+                QuotaErrors,
             ],
         ),
     ];

@@ -199,7 +199,7 @@ fn refusal(reply: &Value) -> FollowError {
     };
     if text.as_bytes() == ReplyError::FENCED.line() {
         FollowError::Superseded
-    } else if text.as_bytes() == ReplyError::OUT_OF_MEMORY.line() {
+    } else if ReplyError::OUT_OF_MEMORY.is_for_any_limit(text.as_bytes()) {
         FollowError::MemoryFull
     } else if let Some(reason) = text.strip_prefix("ERR ") {
         FollowError::Rejected(reason.to_owned())

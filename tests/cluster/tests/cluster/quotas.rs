@@ -1,7 +1,7 @@
 //! Rate limits and memory limits are exact, and have no way around them.
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{CallError, Setup, Value, until};
+use meridian_testkit::{CallError, Client, Setup, Value, until};
 
 use crate::{
     WITHIN,
@@ -85,6 +85,35 @@ fn scripts_and_functions_count_as_memory() {
             ensure!((5..100).contains(&loaded), "{kind}: {loaded} were loaded");
         }
         Ok(())
+    });
+}
+
+#[test]
+fn an_out_of_memory_error_says_which_limit_is_reached() {
+    const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+    const QUOTA: &str = "The database has reached its memory quota.";
+    Setup::new(1).run(|cluster| {
+        db(cluster, &["create", "full", "--memory", "1MB"])?;
+        db(cluster, &["create", "roomy", "--memory", "1GB"])?;
+        let mut full = Application::new(cluster, "full")?.client(cluster, 0)?;
+        let mut roomy = Application::new(cluster, "roomy")?.client(cluster, 0)?;
+        let refusal = |client: &mut Client, call: &[&str]| match client.call(call) {
+            Err(CallError::Refused(text)) => text,
+            _ => String::new(),
+        };
+        let of_quota = format!("{OOM} {QUOTA}");
+        full.call(&["SETRANGE", "large", "1100000", "x"])?;
+        until(WITHIN, "a full database", || refusal(&mut full, &["SET", "k", "1"]) == of_quota)?;
+        for script in ["return redis.call('set', KEYS[1], 1)", "#!lua\nreturn 1"] {
+            let text = refusal(&mut full, &["EVAL", script, "1", "k"]);
+            ensure!(text.starts_with("OOM ") && text.contains(QUOTA), "{text}");
+        }
+        full.call(&["MULTI"])?;
+        full.call(&["SET", "k", "1"])?;
+        let text = refusal(&mut full, &["EXEC"]);
+        ensure!(text == format!("EXECABORT Transaction discarded because of: {of_quota}"), "{text}");
+        cluster.client(0)?.call(&["CONFIG", "SET", "maxmemory", "500kb"])?;
+        until(WITHIN, "a full node", || refusal(&mut roomy, &["SET", "k", "1"]) == OOM)
     });
 }
 

@@ -208,7 +208,7 @@ impl<'k> ShardHost<'_, 'k> {
         }
         match &mut self.place {
             ExecutionTarget::Log(writer) if exceeds_quota(writer, command, args.as_slice()) => {
-                Err(meter.refuse(Limit::Quota, ReplyError::OUT_OF_MEMORY))
+                Err(meter.refuse(Limit::Quota, writer.naming_limit(ReplyError::OUT_OF_MEMORY)))
             }
             ExecutionTarget::Log(writer) => {
                 if writer.is_trying() && command.spec().is_write() {
@@ -291,7 +291,10 @@ impl<'k> ShardHost<'_, 'k> {
             return Err(error);
         }
         if self.full && spec.flags.contains(Flags::DENYOOM) {
-            return Err(ReplyError::OUT_OF_MEMORY);
+            return Err(match &self.place {
+                ExecutionTarget::Log(writer) => writer.naming_limit(ReplyError::OUT_OF_MEMORY),
+                _ => ReplyError::OUT_OF_MEMORY,
+            });
         }
         let admitted = self.admit(command, args)?;
         // After the first write, let the script finish: a half-applied script is worse than exceeding the memory

@@ -110,7 +110,7 @@ fn execute_by_key(
 /// Rejects a command if memory is full, or there is no room for its idempotency record.
 fn admit(writer: &mut Writer<'_>, call: &Record<'_>) -> Outcome {
     if writer.is_full() && call.head.command.spec().flags.contains(Flags::DENYOOM) {
-        return Err(ReplyError::OUT_OF_MEMORY);
+        return Err(writer.naming_limit(ReplyError::OUT_OF_MEMORY));
     }
     make_room(writer)
 }
@@ -157,7 +157,7 @@ fn was_refused(call: &Record<'_>, answer: &[u8]) -> bool {
         EngineCommand::ExecuteAll => !answer.starts_with(b"*") || answer.starts_with(b"*-1"),
         _ => {
             let line = answer.strip_prefix(b"-").and_then(|line| line.strip_suffix(b"\r\n"));
-            line == Some(ReplyError::SCRIPT_OUT_OF_MEMORY.line())
+            line.is_some_and(|line| ReplyError::SCRIPT_OUT_OF_MEMORY.is_for_any_limit(line))
         }
     }
 }

@@ -195,7 +195,7 @@ fn try_records(
         return Err(ReplyError::INTERNAL_MALFORMED);
     }
     if writer.is_full() && queued.needs_memory {
-        return Err(ReplyError::OUT_OF_MEMORY);
+        return Err(writer.naming_limit(ReplyError::OUT_OF_MEMORY));
     }
     queued.fits(writer.meter())?;
     // A locked key does not expire, so one that is due must go first.

@@ -303,7 +303,7 @@ pub(super) fn admit(writer: &mut Writer<'_>, records: &[u8], terms: &[u8]) -> Re
     }
     writer.meter().note(tally::copying(records.len()) as u64);
     if arriving > 0 && writer.is_full() {
-        return Err(ReplyError::OUT_OF_MEMORY);
+        return Err(writer.naming_limit(ReplyError::OUT_OF_MEMORY));
     }
     Ok(Proposal { redo: Redo::of(steps), time_ms, growth: growth.saturating_add(arriving), fill })
 }
