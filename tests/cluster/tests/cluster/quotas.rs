@@ -134,7 +134,7 @@ mod timed {
             let team = Application::new(cluster, "team")?;
             let clients = (0..3).map(|node| team.client(cluster, node)).collect::<Result<Vec<_>>>()?;
             let began = Instant::now();
-            let count = |mut client: meridian_testkit::Client| {
+            let count = |mut client: Client| {
                 let mut passed = [0; SECONDS];
                 while began.elapsed() < Duration::from_secs(SECONDS as u64) {
                     let is_passed = client.call(&["PING"]).is_ok();
