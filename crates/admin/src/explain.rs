@@ -316,7 +316,8 @@ impl ClusterClient {
         placement: &Placement,
         spread: u32,
     ) -> Result<Vec<ShardLayout>, AdminError> {
-        let (cluster, name) = (self.cluster_id(), name.to_owned());
+        let cluster = self.cluster_id();
+        let name = name.to_owned();
         let request = PredictPlacementRequest { cluster, name, placement: Some(placement.into()), spread };
         Ok(self.query(None, &request).await?.shards)
     }

@@ -204,7 +204,8 @@ impl DatabasePatch {
                 return Err(invalid(format!("`{name}` is given twice, with different values")));
             }
         }
-        let (limits, placement) = (json_body::read(limits)?, json_body::read(placement?)?);
+        let limits = json_body::read(limits)?;
+        let placement = json_body::read(placement?)?;
         let patch = DatabasePatch { limits, placement, ..json_body::read(fields)? };
         DatabaseSpec::default().apply(&patch).map(|_| patch)
     }

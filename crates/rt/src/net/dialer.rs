@@ -122,9 +122,11 @@ impl Dialer {
         let endpoint = endpoint
             .keep_alive_timeout(HTTP2_KEEPALIVE_INTERVAL)
             .connect_timeout(CONNECT_TIMEOUT * round_trips);
-        let (dialer, address) = (self.clone(), address.to_owned());
+        let dialer = self.clone();
+        let address = address.to_owned();
         Ok(endpoint.connect_with_connector_lazy(tower::service_fn(move |uri: http::Uri| {
-            let (dialer, address) = (dialer.clone(), address.clone());
+            let dialer = dialer.clone();
+            let address = address.clone();
             async move { dialer.connect(&address, uri).await.map(PingGate::of_client).map(TokioIo::new) }
         })))
     }
