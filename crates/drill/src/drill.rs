@@ -191,9 +191,15 @@ impl Drill {
     ) -> Result<Instant, DrillError> {
         let ends = Instant::now() + self.duration;
         self.faults.inject(self.kind, nodes, self.duration).await?;
+        if self.kind == DrillKind::Partition {
+            self.outages
+                .cuts
+                .cut_off(nodes.iter().map(|node| self.map.nodes[node].address.clone()).collect());
+        }
         times.starts.push(traffic.now());
         sleep_until(ends).await;
         if !self.kind.restarts_nodes() {
+            self.outages.cuts.cut_off(BTreeSet::new());
             self.faults.heal().await;
         }
         Ok(ends)

@@ -6,7 +6,10 @@ use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration}
 
 use futures_util::future::join_all;
 use meridian_router::{Router, RouterOptions};
-use meridian_rt::{clock::Instant, net::Dialer};
+use meridian_rt::{
+    clock::Instant,
+    net::{Dialer, Partitions},
+};
 use meridian_topology::{ClusterMap, DatabaseId, ShardId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -21,7 +24,11 @@ const OUTAGE_MIN: Duration = Duration::from_millis(100);
 
 /// The gaps between the writes of each shard.
 #[derive(Default)]
-pub(crate) struct OutageMeter(Mutex<BTreeMap<ShardId, Gaps>>);
+pub(crate) struct OutageMeter {
+    gaps: Mutex<BTreeMap<ShardId, Gaps>>,
+    /// Nodes cut only their own connections in a partition, so the meter must cut itself off from the isolated ones.
+    pub(crate) cuts: Partitions,
+}
 
 struct Gaps {
     last_write: Instant,
@@ -41,8 +48,8 @@ impl OutageMeter {
     /// Writes until the future is dropped.
     pub(crate) async fn watch(&self, map: &ClusterMap, dialer: &Dialer) -> Infallible {
         let (_unchanging, maps) = watch::channel(Arc::new(map.clone()));
-        let options =
-            RouterOptions { map: maps, local: None, dialer: dialer.clone(), deadline: WRITE_TIMEOUT };
+        let dialer = dialer.clone().with_cuts(self.cuts.clone());
+        let options = RouterOptions { map: maps, local: None, dialer, deadline: WRITE_TIMEOUT };
         let router = Router::without_clients(options);
         let used = map.shards.keys().filter(|shard| !map.is_abandoned(**shard)).filter_map(|shard| {
             let (database, _) = map.databases.on(*shard).find(|(_, database)| !database.dropped)?;
@@ -53,12 +60,12 @@ impl OutageMeter {
     }
 
     async fn write(&self, router: &Router, shard: ShardId, database: DatabaseId) {
-        self.0
+        self.gaps
             .lock()
             .insert(shard, Gaps { last_write: Instant::now(), shortest: None, longest: Duration::ZERO });
         loop {
             if router.commit_nothing(shard, database).await.is_ok() {
-                self.0.lock().entry(shard).and_modify(|gaps| {
+                self.gaps.lock().entry(shard).and_modify(|gaps| {
                     let gap = std::mem::replace(&mut gaps.last_write, Instant::now()).elapsed();
                     // The first write also opens connections.
                     if gaps.shortest.is_some() || gap > CONNECTING_MAX {
@@ -74,7 +81,8 @@ impl OutageMeter {
     /// The longest outage of each database that has had one until now, in milliseconds.
     pub(crate) fn outages_ms(&self, map: &ClusterMap) -> BTreeMap<String, u64> {
         let mut longest = BTreeMap::new();
-        for (shard, outage) in self.0.lock().iter().filter_map(|(shard, gaps)| Some((shard, gaps.outage()?)))
+        for (shard, outage) in
+            self.gaps.lock().iter().filter_map(|(shard, gaps)| Some((shard, gaps.outage()?)))
         {
             for (_, database) in map.databases.on(*shard).filter(|(_, database)| !database.dropped) {
                 let known: &mut u64 = longest.entry(database.name.clone()).or_default();

@@ -7,7 +7,7 @@ use serde::Serialize;
 /// The figures of a drill, as `--json` prints them. Times are in milliseconds.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct DrillReport {
-    /// The [name](crate::DrillKind::name) of its kind.
+    /// Its kind, as on the command line.
     pub drill: String,
     /// The target, such as `region fra`.
     pub target: String,

@@ -68,14 +68,17 @@ fn a_drill_fails_while_another_database_is_down() -> Result<()> {
     let dev = Dev::start(&["--regions", "a,b,c"])?;
     dev.ask(&["db", "create", "local", "--home", "c", "--survive", "zone", "--voters", "1"])?;
     dev.ask(&["db", "alter", "local", "--rto", "3s"])?;
-    let output = drill(
-        first_node(&dev)?,
-        &["region-loss", "c", "--force", "--for", "6s", "--expect", "rto=4s", "--json"],
-    )?;
-    let report: Value = serde_json::from_slice(&output.stdout).with_context(|| format!("{output:?}"))?;
-    ensure!(output.status.code() == Some(1) && report["missed"].to_string().contains("local"), "{report}");
-    ensure!(report["database_outages_ms"]["local"].as_u64() >= Some(5800), "{report}");
-    ensure!(report["missed"].to_string().contains("its --rto is 3s"), "{report}");
+    for kind in ["partition", "region-loss"] {
+        let output =
+            drill(first_node(&dev)?, &[kind, "c", "--force", "--for", "6s", "--expect", "rto=4s", "--json"])?;
+        let report: Value = serde_json::from_slice(&output.stdout).with_context(|| format!("{output:?}"))?;
+        ensure!(
+            output.status.code() == Some(1) && report["missed"].to_string().contains("local"),
+            "{report}"
+        );
+        ensure!(report["database_outages_ms"]["local"].as_u64() >= Some(5800), "{report}");
+        ensure!(report["missed"].to_string().contains("its --rto is 3s"), "{report}");
+    }
     Ok(())
 }
 
