@@ -6,7 +6,9 @@ use std::{collections::BTreeSet, time::Duration};
 
 use meridian_proto::admin::{PredictPlacementRequest, ShardLayout};
 use meridian_rt::net::Pool;
-use meridian_topology::{ClusterMap, Database, Durability, Money, NodeId, Placement, Region, ReplicaRole};
+use meridian_topology::{
+    ClusterMap, Database, Durability, Money, NodeId, Placement, Region, ReplicaRole, ShardId,
+};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -199,10 +201,10 @@ impl<'a> PlacementModel<'a> {
         }
     }
 
-    /// The effect of losing the nodes of a region, or without one the worst single node, besides the `silent` nodes.
-    pub fn failure(&self, region: Option<&Region>, silent: &[u64]) -> FailureEffect {
+    /// The effect of losing the nodes of a region, or without one the worst single node, besides the `failed` nodes.
+    pub fn failure(&self, region: Option<&Region>, failed: &[u64]) -> FailureEffect {
         let is_lost =
-            |node: &&u64| silent.contains(node) || region.is_some() && self.region(**node) == region;
+            |node: &&u64| failed.contains(node) || region.is_some() && self.region(**node) == region;
         let has_quorum = |shard: &ShardLayout| {
             let lost = shard.voters.iter().filter(is_lost).count() + usize::from(region.is_none());
             shard.voters.len().saturating_sub(lost) > shard.voters.len() / 2
@@ -227,8 +229,8 @@ impl<'a> PlacementModel<'a> {
         } else {
             "available".to_owned()
         };
-        if !silent.is_empty() {
-            effect += &format!("; no answer from {} now", named("node", silent));
+        if !failed.is_empty() {
+            effect += &format!("; no working replica on {} now", named("node", failed));
         }
         let loss = region.map_or_else(|| "any one node".to_owned(), |region| format!("region {region}"));
         FailureEffect { loss, available, effect }
@@ -238,8 +240,8 @@ impl<'a> PlacementModel<'a> {
         self.shards.iter().any(|shard| shard.in_memory)
     }
 
-    /// All estimates, while the `silent` voters do not answer.
-    fn explain(&self, silent: &[u64]) -> Explanation {
+    /// All estimates, without the `failed` voters.
+    fn explain(&self, failed: &[u64]) -> Explanation {
         let millis = |time: Option<Duration>| time.map(|time| time.as_micros() as f64 / 1e3);
         let latency = self.map.regions().into_iter().map(|region| RegionLatency {
             region: region.to_string(),
@@ -262,7 +264,7 @@ impl<'a> PlacementModel<'a> {
             failures: [None]
                 .into_iter()
                 .chain(regions.into_iter().map(Some))
-                .map(|lost| self.failure(lost, silent))
+                .map(|lost| self.failure(lost, failed))
                 .chain(self.is_in_memory().then(|| FailureEffect {
                     loss: "a majority of voters".to_owned(),
                     available: false,
@@ -276,14 +278,16 @@ impl<'a> PlacementModel<'a> {
 }
 
 impl Explanation {
-    /// Explains a layout for the cluster as it is now: with its round trips, and without the nodes that do not answer.
+    /// Explains a layout for the cluster as it is now: with its round trips, and without the voters that do not work.
     #[meridian_rt::boxed]
     pub async fn measured(pool: &Pool, map: &ClusterMap, shards: &[ShardLayout]) -> Explanation {
-        let statuses = StatusPoll::of(map.clone(), pool).await.statuses;
-        let voters: BTreeSet<u64> = shards.iter().flat_map(|shard| &shard.voters).copied().collect();
-        let is_silent = |node: &u64| statuses.get(&NodeId(*node)).is_none_or(Option::is_none);
-        let silent: Vec<u64> = voters.into_iter().filter(is_silent).collect();
-        PlacementModel { map, distances: &RoundTrips::of(&statuses), shards }.explain(&silent)
+        let poll = StatusPoll::of(map.clone(), pool).await;
+        let voters =
+            shards.iter().flat_map(|shard| shard.voters.iter().map(|node| (*node, ShardId(shard.shard))));
+        let failed =
+            voters.filter(|(node, shard)| !poll.can_vote(NodeId(*node), *shard)).map(|(node, _)| node);
+        let failed = Vec::from_iter(failed.collect::<BTreeSet<u64>>());
+        PlacementModel { map, distances: &RoundTrips::of(&poll.statuses), shards }.explain(&failed)
     }
 }
 
@@ -329,14 +333,14 @@ mod tests {
 
     #[test]
     fn only_voters_that_answer_survive_a_failure() {
-        let survives = |voters: u64, silent: &[u64]| {
+        let survives = |voters: u64, failed: &[u64]| {
             let shards = [ShardLayout { voters: (1..=voters).collect(), ..ShardLayout::default() }];
             let model = PlacementModel {
                 map: &ClusterMap::default(),
                 distances: &RoundTrips::default(),
                 shards: &shards,
             };
-            model.failure(None, silent).available
+            model.failure(None, failed).available
         };
         assert_eq!([survives(3, &[]), survives(3, &[2])], [true, false]);
         assert_eq!([survives(5, &[2]), survives(5, &[2, 4])], [true, false]);

@@ -510,11 +510,12 @@ fn replica_of(statuses: &NodeStatuses, node: NodeId, shard: ShardId) -> Option<&
     status.replicas.iter().find(|replica| replica.shard == shard.0)
 }
 
-/// Whether a replica has all that it has acknowledged, and a disk that takes more.
-fn can_acknowledge(statuses: &NodeStatuses, node: NodeId, shard: ShardId) -> bool {
+/// Whether a replica runs, has all that it has acknowledged, and has a disk that takes more.
+pub(super) fn works(statuses: &NodeStatuses, node: NodeId, shard: ShardId) -> bool {
     let status = statuses.get(&node).and_then(Option::as_ref);
     status.is_some_and(|status| status.disk_stalled_ms.is_none())
-        && replica_of(statuses, node, shard).is_some_and(|replica| !replica.forgetful)
+        && replica_of(statuses, node, shard)
+            .is_some_and(|replica| !replica.forgetful && replica.role() != Role::Stopped)
 }
 
 /// Whether a replica is further than another with the search indexes of some database.
@@ -567,10 +568,7 @@ fn shard(map: &ClusterMap, id: ShardId, info: &ShardInfo, statuses: &NodeStatuse
     let leader = known.filter(|(_, replica)| serves(replica)).max_by_key(|(_, replica)| replica.term);
     let committed = leader.map(|(_, replica)| replica.committed_index);
     let replicas = replicas(id, info, statuses, leader);
-    let is_whole = |node: u64| can_acknowledge(statuses, NodeId(node), id);
-    let works = |replica: &&ReplicaSummary| {
-        replica.voter && replica.state == ReplicaHealth::Open && is_whole(replica.node)
-    };
+    let works = |replica: &&ReplicaSummary| replica.voter && works(statuses, NodeId(replica.node), id);
     let copies = replicas.iter().filter(works).count();
     let wanted = info.voters().count().max(map.requested_voters(&info.placement));
     let active = map.nodes.keys().filter(|node| map.is_active(**node)).count();
