@@ -7,66 +7,74 @@
 pub struct Refusal {
     /// The name of its setting or flag. Samples carry it, so it never changes.
     pub name: &'static str,
-    /// How its error begins, and further words that the error has.
-    error: [&'static str; 2],
+    /// Its errors: how each begins, and further words that it has. The start must quote nothing of the request.
+    errors: &'static [[&'static str; 2]],
     /// `{}` stands for the database.
     remedy: &'static str,
 }
 
-const REFUSALS: [Refusal; 8] = [
+const REFUSALS: [Refusal; 9] = [
     Refusal {
         name: "maxclients",
-        error: ["ERR max number of clients reached", ""],
+        errors: &[["ERR max number of clients reached", ""]],
         remedy: "raise the setting `max_clients`, or use fewer connections",
     },
     Refusal {
         name: "--request-size",
-        error: ["ERR max request size exceeded", ""],
+        errors: &[["ERR max request size exceeded", ""]],
         remedy: "raise it with `meridian db alter {} --request-size SIZE`, or send less at once",
     },
     Refusal {
         name: "client buffers",
-        error: ["ERR max client buffers of the database exceeded", ""],
+        errors: &[["ERR max client buffers of the database exceeded", ""]],
         remedy: "they grow with `meridian db alter {} --memory SIZE`; `INFO memory` shows which is full",
     },
     Refusal {
         name: "audit_rate",
-        error: ["ERR max audit rate of the database exceeded", ""],
+        errors: &[["ERR max audit rate of the database exceeded", ""]],
         remedy: "raise the setting `audit_rate`, or send fewer administrative commands",
     },
     Refusal {
         name: "command-max-work",
-        error: ["ERR the command exceeds the limit", "(command-max-work)"],
+        errors: &[["ERR the command exceeds the limit", "(command-max-work)"]],
         remedy: "raise it with `meridian db alter {} --max-work UNITS`, or do less in one command",
     },
     Refusal {
         name: "command-max-memory",
-        error: ["", "(command-max-memory)"],
+        errors: &[
+            ["ERR the command exceeds the limit", "(command-max-memory)"],
+            ["OOM the blocked commands", ""],
+        ],
         remedy: "raise it with `CONFIG SET command-max-memory BYTES`, or do less in one command",
     },
     Refusal {
         name: "proto-max-bulk-len",
-        error: ["ERR ", "proto-max-bulk-len"],
+        errors: &[
+            ["ERR string exceeds maximum allowed size", ""],
+            ["ERR Insufficient memory, transient", ""],
+            ["ERR max single record size exceeded", ""],
+        ],
         remedy: "raise it with `CONFIG SET proto-max-bulk-len BYTES`, or use shorter strings",
     },
     Refusal {
+        name: "added data",
+        errors: &[["OOM command not allowed when it adds more than", ""]],
+        remedy: "raise the quota with `meridian db alter {} --total-memory SIZE`, or without one `command-max-memory`",
+    },
+    Refusal {
         name: "idempotency keys",
-        error: ["TRYAGAIN not executed: too many commands with idempotency keys", ""],
+        errors: &[["TRYAGAIN not executed: too many commands with idempotency keys", ""]],
         remedy: "send fewer requests with such a key in a minute",
     },
 ];
 
-/// No error of a limit is longer. A script's may be.
-const ERROR_BYTES_MAX: usize = 256;
-
 impl Refusal {
-    /// The limit that an error names, if any. The line lacks the leading `-`.
+    /// The limit that an error names, if any. The line lacks the leading `-`, and must not come from a script.
     pub fn of_error(line: &[u8]) -> Option<&'static Refusal> {
-        let text = str::from_utf8(line).ok().filter(|text| text.len() <= ERROR_BYTES_MAX)?;
-        if text.starts_with("EXECABORT") || text.contains("script") {
-            return None;
-        }
-        REFUSALS.iter().find(|refusal| text.starts_with(refusal.error[0]) && text.contains(refusal.error[1]))
+        let is_given = |[start, words]: &[&str; 2]| {
+            line.starts_with(start.as_bytes()) && str::from_utf8(line).is_ok_and(|text| text.contains(words))
+        };
+        REFUSALS.iter().find(|refusal| refusal.errors.iter().any(is_given))
     }
 
     /// The limit with this name. `None` for one of a later version.
@@ -93,6 +101,12 @@ mod tests {
         assert_eq!(name(ReplyError::too_much_memory(5)), Some("command-max-memory"));
         assert_eq!(name(ReplyError::STRING_TOO_LONG), Some("proto-max-bulk-len"));
         assert_eq!(name(ReplyError::TOO_MANY_KEYS), Some("idempotency keys"));
+        assert_eq!(name(ReplyError::too_much_blocked(5)), Some("command-max-memory"));
+        assert_eq!(name(ReplyError::too_much_growth(5)), Some("added data"));
         assert_eq!(name(ReplyError::OUTCOME_UNKNOWN), None);
+        assert_eq!(
+            name(ReplyError::unknown_command(&[b"GETT", b"proto-max-bulk-len (command-max-memory)"])),
+            None
+        );
     }
 }

@@ -180,16 +180,13 @@ fn clients(Database { name, limits, .. }: &Database, sample: &DatabaseSample, op
 
 fn quotas(limits: &Limits) -> String {
     let quotas = [
-        (limits.commands_per_second, "commands per second"),
-        (limits.commands_per_day, "commands per day"),
-        (limits.connections, "connections"),
-        (limits.budget_throttle, "commands per second beyond the budget"),
+        (limits.commands_per_second, "command", " per second"),
+        (limits.commands_per_day, "command", " per day"),
+        (limits.connections, "connection", ""),
+        (limits.budget_throttle, "command", " per second beyond the budget"),
     ];
-    let set: Vec<String> = quotas
-        .iter()
-        .filter(|(limit, _)| *limit > 0)
-        .map(|(limit, unit)| format!("{limit} {unit}"))
-        .collect();
+    let set = quotas.iter().filter(|(limit, ..)| *limit > 0);
+    let set: Vec<String> = set.map(|(limit, unit, rest)| counted(limit, unit) + rest).collect();
     if set.is_empty() { "since removed".to_owned() } else { set.join(", ") }
 }
 

@@ -317,8 +317,10 @@ async fn respond(
     let query = head.uri.query().unwrap_or_default();
     let json_bytes = if is_in_path { 0 } else { body.len() };
     let parse = |endpoint| {
-        blocking_if_large(json_bytes, || RequestCommands::of(endpoint, query, body, largest))
-            .map_err(malformed)
+        let commands = blocking_if_large(json_bytes, || RequestCommands::of(endpoint, query, body, largest));
+        let answered = commands.iter().flat_map(|commands| commands.answered.values());
+        answered.filter_map(LocalReply::error).for_each(|line| caller.note_refusal(line));
+        commands.map_err(malformed)
     };
     let response = match endpoint {
         RestEndpoint::Command(_) => {
@@ -345,7 +347,8 @@ async fn respond(
             Box::pin(transaction(caller, commands, key, strings)).await
         }
         RestEndpoint::Events(_) => {
-            return Box::pin(begin_events(caller, parse(endpoint)?.calls)).await.map(RequestOutcome::Events);
+            let calls = parse(endpoint)?.calls;
+            return Box::pin(begin_events(caller, calls)).await.map(RequestOutcome::Events);
         }
     };
     Ok(RequestOutcome::Response(response))

@@ -575,7 +575,7 @@ impl Connection {
         if matches!(command, Command::Engine(_)) {
             self.note_unbatched_reply();
         }
-        let failed = self.db.stats.reply(&reply);
+        let failed = self.db.stats.reply(Some(command), &reply);
         audit::outcome(&self.db, self.session.client(), command, &reply);
         // As with BLPOP, time that the client has asked to wait does not count as latency.
         let waits = matches!(command, Command::Proxy(ProxyCommand::Wait | ProxyCommand::Waitaof));

@@ -134,14 +134,14 @@ pub(super) fn write(
                     );
                 }
                 for ((command, _), reply) in exec.commands.iter().zip(replies.into_iter().flatten()) {
-                    tally.add(stats, *command, stats.reply(reply));
+                    tally.add(stats, *command, stats.reply(Some(*command), reply));
                     audit::outcome(db, client, *command, reply);
                 }
             }
             ReplySource::Merged(merged) => merge_next(merged, readers, out),
         }
         if let Some(command) = slot.command {
-            let failed = stats.reply(&out[start..]);
+            let failed = stats.reply(Some(command), &out[start..]);
             audit::outcome(db, client, command, &out[start..]);
             if failed && DatabaseCounters::is_rejection(&out[start..]) {
                 stats.rejected(Some(command));

@@ -237,7 +237,7 @@ impl Connection {
             return false;
         };
         self.note_unbatched_reply();
-        let failed = self.db.stats.reply(&reply);
+        let failed = self.db.stats.reply(Some(command), &reply);
         audit::outcome(&self.db, self.session.client(), command, &reply);
         // Time spent blocked does not count as execution time.
         let took = started.elapsed().saturating_sub(waited.time);

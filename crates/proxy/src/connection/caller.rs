@@ -204,6 +204,11 @@ impl Caller {
         self.connection.db.limiter.charge(QuotaRole::Alone)
     }
 
+    /// Counts an error that the caller has answered itself, if it is that of a limit.
+    pub fn note_refusal(&self, line: &[u8]) {
+        self.connection.db.stats.note_refusal(line);
+    }
+
     /// The id and the name of the client's database.
     pub fn database(&self) -> (meridian_topology::DatabaseId, &str) {
         (self.connection.db.id, &self.connection.db.name)

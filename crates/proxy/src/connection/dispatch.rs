@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use meridian_command::{Args, Command, ProxyCommand, ReplyError, acl::Denial, wire::ExecutionMode};
-use meridian_resp::RequestLimits;
+use meridian_resp::{ProtocolError, RequestLimits};
 use meridian_router::{pubsub::Message, with_deadline};
 use meridian_rt::clock::Instant;
 use smallvec::SmallVec;
@@ -88,6 +88,10 @@ impl Connection {
             Ok(true) => {}
             Ok(false) => return CommandStep::Starved,
             Err(error) => {
+                // This is Redis' error for an argument above the limit.
+                if limits.authenticated && error == ProtocolError::InvalidBulk.reply() {
+                    db.stats.note_refusal(ReplyError::STRING_TOO_LONG.line());
+                }
                 refuse(db, builder, context, &error);
                 session.client().set(ClientFlags::CLOSE_AFTER_REPLY, true);
                 return CommandStep::Close;
@@ -257,7 +261,7 @@ pub(super) fn refuse(
 ) {
     let mut reply = Vec::new();
     error.write(&mut reply);
-    db.stats.reply(&reply);
+    db.stats.reply(None, &reply);
     builder.answer(None, context, |writer| writer.raw(&reply));
 }
 

@@ -255,7 +255,7 @@ impl Connection {
         self.session.set_executes(false);
         self.session.begin_skip();
         let Some((reply, open)) = composed else { return true };
-        let failed = self.db.stats.reply(&reply);
+        let failed = self.db.stats.reply(Some(EXEC), &reply);
         self.db.stats.executed(EXEC, 1, Latency::from(started.elapsed()).after(queued), u64::from(failed));
         if !self.output.is_broken() {
             let own = self.session.take_messages();
@@ -395,7 +395,7 @@ impl Connection {
                     open &= self.execute_local(reader, command, queued, &mut out).await?;
                 }
             }
-            let failed = self.db.stats.reply(&out[start..]);
+            let failed = self.db.stats.reply(Some(queued.command), &out[start..]);
             audit::outcome(&self.db, self.session.client(), queued.command, &out[start..]);
             // Only the total time of the shard's commands is known, so it is divided evenly.
             let took = match queued.command {

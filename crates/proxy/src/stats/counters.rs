@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use meridian_command::{Command, EngineCommand, ProxyCommand, Refusal, ReplyError};
+use meridian_command::{Command, EngineCommand, Group, ProxyCommand, Refusal, ReplyError};
 use meridian_proto::activity::NamedCount;
 use meridian_rt::{Histogram, clock::Instant};
 use parking_lot::Mutex;
@@ -283,11 +283,14 @@ impl DatabaseCounters {
     }
 
     /// Counts a reply if it is an error (begins with `-`), and says whether it is.
-    pub(crate) fn reply(&self, reply: &[u8]) -> bool {
+    pub(crate) fn reply(&self, command: Option<Command>, reply: &[u8]) -> bool {
         let Some((b'-', text)) = reply.split_first() else { return false };
         let code = text.split(|byte| matches!(byte, b' ' | b'\r' | b'\n')).next().unwrap_or_default();
         self.failed(std::str::from_utf8(code).unwrap_or_default(), 1);
-        self.note_refusal(text);
+        // A script can return any error. The limits that stop one are reported by its shard.
+        if command.is_none_or(|command| command.spec().group != Group::Scripting) {
+            self.note_refusal(text);
+        }
         true
     }
 
@@ -520,18 +523,23 @@ mod tests {
     #[test]
     fn errors_are_counted_by_code_and_the_codes_are_bounded() {
         let stats = DatabaseCounters::new();
-        assert!(!stats.reply(b"+OK\r\n"));
-        assert!(stats.reply(b"-ERR no\r\n"));
-        assert!(stats.reply(b"-NOCODE\r\n"));
+        assert!(!stats.reply(None, b"+OK\r\n"));
+        assert!(stats.reply(None, b"-ERR no\r\n"));
+        assert!(stats.reply(None, b"-NOCODE\r\n"));
+        let full = b"-ERR max number of clients reached\r\n";
+        assert!(
+            stats.reply(Some(Command::Engine(EngineCommand::Eval)), full) && stats.refusals.lock().is_empty()
+        );
+        assert!(stats.reply(None, full) && stats.refusals.lock().len() == 1);
         for number in 0..1000 {
-            assert!(stats.reply(format!("-E{number} x\r\n").as_bytes()));
+            assert!(stats.reply(None, format!("-E{number} x\r\n").as_bytes()));
         }
         let errors = stats.errors();
         assert_eq!(errors.get("ERR"), Some(&1));
         assert_eq!(errors.get("NOCODE"), Some(&1));
         assert_eq!(errors.len(), ERROR_CODES_MAX);
         assert_eq!(stats.totals.error_replies.load(Ordering::Relaxed), 1002);
-        assert!(stats.reply(b"-OOM no room\r\n"));
+        assert!(stats.reply(None, b"-OOM no room\r\n"));
         assert_eq!(stats.errors().get("OOM"), Some(&1));
         stats.reset(LeaderCounters::default());
         assert!(stats.errors().is_empty());
