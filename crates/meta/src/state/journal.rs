@@ -39,19 +39,22 @@ pub(super) fn shorten(text: &mut String) {
 /// Whether an event is one of those that a platform causes by the thousand.
 fn is_routine(event: &Event) -> bool {
     use EventKind as K;
-    matches!(
-        event.kind(),
-        K::DatabaseCreated
-            | K::DatabaseChanged
-            | K::DatabaseDropped
-            | K::DatabaseMode
-            | K::MoveStarted
-            | K::MoveEnded
-            | K::MigrationStep
-            | K::BackupEnded
-            | K::JobStarted
-            | K::JobEnded
-    )
+    let is_finding = matches!(event.kind(), K::FindingRaised | K::FindingResolved);
+    // The second detail of a finding is its subject.
+    is_finding && event.details.get(1).is_some_and(|subject| subject.starts_with("database "))
+        || matches!(
+            event.kind(),
+            K::DatabaseCreated
+                | K::DatabaseChanged
+                | K::DatabaseDropped
+                | K::DatabaseMode
+                | K::MoveStarted
+                | K::MoveEnded
+                | K::MigrationStep
+                | K::BackupEnded
+                | K::JobStarted
+                | K::JobEnded
+        )
 }
 
 fn is_same(one: &RecordedFinding, other: &RecordedFinding) -> bool {
