@@ -20,19 +20,14 @@ impl ClusterClient {
     /// Waits until every reachable process has the map of that epoch, and logs the others.
     #[meridian_rt::boxed]
     pub async fn spread(&self, epoch: u64) {
-        match self.map().await {
-            Ok(map) => drop(self.propagate(&map, epoch).await),
-            Err(error) => tracing::info!(%error, epoch, "no process has confirmed a change yet"),
-        }
-    }
-
-    pub(crate) async fn propagate(&self, map: &ClusterMap, epoch: u64) -> Vec<String> {
-        let unconfirmed = self.unconfirmed(map, epoch, PROPAGATION_TIMEOUT).await;
-        for process in &unconfirmed {
+        let map = match self.map().await {
+            Ok(map) => map,
+            Err(error) => return tracing::info!(%error, epoch, "no process has confirmed a change yet"),
+        };
+        for process in self.unconfirmed(&map, epoch, PROPAGATION_TIMEOUT).await {
             // The process gets the map when it is reachable again.
             tracing::info!(process, epoch, "a process has not confirmed a change yet");
         }
-        unconfirmed
     }
 
     /// Waits up to `timeout` until all nodes of `map`, and all proxies without a node, have the map of an epoch. Names the

@@ -99,8 +99,6 @@ pub struct GroupStatus {
     /// On the leader: the time since each replica was last known to follow. Replicas that have not answered in this
     /// term are absent.
     pub silent_for: BTreeMap<NodeId, Duration>,
-    /// On the leader: how long ago a majority was last known to follow.
-    pub quorum_age: Option<Duration>,
     /// The replica has lost data that it had acknowledged. It stays out of Raft until its group has removed it and it
     /// is placed again.
     pub lost_acked_data: bool,
@@ -286,8 +284,6 @@ impl Group {
         let votes_in_all = |node: &u64| sets.iter().all(|voters| voters.contains(node));
         let index = |id: &Option<crate::types::LogId>| id.as_ref().map_or(0, |id| id.index());
         let now = Moment::now();
-        let leads = metrics.state == ServerState::Leader;
-        let quiet = leads.then(|| replica.lease.quiet_for(metrics.current_term, sets, replica.node.0, &now));
         let matched: BTreeMap<NodeId, u64> =
             matched(&metrics).map(|(node, index)| (NodeId(node), index)).collect();
         let silent_for = matched.keys().filter_map(|node| {
@@ -314,7 +310,6 @@ impl Group {
             // Read after `matched`: a snapshot counts there only once its receiver is marked as restoring.
             restoring: matched.keys().copied().filter(|node| replica.lease.is_restoring(node.0)).collect(),
             matched,
-            quorum_age: quiet.flatten(),
             lost_acked_data: !replica.is_participating(),
             held_back: replica.held_back.load(Ordering::Relaxed),
             failure: replica.failure.borrow().clone(),

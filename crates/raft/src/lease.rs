@@ -86,32 +86,6 @@ impl LeaderLease {
         !voter_sets.is_empty()
             && voter_sets.iter().all(|voters| voters.iter().filter(waits).count() > voters.len() / 2)
     }
-
-    /// The time since a majority of every voter set was last known to follow `leader` in `term`. Measured by the clock
-    /// that shows the most elapsed time, so that an old lease does not look fresh after a suspend.
-    pub(crate) fn quiet_for(
-        &self,
-        term: u64,
-        voter_sets: &[BTreeSet<u64>],
-        leader: u64,
-        now: &Moment,
-    ) -> Option<Duration> {
-        let acknowledged = self.acks.lock();
-        let quiet = |voter: &u64| {
-            if *voter == leader {
-                return Some(Duration::ZERO);
-            }
-            let (sent_at, _) = (acknowledged.term == term).then(|| acknowledged.sent_at.get(voter))??;
-            Some(now.longest_since(sent_at))
-        };
-        let mut longest = Duration::ZERO;
-        for voters in voter_sets {
-            let mut times: Vec<Duration> = voters.iter().filter_map(quiet).collect();
-            times.sort_unstable();
-            longest = longest.max(*times.get(voters.len() / 2)?);
-        }
-        (!voter_sets.is_empty()).then_some(longest)
-    }
 }
 
 #[cfg(test)]
@@ -129,14 +103,14 @@ mod tests {
         let lease = LeaderLease::default();
         let start = Moment::now();
         let at = |ms| start + Duration::from_millis(ms);
-        let quiet_for = || lease.quiet_for(7, &[set(&[1, 2, 3, 4, 5])], 1, &at(100));
-        assert_eq!(quiet_for(), None);
+        let holds = |ms| lease.holds(7, &[set(&[1, 2, 3, 4, 5])], 1, &at(ms));
+        assert!(!holds(100));
         lease.acknowledge(7, 2, at(10), LEASE);
-        assert_eq!(quiet_for(), None);
+        assert!(!holds(100));
         lease.acknowledge(7, 3, at(30), LEASE);
-        assert_eq!(quiet_for(), Some(Duration::from_millis(90)));
+        assert!(holds(365) && !holds(375));
         lease.acknowledge(7, 4, at(20), LEASE);
-        assert_eq!(quiet_for(), Some(Duration::from_millis(80)));
+        assert!(holds(375) && !holds(385));
     }
 
     #[test]
@@ -145,11 +119,11 @@ mod tests {
         let now = Moment::now();
         let sets = [set(&[1, 2, 3])];
         lease.acknowledge(3, 2, now, LEASE);
-        assert_eq!(lease.quiet_for(4, &sets, 1, &now), None);
+        assert!(!lease.holds(4, &sets, 1, &now));
         lease.acknowledge(4, 2, now, LEASE);
         lease.acknowledge(3, 3, now, LEASE);
-        assert_eq!(lease.quiet_for(3, &sets, 1, &now), None);
-        assert_eq!(lease.quiet_for(4, &sets, 1, &now), Some(Duration::ZERO));
+        assert!(!lease.holds(3, &sets, 1, &now));
+        assert!(lease.holds(4, &sets, 1, &now));
     }
 
     #[test]
@@ -158,10 +132,10 @@ mod tests {
         let now = Moment::now();
         let sets = [set(&[1, 2, 3]), set(&[4, 5, 6])];
         lease.acknowledge(1, 2, now, LEASE);
-        assert_eq!(lease.quiet_for(1, &sets, 1, &now), None);
+        assert!(!lease.holds(1, &sets, 1, &now));
         lease.acknowledge(1, 4, now, LEASE);
         lease.acknowledge(1, 5, now, LEASE);
-        assert_eq!(lease.quiet_for(1, &sets, 1, &now), Some(Duration::ZERO));
+        assert!(lease.holds(1, &sets, 1, &now));
     }
 
     #[test]
@@ -182,8 +156,8 @@ mod tests {
     #[test]
     fn a_single_voter_always_holds_its_lease() {
         let now = Moment::now();
-        assert_eq!(LeaderLease::default().quiet_for(1, &[set(&[1])], 1, &now), Some(Duration::ZERO));
-        assert_eq!(LeaderLease::default().quiet_for(1, &[], 1, &now), None);
+        assert!(LeaderLease::default().holds(1, &[set(&[1])], 1, &now));
+        assert!(!LeaderLease::default().holds(1, &[], 1, &now));
     }
 
     #[test]

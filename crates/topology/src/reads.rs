@@ -1,11 +1,12 @@
 //! Defines read levels: the consistency that a read requires.
 
-use std::{fmt, str::FromStr, time::Duration};
+use std::{str::FromStr, time::Duration};
 
 use crate::{ChangeDatabaseError, ClusterMap, DatabaseId};
 
 /// The consistency that a read requires. All levels but `Linearizable` allow a nearby replica to answer.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, derive_more::Display)]
+#[display(rename_all = "lowercase")]
 pub enum ReadLevel {
     /// The read sees every write that any client completed before it.
     #[default]
@@ -13,6 +14,7 @@ pub enum ReadLevel {
     /// The read is no older than the client's own earlier reads and writes.
     Session,
     /// Bounded staleness: the read sees every write that completed at least `age_ms` ago.
+    #[display("bounded={age_ms}ms")]
     Bounded {
         /// The maximum staleness in milliseconds.
         age_ms: u32,
@@ -28,25 +30,6 @@ impl ReadLevel {
             ReadLevel::Linearizable => Some(Duration::ZERO),
             ReadLevel::Bounded { age_ms } => Some(Duration::from_millis(age_ms.into())),
             ReadLevel::Session | ReadLevel::Eventual => None,
-        }
-    }
-
-    /// The name of the level, without the staleness bound.
-    pub fn name(self) -> &'static str {
-        match self {
-            ReadLevel::Linearizable => "linearizable",
-            ReadLevel::Session => "session",
-            ReadLevel::Bounded { .. } => "bounded",
-            ReadLevel::Eventual => "eventual",
-        }
-    }
-}
-
-impl fmt::Display for ReadLevel {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ReadLevel::Bounded { age_ms } => write!(f, "bounded={age_ms}ms"),
-            level => f.write_str(level.name()),
         }
     }
 }

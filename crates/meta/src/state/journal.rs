@@ -228,6 +228,14 @@ mod tests {
     }
 
     #[test]
+    fn a_finding_about_one_database_is_routine() {
+        let about =
+            |subject: &str| RecordedFinding { subject: subject.to_owned(), ..RecordedFinding::default() };
+        assert!(is_routine(&finding_event(EventKind::FindingRaised, &about("database shop"))));
+        assert!(!is_routine(&finding_event(EventKind::FindingRaised, &about("node 2"))));
+    }
+
+    #[test]
     fn neither_routine_events_nor_the_others_take_the_whole_history() {
         let mut journal = Journal::default();
         let mut add = |kind: EventKind, count: usize| {

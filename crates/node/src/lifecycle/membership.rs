@@ -388,7 +388,6 @@ mod tests {
             .into(),
             restoring: [restoring].into(),
             silent_for: BTreeMap::new(),
-            quorum_age: None,
             lost_acked_data: false,
             held_back: 0,
             failure: None,

@@ -521,16 +521,21 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_counted_by_code_and_the_codes_are_bounded() {
+    fn the_error_of_a_script_is_no_refusal_by_a_limit() {
         let stats = DatabaseCounters::new();
-        assert!(!stats.reply(None, b"+OK\r\n"));
-        assert!(stats.reply(None, b"-ERR no\r\n"));
-        assert!(stats.reply(None, b"-NOCODE\r\n"));
         let full = b"-ERR max number of clients reached\r\n";
         assert!(
             stats.reply(Some(Command::Engine(EngineCommand::Eval)), full) && stats.refusals.lock().is_empty()
         );
         assert!(stats.reply(None, full) && stats.refusals.lock().len() == 1);
+    }
+
+    #[test]
+    fn errors_are_counted_by_code_and_the_codes_are_bounded() {
+        let stats = DatabaseCounters::new();
+        assert!(!stats.reply(None, b"+OK\r\n"));
+        assert!(stats.reply(None, b"-ERR no\r\n"));
+        assert!(stats.reply(None, b"-NOCODE\r\n"));
         for number in 0..1000 {
             assert!(stats.reply(None, format!("-E{number} x\r\n").as_bytes()));
         }
