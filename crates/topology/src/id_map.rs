@@ -44,9 +44,10 @@ pub struct IdMap<K, V> {
 
 #[inline]
 fn position<K: NumericId, V>(level: &[(K, V)], number: u32) -> Result<usize, usize> {
-    match level {
-        // The routing table of most clusters has one entry at each level, and every command looks it up.
-        [(only, _)] if only.number() == number => Ok(0),
+    // Ids are mostly consecutive, and every command looks up its database.
+    let guess = number.wrapping_sub(level.first().map_or(0, |(first, _)| first.number())) as usize;
+    match level.get(guess) {
+        Some((key, _)) if key.number() == number => Ok(guess),
         _ => level.binary_search_by_key(&number, |(key, _)| key.number()),
     }
 }
