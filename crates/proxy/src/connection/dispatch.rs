@@ -88,10 +88,7 @@ impl Connection {
             Ok(true) => {}
             Ok(false) => return CommandStep::Starved,
             Err(error) => {
-                // This is Redis' error for an argument above the limit.
-                if limits.authenticated && error == ProtocolError::InvalidBulk.reply() {
-                    db.stats.note_refusal(ReplyError::STRING_TOO_LONG.line());
-                }
+                note_long_argument(db, &limits, &error);
                 refuse(db, builder, context, &error);
                 session.client().set(ClientFlags::CLOSE_AFTER_REPLY, true);
                 return CommandStep::Close;
@@ -249,6 +246,14 @@ fn add_own_messages(session: &Session, builder: &mut BatchBuilder, context: Comm
     let own = session.take_messages();
     if !own.is_empty() {
         builder.answer(None, context, |writer| writer.raw(&own));
+    }
+}
+
+/// Counts the error of the parser as a refusal, if it is the one that Redis gives for an argument above the limit.
+#[cold]
+fn note_long_argument(db: &DatabaseState, limits: &RequestLimits, error: &ReplyError) {
+    if limits.authenticated && *error == ProtocolError::InvalidBulk.reply() {
+        db.stats.note_refusal(ReplyError::STRING_TOO_LONG.line());
     }
 }
 
