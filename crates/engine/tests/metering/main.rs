@@ -192,6 +192,7 @@ fn is_of_engine(spec: &CommandSpec) -> bool {
 }
 
 fn judge_all(samples: usize) -> Judge {
+    probe::keep_freed_pages();
     let mut judge = Judge::new();
     for _ in 0..PASSES {
         STATES.iter().for_each(|state| judge.try_state(state, samples));

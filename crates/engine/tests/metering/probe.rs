@@ -5,6 +5,7 @@
 use std::{
     alloc::{GlobalAlloc, Layout},
     cell::Cell,
+    ffi::{c_int, c_long},
 };
 
 use libmimalloc_sys::{mi_free, mi_malloc_aligned, mi_realloc_aligned};
@@ -54,6 +55,18 @@ unsafe impl GlobalAlloc for Counting {
         // SAFETY: the caller upholds the same contract.
         unsafe { mi_free(block.cast()) }
     }
+}
+
+// SAFETY: this is the declaration in `mimalloc.h`, and the function ignores an unknown option.
+unsafe extern "C" {
+    safe fn mi_option_set(option: c_int, value: c_long);
+}
+
+/// Stops the allocator from returning freed pages. In a virtual machine that gives them to its host, the next write to one takes
+/// longer than a command, in every pass.
+pub(crate) fn keep_freed_pages() {
+    const PURGE_DELAY: c_int = 15;
+    mi_option_set(PURGE_DELAY, -1);
 }
 
 /// The resources that a closure has used.
