@@ -103,10 +103,7 @@ impl StatusPoll {
     /// Whether a node can acknowledge the writes of a shard. If it has no such replica yet, whether it could.
     pub(crate) fn can_vote(&self, node: NodeId, shard: ShardId) -> bool {
         let has_replica = self.map.shards.get(&shard).is_some_and(|info| info.replicas.contains_key(&node));
-        match has_replica {
-            true => model::works(&self.statuses, node, shard),
-            false => self.of_node(node.0).is_some(),
-        }
+        if has_replica { model::works(&self.statuses, node, shard) } else { self.of_node(node.0).is_some() }
     }
 
     /// The blocker of a meta group without a quorum, which has no leader that could report it.

@@ -50,6 +50,7 @@ const REFUSALS: [Refusal; 9] = [
     Refusal {
         name: "proto-max-bulk-len",
         errors: &[
+            ["ERR Protocol error: invalid bulk length (proto-max-bulk-len)", ""],
             ["ERR string exceeds maximum allowed size", ""],
             ["ERR Insufficient memory, transient", ""],
             ["ERR max single record size exceeded", ""],
@@ -102,7 +103,7 @@ mod tests {
         assert_eq!(name(ReplyError::STRING_TOO_LONG), Some("proto-max-bulk-len"));
         assert_eq!(name(ReplyError::TOO_MANY_KEYS), Some("idempotency keys"));
         assert_eq!(name(ReplyError::too_much_blocked(5)), Some("command-max-memory"));
-        assert_eq!(name(ReplyError::too_much_growth(5)), Some("added data"));
+        assert_eq!(name(ReplyError::too_much_growth(5, "")), Some("added data"));
         assert_eq!(name(ReplyError::OUTCOME_UNKNOWN), None);
         assert_eq!(
             name(ReplyError::unknown_command(&[b"GETT", b"proto-max-bulk-len (command-max-memory)"])),

@@ -132,7 +132,7 @@ mod tests {
             (ReplyError::too_much_work(1), Some(Limit::Work)),
             (ReplyError::transaction_too_large(1), Some(Limit::Work)),
             (ReplyError::too_much_memory(1), Some(Limit::Memory)),
-            (ReplyError::too_much_growth(1), Some(Limit::Quota)),
+            (ReplyError::too_much_growth(1, ""), Some(Limit::Quota)),
             (ReplyError::OUT_OF_MEMORY, None),
         ] {
             assert_eq!(Limit::of_error(&error, true), limit, "{error:?}");

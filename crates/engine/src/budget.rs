@@ -481,8 +481,12 @@ impl Meter {
     #[cold]
     fn out_of_growth(&self) -> ReplyError {
         let CommandLimits { memory, growth, .. } = self.limits();
-        let limit = if growth < growth_within(memory) { Limit::Quota } else { Limit::Memory };
-        self.refuse(limit, ReplyError::too_much_growth(growth))
+        let (limit, origin) = if growth < growth_within(memory) {
+            (Limit::Quota, " The limit follows from the memory quota of the database.")
+        } else {
+            (Limit::Memory, " The limit follows from command-max-memory.")
+        };
+        self.refuse(limit, ReplyError::too_much_growth(growth, if self.stops { origin } else { "" }))
     }
 
     /// Charges data before it is added, and the work of writing it.

@@ -3,8 +3,8 @@
 //! This module is independent of the transport ([`requests`]): [`socket`] serves RESP clients, and other clients use a
 //! [`Caller`]. Commands that arrive together form a batch ([`batch_builder`]). The task that completes a batch orders
 //! and writes its replies ([`output`]), while the connection's own task keeps reading, up to its [`window`]. [`order`] says
-//! which earlier commands a command waits for. Only one that blocks, or changes what later ones depend on (WATCH, SUBSCRIBE,
-//! CONFIG SET, FLUSHDB across shards), delays all later ones.
+//! which earlier commands a command waits for. Only one that blocks, or changes what later ones depend on (SUBSCRIBE, CONFIG SET,
+//! FLUSHDB across shards), delays all later ones.
 
 mod all_shards;
 mod arrival;
@@ -55,7 +55,7 @@ use crate::{
     cluster::sentinel::role,
     session::{DatabaseSwitch, Session},
     stats::{counters::Latency, diagnostics::Diagnostics},
-    transaction::{PreparedTransaction, unwatch},
+    transaction::PreparedTransaction,
 };
 use arrival::Arrivals;
 use backlog::{Backlog, BacklogVerdict};
@@ -65,7 +65,7 @@ pub use caller::{CallError, Caller, Calls, LoginOutcome};
 use dispatch::{SLOW_WORDS, note_denial, owned, refuse};
 pub(crate) use follower_read::read_level;
 pub(crate) use for_shards::note_seen;
-use order::{Place, Reach};
+use order::{CursorsInFlight, Place, Reach};
 pub(crate) use output::Output;
 use output_limit::OutputGuard;
 use requests::{InputFill, Requests};
@@ -94,6 +94,7 @@ struct Connection {
     builder: BatchBuilder,
     /// The place of the latest command.
     last_place: Place,
+    cursors: CursorsInFlight,
     /// The router version for which `builder` was created.
     version: u64,
     output: Arc<Output>,
@@ -119,8 +120,6 @@ enum CommandStep {
         /// The first words of the call, for the slow log.
         words: Vec<Vec<u8>>,
     },
-    /// WATCH: these keys must be registered before any later command runs.
-    Watch(Vec<Vec<u8>>),
     /// A transaction that mixes process-local commands with commands for a shard.
     Exec(Box<PreparedTransaction>),
     /// A command that may block, such as BLPOP.
@@ -148,6 +147,7 @@ impl Connection {
             session,
             builder: BatchBuilder::new(db.process.router.table(), db.id),
             last_place: Place::Command,
+            cursors: CursorsInFlight::default(),
             version: db.process.router.version(),
             output,
             settings: db.process.config.load(),
@@ -165,7 +165,7 @@ impl Connection {
     fn close(&mut self) {
         // In-flight batches keep the output alive, but must not keep the socket open.
         self.output.give_up();
-        unwatch(self.session.take_watched(), &self.db);
+        self.session.take_watches();
     }
 
     /// Waits until no batch is in flight.
@@ -193,7 +193,7 @@ impl Connection {
 
     /// Switches the connection to another database. No batch may be in flight.
     fn enter(&mut self, DatabaseSwitch { to, login }: DatabaseSwitch) {
-        unwatch(self.session.take_watched(), &self.db);
+        self.session.take_watches();
         let had_positions = self.session.reads().seen().is_some();
         self.session.enter(&to.clients, login);
         if had_positions {
@@ -334,7 +334,6 @@ impl Connection {
                     self.pass_barrier().await;
                     admission.resume(AdmissionStage::Settled);
                 }
-                CommandStep::Watch(keys) => Box::pin(self.watch(reader, keys)).await,
                 CommandStep::Block(blocking) => {
                     if !Box::pin(self.block(reader, *blocking)).await {
                         break false;

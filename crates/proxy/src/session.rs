@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use meridian_command::{Command, Protocol, wire::ExecutionMode};
 use meridian_topology::{ReadLevel, ShardId};
+use parking_lot::Mutex;
 
 use crate::{
     DatabaseState,
@@ -26,9 +27,9 @@ use crate::{
     listener::{Listener, ListenerKind},
     pubsub::ClientSubscriptions,
     replicas::ReplicaSession,
-    stats::{held_keys::HeldKeysGuard, monitor::MonitorGuard},
+    stats::monitor::MonitorGuard,
     tracking::{self, InFlightGuard, TrackedClient},
-    transaction::{QueuedCommand, Transaction, WatchedKey},
+    transaction::{QueuedCommand, Transaction, Watches},
 };
 
 /// The number of logical databases that `SELECT` accepts.
@@ -56,11 +57,8 @@ pub(crate) struct Session {
     subscriptions: Option<Box<ClientSubscriptions>>,
     /// Set between MULTI and EXEC.
     transaction: Option<Box<Transaction>>,
-    watched: Vec<WatchedKey>,
-    /// Counts the watched keys for `INFO` while there are any.
-    held: Option<HeldKeysGuard>,
-    /// A WATCH was rejected or failed, so the next transaction must not run.
-    has_missed_watch: bool,
+    /// Set from the first WATCH on.
+    watches: Option<Arc<Mutex<Watches>>>,
     /// EXEC is running the queued commands, none of which may block.
     executes: bool,
     monitoring: Option<MonitorGuard>,
@@ -121,9 +119,7 @@ impl Session {
             written: Vec::new(),
             subscriptions: None,
             transaction: None,
-            watched: Vec::new(),
-            held: None,
-            has_missed_watch: false,
+            watches: None,
             executes: false,
             monitoring: None,
             tracking: None,
@@ -442,36 +438,19 @@ impl Session {
         self.transaction.take().map(|transaction| *transaction)
     }
 
-    /// The keys that EXEC depends on.
-    pub(crate) fn watched(&self) -> &[WatchedKey] {
-        &self.watched
+    /// Whether the next EXEC depends on watched keys.
+    pub(crate) fn is_watching(&self) -> bool {
+        self.watches.is_some()
     }
 
-    /// Replaces the set of watched keys.
-    pub(crate) fn set_watched(&mut self, watched: Vec<WatchedKey>, held: HeldKeysGuard) {
-        self.held = Some(held);
-        self.watched = watched;
+    /// The watches that the next EXEC depends on.
+    pub(crate) fn watches(&mut self, db: &DatabaseState) -> &Arc<Mutex<Watches>> {
+        self.watches.get_or_insert_with(|| Arc::new(Mutex::new(Watches::new(db))))
     }
 
-    /// Takes the count of the watched keys, so that it outlasts [`Session::take_watched`].
-    pub(crate) fn take_held(&mut self) -> Option<HeldKeysGuard> {
-        self.held.take()
-    }
-
-    /// Clears the watch state and returns the keys that were watched.
-    pub(crate) fn take_watched(&mut self) -> Vec<WatchedKey> {
-        self.client().set_watched(0);
-        (self.held, self.has_missed_watch) = (None, false);
-        std::mem::take(&mut self.watched)
-    }
-
-    /// Records that a WATCH was rejected or failed. The flag lasts until the watch state is cleared.
-    pub(crate) fn miss_watch(&mut self) {
-        self.has_missed_watch = true;
-    }
-
-    pub(crate) fn has_missed_watch(&self) -> bool {
-        self.has_missed_watch
+    /// Takes the watches, which end when they are dropped.
+    pub(crate) fn take_watches(&mut self) -> Option<Arc<Mutex<Watches>>> {
+        self.watches.take().inspect(|_| self.client().set_watched(0))
     }
 
     /// Whether the commands of a transaction are being executed.

@@ -14,7 +14,7 @@ use meridian_command::{
     Command, EngineCommand, Protocol, ProxyCommand, ReplyError, Route, Steps, acl::Denial, lookup,
     number::parse_i64, wire,
 };
-use meridian_router::{RoutingTable, WaitFor, needs_several_shards, plan::plan};
+use meridian_router::{RoutingTable, needs_several_shards, plan::plan};
 use meridian_topology::{DatabaseId, Feature, ShardId, Slot};
 
 use crate::{
@@ -25,7 +25,8 @@ use crate::{
     state::buffer_pool::BufferLease,
     tracking::{TrackedClient, TrackingMode, is_script, keys_read},
 };
-pub(crate) use watch::{WatchedKey, hold_watched, unwatch, watch};
+use watch::WatchedKey;
+pub(crate) use watch::{Watches, watch};
 
 /// Maximum size of the queued commands in bytes, the same as for a single request.
 const QUEUE_BYTES_MAX: usize = 512 << 20;
@@ -491,18 +492,4 @@ fn link_of(
     let argument = planned.into_argument();
     let is_keyless = || !spec.keys.is_empty() && spec.key_positions(&words).is_ok_and(|keys| keys.is_empty());
     Ok(if argument.is_none() && is_keyless() { None } else { Some((link, argument)) })
-}
-
-/// Discards the reply to an unwatch request, and only logs errors.
-#[derive(Debug)]
-pub(crate) struct DiscardReply;
-
-impl WaitFor for DiscardReply {
-    fn part_advanced(&self, _: usize, _: Bytes) {}
-
-    fn part_done(self: Arc<Self>, _: usize, result: Result<Bytes, ReplyError>) {
-        if let Err(error) = result {
-            tracing::debug!(error = %error.text(), "could not unwatch keys on a shard");
-        }
-    }
 }

@@ -59,6 +59,8 @@ pub enum ProtocolError {
     ExpectedBulk(u8),
     #[error("invalid bulk length")]
     InvalidBulk,
+    #[error("invalid bulk length (proto-max-bulk-len)")]
+    BulkTooLong,
     #[error("unauthenticated bulk length")]
     UnauthenticatedBulk,
 }
@@ -306,7 +308,7 @@ impl RequestParser {
             return Err(ProtocolError::UnauthenticatedBulk);
         }
         if size > limits.bulk {
-            return Err(ProtocolError::InvalidBulk);
+            return Err(ProtocolError::BulkTooLong);
         }
         self.cursor += end;
         self.searched = 0;

@@ -39,10 +39,6 @@ pub enum ScalingMode {
 }
 
 impl ScalingMode {
-    /// All modes.
-    pub const ALL: [ScalingMode; 4] =
-        [ScalingMode::Basic, ScalingMode::Advise, ScalingMode::On, ScalingMode::Paused];
-
     /// Whether the placement follows the weights of shards.
     pub fn uses_weights(self) -> bool {
         matches!(self, ScalingMode::On | ScalingMode::Paused)

@@ -31,10 +31,10 @@ impl ReplyError {
         ))
     }
 
-    /// A command would add more than `limit` bytes of data.
-    pub fn too_much_growth(limit: usize) -> ReplyError {
+    /// A command would add more than `limit` bytes of data. `origin` is a sentence that names the limit.
+    pub fn too_much_growth(limit: usize, origin: &str) -> ReplyError {
         ReplyError::from_text(format!(
-            "OOM command not allowed when it adds more than {limit} bytes, far beyond 'maxmemory'."
+            "OOM command not allowed when it adds more than {limit} bytes, far beyond 'maxmemory'.{origin}"
         ))
     }
 

@@ -65,7 +65,8 @@ pub struct PreparePoint {
     pub stamp_ms: u64,
     /// Whether the commit changes anything there.
     pub writes: bool,
-    /// The memory of the database there, in the reply to a prepare: 0 if it has room, 1 if it is full, 2 if it is far over its limit.
+    /// The memory of the database there, in the reply to a prepare: 0 if it has room, 1 if the node is full, 2 at its own limit,
+    /// and 3 far over it. Before format 7, 1 stands for either limit, and 2 for far over.
     pub fill: u64,
 }
 

@@ -672,10 +672,14 @@ impl<'a> Writer<'a> {
         self.shared.full || self.database.fill >= Fill::Full
     }
 
-    /// Makes an `OOM` error say which limit is reached. A scratch store does not know that.
+    /// Makes an `OOM` error say which limit is reached.
     pub(crate) fn naming_limit(&self, error: ReplyError) -> ReplyError {
-        let is_quota = self.database.fill >= Fill::Full && !self.is_scratch();
-        if is_quota && self.shared.format.has(Feature::QuotaErrors) { error.of_quota() } else { error }
+        if self.names_quota() { error.of_quota() } else { error }
+    }
+
+    /// Whether the database has reached its own limit, in a format whose errors say so.
+    fn names_quota(&self) -> bool {
+        self.database.fill >= Fill::Full && self.shared.format.has(Feature::QuotaErrors)
     }
 
     /// Whether the database has reached its own memory limit. From format 5 on, scripts count against that limit.

@@ -99,7 +99,7 @@ async fn list(seed: &NodeClient, arguments: &NodeListArguments) -> Result<(), Fa
     });
     let rows: Vec<NodeRow> = rows.collect();
     if arguments.json {
-        return output::print(&(serde_json::to_string(&rows).map_err(Failure::running)? + "\n"));
+        return output::print_json(&rows);
     }
     let mut table = output::table(["NODE", "REGION", "ZONE", "ADDRESS", "VERSION", "REPLICAS", "STATE"]);
     for row in rows {

@@ -18,6 +18,8 @@ pub(super) enum JournalEvent {
     Mute(usize, u64),
     /// The subjects of the findings, as bits.
     Findings(u8),
+    /// More findings about databases than the journal holds.
+    Flood,
     /// The limits of a database, from a sender that may not know the total.
     TotalMemory(usize, Option<u64>),
 }
@@ -28,6 +30,7 @@ pub(super) fn event() -> impl Strategy<Value = JournalEvent> {
         (0_u8..2, prop::option::of(0_u8..2)).prop_map(|(name, value)| JournalEvent::Setting(name, value)),
         (0_usize..4, 0_u64..3).prop_map(|(name, seconds)| JournalEvent::Mute(name, seconds)),
         (0_u8..8).prop_map(JournalEvent::Findings),
+        (0_u8..100).prop_map(|draw| if draw == 0 { JournalEvent::Flood } else { JournalEvent::Findings(1) }),
         (1_usize..3, prop::option::of(0_u64..3))
             .prop_map(|(name, bytes)| JournalEvent::TotalMemory(name, bytes)),
     ]
@@ -49,6 +52,15 @@ pub(super) fn check(before: &MetaState, after: &MetaState) {
 }
 
 impl ClusterModel {
+    fn flood_journal(&mut self) {
+        for bits in [0, 1].into_iter().chain([6, 0].repeat(300)) {
+            self.happen_to_journal(JournalEvent::Findings(bits));
+        }
+        let all =
+            self.state.journal().list(&ListEventsRequest { limit: 1000, ..ListEventsRequest::default() });
+        assert!(all.events.iter().any(|event| event.details.contains(&"node 0".to_owned())));
+    }
+
     pub(super) fn happen_to_journal(&mut self, event: JournalEvent) {
         match event {
             JournalEvent::Name(length) => {
@@ -84,7 +96,7 @@ impl ClusterModel {
             }
             JournalEvent::Findings(bits) => {
                 let finding = |bit: u8| meta::RecordedFinding {
-                    subject: bit.to_string(),
+                    subject: format!("{} {bit}", if bit == 0 { "node" } else { "database" }),
                     shards: vec![bit.into()],
                     ..Default::default()
                 };
@@ -96,6 +108,7 @@ impl ClusterModel {
                 assert!(!self.state.journal().differs_from(&record));
                 assert_eq!(self.state.journal().findings().len(), bits.count_ones() as usize);
             }
+            JournalEvent::Flood => self.flood_journal(),
             JournalEvent::TotalMemory(name, total_memory_bytes) => {
                 let total = |world: &ClusterModel| {
                     world

@@ -141,7 +141,10 @@ impl ClusterModel {
         };
         Some(match event {
             ScalingEvent::Mode(index) => {
-                let mode = ScalingMode::ALL.get(index).copied().unwrap_or(ScalingMode::On);
+                let mode = <ScalingMode as strum::VariantArray>::VARIANTS
+                    .get(index)
+                    .copied()
+                    .unwrap_or(ScalingMode::On);
                 Kind::SetScaling(meta::SetScaling { mode: meta::ScalingMode::from(mode).into() })
             }
             ScalingEvent::Weigh(shard, tenths, _) => {

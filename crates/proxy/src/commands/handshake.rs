@@ -17,7 +17,6 @@ use crate::{
     clients::ConnectedClient,
     cluster::{nodes::ClusterNodes, sentinel::may_discover},
     session::DB_COUNT,
-    transaction::unwatch,
 };
 
 pub(super) fn ping(
@@ -73,7 +72,7 @@ pub(super) fn reset(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_
     let accounts = first.users.load();
     context.session.reset();
     context.session.client().charge_labels(None);
-    unwatch(context.session.take_watched(), context.db);
+    context.session.take_watches();
     if context.db.is_first() {
         context.session.log_in(accounts.newcomer(context.session.client().address.ip()))
     } else {

@@ -3,7 +3,6 @@
 use meridian_command::{ReplyError, ReplyWriter};
 
 use super::{HandlerContext, HandlerResult};
-use crate::transaction::unwatch;
 
 pub(super) fn multi(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
     if !context.session.begin_transaction() {
@@ -17,13 +16,13 @@ pub(super) fn discard(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<
     if context.session.take_transaction().is_none() {
         return Err(ReplyError::new("ERR DISCARD without MULTI"));
     }
-    unwatch(context.session.take_watched(), context.db);
+    context.session.take_watches();
     reply.ok();
     Ok(())
 }
 
 pub(super) fn forget_watched(context: &mut HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
-    unwatch(context.session.take_watched(), context.db);
+    context.session.take_watches();
     reply.ok();
     Ok(())
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use meridian_command::{Args, Command, ProxyCommand, ReplyError, acl::Denial, wire::ExecutionMode};
-use meridian_resp::{ProtocolError, RequestLimits};
+use meridian_resp::RequestLimits;
 use meridian_router::{pubsub::Message, with_deadline};
 use meridian_rt::clock::Instant;
 use smallvec::SmallVec;
@@ -88,7 +88,6 @@ impl Connection {
             Ok(true) => {}
             Ok(false) => return CommandStep::Starved,
             Err(error) => {
-                note_long_argument(db, &limits, &error);
                 refuse(db, builder, context, &error);
                 session.client().set(ClientFlags::CLOSE_AFTER_REPLY, true);
                 return CommandStep::Close;
@@ -118,7 +117,7 @@ impl Connection {
                 (Some(call.command), answer_refusal(session, db, builder, context, refusal, &words))
             }
             AdmissionDecision::Admit(call, slot) => {
-                if self.takes_place_behind_wait(call.command, context) && !is_settled {
+                if self.takes_place_behind_wait(&call, context) && !is_settled {
                     return CommandStep::Settle;
                 }
                 context.slot = slot;
@@ -132,13 +131,8 @@ impl Connection {
             // An idempotency key applies to one command only, even if that command did not use it.
             drop(session.take_key());
         }
-        let later = matches!(
-            step,
-            CommandStep::Pending { .. }
-                | CommandStep::Watch(_)
-                | CommandStep::Exec(_)
-                | CommandStep::Block(_)
-        );
+        let later =
+            matches!(step, CommandStep::Pending { .. } | CommandStep::Exec(_) | CommandStep::Block(_));
         if !later && !session.finish_command() {
             builder.silence();
         }
@@ -152,12 +146,15 @@ impl Connection {
 
     /// Notes the place of the next command, and returns whether it must wait for the replies to the earlier ones.
     #[inline]
-    fn takes_place_behind_wait(&mut self, command: Command, context: CommandContext) -> bool {
-        let is_queued = self.session.transaction().is_some() && queues(command);
-        let place = if is_queued { Place::Command } else { Place::of(command, self.builder.is_spread) };
+    fn takes_place_behind_wait(&mut self, call: &AdmittedCall<'_>, context: CommandContext) -> bool {
+        let is_queued = self.session.transaction().is_some() && queues(call.command);
+        let place = if is_queued { Place::Command } else { Place::of(call.command, self.builder.is_spread) };
         let earlier = std::mem::replace(&mut self.last_place, place);
-        place.waits_for(earlier) && (self.builder.has_unanswered() || self.output.unfinished() > 0)
-            || self.would_miss_replies(command, context.reads)
+        let has_unanswered = || self.builder.has_unanswered() || self.output.unfinished() > 0;
+        let repeats =
+            place == Place::Query && self.cursors.repeats(call.command, &call.args, has_unanswered());
+        (repeats || place.waits_for(earlier)) && has_unanswered()
+            || self.would_miss_replies(call.command, context.reads)
     }
 
     /// Lets the future of a query run beside those of the next ones.
@@ -207,7 +204,7 @@ impl Connection {
                 for_shards::take(session, db, builder, context, call)
             }
             Command::Proxy(ProxyCommand::Exec) => exec::begin(session, db, builder, context, output),
-            Command::Proxy(ProxyCommand::Watch) => exec::begin_watch(session, builder, context, call),
+            Command::Proxy(ProxyCommand::Watch) => exec::begin_watch(session, db, builder, context, call),
             Command::Proxy(command) => {
                 slice.time_command();
                 note_buffers(session, reader.buffered(), output, words);
@@ -246,14 +243,6 @@ fn add_own_messages(session: &Session, builder: &mut BatchBuilder, context: Comm
     let own = session.take_messages();
     if !own.is_empty() {
         builder.answer(None, context, |writer| writer.raw(&own));
-    }
-}
-
-/// Counts the error of the parser as a refusal, if it is the one that Redis gives for an argument above the limit.
-#[cold]
-fn note_long_argument(db: &DatabaseState, limits: &RequestLimits, error: &ReplyError) {
-    if limits.authenticated && *error == ProtocolError::InvalidBulk.reply() {
-        db.stats.note_refusal(ReplyError::STRING_TOO_LONG.line());
     }
 }
 

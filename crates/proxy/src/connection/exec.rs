@@ -4,7 +4,7 @@
 //! process-local commands (SELECT, PING) waits for all earlier commands, then for the shard's reply, and then runs the local
 //! commands and inserts their replies in order.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use meridian_command::{Args, Command, EngineCommand, Flags, ProxyCommand, ReplyError, ReplyWriter, wire};
@@ -32,7 +32,7 @@ use crate::{
     commands::{self, HandlerOutcome, message_of},
     session::Session,
     stats::{counters::Latency, diagnostics::note_refused},
-    transaction::{PreparedTransaction, QueuedCommand, TransactionContext, hold_watched, unwatch, watch},
+    transaction::{PreparedTransaction, QueuedCommand, TransactionContext, watch},
 };
 
 const EXEC: Command = Command::Proxy(ProxyCommand::Exec);
@@ -47,7 +47,7 @@ pub(super) fn queue(
     call: &AdmittedCall<'_>,
     words: &[&[u8]],
 ) {
-    let table = std::sync::Arc::clone(builder.table());
+    let table = Arc::clone(builder.table());
     let name = words.len() - call.args.len();
     let words = words.iter().map(|word| word.to_vec()).collect();
     let queued = QueuedCommand { command: call.command, words, name, denied: None };
@@ -75,7 +75,7 @@ pub(super) fn queue(
 pub(super) fn refused(session: &mut Session, db: &DatabaseState, refusal: &mut GateRefusal) {
     if refusal.command == Some(EXEC) {
         session.take_transaction();
-        unwatch(session.take_watched(), db);
+        session.take_watches();
         // Cluster clients act on these errors, so they are passed on unchanged.
         if !matches!(refusal.error.code(), "EXECABORT" | "MOVED" | "CROSSSLOT" | "CLUSTERDOWN") {
             refusal.error = refusal.error.aborting_transaction();
@@ -85,13 +85,14 @@ pub(super) fn refused(session: &mut Session, db: &DatabaseState, refusal: &mut G
     } else if refusal.command == Some(WATCH)
         && (refusal.is_for_limit || refusal.error == ReplyError::NOT_APPLIED_BEHIND_TIMEOUT)
     {
-        session.miss_watch();
+        session.watches(db).lock().is_incomplete = true;
     }
 }
 
 /// WATCH. The keys are registered with their shards before any later command runs.
 pub(super) fn begin_watch(
     session: &mut Session,
+    db: &DatabaseState,
     builder: &mut BatchBuilder,
     context: CommandContext,
     call: &AdmittedCall<'_>,
@@ -101,7 +102,16 @@ pub(super) fn begin_watch(
         builder.answer(Some(WATCH), context, |reply| reply.error(&error));
         return CommandStep::Taken;
     }
-    CommandStep::Watch(call.args.iter().map(<[u8]>::to_vec).collect())
+    let watches = Arc::clone(session.watches(db));
+    let begun = watch(Arc::clone(&watches), call.args.iter(), context.db_index, Arc::clone(builder.table()));
+    session.client().set_watched(watches.lock().len());
+    let reply = async { begun.await.map_or_else(|error| error_line(error.line()), |()| b"+OK\r\n".to_vec()) };
+    CommandStep::Pending {
+        command: WATCH,
+        reply: Box::pin(reply),
+        push: false,
+        words: vec![b"watch".to_vec()],
+    }
 }
 
 /// EXEC.
@@ -117,17 +127,19 @@ pub(super) fn begin(
         builder.answer(Some(EXEC), context, |reply| reply.error(&error));
         return CommandStep::Taken;
     };
-    if session.has_missed_watch() {
+    let watches = session.take_watches();
+    let mut watches = watches.as_ref().map(|watches| watches.lock());
+    if watches.as_ref().is_some_and(|watches| watches.is_incomplete) {
         transaction.fail();
     }
     let setting = setting(context);
-    let account = std::sync::Arc::clone(session.account());
+    let account = Arc::clone(session.account());
     let audited = audit::accepted(db, transaction.queued());
-    match transaction.prepare_once(session.watched(), builder.table(), setting, &account, db) {
+    let watched = watches.as_ref().map_or(&[][..], |watches| &watches.begun);
+    match transaction.prepare_once(watched, builder.table(), setting, &account, db) {
         Err(error) => {
             note_refused(db, EXEC, &error);
             audit::aborted(db, session.client(), audited, &[b"-", error.line()].concat());
-            unwatch(session.take_watched(), db);
             builder.answer(Some(EXEC), context, |reply| reply.error(&error));
         }
         Ok(mut prepared) => {
@@ -143,7 +155,7 @@ pub(super) fn begin(
             note_denied(session, db, &prepared);
             show(session, db, setting, &prepared.queued);
             // The shard releases the watches when it executes the transaction.
-            session.take_watched();
+            watches.iter_mut().for_each(|watches| watches.begun.clear());
             if prepared.has_local() {
                 if prepared.crosses || prepared.manner(context.manner).is_trial {
                     note_writes(session, builder.table(), db);
@@ -195,48 +207,6 @@ fn setting(context: CommandContext) -> TransactionContext {
 }
 
 impl Connection {
-    /// Watches keys, after all earlier commands are answered.
-    pub(super) async fn watch(&mut self, reader: &mut impl Requests, keys: Vec<Vec<u8>>) {
-        let db = std::sync::Arc::clone(&self.db);
-        let table = std::sync::Arc::clone(self.builder.table());
-        let has_missed = self.session.has_missed_watch();
-        let held = self.session.take_held();
-        let mut watched = self.session.take_watched();
-        let known = watched.len();
-        let setting = TransactionContext {
-            database: db.id,
-            db_index: self.session.db_index(),
-            protocol: self.session.protocol(),
-            manner: self.session.manner(),
-            monitored: false,
-            crosses: false,
-        };
-        let client = std::sync::Arc::clone(self.session.client());
-        let (sender, result) = tokio::sync::oneshot::channel();
-        let reply: BoxFuture<'static, Vec<u8>> = Box::pin(async move {
-            let outcome = watch(keys, setting, &db, &table, &mut watched).await;
-            let mut bytes = Vec::new();
-            let mut reply = ReplyWriter::new(&mut bytes, setting.protocol);
-            match &outcome {
-                Ok(()) => reply.ok(),
-                Err(error) => reply.error(error),
-            }
-            // Count the watched keys before the client gets its reply.
-            let held = hold_watched(held, &watched[known..], &db.watched_keys, &client);
-            if let Err((watched, ..)) = sender.send((watched, held, outcome.is_ok())) {
-                unwatch(watched, &db);
-            }
-            bytes
-        });
-        self.answer_later(reader, WATCH, reply, false, &[b"watch".to_vec()]).await;
-        if let Ok((watched, held, is_whole)) = result.await {
-            self.session.set_watched(watched, held);
-            if has_missed || !is_whole {
-                self.session.miss_watch();
-            }
-        }
-    }
-
     /// Executes a transaction that has process-local commands. Returns whether the
     /// connection stays open.
     pub(super) async fn exec(&mut self, reader: &mut impl Requests, prepared: PreparedTransaction) -> bool {
@@ -295,8 +265,8 @@ impl Connection {
         if let Some(refusal) = self.refusal_behind_timeout() {
             return Some(refusal);
         }
-        let table = std::sync::Arc::clone(self.builder.table());
-        let router = std::sync::Arc::clone(&self.db.process.router);
+        let table = Arc::clone(self.builder.table());
+        let router = Arc::clone(&self.db.process.router);
         let record = self.record_of(prepared);
         let from @ (database, client) = (self.db.id, self.session.id());
         if prepared.crosses {

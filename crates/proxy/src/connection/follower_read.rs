@@ -34,7 +34,7 @@ pub(super) struct FollowerReplies {
 pub(crate) fn read_level(session: &Session, db: &DatabaseState) -> ReadLevel {
     let level = session.read_level(db.read_level());
     // A tracking client would cache a stale value forever, and a watching client would overwrite a newer one.
-    let needs_newest = || session.tracked().is_some() || !session.watched().is_empty();
+    let needs_newest = || session.tracked().is_some() || session.is_watching();
     match level {
         ReadLevel::Linearizable => level,
         _ if needs_newest() => ReadLevel::Linearizable,

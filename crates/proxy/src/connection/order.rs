@@ -3,7 +3,12 @@
 //! Every command takes a place in the connection's [reply queue](super::output). Most wait for none: a shard's link keeps the
 //! order of its commands, the router that of a batch over several shards, and the [outbox](super::outbox) that of messages.
 
-use meridian_command::{Command, EngineCommand, Group, ProxyCommand, Route};
+use std::collections::BTreeSet;
+
+use meridian_command::{Args, Command, EngineCommand, Group, ProxyCommand, Route, number::parse_u64};
+
+/// A connection reads at most this many cursors at a time.
+const CURSORS_MAX: usize = 1024;
 
 /// The kind of a command's place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,10 +34,13 @@ impl Place {
             // Earlier commands could still be redirected to another shard.
             Command::Engine(_) if spec.route.is_about_all() => Place::Barrier,
             Command::Engine(_) if spec.route == Route::Cursor && is_spread => Place::Query,
-            Command::Engine(_) | Command::Proxy(P::FtCursorRead | P::FtCursorDel) => Place::Command,
+            Command::Engine(_) => Place::Command,
             Command::Proxy(_) if spec.group == Group::Search && !spec.is_write() => Place::Query,
             Command::Proxy(
-                P::Info
+                P::Watch
+                | P::FtCursorRead
+                | P::FtCursorDel
+                | P::Info
                 | P::Role
                 | P::ConfigGet
                 | P::ClientList
@@ -57,6 +65,21 @@ impl Place {
     #[inline]
     pub(super) fn waits_for(self, earlier: Place) -> bool {
         self == Place::Barrier || (self == Place::Query) != (earlier == Place::Query)
+    }
+}
+
+/// The ids of the cursors that unanswered commands may be using.
+#[derive(Debug, Default)]
+pub(super) struct CursorsInFlight(BTreeSet<Option<u64>>);
+
+impl CursorsInFlight {
+    /// Notes the cursor of a query, and returns whether an earlier one has it too. Such queries must keep their order.
+    pub(super) fn repeats(&mut self, command: Command, args: &Args<'_>, has_unanswered: bool) -> bool {
+        if !has_unanswered {
+            self.0.clear();
+        }
+        matches!(command, Command::Proxy(ProxyCommand::FtCursorRead | ProxyCommand::FtCursorDel))
+            && (self.0.len() >= CURSORS_MAX || !self.0.insert(args.get(1).and_then(parse_u64)))
     }
 }
 

@@ -53,11 +53,6 @@ impl HeldKeysGuard {
             *all.entry(key).or_default() += 1;
         }
     }
-
-    /// The number of distinct keys that this guard holds.
-    pub(crate) fn len(&self) -> usize {
-        self.keys.len()
-    }
 }
 
 impl Drop for HeldKeysGuard {
@@ -84,7 +79,7 @@ mod tests {
         let key = |name: &str| HeldKey::new(0, name.as_bytes());
         let first = keys.hold(vec![key("a"), key("a"), key("b")]);
         let second = keys.hold(vec![key("b"), HeldKey::new(1, b"b")]);
-        assert_eq!((first.len(), second.len(), keys.len()), (2, 2, 3));
+        assert_eq!((first.keys.len(), second.keys.len(), keys.len()), (2, 2, 3));
         drop(first);
         assert_eq!(keys.len(), 2);
         drop(second);

@@ -70,7 +70,9 @@ fn reshard(draw: &mut Draw, map: &ClusterMap) -> Kind {
 }
 
 fn set_mode(draw: &mut Draw) -> Kind {
-    Kind::SetScaling(meta::SetScaling { mode: meta::ScalingMode::from(*draw.pick(&ScalingMode::ALL)).into() })
+    Kind::SetScaling(meta::SetScaling {
+        mode: meta::ScalingMode::from(*draw.pick(<ScalingMode as strum::VariantArray>::VARIANTS)).into(),
+    })
 }
 
 /// The move of a database to a new shard, or to a shared one with as many voters. The state machine refuses most of the others.

@@ -217,13 +217,16 @@ impl Writer<'_> {
 
     /// The database's [fill](PreparePoint::fill).
     pub(crate) fn fill(&self) -> u64 {
-        u64::from(self.is_full()) + u64::from(self.is_far_over_quota())
+        u64::from(self.is_full()) + u64::from(self.names_quota()) + u64::from(self.is_far_over_quota())
     }
 
     /// Makes the scratch store of a program as full as its fullest shard.
     pub(crate) fn set_fill(&mut self, fill: u64) {
-        if fill > 0 {
-            self.note_full(if fill > 1 { Fill::FarOver } else { Fill::Full });
+        let at_quota = 1 + u64::from(self.shared.format.has(Feature::QuotaErrors));
+        if fill >= at_quota {
+            self.note_full(if fill > at_quota { Fill::FarOver } else { Fill::Full });
+        } else {
+            self.shared.full = fill > 0;
         }
     }
 

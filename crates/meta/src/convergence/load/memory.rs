@@ -46,7 +46,7 @@ fn a_full_shard_does_not_move_to_a_node_that_would_be_as_full() {
 
 #[test]
 fn a_new_node_gets_its_share_in_every_mode_but_paused() {
-    for mode in ScalingMode::ALL {
+    for mode in <ScalingMode as strum::VariantArray>::VARIANTS.iter().copied() {
         let mut model = LoadModel::limited(3, 7, 1);
         model.set_mode(mode);
         model.run(30, |_, _| percent(3));

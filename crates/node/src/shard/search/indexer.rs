@@ -303,3 +303,71 @@ fn turn(state: &ShardState, database: DatabaseId, local: &LocalIndex, definition
     RwLockWriteGuard::unlock_fair(place);
     next
 }
+
+#[cfg(test)]
+mod tests {
+    use meridian_command::{EngineCommand, Protocol, ProxyCommand, search::Catalog, wire};
+    use meridian_engine::entry::{Builder, Header, SectionHead};
+    use meridian_meta::gauge::{NodeGauge, ReplicaReading};
+    use meridian_raft::StateMachine;
+    use meridian_topology::{Format, NodeCapacity, ShardId};
+
+    use super::*;
+
+    const SHOP: DatabaseId = DatabaseId(2);
+
+    fn apply(state: &ShardState, index: u64, command: EngineCommand, args: &[&[u8]]) {
+        let mut commands = Vec::new();
+        let head = wire::Head { command, protocol: Protocol::Resp2, db_index: 0 };
+        wire::encode(&mut commands, head, args.iter().copied());
+        let mut builder = Builder::new(Header { time_ms: 1, seed: index });
+        let head =
+            SectionHead { database: SHOP, session: 1, first_sequence: index, count: 1, ..Default::default() };
+        builder.section(head, &commands);
+        state.apply(index, &builder.finish());
+    }
+
+    #[tokio::test]
+    async fn the_time_of_a_build_is_load_of_its_database() {
+        let state = ShardState::new(ShardId(1), 7, Arc::default(), Arc::default());
+        for number in 1..=5000 {
+            let key = format!("book:{number}");
+            apply(&state, number, EngineCommand::Hset, &[key.as_bytes(), b"text", key.repeat(40).as_bytes()]);
+        }
+        let create = ["books", "SCHEMA", "text", "TEXT"].map(str::as_bytes);
+        let catalog = meridian_search::edit::apply(
+            Catalog::default(),
+            ProxyCommand::FtCreate,
+            &create,
+            &[Vec::new()],
+            Format::NEWEST,
+        );
+        apply(
+            &state,
+            5001,
+            EngineCommand::SetCatalog,
+            &[&Catalog::stamp_of(&[]), &catalog.unwrap().encode()],
+        );
+        let mut gauge = NodeGauge::default();
+        let start = Instant::now();
+        let mut loads_at = |now| {
+            let replica = ReplicaReading {
+                shard: ShardId(1),
+                memory_bytes: 0,
+                maxmemory: None,
+                leads: true,
+                is_filling: false,
+                busy: state.busy(),
+            };
+            gauge.report(NodeCapacity { cores: 1, memory_bytes: 1 }, &[replica], now).loads
+        };
+        loads_at(start);
+        while !matches!(serve(&state, SHOP).await, Next::OnChange | Next::Later) {}
+        let loads = loads_at(start + Duration::from_secs(1));
+        let [busiest] = &loads[0].busiest[..] else { panic!("{loads:?}") };
+        assert!(
+            busiest.database == SHOP.0 && busiest.read_permille > 0 && busiest.busy_permille == 0,
+            "{loads:?}"
+        );
+    }
+}

@@ -75,6 +75,9 @@ pub(super) fn renamed_keys_do_not_pass_the_quota(
     })?;
     refused(&client.call(&["RENAME", "{a}kept", "{b}kept"]), "OOM")?;
     ensure!(client.call(&["GET", "{a}kept"])?.as_str() == Some("value"));
+    let fill = ["EVAL", "return redis.call('mset', KEYS[1], 1, KEYS[2], 2)", "2", "{a}new", "{b}new"];
+    let reply = format!("{:?}", client.call(&fill));
+    ensure!(reply.contains("OOM") && reply.contains("its memory quota"), "{reply}");
     client.call(&["RPUSH", "{a}waiting", "job"])?;
     let take = "#!lua flags=allow-oom\nreturn redis.call('rpoplpush', KEYS[1], KEYS[2])";
     ensure!(client.call(&["EVAL", take, "2", "{a}waiting", "{b}active"])?.as_str() == Some("job"));

@@ -12,8 +12,8 @@ pub(super) const LIBRARY: &str = "#!lua name=library\n\
     redis.register_function('count', function(keys) return redis.call('INCR', keys[1]) end)";
 
 /// Requests that the table does not describe well enough. `@` stands for a new key on the next shard, `$` for the script's SHA-1,
-/// and `%` for a stream with a group.
-const WRITTEN: [&str; 22] = [
+/// `%` for a stream with a group, and `#` for a new number.
+const WRITTEN: [&str; 25] = [
     "EVAL return(redis.call('INCR',KEYS[1])) 1 @",
     "EVAL return(redis.call('MSET',KEYS[1],1,KEYS[2],2)) 2 @ @",
     "EVAL return(redis.call('INCR',ARGV[1])) 1 @ @",
@@ -33,6 +33,9 @@ const WRITTEN: [&str; 22] = [
     "FT.SEARCH index *",
     "FT.AGGREGATE index *",
     "FT.INFO index",
+    "FT.CURSOR READ index #",
+    "WATCH @ @",
+    "UNWATCH",
     "XREAD STREAMS @ @ 0 0",
     "XREADGROUP GROUP group me STREAMS % % > >",
     "JSON.MSET @ $.a 1 @ $.a 1",
@@ -46,11 +49,10 @@ fn is_independent(spec: &CommandSpec) -> bool {
     let locks_database = spec.route == Route::AllShards
         && (spec.is_write() || matches!(spec.name, "KEYS" | "DBSIZE"))
         || spec.group == Group::Search && spec.is_write();
-    // Later commands depend on the state of the connection, on its user, on the settings and on cursors.
+    // Each changes how the next is read, checked or answered: the mode of the connection, the users or the settings.
     let changes_state = matches!(spec.group, Group::Connection | Group::Transactions)
         || spec.flags.contains(Flags::ADMIN)
-        || spec.name.contains("SUBSCRIBE")
-        || spec.name.starts_with("FT.CURSOR");
+        || matches!(spec.name, "SUBSCRIBE" | "PSUBSCRIBE" | "SSUBSCRIBE");
     let blocks = spec.flags.contains(Flags::BLOCKING) || spec.name.starts_with("WAIT");
     // They wait for nothing, and their CPU time would delay the requests that are measured beside them.
     let describes_table = spec.name.starts_with("COMMAND");
@@ -109,7 +111,9 @@ impl Request {
 
     /// Whether an HTTP pipeline may have it.
     pub(super) fn suits_http(&self) -> bool {
-        self.0.iter().all(|words| words[0] != "MULTI")
+        let needs_connection =
+            |name: &str| name == "MULTI" || name.ends_with("WATCH") || name.ends_with("SUBSCRIBE");
+        !self.0.iter().any(|words| needs_connection(&words[0]))
     }
 
     /// The commands of `count` requests. `next` numbers the keys.
@@ -119,6 +123,10 @@ impl Request {
                 *next += 1;
                 let tag = TAGS[*next % TAGS.len()];
                 if word == "@" { format!("{tag}{next}") } else { format!("{tag}stream") }
+            }
+            "#" => {
+                *next += 1;
+                next.to_string()
             }
             "$" => sha.to_owned(),
             _ => word.clone(),
