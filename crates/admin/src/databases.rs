@@ -66,8 +66,9 @@ impl ClusterClient {
         patch: &DatabasePatch,
         users: Vec<UserChange>,
     ) -> Result<Vec<String>, AdminError> {
-        let spec = DatabaseSpec::default().apply(patch)?;
+        DatabaseSpec::default().apply(patch)?;
         Database::check_name(name).map_err(AdminError::invalid)?;
+        let spec = DatabaseSpec::for_new(&*self.map().await?, patch)?;
         self.change_database(spec.creation(name, users)).await
     }
 

@@ -33,9 +33,36 @@ pub struct Explanation {
     pub failures: Vec<FailureEffect>,
     /// The copies and the traffic between regions.
     pub cost: PlacementCost,
+    /// The measured traffic of an existing database in this month. Absent if it is not known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub traffic: Option<MeasuredTraffic>,
     /// With the parameter `spread`, the effect of that many shards on each present one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub splits: Option<Vec<SplitDescription>>,
+}
+
+/// The bytes that a database has received, and those that it has sent between regions.
+#[derive(Debug, Serialize, JsonSchema)]
+pub struct MeasuredTraffic {
+    /// Bytes of its clients' commands.
+    pub input_bytes: u64,
+    /// Bytes between regions, after compression.
+    pub region_bytes: u64,
+}
+
+impl ClusterClient {
+    /// The traffic of a database in this month. `None` if the cluster cannot tell it now.
+    #[meridian_rt::boxed]
+    pub async fn measured_traffic(&self, id: meridian_topology::DatabaseId) -> Option<MeasuredTraffic> {
+        let query = crate::usage::UsageQuery { id: Some(id), ..Default::default() };
+        let report = self
+            .usage(&query)
+            .await
+            .inspect_err(|error| tracing::debug!(%error, "no usage to explain"))
+            .ok()?;
+        let total = &report.databases.first()?.total;
+        Some(MeasuredTraffic { input_bytes: total.input_bytes, region_bytes: total.region_bytes })
+    }
 }
 
 /// The nodes that hold the replicas of a shard.
@@ -86,7 +113,7 @@ pub struct PlacementCost {
     pub currency: Option<String>,
     /// The memory and storage of all copies of a GB of data, per month.
     pub per_gb_stored: Option<Amount>,
-    /// The traffic between regions that a GB of writes causes.
+    /// The traffic between regions that a GB of writes causes, if it cannot be compressed.
     pub per_gb_written: Option<Amount>,
 }
 
@@ -273,6 +300,7 @@ impl<'a> PlacementModel<'a> {
                 .collect(),
             cost: self.cost(),
             splits: None,
+            traffic: None,
         }
     }
 }
@@ -311,7 +339,11 @@ impl ClusterClient {
             (_, Some((_, database))) => current_layout(&map, database),
             (_, None) => return Err(AdminError::no_database(name)),
         };
-        Ok(Explanation::measured(&self.pool, &map, &shards).await)
+        let mut explanation = Explanation::measured(&self.pool, &map, &shards).await;
+        if let (None, Some((id, _))) = (spec, map.database_named(name)) {
+            explanation.traffic = self.measured_traffic(id).await;
+        }
+        Ok(explanation)
     }
 
     pub async fn predict(

@@ -159,6 +159,13 @@ impl ClusterClient {
         if let (ClusterSetting::Webhook | ClusterSetting::BackupKeyFile, Some(value)) = (setting, &value) {
             self.test_setting(&map, setting, value).await?;
         }
+        if let (ClusterSetting::DefaultHome, Some(name)) =
+            (setting, value.as_ref().filter(|name| !name.is_empty()))
+        {
+            let home = Some(meridian_topology::Region(name.as_str().into()));
+            let placement = meridian_topology::Placement { home, ..Default::default() };
+            map.check_placement(&placement).map_err(|error| wrong(error.to_string()))?;
+        }
         Ok(SettingChange::InMap(Box::new(DatabaseChange::Setting { name: name.to_owned(), value })))
     }
 

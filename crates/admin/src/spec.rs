@@ -46,6 +46,21 @@ impl DatabaseSpec {
         }
     }
 
+    /// The settings of a new database: those of the patch, and otherwise the cluster's defaults.
+    ///
+    /// # Errors
+    /// As [`DatabaseSpec::apply`].
+    pub fn for_new(
+        map: &meridian_topology::ClusterMap,
+        patch: &DatabasePatch,
+    ) -> Result<DatabaseSpec, AdminError> {
+        let mut placement = map.default_placement();
+        if patch.placement.voters == Some(1) {
+            placement.survive = meridian_topology::Survive::Zone;
+        }
+        DatabaseSpec { placement, ..DatabaseSpec::default() }.apply(patch)
+    }
+
     /// These settings, with the fields that the patch sets replaced.
     ///
     /// # Errors

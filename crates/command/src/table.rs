@@ -380,6 +380,8 @@ commands!(
         ExecuteAll = 380 => transactions::EXECUTE_ALL,
         WatchKeys = 381 => transactions::WATCH_KEYS,
         UnwatchKeys = 382 => transactions::UNWATCH_KEYS,
+        WatchMoment = 535 => transactions::WATCH_MOMENT,
+        Answer = 536 => transactions::ANSWER,
         CancelWaiter = 383 => transactions::CANCEL_WAITER,
         RenewWaiters = 384 => transactions::RENEW_WAITERS,
         Swapdb = 385 => transactions::SWAPDB,

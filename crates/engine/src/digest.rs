@@ -210,6 +210,9 @@ fn other_parts(store: &Store, sessions: &Sessions, time_ms: u64, mut each: impl 
     if !shared.key_watch.is_empty() {
         part("watches and blocked clients", &|out| shared.key_watch.encode(out));
     }
+    if shared.key_watch.watched.has_recent() {
+        part("recent changes", &|out| shared.key_watch.watched.encode_recent(out));
+    }
     if shared.key_watch.waiters.has_looks() {
         part("timers of blocked clients", &|out| shared.key_watch.waiters.encode_looks(out));
     }

@@ -354,6 +354,8 @@ pub(crate) fn handler(command: EngineCommand) -> Handler {
         C::ExecuteAll => ReadOrBlock(transactions::exec::read_all, transactions::exec::execute_all),
         C::ExecuteOnce => Write(transactions::once::execute_once),
         C::WatchKeys => Write(transactions::watch::watch),
+        C::WatchMoment => Read(transactions::watch::moment),
+        C::Answer => Write(internal::answer),
         C::UnwatchKeys => Write(transactions::watch::unwatch),
         C::CancelWaiter => Write(transactions::waiting::cancel),
         C::RenewWaiters => Write(transactions::waiting::renew),

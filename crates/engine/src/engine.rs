@@ -2,6 +2,7 @@
 
 pub(crate) mod call;
 mod cost;
+mod dry_run;
 mod export;
 mod key_sizes;
 mod read;
@@ -21,7 +22,7 @@ use std::sync::{Arc, atomic::AtomicU64};
 
 use bytes::Bytes;
 use meridian_command::wire::first_keys;
-use meridian_topology::{DatabaseId, Feature, SlotOwner};
+use meridian_topology::{DatabaseId, Feature, OwnedBytes, SlotOwner};
 
 use crate::{
     archive::{AppliedEntry, ArchiveOrder, ArchiveState},
@@ -572,6 +573,13 @@ impl Engine {
             self.store.end_snapshot(&walk.into_bytes());
         }
         chunk
+    }
+
+    /// The databases whose keys the last chunk has. Empty in a format whose snapshot files cannot name them.
+    pub fn snapshot_chunk_owners(&mut self) -> Vec<OwnedBytes> {
+        let is_known = self.store.shared.format.has(Feature::Compression);
+        let walk = self.store.shared.walks.get(WHOLE).filter(|_| is_known);
+        walk.map(|walk| walk.last_owners().to_vec()).unwrap_or_default()
     }
 
     /// Abandons the snapshot in progress.

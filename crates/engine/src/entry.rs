@@ -209,6 +209,21 @@ pub fn seed(entry: &[u8]) -> Option<u64> {
     seed.try_into().ok().map(u64::from_le_bytes)
 }
 
+/// The databases of an entry's sections. The header belongs to none.
+pub fn owners(entry: &[u8]) -> Vec<meridian_topology::OwnedBytes> {
+    let Ok(mut sections) = Entry::parse(entry).map(|entry| entry.sections()) else { return Vec::new() };
+    let run = |owner, sections: &Sections<'_>| meridian_topology::OwnedBytes {
+        owner,
+        end: entry.len() - sections.rest.len(),
+    };
+    let mut owners = vec![run(None, &sections)];
+    while let Ok(Some((head, _))) = sections.next() {
+        owners.pop_if(|last| last.owner == Some(head.database));
+        owners.push(run(Some(head.database), &sections));
+    }
+    owners
+}
+
 /// Lists an entry's first distinct commands with their databases, for log messages: `database 3: SET, database 5:
 /// EVAL`.
 pub fn describe(entry: &[u8]) -> String {

@@ -7,6 +7,7 @@
 mod claims;
 mod names;
 mod rank;
+mod recent;
 mod waiters;
 mod watched;
 
@@ -19,7 +20,10 @@ pub(crate) use watched::Watched;
 
 use meridian_topology::Format;
 
-use crate::snapshot::{CorruptSnapshot, Input};
+use crate::{
+    keyspace::Placing,
+    snapshot::{CorruptSnapshot, Input},
+};
 
 /// The watched keys and blocked clients of a shard.
 #[derive(Debug, Default)]
@@ -30,7 +34,12 @@ pub(crate) struct KeyWatch {
 
 impl KeyWatch {
     /// Records that a key was created, changed or removed.
-    pub(crate) fn touched(&mut self, database: u32, db_index: u8, key: &[u8]) {
+    pub(crate) fn touched(&mut self, database: u32, db_index: u8, key: &[u8], placing: &Placing) {
+        self.watched.note_recent(database, || placing.identity(db_index, key));
+        self.touched_by_name(database, db_index, key);
+    }
+
+    fn touched_by_name(&mut self, database: u32, db_index: u8, key: &[u8]) {
         self.watched.touched(database, db_index, key);
         self.waiters.touched(database, db_index, key);
     }
@@ -40,8 +49,9 @@ impl KeyWatch {
         let mut keys = self.watched.keys_among(database, db_index, changed);
         keys.extend(self.waiters.keys_among(database, db_index, changed));
         for key in keys {
-            self.touched(database, db_index, &key);
+            self.touched_by_name(database, db_index, &key);
         }
+        self.watched.restart_recent(database);
     }
 
     /// Charges the work of [`KeyWatch::touched_all`], and records nothing.
@@ -51,9 +61,14 @@ impl KeyWatch {
         crate::budget::tally::charge(keys.iter().map(|key| 2 * names::price(key)).sum());
     }
 
-    /// Removes stale watches and late replies, whenever log time crosses a minute boundary.
+    /// Removes old changes, stale watches and late replies, whenever log time crosses the end of their periods.
     pub(crate) fn sweep(&mut self, last_ms: u64, now_ms: u64) {
         const SWEEP_MS: u64 = 60_000;
+        // A watch begins at most a failover and a few round trips in the past.
+        const GENERATION_MS: u64 = 5000;
+        if last_ms / GENERATION_MS != now_ms / GENERATION_MS {
+            self.watched.rotate_recent(now_ms);
+        }
         if last_ms / SWEEP_MS != now_ms / SWEEP_MS {
             self.watched.sweep(now_ms);
             self.waiters.sweep(now_ms);

@@ -68,3 +68,5 @@ const DURABILITY: u8 = 50;
 const CATALOGS: u8 = 51;
 /// The limits of work of the databases that have their own; omitted if none has. Since format 7.
 const WORK_LIMITS: u8 = 52;
+/// The recent changes of the databases that use WATCH. Follows [`KEY_WATCH`]. Since format 7.
+const RECENT_CHANGES: u8 = 53;

@@ -18,6 +18,8 @@ use meridian_topology::{
     ReadLevel,
 };
 
+pub(crate) use placement::settle;
+
 use crate::{
     cluster::target::{ClusterTarget, RPC_TIMEOUT, apply_change, note_unconfirmed},
     config::{ByteSize, DurationSetting, count},
@@ -316,10 +318,13 @@ async fn create(seed: &NodeClient, arguments: &ChangeArguments) -> Result<(), Fa
     Database::check_name(name).map_err(Failure::usage)?;
     let patch = arguments.patch()?;
     if arguments.dry_run {
-        return explain::dry_run(seed, name, &DatabaseSpec::default().apply(&patch)?).await;
+        let map = seed.leader_view(RPC_TIMEOUT).await?.map;
+        return explain::dry_run(seed, name, &DatabaseSpec::for_new(&map, &patch)?).await;
     }
     note_unconfirmed(&ClusterClient::from(seed.clone()).create_database(name, &patch, Vec::new()).await?);
-    placement::settle(seed, name, "the database is created, but").await?;
+    // The loss of a home that the command has not asked for does not fail it.
+    let tolerated = patch.placement.home.is_none().then_some("empty_region");
+    placement::settle_despite(seed, name, "the database is created, but", tolerated).await?;
     output::print(&format!(
         "created. `meridian db env {name}` prints the connection settings for an application\n"
     ))
@@ -358,7 +363,7 @@ async fn alter(
     };
     // Wait even if nothing changed: an earlier command may have requested the same placement and been blocked.
     if arguments.placement.is_given() && !no_wait {
-        placement::settle(seed, name, "the change is recorded, but").await?;
+        settle(seed, name, "the change is recorded, but").await?;
         let now = find(seed, name).await?;
         let spec = DatabaseSpec::of(&now.database);
         let ordered = DatabasePatch { placement: arguments.placement.patch(), ..DatabasePatch::default() };
@@ -379,7 +384,7 @@ async fn accept_loss(seed: &NodeClient, arguments: &NameArguments) -> Result<(),
         )));
     }
     apply_change(seed, DatabaseChange::AcceptLoss { name: name.clone() }).await?;
-    placement::settle(seed, name, "the loss is accepted, but").await?;
+    settle(seed, name, "the loss is accepted, but").await?;
     output::print("the database is available again, without the lost keys\n")
 }
 

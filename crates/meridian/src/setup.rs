@@ -47,11 +47,12 @@ pub(crate) const AFTER_HELP: &str = "Each run prints the commands that remain:
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct SetupArguments {
-    /// The machines, each as HOST=REGION or HOST=REGION/ZONE. HOST is the name or IP address at which the others reach it
+    /// The machines, each as HOST=REGION or HOST=REGION/ZONE. HOST is the name or IP address at which the others reach it.
+    /// The first region is the default home of databases
     #[arg(value_name = "HOST=REGION")]
     machines: Vec<Machine>,
     /// Host name at which applications reach the cluster: that of a load balancer, or one with the addresses of all
-    /// nodes. The certificates keep earlier names
+    /// nodes. Each region also gets the name REGION.NAME. The certificates keep earlier names
     #[arg(long, value_name = "NAME", value_parser = plan::host)]
     endpoint: Option<String>,
     /// Destination of encrypted daily backups and of the archive: s3://BUCKET/PREFIX, or the absolute path of a directory
@@ -125,6 +126,9 @@ pub(crate) fn run(arguments: &SetupArguments) -> Result<(), Failure> {
     let known = folders_of(&plan);
     plan.extend(arguments)?;
     plan.check()?;
+    if is_new {
+        plan.home = plan.machines.first().map(|machine| machine.region.clone());
+    }
     let admin = dir.join(ADMIN_FOLDER);
     if !is_new {
         secrets::check_kept(&admin, &known, plan.key_command.is_none())?;
@@ -156,7 +160,8 @@ pub(crate) fn run(arguments: &SetupArguments) -> Result<(), Failure> {
         authority::write(&folder.join("haproxy.cfg"), &haproxy::render(&plan, &machine.region), false)?;
         write_installer(folder, &plan)?;
     }
-    write_toml(&admin.join(PROFILE_FILE), &profile(&plan))?;
+    let region_endpoints = plan.region_endpoints(&admin)?;
+    write_toml(&admin.join(PROFILE_FILE), &profile(&plan, &region_endpoints))?;
     // Last, so that an interrupted run leaves no machine behind in the plan.
     write_toml(&dir.join(PLAN_FILE), &plan)?;
     if has_stepped {
@@ -176,7 +181,10 @@ pub(crate) fn run(arguments: &SetupArguments) -> Result<(), Failure> {
             None => "warning: the certificate for clients has expired".to_owned(),
         });
     }
-    output::print(&instructions::render(arguments, &plan, &valid_until))
+    output::print(&instructions::render(arguments, &plan, &valid_until))?;
+    let changes_names =
+        arguments.endpoint.is_some() || !arguments.machines.is_empty() || !arguments.forget.is_empty();
+    if changes_names { output::print(&instructions::dns_records(&plan, &region_endpoints)) } else { Ok(()) }
 }
 
 fn about(path: &Path, error: &io::Error) -> Failure {
@@ -209,7 +217,7 @@ fn write_installer(folder: &Path, plan: &Plan) -> Result<(), Failure> {
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).map_err(|error| about(&path, &error))
 }
 
-fn profile(plan: &Plan) -> ProfileFile {
+fn profile(plan: &Plan, region_endpoints: &std::collections::BTreeMap<String, String>) -> ProfileFile {
     let addresses: Vec<String> =
         plan.machines.iter().map(|machine| with_port(&machine.host, NODE_PORT)).collect();
     let earlier = plan.endpoints.split_last().map_or(&[][..], |(_, earlier)| earlier);
@@ -223,6 +231,8 @@ fn profile(plan: &Plan) -> ProfileFile {
         init: Some(InitSettings {
             nodes: addresses,
             endpoint: plan.endpoints.last().cloned(),
+            region_endpoints: region_endpoints.clone(),
+            default_home: plan.home.clone(),
             earlier_endpoints: [&plan.forgotten_endpoints, earlier].concat(),
             backups: plan.backups.clone(),
             webhook: plan.webhook.clone(),

@@ -101,6 +101,8 @@ pub(crate) struct ControlContext {
     pub(crate) liveness: Mutex<Liveness>,
     pub(crate) liveness_changed: Notify,
     pub(crate) overdue: Mutex<OverdueShards>,
+    /// The last leadership transfer of each shard that this node has asked for.
+    pub(crate) transfers: Mutex<BTreeMap<ShardId, plan::PlannedTransfer>>,
     clocks: Mutex<ClusterClock>,
     pub(crate) loads: LongMutex<DatabaseLoads>,
     pub(crate) archives: Mutex<ArchiveReports>,
@@ -122,6 +124,7 @@ impl Control {
             liveness: Mutex::new(Liveness::new(own_settings.replace_after())),
             liveness_changed: Notify::new(),
             overdue: Mutex::default(),
+            transfers: Mutex::default(),
             clocks: Mutex::default(),
             loads: LongMutex::default(),
             archives: Mutex::default(),
@@ -506,6 +509,10 @@ impl ControlContext {
     /// Proposes those group records that would change the map.
     pub(crate) async fn record(&self, mut groups: Vec<GroupRecord>) -> Result<(), ControlError> {
         let map = Arc::clone(&self.machine.map().borrow());
+        for group in &mut groups {
+            let planned = self.transfers.lock().get(&ShardId(group.shard)).copied();
+            plan::note_former_leader(&map, group, planned);
+        }
         // Skip records that name a shard or node missing from the map: it is either not applied here yet, or was
         // removed after the report.
         groups.retain(|group| {

@@ -244,7 +244,7 @@ impl ClusterModel {
             if let Some(heir) =
                 info.voters().find(|node| self.is_up(*node)).filter(|_| !is_led && self.has_quorum(info))
             {
-                due.push(elected(*shard, info, heir));
+                due.push(elected(map, *shard, heir, false));
             }
         }
         due.extend(plan::steps(&view, &assessment).into_iter().filter_map(|step| self.outcome(step)));
@@ -323,7 +323,7 @@ impl ClusterModel {
                     ..Default::default()
                 }))
             }
-            Step::MoveLeader { target, .. } => Some(elected(shard, info, target)),
+            Step::MoveLeader { target, .. } => Some(elected(self.map(), shard, target, true)),
         }
     }
 
@@ -621,7 +621,8 @@ fn record(group: meta::GroupRecord) -> Kind {
     Kind::RecordGroups(meta::RecordGroups { groups: vec![group] })
 }
 
-fn elected(shard: ShardId, info: &ShardInfo, leader: NodeId) -> Kind {
+fn elected(map: &ClusterMap, shard: ShardId, leader: NodeId, is_planned: bool) -> Kind {
+    let info = &map.shards[&shard];
     let learners = info
         .replicas
         .iter()
@@ -629,7 +630,7 @@ fn elected(shard: ShardId, info: &ShardInfo, leader: NodeId) -> Kind {
         .map(|(node, _)| *node);
     let voters = numbers(info.voters());
     let learners = numbers(learners);
-    record(meta::GroupRecord {
+    let mut group = meta::GroupRecord {
         shard: shard.0,
         leader: leader.0,
         term: info.leader_term + 1,
@@ -637,7 +638,10 @@ fn elected(shard: ShardId, info: &ShardInfo, leader: NodeId) -> Kind {
         learners,
         durability_epoch: info.durability.changed_at.0,
         ..Default::default()
-    })
+    };
+    let planned = is_planned.then_some(plan::PlannedTransfer { term: info.leader_term, target: leader });
+    plan::note_former_leader(map, &mut group, planned);
+    record(group)
 }
 
 proptest! {

@@ -223,6 +223,15 @@ impl PlanDriver<'_> {
                     self.begin(shard, None, |leaders| leaders.change_voters(term, leader, shard, &members));
                 }
                 Step::MoveLeader { shard, leader, target } => {
+                    let term = self
+                        .shared
+                        .machine
+                        .map()
+                        .borrow()
+                        .shards
+                        .get(&shard)
+                        .map_or(0, |info| info.leader_term);
+                    self.shared.transfers.lock().insert(shard, plan::PlannedTransfer { term, target });
                     self.begin(shard, Some(target), |leaders| leaders.move_leader(leader, shard, target));
                 }
             }

@@ -34,7 +34,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meridian_topology::{ClusterMap, NodeId, Placement, ReplicaRole, ShardId};
 
-pub(crate) use balance::may_pin_leader;
+pub(crate) use balance::{PlannedTransfer, may_pin_leader, note_former_leader};
 pub use blockers::{Blocker, Cause, Problem, Subject, data_loss_remedy};
 pub use drain::loss_by_drain;
 pub use memory::{DUPLICATES_DIVISOR, MemoryFigures};

@@ -662,6 +662,9 @@ fn record(shard: &mut ShardInfo, group: &meta::GroupRecord) {
     }
     shard.leader_hint = Some(NodeId(group.leader));
     shard.leader_term = group.term;
+    if let Some(former) = group.former_leader {
+        shard.former_leader = Some(NodeId(former)).filter(|_| former != 0);
+    }
     if group.only {
         let stays = |node: &NodeId| group.voters.contains(&node.0) || group.learners.contains(&node.0);
         shard.replicas.retain(|node, _| stays(node));

@@ -355,6 +355,11 @@ impl Member {
         control.review(&map)
     }
 
+    /// The name of this node's region; empty if the map does not have the node.
+    pub(crate) fn region(&self) -> String {
+        self.current_map.map().nodes.get(&self.id).map(|node| node.region.to_string()).unwrap_or_default()
+    }
+
     pub(crate) fn is_draining(&self) -> bool {
         *self.draining.borrow()
     }

@@ -13,6 +13,7 @@ mod clock;
 pub(crate) mod consistency;
 mod corruption;
 pub(crate) mod databases;
+mod dry_run;
 mod durability;
 mod engine_lock;
 mod evictions;
@@ -107,7 +108,7 @@ pub struct Shard {
     is_new_to_archive: AtomicBool,
     sizes: Mutex<Option<sizes::ListedSizes>>,
     figures: Mutex<figures::LastFigures>,
-    pub(crate) meter: meter::ReplicationMeter,
+    dry_run_backoff: dry_run::DryRunBackoff,
 }
 
 impl Shard {
@@ -149,7 +150,7 @@ impl Shard {
             is_new_to_archive: false.into(),
             sizes: Mutex::default(),
             figures: Mutex::default(),
-            meter: meter::ReplicationMeter::default(),
+            dry_run_backoff: dry_run::DryRunBackoff::default(),
         });
         // Apply any quarantine before the replica serves its first read.
         shard.obey_verdict();
@@ -333,6 +334,10 @@ impl Replica for Shard {
         answer
     }
 
+    fn dry_run(&self, database: DatabaseId, slot_version: u64, command: &[u8]) -> Option<Bytes> {
+        self.answer_dry_run(database, slot_version, command)
+    }
+
     fn search(
         &self,
         database: DatabaseId,
@@ -379,8 +384,8 @@ impl Replica for Shard {
         {
             return Err(BatchOutcome::Malformed);
         }
-        let leader = self.leadership.borrow().leader;
-        if leader != Some(self.node) {
+        let Leadership { leader, candidate, .. } = *self.leadership.borrow();
+        if leader.or(candidate) != Some(self.node) {
             return Err(BatchOutcome::NotLeader(leader));
         }
         if self.awaits_archive(batch.database) {
@@ -404,11 +409,7 @@ impl Replica for Shard {
                 self.state.questions().claim(batch.session, Arc::clone(&batch.ticket.sink), heard);
             }
         }
-        let database = batch.database;
-        let bytes = batch.commands.len();
-        self.proposer.push(batch).map_err(|_| BatchOutcome::Busy)?;
-        self.meter.proposed(database, bytes);
-        Ok(())
+        self.proposer.push(batch).map_err(|_| BatchOutcome::Busy)
     }
 
     fn await_reply(&self, session: u64, sequence: u64, ticket: BatchTicket) -> Result<(), BatchOutcome> {
@@ -466,10 +467,11 @@ impl Replica for Shard {
 
     fn leader_changes(&self) -> watch::Receiver<Option<NodeId>> {
         let mut leadership = self.group.leadership();
-        let (sender, receiver) = watch::channel(leadership.borrow().leader);
+        let named = |now: &Leadership| now.leader.or(now.candidate);
+        let (sender, receiver) = watch::channel(named(&leadership.borrow()));
         tokio::spawn(async move {
             while leadership.changed().await.is_ok() {
-                let leader = leadership.borrow_and_update().leader;
+                let leader = named(&leadership.borrow_and_update());
                 if sender.send(leader).is_err() {
                     return;
                 }

@@ -367,13 +367,19 @@ impl SlotMoveTarget {
             missing: if self.window.is_empty() { position.missing.into() } else { 0 },
             bytes_max: self.pull_bytes as u32,
             may_close,
+            region: self.member.region(),
         };
         let begun = Instant::now();
         let pulled = self.source.ask(request).await;
         let bytes = if begun.elapsed() < QUICK_PULL { self.pull_bytes * 2 } else { self.pull_bytes / 2 };
         self.pull_bytes = bytes.clamp(service::CHUNK_BYTES, service::PULL_BYTES_MAX);
         self.is_drained = pulled.as_ref().is_ok_and(|pulled| pulled.is_drained);
-        pulled
+        let mut pulled = pulled?;
+        for chunk in pulled.chunks.iter_mut().filter(|chunk| chunk.is_compressed) {
+            chunk.items = meridian_raft::compression::expand(&chunk.items)?;
+            tokio::task::yield_now().await;
+        }
+        Ok(pulled)
     }
 
     /// Records in the cluster map the outcome that this shard's log has decided.

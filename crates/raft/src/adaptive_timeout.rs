@@ -35,6 +35,8 @@ pub(crate) struct AdaptiveTimeouts {
     /// The ends of the followers' logs, from their votes.
     pub(crate) voter_logs: VoterLogs,
     pub(crate) amnesia: Amnesia,
+    /// The end of the lease that this replica had granted when it began its last election.
+    pub(crate) own_vote_at: parking_lot::Mutex<Option<meridian_rt::clock::Instant>>,
 }
 
 impl AdaptiveTimeouts {
@@ -49,6 +51,7 @@ impl AdaptiveTimeouts {
             pending_syncs: PendingSyncs::default(),
             voter_logs: VoterLogs::default(),
             amnesia: Amnesia::default(),
+            own_vote_at: parking_lot::Mutex::default(),
         };
         timeouts.set(timing.round_trip());
         timeouts

@@ -41,6 +41,7 @@ impl Group {
 /// Runs until the replica is closed or has stopped.
 pub(crate) async fn supervise(replica: Arc<RaftReplica>, limit: CompactionLimit) {
     let mut server = replica.raft.server_metrics();
+    let mut metrics = replica.metrics.clone();
     let mut snapshots = replica.raft.watch_snapshot_progress();
     let not_restored = replica.progress.not_restored();
     tokio::pin!(not_restored);
@@ -51,6 +52,8 @@ pub(crate) async fn supervise(replica: Arc<RaftReplica>, limit: CompactionLimit)
             Group(Arc::clone(&replica)).finish_own_removal();
         }
         publish(&replica, leadership);
+        let is_taking_over =
+            leadership.leader == Some(replica.node) && !leadership.ready && !leadership.is_nearly_ready;
         tokio::select! {
             biased;
             () = replica.stop.cancelled() => break,
@@ -61,6 +64,7 @@ pub(crate) async fn supervise(replica: Arc<RaftReplica>, limit: CompactionLimit)
             changed = server.changed() => if changed.is_err() {
                 break;
             },
+            Ok(()) = metrics.changed(), if is_taking_over => {}
             () = replica.progress.new_term.notified() => {}
             () = replica.progress.log_is_long.notified() => shorten(&replica, limit, snapshots.get()),
             changed = snapshots.changed() => match changed {
@@ -81,7 +85,7 @@ pub(crate) async fn supervise(replica: Arc<RaftReplica>, limit: CompactionLimit)
         replica.failure.send_replace(Some(why));
     }
     let term = replica.leadership.borrow().term;
-    publish(&replica, Leadership { term, leader: None, ready: false });
+    publish(&replica, Leadership { term, leader: None, ready: false, ..Leadership::default() });
 }
 
 fn publish(replica: &RaftReplica, now: Leadership) {

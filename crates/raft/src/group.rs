@@ -30,6 +30,8 @@ use crate::{
 /// The most entries that the target of a leadership transfer may lack: about as many as can be in flight to an
 /// up-to-date follower. Writes pause until it has them all.
 const TRANSFER_LAG_MAX: u64 = 64;
+/// A follower learns of commits late, so a new leader has about this many entries left to apply.
+const NEARLY_READY_LAG_MAX: u64 = 128;
 
 /// A shard's leadership, as its replica on this node sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -40,6 +42,10 @@ pub struct Leadership {
     pub leader: Option<NodeId>,
     /// This node leads, and has applied everything that earlier leaders have committed.
     pub ready: bool,
+    /// Across regions and while no leader is known: the node that has this replica's vote.
+    pub candidate: Option<NodeId>,
+    /// Across regions: this node was just elected, accepts proposals, and has only a few entries left to apply.
+    pub is_nearly_ready: bool,
 }
 
 /// A replica's role in its group.
@@ -429,12 +435,13 @@ impl Group {
         })
     }
 
-    /// The best target for a leadership transfer: the eligible voter with the longest log, preferably a ready one.
+    /// The best target for a leadership transfer: the eligible voter with the longest log, preferably a ready one at home.
     pub fn transfer_target(&self) -> Option<NodeId> {
         let mut candidates: Vec<(u64, u64)> = self.0.with_metrics(|metrics| matched(metrics).collect());
         let unready = self.0.unready.read().clone();
+        let at_home = self.0.at_home.read().clone();
         candidates.sort_unstable_by_key(|(node, index)| {
-            (unready.contains(&NodeId(*node)), std::cmp::Reverse(*index), *node)
+            (unready.contains(&NodeId(*node)), !at_home.contains(node), std::cmp::Reverse(*index), *node)
         });
         candidates.into_iter().map(|(node, _)| NodeId(node)).find(|node| self.check_transfer(*node).is_ok())
     }
@@ -528,10 +535,23 @@ pub(crate) fn leadership_of(replica: &RaftReplica) -> Leadership {
     let applied_term = replica.progress.term();
     replica.with_metrics(|metrics| {
         let leads = metrics.state == ServerState::Leader && metrics.running_state.is_ok();
+        let ready = leads && applied_term == metrics.current_term;
+        let is_distant = || !replica.timeouts.timing().round_trip().is_zero();
+        let is_electing = || !metrics.vote.is_committed() && metrics.running_state.is_ok() && is_distant();
+        let unapplied = || metrics.last_log_index.unwrap_or(0).saturating_sub(replica.progress.index());
         Leadership {
+            candidate: is_electing()
+                .then_some(NodeId(metrics.vote.leader_id.voted_for))
+                .filter(|node| node.0 != 0),
+            is_nearly_ready: leads
+                && !ready
+                && metrics.last_quorum_acked.is_some()
+                && is_distant()
+                && replica.progress.is_restored()
+                && unapplied() <= NEARLY_READY_LAG_MAX,
             term: metrics.current_term,
             leader: metrics.current_leader.filter(|_| metrics.running_state.is_ok()).map(NodeId),
-            ready: leads && applied_term == metrics.current_term,
+            ready,
         }
     })
 }

@@ -313,6 +313,7 @@ impl RaftHost {
             lease: Arc::clone(&lease),
             timeouts: Arc::clone(&timeouts),
             progress: Arc::clone(&progress),
+            machine: Arc::clone(&machine),
             snapshot_bytes_per_second: self.snapshot_bytes_per_second,
         };
         let store = LogStore::new(

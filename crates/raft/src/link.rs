@@ -31,7 +31,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use tonic::Code;
 
-use crate::{host::OpenReplicas, rollback_detector::RollbackDetector, timing::Timing};
+use crate::{Distance, host::OpenReplicas, rollback_detector::RollbackDetector, timing::Timing};
 use round_trip::RoundTripEstimator;
 use writer::{LinkWriter, OutgoingAppend};
 
@@ -50,6 +50,11 @@ pub trait AddressBook: Send + Sync + 'static {
     fn address(&self, node: NodeId) -> Option<String>;
     /// Changes whenever an address may have changed, or a node was removed.
     fn changed(&self) -> watch::Receiver<u64>;
+    /// Whether two nodes are in different regions.
+    fn distance(&self, from: NodeId, to: NodeId) -> Distance {
+        let _ = (from, to);
+        Distance::Near
+    }
     /// The reason to reject a node's messages, if it was removed from the cluster.
     fn refuses(&self, node: NodeId) -> Option<String> {
         let _ = node;
@@ -81,6 +86,10 @@ impl PeerLinks {
         });
         peer.want();
         Arc::clone(peer)
+    }
+
+    pub(crate) fn distance(&self, node: u64) -> Distance {
+        self.addresses.distance(self.node, NodeId(node))
     }
 
     /// Whether the stream to a node is up.

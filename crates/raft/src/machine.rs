@@ -19,6 +19,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::{Stream, TryStreamExt};
 use meridian_rt::{blocking::offload, clock::Instant};
+use meridian_topology::{DatabaseId, OwnedBytes};
 use openraft::{
     EntryPayload, RaftSnapshotBuilder,
     storage::{EntryResponder, RaftStateMachine},
@@ -49,6 +50,17 @@ pub trait StateMachine: Send + Sync + 'static {
     fn may_wait(&self, payload: &Bytes) -> bool {
         let _ = payload;
         false
+    }
+
+    /// The databases whose data a proposal has. Only their bytes are compressed between regions.
+    fn owners(&self, payload: &[u8]) -> Vec<OwnedBytes> {
+        let _ = payload;
+        Vec::new()
+    }
+
+    /// Counts bytes of a database's entries or keys that this replica sends to another region.
+    fn sent_abroad(&self, database: DatabaseId, bytes: usize) {
+        let _ = (database, bytes);
     }
 
     /// The first proposal of the leader of an unclean election in `term`, if earlier entries that were proposed with
@@ -87,6 +99,11 @@ pub trait SnapshotSource: Send {
     /// # Errors
     /// [`io::ErrorKind::Interrupted`] if the state is gone. The snapshot is then abandoned.
     fn next_chunk(&mut self) -> io::Result<Option<Vec<u8>>>;
+
+    /// The databases whose data the last chunk has. Must be empty while a node may run that cannot read them from the file.
+    fn owners(&mut self) -> Vec<OwnedBytes> {
+        Vec::new()
+    }
 }
 
 /// Applies entries to a [`StateMachine`] for openraft and tracks the applied index.

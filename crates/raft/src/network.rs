@@ -26,6 +26,7 @@ use crate::{
     amnesia::has_all_of,
     lease::LeaderLease,
     link::{self, PeerLinks, RaftPeer, session::ReplicationSession},
+    machine::StateMachine,
     progress::ApplyProgress,
     snapshot,
     timing::Timing,
@@ -54,6 +55,7 @@ pub(crate) struct ReplicaNetwork {
     pub(crate) lease: Arc<LeaderLease>,
     pub(crate) timeouts: Arc<AdaptiveTimeouts>,
     pub(crate) progress: Arc<ApplyProgress>,
+    pub(crate) machine: Arc<dyn StateMachine>,
     pub(crate) snapshot_bytes_per_second: u64,
 }
 
@@ -67,6 +69,7 @@ impl ReplicaNetwork {
             lease: Arc::clone(&self.lease),
             timeouts: Arc::clone(&self.timeouts),
             progress: Arc::clone(&self.progress),
+            machine: Arc::clone(&self.machine),
             snapshot_bytes_per_second: self.snapshot_bytes_per_second,
         }
     }
@@ -86,22 +89,20 @@ impl RaftNetworkFactory<RaftTypeConfig> for ReplicaNetwork {
 
 /// One replica's connection to one node.
 pub(crate) struct ReplicaConnection {
-    shard: u32,
-    heartbeat: bool,
-    peer: Arc<RaftPeer>,
-    links: Arc<PeerLinks>,
-    lease: Arc<LeaderLease>,
-    timeouts: Arc<AdaptiveTimeouts>,
-    progress: Arc<ApplyProgress>,
-    snapshot_bytes_per_second: u64,
+    pub(crate) shard: u32,
+    pub(crate) heartbeat: bool,
+    pub(crate) peer: Arc<RaftPeer>,
+    pub(crate) links: Arc<PeerLinks>,
+    pub(crate) lease: Arc<LeaderLease>,
+    pub(crate) timeouts: Arc<AdaptiveTimeouts>,
+    pub(crate) progress: Arc<ApplyProgress>,
+    pub(crate) machine: Arc<dyn StateMachine>,
+    pub(crate) snapshot_bytes_per_second: u64,
 }
 
 impl ReplicaConnection {
     fn session<S: Stream<Item = AppendRequest> + Unpin>(&self, requests: S) -> ReplicationSession<S> {
-        let peer = Arc::clone(&self.peer);
-        let lease = Arc::clone(&self.lease);
-        let timeouts = Arc::clone(&self.timeouts);
-        ReplicationSession::new(peer, lease, self.shard, timeouts, self.heartbeat, requests)
+        ReplicationSession::new(self, requests)
     }
 
     /// Sends a heartbeat, and repeats it at the usual interval until it is answered, for at most one lease.
@@ -235,6 +236,11 @@ impl RaftNetworkV2<RaftTypeConfig> for ReplicaConnection {
 
     async fn vote(&mut self, request: VoteRequest, option: RPCOption) -> Result<VoteResponse, RpcError> {
         let response = self.ask(request.clone(), false, &option).await?;
+        // The candidate's own vote counts only once its lease has ended, and openraft has counted it already.
+        let own_vote_at = *self.timeouts.own_vote_at.lock();
+        if let Some(at) = own_vote_at.filter(|at| response.vote_granted && Instant::now() < *at) {
+            tokio::time::sleep_until(at).await;
+        }
         self.timeouts.voter_logs.voted(self.peer.node, &request, &response);
         Ok(response)
     }
@@ -254,14 +260,7 @@ impl RaftNetworkV2<RaftTypeConfig> for ReplicaConnection {
             return Err(unreachable("a fenced replica sends no snapshots").into());
         }
         self.timeouts.voter_logs.forget(self.peer.node, vote.leader_id.term);
-        let send = snapshot::send(
-            &self.links,
-            self.peer.node,
-            &self.progress,
-            &vote,
-            snapshot,
-            self.snapshot_bytes_per_second,
-        );
+        let send = snapshot::send(self, &vote, snapshot);
         tokio::select! {
             biased;
             closed = cancel => Err(closed.into()),

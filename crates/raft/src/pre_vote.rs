@@ -3,10 +3,14 @@
 //! openraft has its own pre-vote, but does not start it during the last leader's lease, whose length is fixed in its
 //! configuration. Here every group has its own lease length ([`crate::adaptive_timeout`]), so the pre-vote is done
 //! here.
+//!
+//! Across regions two steps overlap the end of the lease. A rival's request counts as its grant, because it proves the same
+//! silence. And the vote requests leave early enough to arrive as the lease ends. No lease gets shorter by that: a voter holds its
+//! vote, and the candidate the responses, until their own leases have ended.
 
 use std::{
     cmp::Reverse,
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -18,6 +22,7 @@ use futures_util::{StreamExt, stream::FuturesUnordered};
 use meridian_rt::clock::Instant;
 use meridian_topology::NodeId;
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use crate::{
     amnesia::{PreVoteTally, has_all_of},
@@ -33,6 +38,8 @@ pub(crate) struct PreVote {
     is_asking: AtomicBool,
     /// Whether a candidate that takes precedence has asked for a pre-vote meanwhile.
     has_rival: AtomicBool,
+    /// The rivals that would yield to this replica, each with the arrival of its last request.
+    supporters: watch::Sender<BTreeMap<u64, Instant>>,
     /// The term for which this replica last yielded to a rival.
     yielded_term: AtomicU64,
     /// Held while starting an election, and while accepting a request that asks for a lease. So either the lease is
@@ -70,6 +77,36 @@ async fn ask(replica: &RaftReplica) {
     let last = replica.progress.last_logged();
     let question = VoteRequest::new(Vote::new(own.leader_id.term + 1, replica.node.0), last);
     let asked = Instant::now();
+    let mut newest = own;
+    let tally = collect_grants(replica, &voter_sets, &question, kind, &mut newest).await;
+    // A voter nearer to the old leader has heard it last up to half a round trip earlier, and the request takes the other half.
+    let lead = longest_round_trip(replica, &tally.granted).min(replica.timeouts.timing().pre_vote_lead());
+    let is_clean = tally.is_clean_quorum(&voter_sets, replica.node.0);
+    if is_clean {
+        replica.timeouts.granted_after(asked.elapsed());
+    } else if !may_elect_unclean(replica, &voter_sets, tally) {
+        return adopt(replica, Some(newest).filter(|newest| *newest != own)).await;
+    }
+    replica.wait_out_lease(lead).await;
+    let has_voted_since = synced_term(replica).await.is_none_or(|term| term > own.leader_id.term);
+    if has_voted_since || replica.pre_vote.yields(question.vote.leader_id.term) {
+        return;
+    }
+    elect(replica, if is_clean { 0 } else { question.vote.leader_id.term }, lead);
+    // On a slow disk, further elections would otherwise queue up behind this one's sync, and each supersede the last.
+    synced_term(replica).await;
+}
+
+/// Asks the voters until a quorum has granted the pre-vote, or all have answered. Raises `newest` to the terms of refusals.
+async fn collect_grants(
+    replica: &RaftReplica,
+    voter_sets: &[BTreeSet<u64>],
+    question: &VoteRequest,
+    kind: VoteKind,
+    newest: &mut Vote,
+) -> PreVoteTally {
+    let asked = Instant::now();
+    let last = question.last_log_id;
     let wait = replica.timeouts.pre_vote_timeout();
     let voters: BTreeSet<u64> = voter_sets.iter().flatten().copied().collect();
     let mut answers: FuturesUnordered<_> = voters
@@ -87,10 +124,27 @@ async fn ask(replica: &RaftReplica) {
     let mut tally = PreVoteTally::default();
     tally.granted.insert(replica.node.0);
     tally.forgetful.extend(kind.unclean.then_some(replica.node.0));
-    let mut newest = own;
-    while !tally.is_clean_quorum(&voter_sets, replica.node.0)
-        && let Some((voter, answer)) = answers.next().await
-    {
+    let mut supporters = replica.pre_vote.supporters.subscribe();
+    let round_trip = replica.timeouts.timing().round_trip();
+    loop {
+        if !round_trip.is_zero() && !kind.unclean {
+            let is_recent = |at: &Instant| *at > replica.leader_contact.at() && *at + round_trip > asked;
+            tally.granted.extend(
+                supporters
+                    .borrow_and_update()
+                    .iter()
+                    .filter(|(voter, at)| voters.contains(voter) && is_recent(at))
+                    .map(|(voter, _)| *voter),
+            );
+        }
+        if tally.is_clean_quorum(voter_sets, replica.node.0) {
+            break;
+        }
+        let (voter, answer) = tokio::select! {
+            biased;
+            next = answers.next() => if let Some(next) = next { next } else { break },
+            Ok(()) = supporters.changed() => continue,
+        };
         match answer {
             Ok((answer, has_amnesia)) => {
                 tally.add(voter, &answer, has_amnesia, last);
@@ -101,27 +155,14 @@ async fn ask(replica: &RaftReplica) {
                     tally.harmless.insert(voter);
                 }
                 if !answer.vote_granted && answer.vote.leader_id.term > newest.leader_id.term {
-                    newest = Vote::new(answer.vote.leader_id.term, answer.vote.leader_id.voted_for);
+                    *newest = Vote::new(answer.vote.leader_id.term, answer.vote.leader_id.voted_for);
                 }
             }
             // A voter that does not respond counts as a refusal.
             Err(error) => tracing::debug!(voter, %error, "the pre-vote request failed"),
         }
     }
-    let is_clean = tally.is_clean_quorum(&voter_sets, replica.node.0);
-    if is_clean {
-        replica.timeouts.granted_after(asked.elapsed());
-    } else if !may_elect_unclean(replica, &voter_sets, tally) {
-        return adopt(replica, Some(newest).filter(|newest| *newest != own)).await;
-    }
-    replica.wait_out_lease(Duration::ZERO).await;
-    let has_voted_since = synced_term(replica).await.is_none_or(|term| term > own.leader_id.term);
-    if has_voted_since || replica.pre_vote.yields(question.vote.leader_id.term) {
-        return;
-    }
-    elect(replica, if is_clean { 0 } else { question.vote.leader_id.term });
-    // On a slow disk, further elections would otherwise queue up behind this one's sync, and each supersede the last.
-    synced_term(replica).await;
+    tally
 }
 
 /// The term once the replica has processed its queue and synced its vote; the metrics lag behind both. `None` if the
@@ -130,12 +171,21 @@ async fn synced_term(replica: &RaftReplica) -> Option<u64> {
     replica.raft.with_raft_state(|state| state.vote_ref().leader_id.term).await.ok()
 }
 
-fn elect(replica: &RaftReplica, unclean_term: u64) {
+/// The round trip to the farthest of some voters.
+fn longest_round_trip(replica: &RaftReplica, voters: &BTreeSet<u64>) -> Duration {
+    let round_trips = replica.links.round_trips();
+    voters.iter().filter_map(|voter| round_trips.get(&NodeId(*voter))).max().copied().unwrap_or_default()
+}
+
+/// Starts the election, at most `lead` before the end of the granted lease.
+fn elect(replica: &RaftReplica, unclean_term: u64, lead: Duration) {
     let _turn = replica.pre_vote.turn.lock();
-    if replica.is_promised() {
+    if replica.is_promised(lead) {
         // The leader renewed its lease with this replica during the pre-vote.
         return;
     }
+    // The replica rejects the old leader from here on, so the lease cannot grow any more.
+    *replica.timeouts.own_vote_at.lock() = (!lead.is_zero()).then(|| replica.owed_until());
     replica.timeouts.amnesia.unclean_term.fetch_max(unclean_term, Ordering::AcqRel);
     if send_now(replica.raft.trigger().elect(false)).is_none() {
         tracing::warn!(shard = %replica.shard, "election not started: the replica is overloaded");
@@ -143,11 +193,16 @@ fn elect(replica: &RaftReplica, unclean_term: u64) {
 }
 
 /// Notes another candidate's pre-vote request. It takes precedence if its log is longer, or equally long and it is
-/// earlier in the election order.
-pub(crate) fn note_rival(replica: &RaftReplica, candidate: u64, last: Option<LogId>) {
+/// earlier in the election order. Otherwise it would vote for this replica, unless its term is later.
+pub(crate) fn note_rival(replica: &RaftReplica, candidate: u64, term: u64, last: Option<LogId>) {
     let precedence = |voter: u64, last| (last, Reverse((replica.election_rank(voter), voter)));
     if precedence(candidate, last) > precedence(replica.node.0, replica.progress.last_logged()) {
         replica.pre_vote.has_rival.store(true, Ordering::Release);
+    } else if term <= replica.with_metrics(|metrics| metrics.current_term) + 1 {
+        replica
+            .pre_vote
+            .supporters
+            .send_modify(|supporters| _ = supporters.insert(candidate, Instant::now()));
     }
 }
 
@@ -169,7 +224,7 @@ fn may_elect_unclean(replica: &RaftReplica, voter_sets: &[BTreeSet<u64>], mut ta
 
 /// Adopts the newest term that a voter reported: in an older one this replica could never be elected.
 async fn adopt(replica: &RaftReplica, newer: Option<Vote>) {
-    let Some(vote) = newer.filter(|_| !replica.is_promised()) else { return };
+    let Some(vote) = newer.filter(|_| !replica.is_promised(Duration::ZERO)) else { return };
     if let Err(error) = replica.vote(VoteRequest::new(vote, replica.progress.last_logged())).await {
         tracing::debug!(shard = %replica.shard, %error, "the newer term was not adopted");
     }

@@ -85,14 +85,19 @@ impl RaftReplica {
     /// Whether a leader may still rely on this replica not to elect another, `ahead` from now: it has granted a lease
     /// that lasts until then, or may have before it was reopened.
     pub(crate) fn owes_a_lease(&self, ahead: Duration) -> bool {
-        let longest = self.record.longest_lease().max(self.timeouts.timing().election_max);
-        let then = Instant::now() + ahead;
-        then < self.leader_contact.led_until() || self.reopened && then < self.leader_contact.epoch + longest
+        Instant::now() + ahead < self.owed_until()
     }
 
-    /// Whether a lease that this replica granted since it was opened is still unexpired.
-    pub(crate) fn is_promised(&self) -> bool {
-        Instant::now() < self.leader_contact.led_until()
+    /// The end of the last lease that this replica has granted, or may have before it was reopened.
+    pub(crate) fn owed_until(&self) -> Instant {
+        let longest = self.record.longest_lease().max(self.timeouts.timing().election_max);
+        let before_restart = if self.reopened { longest } else { Duration::ZERO };
+        self.leader_contact.led_until().max(self.leader_contact.epoch + before_restart)
+    }
+
+    /// Whether a lease that this replica granted since it was opened is unexpired `ahead` from now.
+    pub(crate) fn is_promised(&self, ahead: Duration) -> bool {
+        Instant::now() + ahead < self.leader_contact.led_until()
     }
 
     /// Waits until at most `ahead` is left of the granted lease, if that is soon enough for an election in progress.

@@ -108,7 +108,7 @@ async fn answer_vote(
     let abstains = !replica.is_participating() || has_amnesia && !request.preliminary && !request.unclean;
     let note_rival = || {
         if request.preliminary && !is_poll {
-            pre_vote::note_rival(replica, candidate, last);
+            pre_vote::note_rival(replica, candidate, vote.leader_id.term, last);
         }
     };
     if !request.leadership_transfer {

@@ -87,6 +87,11 @@ impl Timing {
         local.election_max - self.round_trip().min(local.stagger)
     }
 
+    /// The time between the first pre-votes of two voters. Across regions they overlap anyway, and each waits for the other's.
+    pub(crate) fn rank_delay(&self) -> Duration {
+        Timing::default().stagger.saturating_sub(self.round_trip() / 2)
+    }
+
     /// How long before the end of its lease a voter grants a pre-vote: after the same silence as within a region.
     pub(crate) fn pre_vote_lead(&self) -> Duration {
         self.election_max.saturating_sub(Timing::default().election_max)

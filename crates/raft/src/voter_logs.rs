@@ -4,10 +4,13 @@
 //! Here the steps are answered locally, so the first request that is sent fits the follower's log. A local answer confirms
 //! only entries of earlier terms. Those commit nothing and grant no lease, and a wrong one would end in an ordinary
 //! conflict.
+//!
+//! The search ends with a local answer too. openraft accepts proposals only once a quorum has answered its leader, and sends
+//! them without waiting only once the search is over.
 
 use std::collections::BTreeMap;
 
-use openraft::raft::AppendError;
+use openraft::raft::{AppendError, ConflictHint};
 use parking_lot::Mutex;
 
 use crate::types::{AppendRequest, AppendResult, LogId, VoteRequest, VoteResponse};
@@ -22,6 +25,8 @@ struct VoterLog {
     term: u64,
     /// The voter's last entry, which this replica has too. `None` once something was sent that may have changed its log.
     last: Option<LogId>,
+    /// A local answer has confirmed that entry.
+    is_confirmed: bool,
 }
 
 impl VoterLogs {
@@ -38,7 +43,7 @@ impl VoterLogs {
         // A late response must not replace the note that replication has begun.
         if logs.get(&voter).is_none_or(|known| known.term < term) {
             let last = response.last_log_id.filter(|last| response.vote_granted && is_prefix(last));
-            logs.insert(voter, VoterLog { term, last });
+            logs.insert(voter, VoterLog { term, last, is_confirmed: false });
         }
     }
 
@@ -46,21 +51,30 @@ impl VoterLogs {
     pub(crate) fn forget(&self, voter: u64, term: u64) {
         let mut logs = self.0.lock();
         if logs.get(&voter).is_none_or(|known| known.term <= term) {
-            logs.insert(voter, VoterLog { term, last: None });
+            logs.insert(voter, VoterLog { term, last: None, is_confirmed: false });
         }
     }
 
     /// The voter's answer to the first request of a session, if that is known. `None` means that the request must be sent.
     pub(crate) fn answer(&self, voter: u64, request: &AppendRequest) -> Option<AppendResult> {
         let term = request.vote.leader_id.term;
-        let known = self.0.lock().get(&voter).filter(|known| known.term == term).and_then(|known| known.last);
-        let answer = known.zip(request.entries.last()).and_then(|(known, last)| match request.prev_log_id {
-            Some(previous) if previous.index() > known.index() => {
-                Some(Err(AppendError::Conflict { log_id: previous, hint: None }))
+        let mut logs = self.0.lock();
+        let log = logs.get_mut(&voter).filter(|known| known.term == term);
+        let answer = log.and_then(|log| {
+            let (known, last) = log.last.zip(request.entries.last())?;
+            match request.prev_log_id {
+                Some(previous) if previous.index() > known.index() => {
+                    let hint = Some(ConflictHint::new(vec![known]));
+                    Some(Err(AppendError::Conflict { log_id: previous, hint }))
+                }
+                Some(previous) if previous.index() == known.index() && log.is_confirmed => None,
+                _ => {
+                    log.is_confirmed |= known <= last.log_id;
+                    Some(Ok(Some(last.log_id.min(known))))
+                }
             }
-            Some(previous) if previous.index() == known.index() => None,
-            _ => Some(Ok(Some(last.log_id.min(known)))),
         });
+        drop(logs);
         if answer.is_none() {
             self.forget(voter, term);
         }
@@ -104,14 +118,15 @@ mod tests {
     }
 
     #[test]
-    fn probes_are_answered_until_one_starts_at_the_end_of_the_voters_log() {
+    fn probes_are_answered_until_the_end_of_the_voters_log_is_confirmed() {
         let logs = after_vote(id(2, 70));
         assert_eq!(logs.answer(2, &probe(40, 50)), Some(Ok(Some(id(2, 50)))));
-        assert_eq!(logs.answer(2, &probe(60, 90)), Some(Ok(Some(id(2, 70)))));
+        let hint = Some(ConflictHint::new(vec![id(2, 70)]));
         assert_eq!(
             logs.answer(2, &probe(80, 90)),
-            Some(Err(AppendError::Conflict { log_id: id(2, 80), hint: None }))
+            Some(Err(AppendError::Conflict { log_id: id(2, 80), hint }))
         );
+        assert_eq!(logs.answer(2, &probe(70, 90)), Some(Ok(Some(id(2, 70)))));
         assert_eq!(logs.answer(2, &probe(70, 90)), None);
         assert_eq!(logs.answer(2, &probe(80, 90)), None, "the voter's log has grown");
     }

@@ -95,7 +95,7 @@ pub(crate) fn entry_to_wire(entry: Entry) -> pb::Entry {
             (pb::EntryKind::Membership, membership_to_wire(&membership).encode_to_vec().into())
         }
     };
-    pb::Entry { term, index, kind: kind.into(), data, partial: false }
+    pb::Entry { term, index, kind: kind.into(), data, partial: false, compressed: false }
 }
 
 fn entry_from_parts(
@@ -158,7 +158,9 @@ pub(crate) fn append_from_wire(request: pb::AppendRequest) -> Result<AppendReque
             return Err(MalformedMessage("entries whose terms decrease"));
         }
         let kind = pb::EntryKind::try_from(entry.kind).unwrap_or(pb::EntryKind::Unspecified);
-        entries.push(entry_from_parts(entry.term, entry.index, kind, entry.data)?);
+        let data = if entry.compressed { crate::compression::expand(&entry.data) } else { Ok(entry.data) };
+        let data = data.or(Err(MalformedMessage("a compressed entry")))?;
+        entries.push(entry_from_parts(entry.term, entry.index, kind, data)?);
         last = Some(next);
     }
     // openraft computes this index too, without a check for overflow.
@@ -240,7 +242,14 @@ mod tests {
 
     #[test]
     fn appends_with_gaps_or_from_followers_are_refused() {
-        let entry = |term, index| pb::Entry { term, index, kind: 1, data: Bytes::new(), partial: false };
+        let entry = |term, index| pb::Entry {
+            term,
+            index,
+            kind: 1,
+            data: Bytes::new(),
+            partial: false,
+            compressed: false,
+        };
         let request = |committed, entries| pb::AppendRequest {
             vote: Some(pb::Vote { term: 2, node: 1, committed }),
             previous: Some(pb::LogPosition { term: 1, index: 4 }),
@@ -256,7 +265,14 @@ mod tests {
 
     #[test]
     fn appends_that_reach_the_largest_index_are_refused() {
-        let entry = |index| pb::Entry { term: 1, index, kind: 1, data: Bytes::new(), partial: false };
+        let entry = |index| pb::Entry {
+            term: 1,
+            index,
+            kind: 1,
+            data: Bytes::new(),
+            partial: false,
+            compressed: false,
+        };
         let request = |previous, entries| pb::AppendRequest {
             vote: Some(pb::Vote { term: 1, node: 1, committed: true }),
             previous: Some(pb::LogPosition { term: 1, index: previous }),

@@ -2,7 +2,7 @@
 //! replica in this process sees an election.
 //!
 //! A node is normally probed before it becomes the target. Across regions that would add a round trip to a failover, so
-//! a node that a replica has just seen elected is used at once. If it does not lead after all, it rejects the commands.
+//! a node that a replica has just voted for or seen elected is used at once. If it does not lead after all, it rejects the commands.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -69,8 +69,13 @@ impl ProbedNode {
 
 /// The target for a newly elected node, if it should be used without a probe.
 fn unprobed_target(router: &Router, shard: ShardId, node: NodeId) -> Option<LinkTarget> {
-    let is_distant = router.node() != Some(node) && router.map().spans_regions(shard);
-    is_distant.then(|| router.peer(node)).filter(|peer| peer.is_up()).map(LinkTarget::Remote)
+    if !router.map().spans_regions(shard) {
+        return None;
+    }
+    match router.local.as_ref().filter(|local| local.id == node) {
+        Some(local) => local.replicas.replica(shard).map(LinkTarget::Local),
+        None => Some(router.peer(node)).filter(|peer| peer.is_up()).map(LinkTarget::Remote),
+    }
 }
 
 /// Probes the shard's replicas, each at its own pace so that a dead or distant one delays no other, and retargets the
@@ -171,9 +176,12 @@ pub(crate) async fn follow_replica(
 ) {
     let mut hints = LeaderHints::default();
     hints.newly_elected(*changes.borrow());
+    let mut elected = None;
     while changes.changed().await.is_ok() {
         let leader = *changes.borrow_and_update();
-        let is_new = hints.newly_elected(leader).is_some();
+        // A winner is named twice: as the candidate, and as the leader.
+        let was_candidate = std::mem::replace(&mut elected, hints.newly_elected(leader)) == leader;
+        let is_new = elected.is_some() || was_candidate;
         let Some(leader) = leader.filter(|leader| link.target() != Some(*leader)) else { continue };
         let held = router.upgrade().filter(|_| is_new);
         match held.and_then(|router| unprobed_target(&router, link.shard(), leader)) {

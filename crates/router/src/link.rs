@@ -551,6 +551,15 @@ impl Link {
                 continue;
             }
             state.withdraw_if_unwanted(index);
+            let may_answer_early = state.may_answer_early(index);
+            let item = &state.items[index];
+            if may_answer_early
+                && let LinkTarget::Local(replica) = &target
+                && let Some(reply) = replica.dry_run(item.database, item.slot_version, &item.commands)
+            {
+                state.resolve(index, Ok(reply), answers);
+                continue;
+            }
             if state.items[index].placed {
                 // No write has this sequence number yet, so the condition holds; and a read with a condition goes
                 // through the leader's queue. If an earlier write fails, this link learns of that first and resends
@@ -565,7 +574,8 @@ impl Link {
             let refused = match target {
                 LinkTarget::Remote(peer) => {
                     let deadline_us = item.log_deadline().map_or(0, |deadline| peer.deadline_us(deadline));
-                    peer.send(self.request(state, item, wire_ticket, deadline_us)).then_some(None)
+                    let request = self.request(state, item, wire_ticket, deadline_us);
+                    peer.send(ExecRequest { may_answer_early, ..request }).then_some(None)
                 }
                 LinkTarget::Local(replica) => self.send_here(&*replica, state, index, wire_ticket),
             };
@@ -663,10 +673,7 @@ impl Link {
         let client = state.items[index].client;
         match outcome {
             BatchOutcome::Done(replies) => {
-                if let Some((node, LinkTarget::Remote(_))) = &state.target {
-                    let item = &state.items[index];
-                    self.finder.exchanged(*node, item.database, item.commands.len() + replies.len());
-                }
+                self.note_exchange(state, index, &replies);
                 if state.items[index].waiter.as_ref().is_none_or(|waiter| !waiter.target.is_wanted()) {
                     state.waiting.came_too_late(&replies);
                     self.finder.came_too_late(state.items[index].database, &replies);
@@ -676,6 +683,10 @@ impl Link {
                     self.close_span(state.session, &mut state.items[index]);
                 }
                 self.take_replies(state, index, replies, answers);
+            }
+            BatchOutcome::Early(reply) => {
+                self.note_exchange(state, index, &reply);
+                state.answer_early(index, reply, answers);
             }
             BatchOutcome::Malformed | BatchOutcome::WaiterUnknown => {
                 if state.fill_gap(index, answers) {
@@ -723,6 +734,14 @@ impl Link {
         state.pop_resolved();
         if before >= LINK_BYTES && state.bytes < LINK_BYTES {
             self.room.notify_waiters();
+        }
+    }
+
+    #[inline]
+    fn note_exchange(&self, state: &LinkState, index: usize, replies: &[u8]) {
+        if let Some((node, LinkTarget::Remote(_))) = &state.target {
+            let item = &state.items[index];
+            self.finder.exchanged(*node, item.database, item.commands.len() + replies.len());
         }
     }
 

@@ -102,6 +102,8 @@ pub trait OutcomeSink: Send + Sync + Debug {
 pub enum BatchOutcome {
     /// Executed; for every command, the length of its reply (u32 little endian) and the reply.
     Done(Bytes),
+    /// A write that changes nothing has this reply. Its sequence number awaits another outcome.
+    Early(Bytes),
     /// Not executed: this node is not the leader. Names the leader, if known.
     NotLeader(Option<NodeId>),
     /// The batch was proposed, but its outcome is unknown: it may or may not have been applied.
@@ -206,6 +208,12 @@ pub trait Replica: Send + Sync + Debug {
         replies: &mut Vec<u8>,
     ) -> LocalReadReply;
 
+    /// The reply to one write, with its length, if this node holds the lease and the write would change nothing.
+    fn dry_run(&self, database: DatabaseId, slot_version: u64, command: &[u8]) -> Option<Bytes> {
+        let _ = (database, slot_version, command);
+        None
+    }
+
     /// Answers a search query that is already parsed, if this node leads the shard and that is quick. After `None`, the query
     /// must be sent like a read, which also tells the reason of a failure.
     fn search(
@@ -298,7 +306,7 @@ pub trait Replica: Send + Sync + Debug {
     /// Fails if it does not, and names the leader if known.
     fn leads(&self) -> Result<(), Option<NodeId>>;
 
-    /// Watches the shard's leader. The receiver is notified on every change of leader or term.
+    /// Watches the shard's leader, or across regions the candidate that has this replica's vote. The receiver is notified on every change of leader or term.
     fn leader_changes(&self) -> watch::Receiver<Option<NodeId>>;
 }
 

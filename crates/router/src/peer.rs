@@ -158,6 +158,7 @@ impl ExecStream {
 fn outcome_of(response: ExecResponse) -> BatchOutcome {
     match response.status() {
         ExecStatus::Done => BatchOutcome::Done(response.replies),
+        ExecStatus::Early => BatchOutcome::Early(response.replies),
         ExecStatus::NotLeader => {
             BatchOutcome::NotLeader(Some(NodeId(response.leader)).filter(|node| node.0 != 0))
         }

@@ -189,6 +189,9 @@ pub struct ShardInfo {
     pub leader_hint: Option<NodeId>,
     /// The term in which `leader_hint` leads.
     pub leader_term: u64,
+    /// For a shard without a home: the leader from which a failover or a restart has taken it to another region. It returns to
+    /// that node's region. Since format 7.
+    pub former_leader: Option<NodeId>,
     /// The epoch in which the shard was last assigned a new replica.
     pub placed_at: Epoch,
     /// Where the shard's replicas should be.

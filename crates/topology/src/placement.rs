@@ -7,8 +7,8 @@ use std::{
 };
 
 use crate::{
-    ClusterMap, Database, DatabaseId, Durability, Feature, NodeId, NodeState, Region, ShardId, ShardInfo,
-    units::variant_named,
+    ClusterMap, Database, DatabaseId, Durability, Feature, Limits, NodeId, NodeState, ReadLevel, Region,
+    ShardId, ShardInfo, units::variant_named,
 };
 
 /// The number of voters needed to survive the loss of a zone, and of a region (two in each of two regions, one in a
@@ -140,6 +140,33 @@ impl ClusterMap {
     pub fn regions(&self) -> BTreeSet<&Region> {
         let active = self.nodes.values().filter(|node| node.state == NodeState::Active);
         active.map(|node| &node.region).collect()
+    }
+
+    /// Whether a database has the settings that it began with, or has only been moved to the default home.
+    pub fn is_untouched(&self, database: &Database) -> bool {
+        // Revisions stay 0 before format 5.
+        let is_as_made =
+            database.revision == 0 && database.placement == Placement::default() && database.spread == 0;
+        let is_moved_home = database.revision == 1
+            && database.placement.home.is_some()
+            && database.placement == self.default_placement();
+        (is_as_made || is_moved_home)
+            && database.limits == Limits::default()
+            && database.reads == ReadLevel::default()
+    }
+
+    /// The placement of a new database that names none. With a default home, it also survives the loss of a region if the
+    /// cluster can.
+    pub fn default_placement(&self) -> Placement {
+        let regions = self.regions();
+        let name = self.settings.get(crate::ClusterSetting::DefaultHome);
+        let home = regions.iter().find(|region| Some(&*region.0) == name).map(|region| (*region).clone());
+        let survive = if home.is_some() && regions.len() >= REGIONS_TO_LOSE_ONE {
+            Survive::Region
+        } else {
+            Survive::Zone
+        };
+        Placement { home, survive, ..Placement::default() }
     }
 
     /// The number of voters that a placement asks for, even if there are fewer nodes. For region survival without an

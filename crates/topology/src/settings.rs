@@ -27,7 +27,7 @@ const NAME_BYTES_MAX: usize = 128;
 const VALUE_BYTES_MAX: usize = 4096;
 const HIDDEN: &str = "(hidden)";
 
-/// A setting of the cluster. Each is also a startup setting of the same name.
+/// A setting of the cluster. All but the default home are also startup settings of the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantArray)]
 #[strum(serialize_all = "snake_case", const_into_str)]
 pub enum ClusterSetting {
@@ -37,6 +37,7 @@ pub enum ClusterSetting {
     TraceOneIn,
     BackupKeyFile,
     SkipEntries,
+    DefaultHome,
 }
 
 impl ClusterSetting {
@@ -50,7 +51,9 @@ impl ClusterSetting {
     /// The right syntax, if the text is no value of this setting.
     pub fn parse(self, text: &str) -> Result<String, String> {
         match self {
-            ClusterSetting::Webhook | ClusterSetting::BackupKeyFile => Ok(text.to_owned()),
+            ClusterSetting::Webhook | ClusterSetting::BackupKeyFile | ClusterSetting::DefaultHome => {
+                Ok(text.to_owned())
+            }
             ClusterSetting::ReplaceAfter | ClusterSetting::RebalanceAfter => {
                 Ok(text.parse::<DurationSetting>()?.to_string())
             }

@@ -12,6 +12,7 @@ mod metering;
 mod operator;
 mod quiet;
 mod recovery;
+mod regions;
 mod remedies;
 mod restores;
 mod scaling;
@@ -40,6 +41,7 @@ use crate::{
 };
 use image::DiskImage;
 pub use quiet::FIRST_SEED as FIRST_QUIET_SEED;
+pub use regions::FIRST_SEED as FIRST_REGIONS_SEED;
 pub use restores::{
     FIRST_SEED as FIRST_RESTORE_SEED,
     combined::FIRST_SEED as FIRST_COMBINED_SEED,
@@ -96,6 +98,7 @@ impl fmt::Display for Outcome {
 /// Runs the scenario of a seed.
 pub fn run(seed: u64) -> Outcome {
     let scenario = match seed {
+        FIRST_REGIONS_SEED.. => regions::scenario(seed),
         FIRST_QUIET_SEED.. => quiet::scenario(seed),
         FIRST_LARGE_SEED.. => Scenario::large(seed),
         FIRST_POWER_SEED.. => restores::power::scenario(seed),
@@ -103,7 +106,7 @@ pub fn run(seed: u64) -> Outcome {
         FIRST_RESTORE_SEED.. => restores::scenario(seed),
         _ => Scenario::new(seed),
     };
-    let _log = (seed >= FIRST_QUIET_SEED).then(quiet::capture_log);
+    let _log = (FIRST_QUIET_SEED..FIRST_REGIONS_SEED).contains(&seed).then(quiet::capture_log);
     simulation::enter(Draw::new(scenario.seed, 3).next_u64());
     let world = World::new(scenario);
     let mut driver = Driver::new(Arc::clone(&world));
@@ -153,6 +156,9 @@ impl Driver {
         }
         match &world.restores {
             Some(shared) => sim.client(OPERATOR, restores::work(Arc::clone(&world), Arc::clone(shared))),
+            None if scenario.seed >= FIRST_REGIONS_SEED => {
+                sim.client(OPERATOR, regions::work(Arc::clone(&world)))
+            }
             None if scenario.seed >= FIRST_QUIET_SEED => {
                 sim.client(OPERATOR, quiet::work(Arc::clone(&world)))
             }
@@ -189,7 +195,8 @@ impl Driver {
     fn watch_leaders(&mut self) -> Result<(), Violation> {
         for member in self.world.members.lock().values() {
             for (shard, term) in member.leading().borrow().iter() {
-                let leadership = Leadership { term: *term, leader: Some(member.id), ready: true };
+                let leadership =
+                    Leadership { term: *term, leader: Some(member.id), ready: true, ..Leadership::default() };
                 self.one_leader.watch(*shard, member.id, leadership)?;
             }
         }
@@ -204,6 +211,7 @@ impl Driver {
             Action::CutPower(node) => self.stop(node, SimDisk::crash),
             Action::Cut(a, b) => self.sim.partition(node_name(a), node_name(b)),
             Action::Mend(a, b) => self.sim.repair(node_name(a), node_name(b)),
+            Action::Delay(a, b, delay) => self.sim.set_link_latency(node_name(a), node_name(b), delay),
             Action::HoldOperator(node, true) => self.sim.hold(OPERATOR, node_name(node)),
             Action::HoldOperator(node, false) => self.sim.release(OPERATOR, node_name(node)),
             Action::Skew(node, ms) => self.world.skews[&node].set_ms(ms),

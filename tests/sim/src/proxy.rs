@@ -118,6 +118,17 @@ impl Connection {
         }
     }
 
+    /// Connects, and sends a login to the database of [`tenant`].
+    pub(crate) async fn of_tenant() -> io::Result<Connection> {
+        let transport = Transport::Socket(TcpStream::connect(ADDRESS).await?);
+        let mut connection = Connection { transport, received: BytesMut::new() };
+        connection.send(&[call(["HELLO", "3", "AUTH", TENANT, "any"])]).await?;
+        match connection.receive().await? {
+            Value::Error(text) => Err(io::Error::other(text.to_string())),
+            _ => Ok(connection),
+        }
+    }
+
     /// The caller, unless the connection has a socket.
     pub(crate) fn caller(&mut self) -> Option<&mut Caller> {
         match &mut self.transport {

@@ -296,7 +296,8 @@ impl Driver {
     fn watch_meta(&self, running: &Running) -> Result<(), Violation> {
         let Some(member) = &running.member else { return Ok(()) };
         if let Some(term) = member.leading().borrow().get(&ShardId::META) {
-            let leadership = Leadership { term: *term, leader: Some(running.id), ready: true };
+            let leadership =
+                Leadership { term: *term, leader: Some(running.id), ready: true, ..Leadership::default() };
             self.world.one_leader.lock().watch(ShardId::META, running.id, leadership)?;
         }
         self.world.one_map.lock().watch(running.id, &member.map().borrow())

@@ -83,7 +83,7 @@ pub struct UsageAmounts {
     pub input_bytes: u64,
     /// Bytes to clients.
     pub output_bytes: u64,
-    /// Bytes of commands, replies and log entries between regions.
+    /// Bytes of commands, replies, log entries, snapshots and moves between regions, after compression.
     pub region_bytes: u64,
     /// The memory of all copies.
     pub memory_gb_hours: f64,

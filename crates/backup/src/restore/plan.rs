@@ -2,8 +2,8 @@
 
 use meridian_admin::AdminError;
 use meridian_topology::{
-    ClusterMap, DEFAULT_USER, Database, DatabaseId, DatabaseMode, ExistingKeys, Feature, Limits, Placement,
-    ReadLevel, RestoreMark, RestoreStage,
+    ClusterMap, DEFAULT_USER, Database, DatabaseId, DatabaseMode, ExistingKeys, Feature, RestoreMark,
+    RestoreStage,
 };
 use meridian_transfer::{DatabaseHandle, count_keys};
 
@@ -133,15 +133,9 @@ fn check_settings(map: &ClusterMap, saved: &SavedDatabase, name: &str) -> Result
 /// The settings that the database `name` gets. `default` keeps those that an administrator has given it.
 fn scope_of(map: &ClusterMap, name: &str, is_new: bool) -> SettingsScope {
     let Some((_, database)) = map.database_named(name) else { return SettingsScope::Database };
-    // Revisions stay 0 before format 5.
-    let is_untouched = database.revision == 0
-        && database.limits == Limits::default()
-        && database.reads == ReadLevel::default()
-        && database.placement == Placement::default()
-        && database.spread == 0;
     let is_alone =
         map.databases.iter().all(|(id, other)| *id == DatabaseId::DEFAULT || other.restore.is_some());
-    match is_new && is_untouched {
+    match is_new && map.is_untouched(database) {
         _ if database.never_opened => SettingsScope::Config,
         false => SettingsScope::Nothing,
         true if is_alone => SettingsScope::Cluster,

@@ -70,6 +70,15 @@ pub(super) const EXECUTE_ONCE: Row =
 /// Starts tracking changes to keys for WATCH: `key...`. Returns the version from which changes are tracked.
 pub(super) const WATCH_KEYS: Row = Row::internal("WATCH-KEYS", AtLeast(2));
 
+/// Returns the version from which a later WATCH-KEYS can track a key: `key`. 0 if it cannot look back.
+pub(super) const WATCH_MOMENT: Row = Row::read("WATCH-MOMENT", Server, Exactly(2))
+    .flags(Flags::INTERNAL)
+    .since(Feature::RecentChanges)
+    .doc("7.0.0", "Returns the start of a watch.", "O(1)");
+
+/// Takes the sequence number of a write that the leader has answered without the log, and returns its `reply`.
+pub(super) const ANSWER: Row = Row::internal("ANSWER", Exactly(2)).since(Feature::EarlyReplies);
+
 /// Releases the watches that WATCH-KEYS created: `key...`.
 pub(super) const UNWATCH_KEYS: Row = Row::internal("UNWATCH-KEYS", AtLeast(2));
 

@@ -8,6 +8,34 @@ use crate::{Begin, EngineCommand, Find, KeySpec, Route};
 /// The words of a call, command name first.
 pub type Call<'a> = SmallVec<[&'a [u8]; 8]>;
 
+impl EngineCommand {
+    /// Whether it begins or ends watches. All its arguments are keys, which the command table does not describe.
+    pub fn is_about_watches(self) -> bool {
+        matches!(self, EngineCommand::WatchKeys | EngineCommand::UnwatchKeys | EngineCommand::WatchMoment)
+    }
+
+    /// Whether it takes something from its first key, and so changes nothing if that is missing. Blocking pops do not count.
+    #[inline]
+    pub fn is_pop(self) -> bool {
+        let spec = self.spec();
+        spec.keys
+            .first()
+            .is_some_and(|key| key.flags.contains(crate::KeyFlags::ACCESS | crate::KeyFlags::DELETE))
+            && !spec.flags.contains(crate::Flags::BLOCKING)
+    }
+
+    /// The read-only form of a command that runs a script or a function.
+    #[inline]
+    pub fn read_only_form(self) -> Option<EngineCommand> {
+        match self {
+            EngineCommand::Eval => Some(EngineCommand::EvalRo),
+            EngineCommand::Evalsha => Some(EngineCommand::EvalshaRo),
+            EngineCommand::Fcall => Some(EngineCommand::FcallRo),
+            _ => None,
+        }
+    }
+}
+
 impl<'a> Record<'a> {
     /// Returns the call and the number of words in its name. Arguments that the router prepended are left out.
     pub fn call(&self) -> (Call<'a>, usize) {
@@ -36,7 +64,7 @@ impl<'a> Record<'a> {
     pub fn keys(&self) -> Vec<&'a [u8]> {
         let mut keys = Vec::new();
         for record in self.inner() {
-            if matches!(record.head.command, EngineCommand::WatchKeys | EngineCommand::UnwatchKeys) {
+            if record.head.command.is_about_watches() {
                 keys.extend(record.parts.iter().copied());
                 continue;
             }

@@ -52,6 +52,20 @@ pub enum Moment {
     Ahead(u64),
     /// The state as the last entry left it, for a read that stands in for a command of that entry.
     LastEntry,
+    /// Like `Now`, for the [dry run](Engine::dry_run) of a script.
+    DryRun(u64),
+}
+
+impl Moment {
+    /// The time of the last entry as the read assumes it, and the time of the read.
+    #[inline]
+    fn times(self, last_entry_ms: u64) -> (u64, u64) {
+        match self {
+            Moment::Now(now_ms) | Moment::DryRun(now_ms) => (last_entry_ms, now_ms),
+            Moment::Ahead(now_ms) => (last_entry_ms.max(now_ms), now_ms),
+            Moment::LastEntry => (last_entry_ms, last_entry_ms),
+        }
+    }
 }
 
 /// Why a read was not answered.
@@ -128,11 +142,7 @@ impl Engine {
         commands: &[u8],
         replies: &mut Vec<u8>,
     ) -> Result<ReadOutcome, ReadError> {
-        let (entry_ms, now_ms) = match moment {
-            Moment::Now(now_ms) => (self.time_ms, now_ms),
-            Moment::Ahead(now_ms) => (self.time_ms.max(now_ms), now_ms),
-            Moment::LastEntry => (self.time_ms, self.time_ms),
-        };
+        let (entry_ms, now_ms) = moment.times(self.time_ms);
         let random = Random::new(self.reads.fetch_add(1, Ordering::Relaxed));
         let id = database.0;
         let database = self.store.databases.get(&id);
@@ -148,6 +158,7 @@ impl Engine {
         let mut reader =
             Reader::new(id, database, &self.store.shared, &random, &meter, entry_ms, now_ms.max(entry_ms));
         reader.hide_strays();
+        reader.is_dry_run = matches!(moment, Moment::DryRun(_));
         if moment == Moment::LastEntry {
             reader.in_place_of_log();
         }

@@ -122,3 +122,9 @@ pub(crate) fn archive(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     reply.ok();
     Ok(())
 }
+
+/// `ANSWER reply`: replies with these bytes, so that a retry of the command whose place it takes gets them from the reply cache.
+pub(crate) fn answer(_: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    reply.raw(&args[0]);
+    Ok(())
+}

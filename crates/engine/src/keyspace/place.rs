@@ -30,6 +30,11 @@ impl Placing {
         Placing { hasher: SipHasher13::new_with_keys(seed as u64, (seed >> 64) as u64) }
     }
 
+    /// A hash of a key in a numbered database, with so many bits that collisions are of no practical concern.
+    pub(crate) fn identity(&self, db_index: u8, key: &[u8]) -> u64 {
+        self.hasher.hash(key).wrapping_add(u64::from(db_index))
+    }
+
     pub(crate) fn of(&self, key: &[u8]) -> KeyLocation {
         let hash = (self.hasher.hash(key) >> 32) as u32;
         KeyLocation { slot: slot_of(key), hash: hash.max(1) }

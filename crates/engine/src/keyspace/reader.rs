@@ -49,6 +49,8 @@ pub(crate) struct Reader<'a> {
     meter: &'a Meter,
     needs_tick: Cell<bool>,
     replaces_log: bool,
+    /// A script may try to write, which sends it to the log.
+    pub(crate) is_dry_run: bool,
     /// The format that decides whether stray keys are visible.
     visibility: Format,
     /// If set, lookups do not update access times or frequencies.
@@ -94,6 +96,7 @@ impl<'a> Reader<'a> {
             meter,
             needs_tick: Cell::new(false),
             replaces_log: false,
+            is_dry_run: false,
             visibility: shared.format,
             untouched: false,
             misses: RefCell::default(),
@@ -169,6 +172,7 @@ impl<'a> Reader<'a> {
         again.select(self.db_index);
         again.leave_untouched(self.untouched);
         again.replaces_log = self.replaces_log;
+        again.is_dry_run = self.is_dry_run;
         again.visibility = self.visibility;
         again
     }
@@ -307,6 +311,16 @@ impl<'a> Reader<'a> {
         self.database?.stored(db_index, self.shared.placing.of(key), key)
     }
 
+    /// See [`Placing::identity`](super::Placing::identity).
+    pub(crate) fn identity_of(&self, key: &[u8]) -> u64 {
+        self.shared.placing.identity(self.db_index, key)
+    }
+
+    /// The moment at which a watch can begin without a log entry, if it can.
+    pub(crate) fn unlogged_watch_start(&self) -> Option<u64> {
+        self.shared.key_watch.watched.unlogged_start(self.id)
+    }
+
     /// Whether a client is blocked on a key of this name, in any numbered database.
     pub(crate) fn is_awaited(&self, key: &[u8]) -> bool {
         (0..super::DB_COUNT).any(|db_index| self.shared.key_watch.waiters.is_awaited(self.id, db_index, key))
@@ -330,6 +344,12 @@ impl<'a> Reader<'a> {
     /// An empty store with this database's settings, scripts and fence, and with its reply under an idempotency key.
     pub(crate) fn scratch(&self, idempotency_key: Option<&[u8]>) -> ScratchStore {
         ScratchStore::new(self.id, self.database, self.shared, idempotency_key, self.now_ms)
+            .with_scripts(self.shared)
+    }
+
+    /// Like [`Reader::scratch`], without scripts and replies.
+    pub(crate) fn bare_scratch(&self) -> ScratchStore {
+        ScratchStore::new(self.id, self.database, self.shared, None, self.now_ms)
     }
 
     /// Appends the database's record under an idempotency key. Returns whether there is one.

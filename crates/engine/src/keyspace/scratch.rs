@@ -33,9 +33,6 @@ impl ScratchStore {
         shared.follow_settings();
         shared.effects.want(true);
         shared.transactions.program = Some(Box::default());
-        if let Some(scripts) = real_shared.scripts.of(id) {
-            *shared.scripts.of_mut(id) = scripts.clone();
-        }
         if let Some(name) = idempotency_key.map(|key| IdempotencyKey::new(id, key))
             && let Some(answer) = real_shared.answers.get(&name, now_ms)
         {
@@ -50,6 +47,13 @@ impl ScratchStore {
         }
         store.databases.insert(id, database);
         ScratchStore { id, store }
+    }
+
+    pub(super) fn with_scripts(mut self, real_shared: &StoreContext) -> ScratchStore {
+        if let Some(scripts) = real_shared.scripts.of(self.id) {
+            *self.store.shared.scripts.of_mut(self.id) = scripts.clone();
+        }
+        self
     }
 
     /// Adds a key, unless the store has it already.

@@ -923,7 +923,7 @@ impl StoreContext {
     /// Notifies WATCH, blocked clients and indexes. Every change, removal and expiry of a key goes through here, except a
     /// flush, which handles all keys at once.
     pub(super) fn key_changed(&mut self, database: u32, db_index: u8, key: &[u8]) {
-        self.key_watch.touched(database, db_index, key);
+        self.key_watch.touched(database, db_index, key, &self.placing);
         self.catalogs.mark(database, db_index, key);
     }
 }

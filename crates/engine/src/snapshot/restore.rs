@@ -125,6 +125,9 @@ impl Restorer {
                 (RestoreState::Records, KEY_WATCH) => {
                     self.store.shared.key_watch = KeyWatch::decode(&mut input)?
                 }
+                (RestoreState::Records, super::RECENT_CHANGES) => {
+                    self.store.shared.key_watch.watched.decode_recent(&mut input)?
+                }
                 (RestoreState::Records, WAITER_RETRIES) => {
                     self.store.shared.key_watch.waiters.decode_looks(&mut input)?
                 }

@@ -13,6 +13,8 @@ use std::{
 
 use meridian_topology::{SLOT_COUNT, Slot};
 
+use meridian_topology::{DatabaseId, OwnedBytes};
+
 use super::{
     ARCHIVE, CATALOGS, CONSISTENCY, END, FENCES, HEAD, HELD_KEYS, HOMES, IDEMPOTENCY_RECORDS, KEY_WATCH,
     LINEAGE, MAGIC, OWN_SETTINGS, PIECE, RECORDS, SCRIPTS, THROTTLE, TRANSACTIONS, VERSION, WAITER_RETRIES,
@@ -38,6 +40,9 @@ pub(crate) struct Walk {
     answers: RecordsSnapshot,
     /// Bytes that were written out of order, for the next chunk.
     ready: Vec<u8>,
+    /// The owners of the bytes of the next chunk so far, and of the last chunk.
+    owners: Vec<OwnedBytes>,
+    last_owners: Vec<OwnedBytes>,
     /// Locations ahead of the position that must be skipped, because they are already written or were created after
     /// the start.
     ahead: BTreeSet<Spot>,
@@ -135,6 +140,7 @@ impl Walk {
             ready.push(KEY_WATCH);
             shared.key_watch.encode(&mut ready);
         }
+        put_item(&mut ready, super::RECENT_CHANGES, |out| shared.key_watch.watched.encode_recent(out));
         if shared.key_watch.waiters.has_looks() {
             ready.push(WAITER_RETRIES);
             shared.key_watch.waiters.encode_looks(&mut ready);
@@ -178,7 +184,13 @@ impl Walk {
             ready.push(super::NEWEST_DATABASES);
             shared.archive.encode_newest(&mut ready);
         }
-        Walk { ready, answers: RecordsSnapshot::begin(&shared.answers), ..Walk::from(Spot::beginning(0, 0)) }
+        let owners = vec![OwnedBytes { owner: None, end: ready.len() }];
+        Walk {
+            ready,
+            owners,
+            answers: RecordsSnapshot::begin(&shared.answers),
+            ..Walk::from(Spot::beginning(0, 0))
+        }
     }
 
     /// Sets whether large values are written in pieces, which replicas before format 5 cannot read.
@@ -214,6 +226,8 @@ impl Walk {
             position: Some(position),
             answers: RecordsSnapshot::default(),
             ready: Vec::new(),
+            owners: Vec::new(),
+            last_owners: Vec::new(),
             ahead: BTreeSet::new(),
             replaced: BTreeSet::new(),
             detached: VecDeque::new(),
@@ -253,7 +267,7 @@ impl Walk {
             let mut run = SlotRecords::begin(&mut self.ready, spot);
             equal.for_each(|record| run.push(record, &mut self.large));
             let written = run.end();
-            self.note(database, written);
+            self.note(database, written, self.ready.len());
         }
     }
 
@@ -272,9 +286,21 @@ impl Walk {
         self.ready.len() + self.ahead.len() * 2 * size_of::<Spot>()
     }
 
-    fn note(&mut self, database: u32, written: Extent) {
+    /// Notes what was just written for a database, which ends at the offset `end` of the next chunk.
+    fn note(&mut self, database: u32, written: Extent, end: usize) {
+        self.note_owner(Some(DatabaseId(database)), end);
         self.keys += written.keys;
         *self.bytes.entry(database).or_default() += written.bytes;
+    }
+
+    fn note_owner(&mut self, owner: Option<DatabaseId>, end: usize) {
+        self.owners.pop_if(|last| last.owner == owner);
+        self.owners.push(OwnedBytes { owner, end });
+    }
+
+    /// The owners of the bytes of the last chunk.
+    pub(crate) fn last_owners(&self) -> &[OwnedBytes] {
+        &self.last_owners
     }
 
     /// Bytes written per database. After the last chunk, these are the databases' full sizes.
@@ -324,6 +350,7 @@ impl Walk {
         if !self.answers.is_empty() && chunk.len() < budget {
             chunk.push(IDEMPOTENCY_RECORDS);
             self.answers.chunk(&mut chunk, budget);
+            self.note_owner(None, chunk.len());
         }
         while chunk.len() < budget && (self.piece(&mut chunk) || self.step(databases, &mut chunk, budget)) {}
         let is_done = self.position.is_none() && self.detached.is_empty() && self.answers.is_empty();
@@ -332,6 +359,7 @@ impl Walk {
             chunk.extend_from_slice(&self.keys.to_le_bytes());
             self.ended = true;
         }
+        self.last_owners = std::mem::take(&mut self.owners);
         (!chunk.is_empty()).then_some(chunk)
     }
 
@@ -354,7 +382,7 @@ impl Walk {
         }
         chunk.extend([PIECE, u8::from(is_last)]);
         put_bytes(chunk, &piece);
-        self.note(database, Extent { keys: u64::from(is_last), bytes: piece.len() as u64 });
+        self.note(database, Extent { keys: u64::from(is_last), bytes: piece.len() as u64 }, chunk.len());
         true
     }
 
@@ -363,7 +391,7 @@ impl Walk {
         if let Some((at, keyspace)) = self.detached.front_mut() {
             let database = at.database;
             match walk_run(chunk, keyspace, at, &self.ahead, &mut self.large, budget) {
-                Some(written) => self.note(database, written),
+                Some(written) => self.note(database, written, chunk.len()),
                 None => drop(self.detached.pop_front()),
             }
             return true;
@@ -378,7 +406,7 @@ impl Walk {
         });
         self.position = match run {
             Some(written) => {
-                self.note(id.0, written);
+                self.note(id.0, written, chunk.len());
                 Some(position)
             }
             None => next_keyspace(databases, id.0, id.1)

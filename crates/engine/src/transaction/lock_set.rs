@@ -63,7 +63,7 @@ pub(crate) fn touches(call: &Call<'_>, may_try: bool, each: &mut impl FnMut(Touc
     let db_index = whole.head.db_index;
     let args = whole.args();
     match whole.head.command {
-        EngineCommand::WatchKeys | EngineCommand::TxWait => {
+        EngineCommand::WatchKeys | EngineCommand::WatchMoment | EngineCommand::TxWait => {
             let keys = args.iter().skip(usize::from(whole.head.command == EngineCommand::TxWait));
             return keys.for_each(|key| each(Touch::Key { db_index, key, writes: false }));
         }

@@ -9,6 +9,7 @@ mod changes;
 mod collections;
 mod databases;
 mod digests;
+mod dry_run;
 mod exactly_once;
 mod export;
 mod fences;

@@ -44,6 +44,34 @@ fn a_transaction_answers_an_array_and_errors_do_not_end_it() {
 }
 
 #[test]
+fn a_watch_begins_before_its_entry_once_changes_are_recorded() {
+    let moment = |engine: &Engine| -> u8 {
+        let mut replies = Vec::new();
+        let command = internal(EngineCommand::WatchMoment, 0, &[b"a"]);
+        engine.read(meridian_topology::DatabaseId::DEFAULT, 1, &command, &mut replies).unwrap();
+        String::from_utf8_lossy(&replies[5..]).trim().parse().unwrap()
+    };
+    for (between, entry_ms, holds) in
+        [("SET b 1", 1, true), ("SET a 1", 1, false), ("SWAPDB 0 1", 1, false), ("SET b 1", 20_000, false)]
+    {
+        let mut engine = Engine::new(7);
+        assert_eq!(moment(&engine), 0);
+        watch(&mut engine, 1, "other");
+        let begun = moment(&engine);
+        run(&mut engine, 1, between);
+        run(&mut engine, entry_ms / 2, "SET c 1");
+        watch(&mut engine, entry_ms, "a");
+        // From its entry on, the watch outlasts the recent changes.
+        (3..6).for_each(|step| drop(run(&mut engine, step * 10_000, "SET c 1")));
+        assert_eq!(
+            exec(&mut engine, 60_000, &[("a", begun)], &[]) == "*0\r\n",
+            holds,
+            "{between} at {entry_ms}"
+        );
+    }
+}
+
+#[test]
 fn a_watched_key_that_changes_ends_the_transaction() {
     let changes: [(&str, &[&str]); 6] = [
         ("SET", &["SET a 2"]),
@@ -101,10 +129,11 @@ fn expiry_of_a_watched_key_is_a_change_and_of_one_gone_before_is_not() {
 }
 
 #[test]
-fn a_watch_that_was_ended_and_begun_anew_does_not_count() {
+fn a_change_between_the_end_of_a_watch_and_a_new_one_counts() {
     let mut engine = Engine::new(7);
     let moment = watch(&mut engine, 1, "a");
     send(&mut engine, 1, internal(EngineCommand::UnwatchKeys, 0, &[b"a"]));
+    run(&mut engine, 1, "SET a 1");
     watch(&mut engine, 1, "a");
     assert_eq!(exec(&mut engine, 1, &[("a", moment)], &[]), "*-1\r\n");
 }

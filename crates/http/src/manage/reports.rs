@@ -201,6 +201,10 @@ pub(super) async fn explain(request: &ManageRequest, name: &str) -> Result<Expla
 /// Explains the creation of a database, or the change of the database that has the name already.
 pub(super) async fn explain_change(admin: &ClusterClient, body: &[u8]) -> Result<Explanation, AdminError> {
     let NewDatabase { name, patch } = NewDatabase::parse(body)?;
-    let before = admin.map().await?.database_named(&name).map(|(_, database)| DatabaseSpec::of(database));
-    admin.explain(&name, Some(&before.unwrap_or_default().apply(&patch)?)).await
+    let map = admin.map().await?;
+    let spec = match map.database_named(&name) {
+        Some((_, database)) => DatabaseSpec::of(database).apply(&patch)?,
+        None => DatabaseSpec::for_new(&map, &patch)?,
+    };
+    admin.explain(&name, Some(&spec)).await
 }

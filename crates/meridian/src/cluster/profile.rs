@@ -63,6 +63,11 @@ pub(crate) struct InitSettings {
     /// The host name of the endpoints, and the names that it replaces.
     pub(crate) endpoint: Option<String>,
     pub(crate) earlier_endpoints: Vec<String>,
+    /// The host names of the regions that have one of their own.
+    #[serde(skip_serializing_if = "std::collections::BTreeMap::is_empty")]
+    pub(crate) region_endpoints: std::collections::BTreeMap<String, String>,
+    /// The home of `default`, and of databases that name none.
+    pub(crate) default_home: Option<String>,
     /// The destination of encrypted backups and of the archive.
     pub(crate) backups: Option<String>,
     pub(crate) webhook: Option<String>,

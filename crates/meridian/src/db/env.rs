@@ -78,6 +78,16 @@ pub(super) async fn run(
     add(seed, &found, &[&full, &read_only], ended.unwrap_or_default()).await?;
 
     note_limits(&map, &addresses);
+    let is_elsewhere = |endpoints: &meridian_topology::RegionEndpoints| *endpoints != addresses.endpoints;
+    if arguments.region.is_none()
+        && !arguments.json
+        && map.endpoints.values().any(is_elsewhere)
+        && arguments.host.is_empty()
+    {
+        output::note(
+            "an application in another region gets its nearest address with --region NAME, and local reads with --reads session",
+        );
+    }
     let urls = ClientUrls::of(&addresses, &full);
     let token = full.token();
     let read_only_token = read_only.token();

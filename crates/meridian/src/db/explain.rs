@@ -33,7 +33,7 @@ pub(super) struct ExplainArguments {
 
 pub(super) async fn run(seed: &NodeClient, arguments: &ExplainArguments) -> Result<(), Failure> {
     let map = seed.leader_view(RPC_TIMEOUT).await?.map;
-    let Some((_, database)) = map.database_named(&arguments.name) else {
+    let Some((id, database)) = map.database_named(&arguments.name) else {
         // `find` fails with an error that lists the existing databases.
         return super::find(seed, &arguments.name).await.map(|_| ());
     };
@@ -43,7 +43,14 @@ pub(super) async fn run(seed: &NodeClient, arguments: &ExplainArguments) -> Resu
             .iter()
             .try_for_each(|split| output::print(&format!("shard {}: {}\n", split.shard, split.text)));
     }
-    print(seed, &arguments.name, &show::place(&map, database), &map, &current_layout(&map, database)).await
+    print(seed, &arguments.name, &show::place(&map, database), &map, &current_layout(&map, database)).await?;
+    let traffic = ClusterClient::from(seed.clone()).measured_traffic(id).await;
+    traffic.filter(|traffic| traffic.region_bytes > 0).map_or(Ok(()), |traffic| {
+        let [sent, received] = [traffic.region_bytes, traffic.input_bytes].map(output::size);
+        output::print(&format!(
+            "\nThis month, {sent} have crossed between regions, for {received} of commands.\n"
+        ))
+    })
 }
 
 /// Estimates the latency of a write to a database for the clients in each region, as the worst case over its shards.
@@ -123,7 +130,7 @@ fn costs(cost: &PlacementCost) -> Builder {
     ]);
     table.push_record([
         "written".to_owned(),
-        format!("{} GB of traffic between regions{written}", cost.remote_copies),
+        format!("{} GB of traffic between regions{written}, before compression", cost.remote_copies),
     ]);
     table
 }

@@ -9,7 +9,8 @@ use crate::{cluster::wait::until_converged, failure::Failure};
 /// The flags that set a database's placement. Omitted flags keep their current values.
 #[derive(Debug, Default, clap::Args)]
 pub(super) struct PlacementFlags {
-    /// Home region, where reads and writes are fastest. An empty value spreads the database across all regions
+    /// Home region, where reads and writes are fastest. An empty value spreads the database across all regions. A new
+    /// database gets the cluster's `default_home`
     #[arg(long, value_name = "REGION")]
     home: Option<String>,
     /// Failure to survive: the loss of a zone in the home region, or of a whole region. With `region`, every write
@@ -73,7 +74,17 @@ impl PlacementFlags {
 ///
 /// # Errors
 /// Fails on a blocker, with a message prefixed by `unfinished`.
-pub(super) async fn settle(seed: &NodeClient, name: &str, unfinished: &str) -> Result<(), Failure> {
+pub(crate) async fn settle(seed: &NodeClient, name: &str, unfinished: &str) -> Result<(), Failure> {
+    settle_despite(seed, name, unfinished, None).await
+}
+
+/// Like [`settle`], but blockers of the kind `tolerated` are only warnings.
+pub(super) async fn settle_despite(
+    seed: &NodeClient,
+    name: &str,
+    unfinished: &str,
+    tolerated: Option<&str>,
+) -> Result<(), Failure> {
     let settled = until_converged(seed, unfinished, None, |map, review| {
         let Some((id, database)) = map.database_named(name) else {
             return Ok((ChangeScope::default(), true));
@@ -82,7 +93,9 @@ pub(super) async fn settle(seed: &NodeClient, name: &str, unfinished: &str) -> R
             database.next.is_some() || database.moving.is_some() || plan::next_slots(map, id).is_some();
         let scope = ChangeScope::of_database(database);
         let is_at_risk = map.guaranteed_durability(database) > database.placement.durability;
-        let is_done = !moves && !is_at_risk && scope.is_settled(review);
+        let mut review = review.clone();
+        review.blockers.retain(|blocker| Some(&*blocker.why) != tolerated);
+        let is_done = !moves && !is_at_risk && scope.is_settled(&review);
         Ok((scope, is_done))
     });
     settled.await.map(drop)

@@ -144,12 +144,13 @@ pub(super) fn issue(dir: &Path, plan: &Plan, has_stepped: bool) -> Result<ValidU
         }
     };
     let place = with_new_keys_at(AuthorityStep::Reissue);
+    let names = plan.certificate_names();
     let mut clients = None;
     for machine in &plan.machines {
         let folder = dir.join(&machine.host);
         let is_issued = |name| plan.authority_step != AuthorityStep::TrustBoth || !folder.join(name).exists();
         if is_issued(NODE_CERT) {
-            authority::make_node(place, &machine.host, &plan.endpoints, AUTHORITY_DAYS)?;
+            authority::make_node(place, &machine.host, &names, AUTHORITY_DAYS)?;
         } else {
             authority::write(
                 &folder.join(CA_CERT),
@@ -158,8 +159,7 @@ pub(super) fn issue(dir: &Path, plan: &Plan, has_stepped: bool) -> Result<ValidU
             )?;
         }
         if plan.tls_cert.is_none() && is_issued(CLIENTS_CERT) {
-            clients =
-                Some(authority::make_for_clients(place, &machine.host, &plan.endpoints, CLIENTS_DAYS)?.until);
+            clients = Some(authority::make_for_clients(place, &machine.host, &names, CLIENTS_DAYS)?.until);
         }
     }
     let admin = authority::make_admin(

@@ -121,3 +121,31 @@ The CA and the certificates of nodes and administrators expire on {}.",
     }
     text
 }
+
+/// The DNS records that lead each region's name to its machines. Empty if no region has a name.
+pub(super) fn dns_records(plan: &Plan, names: &std::collections::BTreeMap<String, String>) -> String {
+    if names.is_empty() {
+        return String::new();
+    }
+    let mut text =
+        "\nCreate these DNS records, or point each name to its region's load balancer:\n".to_owned();
+    for (region, name) in names {
+        let hosts: Vec<&str> = plan
+            .machines
+            .iter()
+            .filter(|machine| machine.region == *region)
+            .map(|machine| &*machine.host)
+            .collect();
+        for host in &hosts {
+            let record = match host.parse() {
+                Ok(std::net::IpAddr::V4(_)) => format!("A {host}"),
+                Ok(std::net::IpAddr::V6(_)) => format!("AAAA {host}"),
+                Err(_) if hosts.len() == 1 => format!("CNAME {host}."),
+                // A name can have only one CNAME record.
+                Err(_) => format!("A <the address of {host}>"),
+            };
+            let _ = writeln!(text, "  {name}. {record}");
+        }
+    }
+    text
+}

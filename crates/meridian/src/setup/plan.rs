@@ -1,7 +1,7 @@
 //! The machines, names and destinations of a cluster, as all runs of `meridian setup` have given them.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs,
     net::IpAddr,
     path::{self, Path, PathBuf},
@@ -40,6 +40,11 @@ pub(super) struct Plan {
     pub(super) endpoints: Vec<String>,
     /// The names that the certificates no longer have, and that the cluster's endpoints must lose.
     pub(super) forgotten_endpoints: Vec<String>,
+    /// Each region has a name of its own below the current one. Not so in the folders of earlier releases.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(super) names_regions: bool,
+    /// The default home: the region of the first run's first machine.
+    pub(super) home: Option<String>,
     pub(super) backups: Option<String>,
     pub(super) balancers: Vec<String>,
     /// The absolute paths of the certificate for clients, and of its key.
@@ -194,6 +199,7 @@ impl Plan {
             self.forgotten_endpoints.retain(|known| known != name);
             self.endpoints.retain(|known| known != name);
             self.endpoints.push(name.clone());
+            self.names_regions |= self.authority_step != AuthorityStep::TrustBoth;
         }
         for network in arguments.balancer.iter().filter(|network| !network.is_empty()) {
             self.balancers.retain(|known| known != network);
@@ -253,6 +259,42 @@ impl Plan {
     /// The regions, each once.
     pub(super) fn regions(&self) -> BTreeSet<&str> {
         self.machines.iter().map(|machine| &*machine.region).collect()
+    }
+
+    /// The name of a region below `endpoint`. A single region needs none, and an IP address has none.
+    pub(super) fn region_name(&self, region: &str, endpoint: &str) -> Option<String> {
+        let needs_one = self.names_regions && self.regions().len() > 1;
+        needs_one.then(|| host(&format!("{region}.{endpoint}")).ok()).flatten()
+    }
+
+    /// The names that every machine's certificates have, besides its own.
+    pub(super) fn certificate_names(&self) -> Vec<String> {
+        // A region's name may lead to another region while its own is lost.
+        let regions = self.regions();
+        let below = self
+            .endpoints
+            .iter()
+            .flat_map(|name| regions.iter().filter_map(|region| self.region_name(region, name)));
+        below.chain(self.endpoints.iter().cloned()).collect()
+    }
+
+    /// The current name of each region, if the certificate for clients is valid for it.
+    pub(super) fn region_endpoints(&self, admin: &Path) -> Result<BTreeMap<String, String>, Failure> {
+        let mut names = BTreeMap::new();
+        for region in self.regions() {
+            let Some(name) = self.endpoints.last().and_then(|endpoint| self.region_name(region, endpoint))
+            else {
+                continue;
+            };
+            if self.tls_cert.is_none() || authority::is_valid_for(&admin.join(CLIENTS_CERT), &name)? {
+                names.insert(region.to_owned(), name);
+            } else {
+                output::note(&format!(
+                    "warning: the certificate for clients is not valid for {name}, so {region} has no name of its own"
+                ));
+            }
+        }
+        Ok(names)
     }
 
     /// Reads the certificate for clients, if there is one. Unless this run `has_named` it, the copy in `admin` stands in for

@@ -66,7 +66,13 @@ fn add_machine(plan: &mut Plan, folder: &Path) -> Result<Vec<String>, Failure> {
         )));
     }
     let own = folder.join(NODE_CERT);
-    for name in authority::further_names(&own)? {
+    let names = authority::further_names(&own)?;
+    let is_below_another =
+        |name: &String| name.split_once('.').is_some_and(|(_, rest)| names.iter().any(|one| one == rest));
+    let own_name = |name: &String| format!("{}.{name}", config.region.to_string().to_ascii_lowercase());
+    let names_regions = names.iter().any(|name| names.contains(&own_name(name)));
+    plan.names_regions |= names_regions;
+    for name in names.iter().filter(|name| !(names_regions && is_below_another(name))).cloned() {
         plan.endpoints.retain(|known| *known != name);
         plan.endpoints.push(name);
     }

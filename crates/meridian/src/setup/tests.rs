@@ -163,3 +163,26 @@ fn a_refused_run_changes_nothing() {
     refuses("", "backup.key is missing");
     assert!(setup(folder.path(), FIRST).unwrap_err().contains("has other files"));
 }
+
+#[test]
+fn every_region_gets_a_name_and_the_first_is_the_home() {
+    let folder = tempfile::tempdir().unwrap();
+    let dir = folder.path().join("cluster");
+    let init = || Profile::read(&dir.join("admin")).unwrap().init.unwrap();
+    setup(&dir, "10.0.0.1=sin 10.0.0.2=FRA 10.0.0.3=FRA/b --endpoint 10.0.0.9").unwrap();
+    assert!(init().region_endpoints.is_empty(), "an address has no names below it");
+    setup(&dir, "n4.example.com=iad --endpoint kv.example.com").unwrap();
+    assert_eq!(init().default_home.as_deref(), Some("sin"));
+    let names = init().region_endpoints;
+    assert!(
+        names.values().all(|name| authority::is_valid_for(&dir.join("10.0.0.1/clients.crt"), name).unwrap())
+    );
+    let records = instructions::dns_records(&config::read_toml(&dir.join(PLAN_FILE)).unwrap(), &names);
+    let expected = [
+        "fra.kv.example.com. A 10.0.0.2",
+        "fra.kv.example.com. A 10.0.0.3",
+        "iad.kv.example.com. CNAME n4.example.com.",
+        "sin.kv.example.com. A 10.0.0.1",
+    ];
+    assert_eq!(records.lines().skip(2).map(str::trim).collect::<Vec<_>>(), expected);
+}

@@ -5,6 +5,9 @@
 //! home. Any other leader moves only from a node that leads at least two more shards than the target. Each such
 //! transfer lowers the sum of the squared counts, so balancing terminates, and small differences cause no transfer.
 //!
+//! A shard without a home that a restart or a failure has taken to another region returns to the region of its former leader, and
+//! counts for that node meanwhile. Its applications would otherwise wait for another region from then on.
+//!
 //! A transfer to a replica that is building search indexes is postponed.
 //!
 //! The target of a decision leads if it is as close to home and as fast as any other node. No transfer by numbers raises the
@@ -19,7 +22,8 @@ use std::{
     collections::{BTreeMap, BTreeSet},
 };
 
-use meridian_topology::{NodeId, Relocation, ShardId};
+use meridian_proto::meta::GroupRecord;
+use meridian_topology::{ClusterMap, Feature, NodeId, Relocation, ShardId};
 
 use super::{NodeUsage, NodeUsages, Step, View};
 
@@ -29,6 +33,47 @@ const GAIN_MIN: usize = 2;
 const GAIN_OF_GOING_HOME: usize = usize::MAX;
 const GAIN_OF_LEAVING_SLOW_DISK: usize = GAIN_OF_GOING_HOME - 1;
 const GAIN_OF_PINNED_LEADER: usize = GAIN_OF_GOING_HOME - 2;
+
+/// A leadership transfer that the planner has asked for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct PlannedTransfer {
+    /// The term of the leader that was asked.
+    pub(crate) term: u64,
+    pub(crate) target: NodeId,
+}
+
+/// Adds the [former leader](meridian_topology::ShardInfo::former_leader) to a leader's report. `planned` is the shard's last
+/// transfer.
+pub(crate) fn note_former_leader(
+    map: &ClusterMap,
+    group: &mut GroupRecord,
+    planned: Option<PlannedTransfer>,
+) {
+    let shard = ShardId(group.shard);
+    let Some(info) = map.shards.get(&shard).filter(|_| map.format.has(Feature::FormerLeaders)) else {
+        return;
+    };
+    let leader = NodeId(group.leader);
+    let is_planned = planned == Some(PlannedTransfer { term: info.leader_term, target: leader });
+    let region = |node: &NodeId| map.nodes.get(node).map(|node| &node.region);
+    let may_return = |former: &NodeId| {
+        shard != ShardId::META
+            && info.placement.home.is_none()
+            && group.voters.contains(&former.0)
+            && map.is_active(*former)
+            && region(former) != region(&leader)
+    };
+    let former = info.former_leader.or(info.leader_hint.filter(|_| !is_planned)).filter(may_return);
+    group.former_leader = Some(former.map_or(0, |node| node.0));
+}
+
+/// Whether a node is outside the region in which the shard's leader belongs. Without such a region, all are.
+fn is_away(view: &View<'_>, shard: ShardId, node: NodeId) -> bool {
+    let region = |node: NodeId| view.map.nodes.get(&node).map(|node| &node.region);
+    let returns_there =
+        view.map.shards[&shard].former_leader.is_some_and(|former| region(former) == region(node));
+    !view.is_at_home(shard, node) && !returns_there
+}
 
 /// The voters that can lead a shard now. A node that has just come back is not asked before it has opened its replica.
 fn candidates<'v>(view: &'v View<'_>, shard: ShardId) -> impl Iterator<Item = NodeId> + 'v {
@@ -40,7 +85,7 @@ fn candidates<'v>(view: &'v View<'_>, shard: ShardId) -> impl Iterator<Item = No
 
 /// Whether a node is away from the shard's home, and whether its disk is slow. Lower is better.
 fn drawbacks(view: &View<'_>, shard: ShardId, node: NodeId) -> (bool, bool) {
-    (!view.is_at_home(shard, node), view.slow.contains(&node))
+    (is_away(view, shard, node), view.slow.contains(&node))
 }
 
 /// Whether the planner would keep the leadership of a shard on this node.
@@ -54,8 +99,9 @@ pub(super) fn leaders(view: &View<'_>, unsettled: &BTreeSet<ShardId>) -> Vec<Ste
     let mut leads = current(view);
     let siblings = LazyCell::new(|| siblings(view));
     let mut counts: BTreeMap<NodeId, usize> = view.present.iter().map(|node| (*node, 0)).collect();
-    for leader in leads.values() {
-        *counts.entry(*leader).or_default() += 1;
+    let counted_at = |shard: &ShardId, leader: NodeId| view.map.shards[shard].former_leader.unwrap_or(leader);
+    for (shard, leader) in &leads {
+        *counts.entry(counted_at(shard, *leader)).or_default() += 1;
     }
     let mut usages = NodeUsages::of(view);
     let mut steps = Vec::new();
@@ -73,7 +119,7 @@ pub(super) fn leaders(view: &View<'_>, unsettled: &BTreeSet<ShardId>) -> Vec<Ste
         usages.add(target, NodeUsage::of_leader(view.weight(shard)));
         movable.remove(&shard);
         leads.insert(shard, target);
-        *counts.entry(leader).or_default() -= 1;
+        *counts.entry(counted_at(&shard, leader)).or_default() -= 1;
         *counts.entry(target).or_default() += 1;
         steps.push(Step::MoveLeader { shard, leader, target });
     }
@@ -137,7 +183,7 @@ fn best_transfers(
         leads.iter().filter(|(shard, leader)| movable.contains(shard) && view.present.contains(leader))
     {
         let pinned = view.map.scaling_of(*shard).leader.filter(|node| may_pin_leader(view, *shard, *node));
-        let is_away = |node: &NodeId| !view.is_at_home(*shard, *node);
+        let is_away = |node: &NodeId| is_away(view, *shard, *node);
         let is_slow = |node: &NodeId| view.slow.contains(node);
         let is_indexing = |node: &NodeId| view.indexing.contains(&(*node, *shard));
         let moved = NodeUsage::of_leader(view.weight(*shard));
@@ -158,7 +204,7 @@ fn best_transfers(
             _ if is_slow(leader) && !is_slow(&target) => GAIN_OF_LEAVING_SLOW_DISK,
             _ if is_slow(&target) && !is_slow(leader) => 0,
             _ if pinned.is_some() && target != *leader => GAIN_OF_PINNED_LEADER,
-            _ if imbalance(&target) > 0 => 0,
+            _ if imbalance(&target) > 0 || view.map.shards[shard].former_leader.is_some() => 0,
             _ => counts[leader].saturating_sub(counts[&target]),
         };
         if gain > best_gain {

@@ -563,3 +563,36 @@ fn no_zone_or_region_gets_a_majority_of_the_voters() {
         }
     }
 }
+
+#[test]
+fn a_leader_without_a_home_returns_from_a_restart_and_stays_where_it_was_sent() {
+    let shard = ShardId(1);
+    let mut map = new_cluster(1, 3, &[("fra", "a"), ("iad", "a"), ("sin", "a")]);
+    map.format = Format::NEWEST;
+    map.shards
+        .values_mut()
+        .for_each(|info| info.replicas = (1..=3).map(|id| (NodeId(id), ReplicaRole::Voter)).collect());
+    let mut elect = |leader, is_planned: bool| {
+        let mut group = meridian_proto::meta::GroupRecord {
+            shard: 1,
+            leader,
+            voters: vec![1, 2, 3],
+            ..Default::default()
+        };
+        note_former_leader(
+            &map,
+            &mut group,
+            is_planned.then_some(PlannedTransfer { term: 1, target: NodeId(leader) }),
+        );
+        let info = map.shards.get_mut(&shard).unwrap();
+        info.leader_hint = Some(NodeId(leader));
+        info.former_leader = group.former_leader.filter(|former| *former != 0).map(NodeId);
+        with_view(&map, &all(&map), plan)
+    };
+    let back = |from, to| vec![Step::MoveLeader { shard, leader: NodeId(from), target: NodeId(to) }];
+    assert_eq!(elect(3, false), back(3, 1));
+    assert_eq!(elect(2, false), back(2, 1), "the next restart has come first");
+    assert_eq!(elect(1, true), []);
+    assert_eq!(elect(2, true), []);
+    assert_eq!(elect(3, false), back(3, 2));
+}

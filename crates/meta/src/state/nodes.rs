@@ -66,6 +66,7 @@ impl MetaState {
         self.tokens.retain(|_, node| *node != id);
         for shard in self.map.shards.values_mut() {
             shard.leader_hint = shard.leader_hint.filter(|leader| *leader != id);
+            shard.former_leader = shard.former_leader.filter(|leader| *leader != id);
         }
         Ok(())
     }

@@ -180,6 +180,16 @@ impl AddressBook for MapAddressBook {
         self.0.addresses.subscribe()
     }
 
+    fn distance(&self, from: NodeId, to: NodeId) -> meridian_raft::Distance {
+        let map = self.0.map.borrow();
+        match (map.nodes.get(&from), map.nodes.get(&to)) {
+            (Some(from), Some(to)) if from.region != to.region => meridian_raft::Distance::Abroad {
+                compresses: map.format.has(meridian_topology::Feature::Compression),
+            },
+            _ => meridian_raft::Distance::Near,
+        }
+    }
+
     fn refuses(&self, node: NodeId) -> Option<String> {
         decommission::reason(&self.0.map.borrow(), node)
     }

@@ -385,7 +385,7 @@ fn execute(shards: &Shards, sink: &Arc<StreamSink>, request: ExecRequest) -> Opt
         // A search is ordered with nothing, and must not send the reads behind it through the log.
         reads: request.session == 0 && !crate::shard::search::is_query(&request.commands),
     });
-    let batch = Batch {
+    let mut batch = Batch {
         database,
         session: request.session,
         first_sequence: request.first_sequence,
@@ -397,9 +397,10 @@ fn execute(shards: &Shards, sink: &Arc<StreamSink>, request: ExecRequest) -> Opt
         deadline: sink.deadline(request.deadline_us),
         ticket: BatchTicket { sink: Arc::clone(sink) as Arc<dyn OutcomeSink>, number: local },
     };
+    let early = request.may_answer_early.then(|| shard.answer_early(&mut batch)).flatten();
     let taken = if is_slow { shard.read_blocking(batch) } else { shard.enqueue(batch) };
     match taken {
-        Ok(()) => None,
+        Ok(()) => early.map(|reply| response(shard_id, number, BatchOutcome::Early(reply))),
         Err(outcome) => {
             lanes.settle(local, &outcome);
             Some(response(shard_id, number, outcome))
@@ -514,6 +515,7 @@ fn response(shard: u32, ticket: u64, outcome: BatchOutcome) -> ExecResponse {
     let mut elsewhere = SlotOwner::default();
     let (status, leader, replies) = match outcome {
         BatchOutcome::Done(replies) => (ExecStatus::Done, None, replies),
+        BatchOutcome::Early(reply) => (ExecStatus::Early, None, reply),
         BatchOutcome::NotLeader(leader) => (ExecStatus::NotLeader, leader, Default::default()),
         BatchOutcome::Unknown => (ExecStatus::Unknown, None, Default::default()),
         BatchOutcome::Gap => (ExecStatus::Gap, None, Default::default()),

@@ -91,6 +91,13 @@ fn led(member: &Member, moving: Option<Moving>) -> Result<(Arc<Shard>, DatabaseI
     Ok((shard, DatabaseId(moving.database), moving.version))
 }
 
+/// A chunk for another region. Its bytes count as usage of the database.
+fn compressed(shard: &Shard, database: DatabaseId, sequence: u64, items: bytes::Bytes) -> CopyChunk {
+    let owners = [meridian_topology::OwnedBytes { owner: Some(database), end: items.len() }];
+    let compressed = meridian_raft::compression::for_abroad(&items, &owners, true, &**shard.state());
+    CopyChunk { sequence, is_compressed: compressed.is_some(), items: compressed.unwrap_or(items) }
+}
+
 pub(crate) async fn pull(member: &Member, request: PullRequest) -> Result<PullResponse, Status> {
     let (shard, database, version) = led(member, request.r#move.clone())?;
     if !member.format.get().has(Feature::StreamedMoves) {
@@ -115,6 +122,7 @@ pub(crate) async fn pull(member: &Member, request: PullRequest) -> Result<PullRe
         lend(member, LendRequest { r#move, to, runs, have: 0 }).await?;
         resumed = resume();
     }
+    let is_abroad = request.region != member.region();
     let mut response = PullResponse::default();
     let mut bytes_max = PULL_BYTES_MAX.min(request.bytes_max as usize);
     let backlog = shard.with_copies(|engine| engine.slot_copy_backlog(database, request.received));
@@ -138,7 +146,11 @@ pub(crate) async fn pull(member: &Member, request: PullRequest) -> Result<PullRe
                         .is_some_and(|left| left < CHUNK_BYTES);
                 bytes_max = bytes_max.saturating_sub(items.len());
                 after = sequence;
-                response.chunks.push(CopyChunk { sequence, items });
+                response.chunks.push(if is_abroad {
+                    compressed(&shard, database, sequence, items)
+                } else {
+                    CopyChunk { sequence, items, is_compressed: false }
+                });
                 // The entries of clients take the engine between two chunks.
                 tokio::task::yield_now().await;
             }

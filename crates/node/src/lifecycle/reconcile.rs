@@ -270,7 +270,7 @@ impl LocalReplicas {
             let hub = self.shards.hub();
             let format = self.shards.format().clone();
             let started = Shard::start(shard, self.node, state, group.clone(), hub, format);
-            started.meter.attach(self.shards.served());
+            started.state().served.get_or_init(|| self.shards.served());
             tokio::spawn(databases::follow(Arc::downgrade(&started), self.current_map.watch()));
             self.shards.insert(started);
             self.watch(shard, group);

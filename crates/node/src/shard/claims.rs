@@ -178,7 +178,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_claim_ends_with_its_heartbeats_its_term_or_its_stream() {
-        let (leadership, seen) = watch::channel(Leadership { term: 1, leader: None, ready: true });
+        let (leadership, seen) =
+            watch::channel(Leadership { term: 1, leader: None, ready: true, ..Leadership::default() });
         let claims = SessionClaims::default();
         claims.follow(seen);
         let proxies = [Liveness::Local, Liveness::Heartbeats]
@@ -206,7 +207,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_session_with_earlier_waiters_is_served_only_after_its_probation() {
-        let (leadership, seen) = watch::channel(Leadership { term: 1, leader: None, ready: true });
+        let (leadership, seen) =
+            watch::channel(Leadership { term: 1, leader: None, ready: true, ..Leadership::default() });
         let claims = SessionClaims::default();
         claims.follow(seen);
         let renew = |session, heard| {

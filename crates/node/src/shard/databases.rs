@@ -60,7 +60,6 @@ pub(crate) async fn follow(shard: Weak<Shard>, mut maps: watch::Receiver<Arc<Clu
             unchecked.extend(map.databases.on(held.id).map(|(id, _)| id));
         }
         seen = Arc::clone(&map);
-        held.meter.follow(&map, held.id, held.node);
         let is_done = held.carry_out(&map, &mut unchecked).await;
         drop(held);
         tokio::select! {

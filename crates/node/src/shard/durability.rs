@@ -38,6 +38,8 @@ impl AppliedDurability {
     pub(super) fn of_entry(&self, group: &Group, batches: &[Batch]) -> Durability {
         let is_volatile = self.is_memory.load(Ordering::Acquire)
             && group.allows_volatile()
+            // A new leader may not have applied the last change of the durability yet.
+            && group.can_propose()
             && batches.iter().all(|batch| all_may_be_lost(&batch.commands));
         if is_volatile { Durability::Memory } else { Durability::Disk }
     }
@@ -65,7 +67,7 @@ fn may_be_lost(command: EngineCommand) -> bool {
     match command {
         // A restore or an import would report success with a hole in the middle.
         C::Restore => false,
-        C::WatchKeys | C::UnwatchKeys | C::ScriptLearn => true,
+        C::WatchKeys | C::UnwatchKeys | C::Answer | C::ScriptLearn => true,
         C::CancelWaiter | C::RenewWaiters | C::EndWaiters | C::TxWait => true,
         _ => !spec.is_write() || !spec.is_internal() && spec.route != Route::AllShards,
     }

@@ -1,53 +1,19 @@
-//! Meters what a replica costs its databases: bytes replicated to other regions, and commands that occupy it for long.
+//! Counts the commands that occupy a replica for long.
 
 use std::{
     collections::BTreeMap,
-    sync::{
-        Arc, OnceLock,
-        atomic::{AtomicU64, Ordering},
-    },
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
 use meridian_proto::activity::Timing;
-use meridian_router::ServedUsage;
-use meridian_topology::{ClusterMap, DatabaseId, NodeId, ShardId};
+use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 
 use crate::hot_keys::HotKeys;
 
 /// A command that runs this long delays the other clients of its shard noticeably.
 const LONG_COMMAND: Duration = Duration::from_millis(50);
-
-/// Counts a replica's traffic to other regions.
-#[derive(Debug, Default)]
-pub(crate) struct ReplicationMeter {
-    served: OnceLock<Arc<ServedUsage>>,
-    /// The number of the shard's replicas in other regions than this one.
-    remote_replicas: AtomicU64,
-}
-
-impl ReplicationMeter {
-    /// Makes the meter count into `served`.
-    pub(crate) fn attach(&self, served: Arc<ServedUsage>) {
-        self.served.get_or_init(|| served);
-    }
-
-    pub(super) fn follow(&self, map: &ClusterMap, shard: ShardId, node: NodeId) {
-        let region = |node: &NodeId| map.nodes.get(node).map(|info| &info.region);
-        let replicas = map.shards.get(&shard).into_iter().flat_map(|info| info.replicas.keys());
-        let remote = replicas.filter(|other| region(other) != region(&node)).count();
-        self.remote_replicas.store(remote as u64, Ordering::Relaxed);
-    }
-
-    /// Counts commands that enter the log, and so go to every replica.
-    pub(super) fn proposed(&self, database: DatabaseId, bytes: usize) {
-        let remote = self.remote_replicas.load(Ordering::Relaxed);
-        if let Some(served) = self.served.get().filter(|_| remote > 0) {
-            served.add_region_bytes(database, remote * bytes as u64);
-        }
-    }
-}
 
 /// The long executions since they were last taken, by database and by whether they were in the log.
 #[derive(Debug, Default)]

@@ -76,6 +76,8 @@ const QUEUE_BYTES_MAX: usize = 128 << 20;
 /// constantly, an entry for every few of them would cost more than all other work. Clients never see an expired key
 /// either way. 10 and 40 ms make no clear difference to memory or latency.
 const EXPIRY_BATCH_DELAY_MS: u64 = 20;
+/// A candidate refuses the commands that wait for its election after this long.
+const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often a replica that cannot propose checks whether it has become leader and must propose a tick.
 const FOLLOWER_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -391,11 +393,17 @@ async fn run(shard: ShardId, node: NodeId, queue: Weak<ProposalQueue>, state: Ar
         if !state.clock().is_known() {
             learn_time(node, &state, &group).await;
         }
-        if is_new_leader(node, *leadership.borrow()) {
-            // Proxies send commands as soon as they hear of the election. Entries depend on the applied state, so they
-            // wait for the first entry of the term. The wait also ends when the replica is closed.
-            drop(leadership.wait_for(|now| !is_new_leader(node, *now)).await);
+        if is_taking_over(node, *leadership.borrow()) {
+            // Proxies send commands as soon as they hear of the election. The wait also ends when the replica is closed.
+            let may_go_on =
+                leadership.wait_for(|now| !is_taking_over(node, *now) || may_go_ahead(*now, &state));
+            drop(tokio::time::timeout(TAKE_OVER_TIMEOUT, may_go_on).await);
             queue.waiting.lock().pacer.assume(group.round_trip());
+            if is_new_leader(node, *leadership.borrow()) {
+                drop(
+                    leadership.wait_for(|now| !is_new_leader(node, *now) || may_go_ahead(*now, &state)).await,
+                );
+            }
         }
         let _turn = queue.turn.lock();
         match wake {
@@ -423,6 +431,17 @@ async fn run(shard: ShardId, node: NodeId, queue: Weak<ProposalQueue>, state: Ar
 /// Whether `node` is elected, but has not yet applied the entries of earlier leaders.
 fn is_new_leader(node: NodeId, leadership: Leadership) -> bool {
     leadership.leader == Some(node) && !leadership.ready
+}
+
+/// Whether `node` is a candidate or a new leader.
+fn is_taking_over(node: NodeId, leadership: Leadership) -> bool {
+    leadership.candidate == Some(node) || is_new_leader(node, leadership)
+}
+
+/// Whether a new leader may propose directly behind its first entry, which saves a round trip. Its applied state is then no
+/// older than that of any leader with entries in flight, but it cannot choose keys to evict.
+fn may_go_ahead(leadership: Leadership, state: &ShardState) -> bool {
+    leadership.is_nearly_ready && !state.is_over_limit() && !state.is_node_over_limit()
 }
 
 /// Waits until the shard's time is known, or this node does not lead. Until then no command may touch keys, which may

@@ -87,6 +87,8 @@ pub struct ShardState {
     pub(super) durability: AppliedDurability,
     pub(super) indexes: ShardIndexes,
     pub(super) finished_commits: super::resolver::FinishedCommits,
+    /// Gets the bytes that this replica sends to other regions.
+    pub(crate) served: OnceLock<Arc<meridian_router::ServedUsage>>,
     spooler: OnceLock<Arc<Spooler>>,
     backlogs: OnceLock<ReplicaBacklogs>,
 }
@@ -194,6 +196,7 @@ impl ShardState {
             durability: AppliedDurability::default(),
             indexes: ShardIndexes::default(),
             finished_commits: Default::default(),
+            served: OnceLock::new(),
             spooler: OnceLock::new(),
             backlogs: OnceLock::new(),
         });
@@ -257,6 +260,20 @@ impl ShardState {
             self.busy
                 .quick_read(database, || state.read(database, slot_version, moment, mode, commands, replies)),
         )
+    }
+
+    /// The engine, if it is free, has applied the entry `min_index`, and serves the slots of these commands.
+    pub(super) fn engine_for_read(
+        &self,
+        database: DatabaseId,
+        slot_version: u64,
+        min_index: u64,
+        commands: &[u8],
+    ) -> Option<MappedRwLockReadGuard<'_, Engine>> {
+        let state =
+            self.engine.read_soon().filter(|state| state.applied >= min_index && !state.is_discarded)?;
+        let is_away = state.engine.sends_away(database, slot_version, commands);
+        (!is_away).then(|| RwLockReadGuard::map(state, |state| &state.engine))
     }
 
     /// See [`Engine::observe`].
@@ -578,6 +595,14 @@ fn warn_if_slow(shard: ShardId, index: u64, payload: &Bytes, took: Duration) {
 }
 
 impl StateMachine for ShardState {
+    fn owners(&self, payload: &[u8]) -> Vec<meridian_topology::OwnedBytes> {
+        entry::owners(payload)
+    }
+
+    fn sent_abroad(&self, database: DatabaseId, bytes: usize) {
+        self.served.get().inspect(|served| served.add_region_bytes(database, bytes as u64));
+    }
+
     fn apply(&self, index: u64, payload: &Bytes) -> ProposalReply {
         let corrupted = corrupted(payload);
         let payload = corrupted.as_ref().unwrap_or(payload);

@@ -120,6 +120,7 @@ pub(super) mod tests {
             .into(),
             replicas: replicas.into(),
             leader_hint: Some(NodeId(3)),
+            former_leader: Some(NodeId(2)),
             leader_term: 7,
             placed_at: Epoch(5),
             placement: placement(),

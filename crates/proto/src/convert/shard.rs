@@ -8,8 +8,8 @@ use crate::meta;
 twins! {
     checked ShardInfo = meta::Shard { leader_term, placed_at, exclusive, abandoned }
     omits { placement, scaling, durability }
-    encodes |shard| { id: 0, leader: shard.leader_hint.encode(), replicas: shard.replicas.iter().map(replica).collect() }
-    decodes |message| { leader_hint: Field::decode(message.leader)?, replicas: all(message.replicas, role_of_node)? }
+    encodes |shard| { id: 0, leader: shard.leader_hint.encode(), former_leader: shard.former_leader.encode(), replicas: shard.replicas.iter().map(replica).collect() }
+    decodes |message| { leader_hint: Field::decode(message.leader)?, former_leader: Field::decode(message.former_leader)?, replicas: all(message.replicas, role_of_node)? }
 }
 twins! {
     ShardDurability = meta::ShardDurability { changed_at, confirmed_at, reported_ms }

@@ -140,6 +140,8 @@ pub(super) struct FollowerReadPart<'b> {
     pub(super) demand: ReadRequirement,
     pub(super) count: u32,
     pub(super) commands: &'b [u8],
+    /// It has scripts or transactions.
+    pub(super) scripts: bool,
 }
 
 #[derive(Debug)]
@@ -316,8 +318,8 @@ impl BatchBuilder {
         };
         let parts = self.parts.iter().enumerate().filter(move |(_, part)| may_be(part));
         parts.map(|(at, part)| {
-            let OpenPart { of, database, count, ref commands, demand, .. } = *part;
-            (at, FollowerReadPart { link: of.link, database, demand, count, commands })
+            let OpenPart { of, database, count, ref commands, demand, scripts, .. } = *part;
+            (at, FollowerReadPart { link: of.link, database, demand, count, commands, scripts })
         })
     }
 
@@ -558,7 +560,9 @@ impl BatchBuilder {
         let args = [prepared.conditions.as_slice(), prepared.records.as_slice()];
         self.once.clone_from(&prepared.once);
         self.only_reads = prepared.only_reads;
-        let context = CommandContext { manner: prepared.manner(context.manner), ..context };
+        let is_readable = wire::commands(&prepared.records).all(is_follower_readable);
+        let reads = if is_readable { context.reads } else { ReadLevel::Linearizable };
+        let context = CommandContext { manner: prepared.manner(context.manner), reads, ..context };
         let part = prepared.link.map(|link| self.add(link, head, context, args.into_iter()));
         (self.once, self.only_reads) = (None, false);
         self.calls_by_sha |= self.is_spread
@@ -606,7 +610,11 @@ impl BatchBuilder {
             None => self.open(PartRoute { link, logged, writes }, context.database, behind_writes && !logged),
         };
         self.place_bytes += window::place_bytes(head.command.spec());
-        let level = if is_follower_readable(head.command) { context.reads } else { ReadLevel::Linearizable };
+        let level = if self.only_reads || is_follower_readable(head.command) {
+            context.reads
+        } else {
+            ReadLevel::Linearizable
+        };
         if context.crosses {
             // A script may turn out to use the keys of any shard.
             let may_stray = is_script(head.command)

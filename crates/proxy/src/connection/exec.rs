@@ -16,7 +16,7 @@ use super::{
     CommandStep, Connection, Output, TimeSlice,
     batch_builder::{BatchBuilder, CommandContext},
     error_line,
-    for_shards::note_writes,
+    for_shards::{note_seen, note_writes},
     outbox::receivers,
     output::NOTABLE_BYTES,
     requests::Requests,
@@ -166,6 +166,7 @@ pub(super) fn begin(
                 Command::Proxy(command) => Some(message_of(db, command, &Args::new(&queued.words()[1..]))),
                 Command::Engine(_) => None,
             });
+            note_seen(session, db, builder.table(), context.reads);
             builder.exec(&prepared, messages.collect(), context, output);
         }
     }

@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use meridian_command::{Command, ProxyCommand};
+use meridian_command::{Command, ProxyCommand, ReplyError};
 use meridian_router::local::{FollowerReadReply, ReadPoint};
 use meridian_rt::clock::Instant;
 use meridian_topology::ReadLevel;
@@ -70,6 +70,12 @@ impl Connection {
     }
 }
 
+/// Whether a replica may not have a script or a function yet that the leader has.
+fn lacks_script(part: FollowerReadPart<'_>, replies: &[u8]) -> bool {
+    let has = |error: ReplyError| replies.windows(error.line().len()).any(|window| window == error.line());
+    part.scripts && (has(ReplyError::NO_SCRIPT) || has(ReplyError::FUNCTION_NOT_FOUND))
+}
+
 impl BatchBuilder {
     async fn read_from_followers(&self, seen: &SharedPositions, db: &Arc<DatabaseState>) -> FollowerReplies {
         let since = Instant::now();
@@ -98,6 +104,7 @@ impl BatchBuilder {
             let Some(wanted) = part.demand.of(link.shard(), version, seen) else { continue };
             let mut replies = Vec::with_capacity(part.commands.len() * 2 + 64);
             match db.process.router.follower_read(link, part.database, wanted, part.commands, &mut replies) {
+                FollowerReadReply::Done(_) if lacks_script(part, &replies) => {}
                 FollowerReadReply::Done(shown) => {
                     note(part, shown);
                     parts[at] = Some(Ok(replies.into()));
@@ -114,7 +121,7 @@ impl BatchBuilder {
             (at, part, answer.await)
         });
         for (at, part, answer) in join_all(later).await {
-            if let Some((replies, shown)) = answer {
+            if let Some((replies, shown)) = answer.filter(|(replies, _)| !lacks_script(part, replies)) {
                 note(part, shown);
                 parts[at] = Some(Ok(replies));
             }

@@ -21,8 +21,7 @@ pub(crate) fn is_follower_readable(command: EngineCommand) -> bool {
     let spec = command.spec();
     spec.access == Access::Read
         && !spec.is_write()
-        && spec.group != Group::Scripting
-        && spec.route != Route::Script
+        && (spec.group != Group::Scripting || spec.route == Route::Script)
         // Only the leader knows a key's last access time and access frequency.
         && !matches!(command, EngineCommand::ObjectIdletime | EngineCommand::ObjectFreq)
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use meridian_command::{EngineCommand, Protocol, ReplyError, number::parse_i64, wire};
 use meridian_router::{BatchPart, Link, PartWaiter, Router, RoutingTable, ShardCall, WaitFor};
-use meridian_topology::{DatabaseId, slot_of};
+use meridian_topology::{DatabaseId, Feature, slot_of};
 use parking_lot::Mutex;
 
 use crate::{
@@ -160,7 +160,8 @@ pub(crate) fn watch<'k>(
     })
 }
 
-/// Begins the watches of new keys of one shard.
+/// Begins the watches of new keys of one shard: under the leader's lease if it records the database's changes, and otherwise
+/// with a log entry, from which on it does.
 async fn watch_at(
     watches: &Mutex<Watches>,
     table: &RoutingTable,
@@ -172,10 +173,29 @@ async fn watch_at(
         let watches = watches.lock();
         (Arc::clone(&watches.router), watches.database)
     };
-    let mut call = ShardCall::new(database).planned_at(table.version_on(database, link.shard()));
-    let head = head(EngineCommand::WatchKeys, db_index);
-    keys.iter().for_each(|key| call.push(head, std::iter::once(key.as_slice())));
-    let replies = router.execute(link, call.logged(true)).await?;
+    let ask = |command| {
+        let mut call = ShardCall::new(database).planned_at(table.version_on(database, link.shard()));
+        keys.iter().for_each(|key| call.push(head(command, db_index), std::iter::once(key.as_slice())));
+        router.execute(link, call.logged(command == EngineCommand::WatchKeys))
+    };
+    let mut unlogged = None;
+    if table.format().has(Feature::RecentChanges) {
+        let replies = ask(EngineCommand::WatchMoment).await?;
+        unlogged = Some(replies)
+            .filter(|replies| replies.iter().all(|reply| moment_in(reply).is_ok_and(|moment| moment > 0)));
+    }
+    let replies = match unlogged {
+        Some(replies) => {
+            // The shard remembers changes for seconds only, and the transaction may take longer.
+            watches.lock().send(
+                link,
+                head(EngineCommand::WatchKeys, db_index),
+                keys.iter().map(Vec::as_slice),
+            );
+            replies
+        }
+        None => ask(EngineCommand::WatchKeys).await?,
+    };
     let mut replies = replies.iter();
     let mut outcome = Ok(());
     let begun = &mut watches.lock().begun;

@@ -18,13 +18,15 @@ use openraft::raft::AppendError;
 use tokio::sync::mpsc;
 
 use super::{
-    PeerLink, RaftPeer,
+    PeerLink, PeerLinks, RaftPeer,
     writer::{AppendUrgency, OutgoingAppend, entry_bytes},
 };
 use crate::{
     adaptive_timeout::AdaptiveTimeouts,
+    compression::{self, Distance},
     lease::LeaderLease,
-    network::unreachable,
+    machine::StateMachine,
+    network::{ReplicaConnection, unreachable},
     types::{AppendRequest, AppendResult, LogId, RpcError},
     wire,
 };
@@ -33,6 +35,9 @@ use crate::{
 const WINDOW_REQUESTS: usize = 256;
 /// No further request is sent while this many bytes are in flight. The last one may exceed it.
 const WINDOW_BYTES: usize = 8 << 20;
+
+/// A session looks up its peer's region and the cluster's format once in this many requests.
+const REQUESTS_PER_DISTANCE: u64 = 64;
 
 /// Followers that serve no reads learn of commits at most this often while entries flow, so that they apply several at
 /// once. No client waits for that.
@@ -65,6 +70,20 @@ impl CommitAnnouncer {
     }
 }
 
+/// Compresses and counts the proposals among entries for another region. Returns the bytes of all on the wire.
+fn prepare_for_abroad(entries: &mut [pb::Entry], compresses: bool, machine: &dyn StateMachine) -> usize {
+    let is_proposal =
+        |entry: &&mut pb::Entry| matches!(entry.kind(), pb::EntryKind::Normal | pb::EntryKind::Volatile);
+    for entry in entries.iter_mut().filter(is_proposal) {
+        if let Some(data) =
+            compression::for_abroad(&entry.data, &machine.owners(&entry.data), compresses, machine)
+        {
+            (entry.data, entry.compressed) = (data, true);
+        }
+    }
+    entries.iter().map(entry_bytes).sum()
+}
+
 /// A request that was not answered yet.
 struct InFlightAppend {
     sequence: u64,
@@ -93,6 +112,9 @@ impl Drop for AttachedLink {
 /// A stream of results for a stream of requests.
 pub(crate) struct ReplicationSession<S> {
     peer: Arc<RaftPeer>,
+    links: Arc<PeerLinks>,
+    machine: Arc<dyn StateMachine>,
+    distance: Distance,
     lease: Arc<LeaderLease>,
     shard: u32,
     /// Provides the lease length to request from the follower.
@@ -114,20 +136,16 @@ pub(crate) struct ReplicationSession<S> {
 }
 
 impl<S: Stream<Item = AppendRequest> + Unpin> ReplicationSession<S> {
-    pub(crate) fn new(
-        peer: Arc<RaftPeer>,
-        lease: Arc<LeaderLease>,
-        shard: u32,
-        timeouts: Arc<AdaptiveTimeouts>,
-        heartbeat: bool,
-        requests: S,
-    ) -> Self {
+    pub(crate) fn new(connection: &ReplicaConnection, requests: S) -> Self {
         ReplicationSession {
-            peer,
-            lease,
-            shard,
-            timeouts,
-            heartbeat,
+            peer: Arc::clone(&connection.peer),
+            links: Arc::clone(&connection.links),
+            machine: Arc::clone(&connection.machine),
+            distance: Distance::Near,
+            lease: Arc::clone(&connection.lease),
+            shard: connection.shard,
+            timeouts: Arc::clone(&connection.timeouts),
+            heartbeat: connection.heartbeat,
             requests: Some(requests),
             attached: None,
             pending: VecDeque::new(),
@@ -177,8 +195,16 @@ impl<S: Stream<Item = AppendRequest> + Unpin> ReplicationSession<S> {
         };
         let previous = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(previous);
-        let entries: Vec<_> = request.entries.into_iter().map(wire::entry_to_wire).collect();
+        let mut entries: Vec<_> = request.entries.into_iter().map(wire::entry_to_wire).collect();
+        // The window bounds the follower's memory, so it counts the bytes before their compression.
         let bytes = entries.iter().map(entry_bytes).sum();
+        if !heartbeat && sequence % REQUESTS_PER_DISTANCE == 1 {
+            self.distance = self.links.distance(self.peer.node);
+        }
+        let sent_bytes = match self.distance {
+            Distance::Near => bytes,
+            Distance::Abroad { compresses } => prepare_for_abroad(&mut entries, compresses, &*self.machine),
+        };
         let sent_at = Moment::now();
         let committed = match heartbeat || serves_reads {
             true => request.leader_commit,
@@ -197,7 +223,7 @@ impl<S: Stream<Item = AppendRequest> + Unpin> ReplicationSession<S> {
             lease_ms,
             last_index: self.timeouts.amnesia.last_index.load(Ordering::Acquire),
         };
-        if !attached.link.send(OutgoingAppend { request: wire, urgency, bytes, started: false }) {
+        if !attached.link.send(OutgoingAppend { request: wire, urgency, bytes: sent_bytes, started: false }) {
             return false;
         }
         if !heartbeat && bytes > 0 {

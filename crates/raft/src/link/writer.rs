@@ -323,7 +323,7 @@ fn cut(outgoing: &mut OutgoingAppend) -> pb::AppendRequest {
     let mut entries: Vec<pb::Entry> = rest.entries.drain(..whole).collect();
     if let Some(next) = rest.entries.first_mut() {
         let data = next.data.split_to(room.min(next.data.len()));
-        entries.push(pb::Entry { term: next.term, index: next.index, kind: next.kind, data, partial: true });
+        entries.push(pb::Entry { data, partial: true, ..*next });
     }
     outgoing.bytes = rest.entries.iter().map(entry_bytes).sum();
     outgoing.started = true;
@@ -356,7 +356,7 @@ mod tests {
 
     fn entry(index: u64, size: usize) -> pb::Entry {
         let data = Bytes::from(vec![index as u8; size]);
-        pb::Entry { term: 1, index, kind: pb::EntryKind::Normal.into(), data, partial: false }
+        pb::Entry { term: 1, index, kind: pb::EntryKind::Normal.into(), data, ..Default::default() }
     }
 
     fn append(session: u64, sequence: u64, after: u64, sizes: &[usize]) -> OutgoingAppend {

@@ -133,7 +133,7 @@ mod tests {
     }
 
     fn entry(index: u64, data: &'static [u8], partial: bool) -> pb::Entry {
-        pb::Entry { term: 1, index, kind: 2, data: Bytes::from_static(data), partial }
+        pb::Entry { term: 1, index, kind: 2, data: Bytes::from_static(data), partial, compressed: false }
     }
 
     #[test]

@@ -80,6 +80,7 @@ impl BlockWriter {
     fn write(&mut self, writer: &mut SnapshotWriter, source: &mut dyn SnapshotSource) -> io::Result<bool> {
         let next = source.next_chunk()?;
         if let Some(chunk) = &next {
+            frames::put_owners(&mut self.0, &source.owners());
             frames::put_head(&mut self.0, chunk);
             self.0.extend_from_slice(chunk);
         }

@@ -1,24 +1,84 @@
 //! Frames snapshot chunks in a byte stream: each is prefixed with its length.
 //!
 //! A value is always in one chunk, however large. The length has four bytes; if they are [`LONG_LENGTH_MARKER`], the
-//! next eight hold the real length.
+//! next eight hold the real length. From format 7 on, [`OWNERS_MARKER`] may precede that: the databases of the chunk's bytes
+//! follow it, as `count u64`, and then `database u64 | end u64` for each run. `u64::MAX` stands for no database.
 
-use std::io;
+use std::{collections::VecDeque, io};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use meridian_topology::{DatabaseId, OwnedBytes};
 
 const LENGTH_BYTES: usize = 4;
 const LONG_LENGTH_MARKER: u32 = u32::MAX;
 const LONG_LENGTH_BYTES: usize = 8;
+const OWNERS_MARKER: u32 = u32::MAX - 1;
+
+/// Appends the owners of the next chunk's bytes, if it has any.
+pub(super) fn put_owners(out: &mut BytesMut, owners: &[OwnedBytes]) {
+    if !owners.is_empty() {
+        out.put_u32_le(OWNERS_MARKER);
+        out.put_u64_le(owners.len() as u64);
+    }
+    for OwnedBytes { owner, end } in owners {
+        out.put_u64_le(owner.map_or(u64::MAX, |database| database.0.into()));
+        out.put_u64_le(*end as u64);
+    }
+}
 
 /// Appends the length prefix of a chunk.
 pub(super) fn put_head(out: &mut BytesMut, chunk: &[u8]) {
     match u32::try_from(chunk.len()) {
-        Ok(length) if length != LONG_LENGTH_MARKER => out.put_u32_le(length),
+        Ok(length) if length < OWNERS_MARKER => out.put_u32_le(length),
         _ => {
             out.put_u32_le(LONG_LENGTH_MARKER);
             out.put_u64_le(chunk.len() as u64);
         }
+    }
+}
+
+fn torn() -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, "a snapshot ends within a chunk")
+}
+
+/// Tells which databases own the bytes of a stream of blocks.
+pub(super) struct OwnerReader<I> {
+    chunks: ChunkReader<I>,
+    /// The runs that end after `position`, by their offsets in the stream.
+    runs: VecDeque<OwnedBytes>,
+    position: usize,
+}
+
+impl<I: Iterator<Item = io::Result<Bytes>>> OwnerReader<I> {
+    pub(super) fn new(blocks: I) -> Self {
+        OwnerReader { chunks: ChunkReader::new(blocks), runs: VecDeque::new(), position: 0 }
+    }
+
+    /// Passes over the next `length` bytes.
+    pub(super) fn skip(&mut self, length: u64) -> io::Result<()> {
+        let step = super::BLOCK_BYTES as u64;
+        (0..length)
+            .step_by(super::BLOCK_BYTES)
+            .try_for_each(|done| self.take(step.min(length - done) as usize).map(drop))
+    }
+
+    /// The owners of the next `length` bytes, with offsets from their start.
+    pub(super) fn take(&mut self, length: usize) -> io::Result<Vec<OwnedBytes>> {
+        let start = self.position;
+        self.position += length;
+        while self.runs.back().is_none_or(|last| last.end < self.position) {
+            let chunk = self.chunks.read()?.ok_or_else(torn)?;
+            let end = self.chunks.gathered as usize - self.chunks.buffer.len();
+            let first = end - chunk.len();
+            self.runs.push_back(OwnedBytes { owner: None, end: first });
+            self.runs
+                .extend(self.chunks.owners.iter().map(|run| OwnedBytes { end: first + run.end, ..*run }));
+            self.runs.push_back(OwnedBytes { owner: None, end });
+        }
+        let mut taken: Vec<_> =
+            std::iter::from_fn(|| self.runs.pop_front_if(|run| run.end < self.position)).collect();
+        taken.extend(self.runs.front().map(|run| OwnedBytes { end: self.position, ..*run }));
+        Ok(taken.into_iter().map(|run| OwnedBytes { end: run.end - start, ..run }).collect())
     }
 }
 
@@ -27,36 +87,54 @@ pub(super) struct ChunkReader<I> {
     blocks: I,
     buffer: BytesMut,
     failed: bool,
+    /// The bytes that were taken from `blocks`.
+    gathered: u64,
+    /// Those of the last chunk.
+    owners: Vec<OwnedBytes>,
 }
 
 impl<I: Iterator<Item = io::Result<Bytes>>> ChunkReader<I> {
     pub(super) fn new(blocks: I) -> Self {
-        ChunkReader { blocks, buffer: BytesMut::new(), failed: false }
+        ChunkReader { blocks, buffer: BytesMut::new(), failed: false, gathered: 0, owners: Vec::new() }
     }
 
     /// Buffers at least `count` bytes, allocating only as they arrive. Returns false if the stream ends first.
     fn gather(&mut self, count: usize) -> io::Result<bool> {
         while self.buffer.len() < count {
             match self.blocks.next() {
-                Some(block) => self.buffer.extend_from_slice(&block?),
+                Some(block) => {
+                    let block = block?;
+                    self.gathered += block.len() as u64;
+                    self.buffer.extend_from_slice(&block);
+                }
                 None => return Ok(false),
             }
         }
         Ok(true)
     }
 
+    fn read_u64(&mut self) -> io::Result<u64> {
+        if self.gather(LONG_LENGTH_BYTES)? { Ok(self.buffer.get_u64_le()) } else { Err(torn()) }
+    }
+
     fn read(&mut self) -> io::Result<Option<Bytes>> {
-        let torn = || io::Error::new(io::ErrorKind::InvalidData, "a snapshot ends within a chunk");
-        if !self.gather(LENGTH_BYTES)? {
-            return if self.buffer.is_empty() { Ok(None) } else { Err(torn()) };
-        }
-        let mut length = u64::from(self.buffer.get_u32_le());
-        if length == u64::from(LONG_LENGTH_MARKER) {
-            if !self.gather(LONG_LENGTH_BYTES)? {
-                return Err(torn());
+        self.owners.clear();
+        let length = loop {
+            if !self.gather(LENGTH_BYTES)? {
+                return if self.buffer.is_empty() && self.owners.is_empty() { Ok(None) } else { Err(torn()) };
             }
-            length = self.buffer.get_u64_le();
-        }
+            match self.buffer.get_u32_le() {
+                OWNERS_MARKER => {
+                    for _ in 0..self.read_u64()? {
+                        let owner = u32::try_from(self.read_u64()?).ok().map(DatabaseId);
+                        let end = self.read_u64()? as usize;
+                        self.owners.push(OwnedBytes { owner, end });
+                    }
+                }
+                LONG_LENGTH_MARKER => break self.read_u64()?,
+                length => break u64::from(length),
+            }
+        };
         let length = usize::try_from(length).map_err(|_| torn())?;
         if !self.gather(length)? {
             return Err(torn());
@@ -130,6 +208,38 @@ mod tests {
         #[test]
         fn garbage_does_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             let _ = read(&bytes, 7);
+        }
+    }
+
+    #[test]
+    fn every_byte_has_its_owner_wherever_the_blocks_end() {
+        let mut stream = BytesMut::new();
+        let run = |id: Option<u32>, end| OwnedBytes { owner: id.map(DatabaseId), end };
+        let chunks = [&b"..aaabb."[..], b"..", b"bbbbba"];
+        let owners = [
+            vec![run(None, 2), run(Some(97), 5), run(Some(98), 7)],
+            vec![],
+            vec![run(Some(98), 5), run(Some(97), 6)],
+        ];
+        for (chunk, owners) in chunks.iter().zip(&owners) {
+            put_owners(&mut stream, owners);
+            put_head(&mut stream, chunk);
+            stream.extend_from_slice(chunk);
+        }
+        for size in 1..=stream.len() {
+            let blocks = || stream.chunks(size).map(|block| Ok(Bytes::copy_from_slice(block)));
+            assert_eq!(ChunkReader::new(blocks()).collect::<io::Result<Vec<_>>>().unwrap(), chunks);
+            let mut reader = OwnerReader::new(blocks());
+            let mut owned = Vec::new();
+            for block in stream.chunks(size) {
+                let mut start = 0;
+                for OwnedBytes { owner, end } in reader.take(block.len()).unwrap() {
+                    let bytes = &block[std::mem::replace(&mut start, end)..end];
+                    assert!(owner.is_none_or(|id| bytes.iter().all(|byte| u32::from(*byte) == id.0)));
+                    owned.extend(bytes.iter().filter(|_| owner.is_some()));
+                }
+            }
+            assert_eq!(String::from_utf8(owned).unwrap(), "aaabbbbbbba");
         }
     }
 }

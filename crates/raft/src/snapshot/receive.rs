@@ -62,7 +62,11 @@ pub(crate) async fn receive(
     }
     let mut writer = resume(replica, &offer)?;
     let mut next = Some(first);
-    while let Some(chunk) = next {
+    while let Some(mut chunk) = next {
+        if chunk.compressed {
+            let data = chunk.data;
+            chunk.data = offload(move || crate::compression::expand(&data)).await?;
+        }
         if chunk.offset != writer.bytes()
             || chunk.data.len() as u64 > offer.length.saturating_sub(writer.bytes())
         {

@@ -9,10 +9,12 @@ use meridian_rt::{blocking::offload, clock::Instant};
 use meridian_storage::SnapshotReader;
 use openraft::{errors::StreamingError, raft::SnapshotResponse};
 
-use super::store::SnapshotHandle;
+use super::{frames::OwnerReader, store::SnapshotHandle};
 use crate::{
-    link::{self, PeerLinks},
-    network::unreachable,
+    compression::{self, Distance},
+    link,
+    machine::StateMachine,
+    network::{ReplicaConnection, unreachable},
     progress::ApplyProgress,
     types::{RaftTypeConfig, Snapshot, Vote},
     wire,
@@ -22,13 +24,12 @@ use crate::{
 const OFFER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Sends a snapshot and waits until it is installed.
 pub(crate) async fn send(
-    links: &PeerLinks,
-    target: u64,
-    progress: &Arc<ApplyProgress>,
+    connection: &ReplicaConnection,
     vote: &Vote,
     snapshot: Snapshot,
-    bytes_per_second: u64,
 ) -> Result<SnapshotResponse<RaftTypeConfig>, StreamingError<RaftTypeConfig>> {
+    let ReplicaConnection { links, progress, machine, .. } = connection;
+    let target = connection.peer.node;
     let SnapshotHandle::Kept(file) = snapshot.snapshot else {
         return Err(unreachable("a snapshot that is not finished").into());
     };
@@ -52,18 +53,61 @@ pub(crate) async fn send(
     let reply = offered.await.map_err(|_| unreachable("the snapshot offer timed out"))?.map_err(refused)?;
     let offset = reply.into_inner().offset.min(file.bytes());
     tracing::info!(shard, target, bytes = file.bytes(), offset, "sending a snapshot");
-    let opened = offload(move || file.reader_at(offset)).await;
+    let distance = links.distance(target);
+    let machine = Arc::clone(machine);
+    let opened = offload(move || {
+        let mut abroad = None;
+        if let Distance::Abroad { compresses } = distance {
+            let mut owners = OwnerReader::new(file.reader());
+            owners.skip(offset)?;
+            abroad = Some(Abroad { owners, compresses, machine });
+        }
+        Ok(Blocks { file: file.reader_at(offset)?, abroad })
+    });
     let blocks = opened
+        .await
         .inspect_err(|error| replace_if_damaged(progress, error))
         .map_err(|error| unreachable(&format!("the snapshot cannot be read: {error}")))?;
-    let chunks = throttled(blocks, Arc::clone(progress), offer, offset, bytes_per_second);
+    let chunks = throttled(blocks, Arc::clone(progress), offer, offset, connection.snapshot_bytes_per_second);
     let response = client.send_snapshot(chunks).await.map_err(refused)?;
     let vote = wire::vote_from_wire(response.into_inner().vote).map_err(|error| unreachable(error.0))?;
     Ok(SnapshotResponse::new(vote))
 }
 
+/// The blocks of a snapshot file, as they are sent.
+struct Blocks {
+    file: SnapshotReader,
+    abroad: Option<Abroad>,
+}
+
+/// The state of a transfer to another region.
+struct Abroad {
+    /// Reads the same file a chunk ahead.
+    owners: OwnerReader<SnapshotReader>,
+    compresses: bool,
+    machine: Arc<dyn StateMachine>,
+}
+
+/// A block of a file, and its compressed form if that is to be sent.
+#[derive(Default)]
+struct Block {
+    data: Bytes,
+    compressed: Option<Bytes>,
+}
+
+impl Blocks {
+    fn next(&mut self) -> io::Result<Option<Block>> {
+        let Some(data) = self.file.next().transpose()? else { return Ok(None) };
+        let Some(Abroad { owners, compresses, machine }) = &mut self.abroad else {
+            return Ok(Some(Block { data, compressed: None }));
+        };
+        let compressed = compression::for_abroad(&data, &owners.take(data.len())?, *compresses, &**machine);
+        Ok(Some(Block { data, compressed }))
+    }
+}
+
 struct SnapshotTransfer {
-    blocks: Option<SnapshotReader>,
+    blocks: Option<Blocks>,
     progress: Arc<ApplyProgress>,
     /// The header, until it is sent.
     offer: Option<pb::SnapshotOffer>,
@@ -74,7 +118,7 @@ struct SnapshotTransfer {
 }
 
 fn throttled(
-    blocks: SnapshotReader,
+    blocks: Blocks,
     progress: Arc<ApplyProgress>,
     offer: pb::SnapshotOffer,
     offset: u64,
@@ -99,26 +143,29 @@ impl SnapshotTransfer {
     async fn next(&mut self) -> Option<pb::SnapshotChunk> {
         let due = Duration::from_secs_f64(self.sent as f64 / self.bytes_per_second as f64);
         tokio::time::sleep_until(self.started + due).await;
-        let mut data = Bytes::new();
-        if self.offer.is_none() {
-            data = self.read().await?;
-        }
-        let chunk = pb::SnapshotChunk { offer: self.offer.take(), offset: self.offset, data };
-        self.offset += chunk.data.len() as u64;
-        self.sent += chunk.data.len() as u64;
-        Some(chunk)
+        let Block { data, compressed } =
+            if self.offer.is_none() { self.read().await? } else { Block::default() };
+        let offset = self.offset;
+        self.offset += data.len() as u64;
+        self.sent += data.len() as u64;
+        Some(pb::SnapshotChunk {
+            offer: self.offer.take(),
+            offset,
+            compressed: compressed.is_some(),
+            data: compressed.unwrap_or(data),
+        })
     }
 
     /// The next block of the file; `None` at its end or on an error. The receiver then reports the snapshot as
     /// incomplete.
-    async fn read(&mut self) -> Option<Bytes> {
+    async fn read(&mut self) -> Option<Block> {
         let mut blocks = self.blocks.take()?;
         let (blocks, block) = offload(move || {
             let block = blocks.next();
             (blocks, block)
         })
         .await;
-        match block? {
+        match block.transpose()? {
             Ok(block) => {
                 self.blocks = Some(blocks);
                 Some(block)

@@ -62,11 +62,16 @@ fn snapshot() -> (pb::SnapshotOffer, Vec<u8>) {
 }
 
 fn chunks(offer: &pb::SnapshotOffer, data: &[u8], from: usize, to: usize) -> Vec<pb::SnapshotChunk> {
-    let head = pb::SnapshotChunk { offer: Some(offer.clone()), offset: from as u64, data: Bytes::new() };
+    let head = pb::SnapshotChunk {
+        compressed: false,
+        offer: Some(offer.clone()),
+        offset: from as u64,
+        data: Bytes::new(),
+    };
     let mut chunks = vec![head];
     for start in (from..to).step_by(10_000) {
         let data = Bytes::copy_from_slice(&data[start..to.min(start + 10_000)]);
-        chunks.push(pb::SnapshotChunk { offer: None, offset: start as u64, data });
+        chunks.push(pb::SnapshotChunk { compressed: false, offer: None, offset: start as u64, data });
     }
     chunks
 }
@@ -159,7 +164,8 @@ async fn messages_for_others_are_refused() {
 #[tokio::test(start_paused = true)]
 async fn a_stream_that_makes_no_sense_is_ended() {
     let (cluster, mut client) = one_node().await;
-    let entry = |index| pb::Entry { term: 3, index, kind: 2, data: Bytes::new(), partial: false };
+    let entry =
+        |index| pb::Entry { term: 3, index, kind: 2, data: Bytes::new(), partial: false, compressed: false };
     let good = pb::AppendRequest { shard: 1, session: 1, sequence: 1, vote: vote(), ..Default::default() };
     let gap = pb::AppendRequest { entries: vec![entry(4)], ..good.clone() };
     let piece = pb::AppendRequest { session: 5, entries: vec![entry(0)], partial: true, ..good.clone() };

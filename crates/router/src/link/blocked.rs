@@ -272,9 +272,10 @@ impl Link {
         let Some(origin) = state.waiting.tickets.get(&ticket).copied() else { return };
         let late = match outcome {
             BatchOutcome::Done(reply) => BlockedReply::Reply(reply),
-            BatchOutcome::WaiterUnknown | BatchOutcome::Malformed | BatchOutcome::Overtaken => {
-                BlockedReply::Lost
-            }
+            BatchOutcome::WaiterUnknown
+            | BatchOutcome::Malformed
+            | BatchOutcome::Overtaken
+            | BatchOutcome::Early(_) => BlockedReply::Lost,
             BatchOutcome::NotLeader(hint) => return self.search(state, hint),
             // A poll names no database, so a redirect is unexpected here.
             BatchOutcome::Moved(_)

@@ -142,6 +142,31 @@ impl LinkState {
         }
     }
 
+    /// Whether the leader may answer an item under its lease, if it changes nothing. No copy of it must have been sent, and it
+    /// must not overtake another command of its client.
+    #[inline]
+    pub(super) fn may_answer_early(&self, index: usize) -> bool {
+        let item = &self.items[index];
+        let may_change_nothing =
+            |command: EngineCommand| command.is_pop() || command.read_only_form().is_some();
+        let is_first = |lane: &Lane| lane.open.first() == Some(&(self.first_ticket + index as u64));
+        item.logged
+            && item.count == 1
+            && wire::commands(&item.commands).next().is_some_and(may_change_nothing)
+            && (item.sends, item.first_sequence) == (0, 0)
+            && item.is_in_lane()
+            && self.lanes.by_client.get(&item.client).is_some_and(is_first)
+    }
+
+    /// Delivers the reply to a write that changes nothing. The item leaves its lane, and stays to fill its place in the session.
+    pub(super) fn answer_early(&mut self, index: usize, reply: Bytes, answers: &mut CompletedParts) {
+        self.close(index);
+        self.abandon(index);
+        let item = &mut self.items[index];
+        (item.resolved, item.client) = (false, 0);
+        answers.extend(item.waiter.take().map(|waiter| (waiter, Ok(reply))));
+    }
+
     /// Schedules a client for the next [`Link::advance`].
     pub(super) fn stir(&mut self, client: u64) {
         self.lanes.stirred.push(client);

@@ -136,9 +136,7 @@ fn where_to(record: &Record<'_>, table: &RoutingTable, database: DatabaseId) -> 
         // Their caller starts again on all shards.
         return Err(ReplyError::TRANSACTION_MOVED);
     }
-    let is_of_keys =
-        matches!(command, EngineCommand::ExecuteAll | EngineCommand::WatchKeys | EngineCommand::UnwatchKeys);
-    if !is_of_keys {
+    if command != EngineCommand::ExecuteAll && !command.is_about_watches() {
         let (call, name) = inner.call();
         return plan(command.spec(), &call, name, table, database);
     }

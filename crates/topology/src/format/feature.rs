@@ -239,6 +239,14 @@ features! {
     RoutineEvents = 7,
     /// An `OOM` error says so if the limit is the quota of the database. A script can store that text.
     QuotaErrors = 7,
+    /// A shard remembers the recent changes of a database that uses `WATCH`, so that a watch can begin outside the log.
+    RecentChanges = 7,
+    /// A leader answers a write that changes nothing under its lease, and logs only the reply.
+    EarlyReplies = 7,
+    /// Entries and snapshots are compressed between regions, and snapshot files name the databases of their bytes.
+    Compression = 7,
+    /// The map remembers the leader that a shard without a home has lost to another region.
+    FormerLeaders = 7,
 }
 
 #[cfg(test)]
@@ -337,6 +345,10 @@ mod tests {
                 EarlierExpiry,
                 RoutineEvents,
                 QuotaErrors,
+                RecentChanges,
+                EarlyReplies,
+                Compression,
+                FormerLeaders,
             ],
         ),
     ];

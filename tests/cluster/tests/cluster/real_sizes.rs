@@ -5,6 +5,7 @@
 mod case;
 mod data;
 mod growth;
+mod regions;
 mod search;
 
 use anyhow::Result;

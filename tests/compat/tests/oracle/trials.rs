@@ -299,7 +299,7 @@ fn a_script_that_any_limit_stops_has_no_effect_even_if_it_catches_the_error() {
     pair.run(&plain(&words("SET kept before PX 5000")));
     pair.run(&plain(&words("SETRANGE large 100000 x")));
     pair.run(&plain(&words("SETRANGE mega 1000000 x")));
-    pair.run(&make(EngineCommand::WatchKeys, &[b"kept"]).1);
+    pair.run_in(DIRECT, &make(EngineCommand::WatchKeys, &[b"kept"]).1);
     pair.run(&make(EngineCommand::Setting, &[b"command-max-work", b"20000000"]).1);
     pair.run(&make(EngineCommand::Setting, &[b"script-max-memory", b"8mb"]).1);
     let many = |count: u32, value: &str| format!("local t = {{}} for i = 1, {count} do t[i] = {value} end");
@@ -420,7 +420,10 @@ fn a_trial_pays_for_the_watched_keys_that_its_redo_visits() {
     let mut pair = Pair::new(0);
     let keys: Vec<String> = (0..2000).map(|key| key.to_string()).collect();
     pair.run(&plain(&texts(&["EVAL", "for i = 0, 1999 do redis.call('set', i, 1) end", "0"])));
-    pair.run(&make(EngineCommand::WatchKeys, &keys.iter().map(String::as_bytes).collect::<Vec<_>>()).1);
+    pair.run_in(
+        DIRECT,
+        &make(EngineCommand::WatchKeys, &keys.iter().map(String::as_bytes).collect::<Vec<_>>()).1,
+    );
     pair.run(&make(EngineCommand::Setting, &[b"command-max-work", b"1000000"]).1);
     let swaps = transaction(&vec![plain(&words("SWAPDB 0 1")); 500]);
     let [direct, tried] = pair.apply(DIRECT, &swaps, &as_trial(&swaps));

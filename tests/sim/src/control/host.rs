@@ -77,6 +77,9 @@ async fn serve(world: &World, host: NodeId, node: &Node) -> Action {
     if let Some(restores) = &world.restores {
         restores.attach(&member);
     }
+    if world.scenario.seed >= super::FIRST_REGIONS_SEED {
+        tokio::spawn(super::regions::serve_clients(world.clients.clone(), host, Arc::clone(&member)));
+    }
     let mut stopping = world.stopping.subscribe();
     tokio::select! {
         _ = stopping.wait_for(|hosts| hosts.contains(&host)) => Action::CutPower(host),

@@ -160,7 +160,7 @@ fn leaders(world: &World) -> Vec<(ShardId, NodeId, u64)> {
     found
 }
 
-async fn until(what: &'static str, holds: impl Fn() -> bool) -> Result<(), Violation> {
+pub(super) async fn until(what: &'static str, holds: impl Fn() -> bool) -> Result<(), Violation> {
     let polls = async {
         while !holds() {
             sleep(POLL_INTERVAL).await;
@@ -170,6 +170,6 @@ async fn until(what: &'static str, holds: impl Fn() -> bool) -> Result<(), Viola
     check(what, is_in_time, format!("not within {WAIT_TIMEOUT:?}"))
 }
 
-fn check(claim: &'static str, holds: bool, evidence: String) -> Result<(), Violation> {
+pub(super) fn check(claim: &'static str, holds: bool, evidence: String) -> Result<(), Violation> {
     if holds { Ok(()) } else { Err(Violation::new(claim, evidence)) }
 }

@@ -26,6 +26,8 @@ pub(super) enum Action {
     CutPower(NodeId),
     Cut(NodeId, NodeId),
     Mend(NodeId, NodeId),
+    /// Sets the time that every message between two nodes takes.
+    Delay(NodeId, NodeId, Duration),
     /// Holds back the messages between the operator and a node, or delivers them.
     HoldOperator(NodeId, bool),
     /// Sets the error of the clock, in milliseconds.

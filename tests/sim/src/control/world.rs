@@ -51,6 +51,8 @@ pub(super) struct World {
     pub(super) restores: Option<Arc<restores::Shared>>,
     /// The result of the run for people, if it is not the number of acknowledged writes.
     pub(super) summary: Mutex<Option<String>>,
+    /// The clients that wait to be started beside each host's proxy.
+    pub(super) clients: super::regions::PendingClients,
     disks: SimDisks,
 }
 
@@ -61,6 +63,7 @@ impl World {
         Arc::new(World {
             restores: scenario.restores.clone().map(shared),
             summary: Mutex::default(),
+            clients: Default::default(),
             trace,
             skews: scenario.hosts().map(|host| (host, Skew::default())).collect(),
             members: Mutex::default(),

@@ -31,7 +31,12 @@ mod tests {
     #[test]
     fn two_leaders_of_a_term_are_found() {
         let mut watch = OneLeader::default();
-        let said = |term, leader| Leadership { term, leader: Some(NodeId(leader)), ready: false };
+        let said = |term, leader| Leadership {
+            term,
+            leader: Some(NodeId(leader)),
+            ready: false,
+            ..Leadership::default()
+        };
         assert!(watch.watch(ShardId(1), NodeId(1), said(1, 1)).is_ok());
         assert!(watch.watch(ShardId(1), NodeId(2), said(1, 1)).is_ok());
         assert!(watch.watch(ShardId(2), NodeId(2), said(1, 2)).is_ok());

@@ -131,6 +131,15 @@ impl ScriptHost for ShardHost<'_, '_> {
         {
             return Err(Refused::Error(reason.line().to_vec()));
         }
+        // A write in flight has an earlier time, so a script that is told the time must see it.
+        let needs_log = || {
+            command.spec().is_write()
+                || command.spec().flags.contains(Flags::MAY_REPLICATE)
+                || matches!(command, Command::Proxy(ProxyCommand::Time | ProxyCommand::Lastsave))
+        };
+        if self.ends_dry_run(needs_log) {
+            return Err(Refused::NotFromScripts);
+        }
         let meter = self.meter();
         let has_budget = self.format().has(Feature::Budgets);
         let before = meter.work();
@@ -170,7 +179,8 @@ impl ScriptHost for ShardHost<'_, '_> {
             }
         }
         let failed = reply.get(start) == Some(&b'-');
-        if failed {
+        // The script could catch an error that it would not get in the log, such as that for a key of another shard.
+        if failed && !self.ends_dry_run(|| true) {
             let line = reply[start + 1..].strip_suffix(b"\r\n").unwrap_or_default();
             self.tell_error(None);
             self.error = Some(ReplyError::from_bytes(line.to_vec()));
@@ -191,6 +201,17 @@ impl<'k> ShardHost<'_, 'k> {
             ExecutionTarget::Log(writer) => writer.meter(),
             ExecutionTarget::Read(reader) => reader.meter(),
         }
+    }
+
+    /// Sends a dry run to the log if it `needs_log`. Returns whether it has.
+    #[inline]
+    fn ends_dry_run(&self, needs_log: impl FnOnce() -> bool) -> bool {
+        let ExecutionTarget::Read(reader) = &self.place else { return false };
+        let ends = reader.is_dry_run && needs_log();
+        if ends {
+            reader.ask_for_log();
+        }
+        ends
     }
 
     #[cold]

@@ -40,9 +40,10 @@ pub fn in_place_of_reads(commands: &[u8]) -> Option<(u32, Vec<u8>)> {
     runs_on_leader_alone(commands).then_some((count, records))
 }
 
-/// Whether `is_true` holds for the source of any EVAL_RO script in a batch.
+/// Whether `is_true` holds for the source of any EVAL or EVAL_RO script in a batch.
 pub(crate) fn any_text(commands: &[u8], is_true: impl Fn(&[u8]) -> bool) -> bool {
-    let mut calls = calls(commands).filter(|call| call.head.command == EngineCommand::EvalRo);
+    let mut calls = calls(commands)
+        .filter(|call| matches!(call.head.command, EngineCommand::Eval | EngineCommand::EvalRo));
     calls.any(|call| run::text_of(&call.args()).is_some_and(&is_true))
 }
 

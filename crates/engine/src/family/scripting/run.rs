@@ -336,8 +336,8 @@ fn script_outside(
     program: &Program,
     reply: &mut ReplyWriter<'_>,
 ) -> Outcome {
-    admitted(program.flags()?, true)?;
-    let call = Call { program, name: program.sha(), keys: parts.keys, args: parts.args, read_only: true };
+    let read_only = admitted(program.flags()?, !reader.is_dry_run)?;
+    let call = Call { program, name: program.sha(), keys: parts.keys, args: parts.args, read_only };
     outside(reader, parts.bounds, &call, None, reply, |host, terms, reply| {
         run_script(host, terms, &call, reply)
     })
@@ -348,11 +348,11 @@ pub(crate) fn fcall_ro(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWri
     let found = reader.scripts().and_then(|known| known.libraries().function(&name));
     let (info, library) = found.ok_or(ReplyError::FUNCTION_NOT_FOUND)?;
     let parts = ScriptCallParts::of(args, ReplyError::FUNCTION_KEYS)?;
-    admitted_function(info.flags, true, reply.is_lenient())?;
+    let read_only = admitted_function(info.flags, !reader.is_dry_run, reply.is_lenient())?;
     let program = &library.program;
     let name = info.name.as_str();
     let shown = FunctionCall::new(args.from(1).iter(), reader.now_ms(), LibraryCounts::of(reader));
-    let call = Call { program, name, keys: parts.keys, args: parts.args, read_only: true };
+    let call = Call { program, name, keys: parts.keys, args: parts.args, read_only };
     outside(reader, parts.bounds, &call, Some(shown), reply, |host, terms, reply| {
         call_function(host, terms, &call, reply)
     })
@@ -375,7 +375,7 @@ fn outside(
     let place = ExecutionTarget::Read(&mut inner);
     let report = ScriptReport::default();
     let error = None;
-    let may_write = false;
+    let may_write = !call.read_only;
     let full = false;
     let mut host = ShardHost { place, slots, grant, is_monitored, report, error, db_index, may_write, full };
     let outcome = reader.meter().with_script_budget(|| {
@@ -385,6 +385,9 @@ fn outside(
     });
     if guard.finish() && outcome.is_err() {
         reader.note_killed();
+    }
+    if reader.is_dry_run && outcome.is_err() {
+        reader.ask_for_log();
     }
     reader.tell(host.report);
     reader.absorb(&inner);

@@ -109,8 +109,9 @@ pub(super) fn conditions_hold(writer: &mut Writer<'_>, conditions: &[WatchCondit
         // Reclaim the key first if it has expired, so that the expiry counts as a change.
         writer.exists(writer.key(condition.key));
         let database = writer.database();
-        let watched = &mut writer.key_watch().watched;
-        holds &= watched.holds(database, condition.db_index, condition.key, condition.moment);
+        let identity = writer.reader().identity_of(condition.key);
+        let watched = &writer.key_watch().watched;
+        holds &= watched.holds((database, condition.db_index, condition.key), identity, condition.moment);
     }
     holds
 }

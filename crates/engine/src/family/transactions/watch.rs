@@ -1,8 +1,12 @@
 //! The shard's side of WATCH and UNWATCH: starts and stops tracking changes to keys.
 
 use meridian_command::{Args, ReplyWriter};
+use meridian_topology::Feature;
 
-use crate::{family::Outcome, keyspace::Writer};
+use crate::{
+    family::Outcome,
+    keyspace::{Reader, Writer},
+};
 
 /// `WATCH-KEYS key...`: tracks changes to the keys from now on. Replies with the moment that EXEC must pass in its
 /// conditions.
@@ -14,9 +18,19 @@ pub(crate) fn watch(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
     for key in args.iter() {
         // Reclaim the key first if it has already expired, so that its removal does not count as a change.
         writer.exists(writer.key(key));
-        moment = writer.key_watch().watched.watch(database, db_index, key, now_ms);
+        let identity = writer.format().has(Feature::RecentChanges).then(|| writer.reader().identity_of(key));
+        moment = writer.key_watch().watched.watch((database, db_index, key), identity, now_ms);
     }
     reply.integer(moment as i64);
+    Ok(())
+}
+
+/// `WATCH-MOMENT key`: replies with the moment of a watch that begins now, if a `WATCH-KEYS` that follows within seconds can
+/// track the key from then on. Otherwise replies with 0.
+pub(crate) fn moment(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    // The removal of a key that has already expired would count as a change.
+    let has_expired = reader.peek(&args[0]).is_none() && reader.stored(reader.db_index(), &args[0]).is_some();
+    reply.integer(reader.unlogged_watch_start().filter(|_| !has_expired).unwrap_or(0) as i64);
     Ok(())
 }
 

@@ -377,7 +377,7 @@ impl Writer<'_> {
                 self.shared.scripts.merge_of(id, &mut Input::new(rest.scripts))?;
             }
             self.take_over(items, 0).map_err(|_| CorruptSnapshot::Malformed)?;
-            self.shared.key_watch.watched.pass(rest.moment);
+            self.shared.key_watch.watched.pass(id, rest.moment);
             self.shared.time_min_ms = self.shared.time_min_ms.max(rest.time_ms);
             return Ok(());
         }

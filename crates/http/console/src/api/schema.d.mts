@@ -1489,6 +1489,8 @@ export interface components {
             shards: components["schemas"]["ShardPlacement"][];
             /** @description With the parameter `spread`, the effect of that many shards on each present one. */
             splits?: components["schemas"]["SplitForecast"][] | null;
+            /** @description The measured traffic of an existing database in this month. Absent if it is not known. */
+            traffic?: components["schemas"]["MeasuredTraffic"] | null;
         };
         /** @description The effect of a failure. */
         FailureEffect: {
@@ -1686,6 +1688,13 @@ export interface components {
             seconds: number;
             /** @description All databases together, also if their list is shortened. */
             total: components["schemas"]["Rates"];
+        };
+        /** @description The bytes that a database has received, and those that it has sent between regions. */
+        MeasuredTraffic: {
+            /** @description Bytes of its clients' commands. */
+            input_bytes: number;
+            /** @description Bytes between regions, after compression. */
+            region_bytes: number;
         };
         /** @description A check whose findings are not reported. */
         Mute: {
@@ -1954,7 +1963,7 @@ export interface components {
             memory_gb_hours: number;
             /** @description Bytes to clients. */
             output_bytes: number;
-            /** @description Bytes of commands, replies and log entries between regions. */
+            /** @description Bytes of commands, replies, log entries, snapshots and moves between regions, after compression. */
             region_bytes: number;
             /** @description Its start in RFC 3339. */
             start: string;
@@ -2000,7 +2009,7 @@ export interface components {
             per_gb_stored?: number | null;
             /**
              * Format: double
-             * @description The traffic between regions that a GB of writes causes.
+             * @description The traffic between regions that a GB of writes causes, if it cannot be compressed.
              */
             per_gb_written?: number | null;
             /** @description The copies outside the leader's region. Every written byte goes to each of them. */
@@ -2592,7 +2601,7 @@ export interface components {
             memory_gb_hours: number;
             /** @description Bytes to clients. */
             output_bytes: number;
-            /** @description Bytes of commands, replies and log entries between regions. */
+            /** @description Bytes of commands, replies, log entries, snapshots and moves between regions, after compression. */
             region_bytes: number;
             /**
              * Format: double

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use meridian_admin::{ClusterClient, NodeClient, schedule::ScheduleChange};
+use meridian_admin::{ClusterClient, NodeClient, schedule::ScheduleChange, spec::DatabasePatch};
 use meridian_proto::{admin::InspectRequest, convert::bytes_of_u128};
 use meridian_rt::net::sha256;
 use meridian_topology::{
@@ -45,6 +45,10 @@ pub(super) async fn apply(
         ("no memory limit is set", once(seed, map, "maxmemory", "", limit_memory(connection, map)).await),
         ("the endpoints are not set", set_endpoints(seed, map, settings).await),
     ];
+    if let Some(home) = settings.default_home.as_ref().filter(|_| absent.is_empty()) {
+        let set = once(seed, map, "default_home", home, set_default_home(connection, map, home));
+        outcomes.push(("no default home is set", set.await));
+    }
     if let Some(destination) = &settings.backups {
         let current = map.backups.schedule.as_ref().map(|schedule| &schedule.destination);
         if let Some(current) =
@@ -92,6 +96,29 @@ async fn once(
     Ok(())
 }
 
+/// Makes a region the default home unless the cluster has one, and moves `default` there unless somebody has configured it.
+async fn set_default_home(
+    ClusterConnection { cluster, node, .. }: &ClusterConnection,
+    map: &ClusterMap,
+    home: &str,
+) -> Result<(), Failure> {
+    if map.default_placement().home.is_none() {
+        cluster.router.set_cluster_setting(&cluster.admin, "default_home", Some(home)).await?;
+    }
+    let map = node.leader_view(RPC_TIMEOUT).await?.map;
+    let placement = map.default_placement();
+    let first = &map.databases[&meridian_topology::DatabaseId::DEFAULT];
+    if first.placement.home.is_none() && map.is_untouched(first) {
+        let mut patch = DatabasePatch::default();
+        patch.placement.home = Some(placement.home.as_ref().map(ToString::to_string));
+        patch.placement.survive = Some(placement.survive.to_string());
+        patch.placement.spread = Some(first.slots.shards().len() as u32).filter(|shards| *shards > 1);
+        cluster.admin.alter_database(&first.name, &patch).await?;
+        crate::db::settle(node, &first.name, "the default home is set, but").await?;
+    }
+    output::print(&format!("default placement: {placement}\n"))
+}
+
 async fn set_webhook(
     ClusterConnection { cluster, .. }: &ClusterConnection,
     url: &str,
@@ -132,14 +159,16 @@ async fn limit_memory(connection: &ClusterConnection, map: &ClusterMap) -> Resul
     output::print(&format!("maxmemory: {}, two thirds of the smallest machine\n", output::size(limit)))
 }
 
-/// Gives the endpoint's name to each region that has no endpoints, or those of an earlier name.
+/// Gives its own name, or else the endpoint's, to each region that has no endpoints, or those of an earlier name.
 async fn set_endpoints(seed: &NodeClient, map: &ClusterMap, settings: &InitSettings) -> Result<(), Failure> {
-    let earlier =
-        settings.earlier_endpoints.iter().map(|name| endpoints_of(name)).collect::<Result<Vec<_>, _>>()?;
-    let endpoints = settings.endpoint.as_deref().map(endpoints_of).transpose()?.unwrap_or_default();
     let active = map.nodes.values().filter(|node| node.state == NodeState::Active);
     let regions: BTreeSet<&Region> = active.map(|node| &node.region).collect();
     for region in regions {
+        let name = settings.region_endpoints.get(&*region.0).or(settings.endpoint.as_ref());
+        let endpoints = name.map(|name| endpoints_of(name)).transpose()?.unwrap_or_default();
+        let names = settings.earlier_endpoints.iter().chain(&settings.endpoint);
+        let names = names.flat_map(|name| [name.clone(), format!("{region}.{name}").to_ascii_lowercase()]);
+        let earlier: Vec<_> = names.filter_map(|name| endpoints_of(&name).ok()).collect();
         let current = map.endpoints.get(region).cloned().unwrap_or_default();
         let offer = async {
             if current == endpoints {

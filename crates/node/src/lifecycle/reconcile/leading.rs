@@ -63,7 +63,8 @@ mod tests {
         let led = Arc::new(LedShards::default());
         let shard = ShardId(1);
         let open = |term| {
-            let (replica, leadership) = watch::channel(Leadership { term, leader: None, ready: true });
+            let (replica, leadership) =
+                watch::channel(Leadership { term, leader: None, ready: true, ..Leadership::default() });
             (replica, tokio::spawn(Arc::clone(&led).track(shard, leadership)))
         };
         let (old, old_task) = open(2);

@@ -126,6 +126,10 @@ impl SnapshotSource for EngineSnapshotSource {
         }
         Ok(chunk)
     }
+
+    fn owners(&mut self) -> Vec<meridian_topology::OwnedBytes> {
+        self.with_engine(Engine::snapshot_chunk_owners).unwrap_or_default()
+    }
 }
 
 impl Drop for EngineSnapshotSource {

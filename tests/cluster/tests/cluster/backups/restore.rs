@@ -160,8 +160,10 @@ fn one_command_brings_a_lost_cluster_back() -> Result<()> {
         }
     }
 
-    // The new cluster has backed up its empty `default` before the restore.
+    // As after `init`, the new cluster has moved its empty `default` home, and backed it up before the restore.
     let new = Dev::start(&options)?;
+    ask(&new, "config set default_home fra")?;
+    ask(&new, "db alter default --home fra")?;
     ask(&new, &format!("backup schedule {place} --every 24h --keep 7d --archive 7d"))?;
     await_backups(new.node_address()?, 1)?;
     let cluster = cluster.as_str().context("no cluster")?;

@@ -66,7 +66,7 @@ host=${host#root@}
 exec cp "${@:1:$#-1}" "FOLDER/${host%:}/home/"
 "#;
 /// The certificate that certbot would have fetched. Clients trust its CA through `SSL_CERT_FILE`.
-const PUBLIC_CERTIFICATE: &str = "meridian cert ca --dir public && meridian cert node kv.example.org --dir public &&
+const PUBLIC_CERTIFICATE: &str = "meridian cert ca --dir public && meridian cert node kv.example.org '*.kv.example.org' --dir public &&
     live=/etc/letsencrypt/live/kv.example.org && mkdir -p $live &&
     cp public/kv.example.org/node.crt $live/fullchain.pem && cp public/kv.example.org/node.key $live/privkey.pem";
 
@@ -125,8 +125,10 @@ impl Site {
         site.run("sha256sum --check SHA256SUMS && dpkg --install meridian_*.deb", &[])?;
         // The mount on this file, which `ip netns exec` or a container may add, is not part of the overlay.
         let names = (0..ADMIN).map(|at| format!("{} n{}.test\\n", MACHINES[at], at + 1)).collect::<Vec<_>>();
-        let add_names =
-            format!("printf '{}10.0.0.2 kv.example.com kv.example.org\\n' >> /etc/hosts", names.concat());
+        let add_names = format!(
+            "printf '{}10.0.0.2 kv.example.com kv.example.org fra.kv.example.com fra.kv.example.org\\n' >> /etc/hosts",
+            names.concat()
+        );
         site.run(&add_names, &[])?;
         for (at, host) in MACHINES[..ADMIN].iter().enumerate() {
             symlink(site.place(at), site.folder.path().join(format!("n{}.test", at + 1)))?;

@@ -47,7 +47,8 @@ fn run_all(site: &Site, lines: &[&str]) -> Result<()> {
 /// Runs `meridian setup`, and then each line that it prints.
 fn setup(site: &Site, arguments: &str) -> Result<()> {
     let said = site.output(&format!("meridian setup {arguments}"))?;
-    let lines: Vec<&str> = said.lines().filter_map(|line| line.strip_prefix("  ")).collect();
+    let commands = said.lines().take_while(|line| !line.contains("DNS records"));
+    let lines: Vec<&str> = commands.filter_map(|line| line.strip_prefix("  ")).collect();
     ensure!(!lines.is_empty(), "no commands in {said}");
     run_all(site, &lines)
 }

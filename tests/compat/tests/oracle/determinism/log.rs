@@ -613,6 +613,10 @@ impl Log {
             let is_eviction = section == 0 && !evictions.is_empty();
             let mut commands = if is_eviction { evictions.clone() } else { self.commands() };
             let watched = self.key().into_bytes();
+            if !is_eviction && self.knows(EngineCommand::Answer) && self.random.random_bool(0.1) {
+                commands.push(make(EngineCommand::Answer, &[b"$-1\r\n"]));
+                commands.push(make(EngineCommand::WatchMoment, &[&watched]));
+            }
             if !is_eviction && watches.is_none() && self.random.random_bool(0.2) {
                 commands.push(make(EngineCommand::WatchKeys, &[&watched]));
                 watches = Some((section, watched));

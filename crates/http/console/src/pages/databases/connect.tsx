@@ -1,13 +1,15 @@
 // How an application connects to a database: its URLs, and code for the common clients.
 import { useState } from "preact/hooks";
-import { useAccount } from "../../api/account";
-import type { CreatedToken, Database } from "../../api/types";
+import { useAccount, useResource } from "../../api/account";
+import type { CreatedToken, Database, Explanation } from "../../api/types";
 import { link } from "../../route";
+import { visible } from "../../text/bytes";
 import { CopyField } from "../../ui/copy";
 import { Segments } from "../../ui/fields";
 import { Card, Facts } from "../../ui/layout";
 import { ShownOnceDialog } from "../../ui/secret";
 import { Notice } from "../../ui/states";
+import { estimate } from "./explanation";
 
 /** A token is also the password for Redis clients, so the URLs have no credentials. */
 interface Target {
@@ -129,15 +131,62 @@ export function ConnectDialog({
   );
 }
 
-export function ConnectCard({ database: { endpoints } }: { database: Database }) {
-  const target = {
-    http: endpoints.http?.url ?? ownUrl(),
-    redis: endpoints.redis?.url ?? UNKNOWN_REDIS_URL,
-    token: "TOKEN",
-  };
+/** What an application in a region can expect. Away from the leader, it should read from the nearest replica. */
+function RegionAdvice({ name, latency }: { name: string; latency: Explanation["latency"][number] }) {
+  const { region, write_ms, read_ms, follower_read_ms } = latency;
+  const gains = read_ms != null && follower_read_ms != null && follower_read_ms < read_ms;
+  const command = `meridian db env ${shellQuote(name)} --region ${shellQuote(region)}${gains ? " --reads session" : ""}`;
+  const reads = gains
+    ? `${estimate(follower_read_ms)} with session reads, otherwise ${estimate(read_ms)}`
+    : estimate(read_ms);
+  return (
+    <>
+      <Facts wide facts={{ "A write takes": estimate(write_ms), "A read takes": reads }} />
+      <CopyField label="Variables" text={command} hint="This prints them with new tokens" />
+    </>
+  );
+}
+
+export function ConnectCard({ database: { name, endpoints, placement } }: { database: Database }) {
+  const { isAdmin } = useAccount();
   return (
     <Card title="Connect" note="Replace TOKEN with a token of this database.">
-      <Panel target={target} />
+      {isAdmin ? (
+        <RegionPanel name={name} endpoints={endpoints} home={placement.home} />
+      ) : (
+        <Panel target={targetOf(endpoints)} />
+      )}
     </Card>
+  );
+}
+
+const targetOf = ({ http, redis }: Database["endpoints"]): Target => ({
+  http: http?.url ?? ownUrl(),
+  redis: redis?.url ?? UNKNOWN_REDIS_URL,
+  token: "TOKEN",
+});
+
+/** The panel for the home, or for another region that has an endpoint. */
+function RegionPanel(props: { name: string; endpoints: Database["endpoints"]; home: string | null | undefined }) {
+  const { name, endpoints, home } = props;
+  const regions = useResource("GET /v1/regions", {}, 10_000).data ?? [];
+  const latencies = useResource("GET /v1/databases/{name}/explain", { name }, 10_000).data?.latency;
+  const named = regions.filter((region) => region.endpoints.http ?? region.endpoints.redis);
+  const [chosen, setChosen] = useState(home ?? "");
+  const latency = latencies?.find(({ region }) => region === chosen);
+  const title = (region: string) => visible(region === home ? `${region} (home)` : region);
+  return (
+    <>
+      {named.length > 1 && (
+        <Segments
+          label="Region of the application"
+          value={chosen}
+          options={named.map((region) => [region.name, title(region.name)])}
+          onChange={setChosen}
+        />
+      )}
+      {named.length > 1 && latency && <RegionAdvice name={name} latency={latency} />}
+      <Panel target={targetOf(named.find((region) => region.name === chosen)?.endpoints ?? endpoints)} />
+    </>
   );
 }

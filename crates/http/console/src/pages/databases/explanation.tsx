@@ -1,13 +1,13 @@
 // What a placement means: latency from each region, the effect of each failure, and its cost.
 import type { Explanation } from "../../api/types";
 import { visible } from "../../text/bytes";
-import { milliseconds, money, plural, sentenceCase } from "../../text/format";
+import { bytes, milliseconds, money, plural, sentenceCase } from "../../text/format";
 import { Badge } from "../../ui/layout";
 import { Prose } from "../../ui/prose";
 import { Table } from "../../ui/table";
 
 /** The estimate counts only round trips between regions, so it is 0 inside one. */
-const estimate = (ms: number | null | undefined) => (ms != null && ms < 1 ? "<1 ms" : milliseconds(ms));
+export const estimate = (ms: number | null | undefined) => (ms != null && ms < 1 ? "<1 ms" : milliseconds(ms));
 
 function describeCost({ copies, remote_copies, currency, per_gb_stored, per_gb_written }: Explanation["cost"]): string {
   const kept = `${plural(copies, "copy", "copies")} of the data, ${remote_copies || "none"} outside the leader's region.`;
@@ -15,7 +15,7 @@ function describeCost({ copies, remote_copies, currency, per_gb_stored, per_gb_w
   return `${kept} A GB costs ${money(per_gb_stored, currency)} a month to keep, and ${money(per_gb_written, currency)} to write.`;
 }
 
-export function Explained({ explanation: { latency, failures, cost } }: { explanation: Explanation }) {
+export function Explained({ explanation: { latency, failures, cost, traffic } }: { explanation: Explanation }) {
   return (
     <div class="explanation">
       <Table
@@ -48,6 +48,12 @@ export function Explained({ explanation: { latency, failures, cost } }: { explan
         ]}
       />
       <p class="muted">{visible(describeCost(cost))}</p>
+      {!!traffic?.region_bytes && (
+        <p class="muted">
+          This month, {bytes(traffic.region_bytes)} have crossed between regions, for {bytes(traffic.input_bytes)} of
+          commands.
+        </p>
+      )}
     </div>
   );
 }

@@ -7,7 +7,16 @@ import { Checkbox, SelectField, TextField } from "../../ui/fields";
 import { usePoll, useSettled } from "../../ui/hooks";
 import { Loaded, Notice } from "../../ui/states";
 import { Explained } from "./explanation";
-import { type Draft, evicts, MEMORY_RISK, NUMERIC_LIMITS, placementChanges, toDraft, toRequest } from "./settings";
+import {
+  CLUSTER_DEFAULT,
+  type Draft,
+  evicts,
+  MEMORY_RISK,
+  NUMERIC_LIMITS,
+  placementChanges,
+  toDraft,
+  toRequest,
+} from "./settings";
 
 const EVICTION = [
   "noeviction",
@@ -15,6 +24,7 @@ const EVICTION = [
   "volatile-ttl",
 ];
 const READS = ["linearizable", "session", "bounded=500ms", "bounded=5s", "eventual"];
+const unchosen = (value: string) => (value === CLUSTER_DEFAULT ? [[value, "The cluster's default"] as const] : []);
 const SURVIVE = [
   ["zone", "A zone"],
   ["region", "A region"],
@@ -49,10 +59,20 @@ function PlacementFields(fields: Fields) {
         <SelectField
           label="Home region"
           value={draft.home}
-          options={[["", "None: all regions"], ...including(regions, draft.home).filter(Boolean)]}
+          options={[
+            ...unchosen(draft.home),
+            ["", "None: all regions"],
+            ...including(regions, draft.home).filter((region) => region && region !== CLUSTER_DEFAULT),
+          ]}
           onChange={(home) => change({ home, read_regions: without(home), ...(!home && { survive: "zone" }) })}
         />
-        {draft.home && <SelectField label="Survives the loss of" options={SURVIVE} {...bind(fields, "survive")} />}
+        {draft.home && (
+          <SelectField
+            label="Survives the loss of"
+            options={[...unchosen(draft.survive), ...SURVIVE]}
+            {...bind(fields, "survive")}
+          />
+        )}
         <SelectField label="Durability" options={DURABILITY} {...bind(fields, "durability")} />
       </div>
       {others.length > 0 && (

@@ -3,6 +3,9 @@ import type { Database, DatabaseChange, Limits, Placement } from "../../api/type
 import { exactBytes, parseBytes } from "../../text/format";
 import { changed, readNumber } from "../../ui/fields";
 
+/** The home and the survival goal of a new database, until they are chosen. They are then left out of the request. */
+export const CLUSTER_DEFAULT = "(default)";
+
 export const NUMERIC_LIMITS = [
   { field: "total_memory_bytes", title: "Memory", kind: "size" },
   { field: "memory_bytes", title: "Memory per shard", kind: "size" },
@@ -49,8 +52,8 @@ export function toDraft(database?: Database): Draft {
     name: database?.name ?? "",
     project: database?.project ?? "",
     reads: database?.reads ?? "linearizable",
-    home: placement?.home ?? "",
-    survive: placement?.survive ?? "zone",
+    home: database ? (placement?.home ?? "") : CLUSTER_DEFAULT,
+    survive: database ? (placement?.survive ?? "zone") : CLUSTER_DEFAULT,
     durability: placement?.durability ?? "disk",
     read_regions: placement?.read_regions ?? [],
     voters: String(placement?.voters || ""),
