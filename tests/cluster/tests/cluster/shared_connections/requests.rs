@@ -13,7 +13,7 @@ pub(super) const LIBRARY: &str = "#!lua name=library\n\
 
 /// Requests that the table does not describe well enough. `@` stands for a new key on the next shard, `$` for the script's SHA-1,
 /// `%` for a stream with a group, and `#` for a new number.
-const WRITTEN: [&str; 25] = [
+const WRITTEN: [&str; 26] = [
     "EVAL return(redis.call('INCR',KEYS[1])) 1 @",
     "EVAL return(redis.call('MSET',KEYS[1],1,KEYS[2],2)) 2 @ @",
     "EVAL return(redis.call('INCR',ARGV[1])) 1 @ @",
@@ -34,6 +34,7 @@ const WRITTEN: [&str; 25] = [
     "FT.AGGREGATE index *",
     "FT.INFO index",
     "FT.CURSOR READ index #",
+    "FT.CURSOR DEL index #",
     "WATCH @ @",
     "UNWATCH",
     "XREAD STREAMS @ @ 0 0",
@@ -107,6 +108,11 @@ impl Request {
     /// Whether the proxy computes a long report for it, so that a hundred take their CPU time.
     pub(super) fn is_report(&self) -> bool {
         matches!(&self.0[0][0][..], "INFO" | "CLUSTER" | "SENTINEL")
+    }
+
+    /// Whether it is a pop. Those of this test find nothing.
+    pub(super) fn is_pop(&self) -> bool {
+        EngineCommand::ALL.iter().any(|command| command.is_pop() && command.spec().name == self.0[0][0])
     }
 
     /// Whether an HTTP pipeline may have it.

@@ -68,7 +68,8 @@ fn slow_requests(dev: &Dev, cores: &RwLock<()>, shards: &str, is_http: bool) -> 
         };
         let _turn =
             if request.is_report() { (None, Some(cores.write())) } else { (Some(cores.read()), None) };
-        let one = run(1)?;
+        // A lone pop of nothing is answered under the lease, and several share one commit.
+        let one = run(1)?.max(if request.is_pop() { COMMIT * 2 / 3 } else { Duration::ZERO });
         let hundred = run(100)?.min(run(100)?).min(run(100)?);
         let is_computed = request.is_report() && hundred < COMMIT * 20 && one < COMMIT / 2;
         if hundred > (one * 2).max(one + SLACK) && !is_computed {
