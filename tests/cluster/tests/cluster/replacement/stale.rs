@@ -140,7 +140,8 @@ fn copies_from_before_a_slot_move_are_reported_and_their_keys_saved() {
 fn the_last_copy_of_a_removed_shard_is_kept_until_its_keys_are_saved() {
     Setup::new(3).shards(2).run(|cluster| {
         merge_without_first(cluster)?;
-        until_logged(cluster, 1..3, REMOVAL)?;
+        // Before its drain, the fourth node may have taken a replica from one of them.
+        (1..3).try_for_each(|node| until_logged(cluster, node..node + 1, REMOVAL))?;
         let obstacle = cluster.node(0).data().join("salvage");
         fs::write(&obstacle, "no folder")?;
         leave_only_first(cluster)?;
