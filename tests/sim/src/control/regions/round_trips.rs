@@ -7,7 +7,7 @@ use tokio::time::{Instant, sleep};
 use super::{FAR, HOME, ROUND_TRIPS_MS, ask, check, run_on};
 use crate::{control::world::World, invariants::Violation, proxy::Connection};
 
-/// What a request may take beyond its round trips, for loopback and the spacing of entries. Two such are less than a commit.
+/// The latency allowed beyond the round trips, for loopback and the pacing of entries. Twice this slack is less than a commit.
 const SLACK: Duration = Duration::from_millis(40);
 const READS: &str = "return(redis.call('GET',KEYS[1])) 1 a";
 const WRITES: &str = "return(redis.call('INCR',KEYS[1])) 1 n";
