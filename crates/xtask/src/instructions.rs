@@ -39,7 +39,7 @@ const IDLE_ROUNDS: usize = 3;
 /// The workload whose count is the same on a busy machine. In the others, timers and wake-ups have a larger share.
 const STEADY_WORKLOAD: &str = "GET ×16";
 /// The function in which a RESP connection's task runs.
-const CONNECTION_TASK: &str = "Connection>::serve::{{closure}}";
+const CONNECTION_TASK: &str = "connection::socket::poll_connection";
 const VALUE: &str = "0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef";
 const SCRIPT: &str = "redis.call('SET', KEYS[1], ARGV[1]) return redis.call('GET', KEYS[1])";
 

@@ -4,9 +4,9 @@ use std::{
     cell::RefCell,
     future::poll_fn,
     io,
-    pin::Pin,
+    pin::{Pin, pin},
     sync::{Arc, atomic::Ordering},
-    task::{Poll, ready},
+    task::{Context, Poll, ready},
     time::Duration,
 };
 
@@ -157,12 +157,21 @@ pub(crate) async fn run(
         has_read_backlog: false,
         freezes: connection.db.process.router.long_freezes(),
     };
-    tokio::select! {
-        biased;
-        () = client.killed() => {}
-        () = connection.serve(&mut socket) => {}
+    {
+        let mut serving = pin!(connection.serve(&mut socket));
+        tokio::select! {
+            biased;
+            () = client.killed() => {}
+            () = poll_fn(|context| poll_connection(serving.as_mut(), context)) => {}
+        }
     }
     connection.close();
+}
+
+/// Profiles and `cargo xtask instructions` find a connection's work by this name. An `async fn` may be inlined away.
+#[inline(never)]
+fn poll_connection(serving: Pin<&mut impl Future<Output = ()>>, context: &mut Context<'_>) -> Poll<()> {
+    serving.poll(context)
 }
 
 /// The input side of a client's socket.
