@@ -3,11 +3,12 @@
 //! A worker thread runs many tasks, including heartbeats, so work that occupies it for long makes them miss their
 //! deadlines. The simulation has a single thread, on which all work runs inline and in order.
 
-use std::{num::NonZero, sync::mpsc, thread::available_parallelism, time::Duration};
+use std::{cell::Cell, num::NonZero, sync::mpsc, thread::available_parallelism, time::Duration};
 
 use tokio::{
     runtime::{Handle, RuntimeFlavor},
     sync::oneshot,
+    time::Instant,
 };
 
 /// Whether the caller runs in a multi-threaded tokio runtime.
@@ -80,6 +81,21 @@ pub fn leave_worker() {
         drop(tokio::spawn(async move { taken.send(()) }));
         // After a timeout the work continues on this worker, which only delays the other tasks.
         let _ = tokio::task::block_in_place(|| is_taken.recv_timeout(HANDOVER_DELAY));
+    }
+}
+
+/// Lets other threads run on this core, unless this thread has just done so. Long work calls it between its steps, without a
+/// lock that writes need.
+///
+/// A thread that wakes on a busy core, such as the log's writer, would otherwise wait up to 4 ms for the scheduler's tick.
+pub fn share_core(now: Instant) {
+    const TURN: Duration = Duration::from_micros(500);
+    thread_local!(static TURN_END: Cell<Option<Instant>> = const { Cell::new(None) });
+    if TURN_END.get().is_some_and(|end| now > end) {
+        std::thread::yield_now();
+        TURN_END.set(None);
+    } else if TURN_END.get().is_none() {
+        TURN_END.set(Some(now + TURN));
     }
 }
 

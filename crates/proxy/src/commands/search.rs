@@ -178,6 +178,7 @@ async fn run(
         let now = Instant::now();
         if now > leaves_at {
             has_left.call_once(blocking::leave_worker);
+            blocking::share_core(now);
         }
         now > deadline || request.timeout.is_some_and(|timeout| now - begun > timeout)
     };

@@ -18,7 +18,7 @@ use meridian_command::{
 };
 use meridian_engine::{DocumentPin, Engine, PinKind, check_json_paths};
 use meridian_router::is_export_lock;
-use meridian_rt::clock::Instant;
+use meridian_rt::{blocking, clock::Instant};
 use meridian_search::{
     Budget, BuildState, Index, IndexPoint, Merged, Operation, Part, Request, Schema, SearchError, Selection,
     ShardReply, ShardRequest, Source, Stage, Value, edit::NO_PERMISSION,
@@ -275,8 +275,7 @@ impl<'a> PendingQuery<'a> {
                     break Ok(Current { built: RwLockWriteGuard::downgrade(built), pin, lock });
                 }
                 Ok(None) if Instant::now() > deadline => break Err(Obstacle::Behind),
-                // On a busy machine, the threads of other databases would wait for the scheduler's time slice.
-                Ok(None) => std::thread::yield_now(),
+                Ok(None) => blocking::share_core(Instant::now()),
                 Err(obstacle) => break Err(obstacle),
             }
         };
@@ -327,7 +326,13 @@ impl<'a> PendingQuery<'a> {
         work: impl FnOnce(&Budget<'_>) -> Result<Outcome, SearchError>,
     ) -> Outcome {
         let deadline = self.deadline();
-        let is_late = || Instant::now() > deadline;
+        let is_late = || {
+            let now = Instant::now();
+            if !self.is_inline {
+                blocking::share_core(now);
+            }
+            now > deadline
+        };
         let budget = if self.is_inline {
             Budget::quick(self.limits.1, &is_late)
         } else {
