@@ -9,6 +9,8 @@ use crate::shard::ShardState;
 
 /// The engine is released after so many units of work, which take less than a millisecond.
 pub(super) const SLICE_WORK: u64 = 30_000;
+/// A query locks the engine again at once, so every log entry of the shard waits for the rest of such a slice.
+const FETCH_SLICE_WORK: u64 = 4000;
 
 /// Locks the engine for each use.
 #[derive(Clone, Copy)]
@@ -90,7 +92,7 @@ impl Source for PinnedSource<'_> {
             self.engine.with(|engine| {
                 let view = self.local.view(engine).ok_or(SearchError::Stale)?;
                 let mut work = 0;
-                while work < SLICE_WORK
+                while work < FETCH_SLICE_WORK
                     && let Some((at, key)) = keys.next()
                 {
                     let (fetched, units) =
