@@ -19,9 +19,7 @@ mod verify;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
-use meridian_backup::{
-    BackupError, BackupEvent, BackupReporter, BackupStore, ByteThrottle, RETRY_TIMEOUT_MAX,
-};
+use meridian_backup::{BackupError, BackupEvent, BackupReporter, ByteThrottle, RETRY_TIMEOUT_MAX};
 use meridian_cipher::MasterKeys;
 use meridian_security::key_source::load_backup_keys;
 use rustix::fs::Mode;
@@ -82,19 +80,10 @@ struct StoreArguments {
     retry_timeout: Option<Duration>,
 }
 
-impl StoreArguments {
-    /// Opens the destination with the master keys, if a file is named.
-    fn open(&self, key: &KeyArguments, reporter: BackupReporter) -> Result<BackupStore, Failure> {
-        let keys = key.load()?;
-        Ok(BackupStore::open(&self.destination, self.retry_timeout.unwrap_or(RETRY_TIMEOUT), reporter)?
-            .with_keys(keys))
-    }
-}
-
-/// The master keys of encrypted backups.
+/// The keys of encrypted backups.
 #[derive(Debug, clap::Args)]
 struct KeyArguments {
-    /// File with the master keys of encrypted backups, one per line. The first encrypts, and all decrypt [default: that of a
+    /// File with the backup keys, one per line. The first encrypts, and all decrypt [default: that of a
     /// profile from `meridian setup`]
     #[arg(long, value_name = "FILE", value_parser = crate::config::path, env = "MERIDIAN_BACKUP_KEY_FILE", hide_env = true)]
     backup_key_file: Option<PathBuf>,
