@@ -1,4 +1,4 @@
-# Alerts for Prometheus. docs/operate/alerts.md describes the response to each.
+# Alerts for Prometheus. docs/topics/prometheus.md#alerts describes the response to each.
 # Each cluster is one job, whose name begins with "meridian". tests/cluster/alerts.yml tests the rules.
 groups:
   - name: meridian

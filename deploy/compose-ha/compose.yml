@@ -1,4 +1,4 @@
-# Three nodes behind HAProxy on one machine, for data that is kept. See docs/deploy/docker.md.
+# Three nodes behind HAProxy on one machine, for data that is kept. See docs/topics/docker.md.
 #
 # It needs an image from ../docker, and the files from `create-secrets`. `.env` has the addresses and ports.
 

@@ -1,4 +1,4 @@
-# A lab on one machine: three regions of three nodes, each of which serves clients too. See docs/start/lab.md.
+# A lab on one machine: three regions of three nodes, each of which serves clients too. See docs/topics/docker.md.
 #
 # It takes the image that one of the files in ../docker makes.
 # Each region has a network of its own, and `wan` connects them all. `lab` cuts a region off by taking its nodes from `wan`.

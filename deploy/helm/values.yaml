@@ -1,4 +1,4 @@
-# The manual is in docs/deploy/kubernetes.md.
+# The manual is in docs/topics/kubernetes.md.
 
 # Required: an image from deploy/docker/Dockerfile or Dockerfile.binary. The chart needs its shell.
 image:
@@ -109,7 +109,7 @@ persistence:
   # The default is the default StorageClass.
   storageClass: ""
 
-# All data is in memory: see docs/deploy/sizing.md.
+# All data is in memory: see docs/guide/memory.md.
 resources:
   requests:
     cpu: "1"

@@ -1,10 +1,10 @@
-"""Runs the Python blocks of docs/develop/agents.md on the empty database at REDIS_URL, with stand-ins for models."""
+"""Runs the Python blocks of docs/topics/search.md on the empty database at REDIS_URL, with stand-ins for models."""
 
 import re
 import zlib
 from pathlib import Path
 
-PAGE = Path(__file__).resolve().parents[2] / "docs/develop/agents.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/topics/search.md"
 prompts = []
 
 

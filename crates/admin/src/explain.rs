@@ -31,7 +31,7 @@ pub struct Explanation {
     pub latency: Vec<RegionLatency>,
     /// The effects of losing any one node, and each region.
     pub failures: Vec<FailureEffect>,
-    /// The copies and the traffic between regions.
+    /// The replicas and the traffic between regions.
     pub cost: PlacementCost,
     /// The measured traffic of an existing database in this month. Absent if it is not known.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -105,13 +105,13 @@ pub struct FailureEffect {
 /// The cost of a placement, as the worst case over the shards.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct PlacementCost {
-    /// The number of copies, each of which takes memory and disk space.
+    /// The number of replicas, each of which takes memory and disk space.
     pub copies: u64,
-    /// The copies outside the leader's region. Every written byte goes to each of them.
+    /// The replicas outside the leader's region. Every written byte goes to each of them.
     pub remote_copies: u64,
     /// The currency of the price list. Without one, this and the following fields are null.
     pub currency: Option<String>,
-    /// The memory and storage of all copies of a GB of data, per month.
+    /// The memory and storage of all replicas of a GB of data, per month.
     pub per_gb_stored: Option<Amount>,
     /// The traffic between regions that a GB of writes causes, if it cannot be compressed.
     pub per_gb_written: Option<Amount>,

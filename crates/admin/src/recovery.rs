@@ -352,7 +352,7 @@ impl Survivors {
         // The format may have to rise first, now that the lost nodes do not hold it back.
         let attempt =
             |client: NodeClient| async move { client.query_leader(SURVIVOR_CALL_TIMEOUT, request).await };
-        self.at_any_node("the shards without a copy cannot be abandoned", attempt).await?;
+        self.at_any_node("the shards without a replica cannot be abandoned", attempt).await?;
         let databases = self.map.databases.values().filter(|database| !database.dropped);
         let events = databases.filter_map(|database| {
             if database.slots.shards().iter().any(|shard| shards.contains(shard)) {

@@ -54,7 +54,7 @@ pub struct DecisionDescription {
     pub from_node: Option<u64>,
     /// The node that takes it.
     pub to_node: Option<u64>,
-    /// The size of one copy of the data that move.
+    /// The size of one replica of the data that move.
     pub bytes: Option<u64>,
 }
 

@@ -24,7 +24,7 @@ pub enum BackupError {
     )]
     NoArchive { path: String, of: String },
     /// A backup into the schedule's destination needs the schedule's master key, which has this id.
-    #[error("the schedule encrypts this destination, and the backup key file lacks its master key {0}")]
+    #[error("the schedule encrypts this destination, and the key file lacks its backup key {0}")]
     LacksKey(String),
     /// The manifest of the newest backup cannot be read. An older backup is never taken instead.
     #[error("{0}; this is the newest backup. To use an older one, add its name from `meridian backup list`")]

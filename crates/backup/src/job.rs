@@ -253,7 +253,7 @@ impl JobRun<'_> {
         }
         let node = self.job.node;
         Err(BackupError::Invalid(format!(
-            "the backup_key_file of node {node} lacks the schedule's master key {key}"
+            "the backup_key_file of node {node} lacks the schedule's backup key {key}"
         )))
     }
 

@@ -102,7 +102,7 @@ impl BackupStore {
         match self.unwrap_key(name).await? {
             Ok((key, _)) => Ok(key),
             Err(KeyFault::Cipher(Error::MissingKey(master))) => Err(BackupError::Invalid(format!(
-                "the archive needs the master key {master}, which is not in the key file"
+                "the archive needs the backup key {master}, which is not in the key file"
             ))),
             Err(fault) => Err(self.error_at(&format!("{KEYS_FOLDER}/{name}"), fault.to_string())),
         }
@@ -138,7 +138,7 @@ impl BackupStore {
         match self.unwrap_key(name).await? {
             Ok((key, _)) => Ok(Some(key)),
             Err(KeyFault::Cipher(Error::MissingKey(master))) => Err(BackupError::Invalid(format!(
-                "the backup {backup} needs the master key {master}, which is not in the key file"
+                "the backup {backup} needs the backup key {master}, which is not in the key file"
             ))),
             Err(fault) => Err(saved.damaged(backup, format!("its data key {KEYS_FOLDER}/{name}: {fault}"))),
         }

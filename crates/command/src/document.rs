@@ -36,7 +36,7 @@ const COLUMNS: &str = "\
 
 *Where* is the component that executes a command:
 
-- **one shard**: the shard that owns all of its keys, or a [transaction](../concepts/sharding.md) if there are several.
+- **one shard**: the shard that owns all of its keys, or a [transaction](sharding.md) if there are several.
 - **split by key**: each shard executes the command for the keys that it owns.
 - **all shards**: every shard executes it.
 - **process**: the process that the client is connected to.

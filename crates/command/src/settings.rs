@@ -277,7 +277,7 @@ pub const SETTINGS: &[Setting] = &[
     Setting {
         name: "maxmemory-policy",
         old_name: None,
-        summary: "The [eviction policy](../operate/memory.md#eviction) that applies when `maxmemory` is reached.",
+        summary: "The [eviction policy](limits.md#eviction) that applies when `maxmemory` is reached.",
         kind: SettingKind::Word(eviction::WORDS),
         field: |settings| &mut settings.maxmemory_policy,
     },

@@ -138,7 +138,8 @@ fn application(map: &ClusterMap, listed: &ListedDatabase, now_ms: u64) -> Option
     let name = &listed.database.name;
     let label = if token.label.is_empty() { String::new() } else { format!(" ({:?})", token.label) };
     let text = format!("the token {}{label} is in use, and {}", id.escape_ascii(), when(expires_ms, now_ms));
-    let remedy = format!("give the application new tokens from `meridian db env {name}`");
+    let remedy =
+        format!("deploy the application with new tokens, from `meridian db env {name}` unless you have them");
     let severity = if expires_ms <= now_ms { Critical } else { Warning };
     Some(Finding::of_database("expiring_token", severity, name, text, remedy))
 }

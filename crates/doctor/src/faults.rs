@@ -39,7 +39,7 @@ pub(crate) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
             }
             _ => format!("its {} do not answer", named("node", &group.ids())),
         };
-        let remedy = "start the nodes that are down, or check the network; if one is lost for good, see `meridian node remove --help`";
+        let remedy = "start the nodes that are down, or check the network; if one is lost for good, see `meridian setup --help` and `meridian node remove --help`";
         findings.push(group.finding(evidence, ["region_down", "node_down"], text, remedy));
     }
     for group in groups(status, is_cut_off) {
@@ -144,7 +144,7 @@ pub(crate) fn with_effects(mut finding: Finding, shards: &[&ShardSummary]) -> Fi
         finding.evidence += "; nothing is repaired, and no setting can be changed";
     }
     if !up.is_empty() {
-        finding.evidence += &format!("; fewer copies in {}", names(&up));
+        finding.evidence += &format!("; fewer replicas in {}", names(&up));
     }
     finding.affecting(shards.iter().copied())
 }

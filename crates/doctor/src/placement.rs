@@ -100,7 +100,7 @@ impl Estimate {
             && (before - after).abs() >= 0.01
         {
             text += &format!(
-                "; traffic and copies would cost {after:.2} instead of {before:.2} {} per month",
+                "; traffic and replicas would cost {after:.2} instead of {before:.2} {} per month",
                 prices.currency
             );
         }

@@ -170,7 +170,7 @@ impl Drill {
                 recovered
             };
             let recovered =
-                progress.during("waiting for all copies", timeout(RECOVERY_TIMEOUT, recovered)).await;
+                progress.during("waiting for all replicas", timeout(RECOVERY_TIMEOUT, recovered)).await;
             let Ok(recovered) = recovered else {
                 let fault = self.observe().await?.fault.unwrap_or_default();
                 return Err(DrillError::NotRecovered { timeout: RECOVERY_TIMEOUT, fault });

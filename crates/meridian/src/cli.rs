@@ -11,7 +11,7 @@ use crate::{
     config::{self, Config, StartupSettings},
     db, doctor, drill, export,
     failure::Failure,
-    health, import, key, migrate, output, prices,
+    health, help, import, key, migrate, output, prices,
     security::{administrators, audit, cert},
     server::{dev, run, start},
     setup, slow_log, top, usage,
@@ -85,7 +85,7 @@ enum Verb {
     Admin(administrators::AdminArguments),
     /// Create TLS certificates for a certificate authority (CA), nodes and administrators
     Cert(cert::CertArguments),
-    /// Create master keys, and show or rotate the keys that encrypt the data directories
+    /// Create keys, and show or rotate those that encrypt the data directories
     Key(key::KeyArguments),
     /// Show or change the cluster's settings, or check the startup settings
     Config(ConfigArguments),
@@ -197,8 +197,9 @@ pub(crate) fn run() -> Result<(), Failure> {
     }
 }
 
-fn command() -> Command {
-    Cli::command()
+/// The whole command line.
+pub(crate) fn command() -> Command {
+    help::arrange(Cli::command())
         .mut_subcommand("start", config::with_environment)
         .mut_subcommand("config", |command| command.mut_subcommand("print", config::with_environment))
 }

@@ -103,7 +103,7 @@ fn table(report: &DrillReport) -> String {
             "databases paused",
             if outages.is_empty() { "no database".to_owned() } else { output::abbreviate_list(&outages) },
         ),
-        ("all copies again", format!("{} after the end of the fault", seconds(report.whole_ms))),
+        ("all replicas again", format!("{} after the end of the fault", seconds(report.whole_ms))),
         ("writes", format!("{}, {} lost{unwanted}", report.writes, report.lost_writes)),
         ("reads", format!("{}, {} stale", report.reads, report.stale_reads)),
         ("errors", if errors.is_empty() { "none".to_owned() } else { errors.join(", ") }),

@@ -27,7 +27,7 @@ pub(crate) struct KeyArguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum KeyVerb {
-    /// Write a new master key to a file that only its owner can read
+    /// Write a new master key or backup key to a file that only its owner can read
     Create {
         /// File to create. It must not exist
         #[arg(value_parser = config::path)]
@@ -90,7 +90,7 @@ fn create(path: &Path) -> Result<(), Failure> {
     })?;
     let path = path.display();
     output::print(&format!(
-        "created the master key {id} in {path}; keep a copy: the data cannot be read without it\n"
+        "created the key {id} in {path}; keep a copy: the data cannot be read without it\n"
     ))
 }
 

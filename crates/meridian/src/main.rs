@@ -20,6 +20,7 @@ mod drill;
 mod export;
 mod failure;
 mod health;
+mod help;
 mod import;
 mod key;
 mod migrate;

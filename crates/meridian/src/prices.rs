@@ -43,10 +43,10 @@ struct SetArguments {
     /// Price of a GB between regions
     #[arg(long, value_name = "AMOUNT")]
     region_gb: Option<Money>,
-    /// Price of a GB of memory for an hour. Every copy counts
+    /// Price of a GB of memory for an hour. Every replica counts
     #[arg(long, value_name = "AMOUNT")]
     memory_gb_hour: Option<Money>,
-    /// Price of a GB on disk for an hour. Every copy counts
+    /// Price of a GB on disk for an hour. Every replica counts
     #[arg(long, value_name = "AMOUNT")]
     storage_gb_hour: Option<Money>,
     #[command(flatten)]

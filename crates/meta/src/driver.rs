@@ -318,7 +318,7 @@ impl PlanDriver<'_> {
         if !self.shared.liveness.lock().is_past_grace_period(view.map, now) {
             return Ok(Some(now + REPORT_INTERVAL));
         }
-        tracing::info!(?change, "changing the backup job");
+        tracing::info!(?change, "changing the scheduled backup");
         // No timer is needed: the map changes.
         self.shared.propose(Kind::ChangeBackups(change.into())).await.map(|_| None)
     }

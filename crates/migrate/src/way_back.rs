@@ -522,7 +522,7 @@ impl WayBack {
                 biased;
                 () = wants_ack.notified(), if is_for_replica => Bytes::from_static(GETACK),
                 _ = ticks.tick() => {
-                    let full = (!has_room).then_some("the spool is full");
+                    let full = (!has_room).then_some("the migration's spool is full");
                     let problem = full.or(feed.failure(PROBLEM_TIMEOUT)).map(str::to_owned);
                     self.update(|progress| progress.feed_problem = problem);
                     Bytes::from_static(if is_for_replica && self.status().is_connected { PING } else { b"" })

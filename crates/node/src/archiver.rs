@@ -64,7 +64,7 @@ const STALL_REPORT_PERIOD: Duration = Duration::from_secs(5);
 enum StepError {
     #[error("{0}")]
     Sink(String),
-    #[error("the spool cannot be read: {0}")]
+    #[error("the archive's spool cannot be read: {0}")]
     Spool(#[from] std::io::Error),
     #[error("the backup that must follow a gap cannot be requested: {0}")]
     Request(#[from] AdminError),
@@ -184,7 +184,7 @@ impl ShardArchiver {
                 Err(error) => {
                     let report = format!("node {}: {error}", self.node.member.id);
                     if !self.shard.set_archive_error(Some(report)) {
-                        tracing::warn!(%shard, %error, "changes cannot be archived: they wait in the spool");
+                        tracing::warn!(%shard, %error, "changes cannot be archived: they wait in the archive's spool");
                     }
                     retry.wait().await;
                 }
@@ -199,7 +199,7 @@ impl ShardArchiver {
         let report = move || {
             let error = format!("node {node}: an upload has not finished in {STALL_TIMEOUT:?}");
             if !shard.set_archive_error(Some(error)) {
-                tracing::warn!(shard = %shard.id(), "an upload is stalled: changes wait in the spool");
+                tracing::warn!(shard = %shard.id(), "an upload is stalled: changes wait in the archive's spool");
             }
         };
         reporting_stall(std::pin::pin!(self.step()), report).await

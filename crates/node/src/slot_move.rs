@@ -222,7 +222,7 @@ async fn run_slot_move(
                             .lock()
                             .insert(database, status.message().to_owned());
                     }
-                    tracing::debug!(%database, version, reason = status.message(), "a slot migration step has failed");
+                    tracing::debug!(%database, version, reason = status.message(), "a step of a slot move has failed");
                     retry.wait().await;
                 }
             }
@@ -346,7 +346,7 @@ impl SlotMoveTarget {
         }
         self.closes += u32::from(may_close);
         if self.closes >= CLOSE_ATTEMPTS_MAX {
-            tracing::warn!(database = %self.database, "a slot migration cannot catch up: its keys change faster than they can be copied");
+            tracing::warn!(database = %self.database, "a slot move cannot catch up: its keys change faster than they can be copied");
             self.refuse("its keys change faster than they can be copied");
         } else if awaits_indexes || pulled == PullResponse::default() {
             self.index_waits -= u32::from(awaits_indexes);

@@ -84,7 +84,7 @@ pub enum LeaderTransferError {
     #[error("the target is restoring a snapshot")]
     Restoring,
     /// The target is quarantined: its state has diverged from the other replicas.
-    #[error("the target is fenced: its data differs")]
+    #[error("the target is quarantined: its data differs")]
     Quarantined,
     /// No other node became the leader within the timeout.
     #[error("the target was not elected in time")]

@@ -257,7 +257,7 @@ impl RaftNetworkV2<RaftTypeConfig> for ReplicaConnection {
         _: RPCOption,
     ) -> Result<SnapshotResponse<RaftTypeConfig>, StreamingError<RaftTypeConfig>> {
         if self.progress.is_quarantined(self.links.node) {
-            return Err(unreachable("a fenced replica sends no snapshots").into());
+            return Err(unreachable("a quarantined replica sends no snapshots").into());
         }
         self.timeouts.voter_logs.forget(self.peer.node, vote.leader_id.term);
         let send = snapshot::send(self, &vote, snapshot);

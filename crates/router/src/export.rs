@@ -171,7 +171,7 @@ impl Router {
         let retained_bytes_max = if retained_bytes_max == 0 { u64::MAX } else { retained_bytes_max };
         let mut requests = copy_requests(&map, database, known, retained_bytes_max);
         if only.is_some_and(|only| only.slot_version != known.version) {
-            return Err(Status::failed_precondition("slots have migrated since the backup began: retry it"));
+            return Err(Status::failed_precondition("slots have moved since the backup began: retry it"));
         }
         requests.retain(|shard, _| only.is_none_or(|only| only.shards.contains(shard)));
         // A shard begins no copy while it has prepared writes, so paused shards have no part of a transaction. The lock

@@ -231,8 +231,8 @@ fn log(map: &ClusterMap, BackupOutcome { job, databases, error, .. }: &BackupOut
         }
     }
     match error {
-        Some(error) => tracing::warn!(job, good, error, "a backup job has failed"),
-        None => tracing::info!(job, good, "a backup job has ended"),
+        Some(error) => tracing::warn!(job, good, error, "a scheduled backup has failed"),
+        None => tracing::info!(job, good, "a scheduled backup has ended"),
     }
 }
 

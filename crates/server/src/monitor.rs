@@ -40,7 +40,7 @@ async fn test(member: Weak<Member>, setting: ClusterSetting, value: String) -> R
             };
             needed
                 .filter(is_missing)
-                .map_or(Ok(()), |id| Err(format!("it lacks the master key {id} of the scheduled backups")))
+                .map_or(Ok(()), |id| Err(format!("it lacks the key {id} of the scheduled backups")))
         }
         _ => Ok(()),
     }

@@ -146,7 +146,7 @@ metrics! {
     /// Duration of the restore test of the database's last good backup.
     BackupTest: Gauge "meridian_backup_test_duration_seconds" ["database"];
     /// 1 for each problem of scheduled backups: `destination_lost`, `too_old`, `failed`, `test_failed`, `archive_lags`, `rpo_missed` or
-    /// `rto_missed`. `failed` without a `database` means that the last job failed as a whole, or that its pruning did.
+    /// `rto_missed`. `failed` without a `database` means that the last backup failed as a whole, or that its pruning did.
     BackupProblem: Gauge "meridian_backup_problem" ["database", "problem"];
     /// Monthly budget of the database, in the currency of the price list. Like the next one, only from the meta leader.
     Budget: Gauge "meridian_budget" ["database"];
@@ -251,7 +251,7 @@ metrics! {
     CheckAge: Gauge "meridian_shard_full_check_age_seconds" ["shard"];
     /// Size of the database's data in memory, counted once rather than per replica.
     Memory: Gauge "meridian_memory_bytes" ["database", "shard"];
-    /// Disk usage of one copy of the database: its keys in the last snapshot, plus its commands in the log since then.
+    /// Disk usage of one replica of the database: its keys in the last snapshot, plus its commands in the log since then.
     Storage: Gauge "meridian_storage_bytes" ["database", "shard"];
     /// Slots of the database that are migrating to the shard. Present only during a migration.
     Moving: Gauge "meridian_moving_slots" ["database", "shard"];

@@ -10,7 +10,7 @@ const HEADER: &str = "\
 
 <!-- Generated from the table of metrics; do not edit. To update: MERIDIAN_BLESS=1 cargo test -p meridian-telemetry page -->
 
-`/metrics` serves these metrics ([how to enable it](../operate/monitoring.md)). Series with the label `database` and without \
+`/metrics` serves these metrics ([how to enable it](../topics/prometheus.md)). Series with the label `database` and without \
 `shard` are per process, except for the memory limit and backups: they count client activity since the process started or since `CONFIG RESETSTAT`. Series with the label \
 `node` describe the node in that process. Series with `shard` and without `node` come only from the shard's leader (except for `meridian_shard_info`), as does \
 `meridian_follower_lag_entries`, so a sum over all processes counts everything once. The meta group is the shard `meta`.
@@ -59,7 +59,7 @@ fn alerts_boards_and_the_manual_name_metrics_that_there_are() {
         serde_json::from_str::<serde_json::Value>(&read(board)).expect(board);
     }
     let others =
-        [("../../deploy/alerts.yml".to_owned(), 8), ("../../docs/operate/monitoring.md".to_owned(), 5)];
+        [("../../deploy/alerts.yml".to_owned(), 8), ("../../docs/topics/prometheus.md".to_owned(), 5)];
     for (file, at_least) in boards.into_iter().chain(others) {
         let file = file.as_str();
         let text = read(file);

@@ -37,13 +37,13 @@ pub enum BackupChangeError {
     )]
     Retention,
     /// The id of the master key is too long.
-    #[error("the id of the master key is invalid")]
+    #[error("the id of the backup key is invalid")]
     Key,
     /// The archive's window is out of range.
     #[error("the archive must reach back between 1s and 366d")]
     Window,
     /// The job was planned from an earlier map.
-    #[error("the backup job is no longer due")]
+    #[error("the scheduled backup is no longer due")]
     NotDue,
 }
 

@@ -5,6 +5,7 @@
 
 mod features;
 mod layers;
+mod manual;
 mod optimized;
 mod paths;
 mod source;
@@ -46,7 +47,7 @@ const TOP: &[&str] = &[
 /// Endings of files that people write and read.
 const TEXT_ENDINGS: &[&str] = &[
     "rs", "c", "proto", "py", "js", "mjs", "cjs", "ts", "sh", "toml", "yml", "yaml", "md", "json", "csv",
-    "txt", "conf", "case",
+    "txt", "conf", "case", "cfg", "service", "tsx",
 ];
 
 /// Something that breaks a rule.
@@ -82,6 +83,12 @@ pub(crate) fn run(verbose: bool) -> Result<()> {
     let root = root()?;
     let mut findings = Vec::new();
     let paths = files(&root)?;
+    let mut words = Vec::new();
+    let linked = |path: &Path| {
+        let file = root.join(path);
+        // A folder or a picture has no headings.
+        file.exists().then(|| std::fs::read_to_string(&file).unwrap_or_default())
+    };
     for path in &paths {
         check_top(path, &mut findings);
         let Some(content) = read(&root, path)? else { continue };
@@ -93,13 +100,16 @@ pub(crate) fn run(verbose: bool) -> Result<()> {
             eprintln!("tidy: {}: {lines} lines: is that one idea?", path.display());
         }
         text::check(path, &content, &mut findings);
+        manual::check_links(path, &content, &linked, &mut findings);
+        words.push((path.as_path(), manual::written_words(path, &content)));
         if path.extension().is_some_and(|ending| ending == "rs") {
             source::check(path, &content, &mut findings);
         }
-        if path.starts_with("crates") && path.ends_with("README.md") {
+        if path.starts_with("crates") && path.extension().is_some_and(|ending| ending == "md") {
             paths::check(path, &content, &|named| root.join(named).exists(), &mut findings);
         }
     }
+    manual::check_size(&words, &mut findings);
     let metadata = output(&mut cargo(&["metadata", "--format-version", "1", "--no-deps", "--offline"])?)?;
     let metadata = serde_json::from_str(&metadata).context("cargo metadata")?;
     layers::check(&metadata, &mut findings)?;

@@ -96,7 +96,7 @@ pub struct BigKeySummary {
     /// The type of its value.
     #[serde(rename = "type")]
     pub type_name: String,
-    /// Its memory in one copy.
+    /// Its memory in one replica.
     pub bytes: u64,
     /// The number of its elements.
     pub elements: u64,

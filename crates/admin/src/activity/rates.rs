@@ -47,7 +47,7 @@ pub struct Rates {
     pub p99_ms: Option<f64>,
     /// The share of lookups on leaders that found their key, from 0 to 1; null without any.
     pub hit_rate: Option<f64>,
-    /// The memory of one copy; null if a shard has not reported it.
+    /// The memory of one replica; null if a shard has not reported it.
     pub memory_bytes: Option<f64>,
     /// The number of keys; null like the memory.
     pub keys: Option<f64>,

@@ -153,7 +153,7 @@ impl fmt::Display for LeaderlessGroup {
         if let Some(node) = self.closed {
             return write!(
                 f,
-                "node {node} has not opened its copy: it is still starting, or its log says why. The shard is left as it is"
+                "node {node} has not opened its replica: it is still starting, or its log says why. The shard is left as it is"
             );
         }
         if !self.is_explained() && self.is_in_memory && !self.lost.is_empty() {
@@ -168,16 +168,16 @@ impl fmt::Display for LeaderlessGroup {
         if self.ends_the_cluster() {
             return write!(
                 f,
-                "no surviving node has a copy, its data is lost. Start a new cluster, and restore a backup or import the databases that still serve"
+                "no surviving node has a replica, its data is lost. Start a new cluster, and restore a backup or import the databases that still serve"
             );
         }
         let Some(LogEnd { term, index, node: best }) = self.logs.first() else {
             return write!(
                 f,
-                "no surviving node has a copy, its data is lost, except keys that a node saves to salvage/"
+                "no surviving node has a replica, its data is lost, except keys that a node saves to salvage/"
             );
         };
-        write!(f, "continues with the copy of node {best}, up to log entry {index} of term {term}. ")?;
+        write!(f, "continues with the replica of node {best}, up to log entry {index} of term {term}. ")?;
         for LogEnd { term, index, node } in &self.logs[1..] {
             write!(f, "Node {node} has entries up to {index} of term {term}. ")?;
         }
@@ -194,7 +194,7 @@ impl fmt::Display for LeaderlessGroup {
         }
         write!(
             f,
-            ". The copy may predate a slot move of {}: slots that have moved to it would lack even older keys",
+            ". The replica may predate a slot move of {}: slots that have moved to it would lack even older keys",
             self.missed_moves.join(", ")
         )
     }
@@ -255,7 +255,7 @@ mod tests {
         );
         let text = found[0].to_string();
         assert!(
-            text.contains("copy of node 2, up to log entry 7") && text.contains("only nodes 3,4,5 had"),
+            text.contains("replica of node 2, up to log entry 7") && text.contains("only nodes 3,4,5 had"),
             "{text}"
         );
     }

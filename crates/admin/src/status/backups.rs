@@ -20,11 +20,11 @@ const REPORT_AGE_MS_MAX: u64 = 3000;
 pub struct BackupStatus {
     /// `None` if no backups are scheduled.
     pub schedule: Option<ScheduleSummary>,
-    /// The job in progress.
+    /// The scheduled backup in progress.
     pub running: Option<RunningBackup>,
-    /// The time until the next job, if none is running.
+    /// The time until the next scheduled backup, if none is running.
     pub next_in_ms: Option<u64>,
-    /// Why the last job has failed as a whole, or why its pruning has.
+    /// Why the last scheduled backup has failed as a whole, or why its pruning has.
     pub error: Option<String>,
     /// Why the destination is not the one that the backups went to, or cannot be reached.
     pub destination_error: Option<String>,
@@ -47,7 +47,7 @@ pub struct ScheduleSummary {
     pub at: Option<String>,
     /// The retention, such as `7d,4w`.
     pub keep: String,
-    /// The id of the master key, if backups are encrypted.
+    /// The id of the backup key, if backups are encrypted.
     pub key: Option<String>,
     /// The archive's window, if changes are archived.
     pub archive_ms: Option<u64>,
@@ -66,7 +66,7 @@ impl From<&BackupSchedule> for ScheduleSummary {
     }
 }
 
-/// A job in progress.
+/// A scheduled backup in progress.
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct RunningBackup {
     /// Its number.

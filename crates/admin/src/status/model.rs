@@ -481,7 +481,7 @@ impl ShardSummary {
 
     fn missing_copies(&self) -> Option<String> {
         let ShardSummary { name, copies, copies_wanted, .. } = self;
-        (copies < copies_wanted).then(|| format!("shard {name} has {copies} of {copies_wanted} copies"))
+        (copies < copies_wanted).then(|| format!("shard {name} has {copies} of {copies_wanted} replicas"))
     }
 
     /// Whether a quorum needs one of the chosen nodes.
@@ -664,7 +664,7 @@ mod tests {
     fn a_founder_that_is_still_alone_falls_short_without_a_blocker() {
         let alone = ClusterStatus { blockers: Some(Vec::new()), ..view([Some((Role::Leader, Some(true)))]) };
         assert_eq!(alone.shards[0].state, ShardHealth::Ok);
-        assert_eq!(alone.shortfall().as_deref(), Some("shard 1 has 1 of 3 copies"));
+        assert_eq!(alone.shortfall().as_deref(), Some("shard 1 has 1 of 3 replicas"));
     }
 
     #[test]

@@ -48,9 +48,9 @@ pub struct PriceList {
     output_gb: Amount,
     /// The price of a GB between regions.
     region_gb: Amount,
-    /// The price of a GB of memory for an hour. Every copy counts.
+    /// The price of a GB of memory for an hour. Every replica counts.
     memory_gb_hour: Amount,
-    /// The price of a GB on disk for an hour. Every copy counts.
+    /// The price of a GB on disk for an hour. Every replica counts.
     storage_gb_hour: Amount,
 }
 

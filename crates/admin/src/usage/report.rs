@@ -85,9 +85,9 @@ pub struct UsageAmounts {
     pub output_bytes: u64,
     /// Bytes of commands, replies, log entries, snapshots and moves between regions, after compression.
     pub region_bytes: u64,
-    /// The memory of all copies.
+    /// The memory of all replicas.
     pub memory_gb_hours: f64,
-    /// The size of all copies on disk.
+    /// The size of all replicas on disk.
     pub storage_gb_hours: f64,
     /// The cost by the current price list; null without one.
     pub cost: Option<Amount>,

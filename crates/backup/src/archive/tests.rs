@@ -139,7 +139,7 @@ async fn an_encrypting_schedule_uploads_nothing_without_its_key() {
     let writer = ArchiveWriter::new(move |_| Ok(store(&bucket, true)));
     let target = target(Some("other".to_owned()));
     assert!(
-        writer.upload(&target, run(), 0).await.unwrap_err().contains("lacks the schedule's master key other")
+        writer.upload(&target, run(), 0).await.unwrap_err().contains("lacks the schedule's backup key other")
     );
     assert_eq!(reader.list_archive(&target.map.cluster.to_string()).await.unwrap(), []);
 }

@@ -72,7 +72,7 @@ impl ArchiveWriter {
             let store = open(&schedule)?;
             if let Some(key) = schedule.key.as_ref().filter(|key| !store.has_master(key)) {
                 return Err(BackupError::Invalid(format!(
-                    "backup_key_file lacks the schedule's master key {key}"
+                    "backup_key_file lacks the schedule's backup key {key}"
                 )));
             }
             store.ensure_private_folder(ARCHIVE_FOLDER)?;

@@ -379,7 +379,7 @@ async fn encrypted_backups_reveal_nothing_and_survive_a_new_master_key() {
     let with = |world: &World, digits| world.sound().with_keys(Some(masters(digits)));
     world.store = with(&world, "b");
     assert!(
-        world.next_day().await.error.is_some_and(|error| error.contains("lacks the schedule's master key"))
+        world.next_day().await.error.is_some_and(|error| error.contains("lacks the schedule's backup key"))
     );
     world.store = with(&world, "ba");
     assert_eq!(is_good(&world.next_day().await), [true, true]);

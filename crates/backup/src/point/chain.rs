@@ -574,7 +574,7 @@ impl Tracer<'_> {
                 }));
             }
         }
-        let reason = "slots have migrated, and the archive lacks the segment in which they arrive".to_owned();
+        let reason = "slots have moved, and the archive lacks the segment in which they arrive".to_owned();
         self.give_up(time_ms.saturating_sub(1), BreakKind::Pending, reason);
         Ok(None)
     }

@@ -103,7 +103,7 @@ impl<'h> Holdings<'h> {
         }
         let listing = SavedListing::new(inventory.newest_ms(), &inventory.listed, &catalog.objects);
         if let Err(error) = listing.write(store, inventory.map.cluster).await {
-            store.reporter.note(&format!("the listing is not saved for the next job: {error}"));
+            store.reporter.note(&format!("the listing is not saved for the next backup: {error}"));
         }
     }
 

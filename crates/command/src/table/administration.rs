@@ -15,7 +15,7 @@ const SAVED: &str = "Writes a point-in-time snapshot of all shards to `dump.rdb`
 /// How SYNC differs from Redis.
 const SENT: &str = "Only fetches a snapshot, as `redis-cli --rdb` does. A replica needs `PSYNC`.";
 /// How PSYNC and REPLCONF differ from Redis.
-const REPLICATED: &str = "A [replica](../operate/redis-replicas.md) gets the caller's whole database, and can continue \
+const REPLICATED: &str = "A [replica](migration.md#redis-replicas) gets the caller's whole database, and can continue \
      without a full sync only at the same process. `WAIT` does not count it.";
 /// How ACL LOAD and ACL SAVE differ from Redis.
 const NO_FILE: &str = "Not supported: users are in the cluster map, not in a file.";
@@ -264,7 +264,7 @@ pub(super) const ACL_SETUSER: Row = Row::local("ACL|SETUSER", Server, AtLeast(3)
     .doc("6.0.0", "Creates a user, or changes its permissions.", "O(1)")
     .differs(
         "The additional rule `reads=LEVEL`, such as `reads=session`, sets the user's [read consistency \
-         level](../develop/follower-reads.md). An empty `reads=` restores the database's level.",
+         level](../topics/follower-reads.md). An empty `reads=` restores the database's level.",
     );
 
 pub(super) const ACL_DELUSER: Row = Row::local("ACL|DELUSER", Server, AtLeast(3))

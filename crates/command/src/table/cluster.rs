@@ -207,7 +207,7 @@ pub(super) const READONLY: Row = Row::local("READONLY", Cluster, Exactly(1))
     .flags(SHOWS)
     .doc("3.0.0", "Allows reads from replicas.", "O(1)")
     .differs(
-        "Enables [follower reads](../develop/follower-reads.md) for all keys, at the database's consistency \
+        "Enables [follower reads](../topics/follower-reads.md) for all keys, at the database's consistency \
          level. If that level is `linearizable`, reads use `session` instead, or `bounded` with one second \
          for Redis Cluster clients.",
     );

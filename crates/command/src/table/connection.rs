@@ -105,7 +105,7 @@ pub(super) const CLIENT_LIST: Row = Row::local("CLIENT|LIST", Connection, AtLeas
     ])
     .doc("2.4.0", "Describes all connections, or those chosen.", "O(N) where N is the number of connections.")
     .differs(
-        "Lists the clients of [all processes](../operate/clients.md). For the user `default` and at \
+        "Lists the clients of [all processes](connections.md#clients-of-several-processes). For the user `default` and at \
          cluster listeners, it covers only the process that the caller is connected to, except with `ID`.",
     );
 
@@ -215,7 +215,7 @@ pub(super) const CLIENT_IDEMPOTENCY: Row = Row::local("CLIENT|IDEMPOTENCY", Conn
     .args(&[Arg::string("key")])
     .doc("none", "Has the next write executed once, however often it is sent under the same key.", "O(1)")
     .differs(
-        "Not in Redis. Sets an [idempotency key](../develop/retries.md) for the next command, or for the \
+        "Not in Redis. Sets an [idempotency key](connections.md#idempotency-keys) for the next command, or for the \
          whole transaction if that command is `MULTI`. After a lost reply, the command can be retried on any \
          connection, with the same guarantees as the HTTP header `Idempotency-Key`.",
     );
@@ -234,7 +234,7 @@ pub(super) const CLIENT_CONSISTENCY: Row = Row::local("CLIENT|CONSISTENCY", Conn
     )])
     .doc("none", "Says how new what the connection reads has to be, and returns how new it was.", "O(1)")
     .differs(
-        "Not in Redis. Sets the [consistency level](../develop/follower-reads.md) of the connection's \
+        "Not in Redis. Sets the [consistency level](../topics/follower-reads.md) of the connection's \
          subsequent reads and replies `OK`. `GET` returns a map (in RESP2, an array of names and values) with \
          `level`, `age-ms` (an upper bound on the staleness of the last read, in milliseconds) and `token`. \
          The session token covers the connection's reads and writes: another connection, to any process, that \
@@ -252,7 +252,7 @@ pub(super) const CLIENT_MAINT_NOTIFICATIONS: Row =
         .doc("none", "Chooses whether the client is notified when the node shuts down.", "O(1)")
         .differs(
             "Only Redis Enterprise has it. It needs RESP3 and a cluster listener. The only notification is `SMIGRATED`, at a \
-             [graceful shutdown](../develop/cluster-clients.md#graceful-shutdown).",
+             [graceful shutdown](../topics/sentinel-and-cluster.md#cluster-clients).",
         );
 
 pub(super) const CLIENT_TRACKINGINFO: Row = Row::local("CLIENT|TRACKINGINFO", Connection, Exactly(2))

@@ -12,10 +12,11 @@ use crate::{
 };
 
 /// How EVAL, EVALSHA and FCALL differ from Redis.
-const BOUNDS: &str = "Runs on every replica, and fails without any effect when it exceeds its budget.";
+const BOUNDS: &str =
+    "Runs on every replica, and fails without any effect when it exceeds a limit of work or memory.";
 /// How SCRIPT KILL and FUNCTION KILL differ from Redis.
 const KILLED: &str = "Kills only read-only scripts (the `_RO` forms, and `EVAL` with the flag `no-writes`). Other scripts \
-     run until they finish or exceed their budget, which takes seconds at most.";
+     run until they finish or exceed a limit, which takes seconds at most.";
 
 const NOTES: &str = "We cannot tell how the keys will be used so we assume the worst, RW and UPDATE";
 const NOTES_RO: &str = "We cannot tell how the keys will be used so we assume the worst, RO and ACCESS";

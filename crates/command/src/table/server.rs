@@ -72,7 +72,7 @@ pub(super) const INFO: Row = Row::local("INFO", Server, AtLeast(1))
     .doc("1.0.0", "Describes the server and what it did.", "O(1)")
     .differs(
         "Key and memory statistics cover the whole cluster. Client and command statistics cover [all \
-         processes](../operate/clients.md), but for the user `default` and at cluster listeners only the \
+         processes](connections.md#clients-of-several-processes), but for the user `default` and at cluster listeners only the \
          process that the caller is connected to.",
     );
 

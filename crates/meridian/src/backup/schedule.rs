@@ -58,7 +58,7 @@ pub(super) async fn set(arguments: &ScheduleArguments) -> Result<(), Failure> {
         "all {count} nodes can write, read, list and delete there; the first backup begins now\n"
     ))?;
     let key = key.map(|key| {
-        format!("without the master key {key}, nothing can be restored: keep a copy outside the cluster\n")
+        format!("without the backup key {key}, nothing can be restored: keep a copy outside the cluster\n")
     });
     output::print(&key.unwrap_or_default())
 }

@@ -77,7 +77,7 @@ fn problems(status: &BackupStatus) -> Option<String> {
         affected.map(|database| format!("{} ({})", database.name, state(database))).collect();
     let parts = [
         (status.schedule.is_none() && !affected.is_empty()).then(|| NO_SCHEDULE.to_owned()),
-        status.error.as_ref().map(|error| format!("the last backup job has failed: {error}")),
+        status.error.as_ref().map(|error| format!("the last scheduled backup has failed: {error}")),
         status.archive_error.as_ref().map(|error| format!("changes cannot be archived: {error}")),
         status.archive_gap.then(|| "the archive has a gap, and no backup has been made since".to_owned()),
         (!affected.is_empty()).then(|| format!("backups have problems: {}", abbreviate_list(&affected))),
@@ -90,7 +90,7 @@ pub(crate) fn describe(
     ScheduleSummary { destination, every_ms, at, keep, key, archive_ms }: &ScheduleSummary,
 ) -> String {
     let at = at.as_ref().map(|at| format!(" at {at} UTC")).unwrap_or_default();
-    let key = key.as_ref().map(|key| format!(", encrypted with the master key {key}")).unwrap_or_default();
+    let key = key.as_ref().map(|key| format!(", encrypted with the backup key {key}")).unwrap_or_default();
     let duration = |ms| DurationSetting(Duration::from_millis(ms)).in_words();
     let keep = keep.parse().map_or(keep.clone(), Retention::in_words);
     let archive = archive_ms.map(|ms| format!(", and {} of changes", duration(ms))).unwrap_or_default();

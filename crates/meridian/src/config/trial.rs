@@ -71,7 +71,7 @@ fn check_backup_key(config: &Config, map: &ClusterMap) -> Result<(), Failure> {
     if load_backup_keys(&file)?.is_some_and(|keys| keys.ids().any(|id| id.to_string() == *needed)) {
         return Ok(());
     }
-    Err(Failure::usage(format!("backup_key_file lacks the master key {needed} of the scheduled backups")))
+    Err(Failure::usage(format!("backup_key_file lacks the key {needed} of the scheduled backups")))
 }
 
 /// Fails if most of the other nodes that answer would not work with this one. A few may have missed a change themselves.

@@ -107,7 +107,7 @@ fn text(map: &ClusterMap, Explanation { shards, latency, failures, cost, .. }: E
         Some(millis) => format!("{} ms", millis.floor()),
         None => "not known".to_owned(),
     };
-    let mut times = output::table(["CLIENTS IN", "WRITE", "READ", "READ OF A COPY"]);
+    let mut times = output::table(["CLIENTS IN", "WRITE", "READ", "FOLLOWER READ"]);
     for one in latency {
         times.push_record([one.region, time(one.write_ms), time(one.read_ms), time(one.follower_read_ms)]);
     }
@@ -126,7 +126,7 @@ fn costs(cost: &PlacementCost) -> Builder {
     let mut table = output::table(["1 GB", "COSTS"]);
     table.push_record([
         "stored".to_owned(),
-        format!("{0} GB of memory and of disk in {0} copies{stored}", cost.copies),
+        format!("{0} GB of memory and of disk in {0} replicas{stored}", cost.copies),
     ]);
     table.push_record([
         "written".to_owned(),

@@ -81,7 +81,7 @@ fn text(Report { assessment, write_latency_ms }: &Report) -> String {
     let mut table = Builder::default();
     for (name, value) in [
         ("source", format!("{server}{masters}, {keys} keys, {}{rate}", size(*bytes))),
-        ("memory", format!("about {} for each copy of the database", size(*needed_bytes))),
+        ("memory", format!("about {} for each replica of the database", size(*needed_bytes))),
         ("latency", format!("a write will take about {}", latencies.collect::<Vec<_>>().join(", "))),
         ("method", method),
         ("cutover", format!("{freeze}; way back: {way_back}")),

@@ -185,13 +185,13 @@ impl Problem {
             }
             Problem::NotBootstrapped { target_voters, cause } => {
                 format!(
-                    "accepts no commands until a majority of {target_voters} copies can be made: {}",
+                    "accepts no commands until a majority of {target_voters} replicas can be made: {}",
                     cause.text(map)
                 )
             }
             Problem::CannotChange(cause) => format!("cannot change its voters: {}", cause.text(map)),
             Problem::FewCopies { copies, asked, cause } => {
-                format!("has {copies} of {asked} copies: {}", cause.text(map))
+                format!("has {copies} of {asked} replicas: {}", cause.text(map))
             }
             Problem::RegionLoss { region, there, voters } => {
                 format!(
@@ -200,15 +200,15 @@ impl Problem {
             }
             Problem::EmptyRegion { region, is_home, cause } => {
                 let role = if *is_home { "home" } else { "read" };
-                format!("has no copy in its {role} region {region}: {}", cause.text(map))
+                format!("has no replica in its {role} region {region}: {}", cause.text(map))
             }
-            Problem::DataLost => "has lost all copies".to_owned(),
+            Problem::DataLost => "has lost all replicas".to_owned(),
             Problem::ShardLimit { there, most } => {
                 format!("waits for a shard: the cluster has {there} shards and can have {most}")
             }
             Problem::OldFormat => "moves only once all nodes run this version".to_owned(),
             Problem::SmallTarget { copies, needed, cause } => {
-                format!("does not move to a shard with {copies} of {needed} copies: {}", cause.text(map))
+                format!("does not move to a shard with {copies} of {needed} replicas: {}", cause.text(map))
             }
             Problem::NoRoom(node) => format!("waits for memory: its data do not fit on node {node}"),
             Problem::ShardQuota => {
@@ -297,7 +297,7 @@ impl Blocker {
     }
 }
 
-/// The remedy for a database that has lost all copies of a shard.
+/// The remedy for a database that has lost all replicas of a shard.
 pub fn data_loss_remedy(database: &str) -> String {
     let drop = if database == "default" { String::new() } else { format!(" `meridian db drop {database}`,") };
     format!(

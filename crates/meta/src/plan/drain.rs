@@ -40,10 +40,10 @@ fn loss(before: &ClusterMap, after: &ClusterMap) -> Option<String> {
                 format!("will not survive the loss of region {region} any more")
             }
             _ if new.voters.len() < old.len() => {
-                format!("will have {} of its {} copies", new.voters.len(), old.len())
+                format!("will have {} of its {} replicas", new.voters.len(), old.len())
             }
             (_, Some(home)) if old.iter().any(is_at_home) && !new.voters.iter().any(is_at_home) => {
-                format!("will have no copy in its home region {home}")
+                format!("will have no replica in its home region {home}")
             }
             _ => return None,
         };

@@ -194,7 +194,7 @@ fn target(
     let stays_busy = load.mean.busy_permille().saturating_sub(part.busy_permille()) >= BUSY_REPLICA_PERMILLE;
     let is_divisible = map.databases[&id].limits.cross_shard.has_transactions();
     if let Some(node) = situation.first_without_room((from, part.memory_bytes), is_divisible, &nodes) {
-        return Err(format!("node {node} has no memory for a copy of the database"));
+        return Err(format!("node {node} has no memory for a replica of the database"));
     } else if excess == Excess::Memory && nodes.iter().all(|node| info.replicas.contains_key(node)) {
         return Err("a new shard would be on the same nodes".to_owned());
     }

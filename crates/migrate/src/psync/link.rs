@@ -189,7 +189,7 @@ impl<'l> Link<'l> {
             bytes = if self.spool.is_full() {
                 self.stream
                     .link_problem
-                    .set(&"the spool is full: the source may end the link; raise --spool");
+                    .set(&"the migration's spool is full: the source may end the link; raise --spool");
                 self.stop.sleep(READ_SLICE)?;
                 self.stream.link_problem.clear();
                 self.heard = Instant::now();

@@ -202,11 +202,11 @@ pub(super) fn can_repair(
 fn log(shard: ShardId, before: &Verdict, after: &Verdict, found: &BTreeSet<NodeId>) {
     for node in found {
         if after.pending.contains(node) {
-            tracing::error!(%shard, %node, "replicas differ: one is fenced, and will be rebuilt");
+            tracing::error!(%shard, %node, "replicas differ: one is quarantined, and will be rebuilt");
         } else {
             tracing::error!(
                 %shard, %node,
-                "replicas differ: one is fenced. Compare them with `meridian check --keys`, and choose with `meridian check --repair --from NODE`"
+                "replicas differ: one is quarantined. Compare them with `meridian check --keys`, and choose with `meridian check --repair --from NODE`"
             );
         }
     }

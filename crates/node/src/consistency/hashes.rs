@@ -113,7 +113,7 @@ impl Checker {
             let commands = entry.as_ref().and_then(|(_, proposal)| proposal.as_deref()).map(entry::describe);
             tracing::warn!(
                 shard = %shard.id(), %node, index = first.unwrap_or(index), commands,
-                "a replica has applied a log entry differently: it is fenced until its data is compared"
+                "a replica has applied a log entry differently: it is quarantined until its data is compared"
             );
             // For entries of this leader's term, clients received this leader's replies, so the other replica is the
             // wrong one.

@@ -107,9 +107,11 @@ impl SpoolReplica {
         if !self.uploaded(index).await? {
             copied?;
             if !self.local.shards.get(self.shard).is_some_and(|shard| shard.has_archive_error_since(began)) {
-                return Err(Status::unavailable("a spool is full, and the changes are still being uploaded"));
+                return Err(Status::unavailable(
+                    "an archive's spool is full, and the changes are still being uploaded",
+                ));
             }
-            tracing::warn!(shard = %self.shard, "a spool is full, and uploads fail: this move may leave a gap in the archive");
+            tracing::warn!(shard = %self.shard, "an archive's spool is full, and uploads fail: this move may leave a gap in the archive");
         }
         Ok(())
     }
@@ -227,7 +229,7 @@ impl SpoolReplica {
             if state.lineage.branch_at(run.last) == response.branch
                 && !self.on_disk(move |spooler| spooler.insert(timeline, &run)).await?
             {
-                return Err(Status::new(SPOOL_FULL, "the spool is full"));
+                return Err(Status::new(SPOOL_FULL, "the archive's spool is full"));
             }
         }
         // Another attempt may have written a run that it has not synced.

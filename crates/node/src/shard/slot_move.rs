@@ -169,7 +169,7 @@ impl Shard {
                 Ok(_) => {
                     let shard = self.id;
                     let to = to.shard;
-                    tracing::info!(%shard, %database, %to, keeps, "slots of a database have migrated to another shard");
+                    tracing::info!(%shard, %database, %to, keeps, "slots of a database have moved to another shard");
                 }
                 Err(error) => tracing::debug!(shard = %self.id, %database, %error, "failed to drop slots"),
             }

@@ -259,7 +259,7 @@ pub(super) const NO_EFFECT: &[NoEffectGroup] = &[
         ],
     },
     NoEffectGroup {
-        why: "Scripts are limited by budgets of work and memory, not by elapsed time.",
+        why: "Scripts are limited by their work and memory, not by elapsed time.",
         settings: &[
             stored("busy-reply-threshold", "5000", LONG_COUNT),
             alias("lua-time-limit", "busy-reply-threshold", "5000", LONG_COUNT),

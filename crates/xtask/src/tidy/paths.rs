@@ -1,4 +1,4 @@
-//! The source paths that a README under `crates/` names in backticks must exist.
+//! The source paths that a page under `crates/` names in backticks must exist.
 //!
 //! A path may begin at the top of the tree, at the README's folder or its `src`, or with a crate's name and without `src/`
 //! (`proxy/gate.rs`). It may also begin beside a path that the README has named before.

@@ -36,7 +36,7 @@ fn a_shard_that_is_created_while_a_node_is_down_has_two_copies_and_says_so() {
         let address = cluster.nodes()[down].listen().to_string();
         let id = number(cluster, down)?;
         cluster.node(down).kill();
-        let blocker = format!("has 2 of 3 copies: node {} ({address}) does not answer", id);
+        let blocker = format!("has 2 of 3 replicas: node {} ({address}) does not answer", id);
         until(WITHIN, "the blocker", || {
             run(cluster, 0, &["status"]).is_ok_and(|(_, said)| said.contains(&blocker))
         })?;
@@ -203,7 +203,7 @@ fn databases_that_have_lost_all_copies_are_restored_dropped_or_emptied() {
         let new = cluster.add_node("b")?;
         until(WITHIN, "the new node", || cluster.status(new).is_ok_and(|status| status.nodes() == 5))?;
         expect(cluster, 0, &["recover", "--lost", &lost, "--confirm", &id], 0, "db accept-loss emptied")?;
-        expect(cluster, 0, &["status"], 1, "has lost all copies")?;
+        expect(cluster, 0, &["status"], 1, "has lost all replicas")?;
         expect(cluster, 0, &["db", "accept-loss", "default"], 1, "nothing was changed")?;
         db(cluster, &["drop", "dropped", "--yes"])?;
         expect(cluster, 0, &["backup", "restore", &backup, "--db", "restored"], 0, "")?;

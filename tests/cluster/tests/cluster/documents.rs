@@ -14,92 +14,72 @@ use std::{fs, path::Path};
 use anyhow::{Context, Result, ensure};
 
 use markdown::{Step, checkout, read_page};
-use reader::{CLUSTER_PAGE, Reader};
+use reader::Reader;
 
 const README_WALK: &[&str] = &["README.md"];
 
 /// Pages that need no cluster, or `meridian dev`.
 const LOCAL_WALK: &[&str] = &[
-    "docs/start/install.md",
-    "docs/reference/cli.md",
-    "docs/deploy/configuration.md",
-    "docs/troubleshoot/status.md",
-    "docs/troubleshoot/node-down.md",
-    "docs/troubleshoot/out-of-memory.md",
-    "docs/troubleshoot/slow-commands.md",
-    "docs/secure/users.md",
+    "docs/topics/follower-reads.md",
+    "docs/topics/search.md",
+    "docs/topics/sentinel-and-cluster.md",
+    "docs/topics/usage.md",
     "docs/reference/http-api.md",
-    "docs/develop/retries.md",
-    "docs/develop/cluster-clients.md",
-    "docs/develop/follower-reads.md",
-    "docs/operate/quotas.md",
-    "docs/operate/memory.md",
-    "docs/operate/export.md",
-    "docs/operate/consistency-checks.md",
-    "docs/operate/doctor.md",
-    "docs/operate/events.md",
-    "docs/operate/durability.md",
-    "docs/reference/search.md",
-    "docs/operate/usage.md",
-    // Leaves a backup schedule behind.
-    "docs/troubleshoot/deleted-data.md",
+    "docs/reference/migration.md",
     // Restarts `meridian dev` with other options.
-    "docs/start/local-cluster.md",
+    "docs/guide/try-it.md",
 ];
 
-const DATABASES_WALK: &[&str] = &[
-    "docs/deploy/checklist.md",
-    "docs/operate/upgrade.md",
-    "docs/operate/databases.md",
-    "docs/start/first-application.md",
-    "docs/deploy/load-balancing.md",
-    "docs/develop/sentinel.md",
-    "docs/secure/tokens.md",
-    "docs/reference/management-api.md",
-    "docs/operate/migrate-from-redis.md",
-    "docs/operate/migrate-from-upstash.md",
-    "docs/operate/redis-replicas.md",
-    "docs/operate/placement.md",
-    "docs/operate/resharding.md",
-    "docs/operate/scaling.md",
-    // Removes a node.
-    "docs/operate/nodes.md",
+const BY_HAND_WALK: &[&str] = &["docs/reference/configuration.md"];
+
+/// The pages for the README's cluster, on machines with the package.
+const GUIDE_WALK: &[&str] = &[
+    "docs/guide/set-up.md",
+    "docs/guide/connect.md",
+    "docs/guide/regions.md",
+    "docs/guide/memory.md",
+    "docs/guide/databases.md",
+    "docs/guide/alerts.md",
+    "docs/guide/upgrade.md",
+    "docs/guide/secrets.md",
+    "docs/guide/backups.md",
+    "docs/guide/symptoms.md",
+    "docs/guide/undo.md",
+    "docs/guide/disks.md",
+    "docs/guide/from-redis.md",
+    "docs/guide/from-upstash.md",
+    "docs/guide/leave.md",
+    // Destroys the cluster, and restores it.
+    "docs/guide/lost-quorum.md",
+    // Changes the cluster's names.
+    "docs/topics/vercel.md",
+    // Replaces a machine by one with another address.
+    "docs/guide/machines.md",
 ];
 
-const BACKUP_AND_SECURITY_WALK: &[&str] = &[
-    // Expects its backup to be the only one in the directory.
-    "docs/operate/backup.md",
-    "docs/operate/import.md",
-    "docs/operate/restore.md",
-    "docs/operate/backup-schedule.md",
-    "docs/operate/archive.md",
-    "docs/secure/backup-encryption.md",
-    "docs/secure/administration-port.md",
-    "docs/secure/audit-log.md",
-    "docs/operate/monitoring.md",
-    // Leaves encrypted audit logs behind.
-    "docs/secure/encryption.md",
-    // Disables the plaintext ports.
-    "docs/secure/tls.md",
-];
-
-/// Destroys two nodes.
-const RECOVERY_WALK: &[&str] = &["docs/troubleshoot/quorum-lost.md"];
-
-/// The pages from their directive `packaged` on.
-const PACKAGE_WALK: &[&str] = &[
-    "README.md",
-    // Adds a node, and destroys the cluster.
-    "docs/deploy/setup.md",
-    "docs/deploy/vercel.md",
-];
-
-const WALKS: [&[&str]; 6] =
-    [README_WALK, PACKAGE_WALK, LOCAL_WALK, DATABASES_WALK, BACKUP_AND_SECURITY_WALK, RECOVERY_WALK];
+const WALKS: [&[&str]; 4] = [README_WALK, LOCAL_WALK, BY_HAND_WALK, GUIDE_WALK];
 
 #[test]
 fn the_readme_works_as_printed() -> Result<()> {
     follow(README_WALK)
+}
+
+/// The walk of the guide runs them.
+#[test]
+fn the_readme_sets_a_cluster_up_with_the_commands_of_the_guide() -> Result<()> {
+    let commands = |page| -> Result<Vec<String>> {
+        let steps = read_page(page)?.into_iter().skip_while(|step| *step != Step::UsePackage);
+        Ok(steps
+            .filter_map(|step| if let Step::Type(typed) = step { Some(typed.command) } else { None })
+            .collect())
+    };
+    let readme = commands("README.md")?;
+    let mut guide = [commands(GUIDE_WALK[0])?, commands(GUIDE_WALK[1])?].concat().into_iter();
+    ensure!(
+        !readme.is_empty() && readme.iter().all(|command| guide.any(|other| other == *command)),
+        "{readme:#?}"
+    );
+    Ok(())
 }
 
 #[test]
@@ -108,24 +88,14 @@ fn the_pages_for_one_machine_work_as_printed() -> Result<()> {
 }
 
 #[test]
-fn the_pages_on_databases_and_nodes_work_as_printed() -> Result<()> {
-    follow(DATABASES_WALK)
+fn a_cluster_by_hand_works_as_printed() -> Result<()> {
+    follow(BY_HAND_WALK)
 }
 
 #[test]
-fn the_pages_on_backups_and_security_work_as_printed() -> Result<()> {
-    follow(BACKUP_AND_SECURITY_WALK)
-}
-
-#[test]
-fn the_page_on_a_lost_quorum_works_as_printed() -> Result<()> {
-    follow(RECOVERY_WALK)
-}
-
-#[test]
-fn the_package_and_setup_work_as_printed() -> Result<()> {
+fn the_guide_works_as_printed() -> Result<()> {
     let Some(mut site) = packaged::Site::new()? else { return Ok(()) };
-    PACKAGE_WALK.iter().try_for_each(|page| site.follow(page))?;
+    GUIDE_WALK.iter().try_for_each(|page| site.follow(page))?;
     site.check_operations()
 }
 
@@ -133,7 +103,7 @@ fn the_package_and_setup_work_as_printed() -> Result<()> {
 fn every_page_with_commands_is_in_a_walk() -> Result<()> {
     let mut pages = vec!["README.md".to_owned()];
     collect_pages(Path::new("docs"), &mut pages)?;
-    let followed = [WALKS.concat(), vec![CLUSTER_PAGE]].concat();
+    let followed = WALKS.concat();
     for page in &followed {
         ensure!(pages.iter().any(|found| found == page), "{page} is in a walk but does not exist");
     }

@@ -65,8 +65,8 @@ impl Observations {
         let flags = help.lines().filter(|line| line.starts_with("  -") || line.starts_with("      --"));
         let flags = flags.flat_map(|line| line.split_whitespace().take_while(|word| word.starts_with('-')));
         self.0.extend(flags.map(|flag| format!("{command:?} {flag}")));
-        let listed =
-            help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
+        let sections = help.split("\n\n").filter_map(|section| section.split_once("ommands:\n"));
+        let listed = sections.flat_map(|(_, lines)| lines.lines());
         let names = listed.filter_map(|line| line[2..].split(' ').next());
         names
             .filter(|name| !matches!(*name, "" | "help"))

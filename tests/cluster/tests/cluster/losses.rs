@@ -31,7 +31,7 @@ fn a_lost_node_and_a_lost_majority_are_said_once_in_every_log() {
         cluster.node(2).kill();
         until(WITHIN, "the loss in both logs", || (0..2).all(|node| said(cluster, node, LOST) == 1))?;
         let (code, table, _) = status(cluster, &[])?;
-        ensure!(code == Some(0) && table.contains("2 of 3 copies") && !table.contains("DOWN"), "{table}");
+        ensure!(code == Some(0) && table.contains("2 of 3 replicas") && !table.contains("DOWN"), "{table}");
         write(&mut cluster.client(0)?, "a", 10)?;
 
         cluster.node(1).kill();

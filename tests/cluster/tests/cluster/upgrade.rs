@@ -1,4 +1,4 @@
-//! From the previous release to this version, as `docs/operate/upgrade.md` says: one node after the other, while clients write.
+//! From the previous release to this version, as `docs/guide/upgrade.md` says: one node after the other, while clients write.
 
 mod older;
 mod slot_moves;

@@ -756,7 +756,7 @@ export interface components {
             lock_waits_per_second: number;
             /**
              * Format: double
-             * @description The memory of one copy; null if a shard has not reported it.
+             * @description The memory of one replica; null if a shard has not reported it.
              */
             memory_bytes?: number | null;
             /**
@@ -913,21 +913,21 @@ export interface components {
             databases: components["schemas"]["DatabaseBackups"][];
             /** @description Why the destination is not the one that the backups went to, or cannot be reached. */
             destination_error?: string | null;
-            /** @description Why the last job has failed as a whole, or why its pruning has. */
+            /** @description Why the last scheduled backup has failed as a whole, or why its pruning has. */
             error?: string | null;
             /**
              * Format: uint64
-             * @description The time until the next job, if none is running.
+             * @description The time until the next scheduled backup, if none is running.
              */
             next_in_ms?: number | null;
-            /** @description The job in progress. */
+            /** @description The scheduled backup in progress. */
             running?: components["schemas"]["RunningBackup"] | null;
             /** @description `None` if no backups are scheduled. */
             schedule?: components["schemas"]["ScheduleSummary"] | null;
         };
         /** @description A large key. */
         BigKey: {
-            /** @description Its memory in one copy. */
+            /** @description Its memory in one replica. */
             bytes: number;
             /** @description The name of its database. */
             database: string;
@@ -1344,7 +1344,7 @@ export interface components {
             lock_waits_per_second: number;
             /**
              * Format: double
-             * @description The memory of one copy; null if a shard has not reported it.
+             * @description The memory of one replica; null if a shard has not reported it.
              */
             memory_bytes?: number | null;
             /** @description The name of the database. */
@@ -1479,7 +1479,7 @@ export interface components {
         Events: components["schemas"]["Event"][];
         /** @description The consequences of a placement. */
         Explanation: {
-            /** @description The copies and the traffic between regions. */
+            /** @description The replicas and the traffic between regions. */
             cost: components["schemas"]["PlacementCost"];
             /** @description The effects of losing any one node, and each region. */
             failures: components["schemas"]["FailureEffect"][];
@@ -1958,7 +1958,7 @@ export interface components {
             input_bytes: number;
             /**
              * Format: double
-             * @description The memory of all copies.
+             * @description The memory of all replicas.
              */
             memory_gb_hours: number;
             /** @description Bytes to clients. */
@@ -1969,7 +1969,7 @@ export interface components {
             start: string;
             /**
              * Format: double
-             * @description The size of all copies on disk.
+             * @description The size of all replicas on disk.
              */
             storage_gb_hours: number;
         };
@@ -1998,13 +1998,13 @@ export interface components {
         };
         /** @description The cost of a placement, as the worst case over the shards. */
         PlacementCost: {
-            /** @description The number of copies, each of which takes memory and disk space. */
+            /** @description The number of replicas, each of which takes memory and disk space. */
             copies: number;
             /** @description The currency of the price list. Without one, this and the following fields are null. */
             currency?: string | null;
             /**
              * Format: double
-             * @description The memory and storage of all copies of a GB of data, per month.
+             * @description The memory and storage of all replicas of a GB of data, per month.
              */
             per_gb_stored?: number | null;
             /**
@@ -2012,7 +2012,7 @@ export interface components {
              * @description The traffic between regions that a GB of writes causes, if it cannot be compressed.
              */
             per_gb_written?: number | null;
-            /** @description The copies outside the leader's region. Every written byte goes to each of them. */
+            /** @description The replicas outside the leader's region. Every written byte goes to each of them. */
             remote_copies: number;
         };
         /** @description The price list. An omitted price is 0. A GB is 2^30 bytes. */
@@ -2026,7 +2026,7 @@ export interface components {
             input_gb?: number;
             /**
              * Format: double
-             * @description The price of a GB of memory for an hour. Every copy counts.
+             * @description The price of a GB of memory for an hour. Every replica counts.
              */
             memory_gb_hour?: number;
             /**
@@ -2046,7 +2046,7 @@ export interface components {
             region_gb?: number;
             /**
              * Format: double
-             * @description The price of a GB on disk for an hour. Every copy counts.
+             * @description The price of a GB on disk for an hour. Every replica counts.
              */
             storage_gb_hour?: number;
         };
@@ -2108,7 +2108,7 @@ export interface components {
             lock_waits_per_second: number;
             /**
              * Format: double
-             * @description The memory of one copy; null if a shard has not reported it.
+             * @description The memory of one replica; null if a shard has not reported it.
              */
             memory_bytes?: number | null;
             /**
@@ -2222,7 +2222,7 @@ export interface components {
             ms: number;
             to: number;
         };
-        /** @description A job in progress. */
+        /** @description A scheduled backup in progress. */
         RunningBackup: {
             /** @description The time since it began. */
             elapsed_ms: number;
@@ -2247,7 +2247,7 @@ export interface components {
             action: string;
             /**
              * Format: uint64
-             * @description The size of one copy of the data that move.
+             * @description The size of one replica of the data that move.
              */
             bytes?: number | null;
             /** @description The command or script that is its cause, with the key; null for a role that may not see keys. */
@@ -2338,7 +2338,7 @@ export interface components {
             every_ms: number;
             /** @description The retention, such as `7d,4w`. */
             keep: string;
-            /** @description The id of the master key, if backups are encrypted. */
+            /** @description The id of the backup key, if backups are encrypted. */
             key?: string | null;
         };
         /** @description The owner of a token, and its rights. */
@@ -2596,7 +2596,7 @@ export interface components {
             input_bytes: number;
             /**
              * Format: double
-             * @description The memory of all copies.
+             * @description The memory of all replicas.
              */
             memory_gb_hours: number;
             /** @description Bytes to clients. */
@@ -2605,7 +2605,7 @@ export interface components {
             region_bytes: number;
             /**
              * Format: double
-             * @description The size of all copies on disk.
+             * @description The size of all replicas on disk.
              */
             storage_gb_hours: number;
         };

@@ -21,7 +21,7 @@ const DATABASE_STATES: Record<Database["state"], [Tone, string]> = {
 
 const SHARD_STATES: Record<Shard["state"], [Tone, string]> = {
   ok: ["good", "OK"],
-  few_copies: ["warning", "Too few copies"],
+  few_copies: ["warning", "Too few replicas"],
   few_regions: ["warning", "Too few regions"],
   down: ["bad", "No leader"],
   diverged: ["bad", "Diverged"],

@@ -70,7 +70,7 @@ pub(super) async fn apply(
     match failures.collect::<Vec<_>>().join("; ") {
         failures if !failures.is_empty() => Err(Failure::running(failures).with_advice(ADVICE)),
         _ if !absent.is_empty() => {
-            Err(Failure::blocked(format!("these nodes have not joined, or are down: {absent}. Start them, or leave them out with `meridian setup --forget`")).with_advice(ADVICE))
+            Err(Failure::blocked(format!("these nodes have not joined, or are down: {absent}. Start them, read `journalctl --unit meridian` there, or leave them out with `meridian setup --forget`")).with_advice(ADVICE))
         }
         _ => Ok(()),
     }

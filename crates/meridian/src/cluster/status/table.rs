@@ -217,7 +217,7 @@ fn shard(shard: &ShardSummary) -> [String; 8] {
         replicas.join(" "),
         match shard.state {
             ShardHealth::Ok => "ok".to_owned(),
-            ShardHealth::FewCopies => format!("{} of {} copies", shard.copies, shard.copies_wanted),
+            ShardHealth::FewCopies => format!("{} of {} replicas", shard.copies, shard.copies_wanted),
             ShardHealth::FewRegions => "too few regions".to_owned(),
             ShardHealth::Down => "DOWN".to_owned(),
             ShardHealth::Diverged => "DIVERGED".to_owned(),

@@ -144,7 +144,7 @@ fn an_encrypting_schedule_outlives_its_worker_and_the_meta_leader() -> Result<()
         };
         let restore = ["restore", &place, "--db", "shop", "--as", "copy"];
         ensure!(refused(&run(&restore, "")?, 2)?.contains("--backup-key-file"));
-        ensure!(refused(&run(&restore, "new")?, 2)?.contains("needs the master key"));
+        ensure!(refused(&run(&restore, "new")?, 2)?.contains("needs the backup key"));
         ensure!(done(run(&["rotate-key", &place], "both")?)?.starts_with("2 of 2 data keys changed"));
         ensure!(done(run(&restore, "new")?)?.contains("copy: created, 1 keys"));
         done(run(&["export", &place, "--db", "shop", "--to", &path("shop.rdb")], "new")?)?;

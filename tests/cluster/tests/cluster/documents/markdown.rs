@@ -5,10 +5,12 @@
 //! | directive | meaning |
 //! |---|---|
 //! | `skip: REASON` | the next block is not tested |
-//! | `cluster`, `dev` | the following blocks need this [`Fixture`] |
+//! | `dev` | the following blocks need `meridian dev`, with its variables in `.env` |
 //! | `packaged` | the rest of the page needs machines with the package; see [`super::packaged`] |
 //! | `source RULE…` | the following blocks need a Redis with three keys, whose user `default` also has these ACL rules |
 //! | `destroy ADDRESS…` | these machines are lost permanently |
+//! | `wait COMMAND` | a person would take so long that this command succeeds |
+//! | `let SAMPLE COMMAND` | from here on, this sample of a random id stands for the command's output |
 
 use std::{
     fs,
@@ -24,23 +26,18 @@ pub(super) enum Step {
     Save { name: String, text: String },
     /// Type a command.
     Type(Typed),
-    /// Make sure that a cluster is running.
-    Require(Fixture),
+    /// Make sure that `meridian dev` is running.
+    RequireDev,
     /// Take the remaining steps on machines with the package.
     UsePackage,
     /// Start the source of a migration, with these ACL rules.
     Source(Vec<String>),
     /// Kill these machines and delete their data.
     Destroy(Vec<String>),
-}
-
-/// A running cluster that a page assumes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fixture {
-    /// The three machines of the manual's first cluster.
-    Cluster,
-    /// `meridian dev` on the first machine, with its variables in `.env`.
-    Dev,
+    /// Repeat a command that the page does not show until it succeeds.
+    Wait(String),
+    /// Replace a sample in the following steps by the output of a command, once that has any.
+    Let { sample: String, command: String },
 }
 
 /// A command and its expected output.
@@ -72,12 +69,16 @@ fn steps(text: &str) -> Result<Vec<Step>> {
     let mut lines = text.lines().zip(1..);
     while let Some((line, number)) = lines.next() {
         let place = || format!("line {number}: {line}");
-        if let Some(directive) = line.strip_prefix(DIRECTIVE) {
+        if let Some(directive) = line.trim_start().strip_prefix(DIRECTIVE) {
             let directive = directive.strip_suffix(" -->").with_context(place)?;
             match directive.split_once(' ').unwrap_or((directive, "")) {
                 ("skip:", reason) if !reason.is_empty() => is_skipped = true,
-                ("cluster", "") => steps.push(Step::Require(Fixture::Cluster)),
-                ("dev", "") => steps.push(Step::Require(Fixture::Dev)),
+                ("dev", "") => steps.push(Step::RequireDev),
+                ("wait", command) if !command.is_empty() => steps.push(Step::Wait(command.to_owned())),
+                ("let", rest) => {
+                    let (sample, command) = rest.split_once(' ').with_context(place)?;
+                    steps.push(Step::Let { sample: sample.to_owned(), command: command.to_owned() });
+                }
                 ("packaged", "") => steps.push(Step::UsePackage),
                 ("source", rules) => {
                     steps.push(Step::Source(rules.split_whitespace().map(str::to_owned).collect()))
@@ -166,10 +167,7 @@ mod tests {
         let file = Step::Save { name: "a.toml".to_owned(), text: "# a.toml, for all\nb = 1\n".to_owned() };
         let program = Step::Save { name: "b.mjs".to_owned(), text: "// b.mjs\n".to_owned() };
         let destroy = Step::Destroy(vec!["x".to_owned(), "y".to_owned()]);
-        assert_eq!(
-            steps,
-            [Step::Type(one), Step::Type(two), file, program, destroy, Step::Require(Fixture::Dev)]
-        );
+        assert_eq!(steps, [Step::Type(one), Step::Type(two), file, program, destroy, Step::RequireDev]);
         Ok(())
     }
 

@@ -3,14 +3,14 @@
 //! Each machine has a network, mount and process namespace, with overlays on its system directories, so `dpkg` really installs
 //! the package. Commands run on the administrator's machine, unless they use `ssh`. Only these things are not as printed:
 //!
-//! - The addresses and the bucket are the test's, and `/etc/hosts` has the endpoint's names, and `n1.test` to `n4.test`.
+//! - The addresses and the bucket are the test's, and `/etc/hosts` has the endpoint's names, and `n1.test` to `n5.test`.
 //! - `ssh` and `scp` enter a machine's namespaces, and the script `systemctl` beside this file stands in for systemd.
-//! - A second private CA stands in for Let's Encrypt.
+//! - A second private CA stands in for Let's Encrypt, and a receiver in the test for the webhook.
+//! - The source of a migration is a redis-server on the administrator's machine, without TLS.
 
 use std::{
     cell::Cell,
     env, fs,
-    net::IpAddr,
     os::unix::fs::{PermissionsExt, symlink},
     path::{Path, PathBuf},
     process::{Command, Stdio},
@@ -25,11 +25,20 @@ use super::markdown::{Step, checkout, matches, read_page};
 use crate::{
     WITHIN,
     backups::s3::{BUCKET, S3},
+    doctor::webhook::Receiver,
 };
 
 /// The addresses in the pages. The last machine is the administrator's.
-const MACHINES: [&str; 5] = ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5"];
+const MACHINES: [&str; 6] = ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4", "10.0.0.5", "10.0.0.6"];
 const ADMIN: usize = MACHINES.len() - 1;
+/// The other Redis servers in the pages, and the test's.
+const SOURCES: [&str; 3] =
+    ["redis://old:6379", "redis://new:6379", "rediss://default:PASSWORD@example.upstash.io:6379"];
+const SOURCE: &str = "redis://127.0.0.1:6390";
+const WEBHOOK: &str = "https://hooks.example.com/meridian";
+/// A test types faster than a person, so it repeats these reports until they are as printed.
+const REPORTS: [&str; 4] =
+    ["meridian doctor", "meridian backup status", "meridian backup events", "meridian migrate status"];
 const PATH: &str = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The first process of a machine, which reaps the others. `$1` is its folder, and `$2` the checkout.
@@ -56,6 +65,7 @@ const ENV: &str = r#"#!/bin/sh
 [ "$1" != -i ] || { shift && set -- -i "LD_PRELOAD=$LD_PRELOAD" "CLOCK_AHEAD=$CLOCK_AHEAD" "$@"; }
 exec /usr/bin/env "$@"
 "#;
+const SUDO: &str = "#!/bin/sh\nexec \"$@\"\n";
 const SCP: &str = r#"#!/bin/bash
 if [[ $2 == root@*:/* ]]; then
     mkdir -p "$3" && ssh "${2%%:*}" tar -cC "${2#*:}" . | tar -xC "$3"
@@ -74,8 +84,13 @@ const PUBLIC_CERTIFICATE: &str = "meridian cert ca --dir public && meridian cert
 pub(super) struct Site {
     /// The first process of each machine. All others end with it.
     machines: Vec<Process>,
+    /// The source of a migration, and its `meridian migrate start`.
+    migration: Vec<Process>,
     network: Network,
     s3: S3,
+    pub(super) webhook: Receiver,
+    /// Texts of the pages, and those that the test has in their place.
+    replacements: Vec<(String, String)>,
     /// The `export` and `source` commands so far, which each further command repeats.
     prelude: String,
     /// The wall clock of all machines.
@@ -90,10 +105,22 @@ impl Site {
         let Some(network) = Network::new(MACHINES.len())? else { return Ok(None) };
         let s3 = S3::start_at(network.outside_address())?;
         let folder = tempfile::tempdir()?;
+        let webhook = Receiver::start(network.outside_address())?;
+        let mut replacements = vec![
+            ("s3://bucket/".to_owned(), format!("s3://{BUCKET}/")),
+            (WEBHOOK.to_owned(), webhook.url.clone()),
+        ];
+        replacements.extend(SOURCES.map(|source| (source.to_owned(), SOURCE.to_owned())));
+        replacements.extend(
+            MACHINES.iter().zip(0..).map(|(host, at)| ((*host).to_owned(), network.address(at).to_string())),
+        );
         let mut site = Site {
             machines: Vec::new(),
+            migration: Vec::new(),
             network,
             s3,
+            webhook,
+            replacements,
             prelude: String::new(),
             clock: WallClock::new(folder.path(), 0)?,
             clock_ahead: Cell::default(),
@@ -101,9 +128,13 @@ impl Site {
         };
         let programs = site.folder.path().join("bin");
         fs::create_dir(&programs)?;
-        for (name, text) in
-            [("ssh", SSH), ("scp", SCP), ("env", ENV), ("systemctl", include_str!("systemctl"))]
-        {
+        for (name, text) in [
+            ("ssh", SSH),
+            ("scp", SCP),
+            ("env", ENV),
+            ("sudo", SUDO),
+            ("systemctl", include_str!("systemctl")),
+        ] {
             fs::write(
                 programs.join(name),
                 text.replace("FOLDER", &site.folder.path().display().to_string()),
@@ -126,7 +157,7 @@ impl Site {
         // The mount on this file, which `ip netns exec` or a container may add, is not part of the overlay.
         let names = (0..ADMIN).map(|at| format!("{} n{}.test\\n", MACHINES[at], at + 1)).collect::<Vec<_>>();
         let add_names = format!(
-            "printf '{}10.0.0.2 kv.example.com kv.example.org fra.kv.example.com fra.kv.example.org\\n' >> /etc/hosts",
+            "printf '{}10.0.0.1 kv.example.com kv.example.org fra.kv.example.com fra.kv.example.org\\n' >> /etc/hosts",
             names.concat()
         );
         site.run(&add_names, &[])?;
@@ -136,11 +167,6 @@ impl Site {
         }
         site.run(PUBLIC_CERTIFICATE, &[])?;
         Ok(Some(site))
-    }
-
-    /// The address at which the machines reach the test.
-    pub(super) fn outside_address(&self) -> IpAddr {
-        self.network.outside_address()
     }
 
     /// Sets a variable for all further commands.
@@ -179,9 +205,10 @@ impl Site {
         let steps = read_page(page)?;
         let start =
             steps.iter().position(|step| *step == Step::UsePackage).context("no directive `packaged`")?;
-        steps[start + 1..]
-            .iter()
-            .try_for_each(|step| self.take(step).with_context(|| format!("{page}, {step:?}")))
+        steps[start + 1..].iter().try_for_each(|step| {
+            eprintln!("{page}: {step:?}");
+            self.take(step)
+        })
     }
 
     fn take(&mut self, step: &Step) -> Result<()> {
@@ -192,22 +219,44 @@ impl Site {
                 self.prelude += &format!("set -a; {}\n", typed.command);
                 Ok(())
             }
-            // A test types faster than a person, so a restart may have interrupted the first backup.
-            Step::Type(typed) if typed.command.starts_with("meridian doctor") => {
+            Step::Type(typed) if REPORTS.iter().any(|report| typed.command.starts_with(report)) => {
                 self.retry(&typed.command, &typed.output)
             }
-            Step::Type(typed) => self.run(&typed.command, &typed.output),
-            Step::Destroy(machines) => {
-                // The archive must have the last write, or the restore would rightly lack it.
-                let is_archived = "meridian backup restore --db shop --at latest --to-file latest.rdb \
-                                   --backup-key-file cluster/admin/backup.key && grep --quiet greeting latest.rdb";
-                self.retry(&format!("rm -f latest.rdb; {is_archived}"), &[])?;
-                let destroy =
-                    "kill -9 $(cat /run/meridian.pid); systemctl stop meridian; rm -r /var/lib/meridian";
-                machines.iter().try_for_each(|host| self.run(&format!("ssh root@{host} '{destroy}'"), &[]))
+            Step::Type(typed) if typed.command.starts_with("meridian migrate start") => {
+                self.in_background(&typed.command)
             }
+            Step::Type(typed) => self.run(&typed.command, &typed.output),
+            Step::Wait(command) => self.retry(command, &[]),
+            Step::Let { sample, command } => {
+                self.retry(&format!("({command}) > sample && test -s sample"), &[])?;
+                let value = self.output("cat sample")?.trim().to_owned();
+                self.replacements.push((sample.clone(), value));
+                Ok(())
+            }
+            Step::Source(rules) => {
+                self.migration.clear();
+                let user = format!("default on nopass '~*' '&*' +@all {}", rules.join(" "));
+                self.in_background(&format!("redis-server --save '' --dbfilename none --dir $(mktemp -d -p .) --port 6390 --repl-diskless-sync-delay 0 --user {user}"))?;
+                self.retry("redis-cli -p 6390 mset a 1 b 2 c 3", &["OK".to_owned()])
+            }
+            Step::Destroy(machines) => machines.iter().try_for_each(|host| self.destroy(host)),
             other => bail!("{other:?} is not possible here"),
         }
+    }
+
+    /// Leaves a machine as a new one.
+    pub(super) fn destroy(&self, host: &str) -> Result<()> {
+        let line = "kill -9 $(cat /run/meridian.pid); systemctl stop meridian; dpkg --purge meridian; \
+                    rm -r /var/lib/meridian /etc/meridian";
+        self.run(&format!("ssh root@{host} '{line}'"), &[])
+    }
+
+    /// Starts a process of a migration. The commands after it wait for its effects.
+    fn in_background(&mut self, line: &str) -> Result<()> {
+        let mut process = Process::new(line.to_owned(), self.place(ADMIN).join("migration.log"));
+        process.start(&mut self.shell(&format!("exec {line}"))?, None)?;
+        self.migration.push(process);
+        Ok(())
     }
 
     /// Checks the parts of the package and of the folders that no page prints.
@@ -219,8 +268,8 @@ impl Site {
             "grep --quiet 'Lua.org, PUC-Rio' /usr/share/doc/meridian/LICENSES-third-party.txt",
             "tar -xf meridian-*.tar.gz && meridian-*/bin/meridian --version && test -s meridian-*/share/doc/meridian/LICENSE",
             // On a node, commands need no options, and the keys are for root and the node alone.
-            "ssh root@10.0.0.3 meridian db show shop",
-            "test -z \"$(ssh root@10.0.0.3 find /etc/meridian -perm /o=rwx -o -name ca.key -o -name admin.key)\"",
+            "ssh root@10.0.0.4 meridian db show shop",
+            "test -z \"$(ssh root@10.0.0.4 find /etc/meridian -perm /o=rwx -o -name ca.key -o -name admin.key)\"",
             // The administrator's machine also serves as a load balancer.
             "haproxy -D -p haproxy.pid -f cluster/10.0.0.1/haproxy.cfg",
         ]
@@ -235,11 +284,11 @@ impl Site {
         self.run("meridian init --wait 1s || code=$?; test $code = 3", &[])?;
         self.run("ssh root@10.0.0.1 'dpkg --purge meridian && test -s /etc/meridian/data.key -a -s /var/lib/meridian/identity'", &[])?;
         // Files that would not start the node change nothing.
-        let refused = "scp -r cluster/10.0.0.3 root@10.0.0.3: && ssh root@10.0.0.3 \
-                       'echo no_such = 7 >> 10.0.0.3/node.toml && ! 10.0.0.3/install && ! grep no_such /etc/meridian/node.toml'";
+        let refused = "scp -r cluster/10.0.0.4 root@10.0.0.4: && ssh root@10.0.0.4 \
+                       'echo no_such = 7 >> 10.0.0.4/node.toml && ! 10.0.0.4/install && ! grep no_such /etc/meridian/node.toml'";
         self.run(refused, &[])?;
         // The folder of another machine must not replace the key of the data.
-        self.run("scp -r cluster/10.0.0.3 root@10.0.0.2: && ! ssh root@10.0.0.2 10.0.0.3/install", &[])
+        self.run("scp -r cluster/10.0.0.4 root@10.0.0.2: && ! ssh root@10.0.0.2 10.0.0.4/install", &[])
     }
 
     /// Runs a command once: a person does not expect to repeat it.
@@ -252,14 +301,12 @@ impl Site {
         self.execute(line, &[])
     }
 
-    fn execute(&self, line: &str, expected: &[String]) -> Result<String> {
-        let real = |text: &str| {
-            let text = text.replace("s3://bucket/", &format!("s3://{BUCKET}/"));
-            MACHINES
-                .iter()
-                .enumerate()
-                .fold(text, |text, (at, host)| text.replace(host, &self.network.address(at).to_string()))
-        };
+    fn real(&self, text: &str) -> String {
+        self.replacements.iter().fold(text.to_owned(), |text, (printed, real)| text.replace(printed, real))
+    }
+
+    /// A shell that runs `line` on the administrator's machine.
+    fn shell(&self, line: &str) -> Result<Command> {
         let process =
             format!("/proc/{}/ns", self.machines[ADMIN].process_id().context("the machine has ended")?);
         let home = self.place(ADMIN).join("home");
@@ -267,13 +314,19 @@ impl Site {
         command
             .args([format!("--net={process}/net"), format!("--mount={process}/mnt")])
             .args(["bash", "-ec"]);
-        command.arg(format!("cd {}\n{}{}", home.display(), self.prelude, real(line)));
+        command.arg(format!("cd {}\n{}{}", home.display(), self.prelude, self.real(line)));
         command.env_clear().envs([("PATH", PATH), ("FAKETTY", "1")]).envs(self.s3.environment());
-        command.envs(self.clock.environment());
-        let output =
-            command.env("SSL_CERT_FILE", home.join("public/ca.crt")).stdin(Stdio::null()).output()?;
+        command
+            .envs(self.clock.environment())
+            .env("SSL_CERT_FILE", home.join("public/ca.crt"))
+            .env("HOME", home);
+        Ok(command)
+    }
+
+    fn execute(&self, line: &str, expected: &[String]) -> Result<String> {
+        let output = self.shell(line)?.stdin(Stdio::null()).output()?;
         let [said, complaint] = [&output.stdout, &output.stderr].map(|text| String::from_utf8_lossy(text));
-        let expected: Vec<String> = expected.iter().map(|line| real(line)).collect();
+        let expected: Vec<String> = expected.iter().map(|line| self.real(line)).collect();
         let is_expected = expected.is_empty() || matches(&expected, &said.lines().collect::<Vec<_>>());
         let is_quiet = !line.starts_with("meridian init")
             || !complaint.contains("does not answer")

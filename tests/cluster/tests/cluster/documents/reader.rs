@@ -4,14 +4,13 @@
 //! end with a comment such as `# on 10.0.0.2`. Only these things are not as printed:
 //!
 //! - `cargo run --profile quick --` is the binary under test, and `npm install` links the packages from `scripts/setup`.
-//! - The machines' addresses, `/var/lib` and `/mnt/shared` are the test's, and `scp` copies between the machines' directories.
-//! - The source of a migration is a redis-server on the first machine, without TLS.
+//! - The machines' addresses and `/var/lib` are the test's.
 //! - Each command has its own shell, so the harness carries the variables of `export` and `source` forward.
 
 use std::{
     env, fs,
     fs::File,
-    os::unix::fs::{PermissionsExt, symlink},
+    os::unix::fs::symlink,
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
@@ -20,20 +19,13 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use meridian_testkit::{Network, Process, binary, client_folder, until, within};
 use tempfile::TempDir;
 
-use super::markdown::{Fixture, Step, Typed, matches, read_page};
+use super::markdown::{Step, Typed, matches, read_page};
 use crate::{WITHIN, clients::missing};
 
-/// The page whose commands create the [`Fixture::Cluster`].
-pub(super) const CLUSTER_PAGE: &str = "docs/start/first-cluster.md";
 /// The machines' addresses in the pages.
 const MACHINES: [&str; 3] = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
 /// The parent of the data directory in the pages.
 const DATA: &str = "/var/lib";
-/// A file system that all machines share in the pages.
-const SHARED: &str = "/mnt/shared";
-/// The sources of migrations in the pages, and the test's.
-const SOURCES: [&str; 2] = ["redis://old:6379", "rediss://default:PASSWORD@example.upstash.io:6379"];
-const SOURCE: &str = "redis://127.0.0.1:6380";
 /// The command that runs the binary in a checkout.
 const UNINSTALLED: &str = "cargo run --profile quick --";
 /// Drops all databases except `default`, because several pages create one with the same name.
@@ -45,10 +37,6 @@ pub(super) struct Reader {
     network: Network,
     /// The `meridian start` or `meridian dev` of each machine.
     servers: [Option<Process>; MACHINES.len()],
-    /// The source of a migration, and its `meridian migrate start`.
-    migration: Vec<Process>,
-    /// The fixture that an earlier page has started.
-    fixture: Option<Fixture>,
     /// Variables set by `export` and `source`. A later entry overrides an earlier one.
     exported: Vec<(String, String)>,
     folder: TempDir,
@@ -61,8 +49,6 @@ impl Reader {
         let reader = Reader {
             network,
             servers: Default::default(),
-            migration: Vec::new(),
-            fixture: None,
             exported: Vec::new(),
             folder: tempfile::tempdir()?,
         };
@@ -72,19 +58,12 @@ impl Reader {
         let programs = reader.folder.path().join("bin");
         fs::create_dir(&programs)?;
         symlink(binary()?, programs.join("meridian"))?;
-        let copies = format!(
-            "#!/bin/sh\nhost=${{3%%:*}}\nexec cp -r \"$2\" \"{}/machine-${{host##*.}}/${{3#*:}}\"\n",
-            reader.folder.path().display()
-        );
-        fs::write(programs.join("scp"), copies)?;
-        fs::set_permissions(programs.join("scp"), fs::Permissions::from_mode(0o755))?;
         Ok(Some(reader))
     }
 
     /// Executes all steps of a page, whose path is relative to the checkout.
     pub(super) fn follow(&mut self, page: &str) -> Result<()> {
-        // Pages may assume the cluster secret, but no other variable of an earlier page.
-        self.exported.retain(|(name, _)| name == "MERIDIAN_CLUSTER_SECRET");
+        self.exported.clear();
         read_page(page)?
             .iter()
             .take_while(|step| **step != Step::UsePackage)
@@ -99,11 +78,7 @@ impl Reader {
     fn real(&self, text: &str, machine: usize) -> String {
         let mut text = text
             .replace(UNINSTALLED, "meridian")
-            .replace(SHARED, &self.folder.path().join("shared").display().to_string())
             .replace(DATA, &self.home(machine).join("lib").display().to_string());
-        for source in SOURCES {
-            text = text.replace(source, SOURCE);
-        }
         for (index, address) in MACHINES.iter().enumerate() {
             text = text.replace(address, &self.network.address(index).to_string());
         }
@@ -119,49 +94,10 @@ impl Reader {
                 let machine = MACHINES.iter().position(|address| place.trim() == *address);
                 self.type_at(machine.unwrap_or(0), typed)
             }
-            Step::Require(fixture) => self.require(*fixture),
-            Step::UsePackage => bail!("the package needs other machines"),
-            Step::Source(rules) => {
-                self.migration.clear();
-                let rules = rules.join(" ");
-                let settings = format!(
-                    "--port 6380 --repl-diskless-sync-delay 0 --user default on nopass '~*' '&*' +@all {rules}"
-                );
-                self.in_background(&format!("redis-server --save '' {settings}"))?;
-                self.run(0, "redis-cli -p 6380 mset a 1 b 2 c 3", &["OK".to_owned()])
-            }
-            Step::Destroy(machines) => machines.iter().try_for_each(|address| {
-                let machine = MACHINES.iter().position(|known| known == address);
-                self.destroy(machine.with_context(|| format!("there is no machine {address}"))?)
-            }),
+            Step::RequireDev if self.servers[0].is_some() => self.run(0, DROP_DATABASES, &[]),
+            Step::RequireDev => self.serve(0, "meridian dev", &["…", "REDIS_URL=\"…\""].map(str::to_owned)),
+            other => bail!("{other:?} needs machines with the package"),
         }
-    }
-
-    /// Starts the fixture, or cleans up the one that is running.
-    fn require(&mut self, fixture: Fixture) -> Result<()> {
-        if let Some(running) = self.fixture.replace(fixture) {
-            ensure!(running == fixture, "the page needs {fixture:?}, but its walk has {running:?}");
-            return self.run(0, DROP_DATABASES, &[]);
-        }
-        match fixture {
-            Fixture::Dev => self.serve(0, "meridian dev", &["…", "REDIS_URL=\"…\""].map(str::to_owned)),
-            Fixture::Cluster => self.create_cluster(),
-        }
-    }
-
-    fn create_cluster(&mut self) -> Result<()> {
-        self.follow(CLUSTER_PAGE)?;
-        // Waits until every node is a voter of both the shard and the meta group.
-        let complete = ["NODE…", "1 …  2  …up", "2 …  2  …up", "3 …  2  …up"].map(str::to_owned);
-        self.run(0, "meridian node list", &complete)?;
-        self.run(0, "meridian status > status && ! grep --quiet 'of 3 copies' status", &[])
-    }
-
-    fn destroy(&mut self, machine: usize) -> Result<()> {
-        self.servers[machine] = None;
-        let data = self.home(machine).join("lib");
-        fs::remove_dir_all(&data)?;
-        Ok(fs::create_dir(&data)?)
     }
 
     fn type_at(&mut self, machine: usize, typed: &Typed) -> Result<()> {
@@ -189,22 +125,11 @@ impl Reader {
         }
         let command = self.real(&typed.command, machine);
         let expected: Vec<String> = typed.output.iter().map(|line| self.real(line, machine)).collect();
-        if command.starts_with("meridian migrate start") {
-            return self.in_background(&command);
-        }
         let serves = ["meridian dev", "meridian start"].iter().any(|server| command.starts_with(server));
         match serves {
             true => self.serve(machine, &command, &expected),
             false => self.run(machine, &command, &expected),
         }
-    }
-
-    /// Starts a process of a migration on the first machine. The commands after it wait for its effects.
-    fn in_background(&mut self, line: &str) -> Result<()> {
-        let mut process = Process::new(line.to_owned(), self.home(0).join("migration.log"));
-        process.start(&mut self.shell(0, &format!("exec {line}")), None)?;
-        self.migration.push(process);
-        Ok(())
     }
 
     /// Runs a command, and retries until it succeeds with the expected output: a test types faster than a person.

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use meridian_testkit::until;
 
 use super::packaged::Site;
-use crate::{WITHIN, doctor::webhook::Receiver};
+use crate::WITHIN;
 
 const DAY: Duration = Duration::from_secs(86_400);
 const READS: &str = ". ./shop.env; redis-cli --cacert cluster/ca.crt -u \"$REDIS_URL\" get greeting | tee /dev/stderr | grep hello";
@@ -16,13 +16,15 @@ const IS_READY: &str = "curl --silent --fail http://n1.test:7490/readyz";
 #[test]
 fn a_cluster_from_setup_gets_through_three_years() -> Result<()> {
     let Some(mut site) = Site::new()? else { return Ok(()) };
-    let webhook = Receiver::start(site.outside_address())?;
     site.export("MERIDIAN_PROFILE=cluster/admin");
     setup(
         &site,
-        &format!("n1.test=fra n2.test=ams n3.test=lon --endpoint kv.example.com --webhook {}", webhook.url),
+        &format!(
+            "n1.test=fra n2.test=ams n3.test=lon --endpoint kv.example.com --webhook {}",
+            site.webhook.url
+        ),
     )?;
-    ensure!(!webhook.bodies().is_empty(), "the cluster has not tested the webhook");
+    ensure!(!site.webhook.bodies().is_empty(), "the cluster has not tested the webhook");
     run_all(
         &site,
         &[
@@ -32,7 +34,7 @@ fn a_cluster_from_setup_gets_through_three_years() -> Result<()> {
         ],
     )?;
     change_settings(&site)?;
-    let_certificates_expire(&site, &webhook)?;
+    let_certificates_expire(&site)?;
     replace_machines(&site)?;
     rotate_a_token(&site)?;
     refuse_wrong_files(&site)?;
@@ -66,14 +68,14 @@ fn change_settings(site: &Site) -> Result<()> {
     )
 }
 
-fn let_certificates_expire(site: &Site, webhook: &Receiver) -> Result<()> {
+fn let_certificates_expire(site: &Site) -> Result<()> {
     let reports = "{ meridian doctor || true; } | grep --after-context 3 'certificate.*expire'";
     site.advance_clock(759 * DAY)?;
     site.run(&format!("! {reports}"), &[])?;
     site.advance_clock(2 * DAY)?;
     site.retry(&format!("{reports} | grep 'meridian setup'"), &[])?;
     let is_alert = |body: &serde_json::Value| body["finding"]["check"] == "expiring_certificate";
-    until(WITHIN, "the alert", || webhook.bodies().iter().any(is_alert))?;
+    until(WITHIN, "the alert", || site.webhook.bodies().iter().any(is_alert))?;
     run_all(site, &[READS, IS_READY])?;
 
     site.advance_clock(335 * DAY)?;
@@ -87,20 +89,15 @@ fn let_certificates_expire(site: &Site, webhook: &Receiver) -> Result<()> {
 }
 
 fn replace_machines(site: &Site) -> Result<()> {
-    let destroy = |host: &str| {
-        let line = "kill -9 $(cat /run/meridian.pid); systemctl stop meridian; dpkg --purge meridian; \
-                    rm -r /var/lib/meridian /etc/meridian";
-        site.run(&format!("ssh root@{host} '{line}'"), &[])
-    };
     let is_healthy_with = |count: usize| {
         let line =
             format!("meridian status --strict --json | python3 -c \"{COUNT_NODES}\" | grep -x {count}");
         site.retry(&line, &[]).and_then(|()| site.run(READS, &[]))
     };
-    destroy("n3.test")?;
+    site.destroy("n3.test")?;
     setup(site, "--forget n3.test n4.test=lon")?;
     is_healthy_with(3)?;
-    destroy("n2.test")?;
+    site.destroy("n2.test")?;
     setup(site, "n2.test=ams")?;
     is_healthy_with(3)?;
     setup(site, "n3.test=sin")?;

@@ -50,7 +50,7 @@ fn a_survivor_that_has_joined_later_is_found() {
         with_unknown_survivor(cluster)?;
         cluster.start_node(0)?;
         until(WITHIN, "the newer map", || id_of(cluster, 3, 0).is_ok())?;
-        recover(cluster, 0, "continues with the copy of node 4")?;
+        recover(cluster, 0, "continues with the replica of node 4")?;
         ensure!(cluster.client(0)?.call(&["GET", "a"])?.as_str() == Some("new"));
         Ok(())
     });
@@ -63,7 +63,7 @@ fn a_node_that_a_recovery_has_missed_keeps_its_data() {
         cluster.node(3).kill();
         cluster.start_node(0)?;
         until(WITHIN, "the survivor", || cluster.status(0).is_ok())?;
-        recover(cluster, 0, "continues with the copy of node 1")?;
+        recover(cluster, 0, "continues with the replica of node 1")?;
         cluster.add_node("local")?;
         until(WITHIN, "a node with a new id", || id_of(cluster, 4, 0).is_ok_and(|id| id != "4"))?;
         for _ in 0..2 {

@@ -28,7 +28,7 @@ function Details({ shard }: { shard: Shard }) {
       <Facts
         facts={{
           Leader: <NodeLink id={shard.leader} />,
-          Copies: `${shard.copies} of ${shard.copies_wanted}`,
+          Voters: `${shard.copies} of ${shard.copies_wanted}`,
           Consistency: CONSISTENCY[shard.consistency] + checked,
           Term: count(shard.term),
           "Committed index": count(shard.committed_index),

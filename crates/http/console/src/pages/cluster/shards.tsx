@@ -22,7 +22,7 @@ export function Shards({ shards }: { shards: Shard[] }) {
           { title: "State", cell: (shard) => <ShardState of={shard} /> },
           { title: "Leader", cell: ({ leader }) => <NodeLink id={leader} /> },
           { title: "Databases", cell: (shard) => <Links databases={shard.databases} total={shard.database_count} /> },
-          { title: "Copies", kind: "number", cell: (shard) => `${shard.copies} of ${shard.copies_wanted}` },
+          { title: "Voters", kind: "number", cell: (shard) => `${shard.copies} of ${shard.copies_wanted}` },
           { title: "Lag", kind: "number", cell: (shard) => count(largestLag(shard)) },
           { title: "Keys", kind: "number", cell: ({ keys }) => count(keys) },
         ]}

@@ -10,7 +10,7 @@ import { Table } from "../../ui/table";
 export const estimate = (ms: number | null | undefined) => (ms != null && ms < 1 ? "<1 ms" : milliseconds(ms));
 
 function describeCost({ copies, remote_copies, currency, per_gb_stored, per_gb_written }: Explanation["cost"]): string {
-  const kept = `${plural(copies, "copy", "copies")} of the data, ${remote_copies || "none"} outside the leader's region.`;
+  const kept = `${plural(copies, "replica", "replicas")} of the data, ${remote_copies || "none"} outside the leader's region.`;
   if (per_gb_stored == null) return kept;
   return `${kept} A GB costs ${money(per_gb_stored, currency)} a month to keep, and ${money(per_gb_written, currency)} to write.`;
 }

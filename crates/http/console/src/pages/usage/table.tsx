@@ -58,7 +58,7 @@ export function UsageTable({ usage }: { usage: Usage }) {
   }
 
   return (
-    <Card title="By database" note="Memory and storage count all copies.">
+    <Card title="By database" note="Memory and storage count all replicas.">
       <Table
         label="Usage"
         groups={byProject(databases, subtotal)}
