@@ -231,7 +231,7 @@ async fn moved_slots_need_the_segments_of_their_new_shard() {
     world.bucket.delete(&segments[3].1).await.unwrap();
     assert_eq!(refused(&world, 3, "shard 2 has not uploaded").await, [Some(2999), None]);
     world.bucket.delete(&segments[2].1).await.unwrap();
-    assert_eq!(refused(&world, 2, "slots have migrated").await, [Some(1999), None]);
+    assert_eq!(refused(&world, 2, "slots have moved").await, [Some(1999), None]);
 }
 
 #[tokio::test]
