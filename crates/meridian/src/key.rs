@@ -90,7 +90,7 @@ fn create(path: &Path) -> Result<(), Failure> {
     })?;
     let path = path.display();
     output::print(&format!(
-        "created the key {id} in {path}; keep a copy: the data cannot be read without it\n"
+        "created the encryption key {id} in {path}; keep a copy: the data cannot be read without it\n"
     ))
 }
 

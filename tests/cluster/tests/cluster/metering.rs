@@ -18,6 +18,8 @@ const REQUEST_BYTES: u64 = 1031;
 const REPLY_BYTES: u64 = 5;
 /// The same command between nodes, where it has a binary encoding.
 const ENCODED_BYTES: u64 = 1022;
+/// The same in a log entry, where compression leaves about half of the bytes beside the value.
+const COMPRESSED_BYTES: u64 = 1011;
 
 fn usage(cluster: &Cluster, node: usize, flags: &[&str]) -> Result<Json> {
     Ok(serde_json::from_str(&meridian(cluster, node, &[&["usage", "--json"], flags].concat())?)?)
@@ -29,8 +31,9 @@ fn total(cluster: &Cluster, node: usize, name: &str) -> Result<Json> {
 
 /// Sends `count` writes, and returns how many were acknowledged.
 fn send(client: &mut Client, count: usize) -> Result<u64> {
-    let value = "x".repeat(VALUE_BYTES);
-    let replies = client.pipeline(&vec![vec!["SET", "key", &value]; count])?;
+    // Random values keep their size between regions.
+    let set = |_| vec![b"SET".to_vec(), b"key".to_vec(), rand::random::<[u8; VALUE_BYTES]>().to_vec()];
+    let replies = client.pipeline(&(0..count).map(set).collect::<Vec<_>>())?;
     Ok(replies.iter().filter(|reply| reply.as_str() == Some("OK")).count() as u64)
 }
 
@@ -98,7 +101,7 @@ fn a_known_load_over_three_regions_is_metered_through_a_failover() {
             ensure_near("bytes in", &used["input_bytes"], known[database] * REQUEST_BYTES, 0.01)?;
             ensure_near("bytes out", &used["output_bytes"], known[database] * REPLY_BYTES, 0.01)?;
             let crossed =
-                2 * known[database] * ENCODED_BYTES + forwarded[database] * (ENCODED_BYTES + REPLY_BYTES);
+                2 * known[database] * COMPRESSED_BYTES + forwarded[database] * (ENCODED_BYTES + REPLY_BYTES);
             ensure_near("bytes between regions", &used["region_bytes"], crossed, 0.01)?;
             ensure!(
                 used["memory_gb_hours"].as_f64() > Some(0.0) && used["storage_gb_hours"].as_f64() > Some(0.0),
