@@ -18,8 +18,6 @@ const REQUEST_BYTES: u64 = 1031;
 const REPLY_BYTES: u64 = 5;
 /// The same command between nodes, where it has a binary encoding.
 const ENCODED_BYTES: u64 = 1022;
-/// The same in a log entry, where compression leaves about half of the bytes beside the value.
-const COMPRESSED_BYTES: u64 = 1011;
 
 fn usage(cluster: &Cluster, node: usize, flags: &[&str]) -> Result<Json> {
     Ok(serde_json::from_str(&meridian(cluster, node, &[&["usage", "--json"], flags].concat())?)?)
@@ -44,6 +42,25 @@ fn ensure_near(what: &str, metered: &Json, known: u64, share: f64) -> Result<()>
     Ok(())
 }
 
+/// The headers of log entries cross too, and add up to a hundredth.
+fn await_region_bytes(cluster: &Cluster, node: usize, name: &str, known: u64) -> Result<()> {
+    let is_near =
+        |used: Json| ensure_near("bytes between regions", &used["region_bytes"], known, 0.02).is_ok();
+    until(WITHIN, "the bytes between regions", || total(cluster, node, name).is_ok_and(is_near))
+}
+
+/// The hours add up to the total.
+fn check_hours(cluster: &Cluster, node: usize) -> Result<()> {
+    let all = usage(cluster, node, &["--interval", "hour"])?;
+    let databases = all["databases"].as_array().context("databases")?;
+    for field in ["commands", "input_bytes", "output_bytes", "region_bytes"] {
+        let hours = databases.iter().flat_map(|database| database["periods"].as_array()).flatten();
+        let sum: u64 = hours.filter_map(|hour| hour[field].as_u64()).sum();
+        ensure!(all["total"][field] == sum, "{field}: {all}");
+    }
+    Ok(())
+}
+
 #[test]
 fn a_known_load_over_three_regions_is_metered_through_a_failover() {
     Setup::new(3).regions(&["a", "b", "c"]).run(|cluster| {
@@ -56,10 +73,11 @@ fn a_known_load_over_three_regions_is_metered_through_a_failover() {
                 clients.push((database, node, application.client(cluster, node)?));
             }
         }
-        // The acknowledged writes, and how often they have crossed a border on the way to the leader.
+        // The acknowledged writes, and their bytes on the way to the leader and to the running followers.
         let mut known = [0, 0];
-        let mut forwarded = [0, 0];
+        let mut crossed = [0, 0];
         let mut run = |cluster: &Cluster, leader: usize, time: Duration| -> Result<()> {
+            let followers = cluster.nodes().iter().filter(|node| node.is_running()).count() as u64 - 1;
             let begun = Instant::now();
             while begun.elapsed() < time {
                 for (database, node, client) in
@@ -67,7 +85,8 @@ fn a_known_load_over_three_regions_is_metered_through_a_failover() {
                 {
                     let acknowledged = send(client, 10 + 20 * *database)?;
                     known[*database] += acknowledged;
-                    forwarded[*database] += if *node == leader { 0 } else { acknowledged };
+                    let forwarded = if *node == leader { 0 } else { ENCODED_BYTES + REPLY_BYTES };
+                    crossed[*database] += acknowledged * (forwarded + followers * ENCODED_BYTES);
                 }
             }
             Ok(())
@@ -87,6 +106,11 @@ fn a_known_load_over_three_regions_is_metered_through_a_failover() {
                 .is_ok_and(|used| used["commands"].as_u64() > Some(known[1] * 995 / 1000))
         };
         until(WITHIN, "the last counts", has_all)?;
+        // The victim's return adds the entries that it has missed, some of which are sent more than once.
+        names
+            .into_iter()
+            .zip(crossed)
+            .try_for_each(|(name, bytes)| await_region_bytes(cluster, other, name, bytes))?;
         // A stopping process has its counters recorded.
         cluster.start_node(victim)?;
         for node in [other, (victim + 2) % 3] {
@@ -100,22 +124,14 @@ fn a_known_load_over_three_regions_is_metered_through_a_failover() {
             ensure_near("commands", &used["commands"], known[database], 0.01)?;
             ensure_near("bytes in", &used["input_bytes"], known[database] * REQUEST_BYTES, 0.01)?;
             ensure_near("bytes out", &used["output_bytes"], known[database] * REPLY_BYTES, 0.01)?;
-            let crossed =
-                2 * known[database] * COMPRESSED_BYTES + forwarded[database] * (ENCODED_BYTES + REPLY_BYTES);
-            ensure_near("bytes between regions", &used["region_bytes"], crossed, 0.01)?;
+            let replicated = 2 * known[database] * VALUE_BYTES as u64;
+            ensure!(used["region_bytes"].as_u64() > Some(crossed[database].max(replicated)), "{used}");
             ensure!(
                 used["memory_gb_hours"].as_f64() > Some(0.0) && used["storage_gb_hours"].as_f64() > Some(0.0),
                 "{used}"
             );
         }
-        let all = usage(cluster, other, &["--interval", "hour"])?;
-        let databases = all["databases"].as_array().context("databases")?;
-        for field in ["commands", "input_bytes", "output_bytes", "region_bytes"] {
-            let hours = databases.iter().flat_map(|database| database["periods"].as_array()).flatten();
-            let sum: u64 = hours.filter_map(|hour| hour[field].as_u64()).sum();
-            ensure!(all["total"][field] == sum, "{field}: {all}");
-        }
-        Ok(())
+        check_hours(cluster, other)
     });
 }
 
