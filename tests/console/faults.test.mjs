@@ -1,7 +1,7 @@
 // The console during failures, and while nodes leave. The last test removes a node.
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { button, field, follow, open, row, sees, status, submit, tile } from "./browser.mjs";
+import { button, field, follow, open, openUrl, row, sees, status, submit, tile } from "./browser.mjs";
 import { api, createDatabase, devToken, eventually, meridian } from "./cluster.mjs";
 
 const isWhole = () =>
@@ -11,7 +11,12 @@ const isWhole = () =>
   });
 
 test("a failover can be watched, and stays among the events", async (t) => {
-  const page = await open(t, devToken);
+  // The console of the killed node would miss the failover: the leader returns right after that node.
+  const { nodes, shards } = await api("GET", "cluster");
+  const { leader } = shards.find(({ databases }) => databases.includes("default"));
+  const { region } = nodes.find(({ id }) => id !== leader);
+  const [, url] = (await meridian("db", "env", "default", "--region", region)).match(/KV_REST_API_URL="(.*)"/);
+  const page = await openUrl(t, `${url}/console/#token=${encodeURIComponent(devToken)}`);
   const leading = page.getByRole("group", { name: /^Node \d/ }).filter({ has: page.getByLabel("shard 1: leader") });
   const old = await leading.getAttribute("aria-label");
   const last = (await api("GET", "events?limit=1"))[0].id;
@@ -22,7 +27,7 @@ test("a failover can be watched, and stays among the events", async (t) => {
   await sees(page, "3 of 3");
   const { text } = await eventually(async () => {
     const event = (await api("GET", "events")).find(
-      ({ id, kind, shards }) => id > last && kind === "leader_changed" && shards.includes(1),
+      (one) => one.id > last && one.kind === "leader_changed" && one.shards.includes(1),
     );
     assert.ok(event);
     return event;

@@ -160,6 +160,8 @@ fn a_database_follows_exactly_once_and_switches_its_mode_with_each_step() {
         check_progress(cluster, node, &migration)?;
 
         cluster.node(killed).kill();
+        // On a busy machine, the election outlasts the client's own retries.
+        until(WITHIN, "a meta leader", || migration.runtime.block_on(migration.admin.map()).is_ok())?;
         let stale = migration.seen.clone();
         migration.change(|live| {
             live.runner = Some(LiveRunner { address: "second:1".into(), secret: "s".into() })
