@@ -1,4 +1,4 @@
-//! `cargo xtask release-check`: the package, the full tier with its binary, and long runs of a fixed duration.
+//! `cargo xtask release-check`: the package, long runs of a fixed duration, and the full tier with its binary.
 //!
 //! The check resumes: [`record`] keeps the result of each step under the hash of the product's [`sources`].
 
@@ -59,9 +59,10 @@ enum Step {
 }
 
 impl Step {
+    /// The full tier is last, because a fix for any other step repeats it.
     fn all() -> impl Iterator<Item = Step> {
         let long = [Step::Previous, Step::Simulation, Step::Comparisons, Step::Fuzz, Step::Together];
-        Suite::ALL.map(Step::FullTier).into_iter().chain(long)
+        long.into_iter().chain(Suite::ALL.map(Step::FullTier))
     }
 
     /// Its key in the record.
