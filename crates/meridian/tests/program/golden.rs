@@ -5,6 +5,7 @@
 //! same version made of that directory.
 
 mod encrypted;
+mod limited;
 mod spread;
 
 use std::{
@@ -139,7 +140,7 @@ fn everything(dev: &Dev) -> Result<String> {
             listed.split_whitespace().filter(|word| word.contains("://")).collect::<Vec<_>>()
         )?;
     }
-    Ok(text + &spread::contents(dev)?)
+    Ok(text + &spread::contents(dev)? + &limited::contents(dev)?)
 }
 
 #[test]
@@ -199,6 +200,7 @@ mod real_time {
         fill_other(&dev)?;
         fill_usage(&dev)?;
         spread::fill(&dev)?;
+        limited::fill(&dev)?;
         let wanted = everything(&dev)?;
         dev.interrupt(WITHIN)?;
         if let Some(kept) = env::var_os("MERIDIAN_GOLDEN") {
