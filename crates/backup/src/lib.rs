@@ -60,7 +60,7 @@ pub use prune::{Pruned, Surveyor, check_destination, prune, while_protected};
 pub use requested::run_attempt;
 pub use restore::{
     KeySource, NodeBytes, Reservations, Restore, RestoreCounts, RestoreOptions, RestoreTask,
-    RestoredDatabase, RestoredSettings, RestoredUsers, begun_source_ms, end_restore, request_hash,
+    RestoredDatabase, RestoredSettings, RestoredUsers, end_restore, outdated_run_ms, request_hash,
     restored_earlier,
 };
 pub use store::{BackupState, BackupStore, Damage, ListedBackup, RETRY_TIMEOUT_MAX, StoredBackup};

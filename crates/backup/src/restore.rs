@@ -31,7 +31,7 @@ use memory::{MemoryProbe, Reservation};
 pub use memory::{NodeBytes, Reservations};
 pub(crate) use plan::has_lost_shard;
 pub use plan::{RestoreOptions, RestoreTask};
-pub use resume::{begun_source_ms, end_restore, request_hash, restored_earlier};
+pub use resume::{end_restore, outdated_run_ms, request_hash, restored_earlier};
 pub use settings::RestoredSettings;
 pub use source::KeySource;
 pub use users::RestoredUsers;

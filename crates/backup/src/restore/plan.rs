@@ -201,9 +201,12 @@ impl Restore<'_> {
         let target = map.database_named(name);
         let with_users = options.rename_to.is_none() && (options.users || is_new);
         let earlier = target.and_then(|(_, database)| database.restore);
-        let earlier = earlier.filter(|mark| mark.has_users && stage == Some(RestoreStage::Filling));
-        let replaces_users =
-            options.rename_to.is_none() && earlier.is_some_and(|mark| mark.request != options.request);
+        // A run adds the users while it is counting, and may have been interrupted before it has marked the next stage.
+        let is_unopened = matches!(stage, Some(RestoreStage::Counting | RestoreStage::Filling));
+        let earlier = earlier.filter(|mark| mark.has_users && is_unopened && stage == Some(mark.stage));
+        let is_other =
+            |mark: RestoreMark| (mark.request, mark.source_ms) != (options.request, options.source_ms);
+        let replaces_users = options.rename_to.is_none() && earlier.is_some_and(is_other);
         Ok(RestoreTask {
             // Keys take no less memory than their file, unless only some of them are written.
             footprint: Footprint::even(if stage.is_some() && options.pattern.is_none() {

@@ -1,12 +1,11 @@
 //! Decides from the marks in the cluster map which databases a repeated command leaves alone.
 //!
 //! Applications use a database as soon as it is open, so a command that has not ended never writes it a second time. Once it
-//! has [ended](end_restore), the same command counts as a new one, unless it would only be refused.
+//! has [ended](end_restore), the same command counts as a new one, because the keys may have been lost again.
 
 use std::collections::BTreeSet;
 
 use meridian_topology::{ClusterMap, DatabaseChange, ExistingKeys, Feature, RestoreMark, RestoreStage};
-use meridian_transfer::count_keys;
 use sha2::{Digest, Sha256};
 
 use super::RestoreOptions;
@@ -20,36 +19,51 @@ pub fn request_hash<'p>(parts: impl IntoIterator<Item = &'p [u8]>) -> u64 {
     digest.finalize().first_chunk().copied().map_or(0, u64::from_le_bytes)
 }
 
-/// How far earlier runs of a command have come.
-#[derive(Debug, PartialEq, Eq)]
-enum Progress<'n> {
-    /// These databases need no further work, and the others do.
-    Resumed(BTreeSet<&'n str>),
-    /// All databases were restored from the same data, and the command may not change a database with keys.
-    Finished,
-}
-
-fn progress<'n>(map: &ClusterMap, options: &RestoreOptions, names: &[&'n str]) -> Progress<'n> {
-    let mark_of =
-        |name: &str| map.database_named(name)?.1.restore.filter(|mark| mark.request == options.request);
+/// Those of a command's databases that an earlier run has restored, and that this one must not touch.
+///
+/// The restore of a whole cluster does not stop at a database with keys, so a second one would refill those that applications
+/// have emptied. It therefore also skips its databases after it has ended, if the source is unchanged.
+pub fn restored_earlier<'n>(
+    map: &ClusterMap,
+    options: &RestoreOptions,
+    names: &[&'n str],
+    is_whole_cluster: bool,
+) -> BTreeSet<&'n str> {
+    let mark_of = |name: &str| mark_of(map, options, name);
     let has_ended =
         |mark: RestoreMark| mark.stage == RestoreStage::Ended && mark.source_ms == options.source_ms;
-    let adds_nothing = options.existing == ExistingKeys::Refuse && !options.users;
-    if adds_nothing && names.iter().all(|name| mark_of(name).is_some_and(has_ended)) {
-        return Progress::Finished;
-    }
-    let is_done = |name: &&str| mark_of(name).is_some_and(|mark| mark.stage == RestoreStage::Done);
-    Progress::Resumed(names.iter().copied().filter(is_done).collect())
+    let adds_nothing = is_whole_cluster && options.existing == ExistingKeys::Refuse && !options.users;
+    let is_finished = adds_nothing && names.iter().all(|name| mark_of(name).is_some_and(has_ended));
+    let is_done = |name: &str| mark_of(name).is_some_and(|mark| mark.stage == RestoreStage::Done);
+    names.iter().copied().filter(|name| is_finished || is_done(name)).collect()
 }
 
-/// The [`RestoreMark::source_ms`] with which an earlier run has begun this command, unless that has ended.
-pub fn begun_source_ms(map: &ClusterMap, request: u64) -> Option<u64> {
-    let marks =
-        map.databases.values().filter(|database| !database.dropped).filter_map(|database| database.restore);
-    marks
-        .filter(|mark| mark.request == request && mark.stage != RestoreStage::Ended)
-        .map(|mark| mark.source_ms)
-        .min()
+/// The [`RestoreMark::source_ms`] of an unfinished run of this command whose older data a repetition would have to keep.
+///
+/// That holds for a database that the run has finished. If the source `is_own`, it also holds for one that has stayed open,
+/// because its later backups have the half restored keys. A restore after a new loss needs the newest data instead, and the
+/// map cannot tell the two apart.
+pub fn outdated_run_ms(
+    map: &ClusterMap,
+    options: &RestoreOptions,
+    names: &[&str],
+    is_own: bool,
+) -> Option<u64> {
+    let is_open = |name: &str| map.database_named(name).is_some_and(|(_, one)| !one.fence.is_closed());
+    let begun_ms = |name: &&str| {
+        let mark = mark_of(map, options, name)?;
+        let is_kept = match mark.stage {
+            RestoreStage::Done => true,
+            RestoreStage::Overwriting => is_own && options.rename_to.is_none() && is_open(name),
+            RestoreStage::Counting | RestoreStage::Filling | RestoreStage::Ended => false,
+        };
+        (is_kept && mark.source_ms < options.source_ms).then_some(mark.source_ms)
+    };
+    names.iter().filter_map(begun_ms).min()
+}
+
+fn mark_of(map: &ClusterMap, options: &RestoreOptions, name: &str) -> Option<RestoreMark> {
+    map.database_named(name)?.1.restore.filter(|mark| mark.request == options.request)
 }
 
 /// Records that a command has restored all its databases.
@@ -64,69 +78,54 @@ pub async fn end_restore(cluster: &BackupCluster, request: u64) -> Result<(), Ba
     Ok(())
 }
 
-/// Those of a command's databases that an earlier run has restored, and that this one must not touch. With `refills`, a finished
-/// command begins anew if all of them have been emptied since.
-///
-/// # Errors
-/// If the cluster is unavailable.
-#[meridian_rt::boxed(?Send)]
-pub async fn restored_earlier(
-    cluster: &BackupCluster,
-    options: &RestoreOptions,
-    names: &[&str],
-    refills: bool,
-) -> Result<BTreeSet<String>, BackupError> {
-    let map = cluster.admin.map().await?;
-    let skipped = match progress(&map, options, names) {
-        Progress::Resumed(done) => done,
-        Progress::Finished => {
-            let mut is_used = !refills;
-            for (id, _) in names.iter().filter_map(|name| map.database_named(name)) {
-                if !is_used {
-                    let keys = count_keys(&cluster.router, id).await;
-                    is_used = keys.map_err(|error| BackupError::Shard(error.to_string()))? > 0;
-                }
-            }
-            names.iter().copied().filter(|_| is_used).collect()
-        }
-    };
-    Ok(skipped.into_iter().map(str::to_owned).collect())
-}
-
 #[cfg(test)]
 mod tests {
+    use ExistingKeys::{Refuse, Replace};
+    use RestoreStage::{Done, Ended, Filling, Overwriting};
     use meridian_topology::{Database, DatabaseId, ShardId, SlotMap};
 
     use super::*;
 
-    /// The progress of request 1 with the source's time 5. Each of two databases has a request, a time and a stage.
-    fn judged(existing: ExistingKeys, marks: [(u64, u64, RestoreStage); 2]) -> Progress<'static> {
+    const NAMES: [&str; 2] = ["a", "b"];
+
+    /// Each of two databases has a request, a time and a stage.
+    fn map_with(marks: [(u64, u64, RestoreStage); 2]) -> ClusterMap {
         let mut map = ClusterMap::default();
-        for (id, (name, (request, source_ms, stage))) in (1..).zip(["a", "b"].into_iter().zip(marks)) {
+        for (id, (name, (request, source_ms, stage))) in (1..).zip(NAMES.into_iter().zip(marks)) {
             let restore = Some(RestoreMark { request, source_ms, stage, has_users: false });
             let database = Database { restore, ..Database::new(name, SlotMap::spread(&[ShardId(1)])) };
             map.databases.insert(DatabaseId(id), database.into());
         }
-        progress(
-            &map,
-            &RestoreOptions { existing, request: 1, source_ms: 5, ..RestoreOptions::default() },
-            &["a", "b"],
-        )
+        map
+    }
+
+    fn options(existing: ExistingKeys) -> RestoreOptions {
+        RestoreOptions { existing, request: 1, source_ms: 5, ..RestoreOptions::default() }
     }
 
     #[test]
     fn an_unfinished_command_skips_its_restored_databases_and_a_finished_one_is_new() {
-        use ExistingKeys::{Refuse, Replace};
-        use RestoreStage::{Done, Ended, Filling};
-        let skips = |names: &[&'static str]| Progress::Resumed(names.iter().copied().collect());
-        for existing in [Refuse, Replace] {
-            assert_eq!(judged(existing, [(1, 5, Done), (1, 5, Filling)]), skips(&["a"]));
-            assert_eq!(judged(existing, [(2, 5, Done), (1, 5, Done)]), skips(&["b"]));
-            assert_eq!(judged(existing, [(1, 4, Done), (1, 3, Ended)]), skips(&["a"]), "the source goes on");
-            assert_eq!(judged(existing, [(1, 5, Done); 2]), skips(&["a", "b"]), "only the end is missing");
-            assert_eq!(judged(existing, [(1, 4, Ended); 2]), skips(&[]));
+        for (existing, is_whole) in [(Refuse, true), (Refuse, false), (Replace, true), (Replace, false)] {
+            let skips = |marks| {
+                Vec::from_iter(restored_earlier(&map_with(marks), &options(existing), &NAMES, is_whole))
+                    .concat()
+            };
+            assert_eq!(skips([(1, 5, Done), (1, 5, Filling)]), "a");
+            assert_eq!(skips([(2, 5, Done), (1, 5, Done)]), "b");
+            assert_eq!(skips([(1, 4, Done), (1, 3, Ended)]), "a", "the source goes on");
+            assert_eq!(skips([(1, 5, Done); 2]), "ab", "only the end is missing");
+            assert_eq!(skips([(1, 4, Ended); 2]), "");
+            assert_eq!(skips([(1, 5, Ended); 2]), if existing == Refuse && is_whole { "ab" } else { "" });
         }
-        assert_eq!(judged(Refuse, [(1, 5, Ended); 2]), Progress::Finished);
-        assert_eq!(judged(Replace, [(1, 5, Ended); 2]), skips(&[]));
+    }
+
+    #[test]
+    fn only_an_unfinished_run_of_the_same_command_with_older_data_is_outdated() {
+        for is_own in [false, true] {
+            let outdated = |marks| outdated_run_ms(&map_with(marks), &options(Replace), &NAMES, is_own);
+            assert_eq!(outdated([(1, 4, Done), (2, 3, Done)]), Some(4));
+            assert_eq!(outdated([(1, 4, Overwriting), (1, 3, Ended)]), is_own.then_some(4));
+            assert_eq!(outdated([(1, 5, Done), (1, 4, Filling)]), None);
+        }
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use meridian_backup::{
-    BackupIndex, ExistingKeys, LaterWrites, PointFinder, RestoreOptions, SavedDatabase, StoredBackup,
-    begun_source_ms, by_backup, choose_backups, format_time,
+    BackupIndex, LaterWrites, PointFinder, RestoreOptions, SavedDatabase, StoredBackup, by_backup,
+    choose_backups, format_time, outdated_run_ms, restored_earlier,
 };
 use meridian_rt::Retry;
 
@@ -39,7 +39,7 @@ impl<'r> RestoreRun<'r> {
             let names = saved
                 .map(|saved| options.name_of(saved))
                 .chain(missing.iter().map(|(name, _)| name.as_str()));
-            let skipped = self.skip_restored(&options, &names.collect::<Vec<_>>(), true).await?;
+            let skipped = self.skip_restored(&options, &names.collect::<Vec<_>>(), false).await?;
             for backup in &mut backups {
                 backup.manifest.databases.retain(|saved| !skipped.contains(options.name_of(saved)));
             }
@@ -56,26 +56,39 @@ impl<'r> RestoreRun<'r> {
         }
     }
 
-    /// The newest copies. A command that was interrupted in an open database keeps its earlier ones, because a backup of this
-    /// cluster since then has the half restored keys.
+    /// The newest copies.
+    ///
+    /// # Errors
+    /// A usage error if they are newer than those of an unfinished run of this command. See [`outdated_run_ms`].
     async fn choose(&self) -> Result<Copies<'r>, Failure> {
         let newest = Box::pin(self.choose_until(u64::MAX)).await?;
-        if !matches!(newest.options.existing, ExistingKeys::Keep | ExistingKeys::Replace) {
+        if self.arguments.to_file.is_some() {
             return Ok(newest);
         }
-        let map = self.connect().await?.cluster.router.map();
-        let is_own = newest.backups.iter().any(|backup| backup.manifest.cluster == map.cluster.to_string());
-        let begun_ms = begun_source_ms(&map, newest.options.request);
-        let Some(begun_ms) = begun_ms.filter(|begun_ms| is_own && *begun_ms < newest.options.source_ms)
-        else {
+        let Copies { backups, options, .. } = &newest;
+        let map = self.connect().await?.cluster.admin.map().await?;
+        let saved = || backups.iter().flat_map(|backup| &backup.manifest.databases);
+        let names: Vec<&str> = saved().map(|saved| options.name_of(saved)).collect();
+        let is_own = backups.iter().any(|backup| backup.manifest.cluster == map.cluster.to_string());
+        let Some(begun_ms) = outdated_run_ms(&map, options, &names, is_own) else {
             return Ok(newest);
         };
-        let advice = "an interrupted run of this command has used an earlier backup: name the one to restore";
-        match Box::pin(self.choose_until(begun_ms)).await {
-            Ok(earlier) if earlier.options.source_ms == begun_ms => Ok(earlier),
-            Ok(_) => Err(Failure::usage(advice)),
-            Err(failure) => Err(failure.with_advice(advice)),
+        let mut message = format!(
+            "an unfinished run of this command has used an earlier backup. To restore the newest, name it: {}",
+            backup_names(backups)
+        );
+        let done = restored_earlier(&map, options, &names, false);
+        let unfinished = saved().filter(|saved| !done.contains(options.name_of(saved)));
+        let selection: String = unfinished.flat_map(|saved| [" --db ", &saved.name]).collect();
+        // The earlier backup may have been pruned, which leaves only the newest.
+        if let Ok(earlier) = Box::pin(self.choose_until(begun_ms)).await
+            && earlier.options.source_ms == begun_ms
+            && !selection.is_empty()
+        {
+            let name = backup_names(&earlier.backups);
+            message += &format!(". To finish that run, name its backup and select only: {name}{selection}");
         }
+        Err(Failure::usage(message))
     }
 
     /// Without the name of a backup, it leaves out those with data after this Unix time in milliseconds.
@@ -165,4 +178,8 @@ impl<'r> RestoreRun<'r> {
         };
         self.report.later_writes(later, &option);
     }
+}
+
+fn backup_names(backups: &[StoredBackup]) -> String {
+    backups.iter().map(|backup| backup.name.as_str()).collect::<Vec<_>>().join(" or ")
 }

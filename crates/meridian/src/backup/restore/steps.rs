@@ -109,16 +109,16 @@ impl<'r> RestoreRun<'r> {
         &mut self,
         options: &RestoreOptions,
         names: &[&str],
-        refills: bool,
+        is_whole_cluster: bool,
     ) -> Result<BTreeSet<String>, Failure> {
         if self.arguments.to_file.is_some() {
             return Ok(BTreeSet::new());
         }
         let cluster = &self.connect().await?.cluster;
         self.request = Some(options.request);
-        let skipped =
-            interruptible(self.stop, async { Ok(restored_earlier(cluster, options, names, refills).await?) })
-                .await?;
+        let map = interruptible(self.stop, async { Ok(cluster.admin.map().await?) }).await?;
+        let skipped = restored_earlier(&map, options, names, is_whole_cluster);
+        let skipped = skipped.into_iter().map(str::to_owned).collect();
         self.report.skipped(&skipped).map(|()| skipped)
     }
 
@@ -142,7 +142,7 @@ impl<'r> RestoreRun<'r> {
             let base = point.base().clone();
             let options = self.arguments.options(self.source, &base.manifest.cluster, point.time_ms());
             if !self
-                .skip_restored(&options, &[options.name_of(&base.manifest.databases[0])], true)
+                .skip_restored(&options, &[options.name_of(&base.manifest.databases[0])], false)
                 .await?
                 .is_empty()
             {

@@ -58,7 +58,7 @@ impl RestoreRun<'_> {
             database.dropped_ms.inspect(|time_ms| note_drop(&database.name, *time_ms)).is_none()
         });
         let names: Vec<&str> = databases.iter().map(|database| database.name.as_str()).collect();
-        let skipped = self.skip_restored(options, &names, false).await?;
+        let skipped = self.skip_restored(options, &names, true).await?;
         databases.retain(|database| !skipped.contains(&database.name));
         let turn = &RwLock::new(());
         // `default` may be large, and the others are placed around it.

@@ -25,7 +25,7 @@ fn interrupt(dev: &Dev, line: &str, has_begun: impl FnMut() -> bool) -> Result<(
 }
 
 #[test]
-fn a_repeated_replace_keeps_its_backup_and_the_newer_writes_until_it_has_succeeded() -> Result<()> {
+fn a_repeated_replace_keeps_newer_writes_and_needs_a_choice_after_a_later_backup() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let place = folder.path().display();
     let dev = Dev::start(&["--nodes", "1"])?;
@@ -39,22 +39,63 @@ fn a_repeated_replace_keeps_its_backup_and_the_newer_writes_until_it_has_succeed
 
     // The file of the first database takes about two seconds, and that of the second much longer.
     let restore = format!("restore {place} --replace --unchecked");
-    let mut slow = command(&dev, &words(&format!("{restore} --rate 50B")))?.stdout(Stdio::piped()).spawn()?;
-    let lines = BufReader::new(slow.stdout.as_mut().context("no output")?).lines();
-    let has_first = lines.map_while(Result::ok).any(|line| line.starts_with("default: "));
-    slow.kill()?;
-    ensure!(!slow.wait()?.success() && has_first);
+    let interrupt_after_the_first = || {
+        let mut slow =
+            command(&dev, &words(&format!("{restore} --rate 50B")))?.stdout(Stdio::piped()).spawn()?;
+        let lines = BufReader::new(slow.stdout.as_mut().context("no output")?).lines();
+        let has_first = lines.map_while(Result::ok).any(|line| line.starts_with("default: "));
+        slow.kill()?;
+        ensure!(!slow.wait()?.success() && has_first);
+        Ok(())
+    };
+    interrupt_after_the_first()?;
     first.call(&["SET", "balance", "250"])?;
-    second.call(&["FLUSHALL"])?;
-    within(WITHIN, "a later backup", || done(run(&dev, &format!("create {place}")).ok()?).ok())?;
-
     let said = done(run(&dev, &restore)?)?;
     ensure!(said.contains("default: restored by an earlier run"), "{said}");
     ensure!(first.call(&["GET", "balance"])?.as_str() == Some("250"));
     read_back(&mut second, "key", 100)?;
+
+    second.call(&["FLUSHALL"])?;
+    interrupt_after_the_first()?;
+    first.call(&["SET", "balance", "250"])?;
+    second.call(&["FLUSHALL"])?;
+    within(WITHIN, "a later backup", || done(run(&dev, &format!("create {place}")).ok()?).ok())?;
+
+    // The same command may as well follow a new loss, with any option.
+    let mut said = String::new();
+    for option in ["--yes", "--missing", "--replace"] {
+        said = refused(&run(&dev, &format!("restore {place} {option}"))?, 2)?;
+    }
+    let (_, selection) = said.trim_end().split_once("select only: ").with_context(|| said.clone())?;
+    done(run(&dev, &format!("{restore} {selection}"))?)?;
+    ensure!(first.call(&["GET", "balance"])?.as_str() == Some("250"));
+    read_back(&mut second, "key", 100)?;
+
     first.call(&["SET", "balance", "300"])?;
-    done(run(&dev, &restore)?)?;
-    ensure!(first.call(&["GET", "balance"])?.as_str() == Some("250"), "a new command takes the later backup");
+    let newest = said.split_once("name it: ").and_then(|(_, rest)| rest.split_once(". "));
+    done(run(&dev, &format!("{restore} {}", newest.with_context(|| said.clone())?.0))?)?;
+    ensure!(first.call(&["GET", "balance"])?.as_str() == Some("250"), "that is the later backup");
+    done(run(&dev, &restore)?).map(drop)
+}
+
+#[test]
+fn a_finished_restore_does_not_stand_in_for_one_after_another_loss() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().display();
+    let dev = Dev::start(&["--nodes", "1"])?;
+    let mut client = dev.client()?;
+    write(&mut client, "key", 100)?;
+    done(run(&dev, &format!("create {place}"))?)?;
+    let restore = format!("restore {place} --db default");
+    for _ in 0..2 {
+        client.call(&["FLUSHALL"])?;
+        done(run(&dev, &restore)?)?;
+        read_back(&mut client, "key", 100)?;
+    }
+    client.call(&["FLUSHALL"])?;
+    client.call(&["SET", "session", "1"])?;
+    let said = refused(&run(&dev, &restore)?, 1)?;
+    ensure!(said.contains("--missing"), "{said}");
     Ok(())
 }
 
