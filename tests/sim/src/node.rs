@@ -104,10 +104,7 @@ fn obey(world: &Arc<World>, node: NodeId, shards: &Shards, order: Order) {
     tokio::spawn(async move {
         let result = match &order {
             Order::Transfer(_, to) => format!("{:?}", group.transfer(*to).await),
-            Order::Voters(_, voters) => {
-                let change = change_voters(&group, voters);
-                format!("{:?}", tokio::time::timeout(ORDER_TIMEOUT, change).await)
-            }
+            Order::Voters(_, voters) => format!("{:?}", change_voters(&group, voters).await),
             _ => {
                 group.trigger_snapshot();
                 "asked for".to_owned()
@@ -117,12 +114,15 @@ fn obey(world: &Arc<World>, node: NodeId, shards: &Shards, order: Order) {
     });
 }
 
-/// New voters follow first, as the control plane does it.
+/// New voters follow first, as the control plane does it. A change that has begun is never cancelled: no control plane would
+/// repeat it, and a leader that it leaves out serves no reads until it is finished.
 async fn change_voters(group: &Group, voters: &BTreeSet<NodeId>) -> Result<(), MembershipError> {
-    let mut retry = Retry::forever(Backoff::fixed(Duration::from_millis(20)));
+    let mut retry = Retry::within(Backoff::fixed(Duration::from_millis(20)), ORDER_TIMEOUT);
     loop {
         match try_voters(group, voters).await {
-            Err(MembershipError::InProgress) => retry.wait().await,
+            Err(MembershipError::InProgress) => {
+                retry.wait().await.map_err(|_| MembershipError::InProgress)?
+            }
             other => return other,
         }
     }
