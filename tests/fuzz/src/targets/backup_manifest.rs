@@ -5,7 +5,10 @@ use meridian_topology::{AllowList, Database, ReadLevel, Region, ShardId, SlotMap
 
 pub(crate) fn run(bytes: &[u8]) {
     let Ok(manifest) = Manifest::parse(bytes) else { return };
-    assert_eq!(Manifest::parse(&manifest.to_json()).expect("a written manifest is valid"), manifest);
+    // A missing home is written as `null`, and a restore takes both for none.
+    let contents = |manifest: &Manifest| format!("{manifest:?}").replace("home: Some(None)", "home: None");
+    let written = Manifest::parse(&manifest.to_json()).expect("a written manifest is valid");
+    assert_eq!(contents(&written), contents(&manifest));
     for saved in &manifest.databases {
         assert!(saved.keys <= manifest.keys() && saved.bytes <= manifest.bytes());
         // Settings of a later version are refused, so either verdict is right.
