@@ -167,6 +167,8 @@ impl Shard {
             let count = u32::try_from(calls.len()).expect("a few");
             builder.section(SectionHead { database, count, ..SectionHead::default() }, &commands);
         }
+        // A drop waits until the commits of its database are forgotten, and an idle shard has no other entry for that.
+        self.state.finished_commits.forget_in(&mut builder);
         drop(self.commit(builder.finish()).await);
         // Check again: more may be missing, or the proposal may have failed.
         false

@@ -109,6 +109,16 @@ fn on_each_spread(test: impl Fn(&Cluster, &Application) -> Result<()>) {
 }
 
 #[test]
+fn a_drop_removes_idle_shards_whose_last_write_was_a_transaction() {
+    on_four_shards(|cluster, four| {
+        let before = cluster.leaders()?.len();
+        pipeline(&mut four.client(cluster, 0)?, "MSET a 1 b 2 c 3 d 4")?;
+        db(cluster, &["drop", "four", "--yes"])?;
+        until(WITHIN, "four shards fewer", || cluster.leaders().is_ok_and(|left| left.len() == before - 4))
+    });
+}
+
+#[test]
 fn four_shards_answer_pipelines_like_one() {
     on_one_and_four_shards(|clients| {
         for line in ["HELLO 2", "HELLO 3"]
