@@ -15,8 +15,9 @@ const REPAIR: [&str; 6] =
     ["link_down", "shard_down", "reduced_redundancy", "replica_behind", "index_behind", "unchecked"];
 /// Those that remember its absence for a minute.
 const AFTERMATH: [&str; 5] = ["high_latency", "error_rate", "lossy_link", "slow_link", "keys_locked"];
-/// The hostile tenant's random commands include `AUTH`. A failed login of another tenant fails its workload.
-const GUESSING: [&str; 1] = ["failed_logins"];
+/// The hostile tenant's random commands include `AUTH`. A failed login of another tenant fails its workload. The time of a
+/// log entry is charged to one database, which may be a neighbour of the hostile tenant in that entry.
+const HOSTILITY: [&str; 2] = ["failed_logins", "slow_commands"];
 /// The final restore closes each database while it fills it.
 pub(super) const RESTORE: [&str; 1] = ["database_closed"];
 
@@ -61,7 +62,7 @@ pub(super) fn unexplained<'a>(log: &'a str, allowed: &[&str]) -> impl Iterator<I
         let Some((_, finding)) = line.split_once("a health check has a finding check=\"") else {
             return false;
         };
-        let mut expected = ABSENCE.iter().chain(&REPAIR).chain(&AFTERMATH).chain(&GUESSING).chain(allowed);
+        let mut expected = ABSENCE.iter().chain(&REPAIR).chain(&AFTERMATH).chain(&HOSTILITY).chain(allowed);
         !expected.any(|check| finding.starts_with(check))
             && !finding.contains(&format!("subject=\"database {HOSTILE}\""))
             && !finding.contains("severity=advice")
