@@ -12,7 +12,7 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 env:
   # The workspace's rust-version: a newer clippy has other lints.
-  RUSTUP_TOOLCHAIN: "1.95"
+  RUSTUP_TOOLCHAIN: "1.100"
 jobs:
   # The binaries from which tests/cluster/tests/cluster/upgrade.rs upgrades. Each is built once, and then comes from the cache.
   releases:
@@ -66,7 +66,7 @@ jobs:
           init-shell: none
       - uses: actions/setup-node@v4
         with:
-          node-version: 20
+          node-version: 26
       - uses: actions/download-artifact@v4
         with:
           pattern: release-*

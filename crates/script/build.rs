@@ -9,6 +9,8 @@ use std::{
 };
 
 use diffy::patch_set::{FileOperation, ParseOptions, PatchSet};
+// Only the files of this package are read.
+use lua_src as _;
 
 /// The package that holds Lua's sources, and their folder in it.
 const PACKAGE: &str = "lua-src";

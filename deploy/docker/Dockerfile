@@ -3,7 +3,7 @@
 # To pack a binary that is there already, take Dockerfile.binary.
 
 # The C library of BASE must not be older than that of RUST.
-ARG RUST=rust:1.95.0-trixie
+ARG RUST=rust:1.100.1-trixie
 ARG BASE=debian:trixie-slim
 
 FROM ${RUST} AS build

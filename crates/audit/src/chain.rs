@@ -127,7 +127,7 @@ fn hash(before: &[u8; HASH_DIGITS], body: &[u8]) -> [u8; HASH_DIGITS] {
     const DIGITS: &[u8; 16] = b"0123456789abcdef";
     let digest = Sha256::new().chain_update(before).chain_update(body).finalize();
     let mut hash = [0; HASH_DIGITS];
-    for (digits, byte) in hash.chunks_exact_mut(2).zip(digest) {
+    for (digits, byte) in hash.as_chunks_mut::<2>().0.iter_mut().zip(digest) {
         digits[0] = DIGITS[usize::from(byte >> 4)];
         digits[1] = DIGITS[usize::from(byte & 15)];
     }

@@ -539,7 +539,13 @@ fn slot_map(reply: &Value, asked: &ServerAddress) -> Option<MastersBySlots> {
 
 /// The value behind `name` in a list of names and values.
 pub fn field_of<'v>(fields: &'v Value, name: &str) -> Option<&'v Value> {
-    fields.as_array()?.chunks_exact(2).find(|pair| pair[0].as_str() == Some(name)).map(|pair| &pair[1])
+    fields
+        .as_array()?
+        .as_chunks::<2>()
+        .0
+        .iter()
+        .find(|pair| pair[0].as_str() == Some(name))
+        .map(|pair| &pair[1])
 }
 
 /// A field in the text of INFO.

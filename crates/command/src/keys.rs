@@ -74,7 +74,7 @@ impl KeyFlags {
 
     /// The names as `COMMAND INFO` prints them.
     pub fn names(self) -> impl ExactSizeIterator<Item = &'static str> + Clone {
-        let names: SmallVec<[&'static str; 8]> =
+        let names: SmallVec<&'static str, 8> =
             FLAG_NAMES.iter().filter(|(flag, _)| self.contains(*flag)).map(|(_, name)| *name).collect();
         names.into_iter()
     }
@@ -323,7 +323,7 @@ fn push_all(
 }
 
 /// The positions of keys in a call. Up to eight are stored inline.
-pub type KeyPositions = SmallVec<[usize; 8]>;
+pub type KeyPositions = SmallVec<usize, 8>;
 
 impl CommandSpec {
     /// The positions of all keys in a call whose first element is the command name.

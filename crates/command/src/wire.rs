@@ -161,7 +161,7 @@ pub fn without_key(record: Record<'_>) -> Record<'_> {
 pub struct Record<'a> {
     pub head: Head,
     pub manner: ExecutionMode,
-    parts: SmallVec<[&'a [u8]; 8]>,
+    parts: SmallVec<&'a [u8], 8>,
     /// The whole record as it was encoded, length included.
     pub bytes: &'a [u8],
 }

@@ -87,7 +87,7 @@ pub struct Applied {
     /// Units of work that the entry's commands were charged.
     pub work: u64,
     /// The same for each database of the entry.
-    pub work_by_database: smallvec::SmallVec<[(DatabaseId, u64); 4]>,
+    pub work_by_database: smallvec::SmallVec<(DatabaseId, u64), 4>,
     /// The id of a consistency check that must digest the state as of this entry.
     pub check: Option<u64>,
     /// One batch for each [recorded](Engine::record_changes) database that the entry has changed.

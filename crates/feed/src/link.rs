@@ -93,7 +93,7 @@ impl ReplicaConfig {
         if !args.len().is_multiple_of(2) {
             return Err(ReplyError::SYNTAX);
         }
-        for pair in args.chunks_exact(2) {
+        for pair in args.as_chunks::<2>().0 {
             let number = || parse_i64(pair[1]).and_then(|number| u64::try_from(number).ok());
             match (pair[0].to_ascii_lowercase().as_slice(), pair[1]) {
                 (b"ack", _) => return number().map(Some).ok_or(ReplyError::NOT_AN_INTEGER),

@@ -1,4 +1,4 @@
-// Runs the unit tests in src/. They are bundled first, because Node.js 20 cannot read TypeScript.
+// Runs the unit tests in src/. They are bundled first, because Node.js resolves no import without an extension.
 import { spawnSync } from "node:child_process";
 import { mkdtemp, rm } from "node:fs/promises";
 import { tmpdir } from "node:os";

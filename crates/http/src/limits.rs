@@ -59,7 +59,7 @@ fn check(words: &mut [Cow<'_, [u8]>], largest_word: u64) -> Result<(), ReplyErro
         );
         return Err(ReplyError::from_text(line));
     }
-    let call: SmallVec<[&[u8]; 8]> = words.iter().map(|word| &**word).collect();
+    let call: SmallVec<&[u8], 8> = words.iter().map(|word| &**word).collect();
     let Ok((command, _)) = resolve(&call) else { return Ok(()) };
     let spec = command.spec();
     let waits = spec.may_block(&call);

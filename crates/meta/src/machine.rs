@@ -126,7 +126,7 @@ impl StateMachine for MetaStateMachine {
 
     fn take_snapshot_request(&self) -> bool {
         let reset = |charges| (charges >= CHARGES_PER_SNAPSHOT).then_some(0);
-        self.charges.fetch_update(Ordering::Relaxed, Ordering::Relaxed, reset).is_ok()
+        self.charges.try_update(Ordering::Relaxed, Ordering::Relaxed, reset).is_ok()
     }
 
     fn begin_snapshot(&self) -> Box<dyn SnapshotSource> {

@@ -663,7 +663,7 @@ fn record(shard: &mut ShardInfo, group: &meta::GroupRecord) {
     shard.leader_hint = Some(NodeId(group.leader));
     shard.leader_term = group.term;
     if let Some(former) = group.former_leader {
-        shard.former_leader = Some(NodeId(former)).filter(|_| former != 0);
+        shard.former_leader = (former != 0).then_some(NodeId(former));
     }
     if group.only {
         let stays = |node: &NodeId| group.voters.contains(&node.0) || group.learners.contains(&node.0);

@@ -238,7 +238,7 @@ impl Shard {
         let fits = bytes <= self.largest.load(Ordering::Relaxed);
         // The last batch admitted may exceed the remaining room.
         let take = |room: u64| (room > 0 && fits).then(|| room.saturating_sub(bytes));
-        if self.room.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
+        if self.room.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
             || bytes <= self.reserve.load(Ordering::Relaxed)
                 && wire::Records::new(commands).flatten().all(|call| frees_space(&call))
         {

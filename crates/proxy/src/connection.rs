@@ -204,8 +204,7 @@ impl Connection {
         }
         if self.db.is_first() {
             let lower = |arrivals: u64| arrivals.checked_sub(1);
-            if self.db.stats.totals.arrivals.fetch_update(Ordering::Relaxed, Ordering::Relaxed, lower).is_ok()
-            {
+            if self.db.stats.totals.arrivals.try_update(Ordering::Relaxed, Ordering::Relaxed, lower).is_ok() {
                 to.stats.totals.arrivals.fetch_add(1, Ordering::Relaxed);
             }
         }

@@ -63,7 +63,7 @@ struct Map {
 impl StateMachine for Map {
     fn apply(&self, _: u64, payload: &Bytes) -> ProposalReply {
         let mut entries = self.entries.lock();
-        for record in payload.chunks_exact(RECORD_BYTES) {
+        for record in payload.as_chunks::<RECORD_BYTES>().0 {
             let (key, value) = record.split_at(KEY_BYTES);
             match entries.get_mut(key) {
                 Some(known) => *known = Bytes::copy_from_slice(value),

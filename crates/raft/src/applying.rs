@@ -26,7 +26,7 @@ impl Applying {
     /// If the disk fails.
     pub fn open(disk: &dyn Disk, path: &Path) -> io::Result<(Applying, Vec<(ShardId, u64)>)> {
         let Some((file, before)) = disk.scratch(path, 2 * MARKS_MAX)? else { return Ok(Default::default()) };
-        let pairs = before.chunks_exact(2).filter(|pair| pair[1] != 0);
+        let pairs = before.as_chunks::<2>().0.iter().filter(|pair| pair[1] != 0);
         let interrupted = pairs.filter_map(|pair| Some((ShardId(u32::try_from(pair[0]).ok()?), pair[1])));
         let free = Arc::new(Mutex::new((0..MARKS_MAX).rev().collect()));
         Ok((Applying { file: Some(file), free }, interrupted.collect()))

@@ -60,7 +60,7 @@ pub fn merge(
         error.write(out);
         return;
     }
-    let replies: SmallVec<[&[u8]; 8]> = replies().collect();
+    let replies: SmallVec<&[u8], 8> = replies().collect();
     let start = out.len();
     let mut writer = ReplyWriter::new(out, protocol);
     let merged = match how {

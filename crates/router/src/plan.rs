@@ -64,13 +64,13 @@ pub(crate) fn link_of(record: &Record<'_>, table: &RoutingTable, database: Datab
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SplitCommand {
     /// The shares, in order of their first key.
-    pub shares: SmallVec<[ShardShare; 4]>,
+    pub shares: SmallVec<ShardShare, 4>,
     /// For every key of the call, the index of its share.
     pub by_key: ByKey,
 }
 
 /// For every key of a call, the index of the share that contains it.
-pub type ByKey = SmallVec<[u16; 16]>;
+pub type ByKey = SmallVec<u16, 16>;
 
 /// The portion of a split command that one shard gets.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,7 +78,7 @@ pub struct ShardShare {
     /// The shard's link.
     pub link: usize,
     /// The positions in the call of the arguments that the shard gets.
-    pub arguments: SmallVec<[usize; 8]>,
+    pub arguments: SmallVec<usize, 8>,
 }
 
 /// Plans a call, which starts with the command's name. `name_length` is the number of leading arguments that form the

@@ -53,7 +53,7 @@ impl Router {
         }
         // Names and values contain no line breaks, so every second line of the array of bulk strings is one of them.
         let texts: Vec<&str> = text.split("\r\n").skip(2).step_by(2).collect();
-        Ok(texts.chunks_exact(2).map(|pair| (pair[0].to_owned(), pair[1].to_owned())).collect())
+        Ok(texts.as_chunks::<2>().0.iter().map(|pair| (pair[0].to_owned(), pair[1].to_owned())).collect())
     }
 
     /// Changes one of the [settings of the cluster](meridian_admin::settings). `None` returns to the default.

@@ -86,7 +86,7 @@ impl<T> Sender<T> {
     {
         if self.add(item, Some(Instant::now()))? {
             let wake = WakeAtTheEnd(Arc::clone(&self.0));
-            let is_busy = self.0.busy.fetch_update(Relaxed, Relaxed, |times| times.checked_sub(1)).is_ok();
+            let is_busy = self.0.busy.try_update(Relaxed, Relaxed, |times| times.checked_sub(1)).is_ok();
             if let Ok(runtime) = tokio::runtime::Handle::try_current()
                 && !is_busy
             {

@@ -47,7 +47,7 @@ scoped_thread_local! {
 /// The inline capacity for a command's words, which is enough for most calls.
 const FEW: usize = 6;
 
-type CallWords<'a> = SmallVec<[Cow<'a, [u8]>; FEW]>;
+type CallWords<'a> = SmallVec<Cow<'a, [u8]>, FEW>;
 
 /// The state through which a script's commands reach the host.
 #[derive(Default)]
@@ -168,7 +168,7 @@ impl Gate {
         reply: &mut Vec<u8>,
     ) -> Result<(), Vec<u8>> {
         let words = words.ok_or_else(|| BAD_ARGUMENT.as_bytes().to_vec())?;
-        let words: &[&[u8]] = &words.iter().map(|word| &**word).collect::<SmallVec<[_; FEW]>>();
+        let words: &[&[u8]] = &words.iter().map(|word| &**word).collect::<SmallVec<_, FEW>>();
         let size = |bytes: usize| (bytes / BYTES_PER_INSTRUCTION) as u64;
         *work += size(words.iter().map(|word| word.len()).sum());
         if work::is_bounded() && *work > self.budget.left() {

@@ -248,7 +248,7 @@ impl Index {
         growth: &mut Growth<'_>,
     ) -> Result<bool, Rejection> {
         let own_score = values.drain(self.fields.len().min(values.len())..).next().and_then(score);
-        let mut changes: SmallVec<[(usize, u64, Prepared); 4]> = SmallVec::new();
+        let mut changes: SmallVec<(usize, u64, Prepared), 4> = SmallVec::new();
         for (at, datum) in values.into_iter().enumerate() {
             let print = fingerprint(&datum, &self.hasher);
             if print != self.fields[at].fingerprint(id) {

@@ -286,7 +286,7 @@ impl FollowWriter {
     pub async fn commit(&mut self) -> Result<(), FollowError> {
         let Some(position) = &self.buffered else { return Ok(()) };
         let group = group_at(position, self.is_copying);
-        let reached = Some(position).filter(|_| !self.is_copying);
+        let reached = (!self.is_copying).then_some(position);
         if reached != self.committed.as_ref() {
             self.shards.iter_mut().for_each(|shard| shard.advance(&position.replication_id, group));
         }

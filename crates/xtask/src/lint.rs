@@ -21,7 +21,7 @@ use crate::process::{files, root, step, target_directory};
 const CONSOLE: &str = "crates/http/console";
 const EXEMPT_LIST: &str = ".config/lint/exempt.txt";
 const TSC_FLAGS: &str = "--noEmit --allowJs --checkJs --strict --skipLibCheck --allowImportingTsExtensions \
-    --module nodenext --target es2023 --lib es2023 --types node";
+    --module nodenext --target es2025 --lib es2025 --types node";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Language {

@@ -127,7 +127,7 @@ impl Target for Bare {
             [name, set, pairs @ ..]
                 if name.eq_ignore_ascii_case(b"CONFIG") && set.eq_ignore_ascii_case(b"SET") =>
             {
-                for pair in pairs.chunks_exact(2) {
+                for pair in pairs.as_chunks::<2>().0 {
                     self.set(pair[0], pair[1]);
                 }
                 b"+OK\r\n".to_vec()

@@ -132,7 +132,7 @@ impl DatabaseEvent {
                     timeline,
                     index,
                     branch: 0,
-                    before_event: Some(earlier).filter(|_| self.kind != EventKind::Drop),
+                    before_event: (self.kind != EventKind::Drop).then_some(earlier),
                 },
             )
         });

@@ -6,7 +6,7 @@ use super::{Record, Records, WatchCondition, has_inner_records, without_key};
 use crate::{Begin, EngineCommand, Find, KeySpec, Route};
 
 /// The words of a call, command name first.
-pub type Call<'a> = SmallVec<[&'a [u8]; 8]>;
+pub type Call<'a> = SmallVec<&'a [u8], 8>;
 
 impl EngineCommand {
     /// Whether it begins or ends watches. All its arguments are keys, which the command table does not describe.

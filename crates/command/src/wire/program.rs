@@ -99,7 +99,7 @@ pub struct ProgramResult {
 
 /// The glob pattern for the keys that begin with `prefix`.
 pub fn prefix_pattern(prefix: &[u8]) -> Vec<u8> {
-    prefix.iter().flat_map(|byte| [b'\\', *byte]).chain([b'*']).collect()
+    prefix.iter().flat_map(|byte| [b'\\', *byte]).chain(*b"*").collect()
 }
 
 impl KeySelection {

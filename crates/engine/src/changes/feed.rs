@@ -189,8 +189,7 @@ fn convert_key(
             if creates {
                 emit(&[b"DEL", key]);
             }
-            let mut words: SmallVec<[&[u8]; 16]> =
-                command.spec().name.split('|').map(str::as_bytes).collect();
+            let mut words: SmallVec<&[u8], 16> = command.spec().name.split('|').map(str::as_bytes).collect();
             words.push(key);
             words.extend(args);
             emit(&words);

@@ -412,7 +412,7 @@ impl Target<'_> {
                 let Handler::Write(write) = handler(command) else {
                     return Err(ReplyError::INTERNAL_MALFORMED);
                 };
-                let args: SmallVec<[&[u8]; 16]> = std::iter::once(name).chain(args).collect();
+                let args: SmallVec<&[u8], 16> = std::iter::once(name).chain(args).collect();
                 self.replies.clear();
                 write(writer, Args::new(&args), &mut ReplyWriter::new(&mut self.replies, Protocol::Resp2))?;
             }

@@ -40,7 +40,7 @@ pub(super) struct EntryRun {
     position: u64,
     pub(super) random: Random,
     pub(super) meter: Meter,
-    databases: SmallVec<[Account; 4]>,
+    databases: SmallVec<Account, 4>,
     /// Units of work of all databases together.
     work: u64,
 }
@@ -219,7 +219,7 @@ impl Engine {
                 framed(&run.meter, call, replies, |_| Err(error));
             } else if !(has_locks && writer.meets_lock(call)) {
                 begin_random(format, &run.random, run.seed, &mut run.position);
-                let parks_as = Some(origin).filter(|_| head.session != 0 && token.is_none());
+                let parks_as = (head.session != 0 && token.is_none()).then_some(origin);
                 execute_and_enforce(&mut writer, call, parks_as, replies, late);
                 trace::executed(&mut observed, &run.meter, call, replies, start);
             }

@@ -14,7 +14,7 @@ use super::{KeyLocation, Keyspace, Placing, Record, table::Table};
 const KEYS: usize = 1024;
 
 /// Keys with their locations.
-pub(crate) type LocatedKeys<'k> = SmallVec<[(&'k [u8], KeyLocation); 16]>;
+pub(crate) type LocatedKeys<'k> = SmallVec<(&'k [u8], KeyLocation), 16>;
 
 /// Loads the records of `keys` into the CPU cache. Returns the locations that it has computed, in order.
 ///
@@ -23,7 +23,7 @@ pub(crate) fn prefetch_keys<'a, 'k>(
     placing: &Placing,
     keys: impl Iterator<Item = (&'a Keyspace, &'k [u8])>,
 ) -> LocatedKeys<'k> {
-    let keys: SmallVec<[(&Keyspace, &[u8]); 16]> = keys.take(KEYS).collect();
+    let keys: SmallVec<(&Keyspace, &[u8]), 16> = keys.take(KEYS).collect();
     if keys.len() < 2 {
         return LocatedKeys::new();
     }
@@ -37,13 +37,13 @@ pub(crate) fn prefetch_keys<'a, 'k>(
 pub(super) fn look_at<'a>(places: impl Iterator<Item = (&'a Keyspace, KeyLocation)>) {
     let table =
         |(keyspace, place): (&'a Keyspace, KeyLocation)| Some((keyspace.table(place.slot)?, place.hash));
-    let tables: SmallVec<[(&Table, u32); 16]> = places.filter_map(table).collect();
+    let tables: SmallVec<(&Table, u32), 16> = places.filter_map(table).collect();
     // Each pass reads only memory whose address the previous pass has loaded.
     for (table, hash) in &tables {
         black_box(table.near(*hash).map(Record::hash));
     }
     // After a collision, the key's record is not the one in its home bucket.
-    let records: SmallVec<[&Record; 16]> =
+    let records: SmallVec<&Record, 16> =
         tables.iter().filter_map(|(table, hash)| table.first_with(*hash)).collect();
     for record in &records {
         black_box(record.look_at_allocation());

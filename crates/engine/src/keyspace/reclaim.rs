@@ -42,7 +42,7 @@ impl Store {
                 let is_held = |due: &Due| self.holds(due);
                 let due =
                     self.shared.expiries[kind].due_before_held(now_ms, is_held).take(left.min(TOGETHER));
-                let due: SmallVec<[Due; TOGETHER]> = due.collect();
+                let due: SmallVec<Due, TOGETHER> = due.collect();
                 if due.is_empty() {
                     break;
                 }

@@ -110,7 +110,7 @@ pub(super) fn put_command(
     command: EngineCommand,
     args: ChangeArgs<'_>,
 ) {
-    let mut words: SmallVec<[&[u8]; 16]> = smallvec::smallvec![key];
+    let mut words: SmallVec<&[u8], 16> = SmallVec::from([key]);
     args.for_each(|arg| words.push(arg));
     let head = wire::Head { command, protocol: Protocol::Resp2, db_index };
     out.push(COMMAND);
@@ -157,7 +157,8 @@ fn put_time(out: &mut Vec<u8>, time_ms: Option<u64>) {
 
 fn time(input: &mut Input<'_>) -> Result<Option<u64>, CorruptSnapshot> {
     let is_some = input.byte()? != 0;
-    Ok(Some(input.varint()?).filter(|_| is_some))
+    let number = input.varint()?;
+    Ok(is_some.then_some(number))
 }
 
 fn db_index(input: &mut Input<'_>) -> Result<u8, CorruptSnapshot> {

@@ -61,7 +61,7 @@ impl PartialEq for Json {
 }
 
 /// The location of a value in a document: the position of the element or member at each level below the root.
-pub(crate) type Location = smallvec::SmallVec<[u32; 8]>;
+pub(crate) type Location = smallvec::SmallVec<u32, 8>;
 
 /// One step of a path into a document. It identifies object members by name, so it stays valid when their positions
 /// change.

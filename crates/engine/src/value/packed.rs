@@ -47,7 +47,7 @@ pub(crate) enum Item<'a> {
 #[derive(Clone, Debug)]
 pub(crate) enum Text<'a> {
     Borrowed(&'a [u8]),
-    Formatted(SmallVec<[u8; 24]>),
+    Formatted(SmallVec<u8, 24>),
 }
 
 impl Deref for Text<'_> {
@@ -67,7 +67,7 @@ impl<'a> Item<'a> {
         match self {
             Item::Text(text) => Text::Borrowed(text),
             Item::Integer(number) => {
-                Text::Formatted(SmallVec::from_slice(itoa::Buffer::new().format(number).as_bytes()))
+                Text::Formatted(SmallVec::from(itoa::Buffer::new().format(number).as_bytes()))
             }
         }
     }
@@ -80,7 +80,7 @@ impl<'a> Item<'a> {
 
 /// One or more strings, encoded as consecutive entries.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Formed(SmallVec<[u8; 72]>);
+pub(crate) struct Formed(SmallVec<u8, 72>);
 
 impl Formed {
     pub(crate) fn new(text: &[u8]) -> Formed {
@@ -100,17 +100,17 @@ impl Formed {
                 };
                 let at = WIDTHS.iter().position(fits).unwrap_or(WIDTHS.len() - 1);
                 formed.push(INTEGER | at as u8);
-                formed.extend_from_slice(&number.to_le_bytes()[..WIDTHS[at]]);
+                formed.extend_from_slice_copy(&number.to_le_bytes()[..WIDTHS[at]]);
             }
             Item::Text(text) if text.len() <= SHORT_MAX => {
                 formed.push(text.len() as u8);
-                formed.extend_from_slice(text);
+                formed.extend_from_slice_copy(text);
             }
             Item::Text(text) => {
                 let length = u32::try_from(text.len()).expect("arguments are framed with 32-bit lengths");
                 formed.push(LONG);
-                formed.extend_from_slice(&length.to_le_bytes());
-                formed.extend_from_slice(text);
+                formed.extend_from_slice_copy(&length.to_le_bytes());
+                formed.extend_from_slice_copy(text);
             }
         }
     }

@@ -100,11 +100,11 @@ impl ClusterModel {
                 let schedule = destination.map(|destination| BackupSchedule {
                     destination: destination.to_owned(),
                     every_ms: EVERY_MS,
-                    at_ms: Some(5).filter(|_| self.time_ms.is_multiple_of(2)),
+                    at_ms: self.time_ms.is_multiple_of(2).then_some(5),
                     keep: Retention([0, 7, 4, 0]),
-                    key: Some("key".to_owned()).filter(|_| self.time_ms.is_multiple_of(3)),
-                    archive_ms: Some(EVERY_MS).filter(|_| !self.time_ms.is_multiple_of(5)),
-                    marker: Some(self.time_ms % 2).filter(|_| !self.time_ms.is_multiple_of(7)),
+                    key: self.time_ms.is_multiple_of(3).then(|| "key".to_owned()),
+                    archive_ms: (!self.time_ms.is_multiple_of(5)).then_some(EVERY_MS),
+                    marker: (!self.time_ms.is_multiple_of(7)).then_some(self.time_ms % 2),
                 });
                 let is_valid = destination != Some("relative");
                 assert_eq!(self.change_backups(BackupChange::Schedule(schedule)), is_valid);

@@ -168,7 +168,7 @@ impl<'a> ShardVoters<'a> {
 
     /// The usage that leaves a node with its replica.
     fn usage_on(&self, node: NodeId) -> NodeUsage {
-        let leading = Some(NodeUsage::of_leader(self.weight)).filter(|_| self.info.leader_hint == Some(node));
+        let leading = (self.info.leader_hint == Some(node)).then(|| NodeUsage::of_leader(self.weight));
         NodeUsage::of_replica(self.weight).plus(leading.unwrap_or_default())
     }
 }

@@ -34,7 +34,7 @@ pub(crate) async fn run(member: Arc<Member>) {
     let mut last = Instant::now();
     let shards = &member.shards;
     let activity = member.shards.activity();
-    for sequence in 1.. {
+    for sequence in 1..=u64::MAX {
         for tick in 1..=TICKS_PER_SAMPLE {
             tokio::time::sleep_until(last + TICK * tick).await;
             sampler.pauses += u64::from(last.elapsed() > TICK * tick + PAUSE);

@@ -38,7 +38,7 @@ impl DryRunBackoff {
         let mut hasher = DefaultHasher::new();
         script.hash(&mut hasher);
         let skipped = &self.0[hasher.finish() as usize % SCRIPT_COUNTERS];
-        if skipped.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok() {
+        if skipped.try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1)).is_ok() {
             return None;
         }
         let result = dry_run();

@@ -118,7 +118,7 @@ impl Evictions {
                 self.victims.extend(engine.victims_of(database, evictor, now_ms, wanted, left));
                 if evictor.is_idle() {
                     self.full.push(database);
-                    self.far_over.extend(Some(database).filter(|_| excess >= limit));
+                    self.far_over.extend((excess >= limit).then_some(database));
                 }
             }
         });

@@ -199,7 +199,7 @@ mod tests {
         let node = Arc::new(NodeMemory::default());
         let replicas = [1, 2].map(|shard| ReplicaMemory::new(Arc::clone(&node), ShardId(shard)));
         let counted = |at: usize, bytes, moving: Option<u64>| {
-            let from = Some(ShardId(1)).filter(|_| at == 1);
+            let from = (at == 1).then_some(ShardId(1));
             let moving = moving.map(|bytes| MovingBytes { database: DatabaseId(1), version: 2, bytes, from });
             replicas[at].set_moving(moving.into_iter());
             replicas[at].set(bytes, 0, 0, None);

@@ -77,7 +77,7 @@ pub(super) fn assemble(
     out: &mut Vec<u8>,
 ) {
     let taken_over = take_over(slots, results, out);
-    let mut readers: SmallVec<[PartReader<'_>; 2]> =
+    let mut readers: SmallVec<PartReader<'_>, 2> =
         results.iter().map(|result| PartReader::new(&[], result)).collect();
     write(CompletedCommands { slots, here, took, taken_over }, &mut readers, db, client, out);
 }
@@ -238,7 +238,7 @@ fn note(
 }
 
 fn merge_next(merged: &MergedReply, readers: &mut [PartReader<'_>], out: &mut Vec<u8>) {
-    let answers: SmallVec<[ShareReply<'_>; 8]> =
+    let answers: SmallVec<ShareReply<'_>, 8> =
         merged.parts.iter().map(|part| readers[*part].answer()).collect();
     merge(merged.how, merged.writes, merged.protocol, &answers, &merged.by_key, out);
 }

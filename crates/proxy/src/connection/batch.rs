@@ -78,7 +78,7 @@ pub(super) struct MergedReply {
     pub(super) writes: bool,
     pub(super) protocol: Protocol,
     /// The indexes of the parts, one for each shard's share of the command.
-    pub(super) parts: SmallVec<[usize; 4]>,
+    pub(super) parts: SmallVec<usize, 4>,
     /// For every key of the call, the index of its share.
     pub(super) by_key: ByKey,
     /// The record of the whole command, if its batch may yet span shards.
@@ -99,10 +99,10 @@ pub(super) struct PendingReply {
 
 impl PendingReply {
     /// The parts that each contribute one reply to this command.
-    fn parts(&self) -> SmallVec<[usize; 4]> {
+    fn parts(&self) -> SmallVec<usize, 4> {
         match &self.source {
             ReplySource::Here(_) => SmallVec::new(),
-            ReplySource::Part(part) | ReplySource::Later(part) => SmallVec::from_slice(&[*part]),
+            ReplySource::Part(part) | ReplySource::Later(part) => SmallVec::from([*part]),
             ReplySource::Exec(exec) => exec.part.into_iter().chain(exec.messages).collect(),
             ReplySource::Merged(merged) => merged.parts.clone(),
         }
@@ -211,7 +211,7 @@ pub(super) struct EncodedPart {
 pub(super) type PartResult = Result<Bytes, ReplyError>;
 
 /// The result of each part of a batch, once it has arrived. Those for shards come first. Most batches have one part.
-pub(super) type PartResults = SmallVec<[Option<PartResult>; 1]>;
+pub(super) type PartResults = SmallVec<Option<PartResult>, 1>;
 
 /// The progress of a batch whose replies go out before it is complete, because a shard has deferred commands.
 #[derive(Debug, Default)]
@@ -235,9 +235,9 @@ pub(crate) struct ReadBatch {
     read_at: Instant,
     slots: Vec<PendingReply>,
     here: Vec<u8>,
-    parts: SmallVec<[PartRoute; 1]>,
+    parts: SmallVec<PartRoute, 1>,
     /// The encoded commands of each part, for the slow log and for retrying scripts.
-    texts: SmallVec<[Bytes; 1]>,
+    texts: SmallVec<Bytes, 1>,
     client: Arc<ConnectedClient>,
     results: Mutex<PartResults>,
     /// Locked after `results`.
@@ -313,7 +313,7 @@ impl ReadBatch {
     ) -> Arc<ReadBatch> {
         let BatchOwner { output, db, client, read_at, flight, seen, posts, window_bytes } = owner;
         let arrived = output.counts_from(read_at);
-        let (parts, texts): (SmallVec<_>, SmallVec<[Bytes; 1]>) =
+        let (parts, texts): (SmallVec<_, 1>, SmallVec<Bytes, 1>) =
             parts.map(|part| (part.route, part.commands)).unzip();
         let bytes: usize = texts.iter().map(Bytes::len).sum();
         let running = (bytes >= UNCOUNTED_BYTES && !db.is_first()).then(|| {

@@ -727,13 +727,11 @@ impl BatchBuilder {
             self.recycle(slots, parts);
             return;
         }
-        let pending: SmallVec<[usize; 4]> =
-            (0..parts.len()).filter(|part| results[*part].is_none()).collect();
+        let pending: SmallVec<usize, 4> = (0..parts.len()).filter(|part| results[*part].is_none()).collect();
         order_reads_before_writes(&mut parts, &pending);
         pending.iter().for_each(|part| self.note_in_flight(session, parts[*part].of));
         self.note_strays(session, db, &parts);
-        let mut parts: SmallVec<[(OpenPartHead, Bytes); 1]> =
-            parts.into_iter().map(OpenPart::close).collect();
+        let mut parts: SmallVec<(OpenPartHead, Bytes), 1> = parts.into_iter().map(OpenPart::close).collect();
         let of = parts.iter().map(|(head, text)| EncodedPart { route: head.of, commands: text.clone() });
         let client = Arc::clone(session.client());
         let spans = parts.iter().any(|(head, _)| head.spans);

@@ -93,7 +93,7 @@ impl Connection {
                 return CommandStep::Close;
             }
         }
-        let words: SmallVec<[&[u8]; 8]> = reader.words().collect();
+        let words: SmallVec<&[u8], 8> = reader.words().collect();
         if reader.is_turned_away(&words, settings.request_limit(), session, db) {
             return CommandStep::Close;
         }

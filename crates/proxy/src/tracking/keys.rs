@@ -13,7 +13,7 @@ const KEY_BYTES: usize = 192;
 const READER_BYTES: usize = 16;
 
 /// The ids of the clients that have read a key, in ascending order; usually one.
-pub(super) type KeyReaders = SmallVec<[u64; 2]>;
+pub(super) type KeyReaders = SmallVec<u64, 2>;
 
 /// The tracking table. As in Redis, it does not distinguish logical databases.
 #[derive(Debug)]
@@ -55,8 +55,7 @@ impl TrackedKeys {
             }
             return;
         }
-        let entry =
-            TrackedKey { clients: SmallVec::from_slice(&[client]), at: self.eviction_candidates.len() };
+        let entry = TrackedKey { clients: SmallVec::from([client]), at: self.eviction_candidates.len() };
         // A key that a shard has reported shares its buffer with the whole report.
         let key = Bytes::copy_from_slice(key);
         self.lease.set(self.lease.bytes() + key.len() + KEY_BYTES + READER_BYTES);

@@ -177,7 +177,7 @@ fn execute_records(keys: &mut Keys, commands: &[u8], replies: &mut Vec<u8>) {
                 reply.ok();
             }
             EngineCommand::Mset => {
-                for pair in args.as_slice().chunks_exact(2) {
+                for pair in args.as_slice().as_chunks::<2>().0 {
                     keys.insert((head.db_index, pair[0].to_vec()), pair[1].to_vec());
                 }
                 reply.ok();

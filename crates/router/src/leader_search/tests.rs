@@ -31,7 +31,7 @@ impl Replica for Elected {
     }
 
     fn leads(&self) -> Result<(), Option<NodeId>> {
-        self.0.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).map_or(Ok(()), |_| Err(None))
+        self.0.try_update(Relaxed, Relaxed, |left| left.checked_sub(1)).map_or(Ok(()), |_| Err(None))
     }
 
     fn leader_changes(&self) -> watch::Receiver<Option<NodeId>> {

@@ -40,7 +40,7 @@ pub(super) struct Lanes {
 #[derive(Default)]
 struct Lane {
     /// The tickets of the client's unresolved items, in order.
-    open: SmallVec<[u64; 4]>,
+    open: SmallVec<u64, 4>,
     /// How many of those items are reads that bypass the log.
     reads: usize,
     /// Parts not queued yet, because they must wait for earlier ones.

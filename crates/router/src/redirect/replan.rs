@@ -60,7 +60,7 @@ enum ReplyPlan {
 struct ReplannedReply {
     command: EngineCommand,
     protocol: Protocol,
-    pieces: SmallVec<[usize; 4]>,
+    pieces: SmallVec<usize, 4>,
     by_key: ByKey,
     /// The command acts on all keys.
     is_all: bool,
@@ -289,7 +289,7 @@ impl Replanned {
                 ReplyPlan::ForAll(at) => put_answer(next(&mut rest[self.taken + at]), &mut out),
                 ReplyPlan::Refused(error) => error.write(&mut out),
                 ReplyPlan::MergedReply(merged) => {
-                    let answers: SmallVec<[ShareReply<'_>; 4]> =
+                    let answers: SmallVec<ShareReply<'_>, 4> =
                         merged.pieces.iter().map(|piece| next(&mut rest[*piece])).collect();
                     merged.write(&answers, &mut out);
                 }

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use meridian_command::ReplyError;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::property;
 use crate::{Budget, Row, SearchError, Value, words::Words};
 
 /// A partial result of a reducer, or the key of a group.
-type Values = SmallVec<[Value; 3]>;
+type Values = SmallVec<Value, 3>;
 
 #[derive(Debug)]
 pub(crate) struct Grouping {
@@ -120,18 +120,18 @@ impl Reducer {
             [&self.field, &self.order].map(|name| name.as_ref().map_or(&Value::Null, |name| row.get(name)));
         let number = || value.number().map(Value::Number);
         match self.kind {
-            Kind::Count => smallvec![1.into()],
+            Kind::Count => Values::from([1.into()]),
             Kind::Sum | Kind::Average | Kind::Deviation => {
-                number().map_or_else(Values::new, |number| smallvec![1.into(), number])
+                number().map_or_else(Values::new, |number| Values::from([1.into(), number]))
             }
             Kind::Least | Kind::Most | Kind::Quantile(_) => number().into_iter().collect(),
             Kind::CountDistinct | Kind::ToList => value.clone().into_list().into(),
             Kind::Sample(_) if *value == Value::Null => Values::new(),
-            Kind::Sample(_) => smallvec![Value::List(vec![
+            Kind::Sample(_) => Values::from([Value::List(vec![
                 Value::Number(xxh3_64(&place().text().unwrap_or_default()) as f64),
                 value.clone(),
-            ])],
-            Kind::First { .. } => smallvec![order.clone(), place(), value.clone()],
+            ])]),
+            Kind::First { .. } => Values::from([order.clone(), place(), value.clone()]),
         }
     }
 
@@ -227,7 +227,7 @@ impl<'g> Groups<'g> {
             Value::List(list) if !list.is_empty() => &list[..],
             value => std::slice::from_ref(value),
         });
-        let choices: SmallVec<[&[Value]; 3]> = choices.collect();
+        let choices: SmallVec<&[Value], 3> = choices.collect();
         for mut number in 0..choices.iter().fold(1_usize, |count, choice| count.saturating_mul(choice.len()))
         {
             let chosen = choices.iter().map(|choice| {

@@ -59,7 +59,7 @@ pub(crate) struct Dictionary {
     by_hash: HashTable<u32>,
     hasher: RandomState,
     /// The terms that differ from their stems.
-    by_stem: BTreeMap<Box<[u8]>, SmallVec<[u32; 4]>>,
+    by_stem: BTreeMap<Box<[u8]>, SmallVec<u32, 4>>,
     language: Option<Algorithm>,
     terms: Paged<Term>,
     ids: Ids,

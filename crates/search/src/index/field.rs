@@ -30,7 +30,7 @@ pub(crate) enum Structure {
 
 /// A snapshot of the first value of each document in a field that [keeps them](FieldIndex::keeps_values).
 pub(crate) enum SortValues {
-    Numbers(Paged<SmallVec<[f64; 1]>>),
+    Numbers(Paged<SmallVec<f64, 1>>),
     Texts(Paged<Option<Bytes>>),
 }
 
@@ -61,7 +61,7 @@ impl FieldIndex {
         let structure = match field.kind {
             FieldKind::Tag { .. } => Structure::Tags(Dictionary::new(None)),
             FieldKind::Text { .. } => {
-                Structure::Text(Dictionary::new(Some(schema.language).filter(|_| !field.has(Flag::NoStem))))
+                Structure::Text(Dictionary::new((!field.has(Flag::NoStem)).then_some(schema.language)))
             }
             FieldKind::Numeric => Structure::Numbers(Ordered::new()),
             FieldKind::Geo => Structure::Points(Ordered::new()),
@@ -149,7 +149,7 @@ impl FieldIndex {
                     self.sort_bytes += 2 * size_of::<Bytes>() + text.len();
                     *self.sort_texts.get_mut(id) = Some(text.into());
                 }
-                let mut terms = SmallVec::<[u32; 8]>::new();
+                let mut terms = SmallVec::<u32, 8>::new();
                 for text in texts.into_iter().filter(|_| !field.has(Flag::NoIndex)) {
                     terms.extend(terms.first().map(|_| GAP));
                     tokenize(text, field, schema, |term| {

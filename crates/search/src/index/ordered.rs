@@ -47,7 +47,7 @@ impl Ranked for Point {
 pub(crate) struct Ordered<T: Ranked> {
     /// By a lower bound of their entries.
     blocks: BTreeMap<Entry, Vec<Entry>>,
-    pub(super) values: Paged<SmallVec<[T; 1]>>,
+    pub(super) values: Paged<SmallVec<T, 1>>,
     /// One more than the highest id so far.
     end: usize,
     pub(super) bytes: usize,
@@ -74,7 +74,7 @@ impl<T: Ranked> Ordered<T> {
         self.blocks.range(..=entry).next_back().map_or([0; 3], |(bound, _)| *bound)
     }
 
-    pub(super) fn insert(&mut self, id: u32, values: SmallVec<[T; 1]>) {
+    pub(super) fn insert(&mut self, id: u32, values: SmallVec<T, 1>) {
         for entry in values.iter().map(|value| entry(value.rank(), id)) {
             let block = self.blocks.entry(self.bound_of(entry)).or_default();
             let Err(at) = block.binary_search(&entry) else { continue };

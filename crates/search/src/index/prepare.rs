@@ -18,9 +18,9 @@ const WRONG_TYPE: &str = "Invalid JSON type for the field";
 #[derive(Debug)]
 pub(super) enum Prepared {
     Missing,
-    Texts(SmallVec<[Vec<u8>; 1]>),
-    Numbers(SmallVec<[f64; 1]>),
-    Points(SmallVec<[Point; 1]>),
+    Texts(SmallVec<Vec<u8>, 1>),
+    Numbers(SmallVec<f64, 1>),
+    Points(SmallVec<Point, 1>),
     Vectors(Vec<Vec<f64>>),
 }
 
@@ -68,7 +68,7 @@ pub(super) fn score(datum: Datum) -> Option<f32> {
 /// The reason why the value does not fit.
 pub(super) fn prepare(field: &Field, datum: Datum) -> Result<Prepared, &'static str> {
     let is_hash = matches!(datum, Datum::Text(_));
-    let mut scalars = SmallVec::<[Datum; 1]>::new();
+    let mut scalars = SmallVec::<Datum, 1>::new();
     match (datum, &field.kind) {
         (Datum::Missing, _) => return Ok(Prepared::Missing),
         (datum, FieldKind::Vector(options)) => return vectors_in(datum, options).map(Prepared::Vectors),

@@ -61,7 +61,7 @@ fn portable(level: Level, one: &[Block], other: &[Block]) -> i32 {
 fn widening<S: Simd>(simd: S, one: &[Block], other: &[Block]) -> i32 {
     let mut sums = i32x4::splat(simd, 0);
     for (one, other) in one.iter().zip(other) {
-        for (one, other) in one.0.chunks_exact(16).zip(other.0.chunks_exact(16)) {
+        for (one, other) in one.0.as_chunks::<16>().0.iter().zip(other.0.as_chunks::<16>().0) {
             let (low, high) =
                 simd.widening_mul_i8x16(i8x16::from_slice(simd, one), i8x16::from_slice(simd, other));
             let (low, high) = simd.widen_i16x8(low + high);

@@ -117,7 +117,8 @@ pub fn parse_aof_manifest(text: &[u8]) -> Result<Vec<String>, TransferError> {
         if words.first().is_none_or(|word| word.starts_with(b"#")) {
             continue;
         }
-        let field = |name: &[u8]| words.chunks_exact(2).find(|pair| pair[0] == name).map(|pair| pair[1]);
+        let field =
+            |name: &[u8]| words.as_chunks::<2>().0.iter().find(|pair| pair[0] == name).map(|pair| pair[1]);
         let name =
             field(b"file").and_then(|name| std::str::from_utf8(name).ok()).filter(|name| !name.contains('/'));
         match (name, field(b"type")) {

@@ -1,7 +1,5 @@
 //! Tests with several nodes in one process: cluster formation, restarts and rediscovery after address changes.
 
-#![expect(clippy::unwrap_used, reason = "a test may panic")]
-
 mod archive;
 mod harness;
 

@@ -128,7 +128,7 @@ fn info_reports_avg_ttl_over_all_shards() -> Result<()> {
 /// The fields of a map that came as an array.
 fn fields(reply: &Value) -> Vec<(&str, &Value)> {
     let Value::Array(parts) = reply else { return Vec::new() };
-    let pairs = parts.chunks_exact(2).map(|pair| (pair[0].as_str().unwrap_or_default(), &pair[1]));
+    let pairs = parts.as_chunks::<2>().0.iter().map(|pair| (pair[0].as_str().unwrap_or_default(), &pair[1]));
     pairs.collect()
 }
 

@@ -22,7 +22,7 @@ const RETRY_DEADLINE: Duration = Duration::from_secs(20);
 
 /// Writes for ever.
 pub(super) async fn write(world: Arc<World>, router: Arc<Router>) {
-    for number in 0_u64.. {
+    for number in 0..=u64::MAX {
         for (id, _) in router.map().databases.iter().filter(|(_, database)| !database.dropped) {
             tokio::spawn(write_one(Arc::clone(&world), Arc::clone(&router), *id, format!("key:{number}")));
         }

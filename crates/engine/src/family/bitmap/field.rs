@@ -31,16 +31,16 @@ enum Action {
     Add(i64, Overflow),
 }
 
-type Operations = SmallVec<[FieldOperation; 8]>;
+type Operations = SmallVec<FieldOperation, 8>;
 
 /// The result of each operation; `None` for one that `OVERFLOW FAIL` rejected.
-type Answers = SmallVec<[Option<i64>; 8]>;
+type Answers = SmallVec<Option<i64>, 8>;
 
 pub(crate) fn bitfield(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let operations = parse(writer.settings(), args.from(1))?;
     let key = writer.key(&args[0]);
     let writes = operations.iter().filter(|operation| operation.writes());
-    let written: SmallVec<[_; 8]> = writes.map(|write| bytes_of(write.offset, write.last_bit())).collect();
+    let written: SmallVec<_, 8> = writes.map(|write| bytes_of(write.offset, write.last_bit())).collect();
     let answers = if written.is_empty() {
         writer.tell_if_missing(key);
         get_all(writer.string(key)?.unwrap_or_default(), &operations)

@@ -17,7 +17,7 @@ pub(crate) fn record_fields<'n>(
     with_values: bool,
 ) {
     let fields = names.map(|name| (name, hash.get(name, 0)));
-    let fields: SmallVec<[_; 4]> = fields.collect();
+    let fields: SmallVec<_, 4> = fields.collect();
     let outcome = |field: &Option<Field<'_>>| field.as_ref().map(|field| field.expiry);
     // Values come first, so that the hash is never empty in between, which would drop the key's expiry.
     if with_values && fields.iter().any(|(_, field)| field.is_some()) {

@@ -7,7 +7,7 @@ use smallvec::SmallVec;
 /// The slots of a database that this shard owns.
 #[derive(Debug)]
 pub(super) struct Slots {
-    runs: SmallVec<[(u16, u16); 1]>,
+    runs: SmallVec<(u16, u16), 1>,
 }
 
 impl Slots {

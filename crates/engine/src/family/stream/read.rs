@@ -287,7 +287,7 @@ fn deliver(
         super::reply_counted(reply, |reply| {
             let mut count = claimed.len();
             if is_recording {
-                pending.extend_from_slice(&claimed);
+                pending.extend_from_slice_copy(&claimed);
             }
             for id in claimed {
                 idle::hand_over(stream, group, consumer, id, now_ms, reply);

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// The entries whose pending state a command has changed.
-pub(super) type ChangedIds = SmallVec<[StreamId; 8]>;
+pub(super) type ChangedIds = SmallVec<StreamId, 8>;
 
 /// The largest number that a command accepts as an argument.
 const NUMBER_MAX: u64 = i64::MAX as u64;

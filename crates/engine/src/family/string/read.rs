@@ -19,7 +19,7 @@ pub(crate) fn get(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'
 pub(crate) fn mget(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     reader.prefetch_keys(args.iter());
     // MGET treats a key of another type as missing.
-    let values: SmallVec<[Option<&[u8]>; 16]> =
+    let values: SmallVec<Option<&[u8]>, 16> =
         args.iter().map(|key| reader.string(key).unwrap_or(None)).collect();
     // Check the reply's size before copying anything, because copying an oversized reply would itself take too long.
     reply.reserve(values.iter().map(|value| value.map_or(0, <[u8]>::len) + BULK_FRAME_BYTES).sum())?;

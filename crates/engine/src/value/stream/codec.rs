@@ -147,7 +147,8 @@ fn decode_group(
     last_id: StreamId,
     flags: u8,
 ) -> Result<ConsumerGroup, CorruptSnapshot> {
-    let mut group = ConsumerGroup::new(last_id, Some(input.varint()?).filter(|_| flags & HAS_READ != 0));
+    let read = input.varint()?;
+    let mut group = ConsumerGroup::new(last_id, (flags & HAS_READ != 0).then_some(read));
     for _ in 0..input.varint()? {
         let name = input.bytes()?;
         let (owner, is_new) = group.find_or_make(name, input.varint()?);

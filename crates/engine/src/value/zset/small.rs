@@ -33,7 +33,7 @@ pub(super) struct MemberPosition {
     pub(super) others: usize,
 }
 
-type SmallEntry = SmallVec<[u8; 64]>;
+type SmallEntry = SmallVec<u8, 64>;
 
 /// An iterator over members and scores that also tracks the byte offset.
 #[derive(Clone, Debug)]
@@ -81,15 +81,15 @@ fn write_score(out: &mut SmallEntry, score: f64) {
     // Compares values, not bits: as in Redis, a small set stores -0 as 0.
     if f64::from(integer) != score {
         out.push(DOUBLE);
-        out.extend_from_slice(&score.to_bits().to_le_bytes());
+        out.extend_from_slice_copy(&score.to_bits().to_le_bytes());
     } else if (0..i32::from(BITS_16)).contains(&integer) {
         out.push(integer as u8);
     } else if let Ok(short) = i16::try_from(integer) {
         out.push(BITS_16);
-        out.extend_from_slice(&short.to_le_bytes());
+        out.extend_from_slice_copy(&short.to_le_bytes());
     } else {
         out.push(BITS_32);
-        out.extend_from_slice(&integer.to_le_bytes());
+        out.extend_from_slice_copy(&integer.to_le_bytes());
     }
 }
 
@@ -102,7 +102,7 @@ fn entry(member: &[u8], score: f64) -> SmallEntry {
         length >>= 7;
     }
     entry.push(length as u8);
-    entry.extend_from_slice(member);
+    entry.extend_from_slice_copy(member);
     entry
 }
 
@@ -169,11 +169,11 @@ impl Small {
             None => at..at,
             // The entries between the old and the new position shift in the same splice.
             Some(old) if at <= old.start => {
-                new.extend_from_slice(&self.bytes[at..old.start]);
+                new.extend_from_slice_copy(&self.bytes[at..old.start]);
                 at..old.end
             }
             Some(old) => {
-                new.insert_from_slice(0, &self.bytes[old.end..at]);
+                new.insert_from_slice_copy(0, &self.bytes[old.end..at]);
                 old.start..at
             }
         };

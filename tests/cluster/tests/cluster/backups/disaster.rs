@@ -277,7 +277,7 @@ fn restore_until_done(
     for attempt in 0..=INTERRUPTIONS {
         let fault = *["-INT", "-KILL", "-KILL", "node"].choose(random).context("no fault")?;
         let interruption = (fault, random.random_range(0..4), random.random_range(0..NODES));
-        let output = restore(cluster, place, Some(interruption).filter(|_| attempt < INTERRUPTIONS))?;
+        let output = restore(cluster, place, (attempt < INTERRUPTIONS).then_some(interruption))?;
         if output.status.success() {
             break;
         }

@@ -69,7 +69,7 @@ impl Tenant {
         let idle = self.idle.lock().pop();
         let mut client = idle.map_or_else(|| self.connect(), Ok)?;
         let result = work(&mut client)?;
-        self.idle.lock().extend(Some(client).filter(|_| !rand::random_ratio(1, USES_PER_CONNECTION)));
+        self.idle.lock().extend((!rand::random_ratio(1, USES_PER_CONNECTION)).then_some(client));
         Ok(result)
     }
 

@@ -108,7 +108,7 @@ impl Server {
         let libraries = strings(&replies[32]).into_iter().filter(|text| text.starts_with(b"#!"));
         let mut items: Vec<RdbItem> = libraries.map(RdbItem::Library).collect();
         let keys: Vec<(u64, Vec<u8>)> = (0..)
-            .zip(replies.chunks_exact(2))
+            .zip(replies.as_chunks::<2>().0)
             .flat_map(|(number, replies)| strings(&replies[1]).into_iter().map(move |key| (number, key)))
             .collect();
         let reads = |(number, key): &(u64, Vec<u8>)| {

@@ -178,7 +178,7 @@ impl Mover {
         let is_whole = self.owners[0] == self.owners[1] && self.random.random();
         Move {
             from: self.owners[half],
-            half: Some(half).filter(|_| !is_whole),
+            half: (!is_whole).then_some(half),
             stage: Stage::Expect,
             was_closed: false,
         }
