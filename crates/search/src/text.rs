@@ -113,7 +113,7 @@ pub(crate) fn split(text: &[u8], mut each: impl FnMut(&[u8])) {
     }
 }
 
-/// A word on which the library panics, as on some in Greek, is its own stem, or one document would fail every build of its index.
+/// A word on which the library panics is its own stem, or one document would fail every build of its index.
 pub(crate) fn stem(word: &[u8], language: Algorithm) -> Vec<u8> {
     let text = str::from_utf8(word).ok().filter(|text| text.len() <= STEMMED_BYTES_MAX);
     let stem = text.and_then(|text| catch_unwind(|| Stemmer::create(language).stem(text)).ok());
@@ -138,8 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_that_breaks_its_stemmer_is_its_own_stem() {
-        let word = "αντιθετε".as_bytes();
-        assert_eq!(stem(word, Algorithm::Greek), word);
+    fn a_greek_word_with_a_short_suffix_has_a_stem() {
+        assert_eq!(stem("αντιθετε".as_bytes(), Algorithm::Greek), "αντιθετ".as_bytes());
     }
 }

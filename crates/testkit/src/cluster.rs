@@ -50,9 +50,7 @@ pub fn binary() -> Result<PathBuf> {
 /// # Errors
 /// If there is none.
 pub fn test_build() -> Result<PathBuf> {
-    let test = env::current_exe().context("where is this test?")?;
-    let folder = test.parent().and_then(Path::parent).context("the test is in no target directory")?;
-    let path = folder.join("meridian");
+    let path = crate::external::programs_folder()?.join("meridian");
     ensure!(path.is_file(), "{} is missing: run the tests by `cargo xtask test`", path.display());
     Ok(path)
 }

@@ -16,9 +16,14 @@ use crate::wait::within;
 /// # Errors
 /// If the tests run from no target directory.
 pub fn client_folder() -> Result<PathBuf> {
+    Ok(programs_folder()?.with_file_name("clients"))
+}
+
+/// The folder of the programs that were built with the tests, such as `target/debug`.
+pub(crate) fn programs_folder() -> Result<PathBuf> {
     let test = env::current_exe().context("where is this test?")?;
-    let target = test.ancestors().nth(3).context("the test is in no target directory")?;
-    Ok(target.join("clients"))
+    // Cargo puts a test into `build/PACKAGE/HASH/out` there.
+    Ok(test.ancestors().nth(5).context("the test is in no target directory")?.to_owned())
 }
 
 /// A program that runs beside the test.

@@ -10,7 +10,7 @@
 
 use std::{
     cell::Cell,
-    env, fs,
+    fs,
     os::unix::fs::{PermissionsExt, symlink},
     path::{Path, PathBuf},
     process::{Command, Stdio},
@@ -143,13 +143,7 @@ impl Site {
         }
         (0..MACHINES.len()).try_for_each(|machine| site.boot(machine))?;
 
-        // The test's program is in `deps`, below the tasks' program.
-        let xtask = env::current_exe()?
-            .ancestors()
-            .nth(2)
-            .context("the test is in no target directory")?
-            .join("xtask");
-        let mut package = Command::new(xtask);
+        let mut package = Command::new(meridian_testkit::test_build()?.with_file_name("xtask"));
         package.args(["package", "--only", "tarball,deb", "--binary"]).arg(binary()?).current_dir(checkout());
         let packed = package.arg("--into").arg(site.place(ADMIN).join("home")).output()?;
         ensure!(packed.status.success(), "{}", String::from_utf8_lossy(&packed.stderr));
