@@ -1,9 +1,6 @@
 //! Finds restore points from one listing of a destination, and warns of those that may not have the wanted data.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::{collections::BTreeMap, sync::Arc};
 
 use tokio::sync::Mutex;
 
@@ -42,11 +39,6 @@ impl<'s> PointFinder<'s> {
     /// The backups that it was created with.
     pub fn listed(&self) -> &[ListedBackup] {
         &self.listed
-    }
-
-    /// The ids of the clusters that have backups.
-    pub fn clusters(&self) -> BTreeSet<&str> {
-        self.listed.iter().filter_map(|backup| Some(backup.state.manifest()?.cluster.as_str())).collect()
     }
 
     /// As [`RestorePoint::find`].

@@ -128,7 +128,7 @@ impl<'r> RestoreRun<'r> {
         &self,
         finder: &PointFinder<'_>,
     ) -> Result<(Vec<StoredBackup>, Vec<(String, Failure)>), Failure> {
-        let contents = finder.contents(self.source_cluster(finder).await?.as_deref()).await?;
+        let contents = finder.contents(self.arguments.cluster.as_deref()).await?;
         // A successor that a restore has created may be the work of this very command.
         let existing =
             contents.databases.iter().filter(|one| one.dropped_ms.is_none() && !one.is_from_restore());

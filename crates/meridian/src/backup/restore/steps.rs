@@ -5,9 +5,9 @@ use std::{collections::BTreeSet, path::Path, time::Duration};
 use futures_util::future::LocalBoxFuture;
 use meridian_admin::ClusterClient;
 use meridian_backup::{
-    BackupError, BackupStore, ByteThrottle, ExistingKeys, KeySource, NodeBytes, PointFinder, PointInTime,
-    Reservations, Restore, RestoreOptions, RestorePoint, RestoreTask, SavedUser, StoredBackup, end_restore,
-    format_time, restored_earlier, while_protected,
+    BackupError, BackupStore, ByteThrottle, KeySource, NodeBytes, PointInTime, Reservations, Restore,
+    RestoreOptions, RestorePoint, RestoreTask, SavedUser, StoredBackup, end_restore, format_time,
+    restored_earlier, while_protected,
 };
 use meridian_rt::{Backoff, Retry};
 use meridian_topology::AdminRole;
@@ -87,23 +87,6 @@ pub(super) async fn unless_pruned(outcome: Protected, retry: &mut Retry) -> Opti
 }
 
 impl<'r> RestoreRun<'r> {
-    /// The id of the cluster to restore, if it is given. Otherwise that of an earlier run of this command, because the
-    /// restored cluster may write to the destination by now.
-    pub(super) async fn source_cluster(&self, finder: &PointFinder<'_>) -> Result<Option<String>, Failure> {
-        let RestoreRun { arguments, source, .. } = *self;
-        let clusters = finder.clusters();
-        let options = |cluster: &str| arguments.options(source, cluster, 0);
-        if arguments.cluster.is_some() || clusters.len() < 2 || options("").existing != ExistingKeys::Refuse {
-            return Ok(arguments.cluster.clone());
-        }
-        let map = self.connect().await?.cluster.router.map();
-        let requests: BTreeSet<u64> =
-            map.databases.values().filter_map(|one| Some(one.restore?.request)).collect();
-        let begun: Vec<&str> =
-            clusters.into_iter().filter(|id| requests.contains(&options(id).request)).collect();
-        Ok(if let [only] = begun[..] { Some(only.to_owned()) } else { None })
-    }
-
     /// Reports and returns the databases that an earlier run of this command has restored. See [`restored_earlier`].
     pub(super) async fn skip_restored(
         &mut self,

@@ -43,7 +43,7 @@ impl RestoreRun<'_> {
             ));
         }
         let finder = PointFinder::new(store, interruptible(stop, async { Ok(store.list().await?) }).await?);
-        let contents = async { Ok(finder.contents(self.source_cluster(&finder).await?.as_deref()).await?) };
+        let contents = async { Ok(finder.contents(arguments.cluster.as_deref()).await?) };
         let ClusterContents { cluster: id, saved, newest_ms, mut databases, .. } =
             interruptible(stop, Box::pin(contents)).await?;
         let options = &arguments.options(source, &id, newest_ms);

@@ -100,6 +100,33 @@ fn a_finished_restore_does_not_stand_in_for_one_after_another_loss() -> Result<(
 }
 
 #[test]
+fn an_earlier_restore_does_not_choose_the_lost_cluster_over_the_backups_of_the_new_one() -> Result<()> {
+    for option in ["--yes", "--at latest"] {
+        let folder = tempfile::tempdir()?;
+        let place = folder.path().display();
+        let lost = Dev::start(&["--nodes", "1"])?;
+        ask(&lost, "db create shop")?;
+        let revoked = credentials(&lost, "shop")?;
+        write(&mut connect(&lost, &revoked)?, "key", 100)?;
+        done(run(&lost, &format!("create {place}"))?)?;
+        drop(lost);
+
+        let dev = Dev::start(&["--nodes", "1"])?;
+        let restore = format!("restore {place} {option}");
+        done(run(&dev, &restore)?)?;
+        let current = login(&ask(&dev, "db rotate shop")?)?;
+        write(&mut connect(&dev, &current)?, "key", 600)?;
+        within(WITHIN, "a later backup", || done(run(&dev, &format!("create {place}")).ok()?).ok())?;
+        ask(&dev, "db drop shop --yes")?;
+
+        let said = refused(&run(&dev, &restore)?, 2)?;
+        ensure!(said.contains("--cluster") && said.contains("600 keys"), "{option}: {said}");
+        ensure!(connect(&dev, &revoked).is_err());
+    }
+    Ok(())
+}
+
+#[test]
 fn a_later_source_replaces_the_users_of_an_interrupted_restore() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let place = folder.path().join("vault").display().to_string();
