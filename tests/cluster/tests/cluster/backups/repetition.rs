@@ -24,6 +24,16 @@ fn interrupt(dev: &Dev, line: &str, has_begun: impl FnMut() -> bool) -> Result<(
     begun
 }
 
+/// Runs a restore, and kills it when it has finished `default`. The rate holds up the larger file of the next database.
+fn interrupt_after_the_first(dev: &Dev, line: &str) -> Result<()> {
+    let mut slow = command(dev, &words(&format!("{line} --rate 50B")))?.stdout(Stdio::piped()).spawn()?;
+    let lines = BufReader::new(slow.stdout.as_mut().context("no output")?).lines();
+    let has_first = lines.map_while(Result::ok).any(|line| line.starts_with("default: "));
+    slow.kill()?;
+    ensure!(!slow.wait()?.success() && has_first);
+    Ok(())
+}
+
 #[test]
 fn a_repeated_replace_keeps_newer_writes_and_needs_a_choice_after_a_later_backup() -> Result<()> {
     let folder = tempfile::tempdir()?;
@@ -37,18 +47,8 @@ fn a_repeated_replace_keeps_newer_writes_and_needs_a_choice_after_a_later_backup
     first.call(&["DEL", "balance"])?;
     second.call(&["FLUSHALL"])?;
 
-    // The file of the first database takes about two seconds, and that of the second much longer.
     let restore = format!("restore {place} --replace --unchecked");
-    let interrupt_after_the_first = || {
-        let mut slow =
-            command(&dev, &words(&format!("{restore} --rate 50B")))?.stdout(Stdio::piped()).spawn()?;
-        let lines = BufReader::new(slow.stdout.as_mut().context("no output")?).lines();
-        let has_first = lines.map_while(Result::ok).any(|line| line.starts_with("default: "));
-        slow.kill()?;
-        ensure!(!slow.wait()?.success() && has_first);
-        Ok(())
-    };
-    interrupt_after_the_first()?;
+    interrupt_after_the_first(&dev, &restore)?;
     first.call(&["SET", "balance", "250"])?;
     let said = done(run(&dev, &restore)?)?;
     ensure!(said.contains("default: restored by an earlier run"), "{said}");
@@ -56,7 +56,7 @@ fn a_repeated_replace_keeps_newer_writes_and_needs_a_choice_after_a_later_backup
     read_back(&mut second, "key", 100)?;
 
     second.call(&["FLUSHALL"])?;
-    interrupt_after_the_first()?;
+    interrupt_after_the_first(&dev, &restore)?;
     first.call(&["SET", "balance", "250"])?;
     second.call(&["FLUSHALL"])?;
     within(WITHIN, "a later backup", || done(run(&dev, &format!("create {place}")).ok()?).ok())?;
@@ -124,6 +124,35 @@ fn an_earlier_restore_does_not_choose_the_lost_cluster_over_the_backups_of_the_n
         ensure!(connect(&dev, &revoked).is_err());
     }
     Ok(())
+}
+
+#[test]
+fn naming_the_lost_cluster_continues_its_restore_after_a_backup_of_the_new_one() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().display();
+    let lost = Dev::start(&["--nodes", "1"])?;
+    ask(&lost, "db create shop")?;
+    let shop = credentials(&lost, "shop")?;
+    lost.client()?.call(&["SET", "balance", "100"])?;
+    write(&mut connect(&lost, &shop)?, "key", 100)?;
+    done(run(&lost, &format!("create {place}"))?)?;
+    let cluster = json_of(&lost, &format!("backup list {place}"))?[0]["cluster"].take();
+    let cluster = cluster.as_str().context("no cluster")?;
+    drop(lost);
+
+    let dev = Dev::start(&["--nodes", "1"])?;
+    let restore = format!("restore {place} --unchecked");
+    interrupt_after_the_first(&dev, &restore)?;
+    dev.client()?.call(&["SET", "balance", "250"])?;
+    let create = format!("create {place} --db default");
+    within(WITHIN, "a later backup", || done(run(&dev, &create).ok()?).ok())?;
+
+    let said = refused(&run(&dev, &restore)?, 2)?;
+    ensure!(said.contains(cluster), "{said}");
+    let said = done(run(&dev, &format!("{restore} --cluster {cluster}"))?)?;
+    ensure!(said.contains("default: restored by an earlier run"), "{said}");
+    ensure!(dev.client()?.call(&["GET", "balance"])?.as_str() == Some("250"));
+    read_back(&mut connect(&dev, &shop)?, "key", 100)
 }
 
 #[test]
