@@ -26,6 +26,7 @@ jobs:
           - { name: 0b414c3, commit: 0b414c3cc7f7fae509ace1b84e85d367ff5e9bd4 }
           - { name: eb39ebb, commit: eb39ebb950c3775729355a2226d2cd2aaf2d2549 }
           - { name: 1eab70b, commit: 1eab70bd29f235f8aa7f081209f25a1c62d98f18 }
+          - { name: 5a31a91, commit: 5a31a915eb262133dbab337be0699103a806c37f }
     env:
       FILE: meridian-${{ matrix.name }}-x86_64-linux.xz
     steps:

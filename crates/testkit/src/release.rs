@@ -22,8 +22,8 @@ pub struct Release {
 }
 
 impl Release {
-    /// The name of the newest release, 0.6.
-    pub const NEWEST: &str = "1eab70b";
+    /// The name of the newest release, 0.7.
+    pub const NEWEST: &str = "5a31a91";
 
     /// Unpacks `meridian-NAME-x86_64-linux.xz`, or the file for this kind of machine, from the folder that `MERIDIAN_RELEASES`
     /// names or from below it. `None`, after a [`skip()`], if there is no such file.

@@ -23,10 +23,10 @@ impl Format {
     /// The format assumed for clusters and nodes that do not state one.
     pub const FIRST: Format = Format(1);
     /// The newest format that this build reads and writes. New clusters start with it.
-    pub const NEWEST: Format = Format(7);
+    pub const NEWEST: Format = Format(8);
     /// The format of the previous release. Older processes cannot share a cluster with this build, although it opens their
     /// data.
-    pub const PREVIOUS: Format = Format(6);
+    pub const PREVIOUS: Format = Format(7);
 
     /// The format with this number, or `None` if this build cannot read it. No format has the number 0.
     #[inline]
@@ -83,8 +83,8 @@ pub struct UpgradeIncomplete;
 /// A process of a release before that of [`Format::PREVIOUS`]. The field names it, as the subject of a sentence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0} runs a release before 0.6, which cannot work with 0.7: upgrade the cluster to 0.6 first, or stop all nodes and \
-     install 0.7 everywhere"
+    "{0} runs a release before 0.7, which cannot work with 0.8: upgrade the cluster to 0.7 first, or stop all nodes and \
+     install 0.8 everywhere"
 )]
 pub struct TooOld<T>(pub T);
 

@@ -50,8 +50,8 @@ fn pinned(engine: &Engine, pin: &DocumentPin, key: &str) -> Result<Option<String
 
 #[test]
 fn only_the_size_of_a_catalog_limits_its_indexes_from_format_7_on() {
-    assert!(restore(&mut Engine::new(1), Format::PREVIOUS, 256).contains("OK"));
-    assert!(restore(&mut Engine::new(1), Format::PREVIOUS, 257).contains("ERR"));
+    assert!(restore(&mut Engine::new(1), Format::from(6), 256).contains("OK"));
+    assert!(restore(&mut Engine::new(1), Format::from(6), 257).contains("ERR"));
     assert!(restore(&mut Engine::new(1), Format::NEWEST, 12_000).contains("OK"));
 }
 

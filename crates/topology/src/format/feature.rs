@@ -247,6 +247,21 @@ features! {
     Compression = 7,
     /// The map remembers the leader that a shard without a home has lost to another region.
     FormerLeaders = 7,
+
+    /// The log confirms its last batch, and a vote record says whether the replica may have lost its tail.
+    ConfirmedTails = 8,
+    /// A shard refuses single parts of a session on a full disk, and a pipeline over shards is retried as a whole.
+    RefusedParts = 8,
+    /// An entry has the difference between the shard's time and the real time, which converts absolute times.
+    RealTimes = 8,
+    /// A shard remembers the writes of SDKs that mark their retries.
+    MarkedRetries = 8,
+    /// `PUBLISH` in a script returns the number of receivers; in older formats it returns 0.
+    ScriptReceivers = 8,
+    /// An index remembers `SKIPINITIALSCAN`; older formats drop the option.
+    SkippedKeys = 8,
+    /// Commands reject the options that they do not implement, and give no placeholder for an unknown value.
+    TrueReplies = 8,
 }
 
 #[cfg(test)]
@@ -349,6 +364,18 @@ mod tests {
                 EarlyReplies,
                 Compression,
                 FormerLeaders,
+            ],
+        ),
+        (
+            8,
+            &[
+                ConfirmedTails,
+                RefusedParts,
+                RealTimes,
+                MarkedRetries,
+                ScriptReceivers,
+                SkippedKeys,
+                TrueReplies,
             ],
         ),
     ];
