@@ -102,7 +102,7 @@ checks! {
     "old_backup": "{} has no recent backup";
     /// Warning: a node cannot deliver a finding to the webhook, or its metrics to `metrics_push`.
     "alerts_undelivered": "the receiver of {} fails";
-    /// Warning: a proxy is older than the cluster's format, or than 0.6.
+    /// Warning: a proxy is older than the cluster's format, or than 0.7.
     "older_proxy": "the {} runs an earlier version";
     /// Critical: other machines can use the port `listen` without a credential.
     "open_admin_port": "other machines can administer {} without a credential";

@@ -1,13 +1,12 @@
 //! Enforces the window of upgrades: only this release and the previous one work together, and a caller that is older than
 //! the cluster's format changes nothing that it could damage.
 //!
-//! Callers state their format in [`Bearer::FORMAT_HEADER`]. Release 0.6 and those before it do not, so handlers tell them
-//! apart by a part of the request that 0.6 always sends.
+//! Callers state their format in [`Bearer::FORMAT_HEADER`]. Releases before the previous one do not.
 
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use meridian_proto::{HEARTBEATS_HEADER, admin::StatusRequest, convert::bytes_of_u128};
+use meridian_proto::{admin::StatusRequest, convert::bytes_of_u128};
 use meridian_rt::net::{Bearer, Dialer};
 use meridian_topology::{ClusterMap, Format, NodeId, TooOld};
 use tonic::{Status, codegen::http::HeaderMap};
@@ -37,12 +36,14 @@ pub(crate) fn check_format(format: u32) -> Result<(), Status> {
 /// # Errors
 /// The reason for a refusal.
 pub(crate) fn check_call(cluster: Format, path: &str, headers: &HeaderMap) -> Result<(), String> {
-    // Such a proxy does not log the reason, so this is checked here, where the node logs it.
-    if method_of(path) == ("ExecService", "Exec") && !headers.contains_key(HEARTBEATS_HEADER) {
-        return Err(TooOld("this process").to_string());
-    }
     let stated =
         headers.get(Bearer::FORMAT_HEADER).and_then(|format| format.to_str().ok()?.parse::<u32>().ok());
+    let stated = stated.map_or(Format::FIRST, Format::from);
+    let is_too_old = !stated.includes(Format::PREVIOUS);
+    // Such a proxy does not log the reason, so this is checked here, where the node logs it.
+    if is_too_old && method_of(path) == ("ExecService", "Exec") {
+        return Err(TooOld("this process").to_string());
+    }
     let is_harmless = is_report(path)
         || matches!(
             method_of(path),
@@ -50,12 +51,14 @@ pub(crate) fn check_call(cluster: Format, path: &str, headers: &HeaderMap) -> Re
                 | ("AdminService", "ChangeUsers" | "ReportUsage" | "ReportLoad" | "ReadAudit" | "Heal")
                 | ("Consistency", "Check")
         );
-    if is_harmless || stated.map_or(Format::PREVIOUS, Format::from).includes(cluster) {
+    if is_harmless || stated.includes(cluster.raised_to(Format::PREVIOUS)) {
         return Ok(());
     }
+    if is_too_old {
+        return Err(TooOld("this process").to_string());
+    }
     Err(format!(
-        "the cluster writes format {cluster}, which this process does not know: run the cluster's version of meridian, 0.{cluster}. \
-         An upgrade from before 0.6 goes through 0.6, or stops all nodes"
+        "the cluster writes format {cluster}, which this process does not know: run the cluster's version of meridian, 0.{cluster}"
     ))
 }
 
@@ -89,8 +92,8 @@ pub(crate) async fn running_old_node(map: &ClusterMap, this: NodeId, dialer: &Di
         let written = Format::from(status.map?.format);
         (release == Format::PREVIOUS && !written.includes(Format::PREVIOUS)).then(|| {
             format!(
-                "node {node} runs 0.6 in format {written}, so the upgrade to 0.6 is not complete: upgrade or remove the nodes \
-                 that `meridian status` names first, or stop all nodes and install 0.7 everywhere"
+                "node {node} runs 0.7 in format {written}, so the upgrade to 0.7 is not complete: upgrade or remove the nodes \
+                 that `meridian status` names first, or stop all nodes and install 0.8 everywhere"
             )
         })
     }));
@@ -103,8 +106,9 @@ mod tests {
 
     #[test]
     fn an_older_caller_reads_reports_and_serves_clients_but_copies_and_changes_nothing() {
-        let own = [(Bearer::FORMAT_HEADER.parse().unwrap(), Format::NEWEST.number().into())];
-        let own = HeaderMap::from_iter(own);
+        let [own, previous] = [Format::NEWEST, Format::PREVIOUS].map(|format| {
+            HeaderMap::from_iter([(Bearer::FORMAT_HEADER.parse().unwrap(), format.number().into())])
+        });
         for (path, is_harmless) in [
             ("/admin.AdminService/Status", true),
             ("/admin.AdminService/ChangeUsers", true),
@@ -116,9 +120,12 @@ mod tests {
             ("/admin.AdminService/AddedLater", false),
             ("/copies.Copies/Copy", false),
         ] {
-            assert_eq!(check_call(Format::NEWEST, path, &HeaderMap::new()).is_ok(), is_harmless, "{path}");
-            assert_eq!(check_call(Format::PREVIOUS, path, &HeaderMap::new()), Ok(()), "{path}");
+            assert_eq!(check_call(Format::NEWEST, path, &previous).is_ok(), is_harmless, "{path}");
+            assert_eq!(check_call(Format::PREVIOUS, path, &previous), Ok(()), "{path}");
+            assert_eq!(check_call(Format::FIRST, path, &HeaderMap::new()).is_ok(), is_harmless, "{path}");
             assert_eq!(check_call(Format::NEWEST, path, &own), Ok(()), "{path}");
         }
+        assert_eq!(check_call(Format::NEWEST, "/exec.ExecService/Exec", &previous), Ok(()));
+        assert!(check_call(Format::FIRST, "/exec.ExecService/Exec", &HeaderMap::new()).is_err());
     }
 }

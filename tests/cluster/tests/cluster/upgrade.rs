@@ -65,7 +65,6 @@ fn upgrade(cluster: &mut Cluster, old: &Path, new: &Path) -> Result<()> {
     let status = Command::new(new).args(["status", "--address", &address]).output()?.stdout;
     let wanted = format!("format {}, until these nodes are upgraded: {last}\n", Format::PREVIOUS);
     ensure!(String::from_utf8_lossy(&status).contains(&wanted), "{}", String::from_utf8_lossy(&status));
-    // The refusal comes from this version's checks, or from a meta leader that does not know the call.
     for meta_leader in [0, 2] {
         let_lead(cluster, META, meta_leader)?;
         new_settings_are_refused(cluster, new).with_context(|| format!("node {meta_leader} leads"))?;
@@ -102,14 +101,10 @@ pub(crate) fn upgrade_all_at_once(cluster: &mut Cluster) -> Result<()> {
 
 fn new_settings_are_refused(cluster: &Cluster, new: &Path) -> Result<()> {
     let address = cluster.nodes()[0].listen().to_string();
-    for change in [
-        ["db", "create", "trusted", "--max-work", "1000000000"],
-        ["db", "alter", "default", "--max-work", "1000000000"],
-    ] {
-        let refused = Command::new(new).args(change).args(["--address", &address]).output()?;
-        let said = String::from_utf8_lossy(&refused.stderr);
-        ensure!(!refused.status.success() && said.contains("all nodes to run this version"), "{refused:?}");
-    }
+    let change = ["config", "set", "quorum_reads", "yes", "--address", &address];
+    let refused = Command::new(new).args(change).output()?;
+    let said = String::from_utf8_lossy(&refused.stderr);
+    ensure!(!refused.status.success() && said.contains("all nodes to run this version"), "{refused:?}");
     Ok(())
 }
 

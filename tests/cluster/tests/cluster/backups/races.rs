@@ -139,7 +139,7 @@ fn nothing_is_restored_into_a_cluster_that_would_leave_the_database_open() -> Re
     Setup::new(1).shards(1).binary(release.binary().to_owned()).run(|cluster| {
         let address = cluster.nodes()[0].listen().to_string();
         let said = refused(&command_at(&address, &["restore", &place])?.output()?, 1)?;
-        ensure!(said.contains("runs a release before 0.6"), "{said}");
+        ensure!(said.contains("runs a release before 0.7"), "{said}");
         ensure!(cluster.client(0)?.call(&["DBSIZE"])?.as_integer() == Some(0));
         Ok(())
     });

@@ -455,7 +455,7 @@ fn an_older_program_backs_up_restores_and_changes_nothing() -> Result<()> {
     let dev = Dev::start(&["--nodes", "1"])?;
     ask(&dev, "db create restricted --max-work 50000000 --allow-ip 127.0.0.0/8")?;
     write(&mut dev.client()?, "key", 10)?;
-    for name in ["0b414c3", "eb39ebb", Release::NEWEST] {
+    for name in ["0b414c3", "eb39ebb", "1eab70b", Release::NEWEST] {
         let Some(release) = Release::find(name)? else { return Ok(()) };
         let place = made.join(name);
         let own = Dev::of(release.binary().to_owned(), &["--nodes", "1"], [])?;
@@ -471,7 +471,7 @@ fn an_older_program_backs_up_restores_and_changes_nothing() -> Result<()> {
             let mut command = Command::new(release.binary());
             let output = command.args(words(&line)).args(["--address", dev.node_address()?]).output()?;
             let said = refused(&output, 1).with_context(|| format!("{name}: {line}"))?;
-            ensure!(said.contains("0.7"), "{name}: {line}: {said}");
+            ensure!(said.contains("0.8"), "{name}: {line}: {said}");
         }
     }
     ensure!(ask(&dev, "db show restored").is_err());

@@ -14,22 +14,27 @@ use crate::{
 };
 
 fn names_both_ways(text: &str) -> bool {
-    ["0.6 first, or stop all nodes", "through 0.6, or stops all nodes"].iter().any(|ways| text.contains(ways))
+    text.contains("0.7 first, or stop all nodes")
 }
 
 #[test]
 fn a_cluster_of_release_0_1_is_upgraded_at_once() -> Result<()> {
-    upgrade_from("ed043e0")
+    upgrade_from("ed043e0", &["status"])
 }
 
 #[test]
 fn a_cluster_of_release_0_4_is_upgraded_at_once() -> Result<()> {
-    upgrade_from("0b414c3")
+    upgrade_from("0b414c3", &["status"])
 }
 
 #[test]
 fn a_cluster_of_release_0_5_is_upgraded_at_once() -> Result<()> {
-    upgrade_from("eb39ebb")
+    upgrade_from("eb39ebb", &["status"])
+}
+
+#[test]
+fn a_cluster_of_release_0_6_is_upgraded_at_once() -> Result<()> {
+    upgrade_from("1eab70b", &["db", "create", "shop"])
 }
 
 #[test]
@@ -55,7 +60,7 @@ fn a_token_is_revoked_while_a_missing_node_holds_the_format_back() -> Result<()>
 
 #[test]
 fn a_node_waits_for_the_upgrade_to_the_previous_release_to_be_complete() -> Result<()> {
-    let Some(older) = Release::find("eb39ebb")? else { return Ok(()) };
+    let Some(older) = Release::find("1eab70b")? else { return Ok(()) };
     let Some(previous) = Release::find(Release::NEWEST)? else { return Ok(()) };
     Setup::new(3).binary(older.binary().to_owned()).expect_error("lost their majority").run(|cluster| {
         restart_two_with(cluster, previous.binary())?;
@@ -64,7 +69,7 @@ fn a_node_waits_for_the_upgrade_to_the_previous_release_to_be_complete() -> Resu
         cluster.node(0).set_binary(&binary()?);
         cluster.start_node(0)?;
         let exit = cluster.node(0).wait_exit(WITHIN)?;
-        ensure!(exit.code == Some(2) && exit.log.contains("runs 0.6 in format 5"), "{}", exit.log);
+        ensure!(exit.code == Some(2) && exit.log.contains("runs 0.7 in format 6"), "{}", exit.log);
         Ok(())
     });
     Ok(())
@@ -79,7 +84,8 @@ fn restart_two_with(cluster: &mut Cluster, version: &Path) -> Result<()> {
     })
 }
 
-fn upgrade_from(name: &str) -> Result<()> {
+/// `refused` is a command that the old program cannot run afterwards.
+fn upgrade_from(name: &str, refused: &[&str]) -> Result<()> {
     let Some(release) = Release::find(name)? else { return Ok(()) };
     let old = release.binary();
     Setup::new(3).binary(old.to_owned()).run(|cluster| {
@@ -92,7 +98,7 @@ fn upgrade_from(name: &str) -> Result<()> {
         wait_equal(cluster)?;
         let found = contents(&mut cluster.client(0)?, None)?;
         ensure!(found == filled, "found\n{found}\ninstead of\n{filled}");
-        older_processes_are_refused(cluster, old)?;
+        older_processes_are_refused(cluster, old, refused)?;
         there_is_no_way_back(cluster, old)
     });
     Ok(())
@@ -110,9 +116,9 @@ fn one_node_cannot_go_ahead(cluster: &mut Cluster, old: &Path) -> Result<()> {
     cluster.wait_ready()
 }
 
-fn older_processes_are_refused(cluster: &mut Cluster, old: &Path) -> Result<()> {
+fn older_processes_are_refused(cluster: &mut Cluster, old: &Path, refused: &[&str]) -> Result<()> {
     let address = cluster.nodes()[0].listen().to_string();
-    let status = Command::new(old).args(["status", "--address", &address]).output()?;
+    let status = Command::new(old).args(refused).args(["--address", &address]).output()?;
     let said = String::from_utf8_lossy(&status.stderr);
     ensure!(!status.status.success() && names_both_ways(&said), "{status:?}");
     for roles in ["node", "proxy"] {

@@ -13,7 +13,7 @@ use crate::{
     write,
 };
 
-/// The previous release never finishes the move of a busy key of this size.
+/// A busy key of this size moves in many steps.
 const MEMBERS: usize = 100_000;
 
 #[test]
