@@ -28,6 +28,7 @@ mod pending_syncs;
 mod pre_vote;
 mod progress;
 mod recover;
+mod replay_time;
 mod replica;
 mod rollback_detector;
 mod runtime;

@@ -29,6 +29,7 @@ use crate::{
     applying::ApplyMark,
     log_store::LogStore,
     progress::{ApplyProgress, RestoreStatus},
+    replay_time::ReplayTime,
     snapshot::{self, SnapshotBuilder},
     types::{ApplyReply, LogId, RaftTypeConfig, Snapshot, SnapshotMeta, StoredMembership},
 };
@@ -115,6 +116,7 @@ pub(crate) struct Applier {
     /// The indexes of entries that the operator has configured to be skipped.
     skipped: BTreeSet<u64>,
     mark: ApplyMark,
+    replay_time: ReplayTime,
     applied: Option<LogId>,
     membership: StoredMembership,
 }
@@ -135,7 +137,8 @@ impl Applier {
         mark: ApplyMark,
     ) -> Self {
         let membership = StoredMembership::default();
-        Applier { log, machine, snapshots, progress, skipped, mark, applied: None, membership }
+        let replay_time = ReplayTime::default();
+        Applier { log, machine, snapshots, progress, skipped, mark, replay_time, applied: None, membership }
     }
 
     /// Waits until the last installed snapshot is restored, or the replica is closed.
@@ -151,7 +154,7 @@ impl Applier {
 
     /// Applies a proposal. A panic stops this replica and blocks reads of the half-applied state, so that it cannot
     /// diverge silently.
-    fn apply_proposal(&self, index: u64, payload: &Bytes) -> io::Result<ProposalReply> {
+    fn apply_proposal(&mut self, index: u64, payload: &Bytes) -> io::Result<ProposalReply> {
         if self.skipped.contains(&index) {
             tracing::warn!(
                 shard = self.snapshots.group(),
@@ -161,9 +164,11 @@ impl Applier {
             self.machine.applied_other(index);
             return Ok(Box::new(()));
         }
+        let begun = Instant::now();
         let reply = apply_marked(&*self.machine, &self.mark, index, payload)
             .inspect_err(|_| self.progress.break_off())?;
-        if self.machine.take_snapshot_request() {
+        let is_slow_to_replay = self.replay_time.add(begun.elapsed(), self.snapshots.length());
+        if self.machine.take_snapshot_request() || is_slow_to_replay {
             self.progress.request_snapshot();
         }
         Ok(reply)
@@ -250,6 +255,7 @@ impl RaftStateMachine<RaftTypeConfig> for Applier {
     }
 
     async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        self.replay_time.reset();
         let meta = SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() };
         SnapshotBuilder::new(self.snapshots.clone(), meta, self.machine.begin_snapshot())
     }
@@ -284,6 +290,7 @@ impl RaftStateMachine<RaftTypeConfig> for Applier {
             }
             progress.restoring(RestoreStatus::Done);
         });
+        self.replay_time.reset();
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         Ok(())

@@ -190,3 +190,25 @@ mod timed {
         });
     }
 }
+
+#[test]
+fn a_start_does_not_run_old_stopped_scripts_again() {
+    Setup::new(1).run(|cluster| {
+        let mut client = cluster.client(0)?;
+        client.call(&["CONFIG", "SET", "script-max-instructions", "20000000"])?;
+        let endless = [vec!["EVAL", "redis.call('set', KEYS[1], 1) while true do end", "1", "key"]];
+        let has_snapshot = |log: String| {
+            log.lines().any(|line| line.contains("snapshot written") && line.contains("shard=1"))
+        };
+        // The entries are far too short for a snapshot by size.
+        until(WITHIN, "a snapshot", || {
+            error_of(&mut client, &endless).is_ok() && cluster.nodes()[0].log_of_run().is_ok_and(has_snapshot)
+        })?;
+        client.call(&["SET", "kept", "1"])?;
+        cluster.node(0).kill();
+        cluster.start_node(0)?;
+        let mut client = cluster.client(0)?;
+        ensure!(client.call(&["EXISTS", "key", "kept"])? == Value::Integer(1));
+        Ok(())
+    });
+}
