@@ -155,6 +155,9 @@ impl ClusterClient {
             return Ok(SettingChange::OnShards { name, value: of_shards(name).text(&values) });
         };
         map.format.require(Feature::ClusterSettings)?;
+        if setting == ClusterSetting::QuorumReads {
+            map.format.require(Feature::QuorumReads)?;
+        }
         let value = value.map(|text| setting.parse(text)).transpose().map_err(wrong)?;
         if let (ClusterSetting::Webhook | ClusterSetting::BackupKeyFile, Some(value)) = (setting, &value) {
             self.test_setting(&map, setting, value).await?;

@@ -30,6 +30,7 @@ mod memory;
 mod meter;
 mod notifications;
 mod proposer;
+mod quorum_reads;
 pub(crate) mod recovery;
 mod resolver;
 mod scripts;
@@ -109,6 +110,7 @@ pub struct Shard {
     sizes: Mutex<Option<sizes::ListedSizes>>,
     figures: Mutex<figures::LastFigures>,
     dry_run_backoff: dry_run::DryRunBackoff,
+    has_quorum_reads: AtomicBool,
 }
 
 impl Shard {
@@ -151,6 +153,7 @@ impl Shard {
             sizes: Mutex::default(),
             figures: Mutex::default(),
             dry_run_backoff: dry_run::DryRunBackoff::default(),
+            has_quorum_reads: false.into(),
         });
         // Apply any quarantine before the replica serves its first read.
         shard.obey_verdict();
@@ -296,7 +299,7 @@ impl Replica for Shard {
         replies: &mut Vec<u8>,
     ) -> LocalReadReply {
         let clock = self.state.clock();
-        if !self.group.can_read() || !clock.is_known() {
+        if !self.reads_by_lease() || !clock.is_known() {
             return LocalReadReply::Queue;
         }
         if search::is_query(commands) {
@@ -496,6 +499,8 @@ pub struct Shards {
     backlogs: Arc<backlog::NodeBacklogs>,
     spool_memory: Arc<spooler::SpoolMemory>,
     pub(crate) gauge: Mutex<meridian_meta::gauge::NodeGauge>,
+    /// Changed only under the lock of `shards`, so that a new replica cannot miss a change.
+    has_quorum_reads: AtomicBool,
 }
 
 impl Shards {
@@ -557,7 +562,9 @@ impl Shards {
 
     /// Adds a replica.
     pub fn insert(&self, shard: Arc<Shard>) {
-        self.shards.write().insert(shard.id(), shard);
+        let mut shards = self.shards.write();
+        shard.has_quorum_reads.store(self.has_quorum_reads.load(Ordering::Relaxed), Ordering::Relaxed);
+        shards.insert(shard.id(), shard);
     }
 
     /// Removes a replica.

@@ -52,7 +52,7 @@ fn since_boot() -> Duration {
     if crate::simulation::is_active() {
         return Duration::ZERO;
     }
-    let time = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
+    let time = read(libc::CLOCK_BOOTTIME);
     let seconds = u64::try_from(time.tv_sec).unwrap_or_default();
     Duration::new(seconds, u32::try_from(time.tv_nsec).unwrap_or_default())
 }
@@ -75,7 +75,7 @@ pub fn wall_micros() -> u64 {
     if crate::simulation::is_active() {
         return simulated::wall_micros();
     }
-    let time = realtime();
+    let time = read(libc::CLOCK_REALTIME);
     let Ok(seconds) = u64::try_from(time.tv_sec) else { return 0 };
     seconds.saturating_mul(1_000_000).saturating_add(u64::try_from(time.tv_nsec).unwrap_or(0) / 1000)
 }
@@ -83,15 +83,11 @@ pub fn wall_micros() -> u64 {
 /// Every read takes the wall clock twice, and `SystemTime` needs three times the instructions. This goes through the C
 /// library, as `SystemTime` does, so that a preloaded library can shift the clock.
 #[expect(unsafe_code, reason = "the safe wrappers are slower, or bypass the C library")]
-fn realtime() -> libc::timespec {
+fn read(clock: libc::clockid_t) -> libc::timespec {
     let mut time = MaybeUninit::<libc::timespec>::zeroed();
     // SAFETY: the call writes one timespec, and all zeros are a valid one too.
     unsafe {
-        assert_eq!(
-            libc::clock_gettime(libc::CLOCK_REALTIME, time.as_mut_ptr()),
-            0,
-            "every system has this clock"
-        );
+        assert_eq!(libc::clock_gettime(clock, time.as_mut_ptr()), 0, "every system has this clock");
         time.assume_init()
     }
 }

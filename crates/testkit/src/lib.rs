@@ -19,6 +19,7 @@ mod linearize;
 mod list_append;
 mod load;
 mod network;
+mod paused_machine;
 mod preload;
 mod process;
 mod redis_server;
@@ -45,6 +46,7 @@ pub use list_append::{Anomaly, Dependency, ListCommand, ListTransaction, Transac
 pub use load::{Load, LoadOptions, LoadRecord, Write, WriteOutcome};
 pub use meridian_resp::{Value, write_command};
 pub use network::Network;
+pub use paused_machine::PausedMachine;
 pub use preload::can_preload;
 pub use process::{Exit, Process};
 pub use redis_server::RedisServer;

@@ -26,8 +26,10 @@ const SETTINGS_MAX: usize = 256;
 const NAME_BYTES_MAX: usize = 128;
 const VALUE_BYTES_MAX: usize = 4096;
 const HIDDEN: &str = "(hidden)";
+const YES: &str = "yes";
+const NO: &str = "no";
 
-/// A setting of the cluster. All but the default home are also startup settings of the same name.
+/// A setting of the cluster. All but the default home and quorum reads are also startup settings of the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, strum::IntoStaticStr, strum::VariantArray)]
 #[strum(serialize_all = "snake_case", const_into_str)]
 pub enum ClusterSetting {
@@ -38,6 +40,7 @@ pub enum ClusterSetting {
     BackupKeyFile,
     SkipEntries,
     DefaultHome,
+    QuorumReads,
 }
 
 impl ClusterSetting {
@@ -58,6 +61,11 @@ impl ClusterSetting {
                 Ok(text.parse::<DurationSetting>()?.to_string())
             }
             ClusterSetting::TraceOneIn => Ok(count::<u64>(text)?.to_string()),
+            ClusterSetting::QuorumReads => match text.to_ascii_lowercase().as_str() {
+                "yes" | "true" | "on" | "1" => Ok(YES.to_owned()),
+                "no" | "false" | "off" | "0" => Ok(NO.to_owned()),
+                _ => Err("write yes or no".to_owned()),
+            },
             ClusterSetting::SkipEntries => {
                 let entries = entries_in(text).map(|entry| Ok(entry?.to_string()));
                 Ok(entries.collect::<Result<Vec<_>, String>>()?.join(","))
@@ -130,6 +138,7 @@ impl ClusterSettings {
     pub fn over(&self, own: &ClusterSettings) -> ClusterSettings {
         let mut all = own.clone();
         all.0.extend(self.0.clone());
+        all.0.entry(ClusterSetting::QuorumReads.into_str().to_owned()).or_insert_with(|| NO.to_owned());
         let skipped =
             [self, own].map(|settings| settings.get(ClusterSetting::SkipEntries).unwrap_or_default());
         all.0.insert(
@@ -169,6 +178,11 @@ impl ClusterSettings {
         self.get(ClusterSetting::TraceOneIn).and_then(|text| text.parse().ok()).unwrap_or(TRACE_ONE_IN)
     }
 
+    /// Whether leaders confirm every read with a quorum, instead of trusting their lease.
+    pub fn has_quorum_reads(&self) -> bool {
+        self.get(ClusterSetting::QuorumReads) == Some(YES)
+    }
+
     /// Empty if there is none.
     pub fn backup_key_file(&self) -> PathBuf {
         self.get(ClusterSetting::BackupKeyFile).unwrap_or_default().into()
@@ -200,6 +214,8 @@ mod tests {
         assert_eq!(ReplaceAfter.parse("600 seconds").as_deref(), Ok("10m"));
         assert_eq!(SkipEntries.parse("1:7, 2:9,").as_deref(), Ok("1:7,2:9"));
         assert!(ReplaceAfter.parse("10").is_err() && TraceOneIn.parse("-1").is_err());
+        assert_eq!(["True", "off"].map(|text| QuorumReads.parse(text).unwrap()), ["yes", "no"]);
+        assert!(QuorumReads.parse("").is_err());
         let mut settings = ClusterSettings::default();
         assert_eq!(settings.change("a".to_owned(), Some("\n".to_owned())), Err(InvalidSetting));
         let mut add = |number: usize| settings.change(number.to_string(), Some(String::new()));

@@ -11,8 +11,12 @@ use super::BackupCluster;
 use crate::{BackupError, RestoredSettings};
 
 /// The others are secret, or name the files and the log entries of one cluster.
-const SAVED_SETTINGS: [ClusterSetting; 3] =
-    [ClusterSetting::ReplaceAfter, ClusterSetting::RebalanceAfter, ClusterSetting::TraceOneIn];
+const SAVED_SETTINGS: [ClusterSetting; 4] = [
+    ClusterSetting::ReplaceAfter,
+    ClusterSetting::RebalanceAfter,
+    ClusterSetting::TraceOneIn,
+    ClusterSetting::QuorumReads,
+];
 
 /// The cluster at the start of a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -96,6 +96,7 @@ impl Copies for ExportHandler {
         request: Request<PositionsRequest>,
     ) -> Result<Response<PositionsResponse>, Status> {
         positions(&*self.member()?, request.into_inner().copies)
+            .await
             .map(|copies| Response::new(PositionsResponse { copies }))
     }
 
@@ -131,7 +132,7 @@ fn position(copying: &ExportHandle, verdict: &Verdict) -> CopyResponse {
     }
 }
 
-fn positions(member: &Member, copies: Vec<CopyRequest>) -> Result<Vec<CopyResponse>, Status> {
+async fn positions(member: &Member, copies: Vec<CopyRequest>) -> Result<Vec<CopyResponse>, Status> {
     let Some(first) = copies.first().filter(|_| copies.len() <= POSITIONS_MAX) else {
         return Err(Status::invalid_argument(format!("a request has from 1 to {POSITIONS_MAX} copies")));
     };
@@ -143,6 +144,7 @@ fn positions(member: &Member, copies: Vec<CopyRequest>) -> Result<Vec<CopyRespon
     };
     let scopes: Option<Vec<CopyScope>> = copies.into_iter().map(scope).collect();
     let scopes = scopes.ok_or_else(|| Status::invalid_argument("there is no such slot"))?;
+    shard.confirm_lease().await.map_err(|_| status(ExportError::NotLeader))?;
     let positions = shard.copy_positions(&scopes).map_err(status)?;
     let verdict = shard.verdict();
     Ok(positions

@@ -135,6 +135,7 @@ impl LocalReplicas {
 
     async fn take_over(self: &Arc<Self>, map: &Arc<ClusterMap>, saved: &mut SavedMap) -> bool {
         self.shards.hot_keys().follow(map);
+        self.shards.set_quorum_reads(map.settings.has_quorum_reads());
         self.host.skip(map.settings.over(&self.own_settings).skipped());
         let fallback;
         let mut done = true;

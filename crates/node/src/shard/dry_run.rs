@@ -61,7 +61,7 @@ impl Shard {
         let needs_log = is_script && (self.group.round_trip().is_zero() || state.trackers().any())
             || state.is_over_limit()
             || state.is_node_over_limit();
-        if needs_log || !self.group.can_read() || !state.clock().is_known() {
+        if needs_log || !self.reads_by_lease() || !state.clock().is_known() {
             return None;
         }
         let min_index = self.group.announced_commit();

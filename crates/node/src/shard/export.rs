@@ -80,7 +80,7 @@ impl Export {
         slots: BTreeSet<Slot>,
         retained_bytes_max: usize,
     ) -> Result<Export, ExportError> {
-        if !shard.group.can_read() {
+        if !shard.group.can_read() || shard.confirm_lease().await.is_err() {
             return Err(ExportError::NotLeader);
         }
         let term = shard.leadership.borrow().term;

@@ -116,7 +116,7 @@ impl Shard {
         asked: ShardRequest<'_>,
         request: &Request<'_>,
     ) -> Option<Part> {
-        if !self.group.can_read() || !self.state.clock().is_known() || self.is_behind_followers() {
+        if !self.reads_by_lease() || !self.state.clock().is_known() || self.is_behind_followers() {
             return None;
         }
         match PendingQuery::new(&self.state, (database, slot_version), asked, Some(request), true).attempt() {
@@ -134,7 +134,7 @@ impl Shard {
         tokio::spawn(async move {
             // An entry that commits after the query has arrived proves as much as the lease.
             let leads =
-                shard.group.can_read() && shard.state.clock().is_known() && !shard.is_behind_followers()
+                shard.reads_by_lease() && shard.state.clock().is_known() && !shard.is_behind_followers()
                     || shard.resolve_time().await.is_ok();
             let outcome = if leads {
                 shard.query(batch.database, batch.slot_version, batch.commands, true).await

@@ -262,6 +262,8 @@ features! {
     SkippedKeys = 8,
     /// Commands reject the options that they do not implement, and give no placeholder for an unknown value.
     TrueReplies = 8,
+    /// Leaders obey the setting `quorum_reads`; in older formats a node may run that ignores it.
+    QuorumReads = 8,
 }
 
 #[cfg(test)]
@@ -376,6 +378,7 @@ mod tests {
                 ScriptReceivers,
                 SkippedKeys,
                 TrueReplies,
+                QuorumReads,
             ],
         ),
     ];

@@ -61,6 +61,7 @@ mod placements;
 mod profiles;
 mod protected;
 mod proxy_work;
+mod quorum_reads;
 mod quotas;
 mod real_sizes;
 mod redirects;
