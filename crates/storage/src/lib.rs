@@ -23,8 +23,8 @@ pub use envelope::Envelope;
 pub use error::OpenError;
 pub use keyring::{KeyState, Keyring, PLAIN};
 pub use log::{
-    Completions, ENTRY_BYTES_MAX, GroupLog, GroupState, Log, LogEntry, LogOptions, LogPosition, LogStats,
-    Mark, Runner, SyncCallback,
+    Completions, Cut, ENTRY_BYTES_MAX, GroupLog, GroupState, Log, LogEntry, LogOptions, LogPosition,
+    LogStats, Mark, Runner, SyncCallback,
 };
 pub use record_file::RecordFile;
 pub use reencrypt::{ReencryptError, reencrypt};

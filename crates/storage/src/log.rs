@@ -5,10 +5,12 @@
 //! sequence of segment files, which are recycled once they hold no live records. Opening a log reads it once and
 //! verifies every record ([`recover`]).
 //!
-//! Invariant: data that was reported durable survives any crash, or else opening the log fails.
+//! Invariant: data that was reported durable survives any crash, or else opening the log fails or reports a
+//! [`Cut`].
 
 mod batch;
 mod cache;
+mod cut;
 mod group;
 mod head;
 mod open;
@@ -37,6 +39,7 @@ use bytes::Bytes;
 use meridian_rt::{disk::Disk, worker::Sender};
 use parking_lot::MutexGuard;
 
+pub use self::{cut::Cut, record::PAYLOAD_MAX as ENTRY_BYTES_MAX, stats::LogStats};
 use self::{
     group::{Groups, Memory, SharedGroup},
     segment::Segments,
@@ -45,7 +48,6 @@ use self::{
     writer::Op,
 };
 pub(crate) use self::{open::FoundLog, segment::key_use};
-pub use self::{record::PAYLOAD_MAX as ENTRY_BYTES_MAX, stats::LogStats};
 use crate::{Keyring, OpenError, read_only::ReadOnlyDisk};
 
 /// An entry of a group's log; clones share the data.
@@ -103,6 +105,11 @@ pub struct LogOptions {
     /// Whether the log was opened before, and last by a version that keeps the file `head`. Opening then fails without
     /// that file, without the first or last segment, and if the last one is truncated.
     pub requires_head: bool,
+    /// Whether [`Log::cut`] reports an unreadable end.
+    pub reports_cuts: bool,
+    /// Whether other nodes have all that the log holds. It then opens with a [`Cut`] even if the unreadable end is known to
+    /// have been synced, unless that had a vote.
+    pub has_other_copies: bool,
     /// The keys of encrypted segments.
     pub keys: Keyring,
 }
@@ -114,6 +121,8 @@ impl Default for LogOptions {
             cache_bytes: 64 << 20,
             runner: None,
             requires_head: false,
+            reports_cuts: true,
+            has_other_copies: false,
             keys: Keyring::default(),
         }
     }
@@ -134,6 +143,8 @@ struct LogState {
     spares: Spares,
     keys: Keyring,
     queue: Sender<Op>,
+    cut: Option<Cut>,
+    damage: Option<String>,
 }
 
 impl Log {
@@ -143,6 +154,16 @@ impl Log {
     /// If the disk fails, or acknowledged data is corrupt or missing. The error names the file.
     pub fn open(disk: Arc<dyn Disk>, directory: &Path, options: LogOptions) -> Result<Log, OpenError> {
         FoundLog::read(&ReadOnlyDisk::of(&disk), directory, &options)?.open(disk, options)
+    }
+
+    /// The notice that this start, or an earlier one whose notice was not dismissed, has cut off the end of the log.
+    pub fn cut(&self) -> Option<&Cut> {
+        self.0.cut.as_ref()
+    }
+
+    /// Describes the end that this start has cut off, if that cannot have been a torn write.
+    pub fn damage(&self) -> Option<&str> {
+        self.0.damage.as_deref()
     }
 
     /// The log of one group, recovered or new.

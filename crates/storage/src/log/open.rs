@@ -10,9 +10,9 @@ use meridian_rt::{disk::Disk, worker};
 use super::{
     Log, LogOptions, LogState,
     cache::Cache,
-    head,
+    cut::Cut,
+    head::{self, Syncer, Tail},
     recover::{Recovered, recover},
-    scan::SegmentEnd,
     segment::Segment,
     spare::Spares,
     stats::Counters,
@@ -29,6 +29,7 @@ const SEGMENT_BYTES_MIN: u64 = 1 << 20;
 pub(crate) struct FoundLog {
     directory: PathBuf,
     recovered: Recovered,
+    tail: Tail,
 }
 
 impl FoundLog {
@@ -39,10 +40,12 @@ impl FoundLog {
         options: &LogOptions,
     ) -> Result<FoundLog, OpenError> {
         let recovered = recover(disk, directory, &options.keys)?;
-        if options.requires_head {
-            head::check(disk, directory, &recovered)?;
+        let tail =
+            if options.requires_head { head::check(disk, directory, &recovered)? } else { Tail::Confirmed };
+        match tail {
+            Tail::Damaged(damage) if !(options.reports_cuts && options.has_other_copies) => Err(damage),
+            tail => Ok(FoundLog { directory: directory.to_owned(), recovered, tail }),
         }
-        Ok(FoundLog { directory: directory.to_owned(), recovered })
     }
 
     /// Whether any group has stored state.
@@ -60,8 +63,11 @@ impl FoundLog {
         let total = disk.space(directory).map_err(OpenError::io(directory))?.total;
         options.segment_bytes = options.segment_bytes.min((total / SEGMENT_PARTS).max(SEGMENT_BYTES_MIN));
         let keys = options.keys.clone();
-        let Recovered { groups, segments, mut usage, spares, newest } = self.recovered;
         let failed = || OpenError::io(directory);
+        let is_cut = self.announce_cut() && options.reports_cuts;
+        let cut = is_cut.then(|| Cut::record(disk.clone(), directory)).transpose().map_err(failed())?;
+        let damage = if let Tail::Damaged(damage) = &self.tail { Some(damage.to_string()) } else { None };
+        let Recovered { groups, segments, mut usage, spares, newest, .. } = self.recovered;
         let spares =
             Spares::start(disk.clone(), directory, spares, options.segment_bytes).map_err(failed())?;
         let begin = |generation| {
@@ -84,12 +90,11 @@ impl FoundLog {
                     file,
                 });
                 segments.insert(Arc::clone(&segment));
-                warn_if_torn(&segment.path, &end);
                 let capacity = segment.file.len().map_err(OpenError::io(&segment.path))?;
                 // The remains of a torn batch must never follow new records. And offsets are nonces: those behind the
                 // end may have been used before, by a torn write or before the disk was rolled back.
                 let rotate = end.remains || segment.stamp.is_encrypted;
-                (Active { offset: end.offset, batch: end.batch, capacity, segment, grows: false }, rotate)
+                (Active { offset: end.offset, batch: end.batch, capacity, segment }, rotate)
             }
         };
         usage.segments.entry(active.segment.stamp.generation).or_default().used = active.offset;
@@ -99,6 +104,7 @@ impl FoundLog {
             cache: Cache::new(options.cache_bytes),
             flight: Flight::new(),
             head_state: HeadState::Untried,
+            head_syncer: Syncer::start().map_err(failed())?,
             disk: disk.clone(),
             directory: directory.to_owned(),
             options,
@@ -111,15 +117,18 @@ impl FoundLog {
         };
         writer.start(rotate).map_err(failed())?;
         let queue = worker::spawn("log", writer).map_err(failed())?;
-        Ok(Log(Arc::new(LogState { groups, segments, counters, spares, keys, queue })))
+        Ok(Log(Arc::new(LogState { groups, segments, counters, spares, keys, queue, cut, damage })))
     }
-}
 
-/// Later corruption of the last batch looks the same as a torn write, and only other replicas could tell the difference.
-fn warn_if_torn(path: &Path, end: &SegmentEnd) {
-    if end.cut_bytes > 0 {
-        let offset = end.offset;
-        let bytes = end.cut_bytes;
-        tracing::warn!(path = %path.display(), offset, bytes, "truncated a torn write at the end of the log");
+    /// Logs what is wrong with the end of the log, and returns whether acknowledged records may be missing there.
+    fn announce_cut(&self) -> bool {
+        let torn = self.recovered.newest.as_ref().filter(|(_, end)| end.cut_bytes > 0);
+        if let Tail::Damaged(error) = &self.tail {
+            tracing::error!(%error, "the disk has damaged the end of the log. Other nodes will replace it");
+        } else if let Some((segment, end)) = torn {
+            let path = segment.path.display();
+            tracing::warn!(%path, offset = end.offset, bytes = end.cut_bytes, "truncated a torn write at the end of the log");
+        }
+        torn.is_some() || self.recovered.was_cut || !matches!(self.tail, Tail::Confirmed)
     }
 }

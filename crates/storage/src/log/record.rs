@@ -222,10 +222,7 @@ pub(crate) fn decode(bytes: &[u8], stamp: Stamp) -> Option<(RecordHeader, &[u8])
     let length = claimed_length(bytes, stamp)?;
     let (head, rest) = bytes.split_at(RECORD_HEADER);
     let payload = rest.get(..length)?;
-    let mut hasher = start_hash(stamp);
-    hasher.update(payload);
-    hasher.update(&head[4..]);
-    if hasher.finalize() != u32_at(head, 0) {
+    if !has_checksum(head, payload, stamp) {
         return None;
     }
     let flags = head[21];
@@ -242,6 +239,21 @@ pub(crate) fn decode(bytes: &[u8], stamp: Stamp) -> Option<(RecordHeader, &[u8])
         moved: flags & MOVED != 0,
     };
     Some((header, payload))
+}
+
+/// Whether a record's header has the checksum of itself and the stored payload.
+pub(crate) fn has_checksum(header: &[u8], payload: &[u8], stamp: Stamp) -> bool {
+    let mut hasher = start_hash(stamp);
+    hasher.update(payload);
+    hasher.update(&header[4..]);
+    hasher.finalize() == u32_at(header, 0)
+}
+
+/// Replaces the generation and the batch number in an encoded header.
+pub(crate) fn with_origin(mut header: [u8; RECORD_HEADER], stamp: Stamp, batch: u32) -> [u8; RECORD_HEADER] {
+    header[8..12].copy_from_slice(&stamp.generation.to_le_bytes());
+    header[12..16].copy_from_slice(&batch.to_le_bytes());
+    header
 }
 
 /// The initial state of a record's checksum, seeded with the segment's salt.

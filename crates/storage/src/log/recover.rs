@@ -32,6 +32,8 @@ pub(super) struct Recovered {
     pub(super) spares: Vec<PathBuf>,
     /// The newest segment, and how it ends; `None` in a new log.
     pub(super) newest: Option<(Arc<Segment>, SegmentEnd)>,
+    /// Whether an earlier start has left the notice of a [cut](super::cut).
+    pub(super) was_cut: bool,
 }
 
 /// One group's state after the records replayed so far.
@@ -50,11 +52,13 @@ struct Replay {
 pub(super) fn recover(disk: &ReadOnlyDisk, directory: &Path, keys: &Keyring) -> Result<Recovered, OpenError> {
     let mut generations = Vec::new();
     let mut spares = Vec::new();
+    let mut was_cut = false;
     for file in names(disk, directory).map_err(OpenError::io(directory))? {
         match name(&file) {
             Named::Segment(generation) => generations.push(generation),
             Named::Spare => spares.push(directory.join(file)),
             Named::Head => {}
+            Named::Cut => was_cut = true,
             Named::Other => tracing::info!(file, "ignoring a file that is not a log segment"),
         }
     }
@@ -85,7 +89,7 @@ pub(super) fn recover(disk: &ReadOnlyDisk, directory: &Path, keys: &Keyring) -> 
         usage.markers.insert(id, markers);
         *groups.get_or_create(id).memory.lock() = memory;
     }
-    Ok(Recovered { groups, segments, usage, spares, newest })
+    Ok(Recovered { groups, segments, usage, spares, newest, was_cut })
 }
 
 fn check_complete(directory: &Path, generations: &[u32]) -> Result<(), OpenError> {

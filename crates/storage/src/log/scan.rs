@@ -2,7 +2,7 @@
 //!
 //! A batch is atomic. One that was not synced was never acknowledged, so the part that survived a crash is discarded.
 //! But if a later batch follows the damage, the damaged batch had been synced, and the disk has lost acknowledged
-//! data.
+//! data. Damage to the last batch looks like a torn write here, see [`super::head`] and [`super::cut`].
 
 use std::{io, path::Path};
 
@@ -10,7 +10,8 @@ use meridian_rt::disk::File;
 
 use super::{
     record::{
-        ALIGNMENT, RECORD_HEADER, RecordHeader, RecordKind, Stamp, claimed_length, decode, record_bytes,
+        ALIGNMENT, RECORD_HEADER, RecordHeader, RecordKind, Stamp, claimed_length, decode, has_checksum,
+        record_bytes, with_origin,
     },
     segment::Segment,
 };
@@ -62,12 +63,25 @@ impl<'a> Window<'a> {
         Ok(decode(bytes, stamp))
     }
 
-    /// The size in bytes of the incomplete record at `offset`, or 0 if no record starts there.
-    fn torn_bytes(&mut self, offset: u64, stamp: Stamp) -> io::Result<u64> {
+    /// The size in bytes of the unreadable record of `batch` at `offset`, or 0 if none starts there.
+    ///
+    /// Stale bytes of a recycled file must not pass for one, and no flipped bit may hide one. So either the header has the
+    /// right generation and batch, or the checksum matches once it is given them.
+    fn torn_bytes(&mut self, offset: u64, stamp: Stamp, batch: u32) -> io::Result<u64> {
         let left = self.length.saturating_sub(offset);
-        let header = self.at(offset, RECORD_HEADER)?;
-        let claimed = if header.len() < RECORD_HEADER { None } else { claimed_length(header, stamp) };
-        Ok(claimed.map_or(0, |length| record_bytes(length).min(left)))
+        let Ok(found) = <[u8; RECORD_HEADER]>::try_from(self.at(offset, RECORD_HEADER)?) else {
+            return Ok(0);
+        };
+        let mended = with_origin(found, stamp, batch);
+        let length = claimed_length(&mended, stamp);
+        let is_record = match length {
+            _ if mended == found => true,
+            Some(length) if record_bytes(length) <= left => {
+                has_checksum(&mended, self.at(offset + RECORD_HEADER as u64, length)?, stamp)
+            }
+            _ => false,
+        };
+        Ok(if is_record { record_bytes(length.unwrap_or(0)).min(left) } else { 0 })
     }
 }
 
@@ -142,7 +156,7 @@ pub(super) fn read_segment(
     }
     let remains_end = judge_tail(path, &mut window, stamp, offset, end.batch + 1)?;
     end.remains = remains_end > offset || !batch.is_empty();
-    let torn_end = offset + window.torn_bytes(offset, stamp).map_err(OpenError::io(path))?;
+    let torn_end = offset + window.torn_bytes(offset, stamp, end.batch + 1).map_err(OpenError::io(path))?;
     end.cut_bytes = remains_end.max(torn_end) - end.offset;
     Ok(end)
 }

@@ -60,6 +60,7 @@ pub(super) enum Named {
     Segment(u32),
     Spare,
     Head,
+    Cut,
     Other,
 }
 
@@ -69,7 +70,7 @@ pub(crate) fn key_use(disk: &dyn Disk, path: &Path) -> io::Result<Option<KeyUse>
     let is_needed = match name(&path.file_name().unwrap_or_default().to_string_lossy()) {
         Named::Segment(_) => true,
         Named::Spare => false,
-        Named::Head | Named::Other => return Ok(None),
+        Named::Head | Named::Cut | Named::Other => return Ok(None),
     };
     let mut bytes = [0; SEGMENT_HEADER_MAX];
     let filled = disk.open(path, false)?.read_at(&mut bytes, 0)?;
@@ -86,6 +87,7 @@ pub(super) fn name(file: &str) -> Named {
     match file.strip_prefix("spare-").and_then(number) {
         Some(_) => Named::Spare,
         None if file == super::head::FILE => Named::Head,
+        None if file == super::cut::FILE => Named::Cut,
         None => Named::Other,
     }
 }

@@ -2,6 +2,7 @@ mod crash;
 mod damage;
 mod failure;
 mod recycle;
+mod tail;
 
 use std::{collections::BTreeSet, sync::mpsc};
 

@@ -30,6 +30,7 @@ use super::{
     batch::RecordBatch,
     cache::Cache,
     group::{Freed, Groups, SharedGroup},
+    head::Syncer,
     record::{RecordHeader, RecordKind, record_bytes},
     segment::{Segment, Segments},
     spare::Spares,
@@ -102,6 +103,10 @@ impl Op {
         }
     }
 
+    fn has_vote(&self) -> bool {
+        matches!(self, Op::Vote { .. } | Op::Remove { vote: Some(_), .. })
+    }
+
     pub(super) fn into_done(self) -> Option<SyncCallback> {
         match self {
             Op::Append { done, .. }
@@ -123,8 +128,6 @@ pub(super) struct Active {
     pub(super) batch: u32,
     /// The segment's size limit in bytes. For a preallocated file, this is its length.
     pub(super) capacity: u64,
-    /// Whether the file was not preallocated, and grows with each write.
-    pub(super) grows: bool,
 }
 
 impl Active {
@@ -163,6 +166,7 @@ pub(super) struct LogWriter {
     pub(super) cache: Cache,
     pub(super) flight: Flight,
     pub(super) head_state: HeadState,
+    pub(super) head_syncer: Syncer,
 }
 
 /// The batch in flight, from its write until its completion.
@@ -228,7 +232,7 @@ impl Work for LogWriter {
                     self.counters.durable.store(self.active.mark().0, Release);
                     self.tell_appends();
                     self.account();
-                    self.refresh_head();
+                    self.confirm_batch();
                     self.retire();
                     self.spares.want(self.next_capacity());
                 }

@@ -56,9 +56,9 @@ impl Node {
         let options = LogOptions {
             segment_bytes: 8 << 10,
             cache_bytes: 0,
-            runner: None,
             requires_head,
             keys: keys.clone(),
+            ..LogOptions::default()
         };
         let log = Log::open(disk.clone(), &data.join("log"), options)?;
         let snapshots = Snapshots::open_with(disk, &data.join("snapshots"), keys.clone(), |_| false)?;

@@ -5,12 +5,12 @@ use std::{io, path::Path, sync::Arc};
 use bytes::Bytes;
 use meridian_rt::{disk::Disk, random};
 
-use super::{Active, LogWriter};
+use super::{Active, LogWriter, Op};
 use crate::{
     Keyring,
     log::{
         batch::RecordBatch,
-        head::Head,
+        head::{Head, SavedHead},
         record::{KEY_PURPOSE, RecordHeader, RecordKind, Stamp, encode_segment_header},
         segment::{Segment, Segments, segment_path},
         spare::Spares,
@@ -19,10 +19,9 @@ use crate::{
 };
 
 /// The outcome of this writer's last attempt to save the file `head`.
-#[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::log) enum HeadState {
     Untried,
-    Saved,
+    Saved(SavedHead),
     Failed,
 }
 
@@ -68,8 +67,8 @@ impl LogWriter {
     /// that restarts repeatedly would otherwise fill its disk, and one with a full disk could not start.
     fn trim(&self, end: u64) {
         // The file `head` must first stop promising the segment's length.
-        let written = self.head(0).write(&*self.disk, &self.directory, true);
-        if let Err(error) = written.and_then(|()| self.active.segment.file.set_len(end)) {
+        let written = self.head(0).save(&*self.disk, &self.directory);
+        if let Err(error) = written.and_then(|_| self.active.segment.file.set_len(end)) {
             tracing::info!(%error, "a sealed log segment keeps its unused space");
         }
     }
@@ -80,30 +79,31 @@ impl LogWriter {
         let mut written = self.active.segment.file.len().and_then(|length| {
             // A growing file may be padded beyond the synced data, so its length is not a reliable lower bound.
             let length = if length == self.active.capacity { length } else { 0 };
-            self.head(length).write(&*self.disk, &self.directory, true)
+            self.head(length).save(&*self.disk, &self.directory)
         });
-        if self.head_state != HeadState::Saved {
+        if !matches!(self.head_state, HeadState::Saved(_)) {
             // The file may be new.
-            written = written.and_then(|()| self.disk.sync_dir(&self.directory));
+            written = written.and_then(|saved| self.disk.sync_dir(&self.directory).map(|()| saved));
         }
         if let Err(error) = &written
-            && self.head_state != HeadState::Failed
+            && !matches!(self.head_state, HeadState::Failed)
         {
             tracing::warn!(%error, "no log segment is released until the file that lists them can be written");
         }
-        self.head_state = if written.is_ok() { HeadState::Saved } else { HeadState::Failed };
-        written.is_ok()
+        self.head_state = written.map_or(HeadState::Failed, HeadState::Saved);
+        matches!(self.head_state, HeadState::Saved(_))
     }
 
-    /// Retries a failed write of the file `head`. Also records the write position of a segment that was not
-    /// preallocated, because its truncation would otherwise be undetectable.
-    pub(super) fn refresh_head(&mut self) {
-        if self.head_state == HeadState::Failed {
+    /// Confirms the synced batch in the file `head`. That is durable at once if the batch has a vote, because a replica that
+    /// has forgotten its term could not even follow a leader safely.
+    pub(super) fn confirm_batch(&mut self) {
+        let has_vote = self.flight.ops.iter().any(Op::has_vote);
+        if !has_vote && let HeadState::Saved(saved) = &self.head_state {
+            if let Err(error) = saved.confirm(self.active.offset, &self.head_syncer) {
+                tracing::debug!(%error, "failed to record the length of the newest log segment");
+            }
+        } else {
             self.save_head();
-        } else if self.active.grows
-            && let Err(error) = self.head(0).write(&*self.disk, &self.directory, false)
-        {
-            tracing::debug!(%error, "failed to record the length of the newest log segment");
         }
     }
 
@@ -157,5 +157,5 @@ pub(in crate::log) fn begin_segment(
     disk.sync_dir(directory)?;
     let segment = Arc::new(Segment { path, stamp, cipher, file });
     segments.insert(segment.clone());
-    Ok(Active { segment, offset: stamp.header_bytes(), batch: 0, capacity, grows: !zeroed })
+    Ok(Active { segment, offset: stamp.header_bytes(), batch: 0, capacity })
 }
