@@ -46,7 +46,16 @@ pub(crate) async fn verify(options: &NodeOptions) -> Result<VerifiedDirectory, S
         };
         let saved = Arc::clone(&map);
         let options = StorageOptions {
-            log: LogOptions { requires_head: format.has(Feature::RecordedSegments), ..log },
+            log: LogOptions {
+                requires_head: format.has(Feature::RecordedSegments),
+                reports_cuts: format.has(Feature::ConfirmedTails),
+                has_other_copies: map.epoch > Epoch(0)
+                    && map
+                        .shards
+                        .keys()
+                        .all(|shard| !is_placed(shard.0) || has_other_voters(&map, *shard, id)),
+                ..log
+            },
             spool_bytes,
             is_placed: Box::new(is_placed.clone()),
             // The node does not need a removed replica to start, and keeps its damaged file.

@@ -12,7 +12,7 @@ use std::{
 
 use crate::{
     amnesia::Amnesia, deferred_replication::DeferredReplication, leader_sync::LeaderSyncNotifier,
-    pending_syncs::PendingSyncs, timing::Timing, voter_logs::VoterLogs,
+    lost_tail::TailDoubt, pending_syncs::PendingSyncs, timing::Timing, voter_logs::VoterLogs,
 };
 
 /// Smaller changes of the round-trip time are ignored: a busy machine also answers late.
@@ -35,6 +35,7 @@ pub(crate) struct AdaptiveTimeouts {
     /// The ends of the followers' logs, from their votes.
     pub(crate) voter_logs: VoterLogs,
     pub(crate) amnesia: Amnesia,
+    pub(crate) tail_doubt: TailDoubt,
     /// The end of the lease that this replica had granted when it began its last election.
     pub(crate) own_vote_at: parking_lot::Mutex<Option<meridian_rt::clock::Instant>>,
 }
@@ -51,6 +52,7 @@ impl AdaptiveTimeouts {
             pending_syncs: PendingSyncs::default(),
             voter_logs: VoterLogs::default(),
             amnesia: Amnesia::default(),
+            tail_doubt: TailDoubt::default(),
             own_vote_at: parking_lot::Mutex::default(),
         };
         timeouts.set(timing.round_trip());

@@ -17,6 +17,7 @@ use meridian_storage::GroupLog;
 use parking_lot::Mutex;
 
 use crate::{
+    network::VoterState,
     pre_vote::is_majority,
     types::{LogId, VoteResponse, is_volatile},
     wire,
@@ -44,13 +45,26 @@ pub(crate) fn has_all_of(log: &GroupLog, own: Option<LogId>, voter: Option<LogId
     matches!(entries.next(), Some(Ok(entry)) if entry.log_id == own && !is_volatile(&entry))
 }
 
+/// The entry with which a replica has a leader's log as of some moment after its start.
+#[derive(Debug, Default)]
+pub(crate) struct CatchUp(Mutex<Option<LogId>>);
+
+impl CatchUp {
+    /// Notes an accepted request from a leader whose log ended at `leader_last`. This replica's now ends at `own_last`.
+    pub(crate) fn is_reached(&self, leader_last: LogId, own_last: Option<LogId>) -> bool {
+        let mut ends_at = self.0.lock();
+        let earlier = ends_at.filter(|known| wire::term_of(known) == wire::term_of(&leader_last));
+        *ends_at = Some(earlier.map_or(leader_last, |known| known.min(leader_last)));
+        own_last >= *ends_at
+    }
+}
+
 /// A replica's amnesia, and its part in that of the others.
 #[derive(Debug, Default)]
 pub(crate) struct Amnesia {
     lasts: AtomicBool,
-    /// The entry that ends it.
-    ends_at: Mutex<Option<LogId>>,
-    /// The index of the last append, which a leader tells its followers; 0 until it has had a volatile entry.
+    catch_up: CatchUp,
+    /// The index of the last append, which a leader tells its followers.
     pub(crate) last_index: AtomicU64,
     /// The term of this replica's last unclean election; 0 for none.
     pub(crate) unclean_term: AtomicU64,
@@ -80,10 +94,7 @@ impl Amnesia {
 
     /// Notes an accepted request from a leader whose log ended at `leader_last`. This replica's now ends at `own_last`.
     pub(crate) fn follow(&self, leader_last: LogId, own_last: Option<LogId>) {
-        let mut ends_at = self.ends_at.lock();
-        let earlier = ends_at.filter(|known| wire::term_of(known) == wire::term_of(&leader_last));
-        *ends_at = Some(earlier.map_or(leader_last, |known| known.min(leader_last)));
-        if own_last >= *ends_at {
+        if self.catch_up.is_reached(leader_last, own_last) {
             self.set(false);
         }
     }
@@ -104,20 +115,43 @@ pub(crate) struct PreVoteTally {
     pub(crate) forgetful: BTreeSet<u64>,
     /// The forgetful voters that have granted it, and have forgotten nothing that the candidate [lacks](has_all_of).
     pub(crate) harmless: BTreeSet<u64>,
+    /// The voters that have granted it, but [doubt their tails](crate::lost_tail). They are not among `granted`.
+    pub(crate) in_doubt: BTreeSet<u64>,
+    /// The voters that have lost their data for good.
+    pub(crate) lost: BTreeSet<u64>,
     has_longer_log: bool,
 }
 
 impl PreVoteTally {
     /// Adds an answer to a candidate whose log ends at `last`.
-    pub(crate) fn add(&mut self, voter: u64, answer: &VoteResponse, has_amnesia: bool, last: Option<LogId>) {
-        self.granted.extend(answer.vote_granted.then_some(voter));
-        self.forgetful.extend(has_amnesia.then_some(voter));
+    pub(crate) fn add(&mut self, voter: u64, answer: &VoteResponse, state: VoterState, last: Option<LogId>) {
+        if answer.vote_granted {
+            self.grant(voter, state.doubts_tail);
+        }
+        self.forgetful.extend(state.has_amnesia.then_some(voter));
+        self.lost.extend(state.has_lost_data.then_some(voter));
         self.has_longer_log |= answer.last_log_id > last;
+    }
+
+    pub(crate) fn grant(&mut self, voter: u64, doubts_tail: bool) {
+        if doubts_tail { &mut self.in_doubt } else { &mut self.granted }.insert(voter);
+    }
+
+    /// Counts the grants of the voters in doubt if the pre-vote is unanimous, and returns whether there are any such.
+    pub(crate) fn admit_doubters(&mut self, voter_sets: &[BTreeSet<u64>]) -> bool {
+        let agrees =
+            |voter| [&self.granted, &self.in_doubt, &self.lost].iter().any(|some| some.contains(voter));
+        let is_admitted = !self.in_doubt.is_empty() && voter_sets.iter().flatten().all(agrees);
+        if is_admitted {
+            self.granted.append(&mut self.in_doubt);
+        }
+        is_admitted
     }
 
     /// Whether the candidate can be elected without any voter that has amnesia.
     pub(crate) fn is_clean_quorum(&self, voter_sets: &[BTreeSet<u64>], candidate: u64) -> bool {
-        !self.forgetful.contains(&candidate) && is_majority(voter_sets, &(&self.granted - &self.forgetful))
+        let clean = &self.granted - &self.forgetful;
+        clean.contains(&candidate) && is_majority(voter_sets, &clean)
     }
 
     /// How long `candidate` must wait before an unclean election; `None` if it cannot win one. A silent voter may be running
@@ -129,7 +163,7 @@ impl PreVoteTally {
         replicas: usize,
     ) -> Option<Duration> {
         let voters: BTreeSet<u64> = voter_sets.iter().flatten().copied().collect();
-        if !is_majority(voter_sets, &self.granted) {
+        if !self.granted.contains(&candidate) || !is_majority(voter_sets, &self.granted) {
             return None;
         }
         let doubtful = &self.forgetful - &self.harmless;
@@ -173,6 +207,23 @@ mod tests {
         assert_eq!(judged(outdone), (false, Some(CLEAN_QUORUM_TIMEOUT + BETTER_CANDIDATE_TIMEOUT)));
         let lossless = PreVoteTally { harmless: [2].into(), ..tally(&[1, 2], &[2]) };
         assert_eq!(judged(lossless), (false, Some(UNCLEAN_ELECTION_DELAY)));
+    }
+
+    #[test]
+    fn voters_in_doubt_count_only_if_no_other_can_have_a_longer_log() {
+        let sets = [BTreeSet::from([1, 2, 3, 4, 5])];
+        let elects = |granted: &[u64], in_doubt: &[u64], lost: &[u64]| {
+            let [in_doubt, lost] = [in_doubt, lost].map(|nodes| nodes.iter().copied().collect());
+            let mut tally = PreVoteTally { in_doubt, lost, ..tally(granted, &[]) };
+            tally.admit_doubters(&sets);
+            tally.is_clean_quorum(&sets, 1) || tally.unclean_delay(&sets, 1, 5).is_some()
+        };
+        assert!(elects(&[1, 2, 3], &[4], &[]));
+        assert!(!elects(&[1, 2], &[3, 4], &[]));
+        assert!(!elects(&[2, 3, 4], &[1], &[]), "the candidate's own vote would count");
+        assert!(elects(&[], &[1, 2, 3, 4, 5], &[]));
+        assert!(elects(&[1, 2], &[3], &[4, 5]));
+        assert!(!elects(&[1], &[2], &[3, 4, 5]));
     }
 
     #[test]

@@ -108,6 +108,8 @@ pub struct GroupStatus {
     /// The replica has lost data that it had acknowledged. It stays out of Raft until its group has removed it and it
     /// is placed again.
     pub lost_acked_data: bool,
+    /// The replica may have lost the tail of its log. Until it has caught up, it votes only if all voters answer.
+    pub doubts_tail: bool,
     /// How many elections the replica has not started because it has lost acknowledged data, or is still behind an
     /// earlier replica of the shard on this node.
     pub held_back: u64,
@@ -317,6 +319,7 @@ impl Group {
             restoring: matched.keys().copied().filter(|node| replica.lease.is_restoring(node.0)).collect(),
             matched,
             lost_acked_data: !replica.is_participating(),
+            doubts_tail: replica.timeouts.tail_doubt.lasts(),
             held_back: replica.held_back.load(Ordering::Relaxed),
             failure: replica.failure.borrow().clone(),
         }

@@ -33,6 +33,7 @@ use crate::{
     link::{AddressBook, MESSAGE_BYTES_MAX, PeerLinks},
     log_store::LogStore,
     lost_history::HistoryCheck,
+    lost_tail,
     machine::{Applier, StateMachine},
     network::ReplicaNetwork,
     pre_vote::PreVote,
@@ -124,7 +125,7 @@ impl HostOptions {
 pub(crate) struct OpenReplicas {
     replicas: RwLock<BTreeMap<u32, Arc<RaftReplica>>>,
     pub(crate) changed: Notify,
-    /// The last votes of the replicas with volatile entries that are too damaged to open.
+    /// The last votes of the replicas that are too damaged to open.
     pub(crate) damaged: Mutex<BTreeMap<u32, Vote>>,
 }
 
@@ -186,6 +187,8 @@ impl RaftHost {
         let groups = Arc::new(OpenReplicas::default());
         let stop = CancellationToken::new();
         let rollback_detector = Arc::new(RollbackDetector::open(node.0, log.clone()));
+        // After the detector has read the log's position, which these writes raise.
+        lost_tail::note_cut(&log);
         let links = Arc::new(PeerLinks {
             cluster,
             node,
@@ -398,7 +401,7 @@ impl RaftHost {
         }
         let (vote, record) = VoteRecord::load(&log).map_err(failed)?;
         let Some(why) = self.snapshots.damage(shard.0) else { return Ok((vote, record)) };
-        self.groups.damaged.lock().extend(vote.filter(|_| record.was_volatile()).map(|vote| (shard.0, vote)));
+        self.groups.damaged.lock().extend(vote.map(|vote| (shard.0, vote)));
         Err(OpenReplicaError::Damaged(why))
     }
 

@@ -21,6 +21,7 @@ mod lease;
 mod link;
 mod log_store;
 mod lost_history;
+mod lost_tail;
 mod machine;
 mod membership;
 mod network;

@@ -64,6 +64,7 @@ impl LogStore {
         timeouts: Arc<AdaptiveTimeouts>,
     ) -> Self {
         timeouts.amnesia.set(record.may_forget());
+        timeouts.tail_doubt.load(&record);
         let volatile =
             Arc::new(VolatileAppends::new(log.clone(), Arc::clone(&record), Arc::clone(&timeouts)));
         LogStore { log, machine, committed: 0, record, timeouts, volatile, node, own_term: None }
@@ -266,8 +267,8 @@ impl RaftLogStorage<RaftTypeConfig> for LogStore {
             Ok(()) => timeouts.leader_sync.done(last.0, last.1, callback),
             Err(_) => callback.io_completed(result),
         };
+        timeouts.amnesia.last_index.store(last.1, Ordering::Release);
         if self.record.was_volatile() {
-            timeouts.amnesia.last_index.store(last.1, Ordering::Release);
             let done = Box::new(move |result| acknowledge(&timeouts, result));
             self.volatile.append(some, all_are_volatile, sync_delay, done);
         } else {
@@ -279,6 +280,12 @@ impl RaftLogStorage<RaftTypeConfig> for LogStore {
         }
         if is_unclean {
             self.timeouts.amnesia.set(false);
+        }
+        if self.timeouts.tail_doubt.lasts()
+            && self.own_term == Some(last.0)
+            && self.timeouts.tail_doubt.is_unanimous(last.0)
+        {
+            self.timeouts.tail_doubt.end(&self.record, &self.log);
         }
         Ok(())
     }

@@ -141,11 +141,15 @@ impl ReplicaConnection {
         if self.timeouts.amnesia.lasts() && !unclean {
             return Err(unreachable("a replica with amnesia cannot be elected"));
         }
-        let kind = VoteKind { preliminary, unclean };
-        let (response, has_amnesia) =
+        let unanimous = self.timeouts.tail_doubt.is_unanimous(term);
+        if self.timeouts.tail_doubt.lasts() && !unanimous {
+            return Err(unreachable("a replica that may have lost its tail cannot be elected"));
+        }
+        let kind = VoteKind { preliminary, unclean, unanimous };
+        let (response, voter) =
             ask(&self.links, &self.peer, self.shard, request, kind, option.soft_ttl()).await?;
         // Before openraft counts the vote, and so before the first entry of the term.
-        if has_amnesia
+        if voter.has_amnesia
             && response.vote_granted
             && !has_all_of(self.progress.log(), last, response.last_log_id)
         {
@@ -160,17 +164,26 @@ impl ReplicaConnection {
 pub(crate) struct VoteKind {
     pub(crate) preliminary: bool,
     pub(crate) unclean: bool,
+    pub(crate) unanimous: bool,
 }
 
-/// Sends a vote or pre-vote request to a voter. Also returns whether that has [amnesia](crate::amnesia).
+/// The flags of a [`pb::VoteResponse`]: what the voter may lack.
+#[derive(Clone, Copy)]
+pub(crate) struct VoterState {
+    pub(crate) has_amnesia: bool,
+    pub(crate) doubts_tail: bool,
+    pub(crate) has_lost_data: bool,
+}
+
+/// Sends a vote or pre-vote request to a voter.
 pub(crate) async fn ask(
     links: &PeerLinks,
     peer: &RaftPeer,
     shard: u32,
     request: VoteRequest,
-    VoteKind { preliminary, unclean }: VoteKind,
+    VoteKind { preliminary, unclean, unanimous }: VoteKind,
     limit: Duration,
-) -> Result<(VoteResponse, bool), RpcError> {
+) -> Result<(VoteResponse, VoterState), RpcError> {
     let channel = links.channel(peer).ok_or_else(|| unreachable("the node has no address"))?;
     let request = pb::VoteRequest {
         envelope: Some(links.envelope(peer.node)),
@@ -180,6 +193,7 @@ pub(crate) async fn ask(
         leadership_transfer: request.leadership_transfer_from.is_some(),
         preliminary,
         unclean,
+        unanimous,
     };
     let response = in_time(limit, link::client(channel).vote(request)).await?;
     if !links.rollback_detector.observe_all([response.mark, response.known]) {
@@ -188,7 +202,11 @@ pub(crate) async fn ask(
     let vote = wire::vote_from_wire(response.vote).map_err(malformed)?;
     Ok((
         VoteResponse::new(vote, response.last.map(wire::position_from_wire), response.granted),
-        response.amnesia,
+        VoterState {
+            has_amnesia: response.amnesia,
+            doubts_tail: response.doubts_tail,
+            has_lost_data: response.lost_data,
+        },
     ))
 }
 

@@ -73,12 +73,16 @@ async fn ask(replica: &RaftReplica) {
     let (own, voter_sets) = replica.with_metrics(|metrics| {
         (metrics.vote, metrics.membership_config.membership().get_joint_config().clone())
     });
-    let kind = VoteKind { preliminary: true, unclean: replica.timeouts.amnesia.lasts() };
     let last = replica.progress.last_logged();
     let question = VoteRequest::new(Vote::new(own.leader_id.term + 1, replica.node.0), last);
     let asked = Instant::now();
     let mut newest = own;
-    let tally = collect_grants(replica, &voter_sets, &question, kind, &mut newest).await;
+    let mut tally = collect_grants(replica, &voter_sets, &question, &mut newest).await;
+    let is_declared_lost = |voter: &&u64| replica.links.addresses.refuses(NodeId(**voter)).is_some();
+    for voter in voter_sets.iter().flatten().filter(is_declared_lost) {
+        tally.lost.insert(*voter);
+    }
+    let is_unanimous = tally.admit_doubters(&voter_sets);
     // A voter nearer to the old leader has heard it last up to half a round trip earlier, and the request takes the other half.
     let lead = longest_round_trip(replica, &tally.granted).min(replica.timeouts.timing().pre_vote_lead());
     let is_clean = tally.is_clean_quorum(&voter_sets, replica.node.0);
@@ -92,7 +96,9 @@ async fn ask(replica: &RaftReplica) {
     if has_voted_since || replica.pre_vote.yields(question.vote.leader_id.term) {
         return;
     }
-    elect(replica, if is_clean { 0 } else { question.vote.leader_id.term }, lead);
+    let term = question.vote.leader_id.term;
+    replica.timeouts.tail_doubt.unanimous_term.store(if is_unanimous { term } else { 0 }, Ordering::Release);
+    elect(replica, if is_clean { 0 } else { term }, lead);
     // On a slow disk, further elections would otherwise queue up behind this one's sync, and each supersede the last.
     synced_term(replica).await;
 }
@@ -102,11 +108,13 @@ async fn collect_grants(
     replica: &RaftReplica,
     voter_sets: &[BTreeSet<u64>],
     question: &VoteRequest,
-    kind: VoteKind,
     newest: &mut Vote,
 ) -> PreVoteTally {
     let asked = Instant::now();
     let last = question.last_log_id;
+    let has_amnesia = replica.timeouts.amnesia.lasts();
+    let doubts_tail = replica.timeouts.tail_doubt.lasts();
+    let kind = VoteKind { preliminary: true, unclean: has_amnesia || doubts_tail, unanimous: false };
     let wait = replica.timeouts.pre_vote_timeout();
     let voters: BTreeSet<u64> = voter_sets.iter().flatten().copied().collect();
     let mut answers: FuturesUnordered<_> = voters
@@ -122,8 +130,8 @@ async fn collect_grants(
         })
         .collect();
     let mut tally = PreVoteTally::default();
-    tally.granted.insert(replica.node.0);
-    tally.forgetful.extend(kind.unclean.then_some(replica.node.0));
+    tally.grant(replica.node.0, doubts_tail);
+    tally.forgetful.extend(has_amnesia.then_some(replica.node.0));
     let mut supporters = replica.pre_vote.supporters.subscribe();
     let round_trip = replica.timeouts.timing().round_trip();
     loop {
@@ -146,9 +154,9 @@ async fn collect_grants(
             Ok(()) = supporters.changed() => continue,
         };
         match answer {
-            Ok((answer, has_amnesia)) => {
-                tally.add(voter, &answer, has_amnesia, last);
-                if has_amnesia
+            Ok((answer, state)) => {
+                tally.add(voter, &answer, state, last);
+                if state.has_amnesia
                     && answer.vote_granted
                     && has_all_of(replica.progress.log(), last, answer.last_log_id)
                 {
@@ -213,8 +221,7 @@ pub(crate) fn is_majority(voter_sets: &[BTreeSet<u64>], granted: &BTreeSet<u64>)
 
 /// Whether the time for an [unclean election](crate::amnesia) has come.
 fn may_elect_unclean(replica: &RaftReplica, voter_sets: &[BTreeSet<u64>], mut tally: PreVoteTally) -> bool {
-    let is_declared_lost = |voter: &&u64| replica.links.addresses.refuses(NodeId(**voter)).is_some();
-    tally.forgetful.extend(voter_sets.iter().flatten().filter(is_declared_lost));
+    tally.forgetful.append(&mut tally.lost);
     let replicas = replica.with_metrics(|metrics| metrics.membership_config.membership().nodes().count());
     replica
         .timeouts

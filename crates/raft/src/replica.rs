@@ -90,9 +90,13 @@ impl RaftReplica {
 
     /// The end of the last lease that this replica has granted, or may have before it was reopened.
     pub(crate) fn owed_until(&self) -> Instant {
+        self.leader_contact.led_until().max(self.owed_from_before())
+    }
+
+    /// The end of any lease that this replica may have granted before it was reopened.
+    pub(crate) fn owed_from_before(&self) -> Instant {
         let longest = self.record.longest_lease().max(self.timeouts.timing().election_max);
-        let before_restart = if self.reopened { longest } else { Duration::ZERO };
-        self.leader_contact.led_until().max(self.leader_contact.epoch + before_restart)
+        self.leader_contact.epoch + if self.reopened { longest } else { Duration::ZERO }
     }
 
     /// Whether a lease that this replica granted since it was opened is unexpired `ahead` from now.
@@ -184,6 +188,11 @@ impl RaftReplica {
     /// False if this replica has lost acknowledged data and has to be rebuilt.
     pub(crate) fn is_participating(&self) -> bool {
         !self.record.has_lost_acked_data() && !self.rollback_detector.has_lost()
+    }
+
+    /// Whether this replica may lack entries that it has acknowledged, until it has caught up with a leader.
+    pub(crate) fn may_lack_entries(&self) -> bool {
+        self.timeouts.amnesia.lasts() || self.timeouts.tail_doubt.lasts()
     }
 
     /// Whether this replica may start an election: it is able to lead, and its log has caught up with any earlier

@@ -17,6 +17,7 @@ pub(crate) use assembler::AppendAssembler;
 use crate::{
     host::OpenReplicas,
     link::AddressBook,
+    network::VoterState,
     pre_vote,
     replica::RaftReplica,
     rollback_detector::RollbackDetector,
@@ -80,8 +81,13 @@ impl ServiceContext {
         }
     }
 
+    fn any_replica(&self, shard: u32) -> Result<Arc<RaftReplica>, Status> {
+        self.groups.get(shard).ok_or_else(|| Status::not_found("no replica of the shard"))
+    }
+
+    /// The replica of a shard, if it takes part in its group.
     fn replica(&self, shard: u32) -> Result<Arc<RaftReplica>, Status> {
-        let replica = self.groups.get(shard).ok_or_else(|| Status::not_found("no replica of the shard"))?;
+        let replica = self.any_replica(shard)?;
         match replica.is_participating() {
             true => Ok(replica),
             false => Err(Status::unavailable("the replica has to be rebuilt")),
@@ -98,14 +104,15 @@ async fn answer_vote(
     candidate: u64,
     vote: Vote,
     request: &pb::VoteRequest,
-    has_amnesia: bool,
+    state: VoterState,
 ) -> Result<VoteResponse, Status> {
     let last = request.last.map(wire::position_from_wire);
     // A pre-vote promises nothing, so it is granted before the lease ends. The vote waits for that end.
     let ahead = if request.preliminary { replica.timeouts.timing().pre_vote_lead() } else { Duration::ZERO };
-    // A candidate with amnesia only polls the voters, and must not hold up one without.
+    // A candidate with amnesia or in doubt only polls the voters, and must not hold up the others.
     let is_poll = request.preliminary && request.unclean;
-    let abstains = !replica.is_participating() || has_amnesia && !request.preliminary && !request.unclean;
+    let is_unfit = state.has_amnesia && !request.unclean || state.doubts_tail && !request.unanimous;
+    let abstains = state.has_lost_data || is_unfit && !request.preliminary;
     let note_rival = || {
         if request.preliminary && !is_poll {
             pre_vote::note_rival(replica, candidate, vote.leader_id.term, last);
@@ -169,22 +176,21 @@ impl RaftService for RaftPeerService {
             return Ok(Response::new(pb::VoteResponse {
                 vote: Some(vote),
                 amnesia: true,
+                lost_data: true,
                 ..Default::default()
             }));
         }
-        let lost = self
-            .0
-            .groups
-            .get(request.shard)
-            .filter(|one| one.record.was_volatile() && !one.is_participating());
-        let replica = lost.map_or_else(|| self.0.replica(request.shard), Ok)?;
+        let replica = self.0.any_replica(request.shard)?;
         let vote = wire::vote_from_wire(request.vote)?;
         if vote.is_committed() {
             return Err(Status::invalid_argument("a vote request with a committed vote"));
         }
-        // Read before the log is compared: the amnesia may end meanwhile.
-        let amnesia = replica.timeouts.amnesia.lasts() || !replica.is_participating();
-        let response = answer_vote(&replica, candidate, vote, &request, amnesia).await?;
+        // Read before the log is compared: the amnesia or the doubt may end meanwhile.
+        let lost_data = !replica.is_participating();
+        let amnesia = replica.timeouts.amnesia.lasts() || lost_data;
+        let doubts_tail = replica.timeouts.tail_doubt.lasts();
+        let state = VoterState { has_amnesia: amnesia, doubts_tail, has_lost_data: lost_data };
+        let response = answer_vote(&replica, candidate, vote, &request, state).await?;
         // A log that is shorter than its predecessor's does not tell the candidate how much may have been forgotten.
         let last = response.last_log_id.filter(|last| !amnesia || Some(*last) >= replica.record.removed);
         Ok(Response::new(pb::VoteResponse {
@@ -194,6 +200,8 @@ impl RaftService for RaftPeerService {
             mark: Some(self.0.rollback_detector.own()),
             known: self.0.rollback_detector.known(candidate),
             amnesia,
+            doubts_tail,
+            lost_data,
         }))
     }
 
@@ -206,7 +214,7 @@ impl RaftService for RaftPeerService {
         let replica = self.0.replica(request.shard)?;
         let vote = wire::vote_from_wire(request.vote)?;
         let last = request.last.map(wire::position_from_wire);
-        if !replica.may_start_election() || replica.timeouts.amnesia.lasts() {
+        if !replica.may_start_election() || replica.may_lack_entries() {
             return Err(Status::unavailable("the replica is not ready to lead"));
         }
         let transfer = TransferLeaderRequest::new(vote, request.target, last);

@@ -147,7 +147,9 @@ fn stand(replica: &Arc<RaftReplica>, attempts: &mut ElectionAttempts, now: Insta
     let first = if alone {
         leader_contact
     } else {
-        leader_contact + timing.pre_vote_after() + LEASE_SLACK + timing.rank_delay() * rank + quarantine_delay
+        // A candidate votes for itself, so it keeps the promises from before a restart like any voter.
+        let silent = (leader_contact + timing.pre_vote_after()).max(replica.owed_from_before());
+        silent + LEASE_SLACK + timing.rank_delay() * rank + quarantine_delay
     };
     let due = (first + timing.retry(voters.len()) * attempts.count).max(replica.leader_contact.quiet_until());
     let term = replica.with_metrics(|metrics| metrics.current_term);

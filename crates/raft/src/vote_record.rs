@@ -13,6 +13,8 @@ use parking_lot::Mutex;
 use prost::Message;
 
 use crate::{
+    log_store::wait,
+    timing::Timing,
     types::{LogId, Vote},
     wire,
 };
@@ -26,10 +28,14 @@ pub(crate) struct VoteRecord {
     pub(crate) has_leftovers: bool,
     /// The longest lease that a leader has asked for, in milliseconds.
     lease_ms: AtomicU64,
+    /// The longest lease that is known to be on disk.
+    saved_lease_ms: AtomicU64,
     /// See [`crate::rollback_detector`].
     has_lost_acked_data: AtomicBool,
     may_forget: AtomicBool,
     was_volatile: AtomicBool,
+    /// See [`crate::lost_tail`].
+    doubts_tail: AtomicBool,
     /// Keeps a record that is saved again from replacing a newer vote.
     saving: Mutex<()>,
 }
@@ -45,6 +51,8 @@ impl VoteRecord {
             removed: saved.removed.map(wire::position_from_wire),
             has_leftovers: saved.leftovers,
             lease_ms: saved.lease_ms.into(),
+            saved_lease_ms: saved.lease_ms.into(),
+            doubts_tail: saved.doubts_tail.into(),
             has_lost_acked_data: saved.forgetful.into(),
             may_forget: saved.may_forget.into(),
             was_volatile: saved.was_volatile.into(),
@@ -61,6 +69,7 @@ impl VoteRecord {
             has_leftovers: true,
             lease_ms: self.lease_ms.load(Ordering::Relaxed).into(),
             may_forget: self.may_forget().into(),
+            doubts_tail: self.doubts_tail().into(),
             ..self.of_recovered()
         }
     }
@@ -81,6 +90,40 @@ impl VoteRecord {
         let _saving = self.saving.lock();
         self.may_forget.store(may_forget, Ordering::Release);
         self.was_volatile.store(true, Ordering::Release);
+        self.save_again(log, done);
+    }
+
+    /// Saves whether the replica may have [lost its tail](crate::lost_tail). One without a vote has acknowledged nothing.
+    pub(crate) fn save_doubt(&self, log: &GroupLog, doubts_tail: bool, done: SyncCallback) {
+        let _saving = self.saving.lock();
+        self.doubts_tail.store(doubts_tail, Ordering::Release);
+        self.save_again(log, done);
+    }
+
+    pub(crate) fn doubts_tail(&self) -> bool {
+        self.doubts_tail.load(Ordering::Acquire)
+    }
+
+    /// Whether a leader has asked for a longer lease than a restarted replica would honour.
+    pub(crate) fn has_unsaved_lease(&self) -> bool {
+        self.lease_ms.load(Ordering::Relaxed)
+            > self.saved_lease_ms.load(Ordering::Relaxed).max(Timing::default().lease_ms())
+    }
+
+    /// Makes the longest lease durable. A leader lengthens its lease within a term, so no vote may follow.
+    pub(crate) async fn save_lease(&self, log: &GroupLog) -> io::Result<()> {
+        let lease_ms = self.lease_ms.load(Ordering::Relaxed);
+        wait(|done| {
+            let _saving = self.saving.lock();
+            self.save_again(log, done);
+        })
+        .await?;
+        self.saved_lease_ms.fetch_max(lease_ms, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Saves the record with the last vote, if there is one. The caller holds `saving`.
+    fn save_again(&self, log: &GroupLog, done: SyncCallback) {
         match VoteRecord::load(log) {
             Ok((Some(vote), _)) => log.save_vote(self.encode(&vote), done),
             loaded => done(loaded.map(drop)),
@@ -110,6 +153,7 @@ impl VoteRecord {
             leftovers: self.has_leftovers,
             may_forget: self.may_forget(),
             was_volatile: self.was_volatile(),
+            doubts_tail: self.doubts_tail(),
         };
         saved.encode_to_vec().into()
     }

@@ -389,6 +389,7 @@ mod tests {
             restoring: [restoring].into(),
             silent_for: BTreeMap::new(),
             lost_acked_data: false,
+            doubts_tail: false,
             held_back: 0,
             failure: None,
         };

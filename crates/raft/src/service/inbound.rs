@@ -238,7 +238,16 @@ async fn answer_append(
             if amnesia.lasts() {
                 amnesia.follow(leader_last, replica.progress.last_logged());
             }
-            let restoring = !replica.progress.is_restored() || amnesia.lasts();
+            let doubt = &replica.timeouts.tail_doubt;
+            if doubt.lasts() && doubt.is_ended_by(leader_last, replica.progress.last_logged()) {
+                doubt.end(&replica.record, replica.log());
+            }
+            if replica.record.has_unsaved_lease()
+                && Box::pin(replica.record.save_lease(replica.log())).await.is_err()
+            {
+                return answer(session, sequence, pb::AppendStatus::Unavailable);
+            }
+            let restoring = !replica.progress.is_restored() || replica.may_lack_entries();
             pb::AppendAnswer { restoring, ..answer(session, sequence, pb::AppendStatus::Ok) }
         }
         Ok(Err(AppendError::Conflict { .. })) => {

@@ -13,6 +13,7 @@ mod elections;
 mod harness;
 mod jitter;
 mod ledger;
+mod lost_tails;
 mod membership;
 mod protocol;
 mod returning;

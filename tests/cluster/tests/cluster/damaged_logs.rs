@@ -37,6 +37,32 @@ fn change(cluster: &mut Cluster, node: usize, how: impl FnOnce(&mut Vec<u8>)) ->
     Ok(path)
 }
 
+/// Appends the start of a record's header to a plain segment, as if the rest of the batch had not come to the disk.
+fn begin_a_batch(bytes: &mut Vec<u8>) {
+    let word = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
+    let (generation, mut end, mut batch) = (word(12), 32, 0);
+    while word(end + 8) == generation {
+        batch = word(end + 12);
+        end += (40 + word(end + 4) as usize).next_multiple_of(8);
+    }
+    bytes.splice(end..end + 16, [1, 8, generation, batch + 1].into_iter().flat_map(u32::to_le_bytes));
+}
+
+/// Kills a node right after a write, and flips a bit of the last batch of its log.
+fn damage_the_last_batch(cluster: &mut Cluster, node: usize) -> Result<PathBuf> {
+    write(&mut cluster.client(node)?, "a", 200)?;
+    // The last confirmed batch is one of these.
+    write(&mut cluster.client(node)?, "b", 1)?;
+    write(&mut cluster.client(node)?, "c", 1)?;
+    cluster.node(node).kill();
+    let head = fs::read(cluster.node(node).data().join("log/head"))?;
+    let confirmed = u64::from_le_bytes(head[24..32].try_into()?) as usize;
+    change(cluster, node, |bytes| {
+        bytes[confirmed..].fill(0);
+        bytes[confirmed - 8] ^= 1;
+    })
+}
+
 /// Starts a node, which has to refuse with one line that says all of `says`.
 pub(crate) fn refused(cluster: &mut Cluster, node: usize, says: &[&str]) -> Result<()> {
     cluster.start_node(node)?;
@@ -51,15 +77,10 @@ pub(crate) fn refused(cluster: &mut Cluster, node: usize, says: &[&str]) -> Resu
 
 #[test]
 fn a_torn_end_of_the_log_is_cut() {
-    // The node may have confirmed the last batch before it was killed. Its peers then notice the loss.
-    Setup::new(3).expect_error("the disk of this node has lost writes").run(|cluster| {
+    Setup::new(3).run(|cluster| {
         write(&mut cluster.client(0)?, "a", 200)?;
         cluster.node(0).kill();
-        // As if the last batch had not all come to the disk.
-        change(cluster, 0, |bytes| {
-            let end = written(bytes);
-            bytes[end - 4..end].fill(0);
-        })?;
+        change(cluster, 0, begin_a_batch)?;
         write(&mut cluster.client(1)?, "b", 200)?;
         cluster.start_node(0)?;
         cluster.wait_ready()?;
@@ -77,6 +98,31 @@ fn a_torn_end_of_the_log_is_cut() {
         let mut client = cluster.client(0)?;
         read_back(&mut client, "a", 200)?;
         read_back(&mut client, "b", 200)
+    });
+}
+
+#[test]
+fn a_node_with_peers_reports_a_damaged_end_of_its_log_and_is_repaired() {
+    // Its peers notice the loss too, if they have heard of the last batch.
+    let setup = Setup::new(3).expect_error("the disk of this node has lost writes");
+    setup.expect_error("the disk has damaged the end of the log").run(|cluster| {
+        damage_the_last_batch(cluster, 0)?;
+        cluster.start_node(0)?;
+        cluster.wait_ready()?;
+        ensure!(cluster.node(0).log_of_run()?.contains("this is no torn write"), "the damage is not logged");
+        read_back(&mut cluster.client(0)?, "a", 200)
+    });
+}
+
+#[test]
+fn a_single_node_refuses_a_damaged_end_of_its_log_until_that_is_accepted() {
+    Setup::new(1).run(|cluster| {
+        let path = damage_the_last_batch(cluster, 0)?;
+        refused(cluster, 0, &[&path.display().to_string(), "this is no torn write"])?;
+        fs::write(cluster.node(0).data().join("log/head"), "accept")?;
+        cluster.start_node(0)?;
+        cluster.wait_ready()?;
+        read_back(&mut cluster.client(0)?, "a", 200)
     });
 }
 
