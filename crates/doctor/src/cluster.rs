@@ -12,7 +12,7 @@ use super::{
 };
 use meridian_admin::{
     events::loss_text,
-    status::{NodeSummary, ShardSummary},
+    status::{NodeSummary, ShardHealth, ShardSummary},
 };
 
 /// A voter is behind if it lacks more log entries than this.
@@ -32,6 +32,8 @@ pub(crate) fn check(evidence: &Evidence<'_>) -> Vec<Finding> {
         let remedy = "upgrade the nodes that run an earlier version; otherwise run the check again";
         findings.push(Finding::of_nodes("unchecked", Warning, &nodes, text, remedy));
     }
+    findings.extend(status.nodes.iter().filter_map(|node| damaged_log(evidence, node)));
+    findings.extend(status.nodes.iter().filter_map(|node| log_in_doubt(evidence, node)));
     findings.extend(older_proxies(evidence));
     findings.extend(failing_channels(evidence));
     findings.extend(access(evidence));
@@ -108,6 +110,32 @@ fn behind(evidence: &Evidence<'_>, node: &NodeSummary) -> Option<Finding> {
         Finding::of_nodes("replica_behind", Warning, &[node.id], text, remedy)
             .affecting(shards.iter().copied()),
     )
+}
+
+fn damaged_log(evidence: &Evidence<'_>, node: &NodeSummary) -> Option<Finding> {
+    let damage = &evidence.poll.of_node(node.id)?.log_damage;
+    let remedy = "check the disk and the memory of the machine, or replace it; the other nodes restore the lost entries";
+    (!damage.is_empty())
+        .then(|| Finding::of_nodes("log_damaged", Warning, &[node.id], damage.clone(), remedy))
+}
+
+/// Beside a leader, the doubt ends by itself.
+fn log_in_doubt(evidence: &Evidence<'_>, node: &NodeSummary) -> Option<Finding> {
+    let replicas = &evidence.poll.of_node(node.id)?.replicas;
+    let waits = |shard: &&ShardSummary| {
+        shard.state == ShardHealth::Down
+            && replicas
+                .iter()
+                .any(|one| one.shard == shard.id && one.doubts_tail && one.voters.contains(&node.id))
+    };
+    let shards: Vec<&ShardSummary> = evidence.status.shards.iter().filter(waits).collect();
+    let names = named("shard", &shards.iter().map(|shard| &shard.name).collect::<Vec<_>>());
+    let text = format!(
+        "in {names}, it votes only once all voters answer, because one of them may have the lost writes"
+    );
+    let remedy = "start the nodes that are down; if they are lost for good, see `meridian recover --help`";
+    (!shards.is_empty())
+        .then(|| Finding::of_nodes("log_in_doubt", Critical, &[node.id], text, remedy).affecting(shards))
 }
 
 fn not_compared(evidence: &Evidence<'_>) -> Option<Finding> {

@@ -97,6 +97,17 @@ impl Reports {
 }
 
 #[test]
+fn a_damaged_log_is_named_and_a_doubt_only_while_it_keeps_a_shard_down() {
+    let mut reports = Reports::new();
+    reports.node(2).log_damage = "damaged at offset 64".to_owned();
+    reports.node(2).replicas[1].doubts_tail = true;
+    reports.node(2).replicas[1].voters = vec![1, 2, 3];
+    assert_eq!(reports.findings(), ["warning: the disk of node 2 has damaged its log"]);
+    reports.poll.statuses.insert(NodeId(1), None);
+    assert!(reports.findings().contains(&"critical: node 2 may have lost the end of its log".to_owned()));
+}
+
+#[test]
 fn a_voter_is_behind_unless_its_disk_explains_that() {
     let mut reports = Reports::new();
     reports.node(3).replicas[1].applied_index = 40_000;

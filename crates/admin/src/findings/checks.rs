@@ -31,6 +31,10 @@ checks! {
     "disk_full": "the disk of {} is full";
     /// Warning, or critical if a shard has no leader: an error has stopped a replica.
     "replica_stopped": "a replica on {} has stopped";
+    /// Warning, until the node's next start: its start has found the end of its log damaged, and no crash explains that.
+    "log_damaged": "the disk of {} has damaged its log";
+    /// Critical: a shard has no leader, and a voter whose log was cut at its start waits for all others.
+    "log_in_doubt": "{} may have lost the end of its log";
     /// Critical: a shard has had no leader for a second, and no other finding explains it.
     "shard_down": "no leader serves {}";
     /// Critical: a consistency check has found a difference.

@@ -79,8 +79,9 @@ pub(super) fn leaderless_groups(
             |(_, replica)| replica.voters.iter().map(|node| NodeId(*node)).collect(),
         );
         let meets_every_quorum = |voters: &BTreeSet<NodeId>| {
-            let intact =
-                replicas.iter().filter(|(_, replica)| replica.last_index > 0 && !replica.lost_acked_data);
+            let intact = replicas.iter().filter(|(_, replica)| {
+                replica.last_index > 0 && !replica.lost_acked_data && !replica.doubts_tail
+            });
             let present = intact.filter(|(node, _)| voters.contains(node)).count();
             // Every quorum that acknowledged a write includes a survivor.
             present + voters.len() / 2 + 1 > voters.len()
@@ -88,7 +89,16 @@ pub(super) fn leaderless_groups(
         let is_in_memory = info.guaranteed_durability() == Durability::Memory;
         // A replica that was reset after a loss votes only for the new history, which the lost nodes may have held alone.
         let is_reset = |node: NodeId| is_in_memory && logs.iter().all(|log| log.node != node);
-        let present = by_log.iter().filter(|node| held.contains_key(node) && !is_reset(**node)).count();
+        // A voter in doubt waits for the lost ones until the meta group has dismissed them.
+        let waits = |node: NodeId| {
+            shard == ShardId::META
+                && !by_log.is_disjoint(lost)
+                && replicas.iter().any(|(holder, replica)| *holder == node && replica.doubts_tail)
+        };
+        let present = by_log
+            .iter()
+            .filter(|node| held.contains_key(node) && !is_reset(**node) && !waits(**node))
+            .count();
         let changing = best.is_some_and(|(_, replica)| replica.changing);
         let settled = best.is_some() && !changing && by_map == by_log;
         let is_closed =
@@ -275,6 +285,23 @@ mod tests {
     fn a_survivor_from_a_disk_image_may_lack_acknowledged_writes() {
         let held = [(1, HeldReplica { lost_acked_data: true, ..replica(4, 9, &[1, 2], false) })];
         assert!(assess(&[1, 2], &held)[0].to_string().contains("even acknowledged ones"));
+    }
+
+    #[test]
+    fn only_the_meta_group_needs_a_recovery_if_a_voter_in_doubt_waits_for_a_lost_one() {
+        let voters = [1, 2, 3];
+        let replicas = voters.map(|node| (NodeId(node), ReplicaRole::Voter)).into();
+        let info = ShardInfo { replicas, ..ShardInfo::default() };
+        let map = ClusterMap {
+            shards: [(ShardId::META, info.clone()), (ShardId(1), info)].into(),
+            ..ClusterMap::default()
+        };
+        let of_both = |doubts_tail| {
+            Vec::from([0, 1].map(|shard| HeldReplica { shard, doubts_tail, ..replica(4, 9, &voters, false) }))
+        };
+        let held = [(NodeId(1), of_both(true)), (NodeId(2), of_both(false))].into();
+        let found = leaderless_groups(&map, &held, &BTreeMap::new(), &[NodeId(3)].into());
+        assert_eq!([found[0].is_explained(), found[1].is_explained()], [true, false]);
     }
 
     #[test]

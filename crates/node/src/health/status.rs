@@ -96,6 +96,7 @@ pub(crate) fn of(process: &NodeProcess) -> StatusResponse {
         status.draining = member.is_draining();
         let LocalReplicas { conditions, log, .. } = &*member.local_replicas;
         status.disk_full = conditions.is_disk_full_here();
+        status.log_damage = log.damage().unwrap_or_default().to_owned();
         let stalled = conditions.stall.observe(log.writing_after(), Instant::now());
         status.disk_stalled_ms = stalled.map(|stalled| stalled.as_millis() as u64);
         // A stalled disk may not answer this either.
@@ -152,6 +153,7 @@ fn replica(member: &Member, shard: ShardId, group: &Group) -> ReplicaStatus {
         serves: (status.role == RaftRole::Leader).then(|| group.can_propose()),
         memory_bytes: figures.map_or(0, |figures| figures.totals.memory_bytes as u64),
         forgetful: status.lost_acked_data,
+        doubts_tail: status.doubts_tail,
         failure: status.failure.unwrap_or_default(),
         consistency: member.checker.status(shard),
         prepared_transactions: figures.map_or(0, |figures| figures.prepared_transactions),

@@ -37,6 +37,7 @@ pub(super) fn replicas(member: &Member) -> ListReplicasResponse {
             changing: status.changing,
             leads: group.can_propose(),
             lost_acked_data: status.lost_acked_data,
+            doubts_tail: status.doubts_tail,
         }
     });
     let is_retiring = !member.local_replicas.retiring.lock().is_empty();
