@@ -7,9 +7,11 @@
 //!
 //! Everything runs on one thread, and everything random comes from the seed: the same seed gives the same [`Trace`].
 
+mod ambush;
 mod blows;
 mod client;
 pub mod control;
+mod damage;
 mod draw;
 mod history;
 pub mod invariants;
@@ -22,7 +24,9 @@ mod trace;
 mod workload;
 mod world;
 
+pub use ambush::AMBUSH_SEEDS;
 pub use blows::{Blow, Planned, Step};
+pub use damage::Damage;
 pub use run::{Failure, Report, run};
 pub use scenario::{FIRST_CROSS_SHARD_SEED, Fault, SEARCH_SEEDS, Scenario, Stop};
 pub use trace::Trace;

@@ -24,7 +24,7 @@ pub(crate) use managed::master_keys;
 /// How long an order may be tried again.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Where a node has its data.
-const DATA: &str = "/data";
+pub(crate) const DATA: &str = "/data";
 
 /// What a node is told to do.
 #[derive(Clone, Debug)]
@@ -60,7 +60,12 @@ pub(crate) async fn live(world: Arc<World>, node: NodeId) -> turmoil::Result {
         && disk.list(Path::new("/")).is_ok()
     {
         let what = format!("node {node}: {error}");
-        world.demand(Err(Violation::new("a node starts on what a crash left", what)));
+        if world.damaged.lock().contains_key(&node) {
+            world.note(format!("refused: {what}"));
+            world.refused.lock().insert(node);
+        } else {
+            world.demand(Err(Violation::new("a node starts on what a crash left", what)));
+        }
     }
     std::future::pending().await
 }

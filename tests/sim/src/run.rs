@@ -16,6 +16,7 @@ use meridian_topology::{NodeId, ShardId};
 
 use crate::{
     blows::{Planned, Watch},
+    damage::Damage,
     draw::Draw,
     invariants::{
         Violation, acknowledged_stays, linearizable, no_divergence, no_late_writes, progress, serializable,
@@ -321,6 +322,9 @@ impl Driver {
             Fault::Stop(node, Stop::Kill) => self.stop(node, SimDisk::kill),
             Fault::Stop(node, Stop::Asked) => self.order(node, Order::ShutDown),
             Fault::Start(node) => self.start(node),
+            Fault::Damage(node, damage) => self.damage(node, damage),
+            Fault::Repair(node) => self.repair(node),
+            Fault::Distance(a, b, one_way) => self.sim.set_link_latency(node_name(a), node_name(b), one_way),
             Fault::SlowSync(node, delay) => self.world.disk(node).set_sync_delay(delay),
             Fault::Skew(node, skew) => self.world.skew(node).set_ms(skew),
             Fault::Latency(longest) => self.sim.set_max_message_latency(longest),
@@ -415,6 +419,23 @@ impl Driver {
     fn start(&mut self, node: NodeId) {
         self.stop(node, SimDisk::kill);
         self.sim.bounce(node_name(node));
+    }
+
+    fn damage(&self, node: NodeId, damage: Damage) {
+        let original = damage.inflict(&*self.world.disk(node).mount()).expect("a stopped node's disk works");
+        if let Some(original) = original {
+            self.note(format!("damaged: {} at {}", original.path.display(), original.offset));
+            self.world.damaged.lock().insert(node, original);
+        }
+    }
+
+    fn repair(&mut self, node: NodeId) {
+        if self.world.refused.lock().remove(&node) {
+            self.stop(node, SimDisk::kill);
+            let original = self.world.damaged.lock().remove(&node).expect("only a damaged node may refuse");
+            original.restore(&*self.world.disk(node).mount()).expect("a stopped node's disk works");
+            self.start(node);
+        }
     }
 
     /// Ends all faults.

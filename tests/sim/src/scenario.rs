@@ -8,7 +8,7 @@ use meridian_topology::{
     CrossShard, DatabaseId, NodeId, Placement, Region, ShardId, SlotMap, SlotRange, Survive,
 };
 
-use crate::{blows::Planned, draw::Draw};
+use crate::{blows::Planned, damage::Damage, draw::Draw};
 
 /// Where nodes are, in turn, if the database moves.
 const REGIONS: [&str; 3] = ["a", "b", "c"];
@@ -21,7 +21,7 @@ pub const SEARCH_SEEDS: [Range<u64>; 2] =
     [400_000..FIRST_CROSS_SHARD_SEED, 2_700_000..crate::control::FIRST_POWER_SEED];
 
 /// Faults begin when the cluster has had time to start.
-const FAULTS_BEGIN: Duration = Duration::from_secs(2);
+pub(crate) const FAULTS_BEGIN: Duration = Duration::from_secs(2);
 
 /// How a node comes to its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,6 +51,12 @@ pub enum Fault {
     Stop(NodeId, Stop),
     /// It starts again.
     Start(NodeId),
+    /// The disk of a stopped node is damaged.
+    Damage(NodeId, Damage),
+    /// If the node has refused to start since, its file is put back, and it starts again.
+    Repair(NodeId),
+    /// Every message between two nodes takes so long.
+    Distance(NodeId, NodeId, Duration),
     /// Syncs of a node's disk take so long.
     SlowSync(NodeId, Duration),
     /// A node's clock is so many milliseconds off.
@@ -232,6 +238,7 @@ impl Scenario {
         scenario.skewed = faults.iter().any(|(_, fault)| matches!(fault, Fault::Skew(..)));
         scenario.faults = faults;
         scenario.add_blows();
+        scenario.set_ambush();
         scenario
     }
 

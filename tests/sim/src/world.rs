@@ -25,6 +25,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 
 use crate::{
+    damage::Original,
     draw::Draw,
     history::History,
     invariants::{
@@ -108,6 +109,9 @@ pub(crate) struct World {
     pub(crate) carried: Mutex<CarriedSession>,
     /// The shards that have passed the consistency check at the end.
     pub(crate) checked: Mutex<BTreeSet<ShardId>>,
+    /// The nodes with a damaged file, and those of them that have refused to start.
+    pub(crate) damaged: Mutex<BTreeMap<NodeId, Original>>,
+    pub(crate) refused: Mutex<BTreeSet<NodeId>>,
     violations: Mutex<Vec<Violation>>,
     /// How often hosts with a node have started.
     lives: Mutex<BTreeMap<String, u32>>,
@@ -140,6 +144,8 @@ impl World {
             session: Mutex::default(),
             carried: Mutex::default(),
             checked: Mutex::default(),
+            damaged: Mutex::default(),
+            refused: Mutex::default(),
             violations: Mutex::default(),
             lives: Mutex::default(),
             disks: SimDisks::new(Draw::new(scenario.seed, 2).next_u64()),

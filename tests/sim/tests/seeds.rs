@@ -1,7 +1,7 @@
 //! Runs seeds, each in a process of its own: those asked for, and those that once failed.
 //!
 //! `MERIDIAN_SIM_SEEDS` is how many, `MERIDIAN_SIM_FIRST` the first of them. Several seeds bring as many scenarios of the
-//! control plane, of power failures and combined ones along, and fewer of point-in-time restore, search and transactions over shards.
+//! control plane, of power failures, of ambushes and combined ones along, and fewer of point-in-time restore, search and transactions over shards.
 
 use std::{
     fs, io,
@@ -17,7 +17,7 @@ use std::{
 };
 
 use meridian_tests_sim::{
-    FIRST_CROSS_SHARD_SEED, SEARCH_SEEDS,
+    AMBUSH_SEEDS, FIRST_CROSS_SHARD_SEED, SEARCH_SEEDS,
     control::{
         FIRST_COMBINED_SEED, FIRST_LARGE_SEED, FIRST_POWER_SEED, FIRST_QUIET_SEED, FIRST_REGIONS_SEED,
         FIRST_RESTORE_SEED, FIRST_SEED, FIRST_SWEEP_SEED,
@@ -142,6 +142,7 @@ fn requested_seeds() -> Vec<u64> {
             seeds.extend((range.start + first..range.end).take(count.div_ceil(SEEDS_PER_SEARCH) as usize));
         }
         seeds.extend((FIRST_CROSS_SHARD_SEED + first..).take(count.div_ceil(SEEDS_PER_CROSS_SHARD) as usize));
+        seeds.extend((AMBUSH_SEEDS.start + first..AMBUSH_SEEDS.end).take(count as usize));
         seeds.extend(FIRST_SEED + first..FIRST_SEED + first + count);
         seeds.extend((FIRST_COMBINED_SEED + first..).take(count as usize));
         seeds.extend((FIRST_POWER_SEED + first..).take(count as usize));

@@ -39,7 +39,17 @@ pub(super) async fn recover(operator: &mut Operator) -> Result<(), Violation> {
         |voters: &[u64]| 2 * voters.iter().filter(|node| survives(NodeId(**node))).count() > voters.len();
     let leads = |replica: &HeldReplica| replica.leads && has_majority(&replica.voters);
     // The command leaves a group alone whose majority survives: it has to elect a leader by itself.
+    // A voter in doubt waits for the lost ones until they are dismissed, which only the meta group can do.
+    let doubts = |node: &u64| {
+        let host = host_of(&map, NodeId(*node));
+        held[&ShardId::META].iter().any(|(holder, replica)| Some(*holder) == host && replica.doubts_tail)
+    };
+    let waits = |voters: &[u64]| {
+        let left: Vec<&u64> = voters.iter().filter(|node| survives(NodeId(**node))).collect();
+        left.len() < voters.len() && 2 * left.into_iter().filter(|node| !doubts(node)).count() <= voters.len()
+    };
     let can_elect = |shard: &ShardId| match best(&held, *shard) {
+        Some((_, replica)) if *shard == ShardId::META && waits(&replica.voters) => false,
         Some((_, replica)) => !replica.changing && has_majority(&replica.voters),
         None => has_majority(&map.shards[shard].voters().map(|node| node.0).collect::<Vec<_>>()),
     };
