@@ -11,8 +11,8 @@ use crate::{
 };
 
 const MARKER: &[u8] = b"the last write";
-/// Longer than any wait for an unclean election.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Longer than an unclean election waits for a silent voter.
+const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Flips a bit of [`MARKER`] in the log of a stopped node.
 fn damage(cluster: &Cluster, node: u64) {
