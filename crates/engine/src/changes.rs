@@ -23,6 +23,6 @@ pub use merge::{FeedMerger, FeedWait};
 pub use position::FeedPosition;
 pub(crate) use recorder::{Recorder, price_of_value};
 pub use replay::{Replay, ReplayError, ReplayStep};
-pub(crate) use replay::{extend, restore};
+pub(crate) use replay::{decode, restore};
 pub(crate) use short_form::{ShortForm, is_short_form};
 pub use tenure::ReplayBase;

@@ -200,6 +200,7 @@ fn other_parts(store: &Store, sessions: &Sessions, time_ms: u64, mut each: impl 
         }
     };
     part("time", &|out| out.extend(time_ms.to_le_bytes()));
+    part("real time", &|out| shared.real_time.encode(out));
     part("settings", &|out| shared.settings.encode(out));
     part("settings of databases", &|out| Store::encode_own_settings(&store.databases, out));
     part("limits of work", &|out| Store::encode_work_limits(&store.databases, out));

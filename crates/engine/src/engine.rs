@@ -39,6 +39,7 @@ use crate::{
     keyspace::{Database, Keyspace, LocatedKeys, Size, Store, prefetch_keys},
     lazy_free::LazyFree,
     observer::Observer,
+    real_time::RealTime,
     running::RunningScripts,
     session::Sessions,
     snapshot::{WHOLE, Walk},
@@ -244,6 +245,8 @@ impl Engine {
         let shared = &mut self.store.shared;
         shared.full = false;
         shared.format = entry.format;
+        shared.real_time = entry.real_time.unwrap_or(shared.real_time);
+        shared.changes.real_time = shared.real_time;
         shared.key_watch.waiters.begin_entry(entry.claims);
         shared.transactions.begin_entry(self.index, self.time_ms);
         shared.versions.begin_entry(self.index);
@@ -354,6 +357,11 @@ impl Engine {
     /// The time of the last entry. It never decreases.
     pub fn time_ms(&self) -> u64 {
         self.time_ms
+    }
+
+    /// The relation of the shard's time to the real time, as the log has it.
+    pub fn real_time(&self) -> RealTime {
+        self.store.shared.real_time
     }
 
     /// The log index of the last entry.

@@ -1,10 +1,11 @@
 //! Encodes and parses a Raft log entry: a header followed by sections of command records.
 //!
-//! Layout, little endian: `format u8 | time_ms u64 | seed u64 | admitted u64 | claims u32 | session u64 per claim`,
-//! then per section `database u32 | session u64 | first_sequence u64 | watermark u64 | count u32 | slot version u64 |
-//! lane u32 | length u32 | command records`. Format 1 has no slot version and no lane, formats 1 to 4 have no
-//! `admitted` (see [`Builder::admit`]), and formats 1 to 5 have no claims (see [`Builder::claim`]). From format 6 on,
-//! the highest bit of `count` marks a section of [`Builder::recorded_section`].
+//! Layout, little endian: `format u8 | time_ms u64 | seed u64 | admitted u64 | real time u64 | claims u32 | session u64 per
+//! claim`, then per section `database u32 | session u64 | first_sequence u64 | watermark u64 | count u32 | slot version
+//! u64 | lane u32 | length u32 | command records`. Format 1 has no slot version and no lane, formats 1 to 4 have no
+//! `admitted` (see [`Builder::admit`]), formats 1 to 5 have no claims (see [`Builder::claim`]), and formats 1 to 7 have no
+//! real time (see [`Builder::real_time`]). From format 6 on, the highest bit of `count` marks a section of
+//! [`Builder::recorded_section`].
 //! An entry without sections is a tick: it only advances time. The leader encodes an entry once, and the bytes are the
 //! same on disk and on every replica.
 //!
@@ -15,10 +16,14 @@ use bytes::Bytes;
 use meridian_command::wire::Records;
 use meridian_topology::{DatabaseId, Feature, Format};
 
+use crate::RealTime;
+
 /// Bytes of format, time and seed: the same in every format.
 const HEADER_BYTES: usize = 17;
 /// The number of claims that stands for all sessions.
 const ALL_CLAIMED: u32 = u32::MAX;
+/// The real time of an entry that keeps that of the previous one.
+const SAME_REAL_TIME: u64 = u64::MAX;
 /// The bit of a section's count that marks its changes as recorded.
 const RECORDED: u32 = 1 << 31;
 /// The most sessions that an entry can name in [`Builder::claim`].
@@ -33,6 +38,7 @@ pub(crate) fn format_byte(format: Format) -> u8 {
 fn header_bytes(format: Format) -> usize {
     HEADER_BYTES
         + 8 * usize::from(format.has(Feature::Budgets))
+        + 8 * usize::from(format.has(Feature::RealTimes))
         + 4 * usize::from(format.has(Feature::ClaimedWaiters))
 }
 
@@ -122,6 +128,14 @@ impl Builder {
     pub fn admit(&mut self, index: u64) {
         if self.format.has(Feature::Budgets) {
             self.bytes[HEADER_BYTES..HEADER_BYTES + 8].copy_from_slice(&index.to_le_bytes());
+        }
+    }
+
+    /// Sets the relation of the shard's time to the real time, from this entry on. Without this call, and before format 8,
+    /// the entry keeps it.
+    pub fn real_time(&mut self, real_time: RealTime) {
+        if self.format.has(Feature::RealTimes) {
+            self.bytes[HEADER_BYTES + 8..][..8].copy_from_slice(&real_time.to_bits().to_le_bytes());
         }
     }
 
@@ -269,6 +283,8 @@ pub(crate) struct Entry<'a> {
     pub(crate) header: Header,
     /// The log index up to which overruns are cleared; set by [`Builder::admit`].
     pub(crate) admitted: u64,
+    /// Set by [`Builder::real_time`].
+    pub(crate) real_time: Option<RealTime>,
     /// The sessions whose blocked clients the entry may serve, little endian; `None` for all. Set by [`Builder::claim`].
     pub(crate) claims: Option<&'a [[u8; 8]]>,
     sections: &'a [u8],
@@ -286,8 +302,14 @@ impl<'a> Entry<'a> {
         };
         let admitted =
             if format.has(Feature::Budgets) { u64::from_le_bytes(take(&mut rest)?) } else { u64::MAX };
+        let bits = if format.has(Feature::RealTimes) {
+            u64::from_le_bytes(take(&mut rest)?)
+        } else {
+            SAME_REAL_TIME
+        };
+        let real_time = (bits != SAME_REAL_TIME).then(|| RealTime::from_bits(bits));
         let claims = if format.has(Feature::ClaimedWaiters) { take_claims(&mut rest)? } else { None };
-        let entry = Entry { format, header, admitted, claims, sections: rest };
+        let entry = Entry { format, header, admitted, real_time, claims, sections: rest };
         let mut sections = entry.sections();
         while sections.next()?.is_some() {}
         Ok(entry)
@@ -375,7 +397,7 @@ mod tests {
             lane: 8,
         };
         let without_lane = SectionHead { slot_version: 0, lane: 0, ..whole };
-        for (format, head) in [(1, without_lane), (2, whole), (5, whole), (6, whole)] {
+        for (format, head) in [(1, without_lane), (2, whole), (5, whole), (6, whole), (8, whole)] {
             let format = Format::from(format);
             let mut builder = Builder::with_format(format, header);
             assert!(builder.is_empty());

@@ -67,6 +67,7 @@ use crate::{
     lazy_free::LazyFree,
     local::Footprint,
     rdb,
+    real_time::RealTime,
     scripts::Scripts,
     settings::EngineSettings,
     slot_move::{Home, SlotCopy},
@@ -147,6 +148,8 @@ pub(crate) struct StoreContext {
     /// A lower bound on the shard's time, from the command that set it on, so that keys that had expired on another
     /// shard stay expired.
     pub(crate) time_min_ms: u64,
+    /// Converts the expiries that enter or leave the shard.
+    pub(crate) real_time: RealTime,
     /// Identifies the last entry among those of all logs; 0 until this engine has applied one.
     pub(crate) revision: u64,
     /// Whether the current entry gives all databases its revision.
@@ -247,6 +250,7 @@ impl Store {
             format: Format::FIRST,
             changed: false,
             time_min_ms: 0,
+            real_time: RealTime::default(),
             revision: 0,
             revises_all: false,
             written: Vec::new(),

@@ -28,6 +28,7 @@ mod local;
 mod observer;
 mod random;
 mod rdb;
+mod real_time;
 mod running;
 mod scripts;
 mod search;
@@ -76,6 +77,7 @@ pub use rdb::{
     Dialect, Plain, PlainArray, PlainConsumer, PlainField, PlainGroup, PlainJson, PlainPending,
     PlainProducers, PlainStream, RdbError, RdbFile, RdbItem,
 };
+pub use real_time::RealTime;
 pub use running::RunningScripts;
 pub use slot_move::{
     CopyPosition, NoSuchSlotMove, SlotAssignment, SlotCopyError, SlotMoveChunk, SlotMoveOrder, SlotMoveReply,

@@ -30,7 +30,7 @@ pub use copy::SlotCopyError;
 pub(crate) use home::{Home, HostingState, SlotHold};
 pub use importing::CopyPosition;
 pub(crate) use importing::{ImportPosition, ImportProgress, Importing};
-pub(crate) use items::{SlotMoveItem, StreamStatistics, items};
+pub(crate) use items::{SlotMoveItem, StreamStatistics, expiry_of, items, put_clock};
 pub use order::{SlotMoveOrder, SlotMoveReply};
 pub(crate) use order::{empties, put_runs, runs};
 pub use source::{NoSuchSlotMove, SlotMoveChunk};

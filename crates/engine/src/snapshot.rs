@@ -70,3 +70,5 @@ const CATALOGS: u8 = 51;
 const WORK_LIMITS: u8 = 52;
 /// The recent changes of the databases that use WATCH. Follows [`KEY_WATCH`]. Since format 7.
 const RECENT_CHANGES: u8 = 53;
+/// The relation of the shard's time to the real time; omitted if there is no lead. Since format 8.
+const REAL_TIME: u8 = 60;

@@ -6,6 +6,8 @@
 //! keeps the time it last received and includes it in its reports, so a new leader continues from it. Only after all
 //! nodes were down does it restart from the median wall clock.
 //!
+//! The leader also tells the nodes the *lead* of the cluster time over the median, by which shards convert absolute times.
+//!
 //! Times are in microseconds. A running clock is stored as its offset from this machine's monotonic ("steady") clock.
 
 use std::{collections::BTreeMap, time::Duration};
@@ -18,7 +20,7 @@ use crate::liveness::LIVENESS_TIMEOUT;
 
 /// Two clocks disagree if they differ by more than this.
 const OFFSET_MAX_US: i64 = 1_000_000;
-/// The cluster time is slewed by at most the elapsed time divided by this.
+/// The cluster time is slewed by at most the elapsed time divided by this. The engine's `RealTime` relies on this rate.
 const SLEW_RATE_DIVISOR: u64 = 100;
 /// At most this much of a gap between two reports counts as elapsed time for slewing.
 const SLEW_WINDOW_MAX_US: u64 = 1_000_000;
@@ -61,6 +63,8 @@ pub(crate) struct ClusterClock {
     began: u64,
     /// The cluster time, as an offset from the steady clock; `None` until it is established.
     time: Option<i64>,
+    /// How far that is ahead of the upper median, which one slow clock cannot lower; `None` until it is measured.
+    lead: Option<u64>,
     drawn: u64,
     nodes: BTreeMap<NodeId, ClockReport>,
 }
@@ -111,9 +115,11 @@ impl ClusterClock {
         self.nodes.retain(|_, reports| u128::from(now.steady.saturating_sub(reports.at)) < heard_max);
         if self.time.is_none() {
             self.time = self.beginning(nodes, now);
+            self.lead = self.time.map(|_| 0);
         }
         let Some((low, high)) = self.middle(nodes, true) else { return ClockVerdict::default() };
         self.slew(low, high, now);
+        self.lead = self.time.map(|time| time.saturating_sub(high).max(0).cast_unsigned());
         match wall {
             Some(WallClockOffset { ahead, compared: true }) => self.judge(ahead, low, high, nodes),
             _ => ClockVerdict::default(),
@@ -127,6 +133,7 @@ impl ClusterClock {
             held_us: steady.saturating_sub(received.steady),
             offset_ms: verdict.offset_ms,
             wrong: verdict.wrong,
+            lead_us: self.lead,
         }
     }
 

@@ -110,6 +110,7 @@ impl Shards {
         let mut response = InspectResponse {
             node: node.0,
             now_ms,
+            lead_ms: self.clock().lead_us().unwrap_or(0).div_ceil(1000),
             series: stored.series(request),
             is_redacted: !shows_keys,
             data_bytes: self.data_bytes(),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use futures_util::future::try_join_all;
 use meridian_cipher::DataKey;
 use meridian_engine::{ChangeBatch, DataChange, RdbItem, Replay, ReplayError, ReplayStep};
-use meridian_rt::random;
+use meridian_rt::{clock, random};
 use meridian_topology::{DatabaseId, SLOT_COUNT, ShardId, Slot, SlotRange, all_slots};
 
 use super::{catalog::INDEXES_IN_FLIGHT, chain::Chain};
@@ -268,7 +268,8 @@ impl Pass<'_> {
 
 /// The items of a pass that have not expired by `time_ms`. Only the first pass has the function libraries.
 pub(super) fn items(slots: SlotRange, replay: &Replay, time_ms: u64) -> impl Iterator<Item = RdbItem> {
+    // Expiries are real times, and `time_ms` is in the future if its shard had a lead.
     replay
-        .items(time_ms)
+        .items(time_ms.min(clock::wall_ms()))
         .filter(move |item| slots.first.number() == 0 || !matches!(item, RdbItem::Library(_)))
 }

@@ -1,4 +1,4 @@
-//! The cluster time, by which a restore judges whether a key has expired. The clock of its own machine may be wrong.
+//! The real time of the cluster, by which a restore judges whether a key has expired. The clock of its own machine may be wrong.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::BackupError;
 /// How long the node may take to answer.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// One reading of the cluster time, which a monotonic clock continues. It is never ahead of the cluster's.
+/// One reading of the cluster time without its lead, which a monotonic clock continues. It is never ahead of the cluster's.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ClusterClock {
     read_ms: u64,
@@ -24,7 +24,8 @@ impl ClusterClock {
     pub(super) async fn read(node: &NodeClient, cluster: ClusterId) -> Result<ClusterClock, BackupError> {
         let cluster = bytes_of_u128(cluster.0);
         let request = InspectRequest { cluster, step_ms: 1000, steps: 1, ..InspectRequest::default() };
-        let read_ms = node.call(READ_TIMEOUT, request).await?.now_ms;
+        let response = node.call(READ_TIMEOUT, request).await?;
+        let read_ms = response.now_ms.saturating_sub(response.lead_ms);
         Ok(ClusterClock { read_ms, read_at: Instant::now() })
     }
 

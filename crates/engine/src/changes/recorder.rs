@@ -22,6 +22,7 @@ use crate::{
     budget::{Meter, tally},
     keyspace::{Database, KeyLocation, Record},
     rdb,
+    real_time::RealTime,
     slot_move::put_runs,
     snapshot::{put_bytes, put_varint},
     value::{Amount, ValueRef},
@@ -51,6 +52,8 @@ pub(crate) fn price_of_value(value: &ValueRef<'_>, amount: Amount) -> usize {
 /// Writes the change records of a shard. It is local to the replica.
 #[derive(Debug, Default)]
 pub(crate) struct Recorder {
+    /// Converts expiries, which records have in real time.
+    pub(crate) real_time: RealTime,
     /// Whether changes are recorded at this moment. While it is false, nothing is unrecorded.
     is_on: bool,
     /// Whether any database is recorded or charged.
@@ -205,7 +208,8 @@ impl Recorder {
 
     /// A recorder that charges for the changes of the current database like this one, and keeps no record.
     pub(crate) fn for_trial(&self, database: &Database) -> Recorder {
-        let mut recorder = Recorder { may_charge: self.may_charge, ..Recorder::default() };
+        let mut recorder =
+            Recorder { may_charge: self.may_charge, real_time: self.real_time, ..Recorder::default() };
         recorder.declare(self.is_charged);
         recorder.enter(database, self.stamp.time_ms);
         recorder
@@ -413,7 +417,8 @@ impl Recorder {
         if let Some(on_long) = meter.on_long().filter(|_| self.current.bytes.len() + estimate > LONG_BYTES) {
             on_long();
         }
-        let (payload, _) = tally::aside(|| rdb::write(&rdb::plain(value, 0)));
+        let plain = || rdb::plain(value, 0).map_expiries(|at_ms| self.real_time.to_real(at_ms));
+        let (payload, _) = tally::aside(|| rdb::write(&plain()));
         self.put_value(kind::VALUE, db_index, key, &payload, record.expiry());
     }
 
@@ -427,6 +432,7 @@ impl Recorder {
 
     #[inline]
     fn put_value(&mut self, kind: u8, db_index: u8, key: &[u8], value: &[u8], expiry: Option<u64>) {
+        let expiry = expiry.map(|at_ms| self.real_time.to_real(at_ms));
         let Some(out) = self.begin(kind, db_index, key.len() + value.len()) else { return };
         put_bytes(out, key);
         put_varint(out, expiry.unwrap_or(0));

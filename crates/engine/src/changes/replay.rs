@@ -186,7 +186,7 @@ impl Replay {
             match extends {
                 true => extend(writer, key, payload),
                 // A time of 0 is due even on the scratch clock.
-                false => restore(writer, key, payload, expires_at.map(|at_ms| at_ms.max(1))),
+                false => restore(writer, key, decode(payload)?, expires_at.map(|at_ms| at_ms.max(1))),
             }
         });
         loaded.map_err(|_| ReplayError::Value(name.clone()))
@@ -302,23 +302,24 @@ fn with_writer<R>(store: &mut Store, write: impl FnOnce(&mut Writer<'_>) -> R) -
     outcome
 }
 
-fn decode(payload: &[u8]) -> Result<Plain, ReplyError> {
+/// Decodes a DUMP payload.
+pub(crate) fn decode(payload: &[u8]) -> Result<Plain, ReplyError> {
     Plain::of_payload(payload).ok_or(ReplyError::PAYLOAD)
 }
 
 /// Adds the elements of a DUMP payload to a key's collection.
-pub(crate) fn extend(writer: &mut Writer<'_>, key: Key<'_>, payload: &[u8]) -> Result<(), ReplyError> {
+fn extend(writer: &mut Writer<'_>, key: Key<'_>, payload: &[u8]) -> Result<(), ReplyError> {
     rdb::extend(writer, key, &decode(payload)?)
 }
 
-/// Sets a key to the value of a DUMP payload, including its expired fields.
+/// Sets a key to a value, including its expired fields.
 pub(crate) fn restore(
     writer: &mut Writer<'_>,
     key: Key<'_>,
-    payload: &[u8],
+    plain: Plain,
     expiry: Option<u64>,
 ) -> Result<(), ReplyError> {
-    let value = rdb::restored(decode(payload)?, 0, writer.settings()).map_err(|_| ReplyError::PAYLOAD)?;
+    let value = rdb::restored(plain, 0, writer.settings()).map_err(|_| ReplyError::PAYLOAD)?;
     writer.put(key, Record::new(key.bytes, value, expiry));
     Ok(())
 }
@@ -402,7 +403,7 @@ impl Target<'_> {
                 writer.put_string(writer.key(name), value, StringForm::Auto, expires_at);
             }
             KeyChange::Value { payload, expires_at } => {
-                restore(writer, writer.key(name), payload, expires_at)?
+                restore(writer, writer.key(name), decode(payload)?, expires_at)?
             }
             KeyChange::Delete => _ = writer.delete(writer.key(name)),
             KeyChange::Command { command, args, creates } => {

@@ -98,6 +98,11 @@ impl<'a> ShortForm<'a> {
         self.arg(itoa::Buffer::new().format(number).as_bytes())
     }
 
+    /// Adds a time of the shard, as the real time.
+    pub(crate) fn expiry(&mut self, at_ms: u64) -> &mut Self {
+        self.number(self.recorder.real_time.to_real(at_ms))
+    }
+
     pub(crate) fn id(&mut self, id: StreamId) -> &mut Self {
         let mut ms = itoa::Buffer::new();
         let mut seq = itoa::Buffer::new();

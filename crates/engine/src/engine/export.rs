@@ -9,6 +9,7 @@ use crate::{
     digest::Digest,
     keyspace::{DB_COUNT, Keyspace},
     rdb,
+    real_time::{RealTime, ShardTime},
     snapshot::{CorruptSnapshot, LargeRecord, Walk},
 };
 
@@ -24,6 +25,8 @@ pub struct ExportHandle {
     /// Data that had expired by this time is omitted. That is `time_ms`, or 0 for a database that follows, because
     /// later change records may extend the expiry of its data.
     pub expired_ms: u64,
+    /// Converts the expiries, which an export has in real time.
+    pub real_time: RealTime,
     /// See [`ArchiveState::timeline_of`](crate::ArchiveState::timeline_of).
     pub timeline: u64,
     /// The [generation](crate::ArchiveScope::generation) of the archive that has this timeline.
@@ -46,7 +49,7 @@ pub struct ExportHandle {
 pub struct ExportChunk {
     /// Whether the export has a [limit](Engine::limit_copy), and has used only a small part of it.
     pub has_headroom: bool,
-    time_ms: u64,
+    time: ShardTime,
     chunk: Vec<u8>,
     large: VecDeque<LargeRecord>,
     /// The large record that is being encoded piece by piece.
@@ -76,7 +79,7 @@ impl ExportChunk {
     pub fn next_items(&mut self, slots: &BTreeSet<Slot>) -> Option<Result<(Vec<u8>, u64), CorruptSnapshot>> {
         if !self.chunk.is_empty() {
             let chunk = std::mem::take(&mut self.chunk);
-            return Some(rdb::items(&chunk, self.time_ms, |slot| slots.contains(&slot)));
+            return Some(rdb::items(&chunk, self.time, |slot| slots.contains(&slot)));
         }
         loop {
             if let Some(piece) = self.export.as_mut().and_then(Iterator::next) {
@@ -86,7 +89,7 @@ impl ExportChunk {
             let record = self.large.pop_front()?;
             let is_wanted = slots.contains(&slot_of(&record.key));
             if let Some((head, export)) =
-                is_wanted.then(|| rdb::LargeKeyExport::begin(record, self.time_ms)).flatten()
+                is_wanted.then(|| rdb::LargeKeyExport::begin(record, self.time)).flatten()
             {
                 self.export = Some(export);
                 return Some(Ok((head, 1)));
@@ -154,6 +157,7 @@ impl Engine {
             revision: self.store.databases.get(&database.0).map_or(0, |database| database.revision),
             time_ms: self.time_ms,
             expired_ms: if self.fence(database).mode == DatabaseMode::Following { 0 } else { self.time_ms },
+            real_time: self.real_time(),
             libraries: Vec::new(),
             catalog: Vec::new(),
             rdb_version: rdb::VERSION,
@@ -219,7 +223,7 @@ impl Engine {
         let chunk = walk.chunk(&self.store.databases, budget);
         Ok(chunk.map(|chunk| ExportChunk {
             has_headroom: walk.has_headroom(),
-            time_ms: copying.expired_ms,
+            time: ShardTime { now_ms: copying.expired_ms, real_time: copying.real_time },
             chunk,
             large: walk.take_large(),
             export: None,

@@ -100,7 +100,7 @@ impl Engine {
         after: u64,
         budget: usize,
     ) -> Result<Option<(u64, Bytes)>, SlotCopyError> {
-        self.store.next_copy_chunk((database.0, version), after, budget)
+        self.store.next_copy_chunk((database.0, version), self.time_ms, after, budget)
     }
 
     /// The bytes that follow the chunk `after`, if that is the newest and only changes are left.

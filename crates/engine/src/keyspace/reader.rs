@@ -28,6 +28,7 @@ use crate::{
     effect::{Effect, EventClass, KeyAt, is_wanted},
     local::Local,
     random::Random,
+    real_time::ShardTime,
     running::RunningScripts,
     scripts::DatabaseScripts,
     settings::EngineSettings,
@@ -223,6 +224,11 @@ impl<'a> Reader<'a> {
     /// reader's clock.
     pub(crate) fn needs_tick(&self) -> bool {
         self.needs_tick.get()
+    }
+
+    /// The reader's clock, with the conversion of absolute times.
+    pub(crate) fn time(&self) -> ShardTime {
+        ShardTime { now_ms: self.now_ms, real_time: self.shared.real_time }
     }
 
     /// The reader's clock.

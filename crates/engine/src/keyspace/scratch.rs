@@ -9,12 +9,15 @@ use crate::{
     budget::Meter,
     idempotency::{IdempotencyKey, IdempotencyRecord},
     random::Random,
+    real_time::{RealTime, ShardTime},
 };
 
 /// Copies of some keys of one database. Commands behave on them as on the originals.
 pub(crate) struct ScratchStore {
     id: u32,
     store: Store,
+    /// The time of the shard that has the store.
+    time: ShardTime,
 }
 
 impl ScratchStore {
@@ -46,7 +49,7 @@ impl ScratchStore {
             database.script_log = Arc::clone(&real.script_log);
         }
         store.databases.insert(id, database);
-        ScratchStore { id, store }
+        ScratchStore { id, store, time: ShardTime { now_ms, real_time: real_shared.real_time } }
     }
 
     pub(super) fn with_scripts(mut self, real_shared: &StoreContext) -> ScratchStore {
@@ -67,6 +70,12 @@ impl ScratchStore {
     }
 
     pub(crate) fn writer<'a>(&'a mut self, random: &'a Random, meter: &'a Meter, time_ms: u64) -> Writer<'a> {
+        let ShardTime { now_ms, real_time } = self.time;
+        // A program runs at the latest time of its shards, and another may have a larger lead.
+        self.store.shared.real_time = match time_ms > now_ms.saturating_add(RealTime::TOLERANCE_MS) {
+            true => RealTime::of(time_ms, real_time.to_real(now_ms)),
+            false => real_time,
+        };
         let database = self.store.databases.entry(self.id).or_insert_with(|| Database::new(self.id));
         Writer::new(database, &mut self.store.shared, random, meter, time_ms)
     }

@@ -4,16 +4,20 @@ use meridian_command::rdb::{opcode, put_length};
 use meridian_topology::Slot;
 
 use super::{Plain, plain, portable::put_item, write::write};
-use crate::snapshot::{CorruptSnapshot, Input, RunHead, decode_record};
+use crate::{
+    real_time::ShardTime,
+    snapshot::{CorruptSnapshot, Input, RunHead, decode_record},
+};
 
-/// Encodes the keys of one snapshot chunk as RDB records, skipping unwanted slots and keys expired at `time_ms`.
+/// Encodes the keys of one snapshot chunk as RDB records, skipping unwanted slots and keys expired at `time`.
 /// Returns the bytes and the number of keys.
 pub(crate) fn items(
     chunk: &[u8],
-    time_ms: u64,
+    time: ShardTime,
     is_wanted: impl Fn(Slot) -> bool,
 ) -> Result<(Vec<u8>, u64), CorruptSnapshot> {
     let mut out = Vec::with_capacity(chunk.len());
+    let to_real = |at_ms| time.real_time.to_real(at_ms);
     let mut count = 0;
     let mut selected = None;
     let mut input = Input::new(chunk);
@@ -22,10 +26,10 @@ pub(crate) fn items(
         let wanted = is_wanted(run.slot);
         for _ in 0..run.count {
             let record = decode_record(&mut input)?;
-            if !wanted || record.expiry().is_some_and(|at_ms| at_ms <= time_ms) {
+            if !wanted || record.expiry().is_some_and(|at_ms| at_ms <= time.now_ms) {
                 continue;
             }
-            let value = plain(record.value(), time_ms);
+            let value = plain(record.value(), time.now_ms).map_expiries(to_real);
             // All fields of the hash have expired, and it is about to be reclaimed.
             if matches!(&value, Plain::Hash(fields) if fields.is_empty()) {
                 continue;
@@ -37,7 +41,7 @@ pub(crate) fn items(
                 put_length(&mut out, run.db_index.into());
                 selected = Some(run.db_index);
             }
-            put_item(&mut out, record.key(), &write(&value), record.expiry());
+            put_item(&mut out, record.key(), &write(&value), record.expiry().map(to_real));
             count += 1;
         }
     }

@@ -9,6 +9,7 @@ use super::{
 };
 use crate::{
     keyspace::Record,
+    real_time::ShardTime,
     snapshot::LargeRecord,
     value::{
         Cursor, Element, Frozen,
@@ -20,7 +21,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct LargeKeyExport {
     value: Frozen,
-    time_ms: u64,
+    time: ShardTime,
     /// The earliest field expiry of a hash. The other expiries are encoded relative to it.
     earliest: Option<u64>,
     next: Option<ExportCursor>,
@@ -35,18 +36,18 @@ enum ExportCursor {
 
 impl LargeKeyExport {
     /// Returns the header of a key's RDB record and an iterator over its pieces, omitting data that had expired by
-    /// `time_ms`. Returns `None` if the key or all its fields had expired.
-    pub(crate) fn begin(record: LargeRecord, time_ms: u64) -> Option<(Vec<u8>, LargeKeyExport)> {
-        if record.expiry.is_some_and(|at_ms| at_ms <= time_ms) {
+    /// `time`. Returns `None` if the key or all its fields had expired.
+    pub(crate) fn begin(record: LargeRecord, time: ShardTime) -> Option<(Vec<u8>, LargeKeyExport)> {
+        if record.expiry.is_some_and(|at_ms| at_ms <= time.now_ms) {
             return None;
         }
         let mut head = vec![opcode::DATABASE];
         put_length(&mut head, record.db_index().into());
         if let Some(at_ms) = record.expiry {
             head.push(opcode::EXPIRY_MS);
-            head.extend(at_ms.to_le_bytes());
+            head.extend(time.real_time.to_real(at_ms).to_le_bytes());
         }
-        let mut export = LargeKeyExport { value: record.value, time_ms, earliest: None, next: None };
+        let mut export = LargeKeyExport { value: record.value, time, earliest: None, next: None };
         // RDB needs the element count before the elements, so a first pass must count them.
         let (kind, count) = export.survey()?;
         head.push(kind);
@@ -82,8 +83,9 @@ impl LargeKeyExport {
         while let Some(cursor) = next {
             next = self.value.visit(cursor, |element| {
                 found = Some(match element {
-                    Element::Field { expiry: Some(at_ms), .. } if at_ms <= self.time_ms => return,
+                    Element::Field { expiry: Some(at_ms), .. } if at_ms <= self.time.now_ms => return,
                     Element::Field { expiry, .. } => {
+                        let expiry = expiry.map(|at_ms| self.time.real_time.to_real(at_ms));
                         self.earliest = self.earliest.into_iter().chain(expiry).min();
                         if self.earliest.is_some() { kind::HASH_METADATA } else { kind::HASH }
                     }
@@ -102,10 +104,13 @@ impl LargeKeyExport {
     fn put(&self, out: &mut Vec<u8>, element: Element<'_>) {
         match element {
             Element::Item(text) | Element::Member(text) => put_text(out, text),
-            Element::Field { expiry: Some(at_ms), .. } if at_ms <= self.time_ms => {}
+            Element::Field { expiry: Some(at_ms), .. } if at_ms <= self.time.now_ms => {}
             Element::Field { name, value, expiry } => {
                 if let Some(earliest) = self.earliest {
-                    put_length(out, expiry.map_or(0, |at_ms| at_ms - earliest + 1));
+                    put_length(
+                        out,
+                        expiry.map_or(0, |at_ms| self.time.real_time.to_real(at_ms) - earliest + 1),
+                    );
                 }
                 put_text(out, name);
                 put_text(out, value);

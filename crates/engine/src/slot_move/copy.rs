@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use meridian_command::EngineCommand;
-use meridian_topology::{SlotRange, have_slot};
+use meridian_topology::{Feature, SlotRange, have_slot};
 
 use super::{HostingState, items, source::places_from};
 use crate::{
@@ -19,6 +19,7 @@ use crate::{
     keyspace::{DB_COUNT, Database, KeyLocation, Store, StoreContext, Table},
     local::Local,
     rdb::LargeKeyPieces,
+    real_time::ShardTime,
     snapshot::put_varint,
     value::stream::Stream,
 };
@@ -185,7 +186,8 @@ impl SlotCopy {
                                 .iter_mut()
                                 .find(|large| large.db_index == db_index && *large.key == *key);
                             let queue = large.map_or(&mut self.ready, |large| &mut large.changes);
-                            items::put_command(queue.end(), record.time_ms, (db_index, key), command, args);
+                            let time = ShardTime { now_ms: record.time_ms, real_time: shared.real_time };
+                            items::put_command(queue.end(), time, (db_index, key), command, args);
                         }
                         _ => _ = resent.insert(name_of(db_index, place), place),
                     }
@@ -320,6 +322,7 @@ impl SlotCopy {
         &mut self,
         database: &Database,
         shared: &mut StoreContext,
+        now_ms: u64,
         after: u64,
         budget: usize,
     ) -> Result<Option<(u64, Bytes)>, SlotCopyError> {
@@ -332,6 +335,9 @@ impl SlotCopy {
         let mut out = Vec::new();
         put_varint(&mut out, after);
         put_varint(&mut out, sequence);
+        if shared.format.has(Feature::RealTimes) {
+            items::put_clock(&mut out, ShardTime { now_ms, real_time: shared.real_time });
+        }
         let head = out.len();
         let budget = head + budget.max(1);
         // The elements of a piece take the target far longer than their bytes suggest, so a chunk has one.
@@ -490,10 +496,13 @@ impl Store {
     pub(crate) fn next_copy_chunk(
         &mut self,
         (id, version): (u32, u64),
+        now_ms: u64,
         after: u64,
         budget: usize,
     ) -> Result<Option<(u64, Bytes)>, SlotCopyError> {
-        self.with_copy(id, version, |copy, database, shared| copy.chunk(database, shared, after, budget))
+        self.with_copy(id, version, |copy, database, shared| {
+            copy.chunk(database, shared, now_ms, after, budget)
+        })
     }
 
     /// See [`crate::Engine::slot_copy_backlog`].

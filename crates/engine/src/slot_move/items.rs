@@ -2,6 +2,7 @@
 
 use meridian_command::{
     EngineCommand, Protocol,
+    number::parse_u64,
     wire::{self, Record as Call, Records},
 };
 use meridian_topology::Slot;
@@ -12,6 +13,7 @@ use crate::{
     engine::call::name_words,
     idempotency::{self, IdempotencyKey, IdempotencyRecord},
     keyspace::{DB_COUNT, KeyLocation, Record},
+    real_time::{RealTime, ShardTime},
     snapshot::{CorruptSnapshot, Input, decode_record, encode_record, put_bytes, put_varint},
     value::stream::Stream,
 };
@@ -51,6 +53,8 @@ pub(crate) enum SlotMoveItem<'a> {
     },
     /// The encoded catalog of search indexes.
     Catalog(&'a [u8]),
+    /// The source's time, in which the following items have their expiries. Since format 8.
+    Clock(ShardTime),
     /// The source has closed the slots, and has nothing more to send.
     End,
 }
@@ -72,6 +76,7 @@ const PIECE: u8 = 5;
 const STATISTICS: u8 = 6;
 const CATALOG: u8 = 7;
 pub(super) const END: u8 = 8;
+const CLOCK: u8 = 9;
 
 /// Appends a location with its keys.
 pub(super) fn put_place<'r>(
@@ -93,6 +98,12 @@ pub(super) fn put_place<'r>(
     out[count_at..count_at + 4].copy_from_slice(&count.to_le_bytes());
 }
 
+pub(crate) fn put_clock(out: &mut Vec<u8>, time: ShardTime) {
+    out.push(CLOCK);
+    put_varint(out, time.now_ms);
+    put_varint(out, time.real_time.to_bits());
+}
+
 pub(super) fn put_space(out: &mut Vec<u8>, db_index: u8) {
     out.extend_from_slice(&[SPACE, db_index]);
 }
@@ -103,19 +114,30 @@ pub(super) fn put_answer(out: &mut Vec<u8>, name: &IdempotencyKey, answer: &Idem
     idempotency::encode(out, name, answer);
 }
 
+/// Appends the short form of a change record. Its expiry returns to the source's time, which all items have.
 pub(super) fn put_command(
     out: &mut Vec<u8>,
-    time_ms: u64,
+    time: ShardTime,
     (db_index, key): (u8, &[u8]),
     command: EngineCommand,
     args: ChangeArgs<'_>,
 ) {
+    let mut digits = itoa::Buffer::new();
     let mut words: SmallVec<&[u8], 16> = SmallVec::from([key]);
     args.for_each(|arg| words.push(arg));
+    if let Some(at_ms) = expiry_of(command, &words) {
+        words[1] = digits.format(time.real_time.to_shard(at_ms)).as_bytes();
+    }
     let head = wire::Head { command, protocol: Protocol::Resp2, db_index };
     out.push(COMMAND);
-    put_varint(out, time_ms);
+    put_varint(out, time.now_ms);
     wire::encode(out, head, words.iter().copied());
+}
+
+/// The expiry that a short form sets. It follows the key.
+pub(crate) fn expiry_of(command: EngineCommand, args: &[&[u8]]) -> Option<u64> {
+    let has_expiry = matches!(command, EngineCommand::Pexpireat | EngineCommand::Hpexpireat);
+    parse_u64(args.get(1).filter(|_| has_expiry)?)
 }
 
 pub(super) fn put_piece(
@@ -216,6 +238,10 @@ pub(crate) fn items<'a>(input: &mut Input<'a>) -> Result<Vec<SlotMoveItem<'a>>, 
                 SlotMoveItem::Statistics { db_index, key, statistics }
             }
             CATALOG => SlotMoveItem::Catalog(input.bytes()?),
+            CLOCK => SlotMoveItem::Clock(ShardTime {
+                now_ms: input.varint()?,
+                real_time: RealTime::from_bits(input.varint()?),
+            }),
             END => SlotMoveItem::End,
             _ => return Err(CorruptSnapshot::Malformed),
         });

@@ -15,6 +15,7 @@ use crate::{
     chain::Chain,
     key_watch::{Claims, KeyWatch},
     keyspace::{DB_COUNT, Database, Store},
+    real_time::RealTime,
     scripts::Scripts,
     session::Sessions,
     verdict::Verdict,
@@ -137,6 +138,9 @@ impl Restorer {
                 (RestoreState::Records, SCRIPTS) => self.scripts(&mut input)?,
                 (RestoreState::Records, OWN_SETTINGS) => self.store.decode_own_settings(&mut input)?,
                 (RestoreState::Records, super::WORK_LIMITS) => self.store.decode_work_limits(&mut input)?,
+                (RestoreState::Records, super::REAL_TIME) => {
+                    self.store.shared.real_time = RealTime::from_bits(input.u64()?)
+                }
                 (RestoreState::Records, HOMES) => self.store.decode_homes(&mut input)?,
                 (RestoreState::Records, CATALOGS) => self.store.shared.catalogs.decode(&mut input)?,
                 (RestoreState::Records, FENCES) => self.store.decode_fences(&mut input)?,

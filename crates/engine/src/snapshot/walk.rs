@@ -155,6 +155,7 @@ impl Walk {
         }
         put_item(&mut ready, OWN_SETTINGS, |out| Store::encode_own_settings(databases, out));
         put_item(&mut ready, super::WORK_LIMITS, |out| Store::encode_work_limits(databases, out));
+        put_item(&mut ready, super::REAL_TIME, |out| shared.real_time.encode(out));
         put_item(&mut ready, HOMES, |out| Store::encode_homes(databases, out));
         put_item(&mut ready, CATALOGS, |out| shared.catalogs.encode(out));
         put_item(&mut ready, FENCES, |out| Store::encode_fences(databases, out));

@@ -1,5 +1,7 @@
 //! What a command touches is what its keys say, whatever its options are called and however often they stand.
 
+pub(crate) mod real_times;
+
 use meridian_command::resolve;
 use meridian_engine::Engine;
 use proptest::prelude::*;

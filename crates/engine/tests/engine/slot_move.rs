@@ -1,6 +1,7 @@
 //! Slots move between two shards: three replicas of each would do the same, so one engine stands for a shard.
 
 mod copy;
+mod leads;
 mod recovery;
 
 use bytes::Bytes;

@@ -89,6 +89,21 @@ fn cluster_time_starts_only_when_a_majority_of_clocks_agree() {
 }
 
 #[test]
+fn the_time_has_a_lead_once_most_clocks_are_set_back() {
+    for nodes in [&[0, 1][..], &[0, 1, 2]] {
+        let mut cluster = Cluster::new(&vec![HOUR; nodes.len()]);
+        cluster.pass(3, nodes);
+        cluster.nodes[0].0 = 0;
+        cluster.pass(3, nodes);
+        assert_eq!(cluster.clocks.lead, Some(0), "one clock decides nothing");
+        cluster.nodes[1].0 = 0;
+        cluster.pass(3, nodes);
+        assert!(cluster.off() > HOUR / 2);
+        assert_eq!(cluster.clocks.lead, Some(cluster.off().cast_unsigned()));
+    }
+}
+
+#[test]
 fn with_two_nodes_both_are_off_and_neither_is_wrong() {
     let mut cluster = Cluster::new(&[0, HOUR]);
     cluster.pass(5, &[0, 1]);

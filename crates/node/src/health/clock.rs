@@ -21,6 +21,8 @@ const CLUSTER_TIME_TIMEOUT: Duration = Duration::from_secs(3);
 /// A wall clock counts as skewed above the first offset, and as correct again at or below the second.
 const SKEW_ALERT_MS: u64 = 1000;
 const SKEW_CLEARED_MS: u64 = 500;
+/// A larger change of the real time is announced to the shards.
+const REAL_STEP_US: u64 = 250_000;
 /// The assumed drift of a received time: one part in this many of the time since.
 const DRIFT_DIVISOR: u64 = 100;
 
@@ -29,6 +31,11 @@ const DRIFT_DIVISOR: u64 = 100;
 pub struct NodeClock {
     /// The cluster time minus the monotonic clock.
     ahead: AtomicI64,
+    /// The real time, on which most wall clocks agree, minus the monotonic clock. A later one than the cluster time counts
+    /// as that.
+    real_ahead: AtomicI64,
+    /// `real_ahead` as of its last step.
+    real_stepped: watch::Sender<i64>,
     source: Mutex<TimeSource>,
     known: watch::Sender<bool>,
     standing: watch::Sender<ClockStanding>,
@@ -62,6 +69,8 @@ impl Default for NodeClock {
     fn default() -> NodeClock {
         NodeClock {
             ahead: AtomicI64::new(UNKNOWN_TIME),
+            real_ahead: AtomicI64::new(UNKNOWN_TIME),
+            real_stepped: watch::Sender::new(UNKNOWN_TIME),
             source: Mutex::new(TimeSource::Nobody),
             known: watch::Sender::new(false),
             standing: watch::Sender::default(),
@@ -79,6 +88,21 @@ impl NodeClock {
     /// The cluster time minus the monotonic clock, if known.
     pub(crate) fn ahead(&self) -> Option<i64> {
         Some(self.ahead.load(Ordering::Relaxed)).filter(|ahead| *ahead != UNKNOWN_TIME)
+    }
+
+    /// The real time minus the monotonic clock, if the cluster has told it.
+    pub(crate) fn real_ahead(&self) -> Option<i64> {
+        Some(self.real_ahead.load(Ordering::Relaxed)).filter(|ahead| *ahead != UNKNOWN_TIME)
+    }
+
+    /// Subscribes to the steps of the real time.
+    pub(crate) fn real_steps(&self) -> watch::Receiver<i64> {
+        self.real_stepped.subscribe()
+    }
+
+    /// How far the cluster time is ahead of the real time, in microseconds, if known.
+    pub(crate) fn lead_us(&self) -> Option<u64> {
+        Some(self.ahead()?.saturating_sub(self.real_ahead()?).max(0).cast_unsigned())
     }
 
     /// Waits until the time is known.
@@ -123,7 +147,7 @@ impl NodeClock {
     /// the cluster.
     pub(crate) fn to_wire(&self) -> Option<ClusterTime> {
         let time_us = self.read().time_us;
-        (time_us > 0).then(|| ClusterTime { time_us, ..ClusterTime::default() })
+        (time_us > 0).then(|| ClusterTime { time_us, lead_us: self.lead_us(), ..ClusterTime::default() })
     }
 
     /// Applies the meta leader's response to a heartbeat that was sent at the monotonic time `sent`.
@@ -153,17 +177,27 @@ impl NodeClock {
         let most = middle.saturating_add_unsigned(error);
         let mut source = self.source.lock();
         let next = match (*source, self.ahead()) {
-            (TimeSource::Cluster { error: last, at }, Some(known)) => {
-                if error > last + now.saturating_sub(at) / DRIFT_DIVISOR {
-                    return;
-                }
-                known.clamp(least, most)
-            }
+            (TimeSource::Cluster { .. }, Some(known)) => known.clamp(least, most),
             // Prefer the wall clock if it is within the error bound: synchronized clocks are more precise than a round
             // trip can measure.
             _ => Some(ahead(wall, now)).filter(|own| (least..=most).contains(own)).unwrap_or(middle),
         };
-        self.set(&mut source, next, TimeSource::Cluster { error, at: now });
+        // Even a slow response tells of a correction. The shards must know the lead as soon as they know the time.
+        if let Some(lead_us) = answer.lead_us {
+            self.set_real(next.saturating_sub_unsigned(lead_us));
+        }
+        let is_slow = matches!(*source, TimeSource::Cluster { error: last, at }
+            if error > last + now.saturating_sub(at) / DRIFT_DIVISOR);
+        if !is_slow {
+            self.set(&mut source, next, TimeSource::Cluster { error, at: now });
+        }
+    }
+
+    fn set_real(&self, ahead: i64) {
+        self.real_ahead.store(ahead, Ordering::Relaxed);
+        if self.real_stepped.borrow().abs_diff(ahead) > REAL_STEP_US {
+            self.real_stepped.send_replace(ahead);
+        }
     }
 
     fn set(&self, source: &mut TimeSource, ahead: i64, next: TimeSource) {
@@ -209,7 +243,7 @@ mod tests {
     const HOUR: u64 = 3_600_000_000;
 
     fn reported(time_us: u64, offset_ms: Option<i64>, wrong: bool) -> ClusterTime {
-        ClusterTime { time_us, held_us: 0, offset_ms, wrong }
+        ClusterTime { time_us, held_us: 0, offset_ms, wrong, lead_us: None }
     }
 
     #[test]

@@ -3,20 +3,23 @@
 //! It follows the cluster time, which all nodes share, so it continues across a failover. If a shard's log is ahead of
 //! the cluster time (an earlier leader's clock was fast), the shard's time does not stall: it continues from the last
 //! entry, 1 % slower, until the two meet. It never goes back.
+//!
+//! The leader also logs how that time relates to the real time, and keeps that relation for as long as it holds.
 
 use std::sync::{
     Arc,
     atomic::{AtomicI64, AtomicU64, Ordering},
 };
 
+use meridian_engine::{Engine, RealTime};
 use meridian_rt::clock::steady_micros;
 
 use crate::health::clock::NodeClock;
 
-/// A shard's time that is ahead runs slower by one part in this many.
+/// A shard's time that is ahead runs slower by one part in this many. [`RealTime`] relies on this rate.
 const SLEW_RATE_DIVISOR: u64 = 100;
-/// The slowdown applies for at most this long after each entry.
-const SLEW_WINDOW_MAX_US: u64 = 1_000_000;
+/// A lead is rounded up to this, so that shards with the same time usually convert alike, and none too early.
+const LEAD_STEP_MS: u64 = 50;
 
 /// A replica's view of its shard's time: the later of the cluster time and the time extrapolated from the log.
 #[derive(Debug)]
@@ -29,13 +32,23 @@ pub(super) struct ShardClock {
     looked: AtomicU64,
     /// The latest time applied or fixed so far, in milliseconds. The clock never returns less.
     last_ms: AtomicU64,
+    /// The [`RealTime`] of the last applied entry, and the last that was measured, which may be in flight.
+    logged: AtomicU64,
+    measured: AtomicU64,
 }
 
 impl ShardClock {
     pub(super) fn new(node: Arc<NodeClock>) -> ShardClock {
         let looked = AtomicU64::new(0);
         let last_ms = AtomicU64::new(0);
-        ShardClock { node, ahead: AtomicI64::new(i64::MIN), looked, last_ms }
+        ShardClock {
+            node,
+            ahead: AtomicI64::new(i64::MIN),
+            looked,
+            last_ms,
+            logged: AtomicU64::new(0),
+            measured: AtomicU64::new(0),
+        }
     }
 
     /// The cluster time that this clock follows.
@@ -67,6 +80,34 @@ impl ShardClock {
             .map_or(0, |node| self.at(steady).saturating_sub(steady.saturating_add_signed(node) / 1000))
     }
 
+    /// The relation to the real time for the next entry.
+    pub(super) fn real_time(&self) -> RealTime {
+        self.real_time_at(steady_micros())
+    }
+
+    /// Whether the log needs an entry, because reads would convert absolute times wrongly.
+    pub(super) fn has_stepped(&self) -> bool {
+        self.real_time().to_bits() != self.logged.load(Ordering::Relaxed)
+    }
+
+    fn real_time_at(&self, steady: u64) -> RealTime {
+        let load = |bits: &AtomicU64| RealTime::from_bits(bits.load(Ordering::Relaxed));
+        let Some(real_ahead) = self.node.real_ahead() else { return load(&self.logged) };
+        let now_ms = self.at(steady);
+        let real_ms = now_ms.min(steady.saturating_add_signed(real_ahead) / 1000);
+        let holds = |known: &RealTime| known.to_real(now_ms).abs_diff(real_ms) <= RealTime::TOLERANCE_MS;
+        [load(&self.logged), RealTime::default(), load(&self.measured)]
+            .into_iter()
+            .find(holds)
+            .unwrap_or_else(|| {
+                let measured = RealTime::from_bits(
+                    RealTime::of(now_ms, real_ms).to_bits().next_multiple_of(LEAD_STEP_MS),
+                );
+                self.measured.store(measured.to_bits(), Ordering::Relaxed);
+                measured
+            })
+    }
+
     fn at(&self, steady: u64) -> u64 {
         let node = self.node.ahead();
         let by_log = self.by_log(node, steady);
@@ -80,13 +121,14 @@ impl ShardClock {
     fn by_log(&self, node: Option<i64>, steady: u64) -> i64 {
         let ahead = self.ahead.load(Ordering::Relaxed);
         let Some(node) = node.filter(|node| ahead > *node) else { return ahead };
-        let passed = steady.saturating_sub(self.looked.load(Ordering::Relaxed)).min(SLEW_WINDOW_MAX_US);
+        let passed = steady.saturating_sub(self.looked.load(Ordering::Relaxed));
         ahead.saturating_sub_unsigned(passed / SLEW_RATE_DIVISOR).max(node)
     }
 
     /// Records the shard's time after an entry was applied. Must not be called concurrently.
-    pub(super) fn applied(&self, time_ms: u64) {
-        self.applied_at(time_ms, steady_micros());
+    pub(super) fn applied(&self, engine: &Engine) {
+        self.logged.store(engine.real_time().to_bits(), Ordering::Relaxed);
+        self.applied_at(engine.time_ms(), steady_micros());
     }
 
     fn applied_at(&self, time_ms: u64, steady: u64) {
@@ -94,12 +136,16 @@ impl ShardClock {
         let ahead = self.by_log(self.node.ahead(), steady).max(by_entry);
         self.last_ms.fetch_max(time_ms, Ordering::Relaxed);
         self.ahead.store(ahead, Ordering::Relaxed);
-        self.looked.store(steady, Ordering::Relaxed);
+        // The remainder has not slowed the time yet. Without it, frequent entries would stop the slewing.
+        let remainder = steady.saturating_sub(self.looked.load(Ordering::Relaxed)) % SLEW_RATE_DIVISOR;
+        self.looked.store(steady - remainder, Ordering::Relaxed);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use meridian_proto::admin::ClusterTime;
+
     use super::*;
 
     /// In milliseconds.
@@ -126,7 +172,7 @@ mod tests {
         // Written by a leader whose clock was an hour ahead.
         clock.applied_at(TODAY + HOUR, 0);
         assert_eq!(clock.at(0), TODAY + HOUR);
-        assert_eq!(clock.at(3_000_000), TODAY + HOUR + 2990);
+        assert_eq!(clock.at(3_000_000), TODAY + HOUR + 2970);
         // With an entry every second, time runs 1 % slower and never goes back.
         let mut last = 0;
         for second in 1..=100 {
@@ -137,6 +183,25 @@ mod tests {
             clock.applied_at(now, steady);
         }
         assert!(last.abs_diff(TODAY + HOUR + 99_000) < 20, "{}", last - TODAY - HOUR);
+    }
+
+    #[test]
+    fn the_relation_to_the_real_time_stays_while_the_lead_shrinks() {
+        let clock = clock();
+        let began = steady_micros();
+        let answer = ClusterTime { time_us: TODAY * 1000, lead_us: Some(0), ..ClusterTime::default() };
+        clock.node.take(began, &answer);
+        assert_eq!(clock.real_time_at(began), RealTime::default());
+        clock.applied_at(TODAY + HOUR, began);
+        let real_time = clock.real_time_at(began);
+        assert!(real_time.lead_ms(TODAY + HOUR).abs_diff(HOUR) < HOUR / 100);
+        // Entries in quick succession, and then none for a day.
+        let busy = (1..3_000_000).map(|entry| entry * 70);
+        for steady in busy.chain([24 * HOUR * 1000]).map(|passed| began + passed) {
+            assert_eq!(clock.real_time_at(steady), real_time);
+            clock.applied_at(TODAY + HOUR, steady);
+        }
+        assert_eq!(clock.real_time_at(began + 102 * HOUR * 1000), RealTime::default());
     }
 
     #[test]

@@ -40,7 +40,7 @@ use meridian_rt::{
     clock, random,
     spans::{self, SampledWrite},
 };
-use meridian_topology::{DatabaseId, Format, NodeId, ShardId, WrittenFormat};
+use meridian_topology::{DatabaseId, Feature, Format, NodeId, ShardId, WrittenFormat};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 
@@ -376,6 +376,7 @@ impl Drop for Proposer {
 async fn run(shard: ShardId, node: NodeId, queue: Weak<ProposalQueue>, state: Arc<ShardState>, group: Group) {
     let mut pressure = state.memory().node().pressure();
     let mut leadership = group.leadership();
+    let mut real_steps = state.clock().node().real_steps();
     loop {
         let Some(queue) = queue.upgrade() else { return };
         let wake = tokio::select! {
@@ -387,6 +388,7 @@ async fn run(shard: ShardId, node: NodeId, queue: Weak<ProposalQueue>, state: Ar
             Ok(()) = pressure.changed() => WakeReason::MemoryPressure,
             () = sleep_until(queue.gathered_at()) => WakeReason::QueueChanged,
             () = sleep_until(tick_due(&queue, &state, &group)) => WakeReason::Due,
+            Ok(()) = real_steps.changed() => WakeReason::DueMoved,
             // Learning the cluster time changes when keys are due.
             () = state.clock().node().known(), if !state.clock().is_known() => WakeReason::DueMoved,
         };
@@ -463,13 +465,15 @@ enum WakeReason {
     Due,
 }
 
-/// When to propose a tick, to reclaim expired keys and to serve blocked clients that wait for time to pass. `None` if
-/// nothing is due or a tick is in flight.
+/// When to propose a tick, to reclaim expired keys, to serve blocked clients that wait for time to pass, or to log a step of
+/// the real time. `None` if nothing is due or a tick is in flight.
 fn tick_due(queue: &ProposalQueue, state: &ShardState, group: &Group) -> Option<clock::Instant> {
     if queue.ticking.load(Ordering::Acquire) {
         return None;
     }
-    let at = state.next_due_ms()?.saturating_add(EXPIRY_BATCH_DELAY_MS);
+    let has_stepped = state.clock().has_stepped() && queue.format.get().has(Feature::RealTimes);
+    let at = if has_stepped { 0 } else { state.next_due_ms()? };
+    let at = at.saturating_add(EXPIRY_BATCH_DELAY_MS);
     let wait = Duration::from_millis(at.saturating_sub(state.clock().now_ms()));
     let wait = if group.can_propose() { wait } else { wait.max(FOLLOWER_POLL_INTERVAL) };
     let due = clock::Instant::now() + wait;
@@ -552,6 +556,7 @@ pub(super) async fn sleep_until(due: Option<clock::Instant>) {
 pub(super) fn own_entry(format: Format, state: &ShardState) -> entry::Builder {
     let mut builder = entry::Builder::with_format(format, header(state));
     builder.admit(0);
+    builder.real_time(state.clock().real_time());
     state.questions().claims().stamp(&mut builder);
     builder
 }
@@ -721,6 +726,7 @@ fn propose_with(
     let header = header(state);
     let mut builder = entry::Builder::with_format(queue.format.get(), header);
     builder.admit(admitted);
+    builder.real_time(state.clock().real_time());
     let proposed_at = clock::Instant::now();
     let traced = queue.take_traced(&batches);
     refuse_stale(&mut batches, state.questions().claims(), proposed_at);

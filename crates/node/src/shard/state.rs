@@ -638,7 +638,7 @@ impl StateMachine for ShardState {
                 spooler = self.spooler().inspect(|spooler| spooler.applied(engine, applied.changes));
             }
             self.arrive(index);
-            self.clock.applied(state.engine.time_ms());
+            self.clock.applied(&state.engine);
             self.note_memory(&state.engine);
             self.fairness.applied(index, applied.overrun.then(|| begun.elapsed()));
             self.questions.note(&state.engine);

@@ -1,6 +1,7 @@
 //! Wall clocks that are wrong, and are set while the cluster works: time passes all the same.
 
 use anyhow::{Context, Result, ensure};
+use meridian_rt::clock::wall_ms;
 use meridian_testkit::{Client, Dev, Setup, Value, WallClock, until};
 
 use crate::WITHIN;
@@ -28,6 +29,28 @@ fn keys_expire_in_time_after_all_clocks_were_set_back() -> Result<()> {
     clock.set(HOUR)?;
     let_expire(&mut client)?;
     ensure!(client.call(&["GET", "session"])?.as_str() == Some("x"), "a key went before its time");
+    Ok(())
+}
+
+#[test]
+fn an_absolute_time_is_the_real_time_after_a_fast_clock_was_corrected() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let clock = WallClock::new(folder.path(), HOUR)?;
+    let dev = Dev::start_with(&[], clock.environment())?;
+    let mut client = dev.client()?;
+    client.call(&["SET", "before", "x", "EX", "600"])?;
+    clock.set(0)?;
+    let due = (wall_ms() / 1000 + 1800).cast_signed();
+    // Reads alone must show the correction.
+    until(
+        WITHIN,
+        "an expiry in real time",
+        || matches!(client.call(&["EXPIRETIME", "before"]), Ok(Value::Integer(at)) if (0..due).contains(&at)),
+    )?;
+    client.call(&["SET", "session", "x", "EXAT", &due.to_string()])?;
+    let_expire(&mut client)?;
+    let reported = client.call(&["EXPIRETIME", "session"])?;
+    ensure!(reported == Value::Integer(due), "{reported:?}, not {due}");
     Ok(())
 }
 

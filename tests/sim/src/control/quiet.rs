@@ -1,5 +1,8 @@
 //! Claims that something does not happen, which only simulated time can show on any machine: an idle leader's lease does not
-//! lapse, restarts cause no election, leaders stay while all disks are full, and a node without a majority does not fill its log.
+//! lapse, restarts cause no election, leaders stay while all disks are full, a node without a majority does not fill its log,
+//! and no clock expires a key early.
+
+mod clocks;
 
 use std::{collections::BTreeSet, io, sync::Arc, time::Duration};
 
@@ -76,7 +79,8 @@ pub(super) async fn work(world: Arc<World>) -> turmoil::Result {
         leaders_stay_while_all_disks_are_full(&world).await?;
         writer::verify(&world, &router).await?;
         writes.abort();
-        a_node_without_a_majority_does_not_fill_its_log(&world).await
+        a_node_without_a_majority_does_not_fill_its_log(&world).await?;
+        clocks::no_key_expires_early(&world, &router).await
     };
     checks.await.unwrap_or_else(|violation| world.fail(violation));
     Ok(())

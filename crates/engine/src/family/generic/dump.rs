@@ -13,7 +13,9 @@ use crate::{
 pub(crate) fn dump(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     match reader.find(&args[0]) {
         Some(record) => {
-            let plain = rdb::plain(record.value(), reader.now_ms());
+            let time = reader.time();
+            let plain =
+                rdb::plain(record.value(), time.now_ms).map_expiries(|at_ms| time.real_time.to_real(at_ms));
             reply.bulk(&rdb::write(&plain));
         }
         None => reply.null(),
@@ -88,7 +90,7 @@ pub(crate) fn restore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     };
     let expiry = match ttl {
         0 => None,
-        ttl if options.absolute => Some(ttl),
+        ttl if options.absolute => Some(writer.time().real_time.to_shard(ttl)),
         ttl => Some(ttl.saturating_add(now_ms)),
     };
     let replaced = options.replace && writer.exists(key);
@@ -115,9 +117,12 @@ pub(crate) fn restore(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     Ok(())
 }
 
+/// Decodes a payload, with its expiries in the shard's time.
 fn read(writer: &Writer<'_>, payload: &[u8]) -> Result<rdb::Plain, ReplyError> {
     let meter = writer.meter();
-    rdb::read(payload, writer.format(), meter).map_err(|fault| match fault {
+    let real_time = writer.time().real_time;
+    let plain = rdb::read(payload, writer.format(), meter);
+    plain.map(|plain| plain.map_expiries(|at_ms| real_time.to_shard(at_ms))).map_err(|fault| match fault {
         Corrupt::Footer => ReplyError::PAYLOAD_FOOTER,
         Corrupt::Value => ReplyError::PAYLOAD,
         Corrupt::TooLarge if meter.is_out_of_work() => meter.exhaust(),

@@ -81,9 +81,9 @@ fn set(
     command: EngineCommand,
 ) -> Outcome {
     let conditions = Conditions::read(args.from(2))?;
-    let now_ms = i64::try_from(writer.time_ms()).unwrap_or(i64::MAX);
-    let base_ms = if measure.relative { now_ms } else { 0 };
-    let at_ms = integer(&args[1])?.checked_mul(measure.unit_ms).and_then(|ms| ms.checked_add(base_ms));
+    let time = writer.time();
+    let at_ms =
+        integer(&args[1])?.checked_mul(measure.unit_ms).and_then(|ms| time.at_ms(ms, measure.relative));
     let at_ms = at_ms.ok_or_else(|| ReplyError::invalid_expire(command.spec()))?;
     let key = writer.key(&args[0]);
     let old = writer.find(key).map(Record::expiry);
@@ -138,8 +138,7 @@ fn get(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, measure
         None => ABSENT,
         Some(None) => NO_EXPIRY,
         Some(Some(at_ms)) => {
-            let from_ms = if measure.relative { reader.now_ms() } else { 0 };
-            let ms = i64::try_from(at_ms.saturating_sub(from_ms)).unwrap_or(i64::MAX);
+            let ms = i64::try_from(reader.time().reply_ms(at_ms, measure.relative)).unwrap_or(i64::MAX);
             if measure.unit_ms == 1 { ms } else { ms.saturating_add(500) / measure.unit_ms }
         }
     });

@@ -12,6 +12,7 @@ use crate::{
     effect::EventClass,
     family::Outcome,
     keyspace::{Key, Writer},
+    real_time::ShardTime,
     value::{Amount, FieldExpiry, Hash},
 };
 
@@ -71,7 +72,7 @@ pub(crate) fn hgetex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     let (expiry, rest) = match args.as_slice() {
         [option, ..] if option.eq_ignore_ascii_case(b"PERSIST") => (Some(None), args.from(1)),
         [option, time, ..] if let Some(measure) = measure(option) => {
-            (Some(Some(measure.at_ms(time, writer.time_ms(), EngineCommand::Hgetex)?)), args.from(2))
+            (Some(Some(measure.at_ms(time, writer.time(), EngineCommand::Hgetex)?)), args.from(2))
         }
         _ => (None, args),
     };
@@ -131,7 +132,7 @@ struct SetOptions<'a> {
 }
 
 impl<'a> SetOptions<'a> {
-    fn read(args: Args<'a>, now_ms: u64) -> Result<SetOptions<'a>, ReplyError> {
+    fn read(args: Args<'a>, now: ShardTime) -> Result<SetOptions<'a>, ReplyError> {
         let mut condition = None;
         let mut expiry = None;
         let mut rest = args.as_slice();
@@ -153,7 +154,7 @@ impl<'a> SetOptions<'a> {
                     after
                 }
                 [time, after @ ..] if let Some(measure) = measure(option) => {
-                    expiry = Some(FieldExpiry::At(measure.at_ms(time, now_ms, EngineCommand::Hsetex)?));
+                    expiry = Some(FieldExpiry::At(measure.at_ms(time, now, EngineCommand::Hsetex)?));
                     after
                 }
                 [count, pairs @ ..] if is(b"FIELDS") => {
@@ -186,7 +187,7 @@ pub(crate) fn hsetex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     let key = writer.key(&args[0]);
     let now_ms = writer.expired_ms();
     let ordered = in_order(args.from(1), EngineCommand::Hsetex, reply)?;
-    let options = SetOptions::read(Args::new(&ordered), writer.time_ms())?;
+    let options = SetOptions::read(Args::new(&ordered), writer.time())?;
     if !conditions_hold(writer, key, &options)? {
         reply.integer(0);
         return Ok(());

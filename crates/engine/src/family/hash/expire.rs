@@ -8,6 +8,7 @@ use crate::{
     effect::EventClass,
     family::{Outcome, integer},
     keyspace::{Key, Reader, Writer},
+    real_time::ShardTime,
     value::{FIELD_EXPIRY_MAX_MS, Hash},
 };
 
@@ -27,15 +28,19 @@ pub(super) struct Measure {
 }
 
 impl Measure {
-    /// Parses a time argument, and converts it to a Unix time in milliseconds.
-    pub(super) fn at_ms(self, text: &[u8], now_ms: u64, command: EngineCommand) -> Result<u64, ReplyError> {
+    /// Parses a time argument, and converts it to the shard's time in milliseconds.
+    pub(super) fn at_ms(
+        self,
+        text: &[u8],
+        time: ShardTime,
+        command: EngineCommand,
+    ) -> Result<u64, ReplyError> {
         let invalid = || ReplyError::invalid_expire(command.spec());
         let number = integer(text)?;
         if number < 0 {
             return Err(ReplyError::EXPIRE_NEGATIVE);
         }
-        let base_ms = if self.relative { i64::try_from(now_ms).unwrap_or(i64::MAX) } else { 0 };
-        let at_ms = number.checked_mul(self.unit_ms).and_then(|ms| ms.checked_add(base_ms));
+        let at_ms = number.checked_mul(self.unit_ms).and_then(|ms| time.at_ms(ms, self.relative));
         let at_ms = at_ms.and_then(|at_ms| u64::try_from(at_ms).ok());
         at_ms.filter(|at_ms| *at_ms <= FIELD_EXPIRY_MAX_MS).ok_or_else(invalid)
     }
@@ -114,7 +119,7 @@ fn set(
     let key = writer.key(&args[0]);
     let now_ms = writer.expired_ms();
     exists(writer, key)?;
-    let at_ms = measure.at_ms(&args[1], writer.time_ms(), command)?;
+    let at_ms = measure.at_ms(&args[1], writer.time(), command)?;
     let ordered = in_order(args.from(2), command, reply)?;
     let condition = ordered.first().and_then(|option| ExpireCondition::of(option));
     let rest = Args::new(&ordered).from(usize::from(condition.is_some()));
@@ -213,14 +218,13 @@ pub(crate) fn hpexpiretime(reader: &Reader<'_>, args: Args<'_>, reply: &mut Repl
 fn get(reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>, measure: Measure) -> Outcome {
     let hash = reader.collection::<Hash>(&args[0])?;
     let names = fields(args.from(1), ReplyError::FIELD_COUNT_NOT_POSITIVE)?;
-    let from_ms = if measure.relative { reader.now_ms() } else { 0 };
     let answer = |name: &[u8]| {
         let field = hash.as_deref().and_then(|hash| hash.get(name, reader.entry_ms()));
         match field.map(|field| field.expiry) {
             None => ABSENT,
             Some(None) => NO_EXPIRY,
             Some(Some(at_ms)) => {
-                let ms = at_ms.saturating_sub(from_ms) as i64;
+                let ms = reader.time().reply_ms(at_ms, measure.relative) as i64;
                 (ms + measure.unit_ms - 1) / measure.unit_ms
             }
         }

@@ -32,7 +32,7 @@ pub(crate) fn record_fields<'n>(
             Some(None) if with_values => continue,
             Some(None) => form.command(EngineCommand::Hpersist).arg(b"FIELDS").number(run.len()),
             Some(Some(at_ms)) => {
-                form.command(EngineCommand::Hpexpireat).number(at_ms).arg(b"FIELDS").number(run.len())
+                form.command(EngineCommand::Hpexpireat).expiry(at_ms).arg(b"FIELDS").number(run.len())
             }
         };
         form.args(run.iter().map(|(name, _)| *name));
@@ -43,6 +43,6 @@ pub(crate) fn record_fields<'n>(
 pub(super) fn record_field(form: &mut ShortForm<'_>, name: &[u8], value: &[u8], expiry: Option<u64>) {
     form.command(EngineCommand::Hset).arg(name).arg(value);
     if let Some(at_ms) = expiry {
-        form.command(EngineCommand::Hpexpireat).number(at_ms).arg(b"FIELDS").arg(b"1").arg(name);
+        form.command(EngineCommand::Hpexpireat).expiry(at_ms).arg(b"FIELDS").arg(b"1").arg(name);
     }
 }

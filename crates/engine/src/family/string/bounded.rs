@@ -190,13 +190,13 @@ fn add<N: Number>(
 ) -> Outcome {
     let key = writer.key(key);
     let meter = writer.meter();
-    let now_ms = writer.time_ms();
+    let time = writer.time();
     let [increment, lower, upper] = options.numbers::<N>(meter)?;
     if options.keeps_expiry && options.expiry.is_none() {
         return Err(ReplyError::INCREX_ENX);
     }
     let at_ms =
-        options.expiry.map(|(unit, text)| unit.at_ms(text, now_ms, EngineCommand::Increx)).transpose()?;
+        options.expiry.map(|(unit, text)| unit.at_ms(text, time, EngineCommand::Increx)).transpose()?;
     let (old, expiry) = string_with_expiry(writer, key)?.unwrap_or((b"0", None));
     pay_floats(meter, [old])?;
     let old = N::parse(old).ok_or(N::NO_VALUE)?;

@@ -2,7 +2,7 @@
 
 use meridian_command::{EngineCommand, ReplyError};
 
-use crate::family::integer;
+use crate::{family::integer, real_time::ShardTime};
 
 /// The unit and base of an expiry argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -29,8 +29,13 @@ impl Unit {
         NAMES.iter().find(|(name, _)| name.eq_ignore_ascii_case(option)).map(|(_, unit)| *unit)
     }
 
-    /// Parses an expiry argument, and converts it to a Unix time in milliseconds.
-    pub(super) fn at_ms(self, text: &[u8], now_ms: u64, command: EngineCommand) -> Result<u64, ReplyError> {
+    /// Parses an expiry argument, and converts it to the shard's time in milliseconds.
+    pub(super) fn at_ms(
+        self,
+        text: &[u8],
+        time: ShardTime,
+        command: EngineCommand,
+    ) -> Result<u64, ReplyError> {
         let invalid = || ReplyError::invalid_expire(command.spec());
         let number = integer(text)?;
         if number <= 0 {
@@ -40,11 +45,8 @@ impl Unit {
             Unit::Seconds | Unit::SecondsAt => number.checked_mul(1000).ok_or_else(invalid)?,
             Unit::Milliseconds | Unit::MillisecondsAt => number,
         };
-        match self {
-            Unit::Seconds | Unit::Milliseconds => {
-                ms.checked_add_unsigned(now_ms).map(i64::unsigned_abs).ok_or_else(invalid)
-            }
-            Unit::SecondsAt | Unit::MillisecondsAt => Ok(ms.unsigned_abs()),
-        }
+        time.at_ms(ms, matches!(self, Unit::Seconds | Unit::Milliseconds))
+            .map(i64::unsigned_abs)
+            .ok_or_else(invalid)
     }
 }

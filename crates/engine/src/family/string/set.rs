@@ -8,6 +8,7 @@ use crate::{
     effect::EventClass,
     family::Outcome,
     keyspace::{Key, Record, Writer},
+    real_time::ShardTime,
     value::StringForm,
 };
 
@@ -80,8 +81,8 @@ impl<'a> StringSetOptions<'a> {
         }
     }
 
-    fn at_ms(&self, now_ms: u64, command: EngineCommand) -> Result<Option<u64>, ReplyError> {
-        self.expiry.map(|(unit, text)| unit.at_ms(text, now_ms, command)).transpose()
+    fn at_ms(&self, time: ShardTime, command: EngineCommand) -> Result<Option<u64>, ReplyError> {
+        self.expiry.map(|(unit, text)| unit.at_ms(text, time, command)).transpose()
     }
 }
 
@@ -93,7 +94,7 @@ pub(crate) fn set(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWrit
         return Ok(());
     }
     let options = StringSetOptions::read(args.from(2), EngineCommand::Set)?;
-    let mut expiry = options.at_ms(writer.time_ms(), EngineCommand::Set)?;
+    let mut expiry = options.at_ms(writer.time(), EngineCommand::Set)?;
     if options.get {
         reply_with_string(writer, key, reply)?;
     }
@@ -157,7 +158,7 @@ fn set_with_expiry(
     unit: Unit,
     command: EngineCommand,
 ) -> Outcome {
-    let at_ms = unit.at_ms(&args[1], writer.time_ms(), command)?;
+    let at_ms = unit.at_ms(&args[1], writer.time(), command)?;
     let key = writer.key(&args[0]);
     put(writer, key, &args[2], Some(at_ms));
     writer.event(EventClass::Generic, "expire", key);
@@ -188,7 +189,7 @@ pub(crate) fn msetex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyW
     let (pairs, _) = args.as_slice()[1..].as_chunks::<2>();
     let pairs = pairs.get(..count).ok_or(ReplyError::MSETEX_PAIRS)?;
     let options = StringSetOptions::read(args.from(1 + 2 * count), EngineCommand::Msetex)?;
-    let at_ms = options.at_ms(writer.time_ms(), EngineCommand::Msetex)?;
+    let at_ms = options.at_ms(writer.time(), EngineCommand::Msetex)?;
     let may_set = pairs.iter().all(|[key, _]| {
         let exists = (options.not_if_exists || options.only_if_exists) && writer.exists(writer.key(key));
         if exists { !options.not_if_exists } else { !options.only_if_exists }
@@ -245,7 +246,7 @@ pub(crate) fn getex(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWr
         reply.null();
         return Ok(());
     }
-    let at_ms = options.at_ms(writer.time_ms(), EngineCommand::Getex)?;
+    let at_ms = options.at_ms(writer.time(), EngineCommand::Getex)?;
     reply_with_string(writer, key, reply)?;
     let has_expiry = writer.find(key).is_some_and(|record| record.expiry().is_some());
     let event = match at_ms {

@@ -6,6 +6,7 @@ use meridian_command::wire::FollowState;
 use meridian_topology::{DatabaseMode, SlotRange};
 
 use super::Writer;
+use crate::real_time::{RealTime, ShardTime};
 
 impl Writer<'_> {
     /// The time up to which a write treats data as expired: the entry's, or 0 while the database follows or a
@@ -17,6 +18,13 @@ impl Writer<'_> {
         } else {
             self.time_ms
         }
+    }
+
+    /// The entry's time, with the conversion of absolute times. The commands of a slot move are converted already.
+    #[inline]
+    pub(crate) fn time(&self) -> ShardTime {
+        let real_time = if self.is_replaying() { RealTime::default() } else { self.shared.real_time };
+        ShardTime { now_ms: self.time_ms, real_time }
     }
 
     /// Whether the current command comes from the source.

@@ -1,7 +1,7 @@
 //! Implements the writer's operations for slots that move to or from another shard. They raise no events or
 //! effects, because the database is unchanged for clients.
 
-use meridian_command::{Protocol, ReplyError, ReplyWriter, search::Catalog};
+use meridian_command::{Args, Protocol, ReplyError, ReplyWriter, search::Catalog};
 use meridian_topology::{DatabaseId, Feature, Fence, Slot, SlotRange, have_slot, slot_of};
 
 use super::{Key, KeyLocation, Record, Writer, dues};
@@ -12,12 +12,14 @@ use crate::{
     idempotency::{IdempotencyKey, IdempotencyRecord},
     keyspace::{DB_COUNT, Keyspace, OwnSettings},
     random::Random,
+    rdb,
+    real_time::{RealTime, Translation},
     slot_move::{
         Change, CopyPosition, Home, HostingState, ImportProgress, SlotMoveItem, SlotMoveTail,
-        StreamStatistics, bytes_left, encode_changes, memory_left,
+        StreamStatistics, bytes_left, encode_changes, expiry_of, memory_left, put_clock,
     },
     snapshot::{CorruptSnapshot, Input},
-    value::stream::Stream,
+    value::{Hash, stream::Stream},
 };
 
 impl Writer<'_> {
@@ -144,9 +146,11 @@ impl Writer<'_> {
         mut missing: u16,
     ) -> Result<(), ReplyError> {
         let mut replies = Vec::new();
+        let mut translation = Translation::default();
         for item in items {
             let is_missing = |db_index: u8| missing >> db_index & 1 == 1;
             match item {
+                SlotMoveItem::Clock(source) => translation = Translation::between(source, self.time()),
                 SlotMoveItem::Space { db_index } => {
                     missing &= !(1 << db_index);
                     self.select(db_index);
@@ -160,7 +164,14 @@ impl Writer<'_> {
                 }
                 SlotMoveItem::Place { db_index, place, records } => {
                     self.select(db_index);
+                    let expiring = records
+                        .iter()
+                        .filter(|record| !translation.is_identity() && dues(record) != [None; 2]);
+                    let expiring: Vec<Box<[u8]>> = expiring.map(|record| record.key().into()).collect();
                     self.put_place(place, records);
+                    for key in expiring {
+                        self.replaying(db_index, 0, |writer| writer.translate(writer.key(&key), translation));
+                    }
                 }
                 SlotMoveItem::Answer(name, answer) => {
                     let name = IdempotencyKey::new(self.database.id, name.key());
@@ -175,12 +186,21 @@ impl Writer<'_> {
                     };
                     replies.clear();
                     let reply = &mut ReplyWriter::new(&mut replies, Protocol::Resp2);
-                    self.replaying(call.head.db_index, time_ms, |writer| write(writer, call.args(), reply))?;
+                    let mut digits = itoa::Buffer::new();
+                    let mut args = call.args().as_slice().to_vec();
+                    if let Some(at_ms) = expiry_of(call.head.command, &args) {
+                        args[1] = digits.format(translation.of(at_ms)).as_bytes();
+                    }
+                    self.replaying(call.head.db_index, time_ms, |writer| {
+                        write(writer, Args::new(&args), reply)
+                    })?;
                 }
                 SlotMoveItem::Piece { db_index, key, expiry, is_first, payload } if !is_missing(db_index) => {
+                    let translate = |at_ms| translation.of(at_ms);
+                    let piece = changes::decode(payload)?.map_expiries(translate);
                     self.replaying(db_index, 0, |writer| match is_first {
-                        true => changes::restore(writer, writer.key(key), payload, expiry),
-                        false => changes::extend(writer, writer.key(key), payload),
+                        true => changes::restore(writer, writer.key(key), piece, expiry.map(translate)),
+                        false => rdb::extend(writer, writer.key(key), &piece),
                     })?;
                 }
                 SlotMoveItem::Statistics { db_index, key, statistics } if !is_missing(db_index) => {
@@ -209,6 +229,20 @@ impl Writer<'_> {
         self.shared.effects.mute(false);
         self.shared.replayed_ms = None;
         outcome
+    }
+
+    /// Converts the expiries of an imported key and of its fields.
+    fn translate(&mut self, key: Key<'_>, translation: Translation) {
+        if let Some(at_ms) = self.find(key).and_then(Record::expiry) {
+            self.set_expiry(key, Some(translation.of(at_ms)));
+        }
+        // Fails for the other types, which have no fields.
+        drop(self.change(key, |hash: &mut Hash, settings| {
+            let expiring = hash.fields(0).filter_map(|field| Some((field.name.to_vec(), field.expiry?)));
+            for (name, at_ms) in expiring.collect::<Vec<_>>() {
+                hash.set_expiry(&name, Some(translation.of(at_ms)), settings);
+            }
+        }));
     }
 
     fn set_statistics(&mut self, key: Key<'_>, statistics: &StreamStatistics<'_>) -> Result<(), ReplyError> {
@@ -330,7 +364,11 @@ impl Writer<'_> {
             self.database.own_settings().unwrap_or_default().encode(&mut settings);
         }
         self.shared.scripts.encode_of(id, &mut scripts);
-        let items = encode_changes(self.database, &self.shared.answers, change_log, have);
+        let mut items = Vec::new();
+        if self.shared.format.has(Feature::RealTimes) {
+            put_clock(&mut items, self.time());
+        }
+        items.extend(encode_changes(self.database, &self.shared.answers, change_log, have));
         let moment = self.shared.key_watch.watched.moment();
         let time_ms = self.time_ms.max(self.database.stamp_floor_ms);
         let fence = self.fence();
@@ -365,6 +403,7 @@ impl Writer<'_> {
     ) -> Result<(), CorruptSnapshot> {
         let id = self.database.id;
         self.raise_fence(rest.fence);
+        self.catch_up(rest.time_ms, &items);
         if !joins {
             self.set_max_work(rest.max_work);
         }
@@ -378,7 +417,6 @@ impl Writer<'_> {
             }
             self.take_over(items, 0).map_err(|_| CorruptSnapshot::Malformed)?;
             self.shared.key_watch.watched.pass(id, rest.moment);
-            self.shared.time_min_ms = self.shared.time_min_ms.max(rest.time_ms);
             return Ok(());
         }
         let mut settings = Input::new(rest.settings);
@@ -391,7 +429,23 @@ impl Writer<'_> {
         self.shared.scripts.decode_of(id, &mut Input::new(rest.scripts))?;
         self.take_over(items, 0).map_err(|_| CorruptSnapshot::Malformed)?;
         self.shared.key_watch.forget(id, rest.moment);
-        self.shared.time_min_ms = self.shared.time_min_ms.max(rest.time_ms);
         Ok(())
+    }
+
+    /// Keeps the keys expired that had expired when the source closed the slots, and stamps no change record before its last.
+    /// This shard does not take over a lead, which would expire its own keys early.
+    fn catch_up(&mut self, stamp_ms: u64, items: &[SlotMoveItem<'_>]) {
+        let closed_ms = match items.first() {
+            Some(&SlotMoveItem::Clock(source)) => {
+                // A later stamp comes from a transaction with a third shard that has a lead.
+                let source_ms = stamp_ms.min(source.now_ms.saturating_add(RealTime::TOLERANCE_MS));
+                Translation::between(source, self.time()).of(source_ms)
+            }
+            _ => stamp_ms,
+        };
+        self.shared.time_min_ms = self.shared.time_min_ms.max(closed_ms);
+        if stamp_ms > closed_ms {
+            self.database.stamp_floor_ms = self.database.stamp_floor_ms.max(stamp_ms);
+        }
     }
 }

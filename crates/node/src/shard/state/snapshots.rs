@@ -72,7 +72,7 @@ impl ShardState {
         engine.take_over_scripts(Arc::clone(self.scripts.running()));
         engine.on_long(blocking::leave_worker);
         let next_due = engine.next_due_ms();
-        self.clock.applied(engine.time_ms());
+        self.clock.applied(&engine);
         {
             let mut state = self.engine.write();
             let index = engine.index();
