@@ -28,16 +28,17 @@ pub(super) async fn no_key_expires_early(world: &World, router: &Router) -> Resu
     until("leaders on all nodes", || HOSTS.into_iter().all(|host| leads(world, host))).await?;
     let wrong = Action::Skew(*draw.pick(&HOSTS), *draw.pick(&[-HOUR_MS, HOUR_MS]));
     world.request(wrong);
-    live_through_a_restart(world, router, &mut draw, 0).await?;
+    live_through_a_restart(world, router, &mut draw, 0, 0).await?;
     // All clocks turn out to have been fast.
     let correction_ms = -*draw.pick(&[5000, HOUR_MS, 240 * HOUR_MS]);
     HOSTS.iter().for_each(|host| world.request(Action::Skew(*host, correction_ms)));
-    live_through_a_restart(world, router, &mut draw, correction_ms).await?;
-    // The cluster time now restarts from the clocks, and only the shards' logs are ahead.
+    live_through_a_restart(world, router, &mut draw, correction_ms, 0).await?;
+    // The cluster time now restarts from the clocks, and only the shards' logs are ahead. A restarted replica
+    // continues from its last entry, so if it comes to lead, the keys of an idle shard expire late.
     HOSTS.iter().for_each(|host| world.request(Action::Kill(*host)));
     sleep(SETTLING_TIME / 10).await;
     HOSTS.iter().for_each(|host| world.request(Action::Start(*host)));
-    live_through_a_restart(world, router, &mut draw, correction_ms).await
+    live_through_a_restart(world, router, &mut draw, correction_ms, LIFETIME_MS).await
 }
 
 /// Writes keys with an absolute expiry, restarts a node, and watches them expire. The real time is `offset_ms` after this host's.
@@ -46,21 +47,28 @@ async fn live_through_a_restart(
     router: &Router,
     draw: &mut Draw,
     offset_ms: i64,
+    late_ms_max: u64,
 ) -> Result<(), Violation> {
     let now_ms = || wall_ms().saturating_add_signed(offset_ms);
     let wait_until = |at_ms: u64| sleep(Duration::from_millis(at_ms.saturating_sub(now_ms())));
     sleep(SETTLING_TIME).await;
     let due_ms = (now_ms() + LIFETIME_MS) / 1000 * 1000;
     let due = due_ms.to_string();
-    ask_all(router, EngineCommand::Set, &[b"1", b"PXAT", due.as_bytes()], "+OK").await?;
+    ask_all(router, EngineCommand::Set, &[b"1", b"PXAT", due.as_bytes()], |reply| reply == "+OK").await?;
     let host = *draw.pick(&HOSTS);
     world.request(Action::Kill(host));
     sleep(SETTLING_TIME / 2).await;
     world.request(Action::Start(host));
     wait_until(due_ms - MARGIN_MS).await;
-    ask_all(router, EngineCommand::Pexpiretime, &[], &format!(":{due}")).await?;
-    wait_until(due_ms + MARGIN_MS).await;
-    ask_all(router, EngineCommand::Exists, &[], ":0").await
+    let is_due = |reply: &str| {
+        reply
+            .trim_start_matches(':')
+            .parse::<u64>()
+            .is_ok_and(|at_ms| (due_ms..=due_ms + late_ms_max).contains(&at_ms))
+    };
+    ask_all(router, EngineCommand::Pexpiretime, &[], is_due).await?;
+    wait_until(due_ms + late_ms_max + MARGIN_MS).await;
+    ask_all(router, EngineCommand::Exists, &[], |reply| reply == ":0").await
 }
 
 /// Sends a command for all keys at once.
@@ -68,18 +76,15 @@ async fn ask_all(
     router: &Router,
     command: EngineCommand,
     rest: &[&[u8]],
-    wanted: &str,
+    is_right: impl Fn(&str) -> bool,
 ) -> Result<(), Violation> {
     let asks = (0..KEYS).map(async |number| {
         let key = format!("expiring:{number}");
         let args = [&[key.as_bytes()], rest].concat();
         let reply = writer::call(router, DatabaseId::DEFAULT, command, &args).await;
-        let holds = reply.as_ref().is_some_and(|(_, reply)| reply.trim_ascii_end() == wanted.as_bytes());
-        check(
-            "a key expires at the real time that was set",
-            holds,
-            format!("{command:?} {key}: {reply:?}, not {wanted}"),
-        )
+        let holds =
+            reply.as_ref().is_some_and(|(_, reply)| is_right(String::from_utf8_lossy(reply).trim_end()));
+        check("a key expires at the real time that was set", holds, format!("{command:?} {key}: {reply:?}"))
     });
     futures_util::future::try_join_all(asks).await.map(drop)
 }
