@@ -627,7 +627,7 @@ impl<'a> Writer<'a> {
         }
         if is_only_change {
             self.record(key, |form| match expiry {
-                Some(at_ms) => _ = form.command(EngineCommand::Pexpireat).number(at_ms),
+                Some(at_ms) => _ = form.command(EngineCommand::Pexpireat).expiry(at_ms),
                 None => _ = form.command(EngineCommand::Persist),
             });
         }

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use meridian_command::wire::{Decision, PrepareHead, PreparePoint, TransactionId};
-use meridian_topology::Format;
+use meridian_topology::{Feature, Format};
 
 use super::{
     Claimant, Committed, DatabaseLocks, LockSet, Prepared, Transactions, TrialContext, locks::Claim,
 };
 use crate::{
     keyspace::{Database, Store},
+    real_time::RealTime,
     settings::EngineSettings,
     snapshot::{CorruptSnapshot, Input, put_bytes, put_varint},
     trial::Redo,
@@ -27,7 +28,7 @@ fn id(input: &mut Input<'_>) -> Result<TransactionId, CorruptSnapshot> {
 
 impl Prepared {
     fn encode(&self, out: &mut Vec<u8>) {
-        let TrialContext { time_ms, format, settings, memory } = &self.context;
+        let TrialContext { time_ms, real_time, format, settings, memory } = &self.context;
         put_bytes(out, &self.head.encode());
         for number in [
             self.point.index,
@@ -39,6 +40,9 @@ impl Prepared {
             *memory as u64,
         ] {
             put_varint(out, number);
+        }
+        if format.has(Feature::RealTimes) {
+            put_varint(out, real_time.to_bits());
         }
         settings.encode(out);
         self.locks.encode(out);
@@ -54,6 +58,8 @@ impl Prepared {
         let time_ms = input.varint()?;
         let format = Format::from(small(input)?);
         let memory = usize::try_from(input.varint()?).map_err(|_| MALFORMED)?;
+        let real_time =
+            RealTime::from_bits(if format.has(Feature::RealTimes) { input.varint()? } else { 0 });
         settings.replace(input)?;
         let locks = LockSet::decode(input)?;
         let redo = Redo::decode(input)?;
@@ -65,7 +71,7 @@ impl Prepared {
             locks,
             redo,
             growth,
-            context: TrialContext { time_ms, format, settings, memory },
+            context: TrialContext { time_ms, real_time, format, settings, memory },
         })
     }
 }

@@ -48,6 +48,7 @@ pub(crate) struct Prepared {
 #[derive(Debug)]
 pub(crate) struct TrialContext {
     pub(crate) time_ms: u64,
+    pub(crate) real_time: crate::RealTime,
     pub(crate) format: Format,
     pub(crate) settings: EngineSettings,
     /// The limit of a command's reply and temporary memory, in bytes.

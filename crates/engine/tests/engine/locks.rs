@@ -2,10 +2,13 @@
 
 use meridian_command::{
     EngineCommand,
-    wire::{self, ParticipantReply, PrepareHead, PrepareKind, TransactionId, TransactionOrder},
+    wire::{
+        self, Decision, KeySelection, ParticipantReply, PrepareHead, PrepareKind, RunHead, TransactionId,
+        TransactionOrder,
+    },
 };
 use meridian_engine::{
-    Engine, SectionResult,
+    Engine, RealTime, SectionResult,
     entry::{Builder, Header, SectionHead},
 };
 use meridian_topology::{DatabaseId, ShardId};
@@ -151,5 +154,57 @@ fn a_query_waits_for_a_program_that_has_only_taken_its_locks() {
             wire::record(EngineCommand::TxPrepare, &[&[], &call(&words("EXISTS a")), &head.encode(), &[]]);
         execute(&mut engine, NOW_MS, 1, &record);
         assert_eq!(engine.documents(DatabaseId(1)).possible_writers().next(), awaited);
+    }
+}
+
+/// Logs that the shard's time has this lead at [`NOW_MS`].
+fn lead(engine: &mut Engine, lead_ms: u64) {
+    let mut tick = Builder::new(Header { time_ms: NOW_MS, seed: 1 });
+    tick.real_time(RealTime::of(NOW_MS, NOW_MS - lead_ms));
+    apply(engine, &tick.finish());
+}
+
+#[test]
+fn a_commit_converts_times_as_its_trial_did() {
+    let mut engine = Engine::new(1);
+    lead(&mut engine, 500_000);
+    assert!(prepare(&mut engine, 1, "SET k v PXAT 600000"));
+    let decision = Decision { stamp_ms: NOW_MS, writers: vec![(ShardId(1), engine.index())] };
+    lead(&mut engine, 0);
+    let mut engine = restored(&mut engine);
+    let commit = wire::record(EngineCommand::TxOrder, &[&TransactionOrder::Commit(id(1), decision).encode()]);
+    execute(&mut engine, NOW_MS, 1, &commit);
+    assert_eq!(execute(&mut engine, NOW_MS, 1, &call(&words("PTTL k"))), b":99000\r\n");
+}
+
+#[test]
+fn a_script_sees_the_real_time() {
+    let mut engine = Engine::new(1);
+    lead(&mut engine, 500_000);
+    let reply =
+        execute(&mut engine, NOW_MS, 1, &call(&words("EVAL 0-16383 return(redis.call('TIME')[1]) 0")));
+    assert!(reply.ends_with(b"$3\r\n500\r\n"), "{}", reply.escape_ascii());
+}
+
+#[test]
+fn a_program_at_the_time_of_another_shard_expires_no_key_early() {
+    let mut engine = Engine::new(1);
+    execute(&mut engine, NOW_MS, 1, &call(&words("SET k v EX 10")));
+    assert!(prepare(&mut engine, 1, "GET k"));
+    let selection = KeySelection { keys: [b"k".to_vec()].into(), ..KeySelection::default() }.encode();
+    for (ahead_ms, is_refused) in [(0, false), (5000, false), (60_000, true)] {
+        let head = RunHead {
+            id: id(1),
+            time_ms: NOW_MS + ahead_ms,
+            fill: 0,
+            is_batch: false,
+            scans_ranges: false,
+            home: ShardId(2),
+            slots: vec![(16383, ShardId(1))],
+        };
+        let fetch = wire::record(EngineCommand::TxFetch, &[&head.encode(), &selection]);
+        let mut replies = Vec::new();
+        engine.read(DatabaseId(1), NOW_MS, &fetch, &mut replies).unwrap();
+        assert_eq!(unframed(&replies)[0].starts_with(b"-ERR the shards"), is_refused, "{ahead_ms}");
     }
 }

@@ -546,11 +546,13 @@ impl<'k> ShardHost<'_, 'k> {
         })
     }
 
+    /// The real time.
     fn now_ms(&self) -> u64 {
-        match &self.place {
-            ExecutionTarget::Log(writer) => writer.time_ms(),
-            ExecutionTarget::Read(reader) => reader.now_ms(),
-        }
+        let time = match &self.place {
+            ExecutionTarget::Log(writer) => writer.time(),
+            ExecutionTarget::Read(reader) => reader.time(),
+        };
+        time.real_time.to_real(time.now_ms)
     }
 
     /// Queues a PUBLISH or SPUBLISH message, which the replica that proposed the entry sends after applying it. The

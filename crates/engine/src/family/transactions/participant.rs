@@ -42,6 +42,8 @@ pub(super) struct Proposal {
     pub(super) redo: Redo,
     /// The time at which they were tried, in Unix milliseconds.
     pub(super) time_ms: u64,
+    /// The conversion of absolute times with which they were tried.
+    pub(super) real_time: crate::RealTime,
     /// About the bytes of data that they add.
     pub(super) growth: u64,
     /// The [fill](PreparePoint::fill) with which they were tried.
@@ -84,7 +86,7 @@ pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
         return answer(reply, &refusal);
     }
     let mut replies = Vec::new();
-    let Proposal { redo, time_ms, growth, fill } = if args[3].is_empty() {
+    let Proposal { redo, time_ms, real_time, growth, fill } = if args[3].is_empty() {
         let tried = if call.manner.is_trial {
             try_with_scripts(writer, &call, id, &mut locks, &mut replies)
         } else {
@@ -94,6 +96,7 @@ pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
             Ok(redo) => Proposal {
                 redo,
                 time_ms: writer.time_ms(),
+                real_time: writer.time().real_time,
                 growth: writer.meter().grown(),
                 fill: writer.fill(),
             },
@@ -113,7 +116,7 @@ pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     let since_ms = context.time_ms;
     // The writes of a program must not precede those that it has read on other shards.
     let point = PreparePoint { stamp_ms: point.stamp_ms.max(time_ms), ..point };
-    let context = TrialContext { time_ms, ..context };
+    let context = TrialContext { time_ms, real_time, ..context };
     let only = head.shards.first().copied().filter(|_| head.shards.len() == 1 && head.kind.is_final());
     writer.lock(Prepared { head, point, since_ms, locks, redo, growth, context });
     // No other shard can ask for the outcome, so it needs no record.

@@ -36,6 +36,9 @@ use crate::{
 };
 
 const MALFORMED: ReplyError = ReplyError::INTERNAL_MALFORMED;
+const LEADS_DIFFER: ReplyError = ReplyError::new(
+    "ERR the shards of these keys have different times since a clock was corrected, and a key would expire early",
+);
 
 /// In place of a numbered database in the reply to `TX-FETCH`: a [remote key](remote) follows.
 const REMOTE: u8 = u8::MAX;
@@ -94,6 +97,7 @@ fn fetch_selection(
     bytes_max: usize,
 ) -> Result<Option<Vec<u8>>, ReplyError> {
     let found = selected(reader, selection, |_| true)?;
+    found.iter().try_for_each(|(_, record)| check_not_early(reader, head, record))?;
     let large =
         found.iter().map(|(_, record)| *record).filter(|record| remote::stays(local, selection, record));
     let remote_keys: BTreeSet<&[u8]> = large.map(Record::key).collect();
@@ -151,6 +155,17 @@ fn awaited<'s>(
     selection: &'s KeySelection,
 ) -> impl Iterator<Item = &'s Vec<u8>> {
     selection.keys.iter().filter(|key| head.is_batch && reader.is_awaited(key))
+}
+
+/// Fails if the program's time is that of a shard with a larger lead, by which it would take live data for expired.
+fn check_not_early(reader: &Reader<'_>, head: &RunHead, record: &Record) -> Outcome {
+    let now_ms = reader.now_ms();
+    let is_early = |at_ms: u64| (now_ms + 1..=head.time_ms).contains(&at_ms);
+    let differs = head.time_ms > now_ms.saturating_add(crate::RealTime::TOLERANCE_MS);
+    match differs && record.expiry().into_iter().chain(record.part_due_after(now_ms)).any(is_early) {
+        true => Err(LEADS_DIFFER),
+        false => Ok(()),
+    }
 }
 
 /// Adds a copy of one of this shard's keys to a scratch store.
@@ -226,6 +241,7 @@ fn run_on(
     }
     let mut scratch = reader.scratch(Once::of(call).map(|once| once.key));
     for own in selected(reader, given, |key| head.owner(slot_of(key)) == head.home)? {
+        check_not_early(reader, head, own.1)?;
         load(reader, &mut scratch, own, head)?;
     }
     let mut remote_keys = RemoteKeys::new(head);

@@ -19,6 +19,7 @@ use crate::{
     family::Outcome,
     idempotency::{self, IdempotencyKey, IdempotencyRecord},
     keyspace::Writer,
+    real_time::RealTime,
     snapshot::{Input, decode_record, encode_record},
     trial::{ANY_REPLY, Redo, RedoStep},
 };
@@ -60,6 +61,7 @@ pub(super) struct WriteSplitter<'h> {
     may_write: bool,
     /// The bytes of data that the run has added, on all shards together.
     growth: u64,
+    real_time: RealTime,
     writes: BTreeMap<ShardId, ProgramWrites>,
     /// The `keymiss` events of the commands that no shard repeats.
     misses: Vec<Effect>,
@@ -73,13 +75,15 @@ impl<'h> WriteSplitter<'h> {
             value_bytes: 0,
             may_write,
             growth: meter.grown(),
+            real_time: RealTime::default(),
             writes: BTreeMap::new(),
             misses: Vec::new(),
         }
     }
 
     /// The writes, and the `keymiss` events that they do not raise.
-    pub(super) fn finish(self) -> (Vec<ProgramWrites>, Vec<Effect>) {
+    pub(super) fn finish(mut self) -> (Vec<ProgramWrites>, Vec<Effect>) {
+        self.writes.values_mut().for_each(|writes| self.real_time.encode(&mut writes.terms));
         (self.writes.into_values().collect(), self.misses)
     }
 
@@ -89,6 +93,7 @@ impl<'h> WriteSplitter<'h> {
     }
 
     /// Appends a record. The terms are `arriving u64 | time u64 | growth u64 | fill u64`, and `random u64 | hash of the reply u64` for each record.
+    /// They end with the run's [`RealTime`], if it has a lead.
     fn add(&mut self, shard: ShardId, record: &[u8], [random, reply]: [u64; 2]) {
         let terms = || [0, self.head.time_ms, self.growth, self.head.fill].map(u64::to_le_bytes).concat();
         let writes = self.writes.entry(shard).or_insert_with(|| ProgramWrites {
@@ -130,6 +135,7 @@ impl<'h> WriteSplitter<'h> {
         is_new_script: impl Fn(&[u8]) -> bool,
     ) -> Outcome {
         let home = self.head.home;
+        self.real_time = writer.time().real_time;
         // They are executed only once a command needs their results.
         let mut skipped = Vec::new();
         let mut has_flushed_scripts = false;
@@ -301,11 +307,12 @@ pub(super) fn admit(writer: &mut Writer<'_>, records: &[u8], terms: &[u8]) -> Re
         }
         steps.push(RedoStep::Call { record: call.bytes.to_vec(), random, reply });
     }
+    let real_time = RealTime::from_bits(number().unwrap_or(0));
     writer.meter().note(tally::copying(records.len()) as u64);
     if arriving > 0 && writer.is_full() {
         return Err(writer.naming_limit(ReplyError::OUT_OF_MEMORY));
     }
-    Ok(Proposal { redo: Redo::of(steps), time_ms, growth: growth.saturating_add(arriving), fill })
+    Ok(Proposal { redo: Redo::of(steps), time_ms, real_time, growth: growth.saturating_add(arriving), fill })
 }
 
 /// `TX-PUT key value event…`: an empty value deletes the key.

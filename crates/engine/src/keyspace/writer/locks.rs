@@ -235,6 +235,7 @@ impl Writer<'_> {
         let stamp_ms = self.time_ms.max(self.database.stamp_floor_ms);
         let context = TrialContext {
             time_ms: self.time_ms,
+            real_time: self.shared.real_time,
             format: self.format(),
             settings: self.shared.settings.clone(),
             memory: self.meter.limits().memory,
@@ -309,6 +310,7 @@ impl Writer<'_> {
 
     fn exchange(&mut self, context: &mut TrialContext) {
         mem::swap(&mut self.time_ms, &mut context.time_ms);
+        mem::swap(&mut self.shared.real_time, &mut context.real_time);
         mem::swap(&mut self.shared.format, &mut context.format);
         mem::swap(&mut self.shared.settings, &mut context.settings);
     }

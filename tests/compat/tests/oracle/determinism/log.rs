@@ -40,6 +40,8 @@ pub(super) struct Log {
     pub(super) changes: Vec<ChangeBatch>,
     evictor: Evictor,
     pub(super) time_ms: u64,
+    /// It never changes, because that would change the expiries of earlier backups.
+    real_time: meridian_engine::RealTime,
     /// One that was forgotten never comes back.
     session: u64,
     /// The last sequence of the session.
@@ -143,6 +145,7 @@ fn replies(section: &SectionResult) -> Vec<&[u8]> {
 
 impl Log {
     pub(super) fn new(seed: u64, format: Format) -> Log {
+        let lead_ms = if format.has(Feature::RealTimes) { 3000 } else { 0 };
         let mut log = Log {
             seed,
             format,
@@ -153,6 +156,7 @@ impl Log {
             changes: Vec::new(),
             evictor: Evictor::new(seed),
             time_ms: START_MS,
+            real_time: meridian_engine::RealTime::of(START_MS, START_MS - lead_ms),
             session: 9,
             sequence: 0,
             is_claimed: true,
@@ -643,6 +647,7 @@ impl Log {
         self.time_ms = self.time_ms.max(self.engine.time_ms());
         let header = Header { time_ms: self.time_ms, seed: self.random.random() };
         let mut builder = Builder::with_format(self.format, header);
+        builder.real_time(self.real_time);
         self.is_claimed ^= self.random.random_bool(0.1);
         // Expired sessions may still have blocked clients.
         builder.claim((1..=self.session).filter(|session| self.is_claimed || *session < self.session));
