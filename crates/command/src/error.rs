@@ -671,6 +671,10 @@ impl ReplyError {
     /// The command was sent, but no reply came before the deadline. It may or may not have been applied.
     pub const OUTCOME_UNKNOWN: ReplyError =
         ReplyError::new("TIMEOUT No answer from the shard in time, the command may or may not be applied");
+    /// An SDK has sent a request twice, and the other attempt cannot be ruled out.
+    pub const OTHER_ATTEMPT: ReplyError = ReplyError::new(
+        "TIMEOUT The SDK has sent this request more than once, and another attempt may or may not be applied",
+    );
     /// There is no cluster map, or the map does not have the database.
     pub const NO_MAP: ReplyError =
         ReplyError::new(not_applied!("CLUSTERDOWN The cluster is not initialised"));

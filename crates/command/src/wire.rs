@@ -4,6 +4,7 @@
 //! where `length` counts the bytes after it. A batch is a concatenation of records. Decoding never allocates by a
 //! declared length, and reports a malformed record as [`Unreadable`] instead of panicking.
 
+mod attempt;
 mod call;
 pub mod deferred;
 mod fenced;
@@ -16,6 +17,7 @@ mod watch;
 
 use std::fmt;
 
+pub use attempt::{Attempt, AttemptStep};
 use bytes::Bytes;
 pub use call::Call;
 pub use fenced::{HELD_WHILE_CLOSED, fenced, needs_token, unfenced};
@@ -42,6 +44,8 @@ const UNTOUCHED: u8 = 2;
 const LENIENT: u8 = 4;
 /// Record flag for [`ExecutionMode::is_trial`].
 const TRIAL: u8 = 8;
+/// Record flag: an [`Attempt`] follows the arguments.
+const ATTEMPT: u8 = 64;
 /// The offset of the flags in a record.
 const FLAGS_AT: usize = 6;
 
@@ -85,6 +89,8 @@ pub struct ExecutionMode {
     pub lenient: bool,
     /// A script or a transaction changes nothing if it turns out to need another shard. Ignored before format 6.
     pub is_trial: bool,
+    /// Only [`ExecutionMode::finish`] encodes it.
+    pub attempt: Option<Attempt>,
 }
 
 impl ExecutionMode {
@@ -103,6 +109,7 @@ impl ExecutionMode {
             untouched: flags & UNTOUCHED != 0,
             lenient: flags & LENIENT != 0,
             is_trial: flags & TRIAL != 0,
+            attempt: None,
         }
     }
 }
@@ -116,7 +123,7 @@ pub fn record(command: EngineCommand, args: &[&[u8]]) -> Bytes {
 pub fn record_as(head: Head, manner: ExecutionMode, args: &[&[u8]]) -> Vec<u8> {
     let mut record = Vec::new();
     encode(&mut record, head, args.iter().copied());
-    manner.note(&mut record);
+    manner.finish(&mut record, 0);
     record
 }
 
@@ -303,7 +310,10 @@ fn decode<'a>(rest: &mut &'a [u8]) -> Option<Record<'a>> {
         parts.push(arg);
     }
     let bytes = &whole[..4 + length];
-    let manner = ExecutionMode::of(head[2]);
+    let mut manner = ExecutionMode::of(head[2]);
+    if head[2] & ATTEMPT != 0 {
+        manner.attempt = Some(Attempt::decode(std::mem::take(&mut body))?);
+    }
     let head = Head { command, protocol, db_index: head[3] };
     body.is_empty().then_some(Record { head, manner, parts, bytes })
 }
@@ -371,7 +381,7 @@ mod tests {
         encode(&mut batch, head, [&b"key"[..], b"value"].into_iter());
         let second = batch.len();
         encode(&mut batch, head, [&b"k"[..]].into_iter());
-        let manner = ExecutionMode { untouched: true, lenient: true, is_trial: true };
+        let manner = ExecutionMode { untouched: true, lenient: true, is_trial: true, attempt: None };
         manner.note(&mut batch[second..]);
         encode(&mut batch, head, [].into_iter());
         let first: Vec<_> = first_keys(&batch).collect();

@@ -10,6 +10,7 @@
 //! early, but none within [`SURE_MS`]; new idempotency keys are then rejected instead. Before format 5, the databases
 //! of a shard shared these limits.
 
+pub(crate) mod attempts;
 mod key_results;
 
 use std::{
@@ -22,6 +23,7 @@ use meridian_command::Protocol;
 
 use crate::snapshot::{CorruptSnapshot, Input, put_bytes, put_varint};
 
+use attempts::AttemptPages;
 pub(crate) use key_results::KeyResults;
 
 /// Maximum number of records.
@@ -97,6 +99,8 @@ pub(crate) struct IdempotencyRecords {
     next: u64,
     bytes: usize,
     shares: BTreeMap<u32, DatabaseRecords>,
+    /// The records that hold attempts, which have limits of their own.
+    pub(crate) attempts: AttemptPages,
 }
 
 /// The idempotency records of one database.
@@ -145,6 +149,9 @@ impl IdempotencyRecords {
 
     /// Stores a record.
     pub(crate) fn keep(&mut self, name: IdempotencyKey, answer: IdempotencyRecord) {
+        if let Some(id) = attempts::id_of(&name) {
+            return self.attempts.merge(id, &answer);
+        }
         // An expired record may still exist under this key.
         self.remove(&name);
         let bytes = answer.bytes(&name);
@@ -160,6 +167,9 @@ impl IdempotencyRecords {
     /// Stores a record that is moving in from another shard, merging it with a local one. Both shards may have
     /// executed parts of the same command.
     pub(crate) fn merge(&mut self, name: IdempotencyKey, mut answer: IdempotencyRecord, now_ms: u64) {
+        if answer.until_ms <= now_ms && attempts::id_of(&name).is_some() {
+            return;
+        }
         let results = |answer: &IdempotencyRecord| KeyResults::decode(answer.reply.as_ref()?);
         if let Some(own) = self.get(&name, now_ms) {
             if answer.until_ms <= now_ms {
@@ -193,6 +203,7 @@ impl IdempotencyRecords {
     /// Removes expired records from the oldest on, up to the first that has not expired. Returns the affected
     /// databases.
     pub(crate) fn sweep(&mut self, now_ms: u64) -> BTreeSet<u32> {
+        self.attempts.sweep(now_ms);
         let mut databases = BTreeSet::new();
         for _ in 0..FORGOTTEN_PER_ENTRY {
             let Some((name, _)) = self.oldest().filter(|(_, oldest)| oldest.until_ms <= now_ms) else {
@@ -222,12 +233,15 @@ impl IdempotencyRecords {
 
     /// Approximate bytes of all records.
     pub(crate) fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + self.attempts.bytes()
     }
 
-    /// All records, oldest first.
+    /// All records, oldest first, and then the pages of attempts.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (&IdempotencyKey, &IdempotencyRecord)> {
-        self.order.values().filter_map(|name| Some((name, &self.known.get(name)?.1)))
+        self.order
+            .values()
+            .filter_map(|name| Some((name, &self.known.get(name)?.1)))
+            .chain(self.attempts.iter())
     }
 
     /// The record under a key of a database, even if it has expired.
@@ -242,16 +256,19 @@ impl IdempotencyRecords {
         database: u32,
         key: &[u8],
     ) -> impl Iterator<Item = (&IdempotencyKey, &IdempotencyRecord)> {
-        let from = Bound::Excluded(IdempotencyKey::new(database, key));
-        let behind = self.known.range((from, Bound::Unbounded));
+        let last = IdempotencyKey::new(database, key);
+        let behind = self.known.range((Bound::Excluded(last.clone()), Bound::Unbounded));
+        let pages = self.attempts.of(database, 0).map(|(_, (name, page))| (name, page));
         behind
             .take_while(move |(name, _)| name.database == database)
             .map(|(name, (_, answer))| (name, answer))
+            .chain(pages.skip_while(move |(name, _)| **name <= last))
     }
 
     /// Removes all records of a database.
     pub(crate) fn forget(&mut self, database: u32) {
         self.shares.remove(&database);
+        self.attempts.forget(database);
         let all = IdempotencyKey::new(database, b"")..;
         for (name, (number, answer)) in self.known.extract_if(all, |name, _| name.database == database) {
             self.bytes -= answer.bytes(&name);

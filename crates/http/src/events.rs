@@ -1,9 +1,12 @@
 //! Streams Pub/Sub messages and MONITOR output as server-sent events.
+//!
+//! `@upstash/redis` does not notice the end of a stream, but passes `error,NAME,TEXT` to its `error` listeners. So that event
+//! precedes every end, and stands for every message that is dropped.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use http::{HeaderName, HeaderValue, Method, Response, StatusCode, header::CONTENT_TYPE, request::Parts};
 use http_body_util::{BodyExt, Either, StreamBody};
 use hyper::body::Frame;
@@ -13,6 +16,7 @@ use serde::de::IgnoredAny;
 
 use crate::{
     answer::{Body, response},
+    attempt,
     json::MalformedReply,
     peer::RequestInFlight,
 };
@@ -23,6 +27,13 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
 
 /// The characters that end a line in an event stream.
 const LINE_BREAKS: [char; 2] = ['\n', '\r'];
+
+/// The longest line that `@upstash/redis` takes, in UTF-16 units. A longer one would silently end its subscription.
+const SDK_LINE_MAX: usize = 1 << 20;
+const TOO_LONG: &str =
+    "ERR a message was dropped, because the SDK takes at most 1 MB; the subscription continues";
+/// An error event repeats this many characters of the subscription's name.
+const NAME_CHARS_MAX: usize = 1024;
 
 /// How a client parses events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,7 +50,7 @@ impl EventFraming {
     pub(crate) fn of(head: &Parts) -> EventFraming {
         let is_json = |kind: &HeaderValue| kind.as_bytes().starts_with(b"application/json");
         let posts_json = head.method == Method::POST && head.headers.get(CONTENT_TYPE).is_some_and(is_json);
-        let is_sdk = posts_json || head.headers.contains_key("upstash-telemetry-sdk");
+        let is_sdk = posts_json || head.headers.contains_key(attempt::SDK);
         if is_sdk { EventFraming::SingleLine } else { EventFraming::Standard }
     }
 }
@@ -52,19 +63,19 @@ pub(crate) fn events(
     framing: EventFraming,
     in_flight: RequestInFlight,
 ) -> Response<Body> {
-    let begin = (caller, in_flight, Some(replies));
-    let stream = stream::unfold(begin, move |(mut caller, in_flight, first)| async move {
-        let heard = match first {
-            Some(replies) => Some(replies),
-            None => match tokio::time::timeout(HEARTBEAT_INTERVAL, caller.messages()).await {
-                Ok(messages) => Some(messages?),
-                Err(_) => None,
-            },
+    let replies = Bytes::from(replies);
+    let format = EventFormat { framing, name: first_name(&replies) };
+    let first = Frame::data(Bytes::from(format.written(&replies)));
+    let later = stream::unfold(Some((caller, in_flight, format)), |open| async move {
+        let (mut caller, in_flight, format) = open?;
+        let text = match tokio::time::timeout(HEARTBEAT_INTERVAL, caller.messages()).await {
+            Ok(Ok(messages)) => format.written(&Bytes::from(messages)),
+            Ok(Err(end)) => return Some((Frame::data(format.error(&end.to_string()).into()), None)),
+            Err(_) => ": ping\n\n".to_owned(),
         };
-        let text = heard
-            .map_or_else(|| ": ping\n\n".to_owned(), |messages| written(&Bytes::from(messages), framing));
-        Some((Ok::<_, MalformedReply>(Frame::data(Bytes::from(text))), (caller, in_flight, None)))
+        Some((Frame::data(Bytes::from(text)), Some((caller, in_flight, format))))
     });
+    let stream = stream::iter([first]).chain(later).map(Ok::<_, MalformedReply>);
     let body = Either::Right(BodyExt::boxed_unsync(StreamBody::new(stream)));
     let mut response = response(StatusCode::OK, HeaderValue::from_static("text/event-stream"), body);
     // Without this header, nginx and similar proxies would buffer the events.
@@ -73,26 +84,59 @@ pub(crate) fn events(
     response
 }
 
-/// Formats RESP messages as events. Stops at a malformed message, because the rest cannot be parsed.
-fn written(messages: &Bytes, framing: EventFraming) -> String {
-    let mut text = String::new();
-    let mut rest = messages.clone();
-    while let Ok(Some((message, length))) = decode(&rest) {
-        let line = match &message {
-            // The reply to MONITOR itself.
-            Value::Simple(status) if &status[..] == b"OK" => "\"OK\"".to_owned(),
-            Value::Array(parts) => joined(parts, framing),
-            other => part(other),
-        };
-        for line in line.replace("\r\n", "\n").split(LINE_BREAKS) {
-            text += "data: ";
-            text += line;
+/// The first channel or pattern in the replies to a subscribing command, for an error event. Empty for MONITOR.
+fn first_name(replies: &Bytes) -> String {
+    let Ok(Some((Value::Array(parts), _))) = decode(replies) else { return String::new() };
+    escaped_name(&parts.get(1).map(part).unwrap_or_default()).chars().take(NAME_CHARS_MAX).collect()
+}
+
+/// Formats the events of one stream.
+struct EventFormat {
+    framing: EventFraming,
+    /// The name in its error events.
+    name: String,
+}
+
+impl EventFormat {
+    /// An error event. The SDK ignores its first line, with which `EventSource` tells it from a message.
+    fn error(&self, text: &str) -> String {
+        format!("event: error\ndata: error,{},{text}\n\n", self.name)
+    }
+
+    /// Formats RESP messages as events. Stops at a malformed message, because the rest cannot be parsed.
+    fn written(&self, messages: &Bytes) -> String {
+        let mut text = String::new();
+        let mut rest = messages.clone();
+        while let Ok(Some((message, length))) = decode(&rest) {
+            rest = rest.slice(length..);
+            let line = match &message {
+                // The reply to MONITOR itself.
+                Value::Simple(status) if &status[..] == b"OK" => "\"OK\"".to_owned(),
+                Value::Error(error) => {
+                    text += &self.error(error);
+                    continue;
+                }
+                Value::Array(parts) => joined(parts, self.framing),
+                other => part(other),
+            };
+            if self.framing == EventFraming::SingleLine && is_too_long_for_sdk(&line) {
+                text += &self.error(TOO_LONG);
+                continue;
+            }
+            for line in line.replace("\r\n", "\n").split(LINE_BREAKS) {
+                text += "data: ";
+                text += line;
+                text.push('\n');
+            }
             text.push('\n');
         }
-        text.push('\n');
-        rest = rest.slice(length..);
+        text
     }
-    text
+}
+
+fn is_too_long_for_sdk(data: &str) -> bool {
+    let units_max = SDK_LINE_MAX - "data: ".len();
+    data.len() > units_max && data.encode_utf16().nth(units_max).is_some()
 }
 
 /// The kind of an event, its names, and its message or count, separated by commas.
@@ -136,6 +180,26 @@ fn part(value: &Value) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn written(messages: &Bytes, framing: EventFraming) -> String {
+        EventFormat { framing, name: "c".to_owned() }.written(messages)
+    }
+
+    #[test]
+    fn an_error_takes_the_place_of_a_line_that_the_sdk_would_not_read() {
+        let is_dropped = |payload: String, framing| {
+            let message = format!("*3\r\n+message\r\n+c\r\n${}\r\n{payload}\r\n+next\r\n", payload.len());
+            let text = written(&message.into(), framing);
+            assert!(text.ends_with("\n\ndata: next\n\n"));
+            text.starts_with("event: error\ndata: error,c,ERR a message was dropped")
+        };
+        let room = SDK_LINE_MAX - "data: message,c,".len();
+        assert!(!is_dropped("é".repeat(room), EventFraming::SingleLine));
+        assert!(is_dropped("x".repeat(room + 1), EventFraming::SingleLine));
+        assert!(is_dropped("😀".repeat(room / 2 + 1), EventFraming::SingleLine));
+        assert!(is_dropped("x\n".repeat(room / 2), EventFraming::SingleLine), "its escapes count");
+        assert!(!is_dropped("x".repeat(room + 1), EventFraming::Standard));
+    }
 
     #[test]
     fn a_message_is_an_event_with_its_parts_joined_by_commas() {

@@ -5,6 +5,7 @@
 //! `docs/reference/http-api.md`.
 
 mod answer;
+mod attempt;
 mod console;
 mod encoding;
 mod events;

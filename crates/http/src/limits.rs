@@ -16,10 +16,13 @@ const BLOCK_TIMEOUT_MAX: Duration = Duration::from_secs(10);
 /// The latest expiry time of a hash field, in seconds since 1970. It is in the year 4199.
 const LAST_EXPIRY: i64 = ((1 << 46) - 1) / 1000;
 
+/// A known command, and the number of words in its name.
+pub(crate) type Resolved = Option<(Command, usize)>;
+
 /// Admits a command, possibly rewriting its arguments, or returns a local reply instead. Unknown and malformed
 /// commands are admitted, because the proxy has the right errors for them. `largest_word` is the maximum size of an
 /// argument, in bytes.
-pub(crate) fn admit(words: &mut [Cow<'_, [u8]>], largest_word: u64) -> Result<(), LocalReply> {
+pub(crate) fn admit(words: &mut [Cow<'_, [u8]>], largest_word: u64) -> Result<Resolved, LocalReply> {
     // Upstash accepts UNLINK without keys.
     if matches!(&*words, [name] if name.eq_ignore_ascii_case(b"UNLINK")) {
         return Err(LocalReply::NOTHING_DONE);
@@ -51,7 +54,7 @@ impl LocalReply {
     }
 }
 
-fn check(words: &mut [Cow<'_, [u8]>], largest_word: u64) -> Result<(), ReplyError> {
+fn check(words: &mut [Cow<'_, [u8]>], largest_word: u64) -> Result<Resolved, ReplyError> {
     if let Some(word) = words.iter().find(|word| word.len() as u64 > largest_word) {
         let line = format!(
             "ERR max single record size exceeded. Limit: {largest_word} bytes, Actual: {} bytes",
@@ -60,7 +63,7 @@ fn check(words: &mut [Cow<'_, [u8]>], largest_word: u64) -> Result<(), ReplyErro
         return Err(ReplyError::from_text(line));
     }
     let call: SmallVec<&[u8], 8> = words.iter().map(|word| &**word).collect();
-    let Ok((command, _)) = resolve(&call) else { return Ok(()) };
+    let Ok((command, name)) = resolve(&call) else { return Ok(None) };
     let spec = command.spec();
     let waits = spec.may_block(&call);
     let times = spec.waits_at(&call);
@@ -84,7 +87,7 @@ fn check(words: &mut [Cow<'_, [u8]>], largest_word: u64) -> Result<(), ReplyErro
             shorten(time);
         }
     }
-    Ok(())
+    Ok(Some((command, name)))
 }
 
 /// Makes XADD and XTRIM trim exactly. With `~`, Redis may keep a hundred extra entries, whereas Upstash keeps hardly

@@ -3,12 +3,14 @@
 use std::{borrow::Cow, collections::BTreeMap, fmt};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
-use meridian_command::ReplyError;
+use meridian_command::{Command, ReplyError};
 use meridian_proxy::Calls;
 use percent_encoding::percent_decode_str;
 use serde_json::value::RawValue;
+use smallvec::SmallVec;
 
 use crate::{
+    attempt::Write,
     encoding::without_bom,
     limits::{LocalReply, admit},
 };
@@ -70,6 +72,8 @@ pub(crate) struct RequestCommands {
     pub(crate) answered: BTreeMap<usize, LocalReply>,
     /// Whether a command may wait for stream entries and take them, which it must not do for a client that has left.
     pub(crate) takes_entries: bool,
+    /// The calls that may write.
+    pub(crate) writes: SmallVec<Write, 2>,
 }
 
 /// The error line for a body that cannot be parsed into commands.
@@ -107,7 +111,12 @@ impl RequestCommands {
 
     fn add(&mut self, words: &mut [Cow<'_, [u8]>], largest_word: u64) {
         match admit(words, largest_word) {
-            Ok(()) => {
+            Ok(resolved) => {
+                if let Some((Command::Engine(command), name)) = resolved
+                    && command.spec().is_write()
+                {
+                    self.writes.push(Write { call: self.calls.len(), command, name });
+                }
                 self.takes_entries |=
                     words.first().is_some_and(|name| name.eq_ignore_ascii_case(b"XREADGROUP"));
                 words.iter().for_each(|word| self.calls.word(word));

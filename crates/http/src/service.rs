@@ -23,6 +23,7 @@ use tokio::time::timeout;
 
 use crate::{
     answer::{self, Body, CONSISTENCY, SYNC_TOKEN},
+    attempt::{self, AttemptHeaders},
     console,
     encoding::decoded,
     events::{self, EventFraming},
@@ -71,6 +72,8 @@ struct ApiHeaders<'h> {
     encoding: Option<&'h HeaderValue>,
     response_format: Option<&'h HeaderValue>,
     content_encoding: Option<&'h HeaderValue>,
+    sdk: Option<&'h HeaderValue>,
+    retry: Option<&'h HeaderValue>,
 }
 
 impl ApiHeaders<'_> {
@@ -85,11 +88,19 @@ impl ApiHeaders<'_> {
                 "upstash-encoding" => &mut found.encoding,
                 "upstash-response-format" => &mut found.response_format,
                 "content-encoding" => &mut found.content_encoding,
+                attempt::SDK => &mut found.sdk,
+                attempt::RETRY => &mut found.retry,
                 _ => continue,
             };
             field.get_or_insert(value);
         }
         found
+    }
+
+    /// `None` unless the client marks its retries. An idempotency key makes that unnecessary.
+    fn of_attempt(&self) -> Option<AttemptHeaders<'_>> {
+        let sdk = self.sdk.filter(|_| self.idempotency_key.is_none())?;
+        Some(AttemptHeaders { sdk, is_retry: self.retry.is_some(), session_token: self.session_token })
     }
 }
 
@@ -322,33 +333,34 @@ async fn respond(
         answered.filter_map(LocalReply::error).for_each(|line| caller.note_refusal(line));
         commands.map_err(malformed)
     };
-    let response = match endpoint {
-        RestEndpoint::Command(_) => {
-            let mut commands = parse(endpoint)?;
-            prepare(&mut commands)?;
-            single_command(caller, &mut commands, format).await
-        }
-        RestEndpoint::Pipeline | RestEndpoint::Transaction if !has_body => {
+    let is_transaction = endpoint == RestEndpoint::Transaction;
+    let is_single = match endpoint {
+        RestEndpoint::Command(_) => true,
+        RestEndpoint::Pipeline | RestEndpoint::Transaction if has_body => false,
+        RestEndpoint::Pipeline | RestEndpoint::Transaction => {
             return Err(Box::new(answer::error_as(
                 StatusCode::METHOD_NOT_ALLOWED,
                 b"ERR commands for /pipeline and /multi-exec must be sent with POST",
             )));
         }
-        RestEndpoint::Pipeline => {
-            let mut commands = parse(endpoint)?;
-            prepare(&mut commands)?;
-            pipeline(caller, commands, format).await
-        }
-        RestEndpoint::Transaction => {
-            let commands = parse(endpoint)?;
-            // Transactions are always answered in JSON, even if RESP was requested.
-            let strings =
-                if let ReplyFormat::Json(strings) = format { strings } else { StringEncoding::Text };
-            Box::pin(transaction(caller, commands, key, strings)).await
-        }
         RestEndpoint::Events(_) => {
             let calls = parse(endpoint)?.calls;
             return Box::pin(begin_events(caller, calls)).await.map(RequestOutcome::Events);
+        }
+    };
+    let mut commands = parse(endpoint)?;
+    if let Some(marks) = headers.of_attempt()
+        && blocking_if_large(body.len(), || attempt::attach(caller, &mut commands, marks, (head, body)))
+    {
+        Box::pin(attempt::admit(caller, &mut commands)).await.map_err(|error| refuse(error.line()))?;
+    }
+    let response = if is_transaction {
+        Box::pin(transaction(caller, commands, key, format)).await
+    } else {
+        prepare(&mut commands)?;
+        match is_single {
+            true => single_command(caller, &mut commands, format).await,
+            false => pipeline(caller, commands, format).await,
         }
     };
     Ok(RequestOutcome::Response(response))
@@ -540,8 +552,10 @@ async fn transaction(
     caller: &mut Caller,
     commands: RequestCommands,
     key: Option<&[u8]>,
-    strings: StringEncoding,
+    format: ReplyFormat,
 ) -> Response<Body> {
+    // Transactions are always answered in JSON, even if RESP was requested.
+    let strings = if let ReplyFormat::Json(strings) = format { strings } else { StringEncoding::Text };
     if let Some(line) = commands.answered.values().find_map(LocalReply::error) {
         return answer::error(line);
     }
@@ -563,6 +577,7 @@ async fn transaction(
         Err(_) => return not_executed(),
     }
     let mut calls = Calls::default();
+    calls.attempt = commands.calls.attempt;
     for call in 0..commands.calls.len() {
         commands.calls.words(call).for_each(|word| calls.word(word));
         calls.end();

@@ -61,7 +61,7 @@ use arrival::Arrivals;
 use backlog::{Backlog, BacklogVerdict};
 use batch_builder::BatchBuilder;
 use blocking::BlockingCall;
-pub use caller::{CallError, Caller, Calls, LoginOutcome};
+pub use caller::{CallError, Caller, Calls, LoginOutcome, MessagesEnd};
 use dispatch::{SLOW_WORDS, note_denial, owned, refuse};
 pub(crate) use follower_read::read_level;
 pub(crate) use for_shards::note_seen;

@@ -7,6 +7,7 @@
 
 mod acceptor;
 mod admission;
+mod attempts;
 mod auth;
 mod clients;
 mod cluster;
@@ -39,7 +40,7 @@ pub use cluster::view::{
 };
 pub use commands::ProcessStats;
 pub use config::{OutputLimit, OutputLimits, ProcessSettings, StoredSettings, settings_page};
-pub use connection::{CallError, Caller, Calls, LoginOutcome};
+pub use connection::{CallError, Caller, Calls, LoginOutcome, MessagesEnd};
 pub use follower_read::counters::FollowerReadStats;
 pub use follower_read::session_token::{SessionToken, TOKEN_BYTES};
 pub use listener::{AdvertisedTopology, Listener, ListenerKind};

@@ -14,6 +14,7 @@
 //! A client that publishes to itself receives the message after the reply.
 
 pub(crate) mod leaders;
+mod losses;
 mod own;
 mod queue;
 
@@ -118,6 +119,10 @@ impl AllSubscriptions {
 impl Deliver for AllSubscriptions {
     fn deliver(&self, message: &Message, publisher: u64) -> Receivers {
         self.of(message.database).map_or(Receivers::Counted(0), |table| table.deliver(message, publisher))
+    }
+
+    fn lost(&self, database: Option<DatabaseId>) {
+        self.report_loss(database);
     }
 
     fn census(&self, database: DatabaseId, space: ChannelSpace, channel: &[u8]) -> u64 {

@@ -6,7 +6,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use meridian_command::{Command, Protocol, wire::ExecutionMode};
+use meridian_command::{
+    Command, Protocol,
+    wire::{Attempt, ExecutionMode},
+};
 use meridian_topology::{ReadLevel, ShardId};
 use parking_lot::Mutex;
 
@@ -470,6 +473,11 @@ impl Session {
     /// Accepts calls that Redis rejects but Upstash allows.
     pub(crate) fn be_lenient(&mut self) {
         self.manner.lenient = true;
+    }
+
+    /// Sets the attempt that the next commands belong to.
+    pub(crate) fn set_attempt(&mut self, attempt: Option<Attempt>) {
+        self.manner.attempt = attempt;
     }
 
     pub(crate) fn set_no_touch(&mut self, on: bool) {

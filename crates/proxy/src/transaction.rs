@@ -408,7 +408,7 @@ impl Transaction {
             let head = wire::Head { command, protocol: setting.protocol, db_index: setting.db_index };
             let start = records.len();
             wire::encode(&mut records, head, args.into_iter());
-            setting.manner.note(&mut records[start..]);
+            setting.manner.finish(&mut records, start);
         }
         let TransactionShards { mut link, crosses, .. } = shards;
         if link.is_none() && (anywhere || !conditions.is_empty()) {

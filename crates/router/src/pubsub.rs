@@ -99,6 +99,9 @@ pub trait Deliver: Send + Sync + Debug {
     /// process that published it, or 0. Must be quick and must not block.
     fn deliver(&self, message: &Message, publisher: u64) -> Receivers;
 
+    /// Reports that messages of another node may be missing: those of one database, or of any.
+    fn lost(&self, database: Option<DatabaseId>);
+
     /// How many subscribers a channel has; patterns do not count.
     fn census(&self, database: DatabaseId, space: ChannelSpace, channel: &[u8]) -> u64;
 

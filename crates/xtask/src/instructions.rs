@@ -173,19 +173,38 @@ fn count(binary: &Path, is_wanted: &dyn Fn(&str) -> bool) -> Result<Counts> {
         let count = counter.per_request(scope, || request(&mut client, &pipeline, expected)).context(name)?;
         counts.insert(name.to_owned(), count / depth as u64);
     }
-    if is_wanted("HTTP GET") {
-        let mut rest = http::log_in(&cluster, 0)?;
-        let expected = format!(r#"[{{"result":"{VALUE}"}}]"#);
-        let count = counter.per_request(Scope::Process, || {
-            let reply =
-                rest.post("/pipeline", &[("content-type", "application/json")], r#"[["GET","key"]]"#)?;
-            ensure!(reply.body == expected, "HTTP GET: {reply:?}");
-            Ok(())
-        })?;
-        counts.insert("HTTP GET".to_owned(), count);
-    }
+    counts.extend(count_http(&cluster, &mut counter, is_wanted)?);
     for (name, count) in &counts {
         eprintln!("instructions: {name}: {count}");
+    }
+    Ok(counts)
+}
+
+/// Counts the workloads over HTTP. Those of the SDK send its headers, so the shard notes each request as a first attempt.
+fn count_http(cluster: &Cluster, counter: &mut Counter, is_wanted: &dyn Fn(&str) -> bool) -> Result<Counts> {
+    let mut counts = Counts::new();
+    let value = format!(r#"[{{"result":"{VALUE}"}}]"#);
+    let workloads = [
+        ("HTTP GET", r#"["GET","key"]"#, 1, false, &value[..]),
+        ("SDK INCR", r#"["INCR","number"]"#, 1, true, r#"[{"result":"#),
+        ("SDK INCR ×16", r#"["INCR","number"]"#, 16, true, r#"[{"result":"#),
+    ];
+    for (name, command, depth, is_sdk, expected) in workloads.into_iter().filter(|row| is_wanted(row.0)) {
+        let mut rest = http::log_in(cluster, 0)?;
+        let body = format!("[{}]", vec![command; depth].join(","));
+        let mut token = String::new();
+        let count = counter.per_request(Scope::Process, || {
+            let headers = [
+                ("content-type", "application/json"),
+                ("upstash-telemetry-sdk", "@upstash/redis@v1.41.1"),
+                ("upstash-sync-token", token.as_str()),
+            ];
+            let reply = rest.post("/pipeline", &headers[..if is_sdk { headers.len() } else { 1 }], &body)?;
+            ensure!(reply.body.starts_with(expected) && !reply.body.contains("error"), "{name}: {reply:?}");
+            reply.header("upstash-sync-token").unwrap_or_default().clone_into(&mut token);
+            Ok(())
+        })?;
+        counts.insert(name.to_owned(), count / depth as u64);
     }
     Ok(counts)
 }

@@ -9,7 +9,7 @@ use super::serve;
 use crate::{
     budget::{BATCH_REPLY_BYTES, Meter, cost},
     dispatch::{Handler, answer_locally, handler},
-    family::transactions::remote,
+    family::transactions::{attempt, remote},
     key_watch::{Origin, Rank},
     keyspace::{DB_COUNT, Reader, Writer},
 };
@@ -94,6 +94,11 @@ fn handle(
     // Older versions have no lenient mode, and must get the same results from entries of older formats.
     reply.set_lenient(call.manner.lenient && writer.format().has(Feature::Lenience));
     reply.set_format(writer.format());
+    if let Some(attempt) = call.manner.attempt
+        && command.spec().is_write()
+    {
+        attempt::admit(writer, attempt)?;
+    }
     // Blocking commands that add data are exempt here, so that a blocked client is always served.
     if !command.spec().flags.contains(Flags::BLOCKING | Flags::DENYOOM)
         && exceeds_quota(writer, command, args.as_slice())

@@ -1,6 +1,7 @@
 //! Internal commands that proxies send to shards for transactions, WATCH, idempotency keys and blocked clients.
 //! Clients cannot call them.
 
+pub(crate) mod attempt;
 pub(crate) mod exec;
 pub(crate) mod once;
 pub(crate) mod participant;

@@ -16,6 +16,7 @@ use meridian_topology::{SlotRange, have_slot};
 use super::{HostingState, items, source::places_from};
 use crate::{
     changes::{ChangeBatch, DataChange, KeyChange},
+    idempotency::{IdempotencyKey, IdempotencyRecord},
     keyspace::{DB_COUNT, Database, KeyLocation, Store, StoreContext, Table},
     local::Local,
     rdb::LargeKeyPieces,
@@ -102,6 +103,8 @@ pub(crate) struct SlotCopy {
     answers: Option<Bytes>,
     /// The idempotency keys that the current entry has stored.
     pub(crate) answered: Vec<Bytes>,
+    /// The attempts that it has noted.
+    pub(crate) attempted: Vec<(IdempotencyKey, IdempotencyRecord)>,
     ready: ItemQueue,
     large: VecDeque<LargeKey>,
     /// How many large keys were replaced before their last piece.
@@ -214,6 +217,9 @@ impl SlotCopy {
             if let Some((name, answer)) = shared.answers.of(database.id(), &key) {
                 items::put_answer(self.ready.end(), name, answer);
             }
+        }
+        for (name, page) in self.attempted.drain(..) {
+            items::put_answer(self.ready.end(), &name, &page);
         }
         let waiting =
             self.ready.bytes() + self.large.iter().map(|large| large.changes.bytes()).sum::<usize>();

@@ -1,7 +1,7 @@
 //! Commands under an idempotency key: executed once, whoever sends them again, and on whichever replica.
 
 use crate::support::{apply, call, call_in, entry, restored, run, set, unframed, words};
-use meridian_command::{EngineCommand, Protocol, wire};
+use meridian_command::{EngineCommand, Protocol, wire, wire::AttemptStep};
 use meridian_engine::{Engine, SectionResult};
 
 const HOUR_MS: u64 = 3_600_000;
@@ -52,6 +52,49 @@ fn a_command_is_answered_as_the_first_time_until_its_time_is_over() {
         assert_eq!(run_once(engine, HOUR_MS + 1, "k", "INCR b"), ":1\r\n");
     }
     assert_eq!(engine.digest(), second.digest());
+}
+
+/// Sends a record of the request 1, and returns whether it was admitted.
+fn attempt(engine: &mut Engine, time_ms: u64, step: AttemptStep, stamp: u64, mut record: Vec<u8>) -> bool {
+    let attempt = Some(wire::Attempt { request: 1, stamp, step });
+    wire::ExecutionMode { attempt, ..Default::default() }.finish(&mut record, 0);
+    !send(engine, time_ms, record).starts_with("-TIMEOUT")
+}
+
+fn first(engine: &mut Engine, time_ms: u64, stamp: u64) -> bool {
+    attempt(engine, time_ms, AttemptStep::First, stamp, call(&words("INCR a")))
+}
+
+fn retry(engine: &mut Engine, time_ms: u64, step: AttemptStep, stamp: u64) -> bool {
+    attempt(engine, time_ms, step, stamp, internal(EngineCommand::Answer, &[b"+OK\r\n"]))
+}
+
+#[test]
+fn first_attempts_all_run_and_exclude_a_retry_also_after_a_snapshot() {
+    let mut engine = Engine::new(7);
+    assert!(first(&mut engine, 1, 10) && first(&mut engine, 1, 11));
+    let mut second = restored(&mut engine);
+    for engine in [&mut engine, &mut second] {
+        assert!(!retry(engine, HOUR_MS / 3, AttemptStep::Look, 20));
+        assert!(!retry(engine, HOUR_MS / 3, AttemptStep::ClaimOwn, 20));
+        assert!(first(engine, HOUR_MS / 3, 12), "a refused retry claims nothing");
+        assert_eq!(run(engine, HOUR_MS / 3, "GET a"), "$1\r\n3\r\n");
+        assert!(retry(engine, HOUR_MS, AttemptStep::Claim, 30));
+    }
+    assert_eq!(engine.digest(), second.digest());
+}
+
+#[test]
+fn a_retry_takes_the_place_of_one_first_attempt_and_of_all_other_retries() {
+    for (step, late) in [(AttemptStep::Claim, 19), (AttemptStep::ClaimOwn, 21)] {
+        let mut engine = Engine::new(7);
+        assert!(retry(&mut engine, 1, step, 20) && retry(&mut engine, 1, step, 20));
+        let engine = &mut restored(&mut engine);
+        assert!(!retry(engine, 2, step, 30));
+        assert!(step == AttemptStep::ClaimOwn || first(engine, 2, 25), "another client has sent it later");
+        assert!(!first(engine, 2, late) && !first(engine, 3, late));
+        assert!(first(engine, 3, 18));
+    }
 }
 
 #[test]

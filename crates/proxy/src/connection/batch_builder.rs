@@ -630,7 +630,7 @@ impl BatchBuilder {
         let start = open.commands.len();
         open.by_sha |= head.command == EngineCommand::EvalshaRo;
         wire::encode(&mut open.commands, head, args);
-        context.manner.note(&mut open.commands[start..]);
+        context.manner.finish(&mut open.commands, start);
         if let Some(once) = &self.once {
             once.put(&mut open.commands, start);
         }

@@ -8,10 +8,13 @@ use std::{
 };
 
 use meridian_audit::Event;
-use meridian_command::ReplyError;
+use meridian_command::{
+    ReplyError,
+    wire::{Attempt, AttemptStep},
+};
 use meridian_resp::RequestLimits;
-use meridian_rt::clock::Instant;
-use meridian_topology::ReadLevel;
+use meridian_rt::{clock::Instant, random};
+use meridian_topology::{Feature, ReadLevel};
 use thiserror::Error;
 use tokio_util::sync::CancellationToken;
 
@@ -22,6 +25,7 @@ use super::{
 use crate::{
     BufferLease, DatabaseState, ProcessSettings, QuotaAllowance,
     admission::{audit, quota::QuotaRole},
+    attempts,
     auth::{credentials::Credentials, throttle, users::DEFAULT_USER},
     clients::ClientFlags,
     idempotency::{self, ScopedIdempotencyKey},
@@ -45,6 +49,8 @@ pub struct Calls {
     keys: Vec<ScopedIdempotencyKey>,
     /// Cancelled when the client's input ends, which ends a blocking command as it does on a socket.
     pub input_end: Option<CancellationToken>,
+    /// The first attempt that the commands belong to. The shards note it with each write.
+    pub attempt: Option<Attempt>,
 }
 
 impl Calls {
@@ -123,6 +129,18 @@ pub enum CallError {
     Closed,
 }
 
+/// The reason why a caller gets no more messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum MessagesEnd {
+    #[error("ERR the stream has ended, because the server is stopping: subscribe again")]
+    Stopping,
+    #[error(
+        "ERR the stream has ended, because its messages were not read in time, its token or database is gone, or its \
+         client was killed: subscribe again"
+    )]
+    Closed,
+}
+
 /// The result of authenticating with a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LoginOutcome {
@@ -146,7 +164,7 @@ pub struct Caller {
     replied: usize,
     /// The token that it authenticated with, and the version of the users at that time.
     credentials: Option<(Vec<u8>, u64)>,
-    /// How long the current request has waited for its login. That counts towards the deadline of its commands.
+    /// How long the current request has waited for its login and its attempt. That counts towards the deadline of its commands.
     login_time: Duration,
 }
 
@@ -202,6 +220,31 @@ impl Caller {
     /// Fails if the rate limit or the daily limit is exceeded.
     pub fn charge(&self) -> Result<(), ReplyError> {
         self.connection.db.limiter.charge(QuotaRole::Alone)
+    }
+
+    /// Describes an attempt of the request with this hash, which has just arrived. `None` if the cluster's format has none.
+    pub fn attempt(&self, request: u64, step: AttemptStep) -> Option<Attempt> {
+        let router = &self.connection.db.process.router;
+        let stamp = || Attempt::stamp(router.wall_ms(), random::next_u64());
+        let is_known = router.table().format().has(Feature::MarkedRetries);
+        is_known.then(|| Attempt { request, stamp: stamp(), step })
+    }
+
+    /// Takes the step of an attempt at the shards, before its commands. For a retry, that counts as one command.
+    ///
+    /// # Errors
+    /// Fails if the attempt must not run. For a retry, every failure leaves open whether the request is applied.
+    pub async fn admit(&mut self, attempt: Attempt) -> Result<(), ReplyError> {
+        let started = Instant::now();
+        let is_first = attempt.step == AttemptStep::First;
+        let is_free = is_first && self.allowance().is_none_or(|allowance| allowance.remaining > 0);
+        let charged = if is_free { Ok(()) } else { self.charge() };
+        let outcome = match charged {
+            Ok(()) => attempts::admit(&self.connection.db, attempt).await,
+            refused => refused,
+        };
+        self.login_time += started.elapsed();
+        outcome.map_err(|error| if is_first { error } else { ReplyError::OTHER_ATTEMPT })
     }
 
     /// Counts an error that the caller has answered itself, if it is that of a limit.
@@ -328,6 +371,7 @@ impl Caller {
         let now = self.connection.received(calls.text.len());
         self.connection.arrivals.restart(now - std::mem::take(&mut self.login_time));
         self.connection.output.set_timed_out(false);
+        self.connection.session.set_attempt(calls.attempt);
         let mut handed = CallerRequests { calls, output: Arc::clone(&self.connection.output) };
         let open = tokio::select! {
             biased;
@@ -350,8 +394,11 @@ impl Caller {
         Ok(replies)
     }
 
-    /// Waits for push messages from subscriptions or MONITOR. `None` once there will be no more.
-    pub async fn messages(&mut self) -> Option<Vec<u8>> {
+    /// Waits for push messages from subscriptions or MONITOR. An error reply among them says that some may be lost.
+    ///
+    /// # Errors
+    /// Fails once there will be no more.
+    pub async fn messages(&mut self) -> Result<Vec<u8>, MessagesEnd> {
         let client = Arc::clone(self.connection.session.client());
         let drain = self.connection.db.process.drain.clone();
         let limit = self.settings().output_limits.pubsub.hard;
@@ -359,15 +406,18 @@ impl Caller {
         loop {
             let messages = self.connection.output.take();
             if !messages.is_empty() {
-                return Some(messages);
+                return Ok(messages);
             }
-            if !self.is_open() {
-                return None;
+            if drain.is_cancelled() {
+                return Err(MessagesEnd::Stopping);
+            }
+            if client.is_killed() || !self.is_open() {
+                return Err(MessagesEnd::Closed);
             }
             tokio::select! {
                 biased;
-                () = client.killed() => return None,
-                () = drain.cancelled() => return None,
+                () = client.killed() => {}
+                () = drain.cancelled() => {}
                 () = self.connection.output.changed() => {}
             }
         }

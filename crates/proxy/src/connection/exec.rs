@@ -297,7 +297,7 @@ impl Connection {
         let mut record = Vec::new();
         let head = wire::Head { command: EngineCommand::ExecuteAll, protocol, db_index };
         wire::encode(&mut record, head, [&prepared.conditions[..], &prepared.records].into_iter());
-        prepared.manner(manner).note(&mut record);
+        prepared.manner(manner).finish(&mut record, 0);
         if let Some(once) = &prepared.once {
             once.put(&mut record, 0);
         }

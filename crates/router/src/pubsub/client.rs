@@ -278,7 +278,12 @@ impl HubClient {
         if known.is_none() {
             stream.sender = None;
         }
-        stream.known.send_replace(known);
+        let before = stream.known.send_replace(known);
+        drop(wanted);
+        // Messages are lost from the break of a stream until its return, so those who subscribe meanwhile learn of it then.
+        if before.is_some() != known.is_some() && before != Some(0) {
+            self.here.lost(None);
+        }
     }
 
     fn received(&self, node: NodeId, sender: &mpsc::UnboundedSender<Interests>, messages: Messages) {
@@ -312,6 +317,7 @@ impl HubClient {
             }
         }
         send_receipts(sender, receipts);
+        messages.lost.into_iter().for_each(|database| self.here.lost(Some(DatabaseId(database))));
     }
 
     /// Answers a query about a client. Returns the receipt if the answer is ready at once; otherwise sends it over the

@@ -74,6 +74,8 @@ struct ClientOutlet {
     sender: mpsc::UnboundedSender<Messages>,
     /// By the number of the database.
     waiting_bytes: Mutex<BTreeMap<u32, usize>>,
+    /// The databases whose discarded messages the next batch reports.
+    lost: Mutex<BTreeSet<u32>>,
     receipts: Mutex<BTreeMap<u64, oneshot::Sender<Receipt>>>,
     /// The process has missed a receipt deadline and has sent nothing since.
     silent: AtomicBool,
@@ -97,6 +99,14 @@ impl ClientOutlet {
             && self.waiting_bytes.lock().get(&database.0).is_some_and(|bytes| *bytes > WAITING_BYTES_MAX)
     }
 
+    /// Records that a message was discarded.
+    fn note_loss(&self, database: DatabaseId) {
+        if self.lost.lock().insert(database.0) {
+            // The queue may have emptied meanwhile. A disconnected process notices the loss by itself.
+            drop(self.sender.send(Messages::default()));
+        }
+    }
+
     /// Records that messages have left the queue.
     fn sent(&self, messages: &[WireMessage]) {
         let mut waiting = self.waiting_bytes.lock();
@@ -114,7 +124,7 @@ impl ClientOutlet {
             return false;
         }
         *bytes += size(&message);
-        self.sender.send(Messages { messages: vec![message], version: 0 }).is_ok()
+        self.sender.send(Messages { messages: vec![message], ..Messages::default() }).is_ok()
     }
 }
 
@@ -246,10 +256,11 @@ impl Hub {
     fn send(&self, clients: &mut HubClients, message: &Message, mut receipts: Option<&mut Vec<CountQuery>>) {
         let mut slow = Vec::new();
         for id in clients.wanting(message) {
-            let Some(outlet) = clients.all.get(&id).filter(|outlet| !outlet.discards(message.database))
-            else {
+            let Some(outlet) = clients.all.get(&id) else { continue };
+            if outlet.discards(message.database) {
+                outlet.note_loss(message.database);
                 continue;
-            };
+            }
             let sent = match &mut receipts {
                 Some(receipts) => {
                     let receipt = self.send_counted(outlet, wire(message));
@@ -284,6 +295,7 @@ impl Hub {
         let outlet = Arc::new(ClientOutlet {
             sender,
             waiting_bytes: Mutex::default(),
+            lost: Mutex::default(),
             receipts: Mutex::default(),
             silent: AtomicBool::new(false),
         });
@@ -304,7 +316,7 @@ impl Hub {
         self.subscribed.store(clients.subscribed(), Ordering::Release);
         if interests.version > 0 {
             // The send may fail: a disconnected process needs no confirmation.
-            drop(outlet.sender.send(Messages { messages: Vec::new(), version: interests.version }));
+            drop(outlet.sender.send(Messages { version: interests.version, ..Messages::default() }));
         }
         drop(clients);
         outlet.silent.store(false, Ordering::Relaxed);
@@ -517,6 +529,7 @@ impl HubRegistration {
         }
         if let Some(outlet) = self.outlet.upgrade() {
             outlet.sent(&together.messages);
+            together.lost.extend(std::mem::take(&mut *outlet.lost.lock()));
         }
         std::task::Poll::Ready(Some(together))
     }
@@ -570,7 +583,7 @@ mod tests {
     #[test]
     fn a_flood_or_hard_patterns_of_one_tenant_cost_no_other_its_stream() {
         let hub = Arc::new(Hub::new());
-        let following = hub.follow();
+        let mut following = hub.follow();
         let interest = |number| Interest {
             space: WireSpace::Patterns.into(),
             name: format!("*{number}*").into(),
@@ -590,7 +603,11 @@ mod tests {
             payload,
         };
         (0..3).for_each(|_| hub.announce(&message));
-        assert_eq!(following.receiver.len(), 1, "matching is left to the process, until its share is full");
+        let taken = following.poll_take(&mut std::task::Context::from_waker(std::task::Waker::noop()));
+        let std::task::Poll::Ready(Some(Messages { messages, lost, .. })) = taken else { panic!("no batch") };
+        assert_eq!(messages.len(), 1, "matching is left to the process, until its share is full");
+        assert_eq!(lost, [1]);
+        (0..3).for_each(|_| hub.announce(&message));
         assert!(following.outlet.upgrade().is_some_and(|outlet| !outlet.discards(DatabaseId(2))));
         drop(following);
         assert!(hub.clients.lock().wanted.is_empty());

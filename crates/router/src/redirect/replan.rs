@@ -132,7 +132,7 @@ fn where_to(record: &Record<'_>, table: &RoutingTable, database: DatabaseId) -> 
         // The other participants would ask the wrong shard for the outcome.
         return Err(ReplyError::TRANSACTION_MOVED);
     }
-    if matches!(command, C::QueryIndex | C::SetCatalog | C::CopyCatalog | C::UnlinkDocuments) {
+    if matches!(command, C::QueryIndex | C::SetCatalog | C::CopyCatalog | C::UnlinkDocuments | C::Answer) {
         // Their caller starts again on all shards.
         return Err(ReplyError::TRANSACTION_MOVED);
     }
@@ -327,7 +327,7 @@ fn encode(out: &mut Vec<u8>, record: &Record<'_>, once: Option<wire::Once<'_>>, 
     let start = out.len();
     let inner = wire::without_key(record.clone());
     wire::encode(out, inner.head, args.iter().copied());
-    inner.manner.note(&mut out[start..]);
+    inner.manner.finish(out, start);
     if let Some(once) = once {
         once.put(out, start);
     }

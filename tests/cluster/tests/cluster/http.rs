@@ -1,5 +1,8 @@
 //! Clients that speak HTTP, or send their writes again: what they were answered holds through every process.
 
+mod events;
+mod retries;
+
 use std::{fs, path::Path};
 
 use anyhow::{Context, Result, ensure};

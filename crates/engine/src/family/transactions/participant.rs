@@ -83,6 +83,9 @@ pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     if let Some(refusal) = refusal(writer, id, (!is_inherited).then_some(&locks), args[1].len())? {
         return answer(reply, &refusal);
     }
+    if let Err(error) = super::attempt::admit_all(writer, &args[1]) {
+        return answer(reply, &ParticipantReply::Failed(error.line()));
+    }
     let mut replies = Vec::new();
     let Proposal { redo, time_ms, growth, fill } = if args[3].is_empty() {
         let tried = if call.manner.is_trial {

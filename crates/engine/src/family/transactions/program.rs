@@ -313,6 +313,7 @@ fn execute(
     if let Some((name, stored)) = name.zip(stored.filter(|stored| earlier.as_ref() != Some(stored))) {
         splitter.add_answer(&without_key(call.clone()), &name, &stored);
     }
+    splitter.add_attempts(call);
     let (writes, misses) = splitter.finish();
     reader.note(misses);
     Ok(Ok(ProgramResult { reply, writes }))

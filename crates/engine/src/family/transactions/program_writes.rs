@@ -11,7 +11,7 @@ use meridian_command::{
 };
 use meridian_topology::{ShardId, slot_of};
 
-use super::{once, participant::Proposal};
+use super::{attempt, once, participant::Proposal};
 use crate::{
     budget::{Meter, tally},
     effect::{Effect, EventClass},
@@ -117,6 +117,12 @@ impl<'h> WriteSplitter<'h> {
             _ => [self.head.home].into(),
         };
         shards.into_iter().for_each(|shard| self.add(shard, &record, [0, ANY_REPLY]));
+    }
+
+    /// Appends the attempts of a program to one share of its writes. A program without writes may run again.
+    pub(super) fn add_attempts(&mut self, program: &Call<'_>) {
+        let Some(shard) = self.writes.keys().next().copied() else { return };
+        attempt::records_of(program).for_each(|record| self.add(shard, &record, [0, ANY_REPLY]));
     }
 
     /// Appends the steps of a trial. `writer` has the keys as they were before it.
@@ -293,6 +299,8 @@ pub(super) fn admit(writer: &mut Writer<'_>, records: &[u8], terms: &[u8]) -> Re
         let [random, reply] = [number()?, number()?];
         match call.head.command {
             C::TxAnswer => once::make_room(writer)?,
+            // It only carries an attempt, which the prepare has admitted.
+            C::Answer => continue,
             C::TxPut | C::TxPublish => {}
             // No lock covers the cache, and the client is answered before the commit. The commit repeats this, behind any flush.
             C::ScriptLearn => nested(writer, &call, &mut Vec::new()),

@@ -9,7 +9,7 @@ use crate::{
     budget::Meter,
     changes,
     dispatch::{Handler, handler},
-    idempotency::{IdempotencyKey, IdempotencyRecord},
+    idempotency::{IdempotencyKey, IdempotencyRecord, attempts::AttemptPages},
     keyspace::{DB_COUNT, Keyspace, OwnSettings},
     random::Random,
     slot_move::{
@@ -103,6 +103,16 @@ impl Writer<'_> {
             copy.answered.push(name.shared_key());
         }
         self.shared.answers.keep(name, answer);
+    }
+
+    /// Notes that the request with this hash may be applied.
+    pub(crate) fn note_attempt(&mut self, hash: u64) {
+        let database = self.database.id;
+        if self.shared.answers.attempts.note(database, hash, self.time_ms)
+            && let Some(copy) = self.shared.copies.get_mut(&database)
+        {
+            copy.attempted.push(AttemptPages::change(database, hash, self.time_ms));
+        }
     }
 
     fn set_copy_position(&mut self, position: CopyPosition) {
