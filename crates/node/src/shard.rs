@@ -25,6 +25,7 @@ pub(crate) mod hashes;
 mod index_status;
 mod lazy_free;
 pub(crate) mod load;
+pub(crate) mod log_space;
 mod long_read;
 mod memory;
 mod meter;
@@ -45,13 +46,13 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc, OnceLock, Weak,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, Ordering},
     },
 };
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use meridian_command::{EngineCommand, Flags, Protocol, Route, wire};
+use meridian_command::{EngineCommand, Protocol, wire};
 use meridian_engine::{Moment, ReadError};
 use meridian_proto::exec::{HotKeysRequest, HotKeysResponse};
 use meridian_raft::{Group, Leadership};
@@ -64,7 +65,7 @@ use meridian_router::{
     },
     pubsub::Hub,
 };
-use meridian_topology::{DatabaseId, NodeId, ShardId, WrittenFormat};
+use meridian_topology::{DatabaseId, Feature, NodeId, ShardId, WrittenFormat};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
@@ -75,9 +76,6 @@ use proposer::Proposer;
 pub use resolver::resolve_transactions;
 use state::ReadAttempt;
 pub use state::ShardState;
-
-/// The value of the log space limits when there is no limit.
-const UNLIMITED_ROOM: u64 = u64::MAX;
 
 /// A replica with its Raft group and its queue.
 #[derive(derive_more::Debug)]
@@ -91,13 +89,7 @@ pub struct Shard {
     leadership: watch::Receiver<Leadership>,
     proposer: Arc<Proposer>,
     hub: Arc<Hub>,
-    /// Bytes of commands that the log accepts until its free space is next polled.
-    room: AtomicU64,
-    /// Once `room` is used up: the largest batch still accepted, in bytes, provided that its commands need no more
-    /// memory.
-    reserve: AtomicU64,
-    /// While space is limited, a batch of more bytes fails instead of being retried.
-    largest: AtomicU64,
+    pub(crate) log_space: log_space::LogSpace,
     /// Set when a long read turned out to need the log, so that the next long read is queued instead.
     needs_tick: Arc<AtomicBool>,
     /// The format of the entries that this replica proposes.
@@ -141,9 +133,7 @@ impl Shard {
             leadership,
             proposer,
             hub,
-            room: AtomicU64::new(UNLIMITED_ROOM),
-            reserve: AtomicU64::new(UNLIMITED_ROOM),
-            largest: AtomicU64::new(UNLIMITED_ROOM),
+            log_space: log_space::LogSpace::default(),
             needs_tick: Arc::default(),
             format,
             archive_error: Mutex::default(),
@@ -219,32 +209,14 @@ impl Shard {
         self.state.memory().bytes()
     }
 
-    /// Limits writes to the log's free space: `room` bytes until the next call, and beyond that only batches of up to
-    /// `reserve` bytes whose commands need no more memory. `None` lifts the limit.
-    ///
-    /// A batch that does not fit gets `Busy` and is retried, since another node may soon lead or a snapshot may free
-    /// space. If it exceeds `largest` bytes, it gets `DiskFull` instead.
-    pub fn limit_log_space(&self, room: Option<u64>, reserve: u64, largest: u64) {
-        self.reserve.store(reserve, Ordering::Relaxed);
-        self.largest.store(largest, Ordering::Relaxed);
-        self.room.store(room.unwrap_or(UNLIMITED_ROOM), Ordering::Relaxed);
-    }
-
-    fn check_room(&self, commands: &[u8]) -> Result<(), BatchOutcome> {
-        if self.room.load(Ordering::Relaxed) == UNLIMITED_ROOM {
-            return Ok(());
-        }
-        let bytes = commands.len() as u64;
-        let fits = bytes <= self.largest.load(Ordering::Relaxed);
-        // The last batch admitted may exceed the remaining room.
-        let take = |room: u64| (room > 0 && fits).then(|| room.saturating_sub(bytes));
-        if self.room.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok()
-            || bytes <= self.reserve.load(Ordering::Relaxed)
-                && wire::Records::new(commands).flatten().all(|call| frees_space(&call))
-        {
-            return Ok(());
-        }
-        Err(if fits { BatchOutcome::Busy } else { BatchOutcome::DiskFull })
+    /// See [`log_space::LogSpace::admit`].
+    fn take_log_space(&self, batch: &mut Batch) -> Result<(), BatchOutcome> {
+        let database = batch.database;
+        // While a long command holds the engine, a write that slips through does less harm than a refused read.
+        let may_write = |call: &wire::Record<'_>| {
+            self.try_with_engine(|engine| engine.script_may_write(database, call)).unwrap_or(false)
+        };
+        self.log_space.admit(&mut batch.commands, || self.format.get().has(Feature::EarlyReplies), may_write)
     }
 
     /// Kills the read-only scripts or functions of `database` that run on this replica, whether or not it leads.
@@ -262,29 +234,6 @@ impl Shard {
     pub fn digest(&self) -> (u64, u128) {
         self.state.digest()
     }
-}
-
-/// Whether a record may use the log's reserve.
-fn frees_space(call: &wire::Record<'_>) -> bool {
-    match call.head.command {
-        EngineCommand::TxPrepare => call.inner().all(|one| needs_no_memory(one.head.command)),
-        command => needs_no_memory(command),
-    }
-}
-
-/// Whether a command frees memory, or at least needs none. For scripts and transactions that is unknown until they
-/// run.
-fn needs_no_memory(command: EngineCommand) -> bool {
-    let spec = command.spec();
-    !spec.flags.contains(Flags::DENYOOM)
-        && spec.route != Route::Script
-        && !matches!(
-            command,
-            EngineCommand::ExecuteAll
-                | EngineCommand::ExecuteOnce
-                | EngineCommand::ExecuteFenced
-                | EngineCommand::TxPut
-        )
 }
 
 impl Replica for Shard {
@@ -378,7 +327,7 @@ impl Replica for Shard {
         self.await_follower_read(database, wanted, commands)
     }
 
-    fn enqueue(&self, batch: Batch) -> Result<(), BatchOutcome> {
+    fn enqueue(&self, mut batch: Batch) -> Result<(), BatchOutcome> {
         if batch.commands.len() > PART_BYTES
             || !meridian_engine::entry::check_commands(&batch.commands, batch.count)
         {
@@ -400,7 +349,7 @@ impl Replica for Shard {
             _ => {}
         }
         if batch.session != 0 {
-            self.check_room(&batch.commands)?;
+            self.take_log_space(&mut batch)?;
             if may_block(batch.count, &batch.commands) {
                 let heard = match meridian_engine::is_resent(&batch.commands) {
                     true => claims::Heard::Resent,

@@ -2,14 +2,17 @@
 //!
 //! The unit of delivery is a *part*: the commands of one connection for this shard. Parts are sent in the order of
 //! submission. When the target node rejects a part, disconnects or loses leadership, all unanswered parts are resent,
-//! in order, to the current leader. That starts a new *attempt*, and responses to earlier attempts are ignored. On
-//! timeout, a read or a write that was never sent fails with "not applied"; a write that was sent fails with "outcome
+//! in order, to the current leader. That starts a new *attempt*, and responses to earlier attempts are ignored. A leader
+//! that only lacks room for a write still answers the parts before it, so those stay in their attempt.
+//!
+//! On timeout, a read or a write that was never sent fails with "not applied"; a write that was sent fails with "outcome
 //! unknown", and is not sent again. The leader gets a write's deadline too, and does not log it afterwards.
 
 mod blocked;
 mod lanes;
 mod moved;
 mod queue;
+mod refusals;
 mod slices;
 mod stall;
 mod tracking;
@@ -48,6 +51,7 @@ use blocked::BlockedPolls;
 pub(crate) use blocked::parked_origin;
 pub use blocked::{BlockedReply, BlockedReplyFuture};
 use lanes::Lanes;
+use refusals::RecentRefusals;
 pub(crate) use slices::CollectedReplies;
 use stall::StallDetector;
 pub use tracking::ClientCaches;
@@ -187,8 +191,10 @@ struct LinkState {
     items: VecDeque<QueuedPart>,
     /// The ticket of the first item. The following items have consecutive tickets.
     first_ticket: u64,
-    /// How many items at the front have been sent in this attempt.
+    /// How many items at the front need not be sent in this attempt.
     sent: usize,
+    /// The leader cannot take the next item now. It is retried once the writes before it are answered.
+    is_paused: bool,
     session: u64,
     /// The previous session.
     last_session: u64,
@@ -207,6 +213,7 @@ struct LinkState {
     /// See [`Link::index`]. While the target is the replica in this process, this lags until `note_index` is called.
     index: u64,
     lanes: Lanes,
+    refusals: RecentRefusals,
     waiting: BlockedPolls,
     tracking: LinkTracking,
     stall: StallDetector,
@@ -228,9 +235,14 @@ struct QueuedPart {
     /// 0 until it is first sent, and for reads outside the log.
     first_sequence: u64,
     /// For a read that needs a position in the log: the first sequence number whose write it must not see. Otherwise 0.
-    ///
     before: u64,
     sends: u32,
+    /// The attempt in which it was sent, while its response counts.
+    attempt: Option<u64>,
+    /// Its sequence number may be an argument of another command, and so must not pass to another item.
+    is_named: bool,
+    /// Sent instead of the commands, after a full disk has refused them.
+    stand_in: Option<Bytes>,
     resolved: bool,
     /// The item is a slice of a deferred part: it bypasses its client's lane, and its replies are delivered unchanged.
     is_slice: bool,
@@ -252,6 +264,10 @@ impl QueuedPart {
     /// The deadline that the leader enforces. An item that has timed out has none: it only fills a gap in the session.
     fn log_deadline(&self) -> Option<Instant> {
         (self.logged && self.waiter.is_some()).then_some(self.deadline)
+    }
+
+    fn commands_to_send(&self) -> Bytes {
+        self.stand_in.as_ref().unwrap_or(&self.commands).clone()
     }
 
     /// Converts the item back into a part, unless its waiter has already been answered.
@@ -302,6 +318,7 @@ impl Link {
                 items: VecDeque::new(),
                 first_ticket: 0,
                 sent: 0,
+                is_paused: false,
                 session: new_session(),
                 last_session: 0,
                 next_sequence: 1,
@@ -313,6 +330,7 @@ impl Link {
                 memory_full: None,
                 index: 0,
                 lanes: Lanes::default(),
+                refusals: RecentRefusals::default(),
                 waiting: BlockedPolls::new(),
                 tracking: LinkTracking::default(),
                 stall: StallDetector::default(),
@@ -456,6 +474,7 @@ impl Link {
             let mut state = self.state.lock();
             state.searching = false;
             state.found_at = Some(Instant::now());
+            state.refusals = RecentRefusals::default();
             state.restart();
             if state.session_is_old() {
                 state.renew_session(0, &mut answers);
@@ -490,6 +509,9 @@ impl Link {
             state.index = state.index.max(report.index);
             if wire_ticket & blocked::TICKET == 0 {
                 self.settle(&mut state, wire_ticket, outcome, &mut answers);
+                if state.sent < state.items.len() && state.target.is_some() {
+                    self.pump(&mut state, &mut answers);
+                }
                 self.advance(&mut state, &mut answers);
             } else if wire_ticket & tracking::TICKET != 0 {
                 self.settle_tracking(&mut state, wire_ticket, outcome);
@@ -541,13 +563,20 @@ impl Link {
     /// Sends the items that have not been sent in this attempt.
     fn pump(&self, state: &mut LinkState, answers: &mut CompletedParts) {
         while state.sent < state.items.len() {
-            let Some((_, target)) = state.target.clone() else {
+            if state.is_paused && state.awaits_write_before(state.sent) {
+                break;
+            }
+            let Some((_, target)) = state.target.clone().filter(|_| !state.is_paused) else {
                 self.search(state, None);
                 return;
             };
             let index = state.sent;
             state.sent += 1;
             if state.items[index].resolved || state.items[index].moved_to.is_some() {
+                continue;
+            }
+            if state.would_be_refused(index) {
+                state.resolve(index, Err(ReplyError::DISK_FULL), answers);
                 continue;
             }
             state.withdraw_if_unwanted(index);
@@ -620,7 +649,7 @@ impl Link {
             first_sequence,
             watermark,
             count: item.count,
-            commands: item.commands.clone(),
+            commands: item.commands_to_send(),
             lane: item.lane(),
             slot_version: item.slot_version,
             deadline: item.log_deadline(),
@@ -648,7 +677,7 @@ impl Link {
             first_sequence,
             watermark,
             count: item.count,
-            commands: item.commands.clone(),
+            commands: item.commands_to_send(),
             lane: item.lane(),
             takes_deferrals: true,
             deadline_us,
@@ -709,20 +738,15 @@ impl Link {
                 state.renew_session(index, answers);
                 self.pump(state, answers);
             }
-            BatchOutcome::Unknown | BatchOutcome::Gap => self.search(state, None),
-            BatchOutcome::Busy => {
-                let item = &mut state.items[index];
+            BatchOutcome::Busy if state.items[index].logged => {
                 // The write was not accepted, so a later rejection can still report that nothing was applied. A read
                 // keeps its count: writes sent after it may have been executed.
-                if item.logged {
-                    item.sends = item.sends.saturating_sub(1);
-                }
-                self.search(state, None);
+                state.items[index].sends -= 1;
+                state.restart_from(index);
+                state.is_paused = true;
             }
-            BatchOutcome::DiskFull => {
-                state.give_up_writes(index, answers);
-                self.pump(state, answers);
-            }
+            BatchOutcome::Unknown | BatchOutcome::Gap | BatchOutcome::Busy => self.search(state, None),
+            BatchOutcome::DiskFull => state.settle_refusal(index, answers),
             BatchOutcome::SessionExpired => {
                 state.renew_session(index, answers);
                 self.pump(state, answers);

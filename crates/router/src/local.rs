@@ -1,11 +1,15 @@
 //! Defines the interface that a node offers to the router in the same process, so that commands for a locally led
 //! shard need no network hop.
 
-use std::{fmt::Debug, sync::Arc, time::Duration};
+use std::{
+    fmt::Debug,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
-use meridian_command::{EngineCommand, Flags, Protocol, wire};
+use meridian_command::{EngineCommand, Flags, Protocol, ReplyError, wire};
 use meridian_proto::exec::{HotKeysRequest, HotKeysResponse};
 use meridian_rt::clock::Instant;
 use meridian_search::{Part, Request, ShardRequest};
@@ -63,6 +67,16 @@ pub fn may_block(count: u32, commands: &[u8]) -> bool {
         }
 }
 
+/// The record that takes the place of a command that a full disk refuses. Its reply is the error.
+pub fn refusal_record() -> &'static [u8] {
+    static RECORD: LazyLock<Bytes> = LazyLock::new(|| {
+        let mut reply = Vec::new();
+        ReplyError::DISK_FULL.write(&mut reply);
+        wire::record(EngineCommand::Answer, &[&reply])
+    });
+    &RECORD
+}
+
 /// How a leader knows that the process behind an [`OutcomeSink`] is alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Liveness {
@@ -114,7 +128,7 @@ pub enum BatchOutcome {
     SessionExpired,
     /// Not executed this time: the queue is full, or the batch has waited too long. An earlier send may have been executed.
     Busy,
-    /// Not executed: the disk of the leader is full.
+    /// Not executed this time: the disk is full. Only [`Replica::enqueue`] returns it, so no later batch is queued yet.
     DiskFull,
     /// Not executed: the bytes are not valid commands or exceed a log entry, or a batch of reads contains other commands.
     Malformed,

@@ -1,6 +1,10 @@
 //! Finds the reply of a write that would change nothing, without a log entry.
 
-use meridian_command::wire::{self, Record, Records};
+use meridian_command::{
+    EngineCommand,
+    shebang::{ScriptFlags, script_head},
+    wire::{self, Record, Records},
+};
 use meridian_topology::DatabaseId;
 
 use super::{Engine, Moment, ReadMode, ReadOutcome, call::execute};
@@ -42,6 +46,19 @@ impl Engine {
         }
         replies.append(&mut reply);
         Some(outcome)
+    }
+
+    /// Whether the script or function of a call could run now, and lacks the flag `no-writes`.
+    pub fn script_may_write(&self, database: DatabaseId, call: &Record<'_>) -> bool {
+        let known = self.store.shared.scripts.of(database.0);
+        let flags = call.args().get(call.added()).and_then(|what| match call.head.command {
+            EngineCommand::Evalsha => known?.script(what)?.flags().ok(),
+            EngineCommand::Fcall => {
+                Some(known?.libraries().function(&String::from_utf8_lossy(what))?.0.flags)
+            }
+            _ => script_head(what).ok().map(|head| head.flags),
+        });
+        flags.is_some_and(|flags| !flags.contains(ScriptFlags::NO_WRITES))
     }
 
     /// Runs a pop on an empty store, if none of the keys that it takes from exists.

@@ -2,7 +2,7 @@
 //!
 //! The log reports a shortage while some space is still left. First the groups' logs are [compacted](compaction),
 //! which is usually enough. If not, leaderships are transferred to nodes with free space. A shard that stays here
-//! because no other node has space accepts only commands that free memory. So does a shard whose leader has space
+//! because no other node has space accepts only commands that add no data. So does a shard whose leader has space
 //! while most of its voters have none, because they would stop one after another. The freed memory then shrinks the
 //! next snapshot, which in turn shrinks the log.
 //!
@@ -24,7 +24,10 @@ use meridian_raft::{Group, Role};
 use meridian_rt::{blocking, clock::Instant};
 use meridian_topology::NodeId;
 
-use crate::member::{HAND_OVER_INTERVAL, Member};
+use crate::{
+    member::{HAND_OVER_INTERVAL, Member},
+    shard::log_space::LogLimits,
+};
 use compaction::LogCompactor;
 
 /// How often the log's free space is polled: normally, and while space is low.
@@ -38,9 +41,31 @@ const FREEING_BYTES: u64 = 1 << 20;
 /// Space that is always kept free for votes and elections.
 const ELECTION_RESERVE_BYTES: u64 = 64 << 10;
 
+/// On a full disk, reads that need the log may take at most this many bytes. A leader does not know how much its followers
+/// have left, so this is half of what a disk has when it begins to count as full.
+const READ_BYTES_MAX: u64 = 32 << 20;
+
+/// Keeps half of the log's reserve for deletions, by counting the space that reads take while a disk is full.
+#[derive(Debug, Default)]
+struct ReadAllowance {
+    taken: u64,
+    /// The free bytes at the last poll.
+    free: u64,
+}
+
+impl ReadAllowance {
+    /// Whether reads may take more. Space that was freed since the last poll, as by a snapshot, is theirs again.
+    fn has_room(&mut self, free: u64) -> bool {
+        let freed = free.saturating_sub(std::mem::replace(&mut self.free, free));
+        self.taken = self.taken.saturating_sub(freed);
+        self.taken < free.min(READ_BYTES_MAX)
+    }
+}
+
 /// Watches the disk for as long as the node runs.
 pub(crate) async fn watch(member: Arc<Member>) {
     let mut compactor = LogCompactor::default();
+    let mut reads = ReadAllowance::default();
     let mut full = false;
     let mut cramped = false;
     let mut handed_over_at: Option<Instant> = None;
@@ -60,7 +85,7 @@ pub(crate) async fn watch(member: Arc<Member>) {
             handed_over_at = Some(Instant::now());
         }
         cramped = member.log.is_cramped();
-        limit_log_space(&member, full, cramped);
+        limit_log_space(&member, full, cramped, &mut reads);
         if member.local_replicas.spool.set_cramped(cramped) {
             let spool = member.local_replicas.spool.clone();
             if let Err(error) = blocking::offload(move || spool.shrink()).await {
@@ -123,7 +148,7 @@ async fn hand_over_group(group: &Group, unfit: &BTreeSet<NodeId>) {
 }
 
 /// Tells this node's replicas how much log space they may use.
-fn limit_log_space(member: &Member, full: bool, cramped: bool) {
+fn limit_log_space(member: &Member, full: bool, cramped: bool, reads: &mut ReadAllowance) {
     let mut without_room = member.local_replicas.conditions.watch().borrow().disk_full.clone();
     if full {
         without_room.insert(member.id);
@@ -132,6 +157,10 @@ fn limit_log_space(member: &Member, full: bool, cramped: bool) {
     }
     let all = member.log.left_bytes().saturating_sub(ELECTION_RESERVE_BYTES);
     let left = all / FREE_SPACE_DIVISOR;
+    if without_room.is_empty() {
+        reads.taken = 0;
+    }
+    let admits_reads = reads.has_room(all);
     let map = member.current_map.map();
     let shards = member.shards.all();
     for shard in &shards {
@@ -148,6 +177,23 @@ fn limit_log_space(member: &Member, full: bool, cramped: bool) {
             (false, true) => u64::MAX,
             (false, false) => all / 2,
         };
-        shard.limit_log_space(room, left.min(FREEING_BYTES), largest);
+        let reserve = left.min(FREEING_BYTES);
+        reads.taken += shard.log_space.limit(LogLimits { room, reserve, largest, admits_reads });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_leave_half_of_the_reserve_and_get_freed_space_back() {
+        let mut reads = ReadAllowance::default();
+        let mut free = 1000;
+        while reads.has_room(free) {
+            (reads.taken, free) = (reads.taken + 100, free - 100);
+        }
+        assert_eq!(free, 500);
+        assert!(reads.has_room(600));
     }
 }

@@ -1,7 +1,7 @@
 //! Answers writes that would change nothing under the leader's lease: a pop that finds nothing, and a script that only reads.
 //!
 //! A script that turns out to write has run twice up to that point. Scripts are therefore tried only where a commit crosses
-//! regions, and one that has written is not tried for a while.
+//! regions or a full disk would refuse them, and one that has written is not tried for a while.
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
@@ -57,8 +57,9 @@ impl Shard {
     ) -> Option<Bytes> {
         let state = &self.state;
         let is_script = wire::commands(command).next()?.read_only_form().is_some();
+        let is_log_cheap = || self.group.round_trip().is_zero() && !self.log_space.is_full();
         // Only the log tells a caching client which keys its script has read, and that memory is full.
-        let needs_log = is_script && (self.group.round_trip().is_zero() || state.trackers().any())
+        let needs_log = is_script && (is_log_cheap() || state.trackers().any())
             || state.is_over_limit()
             || state.is_node_over_limit();
         if needs_log || !self.group.can_read() || !state.clock().is_known() {
@@ -90,7 +91,8 @@ impl Shard {
 
     /// Returns the reply to a batch of one write that changes nothing, and replaces its command by that reply.
     pub(crate) fn answer_early(&self, batch: &mut Batch) -> Option<Bytes> {
-        if batch.count != 1 || !self.format.get().has(Feature::EarlyReplies) {
+        if batch.count != 1 || !self.format.get().has(Feature::EarlyReplies) || !self.log_space.admits_reads()
+        {
             return None;
         }
         let reply = self.answer_dry_run(batch.database, batch.slot_version, &batch.commands)?;

@@ -216,10 +216,12 @@ impl Link {
 
     /// The session and sequence of a client's blocking command that was sent, and has no answer yet.
     pub(crate) fn sent_blocking(&self, client: u64) -> Option<CommandSequence> {
-        let state = self.state.lock();
-        let mut sent = state.items.iter().filter(|item| item.first_sequence > 0 && !item.resolved);
+        let mut state = self.state.lock();
+        let session = state.session;
+        let mut sent = state.items.iter_mut().filter(|item| item.first_sequence > 0 && !item.resolved);
         let item = sent.find(|item| item.client == client && may_block(item.count, &item.commands))?;
-        Some((state.session, item.first_sequence))
+        item.is_named = true;
+        Some((session, item.first_sequence))
     }
 
     /// Resends all pending polls to a new leader.

@@ -25,6 +25,9 @@ impl LinkState {
             first_sequence: 0,
             before: 0,
             sends: 0,
+            attempt: None,
+            is_named: false,
+            stand_in: None,
             resolved: false,
             is_slice,
             parked: None,
@@ -44,6 +47,7 @@ impl LinkState {
     pub(super) fn mark_sent(&mut self, index: usize) -> u64 {
         let item = &mut self.items[index];
         item.sends += 1;
+        item.attempt = Some(self.attempt & ATTEMPT_MASK);
         if item.logged && item.first_sequence == 0 {
             item.first_sequence = self.next_sequence;
             self.next_sequence += u64::from(item.count);
@@ -51,15 +55,13 @@ impl LinkState {
         (self.attempt & ATTEMPT_MASK) << TICKET_BITS | ((self.first_ticket + index as u64) & TICKET_MASK)
     }
 
-    /// The index of the item that a response belongs to. `None` if the response is from an earlier attempt or the item
-    /// is resolved.
+    /// The index of the item that a response belongs to. `None` if the item is resolved, or has left the response's
+    /// attempt.
     pub(super) fn index_of(&self, wire_ticket: u64) -> Option<usize> {
-        if wire_ticket >> TICKET_BITS != self.attempt & ATTEMPT_MASK {
-            return None;
-        }
         let index = (wire_ticket & TICKET_MASK).wrapping_sub(self.first_ticket & TICKET_MASK) & TICKET_MASK;
         let index = usize::try_from(index).ok()?;
-        self.items.get(index).filter(|item| !item.resolved).map(|_| index)
+        let item = self.items.get(index)?;
+        (!item.resolved && item.attempt == Some(wire_ticket >> TICKET_BITS)).then_some(index)
     }
 
     pub(super) fn resolve(
@@ -119,7 +121,7 @@ impl LinkState {
     fn replace_commands(&mut self, index: usize, commands: Bytes) {
         let item = &mut self.items[index];
         self.bytes = self.bytes - item.commands.len() + commands.len();
-        item.commands = commands;
+        (item.commands, item.stand_in) = (commands, None);
     }
 
     /// The session, sequence number and watermark to send with an item.
@@ -148,10 +150,22 @@ impl LinkState {
 
     /// Starts a new attempt, in which all unanswered items are resent.
     pub(super) fn restart(&mut self) {
+        self.restart_from(0);
+    }
+
+    /// Starts a new attempt for the items from `index` on. The responses to earlier items still count.
+    pub(super) fn restart_from(&mut self, index: usize) {
         self.attempt += 1;
-        self.sent = 0;
+        self.sent = index;
+        self.is_paused = false;
         self.timed = None;
-        self.items.iter_mut().for_each(|item| item.parked = None);
+        self.items.range_mut(index..).for_each(|item| (item.attempt, item.parked) = (None, None));
+    }
+
+    /// Whether a write before `index` has no response yet.
+    pub(super) fn awaits_write_before(&self, index: usize) -> bool {
+        let is_open = |item: &QueuedPart| !item.resolved && item.parked.is_none() && item.moved_to.is_none();
+        self.items.range(..index).any(|item| item.logged && is_open(item))
     }
 
     pub(super) fn pop_resolved(&mut self) {
@@ -169,22 +183,6 @@ impl LinkState {
     /// Whether an item was sent in an earlier attempt, which may have reached the shard.
     pub(super) fn was_sent_before(&self, index: usize) -> bool {
         self.items[index].sends > u32::from(index < self.sent)
-    }
-
-    /// Fails all pending writes because the leader's disk is full. Those from `index` on are reported as not applied,
-    /// unless an earlier attempt may have reached the shard. The session is replaced, so the shard executes none of
-    /// them later either.
-    pub(super) fn give_up_writes(&mut self, index: usize, answers: &mut CompletedParts) {
-        for at in 0..self.items.len() {
-            if self.items[at].resolved || !self.items[at].logged {
-                continue;
-            }
-            let refused = at >= index && !self.was_sent_before(at);
-            let error = if refused { ReplyError::DISK_FULL } else { ReplyError::OUTCOME_UNKNOWN };
-            self.resolve(at, Err(error), answers);
-        }
-        self.begin_session();
-        self.restart();
     }
 
     /// Starts a new session because the shard has expired the old one, or may have. `refused` is the first item that

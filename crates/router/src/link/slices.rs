@@ -79,6 +79,8 @@ async fn send_part(link: &Link, mut part: BatchPart, first: Option<Bytes>) -> Sl
             None => match send_slice(link, &mut part, window, last, has_claim).await {
                 Ok(replies) if replies.is_empty() => return SliceOutcome::Moved(part),
                 Ok(replies) => replies,
+                // The commands behind the slice may need no space.
+                Err(error) if error == ReplyError::DISK_FULL => replies_of(&error, window),
                 Err(error) => {
                     target.part_done(part.waiter.part, Err(error));
                     return SliceOutcome::Failed;
@@ -164,6 +166,14 @@ async fn send_slice(
         let is_read = has_claim && !part.logged;
         if is_read && error.is_outcome_unknown() { ReplyError::NOT_APPLIED_NO_LEADER } else { error }
     })
+}
+
+/// The length-prefixed replies to `count` commands that have failed with the same error.
+fn replies_of(error: &ReplyError, count: u32) -> Bytes {
+    let (mut line, mut reply) = (Vec::new(), Vec::new());
+    error.write(&mut line);
+    wire::Replies::put(&mut reply, &line);
+    reply.repeat(count as usize).into()
 }
 
 /// Buffers the early replies of a deferred part, for a waiter that needs all replies at once.

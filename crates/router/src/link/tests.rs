@@ -1,6 +1,8 @@
 //! Tests a [`Link`] against a fake replica: command order, retries after a failover, deduplication by session and
 //! sequence number, and whether a failed command is reported as "not applied" or as "outcome unknown".
 
+mod full_disk;
+
 use std::{
     mem,
     sync::{
@@ -415,29 +417,6 @@ async fn a_read_does_not_overtake_one_that_waits_in_the_queue() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_full_disk_is_reported_and_later_writes_leave_no_gap() {
-    let world = world();
-    world.lead();
-    *world.fake.refuses.lock() = Some(BatchOutcome::DiskFull);
-    world.submit(0, true, 1);
-    world.submit(1, true, 1);
-    let refused = |part| (part, Err(ReplyError::DISK_FULL));
-    assert_eq!(world.client.answers(), [refused(0), refused(1)]);
-    *world.fake.refuses.lock() = None;
-    world.submit(2, true, 1);
-    let batch = world.fake.take().remove(0);
-    assert_eq!(batch.first_sequence, 1, "no sequence is missing in the session");
-    done(batch);
-    assert_eq!(world.client.answers().len(), 1);
-    // A write from an earlier attempt may have been executed by the previous leader.
-    world.submit(3, true, 1);
-    world.fake.take();
-    *world.fake.refuses.lock() = Some(BatchOutcome::DiskFull);
-    world.lead();
-    assert_eq!(world.client.answers(), [(3, Err(ReplyError::OUTCOME_UNKNOWN))]);
-}
-
-#[tokio::test(start_paused = true)]
 async fn a_write_that_no_node_can_read_leaves_no_gap() {
     let world = world();
     world.lead();
@@ -635,20 +614,6 @@ async fn sequences_of_a_forgotten_session_mean_nothing_in_the_next() {
     world.submit(2, true, 1);
     let next = world.fake.take().remove(0);
     assert_eq!((next.first_sequence, next.watermark), (2, 1), "not what the old session had come to");
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_full_disk_leaves_the_outcome_of_earlier_attempts_unknown() {
-    let world = world();
-    world.lead();
-    world.submit(0, true, 1);
-    world.submit(1, true, 1);
-    // The first leader may have applied both writes; the next one rejects the first that it gets.
-    *world.fake.refuses.lock() = Some(BatchOutcome::DiskFull);
-    world.lead();
-    world.submit(2, true, 1);
-    let unknown = |part| (part, Err(ReplyError::OUTCOME_UNKNOWN));
-    assert_eq!(world.client.answers(), [unknown(0), unknown(1), (2, Err(ReplyError::DISK_FULL))]);
 }
 
 #[tokio::test(start_paused = true)]

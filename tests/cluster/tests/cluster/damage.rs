@@ -1,5 +1,7 @@
 //! Disks that are full.
 
+mod refusals;
+
 use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
