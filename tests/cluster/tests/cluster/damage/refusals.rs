@@ -119,25 +119,26 @@ fn reads(client: &mut Client) -> Result<Vec<Vec<Value>>> {
 fn take_jobs_beside_a_pusher(cluster: &Cluster, application: &Application, node: usize) -> Result<()> {
     let is_over = AtomicBool::new(false);
     let queue = format!("{{a}}jobs{node}");
-    let push = || -> Result<()> {
-        let mut client = application.client(cluster, node)?;
+    let push = |mut client: Client| -> Result<()> {
         while !is_over.load(Relaxed) {
             let replies = pipeline(&mut client, "LPUSH {a}other job")?;
             ensure!(is_refused(&replies[0]), "{replies:?}");
         }
         Ok(())
     };
-    let work = || -> Result<Vec<String>> {
-        let mut client = application.client(cluster, node)?;
+    let work = |mut client: Client| -> Result<Vec<String>> {
         let mut jobs = Vec::new();
         while let Some(job) = client.call(&["RPOP", &queue])?.as_str() {
             jobs.push(job.to_owned());
         }
         Ok(jobs)
     };
+    let pushing = application.client(cluster, node)?;
+    let workers = (0..4).map(|_| application.client(cluster, node)).collect::<Result<Vec<_>, _>>()?;
     thread::scope(|scope| {
-        let pusher = scope.spawn(push);
-        let taken = [(); 4].map(|()| scope.spawn(work)).map(thread::ScopedJoinHandle::join);
+        let pusher = scope.spawn(move || push(pushing));
+        let workers: Vec<_> = workers.into_iter().map(|client| scope.spawn(move || work(client))).collect();
+        let taken: Vec<_> = workers.into_iter().map(thread::ScopedJoinHandle::join).collect();
         is_over.store(true, Relaxed);
         pusher.join().map_err(|_| anyhow!("the pusher has panicked"))??;
         let mut jobs = BTreeSet::new();
