@@ -15,6 +15,10 @@ use crate::{
 pub const NO_PERMISSION: ReplyError =
     ReplyError::new("NOPERM No permissions to access all keys under the prefixes of the index");
 
+const SKIPPED_KEYS: ReplyError = ReplyError::new(
+    "ERR DD would also delete the keys from before the index, which was created with SKIPINITIALSCAN: drop it without DD",
+);
+
 /// The definition that `FT.CREATE name arguments…` stores.
 ///
 /// # Errors
@@ -68,10 +72,13 @@ pub fn apply(
             catalog.insert(index);
         }
         C::FtDropindex => {
-            known(found, "Unknown Index name")?;
+            let index = known(found, "Unknown Index name")?;
             // Some versions of redis-py send an empty word in place of DD.
-            _ = words.eat("DD") || words.eat("");
+            let deletes_documents = !words.eat("") && words.eat("DD");
             words.end()?;
+            if deletes_documents && Schema::of(&index)?.skips_initial_scan {
+                return Err(SKIPPED_KEYS);
+            }
             catalog.remove(name);
         }
         C::FtAliasadd | C::FtAliasupdate => {

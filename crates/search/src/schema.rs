@@ -32,6 +32,8 @@ pub struct Schema {
     pub(crate) has_own_stop_words: bool,
     pub(crate) options: Vec<&'static str>,
     pub(crate) fields: Vec<Field>,
+    /// It was to leave out the keys from before its creation. It has them, so `DD` must not delete its documents.
+    pub(crate) skips_initial_scan: bool,
     /// Release 0.6 cannot read the definition.
     pub(crate) has_later_options: bool,
 }
@@ -173,6 +175,7 @@ impl Schema {
             has_own_stop_words: false,
             options: Vec::new(),
             fields: Vec::new(),
+            skips_initial_scan: false,
             has_later_options: false,
         };
         let words = &mut Words(arguments);
@@ -236,7 +239,8 @@ impl Schema {
             name @ "PAYLOAD_FIELD" => _ = words.text(name)?,
             name @ "INDEXALL" => words.choice(name, &[("ENABLE", ()), ("DISABLE", ())])?,
             // A replica builds its indexes from all keys, since it cannot tell which of them are older.
-            "SKIPINITIALSCAN" | "ASYNC" | "WITHOFFSETS" => {}
+            "SKIPINITIALSCAN" => self.skips_initial_scan = true,
+            "ASYNC" | "WITHOFFSETS" => {}
             _ => return Err(unknown(word)),
         }
         Ok(())

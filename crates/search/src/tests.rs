@@ -239,6 +239,26 @@ fn a_cluster_with_older_nodes_gets_no_definition_that_they_cannot_read() {
 }
 
 #[test]
+fn an_index_that_was_to_skip_keys_deletes_none() {
+    let edit = |catalog: &Catalog, command, line: &str| {
+        edit::apply(catalog.clone(), command, &words(line), &[Vec::new()], Format::from(7))
+    };
+    let mut catalog = Catalog::default();
+    for (command, line) in [
+        (ProxyCommand::FtCreate, "fresh skipinitialscan SCHEMA t TAG"),
+        (ProxyCommand::FtAlter, "fresh SCHEMA ADD u TAG"),
+        (ProxyCommand::FtAliasadd, "alias fresh"),
+        (ProxyCommand::FtCreate, "whole PREFIX 1 SKIPINITIALSCAN SCHEMA SKIPINITIALSCAN TAG"),
+        (ProxyCommand::FtAlter, "whole SKIPINITIALSCAN SCHEMA ADD u TAG"),
+    ] {
+        catalog = edit(&catalog, command, line).unwrap();
+    }
+    for (line, drops) in [("fresh DD", false), ("alias dd", false), ("fresh", true), ("whole DD", true)] {
+        assert_eq!(edit(&catalog, ProxyCommand::FtDropindex, line).is_ok(), drops, "{line}");
+    }
+}
+
+#[test]
 fn aggregations_are_the_same_on_any_number_of_shards() {
     let documents = ["g=x;n=1;o=p,q", "g=y;n=10;o=q", "g=x;n=3", "g=x;n=8", "g=y"];
     for (steps, wanted) in [

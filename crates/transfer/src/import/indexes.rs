@@ -60,7 +60,7 @@ impl SearchIndexes {
 
     /// A warning about the options that the source does not show.
     pub fn caveat(&self) -> Option<String> {
-        let hidden = "aliases, EF_RUNTIME, EPSILON, PHONETIC and TEMPORARY";
+        let hidden = "aliases, EF_RUNTIME, EPSILON, PHONETIC, SKIPINITIALSCAN and TEMPORARY";
         self.is_derived
             .then(|| format!("search indexes come without {hidden}, unless the source's FT.INFO shows them"))
     }
