@@ -4,6 +4,7 @@
 //! all name the same. A caller that finds a difference repairs it, so one that dies halfway through a change leaves no harm.
 
 mod cut;
+mod moment;
 mod pause;
 
 use std::{sync::Arc, time::Duration};
@@ -27,6 +28,7 @@ use crate::{
     local::{ReadBound, ReadPoint},
 };
 use cut::FailedCuts;
+pub use moment::{Attempts, Watch};
 pub(crate) use pause::Pauses;
 
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(20));
@@ -73,12 +75,14 @@ pub struct Question<'a> {
     pub scores_words: bool,
     /// Any but [`Stage::Whole`] needs [`Feature::LiveSearch`].
     pub stage: Stage,
+    /// With it, the query fails with [`ShardReply::CHANGED`] unless its result has been the same since then.
+    pub since: Option<&'a Watch>,
 }
 
 impl<'a> Question<'a> {
     /// An operation that has no query.
     pub fn plain(operation: Operation, args: &'a [&'a [u8]]) -> Question<'a> {
-        Question { operation, args, scores_words: false, stage: Stage::Whole }
+        Question { operation, args, scores_words: false, stage: Stage::Whole, since: None }
     }
 }
 

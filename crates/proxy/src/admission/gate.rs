@@ -136,7 +136,7 @@ fn permitted(session: &Session, call: &AdmittedCall<'_>) -> Result<(), GateError
 /// Limits the arguments of commands that the process answers itself. Those of `EXEC` are the queued commands.
 fn bounded(session: &Session, call: &AdmittedCall<'_>) -> Result<(), GateError> {
     match call.command {
-        Command::Proxy(ProxyCommand::Exec) => Ok(search::check_transaction(session.queued())?),
+        Command::Proxy(ProxyCommand::Exec) => Ok(search::transaction::check(session.queued())?),
         Command::Proxy(command) => Ok(limits::check(command, &call.args, session.client().database())?),
         Command::Engine(_) => Ok(()),
     }

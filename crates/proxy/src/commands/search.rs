@@ -1,6 +1,7 @@
 //! The `FT.*` commands. Each runs after the client's earlier commands have their replies, and before its later ones.
 
 pub(crate) mod cursors;
+pub(crate) mod transaction;
 
 use std::{
     collections::BTreeSet,
@@ -9,10 +10,10 @@ use std::{
 };
 
 use futures_util::FutureExt;
-use meridian_command::{Access, Args, Command, Group, ProxyCommand, ReplyError, ReplyWriter, Route};
+use meridian_command::{Args, Command, ProxyCommand, ReplyError, ReplyWriter};
 use meridian_router::{
     local::{ReadBound, ReadPoint},
-    search::{Freshness, Question, SearchClient, SearchParts, TIME_MIN},
+    search::{Freshness, Question, SearchClient, SearchParts, TIME_MIN, Watch},
 };
 use meridian_rt::{blocking, clock::Instant};
 use meridian_search::{Budget, IndexInfo, Merged, Operation, Request, Stage, Value};
@@ -24,7 +25,7 @@ use crate::{
     auth::users::UserAccount,
     connection::{note_seen, read_level},
     follower_read::level::{ReadRequirement, SharedPositions},
-    transaction::QueuedCommand,
+    session::Session,
 };
 
 /// After a longer command, the other tasks of its thread get a turn.
@@ -46,23 +47,13 @@ struct SearchCall {
     permitted: Vec<Vec<u8>>,
     demand: ReadRequirement,
     seen: Option<SharedPositions>,
+    /// That of a query in a [`transaction`].
+    watch: Option<Watch>,
 }
 
-/// Checks the commands of a transaction. Its queries run after all commands of the shards.
-///
-/// # Errors
-/// If a query would therefore see a write that follows it.
-pub(crate) fn check_transaction(queued: &[QueuedCommand]) -> Result<(), ReplyError> {
-    let mut later = queued
-        .iter()
-        .map(|queued| queued.command.spec())
-        .skip_while(|spec| spec.group != Group::Search || spec.access == Access::Neither);
-    if later.any(|spec| spec.is_write() || spec.route == Route::Script) {
-        return Err(ReplyError::new(
-            "ERR A search query in a transaction must follow all of its writes and scripts",
-        ));
-    }
-    Ok(())
+/// The size of a command's arguments.
+fn bytes_of(args: &Args<'_>) -> usize {
+    args.iter().map(|word| word.len() + 1).sum()
 }
 
 pub(super) fn execute(
@@ -71,37 +62,14 @@ pub(super) fn execute(
     args: &Args<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> Result<HandlerOutcome, ReplyError> {
-    let HandlerContext { session, db, .. } = context;
-    let bytes: usize = args.iter().map(|word| word.len() + 1).sum();
-    if bytes > Request::BYTES_MAX {
-        return Err(ReplyError::new("ERR The arguments of a search command can take at most 1 MB"));
-    } else if command == ProxyCommand::FtCreate && session.db_index() != 0 {
-        return Err(ReplyError::new("Cannot create index on db != 0"));
-    } else if command.spec().is_write() && session.has_key() {
-        return Err(ReplyError::new("ERR A change of an index cannot have an idempotency key"));
+    let call = SearchCall::new(context.session, context.db, command, args)?;
+    if command == ProxyCommand::FtSearch
+        && bytes_of(args) <= QUICK_BYTES_MAX
+        && let Some((request, part)) = call.client().search_here(args.as_slice())
+    {
+        request.write(&request.finish(part, &Budget::new(usize::MAX, &|| false))?, Duration::ZERO, reply);
+        return Ok(HandlerOutcome::Done);
     }
-    let words: Vec<&[u8]> = command.spec().name.split('|').map(str::as_bytes).chain(args.iter()).collect();
-    let permitted =
-        session.account().rules.permitted_prefixes(Command::Proxy(command), &words, words.len() - args.len());
-    let mut demand = ReadRequirement::default();
-    let level = read_level(session, db);
-    demand.add(level);
-    note_seen(session, db, &db.process.router.table(), level);
-    let seen = session.reads().seen().cloned();
-    if command == ProxyCommand::FtSearch && bytes <= QUICK_BYTES_MAX && seen.is_none() {
-        let client = SearchClient {
-            router: &db.process.router,
-            database: db.id,
-            permitted: &permitted,
-            freshness: None,
-        };
-        if let Some((request, part)) = client.search_here(args.as_slice()) {
-            request.write(&request.finish(part, &Budget::new(usize::MAX, &|| false))?, Duration::ZERO, reply);
-            return Ok(HandlerOutcome::Done);
-        }
-    }
-    let account = Arc::clone(session.account());
-    let call = SearchCall { db: Arc::clone(db), command, account, permitted, demand, seen };
     let args: Vec<Vec<u8>> = args.iter().map(<[u8]>::to_vec).collect();
     let protocol = reply.protocol();
     let mut answer = Box::pin(async move {
@@ -155,7 +123,11 @@ impl Freshness for SearchCall {
 
 async fn ask(client: SearchClient<'_>, question: Question<'_>) -> Result<SearchParts, ReplyError> {
     let parts = client.ask(&question, client.router.deadline()).await?;
-    parts.ok_or_else(|| ReplyError::from_bytes([question.args[0], b": no such index"].concat()))
+    parts.ok_or_else(|| no_such_index(question.args[0]))
+}
+
+fn no_such_index(name: &[u8]) -> ReplyError {
+    ReplyError::from_bytes([name, b": no such index"].concat())
 }
 
 /// Asks all shards for their parts of a request, and merges them.
@@ -186,6 +158,32 @@ async fn run(
 }
 
 impl SearchCall {
+    fn new(
+        session: &mut Session,
+        db: &Arc<DatabaseState>,
+        command: ProxyCommand,
+        args: &Args<'_>,
+    ) -> Result<SearchCall, ReplyError> {
+        if bytes_of(args) > Request::BYTES_MAX {
+            return Err(ReplyError::new("ERR The arguments of a search command can take at most 1 MB"));
+        } else if command == ProxyCommand::FtCreate && session.db_index() != 0 {
+            return Err(ReplyError::new("Cannot create index on db != 0"));
+        } else if command.spec().is_write() && session.has_key() {
+            return Err(ReplyError::new("ERR A change of an index cannot have an idempotency key"));
+        }
+        let words: Vec<&[u8]> =
+            command.spec().name.split('|').map(str::as_bytes).chain(args.iter()).collect();
+        let account = Arc::clone(session.account());
+        let permitted =
+            account.rules.permitted_prefixes(Command::Proxy(command), &words, words.len() - args.len());
+        let mut demand = ReadRequirement::default();
+        let level = read_level(session, db);
+        demand.add(level);
+        note_seen(session, db, &db.process.router.table(), level);
+        let seen = session.reads().seen().cloned();
+        Ok(SearchCall { db: Arc::clone(db), command, account, permitted, demand, seen, watch: None })
+    }
+
     fn client(&self) -> SearchClient<'_> {
         let freshness = self.seen.as_ref().map(|_| self as &dyn Freshness);
         SearchClient {
@@ -211,7 +209,9 @@ impl SearchCall {
                 permitted.for_each(|index| reply.bulk(&index.name));
             }
             C::FtTagvals => {
-                let parts = ask(self.client(), Question::plain(Operation::TagValues, args)).await?;
+                let question =
+                    Question { since: self.watch.as_ref(), ..Question::plain(Operation::TagValues, args) };
+                let parts = ask(self.client(), question).await?;
                 let values = parts.values.into_iter().flat_map(Value::into_list);
                 let tags: BTreeSet<_> = values.filter_map(|tag| tag.text()).collect();
                 reply.set(tags.len());
@@ -234,7 +234,13 @@ impl SearchCall {
             request.has_stages() && self.db.process.router.table().format().has(Feature::LiveSearch);
         let stage = if has_stages { Stage::Keys } else { Stage::Whole };
         let request = request.at(stage);
-        let question = Question { operation, args, scores_words: request.scores_words(), stage };
+        let question = Question {
+            operation,
+            args,
+            scores_words: request.scores_words(),
+            stage,
+            since: self.watch.as_ref(),
+        };
         let merged = run(&self.db, self.client(), question, &request).await?;
         match request.cursor {
             Some(options) if has_stages => {

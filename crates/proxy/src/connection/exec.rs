@@ -2,9 +2,9 @@
 //!
 //! A transaction with only shard commands and messages is batched like any other command. One that contains other
 //! process-local commands (SELECT, PING) waits for all earlier commands, then for the shard's reply, and then runs the local
-//! commands and inserts their replies in order.
+//! commands and inserts their replies in order. Search queries have run by then, at the moment of the shard's part.
 
-use std::{sync::Arc, time::Duration};
+use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 use futures_util::future::BoxFuture;
 use meridian_command::{Args, Command, EngineCommand, Flags, ProxyCommand, ReplyError, ReplyWriter, wire};
@@ -29,7 +29,10 @@ use crate::{
         gate::{AdmittedCall, GateRefusal},
     },
     auth::acl_log::{AclLogContext, AclLogKey, AclLogReason},
-    commands::{self, HandlerOutcome, message_of},
+    commands::{
+        self, HandlerOutcome, message_of,
+        search::transaction::{QueryReplies, TransactionQueries},
+    },
     session::Session,
     stats::{counters::Latency, diagnostics::note_refused},
     transaction::{PreparedTransaction, QueuedCommand, TransactionContext, watch},
@@ -219,10 +222,16 @@ impl Connection {
         let (reads, scripts) =
             self.session.tracked().map_or_else(Default::default, |tracked| prepared.reads(Some(&**tracked)));
         let flight = self.session.begin_flight(reads, scripts);
-        let Some(executed) = self.executed_by_shard(reader, &prepared).await else { return true };
+        let (setting, deadline) = (setting(self.context()), self.deadline());
+        let executed = match TransactionQueries::of(&prepared, setting, &mut self.session, &self.db, deadline)
+        {
+            Some(queries) => Box::pin(self.read_at_one_moment(reader, &prepared, queries)).await,
+            None => self.executed_by_shard(reader, &prepared).await.map(|reply| (reply, QueryReplies::new())),
+        };
+        let Some((executed, by_index)) = executed else { return true };
         self.note_timeout(&executed, started.elapsed());
         self.session.set_executes(true);
-        let composed = self.compose(reader, &prepared, executed, started.elapsed()).await;
+        let composed = self.compose(reader, &prepared, executed, by_index, started.elapsed()).await;
         self.session.set_executes(false);
         self.session.begin_skip();
         let Some((reply, open)) = composed else { return true };
@@ -254,6 +263,34 @@ impl Connection {
         {
             self.db.tracking.invalidate_all(tracked);
         }
+    }
+
+    /// Repeats the shard's part of a transaction that only reads, and its queries, until they are of one moment.
+    async fn read_at_one_moment(
+        &mut self,
+        reader: &mut impl Requests,
+        prepared: &PreparedTransaction,
+        mut queries: TransactionQueries,
+    ) -> Option<(Vec<u8>, QueryReplies)> {
+        let reply = loop {
+            queries = self.unless_disconnected(reader, Box::pin(queries.watch())).await?;
+            let executed = self.executed_by_shard(reader, prepared).await?;
+            if elements(&executed).is_none() {
+                break executed;
+            }
+            match self.unless_disconnected(reader, Box::pin(queries.answer())).await? {
+                ControlFlow::Break(Ok(replies)) => return Some((executed, replies)),
+                ControlFlow::Break(Err(error)) => break error_line(error.line()),
+                ControlFlow::Continue(again) if prepared.conditions.is_empty() => queries = again,
+                // The shard has released the watched keys, so only the client can repeat it.
+                ControlFlow::Continue(_) => {
+                    let mut nil = Vec::new();
+                    ReplyWriter::new(&mut nil, self.session.protocol()).null_array();
+                    break nil;
+                }
+            }
+        };
+        Some((reply, QueryReplies::new()))
     }
 
     /// Runs the shard's part of the transaction and returns its reply, or an empty array if there is no such part.
@@ -325,6 +362,7 @@ impl Connection {
         reader: &mut impl Requests,
         prepared: &PreparedTransaction,
         executed: Vec<u8>,
+        mut by_index: QueryReplies,
         took: Duration,
     ) -> Option<(Vec<u8>, bool)> {
         let Some(mut by_shard) = elements(&executed) else {
@@ -335,13 +373,13 @@ impl Connection {
         let engine =
             |queued: &&QueuedCommand| matches!((queued.command, queued.denied), (Command::Engine(_), None));
         let by_engine = prepared.queued.iter().filter(engine).count();
-        let share = Latency::of_batch(took, by_engine);
+        let share = Latency::of_batch(took, by_engine + by_index.len());
         let mut out = Vec::new();
         ReplyWriter::new(&mut out, self.session.protocol()).array(prepared.queued.len());
         let mut open = true;
         let mut lease = self.db.stats.pools.replies.lease();
         let mut slice = TimeSlice::default();
-        for queued in &prepared.queued {
+        for (position, queued) in prepared.queued.iter().enumerate() {
             lease.set(out.len());
             // The shard has bounded its own replies.
             let local = out.len().saturating_sub(executed.len());
@@ -355,7 +393,9 @@ impl Connection {
             }
             let start = out.len();
             let started = Instant::now();
+            let found = by_index.remove(&position);
             match (queued.denied, queued.command) {
+                _ if let Some(reply) = &found => out.extend_from_slice(reply),
                 (Some(denial), _) => denial.exec_error().write(&mut out),
                 (None, Command::Engine(_)) => match by_shard.next() {
                     Some(reply) => out.extend_from_slice(reply),
@@ -368,10 +408,10 @@ impl Connection {
             }
             let failed = self.db.stats.reply(Some(queued.command), &out[start..]);
             audit::outcome(&self.db, self.session.client(), queued.command, &out[start..]);
-            // Only the total time of the shard's commands is known, so it is divided evenly.
+            // Only the total time of the shard's commands and the queries is known, so it is divided evenly.
             let took = match queued.command {
-                Command::Engine(_) => share,
-                Command::Proxy(_) => started.elapsed().into(),
+                Command::Proxy(_) if found.is_none() => started.elapsed().into(),
+                _ => share,
             };
             self.db.stats.executed(queued.command, 1, took, u64::from(failed));
             self.note_slow(queued.command, took, queued.words.iter().map(Vec::as_slice));

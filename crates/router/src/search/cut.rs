@@ -16,14 +16,14 @@ use tokio::time::timeout;
 use super::{Asked, Question, Round, SearchClient, pause::PAUSE_MIN};
 
 /// After this many cuts, a query pauses its database. One that is longer than such a pause does so at once.
-const CUTS_MAX: u32 = 2;
+pub(super) const CUTS_MAX: u32 = 2;
 /// The shards may take so many times as long to begin a query as to answer its first round, and at least this long.
 const BEGIN_FACTOR: u32 = 4;
 const BEGIN_MIN: Duration = Duration::from_millis(50);
 /// A pause may last so many times as long as the query's last run. That doubles whenever one has lapsed.
-const PAUSE_FACTOR: u32 = 4;
+pub(super) const PAUSE_FACTOR: u32 = 4;
 
-type Answers = Vec<(Asked, ShardReply)>;
+pub(super) type Answers = Vec<(Asked, ShardReply)>;
 
 /// The runs of a query that were not of one moment.
 #[derive(Debug, Default)]
@@ -36,6 +36,22 @@ fn are_done(answers: &Answers) -> bool {
     answers.iter().all(|(_, reply)| matches!(reply, ShardReply::Done(..)))
 }
 
+/// Whether a shard has had a watched change that matters.
+pub(super) fn has_changed(answers: &Answers) -> bool {
+    answers
+        .iter()
+        .any(|(_, reply)| matches!(reply, ShardReply::Later(error) if *error == ShardReply::CHANGED))
+}
+
+/// The arguments that count the words of a query if it scores them, and otherwise those of an empty one. The last is `number`.
+pub(super) fn counting_args<'a>(question: Question<'a>, number: &'a mut [u8; 1]) -> Vec<&'a [u8]> {
+    let Question { operation, args, scores_words, .. } = question;
+    let empty = [args[0], b""];
+    let (operation, args) = if scores_words { (operation, args) } else { (Operation::Search, &empty[..]) };
+    *number = [operation as u8];
+    [args, &[number]].concat()
+}
+
 impl SearchClient<'_> {
     /// Asks all shards, with the words of all and from one moment where that is needed. Returns no answers if they are not of
     /// one moment.
@@ -45,6 +61,11 @@ impl SearchClient<'_> {
         failed: &mut FailedCuts,
     ) -> Result<Answers, ReplyError> {
         let Round { question, table, .. } = round;
+        if let Some(since) = question.since {
+            return self.ask_watched(round, since).await;
+        } else if question.operation == Operation::CountWords {
+            return self.ask_once(Round { may_follow: false, watch: &|_| 1, ..round }, usize::MAX).await;
+        }
         let needs_cut = self.needs_cut(round);
         if table.owners(self.database).len() == 1 || !(needs_cut || question.scores_words) {
             return self.ask_once(round, usize::MAX).await;
@@ -89,14 +110,9 @@ impl SearchClient<'_> {
             && self.freshness.is_none_or(|freshness| !freshness.allows_follower())
     }
 
-    /// Counts the words of the query if it scores them, and otherwise those of an empty one.
     async fn ask_first(&self, round: Round<'_>, is_watched: bool) -> Result<Answers, ReplyError> {
-        let Question { operation, args, scores_words, .. } = round.question;
-        let empty = [args[0], b""];
-        let (operation, args) =
-            if scores_words { (operation, args) } else { (Operation::Search, &empty[..]) };
-        let number = [operation as u8];
-        let args = [args, &[&number]].concat();
+        let number = &mut [0];
+        let args = counting_args(round.question, number);
         let question = Question { operation: Operation::CountWords, args: &args, ..round.question };
         self.ask_once(Round { question, watch: &|_| is_watched.into(), ..round }, usize::MAX).await
     }
@@ -128,9 +144,7 @@ impl SearchClient<'_> {
 /// Whether no shard has had a change since its `first` point that matters. Those of release 0.6 only tell whether it had any.
 fn is_unchanged(round: Round<'_>, first: &[IndexPoint], answers: &Answers) -> bool {
     if round.table.format().has(Feature::LiveSearch) {
-        answers
-            .iter()
-            .all(|(_, reply)| !matches!(reply, ShardReply::Later(error) if *error == ShardReply::CHANGED))
+        !has_changed(answers)
     } else {
         !are_done(answers)
             || first.iter().zip(answers).all(|(first, (shard, _))| first.lasts_until(shard.point))

@@ -2,6 +2,7 @@
 
 mod live;
 mod random;
+mod transactions;
 
 use std::{process::Command, thread};
 
@@ -61,7 +62,7 @@ fn rights_and_limits_hold_for_indexes() {
         &a_user_needs_all_keys_under_the_prefixes,
         &a_read_only_token_queries_over_resp_and_http,
         &databases_have_their_own_indexes,
-        &a_transaction_ends_with_its_queries,
+        &a_drop_deletes_no_skipped_key,
         &an_index_counts_as_memory_until_its_drop,
         &a_query_is_limited_by_time,
         &four_shards_score_like_one,
@@ -121,19 +122,12 @@ fn databases_have_their_own_indexes(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
-fn a_transaction_ends_with_its_queries(cluster: &mut Cluster) -> Result<()> {
+fn a_drop_deletes_no_skipped_key(cluster: &mut Cluster) -> Result<()> {
     let mut client = fill(cluster.client(0)?, 1)?;
-    let reply = call(&mut client, "EVAL return^redis.call('FT.SEARCH','books','*') 0");
-    refused(&reply, "ERR This Redis command is not allowed from script")?;
-    for queued in [["FT.SEARCH books *", "DEL book:1"], ["DEL book:1", "FT.DROPINDEX books"]] {
-        client.pipeline(&["MULTI", queued[0], queued[1]].map(words))?;
-        refused(&call(&mut client, "EXEC"), "EXECABORT")?;
-        ensure!(count(&mut client)? == BOOKS);
-    }
-    client.pipeline(&["MULTI", "DEL book:1", "FT.SEARCH books * LIMIT 0 0", "DBSIZE"].map(words))?;
-    let left = Value::Integer(BOOKS - 1);
-    let reply = call(&mut client, "EXEC")?;
-    ensure!(items(&reply) == [Value::Integer(1), Value::Array(vec![left.clone()]), left], "{reply:?}");
+    call(&mut client, "FT.CREATE fresh PREFIX 1 book: SKIPINITIALSCAN SCHEMA text TEXT")?;
+    refused(&call(&mut client, "FT.DROPINDEX fresh DD"), "ERR DD would also delete")?;
+    call(&mut client, "FT.DROPINDEX fresh")?;
+    ensure!(count(&mut client)? == BOOKS);
     Ok(())
 }
 

@@ -89,8 +89,13 @@ impl Cursor {
         let args: Vec<&[u8]> = own.chain([b"INKEYS", counted.as_bytes()]).chain(keys).collect();
         let request = Request::parse(Operation::Aggregate, &args)?.at(Stage::Page);
         let scores_words = request.scores_words();
-        let question =
-            Question { operation: Operation::Aggregate, args: &args, scores_words, stage: Stage::Page };
+        let question = Question {
+            operation: Operation::Aggregate,
+            args: &args,
+            scores_words,
+            stage: Stage::Page,
+            since: None,
+        };
         let client = SearchClient {
             router: &db.process.router,
             database: db.id,

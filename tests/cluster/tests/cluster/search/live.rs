@@ -25,7 +25,7 @@ fn fill_orders(client: &mut Client, count: i64) -> Result<()> {
 }
 
 /// Runs `test` while `writer` repeats the commands of `write` with growing numbers.
-fn beside(
+pub(super) fn beside(
     mut writer: Client,
     write: impl Fn(i64) -> Vec<String> + Sync,
     test: impl FnOnce() -> Result<()>,
