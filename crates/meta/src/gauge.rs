@@ -27,15 +27,17 @@ thread_local! {
     static UNTIMED_READS: Cell<u32> = const { Cell::new(QUICK_READ_SAMPLE) };
 }
 
-/// The time that a replica has spent applying entries and serving reads since its load was last taken.
+/// The time that a replica has spent applying entries and serving reads.
 #[derive(Debug, Default)]
 pub struct BusyTime(Mutex<BusyNanos>);
 
-/// Each pair has the nanoseconds of applying, and of reading.
+/// Each pair has the nanoseconds of applying, and of reading, since the load was last taken.
 #[derive(Debug, Default)]
 struct BusyNanos {
     total: (u64, u64),
     by_database: BTreeMap<DatabaseId, (u64, u64)>,
+    /// The sum of both before that.
+    earlier: BTreeMap<DatabaseId, u64>,
 }
 
 impl BusyTime {
@@ -55,7 +57,7 @@ impl BusyTime {
     /// Adds the time of reads outside the log.
     pub fn add_read(&self, database: DatabaseId, took: Duration) {
         let nanos = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
-        let BusyNanos { total, by_database } = &mut *self.0.lock();
+        let BusyNanos { total, by_database, .. } = &mut *self.0.lock();
         for (_, read) in [total, by_database.entry(database).or_default()] {
             *read = read.saturating_add(nanos);
         }
@@ -75,9 +77,23 @@ impl BusyTime {
         }
     }
 
+    /// The time for a database since the replica started.
+    pub fn of(&self, database: DatabaseId) -> Duration {
+        let busy = self.0.lock();
+        let (apply, read) = busy.by_database.get(&database).copied().unwrap_or_default();
+        let earlier = busy.earlier.get(&database).copied().unwrap_or(0);
+        Duration::from_nanos(earlier.saturating_add(apply).saturating_add(read))
+    }
+
     /// The load in the last `elapsed`, which is the time since the last call.
     fn take(&self, shard: ShardId, elapsed: Duration) -> ShardLoad {
-        let BusyNanos { total, by_database } = std::mem::take(&mut *self.0.lock());
+        let mut busy = self.0.lock();
+        let (total, by_database) = (std::mem::take(&mut busy.total), std::mem::take(&mut busy.by_database));
+        for (id, (apply, read)) in &by_database {
+            let earlier = busy.earlier.entry(*id).or_default();
+            *earlier = earlier.saturating_add(*apply).saturating_add(*read);
+        }
+        drop(busy);
         let permille = |nanos: u64| (nanos as f64 / 1e6 / elapsed.as_secs_f64()) as u32;
         let parts = by_database.into_iter().map(|(id, (apply, read))| BusyDatabase {
             database: id.0,
@@ -196,6 +212,8 @@ mod tests {
             (600, BUSIEST_MAX, &[(2, 300), (1, 100)][..])
         );
         assert_eq!(busy.take(ShardId(1), ms(1000)), ShardLoad { shard: 1, ..ShardLoad::default() });
+        busy.add_read(DatabaseId(1), ms(5));
+        assert_eq!([1, 2, 3].map(|id| busy.of(DatabaseId(id))), [105, 300, 0].map(ms));
     }
 
     #[test]

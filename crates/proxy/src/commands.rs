@@ -235,9 +235,9 @@ fn answer(
         C::Replconf => sync::configure(context, args, reply)?,
         C::Sync => return sync::sync(context),
         C::Psync => return sync::psync(context, args),
-        C::Bgrewriteaof => administration::rewrite_log(reply)?,
         C::Replicaof | C::Slaveof => administration::replica_of(command, args, reply)?,
         C::Shutdown
+        | C::Bgrewriteaof
         | C::Failover
         | C::ModuleLoad
         | C::ModuleLoadex

@@ -61,7 +61,7 @@ pub(super) const LASTSAVE: Row = Row::local("LASTSAVE", Server, Exactly(1))
 pub(super) const BGREWRITEAOF: Row = Row::local("BGREWRITEAOF", Server, Exactly(1))
     .flags(SAVES)
     .doc("1.0.0", "Compacts the log.", "O(1)")
-    .differs("Does nothing: logs are compacted automatically.");
+    .differs("Fails: logs are compacted automatically.");
 
 pub(super) const SHUTDOWN: Row = Row::local("SHUTDOWN", Server, AtLeast(1))
     .flags(ADMIN.union(Flags::ANYTIME).union(Flags::NO_MULTI).union(Flags::ALLOW_BUSY))

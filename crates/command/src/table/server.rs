@@ -73,7 +73,9 @@ pub(super) const INFO: Row = Row::local("INFO", Server, AtLeast(1))
     .differs(
         "Key and memory statistics cover the whole cluster. Client and command statistics cover [all \
          processes](connections.md#clients-of-several-processes), but for the user `default` and at cluster listeners only the \
-         process that the caller is connected to.",
+         process that the caller is connected to. For a database other than `default`, the memory and CPU time of the process are \
+         those of its own data and commands on the shards, and paths are empty. Figures about mechanisms that only Redis has, such \
+         as forks, are 0.",
     );
 
 pub(super) const TIME: Row = Row::local("TIME", Server, Exactly(1))

@@ -1,6 +1,6 @@
 //! Puts a leader's figures into the message from which `INFO` and the metrics are made.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
 use meridian_engine::{CallCount, DatabaseStats, KeyspaceStats, ScriptStats};
 use meridian_proto::exec::{
@@ -45,7 +45,9 @@ impl Shard {
             maxmemory_policy: totals.maxmemory_policy.to_owned(),
             scripts: Some(scripts(&totals.scripts)),
             script_calls: command_calls(&totals.script_calls),
-            databases: others.map(|other| database(&other.stats)).collect(),
+            databases: others
+                .map(|other| database(&other.stats, self.state.busy().of(other.stats.database)))
+                .collect(),
             node_data_bytes_peak: self.node_data_bytes_peak() as u64,
             last_index: status.last_index,
             log_bytes: status.log_bytes,
@@ -86,7 +88,7 @@ fn keyspace(keyspace: &KeyspaceStats, now_ms: u64) -> KeyspaceStatistics {
     }
 }
 
-fn database(stats: &DatabaseStats) -> DatabaseStatistics {
+fn database(stats: &DatabaseStats, busy: Duration) -> DatabaseStatistics {
     DatabaseStatistics {
         database: stats.database.0,
         data_bytes: stats.data_bytes as u64,
@@ -98,6 +100,7 @@ fn database(stats: &DatabaseStats) -> DatabaseStatistics {
         changes: stats.changes,
         scripts: Some(scripts(&stats.scripts)),
         script_calls: command_calls(&stats.script_calls),
+        busy_micros: busy.as_micros() as u64,
     }
 }
 

@@ -131,6 +131,18 @@ fn seen_from(database: DatabaseId, router: &Router, shard: ShardStatistics) -> O
     })
 }
 
+/// Derives the figures that need the sums of all shards.
+fn complete(memory: &mut MemoryUse, database: DatabaseId, sums: &BTreeMap<u8, KeyspaceTotals>) {
+    if database != DatabaseId::DEFAULT {
+        // Its `maxmemory` is that of all its shards, while the default database has that of one node.
+        memory.used = memory.shards;
+        memory.peak = memory.shards;
+    }
+    let overhead: u64 = sums.values().map(|sum| sum.table_bytes + sum.expiry_bytes).sum();
+    let part = overhead as f64 / memory.shards.max(1) as f64;
+    memory.overhead = (memory.used as f64 * part) as u64;
+}
+
 /// See [`KeyspaceContents::indexes`]. The shard of slot 0 decides which indexes exist.
 fn indexes(map: &ClusterMap, database: DatabaseId, shards: &[ShardStatistics]) -> Option<(u64, u64)> {
     let of = |id: ShardId| {
@@ -234,7 +246,10 @@ impl ClusterView for RouterView {
             router.await_commits(database).await;
             let shards = router.statistics_for(database).await;
             let indexes = indexes(&router.map(), database, &shards);
+            let mut busy = Duration::ZERO;
             for shard in shards.into_iter().filter(is_wanted) {
+                let counters = shard.databases.iter().find(|one| one.database == database.0);
+                busy += Duration::from_micros(counters.map_or(0, |own| own.busy_micros));
                 let own = self::replication(&router, database, &shard);
                 let Some(shard) = seen_from(database, &router, shard) else { continue };
                 if replication.as_ref().is_none_or(|least| own.replicas.len() < least.replicas.len()) {
@@ -271,14 +286,7 @@ impl ClusterView for RouterView {
                     add(&mut sums, &keyspace);
                 }
             }
-            if database != DatabaseId::DEFAULT {
-                // Its `maxmemory` is that of all its shards, while the default database has that of one node.
-                memory.used = memory.shards;
-                memory.peak = memory.shards;
-            }
-            let overhead: u64 = sums.values().map(|sum| sum.table_bytes + sum.expiry_bytes).sum();
-            let part = overhead as f64 / memory.shards.max(1) as f64;
-            memory.overhead = (memory.used as f64 * part) as u64;
+            complete(&mut memory, database, &sums);
             scripts.cached += loaded;
             KeyspaceContents {
                 keyspaces: sums.into_values().collect(),
@@ -287,6 +295,7 @@ impl ClusterView for RouterView {
                 scripts,
                 replication: replication.unwrap_or_default(),
                 indexes,
+                busy,
             }
         })
     }

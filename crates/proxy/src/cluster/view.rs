@@ -35,6 +35,8 @@ pub struct KeyspaceContents {
     pub replication: Replication,
     /// The number of the database's search indexes, and their bytes on all its leaders. `None` if one has not reported.
     pub indexes: Option<(u64, u64)>,
+    /// The time that the leaders have worked for a database other than the first.
+    pub busy: Duration,
 }
 
 /// The replication state of one shard: the one with the fewest live followers.

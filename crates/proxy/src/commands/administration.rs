@@ -30,6 +30,7 @@ pub(super) fn unsupported(command: ProxyCommand) -> ReplyError {
         C::ClusterBumpepoch | C::ClusterSetConfigEpoch => {
             "ERR the epoch is the version of the cluster map, which only the cluster itself changes"
         }
+        C::Bgrewriteaof => "ERR there is no append-only file to rewrite: logs are compacted automatically",
         C::Migrate | C::RestoreAsking => {
             "ERR keys are moved by the cluster; to take one elsewhere, DUMP it here and RESTORE it there"
         }
@@ -73,11 +74,6 @@ pub(super) fn modules(db: &crate::DatabaseState, reply: &mut ReplyWriter<'_>) {
         reply.bulk(b"args");
         reply.array(0);
     }
-}
-
-pub(super) fn rewrite_log(reply: &mut ReplyWriter<'_>) -> HandlerResult {
-    reply.simple("Background append only file rewriting started");
-    Ok(())
 }
 
 /// ROLE. Offsets are Raft log indexes, except those of Redis replicas, as in the `replication` section of INFO.

@@ -68,7 +68,8 @@ pub(super) fn info(
         Some(_) => context.session.client().local_address.port(),
         None => db.process.identity.address.port(),
     };
-    let asks_shards = ASKS_SHARDS.iter().any(|section| wanted.contains(section));
+    let asks_shards = ASKS_SHARDS.iter().any(|section| wanted.contains(section))
+        || !db.is_first() && wanted.contains("CPU");
     let counts_clients = COUNTS_CLIENTS.iter().any(|section| wanted.contains(section));
     let asks_processes = counts_clients && spans_processes(context.session);
     let own_clients = move |db: &DatabaseState| {
@@ -111,9 +112,7 @@ fn report(
     let summary = db.cluster.summary();
     let process = match db.is_first() {
         true => ProcessStats::read(),
-        // Tenants must not see each other's resource usage, so their own data size is reported as the process's
-        // memory.
-        false => ProcessStats { resident: contents.memory.used, ..ProcessStats::default() },
+        false => ProcessStats::of_tenant(&contents),
     };
     InfoReport { db, summary, process, contents, clients, now: Instant::now(), port, advertised }
 }

@@ -22,7 +22,13 @@ pub(super) fn in_use(resident: u64, data: u64) -> u64 {
 }
 
 pub(super) fn doctor(context: &HandlerContext<'_>, reply: &mut ReplyWriter<'_>) -> HandlerResult {
-    let process = if context.db.is_first() { ProcessStats::read() } else { ProcessStats::default() };
+    if !context.db.is_first() {
+        let text = b"Only users of the database default get a report on the process. INFO memory has the usage and the \
+                     limit of this database.\n";
+        reply.verbatim("txt", text);
+        return Ok(());
+    }
+    let process = ProcessStats::read();
     let share = process.resident as f64 * 100.0 / process.machine_memory.max(1) as f64;
     let text = if share > 90.0 {
         format!("This process has {share:.0} % of the machine's memory: the operating system may kill it.\n")

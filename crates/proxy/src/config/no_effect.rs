@@ -2,7 +2,8 @@
 //!
 //! They exist because clients, tools and tests read and set them. If the value does not matter, a setting accepts any
 //! valid value and shows it back. The others have the one value that is true here: [`fixed`] ones refuse any other
-//! value, and [`constant`] ones cannot be set at all, as in Redis.
+//! value, and [`constant`] ones cannot be set at all, as in Redis. A value matters if someone would rely on it: a safeguard, or
+//! an address for clients.
 
 use super::{
     stored::{StoredSetting, ValueShape},
@@ -83,7 +84,7 @@ pub(super) const NO_EFFECT: &[NoEffectGroup] = &[
     NoEffectGroup {
         why: "Evictions go through the Raft log, and client memory is limited per connection.",
         settings: &[
-            stored("maxmemory-clients", "0", ValueShape::MemoryOrShare),
+            fixed("maxmemory-clients", "0"),
             stored("maxmemory-eviction-tenacity", "10", ValueShape::Number { least: 0, most: 100 }),
         ],
     },
@@ -117,9 +118,9 @@ pub(super) const NO_EFFECT: &[NoEffectGroup] = &[
             stored("masterauth", "", ValueShape::Text),
             stored("masteruser", "", ValueShape::Text),
             stored("min-replicas-max-lag", "10", COUNT),
-            stored("min-replicas-to-write", "0", COUNT),
+            fixed("min-replicas-to-write", "0"),
             alias("min-slaves-max-lag", "min-replicas-max-lag", "10", COUNT),
-            alias("min-slaves-to-write", "min-replicas-to-write", "0", COUNT),
+            fixed("min-slaves-to-write", "0"),
             stored(
                 "propagation-error-behavior",
                 "ignore",
@@ -163,11 +164,11 @@ pub(super) const NO_EFFECT: &[NoEffectGroup] = &[
             stored("cluster-allow-reads-when-down", "no", ValueShape::Bool),
             stored("cluster-allow-replica-migration", "yes", ValueShape::Bool),
             stored("cluster-announce-bus-port", "0", PORT),
-            stored("cluster-announce-hostname", "", ValueShape::Text),
+            fixed("cluster-announce-hostname", ""),
             stored("cluster-announce-human-nodename", "", ValueShape::Text),
-            stored("cluster-announce-ip", "", ValueShape::Text),
-            stored("cluster-announce-port", "0", PORT),
-            stored("cluster-announce-tls-port", "0", PORT),
+            fixed("cluster-announce-ip", ""),
+            fixed("cluster-announce-port", "0"),
+            fixed("cluster-announce-tls-port", "0"),
             stored("cluster-compatibility-sample-ratio", "0", ValueShape::Number { least: 0, most: 100 }),
             constant("cluster-config-file", ""),
             stored("cluster-link-sendbuf-limit", "0", MEMORY),

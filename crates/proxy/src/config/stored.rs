@@ -29,8 +29,6 @@ pub(super) enum ValueShape {
     Memory {
         least: i64,
     },
-    /// An amount of memory or a percentage.
-    MemoryOrShare,
     /// One of these words.
     Word(&'static [&'static str]),
     /// One or more of `default`, `save`, `nosave`, `now` and `force`.
@@ -93,7 +91,6 @@ impl ValueShape {
             ValueShape::Memory { least } => {
                 within(memory().ok_or("argument must be a memory value")?, least, i64::MAX)?.to_string()
             }
-            ValueShape::MemoryOrShare => memory_or_share(value, memory())?,
             ValueShape::Word(words) => {
                 let word = words.iter().find(|word| value.eq_ignore_ascii_case(word.as_bytes()));
                 (*word.ok_or_else(|| one_of(words))?).to_owned()
@@ -112,16 +109,6 @@ fn one_of(words: &[&str]) -> String {
 
 fn words(value: &[u8]) -> Vec<&str> {
     text(value).unwrap_or("?").split(' ').filter(|word| !word.is_empty()).collect()
-}
-
-fn memory_or_share(value: &[u8], memory: Option<i64>) -> Result<String, String> {
-    let share = value.strip_suffix(b"%").map(|share| parse_i64(share).filter(|share| *share >= 0));
-    match (share, memory) {
-        (Some(Some(share)), _) if share <= 100 => Ok(format!("{share}%")),
-        (Some(Some(_)), _) => Err("percentage argument must be less or equal to 100".to_owned()),
-        (None, Some(bytes)) => Ok(bytes.to_string()),
-        _ => Err("argument must be a memory or percent value".to_owned()),
-    }
 }
 
 fn shutdown_words(value: &[u8]) -> Result<String, String> {
@@ -181,7 +168,6 @@ mod tests {
         assert_eq!(shown(ValueShape::Bool, "YES").as_deref(), Ok("yes"));
         assert_eq!(shown(ValueShape::Clamped { least: 1, most: 500 }, "100000").as_deref(), Ok("500"));
         assert_eq!(shown(ValueShape::Memory { least: 0 }, "10mb").as_deref(), Ok("10485760"));
-        assert_eq!(shown(ValueShape::MemoryOrShare, "5%").as_deref(), Ok("5%"));
         assert_eq!(shown(ValueShape::ShutdownWords, "NOW nosave").as_deref(), Ok("nosave now"));
         assert_eq!(shown(ValueShape::SavePoints, "3600 1 300 100").as_deref(), Ok("3600 1 300 100"));
         assert_eq!(shown(ValueShape::SavePoints, "").as_deref(), Ok(""));
@@ -190,13 +176,9 @@ mod tests {
 
     #[test]
     fn invalid_values_are_refused() {
-        let too_much = shown(ValueShape::MemoryOrShare, "200%").expect_err("more than all");
-        assert_eq!(too_much, "percentage argument must be less or equal to 100");
         for (shape, value) in [
             (ValueShape::Bool, "maybe"),
             (ValueShape::Memory { least: 0 }, "-1"),
-            (ValueShape::MemoryOrShare, "-1"),
-            (ValueShape::MemoryOrShare, "x%"),
             (ValueShape::ShutdownWords, ""),
             (ValueShape::ShutdownWords, "save nosave"),
             (ValueShape::SavePoints, "0 1"),

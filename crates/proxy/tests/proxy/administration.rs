@@ -128,6 +128,24 @@ async fn modules_are_listed_like_the_built_in_modules_of_redis() {
 }
 
 #[tokio::test]
+async fn what_would_not_happen_is_not_confirmed() {
+    let running = Running::start(ProcessSettings::default()).await;
+    let mut peer = running.connect().await;
+    for call in [
+        "BGREWRITEAOF",
+        "CONFIG SET min-replicas-to-write 2",
+        "CONFIG SET min-slaves-to-write 2",
+        "CONFIG SET maxmemory-clients 1gb",
+        "CONFIG SET cluster-announce-ip 192.0.2.1",
+        "CONFIG SET cluster-announce-port 7000",
+    ] {
+        let reply = peer.call(call).await.expect("a reply");
+        assert!(reply.starts_with(b"-ERR "), "{call}: {}", reply.escape_ascii());
+    }
+    assert_eq!(peer.text("CONFIG SET min-replicas-to-write 0 maxmemory-clients 0").await, "OK");
+}
+
+#[tokio::test]
 async fn a_cluster_is_nobodys_replica() {
     let running = Running::start(ProcessSettings::default()).await;
     let mut peer = running.connect().await;

@@ -1,6 +1,7 @@
 //! Databases: nobody sees anything of another, limits hold, and credentials end when they are revoked.
 
 use std::{
+    collections::BTreeMap,
     io::{Read, Write},
     net::TcpStream,
     time::Duration,
@@ -178,6 +179,35 @@ fn spy_out(cluster: &Cluster, one: &Application, two: &Application, node: usize)
     refused(&spy.call(&["DEBUG", "JMAP"]), "NOPERM")?;
     refused(&spy.call(&["CONFIG", "SET", "maxmemory", "1"]), "ERR CONFIG SET failed")?;
     Ok(())
+}
+
+#[test]
+fn info_has_values_for_a_tenant_and_only_its_own_usage() {
+    Setup::new(1).run(|cluster| {
+        let tenant = |name| -> Result<Client> {
+            db(cluster, &["create", name])?;
+            let application = Application::new(cluster, name)?;
+            within(WITHIN, "the login", || application.client(cluster, 0).ok())
+        };
+        let (mut busy, mut idle) = (tenant("busy")?, tenant("idle")?);
+        let fields = |client: &mut Client, section| -> Result<BTreeMap<String, String>> {
+            let info = client.call(&["INFO", section])?;
+            let lines = info.as_str().context("no text")?.lines().filter_map(|line| line.split_once(':'));
+            Ok(lines.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+        };
+        let all = fields(&mut idle, "everything")?;
+        let empty: Vec<_> = all.iter().filter(|(_, value)| value.is_empty()).map(|(name, _)| name).collect();
+        ensure!(empty == ["config_file", "executable"], "{empty:?}");
+        ensure!(all["os"].starts_with("Linux ") && all["total_system_memory"] != "0", "{all:?}");
+        ensure!(all["process_id"] == cluster.process_ids()[0].to_string(), "{all:?}");
+
+        let cpu =
+            |client: &mut Client| -> Result<f64> { Ok(fields(client, "cpu")?["used_cpu_user"].parse()?) };
+        busy.call(&["EVAL", "for i = 1, 2e7 do end redis.call('SET', KEYS[1], 1)", "1", "key"])?;
+        until(WITHIN, "the script's time", || cpu(&mut busy).is_ok_and(|seconds| seconds > 0.01))?;
+        ensure!(cpu(&mut idle)? < cpu(&mut busy)? / 2.0);
+        Ok(())
+    });
 }
 
 #[test]

@@ -1,6 +1,10 @@
 //! Reads this process's memory and CPU usage from the operating system. Unavailable values are zero.
 
+use std::sync::LazyLock;
+
 use meridian_rt::machine::{TICKS, stat_fields as fields};
+
+use crate::KeyspaceContents;
 
 /// Size of the pages that `/proc` counts in.
 const PAGE_BYTES: u64 = 4096;
@@ -41,8 +45,23 @@ impl ProcessStats {
         [process.cpu_user_main, process.cpu_system_main] = fields(&main, [11, 12]).map(seconds);
         let status = proc_file("self/status");
         process.resident_peak = kilobytes(&status, "VmHWM:").max(process.resident);
-        process.machine_memory = kilobytes(&proc_file("meminfo"), "MemTotal:");
+        process.machine_memory = machine_memory();
         process
+    }
+
+    /// The values for the users of a database other than the first. They must not see each other's usage, so their own data
+    /// and work stand for those of the process. Nor do they learn paths, or the kernel's release.
+    pub(crate) fn of_tenant(contents: &KeyspaceContents) -> ProcessStats {
+        ProcessStats {
+            id: std::process::id(),
+            // Redisson derives the width of the integers in its scripts from this.
+            system: format!("{} {}", system_name(), std::env::consts::ARCH),
+            resident: contents.memory.used,
+            machine_memory: machine_memory(),
+            cpu_user: contents.busy.as_secs_f64(),
+            cpu_user_main: contents.busy.as_secs_f64(),
+            ..ProcessStats::default()
+        }
     }
 
     /// User and system processor time, in seconds.
@@ -74,13 +93,21 @@ fn kilobytes(text: &str, name: &str) -> u64 {
     line.and_then(|line| line.split_whitespace().next()?.parse::<u64>().ok()).unwrap_or(0) * 1024
 }
 
+fn machine_memory() -> u64 {
+    static BYTES: LazyLock<u64> = LazyLock::new(|| kilobytes(&proc_file("meminfo"), "MemTotal:"));
+    *BYTES
+}
+
+/// As `uname` writes it.
+fn system_name() -> &'static str {
+    if cfg!(target_os = "linux") { "Linux" } else { std::env::consts::OS }
+}
+
 fn system() -> String {
-    let kind = proc_file("sys/kernel/ostype");
-    let release = proc_file("sys/kernel/osrelease");
-    if kind.is_empty() {
-        return format!("{} {}", std::env::consts::OS, std::env::consts::ARCH);
+    match proc_file("sys/kernel/osrelease").trim() {
+        "" => format!("{} {}", system_name(), std::env::consts::ARCH),
+        release => format!("{} {release} {}", system_name(), std::env::consts::ARCH),
     }
-    format!("{} {} {}", kind.trim(), release.trim(), std::env::consts::ARCH)
 }
 
 #[cfg(test)]

@@ -417,10 +417,11 @@ fn cluster(report: &InfoReport, out: &mut String) {
         "meridian_shards" => report.summary.shards,
         "meridian_shards_led" => report.summary.led,
     );
-    let refused = match report.db.is_first() {
-        true => report.db.process.router.cross_slot().own().commands,
-        false => Vec::new(),
-    };
+    // These count the commands of all databases.
+    if !report.db.is_first() {
+        return;
+    }
+    let refused = report.db.process.router.cross_slot().own().commands;
     let by_command: Vec<String> =
         refused.iter().map(|command| format!("{}={}", command.name, command.count)).collect();
     fields!(out,
