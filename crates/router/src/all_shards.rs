@@ -170,13 +170,13 @@ impl Router {
                         self.release(call.database, &held).await;
                         // The command itself was not sent, so it is not applied even if the probe's outcome is
                         // unknown.
-                        Err(if error.is_not_applied() { error } else { ReplyError::NOT_APPLIED_NO_LEADER })
+                        Err(if error.is_not_applied() { error } else { deadline::DEADLINE_PASSED })
                     }
                 };
             };
             self.release(call.database, &held).await;
             if Instant::now() >= deadline {
-                return Err(ReplyError::NOT_APPLIED_NO_LEADER);
+                return Err(deadline::DEADLINE_PASSED);
             }
             // Slots have moved. Any command sent to the old owner is redirected, which updates the table.
             let dbsize = ShardCall::of(call.database, EngineCommand::Dbsize, std::iter::empty());

@@ -11,7 +11,8 @@
 //!
 //! **Order.** All redirected parts that a client has in flight go to the same shard; a part for another shard waits
 //! for them. If the slots move again meanwhile, the parts in flight are answered or redirected again before
-//! anything is sent elsewhere.
+//! anything is sent elsewhere. Commands that would change their shard in this way run as one transaction instead, where the
+//! database has transactions.
 
 mod lookup;
 pub(crate) mod replan;
@@ -23,21 +24,27 @@ use std::{
     sync::{Arc, Weak},
 };
 
-use meridian_command::{ReplyError, wire};
+use meridian_command::{
+    ReplyError,
+    wire::{self, Records},
+};
 use meridian_rt::clock::Instant;
 use meridian_topology::{ClusterMap, DatabaseId, ShardId, SlotOwner};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::{
-    BatchPart, Link, Router, RoutingTable,
+    BatchPart, DEADLINE_PASSED, Link, Router, RoutingTable,
     redirect::{
-        replan::{Replanned, replan},
+        replan::{Replanned, may_batch, replan},
         slot_overrides::SlotOverrides,
     },
 };
 use lookup::SlotLookup;
-use waiters::{CountedWaiter, RedirectWaiter, ReplyGatherer};
+use waiters::{CountedWaiter, RedirectWaiter, ReplyGatherer, ReplySplitter};
+
+/// Waiting parts are joined until they have this many bytes of commands.
+pub(crate) const JOINED_BYTES_MAX: usize = 8 << 20;
 
 /// A position in the redirect queue. A part that is redirected again keeps its position. The pieces of a part have its
 /// position with one more number appended.
@@ -117,8 +124,12 @@ impl RedirectQueue {
         let mut ready = Vec::new();
         let mut held_up = BTreeSet::new();
         let mut waiting = std::mem::take(&mut self.waiting);
-        while let Some((place, part)) = waiting.pop_first() {
+        while let Some((place, mut part)) = waiting.pop_first() {
             let may_go = !held_up.contains(&part.client);
+            if may_go && part.client != 0 && self.may_follow(part.client, None) && !self.known.is_asked_for()
+            {
+                part = join_later_parts(part, &mut waiting, table);
+            }
             let planned = may_go.then(|| replan(&part.commands, table, database));
             let steps = planned.iter().flatten().flat_map(Replanned::steps).collect::<Vec<_>>();
             if steps.len() > 1 {
@@ -134,7 +145,8 @@ impl RedirectQueue {
             });
             match planned {
                 Some(planned) => {
-                    self.sent(part.client, to, planned.as_ref().map_or(0, Replanned::parts));
+                    let parts = |planned: &Replanned| if planned.is_batch() { 1 } else { planned.parts() };
+                    self.sent(part.client, to, planned.as_ref().map_or(0, parts));
                     ready.push((place, part, planned));
                 }
                 None => {
@@ -145,6 +157,51 @@ impl RedirectQueue {
             }
         }
         ready
+    }
+}
+
+/// Joins a part with the next ones of its client in `waiting`, if they form a batch. A shared connection has hundreds of parts
+/// in flight, each with a few commands.
+fn join_later_parts(
+    first: BatchPart,
+    waiting: &mut BTreeMap<QueuePosition, BatchPart>,
+    table: &RoutingTable,
+) -> BatchPart {
+    if !table.cross_shard(first.database).has_transactions() || !first.may_batch() {
+        return first;
+    }
+    let mut commands = first.commands.to_vec();
+    let mut places = Vec::new();
+    for (place, part) in waiting.iter().filter(|(_, part)| part.client == first.client) {
+        if commands.len() + part.commands.len() > JOINED_BYTES_MAX || !part.may_batch() {
+            break;
+        }
+        commands.extend_from_slice(&part.commands);
+        places.push(place.clone());
+    }
+    if places.is_empty() || !replan(&commands, table, first.database).is_ok_and(|all| all.is_batch()) {
+        return first;
+    }
+    first.joined_with(places.iter().filter_map(|place| waiting.remove(place)))
+}
+
+impl BatchPart {
+    /// Whether all its commands may run in one transaction with those of other parts.
+    pub(crate) fn may_batch(&self) -> bool {
+        Records::new(&self.commands).flatten().all(|call| may_batch(&call))
+    }
+
+    /// One part with the commands of this one and of the `later` ones of its client, and with the earliest deadline.
+    pub(crate) fn joined_with(self, later: impl IntoIterator<Item = BatchPart>) -> BatchPart {
+        let parts: Vec<BatchPart> = std::iter::once(self.clone()).chain(later).collect();
+        BatchPart {
+            logged: parts.iter().any(|part| part.logged),
+            count: parts.iter().map(|part| part.count).sum(),
+            commands: parts.iter().map(|part| &part.commands[..]).collect::<Vec<_>>().concat().into(),
+            deadline: parts.iter().map(|part| part.deadline).fold(self.deadline, Instant::min),
+            waiter: ReplySplitter::wrap(&parts),
+            ..self
+        }
     }
 }
 
@@ -227,7 +284,7 @@ impl Redirects {
             !is_idle || !redirect.waiting.is_empty()
         });
         for (_, BatchPart { waiter, .. }) in expired {
-            waiter.target.part_done(waiter.part, Err(ReplyError::NOT_APPLIED_NO_LEADER));
+            waiter.target.part_done(waiter.part, Err(DEADLINE_PASSED));
         }
     }
 }
@@ -336,6 +393,11 @@ async fn send_on(router: Weak<Router>, database: DatabaseId) {
         for (place, part, planned) in ready {
             match planned {
                 Err(error) => part.waiter.target.part_done(part.waiter.part, Err(error)),
+                Ok(planned) if planned.is_batch() => {
+                    let replies = ReplySplitter::wrap(std::slice::from_ref(&part));
+                    let waiter = RedirectWaiter::wrap(&held, &part, place, replies);
+                    held.submit_strays(BatchPart { waiter, ..part });
+                }
                 Ok(mut planned) => match planned.only_link() {
                     Some(link) => {
                         let waiter = RedirectWaiter::wrap(&held, &part, place, part.waiter.clone());

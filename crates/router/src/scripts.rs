@@ -129,9 +129,7 @@ impl Router {
             .collect();
         let copied =
             Box::pin(stream::iter(copies).buffer_unordered(COPIES_AT_ONCE).try_collect::<()>()).await;
-        copied.map_err(
-            |error| if error.is_outcome_unknown() { ReplyError::NOT_APPLIED_NO_LEADER } else { error },
-        )
+        copied.map_err(|error| if error.is_outcome_unknown() { crate::DEADLINE_PASSED } else { error })
     }
 
     async fn provide_script(

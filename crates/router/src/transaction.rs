@@ -35,6 +35,7 @@ use crate::{
 pub(crate) use attempt::Coordinator;
 pub use attempt::is_export_lock;
 use attempt::{Setback, Share};
+pub(crate) use batch::may_join;
 pub use counts::{DatabaseCounts, TransactionCounts};
 use groups::Admission;
 pub(crate) use groups::TransactionGroups;
@@ -126,23 +127,26 @@ impl Router {
         let conditions = call.conditions().ok_or(ReplyError::INTERNAL_MALFORMED)?;
         // The reply under an idempotency key must be known before the commit.
         let mut is_program = wire::Once::of(&call).is_some();
-        let may_join = conditions.is_empty()
+        let may_group = conditions.is_empty()
             && !is_program
             && !inner.head.command.spec().flags.contains(Flags::BLOCKING);
-        let mut in_flight = match may_join {
-            true => match self.join(database, commands_of(&call), deadline).await {
-                Admission::Alone(in_flight) => in_flight,
-                Admission::Joined(replies) => return Ok(reply_to(&call, &replies?)),
-            },
-            false => None,
-        };
+        let mut must_join = may_group;
+        let mut in_flight = None;
         let mut coordinator = Coordinator::new(self, from, &conditions, veto);
         let mut retry = Retry::until(coordinator.conflict_backoff(), deadline);
         let outcome = loop {
+            if must_join {
+                match self.join(database, commands_of(&call), deadline).await {
+                    Admission::Alone(own) => in_flight = own,
+                    Admission::Joined(replies) => return Ok(reply_to(&call, &replies?)),
+                }
+            }
             let outcome = coordinator.run(&call, is_program).await;
             coordinator.release();
-            // Without a leader it holds no locks, so nobody needs to wait for it.
-            in_flight.take_if(|_| matches!(outcome, Err(Setback::NoLeader)));
+            // Without a leader it holds no locks, so nobody needs to wait for it. All that have gathered during the election
+            // then form groups again, or each would need commits of its own.
+            must_join = may_group && matches!(outcome, Err(Setback::NoLeader));
+            in_flight.take_if(|_| must_join);
             match outcome {
                 Ok(reply) => break Ok(reply),
                 Err(Setback::Conflict | Setback::NoLeader) if let Some(error) = veto() => break Err(error),

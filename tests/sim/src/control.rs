@@ -41,7 +41,7 @@ use crate::{
 };
 use image::DiskImage;
 pub use quiet::FIRST_SEED as FIRST_QUIET_SEED;
-pub use regions::FIRST_SEED as FIRST_REGIONS_SEED;
+pub use regions::{FIRST_SEED as FIRST_REGIONS_SEED, FIRST_SPREAD_SEED};
 pub use restores::{
     FIRST_SEED as FIRST_RESTORE_SEED,
     combined::FIRST_SEED as FIRST_COMBINED_SEED,

@@ -60,7 +60,7 @@ pub(crate) fn qualify(
 pub(crate) async fn wait(db: &DatabaseState, deadline: Instant) -> Result<(), ReplyError> {
     while !is_confirmed(db) {
         if Instant::now() >= deadline {
-            return Err(ReplyError::NOT_APPLIED_NO_LEADER);
+            return Err(meridian_router::DEADLINE_PASSED);
         }
         tokio::time::sleep(LEASE_POLL_INTERVAL).await;
     }

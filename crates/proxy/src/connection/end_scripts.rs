@@ -8,6 +8,9 @@ use meridian_router::Router;
 
 use super::batch_builder::CommandContext;
 
+const NO_ANSWER: ReplyError =
+    ReplyError::new("CLUSTERDOWN No node has answered in time, nothing was applied");
+
 /// Returns the reply to SCRIPT KILL or FUNCTION KILL.
 pub(super) async fn call(router: Arc<Router>, context: CommandContext, command: EngineCommand) -> Vec<u8> {
     let ended = router.end_scripts(context.database, command == EngineCommand::FunctionKill).await;
@@ -15,7 +18,7 @@ pub(super) async fn call(router: Arc<Router>, context: CommandContext, command: 
     match ended {
         Some(true) => ReplyWriter::new(&mut reply, context.protocol).ok(),
         Some(false) => ReplyError::NOT_BUSY.write(&mut reply),
-        None => ReplyError::NOT_APPLIED_NO_LEADER.write(&mut reply),
+        None => NO_ANSWER.write(&mut reply),
     }
     reply
 }

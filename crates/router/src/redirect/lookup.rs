@@ -64,7 +64,7 @@ impl SlotLookup {
 
     /// Whether the target shards of the commands already serve the slots that the commands need.
     pub(super) fn serves(&self, planned: &Replanned, table: &RoutingTable) -> bool {
-        if !planned.for_all.is_empty() && !self.asked.is_empty() {
+        if (!planned.for_all.is_empty() || planned.is_batch()) && self.is_asked_for() {
             return false;
         }
         planned.pieces.iter().all(|piece| {

@@ -16,6 +16,7 @@ use crate::{
     merge::{self, ShareReply, merge},
     needs_several_shards,
     plan::{ByKey, Plan, SplitCommand, link_of, plan},
+    transaction::may_join,
 };
 
 /// The new destinations of a part's commands, and how to assemble their replies into those that the waiter expects.
@@ -27,6 +28,8 @@ pub(crate) struct Replanned {
     pub(crate) for_all: Vec<(Head, Vec<u8>)>,
     /// For every command, the source of its reply.
     replies: Vec<ReplyPlan>,
+    /// For every redirected command, whether it [may be a part of a batch](may_batch).
+    batchable: Vec<bool>,
     /// The number of pieces at the time they were taken for sending.
     taken: usize,
     /// The commands must take effect in their order, also on different shards.
@@ -88,9 +91,15 @@ pub(crate) fn replan(
             Err(error) if error == ReplyError::NO_MAP => return Err(error),
             Err(error) => ReplyPlan::Refused(error),
         };
+        planned.batchable.push(mode.has_transactions() && may_batch(&record));
         planned.replies.push(reply);
     }
     Ok(planned)
+}
+
+/// Whether a redirected record may run in one transaction with those around it, in a database that has transactions.
+pub(crate) fn may_batch(record: &Record<'_>) -> bool {
+    may_join(record) && !record.head.command.spec().may_block(&record.call().0)
 }
 
 /// Whether a client's record now runs as a transaction over several shards. A script may, and was not sent as a trial.
@@ -166,14 +175,30 @@ impl Replanned {
     }
 
     /// Divides the commands into steps that must run one after the other, and returns the number of commands in each.
-    /// A command for all shards is a step of its own, because it takes a different path than the commands around it.
+    /// Those that may form a [batch](Replanned::is_batch) stay together. Any other command for all shards is a step of its
+    /// own, because it takes a different path than the commands around it.
     pub(crate) fn steps(&self) -> Vec<u32> {
         let is_alone = |reply: &ReplyPlan| matches!(reply, ReplyPlan::ForAll(_));
-        let steps = self.replies.chunk_by(|one, next| match (one, next) {
-            (ReplyPlan::Next(one), ReplyPlan::Next(next)) => !self.is_ordered || one == next,
-            _ => !self.is_ordered && !is_alone(one) && !is_alone(next),
+        if self.keeps_order() {
+            return vec![self.replies.len() as u32];
+        }
+        let commands: Vec<_> = self.replies.iter().zip(self.batchable.iter().copied()).collect();
+        let steps = commands.chunk_by(|one, next| match (*one, *next) {
+            ((_, one), (_, next)) if one || next => one && next,
+            ((ReplyPlan::Next(one), _), (ReplyPlan::Next(next), _)) => !self.is_ordered || one == next,
+            ((one, _), (next, _)) => !self.is_ordered && !is_alone(one) && !is_alone(next),
         });
         steps.map(|step| step.len() as u32).collect()
+    }
+
+    /// Whether the commands keep the order that they need if all pieces are sent at once.
+    fn keeps_order(&self) -> bool {
+        self.replies.len() < 2 || self.for_all.is_empty() && (!self.is_ordered || self.only_link().is_some())
+    }
+
+    /// Whether the commands run as a pipeline over shards. One after the other, they would take a commit each.
+    pub(super) fn is_batch(&self) -> bool {
+        !self.keeps_order() && self.batchable.iter().all(|may| *may)
     }
 
     /// The number of parts that have to be sent.

@@ -7,7 +7,10 @@ use std::sync::{
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use meridian_command::{ReplyError, Route, wire::Head};
+use meridian_command::{
+    ReplyError, Route,
+    wire::{Head, Replies},
+};
 use meridian_rt::clock::Instant;
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
@@ -180,6 +183,70 @@ impl WaitFor for ReplyGatherer {
     }
 }
 
+/// Hands the replies to a batch to the parts that it consists of.
+///
+/// It never waits for room: a client may first need the replies to a part that is behind the batch in the redirect queue.
+#[derive(Debug)]
+pub(super) struct ReplySplitter {
+    /// The waiter of each part, and the number of commands up to its end.
+    parts: Vec<(PartWaiter, usize)>,
+    /// The number of replies that were handed out, and their bytes.
+    answered: AtomicUsize,
+    bytes: AtomicUsize,
+}
+
+impl ReplySplitter {
+    pub(super) fn wrap(parts: &[BatchPart]) -> PartWaiter {
+        let parts = parts.iter().scan(0, |end, part| {
+            *end += part.count as usize;
+            Some((part.waiter.clone(), *end))
+        });
+        let splitter = ReplySplitter { parts: parts.collect(), answered: 0.into(), bytes: 0.into() };
+        PartWaiter { target: Arc::new(splitter), part: 0 }
+    }
+
+    /// The parts that lack replies.
+    fn open(&self) -> &[(PartWaiter, usize)] {
+        let answered = self.answered.load(Ordering::Relaxed);
+        &self.parts[self.parts.partition_point(|(_, end)| *end <= answered)..]
+    }
+}
+
+impl WaitFor for ReplySplitter {
+    fn part_advanced(&self, _: usize, mut replies: Bytes) {
+        self.bytes.fetch_add(replies.len(), Ordering::Relaxed);
+        while let Some((PartWaiter { target, part }, end)) = self.open().first() {
+            let missing = end - self.answered.load(Ordering::Relaxed);
+            let mut frames = Replies::new(&replies);
+            let count = frames.by_ref().take(missing).count();
+            let own = replies.split_to(replies.len() - frames.rest().len());
+            self.answered.fetch_add(count, Ordering::Relaxed);
+            match count {
+                0 => return,
+                _ if count == missing => Arc::clone(target).part_done(*part, Ok(own)),
+                _ => target.part_advanced(*part, own),
+            }
+        }
+    }
+
+    fn part_done(self: Arc<Self>, _: usize, result: Result<Bytes, ReplyError>) {
+        let error = result.map(|replies| self.part_advanced(0, replies)).err();
+        let error = error.unwrap_or(ReplyError::OUTCOME_UNKNOWN);
+        for (PartWaiter { target, part }, _) in self.open() {
+            Arc::clone(target).part_done(*part, Err(error.clone()));
+        }
+    }
+
+    fn latest_deadline(&self) -> Option<Instant> {
+        self.open().iter().filter_map(|(waiter, _)| waiter.target.latest_deadline()).min()
+    }
+
+    fn is_wanted(&self) -> bool {
+        self.bytes.load(Ordering::Relaxed) < CollectedReplies::BYTES_MAX
+            && self.open().iter().any(|(waiter, _)| waiter.target.is_wanted())
+    }
+}
+
 /// Executes a command on several shards that was originally sent to one.
 pub(super) async fn call_all(
     router: Arc<Router>,
@@ -209,8 +276,7 @@ pub(super) async fn call_all(
         None => router.call_all(call).await,
     };
     let result = answers.map(|answers| {
-        let reply =
-            |answer: &Bytes| meridian_command::wire::Replies::new(answer).next().unwrap_or_default().to_vec();
+        let reply = |answer: &Bytes| Replies::new(answer).next().unwrap_or_default().to_vec();
         let replies: Vec<Vec<u8>> = answers.iter().map(reply).collect();
         let answers: Vec<ShareReply<'_>> = replies.iter().map(|reply| Ok(&reply[..])).collect();
         let mut merged = vec![0; 4];

@@ -18,7 +18,7 @@ use meridian_rt::{Backoff, Retry, clock::Instant, random};
 use meridian_topology::{DatabaseId, ShardId, slot_of};
 
 use super::{Sender, Veto, inputs::ProgramInputs};
-use crate::{Link, Router, RoutingTable, ShardCall, ShardReplies};
+use crate::{DEADLINE_PASSED, Link, Router, RoutingTable, ShardCall, ShardReplies};
 
 /// The delay after a conflict between nearby shards, where a lock lasts about a millisecond.
 const CONFLICT_BACKOFF: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(20)];
@@ -343,7 +343,7 @@ impl<'a> Coordinator<'a> {
                 self.holders.clear();
                 return Err(Setback::Error(ReplyError::OUTCOME_UNKNOWN));
             }
-            Err(NoVotes::Unknown) => Setback::Error(ReplyError::NOT_APPLIED_NO_LEADER),
+            Err(NoVotes::Unknown) => Setback::Error(DEADLINE_PASSED),
             Err(NoVotes::Error(error)) => error.into(),
             Err(NoVotes::Refused(shard, reply)) => {
                 // A refusal has released the earlier attempts.

@@ -11,15 +11,12 @@ use meridian_topology::{DatabaseId, Feature};
 use super::{Coordinator, Sender, attempt::Setback, commands_of, has_script, streams};
 use crate::{Router, RoutingTable, merge, plan::link_of, with_deadline};
 
-/// After this many attempts that met locks, a pipeline goes shard by shard.
-const PIPELINE_ATTEMPTS_MAX: u32 = 3;
-
 /// The origin of commands that run as one batch.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum BatchSource {
     /// One client. The batch may end after any of its requests.
     Pipeline,
-    /// Like [`BatchSource::Pipeline`], with a script that is known to need several shards.
+    /// Like [`BatchSource::Pipeline`], with commands that a shard has sent back. Its scripts need a program.
     Strays,
     /// The transactions of a [group](super::groups). All or none of them run.
     Group,
@@ -40,7 +37,7 @@ enum ReplyShape {
 }
 
 /// Whether a client's record may be a part of a batch.
-pub(super) fn may_join(record: &Record<'_>) -> bool {
+pub(crate) fn may_join(record: &Record<'_>) -> bool {
     let names_its_keys = |call: Record<'_>| {
         let spec = call.head.command.spec();
         match spec.route {
@@ -137,7 +134,7 @@ pub(super) fn transaction_reply(protocol: Protocol, replies: &[u8]) -> Vec<u8> {
 
 impl Router {
     /// Runs a batch, and returns the length-prefixed replies to its commands. Unless it is a group, those may be only the
-    /// first ones.
+    /// first ones. After a conflict it keeps its age, and tries again until the deadline.
     pub(super) async fn run_batch(
         &self,
         from @ (database, _): Sender,
@@ -154,7 +151,6 @@ impl Router {
             && self.caches_of(database).is_none();
         let mut is_program = !prepares_scripts && has_script(records);
         let may_end_after = |count| batch.may_end_after(count);
-        let mut attempts = 0;
         loop {
             coordinator.refresh_table()?;
             let outcome = if is_program {
@@ -164,9 +160,6 @@ impl Router {
                 with_deadline(deadline, coordinator.run_split(PrepareKind::Batch, records)).await
             };
             coordinator.release();
-            attempts += 1;
-            // Alone, each script or member of a group would take locks too.
-            let may_retry = is_program || source == BatchSource::Group || attempts < PIPELINE_ATTEMPTS_MAX;
             match outcome {
                 Ok(Some(replies)) => return Ok(replies),
                 Ok(None) => is_program = true,
@@ -175,7 +168,7 @@ impl Router {
                 {
                     is_program = true;
                 }
-                Err(Setback::Conflict) if may_retry && retry.wait().await.is_ok() => {
+                Err(Setback::Conflict) if retry.wait().await.is_ok() => {
                     self.transaction_counts.note_retry(database);
                 }
                 Err(setback) => return Err(setback),

@@ -1,7 +1,8 @@
 //! Runs a pipeline over several shards so that its commands take effect in their order.
 //!
 //! A [batch](super::batch) does that in one round. Without it, each *run* of commands for one shard waits for the one before it.
-//! That is the fallback after any refusal, so each command gets the reply that it would get alone.
+//! That costs a commit per run, so a batch outwaits locks, slot moves and elections. One that is refused is halved, and only
+//! the last few commands go run by run, to get the replies that they would get alone.
 
 use std::{
     ops::Range,
@@ -18,7 +19,8 @@ use meridian_command::{
     ReplyError,
     wire::{self, Record, Records, Replies},
 };
-use meridian_rt::clock::Instant;
+use meridian_rt::{Backoff, Retry, clock::Instant};
+use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -37,6 +39,10 @@ use crate::{
 const NEARBY_WRITE_TIME: Duration = Duration::from_millis(10);
 /// A refused batch with fewer commands goes run by run. Halving it would take more rounds than it saves.
 const HALVED_COMMANDS_MIN: usize = 8;
+/// The delays of a batch while one of its shards has no known leader.
+const LEADER_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(100));
+/// After this long, the commands before the first one for that shard go ahead. A search for a healthy leader takes less.
+const LEADER_PATIENCE: Duration = Duration::from_millis(400);
 
 /// A pipeline, and the table with which its commands were encoded.
 struct Pipeline {
@@ -69,13 +75,32 @@ enum Tried {
     Divided(Vec<Piece>),
 }
 
+impl Tried {
+    /// The outcome of a batch that has answered all of `commands`, or the first ones.
+    fn with_replies(commands: &Bytes, replies: Vec<u8>) -> Tried {
+        let answered = wire::bytes_of_first(commands, Replies::new(&replies).count() as u32);
+        if answered == commands.len() {
+            return Tried::Answered(Ok(replies.into()));
+        }
+        Tried::Begun(replies.into(), Piece { commands: commands.slice(answered..), may_transact: true })
+    }
+
+    /// Two batches, the first of which has `count` of the commands.
+    fn divided_after(commands: &Bytes, count: usize) -> Tried {
+        let middle = wire::bytes_of_first(commands, count as u32);
+        let halves = [commands.slice(..middle), commands.slice(middle..)];
+        Tried::Divided(halves.map(|commands| Piece { commands, may_transact: true }).into())
+    }
+}
+
 impl Router {
     /// Executes a part whose commands are on several shards of `table`. Its client must have no other commands in flight.
     pub fn submit_in_order(self: &Arc<Self>, part: BatchPart, table: Arc<RoutingTable>) {
         tokio::spawn(Arc::clone(self).run_in_order(Pipeline { part, table, source: BatchSource::Pipeline }));
     }
 
-    /// Executes a script or a transaction that its shard has sent back because it needs others, and the scripts behind it.
+    /// Executes commands that a shard has sent back, because a script needs other shards or slots have moved. They run only as
+    /// transactions, which never wait in their client's lane or in the redirect queue.
     pub(crate) fn submit_strays(self: &Arc<Self>, part: BatchPart) {
         let pipeline = Pipeline { part, table: self.table(), source: BatchSource::Strays };
         tokio::spawn(Arc::clone(self).run_in_order(pipeline));
@@ -152,43 +177,71 @@ impl Router {
 
     /// Runs commands as one batch. `None` if nothing was applied, and they must go run by run.
     async fn try_batch(&self, pipeline: &Pipeline, commands: &Bytes) -> Option<Tried> {
-        let Pipeline { part, table, source } = pipeline;
+        let part = &pipeline.part;
         let count = wire::commands(commands).count();
-        let batch = BatchCommands::of(commands, table, part.database);
+        let batch = BatchCommands::of(commands, &pipeline.table, part.database);
+        let begun = Instant::now();
+        let mut retry = Retry::until(LEADER_BACKOFF, part.deadline);
+        let error = loop {
+            match self.attempt_batch(pipeline, commands, &batch).await {
+                Ok(replies) => {
+                    self.transaction_counts.note_end(part.database, None);
+                    return Some(Tried::with_replies(commands, batch.assemble(replies)));
+                }
+                Err(Setback::NoLeader) => {
+                    let served = self.commands_with_leaders(part.database, commands);
+                    if (1..count).contains(&served) && begun.elapsed() >= LEADER_PATIENCE {
+                        return Some(Tried::divided_after(commands, served));
+                    }
+                    if retry.wait().await.is_err() {
+                        break ReplyError::NOT_APPLIED_NO_LEADER;
+                    }
+                }
+                Err(Setback::Conflict) => break ReplyError::LOCKED,
+                Err(Setback::Error(error))
+                    if error.is_outcome_unknown() || part.deadline <= Instant::now() =>
+                {
+                    break error;
+                }
+                Err(_) => {
+                    return (count >= HALVED_COMMANDS_MIN).then(|| Tried::divided_after(commands, count / 2));
+                }
+            }
+        };
+        self.transaction_counts.note_end(part.database, Some(&error));
+        Some(Tried::Answered(Err((error, count))))
+    }
+
+    /// Runs the batch of `commands`, alone or in a group.
+    async fn attempt_batch(
+        &self,
+        Pipeline { part, table, source }: &Pipeline,
+        commands: &[u8],
+        batch: &BatchCommands,
+    ) -> Result<Vec<u8>, Setback> {
         if has_script(&batch.records) {
             let home = |call: Record<'_>| home_link(table, part.database, &call);
             let calls =
                 Records::new(commands).flatten().filter_map(|call| Some((home(call.clone())?, call.bytes)));
-            self.provide_scripts(table, part.database, &calls.collect::<Vec<_>>()).await.ok()?;
+            self.provide_scripts(table, part.database, &calls.collect::<Vec<_>>()).await?;
         }
-        let outcome = match self.join(part.database, &batch.records, part.deadline).await {
+        match self.join(part.database, &batch.records, part.deadline).await {
             Admission::Joined(replies) => replies.map_err(Setback::Error),
             Admission::Alone(_in_flight) => {
-                self.run_batch((part.database, part.client), &batch, part.deadline, *source).await
-            }
-        };
-        match outcome {
-            Ok(replies) => {
-                self.transaction_counts.note_end(part.database, None);
-                let replies = batch.assemble(replies);
-                let answered = Replies::new(&replies).count();
-                if answered == count {
-                    return Some(Tried::Answered(Ok(replies.into())));
-                }
-                let commands = commands.slice(wire::bytes_of_first(commands, answered as u32)..);
-                Some(Tried::Begun(replies.into(), Piece { commands, may_transact: true }))
-            }
-            Err(Setback::Failed(_)) if count >= HALVED_COMMANDS_MIN => {
-                let middle = wire::bytes_of_first(commands, count as u32 / 2);
-                let halves = [commands.slice(..middle), commands.slice(middle..)];
-                Some(Tried::Divided(halves.map(|commands| Piece { commands, may_transact: true }).into()))
-            }
-            Err(setback) => {
-                let error = setback.if_unknown()?;
-                self.transaction_counts.note_end(part.database, Some(error));
-                Some(Tried::Answered(Err((error.clone(), count))))
+                self.run_batch((part.database, part.client), batch, part.deadline, *source).await
             }
         }
+    }
+
+    /// The number of commands before the first that names a key of a shard without a known leader.
+    fn commands_with_leaders(&self, database: DatabaseId, commands: &[u8]) -> usize {
+        let table = self.table();
+        // An attempt looks only for the first leader that it lacks.
+        table.owners(database).for_each(|link| table.link(link).seek(None));
+        let has_leader = |key: &&[u8]| {
+            table.owner_of_key(database, key).is_some_and(|link| table.link(link).leader().is_some())
+        };
+        Records::new(commands).flatten().take_while(|call| call.keys().iter().all(has_leader)).count()
     }
 
     /// Executes a run. The part's waiter gets the early replies to deferred commands directly.

@@ -56,7 +56,7 @@ impl Router {
             coordinator.refresh_table()?;
             match coordinator.first_key(call, &keys).await {
                 Err(error) if error != ReplyError::TRANSACTION_MOVED => return Err(error),
-                Err(_) => retry.wait().await.map_err(|_| ReplyError::NOT_APPLIED_NO_LEADER)?,
+                Err(moved) => retry.wait().await.map_err(|_| moved)?,
                 Ok(first) => break first,
             }
         };
@@ -86,7 +86,7 @@ impl Coordinator<'_> {
             let ask = record(internal(EngineCommand::TxFirst), &[&[], &reads]);
             let replies = self.call(self.table.link(link), false, ask).await.map_err(|error| {
                 // A read that waits for a lock goes through the log.
-                if error.is_outcome_unknown() { ReplyError::NOT_APPLIED_NO_LEADER } else { error }
+                if error.is_outcome_unknown() { deadline::DEADLINE_PASSED } else { error }
             })?;
             let reply = replies.first()?;
             let error = || ReplyError::from_reply(reply).unwrap_or(ReplyError::INTERNAL_MALFORMED);

@@ -14,7 +14,7 @@ use meridian_topology::{DatabaseId, Feature};
 
 use super::{Sender, Turn, Veto, internal, record, streams};
 use crate::{
-    Link, Router, ShardCall,
+    DEADLINE_PASSED, Link, Router, ShardCall,
     link::{BlockedReplyFuture, parked_origin},
 };
 
@@ -105,7 +105,7 @@ impl Router {
         // If the caller leaves, the task's result is dropped, which cancels the waiter. An unread reply would leave it at the
         // shard, where it would hold up the clients behind it.
         let parked = tokio::spawn(Arc::clone(self).park(Arc::clone(link), wait)).await;
-        if let Some(mut poll) = parked.map_err(|_| ReplyError::NOT_APPLIED_NO_LEADER)?? {
+        if let Some(mut poll) = parked.map_err(|_| DEADLINE_PASSED)?? {
             // Any end of the wait is a reason to run the command again.
             poll.reply().await;
         }
@@ -118,7 +118,10 @@ impl Router {
         link: Arc<Link>,
         wait: ShardCall,
     ) -> Result<Option<BlockedReplyFuture>, ReplyError> {
-        let replies = self.execute(&link, wait).await.map_err(|_| ReplyError::NOT_APPLIED_NO_LEADER)?;
+        let replies = self
+            .execute(&link, wait)
+            .await
+            .map_err(|error| if error.is_not_applied() { error } else { DEADLINE_PASSED })?;
         let reply = replies.first()?;
         ReplyError::from_reply(reply)
             .filter(|error| *error != ReplyError::TRANSACTION_MOVED)

@@ -1,6 +1,7 @@
 //! Many requests in flight on one connection, as ioredis, Lettuce and the Upstash SDK send them.
 
 mod requests;
+mod resharding;
 mod timed;
 
 use anyhow::{Result, ensure};

@@ -1,8 +1,10 @@
 //! Three distant regions with one node each: the round trips of commands, the time that the loss of the home region takes, and
-//! the safety of the election that follows it.
+//! the safety of the election that follows it. Later seeds [spread](spread) the database over shards.
 
 mod failover;
+mod pipelines;
 mod round_trips;
+mod spread;
 
 use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
@@ -32,6 +34,8 @@ use crate::{
 
 /// Seeds from this one on stand for this scenario.
 pub const FIRST_SEED: u64 = 5_000_000;
+/// From this one on, the database is spread over shards.
+pub const FIRST_SPREAD_SEED: u64 = 5_500_000;
 
 const HOME: NodeId = NodeId(1);
 const NEAR: NodeId = NodeId(2);
@@ -117,6 +121,10 @@ fn leaders(world: &World) -> Vec<NodeId> {
         .collect()
 }
 
+fn placement() -> Placement {
+    Placement { home: Some(region(HOME)), survive: Survive::Region, ..Placement::default() }
+}
+
 async fn settle_at_home(world: &World) -> Result<(), Violation> {
     until("the leader returns home", || leaders(world) == [HOME]).await?;
     sleep(SETTLING_TIME).await;
@@ -136,11 +144,7 @@ pub(super) async fn work(world: Arc<World>) -> turmoil::Result {
             name: DATABASE.to_owned(),
             limits: Default::default(),
             users: vec![proxy::tenant()],
-            placement: Placement {
-                home: Some(region(HOME)),
-                survive: Survive::Region,
-                ..Placement::default()
-            },
+            placement: placement(),
             spread: 0,
             reads: Default::default(),
             closed: false,
@@ -149,6 +153,9 @@ pub(super) async fn work(world: Arc<World>) -> turmoil::Result {
         };
         let created = router.admin().change_database(creation).await;
         check("the database is created", created.is_ok(), format!("{created:?}"))?;
+        if world.scenario.seed >= FIRST_SPREAD_SEED {
+            return Box::pin(spread::work(&world, &router)).await;
+        }
         settle_at_home(&world).await?;
         round_trips::check_table(&world).await?;
         failover::lose_home(&world).await?;

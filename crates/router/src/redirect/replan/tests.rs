@@ -1,7 +1,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use meridian_topology::{ClusterMap, Database, ShardId, ShardInfo, SlotMap, SlotOwner};
+use meridian_topology::{ClusterMap, Database, Format, ShardId, ShardInfo, SlotMap, SlotOwner};
 
 use super::*;
 use crate::{BatchPart, ClientCaches, Link, redirect::slot_overrides::SlotOverrides, router::LeaderFinder};
@@ -27,10 +27,17 @@ const SHOP: DatabaseId = DatabaseId(3);
 
 /// A table with one database that is spread over `shards` shards.
 fn table(shards: u32) -> RoutingTable {
+    table_in_mode(shards, CrossShard::Refuse)
+}
+
+fn table_in_mode(shards: u32, cross_shard: CrossShard) -> RoutingTable {
     let shards: Vec<ShardId> = (1..=shards).map(ShardId).collect();
+    let mut database = Database::new("shop", SlotMap::spread(&shards));
+    database.limits.cross_shard = cross_shard;
     let map = ClusterMap {
+        format: if cross_shard.has_transactions() { Format::NEWEST } else { ClusterMap::default().format },
         shards: shards.iter().map(|shard| (*shard, ShardInfo::default())).collect(),
-        databases: [(SHOP, Database::new("shop", SlotMap::spread(&shards)).into())].into(),
+        databases: [(SHOP, database.into())].into(),
         ..ClusterMap::default()
     };
     let links: BTreeMap<ShardId, Arc<Link>> =
@@ -177,4 +184,20 @@ fn a_command_for_all_shards_is_a_step_of_its_own() {
     let commands = [&set[..], &set, &flush, &flush, &set].concat();
     assert_eq!(replan(&commands, &table(2), SHOP).unwrap().steps(), [2, 1, 1, 1]);
     assert_eq!(replan(&commands, &table(1), SHOP).unwrap().steps(), [5]);
+}
+
+#[test]
+fn commands_that_change_their_shard_stay_one_batch() {
+    let [a, b] = [b"a", b"b"].map(|key| record(EngineCommand::Incr, &[key]));
+    let script = record(EngineCommand::Eval, &[b"0-16383", b"return 1", b"1", b"b"]);
+    let flush = record(EngineCommand::Flushdb, &[]);
+    let table = table_in_mode(2, CrossShard::Atomic);
+    let plan = |commands: &[&[u8]]| replan(&commands.concat(), &table, SHOP).unwrap();
+    assert!(plan(&[&a, &b, &script, &a]).is_batch());
+    assert!(!plan(&[&a, &a]).is_batch() && !plan(&[&script]).is_batch());
+    assert_eq!(plan(&[&a, &b, &script, &flush, &b, &a]).steps(), [3, 1, 2]);
+
+    let table = table_in_mode(2, CrossShard::Unordered);
+    let plan = |commands: &[&[u8]]| replan(&commands.concat(), &table, SHOP).unwrap();
+    assert!(!plan(&[&a, &b]).is_batch() && plan(&[&script, &script]).is_batch());
 }

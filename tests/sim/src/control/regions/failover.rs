@@ -43,7 +43,7 @@ async fn count(command: &'static str, acknowledged: Arc<AtomicI64>) -> io::Resul
     Ok(())
 }
 
-fn cut_home(world: &World, is_cut: bool) {
+pub(super) fn cut_home(world: &World, is_cut: bool) {
     let action = if is_cut { Action::Cut } else { Action::Mend };
     [NEAR, FAR].into_iter().for_each(|other| world.request(action(HOME, other)));
 }
