@@ -64,6 +64,10 @@ const LINK_BYTES: usize = 64 << 20;
 const SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 /// A longer answer to a write comes from a fault, not from distance.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(1);
+/// The reply to a read that was resent after a later write of its client had been applied.
+const OVERTAKEN: ReplyError = ReplyError::new(
+    "CLUSTERDOWN A later write of this connection has overtaken the read, nothing was applied",
+);
 /// The number of low bits in a wire ticket that identify the part. The higher bits hold the attempt.
 const TICKET_BITS: u32 = 40;
 const TICKET_MASK: u64 = (1 << TICKET_BITS) - 1;
@@ -696,7 +700,7 @@ impl Link {
                 }
             }
             BatchOutcome::Overtaken => {
-                state.resolve(index, Err(ReplyError::NOT_APPLIED_NO_LEADER), answers);
+                state.resolve(index, Err(OVERTAKEN), answers);
             }
             BatchOutcome::Moved(_) if state.items[index].is_slice => {
                 state.resolve(index, Ok(Bytes::new()), answers)

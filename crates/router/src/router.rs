@@ -403,7 +403,7 @@ impl Router {
         let deadline = self.deadline();
         for link in self.all_links() {
             let begun = tokio::time::timeout_at(deadline, link.tracked()).await;
-            begun.map_err(|_| ReplyError::NOT_APPLIED_NO_LEADER)?;
+            begun.map_err(|_| crate::DEADLINE_PASSED)?;
         }
         Ok(())
     }

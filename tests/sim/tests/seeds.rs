@@ -20,7 +20,7 @@ use meridian_tests_sim::{
     FIRST_CROSS_SHARD_SEED, SEARCH_SEEDS,
     control::{
         FIRST_COMBINED_SEED, FIRST_LARGE_SEED, FIRST_POWER_SEED, FIRST_QUIET_SEED, FIRST_REGIONS_SEED,
-        FIRST_RESTORE_SEED, FIRST_SEED, FIRST_SWEEP_SEED,
+        FIRST_RESTORE_SEED, FIRST_SEED, FIRST_SPREAD_SEED, FIRST_SWEEP_SEED,
     },
 };
 
@@ -148,6 +148,7 @@ fn requested_seeds() -> Vec<u64> {
         seeds.extend((FIRST_SWEEP_SEED + first..).take(count as usize));
         seeds.extend((FIRST_QUIET_SEED + first..).take(count.div_ceil(SEEDS_PER_QUIET) as usize));
         seeds.extend((FIRST_REGIONS_SEED + first..).take(count.div_ceil(SEEDS_PER_QUIET) as usize));
+        seeds.extend((FIRST_SPREAD_SEED + first..).take(count.div_ceil(SEEDS_PER_QUIET) as usize));
         seeds.extend((FIRST_RESTORE_SEED + first..).take(count.div_ceil(SEEDS_PER_RESTORE) as usize));
     }
     seeds

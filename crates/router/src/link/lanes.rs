@@ -23,7 +23,7 @@ use meridian_rt::clock::Instant;
 use smallvec::SmallVec;
 
 use super::{BatchPart, CompletedParts, Link, LinkState, QueuedPart, slices};
-use crate::DEADLINE_PASSED;
+use crate::{DEADLINE_PASSED, redirect::JOINED_BYTES_MAX};
 
 /// Replies to reads that exceed this many bytes are dropped while their client applies backpressure. The reads are
 /// repeated later.
@@ -174,12 +174,13 @@ impl LinkState {
 
     /// Fails the held parts whose deadline has passed.
     pub(super) fn expire_held(&mut self, now: Instant, answers: &mut CompletedParts) {
+        let error = if self.target.is_some() { DEADLINE_PASSED } else { ReplyError::NOT_APPLIED_NO_LEADER };
         for (client, lane) in &mut self.lanes.by_client {
             if lane.mode == LaneMode::Sliced || lane.deadline.is_some_and(|deadline| deadline > now) {
                 continue;
             }
             while let Some(part) = lane.held.pop_front_if(|part| part.deadline <= now) {
-                answers.push((part.waiter, Err(ReplyError::NOT_APPLIED_NO_LEADER)));
+                answers.push((part.waiter, Err(error.clone())));
                 self.lanes.stirred.push(*client);
             }
         }
@@ -188,6 +189,17 @@ impl LinkState {
     /// The next part for the task that sends a client's parts in slices.
     pub(super) fn next_held(&mut self, client: u64) -> Option<BatchPart> {
         self.lanes.by_client.get_mut(&client)?.held.pop_front()
+    }
+
+    /// Takes the next held parts of a client that may run in one transaction with `first`.
+    pub(super) fn next_held_to_batch(&mut self, first: &BatchPart) -> Vec<BatchPart> {
+        let Some(lane) = self.lanes.by_client.get_mut(&first.client) else { return Vec::new() };
+        let mut bytes = first.commands.len();
+        let mut fits = |part: &mut BatchPart| {
+            bytes += part.commands.len();
+            bytes <= JOINED_BYTES_MAX && part.database == first.database && part.may_batch()
+        };
+        std::iter::from_fn(|| lane.held.pop_front_if(&mut fits)).collect()
     }
 
     /// Ends the slicing. `rest` is sent first. `deadline` extends the timeout of held parts, and is given if the shard

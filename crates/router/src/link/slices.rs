@@ -7,7 +7,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use meridian_command::{
-    ReplyError, Route,
+    ReplyError,
     wire::{
         self,
         deferred::{self, Reason},
@@ -16,7 +16,7 @@ use meridian_command::{
 use meridian_rt::{Backoff, Retry};
 
 use super::{BatchPart, CompletedParts, Link, hand_out};
-use crate::{DEADLINE_PASSED, call::CallWaiter, transaction::RunWaiter};
+use crate::{DEADLINE_PASSED, call::CallWaiter, redirect::replan::may_batch, transaction::RunWaiter};
 
 /// Initial and maximum backoff after a slice of which no command was executed.
 const SLICE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
@@ -68,7 +68,7 @@ async fn send_part(link: &Link, mut part: BatchPart, first: Option<Bytes>) -> Sl
     let mut window = part.count;
     let mut was_deferred = first.is_some();
     let mut retry = Retry::forever(SLICE_BACKOFF);
-    let target = Arc::clone(&part.waiter.target);
+    let mut target = Arc::clone(&part.waiter.target);
     // Drop the replies to a read if the client cannot accept them now. The read is repeated.
     let mut answer = first.filter(|_| part.logged || target.has_room(part.waiter.part));
     let mut last = Progress::Made;
@@ -110,17 +110,24 @@ async fn send_part(link: &Link, mut part: BatchPart, first: Option<Bytes>) -> Sl
             part.count -= count;
             target.part_advanced(part.waiter.part, replies.slice(..bytes));
         }
+        // The scripts behind it probably need other shards too, and would take several commits each.
+        if last == Progress::Strays && part.may_batch() {
+            let later = link.state.lock().next_held_to_batch(&part);
+            if !later.is_empty() {
+                part = part.joined_with(later);
+                target = Arc::clone(&part.waiter.target);
+            }
+        }
         window = match last {
-            // The scripts behind it probably need other shards too, and would take several round trips each.
-            Progress::Strays => leading_scripts(&part.commands).max(1),
+            Progress::Strays => leading_batch(&part.commands).max(1),
             _ => count.saturating_mul(2).clamp(1, part.count),
         };
     }
 }
 
-/// The number of scripts with which the commands begin.
-fn leading_scripts(commands: &[u8]) -> u32 {
-    wire::commands(commands).take_while(|command| command.spec().route == Route::Script).count() as u32
+/// The number of first commands that may run as one batch.
+fn leading_batch(commands: &[u8]) -> u32 {
+    wire::Records::new(commands).flatten().take_while(may_batch).count() as u32
 }
 
 /// Sends the first `count` commands once their client can accept replies. An empty result means that the shard has
@@ -162,7 +169,7 @@ async fn send_slice(
     hand_out(answers);
     replies.await.unwrap_or(Err(ReplyError::OUTCOME_UNKNOWN)).map_err(|error| {
         let is_read = has_claim && !part.logged;
-        if is_read && error.is_outcome_unknown() { ReplyError::NOT_APPLIED_NO_LEADER } else { error }
+        if is_read && error.is_outcome_unknown() { DEADLINE_PASSED } else { error }
     })
 }
 

@@ -3,6 +3,7 @@
 
 use std::{collections::VecDeque, io, time::Duration};
 
+use futures_util::FutureExt;
 use meridian_resp::Value;
 use meridian_router::Router;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -63,7 +64,7 @@ async fn pipelines(
 }
 
 /// Sends a command at every tick without waiting for replies, as on a shared connection. Returns the longest wait.
-async fn trickle(end: CancellationToken) -> io::Result<Duration> {
+async fn trickle(command: &str, end: CancellationToken) -> io::Result<Duration> {
     const KEYS: usize = 16;
     let mut connection = Connection::of_tenant().await?;
     let mut unanswered = VecDeque::new();
@@ -71,7 +72,8 @@ async fn trickle(end: CancellationToken) -> io::Result<Duration> {
     let mut numbers = (0..).take_while(|_| !end.is_cancelled());
     loop {
         if let Some(number) = numbers.next() {
-            connection.send(&[proxy::call(["INCR", &format!("trickle:{}", number % KEYS)])]).await?;
+            let line = format!("{command}:{}", number % KEYS);
+            connection.send(&[proxy::call(line.split(' '))]).await?;
             unanswered.push_back((number / KEYS + 1, Instant::now()));
         } else if unanswered.is_empty() {
             return Ok(longest);
@@ -111,7 +113,7 @@ pub(super) async fn keep_finishing(world: &World, router: &Router) -> Result<(),
     {
         clients.start(host, |end| pipelines(format!("moved:{number}"), command, draw(number), end));
     }
-    clients.start(FAR, trickle);
+    clients.start(FAR, |end| trickle("INCR trickle", end));
     let reshardings = async {
         for spread in [2, 4, 3] {
             reshard(world, router, spread).await?;
@@ -119,6 +121,11 @@ pub(super) async fn keep_finishing(world: &World, router: &Router) -> Result<(),
         until("the leaders are at home", || leaders(world) == [HOME]).await
     };
     judge(world, "resharding", &clients.run_during(reshardings).await?)?;
+
+    let mut clients = Clients::new(world);
+    // Each script declares a key of the same shard, and uses one of any.
+    clients.start(NEAR, |end| trickle("EVAL return(redis.call('INCR',ARGV[1])) 1 a stray", end));
+    judge(world, "strays", &clients.run_during(sleep(Duration::from_secs(2)).map(Ok)).await?)?;
 
     let mut clients = Clients::new(world);
     for (number, host) in (4..).zip([NEAR, FAR]) {
