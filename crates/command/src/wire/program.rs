@@ -17,6 +17,7 @@ const ONE_SCAN: u64 = 4;
 /// The flags of a [`RunHead`].
 const IS_BATCH: u64 = 1;
 const SCANS_RANGES: u64 = 2;
+const IS_LONG: u64 = 4;
 
 /// The keys that a program may use, in all numbered databases.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -69,6 +70,8 @@ pub struct RunHead {
     /// The program's commands need not be one transaction. It ends early where a shard would pause between them, and its
     /// reply is then a shorter array.
     pub is_batch: bool,
+    /// The batch does not end early for a blocked client, like a [long one](super::PrepareKind::LongBatch).
+    pub is_long: bool,
     /// The coordinator knows [`KeySelection::scans`].
     pub scans_ranges: bool,
     /// The shard that runs it.
@@ -196,7 +199,9 @@ impl RunHead {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::new();
         self.id.put(&mut out);
-        let flags = u64::from(self.is_batch) * IS_BATCH + u64::from(self.scans_ranges) * SCANS_RANGES;
+        let flags = u64::from(self.is_batch) * IS_BATCH
+            + u64::from(self.scans_ranges) * SCANS_RANGES
+            + u64::from(self.is_long) * IS_LONG;
         put(&mut out, [self.time_ms, self.fill, flags, self.home.0.into()]);
         put(&mut out, self.slots.iter().flat_map(|(last, shard)| [*last, shard.0.into()]));
         out
@@ -214,6 +219,7 @@ impl RunHead {
             time_ms,
             fill,
             is_batch: flags & IS_BATCH != 0,
+            is_long: flags & IS_LONG != 0,
             scans_ranges: flags & SCANS_RANGES != 0,
             home,
             slots: take_all(rest, |rest| Some((take(rest)?, take_shard(rest)?)))?,
@@ -267,6 +273,7 @@ mod tests {
         let id = TransactionId { age_ms: 1, number: 2, expires_ms: 3 };
         let head = RunHead {
             is_batch: true,
+            is_long: true,
             scans_ranges: true,
             id,
             time_ms: 4,

@@ -32,9 +32,16 @@ pub enum PrepareKind {
     /// Like `Commands`, for commands that need not be one transaction. It fails if they would differ outside one: if some
     /// would be deferred, or a blocked client would be served between them. From format 7 on, scripts may be among them.
     Batch,
+    /// Like `Batch`, but blocked clients are served at its end. From format 8 on.
+    LongBatch,
 }
 
 impl PrepareKind {
+    /// Whether its commands need not be one transaction.
+    pub fn is_batch(self) -> bool {
+        matches!(self, PrepareKind::Batch | PrepareKind::LongBatch)
+    }
+
     /// Whether the prepare ends the transaction on a shard that is its only participant.
     pub fn is_final(self) -> bool {
         !matches!(self, PrepareKind::SharedLocks | PrepareKind::ExclusiveLocks)
@@ -177,6 +184,7 @@ impl PrepareHead {
             PrepareKind::ExclusiveLocks,
             PrepareKind::UnderLocks,
             PrepareKind::Batch,
+            PrepareKind::LongBatch,
         ];
         let kind = *kinds.get(usize::try_from(take(&mut rest)?).ok()?)?;
         let patience_ms = take(&mut rest)?;

@@ -116,6 +116,8 @@ pub(crate) struct Coordinator<'a> {
     pub(crate) id: TransactionId,
     /// The number of cuts that have found a key changed.
     pub(super) failed_cuts: u32,
+    /// It runs a [long batch](PrepareKind::LongBatch).
+    pub(super) is_long_batch: bool,
     /// The inputs that a program has turned out to need.
     pub(super) inputs: ProgramInputs,
     patience_ms: u64,
@@ -154,6 +156,7 @@ impl<'a> Coordinator<'a> {
             veto,
             id: new_id(router.wall_ms(), false),
             failed_cuts: 0,
+            is_long_batch: false,
             inputs: ProgramInputs::default(),
             patience_ms,
             prepared_at: Instant::now(),

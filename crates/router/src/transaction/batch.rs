@@ -1,5 +1,7 @@
 //! Runs commands that need not be atomic together as one transaction, so that they take effect in order and in one round.
 
+use std::time::Duration;
+
 use meridian_command::{
     EngineCommand, Protocol, ReplyError, ReplyWriter, Route,
     acl::ScriptReport,
@@ -10,6 +12,10 @@ use meridian_topology::{DatabaseId, Feature};
 
 use super::{Coordinator, Sender, attempt::Setback, commands_of, has_script, streams};
 use crate::{Router, RoutingTable, merge, plan::link_of, with_deadline};
+
+/// A batch is [long](PrepareKind::LongBatch) if a commit for each of its commands would take more than this. Each of them may
+/// wake a client, who is blocked again a commit later.
+const ONE_BY_ONE_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The origin of commands that run as one batch.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -150,6 +156,10 @@ impl Router {
             && coordinator.table.format().has(Feature::PreparedScripts)
             && self.caches_of(database).is_none();
         let mut is_program = !prepares_scripts && has_script(records);
+        let one_by_one = coordinator.table.write_time(database) * wire::commands(records).count() as u32;
+        coordinator.is_long_batch =
+            one_by_one > ONE_BY_ONE_TIME_MAX && coordinator.table.format().has(Feature::RefusedParts);
+        let kind = if coordinator.is_long_batch { PrepareKind::LongBatch } else { PrepareKind::Batch };
         let may_end_after = |count| batch.may_end_after(count);
         loop {
             coordinator.refresh_table()?;
@@ -157,7 +167,7 @@ impl Router {
                 let run = Box::pin(coordinator.run_together(records, &may_end_after));
                 with_deadline(deadline, run).await.map(Some)
             } else {
-                with_deadline(deadline, coordinator.run_split(PrepareKind::Batch, records)).await
+                with_deadline(deadline, coordinator.run_split(kind, records)).await
             };
             coordinator.release();
             match outcome {

@@ -121,6 +121,7 @@ impl Coordinator<'_> {
             time_ms: 0,
             fill: 0,
             is_batch,
+            is_long: self.is_long_batch,
             scans_ranges: table.format().has(Feature::BoundedPrograms),
             home: home.shard(),
             slots: table.slot_ends(self.database),

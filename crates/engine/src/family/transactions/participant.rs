@@ -63,7 +63,7 @@ pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     let mut call = Call::of(outer, args.as_slice());
     let has_scripts = wire::commands(&args[1]).any(|command| command.spec().route == Route::Script);
     call.manner.is_trial =
-        has_scripts && head.kind == PrepareKind::Batch && writer.format().has(Feature::PreparedScripts);
+        has_scripts && head.kind.is_batch() && writer.format().has(Feature::PreparedScripts);
     writer.meter().note(TRANSACTION);
     let id = head.id;
     // A coordinator begins an attempt only when the earlier ones cannot commit any write.
@@ -86,7 +86,7 @@ pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     let mut replies = Vec::new();
     let Proposal { redo, time_ms, growth, fill } = if args[3].is_empty() {
         let tried = if call.manner.is_trial {
-            try_with_scripts(writer, &call, id, &mut locks, &mut replies)
+            try_with_scripts(writer, &call, &head, &mut locks, &mut replies)
         } else {
             writer.meter().with_script_budget(|| try_records(writer, &call, head.kind, &mut replies))
         };
@@ -134,7 +134,7 @@ pub(super) fn answer(reply: &mut ReplyWriter<'_>, answer: &ParticipantReply<'_>)
 fn try_with_scripts(
     writer: &mut Writer<'_>,
     prepare: &Call<'_>,
-    id: TransactionId,
+    &PrepareHead { id, kind, .. }: &PrepareHead,
     locks: &mut LockSet,
     replies: &mut Vec<u8>,
 ) -> Result<Result<Redo, TrialEnd>, ReplyError> {
@@ -145,8 +145,7 @@ fn try_with_scripts(
         return Ok(Err(TrialEnd::Stopped(NO_BATCH)));
     }
     writer.transactions().called = Some(LockSet::default());
-    let tried =
-        within_budget(writer.meter(), false, || try_records(writer, prepare, PrepareKind::Batch, replies));
+    let tried = within_budget(writer.meter(), false, || try_records(writer, prepare, kind, replies));
     let called = writer.transactions().called.take().unwrap_or_default();
     // The prepare must not wait for the locks of a call: their holder may be older, and wait for this transaction elsewhere.
     let redo = match (writer.transactions().wait.take(), tried?) {
@@ -157,8 +156,8 @@ fn try_with_scripts(
         (None, Err(end)) => return Ok(Err(end)),
         (None, Ok(redo)) => redo,
     };
-    let is_alone = wire::commands(&prepare.args()[1]).nth(1).is_none();
-    if called.scope != Scope::Keys || !is_alone && redo.records().any(|call| wakes(writer, &call)) {
+    let may_wake = kind == PrepareKind::LongBatch || wire::commands(&prepare.args()[1]).nth(1).is_none();
+    if called.scope != Scope::Keys || !may_wake && redo.records().any(|call| wakes(writer, &call)) {
         return Ok(Err(TrialEnd::Stopped(NO_BATCH)));
     }
     let is_taken = |table: &DatabaseLocks| {
@@ -300,7 +299,7 @@ fn try_all(writer: &mut Writer<'_>, records: &[u8], kind: PrepareKind) -> Vec<u8
             writer.stop_trial(&ReplyError::from_bytes(line.trim_ascii_end().to_vec()));
             break;
         }
-        if kind == PrepareKind::Batch && writer.meter().spent().fills_batch(&writer.meter().limits()) {
+        if kind.is_batch() && writer.meter().spent().fills_batch(&writer.meter().limits()) {
             writer.stop_trial(&NO_BATCH);
             break;
         }

@@ -150,7 +150,7 @@ fn awaited<'s>(
     head: &RunHead,
     selection: &'s KeySelection,
 ) -> impl Iterator<Item = &'s Vec<u8>> {
-    selection.keys.iter().filter(|key| head.is_batch && reader.is_awaited(key))
+    selection.keys.iter().filter(|key| head.is_batch && !head.is_long && reader.is_awaited(key))
 }
 
 /// Adds a copy of one of this shard's keys to a scratch store.

@@ -101,12 +101,13 @@ impl Coordinator {
             let append = record(0, Protocol::Resp2, &texts(&["APPEND", JOINT_KEYS[half], "x"]));
             let others: Vec<_> =
                 (0..self.random.random_range(0..3)).map(|_| logs[shard].any_record()).collect();
-            let kind = if self.random.random() { PrepareKind::Commands } else { PrepareKind::Batch };
+            let kind = [PrepareKind::Commands, PrepareKind::Batch, PrepareKind::LongBatch]
+                [self.random.random_range(0..3)];
             let script = texts(&["EVAL", PREPARED_SCRIPT, "1", JOINT_KEYS[half]]);
             let script = if self.random.random() { record(0, Protocol::Resp2, &script) } else { None };
             let records = append.into_iter().chain(script).chain(others);
-            let records = records
-                .filter(|(command, _)| kind == PrepareKind::Batch || command.spec().route != Route::Script);
+            let records =
+                records.filter(|(command, _)| kind.is_batch() || command.spec().route != Route::Script);
             let records: Vec<u8> = records.flat_map(|(_, record)| record).collect();
             let point = self.prepare(&mut logs[shard], kind, &records, &[]);
             let has_script = wire::commands(&records).any(|command| command.spec().route == Route::Script);
@@ -181,6 +182,7 @@ impl Coordinator {
             time_ms,
             fill: 0,
             is_batch: false,
+            is_long: false,
             scans_ranges: false,
             home: SHARDS[0],
             slots,

@@ -26,6 +26,8 @@ use crate::{
 const DEPTH: usize = 200;
 /// The connections of one process whose transactions use the same keys.
 const RIVALS: u64 = 60;
+/// The clients that are blocked on a queue while a pipeline fills it.
+const WORKERS: usize = 20;
 /// No request may come close to its deadline.
 const WAIT_MAX: Duration = TIMEOUT.saturating_sub(Duration::from_secs(3));
 const SCRIPT: &str = "EVAL return(redis.call('INCR',KEYS[1])) 1";
@@ -126,6 +128,19 @@ pub(super) async fn keep_finishing(world: &World, router: &Router) -> Result<(),
     // Each script declares a key of the same shard, and uses one of any.
     clients.start(NEAR, |end| trickle("EVAL return(redis.call('INCR',ARGV[1])) 1 a stray", end));
     judge(world, "strays", &clients.run_during(sleep(Duration::from_secs(2)).map(Ok)).await?)?;
+
+    for push in ["LPUSH jobs 1", "EVAL redis.call('LPUSH',KEYS[1],redis.call('INCR',KEYS[2])) 2 jobs b"] {
+        let mut clients = Clients::new(world);
+        for _ in 0..WORKERS {
+            clients.start(HOME, |end| repeat("BRPOP jobs 1".to_owned(), end));
+        }
+        let jobs: Vec<_> = (0..DEPTH).map(|job| format!("SET job:{job} 1; {push}")).collect();
+        clients.start(HOME, |end| async move {
+            sleep(Duration::from_millis(500)).await;
+            repeat(jobs.join("; ") + "; DEL jobs", end).await
+        });
+        judge(world, "workers", &clients.run_during(sleep(Duration::from_secs(1)).map(Ok)).await?)?;
+    }
 
     let mut clients = Clients::new(world);
     for (number, host) in (4..).zip([NEAR, FAR]) {
