@@ -148,7 +148,7 @@ fn requested_seeds() -> Vec<u64> {
         seeds.extend((FIRST_SWEEP_SEED + first..).take(count as usize));
         seeds.extend((FIRST_QUIET_SEED + first..).take(count.div_ceil(SEEDS_PER_QUIET) as usize));
         seeds.extend((FIRST_REGIONS_SEED + first..).take(count.div_ceil(SEEDS_PER_QUIET) as usize));
-        seeds.extend((FIRST_SPREAD_SEED + first..).take(count.div_ceil(SEEDS_PER_QUIET) as usize));
+        seeds.extend((FIRST_SPREAD_SEED + first..).take(2 * count.div_ceil(SEEDS_PER_QUIET) as usize));
         seeds.extend((FIRST_RESTORE_SEED + first..).take(count.div_ceil(SEEDS_PER_RESTORE) as usize));
     }
     seeds

@@ -72,6 +72,8 @@ pub struct PreparePoint {
     pub stamp_ms: u64,
     /// Whether the commit changes anything there.
     pub writes: bool,
+    /// Whether the commit sends the messages of scripts, in the reply to a prepare. From format 8 on.
+    pub publishes: bool,
     /// The memory of the database there, in the reply to a prepare: 0 if it has room, 1 if the node is full, 2 at its own limit,
     /// and 3 far over it. Before format 7, 1 stands for either limit, and 2 for far over.
     pub fill: u64,
@@ -262,7 +264,8 @@ impl<'a> ParticipantReply<'a> {
         out[1] = match self {
             ParticipantReply::Done => 1,
             ParticipantReply::Prepared(point, replies) => {
-                put(&mut out, [point.index, point.stamp_ms, point.writes.into(), point.fill]);
+                let flags = u64::from(point.writes) | u64::from(point.publishes) << 1;
+                put(&mut out, [point.index, point.stamp_ms, flags, point.fill]);
                 out.extend_from_slice(replies);
                 2
             }
@@ -305,9 +308,10 @@ impl<'a> ParticipantReply<'a> {
             2 => {
                 let index = take(&mut rest)?;
                 let stamp_ms = take(&mut rest)?;
-                let writes = take(&mut rest)? != 0;
+                let flags = take(&mut rest)?;
+                let (writes, publishes) = (flags & 1 != 0, flags & 2 != 0);
                 let fill = take(&mut rest)?;
-                ParticipantReply::Prepared(PreparePoint { index, stamp_ms, writes, fill }, rest)
+                ParticipantReply::Prepared(PreparePoint { index, stamp_ms, writes, publishes, fill }, rest)
             }
             3 => ParticipantReply::Committed(Decision::decode(rest)?),
             4 => ParticipantReply::Aborted,
@@ -331,7 +335,8 @@ mod tests {
 
     #[test]
     fn messages_read_back() {
-        let point = |index, stamp_ms, writes| PreparePoint { index, stamp_ms, writes, fill: 1 };
+        let point =
+            |index, stamp_ms, writes| PreparePoint { index, stamp_ms, writes, publishes: writes, fill: 1 };
         let prepared = [(ShardId(9), point(4, 10, true)), (ShardId(2), point(5, 30, false))];
         let decision = Decision::of(prepared);
         assert_eq!(decision, Decision { stamp_ms: 30, writers: vec![(ShardId(9), 4)] });

@@ -57,7 +57,7 @@ impl Prepared {
         settings.replace(input)?;
         let locks = LockSet::decode(input)?;
         let redo = Redo::decode(input)?;
-        let point = PreparePoint { index, stamp_ms, writes: !redo.is_empty(), fill: 0 };
+        let point = PreparePoint { index, stamp_ms, writes: !redo.is_empty(), publishes: false, fill: 0 };
         Ok(Prepared {
             head,
             point,

@@ -272,14 +272,17 @@ impl<'a> Coordinator<'a> {
             }
             // The commit may free memory. A leader judges by applied entries, and would refuse the next write until then.
             // A vote misses the commit that has just filled the shard, and only the node's limit shows in the link.
+            // It may also send messages, which the client's next ones must not overtake.
             let writers = votes.iter().filter(|(_, vote)| vote.point.writes);
-            let full: Vec<&Link> = writers
+            let awaited: Vec<&Link> = writers
                 .filter_map(|(shard, vote)| Some((&**holders.get(shard)?, vote)))
-                .filter(|(link, vote)| may_free_quota || vote.point.fill > 0 || link.is_memory_full())
+                .filter(|(link, vote)| {
+                    vote.point.publishes || may_free_quota || vote.point.fill > 0 || link.is_memory_full()
+                })
                 .map(|(link, _)| link)
                 .collect();
-            if !full.is_empty() {
-                Box::pin(self.router.await_commits_at(self.database, full)).await;
+            if !awaited.is_empty() {
+                Box::pin(self.router.await_commits_at(self.database, awaited)).await;
             }
         }
         Ok(votes.into_iter().map(|(_, vote)| vote.replies).collect())

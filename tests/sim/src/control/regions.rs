@@ -2,6 +2,7 @@
 //! the safety of the election that follows it. Later seeds [spread](spread) the database over shards.
 
 mod failover;
+mod messages;
 mod pipelines;
 mod round_trips;
 mod spread;

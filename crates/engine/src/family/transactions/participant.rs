@@ -110,6 +110,9 @@ pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
         return answer(reply, &ParticipantReply::Busy);
     }
     let (point, context) = writer.describe_trial(!redo.is_empty());
+    let publishes = call.manner.is_trial
+        && writer.format().has(Feature::RefusedParts)
+        && redo.records().any(|call| call.head.command == EngineCommand::TxPublish);
     let since_ms = context.time_ms;
     // The writes of a program must not precede those that it has read on other shards.
     let point = PreparePoint { stamp_ms: point.stamp_ms.max(time_ms), ..point };
@@ -121,7 +124,10 @@ pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
         // An error would pass for a refusal.
         writer.commit(prepared, &Decision::of([(shard, point)])).map_err(|_| ReplyError::OUTCOME_UNKNOWN)?;
     }
-    answer(reply, &ParticipantReply::Prepared(PreparePoint { fill: writer.fill(), ..point }, &replies))
+    answer(
+        reply,
+        &ParticipantReply::Prepared(PreparePoint { publishes, fill: writer.fill(), ..point }, &replies),
+    )
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "it ends a handler")]

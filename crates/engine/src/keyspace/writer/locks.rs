@@ -239,7 +239,16 @@ impl Writer<'_> {
             settings: self.shared.settings.clone(),
             memory: self.meter.limits().memory,
         };
-        (PreparePoint { index: self.shared.transactions.index, stamp_ms, writes, fill: 0 }, context)
+        (
+            PreparePoint {
+                index: self.shared.transactions.index,
+                stamp_ms,
+                writes,
+                publishes: false,
+                fill: 0,
+            },
+            context,
+        )
     }
 
     /// Stores a prepared transaction. Client-side caches learn of its writes now, because its client gets the reply

@@ -1,4 +1,4 @@
-//! Spreads the database over shards while clients keep working.
+//! Spreads the database over shards while clients keep working: with pipelines for an even seed, and with messages for an odd one.
 
 use std::{io, sync::Arc};
 
@@ -7,7 +7,7 @@ use meridian_router::Router;
 use meridian_topology::{DatabaseChange, NodeId};
 use tokio_util::sync::CancellationToken;
 
-use super::{DATABASE, HOME, check, leaders, pipelines, placement, run_on, until};
+use super::{DATABASE, HOME, check, leaders, messages, pipelines, placement, run_on, until};
 use crate::{control::world::World, invariants::Violation};
 
 /// Clients that run until they are told to end, each with a result.
@@ -57,5 +57,9 @@ pub(super) async fn reshard(world: &World, router: &Router, spread: u32) -> Resu
 pub(super) async fn work(world: &World, router: &Arc<Router>) -> Result<(), Violation> {
     reshard(world, router, 1).await?;
     until("the leader is at home", || leaders(world) == [HOME]).await?;
-    pipelines::keep_finishing(world, router).await
+    if world.scenario.seed.is_multiple_of(2) {
+        pipelines::keep_finishing(world, router).await
+    } else {
+        messages::keep_their_order(world, router).await
+    }
 }
