@@ -18,7 +18,7 @@ use meridian_rt::{Backoff, Retry, clock::Instant, random};
 use meridian_topology::{DatabaseId, ShardId, slot_of};
 
 use super::{Sender, Veto, inputs::ProgramInputs};
-use crate::{Link, Router, RoutingTable, ShardCall, ShardReplies};
+use crate::{DEADLINE_PASSED, Link, Router, RoutingTable, ShardCall, ShardReplies};
 
 /// The delay after a conflict between nearby shards, where a lock lasts about a millisecond.
 const CONFLICT_BACKOFF: [Duration; 2] = [Duration::from_millis(1), Duration::from_millis(20)];
@@ -116,6 +116,8 @@ pub(crate) struct Coordinator<'a> {
     pub(crate) id: TransactionId,
     /// The number of cuts that have found a key changed.
     pub(super) failed_cuts: u32,
+    /// It runs a [long batch](PrepareKind::LongBatch).
+    pub(super) is_long_batch: bool,
     /// The inputs that a program has turned out to need.
     pub(super) inputs: ProgramInputs,
     patience_ms: u64,
@@ -154,6 +156,7 @@ impl<'a> Coordinator<'a> {
             veto,
             id: new_id(router.wall_ms(), false),
             failed_cuts: 0,
+            is_long_batch: false,
             inputs: ProgramInputs::default(),
             patience_ms,
             prepared_at: Instant::now(),
@@ -269,14 +272,17 @@ impl<'a> Coordinator<'a> {
             }
             // The commit may free memory. A leader judges by applied entries, and would refuse the next write until then.
             // A vote misses the commit that has just filled the shard, and only the node's limit shows in the link.
+            // It may also send messages, which the client's next ones must not overtake.
             let writers = votes.iter().filter(|(_, vote)| vote.point.writes);
-            let full: Vec<&Link> = writers
+            let awaited: Vec<&Link> = writers
                 .filter_map(|(shard, vote)| Some((&**holders.get(shard)?, vote)))
-                .filter(|(link, vote)| may_free_quota || vote.point.fill > 0 || link.is_memory_full())
+                .filter(|(link, vote)| {
+                    vote.point.publishes || may_free_quota || vote.point.fill > 0 || link.is_memory_full()
+                })
                 .map(|(link, _)| link)
                 .collect();
-            if !full.is_empty() {
-                Box::pin(self.router.await_commits_at(self.database, full)).await;
+            if !awaited.is_empty() {
+                Box::pin(self.router.await_commits_at(self.database, awaited)).await;
             }
         }
         Ok(votes.into_iter().map(|(_, vote)| vote.replies).collect())
@@ -343,7 +349,7 @@ impl<'a> Coordinator<'a> {
                 self.holders.clear();
                 return Err(Setback::Error(ReplyError::OUTCOME_UNKNOWN));
             }
-            Err(NoVotes::Unknown) => Setback::Error(ReplyError::NOT_APPLIED_NO_LEADER),
+            Err(NoVotes::Unknown) => Setback::Error(DEADLINE_PASSED),
             Err(NoVotes::Error(error)) => error.into(),
             Err(NoVotes::Refused(shard, reply)) => {
                 // A refusal has released the earlier attempts.

@@ -65,7 +65,7 @@ pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     let mut call = Call::of(outer, args.as_slice());
     let has_scripts = wire::commands(&args[1]).any(|command| command.spec().route == Route::Script);
     call.manner.is_trial =
-        has_scripts && head.kind == PrepareKind::Batch && writer.format().has(Feature::PreparedScripts);
+        has_scripts && head.kind.is_batch() && writer.format().has(Feature::PreparedScripts);
     writer.meter().note(TRANSACTION);
     let id = head.id;
     // A coordinator begins an attempt only when the earlier ones cannot commit any write.
@@ -91,7 +91,7 @@ pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     let mut replies = Vec::new();
     let Proposal { redo, time_ms, real_time, growth, fill } = if args[3].is_empty() {
         let tried = if call.manner.is_trial {
-            try_with_scripts(writer, &call, id, &mut locks, &mut replies)
+            try_with_scripts(writer, &call, &head, &mut locks, &mut replies)
         } else {
             writer.meter().with_script_budget(|| try_records(writer, &call, head.kind, &mut replies))
         };
@@ -116,6 +116,9 @@ pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
         return answer(reply, &ParticipantReply::Busy);
     }
     let (point, context) = writer.describe_trial(!redo.is_empty());
+    let publishes = call.manner.is_trial
+        && writer.format().has(Feature::RefusedParts)
+        && redo.records().any(|call| call.head.command == EngineCommand::TxPublish);
     let since_ms = context.time_ms;
     // The writes of a program must not precede those that it has read on other shards.
     let point = PreparePoint { stamp_ms: point.stamp_ms.max(time_ms), ..point };
@@ -127,7 +130,10 @@ pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
         // An error would pass for a refusal.
         writer.commit(prepared, &Decision::of([(shard, point)])).map_err(|_| ReplyError::OUTCOME_UNKNOWN)?;
     }
-    answer(reply, &ParticipantReply::Prepared(PreparePoint { fill: writer.fill(), ..point }, &replies))
+    answer(
+        reply,
+        &ParticipantReply::Prepared(PreparePoint { publishes, fill: writer.fill(), ..point }, &replies),
+    )
 }
 
 #[expect(clippy::unnecessary_wraps, reason = "it ends a handler")]
@@ -140,7 +146,7 @@ pub(super) fn answer(reply: &mut ReplyWriter<'_>, answer: &ParticipantReply<'_>)
 fn try_with_scripts(
     writer: &mut Writer<'_>,
     prepare: &Call<'_>,
-    id: TransactionId,
+    &PrepareHead { id, kind, .. }: &PrepareHead,
     locks: &mut LockSet,
     replies: &mut Vec<u8>,
 ) -> Result<Result<Redo, TrialEnd>, ReplyError> {
@@ -151,8 +157,7 @@ fn try_with_scripts(
         return Ok(Err(TrialEnd::Stopped(NO_BATCH)));
     }
     writer.transactions().called = Some(LockSet::default());
-    let tried =
-        within_budget(writer.meter(), false, || try_records(writer, prepare, PrepareKind::Batch, replies));
+    let tried = within_budget(writer.meter(), false, || try_records(writer, prepare, kind, replies));
     let called = writer.transactions().called.take().unwrap_or_default();
     // The prepare must not wait for the locks of a call: their holder may be older, and wait for this transaction elsewhere.
     let redo = match (writer.transactions().wait.take(), tried?) {
@@ -163,8 +168,8 @@ fn try_with_scripts(
         (None, Err(end)) => return Ok(Err(end)),
         (None, Ok(redo)) => redo,
     };
-    let is_alone = wire::commands(&prepare.args()[1]).nth(1).is_none();
-    if called.scope != Scope::Keys || !is_alone && redo.records().any(|call| wakes(writer, &call)) {
+    let may_wake = kind == PrepareKind::LongBatch || wire::commands(&prepare.args()[1]).nth(1).is_none();
+    if called.scope != Scope::Keys || !may_wake && redo.records().any(|call| wakes(writer, &call)) {
         return Ok(Err(TrialEnd::Stopped(NO_BATCH)));
     }
     let is_taken = |table: &DatabaseLocks| {
@@ -306,7 +311,7 @@ fn try_all(writer: &mut Writer<'_>, records: &[u8], kind: PrepareKind) -> Vec<u8
             writer.stop_trial(&ReplyError::from_bytes(line.trim_ascii_end().to_vec()));
             break;
         }
-        if kind == PrepareKind::Batch && writer.meter().spent().fills_batch(&writer.meter().limits()) {
+        if kind.is_batch() && writer.meter().spent().fills_batch(&writer.meter().limits()) {
             writer.stop_trial(&NO_BATCH);
             break;
         }

@@ -154,7 +154,7 @@ fn awaited<'s>(
     head: &RunHead,
     selection: &'s KeySelection,
 ) -> impl Iterator<Item = &'s Vec<u8>> {
-    selection.keys.iter().filter(|key| head.is_batch && reader.is_awaited(key))
+    selection.keys.iter().filter(|key| head.is_batch && !head.is_long && reader.is_awaited(key))
 }
 
 /// Fails if the program's time is that of a shard with a larger lead, by which it would take live data for expired.
