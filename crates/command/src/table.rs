@@ -350,6 +350,7 @@ commands!(
         TxPublish = 527 => internal::TX_PUBLISH,
         TxWait = 528 => internal::TX_WAIT,
         TxList = 529 => internal::TX_LIST,
+        Receivers = 539 => internal::RECEIVERS,
         QueryIndex = 530 => search::QUERY_INDEX,
         SetCatalog = 531 => search::SET_CATALOG,
         CopyCatalog = 532 => search::COPY_CATALOG,

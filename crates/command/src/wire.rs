@@ -10,6 +10,7 @@ mod fenced;
 mod follow;
 mod once;
 mod program;
+mod receivers;
 mod replies;
 mod transaction;
 mod watch;
@@ -25,6 +26,7 @@ pub use once::{Once, fingerprint};
 pub use program::{
     CopyAllowance, KeySelection, ProgramResult, ProgramWrites, RunHead, ScanRange, prefix_pattern,
 };
+pub use receivers::{ChannelCounts, ReceiverCounts, SubscriptionKind};
 pub use replies::Replies;
 use smallvec::SmallVec;
 pub use transaction::{
@@ -42,6 +44,8 @@ const UNTOUCHED: u8 = 2;
 const LENIENT: u8 = 4;
 /// Record flag for [`ExecutionMode::is_trial`].
 const TRIAL: u8 = 8;
+/// Record flag for [`ExecutionMode::counts_receivers`].
+const COUNTS_RECEIVERS: u8 = 128;
 /// The offset of the flags in a record.
 const FLAGS_AT: usize = 6;
 
@@ -85,6 +89,8 @@ pub struct ExecutionMode {
     pub lenient: bool,
     /// A script or a transaction changes nothing if it turns out to need another shard. Ignored before format 6.
     pub is_trial: bool,
+    /// The sender counts the receivers of a script's messages if the shard asks for that. Ignored before format 8.
+    pub counts_receivers: bool,
 }
 
 impl ExecutionMode {
@@ -93,7 +99,8 @@ impl ExecutionMode {
         if let Some(flags) = record.get_mut(FLAGS_AT) {
             *flags |= if self.untouched { UNTOUCHED } else { 0 }
                 | if self.lenient { LENIENT } else { 0 }
-                | if self.is_trial { TRIAL } else { 0 };
+                | if self.is_trial { TRIAL } else { 0 }
+                | if self.counts_receivers { COUNTS_RECEIVERS } else { 0 };
         }
     }
 
@@ -103,6 +110,7 @@ impl ExecutionMode {
             untouched: flags & UNTOUCHED != 0,
             lenient: flags & LENIENT != 0,
             is_trial: flags & TRIAL != 0,
+            counts_receivers: flags & COUNTS_RECEIVERS != 0,
         }
     }
 }
@@ -371,7 +379,7 @@ mod tests {
         encode(&mut batch, head, [&b"key"[..], b"value"].into_iter());
         let second = batch.len();
         encode(&mut batch, head, [&b"k"[..]].into_iter());
-        let manner = ExecutionMode { untouched: true, lenient: true, is_trial: true };
+        let manner = ExecutionMode { untouched: true, lenient: true, is_trial: true, counts_receivers: true };
         manner.note(&mut batch[second..]);
         encode(&mut batch, head, [].into_iter());
         let first: Vec<_> = first_keys(&batch).collect();

@@ -102,6 +102,7 @@ pub(crate) fn handler(command: EngineCommand) -> Handler {
         C::TxPublish => Write(transactions::program_writes::publish),
         C::TxWait => Write(transactions::waiting::wait),
 
+        C::Receivers => Write(scripting::run::receivers),
         C::Eval => Write(scripting::run::eval),
         C::Evalsha => Write(scripting::run::evalsha),
         C::EvalRo => ReadOrBlock(scripting::run::eval_ro, scripting::run::eval_ro_logged),

@@ -9,7 +9,7 @@ mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meridian_command::wire::{Decision, PrepareHead, TransactionId};
+use meridian_command::wire::{ChannelCounts, Decision, PrepareHead, TransactionId};
 
 use crate::{family::transactions::remote::RemoteKeys, keyspace::Due};
 pub(crate) use lock_set::{LockSet, Scope, Touch, lock_name, touches, touches_of};
@@ -36,6 +36,8 @@ pub(crate) enum LockWait {
     Prepare(LockSet, TransactionId),
     /// It is a script that needs another shard.
     Strays,
+    /// It is a script that needs the receivers of these channels.
+    Uncounted(Box<ChannelCounts>),
 }
 
 /// The transactions of all databases of a shard.

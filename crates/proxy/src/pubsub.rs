@@ -26,7 +26,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use meridian_command::{Protocol, ReplyWriter, Steps};
+use meridian_command::{Protocol, ReplyWriter, Steps, wire::ChannelCounts};
 use meridian_router::{
     Router,
     pubsub::{ChannelSpace, Deliver, HubClient, Message, PatternIndex, Receivers},
@@ -122,6 +122,20 @@ impl Deliver for AllSubscriptions {
 
     fn census(&self, database: DatabaseId, space: ChannelSpace, channel: &[u8]) -> u64 {
         self.of(database).map_or(0, |table| table.census(space, channel))
+    }
+
+    fn receivers(&self, database: DatabaseId, space: ChannelSpace, channel: &[u8]) -> u64 {
+        self.of(database).map_or(0, |table| table.receivers(space, channel))
+    }
+
+    fn subscriptions(&self, database: DatabaseId) -> Option<ChannelCounts> {
+        let mut all = ChannelCounts::default();
+        let Some(table) = self.of(database) else { return Some(all) };
+        let names = table.names.read();
+        let fit = ChannelSpace::ALL.into_iter().all(|space| {
+            names.iter(space).all(|(name, subscribers)| all.add(space.into(), name, subscribers.len() as u64))
+        });
+        fit.then_some(all)
     }
 
     fn names(&self, database: DatabaseId, space: ChannelSpace) -> Vec<Bytes> {
@@ -395,12 +409,34 @@ impl Subscriptions {
             });
         }
         let matched = budget.0 - steps.0;
-        if matched > 0 && self.limiter.is_on() {
-            let before = self.matched_steps.fetch_add(matched, Ordering::Relaxed);
-            self.limiter.charge_work((before % COMMAND_STEPS + matched) / COMMAND_STEPS);
-        }
+        self.charge_matching(matched);
         let bytes = (message.channel.len() + message.payload.len()) as u64;
         (count, matched + count * (HAND_STEPS + bytes / 8))
+    }
+
+    fn charge_matching(&self, steps: u64) {
+        if steps > 0 && self.limiter.is_on() {
+            let before = self.matched_steps.fetch_add(steps, Ordering::Relaxed);
+            self.limiter.charge_work((before % COMMAND_STEPS + steps) / COMMAND_STEPS);
+        }
+    }
+
+    /// The number of deliveries that a message to a channel would have in this process.
+    fn receivers(&self, space: ChannelSpace, channel: &[u8]) -> u64 {
+        let names = self.names.read();
+        let mut count = names.get(space, channel).map_or(0, Subscribers::len);
+        if space == ChannelSpace::Channels {
+            let budget = Steps::for_patterns(names.patterns.len());
+            let mut steps = budget;
+            names.patterns.visit_candidates(channel, &mut steps, |pattern, subscribers, steps| {
+                if steps.glob(pattern, channel, false) {
+                    count += subscribers.len();
+                }
+                true
+            });
+            self.charge_matching(budget.0 - steps.0);
+        }
+        count as u64
     }
 
     /// The number of clients of this process that subscribe to a name.

@@ -12,10 +12,12 @@ mod client;
 mod hub;
 mod index;
 mod questions;
+mod receivers;
 
 use std::{fmt::Debug, time::Duration};
 
 use bytes::Bytes;
+use meridian_command::wire::ChannelCounts;
 use meridian_proto::pubsub::Space as WireSpace;
 use meridian_topology::DatabaseId;
 use tokio::sync::oneshot;
@@ -24,6 +26,8 @@ pub use client::{HubClient, SubscriberCount};
 pub use hub::{Hub, HubRegistration, InFlightPublish};
 pub use index::{PatternIndex, spend, visit_prefixes};
 pub use questions::{InFlightQuery, ProcessDirectory, QueryHandler, QueryOutcome};
+pub(crate) use receivers::ReceiverInputs;
+pub use receivers::receivers_question;
 
 /// How long a publisher waits for the receiving processes to report their receiver counts.
 pub(crate) const RECEIPT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -101,6 +105,12 @@ pub trait Deliver: Send + Sync + Debug {
 
     /// How many subscribers a channel has; patterns do not count.
     fn census(&self, database: DatabaseId, space: ChannelSpace, channel: &[u8]) -> u64;
+
+    /// The number that [`Deliver::deliver`] would return for a message to a channel.
+    fn receivers(&self, database: DatabaseId, space: ChannelSpace, channel: &[u8]) -> u64;
+
+    /// The subscribers of each channel and pattern of a database. `None` if they do not fit.
+    fn subscriptions(&self, database: DatabaseId) -> Option<ChannelCounts>;
 
     /// All channels or patterns in a namespace that have subscribers in a database.
     fn names(&self, database: DatabaseId, space: ChannelSpace) -> Vec<Bytes>;

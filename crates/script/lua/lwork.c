@@ -9,6 +9,7 @@
 #include "lua.h"
 
 #include "ldo.h"
+#include "lopcodes.h"
 #include "lstate.h"
 
 
@@ -119,6 +120,16 @@ void luai_forgetcrowd (void) {
 
 int luai_isrunning (void) {
   return luai_work.running != NULL;
+}
+
+
+/* Whether the running C function's caller takes a result. After `return f()`, that is up to its own caller. */
+int luai_isresultused (lua_State *L) {
+  CallInfo *ci = L->ci;
+  while (ci->nresults == LUA_MULTRET && ci - 1 > L->base_ci && isLua(ci - 1) &&
+         GET_OPCODE((ci - 1)->savedpc[-1]) == OP_TAILCALL)
+    ci--;
+  return ci->nresults != 0;
 }
 
 

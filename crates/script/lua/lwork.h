@@ -84,6 +84,7 @@ unsigned long long luai_workdone (void);
 int luai_workover (void);
 void luai_forgetcrowd (void);
 int luai_isrunning (void);
+int luai_isresultused (lua_State *L);
 void luai_setserial (unsigned int serial);
 void luai_begincompile (unsigned long long stop);
 unsigned long long luai_endcompile (void);

@@ -29,6 +29,10 @@ use crate::{
     work,
 };
 
+unsafe extern "C" {
+    fn luai_isresultused(state: *mut ffi::lua_State) -> c_int;
+}
+
 /// The fixed cost of a call, in instructions. A call was measured at 1 to 2 µs, and an instruction at 10 ns.
 const CALL_INSTRUCTIONS: u64 = 150;
 /// The cost of converting an error to a table through the safe `mlua` API.
@@ -119,12 +123,12 @@ impl Gate {
     }
 
     /// Executes a command and charges for it. Returns true if it produced a reply; otherwise `failure` is set.
-    fn call(&self, words: Option<CallWords<'_>>) -> bool {
+    fn call(&self, words: Option<CallWords<'_>>, is_reply_used: bool) -> bool {
         let mut reply = self.reply.take();
         reply.clear();
         let mut work = CALL_INSTRUCTIONS;
         work::add_if_full_prices(words.as_ref().map_or(0, |words| words.len() * WORD_INSTRUCTIONS));
-        let executed = self.execute(words, &mut work, &mut reply);
+        let executed = self.execute(words, is_reply_used, &mut work, &mut reply);
         self.reply.set(reply);
         let failure = match (self.budget.charge(work), executed) {
             (Err(error), _) => CallFailure::Ended(error),
@@ -164,6 +168,7 @@ impl Gate {
     fn execute(
         &self,
         words: Option<CallWords<'_>>,
+        is_reply_used: bool,
         work: &mut u64,
         reply: &mut Vec<u8>,
     ) -> Result<(), Vec<u8>> {
@@ -180,7 +185,7 @@ impl Gate {
         if self.read_only.get() && (spec.is_write() || spec.flags.contains(Flags::MAY_REPLICATE)) {
             return Err(READ_ONLY.into());
         }
-        match self.ask(|host| host.execute(command, words, name, self.protocol.get(), reply)) {
+        match self.ask(|host| host.execute(command, words, name, self.protocol.get(), is_reply_used, reply)) {
             Ok(own) => {
                 *work = work.saturating_add(own).saturating_add(size(reply.len()));
                 Ok(())
@@ -261,7 +266,8 @@ impl Gate {
         let executed = panic::catch_unwind(AssertUnwindSafe(|| {
             // SAFETY: Lua keeps the strings alive while they are on its stack.
             let words = unsafe { (1..=ffi::lua_gettop(state)).map(|at| word_at(state, at)).collect() };
-            self.call(words)
+            // SAFETY: it only reads the frames of the running calls.
+            self.call(words, unsafe { luai_isresultused(state) } != 0)
         }));
         executed.unwrap_or_else(|payload| {
             self.failure.set(Some(CallFailure::Panicked(payload)));

@@ -27,7 +27,8 @@ pub trait ScriptHost {
     fn permit(&mut self, command: Command, words: &[&[u8]], name: usize, asked: bool) -> Result<(), Vec<u8>>;
 
     /// Executes a command and appends its reply, which may be an error reply, to `reply`. The caller has checked that
-    /// the command exists, has the right arity and is allowed in scripts. The first `name` words are its name.
+    /// the command exists, has the right arity and is allowed in scripts. The first `name` words are its name. Unless
+    /// `is_reply_used`, the script sees only whether the reply is an error.
     ///
     /// Returns the cost of the command's own work in Lua instructions, which must be equal on every replica. The
     /// caller already charges for the size of the words and of the reply.
@@ -40,6 +41,7 @@ pub trait ScriptHost {
         words: &[&[u8]],
         name: usize,
         protocol: Protocol,
+        is_reply_used: bool,
         reply: &mut Vec<u8>,
     ) -> Result<u64, Refused>;
 }

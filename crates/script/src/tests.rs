@@ -29,6 +29,7 @@ impl ScriptHost for Keys {
         words: &[&[u8]],
         _: usize,
         protocol: Protocol,
+        _: bool,
         reply: &mut Vec<u8>,
     ) -> Result<u64, Refused> {
         let mut reply = ReplyWriter::new(reply, protocol);
@@ -366,6 +367,7 @@ impl ScriptHost for Counts {
         words: &[&[u8]],
         _: usize,
         protocol: Protocol,
+        _: bool,
         reply: &mut Vec<u8>,
     ) -> Result<u64, Refused> {
         self.0.push(words.len());

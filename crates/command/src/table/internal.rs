@@ -134,8 +134,8 @@ pub(super) const TX_FETCH: Row = Row::read("TX-FETCH", Server, AtLeast(3))
     .since(Feature::Transactions)
     .doc("7.0.0", "Returns locked keys.", "O(N) for the size of the values");
 
-/// Runs a program on copies of its keys, and returns its reply and its writes: `head selection fetched record`.
-pub(super) const TX_RUN: Row = Row::read("TX-RUN", Server, Exactly(5))
+/// Runs a program on copies of its keys, and returns its reply and its writes: `head selection fetched record [receivers]`.
+pub(super) const TX_RUN: Row = Row::read("TX-RUN", Server, AtLeast(5))
     .flags(Flags::INTERNAL)
     .since(Feature::Transactions)
     .doc("7.0.0", "Runs a command on copies of keys.", "That of the command");
@@ -149,6 +149,9 @@ pub(super) const TX_ANSWER: Row = Row::internal("TX-ANSWER", Exactly(2)).since(F
 
 /// Publishes a program's message: `is-shard channel message`.
 pub(super) const TX_PUBLISH: Row = Row::internal("TX-PUBLISH", Exactly(4)).since(Feature::Transactions);
+
+/// Gives the later scripts of its section the replies to `PUBLISH`: `counts`, the encoded `ReceiverCounts`.
+pub(super) const RECEIVERS: Row = Row::internal("RECEIVERS", Exactly(2)).since(Feature::ScriptReceivers);
 
 /// Blocks until one of the keys has an element, and takes nothing: `condition key…`.
 pub(super) const TX_WAIT: Row =

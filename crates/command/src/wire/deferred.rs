@@ -3,6 +3,8 @@
 //! A shard defers the rest of a batch when the budget of a log entry or read batch is used up. Clients never see this
 //! reply.
 
+use super::{ChannelCounts, Replies};
+
 /// The reply with its length prefix (u32, little endian). No other reply consists of this single byte.
 const DEFERRED: [u8; 5] = [1, 0, 0, 0, 5];
 
@@ -11,6 +13,10 @@ const STRAYS: [u8; 5] = [1, 0, 0, 0, 6];
 
 /// Like [`DEFERRED`], for a command that has met the lock of a transaction.
 const LOCKED: [u8; 5] = [1, 0, 0, 0, 7];
+
+/// Begins the reply of a script that needs the numbers of receivers. Their channels follow, and then the bytes of
+/// [`DEFERRED`].
+const UNCOUNTED: u8 = 16;
 
 /// The reason why a command was deferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +27,8 @@ pub enum Reason {
     Strays,
     /// It has met a lock.
     Locked,
+    /// It uses the reply of `PUBLISH` for [channels](uncounted) whose receivers were not counted.
+    Uncounted,
 }
 
 const MARKS: [([u8; 5], Reason); 3] =
@@ -34,6 +42,16 @@ pub fn put_locked(replies: &mut Vec<u8>) {
 /// Appends the reply of a command that the proxy must run as a transaction over several shards.
 pub fn put_stray(replies: &mut Vec<u8>) {
     replies.extend(STRAYS);
+}
+
+/// Appends the reply of a command that the proxy must send again with the receivers of these channels.
+pub fn put_uncounted(replies: &mut Vec<u8>, channels: &ChannelCounts) {
+    Replies::put(replies, &[&[UNCOUNTED][..], &channels.encode(), &DEFERRED].concat());
+}
+
+/// The channels of the first reply, if [`put_uncounted`] has written it.
+pub fn uncounted(replies: &[u8]) -> Option<ChannelCounts> {
+    ChannelCounts::decode(Replies::new(replies).next()?.strip_prefix(&[UNCOUNTED])?.strip_suffix(&DEFERRED)?)
 }
 
 /// Appends the replies of `count` deferred commands.
@@ -65,7 +83,11 @@ pub fn find(replies: &[u8]) -> Option<Executed> {
         if let Some((_, reason)) = MARKS.into_iter().find(|(mark, _)| rest.starts_with(mark)) {
             return Some(Executed { reason, ..executed });
         }
-        executed.bytes += 4 + super::Replies::new(rest).next()?.len();
+        let reply = Replies::new(rest).next()?;
+        if reply.first() == Some(&UNCOUNTED) {
+            return Some(Executed { reason: Reason::Uncounted, ..executed });
+        }
+        executed.bytes += 4 + reply.len();
         executed.count += 1;
     }
 }
@@ -83,5 +105,9 @@ mod tests {
         assert_eq!(find(&replies), Some(Executed { count: 1, bytes: 9, reason: Reason::Budget }));
         put_stray(&mut stray);
         assert_eq!(find(&stray), Some(Executed { count: 1, bytes: 9, reason: Reason::Strays }));
+        stray.truncate(9);
+        put_uncounted(&mut stray, &ChannelCounts::default());
+        assert_eq!(find(&stray), Some(Executed { count: 1, bytes: 9, reason: Reason::Uncounted }));
+        assert_eq!((uncounted(&stray), uncounted(&stray[9..])), (None, Some(ChannelCounts::default())));
     }
 }

@@ -119,6 +119,8 @@ pub enum ParticipantReply<'a> {
     Data(&'a [u8]),
     /// `TX-RUN` has used the keys of this encoded [`KeySelection`](super::KeySelection), which it was not given.
     Missing(&'a [u8]),
+    /// `TX-RUN` needs the receivers of these encoded [`ChannelCounts`](super::ChannelCounts).
+    Uncounted(&'a [u8]),
 }
 
 pub(super) fn put(out: &mut Vec<u8>, numbers: impl IntoIterator<Item = u64>) {
@@ -281,6 +283,10 @@ impl<'a> ParticipantReply<'a> {
                 out.extend_from_slice(bytes);
                 10
             }
+            ParticipantReply::Uncounted(bytes) => {
+                out.extend_from_slice(bytes);
+                12
+            }
             ParticipantReply::Missing(bytes) => {
                 out.extend_from_slice(bytes);
                 11
@@ -310,6 +316,7 @@ impl<'a> ParticipantReply<'a> {
             9 => ParticipantReply::List(take_all(rest, TransactionId::take)?),
             10 => ParticipantReply::Data(rest),
             11 => ParticipantReply::Missing(rest),
+            12 => ParticipantReply::Uncounted(rest),
             _ => return None,
         })
     }
@@ -357,6 +364,7 @@ mod tests {
             ParticipantReply::List(vec![ID]),
             ParticipantReply::Data(b"data"),
             ParticipantReply::Missing(b"keys"),
+            ParticipantReply::Uncounted(b"channels"),
         ] {
             assert_eq!(ParticipantReply::decode(&reply.encode()), Some(reply.clone()));
         }

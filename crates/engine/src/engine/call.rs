@@ -91,6 +91,7 @@ fn handle(
     writer.select(call.head.db_index);
     writer.leave_untouched(untouched(call));
     writer.want_trial(call.manner.is_trial);
+    writer.may_ask_for_receivers(call.manner.counts_receivers);
     // Older versions have no lenient mode, and must get the same results from entries of older formats.
     reply.set_lenient(call.manner.lenient && writer.format().has(Feature::Lenience));
     reply.set_format(writer.format());

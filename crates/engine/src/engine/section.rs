@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use meridian_command::{
-    ReplyError,
+    EngineCommand, ReplyError,
     wire::{self, Record as Call, Records, Unreadable, deferred},
 };
 use meridian_topology::{DatabaseId, Feature, Format};
@@ -19,7 +19,7 @@ use crate::{
         throttle::{Pause, passes, passes_rest},
     },
     entry::{CorruptEntry, SectionHead, format_byte},
-    family::transactions::exec,
+    family::{scripting, transactions::exec},
     fence,
     key_watch::Origin,
     keyspace::{Database, KeyLocation, StoreContext, Writer},
@@ -177,8 +177,7 @@ impl Engine {
         replies: &mut Vec<u8>,
         late: &mut Vec<LateReply>,
     ) -> Result<(), CorruptEntry> {
-        let id = head.database.0;
-        let format = run.format;
+        let (id, format) = (head.database.0, run.format);
         let shared = &mut self.store.shared;
         let database = self.store.databases.entry(id).or_insert_with(|| Database::new(id));
         database.storage.log(commands.len());
@@ -189,11 +188,10 @@ impl Engine {
         let mut defers = shared.throttle.holds_back(head) && may_defer;
         let pause = shared.throttle.pause_of(id);
         let account = &mut run.databases[account];
-        let mut reply_bytes = 0;
         let mut writer = Writer::new(database, shared, &run.random, &run.meter, self.time_ms);
         let elsewhere = redirect::target(format, head, writer.home(), commands).filter(|_| !defers);
         let mut observed = trace::begin(self.observer.as_deref(), &run.meter, head.database, true);
-        let mut count = 0_u32;
+        let (mut count, mut reply_bytes) = (0_u32, 0);
         for call in Records::new(commands) {
             let call = call.map_err(|error| corrupt(format, error))?;
             count += 1;
@@ -215,6 +213,9 @@ impl Engine {
             let has_locks = writer.locks().is_some();
             if let Some(place) = elsewhere {
                 redirect::put(place, replies);
+            } else if call.head.command == EngineCommand::Receivers {
+                give_receivers(&mut writer, call, replies);
+                continue;
             } else if let Some(error) = refusal(&mut writer, token, call) {
                 framed(&run.meter, call, replies, |_| Err(error));
             } else if !(has_locks && writer.meets_lock(call)) {
@@ -265,6 +266,15 @@ fn expect_key_of<'w, 'k: 'w>(
     }
 }
 
+/// Executes `RECEIVERS`. It is an input of the commands behind it, so it passes fences, and ends neither their claim nor their
+/// budget.
+#[cold]
+fn give_receivers(writer: &mut Writer<'_>, call: &Call<'_>, replies: &mut Vec<u8>) {
+    let meter = writer.meter();
+    framed(meter, call, replies, |reply| scripting::run::receivers(writer, call.args(), reply));
+    meter.take();
+}
+
 /// Gives the next command of an entry random numbers of its own.
 #[inline]
 fn begin_random(format: Format, random: &Random, seed: u64, position: &mut u64) {
@@ -274,7 +284,7 @@ fn begin_random(format: Format, random: &Random, seed: u64, position: &mut u64) 
     }
 }
 
-/// Ends a command of a database that has locks. If it has met one or strays, replaces its reply, which begins at `start`, with a
+/// Ends a command of a database that has locks. If it [must wait](LockWait), replaces its reply, which begins at `start`, with a
 /// deferral. A sender without a lane cannot wait, and gets an error. Returns whether the command is deferred.
 #[cold]
 fn defers_for_lock(writer: &mut Writer<'_>, head: &SectionHead, replies: &mut Vec<u8>, start: usize) -> bool {
@@ -283,7 +293,11 @@ fn defers_for_lock(writer: &mut Writer<'_>, head: &SectionHead, replies: &mut Ve
     let client = (head.lane != 0).then_some(Claimant::Lane(session, head.lane));
     let Some(wait) = writer.settle_claim(client) else { return false };
     match (wait, client) {
-        (LockWait::Strays, None) => {}
+        (LockWait::Strays | LockWait::Uncounted(_), None) => {}
+        (LockWait::Uncounted(channels), Some(_)) => {
+            replies.truncate(start);
+            deferred::put_uncounted(replies, &channels);
+        }
         (LockWait::Strays, Some(_)) => {
             replies.truncate(start);
             deferred::put_stray(replies);

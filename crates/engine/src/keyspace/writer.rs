@@ -9,6 +9,7 @@ mod changes;
 mod follow;
 mod key_watch;
 mod locks;
+mod receivers;
 mod replacing;
 mod slot_move;
 mod trial;
@@ -81,6 +82,9 @@ pub(crate) struct Writer<'a> {
     report: ScriptReport,
     /// The record of the current command asks for a trial, which has not begun.
     wants_trial: bool,
+    /// The proxy of the current command counts the receivers of a script's messages.
+    may_ask_for_receivers: bool,
+    receivers: Option<Box<receivers::ScriptReceivers>>,
     /// A key whose location is already known, see [`Writer::expect_key`].
     expected: Option<(&'a [u8], KeyLocation)>,
 }
@@ -108,6 +112,8 @@ impl<'a> Writer<'a> {
             uses: Uses::default(),
             report: ScriptReport::default(),
             wants_trial: false,
+            may_ask_for_receivers: false,
+            receivers: None,
             expected: None,
         }
     }

@@ -24,6 +24,7 @@ mod lenient;
 mod locks;
 mod old_prices;
 mod properties;
+mod receivers;
 mod scan;
 mod script_budgets;
 mod scripts;

@@ -13,7 +13,7 @@ use meridian_proto::pubsub::{
 };
 use meridian_router::{
     limits::MESSAGE_BYTES,
-    pubsub::{ChannelSpace, Hub, HubRegistration, Message},
+    pubsub::{ChannelSpace, Hub, HubRegistration, Message, receivers_question},
 };
 use meridian_topology::DatabaseId;
 use tonic::{Request, Response, Status, Streaming};
@@ -43,6 +43,11 @@ impl PubSubService for PubSubHandler {
         if message.space() == WireSpace::Processes {
             let asking = self.hub.ask(&message.channel, &message.payload);
             return Ok(Response::new(asking.answer().await.into()));
+        }
+        if let Some(question) = receivers_question(&message) {
+            let answer =
+                self.hub.count_receivers(DatabaseId(message.database), &question).await.encode().into();
+            return Ok(Response::new(PublishResponse { answer, ..PublishResponse::default() }));
         }
         let mut pending = Vec::new();
         for message in [message].into_iter().chain(later) {

@@ -22,13 +22,16 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tonic::Streaming;
 
-use super::{ChannelSpace, Deliver, Hub, InFlightPublish, Message, QueryHandler, RECEIPT_TIMEOUT, Receivers};
+use super::{
+    ChannelSpace, Deliver, Hub, InFlightPublish, Message, QueryHandler, RECEIPT_TIMEOUT, Receivers,
+    receivers::{count_here, receivers_question},
+};
 use crate::{Router, limits::MESSAGE_BYTES};
 
 /// The longest time that a subscriber waits for the nodes to confirm its subscription.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// A task that publishes many messages yields after this long.
-const PUBLISH_SLICE: Duration = Duration::from_millis(1);
+pub(super) const PUBLISH_SLICE: Duration = Duration::from_millis(1);
 /// How long a stream may take to open.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 /// Initial and maximum backoff before a stream is reopened.
@@ -293,6 +296,14 @@ impl HubClient {
             }
             let Some(space) = ChannelSpace::of_wire(message.space()) else { continue };
             let database = DatabaseId(message.database);
+            if let Some(question) = receivers_question(&message) {
+                let (here, sender, ticket) = (Arc::clone(&self.here), sender.clone(), message.ticket);
+                tokio::spawn(async move {
+                    let answer = count_here(here, database, &question).await.encode().into();
+                    send_receipts(&sender, vec![Receipt { ticket, count: 0, answer }]);
+                });
+                continue;
+            }
             let count = if message.census {
                 Receivers::Counted(self.here.census(database, space, &message.channel))
             } else {

@@ -10,7 +10,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use meridian_command::Steps;
+use meridian_command::{
+    Steps,
+    wire::{ChannelCounts, ReceiverCounts},
+};
 use meridian_proto::pubsub::{
     Interest, Interests, Message as WireMessage, Messages, Receipt, Space as WireSpace,
 };
@@ -20,7 +23,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{
     ChannelSpace, Deliver, InFlightQuery, Message, PatternIndex, QueryHandler, RECEIPT_TIMEOUT, Receivers,
-    spend,
+    receivers, spend,
 };
 
 /// The most bytes of one database's unsent messages for one process. Beyond it, a tenant's messages are discarded, so that
@@ -169,6 +172,42 @@ impl Hub {
         drop(clients);
         let here = Receivers::Counted(self.here().map_or(0, |here| here.census(database, space, channel)));
         InFlightPublish { here, receipts }
+    }
+
+    /// Answers a question about the receivers of a script's channels, for all processes. It waits for them like a message.
+    pub async fn count_receivers(&self, database: DatabaseId, question: &ReceiverCounts) -> ReceiverCounts {
+        let mut sum = question.clone();
+        let mut ids = BTreeSet::new();
+        if question.all.is_some() {
+            match self.clients.lock().wanted.get(&database) {
+                Some(names) if names.len() > ChannelCounts::NAMES_MAX => sum.all = None,
+                names => ids.extend(names.into_iter().flat_map(ChannelIndex::processes)),
+            }
+        }
+        receivers::for_each_channel(question, |space, channel| {
+            let channel = Bytes::copy_from_slice(channel);
+            ids.extend(self.clients.lock().wanting(&Message {
+                database,
+                space,
+                channel,
+                payload: Bytes::new(),
+            }));
+        })
+        .await;
+        let message = receivers::wire(database, &sum);
+        let queries: Vec<_> = {
+            let clients = self.clients.lock();
+            let outlets = ids.iter().filter_map(|id| clients.all.get(id));
+            let outlets = outlets.filter(|outlet| !outlet.discards(database));
+            outlets.filter_map(|outlet| self.send_counted(outlet, message.clone())).collect()
+        };
+        if let Some(here) = self.here() {
+            let own = receivers::count_here(here, database, &sum).await;
+            sum.add(&own);
+        }
+        let receipts = await_receipts(queries).await;
+        receipts.iter().filter_map(|one| ReceiverCounts::decode(&one.answer)).for_each(|one| sum.add(&one));
+        sum
     }
 
     /// All channels or patterns in a namespace that have subscribers in a database.
@@ -332,6 +371,12 @@ impl ChannelIndex {
         self.channels.len() + self.patterns.len() + self.shard_channels.len()
     }
 
+    /// The processes with any subscription, with repetitions.
+    fn processes(&self) -> impl Iterator<Item = u64> {
+        let by_name = self.channels.values().chain(self.shard_channels.values()).flatten();
+        by_name.chain(self.pattern_counts.keys()).copied()
+    }
+
     fn wanting(&self, message: &Message) -> BTreeSet<u64> {
         let mut ids = self.of(message.space).get(&message.channel).cloned().unwrap_or_default();
         if message.space == ChannelSpace::Channels {
@@ -466,23 +511,28 @@ impl InFlightPublish {
         }
     }
 
-    /// Waits for the count. A process that misses the deadline counts as 0, and later calls do not wait for it until
-    /// it responds again.
+    /// Waits for the count. A process that misses the deadline counts as 0.
     pub async fn count(self) -> u64 {
-        let mut count = self.here.count().await;
-        let deadline = meridian_rt::clock::Instant::now() + RECEIPT_TIMEOUT;
-        for CountQuery { to, answer } in self.receipts {
-            let patient = !to.silent.load(Ordering::Relaxed);
-            let until = if patient { deadline } else { meridian_rt::clock::Instant::now() };
-            match tokio::time::timeout_at(until, answer).await {
-                Ok(Ok(receipt)) => count += receipt.count,
-                // The process has disconnected, and its subscribers with it.
-                Ok(Err(_)) => {}
-                Err(_) => to.silent.store(true, Ordering::Relaxed),
-            }
-        }
-        count
+        let here = self.here.count().await;
+        here + await_receipts(self.receipts).await.iter().map(|receipt| receipt.count).sum::<u64>()
     }
+}
+
+/// The receipts that arrive in time. Later calls do not wait for a process that has missed the deadline until it responds again.
+async fn await_receipts(queries: Vec<CountQuery>) -> Vec<Receipt> {
+    let mut receipts = Vec::new();
+    let deadline = meridian_rt::clock::Instant::now() + RECEIPT_TIMEOUT;
+    for CountQuery { to, answer } in queries {
+        let patient = !to.silent.load(Ordering::Relaxed);
+        let until = if patient { deadline } else { meridian_rt::clock::Instant::now() };
+        match tokio::time::timeout_at(until, answer).await {
+            Ok(Ok(receipt)) => receipts.push(receipt),
+            // The process has disconnected, and its subscribers with it.
+            Ok(Err(_)) => {}
+            Err(_) => to.silent.store(true, Ordering::Relaxed),
+        }
+    }
+    receipts
 }
 
 /// The hub's end of the connection with one process. Dropping it removes the process's subscriptions.

@@ -10,6 +10,8 @@ use meridian_command::{
     wire::{self, KeySelection, Record},
 };
 
+use crate::pubsub::ReceiverInputs;
+
 /// After this many runs, the large values are copied after all.
 const RUNS_WITH_REMOTE_KEYS_MAX: u32 = 32;
 /// After finding further keys this often, or more keys than this, a program locks the whole database. It then meets no more
@@ -20,6 +22,7 @@ const KEY_LOCKS_MAX: usize = 10_000;
 #[derive(Debug, Default)]
 pub(super) struct ProgramInputs {
     pub(super) selection: KeySelection,
+    pub(super) receivers: ReceiverInputs,
     /// The runs of this attempt that have lacked anything, and those that have lacked keys.
     runs: u32,
     discoveries: u32,
@@ -44,6 +47,7 @@ impl ProgramInputs {
         self.selection.keys.extend(keys.into_iter().filter(|key| !key.is_empty()).map(<[u8]>::to_vec));
         self.selection.is_whole |= self.selection.keys.len() > KEY_LOCKS_MAX;
         (self.runs, self.discoveries) = (0, 0);
+        self.receivers.begin_command();
     }
 
     /// Adds the inputs that a run has lacked. Returns whether they need further locks.

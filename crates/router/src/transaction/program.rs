@@ -11,8 +11,8 @@ use futures_util::future::try_join_all;
 use meridian_command::{
     EngineCommand, ReplyError,
     wire::{
-        self, CopyAllowance, Head, KeySelection, ParticipantReply, PrepareKind, ProgramResult, ProgramWrites,
-        Record, Records, Replies, RunHead,
+        self, ChannelCounts, CopyAllowance, Head, KeySelection, ParticipantReply, PrepareKind, ProgramResult,
+        ProgramWrites, Record, Records, Replies, RunHead,
     },
 };
 use meridian_resp::elements;
@@ -51,6 +51,8 @@ pub fn home_link(table: &RoutingTable, database: DatabaseId, call: &Record<'_>) 
 enum Answer {
     Data(Vec<u8>),
     Missing(KeySelection),
+    /// The run needs the receivers of these channels.
+    Uncounted(ChannelCounts),
     /// The keys exceed the shard's allowance.
     TooLarge,
     LocksLost,
@@ -146,6 +148,10 @@ impl Coordinator<'_> {
                     return Ok(ProgramResult::decode(&result).ok_or(ReplyError::INTERNAL_MALFORMED)?);
                 }
                 Ok(Answer::Missing(missing)) => self.inputs.add(missing),
+                Ok(Answer::Uncounted(channels)) => {
+                    self.inputs.receivers.count(self.router, self.database, channels).await?;
+                    false
+                }
                 Ok(Answer::LocksLost | Answer::TooLarge) => return Err(self.was_too_slow()),
                 Err(_) if self.inputs.stop_prefetching() => false,
                 Err(error) => return Err(error.into()),
@@ -193,7 +199,9 @@ impl Coordinator<'_> {
         self.track_reads(call, selection, head.home);
         let _turn = self.router.turns.take(self.database, Vec::new(), RUNS_AT_ONCE_MAX).await;
         let Some(fetched) = self.fetch(by_shard, head).await? else { return Ok(Answer::LocksLost) };
-        let args = [&head.encode()[..], &selection.encode(), &fetched, call.bytes];
+        let (head, selection) = (head.encode(), selection.encode());
+        let mut args = vec![&head[..], &selection, &fetched, call.bytes];
+        args.extend(self.inputs.receivers.encoded());
         self.ask(home, record(internal(EngineCommand::TxRun), &args)).await
     }
 
@@ -285,7 +293,7 @@ impl Coordinator<'_> {
             match answer {
                 Answer::Data(records) => fetched.extend(records),
                 Answer::TooLarge => large.push(own),
-                Answer::Missing(_) | Answer::LocksLost => return Ok(None),
+                Answer::Missing(_) | Answer::Uncounted(_) | Answer::LocksLost => return Ok(None),
             }
         }
         for own in large {
@@ -303,6 +311,9 @@ impl Coordinator<'_> {
             Some(ParticipantReply::Data(data)) => Ok(Answer::Data(data.to_vec())),
             Some(ParticipantReply::Missing(keys)) => {
                 KeySelection::decode(keys).map(Answer::Missing).ok_or(ReplyError::INTERNAL_MALFORMED)
+            }
+            Some(ParticipantReply::Uncounted(channels)) => {
+                ChannelCounts::decode(channels).map(Answer::Uncounted).ok_or(ReplyError::INTERNAL_MALFORMED)
             }
             Some(ParticipantReply::Busy) => Ok(Answer::TooLarge),
             Some(_) => Ok(Answer::LocksLost),

@@ -124,6 +124,7 @@ impl ScriptHost for ShardHost<'_, '_> {
         words: &[&[u8]],
         name: usize,
         protocol: Protocol,
+        is_reply_used: bool,
         reply: &mut Vec<u8>,
     ) -> Result<u64, Refused> {
         if let ExecutionTarget::Log(writer) = &self.place
@@ -174,7 +175,8 @@ impl ScriptHost for ShardHost<'_, '_> {
                 }
                 let mut writer =
                     ReplyWriter::bounded(reply, protocol, cost::room(meter, EngineCommand::Eval));
-                let answered = self.proxy(command, args, &mut writer).ok_or(Refused::NotFromScripts)?;
+                let answered =
+                    self.proxy(command, args, is_reply_used, &mut writer).ok_or(Refused::NotFromScripts)?;
                 writer.end(start, answered);
             }
         }
@@ -483,6 +485,7 @@ impl<'k> ShardHost<'_, 'k> {
         &mut self,
         command: ProxyCommand,
         args: Args<'_>,
+        is_reply_used: bool,
         reply: &mut ReplyWriter<'_>,
     ) -> Option<Result<(), ReplyError>> {
         use ProxyCommand as C;
@@ -511,8 +514,8 @@ impl<'k> ShardHost<'_, 'k> {
                 Ok(())
             }
             C::Select => self.select(&args[0]).map(|()| reply.ok()),
-            C::Publish => self.publish(false, args, reply),
-            C::Spublish => self.publish(true, args, reply),
+            C::Publish => self.publish(false, args, is_reply_used, reply),
+            C::Spublish => self.publish(true, args, is_reply_used, reply),
             // A script cannot block, and no other replica has its writes before it ends, so the count is 0.
             C::Wait => Wait::of(&args).map(|_| reply.integer(0)),
             C::Waitaof => Wait::on_disk(&args).map(|_| {
@@ -553,12 +556,12 @@ impl<'k> ShardHost<'_, 'k> {
         }
     }
 
-    /// Queues a PUBLISH or SPUBLISH message, which the replica that proposed the entry sends after applying it. The
-    /// number of receivers is known only then and differs between replicas, so the script gets 0.
+    /// Queues a PUBLISH or SPUBLISH message, which the replica that proposed the entry sends after applying it.
     fn publish(
         &mut self,
         shard: bool,
         args: Args<'_>,
+        is_reply_used: bool,
         reply: &mut ReplyWriter<'_>,
     ) -> Result<(), ReplyError> {
         let ExecutionTarget::Log(writer) = &mut self.place else { return Err(ReplyError::SCRIPT_RO_WRITES) };
@@ -566,8 +569,9 @@ impl<'k> ShardHost<'_, 'k> {
         if writer.meter().is_metering() {
             writer.meter().note(tally::copying(args[0].len() + args[1].len()) as u64);
         }
+        let receivers = if is_reply_used { writer.receivers_of(shard, &args[0])? } else { 0 };
         writer.publish_for_script(shard, &args[0], &args[1]);
-        reply.integer(0);
+        reply.integer(receivers.cast_signed());
         Ok(())
     }
 

@@ -6,6 +6,7 @@ use meridian_command::{
     Args, ReplyError, ReplyWriter, Stop,
     acl::{Grant, ScriptReport},
     number::parse_i64,
+    wire::ReceiverCounts,
 };
 use meridian_script::{
     Call, Program, RunOptions, ScriptFlags, call_function, eval as run_script, last_run_limit, last_run_work,
@@ -164,6 +165,13 @@ fn admitted(flags: ScriptFlags, only_reads: bool) -> Result<bool, ReplyError> {
 /// first write.
 fn admitted_function(flags: ScriptFlags, only_reads: bool, lenient: bool) -> Result<bool, ReplyError> {
     if lenient && only_reads { Ok(true) } else { admitted(flags, only_reads) }
+}
+
+/// `RECEIVERS counts`.
+pub(crate) fn receivers(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
+    writer.give_receivers(ReceiverCounts::decode(&args[0]).ok_or(ReplyError::INTERNAL_MALFORMED)?);
+    reply.ok();
+    Ok(())
 }
 
 pub(crate) fn eval(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {

@@ -150,7 +150,7 @@ fn try_with_scripts(
     let called = writer.transactions().called.take().unwrap_or_default();
     // The prepare must not wait for the locks of a call: their holder may be older, and wait for this transaction elsewhere.
     let redo = match (writer.transactions().wait.take(), tried?) {
-        (Some(LockWait::Strays), _) => {
+        (Some(LockWait::Strays | LockWait::Uncounted(_)), _) => {
             return Ok(Err(TrialEnd::Stopped(ReplyError::TRANSACTION_OVER_SHARDS)));
         }
         (Some(_), _) => return Ok(Err(TrialEnd::Locked)),

@@ -8,8 +8,8 @@ use std::{collections::BTreeSet, mem};
 use meridian_command::{
     Args, EngineCommand, ReplyError, ReplyWriter, Route,
     wire::{
-        CopyAllowance, KeySelection, Once, ParticipantReply, ProgramResult, Record as Call, Records, RunHead,
-        without_key,
+        ChannelCounts, CopyAllowance, KeySelection, Once, ParticipantReply, ProgramResult, ReceiverCounts,
+        Record as Call, Records, RunHead, without_key,
     },
 };
 use meridian_topology::{Slot, slot_of};
@@ -30,7 +30,7 @@ use crate::{
     local::Local,
     random::Random,
     snapshot::{Input, decode_record, encode_record, put_bytes},
-    transaction::{ProgramBatch, ProgramKeys, has_match, missing, select},
+    transaction::{LockWait, ProgramBatch, ProgramKeys, has_match, missing, select},
     trial::{REDO_WORK, Redo},
     value::CopyPrice,
 };
@@ -196,17 +196,18 @@ fn selected<'a>(
     Ok(found)
 }
 
-/// `TX-RUN head selection fetched record`: runs the record on this shard's selected keys and on the `fetched` ones.
+/// `TX-RUN head selection fetched record [receivers]`: runs the record on this shard's selected keys and the `fetched` ones.
 pub(crate) fn run(_: Local, reader: &Reader<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     let head = RunHead::decode(&args[0]).ok_or(MALFORMED)?;
     let given = KeySelection::decode(&args[1]).ok_or(MALFORMED)?;
     let call = Records::new(&args[3]).next().and_then(Result::ok).ok_or(MALFORMED)?;
+    let receivers = args.get(4).map(|counts| ReceiverCounts::decode(counts).ok_or(MALFORMED)).transpose()?;
     if !reader.has_locks_of(head.id) {
         return answer(reply, &ParticipantReply::Aborted);
     }
     let is_script = call.has_script() || without_key(call.clone()).head.command == EngineCommand::ExecuteAll;
     within_budget(reader.meter(), is_script && !head.is_batch, || {
-        run_on(reader, &head, (&given, &args[2]), &call, reply)
+        run_on(reader, &head, (&given, &args[2]), receivers, &call, reply)
     })
 }
 
@@ -214,6 +215,7 @@ fn run_on(
     reader: &Reader<'_>,
     head: &RunHead,
     (given, fetched): (&KeySelection, &[u8]),
+    receivers: Option<ReceiverCounts>,
     call: &Call<'_>,
     reply: &mut ReplyWriter<'_>,
 ) -> Outcome {
@@ -251,28 +253,39 @@ fn run_on(
     }
     let batch = head.is_batch.then_some(batch);
     let keys = ProgramKeys::new(given.clone(), batch, head.scans_ranges.then_some(scanned));
-    match execute(reader, (&mut scratch, remote_keys), keys, head, given, call)? {
-        Ok(result) => answer(reply, &ParticipantReply::Data(&result.encode())),
-        Err(missing) => answer(reply, &ParticipantReply::Missing(&missing.encode())),
+    match execute(reader, (&mut scratch, remote_keys), (keys, receivers), head, given, call)? {
+        RunEnd::Done(result) => answer(reply, &ParticipantReply::Data(&result.encode())),
+        RunEnd::Missing(missing) => answer(reply, &ParticipantReply::Missing(&missing.encode())),
+        RunEnd::Uncounted(channels) => answer(reply, &ParticipantReply::Uncounted(&channels.encode())),
     }
 }
 
-/// Executes a program as a trial. The inner error has the keys and the replies that it lacks.
+/// The result of a run, or the inputs that it lacks.
+enum RunEnd {
+    Done(ProgramResult),
+    /// Keys, and the replies of remote ones.
+    Missing(KeySelection),
+    /// The receivers of these channels.
+    Uncounted(Box<ChannelCounts>),
+}
+
+/// Executes a program as a trial.
 ///
 /// # Errors
 /// Fails if the database's fence or its full memory refuses it, or its writes exceed the budget.
 fn execute(
     reader: &Reader<'_>,
     (scratch, remote_keys): (&mut ScratchStore, RemoteKeys),
-    keys: ProgramKeys,
+    (keys, receivers): (ProgramKeys, Option<ReceiverCounts>),
     head: &RunHead,
     given: &KeySelection,
     call: &Call<'_>,
-) -> Result<Result<ProgramResult, KeySelection>, ReplyError> {
+) -> Result<RunEnd, ReplyError> {
     // A run that is repeated must draw the same keys.
     let random = Random::new(head.id.number);
     let mut writer = scratch.writer(&random, reader.meter(), head.time_ms);
     writer.set_fill(head.fill);
+    receivers.into_iter().for_each(|counts| writer.give_receivers(counts));
     let full = || refuses(&writer, call).then_some(ReplyError::OUT_OF_MEMORY);
     if let Some(error) = fence::refusal(writer.fence(), None, call).or_else(full) {
         return Err(error);
@@ -291,7 +304,10 @@ fn execute(
         remote_keys.finish(&mut used);
     }
     if let Some(missing) = missing(given, used) {
-        return Ok(Err(missing));
+        return Ok(RunEnd::Missing(missing));
+    }
+    if let Some(LockWait::Uncounted(channels)) = writer.transactions().wait.take() {
+        return Ok(RunEnd::Uncounted(channels));
     }
     // After a refusal, the reply has its error, and the report of the stop must reach the proxy too.
     let redo = if reader.meter().refusal().is_some() { Redo::default() } else { redo? };
@@ -315,5 +331,5 @@ fn execute(
     }
     let (writes, misses) = splitter.finish();
     reader.note(misses);
-    Ok(Ok(ProgramResult { reply, writes }))
+    Ok(RunEnd::Done(ProgramResult { reply, writes }))
 }

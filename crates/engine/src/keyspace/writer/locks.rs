@@ -120,7 +120,7 @@ impl Writer<'_> {
         self.shared.transactions.remote.is_some()
     }
 
-    /// Whether the current command has met a lock or strays. It must then leave no trace, because it is sent again.
+    /// Whether the current command is [deferred](LockWait). It must then leave no trace, because it is sent again.
     #[inline]
     pub(crate) fn waits_for_lock(&self) -> bool {
         self.shared.transactions.wait.is_some()
@@ -139,7 +139,7 @@ impl Writer<'_> {
             (Some(_), Some(LockWait::Prepare(wanted, id))) => {
                 locks.claim(Claimant::Transaction(*id), wanted, self.time_ms);
             }
-            (Some(client), Some(LockWait::Strays) | None) => locks.end_claim(client),
+            (Some(client), Some(LockWait::Strays | LockWait::Uncounted(_)) | None) => locks.end_claim(client),
             (None, _) => {}
         }
         wait

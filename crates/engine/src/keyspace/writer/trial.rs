@@ -147,7 +147,7 @@ impl Writer<'_> {
     /// # Errors
     /// Returns the reason for which the trial has stopped.
     pub(crate) fn end_trial(&mut self) -> Result<Redo, ReplyError> {
-        let stop = self.trial_stop();
+        let stop = self.stop_if_guessed().or_else(|| self.trial_stop());
         let Some(trial) = self.shared.trial.take() else { return Ok(Redo::default()) };
         let Trial { undo, mut redo, mut real, scripts, loaded, changes, .. } = *trial;
         redo.note_effects(self.shared.effects.take());
@@ -224,8 +224,11 @@ impl Writer<'_> {
     #[inline]
     pub(crate) fn end_call(&mut self, head: Head, is_lenient: bool, args: Args<'_>, reply: &[u8]) {
         if let Some(trial) = &mut self.shared.trial {
-            let manner =
-                ExecutionMode { untouched: self.uses.untouched, lenient: is_lenient, is_trial: false };
+            let manner = ExecutionMode {
+                untouched: self.uses.untouched,
+                lenient: is_lenient,
+                ..ExecutionMode::default()
+            };
             trial.redo.note_effects(self.shared.effects.take());
             if trial.redo.end_call(head, manner, args, reply) {
                 let own = self.meter.work().saturating_sub(trial.work);

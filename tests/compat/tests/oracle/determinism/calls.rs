@@ -26,6 +26,8 @@ pub(crate) const BODIES: &[&str] = &[
     "return redis.pcall('command', 'count')",
     "for _ in ('ab '):rep(40):gfind('[ab]+') do pcall(string.find, 'aacb', 'a*b%') redis.acl_check_cmd('get', 0.5) end \
      pcall(loadstring('bit.bor()', ('x'):rep(600))) return redis.call('set', KEYS[1], os.clock())",
+    "return redis.call('set', KEYS[1], redis.call('publish', 'ch', 'm') .. redis.call('spublish', 'sch', 'm'))",
+    "redis.call('del', KEYS[1]) while redis.call('publish', 'c' .. math.random(4), 'm') > 1 and math.random(3) > 1 do end",
 ];
 
 /// Calls of those who wait, and of those who are waited for.

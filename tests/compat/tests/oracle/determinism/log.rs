@@ -7,7 +7,10 @@ use std::collections::BTreeSet;
 use meridian_command::{
     Command, EngineCommand, Flags, Protocol, Route, resolve,
     search::{Catalog, IndexDefinition},
-    wire::{self, ExecutionMode, FollowGroup, FollowHead, FollowState},
+    wire::{
+        self, ChannelCounts, ExecutionMode, FollowGroup, FollowHead, FollowState, ReceiverCounts,
+        SubscriptionKind,
+    },
 };
 use meridian_engine::{
     Applied, ArchiveOrder, ArchiveScope, ChangeBatch, Dialect, Effect, Engine, EventClass, Evictor, Plain,
@@ -57,6 +60,7 @@ pub(super) struct Log {
 #[derive(Default)]
 pub(super) struct Seen {
     published: usize,
+    uncounted: usize,
     late: usize,
     suspended: usize,
     failed_transactions: usize,
@@ -80,9 +84,10 @@ pub(super) struct Seen {
 
 impl Seen {
     /// How often each of what must happen has happened.
-    pub(super) fn counts(&self) -> [(&'static str, usize); 16] {
+    pub(super) fn counts(&self) -> [(&'static str, usize); 17] {
         [
             ("published", self.published),
+            ("scripts without their receivers", self.uncounted),
             ("late replies", self.late),
             ("entries with suspended clients", self.suspended),
             ("failed transactions", self.failed_transactions),
@@ -514,9 +519,31 @@ impl Log {
         };
         let mut commands: Vec<_> = (0..count).map(|_| self.restore().unwrap_or_else(|| one(self))).collect();
         for (_, record) in &mut commands {
-            ExecutionMode { is_trial: self.random.random_bool(0.4), ..ExecutionMode::default() }.note(record);
+            let [is_trial, counts_receivers] = [0.4, 0.8].map(|chance| self.random.random_bool(chance));
+            ExecutionMode { is_trial, counts_receivers, ..ExecutionMode::default() }.note(record);
+        }
+        if self.knows(EngineCommand::Receivers) && self.random.random_bool(0.3) {
+            commands.insert(0, self.receivers());
         }
         commands
+    }
+
+    /// Counts for some of the channels that scripts use.
+    fn receivers(&mut self) -> (EngineCommand, Vec<u8>) {
+        use SubscriptionKind::{Channel, Pattern, ShardChannel};
+        let [asked, all] = [(); 2].map(|()| {
+            let mut counts = ChannelCounts::default();
+            for (kind, name) in [(Channel, "ch"), (ShardChannel, "sch"), (Channel, "c1"), (Pattern, "c[1-3]")]
+            {
+                if self.random.random_bool(0.7) {
+                    counts.add(kind, name.as_bytes(), self.random.random_range(0..4));
+                }
+            }
+            counts
+        });
+        let all = self.random.random_bool(0.3).then_some(all);
+        let counts = ReceiverCounts { asked, all, is_last: self.random.random_bool(0.2) };
+        make(EngineCommand::Receivers, &[&counts.encode()])
     }
 
     /// Of the session that commands are in, or of none.
@@ -748,6 +775,11 @@ impl Log {
             let answered = replies(section).into_iter().zip(called);
             let answered = answered.filter(|(reply, _)| !reply.starts_with(b"-") && *reply != DEFERRED);
             self.seen.answered.extend(answered.map(|(_, command)| command.spec().name));
+        }
+        for section in &applied.sections {
+            let SectionResult::Done(replies) = section else { continue };
+            let reason = wire::deferred::find(replies).map(|cut| cut.reason);
+            self.seen.uncounted += usize::from(reason == Some(wire::deferred::Reason::Uncounted));
         }
         for reply in applied.sections.iter().flat_map(replies) {
             self.seen.refused += usize::from(reply.starts_with(b"-OOM "));
