@@ -11,6 +11,7 @@ mod fenced;
 mod follow;
 mod once;
 mod program;
+mod receivers;
 mod replies;
 mod transaction;
 mod watch;
@@ -27,6 +28,7 @@ pub use once::{Once, fingerprint};
 pub use program::{
     CopyAllowance, KeySelection, ProgramResult, ProgramWrites, RunHead, ScanRange, prefix_pattern,
 };
+pub use receivers::{ChannelCounts, ReceiverCounts, SubscriptionKind};
 pub use replies::Replies;
 use smallvec::SmallVec;
 pub use transaction::{
@@ -45,7 +47,9 @@ const LENIENT: u8 = 4;
 /// Record flag for [`ExecutionMode::is_trial`].
 const TRIAL: u8 = 8;
 /// Record flag: an [`Attempt`] follows the arguments.
-const ATTEMPT: u8 = 64;
+const ATTEMPT: u8 = 16;
+/// Record flag for [`ExecutionMode::counts_receivers`].
+const COUNTS_RECEIVERS: u8 = 32;
 /// The offset of the flags in a record.
 const FLAGS_AT: usize = 6;
 
@@ -91,6 +95,8 @@ pub struct ExecutionMode {
     pub is_trial: bool,
     /// Only [`ExecutionMode::finish`] encodes it.
     pub attempt: Option<Attempt>,
+    /// The sender counts the receivers of a script's messages if the shard asks for that. Ignored before format 8.
+    pub counts_receivers: bool,
 }
 
 impl ExecutionMode {
@@ -99,7 +105,8 @@ impl ExecutionMode {
         if let Some(flags) = record.get_mut(FLAGS_AT) {
             *flags |= if self.untouched { UNTOUCHED } else { 0 }
                 | if self.lenient { LENIENT } else { 0 }
-                | if self.is_trial { TRIAL } else { 0 };
+                | if self.is_trial { TRIAL } else { 0 }
+                | if self.counts_receivers { COUNTS_RECEIVERS } else { 0 };
         }
     }
 
@@ -110,6 +117,7 @@ impl ExecutionMode {
             lenient: flags & LENIENT != 0,
             is_trial: flags & TRIAL != 0,
             attempt: None,
+            counts_receivers: flags & COUNTS_RECEIVERS != 0,
         }
     }
 }
@@ -381,7 +389,13 @@ mod tests {
         encode(&mut batch, head, [&b"key"[..], b"value"].into_iter());
         let second = batch.len();
         encode(&mut batch, head, [&b"k"[..]].into_iter());
-        let manner = ExecutionMode { untouched: true, lenient: true, is_trial: true, attempt: None };
+        let manner = ExecutionMode {
+            untouched: true,
+            lenient: true,
+            is_trial: true,
+            counts_receivers: true,
+            attempt: None,
+        };
         manner.note(&mut batch[second..]);
         encode(&mut batch, head, [].into_iter());
         let first: Vec<_> = first_keys(&batch).collect();

@@ -147,7 +147,7 @@ impl Writer<'_> {
     /// # Errors
     /// Returns the reason for which the trial has stopped.
     pub(crate) fn end_trial(&mut self) -> Result<Redo, ReplyError> {
-        let stop = self.trial_stop();
+        let stop = self.stop_if_guessed().or_else(|| self.trial_stop());
         let Some(trial) = self.shared.trial.take() else { return Ok(Redo::default()) };
         let Trial { undo, mut redo, mut real, scripts, loaded, changes, .. } = *trial;
         redo.note_effects(self.shared.effects.take());
