@@ -464,7 +464,7 @@ impl Session {
 
     /// The flags that the connection's commands are executed with.
     pub(crate) fn manner(&self) -> ExecutionMode {
-        self.manner
+        ExecutionMode { counts_receivers: true, ..self.manner }
     }
 
     /// Accepts calls that Redis rejects but Upstash allows.

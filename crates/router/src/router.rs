@@ -122,6 +122,11 @@ pub(crate) trait LeaderFinder: Send + Sync {
     /// Counts that a command has met a lock.
     fn waits_for_lock(&self, _database: DatabaseId) {}
 
+    /// The router, which counts the receivers of a script's messages.
+    fn router(&self) -> Option<Arc<Router>> {
+        None
+    }
+
     /// Like [`Router::submit_strays`].
     fn submit_strays(&self, part: BatchPart) {
         part.waiter.target.part_done(part.waiter.part, Err(ReplyError::NOT_APPLIED_NO_LEADER));
@@ -131,6 +136,10 @@ pub(crate) trait LeaderFinder: Send + Sync {
 struct RouterFinder(Weak<Router>);
 
 impl LeaderFinder for RouterFinder {
+    fn router(&self) -> Option<Arc<Router>> {
+        self.0.upgrade()
+    }
+
     fn submit_strays(&self, part: BatchPart) {
         match self.0.upgrade() {
             Some(router) => router.submit_strays(part),

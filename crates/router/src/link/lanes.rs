@@ -190,6 +190,15 @@ impl LinkState {
         self.lanes.by_client.get_mut(&client)?.held.pop_front()
     }
 
+    /// Like [`LinkState::next_held`], if that part `fits`.
+    pub(super) fn next_held_if(
+        &mut self,
+        client: u64,
+        fits: impl FnOnce(&BatchPart) -> bool,
+    ) -> Option<BatchPart> {
+        self.lanes.by_client.get_mut(&client)?.held.pop_front_if(|part| fits(part))
+    }
+
     /// Ends the slicing. `rest` is sent first. `deadline` extends the timeout of held parts, and is given if the shard
     /// has answered recently.
     pub(super) fn resume(&mut self, client: u64, rest: Option<BatchPart>, deadline: Option<Instant>) {

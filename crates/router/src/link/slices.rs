@@ -3,6 +3,8 @@
 //! One slice is in flight at a time, and only while the client can accept replies. So a long pipeline is throttled
 //! instead of rejected, and its replies take bounded memory. Only a client's writes keep their deadline meanwhile.
 
+mod receivers;
+
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
@@ -16,7 +18,7 @@ use meridian_command::{
 use meridian_rt::{Backoff, Retry};
 
 use super::{BatchPart, CompletedParts, Link, hand_out};
-use crate::{DEADLINE_PASSED, call::CallWaiter, transaction::RunWaiter};
+use crate::{DEADLINE_PASSED, call::CallWaiter, pubsub::ReceiverInputs, transaction::RunWaiter};
 
 /// Initial and maximum backoff after a slice of which no command was executed.
 const SLICE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(50));
@@ -68,7 +70,8 @@ async fn send_part(link: &Link, mut part: BatchPart, first: Option<Bytes>) -> Sl
     let mut window = part.count;
     let mut was_deferred = first.is_some();
     let mut retry = Retry::forever(SLICE_BACKOFF);
-    let target = Arc::clone(&part.waiter.target);
+    let mut target = Arc::clone(&part.waiter.target);
+    let mut inputs = ReceiverInputs::default();
     // Drop the replies to a read if the client cannot accept them now. The read is repeated.
     let mut answer = first.filter(|_| part.logged || target.has_room(part.waiter.part));
     let mut last = Progress::Made;
@@ -76,7 +79,7 @@ async fn send_part(link: &Link, mut part: BatchPart, first: Option<Bytes>) -> Sl
     loop {
         let replies = match answer.take() {
             Some(replies) => replies,
-            None => match send_slice(link, &mut part, window, last, has_claim).await {
+            None => match send_slice(link, &mut part, window, last, has_claim, inputs.encoded()).await {
                 Ok(replies) if replies.is_empty() => return SliceOutcome::Moved(part),
                 Ok(replies) => replies,
                 Err(error) => {
@@ -96,6 +99,7 @@ async fn send_part(link: &Link, mut part: BatchPart, first: Option<Bytes>) -> Sl
         last = match cut {
             Some(cut) if cut.reason == Reason::Strays => Progress::Strays,
             Some(cut) if cut.reason == Reason::Locked && count == 0 => Progress::Locked,
+            Some(cut) if cut.reason == Reason::Uncounted => Progress::Made,
             _ if count == 0 => Progress::None,
             _ => Progress::Made,
         };
@@ -106,6 +110,7 @@ async fn send_part(link: &Link, mut part: BatchPart, first: Option<Bytes>) -> Sl
             retry.wait().await;
         } else if count > 0 {
             retry.reset();
+            inputs.begin_command();
             part.commands = part.commands.slice(wire::bytes_of_first(&part.commands, count)..);
             part.count -= count;
             target.part_advanced(part.waiter.part, replies.slice(..bytes));
@@ -115,6 +120,15 @@ async fn send_part(link: &Link, mut part: BatchPart, first: Option<Bytes>) -> Sl
             Progress::Strays => leading_scripts(&part.commands).max(1),
             _ => count.saturating_mul(2).clamp(1, part.count),
         };
+        if let Some(channels) = deferred::uncounted(&replies[bytes..]) {
+            let counted = receivers::count(link, &mut part, &mut inputs, channels).await;
+            target = Arc::clone(&part.waiter.target);
+            if let Err(error) = counted {
+                target.part_done(part.waiter.part, Err(error));
+                return SliceOutcome::Failed;
+            }
+            window = if inputs.is_last() { 1 } else { part.count };
+        }
     }
 }
 
@@ -133,6 +147,7 @@ async fn send_slice(
     count: u32,
     last: Progress,
     has_claim: bool,
+    counts: Option<&[u8]>,
 ) -> Result<Bytes, ReplyError> {
     let target = Arc::clone(&part.waiter.target);
     Arc::clone(&target).room(part.waiter.part).await;
@@ -150,6 +165,10 @@ async fn send_slice(
         let rest = RunWaiter::execute(strays, |strays| link.finder.submit_strays(strays)).await;
         return rest.map_err(|(error, _)| error);
     }
+    let (count, commands) = match counts {
+        Some(counts) => (count + 1, receivers::with_counts(counts, &commands)),
+        None => (count, commands),
+    };
     let (waiter, replies) = CallWaiter::for_slice(part);
     let mut answers = CompletedParts::new();
     {
@@ -160,7 +179,8 @@ async fn send_slice(
         link.advance(&mut state, &mut answers);
     }
     hand_out(answers);
-    replies.await.unwrap_or(Err(ReplyError::OUTCOME_UNKNOWN)).map_err(|error| {
+    let replies = replies.await.unwrap_or(Err(ReplyError::OUTCOME_UNKNOWN));
+    replies.map(|all| if counts.is_some() { receivers::without_counts(&all) } else { all }).map_err(|error| {
         let is_read = has_claim && !part.logged;
         if is_read && error.is_outcome_unknown() { ReplyError::NOT_APPLIED_NO_LEADER } else { error }
     })

@@ -1,5 +1,7 @@
 //! Scripts, functions and what they publish, over shards and changes of leader.
 
+mod receivers;
+
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};

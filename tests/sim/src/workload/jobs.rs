@@ -39,10 +39,13 @@ pub(crate) async fn run(mut producer: Client) {
 /// A write with one key: as it is, in a script, or in a transaction of its own. The last reply is that of the write.
 fn in_any_form(client: &mut Client, [command, key, value]: [&str; 3]) -> Vec<Call> {
     const SCRIPT: &str = "return redis.call(ARGV[1], ARGV[2], ARGV[3])";
+    // Nobody subscribes, so a job is lost if a guess of the receivers takes effect.
+    const UNHEARD: &str = "if redis.call('PUBLISH', ARGV[3], '') > 0 then return 1 end return redis.call(ARGV[1], ARGV[2], ARGV[3])";
+    let script = if client.draw.percent(25) { UNHEARD } else { SCRIPT };
     let may_stray = client.world.scenario.cross_shard().has_transactions();
     match client.draw.between(0, 9) {
-        0 if may_stray => vec![call(["EVAL", SCRIPT, "0", command, key, value])],
-        0..4 => vec![call(["EVAL", SCRIPT, "1", key, command, key, value])],
+        0 if may_stray => vec![call(["EVAL", script, "0", command, key, value])],
+        0..4 => vec![call(["EVAL", script, "1", key, command, key, value])],
         4..6 => vec![call(["MULTI"]), call([command, key, value]), call(["EXEC"])],
         _ => vec![call([command, key, value])],
     }

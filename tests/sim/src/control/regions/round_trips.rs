@@ -2,15 +2,23 @@
 
 use std::{io, time::Duration};
 
+use meridian_resp::Value;
 use tokio::time::{Instant, sleep};
 
 use super::{FAR, HOME, ROUND_TRIPS_MS, ask, check, run_on};
-use crate::{control::world::World, invariants::Violation, proxy::Connection};
+use crate::{
+    control::world::World,
+    invariants::Violation,
+    proxy::{Connection, call},
+};
 
 /// The latency allowed beyond the round trips, for loopback and the pacing of entries. Twice this slack is less than a commit.
 const SLACK: Duration = Duration::from_millis(40);
 const READS: &str = "return(redis.call('GET',KEYS[1])) 1 a";
 const WRITES: &str = "return(redis.call('INCR',KEYS[1])) 1 n";
+const ANNOUNCES: &str = "redis.call('PUBLISH','news',1) 1 n";
+const COUNTS: &str = "return(redis.call('PUBLISH',ARGV[1],1)) 1 n";
+const COUNTS_MANY: &str = "for\ti=1,500\tdo\tassert(redis.call('PUBLISH',i,1)==0)end 1 n";
 
 /// One row of the table.
 struct Row {
@@ -28,6 +36,7 @@ fn table() -> Vec<Row> {
         trips_to_leader,
         commits,
     };
+    let counts = format!("EVAL {COUNTS} news");
     let times = |count, line| vec![line; count].join("; ");
     let strict = "linearizable";
     vec![
@@ -41,6 +50,16 @@ fn table() -> Vec<Row> {
         row(strict, &["SET a 1"], 1, 1),
         row(strict, &["MULTI; INCR n; INCR n; EXEC"], 1, 1),
         row(strict, &[&format!("EVAL {WRITES}")], 1, 1),
+        row(strict, &[&format!("EVAL {ANNOUNCES}")], 1, 1),
+        row(strict, &[&format!("EVAL {COUNTS} news")], 2, 2),
+        row(strict, &[&format!("EVAL {COUNTS_MANY}")], 2, 2),
+        row(strict, &[&times(100, &counts)], 2, 2),
+        row(
+            strict,
+            &[&(0..100).map(|user| format!("EVAL {COUNTS} {user}")).collect::<Vec<_>>().join("; ")],
+            3,
+            3,
+        ),
         row(strict, &["RPUSH jobs 1", "RPOP jobs"], 2, 2),
         row(strict, &[&times(10, "SET a 1; PUBLISH news 1")], 1, 1),
         row(strict, &[&times(3000, "SET a 1")], 1, 1),
@@ -68,6 +87,26 @@ async fn measure(level: &str, requests: &[String]) -> io::Result<Duration> {
     Ok(took)
 }
 
+/// The time from the last of a hundred scripts on one connection to its reply. They are sent one by one, and each counts the
+/// receivers of another channel.
+async fn share_connection() -> io::Result<Duration> {
+    let mut subscriber = Connection::of_tenant().await?;
+    ask(&mut subscriber, "PSUBSCRIBE user:*").await?;
+    let mut connection = Connection::of_tenant().await?;
+    for user in 0..100 {
+        sleep(Duration::from_millis(5)).await;
+        connection.send(&[call(format!("EVAL {COUNTS} user:{user}").split(' '))]).await?;
+    }
+    let sent = Instant::now();
+    for _ in 0..100 {
+        let reply = connection.receive().await?;
+        if reply != Value::Integer(1) {
+            return Err(io::Error::other(format!("{reply:?} receivers for one subscriber")));
+        }
+    }
+    Ok(sent.elapsed())
+}
+
 pub(super) async fn check_table(world: &World) -> Result<(), Violation> {
     let [commit_ms, far_ms, _] = ROUND_TRIPS_MS;
     let mut wrong = Vec::new();
@@ -81,6 +120,11 @@ pub(super) async fn check_table(world: &World) -> Result<(), Violation> {
                 wrong.push(format!("{name}: {took:?}, for {least:?}"));
             }
         }
+    }
+    // The scripts that arrive during the three rounds of the earlier ones take three more.
+    let took = run_on(world, HOME, share_connection()).await?;
+    if took > 6 * Duration::from_millis(commit_ms) + 2 * SLACK {
+        wrong.push(format!("scripts that count receivers on a shared connection: {took:?}"));
     }
     check("commands take the round trips of the manual", wrong.is_empty(), wrong.join("\n"))
 }
