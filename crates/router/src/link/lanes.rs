@@ -191,13 +191,17 @@ impl LinkState {
         self.lanes.by_client.get_mut(&client)?.held.pop_front()
     }
 
-    /// Takes the next held parts of a client that may run in one transaction with `first`.
-    pub(super) fn next_held_to_batch(&mut self, first: &BatchPart) -> Vec<BatchPart> {
+    /// Takes the next held parts of a client, for as long as they [may be joined](BatchPart::joined_with) with `first`.
+    pub(super) fn next_held_while(
+        &mut self,
+        first: &BatchPart,
+        may_join: impl Fn(&BatchPart) -> bool,
+    ) -> Vec<BatchPart> {
         let Some(lane) = self.lanes.by_client.get_mut(&first.client) else { return Vec::new() };
         let mut bytes = first.commands.len();
         let mut fits = |part: &mut BatchPart| {
             bytes += part.commands.len();
-            bytes <= JOINED_BYTES_MAX && part.database == first.database && part.may_batch()
+            bytes <= JOINED_BYTES_MAX && part.database == first.database && may_join(part)
         };
         std::iter::from_fn(|| lane.held.pop_front_if(&mut fits)).collect()
     }

@@ -158,7 +158,7 @@ impl Router {
         let mut is_program = !prepares_scripts && has_script(records);
         let one_by_one = coordinator.table.write_time(database) * wire::commands(records).count() as u32;
         coordinator.is_long_batch =
-            one_by_one > ONE_BY_ONE_TIME_MAX && coordinator.table.format().has(Feature::RefusedParts);
+            one_by_one > ONE_BY_ONE_TIME_MAX && coordinator.table.format().has(Feature::LongBatches);
         let kind = if coordinator.is_long_batch { PrepareKind::LongBatch } else { PrepareKind::Batch };
         let may_end_after = |count| batch.may_end_after(count);
         loop {

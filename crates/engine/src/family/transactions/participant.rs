@@ -117,7 +117,7 @@ pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     }
     let (point, context) = writer.describe_trial(!redo.is_empty());
     let publishes = call.manner.is_trial
-        && writer.format().has(Feature::RefusedParts)
+        && writer.format().has(Feature::LongBatches)
         && redo.records().any(|call| call.head.command == EngineCommand::TxPublish);
     let since_ms = context.time_ms;
     // The writes of a program must not precede those that it has read on other shards.
