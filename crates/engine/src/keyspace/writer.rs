@@ -85,6 +85,8 @@ pub(crate) struct Writer<'a> {
     /// The proxy of the current command counts the receivers of a script's messages.
     may_ask_for_receivers: bool,
     receivers: Option<Box<receivers::ScriptReceivers>>,
+    /// The request and stamp of the first attempt that this writer has admitted last. All writes of a pipeline carry it.
+    pub(crate) admitted: Option<(u64, u64)>,
     /// A key whose location is already known, see [`Writer::expect_key`].
     expected: Option<(&'a [u8], KeyLocation)>,
 }
@@ -114,6 +116,7 @@ impl<'a> Writer<'a> {
             wants_trial: false,
             may_ask_for_receivers: false,
             receivers: None,
+            admitted: None,
             expected: None,
         }
     }

@@ -69,6 +69,9 @@ pub(crate) fn admit(writer: &mut Writer<'_>, Attempt { request, stamp, step }: A
     if writer.is_scratch() {
         return Ok(());
     }
+    if step == AttemptStep::First && writer.admitted == Some((request, stamp)) {
+        return Ok(());
+    }
     let claim = Claim::of(writer, request);
     if step == AttemptStep::First {
         let is_late =
@@ -78,6 +81,7 @@ pub(crate) fn admit(writer: &mut Writer<'_>, Attempt { request, stamp, step }: A
             return Err(ReplyError::OTHER_ATTEMPT);
         }
         writer.note_attempt(request);
+        writer.admitted = Some((request, stamp));
         return Ok(());
     }
     writer.meter().note(RETRY_WORK);

@@ -8,8 +8,8 @@ use meridian_command::{
     Command, EngineCommand, Flags, Protocol, Route, resolve,
     search::{Catalog, IndexDefinition},
     wire::{
-        self, ChannelCounts, ExecutionMode, FollowGroup, FollowHead, FollowState, ReceiverCounts,
-        SubscriptionKind,
+        self, Attempt, AttemptStep, ChannelCounts, ExecutionMode, FollowGroup, FollowHead, FollowState,
+        ReceiverCounts, SubscriptionKind,
     },
 };
 use meridian_engine::{
@@ -524,12 +524,28 @@ impl Log {
         let mut commands: Vec<_> = (0..count).map(|_| self.restore().unwrap_or_else(|| one(self))).collect();
         for (_, record) in &mut commands {
             let [is_trial, counts_receivers] = [0.4, 0.8].map(|chance| self.random.random_bool(chance));
-            ExecutionMode { is_trial, counts_receivers, ..ExecutionMode::default() }.note(record);
+            let attempt = self.attempt();
+            ExecutionMode { is_trial, counts_receivers, attempt, ..ExecutionMode::default() }
+                .finish(record, 0);
         }
         if self.knows(EngineCommand::Receivers) && self.random.random_bool(0.3) {
             commands.insert(0, self.receivers());
         }
         commands
+    }
+
+    /// Now and then an attempt of an SDK's request. There are few requests, so that their attempts meet.
+    fn attempt(&mut self) -> Option<Attempt> {
+        use AttemptStep::{Claim, ClaimOwn, First, Look};
+        if !self.format.has(Feature::MarkedRetries) || self.random.random_bool(0.95) {
+            return None;
+        }
+        let step = [First, First, Look, Claim, ClaimOwn][self.random.random_range(0..5)];
+        Some(Attempt {
+            request: self.random.random_range(0..100),
+            stamp: self.random.random_range(1..4),
+            step,
+        })
     }
 
     /// Counts for some of the channels that scripts use.
