@@ -19,6 +19,8 @@ pub struct RunningScripts {
     runs: Mutex<Vec<Run>>,
     /// Number of times that all scripts were aborted.
     given_up: AtomicU64,
+    /// The database of the script that runs from the log, plus one; 0 for none. Every replica must run that one to its end.
+    logged: AtomicU64,
 }
 
 #[derive(Clone, Debug)]
@@ -76,6 +78,17 @@ impl RunningScripts {
     /// were any.
     pub fn kill(&self, database: DatabaseId, functions: bool) -> bool {
         self.end(|run| run.database == database.0 && run.call.is_some() == functions)
+    }
+
+    /// Records the start or the end of a script from the log.
+    #[inline]
+    pub(crate) fn set_logged(&self, database: Option<u32>) {
+        self.logged.store(database.map_or(0, |id| u64::from(id) + 1), Ordering::Relaxed);
+    }
+
+    /// Whether a script or function of the database runs from the log, and so cannot be killed.
+    pub fn has_unkillable(&self, database: DatabaseId) -> bool {
+        self.logged.load(Ordering::Relaxed) == u64::from(database.0) + 1
     }
 
     /// Aborts all scripts because their replies can no longer be used. The caller of a script must detect this with

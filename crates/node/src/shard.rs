@@ -55,7 +55,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use meridian_command::{EngineCommand, Protocol, wire};
 use meridian_engine::{Moment, ReadError};
-use meridian_proto::exec::{HotKeysRequest, HotKeysResponse};
+use meridian_proto::exec::{EndScriptsResponse, HotKeysRequest, HotKeysResponse};
 use meridian_raft::{Group, Leadership};
 use meridian_router::{
     PeerTable, ServedUsage, ShardStatistics,
@@ -521,9 +521,13 @@ impl Shards {
         self.shards.write().remove(&shard)
     }
 
-    /// Calls [`Shard::end_scripts`] on all replicas.
-    pub fn end_scripts(&self, database: DatabaseId, functions: bool) -> bool {
-        self.all().iter().filter(|shard| shard.end_scripts(database, functions)).count() > 0
+    /// Calls [`Shard::end_scripts`] on all replicas, and looks for a script that cannot be killed.
+    pub fn end_scripts(&self, database: DatabaseId, functions: bool) -> EndScriptsResponse {
+        let ended = self.all().iter().filter(|shard| shard.end_scripts(database, functions)).count() > 0;
+        // A follower may still run a script whose client has its reply.
+        let has_unkillable =
+            self.led().iter().any(|shard| shard.state.scripts().running().has_unkillable(database));
+        EndScriptsResponse { ended, has_unkillable }
     }
 
     /// The replicas that lead their shards.
@@ -546,7 +550,7 @@ impl Replicas for Shards {
         Arc::clone(&self.hub)
     }
 
-    fn end_scripts(&self, database: DatabaseId, functions: bool) -> bool {
+    fn end_scripts(&self, database: DatabaseId, functions: bool) -> EndScriptsResponse {
         Shards::end_scripts(self, database, functions)
     }
 

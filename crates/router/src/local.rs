@@ -10,7 +10,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::{FutureExt, future::BoxFuture};
 use meridian_command::{EngineCommand, Flags, Protocol, ReplyError, wire};
-use meridian_proto::exec::{HotKeysRequest, HotKeysResponse};
+use meridian_proto::exec::{EndScriptsResponse, HotKeysRequest, HotKeysResponse};
 use meridian_rt::clock::Instant;
 use meridian_search::{Part, Request, ShardRequest};
 use meridian_topology::{DatabaseId, NodeId, ShardId, SlotOwner};
@@ -332,10 +332,10 @@ pub trait Replicas: Send + Sync + Debug {
     /// The pub/sub hub of this process.
     fn hub(&self) -> Arc<Hub>;
 
-    /// Kills the read-only scripts or functions of a database that run on this node. Returns whether there were any.
-    fn end_scripts(&self, database: DatabaseId, functions: bool) -> bool {
+    /// Kills the read-only scripts or functions of a database that run on this node.
+    fn end_scripts(&self, database: DatabaseId, functions: bool) -> EndScriptsResponse {
         let _ = (database, functions);
-        false
+        EndScriptsResponse::default()
     }
 
     /// The reply to FUNCTION STATS, if a read-only function of the database runs on this node under a lease.

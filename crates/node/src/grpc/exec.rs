@@ -136,8 +136,7 @@ impl ExecService for ExecHandler {
         request: Request<EndScriptsRequest>,
     ) -> Result<Response<EndScriptsResponse>, Status> {
         let EndScriptsRequest { database, functions } = request.into_inner();
-        let ended = self.shards.end_scripts(DatabaseId(database), functions);
-        Ok(Response::new(EndScriptsResponse { ended }))
+        Ok(Response::new(self.shards.end_scripts(DatabaseId(database), functions)))
     }
 
     async fn running_function(

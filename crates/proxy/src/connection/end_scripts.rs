@@ -10,14 +10,18 @@ use super::batch_builder::CommandContext;
 
 const NO_ANSWER: ReplyError =
     ReplyError::new("CLUSTERDOWN No node has answered in time, nothing was applied");
+const UNKILLABLE: ReplyError = ReplyError::new(
+    "UNKILLABLE The script runs on every replica, so it cannot be killed. It stops by itself at its limit of work",
+);
 
 /// Returns the reply to SCRIPT KILL or FUNCTION KILL.
 pub(super) async fn call(router: Arc<Router>, context: CommandContext, command: EngineCommand) -> Vec<u8> {
     let ended = router.end_scripts(context.database, command == EngineCommand::FunctionKill).await;
     let mut reply = Vec::new();
     match ended {
-        Some(true) => ReplyWriter::new(&mut reply, context.protocol).ok(),
-        Some(false) => ReplyError::NOT_BUSY.write(&mut reply),
+        Some(found) if found.ended => ReplyWriter::new(&mut reply, context.protocol).ok(),
+        Some(found) if found.has_unkillable => UNKILLABLE.write(&mut reply),
+        Some(_) => ReplyError::NOT_BUSY.write(&mut reply),
         None => NO_ANSWER.write(&mut reply),
     }
     reply

@@ -6,8 +6,8 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
 use meridian_command::Protocol;
 use meridian_proto::exec::{
-    AwaitReplicasRequest, EndScriptsRequest, HotKeysReport, HotKeysRequest, RunningFunctionRequest,
-    ShardStatistics, StatisticsRequest, exec_service_client::ExecServiceClient,
+    AwaitReplicasRequest, EndScriptsRequest, EndScriptsResponse, HotKeysReport, HotKeysRequest,
+    RunningFunctionRequest, ShardStatistics, StatisticsRequest, exec_service_client::ExecServiceClient,
 };
 use meridian_rt::{Backoff, Retry, clock::Instant};
 use meridian_topology::{DatabaseId, NodeId, ShardId};
@@ -121,22 +121,26 @@ impl Router {
     ///
     /// This needs no shard leader. Nodes that do not respond are skipped: a partitioned node ends its scripts by
     /// itself.
-    pub async fn end_scripts(&self, database: DatabaseId, functions: bool) -> Option<bool> {
+    pub async fn end_scripts(&self, database: DatabaseId, functions: bool) -> Option<EndScriptsResponse> {
         let here = self.local.as_ref().map(|local| local.replicas.end_scripts(database, functions));
         let nodes: Vec<NodeId> = self.map().nodes.keys().copied().collect();
         let others = nodes.into_iter().filter(|node| self.node() != Some(*node));
         let ended = join_all(others.map(|node| self.end_scripts_of(node, database, functions))).await;
-        ended.into_iter().chain([here]).flatten().reduce(|one, other| one || other)
+        ended.into_iter().chain([here]).flatten().reduce(|one, other| EndScriptsResponse {
+            ended: one.ended || other.ended,
+            has_unkillable: one.has_unkillable || other.has_unkillable,
+        })
     }
 
-    async fn end_scripts_of(&self, node: NodeId, database: DatabaseId, functions: bool) -> Option<bool> {
+    async fn end_scripts_of(
+        &self,
+        node: NodeId,
+        database: DatabaseId,
+        functions: bool,
+    ) -> Option<EndScriptsResponse> {
         let mut client = ExecServiceClient::new(self.channel(node)?);
         let request = self.for_this_cluster(EndScriptsRequest { database: database.0, functions });
-        Some(
-            response_within(RUNNING_SCRIPTS_TIMEOUT, node, "kill scripts", client.end_scripts(request))
-                .await?
-                .ended,
-        )
+        response_within(RUNNING_SCRIPTS_TIMEOUT, node, "kill scripts", client.end_scripts(request)).await
     }
 
     /// The reply to FUNCTION STATS from a node that runs a read-only function of the database. Nodes that do not

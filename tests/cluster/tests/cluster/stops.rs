@@ -212,3 +212,16 @@ fn a_start_does_not_run_old_stopped_scripts_again() {
         Ok(())
     });
 }
+
+#[test]
+fn a_script_that_may_write_is_reported_as_unkillable() {
+    Setup::new(3).run(|cluster| {
+        let [mut client, mut other] = [cluster.client(0)?, cluster.client(1)?];
+        client.send(&["EVAL", "while true do end", "0"])?;
+        let mut says = |code: &str| {
+            error_of(&mut other, &[vec!["SCRIPT", "KILL"]]).is_ok_and(|error| error.starts_with(code))
+        };
+        until(WITHIN, "the running script", || says("UNKILLABLE "))?;
+        until(WITHIN, "its stop", || says("NOTBUSY "))
+    });
+}

@@ -265,7 +265,8 @@ fn in_log(
     let may_write = !call.read_only;
     let db_index = writer.db_index();
     let slots = if writer.is_scratch() { Slots::all() } else { slots };
-    writer.meter().with_script_budget(|| {
+    writer.note_script(true);
+    let outcome = writer.meter().with_script_budget(|| {
         let terms = terms(&writer.reader(), writer.format(), writer.random().next());
         trial::if_wanted(writer, may_write, |writer| {
             let (outcome, report) = writer.without_blocking(|writer| {
@@ -280,7 +281,9 @@ fn in_log(
             writer.select(db_index);
             outcome
         })
-    })
+    });
+    writer.note_script(false);
+    outcome
 }
 
 pub(crate) fn fcall(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {

@@ -89,6 +89,12 @@ impl Writer<'_> {
         self.wants_trial = is_wanted;
     }
 
+    /// Tells `SCRIPT KILL` whether a script from the log is running.
+    #[inline]
+    pub(crate) fn note_script(&self, is_running: bool) {
+        self.shared.scripts.running.set_logged(is_running.then_some(self.database.id));
+    }
+
     /// Whether a script or a transaction needs a trial, and none is running. From format 7 on, every one that `may_write`
     /// does, because a limit may stop it.
     #[inline]
