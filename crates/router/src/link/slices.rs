@@ -121,12 +121,9 @@ async fn send_part(link: &Link, mut part: BatchPart, first: Option<Bytes>) -> Sl
             target.part_advanced(part.waiter.part, replies.slice(..bytes));
         }
         // The scripts behind it probably need other shards too, and would take several commits each.
-        if last == Progress::Strays && part.may_batch() {
-            let later = link.state.lock().next_held_while(&part, BatchPart::may_batch);
-            if !later.is_empty() {
-                part = part.joined_with(later);
-                target = Arc::clone(&part.waiter.target);
-            }
+        if last == Progress::Strays {
+            join_held(link, &mut part, BatchPart::may_batch);
+            target = Arc::clone(&part.waiter.target);
         }
         window = match last {
             Progress::Strays => leading_batch(&part.commands).max(1),
@@ -141,6 +138,17 @@ async fn send_part(link: &Link, mut part: BatchPart, first: Option<Bytes>) -> Sl
             }
             window = if inputs.is_last() { 1 } else { part.count };
         }
+    }
+}
+
+/// Appends the client's next parts to `first`, for as long as `may_join` holds for it and for them.
+fn join_held(link: &Link, first: &mut BatchPart, may_join: impl Fn(&BatchPart) -> bool) {
+    if !may_join(first) {
+        return;
+    }
+    let later = link.state.lock().next_held_while(first, may_join);
+    if !later.is_empty() {
+        *first = first.clone().joined_with(later);
     }
 }
 
@@ -226,6 +234,19 @@ impl CollectedReplies {
 
     pub(crate) fn has_at_least(&self, bytes: usize) -> bool {
         self.replies.len() >= bytes
+    }
+
+    /// Like [`CollectedReplies::finish`], but a failure of the rest, which has at most `count` commands, keeps the replies
+    /// so far.
+    pub(crate) fn finish_each(
+        self,
+        rest: Result<Bytes, ReplyError>,
+        count: u32,
+    ) -> Result<Bytes, ReplyError> {
+        if self.replies.is_empty() {
+            return rest;
+        }
+        self.finish(Ok(rest.unwrap_or_else(|_| replies_of(&ReplyError::OUTCOME_UNKNOWN, count))))
     }
 
     /// Returns the result of the whole part. If the rest failed after earlier commands were executed, the error

@@ -201,6 +201,11 @@ impl Replanned {
         !self.keeps_order() && self.batchable.iter().all(|may| *may)
     }
 
+    /// The number of redirected commands. No piece has more.
+    pub(super) fn commands(&self) -> u32 {
+        self.replies.len() as u32
+    }
+
     /// The number of parts that have to be sent.
     pub(crate) fn parts(&self) -> usize {
         self.pieces.len() + self.for_all.len()

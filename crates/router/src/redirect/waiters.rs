@@ -167,7 +167,8 @@ impl WaitFor for ReplyGatherer {
     }
 
     fn part_done(self: Arc<Self>, part: usize, result: Result<Bytes, ReplyError>) {
-        let result = std::mem::take(&mut self.collected.lock()[part]).finish(result);
+        let result =
+            std::mem::take(&mut self.collected.lock()[part]).finish_each(result, self.planned.commands());
         self.answers.lock()[part] = Some(result);
         if self.missing.fetch_sub(1, Ordering::AcqRel) == 1 {
             self.finish();

@@ -9,6 +9,7 @@ use meridian_command::{
     wire::{self, ChannelCounts, Replies},
 };
 
+use super::join_held;
 use crate::{BatchPart, Link, local::may_block, pubsub::ReceiverInputs};
 
 /// Counts the receivers of the `channels` that the first command of `part` has used.
@@ -19,7 +20,15 @@ pub(super) async fn count(
     channels: ChannelCounts,
 ) -> Result<(), ReplyError> {
     if inputs.encoded().is_none() {
-        join_held(link, part);
+        let slot_version = part.slot_version;
+        join_held(link, part, |next| {
+            let target = &next.waiter.target;
+            next.logged
+                && next.slot_version == slot_version
+                && !may_block(next.count, &next.commands)
+                && target.redirect().is_none()
+                && target.on_behalf_of().is_none()
+        });
     }
     let router = link.finder.router().ok_or(ReplyError::NOT_APPLIED_NO_LEADER)?;
     inputs.count(&router, part.database, channels).await
@@ -35,22 +44,4 @@ pub(super) fn without_counts(replies: &Bytes) -> Bytes {
     let mut frames = Replies::new(replies);
     frames.next();
     replies.slice_ref(frames.rest())
-}
-
-/// Appends the client's next parts to `first`, as far as they can be sent like it.
-fn join_held(link: &Link, first: &mut BatchPart) {
-    let is_plain = |part: &BatchPart| {
-        let target = &part.waiter.target;
-        (part.logged, part.database, part.slot_version) == (true, first.database, first.slot_version)
-            && !may_block(part.count, &part.commands)
-            && target.redirect().is_none()
-            && target.on_behalf_of().is_none()
-    };
-    if !is_plain(first) {
-        return;
-    }
-    let later = link.state.lock().next_held_while(first, is_plain);
-    if !later.is_empty() {
-        *first = first.clone().joined_with(later);
-    }
 }

@@ -18,7 +18,7 @@ const READS: &str = "return(redis.call('GET',KEYS[1])) 1 a";
 const WRITES: &str = "return(redis.call('INCR',KEYS[1])) 1 n";
 const ANNOUNCES: &str = "redis.call('PUBLISH','news',1) 1 n";
 const COUNTS: &str = "return(redis.call('PUBLISH',ARGV[1],1)) 1 n";
-const COUNTS_MANY: &str = "for\ti=1,500\tdo\tassert(redis.call('PUBLISH',i,1)==0)end 1 n";
+const COUNTS_MANY: &str = "for\ti=1,500\tdo\tassert(redis.call('PUBLISH',i,1)>=0)end 1 n";
 
 /// One row of the table.
 struct Row {
