@@ -91,6 +91,10 @@ pub(crate) async fn start(world: &Arc<World>, host: &str, router: &Arc<Router>) 
     if world.scenario.seed % 4 == 1 {
         tokio::spawn(workload::budgets::run(client()));
     }
+    if world.scenario.seed % 4 == 2 {
+        let caller = || Client { caller_of: Some(Arc::clone(&database)), ..client() };
+        tokio::spawn(workload::attempts::run(caller(), caller()));
+    }
     if world.scenario.searches() {
         tokio::spawn(workload::search::run(client()));
     }
@@ -195,6 +199,30 @@ impl Client {
             self.world.demand(Err(Violation::new("connections stay open", what)));
             vec![Err(NoReply::Unknown); calls.len()]
         })
+    }
+
+    /// Like [`Client::pipeline`], as an attempt of an SDK's request. The client must be a caller.
+    pub(crate) async fn attempt(
+        &self,
+        request: u64,
+        step: wire::AttemptStep,
+        calls: &[Call],
+    ) -> Vec<Result<Value, NoReply>> {
+        let admit = async {
+            let mut connection = self.connection.lock().await;
+            let connection = self.opened(&mut connection).await.ok()?;
+            let attempt = connection.caller()?.attempt(request, step)?;
+            if step == wire::AttemptStep::First {
+                connection.attempt = Some(attempt);
+                return Some(());
+            }
+            Box::pin(connection.caller()?.admit(attempt)).await.ok()
+        };
+        if admit.await.is_some() {
+            self.pipeline(calls).await
+        } else {
+            vec![Err(NoReply::Unknown); calls.len()]
+        }
     }
 
     async fn opened<'c>(

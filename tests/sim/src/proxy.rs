@@ -82,6 +82,8 @@ pub(crate) fn missing_some(
 pub(crate) struct Connection {
     transport: Transport,
     received: BytesMut,
+    /// The first attempt that a caller's next pipeline belongs to.
+    pub(crate) attempt: Option<meridian_command::wire::Attempt>,
 }
 
 enum Transport {
@@ -108,7 +110,7 @@ impl Connection {
                 }
                 None => Transport::Socket(TcpStream::connect(ADDRESS).await?),
             };
-            let mut connection = Connection { transport, received: BytesMut::new() };
+            let mut connection = Connection { transport, received: BytesMut::new(), attempt: None };
             connection.send(std::slice::from_ref(&login)).await?;
             match connection.receive().await? {
                 Value::Error(text) => world.note(format!("login refused: {text}")),
@@ -121,7 +123,7 @@ impl Connection {
     /// Connects, and sends a login to the database of [`tenant`].
     pub(crate) async fn of_tenant() -> io::Result<Connection> {
         let transport = Transport::Socket(TcpStream::connect(ADDRESS).await?);
-        let mut connection = Connection { transport, received: BytesMut::new() };
+        let mut connection = Connection { transport, received: BytesMut::new(), attempt: None };
         connection.send(&[call(["HELLO", "3", "AUTH", TENANT, "any"])]).await?;
         match connection.receive().await? {
             Value::Error(text) => Err(io::Error::other(text.to_string())),
@@ -147,6 +149,7 @@ impl Connection {
             }
             Transport::Caller(caller) => {
                 let mut pipeline = Calls::default();
+                pipeline.attempt = self.attempt.take();
                 for call in calls {
                     call.iter().for_each(|word| pipeline.word(word));
                     pipeline.end();

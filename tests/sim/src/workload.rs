@@ -1,5 +1,6 @@
 //! What clients do: few keys, unique values, and a record of everything.
 
+pub(crate) mod attempts;
 pub(crate) mod bank;
 pub(crate) mod budgets;
 pub(crate) mod dead_waiters;
