@@ -194,6 +194,7 @@ fn a_program_at_the_time_of_another_shard_expires_no_key_early() {
     let selection = KeySelection { keys: [b"k".to_vec()].into(), ..KeySelection::default() }.encode();
     for (ahead_ms, is_refused) in [(0, false), (5000, false), (60_000, true)] {
         let head = RunHead {
+            is_long: false,
             id: id(1),
             time_ms: NOW_MS + ahead_ms,
             fill: 0,
