@@ -88,7 +88,8 @@ impl BusyTime {
     /// The load in the last `elapsed`, which is the time since the last call.
     fn take(&self, shard: ShardId, elapsed: Duration) -> ShardLoad {
         let mut busy = self.0.lock();
-        let (total, by_database) = (std::mem::take(&mut busy.total), std::mem::take(&mut busy.by_database));
+        let total = std::mem::take(&mut busy.total);
+        let by_database = std::mem::take(&mut busy.by_database);
         for (id, (apply, read)) in &by_database {
             let earlier = busy.earlier.entry(*id).or_default();
             *earlier = earlier.saturating_add(*apply).saturating_add(*read);

@@ -315,7 +315,8 @@ impl<'a> ParticipantReply<'a> {
                 let index = take(&mut rest)?;
                 let stamp_ms = take(&mut rest)?;
                 let flags = take(&mut rest)?;
-                let (writes, publishes) = (flags & 1 != 0, flags & 2 != 0);
+                let writes = flags & 1 != 0;
+                let publishes = flags & 2 != 0;
                 let fill = take(&mut rest)?;
                 ParticipantReply::Prepared(PreparePoint { index, stamp_ms, writes, publishes, fill }, rest)
             }

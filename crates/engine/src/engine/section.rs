@@ -177,7 +177,8 @@ impl Engine {
         replies: &mut Vec<u8>,
         late: &mut Vec<LateReply>,
     ) -> Result<(), CorruptEntry> {
-        let (id, format) = (head.database.0, run.format);
+        let id = head.database.0;
+        let format = run.format;
         let shared = &mut self.store.shared;
         let database = self.store.databases.entry(id).or_insert_with(|| Database::new(id));
         database.storage.log(commands.len());
@@ -191,7 +192,8 @@ impl Engine {
         let mut writer = Writer::new(database, shared, &run.random, &run.meter, self.time_ms);
         let elsewhere = redirect::target(format, head, writer.home(), commands).filter(|_| !defers);
         let mut observed = trace::begin(self.observer.as_deref(), &run.meter, head.database, true);
-        let (mut count, mut reply_bytes) = (0_u32, 0);
+        let mut count = 0_u32;
+        let mut reply_bytes = 0;
         for call in Records::new(commands) {
             let call = call.map_err(|error| corrupt(format, error))?;
             count += 1;
@@ -229,10 +231,7 @@ impl Engine {
             account.was_refused |= run.meter.refusal().is_some();
             let mut spent = run.meter.take();
             reply_bytes += spent.replied;
-            // The clients that the command wakes share a separate budget.
-            if serve::ready(&mut writer, late) {
-                spent.add(run.meter.take());
-            }
+            serve_woken(&mut writer, &mut spent, late);
             writer.chain().add_number(spent.work ^ run.random.state());
             account.spent.add(spent);
             run.work = run.work.saturating_add(spent.work);
@@ -248,6 +247,14 @@ impl Engine {
             self.store.shared.throttle.note_section(head, defers, reply_bytes);
         }
         Ok(())
+    }
+}
+
+/// Serves the clients that a command has woken, and adds their work to `spent`. They share a separate budget.
+#[inline]
+fn serve_woken(writer: &mut Writer<'_>, spent: &mut Spent, late: &mut Vec<LateReply>) {
+    if serve::ready(writer, late) {
+        spent.add(writer.meter().take());
     }
 }
 

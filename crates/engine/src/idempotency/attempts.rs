@@ -95,7 +95,8 @@ impl AttemptPages {
         let Some(place) = place_for(page, entry) else { return false };
         // This copies the bytes only while a snapshot shares them.
         let mut bytes = Vec::from(page.reply.take().unwrap_or_default());
-        let (at, end) = (place * entry.len(), bytes.len());
+        let at = place * entry.len();
+        let end = bytes.len();
         bytes.extend_from_slice(&entry);
         bytes.copy_within(at..end, at + entry.len());
         bytes[at..at + entry.len()].copy_from_slice(&entry);

@@ -18,6 +18,8 @@ pub(crate) struct ScratchStore {
     store: Store,
     /// The time of the shard that has the store.
     time: ShardTime,
+    /// How far the expiries of its copies may lag behind the time of its writers, in milliseconds.
+    pub(crate) lag_ms: u64,
 }
 
 impl ScratchStore {
@@ -49,7 +51,7 @@ impl ScratchStore {
             database.script_log = Arc::clone(&real.script_log);
         }
         store.databases.insert(id, database);
-        ScratchStore { id, store, time: ShardTime { now_ms, real_time: real_shared.real_time } }
+        ScratchStore { id, store, time: ShardTime { now_ms, real_time: real_shared.real_time }, lag_ms: 0 }
     }
 
     pub(super) fn with_scripts(mut self, real_shared: &StoreContext) -> ScratchStore {

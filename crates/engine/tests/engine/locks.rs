@@ -194,11 +194,11 @@ fn a_program_at_the_time_of_another_shard_expires_no_key_early() {
     let selection = KeySelection { keys: [b"k".to_vec()].into(), ..KeySelection::default() }.encode();
     for (ahead_ms, is_refused) in [(0, false), (5000, false), (60_000, true)] {
         let head = RunHead {
-            is_long: false,
             id: id(1),
             time_ms: NOW_MS + ahead_ms,
             fill: 0,
             is_batch: false,
+            is_long: false,
             scans_ranges: false,
             home: ShardId(2),
             slots: vec![(16383, ShardId(1))],
@@ -208,4 +208,37 @@ fn a_program_at_the_time_of_another_shard_expires_no_key_early() {
         engine.read(DatabaseId(1), NOW_MS, &fetch, &mut replies).unwrap();
         assert_eq!(unframed(&replies)[0].starts_with(b"-ERR the shards"), is_refused, "{ahead_ms}");
     }
+}
+
+#[test]
+fn a_key_that_is_renamed_to_a_shard_with_a_later_time_keeps_its_time_to_live() {
+    const AHEAD_MS: u64 = 5000;
+    let mut source = Engine::new(1);
+    execute(&mut source, NOW_MS, 1, &call(&words("SET b v EX 10")));
+    assert!(prepare(&mut source, 1, "DEL a b"));
+    let selection = KeySelection { keys: [b"a".to_vec(), b"b".to_vec()].into(), ..KeySelection::default() };
+    let head = RunHead {
+        id: id(1),
+        time_ms: NOW_MS + AHEAD_MS,
+        fill: 0,
+        is_batch: false,
+        is_long: false,
+        scans_ranges: false,
+        home: ShardId(1),
+        slots: vec![(8191, ShardId(1)), (16383, ShardId(2))],
+    };
+    let run = |line| {
+        let args: [&[u8]; 4] = [&head.encode(), &selection.encode(), b"", &call(&words(line))];
+        let mut replies = Vec::new();
+        source.read(DatabaseId(1), NOW_MS, &wire::record(EngineCommand::TxRun, &args), &mut replies).unwrap();
+        unframed(&replies).remove(0)
+    };
+    let reply = run("RENAME b a");
+    let Some(ParticipantReply::Data(result)) = ParticipantReply::decode(&reply) else { panic!("{reply:?}") };
+    let writes = wire::ProgramResult::decode(result).unwrap().writes;
+    let share = writes.iter().find(|share| share.shard == ShardId(2)).unwrap();
+    let mut target = Engine::new(1);
+    execute(&mut target, head.time_ms, 1, &share.records);
+    assert_eq!(execute(&mut target, head.time_ms, 1, &call(&words("PTTL a"))), b":10000\r\n");
+    assert!(run("EVAL 0-16383 return(redis.call('RENAME','b','a')) 0").starts_with(b"-ERR the shards"));
 }

@@ -222,7 +222,8 @@ impl Connection {
         let (reads, scripts) =
             self.session.tracked().map_or_else(Default::default, |tracked| prepared.reads(Some(&**tracked)));
         let flight = self.session.begin_flight(reads, scripts);
-        let (setting, deadline) = (setting(self.context()), self.deadline());
+        let setting = setting(self.context());
+        let deadline = self.deadline();
         let executed = match TransactionQueries::of(&prepared, setting, &mut self.session, &self.db, deadline)
         {
             Some(queries) => Box::pin(self.read_at_one_moment(reader, &prepared, queries)).await,

@@ -208,7 +208,8 @@ async fn send_slice(
 
 /// The length-prefixed replies to `count` commands that have failed with the same error.
 fn replies_of(error: &ReplyError, count: u32) -> Bytes {
-    let (mut line, mut reply) = (Vec::new(), Vec::new());
+    let mut line = Vec::new();
+    let mut reply = Vec::new();
     error.write(&mut line);
     wire::Replies::put(&mut reply, &line);
     reply.repeat(count as usize).into()

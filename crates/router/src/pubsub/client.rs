@@ -302,7 +302,9 @@ impl HubClient {
             let Some(space) = ChannelSpace::of_wire(message.space()) else { continue };
             let database = DatabaseId(message.database);
             if let Some(question) = receivers_question(&message) {
-                let (here, sender, ticket) = (Arc::clone(&self.here), sender.clone(), message.ticket);
+                let here = Arc::clone(&self.here);
+                let sender = sender.clone();
+                let ticket = message.ticket;
                 tokio::spawn(async move {
                     let answer = count_here(here, database, &question).await.encode().into();
                     send_receipts(&sender, vec![Receipt { ticket, count: 0, answer }]);

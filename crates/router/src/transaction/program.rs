@@ -200,7 +200,8 @@ impl Coordinator<'_> {
         self.track_reads(call, selection, head.home);
         let _turn = self.router.turns.take(self.database, Vec::new(), RUNS_AT_ONCE_MAX).await;
         let Some(fetched) = self.fetch(by_shard, head).await? else { return Ok(Answer::LocksLost) };
-        let (head, selection) = (head.encode(), selection.encode());
+        let head = head.encode();
+        let selection = selection.encode();
         let mut args = vec![&head[..], &selection, &fetched, call.bytes];
         args.extend(self.inputs.receivers.encoded());
         self.ask(home, record(internal(EngineCommand::TxRun), &args)).await

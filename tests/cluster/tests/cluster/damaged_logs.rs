@@ -40,7 +40,9 @@ fn change(cluster: &mut Cluster, node: usize, how: impl FnOnce(&mut Vec<u8>)) ->
 /// Appends the start of a record's header to a plain segment, as if the rest of the batch had not come to the disk.
 fn begin_a_batch(bytes: &mut Vec<u8>) {
     let word = |at: usize| u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]]);
-    let (generation, mut end, mut batch) = (word(12), 32, 0);
+    let generation = word(12);
+    let mut end = 32;
+    let mut batch = 0;
     while word(end + 8) == generation {
         batch = word(end + 12);
         end += (40 + word(end + 4) as usize).next_multiple_of(8);

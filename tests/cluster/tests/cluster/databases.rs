@@ -189,7 +189,8 @@ fn info_has_values_for_a_tenant_and_only_its_own_usage() {
             let application = Application::new(cluster, name)?;
             within(WITHIN, "the login", || application.client(cluster, 0).ok())
         };
-        let (mut busy, mut idle) = (tenant("busy")?, tenant("idle")?);
+        let mut busy = tenant("busy")?;
+        let mut idle = tenant("idle")?;
         let fields = |client: &mut Client, section| -> Result<BTreeMap<String, String>> {
             let info = client.call(&["INFO", section])?;
             let lines = info.as_str().context("no text")?.lines().filter_map(|line| line.split_once(':'));

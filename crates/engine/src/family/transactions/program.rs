@@ -12,7 +12,7 @@ use meridian_command::{
         Record as Call, Records, RunHead, without_key,
     },
 };
-use meridian_topology::{Slot, slot_of};
+use meridian_topology::{Feature, Slot, slot_of};
 
 use super::{
     participant::answer,
@@ -36,7 +36,7 @@ use crate::{
 };
 
 const MALFORMED: ReplyError = ReplyError::INTERNAL_MALFORMED;
-const LEADS_DIFFER: ReplyError = ReplyError::new(
+pub(super) const LEADS_DIFFER: ReplyError = ReplyError::new(
     "ERR the shards of these keys have different times since a clock was corrected, and a key would expire early",
 );
 
@@ -48,6 +48,8 @@ const ANSWER: u8 = u8::MAX - 1;
 const AWAITED: u8 = u8::MAX - 2;
 /// In the same place: the [names in a range](scans) follow.
 const SCANNED: u8 = u8::MAX - 3;
+/// In the same place: the [lag](lag_of) of the shard's expiries follows. From format 8 on.
+const LAG: u8 = u8::MAX - 4;
 
 /// `TX-FETCH head selection [allowance]`: replies with the selected keys, each as `db_index u8 | record` or as
 /// `REMOTE | key | results`, with the scanned names, the selected idempotency record, and for a batch with the awaited keys.
@@ -97,12 +99,16 @@ fn fetch_selection(
     bytes_max: usize,
 ) -> Result<Option<Vec<u8>>, ReplyError> {
     let found = selected(reader, selection, |_| true)?;
-    found.iter().try_for_each(|(_, record)| check_not_early(reader, head, record))?;
+    let lag_ms = lag_of(reader, head, &found)?;
     let large =
         found.iter().map(|(_, record)| *record).filter(|record| remote::stays(local, selection, record));
     let remote_keys: BTreeSet<&[u8]> = large.map(Record::key).collect();
     let mut scratch = None;
     let mut out = Vec::new();
+    if lag_ms > 0 {
+        out.push(LAG);
+        out.extend(lag_ms.to_le_bytes());
+    }
     for (db_index, record) in found {
         if !remote_keys.contains(record.key()) {
             let amount = record.value().whole_amount();
@@ -157,14 +163,22 @@ fn awaited<'s>(
     selection.keys.iter().filter(|key| head.is_batch && !head.is_long && reader.is_awaited(key))
 }
 
-/// Fails if the program's time is that of a shard with a larger lead, by which it would take live data for expired.
-fn check_not_early(reader: &Reader<'_>, head: &RunHead, record: &Record) -> Outcome {
+/// How far the expiries among `records` lag behind the program's time, which is that of the shard with the largest lead, in
+/// milliseconds. 0 unless a clock was corrected.
+///
+/// # Errors
+/// Fails if the program would take live data for expired.
+fn lag_of(reader: &Reader<'_>, head: &RunHead, records: &[(u8, &Record)]) -> Result<u64, ReplyError> {
     let now_ms = reader.now_ms();
-    let is_early = |at_ms: u64| (now_ms + 1..=head.time_ms).contains(&at_ms);
-    let differs = head.time_ms > now_ms.saturating_add(crate::RealTime::TOLERANCE_MS);
-    match differs && record.expiry().into_iter().chain(record.part_due_after(now_ms)).any(is_early) {
-        true => Err(LEADS_DIFFER),
-        false => Ok(()),
+    let lag_ms = head.time_ms.saturating_sub(now_ms);
+    if lag_ms <= crate::RealTime::TOLERANCE_MS || !reader.format().has(Feature::RealTimes) {
+        return Ok(0);
+    }
+    let expiries = records.iter().flat_map(|(_, record)| [record.expiry(), record.part_due_after(now_ms)]);
+    match expiries.flatten().filter(|at_ms| *at_ms > now_ms).min() {
+        Some(at_ms) if at_ms <= head.time_ms => Err(LEADS_DIFFER),
+        Some(_) => Ok(lag_ms),
+        None => Ok(0),
     }
 }
 
@@ -242,8 +256,9 @@ fn run_on(
         return answer(reply, &ParticipantReply::Missing(&missing.encode()));
     }
     let mut scratch = reader.scratch(Once::of(call).map(|once| once.key));
-    for own in selected(reader, given, |key| head.owner(slot_of(key)) == head.home)? {
-        check_not_early(reader, head, own.1)?;
+    let own = selected(reader, given, |key| head.owner(slot_of(key)) == head.home)?;
+    scratch.lag_ms = lag_of(reader, head, &own)?;
+    for own in own {
         load(reader, &mut scratch, own, head)?;
     }
     let mut remote_keys = RemoteKeys::new(head);
@@ -256,6 +271,7 @@ fn run_on(
         match input.byte().map_err(|_| MALFORMED)? {
             REMOTE => remote_keys.read_one(input, given).map_err(|_| MALFORMED)?,
             AWAITED => _ = batch.awaited.insert(input.bytes().map_err(|_| MALFORMED)?.to_vec()),
+            LAG => scratch.lag_ms = scratch.lag_ms.max(input.u64().map_err(|_| MALFORMED)?),
             SCANNED => scanned.read(reader, input).map_err(|_| MALFORMED)?,
             ANSWER => {
                 let (name, stored) = idempotency::decode(input).map_err(|_| MALFORMED)?;
@@ -338,9 +354,8 @@ fn execute(
         |text: &[u8]| is_open && reader.scripts().is_none_or(|known| known.by_text(text).is_none());
     let limits = CommandLimits { work: REDO_WORK, growth: usize::MAX, ..reader.meter().limits() };
     let meter = Meter::new(reader.format(), limits, None);
+    let mut splitter = WriteSplitter::new(head, reader.meter(), call, scratch.lag_ms);
     let mut writer = scratch.writer(&random, &meter, head.time_ms);
-    let mut splitter =
-        WriteSplitter::new(head, reader.meter(), call.inner().any(|one| one.head.command.spec().is_write()));
     writer.redoing(|writer| splitter.add_redo(writer, redo, is_new_script))?;
     if let Some((name, stored)) = name.zip(stored.filter(|stored| earlier.as_ref() != Some(stored))) {
         splitter.add_answer(&without_key(call.clone()), &name, &stored);

@@ -11,17 +11,18 @@ use meridian_command::{
 };
 use meridian_topology::{ShardId, slot_of};
 
-use super::{attempt, once, participant::Proposal};
+use super::{attempt, once, participant::Proposal, program::LEADS_DIFFER};
 use crate::{
     budget::{Meter, tally},
     effect::{Effect, EventClass},
     engine::call::nested,
     family::Outcome,
     idempotency::{self, IdempotencyKey, IdempotencyRecord},
-    keyspace::Writer,
+    keyspace::{Record, Writer},
     real_time::RealTime,
     snapshot::{Input, decode_record, encode_record},
     trial::{ANY_REPLY, Redo, RedoStep},
+    value::FIELD_EXPIRY_MAX_MS,
 };
 
 const MALFORMED: ReplyError = ReplyError::INTERNAL_MALFORMED;
@@ -59,23 +60,33 @@ pub(super) struct WriteSplitter<'h> {
     value_bytes: usize,
     /// Without it, the program holds shared locks, and may only have updated a cache, as PFCOUNT does.
     may_write: bool,
+    is_one_command: bool,
     /// The bytes of data that the run has added, on all shards together.
     growth: u64,
     real_time: RealTime,
+    /// Added to the expiries of the values that cross shards, whose target may have a later time than their source.
+    lag_ms: u64,
     writes: BTreeMap<ShardId, ProgramWrites>,
     /// The `keymiss` events of the commands that no shard repeats.
     misses: Vec<Effect>,
 }
 
 impl<'h> WriteSplitter<'h> {
-    pub(super) fn new(head: &'h RunHead, meter: &'h Meter, may_write: bool) -> WriteSplitter<'h> {
+    pub(super) fn new(
+        head: &'h RunHead,
+        meter: &'h Meter,
+        program: &Call<'_>,
+        lag_ms: u64,
+    ) -> WriteSplitter<'h> {
         WriteSplitter {
             head,
             meter,
             value_bytes: 0,
-            may_write,
+            may_write: program.inner().any(|one| one.head.command.spec().is_write()),
+            is_one_command: !program.has_script() && program.inner().nth(1).is_none(),
             growth: meter.grown(),
             real_time: RealTime::default(),
+            lag_ms,
             writes: BTreeMap::new(),
             misses: Vec::new(),
         }
@@ -240,6 +251,24 @@ impl<'h> WriteSplitter<'h> {
         Ok(())
     }
 
+    /// Postpones the expiries of a value that crosses shards by the lag, so that it cannot expire early at its target.
+    ///
+    /// # Errors
+    /// Fails if later commands of the program could have other replies because of that.
+    fn make_up_for_lag(&self, writer: &mut Writer<'_>, db_index: u8, key: &[u8]) -> Outcome {
+        let expires = |record: &Record| record.expiry().or(record.part_due_after(0)).is_some();
+        if self.lag_ms == 0 || !writer.reader().stored(db_index, key).is_some_and(expires) {
+            return Ok(());
+        }
+        if !self.is_one_command {
+            return Err(LEADS_DIFFER);
+        }
+        writer.map_expiries(db_index, key, |at_ms| {
+            at_ms.saturating_add(self.lag_ms).min(FIELD_EXPIRY_MAX_MS).max(at_ms)
+        });
+        Ok(())
+    }
+
     /// Appends a `TX-PUT` for each key that the last command has changed.
     fn add_values(&mut self, writer: &mut Writer<'_>) -> Outcome {
         let mut changed: BTreeMap<(u8, Box<[u8]>), Vec<&str>> = BTreeMap::new();
@@ -257,6 +286,7 @@ impl<'h> WriteSplitter<'h> {
         }
         for ((db_index, key), events) in changed {
             let mut value = Vec::new();
+            self.make_up_for_lag(writer, db_index, &key)?;
             if let Some(record) = writer.reader().stored(db_index, &key) {
                 let bytes = key.len() + record.value().whole_amount().stored_bytes();
                 self.value_bytes = self.value_bytes.saturating_add(bytes);

@@ -180,7 +180,7 @@ impl Writer<'_> {
                     let expiring: Vec<Box<[u8]>> = expiring.map(|record| record.key().into()).collect();
                     self.put_place(place, records);
                     for key in expiring {
-                        self.replaying(db_index, 0, |writer| writer.translate(writer.key(&key), translation));
+                        self.map_expiries(db_index, &key, |at_ms| translation.of(at_ms));
                     }
                 }
                 SlotMoveItem::Answer(name, answer) => {
@@ -241,18 +241,21 @@ impl Writer<'_> {
         outcome
     }
 
-    /// Converts the expiries of an imported key and of its fields.
-    fn translate(&mut self, key: Key<'_>, translation: Translation) {
-        if let Some(at_ms) = self.find(key).and_then(Record::expiry) {
-            self.set_expiry(key, Some(translation.of(at_ms)));
-        }
-        // Fails for the other types, which have no fields.
-        drop(self.change(key, |hash: &mut Hash, settings| {
-            let expiring = hash.fields(0).filter_map(|field| Some((field.name.to_vec(), field.expiry?)));
-            for (name, at_ms) in expiring.collect::<Vec<_>>() {
-                hash.set_expiry(&name, Some(translation.of(at_ms)), settings);
+    /// Converts the expiries of a key that changes its shard, and those of its fields.
+    pub(crate) fn map_expiries(&mut self, db_index: u8, name: &[u8], convert: impl Fn(u64) -> u64) {
+        self.replaying(db_index, 0, |writer| {
+            let key = writer.key(name);
+            if let Some(at_ms) = writer.find(key).and_then(Record::expiry) {
+                writer.set_expiry(key, Some(convert(at_ms)));
             }
-        }));
+            // Fails for the other types, which have no fields.
+            drop(writer.change(key, |hash: &mut Hash, settings| {
+                let expiring = hash.fields(0).filter_map(|field| Some((field.name.to_vec(), field.expiry?)));
+                for (name, at_ms) in expiring.collect::<Vec<_>>() {
+                    hash.set_expiry(&name, Some(convert(at_ms)), settings);
+                }
+            }));
+        });
     }
 
     fn set_statistics(&mut self, key: Key<'_>, statistics: &StreamStatistics<'_>) -> Result<(), ReplyError> {

@@ -35,7 +35,8 @@ fn pipelines_that_share_a_key_get_no_errors_through_a_resharding() -> Result<()>
     let clients =
         (0..rounds.len()).map(|region| dev.client_in(region, &url)).collect::<Result<Vec<_>, _>>()?;
     thread::scope(|scope| {
-        let (rounds, is_over) = (&rounds, &is_over);
+        let rounds = &rounds;
+        let is_over = &is_over;
         let start =
             |(at, client): (usize, Client)| scope.spawn(move || count(client, at, &rounds[at], is_over));
         let threads: Vec<_> = clients.into_iter().enumerate().map(start).collect();
