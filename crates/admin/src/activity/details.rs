@@ -2,7 +2,10 @@
 //!
 //! The doc comments of the types and their fields become descriptions in the OpenAPI document.
 
-use std::{cmp::Reverse, collections::BTreeMap};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 use meridian_command::quotes::printable;
@@ -168,6 +171,10 @@ impl Inspection {
             .answers
             .values()
             .flat_map(|answer| answer.big_keys.iter().map(|big| (big, answer.is_redacted)));
+        // After a change of leaders, two nodes report a key for a while.
+        let mut seen = BTreeSet::new();
+        let keys = keys
+            .filter(|(big, is_redacted)| *is_redacted || seen.insert((big.database, big.db_index, &big.key)));
         let summaries = keys.filter_map(|(big, is_redacted)| {
             Some(BigKeySummary {
                 database: self.name(big.database)?.to_owned(),
