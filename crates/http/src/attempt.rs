@@ -3,8 +3,10 @@
 //! The Upstash SDKs send a request again if they get no response, with the same body and `Upstash-Telemetry-Retry`. Nothing
 //! identifies it, so a hash stands for it. The first reply is not replayed: it may be that of an identical request.
 
+use std::collections::BTreeSet;
+
 use http::{HeaderValue, header::AUTHORIZATION, request::Parts};
-use meridian_command::{EngineCommand, Repetition, ReplyError, Route, wire::AttemptStep};
+use meridian_command::{EngineCommand, Repetition, ReplyError, Route, resolve, wire::AttemptStep};
 use meridian_proxy::{Caller, Calls};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -55,6 +57,27 @@ fn is_repeatable(RequestCommands { writes, calls, .. }: &RequestCommands) -> boo
         match is_uniform {
             true => Repetition::allows_alone(write.command, args),
             false => repetition.allows(write.command, args),
+        }
+    }) && !reads_before_writing(writes, calls)
+}
+
+/// Whether a key is read and then written, as by `LRANGE` and `DEL`. A second run would not return what the first has removed.
+fn reads_before_writing(writes: &[Write], calls: &Calls) -> bool {
+    let Some(last) = writes.last().filter(|last| last.call >= writes.len()) else { return false };
+    let mut writes = writes.iter().peekable();
+    let mut read = BTreeSet::new();
+    (0..=last.call).any(|call| {
+        let words: SmallVec<&[u8], 8> = calls.words(call).collect();
+        let positions =
+            resolve(&words).ok().and_then(|(command, _)| command.spec().key_positions(&words).ok());
+        let mut keys = positions.into_iter().flatten().filter_map(|at| words.get(at).copied());
+        match writes.next_if(|write| write.call == call) {
+            Some(write) if write.command.spec().route == Route::AllShards => !read.is_empty(),
+            Some(_) => keys.any(|key| read.contains(key)),
+            None => {
+                read.extend(keys);
+                false
+            }
         }
     })
 }

@@ -225,7 +225,12 @@ impl Caller {
     /// Describes an attempt of the request with this hash, which has just arrived. `None` if the cluster's format has none.
     pub fn attempt(&self, request: u64, step: AttemptStep) -> Option<Attempt> {
         let router = &self.connection.db.process.router;
-        let stamp = || Attempt::stamp(router.wall_ms(), random::next_u64());
+        let stamp = || {
+            // A first attempt may have waited in a socket while this process was frozen, and while its retry ran.
+            let now = Instant::now();
+            let waited = if step == AttemptStep::First { now - router.arrival(now) } else { Duration::ZERO };
+            Attempt::stamp(router.wall_ms().saturating_sub(waited.as_millis() as u64), random::next_u64())
+        };
         let is_known = router.table().format().has(Feature::MarkedRetries);
         is_known.then(|| Attempt { request, stamp: stamp(), step })
     }

@@ -111,6 +111,8 @@ fn identical_first_attempts_and_repeatable_requests_all_run() {
         for (body, is_repeatable) in [
             (r#"[["SET","c","x","ex",100],["GET","c"]]"#, true),
             (r#"[["HSET","h","f",1],["EXPIRE","h",100]]"#, true),
+            (r#"[["GET","other"],["SET","c","x"]]"#, true),
+            (r#"[["LRANGE","jobs",0,-1],["DEL","jobs"]]"#, false),
             (r#"[["SET","lock",1,"nx"]]"#, false),
             (r#"[["SWAPDB",1,2]]"#, false),
             (r#"[["XREADGROUP","GROUP","g","c","BLOCK",1,"STREAMS","s",">"]]"#, false),
