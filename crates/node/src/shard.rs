@@ -249,7 +249,7 @@ impl Replica for Shard {
     ) -> LocalReadReply {
         let clock = self.state.clock();
         if !self.reads_by_lease() || !clock.is_known() {
-            return LocalReadReply::Queue;
+            return self.read_without_lease(commands, replies);
         }
         if search::is_query(commands) {
             return self.query_inline(database, slot_version, commands, replies);

@@ -108,6 +108,17 @@ impl LogSpace {
         self.admits_reads.load(Relaxed)
     }
 
+    /// Takes the space for reads of `bytes` that belong to no session. Returns false if the rest is kept for deletions.
+    pub(super) fn admit_read(&self, bytes: usize) -> bool {
+        if self.room.load(Relaxed) != 0 {
+            return true;
+        }
+        if self.admits_reads() {
+            self.read_bytes.fetch_add(bytes as u64 + ENTRY_OVERHEAD_BYTES, Relaxed);
+        }
+        self.admits_reads()
+    }
+
     /// Takes the space for a batch. With `may_replace`, its refused commands may be replaced by their error. `may_write`
     /// judges a script whose command permits writes.
     ///
@@ -209,6 +220,16 @@ mod tests {
         assert_eq!(admitted(FULL, &[&push, &push]), Err(BatchOutcome::DiskFull), "it takes no space");
         let handing_over = LogLimits { largest: u64::MAX, ..FULL };
         assert_eq!(admitted(handing_over, &[&pop, &push]), Err(BatchOutcome::Busy));
+    }
+
+    #[test]
+    fn reads_through_a_quorum_count_towards_the_allowance() {
+        let space = LogSpace::default();
+        assert!(space.admit_read(10));
+        assert_eq!(space.limit(FULL), 0);
+        assert!(space.admit_read(10));
+        assert_eq!(space.limit(LogLimits { admits_reads: false, ..FULL }), 10 + ENTRY_OVERHEAD_BYTES);
+        assert!(!space.admit_read(10));
     }
 
     #[test]

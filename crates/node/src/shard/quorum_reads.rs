@@ -5,7 +5,9 @@
 
 use std::sync::atomic::Ordering;
 
+use meridian_command::{ReplyError, wire};
 use meridian_raft::ProposeError;
+use meridian_router::local::LocalReadReply;
 
 use super::{Shard, Shards};
 
@@ -14,6 +16,22 @@ impl Shard {
     #[inline]
     pub(super) fn reads_by_lease(&self) -> bool {
         !self.has_quorum_reads.load(Ordering::Relaxed) && self.group.can_read()
+    }
+
+    /// Sends reads that cannot use the lease to the log. With `quorum_reads` that is all of them, so on a full disk they are
+    /// refused before they take the space that deletions need.
+    #[cold]
+    pub(super) fn read_without_lease(&self, commands: &[u8], replies: &mut Vec<u8>) -> LocalReadReply {
+        let is_by_quorum = self.has_quorum_reads.load(Ordering::Relaxed) && self.group.can_read();
+        if !is_by_quorum || self.log_space.admit_read(commands.len()) {
+            return LocalReadReply::Queue;
+        }
+        let mut refusal = Vec::new();
+        ReplyError::DISK_FULL.write(&mut refusal);
+        for _ in wire::commands(commands) {
+            wire::Replies::put(replies, &refusal);
+        }
+        LocalReadReply::Done
     }
 
     /// With `quorum_reads`, waits for an entry that proves that this node still leads. For reads that cannot be logged.

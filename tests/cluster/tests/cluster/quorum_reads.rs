@@ -1,11 +1,12 @@
 //! The setting `quorum_reads`: a leader whose machine was paused, with all its clocks, answers no read with an old value.
 
-use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Client, PausedMachine, Setup, Value, until};
+use anyhow::{Result, ensure};
+use meridian_testkit::{Cluster, HttpClient, PausedMachine, Setup, Value, until};
 
 use crate::{
     WITHIN,
     databases::{Application, db, meridian},
+    metrics::values,
 };
 
 /// Each takes another path under a lease, and must show the text `new`.
@@ -17,18 +18,17 @@ const READS: [&[&str]; 5] = [
     &["FT.SEARCH", "all", "*", "NOCONTENT"],
 ];
 
-fn log_index(client: &mut Client) -> Result<u64> {
-    let info = client.call(&["INFO", "replication"])?;
-    let offset =
-        info.as_str().and_then(|text| text.lines().find_map(|line| line.strip_prefix("master_repl_offset:")));
-    Ok(offset.context("no offset")?.parse()?)
+/// The entries of the tenant's shard at a node.
+fn entries(cluster: &Cluster, node: usize) -> Result<f64> {
+    let text = HttpClient::connect(cluster.nodes()[node].metrics_listen(), "", WITHIN)?.get("/metrics")?.body;
+    Ok(values(&text, "meridian_replica_last_index", &[r#"shard="2""#]).into_iter().sum())
 }
 
 #[test]
 fn a_paused_leader_answers_no_read_with_an_old_value() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let mut machine = PausedMachine::new(folder.path())?;
-    Setup::new(3).regions(&["fra", "ams", "lon"]).run_unformed(|cluster| {
+    Setup::new(3).regions(&["fra", "ams", "lon"]).metrics().run_unformed(|cluster| {
         let home = 2;
         cluster.node(home).kill();
         cluster.node(home).set_environment(machine.environment());
@@ -48,12 +48,12 @@ fn a_paused_leader_answers_no_read_with_an_old_value() -> Result<()> {
         for (reader, read) in readers.iter_mut().zip(READS) {
             reader.call(read)?;
         }
-        let before = log_index(&mut readers[0])?;
+        let before = entries(cluster, home)?;
         for _ in 0..100 {
             readers[0].call(READS[0])?;
         }
         until(WITHIN, "an entry for each read", || {
-            log_index(&mut readers[0]).is_ok_and(|now| now >= before + 100)
+            entries(cluster, home).is_ok_and(|now| now >= before + 100.0)
         })?;
 
         machine.pause_during(cluster.node(home), || {
@@ -75,5 +75,9 @@ fn a_paused_leader_answers_no_read_with_an_old_value() -> Result<()> {
 }
 
 fn shows_new(reply: &Value) -> bool {
-    reply.as_str() == Some("new") || reply.as_array().is_some_and(|items| items.iter().any(shows_new))
+    match reply {
+        Value::Array(items) => items.iter().any(shows_new),
+        Value::Map(pairs) => pairs.iter().any(|(_, value)| shows_new(value)),
+        _ => reply.as_str() == Some("new"),
+    }
 }
