@@ -471,7 +471,9 @@ fn an_older_program_backs_up_restores_and_changes_nothing() -> Result<()> {
             let mut command = Command::new(release.binary());
             let output = command.args(words(&line)).args(["--address", dev.node_address()?]).output()?;
             let said = refused(&output, 1).with_context(|| format!("{name}: {line}"))?;
-            ensure!(said.contains("0.8"), "{name}: {line}: {said}");
+            // Release 0.6 does not print why a node has refused its link. The node logs that.
+            let hides_reason = name == "1eab70b" && line.starts_with("backup");
+            ensure!(hides_reason || said.contains("0.8"), "{name}: {line}: {said}");
         }
     }
     ensure!(ask(&dev, "db show restored").is_err());
