@@ -205,6 +205,19 @@ pub fn commands(batch: &[u8]) -> impl Iterator<Item = EngineCommand> {
     })
 }
 
+/// Whether a record of a batch has an idempotency key.
+pub fn has_idempotency_key(batch: &[u8]) -> bool {
+    commands(batch).any(|command| command == EngineCommand::ExecuteOnce)
+}
+
+/// Whether a record of a batch is a script, with or without an idempotency key.
+pub fn has_script(batch: &[u8]) -> bool {
+    let is_script = |command: EngineCommand| command.spec().route == Route::Script;
+    commands(batch).any(is_script)
+        || has_idempotency_key(batch)
+            && Records::new(batch).flatten().any(|record| is_script(without_key(record).head.command))
+}
+
 /// Bytes of the first `count` records of a batch, or of all that are well-formed.
 #[inline]
 pub fn bytes_of_first(batch: &[u8], count: u32) -> usize {

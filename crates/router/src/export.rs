@@ -12,6 +12,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::{OptionFuture, try_join_all};
 use meridian_admin::leader::{self, Resend, RetryPolicy};
+use meridian_command::wire::PrepareKind;
 use meridian_proto::{
     MessageLimits,
     convert::{bytes_of_u128, range_of, run_of},
@@ -176,7 +177,9 @@ impl Router {
         requests.retain(|shard, _| only.is_none_or(|only| only.shards.contains(shard)));
         // A shard begins no copy while it has prepared writes, so paused shards have no part of a transaction. The lock
         // brings about such a moment.
-        let locked = locks.then(|| Coordinator::lock_database(self, database, ATTEMPT_TIMEOUT));
+        let locked = locks.then(|| {
+            Coordinator::lock_database(self, database, PrepareKind::ExclusiveLocks, ATTEMPT_TIMEOUT)
+        });
         let _locked = OptionFuture::from(locked)
             .await
             .transpose()

@@ -21,8 +21,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meridian_command::{
-    EngineCommand, Flags, ReplyError, ReplyWriter, Route,
-    wire::{self, Head, PrepareKind, Record, Records, Replies, WatchCondition},
+    EngineCommand, Flags, ReplyError, ReplyWriter,
+    wire::{self, Head, PrepareKind, Record, Records, Replies, WatchCondition, has_script},
 };
 use meridian_rt::{Retry, clock::Instant};
 use meridian_topology::{DatabaseId, slot_of};
@@ -239,10 +239,6 @@ fn framed(reply: &[u8]) -> Bytes {
     let mut framed = Vec::new();
     Replies::put(&mut framed, reply);
     framed.into()
-}
-
-fn has_script(records: &[u8]) -> bool {
-    wire::commands(records).any(|command| command.spec().route == Route::Script)
 }
 
 /// The records of a transaction's commands, or the record itself.

@@ -51,11 +51,11 @@ impl<'a> Record<'a> {
         usize::from(matches!(self.head.command.spec().route, Route::Cursor | Route::Script))
     }
 
-    /// The records nested in a transaction or an idempotency wrapper; otherwise the record itself.
+    /// The records nested in a transaction, otherwise the record itself; each without its idempotency wrapper.
     pub fn inner(&self) -> impl Iterator<Item = Record<'a>> {
         let whole = without_key(self.clone());
         let records = has_inner_records(whole.head.command).then(|| whole.parts.get(1).copied());
-        let inner = records.flatten().into_iter().flat_map(Records::new).flatten();
+        let inner = records.flatten().into_iter().flat_map(Records::new).flatten().map(without_key);
         let itself = records.is_none().then_some(whole);
         itself.into_iter().chain(inner)
     }

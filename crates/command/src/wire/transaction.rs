@@ -30,10 +30,14 @@ pub enum PrepareKind {
     /// Inherits the locks of the attempt whose [successor](TransactionId::successor) it is, and fails without them.
     UnderLocks,
     /// Like `Commands`, for commands that need not be one transaction. It fails if they would differ outside one: if some
-    /// would be deferred, or a blocked client would be served between them. From format 7 on, scripts may be among them.
+    /// would be deferred, or a blocked client would be served between them. From format 7 on, scripts may be among them,
+    /// and from format 8 on commands with idempotency keys.
     Batch,
     /// Like `Batch`, but blocked clients are served at its end. From format 8 on.
     LongBatch,
+    /// Holds up all writes of the database until its abort. Reads and expiry go on, so it only makes a conflict unlikely. From
+    /// format 8 on.
+    WritePause,
 }
 
 impl PrepareKind {
@@ -44,7 +48,7 @@ impl PrepareKind {
 
     /// Whether the prepare ends the transaction on a shard that is its only participant.
     pub fn is_final(self) -> bool {
-        !matches!(self, PrepareKind::SharedLocks | PrepareKind::ExclusiveLocks)
+        !matches!(self, PrepareKind::SharedLocks | PrepareKind::ExclusiveLocks | PrepareKind::WritePause)
     }
 }
 
@@ -189,6 +193,7 @@ impl PrepareHead {
             PrepareKind::UnderLocks,
             PrepareKind::Batch,
             PrepareKind::LongBatch,
+            PrepareKind::WritePause,
         ];
         let kind = *kinds.get(usize::try_from(take(&mut rest)?).ok()?)?;
         let patience_ms = take(&mut rest)?;

@@ -107,6 +107,11 @@ impl LockSet {
         LockSet { keys: BTreeMap::new(), scope: Scope::WriteAll }
     }
 
+    /// The locks that hold up all writes of the database, and no read.
+    pub(crate) fn against_writes() -> LockSet {
+        LockSet { keys: BTreeMap::new(), scope: Scope::ReadAll }
+    }
+
     /// The locks of a record. `may_try` is as for [`touches`].
     pub(crate) fn of(call: &Call<'_>, may_try: bool, placing: &Placing) -> LockSet {
         let mut set = LockSet::default();

@@ -36,7 +36,7 @@ pub(crate) struct Prepared {
     pub(crate) point: PreparePoint,
     /// The time of its prepare, in Unix milliseconds.
     pub(crate) since_ms: u64,
-    /// Its scope is [`Scope::Keys`] or [`Scope::WriteAll`].
+    /// Its scope is [`Scope::Keys`] or [`Scope::WriteAll`], or [`Scope::ReadAll`] for a pause of writes.
     pub(crate) locks: LockSet,
     pub(crate) redo: Redo,
     /// About the bytes of data that its commit adds.
@@ -83,11 +83,12 @@ pub(super) struct Claim {
 pub(crate) struct DatabaseLocks {
     prepared: BTreeMap<TransactionId, Prepared>,
     /// The name of each lock on keys, its holder, and whether it is exclusive. Follows from `prepared`, like the next
-    /// four fields.
+    /// five fields.
     held: BTreeSet<(u64, TransactionId, bool)>,
     /// The transactions that have an exclusive lock.
     exclusive: BTreeSet<TransactionId>,
     whole: Option<TransactionId>,
+    write_pauses: BTreeSet<TransactionId>,
     bytes: usize,
     growth: u128,
     pub(super) claims: BTreeMap<Claimant, Claim>,
@@ -142,7 +143,8 @@ impl DatabaseLocks {
             let (id, is_exclusive) = self.first_holder(*name)?;
             (is_exclusive || *wants_exclusive).then_some(id)
         });
-        of_keys.chain(of_scope).min()
+        let pause = self.write_pauses.first().copied().filter(|_| wanted.has_exclusive());
+        of_keys.chain(of_scope).chain(pause).min()
     }
 
     /// Whether a transaction must leave these locks to an older claim.
@@ -211,6 +213,7 @@ impl DatabaseLocks {
         if prepared.locks.scope == Scope::WriteAll {
             self.whole = Some(id);
         }
+        self.write_pauses.extend((prepared.locks.scope == Scope::ReadAll).then_some(id));
         self.bytes += prepared.bytes();
         self.growth += u128::from(prepared.growth);
         self.prepared.insert(id, prepared);
@@ -222,6 +225,7 @@ impl DatabaseLocks {
             self.held.remove(&(*name, id, *is_exclusive));
         }
         self.exclusive.remove(&id);
+        self.write_pauses.remove(&id);
         self.whole.take_if(|holder| *holder == id);
         self.bytes -= prepared.bytes();
         self.growth -= u128::from(prepared.growth);

@@ -157,6 +157,61 @@ fn a_query_waits_for_a_program_that_has_only_taken_its_locks() {
     }
 }
 
+/// The replies of a prepare of two shards; `None` if it has failed.
+fn prepare_as(engine: &mut Engine, number: u64, kind: PrepareKind, records: &[u8]) -> Option<Vec<Vec<u8>>> {
+    let shards = vec![ShardId(1), ShardId(2)];
+    let head = PrepareHead { id: id(number), kind, patience_ms: 300, epoch: 1, shards };
+    let record = wire::record(EngineCommand::TxPrepare, &[&[], records, &head.encode(), &[]]);
+    match ParticipantReply::decode(&execute(engine, NOW_MS, 1, &record)) {
+        Some(ParticipantReply::Prepared(_, replies)) => Some(unframed(replies)),
+        _ => None,
+    }
+}
+
+#[test]
+fn a_pause_of_writes_lets_reads_pass() {
+    let mut engine = Engine::new(1);
+    assert!(prepare_as(&mut engine, 1, PrepareKind::WritePause, &call(&words("DBSIZE"))).is_some());
+    let mut engine = restored(&mut engine);
+    for (line, waits) in [("GET a", false), ("DBSIZE", false), ("SET a 1", true), ("FLUSHALL", true)] {
+        assert_eq!(engine.meets_lock(DatabaseId(1), &call(&words(line))), waits, "{line}");
+    }
+    assert!(!prepare(&mut engine, 2, "SET a 1"));
+    abort(&mut engine, NOW_MS, id(1));
+    assert!(prepare(&mut engine, 3, "SET a 1"));
+}
+
+#[test]
+fn only_the_commit_of_a_batch_stores_the_replies_to_its_idempotency_keys() {
+    let keyed = |key: &str, line| {
+        let mut record = call(&words(line));
+        wire::put_under_key(&mut record, 0, key.as_bytes(), 60_000);
+        record
+    };
+    let batch = [keyed("first", "INCR n"), keyed("second", "INCR n"), keyed("third", "DEL n")].concat();
+    let expected = Some([b":1\r\n", b":2\r\n", b":1\r\n"].map(Vec::from).to_vec());
+    let mut engine = Engine::new(1);
+    assert_eq!(prepare_as(&mut engine, 1, PrepareKind::Batch, &batch.repeat(2)), None);
+    assert_eq!(prepare_as(&mut engine, 2, PrepareKind::Batch, &batch), expected);
+    assert!(is_deferred(&mut engine, &keyed("first", "INCR n")));
+    abort(&mut engine, NOW_MS, id(2));
+    assert_eq!(execute(&mut engine, NOW_MS, 1, &keyed("second", "GETSET other 1")), b"$-1\r\n");
+
+    let mut engine = Engine::new(1);
+    assert_eq!(prepare_as(&mut engine, 1, PrepareKind::Batch, &batch), expected);
+    let decision = Decision { stamp_ms: NOW_MS, writers: vec![(ShardId(1), engine.index())] };
+    let mut engine = restored(&mut engine);
+    let commit = wire::record(EngineCommand::TxOrder, &[&TransactionOrder::Commit(id(1), decision).encode()]);
+    assert_eq!(
+        ParticipantReply::decode(&execute(&mut engine, NOW_MS, 1, &commit)),
+        Some(ParticipantReply::Done)
+    );
+    execute(&mut engine, NOW_MS, 1, &call(&words("SET n 7")));
+    assert_eq!(execute(&mut engine, NOW_MS, 1, &keyed("second", "INCR n")), b":2\r\n");
+    assert_eq!(prepare_as(&mut engine, 2, PrepareKind::Batch, &batch), expected);
+    assert!(!engine.has_prepared_writes(DatabaseId(1)));
+}
+
 /// Logs that the shard's time has this lead at [`NOW_MS`].
 fn lead(engine: &mut Engine, lead_ms: u64) {
     let mut tick = Builder::new(Header { time_ms: NOW_MS, seed: 1 });

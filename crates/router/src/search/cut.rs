@@ -13,7 +13,10 @@ use meridian_search::{IndexPoint, Operation, ShardReply, WordCounts};
 use meridian_topology::Feature;
 use tokio::time::timeout;
 
-use super::{Asked, Question, Round, SearchClient, pause::PAUSE_MIN};
+use super::{
+    Asked, Question, Round, SearchClient,
+    pause::{Held, PAUSE_MIN},
+};
 
 /// After this many cuts, a query pauses its database. One that is longer than such a pause does so at once.
 pub(super) const CUTS_MAX: u32 = 2;
@@ -127,7 +130,7 @@ impl SearchClient<'_> {
     ) -> Result<(Answers, bool), ReplyError> {
         let lapsed = failed.count - CUTS_MAX;
         let needed = (failed.last_took * PAUSE_FACTOR).max(PAUSE_MIN) * (1 << lapsed.min(5));
-        let pause = self.router.pause(self.database, needed, round.deadline).await?;
+        let pause = self.router.pause(self.database, Held::All, needed, round.deadline).await?;
         let lock = IndexPoint::name_of(pause.lock);
         let mut asked = pin!(self.ask_once(round, usize::MAX));
         let early = timeout(if lapsed == 0 { to_begin } else { needed }, &mut asked).await;

@@ -14,7 +14,7 @@ use meridian_topology::{DatabaseId, Feature};
 use super::{
     Asked, BACKOFF, Question, Round, SearchClient,
     cut::{Answers, CUTS_MAX, PAUSE_FACTOR, counting_args, has_changed},
-    pause::{PAUSE_MIN, Pause},
+    pause::{Held, PAUSE_MIN, Pause},
 };
 use crate::Router;
 
@@ -67,15 +67,14 @@ pub struct Attempts {
     failed: u32,
     /// When the present one began.
     begun: Instant,
-    may_pause: bool,
     pause: Option<Pause>,
 }
 
 impl Attempts {
-    /// A pause would stop the transaction's own reads of keys, so only one without any `may_pause` its database.
-    pub fn until(deadline: Instant, may_pause: bool) -> Attempts {
+    /// After [`CUTS_MAX`] of them have failed, each pauses the writes of its database.
+    pub fn until(deadline: Instant) -> Attempts {
         let retry = Retry::until(BACKOFF, deadline);
-        Attempts { retry, failed: 0, begun: Instant::now(), may_pause, pause: None }
+        Attempts { retry, failed: 0, begun: Instant::now(), pause: None }
     }
 
     /// Waits for the next attempt after a change.
@@ -88,9 +87,12 @@ impl Attempts {
         self.failed += 1;
         self.retry.wait().await.map_err(|_| ShardReply::CHANGED)?;
         router.transaction_counts.note_retry(database);
-        if self.may_pause && self.failed >= CUTS_MAX {
+        if self.failed >= CUTS_MAX && router.table().format().has(Feature::WritePauses) {
             // The watches decide, so an attempt can do without the lock.
-            self.pause = router.pause(database, needed, Instant::now() + self.retry.remaining()).await.ok();
+            self.pause = router
+                .pause(database, Held::Writes, needed, Instant::now() + self.retry.remaining())
+                .await
+                .ok();
         }
         self.begun = Instant::now();
         Ok(())

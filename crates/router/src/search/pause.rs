@@ -4,7 +4,10 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use meridian_command::{ReplyError, wire::TransactionId};
+use meridian_command::{
+    ReplyError,
+    wire::{PrepareKind, TransactionId},
+};
 use meridian_rt::clock::Instant;
 use meridian_topology::DatabaseId;
 use parking_lot::Mutex;
@@ -26,6 +29,14 @@ pub(super) struct Pause {
     _share: mpsc::Sender<()>,
 }
 
+/// The commands that a pause holds up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Held {
+    All,
+    /// Only writes, so that the transaction of a query can read keys too.
+    Writes,
+}
+
 /// The queries that wait for a database's next pause.
 #[derive(Debug, Default)]
 struct Queue {
@@ -34,17 +45,17 @@ struct Queue {
     needed: Duration,
 }
 
-/// A database has a queue exactly while a task serves it.
+/// A database has a queue for a kind of pause exactly while a task serves it.
 #[derive(Debug, Default)]
-pub(crate) struct Pauses(Mutex<BTreeMap<DatabaseId, Queue>>);
+pub(crate) struct Pauses(Mutex<BTreeMap<(DatabaseId, Held), Queue>>);
 
 impl Pauses {
     /// The limit of the next pause. Removes the queue if no query waits.
-    fn next(&self, database: DatabaseId) -> Option<Duration> {
+    fn next(&self, key: (DatabaseId, Held)) -> Option<Duration> {
         let mut queues = self.0.lock();
-        let queue = queues.get(&database)?;
+        let queue = queues.get(&key)?;
         if queue.waiters.iter().all(oneshot::Sender::is_closed) {
-            queues.remove(&database);
+            queues.remove(&key);
             return None;
         }
         Some(queue.needed.clamp(PAUSE_MIN, PAUSE_MAX))
@@ -59,14 +70,15 @@ impl Router {
     pub(super) async fn pause(
         self: &Arc<Self>,
         database: DatabaseId,
+        held: Held,
         needed: Duration,
         deadline: Instant,
     ) -> Result<Pause, ReplyError> {
         let (sender, pause) = oneshot::channel();
         {
             let mut queues = self.pauses.0.lock();
-            let queue = queues.entry(database).or_insert_with(|| {
-                tokio::spawn(Arc::clone(self).serve_pauses(database));
+            let queue = queues.entry((database, held)).or_insert_with(|| {
+                tokio::spawn(Arc::clone(self).serve_pauses(database, held));
                 Queue::default()
             });
             queue.waiters.push(sender);
@@ -76,12 +88,17 @@ impl Router {
         pause.ok().and_then(Result::ok).unwrap_or(Err(ReplyError::LOCKED))
     }
 
-    async fn serve_pauses(self: Arc<Self>, database: DatabaseId) {
-        while let Some(limit) = self.pauses.next(database) {
-            let locked = Coordinator::lock_database(&self, database, limit).await;
+    async fn serve_pauses(self: Arc<Self>, database: DatabaseId, held: Held) {
+        let kind = match held {
+            Held::All => PrepareKind::ExclusiveLocks,
+            Held::Writes => PrepareKind::WritePause,
+        };
+        while let Some(limit) = self.pauses.next((database, held)) {
+            let locked = Coordinator::lock_database(&self, database, kind, limit).await;
             let begun = locked.as_ref().map_or_else(|_| Instant::now(), |locked| locked.prepared_at);
             let (share, mut shares) = mpsc::channel(1);
-            let queue = self.pauses.0.lock().get_mut(&database).map(std::mem::take).unwrap_or_default();
+            let queue =
+                self.pauses.0.lock().get_mut(&(database, held)).map(std::mem::take).unwrap_or_default();
             for waiter in queue.waiters {
                 let pause = locked.as_ref().map(|locked| Pause { lock: locked.id, _share: share.clone() });
                 // The query may have timed out.

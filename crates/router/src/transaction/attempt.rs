@@ -166,13 +166,14 @@ impl<'a> Coordinator<'a> {
     }
 
     /// Locks a whole database for an export or for queries, until the result is dropped or for about `time`. No transaction
-    /// is half applied meanwhile.
+    /// is half applied meanwhile. `kind` is that of exclusive locks, or of a pause of writes.
     ///
     /// # Errors
     /// Fails if a shard does not answer, or the lock is not free within the command timeout.
     pub(crate) async fn lock_database(
         router: &'a Router,
         database: DatabaseId,
+        kind: PrepareKind,
         time: Duration,
     ) -> Result<Coordinator<'a>, ReplyError> {
         let mut coordinator = Coordinator::new(router, (database, 0), &[], &|| None);
@@ -182,7 +183,7 @@ impl<'a> Coordinator<'a> {
         loop {
             let table = coordinator.refresh_table()?;
             let shares = table.owners(database).map(|link| whole_database(table.link(link))).collect();
-            match coordinator.prepare(PrepareKind::ExclusiveLocks, shares).await {
+            match coordinator.prepare(kind, shares).await {
                 Ok(_) => return Ok(coordinator),
                 Err(Setback::Conflict | Setback::NoLeader) if retry.wait().await.is_ok() => {}
                 Err(Setback::Error(error)) => return Err(error),

@@ -17,6 +17,10 @@ use crate::{Router, RoutingTable, merge, plan::link_of, with_deadline};
 /// wake a client, who is blocked again a commit later.
 const ONE_BY_ONE_TIME_MAX: Duration = Duration::from_secs(1);
 
+/// No client gets it.
+const KEYED_ALONE: ReplyError =
+    ReplyError::new("ERR these commands with idempotency keys cannot run as one batch");
+
 /// The origin of commands that run as one batch.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum BatchSource {
@@ -55,6 +59,10 @@ pub(crate) fn may_join(record: &Record<'_>) -> bool {
         }
     };
     match record.head.command {
+        EngineCommand::ExecuteOnce => {
+            let inner = wire::without_key(record.clone());
+            !inner.head.command.spec().is_internal() && names_its_keys(inner)
+        }
         EngineCommand::ExecuteAll => {
             record.conditions().is_some_and(|watched| watched.is_empty())
                 && record.inner().all(names_its_keys)
@@ -151,6 +159,7 @@ impl Router {
         let mut coordinator = Coordinator::new(self, from, &[], &|| None);
         let mut retry = Retry::until(coordinator.conflict_backoff(), deadline);
         let records = &batch.records[..];
+        let has_keys = wire::has_idempotency_key(records);
         // Only a program tells client-side caches which keys its scripts read.
         let prepares_scripts = source == BatchSource::Pipeline
             && coordinator.table.format().has(Feature::PreparedScripts)
@@ -163,6 +172,10 @@ impl Router {
         let may_end_after = |count| batch.may_end_after(count);
         loop {
             coordinator.refresh_table()?;
+            // A program stores only one reply.
+            if has_keys && (is_program || !coordinator.table.format().has(Feature::IdempotentBatches)) {
+                return Err(Setback::Failed(KEYED_ALONE));
+            }
             let outcome = if is_program {
                 let run = Box::pin(coordinator.run_together(records, &may_end_after));
                 with_deadline(deadline, run).await.map(Some)

@@ -260,6 +260,10 @@ features! {
     ScriptReceivers = 8,
     /// Leaders obey the setting `quorum_reads`; in older formats a node may run that ignores it.
     QuorumReads = 8,
+    /// The commands of a batch over shards may have idempotency keys.
+    IdempotentBatches = 8,
+    /// A prepare may hold up only the writes of a whole database.
+    WritePauses = 8,
 }
 
 #[cfg(test)]
@@ -364,7 +368,19 @@ mod tests {
                 FormerLeaders,
             ],
         ),
-        (8, &[ConfirmedTails, LongBatches, RealTimes, MarkedRetries, ScriptReceivers, QuorumReads]),
+        (
+            8,
+            &[
+                ConfirmedTails,
+                LongBatches,
+                RealTimes,
+                MarkedRetries,
+                ScriptReceivers,
+                QuorumReads,
+                IdempotentBatches,
+                WritePauses,
+            ],
+        ),
     ];
 
     #[test]

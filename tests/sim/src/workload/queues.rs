@@ -24,16 +24,30 @@ pub(super) async fn exactly_once(client: &mut Client, key: &str, command: Call) 
     None
 }
 
-/// Counts under idempotency keys, and repeats earlier requests: each has the same answer for ever.
+/// Counts under idempotency keys, in pipelines over shards, and repeats earlier requests: each has the same answers for ever.
 pub(crate) async fn idempotent(mut client: Client) {
     let mut count = 0;
-    let name = format!("once-{}", client.number);
+    let counters = *client.draw.pick(&[1, 4]);
+    let names: Vec<_> = (0..counters).map(|counter| format!("once-{}-{counter}", client.number)).collect();
     loop {
         client.think().await;
         let request = if client.draw.percent(30) { client.draw.between(1, count + 1) } else { count + 1 };
-        let key = format!("{name}-{request}");
-        let Some(value) = exactly_once(&mut client, &key, call(["INCR", &name])).await else { return };
-        client.world.demand(same(&key, &value, &Value::Integer(request as i64)));
+        let increment =
+            |name| [call(["CLIENT", "IDEMPOTENCY", &format!("{name}-{request}")]), call(["INCR", name])];
+        let calls: Vec<_> = names.iter().map(String::as_str).flat_map(increment).collect();
+        let values = loop {
+            if client.world.finishing() {
+                return;
+            }
+            let replies = client.pipeline(&calls).await.into_iter().skip(1).step_by(2);
+            if let Ok(values) = replies.collect::<Result<Vec<_>, _>>() {
+                break values;
+            }
+            client.think().await;
+        };
+        for (name, value) in names.iter().zip(values) {
+            client.world.demand(same(name, &value, &Value::Integer(request as i64)));
+        }
         count = count.max(request);
     }
 }

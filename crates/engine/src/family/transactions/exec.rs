@@ -159,9 +159,22 @@ pub(super) struct Queued {
 
 impl Queued {
     pub(super) fn check(records: &[u8]) -> Result<Queued, ReplyError> {
+        Queued::of(Records::new(records).map(Result::ok))
+    }
+
+    /// Like [`Queued::check`], for records that may have idempotency keys.
+    pub(super) fn check_batch(records: &[u8]) -> Result<Queued, ReplyError> {
+        Queued::of(Records::new(records).map(|record| {
+            record.ok().map(|record| {
+                if wire::Once::of(&record).is_some() { wire::without_key(record) } else { record }
+            })
+        }))
+    }
+
+    fn of<'a>(records: impl Iterator<Item = Option<Record<'a>>>) -> Result<Queued, ReplyError> {
         let mut queued = Queued::default();
-        for record in Records::new(records) {
-            let record = record.ok().filter(|record| !record.head.command.spec().is_internal());
+        for record in records {
+            let record = record.filter(|record| !record.head.command.spec().is_internal());
             let record = record.ok_or(ReplyError::INTERNAL_MALFORMED)?;
             queued.count += 1;
             queued.may_write |= record.head.command.spec().is_write();

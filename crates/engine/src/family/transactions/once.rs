@@ -21,7 +21,7 @@ use crate::{
     dispatch::is_local,
     engine::call::nested,
     family::{Outcome, scripting::is_own},
-    idempotency::{IdempotencyKey, IdempotencyRecord, KeyResults, REPLY_MAX},
+    idempotency::{self, IdempotencyKey, IdempotencyRecord, KeyResults, REPLY_MAX},
     keyspace::Writer,
 };
 
@@ -64,7 +64,7 @@ pub(crate) fn execute_once(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut 
         protocol: call.head.protocol,
         reply: kept,
     };
-    writer.keep_answer(name, answer);
+    keep(writer, name, answer);
     Ok(())
 }
 
@@ -98,13 +98,24 @@ fn execute_by_key(
         let until_ms = known.map_or(now_ms.saturating_add(once.keep_ms), |known| known.until_ms);
         let protocol = call.head.protocol;
         let kept = results.encode();
-        writer.keep_answer(
+        keep(
+            writer,
             name,
             IdempotencyRecord { fingerprint: whole, since_ms: now_ms, until_ms, protocol, reply: kept },
         );
     }
     by_key::answer(call, &results, reply);
     Ok(())
+}
+
+/// Stores a reply. In the trial of a batch over shards it becomes one of the writes, so that only the commit stores it.
+fn keep(writer: &mut Writer<'_>, name: IdempotencyKey, answer: IdempotencyRecord) {
+    if !writer.is_trying() || writer.is_scratch() {
+        return writer.keep_answer(name, answer);
+    }
+    let mut encoded = Vec::new();
+    idempotency::encode(&mut encoded, &name, &answer);
+    writer.defer_to_redo(EngineCommand::TxAnswer, &[&encoded]);
 }
 
 /// Rejects a command if memory is full, or there is no room for its idempotency record.

@@ -1,11 +1,11 @@
 //! A shard's side of a transaction over several shards: TX-PREPARE, TX-ORDER, and the reads TX-LIST, TX-FIRST and TX-VERSION.
 
-use std::hash::Hasher;
+use std::{collections::BTreeSet, hash::Hasher};
 
 use meridian_command::{
     Args, EngineCommand, Protocol, ReplyError, ReplyWriter, Route,
     wire::{
-        self, Decision, Head, ParticipantReply, PrepareHead, PrepareKind, PreparePoint, Record as Call,
+        self, Decision, Head, Once, ParticipantReply, PrepareHead, PrepareKind, PreparePoint, Record as Call,
         Records, Replies, TransactionId, TransactionOrder,
     },
 };
@@ -63,9 +63,8 @@ pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
     let head = PrepareHead::decode(&args[2]).ok_or(ReplyError::INTERNAL_MALFORMED)?;
     let outer = Head { command: EngineCommand::TxPrepare, protocol: Protocol::Resp2, db_index: 0 };
     let mut call = Call::of(outer, args.as_slice());
-    let has_scripts = wire::commands(&args[1]).any(|command| command.spec().route == Route::Script);
     call.manner.is_trial =
-        has_scripts && head.kind.is_batch() && writer.format().has(Feature::PreparedScripts);
+        wire::has_script(&args[1]) && head.kind.is_batch() && writer.format().has(Feature::PreparedScripts);
     writer.meter().note(TRANSACTION);
     let id = head.id;
     // A coordinator begins an attempt only when the earlier ones cannot commit any write.
@@ -77,9 +76,12 @@ pub(crate) fn prepare(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Reply
         writer.unlock(id);
     }
     let is_inherited = head.kind == PrepareKind::UnderLocks;
-    let locks = match is_inherited {
-        true => earlier.into_iter().find(|one| one.head.id.successor() == id).map(|one| one.locks),
-        false => Some(writer.locks_to_prepare(&call, head.kind == PrepareKind::ExclusiveLocks)),
+    let locks = match head.kind {
+        PrepareKind::UnderLocks => {
+            earlier.into_iter().find(|one| one.head.id.successor() == id).map(|one| one.locks)
+        }
+        PrepareKind::WritePause => Some(LockSet::against_writes()),
+        kind => Some(writer.locks_to_prepare(&call, kind == PrepareKind::ExclusiveLocks)),
     };
     let Some(mut locks) = locks else { return answer(reply, &ParticipantReply::Aborted) };
     if let Some(refusal) = refusal(writer, id, (!is_inherited).then_some(&locks), args[1].len())? {
@@ -153,7 +155,7 @@ fn try_with_scripts(
     let is_of_keys = |command: EngineCommand| {
         matches!(command.spec().route, Route::Keys | Route::SplitKeys | Route::Script)
     };
-    if !wire::commands(&prepare.args()[1]).all(is_of_keys) {
+    if !prepare.inner().all(|call| is_of_keys(call.head.command)) {
         return Ok(Err(TrialEnd::Stopped(NO_BATCH)));
     }
     writer.transactions().called = Some(LockSet::default());
@@ -199,11 +201,13 @@ fn try_records(
     replies: &mut Vec<u8>,
 ) -> Result<Result<Redo, TrialEnd>, ReplyError> {
     let args = prepare.args();
-    let queued = Queued::check(&args[1])?;
-    if !prepare.manner.is_trial
-        && wire::commands(&args[1]).any(|command| command.spec().route == Route::Script)
-    {
+    let admits_keys = kind.is_batch() && writer.format().has(Feature::IdempotentBatches);
+    let queued = if admits_keys { Queued::check_batch(&args[1]) } else { Queued::check(&args[1]) }?;
+    if !prepare.manner.is_trial && wire::has_script(&args[1]) {
         return Err(ReplyError::INTERNAL_MALFORMED);
+    }
+    if repeats_idempotency_key(&args[1]) {
+        return Ok(Err(TrialEnd::Stopped(NO_BATCH)));
     }
     if writer.is_full() && queued.needs_memory {
         return Err(writer.naming_limit(ReplyError::OUT_OF_MEMORY));
@@ -235,6 +239,16 @@ fn try_records(
         }
         redo
     }))
+}
+
+/// Whether two records have the same idempotency key. Only the commit stores the first reply, so both would run.
+fn repeats_idempotency_key(records: &[u8]) -> bool {
+    let mut seen = BTreeSet::new();
+    wire::has_idempotency_key(records)
+        && Records::new(records)
+            .flatten()
+            .filter_map(|call| Once::of(&call))
+            .any(|once| !seen.insert(once.key))
 }
 
 /// Whether a record before the last writes a key on which a client is blocked. Outside a transaction, that client would be
@@ -303,6 +317,7 @@ fn try_all(writer: &mut Writer<'_>, records: &[u8], kind: PrepareKind) -> Vec<u8
         if let Some(report) = writer.take_script_report() {
             one.splice(..0, report.encode());
         }
+        let record = wire::without_key(record);
         let spec = record.head.command.spec();
         if let Some(line) = one.strip_prefix(b"-")
             && spec.is_write()

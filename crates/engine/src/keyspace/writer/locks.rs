@@ -204,10 +204,15 @@ impl Writer<'_> {
         if self.shared.transactions.called.is_none() {
             return self.publish(is_shard, channel, message);
         }
-        let head = Head { command: EngineCommand::TxPublish, protocol: Protocol::Resp2, db_index: 0 };
+        self.defer_to_redo(EngineCommand::TxPublish, &[&[u8::from(is_shard)], channel, message]);
+    }
+
+    /// Adds an internal command that replies with `OK` to the redo of the running trial, without executing it.
+    pub(crate) fn defer_to_redo(&mut self, command: EngineCommand, args: &[&[u8]]) {
+        let head = Head { command, protocol: Protocol::Resp2, db_index: 0 };
         self.begin_call();
         self.try_change();
-        self.end_call(head, false, Args::new(&[&[u8::from(is_shard)], channel, message]), b"+OK\r\n");
+        self.end_call(head, false, Args::new(args), b"+OK\r\n");
     }
 
     /// Whether the shard has archived the drop of the database, after which no commit would be recorded.

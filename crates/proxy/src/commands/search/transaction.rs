@@ -147,7 +147,7 @@ impl TransactionQueries {
                 setting.anticipate_local_command(command, &words);
             }
         }
-        let attempts = Attempts::until(deadline, prepared.link.is_none());
+        let attempts = Attempts::until(deadline);
         Some(TransactionQueries { db: Arc::clone(db), queries, deadline, attempts })
     }
 

@@ -1,5 +1,7 @@
 //! Queries in `MULTI` have the moment of their transaction.
 
+use meridian_testkit::Dev;
+
 use super::{live::beside, *};
 
 const FIND: &str = "FT.SEARCH counters * RETURN 1 n";
@@ -84,11 +86,7 @@ fn reads_agree_beside_a_writer(cluster: &mut Cluster) -> Result<()> {
         let write = |turn| vec![format!("HSET counter n {turn} tag {turn}")];
         beside(connect(cluster, &application, 0)?, write, || {
             for lines in [[FIND, SUM, TAGS], [FIND, "HGET counter n", SUM]].iter().cycle().take(30) {
-                let reply = match exec(&mut client, lines) {
-                    // Only a transaction without reads of keys can stop the writer.
-                    reply if lines[1] != SUM && refused(&reply, "TRYAGAIN").is_ok() => continue,
-                    reply => reply?,
-                };
+                let reply = exec(&mut client, lines)?;
                 let seen: Vec<_> = items(&reply).iter().map(last).collect();
                 ensure!(seen[0].is_some() && seen == [seen[0]; 3], "{name}: {reply:?}");
             }
@@ -96,4 +94,23 @@ fn reads_agree_beside_a_writer(cluster: &mut Cluster) -> Result<()> {
         })?;
     }
     Ok(())
+}
+
+#[test]
+fn a_query_with_a_read_passes_a_writer_from_a_far_region() -> Result<()> {
+    let dev = Dev::start(&["--regions", "a,b,c", "--wan", "a:b=90ms,a:c=90ms,b:c=90ms"])?;
+    dev.ask(&["db", "create", "shop", "--survive", "region", "--home", "a", "--spread", "2"])?;
+    let url = dev.variable("shop", "REDIS_URL")?;
+    let mut client = dev.client_in(1, &url)?;
+    call(&mut client, "FT.CREATE counters SCHEMA n NUMERIC SORTABLE")?;
+    call(&mut client, "HSET counter n 0")?;
+    let write = |turn| vec![format!("HSET counter n {turn}")];
+    beside(dev.client_in(0, &url)?, write, || {
+        for _ in 0..3 {
+            let reply = exec(&mut client, &["HGET counter n", FIND])?;
+            let seen: Vec<_> = items(&reply).iter().map(last).collect();
+            ensure!(seen[0].is_some() && seen == [seen[0]; 2], "{reply:?}");
+        }
+        Ok(())
+    })
 }

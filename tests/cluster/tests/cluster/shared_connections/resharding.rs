@@ -58,3 +58,35 @@ fn pipelines_that_share_a_key_get_no_errors_through_a_resharding() -> Result<()>
         resharded
     })
 }
+
+#[test]
+fn a_pipeline_with_idempotency_keys_gets_no_errors_and_runs_once() -> Result<()> {
+    let dev = Dev::start(&["--regions", "a,b,c", "--wan", "a:b=90ms,a:c=90ms,b:c=90ms"])?;
+    dev.ask(&["db", "create", "shop", "--survive", "region", "--spread", "3"])?;
+    let mut client = dev.client_in(0, &dev.variable("shop", "REDIS_URL")?)?;
+    let lines = (0..DEPTH).flat_map(|n| {
+        let command = match n % 4 {
+            0 => format!("INCR count:{n}"),
+            1 => format!("MSET one:{n} x two:{n} y"),
+            2 => format!("DEL one:{0} two:{0}", n - 1),
+            _ => format!("EVAL return(redis.call('incr',KEYS[1])) 1 count:{n}"),
+        };
+        [format!("CLIENT IDEMPOTENCY key:{n}"), command]
+    });
+    let commands: Vec<Vec<String>> = lines.map(|line| line.split(' ').map(str::to_owned).collect()).collect();
+    let first = client.pipeline(&commands)?;
+    for replies in first.chunks(8) {
+        let expected = [Value::Integer(1), replies[0].clone(), Value::Integer(2), Value::Integer(1)];
+        ensure!(
+            replies[0].as_str() == Some("OK") && replies.iter().skip(1).step_by(2).eq(&expected),
+            "{replies:?}"
+        );
+    }
+    ensure!(client.pipeline(&commands)? == first);
+    // Alone, a command takes another path.
+    for (one, replies) in commands.chunks(2).zip(first.chunks(2)).take(12) {
+        ensure!(client.pipeline(one)? == replies, "{one:?}");
+    }
+    ensure!(client.call(&["DBSIZE"])? == Value::Integer(DEPTH as i64 / 2));
+    Ok(())
+}

@@ -97,6 +97,12 @@ impl Coordinator {
         if self.random.random_bool(0.1) {
             return self.commit_alone(&mut logs[owners[0]], owners[0]);
         }
+        if self.random.random_bool(0.05) {
+            // A pause ends with an abort, like an attempt that lacks a vote.
+            let all = make(EngineCommand::Dbsize, &[]).1;
+            self.prepare(&mut logs[owners[0]], PrepareKind::WritePause, &all, &[]);
+            return self.asked.push((owners[0], None));
+        }
         for (half, shard) in owners.into_iter().enumerate() {
             let append = record(0, Protocol::Resp2, &texts(&["APPEND", JOINT_KEYS[half], "x"]));
             let others: Vec<_> =
@@ -108,10 +114,21 @@ impl Coordinator {
             let records = append.into_iter().chain(script).chain(others);
             let records =
                 records.filter(|(command, _)| kind.is_batch() || command.spec().route != Route::Script);
-            let records: Vec<u8> = records.flat_map(|(_, record)| record).collect();
+            let mut put_under_key = |mut record: Vec<u8>| {
+                if kind.is_batch() && self.random.random_bool(0.3) {
+                    let key = self.random.random_range(0..20_u8);
+                    wire::put_under_key(&mut record, 0, &[key], 300);
+                }
+                record
+            };
+            let records: Vec<u8> = records.flat_map(|(_, record)| put_under_key(record)).collect();
             let point = self.prepare(&mut logs[shard], kind, &records, &[]);
-            let has_script = wire::commands(&records).any(|command| command.spec().route == Route::Script);
-            *self.seen.entry("prepared scripts").or_default() += usize::from(has_script && point.is_some());
+            for (event, is_there) in [
+                ("prepared scripts", wire::has_script(&records)),
+                ("prepared idempotency keys", wire::has_idempotency_key(&records)),
+            ] {
+                *self.seen.entry(event).or_default() += usize::from(is_there && point.is_some());
+            }
             self.asked.push((shard, point));
             if self.id.number.is_multiple_of(8) {
                 logs[shard].propose_in_lane(
