@@ -23,6 +23,7 @@ pub(crate) use placement::settle;
 use crate::{
     cluster::target::{ClusterTarget, RPC_TIMEOUT, apply_change, note_unconfirmed},
     config::{ByteSize, DurationSetting, count},
+    consent::Consent,
     failure::Failure,
     output, process,
 };
@@ -49,9 +50,8 @@ enum DbVerb {
     Alter {
         #[command(flatten)]
         arguments: ChangeArguments,
-        /// Confirm that the durability is lowered
-        #[arg(long)]
-        yes: bool,
+        #[command(flatten)]
+        consent: Consent,
         /// Exit once the change is recorded, without waiting until the data are in their new place
         #[arg(long)]
         no_wait: bool,
@@ -234,9 +234,8 @@ struct ShowArguments {
 struct DropArguments {
     /// Name of the database
     name: String,
-    /// Confirm the deletion of all of the database's data
-    #[arg(long)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     target: ClusterTarget,
 }
@@ -270,7 +269,7 @@ pub(crate) fn run(DbArguments { verb }: &DbArguments) -> Result<(), Failure> {
         DbVerb::Create(arguments) => create(seed, arguments).await,
         DbVerb::List(arguments) => list(seed, arguments).await,
         DbVerb::Show(arguments) => show_one(seed, arguments).await,
-        DbVerb::Alter { arguments, yes, no_wait } => alter(seed, arguments, *yes, *no_wait).await,
+        DbVerb::Alter { arguments, consent, no_wait } => alter(seed, arguments, *consent, *no_wait).await,
         DbVerb::Explain(arguments) => explain::run(seed, arguments).await,
         DbVerb::Drop(arguments) => delete(seed, arguments).await,
         DbVerb::AcceptLoss(arguments) => accept_loss(seed, arguments).await,
@@ -333,7 +332,7 @@ async fn create(seed: &NodeClient, arguments: &ChangeArguments) -> Result<(), Fa
 async fn alter(
     seed: &NodeClient,
     arguments: &ChangeArguments,
-    yes: bool,
+    consent: Consent,
     no_wait: bool,
 ) -> Result<(), Failure> {
     let name = &arguments.name;
@@ -348,11 +347,8 @@ async fn alter(
     if arguments.dry_run {
         return explain::dry_run(seed, name, &DatabaseSpec::of(&found.database).apply(&patch)?).await;
     }
-    if arguments.placement.durability > Some(found.database.placement.durability) && !yes {
-        return Err(Failure::usage(format!(
-            "this lowers the durability of \"{name}\", so {}: repeat it with --yes",
-            Durability::RISK
-        )));
+    if arguments.placement.durability > Some(found.database.placement.durability) {
+        consent.confirm(&format!("this lowers the durability of \"{name}\", so {}", Durability::RISK))?;
     }
     let line = match ClusterClient::from(seed.clone()).alter_database(name, &patch).await? {
         AlterOutcome::Unchanged => "nothing to change\n",
@@ -404,12 +400,8 @@ async fn open(seed: &NodeClient, arguments: &NameArguments) -> Result<(), Failur
 async fn delete(seed: &NodeClient, arguments: &DropArguments) -> Result<(), Failure> {
     let name = &arguments.name;
     let found = find(seed, name).await?;
-    if !arguments.yes {
-        return Err(Failure::usage(format!(
-            "this deletes the database \"{name}\" with its {}keys permanently: repeat it with --yes",
-            found.size.value().map(|size| format!("{} ", size.keys)).unwrap_or_default()
-        )));
-    }
+    let keys = found.size.value().map(|size| format!("{} ", size.keys)).unwrap_or_default();
+    arguments.consent.confirm(&format!("this deletes the database \"{name}\" with its {keys}keys"))?;
     apply_change(seed, DatabaseChange::Drop { name: name.clone() }).await?;
     output::print("dropped\n")
 }

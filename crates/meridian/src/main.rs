@@ -14,6 +14,7 @@ mod cli;
 mod cluster;
 mod complaint;
 mod config;
+mod consent;
 mod db;
 mod doctor;
 mod drill;

@@ -59,23 +59,6 @@ pub(crate) fn note(line: &str) {
     let _ = writeln!(io::stderr().lock(), "meridian: {}", printable(line.as_bytes()));
 }
 
-/// Asks whether to continue, if there is a terminal. Blocks until the answer.
-///
-/// # Errors
-/// Fails unless the answer is yes.
-pub(crate) fn confirm() -> Result<(), Failure> {
-    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
-        return Ok(());
-    }
-    note("continue? [y/N]");
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer).map_err(Failure::running)?;
-    match answer.trim().to_ascii_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Failure::running("nothing was changed")),
-    }
-}
-
 /// Begins a table with its heading.
 pub(crate) fn table<'h>(heading: impl IntoIterator<Item = &'h str>) -> Builder {
     Builder::from_iter([heading])

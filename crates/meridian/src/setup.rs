@@ -26,6 +26,7 @@ use meridian_security::authority;
 use crate::{
     cluster::profile::{InitSettings, PROFILE_FILE, ProfileFile},
     config::{self, NODE_PORT},
+    consent::Consent,
     failure::Failure,
     output,
     shell::word,
@@ -84,6 +85,8 @@ pub(crate) struct SetupArguments {
     /// Output directory
     #[arg(long, value_name = "DIR", default_value = "cluster", value_parser = config::directory)]
     dir: PathBuf,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 impl SetupArguments {
@@ -141,7 +144,7 @@ pub(crate) fn run(arguments: &SetupArguments) -> Result<(), Failure> {
         .collect::<Result<_, _>>()?;
     let environment = secrets::environment(&plan)?;
     let folders = folders_of(&plan);
-    let has_stepped = arguments.new_ca && certificates::advance(dir, &folders, &mut plan)?;
+    let has_stepped = arguments.new_ca && certificates::advance(dir, &folders, &mut plan, arguments.consent)?;
     if !arguments.new_ca {
         certificates::prepare_authority(dir, is_new)?;
     }

@@ -26,6 +26,7 @@ use super::{
 };
 use crate::{
     config::{ByteSize, DurationSetting},
+    consent::Consent,
     failure::Failure,
     progress::ProgressDisplay,
 };
@@ -76,9 +77,8 @@ pub(super) struct RestoreArguments {
     /// command has succeeded
     #[arg(long, requires = "databases", conflicts_with = "unchecked")]
     rewind: bool,
-    /// Do not ask before a rewind, or before a backup is restored although the archive has later writes. Only a terminal is asked
-    #[arg(long)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
     /// Also restore the backup's users into an existing database. Tokens revoked since the backup become valid again
     #[arg(long, conflicts_with = "renamed")]
     users: bool,

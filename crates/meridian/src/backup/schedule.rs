@@ -8,6 +8,7 @@ use meridian_topology::{BackupChange, DatabaseChange};
 use super::status::describe;
 use crate::{
     cluster::target::{ClusterTarget, note_unconfirmed},
+    consent::Consent,
     failure::Failure,
     output,
 };
@@ -17,9 +18,8 @@ use options::ScheduleOptions;
 pub(super) struct ScheduleArguments {
     #[command(flatten)]
     options: ScheduleOptions,
-    /// Do not ask before less is kept or encryption ends. Only a terminal is asked
-    #[arg(long)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
     #[command(flatten)]
     target: ClusterTarget,
 }
@@ -38,13 +38,9 @@ pub(super) async fn set(arguments: &ScheduleArguments) -> Result<(), Failure> {
         let mut plan =
             cluster.plan_schedule(&map, &change).await.map_err(|error| unchanged(Failure::running(error)))?;
         output::note(&format!("backups will go to {}", describe(&(&plan.schedule).into())));
-        plan.warnings.iter().chain(&plan.losses).for_each(|line| output::note(&format!("warning: {line}")));
-        if !plan.losses.is_empty() && !arguments.yes {
-            // On a thread, so that Ctrl-C still ends the command.
-            tokio::task::spawn_blocking(output::confirm)
-                .await
-                .map_err(Failure::running)?
-                .map_err(unchanged)?;
+        plan.warnings.iter().for_each(|line| output::note(&format!("warning: {line}")));
+        if !plan.losses.is_empty() {
+            arguments.consent.confirm_async(plan.losses.join("; ")).await.map_err(unchanged)?;
         }
         let count = cluster
             .probe_schedule(&map, &mut plan)

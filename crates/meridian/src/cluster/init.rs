@@ -22,6 +22,7 @@ use crate::{
         wait::until_converged,
     },
     config::DurationSetting,
+    consent::Consent,
     failure::Failure,
     output, process,
 };
@@ -53,6 +54,8 @@ pub(crate) struct InitArguments {
     /// Leave out the profile's memory limit, endpoints, backups and webhook, as for a cluster that is restored next
     #[arg(long)]
     bare: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 fn replication(text: &str) -> Result<u32, String> {
@@ -82,7 +85,10 @@ pub(crate) fn run(arguments: &InitArguments) -> Result<(), Failure> {
             wait_until_usable(&seed, arguments, answer.nodes_up).await?;
         }
         match settings {
-            Some(settings) => Box::pin(settings::apply(&arguments.target, settings, arguments.wait.0)).await,
+            Some(settings) => {
+                Box::pin(settings::apply(&arguments.target, settings, arguments.wait.0, arguments.consent))
+                    .await
+            }
             None => Ok(()),
         }
     })

@@ -12,6 +12,7 @@ use crate::{
         target::{ClusterTarget, RPC_TIMEOUT},
         wait::until_converged,
     },
+    consent::Consent,
     failure::Failure,
     output, process,
 };
@@ -54,9 +55,8 @@ struct NodesArguments {
     /// Return immediately instead of waiting for completion
     #[arg(long)]
     no_wait: bool,
-    /// Skip the confirmation prompt, even if shards end up with fewer replicas or less fault tolerance
-    #[arg(long)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 pub(crate) fn run(arguments: &NodeArguments) -> Result<(), Failure> {
@@ -175,16 +175,14 @@ async fn await_drain(seed: &NodeClient, nodes: &[u64], wanted: NodeState, epoch:
     output::print(if wanted == NodeState::Leaving { "removed\n" } else { "drained\n" })
 }
 
-/// Prints the affected nodes and any resulting loss of redundancy. If there is such a loss, prompts for confirmation
-/// on a terminal, unless `--yes` is given.
+/// Prints the affected nodes and any resulting loss of redundancy. Asks if there is such a loss.
 fn confirm(arguments: &NodesArguments, wanted: NodeState, map: &ClusterMap) -> Result<(), Failure> {
     let verb = if wanted == NodeState::Leaving { "removing" } else { "draining" };
     for node in map.nodes.values().filter(|node| arguments.nodes.contains(&node.id.0)) {
         output::note(&format!("{verb} node {} at {}", node.id, node.address));
     }
     let Some(loss) = plan::loss_by_drain(map, &arguments.nodes) else { return Ok(()) };
-    output::note(&format!("warning: {loss}"));
-    if arguments.yes { Ok(()) } else { output::confirm() }
+    arguments.consent.confirm(&loss)
 }
 
 /// Returns the shards that still have replicas on these nodes, or `None` once the drain or removal is complete.

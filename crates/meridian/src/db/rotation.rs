@@ -3,7 +3,7 @@
 use meridian_admin::credentials::{format_time, token_details};
 use meridian_topology::{DEFAULT_USER, DatabaseId, ListedDatabase, User, UserChange};
 
-use crate::{config::DurationSetting, failure::Failure, output};
+use crate::{config::DurationSetting, consent::Consent, failure::Failure, output};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Rotation {
@@ -13,13 +13,12 @@ pub(super) struct Rotation {
     /// Replace only the credentials that have the same --label
     #[arg(long, requires = "label")]
     only: bool,
-    /// Skip the confirmation prompt, even if credentials with other labels end
-    #[arg(long)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 impl Rotation {
-    /// The changes that end the old credentials, each of which it names. On a terminal, it asks before it ends one that does
+    /// The changes that end the old credentials, each of which it names. It asks before it ends one that does
     /// not have the new ones' `label`.
     ///
     /// # Errors
@@ -44,8 +43,8 @@ impl Rotation {
             output::note(&format!("{}{label} ends {when}", name.escape_ascii()));
         }
         // Without a label, nothing tells whose a credential is.
-        if !self.yes && ended.iter().any(|(_, user)| label.is_empty() || user.token.label != label) {
-            output::confirm()?;
+        if ended.iter().any(|(_, user)| label.is_empty() || user.token.label != label) {
+            self.consent.confirm("the rotation ends these credentials, which other applications may use")?;
         }
         let change = |(name, user): (&Vec<u8>, &User)| match ends_ms {
             Some(ends_ms) if !user.token.has_expired(meridian_rt::clock::wall_ms()) => {

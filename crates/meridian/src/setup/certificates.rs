@@ -15,7 +15,7 @@ use super::{
     create_private,
     plan::{ADMIN_FOLDER, CLIENTS_CERT, Plan},
 };
-use crate::{failure::Failure, output};
+use crate::{consent::Consent, failure::Failure, output};
 
 const CA_CERT: &str = "ca.crt";
 const CA_KEY: &str = "ca.key";
@@ -45,7 +45,7 @@ impl AuthorityStep {
     }
 
     /// The next step, once the operator has agreed to its effect.
-    fn next(self) -> Result<AuthorityStep, Failure> {
+    fn next(self, consent: Consent) -> Result<AuthorityStep, Failure> {
         let (next, effect) = match self {
             AuthorityStep::Done => (
                 AuthorityStep::TrustBoth,
@@ -63,8 +63,7 @@ impl AuthorityStep {
                  has issued",
             ),
         };
-        output::note(effect);
-        output::confirm().map(|()| next)
+        consent.confirm(effect).map(|()| next)
     }
 }
 
@@ -95,14 +94,19 @@ fn create_authority(dir: &Path) -> Result<(), Failure> {
 }
 
 /// Takes the next step towards a new CA, unless the last has not reached all machines. Returns whether it has taken one.
-pub(super) fn advance(dir: &Path, folders: &[PathBuf], plan: &mut Plan) -> Result<bool, Failure> {
+pub(super) fn advance(
+    dir: &Path,
+    folders: &[PathBuf],
+    plan: &mut Plan,
+    consent: Consent,
+) -> Result<bool, Failure> {
     // Without its key, a replacement that has begun must begin again.
     let has_key = dir.join(CA_KEY).exists();
     if has_key && dir.join(STEP_PENDING).exists() {
         output::note("no further step is taken until the following line has succeeded");
         return Ok(false);
     }
-    plan.authority_step = if has_key { plan.authority_step } else { AuthorityStep::Done }.next()?;
+    plan.authority_step = if has_key { plan.authority_step } else { AuthorityStep::Done }.next(consent)?;
     take_step(dir, folders, plan.authority_step)?;
     Ok(true)
 }

@@ -307,21 +307,19 @@ impl<'r> RestoreRun<'r> {
     }
 }
 
-/// Asks on a terminal before a database is `emptied`, or an outdated backup is restored.
+/// Asks before a database is `emptied`, or an outdated backup is restored.
 async fn confirm(
     emptied: Option<&str>,
     is_outdated: bool,
     arguments: &RestoreArguments,
 ) -> Result<(), Failure> {
-    if arguments.yes || emptied.is_none() && !is_outdated {
-        return Ok(());
-    }
-    if let Some(name) = emptied {
-        let address = arguments.source.target.resolve()?.addresses.join(", ");
-        output::note(&format!(
-            "the rewind deletes all keys of {name} in the cluster at {address}, and its clients get LOADING until it is restored"
-        ));
-    }
-    // On a thread, so that a signal still ends the command.
-    tokio::task::spawn_blocking(output::confirm).await.map_err(Failure::running)?
+    let effect = match emptied {
+        Some(name) => format!(
+            "the rewind deletes all keys of {name} in the cluster at {}, and its clients get LOADING until it is restored",
+            arguments.source.target.resolve()?.addresses.join(", ")
+        ),
+        None if is_outdated => "the restore leaves out the later writes".to_owned(),
+        None => return Ok(()),
+    };
+    arguments.consent.confirm_async(effect).await
 }

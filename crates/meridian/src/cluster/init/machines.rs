@@ -9,6 +9,7 @@ use meridian_topology::{ClusterMap, NodeId, NodeInfo};
 
 use crate::{
     cluster::{node, profile::InitSettings, target::RPC_TIMEOUT},
+    consent::Consent,
     failure::Failure,
     output,
 };
@@ -57,6 +58,7 @@ impl Members {
         &self,
         seed: &NodeClient,
         settings: &InitSettings,
+        consent: Consent,
     ) -> Result<ClusterMap, Failure> {
         let mut replaced = Vec::new();
         for NodeInfo { id, address, .. } in self.map.nodes.values() {
@@ -68,7 +70,7 @@ impl Members {
                     ));
                 }
             } else if is_forgotten || self.at(address).is_some_and(|successor| successor.id > *id) {
-                output::note(&format!("node {id} at {address} is dead, and is removed for good"));
+                output::note(&format!("node {id} at {address} is dead"));
                 replaced.push(id.0);
             }
         }
@@ -78,7 +80,7 @@ impl Members {
         if let Some(loss) = plan::loss_by_drain(&self.map, &replaced) {
             return Err(Failure::blocked(format!("{loss}. Add a machine, or use `meridian node remove`")));
         }
-        output::confirm()?;
+        consent.confirm("the dead nodes are removed for good")?;
         node::remove(seed, &replaced).await?;
         Ok(seed.leader_view(RPC_TIMEOUT).await?.map)
     }

@@ -18,6 +18,7 @@ use crate::{
         target::{ClusterTarget, RPC_TIMEOUT, apply_change, note_unconfirmed},
     },
     config::{CLIENT_TLS_PORT, HTTPS_PORT},
+    consent::Consent,
     failure::Failure,
     output,
     setup::with_port,
@@ -34,13 +35,18 @@ pub(super) async fn apply(
     target: &ClusterTarget,
     settings: &InitSettings,
     wait: Duration,
+    consent: Consent,
 ) -> Result<(), Failure> {
     const ADVICE: &str = "`meridian init` can be repeated";
     let connection = &ClusterConnection::open(target, AdminRole::Admin).await?;
     let seed = &connection.node;
     let members = Members::await_all(seed, settings, wait).await?;
     let absent = members.absent(settings).join(", ");
-    let map = &if absent.is_empty() { members.remove_replaced(seed, settings).await? } else { members.map };
+    let map = &if absent.is_empty() {
+        members.remove_replaced(seed, settings, consent).await?
+    } else {
+        members.map
+    };
     let mut outcomes = vec![
         ("no memory limit is set", once(seed, map, "maxmemory", "", limit_memory(connection, map)).await),
         ("the endpoints are not set", set_endpoints(seed, map, settings).await),
