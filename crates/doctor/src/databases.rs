@@ -116,13 +116,7 @@ fn memory(
         _ => limits.eviction.starts_with("allkeys-"),
     };
     let may_refuse = bytes > 0 && !is_cache && sample.evictions == 0;
-    // A script can return any error, so OOM counts only where a limit can be its cause.
-    let is_limited = match bytes {
-        0 => evidence.recent.answers.values().any(|answer| answer.has_maxmemory),
-        _ => used >= database.shard_memory_limit() / 2,
-    };
-    let refused = if is_limited { sample.out_of_memory } else { 0 };
-    let (check, severity, text) = match (refused, sample.evictions) {
+    let (check, severity, text) = match (sample.quota_refusals, sample.evictions) {
         (0, _) if may_refuse && used >= bytes / 10 * 9 => {
             ("memory_pressure", Warning, format!("it takes {} of {limit}", size(used)))
         }
@@ -140,8 +134,6 @@ fn memory(
                 counted(keys, "key")
             ),
         ),
-        // The finding about the nodes has these writes.
-        (_, _) if bytes == 0 && super::machines::memory(evidence).is_some() => return None,
         (writes, _) => (
             "memory_pressure",
             Critical,

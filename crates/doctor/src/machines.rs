@@ -111,15 +111,15 @@ fn clocks(evidence: &Evidence<'_>) -> impl Iterator<Item = Finding> {
 
 /// All nodes that are short of memory, with the writes that `maxmemory` has refused.
 pub(crate) fn memory(evidence: &Evidence<'_>) -> Option<Finding> {
-    let refused = evidence
-        .databases()
-        .filter(|(database, sample)| database.memory_limit() == 0 && sample.out_of_memory > 0);
-    let refused: Vec<_> = refused.collect();
-    let full = evidence.recent.answers.iter().filter_map(|(node, answer)| {
-        let percent = answer.data_bytes.saturating_mul(100).checked_div(answer.memory_limit_bytes)?;
-        let is_cache = answer.has_maxmemory && answer.evicts_any_key && refused.is_empty();
-        (percent >= if is_cache { CACHE_PERCENT_MAX } else { MEMORY_PERCENT_MAX })
-            .then_some((percent, node.0, answer))
+    let writes: u64 = evidence.databases().map(|(_, sample)| sample.maxmemory_refusals).sum();
+    let fills = evidence.recent.answers.iter().filter_map(|(node, answer)| {
+        Some((answer.data_bytes.saturating_mul(100).checked_div(answer.memory_limit_bytes)?, node.0, answer))
+    });
+    // Refusals are reported even if data has been deleted since.
+    let highest = fills.clone().map(|(percent, ..)| percent).max().filter(|_| writes > 0);
+    let full = fills.filter(|(percent, _, answer)| {
+        let is_cache = answer.has_maxmemory && answer.evicts_any_key && writes == 0;
+        *percent >= if is_cache { CACHE_PERCENT_MAX } else { MEMORY_PERCENT_MAX } || Some(*percent) == highest
     });
     let full: Vec<_> = full.collect();
     let (percent, _, fullest) = full.iter().max_by_key(|(percent, ..)| *percent)?;
@@ -129,9 +129,8 @@ pub(crate) fn memory(evidence: &Evidence<'_>) -> Option<Finding> {
         size(fullest.data_bytes),
         size(fullest.memory_limit_bytes)
     );
-    let writes: u64 = refused.iter().map(|(_, sample)| sample.out_of_memory).sum();
     if writes > 0 {
-        text += &format!("; {} got OOM in the last minute", counted(writes, "write"));
+        text += &format!("; {} got OOM in the last minute because of maxmemory", counted(writes, "write"));
     }
     let severity = if writes > 0 || *percent > 100 && !fullest.has_maxmemory { Critical } else { Warning };
     let remedy = "add nodes or memory, raise maxmemory, or delete data";

@@ -152,7 +152,7 @@ fn a_disk_is_low_by_its_share_and_its_bytes() {
 #[test]
 fn a_full_database_is_a_problem_unless_it_makes_room() {
     let short = "memory is short in database shop";
-    for (eviction, evictions, out_of_memory, expected) in [
+    for (eviction, evictions, refusals, expected) in [
         ("allkeys-lru", 500, 0, None),
         ("volatile-lru", 500, 0, Some("advice: database shop evicts keys that expire".to_owned())),
         ("volatile-lru", 0, 0, Some(format!("warning: {short}"))),
@@ -162,9 +162,21 @@ fn a_full_database_is_a_problem_unless_it_makes_room() {
         let mut reports = Reports::new();
         reports.limit_shop(eviction, 99 << 20);
         reports.shop.evictions = evictions;
-        reports.shop.out_of_memory = out_of_memory;
+        reports.shop.quota_refusals = refusals;
         assert_eq!(reports.findings(), expected.as_slice(), "{eviction}");
     }
+}
+
+#[test]
+fn refusals_are_blamed_on_the_limit_that_has_made_them() {
+    let mut reports = Reports::new();
+    reports.limit_shop("", 70 << 20);
+    reports.shop.out_of_memory = 3;
+    assert_eq!(reports.findings(), [""; 0], "a script can return any error");
+    reports.shop.maxmemory_refusals = 3;
+    let node = reports.node(2);
+    (node.has_maxmemory, node.memory_limit_bytes, node.data_bytes) = (true, 70 << 20, 70 << 20);
+    assert_eq!(reports.findings(), ["critical: memory is short in node 2"]);
 }
 
 #[test]

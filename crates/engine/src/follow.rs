@@ -153,7 +153,7 @@ fn check(writer: &mut Writer<'_>, records: &[u8]) -> Outcome {
         }
         let may_grow = spec.flags.contains(Flags::DENYOOM) || spec.route == Route::Script;
         if writer.is_full() && may_grow || exceeds_quota(writer, command, call.args().as_slice()) {
-            return Err(writer.naming_limit(ReplyError::OUT_OF_MEMORY));
+            return Err(writer.refuse_for_memory(ReplyError::OUT_OF_MEMORY));
         }
         let home = writer.home();
         // A flush or a swap would also hit the keys of slots that are arriving, and its record would not name those.

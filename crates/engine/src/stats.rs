@@ -66,6 +66,10 @@ pub struct DatabaseStats {
     pub changes: u64,
     pub scripts: ScriptStats,
     pub script_calls: BTreeMap<&'static str, CallCount>,
+    /// Commands that its own memory limit has refused.
+    pub quota_refusals: u64,
+    /// Commands that a node's `maxmemory` has refused.
+    pub maxmemory_refusals: u64,
 }
 
 /// Statistics of scripts and functions.
@@ -243,5 +247,7 @@ fn of_database(store: &Store, id: u32, counts: &Counts) -> DatabaseStats {
         changes: counts.changes,
         scripts: store.shared.scripts.stats(id),
         script_calls: counts.script_calls.counts(),
+        quota_refusals: counts.refusals.quota.load(Ordering::Relaxed),
+        maxmemory_refusals: counts.refusals.maxmemory.load(Ordering::Relaxed),
     }
 }

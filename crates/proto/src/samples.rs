@@ -76,7 +76,7 @@ impl DatabaseSample {
         }
         add!(commands reads writes errors out_of_memory throttled connections client_ms input_bytes output_bytes);
         add!(hits misses evictions memory_byte_ms key_ms slot_ms unavailable routine_errors);
-        add!(transactions transaction_retries lock_waits);
+        add!(transactions transaction_retries lock_waits quota_refusals maxmemory_refusals);
         self.fullest_shard_bytes = self.fullest_shard_bytes.max(more.fullest_shard_bytes);
         NamedCount::add_to(&mut self.by_command, &more.by_command);
         NamedCount::add_to(&mut self.by_error, &more.by_error);

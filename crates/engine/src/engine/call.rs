@@ -104,7 +104,7 @@ fn handle(
     if !command.spec().flags.contains(Flags::BLOCKING | Flags::DENYOOM)
         && exceeds_quota(writer, command, args.as_slice())
     {
-        return Err(writer.meter().refuse(Limit::Quota, writer.naming_limit(ReplyError::OUT_OF_MEMORY)));
+        return Err(writer.meter().refuse(Limit::Quota, writer.refuse_for_memory(ReplyError::OUT_OF_MEMORY)));
     }
     let meter = writer.meter();
     let admitted = cost::admit(meter, command, args, is_nested, || writer.reader())?;

@@ -331,7 +331,7 @@ fn refusal(writer: &mut Writer<'_>, token: Option<u64>, call: &Call<'_>) -> Opti
         exec::end_watches_of(writer, call);
         return Some(error);
     }
-    if refuses(writer, call) { Some(writer.naming_limit(ReplyError::OUT_OF_MEMORY)) } else { None }
+    if refuses(writer, call) { Some(writer.refuse_for_memory(ReplyError::OUT_OF_MEMORY)) } else { None }
 }
 
 /// Executes a command. If that sets a mode other than `open`, the blocked clients of the database get an error.

@@ -3,7 +3,10 @@
 //! The default database uses the shard's settings. Every other database has its own values of those in
 //! [`OwnSettings`], so that its users neither see nor are affected by the settings of other databases.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::AtomicU64},
+};
 
 use meridian_command::settings::{self, Setting, eviction::Policy};
 
@@ -78,6 +81,13 @@ impl OwnSettings {
     }
 }
 
+/// The commands that were refused for lack of memory, by the limit that was reached.
+#[derive(Debug, Default)]
+pub(crate) struct MemoryRefusals {
+    pub(crate) quota: AtomicU64,
+    pub(crate) maxmemory: AtomicU64,
+}
+
 /// A database's counters since this replica started.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
@@ -90,6 +100,8 @@ pub(crate) struct Counts {
     /// Commands that changed something.
     pub(crate) changes: u64,
     pub(crate) lookups: Lookups,
+    /// Shared with the scratch stores of its programs.
+    pub(crate) refusals: Arc<MemoryRefusals>,
     pub(crate) script_calls: ScriptCalls,
     /// Whether [`Store::used`] has the database.
     pub(crate) is_listed: std::sync::atomic::AtomicBool,

@@ -48,6 +48,7 @@ impl ScratchStore {
             real.own_settings().into_iter().for_each(|own| database.set_own(own, &shared.settings));
             database.fence = real.fence;
             database.max_work = real.max_work;
+            database.counts.refusals = Arc::clone(&real.counts.refusals);
             database.script_log = Arc::clone(&real.script_log);
         }
         store.databases.insert(id, database);

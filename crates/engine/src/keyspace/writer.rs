@@ -686,6 +686,15 @@ impl<'a> Writer<'a> {
         if self.names_quota() { error.of_quota() } else { error }
     }
 
+    /// Like [`Writer::naming_limit`], and counts the refusal for that limit.
+    #[cold]
+    pub(crate) fn refuse_for_memory(&self, error: ReplyError) -> ReplyError {
+        let refusals = &self.database.counts.refusals;
+        let counter = if self.database.fill >= Fill::Full { &refusals.quota } else { &refusals.maxmemory };
+        counter.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        self.naming_limit(error)
+    }
+
     /// Whether the database has reached its own limit, in a format whose errors say so.
     fn names_quota(&self) -> bool {
         self.database.fill >= Fill::Full && self.shared.format.has(Feature::QuotaErrors)

@@ -94,15 +94,26 @@ impl NodeSampler {
         for id in now.databases.changed_since(&before.databases) {
             let [before, now] = [before, now].map(|figures| {
                 let stats = figures.databases.get(&id).map(|own| &own.stats);
-                stats.map_or([0; 3], |stats| [stats.hits, stats.misses, stats.evicted_keys])
+                stats.map_or([0; 5], |stats| {
+                    [
+                        stats.hits,
+                        stats.misses,
+                        stats.evicted_keys,
+                        stats.quota_refusals,
+                        stats.maxmemory_refusals,
+                    ]
+                })
             });
-            let [hits, misses, evictions] = [0, 1, 2].map(|at| now[at].saturating_sub(before[at]));
-            if hits + misses + evictions > 0 {
+            let increases = std::array::from_fn(|at| now[at].saturating_sub(before[at]));
+            if increases != [0; 5] {
+                let [hits, misses, evictions, quota_refusals, maxmemory_refusals] = increases;
                 self.sizes.note_use(id);
                 let database = sample.database(id.0);
                 database.hits += hits;
                 database.misses += misses;
                 database.evictions += evictions;
+                database.quota_refusals += quota_refusals;
+                database.maxmemory_refusals += maxmemory_refusals;
             }
         }
     }

@@ -231,7 +231,7 @@ impl<'k> ShardHost<'_, 'k> {
         }
         match &mut self.place {
             ExecutionTarget::Log(writer) if exceeds_quota(writer, command, args.as_slice()) => {
-                Err(meter.refuse(Limit::Quota, writer.naming_limit(ReplyError::OUT_OF_MEMORY)))
+                Err(meter.refuse(Limit::Quota, writer.refuse_for_memory(ReplyError::OUT_OF_MEMORY)))
             }
             ExecutionTarget::Log(writer) => {
                 if writer.is_trying() && command.spec().is_write() {
@@ -315,7 +315,7 @@ impl<'k> ShardHost<'_, 'k> {
         }
         if self.full && spec.flags.contains(Flags::DENYOOM) {
             return Err(match &self.place {
-                ExecutionTarget::Log(writer) => writer.naming_limit(ReplyError::OUT_OF_MEMORY),
+                ExecutionTarget::Log(writer) => writer.refuse_for_memory(ReplyError::OUT_OF_MEMORY),
                 _ => ReplyError::OUT_OF_MEMORY,
             });
         }

@@ -146,7 +146,7 @@ fn metered(
 fn refusal(writer: &Writer<'_>, flags: ScriptFlags) -> Result<bool, ReplyError> {
     let allowed = flags.intersects(ScriptFlags::ALLOW_OOM | ScriptFlags::NO_WRITES);
     if writer.is_full() && !allowed && !flags.contains(ScriptFlags::COMPAT) {
-        return Err(writer.naming_limit(ReplyError::SCRIPT_OUT_OF_MEMORY));
+        return Err(writer.refuse_for_memory(ReplyError::SCRIPT_OUT_OF_MEMORY));
     }
     Ok(writer.is_full() && !allowed)
 }

@@ -68,7 +68,7 @@ pub(super) fn compile(meter: &Meter, text: &[u8], kind: fn(&[u8]) -> Program) ->
 
 pub(crate) fn load(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut ReplyWriter<'_>) -> Outcome {
     if writer.is_over_quota() && writer.scripts().by_text(&args[0]).is_none() {
-        return Err(writer.naming_limit(ReplyError::OUT_OF_MEMORY));
+        return Err(writer.refuse_for_memory(ReplyError::OUT_OF_MEMORY));
     }
     let program = remember(writer, &args[0], true)?;
     reply.bulk(program.sha().as_bytes());

@@ -41,7 +41,7 @@ fn execute_if_unchanged(writer: &mut Writer<'_>, args: Args<'_>, reply: &mut Rep
         end_watches(writer, &conditions);
     }
     if refused {
-        return Err(writer.naming_limit(ReplyError::OUT_OF_MEMORY).aborting_transaction());
+        return Err(writer.refuse_for_memory(ReplyError::OUT_OF_MEMORY).aborting_transaction());
     }
     let outcome = queued.fits(writer.meter()).and_then(|()| {
         if !holds {

@@ -121,7 +121,7 @@ fn keep(writer: &mut Writer<'_>, name: IdempotencyKey, answer: IdempotencyRecord
 /// Rejects a command if memory is full, or there is no room for its idempotency record.
 fn admit(writer: &mut Writer<'_>, call: &Record<'_>) -> Outcome {
     if writer.is_full() && call.head.command.spec().flags.contains(Flags::DENYOOM) {
-        return Err(writer.naming_limit(ReplyError::OUT_OF_MEMORY));
+        return Err(writer.refuse_for_memory(ReplyError::OUT_OF_MEMORY));
     }
     make_room(writer)
 }

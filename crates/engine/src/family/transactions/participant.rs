@@ -210,7 +210,13 @@ fn try_records(
         return Ok(Err(TrialEnd::Stopped(NO_BATCH)));
     }
     if writer.is_full() && queued.needs_memory {
-        return Err(writer.naming_limit(ReplyError::OUT_OF_MEMORY));
+        let error = ReplyError::OUT_OF_MEMORY;
+        // The commands of a refused batch run again, and are counted then.
+        return Err(if kind.is_batch() {
+            writer.naming_limit(error)
+        } else {
+            writer.refuse_for_memory(error)
+        });
     }
     queued.fits(writer.meter())?;
     // A locked key does not expire, so one that is due must go first.

@@ -348,7 +348,7 @@ pub(super) fn admit(writer: &mut Writer<'_>, records: &[u8], terms: &[u8]) -> Re
     let real_time = RealTime::from_bits(number().unwrap_or(0));
     writer.meter().note(tally::copying(records.len()) as u64);
     if arriving > 0 && writer.is_full() {
-        return Err(writer.naming_limit(ReplyError::OUT_OF_MEMORY));
+        return Err(writer.refuse_for_memory(ReplyError::OUT_OF_MEMORY));
     }
     Ok(Proposal { redo: Redo::of(steps), time_ms, real_time, growth: growth.saturating_add(arriving), fill })
 }
