@@ -169,7 +169,7 @@ impl AdmissionAttempt {
             return AdmissionDecision::Admit(call, slot);
         }
         if let Some(deadline) = self.unconfirmed
-            && revocation::must_wait(session, call.command, reads)
+            && revocation::must_wait(session, db, call.command, reads)
         {
             return AdmissionDecision::Wait(AdmissionWait::Revocation(deadline));
         }

@@ -200,7 +200,12 @@ impl Session {
 
     /// The effective read level: the connection's, else the user's, else `default`, which is the database's.
     pub(crate) fn read_level(&self, default: ReadLevel) -> ReadLevel {
-        self.reads.level(self.account().reads.unwrap_or(default))
+        self.reads.level(self.configured_read_level(default))
+    }
+
+    /// The read level without the connection's choice: the user's, else `default`.
+    pub(crate) fn configured_read_level(&self, default: ReadLevel) -> ReadLevel {
+        self.account().reads.unwrap_or(default)
     }
 
     /// Mutable access to the client's read level and session positions.

@@ -18,12 +18,28 @@ pub(crate) fn is_confirmed(db: &DatabaseState) -> bool {
     db.process.router.confirmed_epoch().is_some_and(|epoch| db.users.has_reached(epoch.0))
 }
 
-/// Whether a command must wait for the user list to be confirmed. Reads that may be stale anyway do not.
-pub(crate) fn must_wait(session: &Session, command: Command, reads: ReadLevel) -> bool {
-    let may_be_old = matches!(reads, ReadLevel::Eventual | ReadLevel::Session);
+/// Whether a command at the level `reads` must wait for the user list to be confirmed. Reads do not if the level of their user
+/// or database lets them be stale anyway. A level that only the client has chosen does not count.
+pub(crate) fn must_wait(
+    session: &mut Session,
+    db: &DatabaseState,
+    command: Command,
+    reads: ReadLevel,
+) -> bool {
+    let may_be_old = match session.configured_read_level(db.read_level()) {
+        ReadLevel::Linearizable => false,
+        bounded @ ReadLevel::Bounded { .. } => {
+            reads.max_age().is_some_and(|age| Some(age) <= bounded.max_age())
+        }
+        ReadLevel::Session | ReadLevel::Eventual => reads != ReadLevel::Linearizable,
+    };
+    let passes = |command: Command| may_be_old && command.spec().access == Access::Read;
     let reaches_others = match command {
-        _ if command.is_for_shards() => command.spec().access != Access::Read || !may_be_old,
-        Command::Proxy(ProxyCommand::Exec | ProxyCommand::Publish | ProxyCommand::Spublish) => true,
+        _ if command.is_for_shards() => !passes(command),
+        Command::Proxy(ProxyCommand::Exec) => !session
+            .transaction()
+            .is_some_and(|open| open.queued().iter().all(|queued| passes(queued.command))),
+        Command::Proxy(ProxyCommand::Publish | ProxyCommand::Spublish) => true,
         _ => command.spec().is_administration(),
     };
     reaches_others && (is_revocable(session) && command.spec().is_administration() || !is_default(session))
