@@ -27,6 +27,21 @@ use crate::AdminError;
 /// The length of a password in hexadecimal digits.
 const PASSWORD_DIGITS: usize = 48;
 
+/// `+@transaction` allows reads inside `MULTI`. The last rule is the one that [`TokenAccess::ReadAndSearch`] lacks.
+const READ_ONLY_RULES: &[&str] = &[
+    "~*",
+    "resetchannels",
+    "+@read",
+    "-@write",
+    "-@dangerous",
+    "-scan",
+    "-randomkey",
+    "+ping",
+    "+echo",
+    "+@transaction",
+    "-@search",
+];
+
 /// The permissions of a credential.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(into = "&'static str")]
@@ -37,14 +52,16 @@ pub enum TokenAccess {
     NoAdmin,
     /// Reads of keys by name. It cannot list keys.
     ReadOnly,
+    /// Like `ReadOnly`, and queries of indexes, which list their documents.
+    ReadAndSearch,
 }
 
 impl From<TokenAccess> for &'static str {
-    /// The name in JSON and in tables, which does not distinguish `NoAdmin`.
+    /// The name in JSON and in tables, which distinguishes only whether it may write.
     fn from(access: TokenAccess) -> &'static str {
         match access {
             TokenAccess::Full | TokenAccess::NoAdmin => "full",
-            TokenAccess::ReadOnly => "read-only",
+            TokenAccess::ReadOnly | TokenAccess::ReadAndSearch => "read-only",
         }
     }
 }
@@ -69,21 +86,8 @@ impl TokenAccess {
         match self {
             TokenAccess::Full => &["~*", "&*", "+@all"],
             TokenAccess::NoAdmin => &["~*", "&*", "+@all", "-@admin"],
-            TokenAccess::ReadOnly => {
-                // `+@transaction` allows reads inside `MULTI`.
-                &[
-                    "~*",
-                    "resetchannels",
-                    "+@read",
-                    "-@write",
-                    "-@dangerous",
-                    "-scan",
-                    "-randomkey",
-                    "+ping",
-                    "+echo",
-                    "+@transaction",
-                ]
-            }
+            TokenAccess::ReadOnly => READ_ONLY_RULES,
+            TokenAccess::ReadAndSearch => &READ_ONLY_RULES[..READ_ONLY_RULES.len() - 1],
         }
     }
 
@@ -98,16 +102,29 @@ impl TokenAccess {
         match (may([b"SET", b"key", b"value"]), may([b"ACL", b"SETUSER", b"user"])) {
             (true, true) => TokenAccess::Full,
             (true, false) => TokenAccess::NoAdmin,
+            (false, _) if may([b"FT.SEARCH", b"index", b"*"]) => TokenAccess::ReadAndSearch,
             (false, _) => TokenAccess::ReadOnly,
         }
     }
+}
 
-    /// The access that the options of a new token ask for.
-    pub fn from_options(read_only: bool, no_admin: bool) -> TokenAccess {
-        match (read_only, no_admin) {
-            (true, _) => TokenAccess::ReadOnly,
-            (false, true) => TokenAccess::NoAdmin,
-            (false, false) => TokenAccess::Full,
+/// The options of a new token that choose its rights.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TokenRights {
+    /// Whether it has the administrative commands. `None`: only outside `default`, where they stay within the database.
+    pub admin: Option<bool>,
+    /// A read-only token may query indexes.
+    pub search: bool,
+}
+
+impl TokenRights {
+    /// The access of a new token of the database with this name.
+    pub fn access(self, database: &str, is_read_only: bool) -> TokenAccess {
+        match is_read_only {
+            true if self.search => TokenAccess::ReadAndSearch,
+            true => TokenAccess::ReadOnly,
+            false if self.admin.unwrap_or(database != "default") => TokenAccess::Full,
+            false => TokenAccess::NoAdmin,
         }
     }
 }
@@ -130,6 +147,11 @@ impl Credential {
         let name = format!("{database}-{:06x}", random::next_u64() & 0xff_ffff);
         let password = generate_password();
         Credential { name, password, access, details: Token::default() }
+    }
+
+    /// Whether a user has a name that [`Credential::generate`] gives.
+    pub fn is_generated_name(name: &[u8]) -> bool {
+        matches!(name.last_chunk::<7>(), Some([b'-', digits @ ..]) if digits.iter().all(u8::is_ascii_hexdigit))
     }
 
     /// Makes the credential expire at `limit_ms` at the latest, in Unix milliseconds.
@@ -164,7 +186,7 @@ impl Credential {
             name: self.name.clone().into_bytes(),
             revision: 0,
             rules: Some(user.rules()),
-            token: self.details.clone(),
+            token: Token { has_explicit_rights: true, ..self.details.clone() },
         })
     }
 }
@@ -190,7 +212,7 @@ pub fn token_details(label: &str, lifetime: Option<Duration>) -> Result<Token, A
         return Err(AdminError::invalid("a token expires after more than 0 seconds and at most 100 years"));
     }
     let expires_ms = lifetime.map(|lifetime| wall_ms() + lifetime.as_millis() as u64);
-    Ok(Token { label: label.to_owned(), created_ms: None, expires_ms })
+    Ok(Token { label: label.to_owned(), expires_ms, ..Token::default() })
 }
 
 /// The URLs and tokens that client libraries read from the environment.
@@ -235,7 +257,9 @@ mod tests {
 
     #[test]
     fn the_user_of_a_credential_has_its_access_and_only_a_hash() {
-        for access in [TokenAccess::Full, TokenAccess::ReadOnly] {
+        for access in
+            [TokenAccess::Full, TokenAccess::NoAdmin, TokenAccess::ReadOnly, TokenAccess::ReadAndSearch]
+        {
             let credential = Credential::generate("shop", access);
             assert!(credential.name.starts_with("shop-") && credential.name.len() == 11);
             let change = credential.change().expect("its rules are known");

@@ -194,6 +194,10 @@ pub struct SavedUser {
     created_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     expires_ms: Option<u64>,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    creator: String,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_explicit_rights: bool,
 }
 
 /// A database without the tokens that end with their creator. A restore would free them from it, so no copy has them.
@@ -213,6 +217,8 @@ impl SavedUser {
             label: user.token.label.clone(),
             created_ms: user.token.created_ms,
             expires_ms: user.token.expires_ms,
+            creator: escaped(&user.token.creator),
+            has_explicit_rights: user.token.has_explicit_rights,
         });
         users.collect()
     }
@@ -221,8 +227,13 @@ impl SavedUser {
     pub fn change(&self) -> UserChange {
         let bytes = |text: &str| percent_decode_str(text).collect::<Vec<u8>>();
         let rules = self.rules.iter().map(|rule| bytes(rule)).collect();
-        let token =
-            Token { label: self.label.clone(), created_ms: self.created_ms, expires_ms: self.expires_ms };
+        let token = Token {
+            label: self.label.clone(),
+            created_ms: self.created_ms,
+            expires_ms: self.expires_ms,
+            creator: bytes(&self.creator),
+            has_explicit_rights: self.has_explicit_rights,
+        };
         UserChange { name: bytes(&self.name), revision: 0, rules: Some(rules), token }
     }
 }
@@ -337,7 +348,13 @@ mod tests {
     fn users_come_back_with_every_byte() {
         let mut database = Database::new("shop", SlotMap::spread(&[ShardId(1)]));
         let rules = vec![b"on".to_vec(), b"~100%\xff\n".to_vec()];
-        let token = Token { label: "web".to_owned(), created_ms: Some(1), expires_ms: Some(2) };
+        let token = Token {
+            label: "web".to_owned(),
+            created_ms: Some(1),
+            expires_ms: Some(2),
+            creator: b"\xff%".to_vec(),
+            has_explicit_rights: true,
+        };
         database.users.insert(
             b"caf\xc3\xa9%".to_vec(),
             User { made: 3, revision: 4, rules: rules.clone(), token: token.clone() },

@@ -118,6 +118,7 @@ impl DevMachine {
             dialer: self.dialer.clone(),
             client_tls: None,
             secrets: Secrets::default(),
+            is_protected: false,
             limits: LogLimits::default(),
             settings: ClusterSettings::defaults(),
             surplus_delay: meridian_raft::SURPLUS_DELAY,

@@ -84,7 +84,7 @@ fn access(Evidence { status, .. }: &Evidence<'_>) -> Vec<Finding> {
             "any machine that reaches {} can administer the cluster and read all data",
             first.address
         );
-        let remedy = "give all nodes a cluster_secret, or certificates (node_cert)";
+        let remedy = status.remedy_for_unprotected();
         findings.push(Finding::of_nodes("open_admin_port", Critical, &nodes, text, remedy));
     }
     if status.open_processes > 0 {

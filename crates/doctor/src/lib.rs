@@ -13,6 +13,7 @@ mod indexes;
 mod links;
 mod logins;
 mod machines;
+mod older_tokens;
 mod placement;
 mod production;
 mod secrets;
@@ -91,6 +92,7 @@ impl<'p> Evidence<'p> {
         let checks = [
             faults::check,
             cluster::check,
+            older_tokens::check,
             backups::check,
             indexes::check,
             machines::check,

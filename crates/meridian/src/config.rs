@@ -60,17 +60,17 @@ pub(crate) enum NodeTls {
     Prefer,
 }
 
-/// Whether remote clients are rejected while the user `default` has no password.
+/// Whether other machines are rejected at the ports that need no credential.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ProtectedMode {
-    /// Reject remote clients
+    /// Reject them
     #[value(alias = "true")]
     Yes,
-    /// Accept remote clients
+    /// Accept them
     #[value(alias = "false")]
     No,
-    /// Reject remote clients, unless the cluster was created by a version without protected mode
+    /// Reject them, except the clients of a cluster that was created by a version without protected mode
     Auto,
 }
 
@@ -397,7 +397,8 @@ settings! {
     #[arg(value_name = "FILE", value_parser = paths::expanded)]
     password_file: String = String::new();
 
-    /// Whether to reject remote clients while the user `default` has no password [default: auto]
+    /// Whether to reject other machines: their clients while the user `default` has no password, and at `listen` while there is
+    /// no cluster secret or TLS [default: auto]
     #[arg(value_name = "YES|NO|AUTO", ignore_case = true)]
     protected_mode: ProtectedMode = ProtectedMode::Auto;
 

@@ -203,6 +203,7 @@ impl Member {
             local_replicas: Arc::clone(&self.local_replicas),
             peers: Arc::clone(&self.peers),
             generation: self.generation,
+            format: options.offered_format(&saved),
             draining: self.draining.subscribe(),
             decommissioned: self.incompatibility.clone(),
             reported: Default::default(),
@@ -398,8 +399,9 @@ fn begin_generation(options: &NodeOptions, id: NodeId, mut map: ClusterMap) -> (
     let last = map.nodes.get(&id).map_or(0, |node| node.generation);
     // Generations must increase even if the wall clock goes back.
     let generation = clock::wall_ms().max(last + 1);
+    let format = options.offered_format(&map);
     if let Some(node) = map.nodes.get_mut(&id) {
-        *node = NodeInfo { id, state: node.state, ..options.describe(generation) };
+        *node = NodeInfo { id, format, state: node.state, ..options.describe(generation) };
     }
     (generation, Arc::new(CurrentMap::new(map)))
 }

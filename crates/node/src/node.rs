@@ -25,7 +25,7 @@ use meridian_rt::{
 };
 use meridian_storage::{DataDir, Identity, Keyring, LogOptions, OpenError, Storage, durable};
 use meridian_topology::{
-    ClusterId, ClusterMap, ClusterSettings, Epoch, Format, NodeId, NodeInfo, NodeState, Region, Zone,
+    ClusterId, ClusterMap, ClusterSettings, Epoch, Feature, Format, NodeId, NodeInfo, NodeState, Region, Zone,
 };
 use parking_lot::Mutex;
 use tokio::{sync::watch, task::JoinHandle};
@@ -96,6 +96,8 @@ pub struct NodeOptions {
     pub client_tls: Option<Arc<tls::Credentials>>,
     /// The cluster secrets that it accepts; `dialer` sends the first of them.
     pub secrets: Secrets,
+    /// Protected mode: other machines reach the listener, and are refused because they need no credential.
+    pub is_protected: bool,
     /// The size limits of the write-ahead log.
     pub limits: LogLimits,
     /// Its values of the cluster's settings, which apply while the cluster has none.
@@ -137,6 +139,13 @@ impl Default for LogLimits {
 }
 
 impl NodeOptions {
+    /// The newest format to which this node lets the cluster of `map` rise. Protected mode would refuse its peers, so the
+    /// upgrade waits until the operator has given it a credential.
+    pub(crate) fn offered_format(&self, map: &ClusterMap) -> Format {
+        let waits = self.is_protected && map.epoch > Epoch(0) && !map.format.has(Feature::ProtectedListen);
+        if waits { Format::PREVIOUS } else { Format::NEWEST }
+    }
+
     /// This node's entry for the cluster map, without its id.
     pub(crate) fn describe(&self, generation: u64) -> NodeInfo {
         NodeInfo {

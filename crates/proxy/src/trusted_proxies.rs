@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use meridian_topology::AllowList;
 
-use crate::state::database::is_same_host;
+use meridian_rt::net::is_same_host;
 
 /// The addresses of trusted load balancers. `None` trusts no address.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

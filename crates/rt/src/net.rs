@@ -136,6 +136,11 @@ fn accept_all(
     tokio_stream::wrappers::ReceiverStream::new(receiver)
 }
 
+/// Whether a connection from `peer` to `local` stays on this machine.
+pub fn is_same_host(peer: std::net::IpAddr, local: std::net::IpAddr) -> bool {
+    peer.to_canonical().is_loopback() || peer == local
+}
+
 /// A server builder with the windows and keepalives that [`channel`] expects.
 pub fn server() -> tonic::transport::Server {
     tonic::transport::Server::builder()

@@ -120,7 +120,11 @@ impl ClusterMap {
                 // A job that has ended, or has done all its work, stays as it is.
                 Dependent::Job(id) => drop(self.change_job(JobChange::Cancel(id), time_ms)),
                 Dependent::User(database, name) => {
-                    self.databases.update(database, |database| database.users.remove(&name));
+                    let epoch = self.epoch.0 + 1;
+                    self.databases.update(database, |database| {
+                        database.users.remove(&name);
+                        database.end_created_users(name, None, epoch);
+                    });
                 }
             }
         }

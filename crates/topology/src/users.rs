@@ -23,6 +23,11 @@ pub struct Token {
     pub created_ms: Option<u64>,
     /// The time from which the credential is rejected, in Unix milliseconds.
     pub expires_ms: Option<u64>,
+    /// The user of the same database that has created this one with `ACL SETUSER`; empty for none, and for `default`. This
+    /// one is removed with it, and expires no later. Since format 8.
+    pub creator: Vec<u8>,
+    /// Its right to administer or to query indexes was asked for, and is no earlier default. Since format 8.
+    pub has_explicit_rights: bool,
 }
 
 impl Token {
@@ -188,12 +193,16 @@ impl Database {
         if !changes.iter().all(expected) {
             return Err(ChangeUsersError::Changed);
         }
+        let mut ended = Vec::new();
         for UserChange { name, rules, token, .. } in changes {
             match (users.get_mut(&name), rules) {
-                (_, None) => drop(users.remove(&name)),
+                (_, None) => ended.extend(users.remove(&name).map(|_| (name, None))),
                 (Some(user), Some(rules)) => {
                     let expires_ms =
                         token.expires_ms.filter(|_| shortens).into_iter().chain(user.token.expires_ms).min();
+                    if expires_ms != user.token.expires_ms {
+                        ended.push((name, expires_ms));
+                    }
                     if (&rules, expires_ms) != (&user.rules, user.token.expires_ms) {
                         (user.revision, user.rules, user.token.expires_ms) = (epoch, rules, expires_ms);
                     }
@@ -203,7 +212,32 @@ impl Database {
                 }
             }
         }
+        for (creator, expires_ms) in ended {
+            self.end_created_users(creator, expires_ms, epoch);
+        }
         Ok(())
+    }
+
+    /// Removes the users that `creator` has created, directly or through others. With `expires_ms`, they expire by then instead.
+    pub(crate) fn end_created_users(&mut self, creator: Vec<u8>, expires_ms: Option<u64>, epoch: u64) {
+        let mut creators = vec![creator];
+        while let Some(creator) = creators.pop() {
+            let is_affected = |user: &User| {
+                !user.token.creator.is_empty()
+                    && user.token.creator == creator
+                    && !expires_ms.is_some_and(|at_ms| user.token.has_expired(at_ms))
+            };
+            let created = self.users.iter().filter(|(_, user)| is_affected(user));
+            let created: Vec<Vec<u8>> = created.map(|(name, _)| name.clone()).collect();
+            for name in &created {
+                if expires_ms.is_none() {
+                    self.users.remove(name);
+                } else if let Some(user) = self.users.get_mut(name) {
+                    (user.revision, user.token.expires_ms) = (epoch, expires_ms);
+                }
+            }
+            creators.extend(created);
+        }
     }
 }
 
@@ -265,5 +299,25 @@ mod tests {
         apply(&mut map, &[change(b"a", 0, Some(b"on"))]).expect("new again");
         assert_eq!(users(&map)[&b"a"[..]].made, map.epoch.0);
         assert_eq!(map.change_users(DatabaseId(9), Vec::new()), Err(ChangeUsersError::UnknownDatabase));
+    }
+
+    #[test]
+    fn users_end_with_their_creators() {
+        let user = |name: &[u8], creator: &[u8]| UserChange {
+            token: Token { creator: creator.to_vec(), ..Token::default() },
+            ..change(name, 0, Some(b"on"))
+        };
+        let mut database = Database::new("shop", SlotMap::spread(&[ShardId(1)]));
+        let all =
+            [user(b"app", b""), user(b"child", b"app"), user(b"grandchild", b"child"), user(b"other", b"")];
+        database.change_users(all.into(), 1, true).expect("new");
+        let expiry = UserChange::expiry(b"app", &database.users[&b"app"[..]], 9);
+        database.change_users(vec![expiry], 2, true).expect("as expected");
+        let expiries = database.users.iter().map(|(_, user)| user.token.expires_ms);
+        assert!(expiries.eq([Some(9), Some(9), Some(9), None]));
+        // A change of the child beside the removal does not keep it.
+        let changes = vec![change(b"app", 2, None), change(b"child", 2, Some(b"off"))];
+        database.change_users(changes, 3, true).expect("as expected");
+        assert!(database.users.keys().eq([b"other"]));
     }
 }

@@ -9,7 +9,7 @@ use meridian_topology::{DatabaseId, ListedDatabase, Token};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{Credential, TokenAccess, token_details};
+use super::{Credential, TokenAccess, TokenRights, token_details};
 use crate::{AdminError, json_body};
 
 /// How far the clocks of a proxy and the meta leader may differ, in milliseconds.
@@ -25,6 +25,8 @@ pub struct TokenDescription {
     pub access: TokenAccess,
     /// Whether the credential administers the whole cluster.
     pub admin: bool,
+    /// Whether the credential may query indexes.
+    pub search: bool,
     /// The purpose of the credential.
     pub label: String,
     /// When the credential was created.
@@ -42,7 +44,7 @@ impl TokenDescription {
     /// Describes all credentials of a database.
     pub fn all(listed: &ListedDatabase) -> Vec<TokenDescription> {
         let tokens = listed.database.users.iter().map(|(name, user)| {
-            let Token { label, created_ms, expires_ms } = &user.token;
+            let Token { label, created_ms, expires_ms, .. } = &user.token;
             let access = TokenAccess::of(&user.rules);
             // A use before the creation belongs to an earlier user of the same name.
             let is_own = |used_ms: &u64| used_ms.saturating_add(CLOCK_SKEW_MS) >= created_ms.unwrap_or(0);
@@ -50,6 +52,7 @@ impl TokenDescription {
                 id: String::from_utf8_lossy(name).into_owned(),
                 access,
                 admin: listed.id == DatabaseId::DEFAULT && access == TokenAccess::Full,
+                search: access != TokenAccess::ReadOnly,
                 label: label.clone(),
                 created: created_ms.map(format_time),
                 last_used: listed.last_used_ms.get(name).copied().filter(is_own).map(format_time),
@@ -88,6 +91,13 @@ impl From<&Credential> for CreatedToken {
 pub struct NewToken {
     #[serde(deserialize_with = "json_body::or_default")]
     read_only: bool,
+    /// A read-only credential may query indexes, which show it their documents.
+    #[serde(deserialize_with = "json_body::or_default")]
+    search: bool,
+    /// A credential of `default` administers the whole cluster.
+    #[serde(deserialize_with = "json_body::or_default")]
+    admin: bool,
+    /// Denies the administrative commands of its own database too, such as `ACL SETUSER`.
     #[serde(deserialize_with = "json_body::or_default")]
     no_admin: bool,
     #[serde(deserialize_with = "json_body::or_default")]
@@ -103,10 +113,14 @@ impl NewToken {
     /// Generates a credential with these options.
     ///
     /// # Errors
-    /// As [`token_details`].
+    /// As [`token_details`], and if the options contradict each other.
     pub fn generate(&self, database: &str) -> Result<Credential, AdminError> {
         let details = token_details(&self.label, self.expires_in_seconds.map(Duration::from_secs))?;
-        let access = TokenAccess::from_options(self.read_only, self.no_admin);
+        if self.admin && (self.no_admin || self.read_only) {
+            return Err(AdminError::invalid("`admin` cannot be combined with `no_admin` or `read_only`"));
+        }
+        let admin = (self.admin || self.no_admin).then_some(self.admin);
+        let access = TokenRights { admin, search: self.search }.access(database, self.read_only);
         Ok(Credential { details, ..Credential::generate(database, access) })
     }
 }

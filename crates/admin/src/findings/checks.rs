@@ -137,6 +137,10 @@ checks! {
     "too_few_nodes": "{} needs more nodes";
     /// Advice: a database with `--spread auto` needs a split that scaling refuses.
     "split_refused": "{} needs another number of shards";
+    /// Advice: a token of `default` from before 0.8 administers the cluster, as was the default.
+    "older_admin_token": "older tokens administer the {}";
+    /// Advice: a read-only token from before 0.8 queries indexes, as was the default.
+    "older_search_token": "older read-only tokens of the {} query indexes";
     /// Advice: a `volatile` policy evicted keys before their expiry.
     "evictions": "{} evicts keys that expire";
     /// Advice: one key gets 1,000 calls per second and a quarter of its database's calls. Each node samples about 200

@@ -8,7 +8,7 @@ use meridian_proto::{
 };
 use meridian_rt::clock;
 use meridian_topology::{
-    ClusterMap, DatabaseMode, Format, NodeId, NodeState, ReplicaRole, ShardId, ShardInfo,
+    ClusterMap, DatabaseMode, Feature, Format, NodeId, NodeState, ReplicaRole, ShardId, ShardInfo,
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -349,6 +349,15 @@ impl ClusterStatus {
         let newest = self.nodes.iter().map(|node| node.format).max().unwrap_or(self.format);
         let older = self.nodes.iter().filter(|node| node.format < newest && newest > self.format);
         older.map(|node| node.id).collect()
+    }
+
+    /// What an operator can do about the nodes that are `unprotected`.
+    pub fn remedy_for_unprotected(&self) -> String {
+        let remedy = "give all nodes the same cluster_secret, or certificates (node_cert)";
+        if Format::from(self.format).has(Feature::ProtectedListen) {
+            return remedy.to_owned();
+        }
+        format!("{remedy}. The upgrade to format 8 waits for that, or for protected_mode = \"no\"")
     }
 
     /// The first fault: a node that does not answer, a shard that is down, diverged or under-replicated, or a replica

@@ -7,7 +7,7 @@ use http::StatusCode;
 use meridian_admin::{
     AdminError, ClusterClient,
     credentials::{
-        ClientAddresses, ClientEnvironment, CreatedToken, Credential, NewToken, TokenAccess, TokenDescription,
+        ClientAddresses, ClientEnvironment, CreatedToken, Credential, NewToken, TokenDescription, TokenRights,
     },
     json_body,
     mutes::{NewMute, unmute},
@@ -228,11 +228,16 @@ async fn create_environment(
         let reason = "no address for clients is known: name one with `meridian endpoint set`";
         return Err(ManageFailure::new(StatusCode::CONFLICT, reason));
     }
-    let [full, read_only] = [TokenAccess::Full, TokenAccess::ReadOnly]
-        .map(|access| Credential::generate(name, access).expiring_by(expires_ms));
+    let [full, read_only] = default_credentials(name, expires_ms);
     let changes = vec![new_user(&full)?, new_user(&read_only)?];
     admin.change_database(DatabaseChange::Users { database: listed.id, changes }).await?;
     Ok(Environment { dotenv: dotenv(endpoints, &[full, read_only]) })
+}
+
+/// A credential that may write, and a read-only one.
+fn default_credentials(database: &str, expires_ms: Option<u64>) -> [Credential; 2] {
+    let accesses = [false, true].map(|is_read_only| TokenRights::default().access(database, is_read_only));
+    accesses.map(|access| Credential::generate(database, access).expiring_by(expires_ms))
 }
 
 /// The addresses at which an application reaches a database.
@@ -269,8 +274,7 @@ async fn create_database(
 ) -> Result<CreatedDatabase, ManageFailure> {
     let new = NewDatabase::parse(&request.body)?;
     let admin = request.process.admin();
-    let credentials = [TokenAccess::Full, TokenAccess::ReadOnly]
-        .map(|access| Credential::generate(&new.name, access).expiring_by(expires_ms));
+    let credentials = default_credentials(&new.name, expires_ms);
     let users = credentials.iter().map(new_user).collect::<Result<_, _>>()?;
     admin.create_database(&new.name, &new.patch, users).await?;
     let database = databases::show(&request.process, &new.name).await?;

@@ -2,10 +2,10 @@
 
 use meridian_admin::{
     NodeClient,
-    credentials::{Credential, TokenAccess, TokenDescription, token_details},
+    credentials::{Credential, TokenDescription, TokenRights, token_details},
 };
 use meridian_command::quotes::printable;
-use meridian_topology::{DatabaseChange, DatabaseId, ListedDatabase, UserChange};
+use meridian_topology::{DatabaseChange, ListedDatabase, UserChange};
 use serde_json::json;
 
 use super::find;
@@ -19,9 +19,15 @@ use crate::{
 /// The flags that apply to new credentials.
 #[derive(Debug, clap::Args)]
 pub(super) struct CredentialFlags {
-    /// Deny administration commands. In the database `default`, these commands control the whole cluster
+    /// Let a credential of `default` administer the whole cluster, other databases included
+    #[arg(long, conflicts_with = "no_admin")]
+    admin: bool,
+    /// Deny the administration commands of its own database too, such as ACL SETUSER
     #[arg(long)]
     no_admin: bool,
+    /// Let a read-only credential query indexes, which show it their documents with all fields
+    #[arg(long)]
+    search: bool,
     /// Description of the credential's purpose, shown by `meridian db token list`
     #[arg(long, value_name = "TEXT", default_value = "", hide_default_value = true)]
     label: String,
@@ -32,16 +38,12 @@ pub(super) struct CredentialFlags {
 
 impl CredentialFlags {
     pub(super) fn generate(&self, database: &ListedDatabase, read_only: bool) -> Result<Credential, Failure> {
-        let access = TokenAccess::from_options(read_only, self.no_admin);
-        let mut credential = Credential::generate(&database.database.name, access);
+        let name = &database.database.name;
+        let rights =
+            TokenRights { admin: (self.admin || self.no_admin).then_some(self.admin), search: self.search };
+        let mut credential = Credential::generate(name, rights.access(name, read_only));
         credential.details =
             token_details(&self.label, self.expires.map(|span| span.0)).map_err(Failure::usage)?;
-        if database.id == DatabaseId::DEFAULT && access == TokenAccess::Full {
-            output::note(
-                "warning: this token administers the whole cluster, other databases included. Give an application a database \
-                 of its own (`meridian db create`), or add --no-admin",
-            );
-        }
         Ok(credential)
     }
 }
@@ -68,7 +70,7 @@ struct CreateArguments {
     /// Name of the database
     name: String,
     /// Create a read-only credential
-    #[arg(long)]
+    #[arg(long, conflicts_with = "admin")]
     read_only: bool,
     #[command(flatten)]
     details: CredentialFlags,

@@ -142,7 +142,8 @@ async fn run_node(
     let StartContext { config, tls, telemetry, keys, audit, .. } = context;
     load_backup_keys(&config.backup_key_file)?;
     let listener = sockets::listen(sockets::resolve("listen", &config.listen).await?[0]).await?;
-    let address = addresses::of_node(config, listener.local_addr().map_err(Failure::running)?).await?;
+    let bound = listener.local_addr().map_err(Failure::running)?;
+    let address = addresses::of_node(config, bound).await?;
     let clients = match config.has_role(ProcessRole::Proxy) {
         true => Some(addresses::for_clients(config, &address).await?),
         false => None,
@@ -168,6 +169,10 @@ async fn run_node(
         dialer: tls.dialer.clone(),
         client_tls: tls.clients.clone(),
         secrets: Secrets::new(&cluster_secrets(&config.cluster_secret), config.cluster_secret_optional),
+        is_protected: config.protected_mode != ProtectedMode::No
+            && !bound.ip().to_canonical().is_loopback()
+            && cluster_secrets(&config.cluster_secret).is_empty()
+            && !tls.dialer.tls().is_some_and(|tls| tls.is_required()),
         limits: LogLimits {
             spool_bytes: config.archive_spool.0,
             backlog_bytes: config.replication_backlog.0,

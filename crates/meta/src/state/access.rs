@@ -12,9 +12,17 @@ impl MetaState {
     pub(super) fn fit_to_format(&self, kind: &mut Kind, time_ms: u64) {
         self.fit_limits_to_format(kind);
         let is_known = self.map.format.has(Feature::AccessRules);
-        let stamp = |token: &mut Option<meta::Token>| match is_known {
-            true => _ = token.get_or_insert_default().created_ms.get_or_insert(time_ms),
-            false => *token = None,
+        let has_origins = self.map.format.has(Feature::UserOrigins);
+        let stamp = |token: &mut Option<meta::Token>| {
+            if !is_known {
+                return *token = None;
+            }
+            let token = token.get_or_insert_default();
+            token.created_ms.get_or_insert(time_ms);
+            if !has_origins {
+                token.creator.clear();
+                token.has_explicit_rights = false;
+            }
         };
         let limits = match kind {
             Kind::ChangeUsers(command) => {

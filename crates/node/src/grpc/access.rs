@@ -1,7 +1,7 @@
 //! Authenticates and authorizes calls to a node's gRPC listener.
 //!
 //! A caller is identified by its certificate, an administrator token or the cluster secret. A caller without any of
-//! them is admitted only while the secret is not required. A node requires the secret once the map shows that all
+//! them is admitted only while the secret is not required, and in protected mode only from this machine. A node requires the secret once the map shows that all
 //! other nodes send it, so it can be enabled in a rolling restart.
 //!
 //! Over TLS, a caller without a certificate must have a token. No token has the rank of a node.

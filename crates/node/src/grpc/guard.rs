@@ -18,7 +18,7 @@ use meridian_rt::{
     clock::{self, Instant},
     net::{AUTHORIZATION, Bearer},
 };
-use meridian_topology::{ClusterMap, NodeId};
+use meridian_topology::{ClusterMap, Epoch, Feature, NodeId};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tonic::{Status, body::Body, codegen::http};
@@ -40,6 +40,9 @@ const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(10);
 const LEASE_BACKOFF: Backoff = Backoff::fixed(Duration::from_millis(5));
 /// The maximum number of distinct refusals logged per interval.
 const REFUSALS_MAX: usize = 1000;
+
+const PROTECTED: &str = "the node runs in protected mode, and refuses other machines: give all nodes the same \
+     cluster_secret or certificates (node_cert), or in a trusted network set protected_mode = \"no\"";
 
 /// Checks the calls at the gRPC listener, and logs refusals.
 pub(crate) struct AccessGuard {
@@ -104,7 +107,12 @@ impl AccessGuard {
 
     fn authenticate(&self, credentials: &CallCredentials) -> Result<GrpcCaller, CallRefusal> {
         let (map, this) = self.process.place();
-        credentials.authenticate(&self.process.options.secrets, &map, this, clock::wall_ms())
+        let caller = credentials.authenticate(&self.process.options.secrets, &map, this, clock::wall_ms())?;
+        let is_anonymous = credentials.remote.certificate.is_none() && credentials.token().is_none();
+        if is_anonymous && credentials.remote.is_foreign && self.process.refuses_other_machines(&map) {
+            return Err((caller, PROTECTED.to_owned()));
+        }
+        Ok(caller)
     }
 
     fn authorize(
@@ -236,11 +244,19 @@ impl NodeProcess {
             .unwrap_or_default()
     }
 
+    /// Whether protected mode is in force. It is before the process has a map.
+    fn refuses_other_machines(&self, map: &ClusterMap) -> bool {
+        self.options.is_protected && (map.epoch == Epoch(0) || map.format.has(Feature::ProtectedListen))
+    }
+
     /// Whether other machines can call this process without a credential.
     pub(crate) fn is_unprotected(&self) -> bool {
         let (map, this) = self.place();
         let has_tls = self.options.dialer.tls().is_some_and(|tls| tls.is_required());
-        self.is_reachable && !has_tls && !self.options.secrets.are_required(&map, this)
+        self.is_reachable
+            && !has_tls
+            && !self.refuses_other_machines(&map)
+            && !self.options.secrets.are_required(&map, this)
     }
 
     /// Logs a warning whenever the listener becomes unprotected. Never returns.
@@ -252,6 +268,10 @@ impl NodeProcess {
                 (true, false) if self.options.secrets.is_set() => tracing::warn!(
                     "cluster_secret is not required until all nodes have the same one, without cluster_secret_optional: \
                      until then anybody who reaches `listen` can administer the cluster and read all data"
+                ),
+                (true, false) if self.options.is_protected => tracing::warn!(
+                    "anybody who reaches `listen` can administer the cluster and read all data, so the upgrade waits: \
+                     set cluster_secret or node_cert, or protected_mode = \"no\""
                 ),
                 (true, false) => tracing::warn!(
                     "anybody who reaches `listen` can administer the cluster and read all data: set cluster_secret or node_cert"

@@ -44,6 +44,8 @@ pub(crate) struct HeartbeatSender {
     pub(crate) local_replicas: Arc<LocalReplicas>,
     pub(crate) peers: Arc<PeerClients>,
     pub(crate) generation: u64,
+    /// The newest format that the cluster may write.
+    pub(crate) format: Format,
     pub(crate) draining: watch::Receiver<bool>,
     /// Set to the reason when this node learns that it was removed from the cluster.
     pub(crate) decommissioned: watch::Sender<Option<String>>,
@@ -243,7 +245,7 @@ impl HeartbeatSender {
                 .map(|(database, reason)| StalledMove { database: database.0, reason })
                 .collect(),
             epoch,
-            format: Format::NEWEST.number(),
+            format: self.format.number(),
             disk_full: self.local_replicas.conditions.is_disk_full_here(),
             disk_stalled: stall.observe(self.local_replicas.log.writing_after(), Instant::now()).is_some(),
             is_compact: true,

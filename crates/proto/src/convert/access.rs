@@ -7,7 +7,7 @@ use meridian_topology::{
 use super::{InvalidField, field::Field};
 use crate::meta::{self, author::Credential, change_administrators::Change};
 
-twins! { Token = meta::Token { label, created_ms, expires_ms } }
+twins! { Token = meta::Token { label, created_ms, expires_ms, creator, has_explicit_rights } }
 enum_twins! { AdminRole = meta::AdminRole { View = Unspecified, Backup, Admin } }
 entries! { RevokedKey { key: String, name: String } }
 twins! {

@@ -139,7 +139,13 @@ pub(super) mod tests {
             made: 4,
             revision: 9,
             rules: vec![b"on".to_vec(), b"~\xff".to_vec()],
-            token: Token { label: "web".into(), created_ms: Some(5), expires_ms: Some(6) },
+            token: Token {
+                label: "web".into(),
+                created_ms: Some(5),
+                expires_ms: Some(6),
+                creator: b"al".to_vec(),
+                has_explicit_rights: true,
+            },
         };
         let users = [(b"bob".to_vec(), user)].into();
         let limits = Limits {

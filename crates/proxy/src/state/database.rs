@@ -8,6 +8,7 @@ use std::{
 use meridian_command::acl::{RuleError, User};
 use meridian_doctor::EXAMPLE_PASSWORD;
 use meridian_router::Router;
+use meridian_rt::net::is_same_host;
 use meridian_topology::{ClusterMap, DatabaseId, ReadLevel};
 use parking_lot::RwLock;
 
@@ -277,9 +278,4 @@ fn limiter(router: &Router, database: DatabaseId) -> Arc<QuotaLimiter> {
     let limiter = Arc::new(QuotaLimiter::default());
     router.served().rates().add(database, Arc::downgrade(&limiter) as _);
     limiter
-}
-
-/// Whether the peer is on this machine: it is a loopback address, or equals the local address.
-pub(crate) fn is_same_host(peer: IpAddr, local: IpAddr) -> bool {
-    peer.to_canonical().is_loopback() || peer == local
 }

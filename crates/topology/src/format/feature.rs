@@ -264,6 +264,10 @@ features! {
     IdempotentBatches = 8,
     /// A prepare may hold up only the writes of a whole database.
     WritePauses = 8,
+    /// Protected mode covers the port `listen`. A node that would then refuse its peers keeps the cluster in an older format.
+    ProtectedListen = 8,
+    /// A user records its creator and ends with it, and a token records that its rights were asked for.
+    UserOrigins = 8,
 }
 
 #[cfg(test)]
@@ -379,6 +383,8 @@ mod tests {
                 QuorumReads,
                 IdempotentBatches,
                 WritePauses,
+                ProtectedListen,
+                UserOrigins,
             ],
         ),
     ];

@@ -83,7 +83,7 @@ fn administration_and_failed_logins_are_written_down() {
         }
         let address = cluster.nodes()[0].listen().to_string();
         ensure!(
-            !cluster.command(&["node", "remove", "1", "--address", &address])?.status.success(),
+            !cluster.command(&["node", "remove", "--yes", "1", "--address", &address])?.status.success(),
             "it is alone"
         );
         let wanted = [

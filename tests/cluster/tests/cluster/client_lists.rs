@@ -102,10 +102,15 @@ fn a_token_lists_and_counts_its_clients_in_all_processes() {
         ensure!(!info.contains("cmdstat_echo") && !info.contains("MINE"), "{info}");
 
         let mut exporter = Client::connect(addresses[0], WITHIN)?;
-        let _elsewhere = connect(&Application::new(cluster, "default")?, addresses[1], "elsewhere")?;
+        let _elsewhere = connect(
+            &Application::of(&db(cluster, &["env", "default", "--admin"])?)?,
+            addresses[1],
+            "elsewhere",
+        )?;
         ensure!(!text(&mut exporter, "CLIENT LIST")?.contains("elsewhere"));
         ensure!(text(&mut exporter, "INFO clients")?.contains("\nmeridian_stats_processes:1\r"));
-        let mut token = connect(&Application::new(cluster, "default")?, addresses[0], "token")?;
+        let mut token =
+            connect(&Application::of(&db(cluster, &["env", "default", "--admin"])?)?, addresses[0], "token")?;
         shows(&mut token, "CLIENT LIST", &["name=elsewhere"]).map(drop)
     });
 }

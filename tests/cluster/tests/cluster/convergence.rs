@@ -117,7 +117,7 @@ fn a_node_is_recovered_while_writes_wait_and_commands_outlast_a_failover() {
         writers.iter_mut().try_for_each(|writer| writer.send(&["SET", "k", "v"]))?;
         let lost = lost.join(",");
         let address = cluster.nodes()[left].listen().to_string();
-        for command in [&["db", "create", "late"][..], &["node", "drain", "1"]] {
+        for command in [&["db", "create", "late"][..], &["node", "drain", "--yes", "1"]] {
             expect(cluster, left, command, 3, "the meta group has no quorum")?;
         }
         let report = cluster.command(&["recover", "--lost", &lost, "--address", &address])?;

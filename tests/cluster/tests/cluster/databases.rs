@@ -54,12 +54,16 @@ impl Application {
 
     /// An application that may write, and one that may only read. The cluster has to serve HTTP.
     pub(crate) fn pair(cluster: &Cluster, database: &str) -> Result<[Application; 2]> {
-        let environment = db(cluster, &["env", database])?;
-        let token = variable(&environment, "KV_REST_API_READ_ONLY_TOKEN")?.to_owned();
+        Application::pair_of(&db(cluster, &["env", database])?)
+    }
+
+    /// Like [`Application::pair`], with the variables that `db env` has printed.
+    pub(crate) fn pair_of(environment: &str) -> Result<[Application; 2]> {
+        let token = variable(environment, "KV_REST_API_READ_ONLY_TOKEN")?.to_owned();
         let login = String::from_utf8(BASE64.decode(token.trim_end_matches('='))?)?;
         let (name, password) = login.split_once(':').context("no password")?;
         let reader = Application { name: name.to_owned(), password: password.to_owned(), token };
-        Ok([Application::of(&environment)?, reader])
+        Ok([Application::of(environment)?, reader])
     }
 
     pub(crate) fn http(&self, cluster: &Cluster, node: usize) -> Result<HttpClient> {
@@ -339,7 +343,7 @@ fn credentials_end_when_they_are_revoked_and_a_dropped_database_is_gone() {
             ensure!(old.client(cluster, node).is_err(), "node {node} lets it in");
             ensure!(new.client(cluster, node)?.call(&["GET", "key"])?.as_str() == Some("value"));
         }
-        let latest = Application::of(&db(cluster, &["rotate", "shop"])?)?;
+        let latest = Application::of(&db(cluster, &["rotate", "shop", "--yes"])?)?;
         ensure!(new.client(cluster, 0).is_err() && latest.client(cluster, 1).is_ok());
         // It is all there after a restart.
         for node in 0..3 {

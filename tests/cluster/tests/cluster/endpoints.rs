@@ -49,7 +49,7 @@ fn commands_print_the_home_region(cluster: &Cluster) -> Result<()> {
         let printed = printed(cluster, options)?;
         ensure!(printed == expected, "{options:?}: {printed}");
     }
-    let shown: Value = serde_json::from_str(&ask(cluster, &["db", "rotate", "asia", "--json"])?)?;
+    let shown: Value = serde_json::from_str(&ask(cluster, &["db", "rotate", "asia", "--yes", "--json"])?)?;
     ensure!(
         shown["region"] == "sin" && shown["env"]["KV_REST_API_URL"] == "https://sin.example.com",
         "{shown}"
@@ -58,8 +58,8 @@ fn commands_print_the_home_region(cluster: &Cluster) -> Result<()> {
 
     let tokens = ask(cluster, &["db", "token", "list", "asia"])?;
     for (arguments, complaint) in [
-        (&["db", "rotate", "asia", "--region", "mars"][..], "only fra, iad, sin"),
-        (&["db", "rotate", "asia", "--host", "kv:443:6379"], "not a host name"),
+        (&["db", "rotate", "asia", "--yes", "--region", "mars"][..], "only fra, iad, sin"),
+        (&["db", "rotate", "asia", "--yes", "--host", "kv:443:6379"], "not a host name"),
         (&["endpoint", "set", "mars", "https://kv"], "no node in the region"),
         (&["endpoint", "set", "sin", "http://a", "https://b"], "one endpoint per protocol"),
         (&["endpoint", "remove", "fra"], "has no endpoints"),

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Result, ensure};
-use meridian_testkit::{Client, Network, Process, binary, within};
+use meridian_testkit::{Client, Network, Process, Release, binary, until, within};
 use tempfile::TempDir;
 
 use crate::WITHIN;
@@ -39,9 +39,13 @@ impl Machine {
     }
 
     fn start(&mut self, arguments: &[&str]) -> Result<()> {
+        self.start_binary(&binary()?, arguments)
+    }
+
+    fn start_binary(&mut self, binary: &Path, arguments: &[&str]) -> Result<()> {
         let data = self.folder.path().join("data").display().to_string();
         let listen = self.address(7400).to_string();
-        let mut command = self.network.command(0, &binary()?);
+        let mut command = self.network.command(0, binary);
         command.args(["start", "--data", &data, "--listen", &listen]);
         command.args(["--client-listen", "0.0.0.0:6379", "--http-listen", "0.0.0.0:8079"]).args(arguments);
         self.node.start(&mut command, None)
@@ -79,6 +83,11 @@ fn a_new_cluster_without_a_password_keeps_other_machines_out() -> Result<()> {
     let mut said = String::new();
     http.read_to_string(&mut said)?;
     ensure!(said.starts_with("HTTP/1.1 403") && said.contains(DENIED), "{said}");
+    let status = || {
+        Command::new(binary()?).args(["status", "--address", &listen]).output().map_err(anyhow::Error::from)
+    };
+    let refused = status()?;
+    ensure!(!refused.status.success() && String::from_utf8(refused.stderr)?.contains("protected_mode"));
     // The machine itself is served, by whichever of its addresses.
     let own = machine.network.address(0).to_string();
     let cli = Path::new("redis-cli");
@@ -99,5 +108,32 @@ fn a_new_cluster_without_a_password_keeps_other_machines_out() -> Result<()> {
     machine.node.kill();
     machine.start(&["--protected-mode", "no"])?;
     ensure!(machine.ping()?.contains("PONG"), "{}", machine.ping()?);
-    Ok(())
+    until(WITHIN, "the status from another machine", || status().is_ok_and(|output| output.status.success()))
+}
+
+#[test]
+fn an_upgrade_without_a_secret_keeps_its_nodes_and_says_what_to_set() -> Result<()> {
+    let Some(release) = Release::find(Release::NEWEST)? else { return Ok(()) };
+    let Some(mut machine) = Machine::new()? else { return Ok(()) };
+    let listen = machine.address(7400).to_string();
+    let status = |words: &[&str]| {
+        until(WITHIN, &format!("{words:?} from another machine"), || {
+            let output = binary()
+                .and_then(|own| Ok(Command::new(own).args(["status", "--address", &listen]).output()?));
+            output.is_ok_and(|output| {
+                let said = String::from_utf8_lossy(&output.stdout);
+                output.status.success() && words.iter().all(|word| said.contains(word))
+            })
+        })
+    };
+    machine.start_binary(release.binary(), &[])?;
+    machine.run(release.binary(), &["init", "--address", &listen])?;
+    machine.node.kill();
+    machine.start(&[])?;
+    // A change in the meta group comes after any rise of the format.
+    machine.run(&binary()?, &["db", "create", "shop", "--address", &listen])?;
+    status(&["format 7", "The upgrade to format 8 waits"])?;
+    machine.node.kill();
+    machine.start(&["--protected-mode", "no"])?;
+    status(&["format 8"])
 }

@@ -147,7 +147,7 @@ fn a_cluster_shrinks_to_two_nodes_that_both_have_everything() {
         for (leaves, left) in [(3, vec![0, 1, 2]), (2, vec![0, 1])] {
             let address = cluster.nodes()[leaves].listen().to_string();
             let (id, _) = cluster.status(0)?.node(&address).context("it is of the cluster")?;
-            let removed = ask(cluster, leaves, &["node", "remove", &id.to_string()])?;
+            let removed = ask(cluster, leaves, &["node", "remove", "--yes", &id.to_string()])?;
             ensure!(removed.status.success() && removed.stdout.ends_with(b"removed\n"), "{}", text(&removed));
             wait_voters(cluster, &left)?;
             let exit = cluster.node(leaves).wait_exit(WITHIN)?;
@@ -173,7 +173,7 @@ fn a_drain_just_after_a_crash_keeps_the_quorum() {
         let [drained, crashed] = [1, 2].map(|offset| (leader + offset) % 3);
         let id = number(cluster, drained)?;
         cluster.node(crashed).kill();
-        let blocked = ask(cluster, leader, &["node", "drain", &id])?;
+        let blocked = ask(cluster, leader, &["node", "drain", "--yes", &id])?;
         ensure!(
             blocked.status.code() == Some(3) && !text(&blocked).contains("no quorum"),
             "{}",
@@ -196,7 +196,7 @@ fn a_waiting_drain_ends_when_it_is_undone() {
         cluster.node((leader + 2) % 3).kill();
         let address = cluster.nodes()[leader].listen().to_string();
         let mut drain = Command::new(binary()?);
-        let drain = drain.args(["node", "drain", &id, "--address", &address]).stdin(Stdio::null());
+        let drain = drain.args(["node", "drain", "--yes", &id, "--address", &address]).stdin(Stdio::null());
         let mut waiting = drain.stdout(Stdio::null()).stderr(Stdio::piped()).spawn()?;
         until(WITHIN, "the end of the drain", || {
             ask(cluster, leader, &["node", "drain", "--undo", &id]).is_ok()

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use meridian_testkit::{Cluster, HttpClient, Setup, Value, until};
+use meridian_testkit::{Client, Cluster, HttpClient, Setup, Value, until};
 use serde_json::{Value as Json, json};
 
 use crate::{
@@ -87,8 +87,8 @@ fn a_request_that_has_begun_changes_nothing_after_the_revocation(cluster: &mut C
 }
 
 fn a_token_that_expires_obtains_nothing_that_outlives_it(cluster: &mut Cluster) -> Result<()> {
-    let mut client =
-        Application::of(&db(cluster, &["env", "default", "--expires", "1h"])?)?.client(cluster, 0)?;
+    let mut client = Application::of(&db(cluster, &["env", "default", "--admin", "--expires", "1h"])?)?
+        .client(cluster, 0)?;
     ensure!(client.call(&["CONFIG", "GET", "requirepass"])? == Value::Map(Vec::new()));
     refused(&client.call(&["CONFIG", "SET", "requirepass", "mine"]), "NOPERM")?;
     client.call(&["CONFIG", "SET", "timeout", "0"])?;
@@ -130,12 +130,33 @@ fn a_dependent_token_ends_with_its_creator(cluster: &mut Cluster) -> Result<()> 
     Ok(())
 }
 
+fn the_users_of_a_token_end_with_it(cluster: &mut Cluster) -> Result<()> {
+    db(cluster, &["create", "shop"])?;
+    let [leaked, other] = [Application::new(cluster, "shop")?, Application::new(cluster, "shop")?];
+    let create = |creator: &mut Client, name: &str| -> Result<Client> {
+        creator.call(&["ACL", "SETUSER", name, "on", ">0123456789abcdef", "~*", "+@all"])?;
+        let mut client = cluster.client(0)?;
+        client.call(&["AUTH", name, "0123456789abcdef"])?;
+        Ok(client)
+    };
+    let mut child = create(&mut leaked.client(cluster, 0)?, "child")?;
+    let mut grandchild = create(&mut child, "grandchild")?;
+    let mut kept = create(&mut other.client(cluster, 0)?, "kept")?;
+    db(cluster, &["token", "revoke", "shop", &leaked.name])?;
+    child.wait_closed()?;
+    grandchild.wait_closed()?;
+    refused(&cluster.client(0)?.call(&["AUTH", "grandchild", "0123456789abcdef"]), "WRONGPASS")?;
+    kept.call(&["PING"])?;
+    Ok(())
+}
+
 #[test]
 fn rights_end_with_their_credential() {
     Setup::new(1).http().run_each(&[
         &a_request_that_has_begun_changes_nothing_after_the_revocation,
         &a_token_that_expires_obtains_nothing_that_outlives_it,
         &a_dependent_token_ends_with_its_creator,
+        &the_users_of_a_token_end_with_it,
     ]);
 }
 
@@ -165,6 +186,38 @@ fn a_node_that_has_missed_a_revocation_changes_nothing() {
         ensure!(!reply.starts_with("HTTP/1.1 2") && !output.status.success(), "{reply} {output:?}");
         ensure!(!meridian(cluster, 0, &["admin", "token", "list"])?.contains("more"));
         ensure!(db(cluster, &["token", "list", "default", "--json"])?.trim() == "[]");
+        Ok(())
+    });
+}
+
+#[test]
+fn a_node_that_is_cut_off_serves_only_the_read_levels_of_the_operator() {
+    Setup::new(3).http().setting("command_timeout = \"1s\"").run(|cluster| {
+        db(cluster, &["create", "strict"])?;
+        db(cluster, &["create", "relaxed", "--reads", "eventual"])?;
+        let [strict, relaxed] = [Application::new(cluster, "strict")?, Application::new(cluster, "relaxed")?];
+        let read = |cluster: &Cluster, application: &Application, path: &str, body: &str| -> Result<String> {
+            let level = [("Meridian-Consistency", "eventual")];
+            Ok(application.http(cluster, 2)?.post(path, &level, body)?.body)
+        };
+        let [single, several] = [r#"["GET","card"]"#, r#"[["GET","card"]]"#];
+        for application in [&strict, &relaxed] {
+            until(WITHIN, "the value at the node", || {
+                application
+                    .client(cluster, 0)
+                    .is_ok_and(|mut client| client.call(&["SET", "card", "4111"]).is_ok())
+                    && read(cluster, application, "/", single).is_ok_and(|body| body.contains("4111"))
+            })?;
+        }
+        cluster.node(0).kill();
+        cluster.node(1).kill();
+        until(WITHIN, "a refusal of the client's own level", || {
+            read(cluster, &strict, "/", single).is_ok_and(|body| body.contains("CLUSTERDOWN"))
+        })?;
+        for (path, body) in [("/", single), ("/multi-exec", several)] {
+            let reply = read(cluster, &relaxed, path, body)?;
+            ensure!(reply.contains("4111"), "{path}: {reply}");
+        }
         Ok(())
     });
 }

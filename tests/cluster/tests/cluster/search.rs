@@ -93,8 +93,12 @@ fn a_user_needs_all_keys_under_the_prefixes(cluster: &mut Cluster) -> Result<()>
 
 fn a_read_only_token_queries_over_resp_and_http(cluster: &mut Cluster) -> Result<()> {
     db(cluster, &["create", "shop"])?;
-    let [writer, reader] = Application::pair(cluster, "shop")?;
+    let [writer, plain] = Application::pair(cluster, "shop")?;
     fill(connect(cluster, &writer, 0)?, 1)?;
+    for line in ["FT.SEARCH books *", "FT.AGGREGATE books *", "FT.TAGVALS books tag"] {
+        refused(&call(&mut connect(cluster, &plain, 0)?, line), "NOPERM").context(line)?;
+    }
+    let [_, reader] = Application::pair_of(&db(cluster, &["env", "shop", "--search"])?)?;
     let mut client = connect(cluster, &reader, 0)?;
     for line in ["FT.DROPINDEX books DD", "FT.ALIASADD shelf books", "FT.CREATE more SCHEMA t TAG"] {
         refused(&call(&mut client, line), "NOPERM").context(line)?;

@@ -67,15 +67,12 @@ fn an_allow_list_holds_for_resp_and_http() {
 }
 
 #[test]
-fn tokens_of_the_first_database_warn_of_their_rights_and_leave_its_password_alone() {
+fn tokens_of_the_first_database_administer_only_on_request_and_leave_its_password_alone() {
     Setup::new(1).http().run(|cluster| {
-        let address = cluster.nodes()[0].listen().to_string();
-        let output = cluster.command(&["db", "env", "default", "--address", &address])?;
-        ensure!(String::from_utf8(output.stderr)?.contains("administers the whole cluster"));
-        let admin = Application::of(&String::from_utf8(output.stdout)?)?;
+        let admin = Application::of(&db(cluster, &["env", "default", "--admin"])?)?;
         ensure!(admin.http(cluster, 0)?.get("/v1/databases")?.status == 200);
 
-        let plain = Application::of(&db(cluster, &["env", "default", "--no-admin"])?)?;
+        let plain = Application::of(&db(cluster, &["env", "default"])?)?;
         ensure!(plain.http(cluster, 0)?.get("/v1/databases")?.status == 403);
         let mut client = plain.client(cluster, 0)?;
         client.call(&["SET", "key", "1"])?;
@@ -83,7 +80,13 @@ fn tokens_of_the_first_database_warn_of_their_rights_and_leave_its_password_alon
         refused(&client.call(&["CONFIG", "SET", "requirepass", ""]), "NOPERM")?;
 
         cluster.client(0)?.call(&["CONFIG", "SET", "requirepass", "strong"])?;
-        db(cluster, &["rotate", "default"])?;
+        let address = cluster.nodes()[0].listen().to_string();
+        let unanswered = cluster.command(&["db", "rotate", "default", "--address", &address])?;
+        ensure!(
+            unanswered.status.code() == Some(2) && String::from_utf8(unanswered.stderr)?.contains("--yes")
+        );
+        plain.client(cluster, 0)?;
+        db(cluster, &["rotate", "default", "--yes"])?;
         let mut client = cluster.client(0)?;
         refused(&client.call(&["GET", "key"]), "NOAUTH")?;
         client.call(&["AUTH", "strong"])?;
@@ -107,7 +110,7 @@ fn a_restore_revives_tokens_only_on_request() -> Result<()> {
         let leaked = Application::new(cluster, "team")?;
         leaked.client(cluster, 0)?.call(&["SET", "key", "1"])?;
         backup(&["create", place])?;
-        db(cluster, &["rotate", "team"])?;
+        db(cluster, &["rotate", "team", "--yes"])?;
         for how in [&["--replace"][..], &["--as", "copy"]] {
             backup(&[&["restore", place, "--db", "team"], how].concat())?;
             ensure!(leaked.client(cluster, 0).is_err(), "{how:?}");

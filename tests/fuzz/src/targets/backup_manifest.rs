@@ -25,7 +25,8 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     full.placement.home = Some(Region("fra".into()));
     full.placement.read_regions.insert(Region("iad".into()));
     full.reads = ReadLevel::Session;
-    let token = Token { label: "web".to_owned(), created_ms: Some(1), expires_ms: Some(2) };
+    let token =
+        Token { label: "web".to_owned(), created_ms: Some(1), expires_ms: Some(2), ..Token::default() };
     let rules = vec![b"on".to_vec(), b"~100%\xff".to_vec()];
     full.users.insert(b"app".to_vec(), User { made: 1, revision: 1, rules, token });
     let seed = |database: Database| {

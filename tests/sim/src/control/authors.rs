@@ -1,5 +1,5 @@
 //! An administrator token is revoked while faults strike. Once that is acknowledged, no change by the token may succeed, and
-//! the user that depends on it must be gone. The comparison of the meta group's replicas covers the rest.
+//! the user that depends on it must be gone, with the one that this has created. The comparison of the meta group's replicas covers the rest.
 
 use std::sync::Arc;
 
@@ -39,16 +39,32 @@ pub(super) async fn come_and_go(world: Arc<World>, router: Arc<Router>, number: 
             operator.change_database(DatabaseChange::Users { database: DatabaseId::DEFAULT, changes }).await;
         world.note(format!("the user {name} is to expire: {outcome:?}"));
     }
+    let child = UserChange {
+        name: format!("child{number}").into(),
+        revision: 0,
+        rules: Some(Vec::new()),
+        token: Token { creator: name.clone().into(), ..Token::default() },
+    };
+    let mut has_child = false;
+    if let Some(user) = router.map().databases[&DatabaseId::DEFAULT].users.get(name.as_bytes())
+        && router.map().format.has(Feature::UserOrigins)
+    {
+        let database = DatabaseId::DEFAULT;
+        let author = Author::User { database, name: name.clone().into(), revision: user.revision };
+        let change = DatabaseChange::Users { database, changes: vec![child.clone()] };
+        has_child = router.admin().for_author(author).change_database(change).await.is_ok();
+    }
     let revoke = DatabaseChange::Administrators(AdministratorChange::Revoke(name.clone()));
     let revoked = operator.change_database(revoke).await.is_ok();
     let is_late = leaver.change_database(user(format!("late{number}"))).await.is_ok();
     world.note(format!(
-        "{name}: created {created}, browses {browses}, revoked {revoked}, late change {is_late}"
+        "{name}: created {created}, browses {browses}, has a child {has_child}, revoked {revoked}, late change {is_late}"
     ));
     let map = router.map();
     // The recovery of the meta group may take the revocation back.
     let is_gone = !map.administrators.tokens.contains_key(&name);
-    if is_gone && (revoked && is_late || map.database_of_user(name.as_bytes()).is_some()) {
+    let has_users = [name.as_bytes(), &child.name].iter().any(|user| map.database_of_user(user).is_some());
+    if is_gone && (revoked && is_late || has_users) {
         world.fail(Violation::new("a revoked token has no effect", name));
     }
 }

@@ -113,6 +113,7 @@ fn options(world: &World, host: NodeId) -> NodeOptions {
         dialer: Dialer::direct(),
         client_tls: None,
         secrets: Secrets::default(),
+        is_protected: false,
         limits: LogLimits {
             segment_bytes: 64 << 10,
             cache_bytes: 64 << 10,

@@ -73,6 +73,7 @@ fn options(world: &World, host: NodeId) -> NodeOptions {
         dialer: Dialer::direct(),
         client_tls: None,
         secrets: Secrets::default(),
+        is_protected: false,
         limits: LogLimits {
             segment_bytes: world.scenario.segment_bytes,
             cache_bytes: CACHE_BYTES,

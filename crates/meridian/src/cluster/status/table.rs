@@ -66,8 +66,8 @@ pub(super) fn render(view: &ClusterStatus, findings: &[Finding]) -> String {
     let unprotected = unprotected.collect::<Vec<_>>().join(" ");
     if !unprotected.is_empty() {
         text += &format!(
-            "\nwarning: anybody who reaches these nodes can administer the cluster and read all data: {unprotected}. \
-             Give all nodes the same cluster_secret, or use TLS\n"
+            "\nwarning: anybody who reaches these nodes can administer the cluster and read all data: {unprotected}; {}\n",
+            view.remedy_for_unprotected()
         );
     }
     if !view.breakable.is_empty() {

@@ -48,4 +48,6 @@ pub struct Remote {
     pub certificate: Option<Arc<Certificate>>,
     /// The connection uses TLS. That alone says nothing about the peer, which need not present a certificate.
     pub is_tls: bool,
+    /// The peer is on another machine.
+    pub is_foreign: bool,
 }

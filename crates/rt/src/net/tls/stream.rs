@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    net::SocketAddr,
     pin::Pin,
     sync::Arc,
     task::{Context, Poll, ready},
@@ -104,8 +105,12 @@ impl Connected for MaybeTls<KeepaliveStream> {
             MaybeTls::Plain(socket) => socket,
             MaybeTls::Tls(stream) => stream.get_ref().0,
         };
+        let ends = socket.connect_info();
+        let is_here =
+            |(peer, local): (SocketAddr, SocketAddr)| crate::net::is_same_host(peer.ip(), local.ip());
         Remote {
-            address: socket.connect_info().remote_addr,
+            address: ends.remote_addr,
+            is_foreign: !ends.remote_addr.zip(ends.local_addr).is_some_and(is_here),
             certificate: self.certificate().map(Arc::new),
             is_tls: matches!(self, MaybeTls::Tls(_)),
         }

@@ -114,7 +114,7 @@ fn an_earlier_restore_does_not_choose_the_lost_cluster_over_the_backups_of_the_n
         let dev = Dev::start(&["--nodes", "1"])?;
         let restore = format!("restore {place} {option}");
         done(run(&dev, &restore)?)?;
-        let current = login(&ask(&dev, "db rotate shop")?)?;
+        let current = login(&ask(&dev, "db rotate shop --yes")?)?;
         write(&mut connect(&dev, &current)?, "key", 600)?;
         within(WITHIN, "a later backup", || done(run(&dev, &format!("create {place}")).ok()?).ok())?;
         ask(&dev, "db drop shop --yes")?;
@@ -165,7 +165,7 @@ fn a_later_source_replaces_the_users_of_an_interrupted_restore() -> Result<()> {
     write(&mut connect(&lost, &revoked)?, "key", 100)?;
     ask(&lost, &format!("backup schedule {place}"))?;
     await_backups(lost.node_address()?, 2)?;
-    let current = login(&ask(&lost, "db rotate shop")?)?;
+    let current = login(&ask(&lost, "db rotate shop --yes")?)?;
     write(&mut connect(&lost, &current)?, "key", 101)?;
     await_archive(&place, "shop", 101)?;
     drop(lost);

@@ -80,7 +80,7 @@ fn node_redis_sees_no_error_when_a_master_is_drained_and_killed_later() {
         writer.go_on()?;
         let address = cluster.nodes()[master].listen().to_string();
         let (id, _) = cluster.status(master)?.node(&address).context("the master's number")?;
-        let drained = cluster.command(&["node", "drain", &id.to_string(), "--address", &address])?;
+        let drained = cluster.command(&["node", "drain", "--yes", &id.to_string(), "--address", &address])?;
         ensure!(drained.status.success(), "{drained:?}");
         writer.go_on()?;
         cluster.node(master).kill();

@@ -168,7 +168,7 @@ fn with_a_fourth_node(test: impl FnOnce(&mut Cluster, &SlowSync) -> Result<()>) 
 #[test]
 fn a_hung_disk_of_a_follower_is_the_first_finding() -> Result<()> {
     with_a_fourth_node(|cluster, slow| {
-        meridian(cluster, 0, &["node", "drain", "3"])?;
+        meridian(cluster, 0, &["node", "drain", "--yes", "3"])?;
         slow.set(10 * WITHIN)?;
         let mut client = cluster.client(0)?;
         let stalled = finds(cluster, "disk_stalled", "node 4", || {
@@ -196,6 +196,7 @@ fn a_drain_keeps_its_voter_while_the_disk_of_the_successor_hangs() -> Result<()>
         let drained = cluster.command(&[
             "node",
             "drain",
+            "--yes",
             "3",
             "--address",
             &cluster.nodes()[0].listen().to_string(),

@@ -313,6 +313,8 @@ impl Site {
         command
             .envs(self.clock.environment())
             .env("SSL_CERT_FILE", home.join("public/ca.crt"))
+            // A reader has a terminal, and agrees.
+            .env("MERIDIAN_YES", "1")
             .env("HOME", home);
         Ok(command)
     }

@@ -190,6 +190,8 @@ impl Reader {
         command
             .env("PATH", format!("{programs}:{path}"))
             .env("FAKETTY", "1")
+            // A reader has a terminal, and agrees.
+            .env("MERIDIAN_YES", "1")
             .env("XDG_STATE_HOME", self.home(machine))
             .env("TMPDIR", self.home(machine));
         command

@@ -89,6 +89,7 @@ impl Nodes {
             dialer: Dialer::direct(),
             client_tls: None,
             secrets: Secrets::default(),
+            is_protected: false,
             limits: LogLimits {
                 spool_bytes: self.spool_bytes.get(index).copied().unwrap_or(u64::MAX),
                 ..LogLimits::default()

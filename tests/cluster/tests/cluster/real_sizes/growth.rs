@@ -70,7 +70,7 @@ fn grow(cluster: &mut Cluster, rewriter: &mut Client) -> Result<()> {
     db(cluster, &["alter", "game", "--spread", "2"])?;
     await_rest(cluster)?;
     let drained = cluster.status(0)?.node(&cluster.nodes()[2].listen().to_string()).context("no node")?.0;
-    meridian(cluster, 0, &["node", "drain", &drained.to_string()])?;
+    meridian(cluster, 0, &["node", "drain", "--yes", &drained.to_string()])?;
     await_rest(cluster)?;
     let victim = holder_of_blog(cluster)?;
     check_peaks(cluster)?;

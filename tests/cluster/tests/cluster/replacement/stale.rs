@@ -37,7 +37,7 @@ fn with_unknown_survivor(cluster: &mut Cluster) -> Result<()> {
     call_until_acknowledged(&mut cluster.client(1)?, &["SET", "a", "new"])?;
     cluster.add_node("local")?;
     until(WITHIN, "the join", || id_of(cluster, 3, 1).is_ok())?;
-    meridian(cluster, 1, &["node", "drain", &id_of(cluster, 0, 1)?])?;
+    meridian(cluster, 1, &["node", "drain", "--yes", &id_of(cluster, 0, 1)?])?;
     wait_voters(cluster, &[1, 2, 3])?;
     (1..3).for_each(|node| cluster.node(node).kill());
     cluster.node(0).join(Vec::new());
@@ -83,7 +83,7 @@ fn a_node_that_a_recovery_has_missed_keeps_its_data() {
 fn add_drained_node(cluster: &mut Cluster) -> Result<()> {
     cluster.add_node("local")?;
     until(WITHIN, "the join", || id_of(cluster, 3, 1).is_ok())?;
-    meridian(cluster, 1, &["node", "drain", "4"]).map(drop)
+    meridian(cluster, 1, &["node", "drain", "--yes", "4"]).map(drop)
 }
 
 /// Merges two shards while the first node is down.
@@ -169,7 +169,7 @@ fn a_removed_shard_leaves_no_file_in_a_healthy_cluster() {
 fn drain_first(cluster: &mut Cluster) -> Result<()> {
     add_drained_node(cluster)?;
     leave_behind(cluster)?;
-    meridian(cluster, 3, &["node", "drain", &id_of(cluster, 0, 1)?])?;
+    meridian(cluster, 3, &["node", "drain", "--yes", &id_of(cluster, 0, 1)?])?;
     wait_voters(cluster, &[1, 2])
 }
 
