@@ -87,8 +87,8 @@ shows_migrated_key() {
 test_operations() {
     local node=$1 source=redis://$NETWORK_PREFIX.1:16380 server
     echo "=== lab: back up, restore and migrate in a container"
-    quietly docker exec "$node" meridian backup schedule /backups/scheduled --encrypt
-    quietly docker exec "$node" meridian backup create /backups/manual --encrypt
+    quietly docker exec "$node" meridian backup schedule /backups/scheduled
+    quietly docker exec "$node" meridian backup create /backups/manual
     quietly docker exec "$node" meridian backup restore /backups/manual --db shop --as copy
     grep -q '^copy: created, 1 keys' "$folder/command.log" || fail "the restore: $(cat "$folder/command.log")"
     timeout 300 redis-server --bind "$NETWORK_PREFIX.1" --port 16380 --protected-mode no --save '' --dir "$folder" \

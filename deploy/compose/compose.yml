@@ -1,6 +1,6 @@
 # A lab on one machine: three regions of three nodes, each of which serves clients too. See docs/topics/docker.md.
 #
-# It takes the image that one of the files in ../docker makes.
+# It takes the image that one of the files in ../docker makes, and the files from `create-secrets`.
 # Each region has a network of its own, and `wan` connects them all. `lab` cuts a region off by taking its nodes from `wan`.
 
 x-node: &node
@@ -11,6 +11,7 @@ x-node: &node
   # While a region is cut off, Docker does not know the names of its nodes. Nobody else is asked, and nobody waits long.
   dns: 127.0.0.1
   dns_opt: ["timeout:1", "attempts:1"]
+  secrets: [cluster_secret, password]
 
 x-settings: &settings
   MERIDIAN_LISTEN: 0.0.0.0:7400
@@ -21,7 +22,8 @@ x-settings: &settings
   # Regions are as far apart as in the world. Failure detection allows for the longest round trip.
   MERIDIAN_WAN: ${MERIDIAN_WAN-known}
   MERIDIAN_ROUND_TRIP: ${MERIDIAN_ROUND_TRIP-220ms}
-  MERIDIAN_PASSWORD: ${MERIDIAN_PASSWORD:-lab}
+  MERIDIAN_CLUSTER_SECRET_FILE: /run/secrets/cluster_secret
+  MERIDIAN_PASSWORD_FILE: /run/secrets/password
   # `meridian drill` may break the nodes.
   MERIDIAN_DRILLS: "true"
 
@@ -32,6 +34,9 @@ services:
     command: [init, --address, fra-1]
     restart: on-failure
     healthcheck: {disable: true}
+    secrets: [cluster_secret]
+    environment:
+      MERIDIAN_CLUSTER_SECRET_FILE: /run/secrets/cluster_secret
     networks: [wan]
     depends_on: [fra-1, fra-2, fra-3, iad-1, iad-2, iad-3, sin-1, sin-2, sin-3]
 
@@ -173,10 +178,16 @@ services:
     profiles: [metrics]
     environment:
       GF_AUTH_ANONYMOUS_ENABLED: "true"
-      GF_AUTH_ANONYMOUS_ORG_ROLE: Admin
+      GF_AUTH_ANONYMOUS_ORG_ROLE: Viewer
+      # Its default password is `admin`.
+      GF_SECURITY_DISABLE_INITIAL_ADMIN_CREATION: "true"
     networks: [fra]
     ports: ["127.0.0.1:3000:3000"]
     volumes: ["../grafana/provisioning:/etc/grafana/provisioning:ro", "../grafana/boards:/etc/grafana/boards:ro"]
+
+secrets:
+  cluster_secret: {file: ./secrets/cluster_secret}
+  password: {file: ./secrets/password}
 
 networks:
   fra:

@@ -38,11 +38,12 @@ auth:
   existingSecret: ""
 
 tls:
-  # A Secret with the keys ca.crt, tls.crt and tls.key. It enables TLS between nodes and the TLS ports for clients.
+  # A Secret with the keys ca.crt, tls.crt and tls.key. If it is empty, the chart generates one for the names of the
+  # Service and the pods, which is valid for ten years. Required with auth.existingSecret.
   existingSecret: ""
   # "prefer" also allows plaintext between nodes, while TLS is rolled out to a running cluster.
   nodes: require
-  # A Secret with the keys tls.crt and tls.key, to present another certificate to clients.
+  # A Secret with the keys tls.crt and tls.key, to present another certificate to clients, such as those outside.
   clientSecret: ""
   # Keeps the plaintext ports for clients open beside the TLS ports.
   allowPlaintextClients: false
@@ -50,7 +51,7 @@ tls:
 encryption:
   # A Secret with the key `key`, a file from `meridian key create`. It encrypts the nodes' volumes.
   dataSecret: ""
-  # The same for `meridian backup schedule --encrypt`, and for the backup commands in `kubectl exec`.
+  # The same for scheduled backups, and for the backup commands in `kubectl exec`.
   backupSecret: ""
 
 s3:

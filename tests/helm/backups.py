@@ -42,9 +42,10 @@ def scenario(machine: Machine) -> None:
     machine.report("migrated")
 
     pod = release.pods[1]
-    pod.meridian("backup", "schedule", "/backups/scheduled", "--encrypt")
-    pod.meridian("backup", "create", "/backups/manual", "--encrypt")
-    assert "copy: created, 1 keys" in pod.meridian("backup", "restore", "/backups/manual", "--db", "shop", "--as", "copy")
+    pod.meridian("backup", "schedule", "/backups/scheduled")
+    pod.meridian("backup", "create", "/backups/manual")
+    restored = pod.meridian("backup", "restore", "/backups/manual", "--db", "shop", "--as", "copy")
+    assert "copy: created, 1 keys" in restored
     pod.meridian("export", "/tmp/copy.jsonl", "--db", "copy")
     assert pod.container.execute(["grep", VALUE, "/tmp/copy.jsonl"], TIMEOUT_SECONDS).returncode == 0
     stored = [file for folder in [machine.folder / "backups", release.volume(1)] for file in folder.rglob("*")]

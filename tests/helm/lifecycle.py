@@ -3,6 +3,7 @@
 import shutil
 import signal
 
+from certificates import connector
 from conditions import wait_until
 from machine import Machine, run
 from release import Release
@@ -13,10 +14,12 @@ def install(machine: Machine) -> tuple[Release, Writer]:
     release = Release(machine, {"region": "fra", "init": {"shards": 2}})
     release.install()
     release.wait()
-    # Helm cannot look up the generated Secret without an API server.
+    # Helm cannot look up the generated Secrets without an API server.
     release.values["auth"] = {"existingSecret": "meridian-auth"}
+    release.values["tls"] = {"existingSecret": "meridian-tls"}
     password = release.secrets["meridian-auth"]["password"].decode()
-    writer = Writer(lambda: release.endpoints("meridian", 6379), password)
+    connect = connector(release.secrets["meridian-tls"]["ca.crt"], "meridian.data.svc.cluster.local")
+    writer = Writer(lambda: release.endpoints("meridian", 6380), password, connect)
     writer.wait_for_writes()
     machine.report("installed")
     return release, writer
@@ -28,8 +31,8 @@ def check_installation(release: Release) -> None:
     places = sorted((node["region"], node["zone"]) for node in pod.query("node", "list"))
     assert places == [("fra", "a"), ("fra", "b"), ("fra", "c")], places
     variables = pod.meridian("db", "env", "default")
-    assert "@meridian.data.svc.cluster.local:6379" in variables, variables
-    assert "http://meridian.data.svc.cluster.local:8079" in variables, variables
+    assert "@meridian.data.svc.cluster.local:6380" in variables, variables
+    assert "https://meridian.data.svc.cluster.local:8443" in variables, variables
 
 
 def check_catches_up(machine: Machine, release: Release, ordinal: int) -> None:

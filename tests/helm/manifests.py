@@ -1,6 +1,9 @@
 """Lints and renders the chart with several sets of values, and checks the resources. Takes the schemas' wheel."""
 
+import base64
+import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import helm
@@ -52,7 +55,12 @@ SMALLEST: Object = {
     "spread": {"hosts": "none", "zones": "none"},
     "podDisruptionBudget": {"enabled": False},
 }
-RETIRED: Object = {"replicas": 0, "auth": {"existingSecret": "auth"}, "peers": {"join": ["other:7400"]}}
+RETIRED: Object = {
+    "replicas": 0,
+    "auth": {"existingSecret": "auth"},
+    "tls": {"existingSecret": "tls"},
+    "peers": {"join": ["other:7400"]},
+}
 
 # Each with a part of the expected message.
 REJECTED: list[tuple[Object, str]] = [
@@ -64,7 +72,7 @@ REJECTED: list[tuple[Object, str]] = [
     ({"settings": {"data": "/elsewhere"}}, "data"),
     ({"settings": {"maxmemory": "1gb"}}, "use CONFIG SET"),
     ({"peers": {"join": ["other:7400"]}}, "needs auth.existingSecret"),
-    ({"tls": {"clientSecret": "public"}}, "needs tls.existingSecret"),
+    ({"auth": {"existingSecret": "auth"}}, "needs tls.existingSecret"),
     ({"fullnameOverride": "k" * 49}, "at most 48 characters"),
 ]
 
@@ -106,6 +114,23 @@ def check_optional_parts(resources: list[Object]) -> None:
     assert variables["MERIDIAN_PROXY_PROTOCOL_FROM"] == "10.0.0.0/24,10.1.0.1"
 
 
+def check_default_tls(resources: list[Object]) -> None:
+    """Every pod demands TLS, with a generated certificate that is valid for the Service and the pods."""
+    (secret,) = (one for one in of_kind(resources, "Secret") if one["metadata"]["name"] == "meridian-tls")
+    with tempfile.TemporaryDirectory() as folder:
+        for key, value in secret["data"].items():
+            Path(folder, key).write_bytes(base64.b64decode(value))
+        for host in ["meridian.data.svc.cluster.local", "meridian-2.meridian-peers.data.svc.cluster.local"]:
+            for purpose in ["sslserver", "sslclient"]:
+                options = ["-CAfile", "ca.crt", "-purpose", purpose, "-verify_hostname", host]
+                subprocess.run(["openssl", "verify", *options, "tls.crt"], cwd=folder, check=True, capture_output=True)
+    for owner in of_kind(resources, "StatefulSet") + of_kind(resources, "Job"):
+        (container,) = owner["spec"]["template"]["spec"]["containers"]
+        assert {"name": "MERIDIAN_NODE_TLS", "value": "require"} in container["env"], owner["metadata"]["name"]
+    (service,) = (one for one in of_kind(resources, "Service") if one["metadata"]["name"] == "meridian")
+    assert sorted(port["port"] for port in service["spec"]["ports"]) == [6380, 8443]
+
+
 def check_rejected(values: Object, message: str) -> None:
     try:
         helm.render(values)
@@ -120,6 +145,7 @@ def main() -> None:
     for values in [{}, EVERYTHING, SMALLEST, RETIRED]:
         helm.lint(values)
         check_resources(helm.render(values, "shop"), schemas)
+    check_default_tls(helm.render({}))
     resources = helm.render(EVERYTHING)
     check_optional_parts(resources)
     for values, message in REJECTED:

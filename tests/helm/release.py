@@ -43,6 +43,16 @@ class Release:
     def install(self) -> None:
         self._apply(helm.render(self.values))
 
+    def install_without_tls(self) -> None:
+        """Installs the pods of a chart before 0.8, which had TLS only on request."""
+        resources = helm.render(self.values | {"tls": {"allowPlaintextClients": True}})
+        prefixes = ("MERIDIAN_NODE_", "MERIDIAN_CLIENT_TLS_", "MERIDIAN_HTTPS_")
+        for owner in of_kind(resources, "StatefulSet") + of_kind(resources, "Job"):
+            pod = owner["spec"]["template"]["spec"]
+            for container in pod.get("initContainers", []) + pod["containers"]:
+                container["env"] = [one for one in container["env"] if not one["name"].startswith(prefixes)]
+        self._apply(resources)
+
     def upgrade(self, changes: Object, verb: str = "upgrade") -> None:
         """Does what `helm upgrade --wait` does, or with that verb, `helm rollback --wait`."""
         resources = helm.render(self.values | changes)

@@ -3,9 +3,9 @@
 import socket
 
 from certificates import Authority
-from lifecycle import install
 from machine import Machine, run
 from pod import Pod
+from release import Release
 from writer import Writer
 
 
@@ -18,7 +18,14 @@ def open_ports(pod: Pod) -> list[int]:
 
 
 def scenario(machine: Machine) -> None:
-    release, writer = install(machine)
+    release = Release(machine, {"region": "fra", "init": {"shards": 2}})
+    release.install_without_tls()
+    release.wait()
+    # Helm cannot look up the generated Secret without an API server.
+    release.values["auth"] = {"existingSecret": "meridian-auth"}
+    password = release.secrets["meridian-auth"]["password"].decode()
+    writer = Writer(lambda: release.endpoints("meridian", 6379), password)
+    writer.wait_for_writes()
     assert open_ports(release.pods[0]) == [6379, 8079]
     authority = Authority(machine)
     domain = "data.svc.cluster.local"
@@ -30,7 +37,6 @@ def scenario(machine: Machine) -> None:
     assert open_ports(release.pods[0]) == [6379, 6380, 8079, 8443]
     machine.report(f"allowed TLS, and read {writer.finish()} acknowledged writes back")
 
-    password = release.secrets["meridian-auth"]["password"].decode()
     writer = Writer(lambda: release.endpoints("meridian", 6380), password, authority.connector("kv.example.com"))
     release.upgrade({"tls": tls, "endpoints": {"urls": ["rediss://kv.example.com:6380"]}})
     assert open_ports(release.pods[0]) == [6380, 8443]

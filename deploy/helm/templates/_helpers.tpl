@@ -46,16 +46,27 @@ app.kubernetes.io/component: node
 {{ .Values.auth.existingSecret | default (printf "%s-auth" (include "meridian.name" .)) }}
 {{- end }}
 
+{{- define "meridian.tlsSecretName" -}}
+{{ .Values.tls.existingSecret | default (printf "%s-tls" (include "meridian.name" .)) }}
+{{- end }}
+
+{{/* Says whether the running pods have certificates: "tls" or "plaintext". It is empty if Helm finds none. */}}
+{{- define "meridian.running" -}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace (include "meridian.name" .) -}}
+{{- $volumes := list -}}
+{{- range .spec.template.spec.volumes }}{{ $volumes = append $volumes .name }}{{ end -}}
+{{- has "tls" $volumes | ternary "tls" "plaintext" -}}
+{{- end -}}
+{{- end }}
+
 {{/* The open ports for clients, as a map from name to number. */}}
 {{- define "meridian.clientPorts" -}}
-{{- if or (not .Values.tls.existingSecret) .Values.tls.allowPlaintextClients }}
+{{- if .Values.tls.allowPlaintextClients }}
 redis: 6379
 http: 8079
 {{- end }}
-{{- if .Values.tls.existingSecret }}
 rediss: 6380
 https: 8443
-{{- end }}
 {{- end }}
 
 {{- define "meridian.servicePorts" -}}
@@ -70,10 +81,8 @@ https: 8443
 {{- $host := include "meridian.serviceHost" . -}}
 {{- if .Values.endpoints.urls -}}
 {{ join " " .Values.endpoints.urls }}
-{{- else if .Values.tls.existingSecret -}}
-rediss://{{ $host }}:6380 https://{{ $host }}:8443
 {{- else -}}
-redis://{{ $host }}:6379 http://{{ $host }}:8079
+rediss://{{ $host }}:6380 https://{{ $host }}:8443
 {{- end -}}
 {{- end }}
 
@@ -90,7 +99,11 @@ redis://{{ $host }}:6379 http://{{ $host }}:8079
 {{- fail (printf "settings.%s is no startup setting: use CONFIG SET" $setting) -}}
 {{- end -}}
 {{- end -}}
-{{- if and .Values.tls.clientSecret (not .Values.tls.existingSecret) -}}
-{{- fail "tls.clientSecret needs tls.existingSecret" -}}
+{{- if and .Values.auth.existingSecret (not .Values.tls.existingSecret) -}}
+{{- fail "auth.existingSecret needs tls.existingSecret: the chart generates certificates only with the password" -}}
+{{- end -}}
+{{- $isMixed := and (eq .Values.tls.nodes "prefer") .Values.tls.allowPlaintextClients -}}
+{{- if and (eq (include "meridian.running" .) "plaintext") (not $isMixed) -}}
+{{- fail "the running pods have no TLS: upgrade with tls.nodes=prefer and tls.allowPlaintextClients=true, and then without tls.nodes" -}}
 {{- end -}}
 {{- end }}

@@ -24,10 +24,10 @@ volumes:
     secret:
       secretName: {{ include "meridian.secretName" . | quote }}
       defaultMode: 288 # 0440
-  {{- with .Values.tls.existingSecret }}
+  {{- if not .withoutTls }}
   - name: tls
     secret:
-      secretName: {{ quote . }}
+      secretName: {{ include "meridian.tlsSecretName" . | quote }}
       defaultMode: 288
   {{- end }}
   {{- with .Values.tls.clientSecret }}
@@ -63,7 +63,7 @@ terminationMessagePolicy: FallbackToLogsOnError
 
 {{- define "meridian.accessMounts" -}}
 - { name: auth, mountPath: /etc/meridian/auth, readOnly: true }
-{{- if .Values.tls.existingSecret }}
+{{- if not .withoutTls }}
 - { name: tls, mountPath: /etc/meridian/tls, readOnly: true }
 {{- end }}
 {{- end }}
@@ -72,7 +72,7 @@ terminationMessagePolicy: FallbackToLogsOnError
 {{- define "meridian.accessEnv" -}}
 - { name: MERIDIAN_JOIN, value: {{ include "meridian.join" . | quote }} }
 - { name: MERIDIAN_CLUSTER_SECRET_FILE, value: /etc/meridian/auth/cluster-secret }
-{{- if .Values.tls.existingSecret }}
+{{- if not .withoutTls }}
 - { name: MERIDIAN_NODE_CA, value: /etc/meridian/tls/ca.crt }
 - { name: MERIDIAN_NODE_CERT, value: /etc/meridian/tls/tls.crt }
 - { name: MERIDIAN_NODE_KEY, value: /etc/meridian/tls/tls.key }

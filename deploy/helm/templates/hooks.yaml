@@ -4,6 +4,8 @@
   "PEER_DOMAIN" (include "meridian.peerDomain" .)
   "REPLICAS" .Values.replicas
   "REPLICATION" .Values.init.replication }}
+{{- /* Hooks run before Helm creates the Secret with the first certificates. */}}
+{{- $root := merge (dict "withoutTls" (eq (include "meridian.running" .) "plaintext")) . }}
 {{- $hooks := list }}
 {{- if .Values.hooks.upgradeCheck }}
 {{- /* A rollback skips this check, because it is the remedy for a pod that an upgrade has broken. */}}
@@ -28,5 +30,5 @@ metadata:
 spec:
   backoffLimit: 2
   activeDeadlineSeconds: 86400
-  template: {{- include "meridian.jobTemplate" (list $ $hook.script $variables) | nindent 4 }}
+  template: {{- include "meridian.jobTemplate" (list $root $hook.script $variables) | nindent 4 }}
 {{- end }}
