@@ -18,7 +18,7 @@ pub(crate) struct PricesArguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum PricesVerb {
-    /// Set prices. Omitted options keep their values, which are 0 at first. The prices apply to all months
+    /// Set prices. Omitted options keep their values, which are 0 at first. Past months keep their prices
     Set(SetArguments),
     /// Show the price list
     Show(ShowArguments),

@@ -469,7 +469,11 @@ impl ControlContext {
             !authors.is_empty()
                 || matches!(
                     kind,
-                    Kind::SetMute(_) | Kind::SetScaling(_) | Kind::DecideScaling(_) | Kind::CancelScaling(_)
+                    Kind::SetMute(_)
+                        | Kind::SetPrices(_)
+                        | Kind::SetScaling(_)
+                        | Kind::DecideScaling(_)
+                        | Kind::CancelScaling(_)
                 )
                 || crate::backups::takes_cluster_time(&kind)
         });

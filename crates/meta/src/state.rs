@@ -28,7 +28,7 @@ use meridian_proto::{
 use meridian_topology::{
     AdministratorError, Author, AuthorError, BackupChangeError, ChangeDatabaseError, ChangeUsersError,
     ClusterId, ClusterMap, Database, DatabaseId, EndpointError, Epoch, Feature, Format, JobAttempt, JobError,
-    MuteChange, MuteError, NODES_MAX, NodeId, NodeInfo, NodeState, ReplicaRole, SLOT_COUNT, ShardId,
+    Month, MuteChange, MuteError, NODES_MAX, NodeId, NodeInfo, NodeState, ReplicaRole, SLOT_COUNT, ShardId,
     ShardInfo, SlotMap, SlotMoveError, SlotRange,
 };
 use prost::Message;
@@ -372,7 +372,7 @@ impl MetaState {
             Kind::EndRestore(command) => self.map.end_restore(command.request),
             Kind::AcceptLoss(command) => self.accept_loss(&command.name, time_ms)?,
             Kind::RecordUsage(command) => self.usage.record(command, &self.map, time_ms),
-            Kind::SetPrices(command) => self.map.prices = command.prices.map(Into::into),
+            Kind::SetPrices(set) => self.map.set_prices(set.prices.map(Into::into), Month::at(proposed_ms)),
             Kind::SetClusterName(command) => self.set_name(command.name)?,
             Kind::SetSetting(meta::SetSetting { name, value }) => self.map.settings.change(name, value)?,
             Kind::SetMute(meta::SetMute { check, database, seconds, reason }) => {

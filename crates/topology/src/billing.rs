@@ -2,6 +2,10 @@
 
 use std::{iter::Sum, ops::AddAssign, str::FromStr};
 
+use crate::{ClusterMap, Feature, Month};
+
+/// The map keeps this many past price lists, which is more than the months of the usage history.
+const PAST_PRICES_MAX: usize = 24;
 /// Bytes in the GB of prices and reports.
 pub const GB: f64 = (1_u64 << 30) as f64;
 /// KB-seconds in a GB-hour.
@@ -150,6 +154,30 @@ impl Prices {
     }
 }
 
+impl ClusterMap {
+    /// The price list of a month: the last one that was set before its end.
+    pub fn prices_of(&self, month: Month) -> Option<&Prices> {
+        let replaced_later = self.past_prices.range(month.next()..).next();
+        replaced_later.map_or(&self.prices, |(_, prices)| prices).as_ref()
+    }
+
+    /// Replaces or removes the price list from the start of `month` on.
+    pub fn set_prices(&mut self, prices: Option<Prices>, month: Month) {
+        if self.format.has(Feature::PastPrices) {
+            let before = self.prices_of(Month(month.0.saturating_sub(1))).cloned();
+            // A later month comes from a clock that was ahead.
+            self.past_prices.retain(|replaced, _| *replaced < month);
+            if before != prices {
+                self.past_prices.insert(month, before);
+            }
+            if self.past_prices.len() > PAST_PRICES_MAX {
+                self.past_prices.pop_first();
+            }
+        }
+        self.prices = prices;
+    }
+}
+
 /// Whether a text may name a project or a currency: at most 63 characters, none of them a control character.
 pub fn is_label(text: &str) -> bool {
     text.chars().count() <= 63 && !text.chars().any(char::is_control)
@@ -158,6 +186,24 @@ pub fn is_label(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Format;
+
+    #[test]
+    fn a_price_list_applies_from_its_month_on() {
+        let mut map = ClusterMap { format: Format::NEWEST, ..ClusterMap::default() };
+        let mut set = |price: Option<u64>, month| {
+            map.set_prices(
+                price.map(|price| Prices { input_gb: Money(price), ..Prices::default() }),
+                Month(month),
+            );
+            [9, 10, 11, 12, 13].map(|month| map.prices_of(Month(month)).map_or(0, |prices| prices.input_gb.0))
+        };
+        assert_eq!(set(Some(1), 10), [0, 1, 1, 1, 1]);
+        assert_eq!(set(Some(2), 12), [0, 1, 1, 2, 2]);
+        assert_eq!(set(Some(3), 12), [0, 1, 1, 3, 3]);
+        assert_eq!(set(None, 13), [0, 1, 1, 3, 0]);
+        assert_eq!(set(Some(4), 11), [0, 1, 4, 4, 4], "the clock was ahead");
+    }
 
     #[test]
     fn every_quantity_has_its_price() {

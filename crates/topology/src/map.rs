@@ -48,6 +48,8 @@ pub struct ClusterMap {
     pub jobs: CopyOnWrite<Vec<crate::Job>>,
     /// The price list, if the operator has supplied one. Since format 5.
     pub prices: Option<crate::Prices>,
+    /// The earlier price lists, each under the month in which it was replaced; `None` where there was none. Since format 8.
+    pub past_prices: BTreeMap<crate::Month, Option<crate::Prices>>,
     /// The tokens and jobs that end when one of their authors is revoked. Since format 6.
     pub dependents: BTreeMap<crate::Dependent, Vec<crate::Author>>,
     /// The name that an administrator has given the cluster; empty for none. Since format 6, like `mutes`.

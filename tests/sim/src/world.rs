@@ -300,6 +300,7 @@ fn static_map(scenario: &Scenario) -> ClusterMap {
         removed: BTreeSet::new(),
         administrators: Administrators::default().into(),
         prices: None,
+        past_prices: BTreeMap::new(),
         name: String::new(),
         mutes: Vec::new(),
         dependents: Default::default(),

@@ -89,7 +89,7 @@ pub struct UsageAmounts {
     pub memory_gb_hours: f64,
     /// The size of all replicas on disk.
     pub storage_gb_hours: f64,
-    /// The cost by the current price list; null without one.
+    /// The cost by the month's price list; null without one.
     pub cost: Option<Amount>,
 }
 
@@ -110,7 +110,8 @@ impl UsageAmounts {
 impl UsageReport {
     pub(super) fn new(listed: &ListUsageResponse, map: &ClusterMap, interval: UsageInterval) -> UsageReport {
         let month = Month(listed.month);
-        let amounts = |used| UsageAmounts::new(used, map.prices.as_ref());
+        let prices = map.prices_of(month);
+        let amounts = |used| UsageAmounts::new(used, prices);
         let projection = |used| (month == Month::at(listed.now_ms)).then(|| amounts(used));
         let periods = |history: &DatabaseHistory| -> Vec<PeriodUsage> {
             let periods = history.periods.iter().filter(|_| interval != UsageInterval::Month).map(|period| {
@@ -151,7 +152,7 @@ impl UsageReport {
         let sums: Vec<(Consumption, Consumption)> = projects.values().copied().chain(others).collect();
         UsageReport {
             month: month.to_string(),
-            currency: map.prices.as_ref().map(|prices| prices.currency.clone()),
+            currency: prices.map(|prices| prices.currency.clone()),
             total: amounts(sums.iter().map(|sums| sums.0).sum()),
             projected: projection(sums.iter().map(|sums| sums.1).sum()),
             projects: projects.iter().map(of_project).collect(),

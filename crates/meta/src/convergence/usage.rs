@@ -1,7 +1,7 @@
 //! Records of usage and changes of prices among the other events: stale, repeated, and with a clock that jumps.
 
 use meridian_proto::meta::{self, DatabaseSize, DatabaseUsage, ProcessUsage, command::Kind};
-use meridian_topology::{DatabaseId, Month};
+use meridian_topology::{DatabaseId, Feature, Month};
 use proptest::prelude::*;
 
 use super::ClusterModel;
@@ -35,7 +35,11 @@ impl ClusterModel {
             }
             UsageEvent::Prices(price) => {
                 let prices = price.map(|region_gb| meta::Prices { region_gb, ..Default::default() });
-                return assert!(self.apply(Kind::SetPrices(meta::SetPrices { prices })));
+                let past = Month(Month::at(self.time_ms).0.saturating_sub(1));
+                let before = self.map().prices_of(past).cloned();
+                assert!(self.apply(Kind::SetPrices(meta::SetPrices { prices })));
+                let keeps = self.map().format.has(Feature::PastPrices) && past < Month::at(self.time_ms);
+                return assert!(!keeps || self.map().prices_of(past) == before.as_ref());
             }
         };
         let id = DatabaseId(database);

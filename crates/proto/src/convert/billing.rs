@@ -1,6 +1,6 @@
 //! Converts price lists and periods of usage to and from their messages.
 
-use meridian_topology::{Consumption, Prices};
+use meridian_topology::{Consumption, Month, Prices};
 
 use super::field::Field;
 use crate::meta;
@@ -8,6 +8,8 @@ use crate::meta;
 twins! {
     Prices = meta::Prices { currency, million_commands, input_gb, output_gb, region_gb, memory_gb_hour, storage_gb_hour }
 }
+field!(Month = u32, std::convert::Infallible, |month| month.0, |number| Ok(Month(number)));
+entries! { PastPrices { replaced: Month, prices: Option<Prices> } }
 twins! {
     Consumption = meta::UsagePeriod {
         commands, input_bytes, output_bytes, region_bytes, memory_kb_seconds, storage_kb_seconds

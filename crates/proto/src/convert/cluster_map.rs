@@ -22,7 +22,7 @@ pub fn u128_of_bytes(bytes: &[u8]) -> Option<u128> {
 twins! { Mute = meta::Mute { check, database, until_ms, reason } }
 twins! {
     checked ClusterMap = meta::ClusterMap {
-        epoch, replication, format, removed, protected, prices, name, mutes, jobs, expected_nodes
+        epoch, replication, format, removed, protected, prices, past_prices, name, mutes, jobs, expected_nodes
     }
     omits { scaling, backups }
     encodes |map| {
@@ -242,6 +242,7 @@ pub(super) mod tests {
             }
             .into(),
             protected: true,
+            past_prices: [(meridian_topology::Month(7), None)].into(),
             prices: Some(meridian_topology::Prices {
                 currency: "EUR".to_owned(),
                 region_gb: meridian_topology::Money(7),

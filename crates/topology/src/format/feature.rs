@@ -264,6 +264,14 @@ features! {
     IdempotentBatches = 8,
     /// A prepare may hold up only the writes of a whole database.
     WritePauses = 8,
+    /// The archive goes on in an earlier destination until the new one has a backup.
+    ArchiveHandovers = 8,
+    /// A schedule records that an option has turned its encryption off; older formats drop that.
+    DeclinedEncryption = 8,
+    /// Lost writes make a backup of their own databases due, if those are archived; in older formats, one of all.
+    ExtraBackups = 8,
+    /// Past months keep their price lists; in older formats the current one applies to all.
+    PastPrices = 8,
 }
 
 #[cfg(test)]
@@ -379,6 +387,10 @@ mod tests {
                 QuorumReads,
                 IdempotentBatches,
                 WritePauses,
+                ArchiveHandovers,
+                DeclinedEncryption,
+                ExtraBackups,
+                PastPrices,
             ],
         ),
     ];
