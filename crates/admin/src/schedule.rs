@@ -7,17 +7,21 @@ use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::future::join_all;
 use meridian_proto::{
-    admin::{ProbeBackupsRequest, ProbeBackupsResponse, ProbeStep},
+    admin::{InspectRequest, InspectResponse, ProbeBackupsRequest, ProbeBackupsResponse, ProbeStep},
     convert::bytes_of_u128,
 };
 use meridian_rt::{net::Pool, random};
-use meridian_topology::{BackupChange, BackupSchedule, ClusterMap, DatabaseChange, Feature, NodeInfo};
+use meridian_topology::{
+    BackupChange, BackupSchedule, ClusterMap, ClusterSettings, DatabaseChange, Feature, NodeInfo,
+};
 
 use crate::{AdminError, ClusterClient, NodeClient, client::SEED_TIMEOUT, findings::named};
 pub use change::{ScheduleChange, SchedulePatch, losses, parse_time_of_day};
 
 /// How long a node may take for one step of a probe.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a node that is down may delay the question for a backup key.
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A schedule that is not recorded yet.
 #[derive(Debug)]
@@ -29,12 +33,59 @@ pub struct SchedulePlan {
     /// The objectives that it cannot meet.
     pub warnings: Vec<String>,
     encrypts: bool,
+    /// The archive goes on in earlier destinations, until the new one has a backup.
+    hands_over: bool,
+    /// The earlier destinations in which it cannot go on.
+    abandoned: Vec<String>,
     /// It may write plain text beside encrypted backups: by an option, or because the schedule does so already.
     allows_plain: bool,
 }
 
 impl ClusterClient {
-    /// Applies a change to the schedule in `map`, and looks for the marker at a destination that stays. Writes nothing.
+    /// Whether the schedule encrypts, or a node that answers has the setting `backup_key_file`.
+    ///
+    /// # Errors
+    /// If no node answers.
+    #[meridian_rt::boxed]
+    pub async fn has_backup_key(&self, map: &ClusterMap) -> Result<bool, AdminError> {
+        if map.backups.schedule.as_ref().is_some_and(|schedule| schedule.key.is_some()) {
+            return Ok(true);
+        }
+        let request = InspectRequest {
+            cluster: bytes_of_u128(map.cluster.0),
+            with_details: true,
+            ..InspectRequest::default()
+        };
+        let nodes = map.nodes.values().filter(|node| !map.is_decommissioned(node.id));
+        let calls: Vec<_> =
+            nodes.map(|node| self.call_node(node, INSPECT_TIMEOUT, request.clone())).collect();
+        let has_key = |answer: InspectResponse| {
+            !map.settings.over(&ClusterSettings(answer.own_settings)).backup_key_file().as_os_str().is_empty()
+        };
+        let answers = join_all(calls).await.into_iter().map(|answer| answer.map(has_key));
+        let any = answers.reduce(|one, other| match (one, other) {
+            (Ok(one), Ok(other)) => Ok(one || other),
+            (one, other) => one.or(other),
+        });
+        any.unwrap_or(Ok(false))
+    }
+
+    /// Has the schedule in `map` encrypt with the nodes' backup key.
+    ///
+    /// # Errors
+    /// As the three steps of a change.
+    #[meridian_rt::boxed]
+    pub async fn encrypt_schedule(&self, map: &ClusterMap) -> Result<(), AdminError> {
+        let change = ScheduleChange { encrypt: Some(true), ..ScheduleChange::default() };
+        let mut plan = self.plan_schedule(map, &change).await?;
+        if !plan.losses.is_empty() {
+            return Err(AdminError::Invalid(plan.losses.join("; ")));
+        }
+        self.probe_schedule(map, &mut plan).await?;
+        self.record_schedule(map, &plan).await.map(drop)
+    }
+
+    /// Applies a change to the schedule in `map`, and looks for the markers of the destinations that stay in use. Writes nothing.
     ///
     /// # Errors
     /// If the change is invalid, a node does not answer, or the destination is not mounted.
@@ -46,15 +97,21 @@ impl ClusterClient {
     ) -> Result<SchedulePlan, AdminError> {
         map.format.require(Feature::DestinationMarkers)?;
         let before = map.backups.schedule.as_ref();
-        let (schedule, encrypts) = change.applied_to(before)?;
+        let (mut schedule, must_encrypt) = change.applied_to(before)?;
+        let encrypts = must_encrypt || !schedule.declines_key && self.has_backup_key(map).await?;
+        let is_declined = schedule.declines_key;
+        schedule.declines_key &= map.format.has(Feature::DeclinedEncryption);
         let same_place = before.filter(|before| before.destination == schedule.destination);
         let mut plan = SchedulePlan {
-            allows_plain: change.encrypt == Some(false) || same_place.is_some(),
+            allows_plain: is_declined || same_place.is_some(),
             losses: losses(before, &schedule, encrypts),
             warnings: Vec::from_iter(missed_objectives(map, &schedule)),
             schedule,
             encrypts,
+            hands_over: false,
+            abandoned: Vec::new(),
         };
+        self.plan_handover(map, &mut plan).await;
         let Some(marker) = same_place.and_then(|before| before.marker) else { return Ok(plan) };
         let mut probe = Probe::new(&self.pool, map, &plan);
         probe.request.marker = marker;
@@ -78,6 +135,49 @@ impl ClusterClient {
         Ok(plan)
     }
 
+    /// Finds the earlier destinations in which the archive can go on. Each other one is a loss.
+    async fn plan_handover(&self, map: &ClusterMap, plan: &mut SchedulePlan) {
+        if plan.schedule.archive_ms.is_none() {
+            return;
+        }
+        let earlier = map.backups.former.iter().map(|former| &former.schedule).chain(&map.backups.schedule);
+        let earlier: Vec<&BackupSchedule> = earlier
+            .filter(|one| one.archive_ms.is_some() && one.destination != plan.schedule.destination)
+            .collect();
+        for schedule in earlier {
+            match self.check_earlier(map, plan, schedule).await {
+                Ok(()) => plan.hands_over = true,
+                Err(error) => {
+                    plan.losses.push(format!(
+                        "the archive cannot go on in {} ({error}), so the time from its last upload to the first backup in {} \
+                         cannot be restored",
+                        schedule.destination, plan.schedule.destination
+                    ));
+                    plan.abandoned.push(schedule.destination.clone());
+                }
+            }
+        }
+    }
+
+    /// Checks that all nodes can still use the destination of an earlier schedule.
+    async fn check_earlier(
+        &self,
+        map: &ClusterMap,
+        plan: &SchedulePlan,
+        earlier: &BackupSchedule,
+    ) -> Result<(), AdminError> {
+        map.format.require(Feature::ArchiveHandovers)?;
+        let Some(marker) = earlier.marker else { return Ok(()) };
+        let mut probe = Probe::new(&self.pool, map, plan);
+        probe.request.destination.clone_from(&earlier.destination);
+        probe.request.encrypt = earlier.key.is_some();
+        probe.request.marker = marker;
+        match probe.on_all(ProbeStep::FindMarker).await?.iter().any(|answer| answer.lacks_marker) {
+            true => Err(AdminError::invalid("it lacks its marker")),
+            false => Ok(()),
+        }
+    }
+
     /// Has all nodes write, read and delete at the destination, and fills in the plan's key and marker. Returns their number.
     ///
     /// # Errors
@@ -93,7 +193,7 @@ impl ClusterClient {
         if has_data_keys && !plan.encrypts && !plan.allows_plain {
             let destination = &plan.schedule.destination;
             return Err(AdminError::Invalid(format!(
-                "{destination} has encrypted backups: add --encrypt, or --no-encrypt"
+                "{destination} has encrypted backups: give the nodes the setting backup_key_file, or add --no-encrypt"
             )));
         }
         plan.schedule.key = key;
@@ -123,8 +223,16 @@ impl ClusterClient {
                 "another request has changed the schedule meanwhile: run the command again".to_owned(),
             ));
         }
-        self.change_database(DatabaseChange::Backups(BackupChange::Schedule(Some(plan.schedule.clone()))))
-            .await
+        let change = match plan.hands_over {
+            true => BackupChange::HandOver(plan.schedule.clone()),
+            false => BackupChange::Schedule(Some(plan.schedule.clone())),
+        };
+        let mut unconfirmed = self.change_database(DatabaseChange::Backups(change)).await?;
+        for name in plan.abandoned.iter().filter(|_| map.format.has(Feature::ArchiveHandovers)) {
+            unconfirmed =
+                self.change_database(DatabaseChange::Backups(BackupChange::Release(name.clone()))).await?;
+        }
+        Ok(unconfirmed)
     }
 }
 

@@ -18,7 +18,7 @@ pub const BROWSE_TIMEOUT: Duration = Duration::from_secs(30);
 #[derive(Debug, Serialize, JsonSchema)]
 pub struct StoredBackup {
     name: String,
-    /// `complete`; `partial` if it lacks a database; `extra` if it has only new ones; `damaged`, `unreadable` or `incomplete`.
+    /// `complete`; `partial` if it lacks a database; `extra` if only some were due; `damaged`, `unreadable` or `incomplete`.
     state: String,
     /// Why it is damaged or unreadable.
     error: Option<String>,

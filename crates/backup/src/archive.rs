@@ -18,8 +18,8 @@
 //! [`held_back`](SegmentIndex::held_back) are affected: the index has the resolved time of the others.
 //!
 //! A *timeline* is one unbroken history of a shard's log. A new one begins when the archive is switched on or changes its
-//! destination, with `meridian recover`, and when a leader finds a segment of another history in its timeline. Log indexes
-//! of different timelines must never be combined.
+//! destination without a [handover](meridian_topology::FormerDestination), with `meridian recover`, and when a leader finds a
+//! segment of another history in its timeline. Log indexes of different timelines must never be combined.
 //!
 //! Since format 6, a timeline's number is random, and a base or segment also names the [branch](meridian_engine::Branch)
 //! of its entries. A segment continues a position only if it has the same branch there.

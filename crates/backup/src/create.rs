@@ -13,7 +13,7 @@ use crate::{
     SavedUser, StoredBackup,
     encryption::{DATA, Encryptor},
     error::interruptible,
-    keys::{KeyRing, NamedKey},
+    keys::{KEYS_FOLDER, KeyRing, NamedKey},
     manifest::{FORMAT_ENCRYPTED, timestamp},
     name::manual_name,
     requested::record::JobRecord,
@@ -23,12 +23,13 @@ use crate::{
 /// How often the copy of a database starts over because a shard has lost its leader.
 const ATTEMPTS_MAX: u32 = 5;
 
-/// Backs up these databases while clients continue to use them. With `encrypt` left open, the backup is encrypted if it
-/// goes to the destination of a schedule that encrypts.
+/// Backs up these databases while clients continue to use them. With `encrypt` left open, the backup is encrypted if the
+/// store has a master key, or the destination has encrypted backups.
 ///
 /// # Errors
-/// [`BackupError::LacksKey`] if the store lacks the master key that this destination needs. If a database cannot be copied,
-/// the store fails, or `stop` is cancelled. The files written so far are then removed.
+/// [`BackupError::LacksKey`] if the store lacks the master key of the schedule that has this destination, and
+/// [`BackupError::Invalid`] if it needs any and has none. If a database cannot be copied, the store fails, or `stop` is
+/// cancelled. The files written so far are then removed.
 #[meridian_rt::boxed(?Send)]
 pub async fn create(
     store: &BackupStore,
@@ -74,25 +75,31 @@ pub(crate) async fn create_for(
     }
 }
 
-/// Whether a manual backup is encrypted, as it was `asked` or else as the schedule's are in that destination.
+/// Whether a manual backup is encrypted. It is never plain for want of a key, unless nothing shows that there is one.
 async fn encrypts(store: &BackupStore, map: &ClusterMap, asked: Option<bool>) -> Result<bool, BackupError> {
-    let schedule = map.backups.schedule.as_ref().filter(|_| asked != Some(false));
-    match schedule.and_then(|schedule| Some((schedule, schedule.key.as_ref()?))) {
-        Some((schedule, key)) if store.is_destination_of(schedule).await => {
-            store.has_master(key).then_some(true).ok_or_else(|| BackupError::LacksKey(key.clone()))
-        }
-        _ => {
-            // Credentials that may only write cannot list the keys.
-            if asked.is_none()
-                && store.objects_in(&[crate::keys::KEYS_FOLDER]).await.is_ok_and(|keys| !keys.is_empty())
-            {
-                store.reporter.note(
-                    "warning: the destination has encrypted backups, but without --encrypt this one is not",
-                );
-            }
-            Ok(asked == Some(true))
-        }
+    if asked == Some(false) {
+        return Ok(false);
     }
+    if let Some(schedule) = &map.backups.schedule
+        && let Some(key) = &schedule.key
+        && store.is_destination_of(schedule).await
+    {
+        return store.has_master(key).then_some(true).ok_or_else(|| BackupError::LacksKey(key.clone()));
+    }
+    if store.master_keys.is_some() {
+        return Ok(true);
+    }
+    // Credentials that may only write cannot list the keys.
+    let reason = match asked {
+        Some(_) => "the nodes have a backup key",
+        None if store.objects_in(&[KEYS_FOLDER]).await.is_ok_and(|keys| !keys.is_empty()) => {
+            "the destination has encrypted backups"
+        }
+        None => return Ok(false),
+    };
+    Err(BackupError::Invalid(format!(
+        "{reason}: give --backup-key-file, or --no-encrypt for a backup in plain text"
+    )))
 }
 
 /// A snapshot of a database that is being read.

@@ -3,6 +3,8 @@
 //!
 //! A database that fails does not discard the others: the manifest names it as missing. The manifest follows the tests, so
 //! it says which copies are good, and pruning needs nothing else.
+//!
+//! An *extra* job is due only because some databases have lost writes. It copies those alone.
 
 mod unchanged;
 
@@ -93,7 +95,7 @@ impl JobSource for BackupCluster {
 /// Whether a copy at these positions is a base for the archive, or needs to be none.
 fn is_recorded(map: &ClusterMap, id: DatabaseId, shards: &[SavedShard]) -> bool {
     let is_archived = map.backups.databases.get(&id).is_some_and(|record| record.is_archived);
-    !is_archived || shards.iter().all(|shard| shard.timeline >= map.backups.archive_generation)
+    !is_archived || shards.iter().all(|shard| shard.timeline != 0)
 }
 
 #[async_trait::async_trait]
@@ -141,8 +143,18 @@ struct JobRun<'j> {
 impl JobRun<'_> {
     async fn run(&self, databases: &[ListedDatabase]) -> BackupOutcome {
         let begun = Instant::now();
-        let mut outcome = BackupOutcome { job: self.job.number, ..BackupOutcome::default() };
-        match Box::pin(self.back_up(databases)).await {
+        let only = self.map.backups.only_due();
+        let mut outcome =
+            BackupOutcome { job: self.job.number, is_extra: only.is_some(), ..BackupOutcome::default() };
+        let is_due = |listed: &&ListedDatabase| only.as_ref().is_none_or(|only| only.contains(&listed.id));
+        let (due, others): (Vec<_>, Vec<_>) = databases.iter().partition(is_due);
+        let manifest = Manifest {
+            scheduled_ms: Some(self.job.begun_ms),
+            extra: outcome.is_extra,
+            missing: others.iter().map(|listed| listed.database.name.clone()).collect(),
+            ..Manifest::begin(self.map.cluster.to_string())
+        };
+        match Box::pin(self.back_up(&due, manifest)).await {
             Ok(results) => outcome.databases = results,
             Err(error) => outcome.error = Some(error.to_string()),
         }
@@ -179,18 +191,16 @@ impl JobRun<'_> {
     /// Makes the backup, unless no database can be copied.
     async fn back_up(
         &self,
-        databases: &[ListedDatabase],
+        due: &[&ListedDatabase],
+        mut manifest: Manifest,
     ) -> Result<BTreeMap<DatabaseId, BackupResult>, BackupError> {
         let JobRun { store, source, map, job, stop } = *self;
         let name = scheduled_name(map.cluster, job);
-        let mut manifest =
-            Manifest { scheduled_ms: Some(job.begun_ms), ..Manifest::begin(map.cluster.to_string()) };
         let mut copier = DatabaseCopier { store, source, backup: &name, keys: None, stop };
         copier.begin(&mut manifest, self.check_key()?).await?;
         store.create_private_folder(&name)?;
         let mut results = BTreeMap::new();
-        let due: Vec<&ListedDatabase> = databases.iter().collect();
-        let previous = async { Ok::<_, BackupError>(Box::pin(PreviousCopies::read(store, map, &due)).await) };
+        let previous = async { Ok::<_, BackupError>(Box::pin(PreviousCopies::read(store, map, due)).await) };
         let mut previous = interruptible(stop, previous).await.unwrap_or_default();
         let in_flight = due.len().div_ceil(DATABASES_PER_COPY_IN_FLIGHT).clamp(1, COPIES_IN_FLIGHT_MAX);
         let is_small = |listed: &&ListedDatabase| {

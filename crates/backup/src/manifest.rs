@@ -63,7 +63,7 @@ pub struct Manifest {
     /// The databases that a scheduled backup lacks, because they could not be copied.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
-    /// A job of release 0.6 has copied only the databases that were new. The others are listed in `missing`.
+    /// Its job has copied only the databases whose archive had no base. The others are listed in `missing`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub extra: bool,
 }
@@ -228,7 +228,7 @@ impl SavedUser {
 }
 
 impl Manifest {
-    /// `complete`; `partial` if it lacks a database; `extra` if it has only new ones.
+    /// `complete`; `partial` if it lacks a database; `extra` if only some were due.
     pub fn state_name(&self) -> &'static str {
         match (self.extra, self.missing.is_empty()) {
             (true, _) => "extra",

@@ -326,7 +326,7 @@ impl BackupStore {
         for name in self.names().await?.into_iter().rev() {
             match self.manifest(&name).await {
                 Ok(Some(manifest)) if manifest.extra => self.reporter.note(&format!(
-                    "the backup {name} is skipped: it has only databases that were new"
+                    "the backup {name} is skipped: it is an extra one of only some databases"
                 )),
                 Ok(Some(manifest)) => return Ok(StoredBackup { name, manifest }),
                 Ok(None) => self.reporter.note(&format!(

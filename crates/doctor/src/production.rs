@@ -199,7 +199,7 @@ fn operations(Evidence { poll, recent, .. }: &Evidence<'_>, list: &mut Checklist
     list.flag(lacks_archive, Warning, "archive", text, "run `meridian backup schedule --archive 7d`");
 
     let is_plain = schedule.is_some_and(|schedule| schedule.key.is_none());
-    let remedy = "run `meridian backup schedule --encrypt`, unless the destination encrypts them";
+    let remedy = "set backup_key_file and run `meridian backup schedule --encrypt`, unless the destination encrypts them";
     list.flag(is_plain, Advice, "backup encryption", "backups are not encrypted", remedy);
 
     let answers = || recent.answers.values();

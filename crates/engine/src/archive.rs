@@ -49,8 +49,8 @@ pub struct ArchiveState {
     pub epoch: u64,
     /// The log index of the entry that has last changed the scope or the timeline.
     pub scope_index: u64,
-    /// Identifies one unbroken history of the log. It grows with every change of generation and with every recovery, by a
-    /// random step since format 6, and is never below the generation. 0 if the shard has never had an archive.
+    /// Identifies one unbroken history of the log. It grows with every change of generation but a handover, and with every
+    /// recovery, by a random step since format 6. 0 if the shard has never had an archive.
     pub timeline: u64,
     /// The log index up to which the timeline is uploaded, or recorded as a gap.
     pub archived: u64,
@@ -74,6 +74,13 @@ pub struct ArchiveState {
 pub enum ArchiveOrder {
     /// Sets the scope, unless it follows a later map already.
     Configure {
+        /// The epoch of the cluster map.
+        epoch: u64,
+        /// The scope that this map asks for.
+        scope: ArchiveScope,
+    },
+    /// Like `Configure`, but a new generation [continues](meridian_topology::Backups::continues) the timeline. Since format 8.
+    HandOver {
         /// The epoch of the cluster map.
         epoch: u64,
         /// The scope that this map asks for.
@@ -153,9 +160,12 @@ impl ArchiveState {
 
     fn obey(&mut self, order: ArchiveOrder, entry: &AppliedEntry) {
         let entry_index = entry.index;
+        let continues = matches!(order, ArchiveOrder::HandOver { .. }) && self.is_on();
         match order {
-            ArchiveOrder::Configure { epoch, scope } if epoch >= self.epoch && scope != self.scope => {
-                if scope.generation != self.scope.generation || self.timeline == 0 {
+            ArchiveOrder::Configure { epoch, scope } | ArchiveOrder::HandOver { epoch, scope }
+                if epoch >= self.epoch && scope != self.scope =>
+            {
+                if scope.generation != self.scope.generation && !continues || self.timeline == 0 {
                     self.begin_timeline(scope.generation, entry);
                 }
                 (self.scope, self.epoch, self.scope_index) = (scope, epoch, entry_index);
@@ -248,6 +258,10 @@ impl ArchiveOrder {
                 put_numbers(&mut out, [1, epoch]);
                 scope.encode(&mut out);
             }
+            ArchiveOrder::HandOver { epoch, ref scope } => {
+                put_numbers(&mut out, [5, epoch]);
+                scope.encode(&mut out);
+            }
             ArchiveOrder::Recover { epoch } => put_numbers(&mut out, [2, epoch]),
             ArchiveOrder::Missing { timeline, index } => put_numbers(&mut out, [3, timeline, index]),
             ArchiveOrder::Archived { timeline, index, time_ms } => {
@@ -267,6 +281,7 @@ impl ArchiveOrder {
                 index: input.varint()?,
                 time_ms: input.varint()?,
             },
+            5 => ArchiveOrder::HandOver { epoch: input.varint()?, scope: ArchiveScope::decode(input)? },
             _ => return Err(CorruptSnapshot::Malformed),
         })
     }

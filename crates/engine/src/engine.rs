@@ -264,7 +264,7 @@ impl Engine {
         let mut orders = std::mem::take(&mut shared.archive_orders);
         // A commit after the drop would not be recorded, although other shards have recorded theirs. The leader retries.
         orders.retain(|order| match order {
-            ArchiveOrder::Configure { scope, .. } => {
+            ArchiveOrder::Configure { scope, .. } | ArchiveOrder::HandOver { scope, .. } => {
                 !scope.dropped.iter().any(|database| shared.transactions.has_writers(database.0))
             }
             _ => true,

@@ -423,7 +423,7 @@ settings! {
     #[arg(value_name = "COUNT", value_parser = count::<usize>)]
     threads: usize = 0;
 
-    /// File with the backup keys of `meridian backup schedule --encrypt`, one per line. All nodes need the same keys. It is
+    /// File with the keys that encrypt backups, one per line. All nodes need the same keys. It is
     /// read again for every backup. `meridian config set` overrides the path
     #[arg(value_name = "FILE", value_parser = path)]
     backup_key_file: PathBuf = PathBuf::new();

@@ -22,7 +22,7 @@ use meridian_proto::{
     },
 };
 use meridian_rt::{Backoff, clock::Instant};
-use meridian_topology::{ClusterMap, Epoch, Feature, NodeId, NodeInfo, NodeState, ShardId};
+use meridian_topology::{BackupChange, ClusterMap, Epoch, Feature, NodeId, NodeInfo, NodeState, ShardId};
 use tokio::{sync::watch, task::JoinSet};
 
 use crate::{
@@ -303,14 +303,23 @@ impl PlanDriver<'_> {
         Ok(*due)
     }
 
-    /// Starts the backup job that is due, or gives up one whose node is gone. Returns when to look again.
+    /// Releases a former destination, starts the backup job that is due, or gives up one whose node is gone. Returns when to
+    /// look again.
     async fn assign_backups(&self, view: &View<'_>, now: Instant) -> Result<Option<Instant>, ControlError> {
         // A job's time names its backup and ends the archive's window, so this node's wall clock must not decide it.
         let Some(now_ms) = self.shared.time_ms() else {
             return Ok(view.map.backups.schedule.as_ref().map(|_| now + REPORT_INTERVAL));
         };
-        let change = match backups::next_step(view.map, view.present, now_ms) {
+        let former = &view.map.backups.former;
+        let released =
+            former.iter().find(|one| self.shared.archives.lock().may_release(view.map, one, now_ms));
+        let release =
+            released.map(|one| BackupStep::Propose(BackupChange::Release(one.schedule.destination.clone())));
+        let change = match release.or_else(|| backups::next_step(view.map, view.present, now_ms)) {
             None => return Ok(None),
+            Some(BackupStep::Wait(pause)) if !former.is_empty() => {
+                return Ok(Some(now + pause.min(REPORT_INTERVAL)));
+            }
             Some(BackupStep::Wait(pause)) => return Ok(Some(now + pause)),
             Some(BackupStep::Propose(change)) => change,
         };

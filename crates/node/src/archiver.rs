@@ -270,7 +270,9 @@ impl ShardArchiver {
     /// applied yet.
     async fn upload(&self, target: &ArchiveTarget, run: ChangeRun) -> Result<Option<bool>, StepError> {
         let Some(state) = self.spooler.state_through(run.last) else { return Ok(None) };
-        if state.timeline != target.timeline || state.archived >= run.first {
+        // A run with entries from after a handover must go to the new destination, which this map may not name.
+        let is_stale = state.scope.generation != target.map.backups.archive_generation;
+        if is_stale || state.timeline != target.timeline || state.archived >= run.first {
             return Ok(None);
         }
         let lineage = state.lineage.clone();

@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, future::join};
 use meridian_admin::{ClusterClient, schedule::PROBE_TIMEOUT};
 use meridian_backup::{
     ArchiveWriter, BackupCluster, BackupError, BackupEvent, BackupReporter, BackupStore, run_attempt,
@@ -23,16 +23,20 @@ use meridian_backup::{
 use meridian_node::{ARCHIVE_INTERVAL, Member};
 use meridian_proto::admin::{ProbeBackupsRequest, ProbeBackupsResponse, ProbeStep};
 use meridian_router::{Router, RouterOptions};
-use meridian_rt::net::{Dialer, Pool};
+use meridian_rt::{
+    Backoff, Retry,
+    net::{Dialer, Pool},
+};
 use meridian_security::key_source::load_backup_keys;
 use meridian_topology::{
-    AttemptEnd, BackupJob, BackupOutcome, BackupResult, BackupSchedule, ClusterMap, Job, JobWork, NodeId,
+    AttemptEnd, BackupJob, BackupOutcome, BackupResult, BackupSchedule, ClusterMap, Feature, Job, JobWork,
+    NodeId,
 };
 use tokio::{
     runtime::Builder,
     sync::{oneshot, watch},
     task::spawn_blocking,
-    time::timeout,
+    time::{sleep, timeout},
 };
 use tokio_util::sync::CancellationToken;
 
@@ -47,6 +51,9 @@ const PROBE_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 const JOB_RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The archiver repeats an upload itself, and reports the error meanwhile.
 const ARCHIVE_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
+/// How often the meta leader checks whether it has got a backup key, and tries to give that to the schedule.
+const KEY_INTERVAL: Duration = Duration::from_secs(1);
+const ADOPTION_BACKOFF: Backoff = Backoff::new(KEY_INTERVAL, Duration::from_secs(300));
 
 /// Lets a node take part in scheduled backups until it stops.
 pub fn attach(member: &Arc<Member>, dialer: Dialer) {
@@ -170,8 +177,13 @@ impl Worker {
         let schedule = self.maps.borrow().backups.schedule.clone();
         let schedule =
             schedule.filter(|one| one.destination.trim_end_matches('/') == destination.trim_end_matches('/'));
-        // A missing folder is not created: its file system may not be mounted.
-        let store = BackupStore::open(destination, JOB_RETRY_TIMEOUT, reporter())?;
+        // The schedule's folder is not created again: its file system may not be mounted.
+        let store = match (&job.request.work, &schedule) {
+            (JobWork::Backup { .. }, None) => {
+                BackupStore::open_or_create(destination, Vec::new(), JOB_RETRY_TIMEOUT, reporter())?
+            }
+            _ => BackupStore::open(destination, JOB_RETRY_TIMEOUT, reporter())?,
+        };
         let store = store.expecting(schedule.as_ref().and_then(|schedule| schedule.marker));
         let JobWork::Backup { encrypt, .. } = job.request.work else {
             return Ok(store.with_keys(load_backup_keys(&self.key_file())?));
@@ -194,19 +206,30 @@ impl Worker {
             async move { spawn_blocking(open).await? }.boxed()
         };
         let watched = on_own_thread(Priority::Lowest, async move || {
-            let admin = ClusterClient::from_map(self.maps.clone(), Pool::new(self.dialer));
-            stop.run_until_cancelled(watch_destination(
-                self.node,
-                schedule,
-                self.maps,
-                admin,
-                Box::new(open),
-            ))
-            .await;
+            let admin = ClusterClient::from_map(self.maps.clone(), Pool::new(self.dialer.clone()));
+            let watch =
+                watch_destination(self.node, schedule, self.maps.clone(), admin.clone(), Box::new(open));
+            stop.run_until_cancelled(join(watch, Box::pin(self.adopt_key(&admin)))).await;
             Ok(())
         });
         if let Err(error) = watched.await {
             tracing::warn!(error, "the destination of backups is not being watched");
+        }
+    }
+
+    /// Encrypts a schedule that has not declined it, once this node has a backup key.
+    async fn adopt_key(&self, admin: &ClusterClient) {
+        let mut retry = Retry::forever(ADOPTION_BACKOFF);
+        loop {
+            let map = Arc::clone(&self.maps.borrow());
+            let awaits_key = map.format.has(Feature::DeclinedEncryption)
+                && map.backups.schedule.as_ref().is_some_and(|one| one.key.is_none() && !one.declines_key);
+            if awaits_key && !self.key_file().as_os_str().is_empty() {
+                let Err(error) = admin.encrypt_schedule(&map).await else { return };
+                tracing::warn!(%error, "this node has a backup key, but scheduled backups are not encrypted yet");
+                retry.wait().await;
+            }
+            sleep(KEY_INTERVAL).await;
         }
     }
 }

@@ -2,9 +2,17 @@
 //!
 //! At most one job runs. It has a number, and the outcome of any other job is ignored. All times are Unix milliseconds.
 
-use std::{collections::BTreeMap, fmt, ops::RangeInclusive, str::FromStr};
+mod handover;
 
-use crate::{ClusterMap, Database, DatabaseId, Feature, IdMap, NodeId, ShardId};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    ops::RangeInclusive,
+    str::FromStr,
+};
+
+use crate::{ClusterMap, Database, DatabaseId, Feature, Format, IdMap, NodeId, ShardId};
+pub use handover::FormerDestination;
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
@@ -119,6 +127,8 @@ pub struct BackupSchedule {
     pub keep: Retention,
     /// Set if backups are encrypted: the id of the master key that a node must have to make them.
     pub key: Option<String>,
+    /// An option has turned encryption off. Any other schedule gets a key once the nodes have one. Since format 8.
+    pub declines_key: bool,
     /// Set if changes are archived: how far back a database can be restored to any time.
     pub archive_ms: Option<u64>,
     /// The random id in the name of the object that identifies the destination. Since format 6; a schedule of an earlier
@@ -223,8 +233,7 @@ pub struct BackupOutcome {
     pub ranges: BTreeMap<DatabaseId, RestorableRange>,
     /// Why the job has failed as a whole, or why pruning has.
     pub error: Option<String>,
-    /// The job has copied only databases that had no base. It has pruned nothing, and does not replace a job of the
-    /// schedule. Only release 0.6 runs such jobs.
+    /// The job has copied [only some databases](Backups::only_due), and does not replace a job of the schedule.
     pub is_extra: bool,
 }
 
@@ -316,6 +325,11 @@ impl BackupRecord {
         let created = self.creation.as_ref().filter(|creation| creation.is_archived);
         self.tested.as_ref().map(|tested| tested.taken_ms).or(created.map(|creation| creation.time_ms))
     }
+
+    /// Whether lost writes have left a gap in its archive since its base.
+    pub fn has_lost_writes(&self) -> bool {
+        self.is_archived && self.loss_ms > self.base_ms()
+    }
 }
 
 /// The schedule and the state of its jobs.
@@ -343,10 +357,12 @@ pub struct Backups {
     pub rested_ms: u64,
     /// When a shard has last reported a gap in the archive.
     pub gap_ms: Option<u64>,
-    /// Release 0.6 copies all databases in the jobs up to this number, and only its nodes read it. Always 0 without a marker.
+    /// The jobs up to this number copy all databases. Always 0 without a marker.
     pub whole_job: u64,
     /// Why the last check has not found the destination's marker.
     pub destination_error: Option<String>,
+    /// The earlier destinations that still get the archive. Since format 8.
+    pub former: Vec<FormerDestination>,
 }
 
 /// A change of [`Backups`].
@@ -354,6 +370,10 @@ pub struct Backups {
 pub enum BackupChange {
     /// Replaces or removes the schedule. A running job is abandoned, and a new one is due at once.
     Schedule(Option<BackupSchedule>),
+    /// Like `Schedule`, but the archive also goes on in the previous destination. Since format 8, like `Release`.
+    HandOver(BackupSchedule),
+    /// Ends the archive in the [former destination](FormerDestination) of this name, if there is one.
+    Release(String),
     /// Assigns the next job.
     Begin(BackupJob),
     /// Ends the running job. Ignored for any other.
@@ -384,21 +404,9 @@ impl Backups {
     /// If a schedule is invalid, or a job is not the next. Nothing has changed then.
     pub fn change(&mut self, change: BackupChange, time_ms: u64) -> Result<(), BackupChangeError> {
         match change {
-            BackupChange::Schedule(mut schedule) => {
-                schedule.as_ref().map_or(Ok(()), BackupSchedule::check)?;
-                let Backups { schedule: before, last_job, databases, archive_generation, gap_ms, .. } =
-                    std::mem::take(self);
-                if let Some((before, after)) = before.as_ref().zip(schedule.as_mut())
-                    && before.has_destination_of(after)
-                {
-                    // The command of an earlier version knows no marker.
-                    (self.databases, after.marker) = (databases, after.marker.or(before.marker));
-                    if after.archive_ms.is_some() {
-                        (self.archive_generation, self.gap_ms) = (archive_generation, gap_ms);
-                    }
-                }
-                (self.schedule, self.last_job) = (schedule, last_job);
-            }
+            BackupChange::Schedule(schedule) => self.set_schedule(schedule)?,
+            BackupChange::HandOver(schedule) => self.hand_over(schedule)?,
+            BackupChange::Release(name) => self.former.retain(|one| one.schedule.destination != name),
             BackupChange::Begin(job) => {
                 if self.schedule.is_none() || self.running.is_some() || job.number != self.last_job + 1 {
                     return Err(BackupChangeError::NotDue);
@@ -418,6 +426,23 @@ impl Backups {
         Ok(())
     }
 
+    fn set_schedule(&mut self, mut schedule: Option<BackupSchedule>) -> Result<(), BackupChangeError> {
+        schedule.as_ref().map_or(Ok(()), BackupSchedule::check)?;
+        let Backups { schedule: before, last_job, databases, archive_generation, gap_ms, former, .. } =
+            std::mem::take(self);
+        if let Some((before, after)) = before.as_ref().zip(schedule.as_mut())
+            && before.has_destination_of(after)
+        {
+            // The command of an earlier version knows no marker.
+            (self.databases, after.marker) = (databases, after.marker.or(before.marker));
+            if after.archive_ms.is_some() {
+                (self.archive_generation, self.gap_ms, self.former) = (archive_generation, gap_ms, former);
+            }
+        }
+        (self.schedule, self.last_job) = (schedule, last_job);
+        Ok(())
+    }
+
     /// Notes a gap in the archive, if there is one.
     pub fn note_gap(&mut self, time_ms: u64) {
         if self.archive_generation != 0 {
@@ -427,16 +452,39 @@ impl Backups {
     }
 
     /// Notes a gap in the archives of the `databases` of a shard that has lost writes.
-    pub fn note_loss(&mut self, databases: impl Iterator<Item = DatabaseId>, time_ms: u64) {
-        if self.archive_generation != 0 {
-            for id in databases {
-                if let Some(record) = self.databases.get_mut(&id) {
-                    record.loss_ms = Some(time_ms);
-                }
+    pub fn note_loss(&mut self, databases: impl Iterator<Item = DatabaseId>, time_ms: u64, format: Format) {
+        if self.archive_generation == 0 {
+            return;
+        }
+        for id in databases {
+            if let Some(record) = self.databases.get_mut(&id) {
+                record.loss_ms = Some(time_ms);
+                self.needs_base |= record.is_archived;
             }
-            // The job copies all databases, because one may have left the shard since its last upload.
+        }
+        // A survey finds the gap of a database that has left the shard since its last upload.
+        if !format.has(Feature::ExtraBackups) {
             self.request_base();
         }
+    }
+
+    /// The databases that the running job must copy, if it is due only because of lost writes: those whose archive has no
+    /// base. `None` if it must copy all.
+    pub fn only_due(&self) -> Option<BTreeSet<DatabaseId>> {
+        let (schedule, job) = self.schedule.as_ref().zip(self.running)?;
+        let is_early = (1..=schedule.every_ms).contains(&self.next_ms.saturating_sub(job.begun_ms));
+        let is_extra = is_early
+            && schedule.marker.is_some()
+            && self.failures == 0
+            && job.number > self.whole_job
+            && self.databases.values().any(BackupRecord::has_lost_writes);
+        let lacks_base = |record: &BackupRecord| {
+            self.has_gap(record)
+                || record.is_archived && !record.restorable.is_some_and(|range| range.is_growing)
+        };
+        let due: BTreeSet<DatabaseId> =
+            self.databases.iter().filter(|(_, record)| lacks_base(record)).map(|(id, _)| *id).collect();
+        (is_extra && due.len() < self.databases.len()).then_some(due)
     }
 
     /// Makes a backup of all databases due, as a new base for the archive, if there is one.
@@ -543,6 +591,7 @@ impl Backups {
             self.next_ms = self.next_ms.min(time_ms.saturating_add(delay_ms));
         }
         self.failures = if has_failed { self.failures.saturating_add(1) } else { 0 };
+        self.limit_former(time_ms);
     }
 }
 
@@ -606,19 +655,55 @@ mod tests {
                 .databases
                 .insert(id, BackupRecord { tested: tested(1), is_archived: true, ..BackupRecord::default() });
         }
-        backups.note_loss([ids[0]].into_iter(), 2);
+        backups.note_loss([ids[0]].into_iter(), 2, Format::NEWEST);
         let [lost, other] = ids.map(|id| backups.databases.get(&id).unwrap().clone());
         assert!(backups.needs_base && backups.has_gap(&lost) && !backups.has_gap(&other));
         assert!(!backups.has_gap(&BackupRecord { tested: tested(3), ..lost }));
     }
 
-    fn schedule(every_ms: u64, at_ms: Option<u64>) -> BackupSchedule {
+    #[test]
+    fn a_loss_makes_only_the_backup_of_its_archived_databases_due() {
+        let [cache, unarchived, orders] = [1, 2, 3].map(DatabaseId);
+        let mut before = Backups {
+            schedule: Some(BackupSchedule { marker: Some(1), ..schedule(DAY_MS, None) }),
+            next_ms: DAY_MS,
+            archive_generation: 1,
+            ..Backups::default()
+        };
+        for id in [cache, unarchived, orders] {
+            let record = BackupRecord {
+                tested: Some(TestedBackup {
+                    name: String::new(),
+                    taken_ms: 1,
+                    test_ms: 1,
+                    archive_error: None,
+                }),
+                is_archived: id != unarchived,
+                restorable: Some(RestorableRange { from_ms: 1, until_ms: 1, is_growing: true }),
+                ..BackupRecord::default()
+            };
+            before.databases.insert(id, record);
+        }
+        let due = |lost, format, begun_ms| {
+            let mut backups = before.clone();
+            backups.note_loss([lost].into_iter(), 2, format);
+            let running = Some(BackupJob { number: 1, node: NodeId(1), generation: 1, begun_ms });
+            backups.needs_base.then(|| Backups { running, ..backups.clone() }.only_due())
+        };
+        assert_eq!(due(unarchived, Format::NEWEST, 3), None);
+        assert_eq!(due(cache, Format::NEWEST, 3), Some(Some([cache].into())));
+        assert_eq!(due(cache, Format::NEWEST, DAY_MS), Some(None), "the schedule's job is due");
+        assert_eq!(due(unarchived, Format::from(7), 3), Some(None));
+    }
+
+    pub(super) fn schedule(every_ms: u64, at_ms: Option<u64>) -> BackupSchedule {
         BackupSchedule {
             destination: "/b".to_owned(),
             every_ms,
             at_ms,
             keep: Retention([0, 7, 0, 0]),
             key: None,
+            declines_key: false,
             archive_ms: None,
             marker: None,
         }

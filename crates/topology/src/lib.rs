@@ -50,7 +50,8 @@ pub use authors::{Author, AuthorError, Dependent};
 pub use auto_spread::{AutoSpread, ClientLatency, DatabaseScaling, Probation, SlotTarget};
 pub use backups::{
     BackupChange, BackupChangeError, BackupJob, BackupOutcome, BackupRecord, BackupResult, BackupSchedule,
-    Backups, Creation, DestinationCheck, DestinationSurvey, RestorableRange, Retention, TestedBackup,
+    Backups, Creation, DestinationCheck, DestinationSurvey, FormerDestination, RestorableRange, Retention,
+    TestedBackup,
 };
 pub use billing::{Consumption, GB, InvalidMoney, Money, Prices, is_label};
 pub use copy_on_write::CopyOnWrite;

@@ -185,6 +185,12 @@ impl DatabaseChange {
             DatabaseChange::ClusterName(_) | DatabaseChange::Mute(_) => Feature::Journal,
             DatabaseChange::Scaling(_) => Feature::Scaling,
             DatabaseChange::Backups(BackupChange::End(_) | BackupChange::Gap) => Feature::Archive,
+            DatabaseChange::Backups(BackupChange::HandOver(_) | BackupChange::Release(_)) => {
+                Feature::ArchiveHandovers
+            }
+            DatabaseChange::Backups(BackupChange::Schedule(Some(schedule))) if schedule.declines_key => {
+                Feature::DeclinedEncryption
+            }
             DatabaseChange::Backups(_) => Feature::DestinationMarkers,
             DatabaseChange::AcceptLoss { .. }
             | DatabaseChange::SetFence { .. }

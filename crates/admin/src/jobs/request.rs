@@ -21,7 +21,7 @@ pub struct NewBackup {
     /// The names of the databases. The default is all.
     #[serde(deserialize_with = "json_body::or_default")]
     databases: Vec<String>,
-    /// Encrypts the backup with the nodes' `backup_key_file`. The default is the schedule's choice.
+    /// Encrypts the backup with the nodes' `backup_key_file`. The default is true if they have one.
     encrypt: Option<bool>,
     /// The limit in bytes per second.
     rate: Option<u64>,
@@ -92,17 +92,16 @@ pub(crate) fn without_credentials(destination: String) -> Result<String, AdminEr
 }
 
 impl NewBackup {
-    /// Reads a body. The map's schedule gives the defaults.
+    /// Reads a body. The map's schedule gives the default destination, and `has_key` says whether the nodes have a backup key.
     ///
     /// # Errors
     /// [`AdminError::Invalid`] for a wrong field; [`AdminError::NotFound`] for a database that the map lacks.
-    pub fn parse(body: &[u8], map: &ClusterMap) -> Result<JobRequest, AdminError> {
+    pub fn parse(body: &[u8], map: &ClusterMap, has_key: bool) -> Result<JobRequest, AdminError> {
         let NewBackup { destination: named, databases, encrypt, rate } = json_body::parse(body)?;
-        let is_encrypted = map.backups.schedule.as_ref().is_some_and(|schedule| schedule.key.is_some());
         if let Some(unknown) = databases.iter().find(|name| map.database_named(name).is_none()) {
             return Err(AdminError::no_database(unknown));
         }
-        let work = JobWork::Backup { databases, encrypt: encrypt.unwrap_or(is_encrypted) };
+        let work = JobWork::Backup { databases, encrypt: encrypt.unwrap_or(has_key) };
         Ok(JobRequest { destination: destination(named, map)?, rate: rate.unwrap_or(0), work })
     }
 

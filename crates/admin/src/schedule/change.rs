@@ -29,14 +29,12 @@ pub struct ScheduleChange {
     pub keep: Option<Retention>,
     /// The archive's window.
     pub archive_ms: Option<Option<u64>>,
-    /// Whether backups are encrypted.
+    /// Whether backups are encrypted. Until one change has set it, they are if the nodes have a backup key.
     pub encrypt: Option<bool>,
-    /// A first schedule has no archive unless `archive_ms` gives it one.
-    pub archives_on_request: bool,
 }
 
 impl ScheduleChange {
-    /// The new schedule without its key and marker, and whether it encrypts.
+    /// The new schedule without its key and marker, and whether it must encrypt.
     ///
     /// # Errors
     /// [`AdminError::Invalid`] if it has no destination, or a value is out of range.
@@ -47,7 +45,8 @@ impl ScheduleChange {
             at_ms: None,
             keep: Retention([0, 7, 4, 12]),
             key: None,
-            archive_ms: (!self.archives_on_request).then_some(7 * DAY_MS),
+            declines_key: false,
+            archive_ms: Some(7 * DAY_MS),
             marker: None,
         };
         let before = current.unwrap_or(&first);
@@ -60,6 +59,7 @@ impl ScheduleChange {
             at_ms: self.at_ms.unwrap_or(before.at_ms),
             keep: self.keep.unwrap_or(before.keep),
             key: None,
+            declines_key: self.encrypt.map_or(before.declines_key, |encrypt| !encrypt),
             archive_ms: self.archive_ms.unwrap_or(before.archive_ms),
             marker: None,
         };
@@ -85,7 +85,7 @@ pub struct SchedulePatch {
     keep: Option<String>,
     /// How far back a database can be restored to any time; 0 ends the archive.
     archive_seconds: Option<u64>,
-    /// Encrypts with the nodes' `backup_key_file`.
+    /// Encrypts with the nodes' `backup_key_file`. Until it is set, backups are encrypted if they have one.
     encrypt: Option<bool>,
     /// Changes nothing, and only returns the result.
     pub dry_run: Option<bool>,
@@ -112,7 +112,6 @@ impl SchedulePatch {
                 .archive_seconds
                 .map(|seconds| (seconds > 0).then(|| seconds.saturating_mul(1000))),
             encrypt: self.encrypt,
-            archives_on_request: false,
         })
     }
 }
@@ -154,12 +153,6 @@ pub fn losses(before: Option<&BackupSchedule>, after: &BackupSchedule, encrypts:
     if after.keep.finest_span_ms() < before.keep.finest_span_ms() {
         let [old, new] = [before.keep, after.keep].map(|keep| in_words(keep.finest_span_ms()));
         losses.push(format!("the last backup of a dropped database is deleted after {new} instead of {old}"));
-    }
-    if before.destination != after.destination && before.archive_ms.is_some() {
-        let old = &before.destination;
-        losses.push(format!(
-            "the archive in {old} ends, and the changes that are not uploaded yet are discarded"
-        ));
     }
     if before.key.is_some() && !encrypts {
         losses.push("new backups are no longer encrypted".to_owned());

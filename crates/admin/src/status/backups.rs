@@ -28,6 +28,8 @@ pub struct BackupStatus {
     pub error: Option<String>,
     /// Why the destination is not the one that the backups went to, or cannot be reached.
     pub destination_error: Option<String>,
+    /// The earlier destinations that still get the archive, until the new one has a backup.
+    pub former_destinations: Vec<String>,
     /// Why uploads to the archive fail, for one of the shards whose uploads do.
     pub archive_error: Option<String>,
     /// The archive has a gap, and some database has no good backup since.
@@ -187,6 +189,7 @@ impl BackupStatus {
                 .then(|| map.backups.due_ms().saturating_sub(now_ms)),
             error: backups.error.clone(),
             destination_error: backups.destination_error.clone(),
+            former_destinations: backups.former.iter().map(|one| one.schedule.destination.clone()).collect(),
             archive_error: archives.iter().find_map(|archive| archive.error.clone()),
             archive_gap: backups.databases.iter().any(|(_, record)| backups.has_gap(record)),
             databases: databases.collect(),
@@ -379,6 +382,7 @@ mod tests {
                 at_ms: None,
                 keep: "1d".parse().unwrap(),
                 key: None,
+                declines_key: false,
                 archive_ms: Some(HOUR_MS),
                 marker: None,
             });

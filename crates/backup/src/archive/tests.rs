@@ -42,6 +42,7 @@ fn target(key: Option<String>) -> ArchiveTarget {
         at_ms: None,
         keep,
         key,
+        declines_key: false,
         archive_ms: Some(1000),
         marker: None,
     });

@@ -1,4 +1,4 @@
-//! Uploads a node's segments to the destination of the backup schedule.
+//! Uploads a node's segments to the destination of the backup schedule, and during a handover also to the former ones.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,7 +9,9 @@ use std::{
 use futures_util::{StreamExt, TryStreamExt, stream};
 use meridian_engine::{ArchiveSink, ArchiveTarget, ChangeRun, SinkFuture};
 use meridian_rt::blocking::offload;
-use meridian_topology::{BackupSchedule, ClusterMap, CopyOnWrite, Database, DatabaseId, Dependent, ShardId};
+use meridian_topology::{
+    BackupSchedule, ClusterMap, CopyOnWrite, Creation, Database, DatabaseId, Dependent, ShardId,
+};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
@@ -37,6 +39,13 @@ type Descriptions = BTreeMap<DatabaseId, CopyOnWrite<Database>>;
 #[debug("ArchiveWriter(..)")]
 pub struct ArchiveWriter {
     open: Arc<OpenStore>,
+    /// By their names.
+    destinations: Mutex<BTreeMap<String, Arc<Destination>>>,
+}
+
+/// The writer's notes on one destination.
+#[derive(Default)]
+struct Destination {
     session: Mutex<Option<Arc<Session>>>,
     /// For each shard, the end of the last segment that this node has uploaded, and the databases as of then.
     described: Mutex<BTreeMap<ShardId, (ArchiveObject, Descriptions)>>,
@@ -56,14 +65,23 @@ impl ArchiveWriter {
     pub fn new(
         open: impl Fn(&BackupSchedule) -> Result<BackupStore, BackupError> + Send + Sync + 'static,
     ) -> ArchiveWriter {
-        ArchiveWriter { open: Arc::new(open), session: Mutex::default(), described: Mutex::default() }
+        ArchiveWriter { open: Arc::new(open), destinations: Mutex::default() }
     }
 
-    async fn session(&self, map: &ClusterMap) -> Result<Arc<Session>, BackupError> {
-        let unscheduled = || BackupError::Invalid("no backups are scheduled".to_owned());
-        let schedule = map.backups.schedule.clone().ok_or_else(unscheduled)?;
-        let job = map.backups.last_job;
-        let known = self.session.lock().clone();
+    /// The notes on the destination of `schedule`. Forgets those that the map no longer has.
+    fn destination(&self, map: &ClusterMap, schedule: &BackupSchedule) -> Arc<Destination> {
+        let mut destinations = self.destinations.lock();
+        destinations.retain(|name, _| schedules(map).any(|one| one.destination == *name));
+        Arc::clone(destinations.entry(schedule.destination.clone()).or_default())
+    }
+
+    async fn session(
+        &self,
+        destination: &Destination,
+        schedule: BackupSchedule,
+        job: u64,
+    ) -> Result<Arc<Session>, BackupError> {
+        let known = destination.session.lock().clone();
         if let Some(known) = known.filter(|known| known.schedule == schedule && known.job == job) {
             return Ok(known);
         }
@@ -79,22 +97,51 @@ impl ArchiveWriter {
             Ok(Arc::new(Session { schedule, job, store, keys: Mutex::default() }))
         });
         let session = opened.await?;
-        *self.session.lock() = Some(Arc::clone(&session));
+        *destination.session.lock() = Some(Arc::clone(&session));
         Ok(session)
     }
 
-    /// Runs requests in the session, and ends it if they fail. Each must be [timed](Session::timed).
+    /// Runs requests in the session of a schedule's destination, and ends it if they fail. Each must be [timed](Session::timed).
+    async fn request_at<T, F: Future<Output = Result<T, BackupError>>>(
+        &self,
+        map: &ClusterMap,
+        schedule: &BackupSchedule,
+        send: impl FnOnce(Arc<Session>) -> F,
+    ) -> Result<T, String> {
+        let destination = self.destination(map, schedule);
+        let session = self.session(&destination, schedule.clone(), map.backups.last_job).await;
+        let session = session.map_err(|error| error.to_string())?;
+        send(session).await.map_err(|error| {
+            *destination.session.lock() = None;
+            error.to_string()
+        })
+    }
+
+    /// Runs requests at the current destination.
     fn request<'a, T: Send, F: Future<Output = Result<T, BackupError>> + Send>(
         &'a self,
         map: &'a ClusterMap,
         send: impl FnOnce(Arc<Session>) -> F + Send + 'a,
     ) -> SinkFuture<'a, T> {
         Box::pin(async move {
-            let session = self.session(map).await.map_err(|error| error.to_string())?;
-            send(session).await.map_err(|error| {
-                *self.session.lock() = None;
-                error.to_string()
-            })
+            let schedule = map.backups.schedule.as_ref().ok_or("no backups are scheduled")?;
+            self.request_at(map, schedule, send).await
+        })
+    }
+
+    /// Writes an object to every destination. The current one is the last, so that whatever it lists is in all.
+    fn write_everywhere<'a, T: Send, F: Future<Output = Result<T, BackupError>> + Send>(
+        &'a self,
+        map: &'a ClusterMap,
+        send: impl FnOnce(Arc<Session>) -> F + Clone + Send + 'a,
+    ) -> SinkFuture<'a, T> {
+        Box::pin(async move {
+            for former in &map.backups.former {
+                let send = send.clone();
+                let written = self.request_at(map, &former.schedule, send).await;
+                written.map_err(|error| format!("the previous destination: {error}"))?;
+            }
+            self.request(map, send).await
         })
     }
 
@@ -112,12 +159,14 @@ impl ArchiveWriter {
         let cluster = map.cluster.to_string();
         let failed =
             |cause| BackupError::Segment { path: format!("{ARCHIVE_FOLDER}/{cluster}/{}", shard.0), cause };
+        let destination = self.destination(map, &session.schedule);
         // Another node may have uploaded other descriptions in between.
-        let before = self.described.lock().remove(&shard);
+        let before = destination.described.lock().remove(&shard);
         let before = before.filter(|(name, _)| name.timeline == timeline && name.last + 1 == first);
         let before = before.map(|(_, before)| before).unwrap_or_default();
         let owned = cluster.clone();
         let owned_map = Arc::clone(map);
+        let schedule = session.schedule.clone();
         let drafted = offload(move || {
             let here = descriptions(&owned_map, shard);
             SegmentDraft::new(owned, (shard, timeline), run, clock_ahead_ms).map(|mut draft| {
@@ -125,8 +174,7 @@ impl ArchiveWriter {
                 {
                     let part = draft.parts.entry(*id).or_default();
                     part.description = Some(DescribedDatabase::of(database));
-                    part.creation =
-                        owned_map.backups.databases.get(id).and_then(|record| record.creation.clone());
+                    part.creation = creation_at(&owned_map, &schedule, *id).cloned();
                 }
                 (draft, here)
             })
@@ -143,9 +191,21 @@ impl ArchiveWriter {
         let has_gap = draft.has_gap();
         let (name, contents) = offload(move || draft.finish()).await.map_err(failed)?;
         session.timed(session.store.put_archive(&cluster, name, contents)).await?;
-        self.described.lock().insert(shard, (name, here));
+        destination.described.lock().insert(shard, (name, here));
         Ok(has_gap)
     }
+}
+
+/// The schedules of all destinations that get the archive.
+fn schedules(map: &ClusterMap) -> impl Iterator<Item = &BackupSchedule> {
+    map.backups.former.iter().map(|former| &former.schedule).chain(&map.backups.schedule)
+}
+
+/// The creation of a database, if that is its base in the destination of `schedule`.
+fn creation_at<'m>(map: &'m ClusterMap, schedule: &BackupSchedule, id: DatabaseId) -> Option<&'m Creation> {
+    let former = map.backups.former.iter().find(|former| former.schedule == *schedule);
+    let before_handover = former.and_then(|former| former.creations.get(&id));
+    before_handover.or_else(|| map.backups.databases.get(&id)?.creation.as_ref())
 }
 
 /// The databases of a shard, archived or not. Those without dependent tokens are shared with the map, so that comparing an unchanged one
@@ -216,7 +276,7 @@ impl ArchiveSink for ArchiveWriter {
         run: ChangeRun,
         clock_ahead_ms: u64,
     ) -> SinkFuture<'a, bool> {
-        self.request(&target.map, move |session| self.write(session, target, run, clock_ahead_ms))
+        self.write_everywhere(&target.map, move |session| self.write(session, target, run, clock_ahead_ms))
     }
 
     fn record_gap<'a>(
@@ -229,7 +289,7 @@ impl ArchiveSink for ArchiveWriter {
         let ArchiveTarget { shard, timeline, .. } = *target;
         let name =
             ArchiveObject { shard, timeline, first, last, resolved_ms: time_ms, overlap_ms: 0, is_gap: true };
-        self.request(&target.map, move |session| async move {
+        self.write_everywhere(&target.map, move |session| async move {
             session.timed(session.store.put_archive(&target.map.cluster.to_string(), name, Vec::new())).await
         })
     }

@@ -95,6 +95,7 @@ impl World {
             at_ms: None,
             keep: Retention([0, 2, 0, 0]),
             key,
+            declines_key: false,
             archive_ms: None,
             marker: None,
         };

@@ -55,6 +55,9 @@ pub struct Surveyor {
     catalog: Option<(u64, Catalog)>,
     /// The job that the last survey has followed, and when the next is due.
     last: Option<(u64, Instant)>,
+    /// The latest report of lost writes before the last survey. They may have broken the archive of a database that had
+    /// just left the shard.
+    loss_ms: u64,
     /// Paths below the destination.
     witnesses: Vec<String>,
     unreadable: Vec<String>,
@@ -78,6 +81,10 @@ impl Surveyor {
         map: &ClusterMap,
     ) -> Result<Option<DestinationSurvey>, BackupError> {
         let backups = &map.backups;
+        let loss_ms = map.shards.values().map(|shard| shard.durability.reported_ms).max().unwrap_or(0);
+        if std::mem::replace(&mut self.loss_ms, loss_ms) != loss_ms {
+            self.last = None;
+        }
         if !backups.is_between_jobs()
             || backups.destination_error.is_some()
             || !self.is_due(store, backups).await?
@@ -107,7 +114,8 @@ impl Surveyor {
             lost: inventory.losses(),
             ..DestinationSurvey::default()
         };
-        for (id, record) in backups.databases.iter() {
+        // A job is due for those that have lost writes. To report their gap would make it copy all databases.
+        for (id, record) in backups.databases.iter().filter(|(_, record)| !record.has_lost_writes()) {
             let range = ranges.get(id).copied();
             survey.ranges.extend((!is_alike(range, record.restorable)).then_some((*id, range)));
         }

@@ -43,6 +43,22 @@ fn two_histories_have_other_branches_from_the_first_index_at_which_they_differ()
 }
 
 #[test]
+fn only_a_handover_keeps_the_timeline_and_the_changes_that_are_not_uploaded() {
+    let before = recording(Format::NEWEST, 1).archive().clone();
+    let scope = ArchiveScope { generation: 5, ..ArchiveScope::default() };
+    for (change, keeps) in [
+        (ArchiveOrder::HandOver { epoch: 5, scope: scope.clone() }, true),
+        (ArchiveOrder::Configure { epoch: 5, scope: scope.clone() }, false),
+    ] {
+        let mut engine = recording(Format::NEWEST, 1);
+        apply(&mut engine, Format::NEWEST, 2, 2, Some(order(&change)));
+        let after = engine.archive();
+        assert_eq!(after.scope, scope);
+        assert_eq!([after.timeline == before.timeline, after.archived == before.archived], [keeps; 2]);
+    }
+}
+
+#[test]
 fn timelines_are_random_and_entries_have_branches_only_from_format_6_on() {
     let older = Feature::Archive.format();
     let timelines = |format| [1, 2].map(|seed| recording(format, seed).archive().timeline);

@@ -18,7 +18,8 @@ use super::operations::ManageRequest;
 pub(super) struct JobList(Vec<JobDescription>);
 
 pub(super) async fn back_up(request: &ManageRequest) -> Result<JobDescription, AdminError> {
-    let work = NewBackup::parse(&request.body, &request.process.map())?;
+    let map = request.process.map();
+    let work = NewBackup::parse(&request.body, &map, request.process.admin().has_backup_key(&map).await?)?;
     let job = request.process.admin().request_job(work).await?;
     Ok(JobDescription::of(&job, &request.process.map()))
 }

@@ -26,10 +26,10 @@ pub(super) struct BackupCreateArguments {
     /// Limit the transfer rate to this size per second, such as 50MB
     #[arg(long, value_name = "SIZE")]
     rate: Option<ByteSize>,
-    /// Encrypt the backup with the first key of --backup-key-file [default: only in the destination of a schedule that encrypts]
+    /// Fail without --backup-key-file. A backup is encrypted whenever this command or the nodes have a backup key
     #[arg(long)]
     encrypt: bool,
-    /// Do not encrypt the backup, even in the destination of a schedule that does
+    /// Do not encrypt the backup
     #[arg(long, conflicts_with = "encrypt")]
     no_encrypt: bool,
     #[command(flatten)]
@@ -52,6 +52,7 @@ pub(super) async fn run(
     if arguments.encrypt && keys.is_none() {
         return Err(Failure::usage("--encrypt needs --backup-key-file"));
     }
+    let has_key = keys.is_some();
     let variables = secrets::variables(destination, &arguments.target)?;
     let store = BackupStore::open_or_create(
         destination,
@@ -60,7 +61,7 @@ pub(super) async fn run(
         reporter,
     )?
     .with_keys(keys);
-    let (connection, databases) = interruptible(
+    let (connection, databases, encrypt) = interruptible(
         stop,
         Box::pin(async {
             let connection = ClusterConnection::open(&arguments.target, AdminRole::Backup).await?;
@@ -69,15 +70,19 @@ pub(super) async fn run(
                 select_databases(databases, &arguments.databases, |listed| &listed.database.name)?;
             let names: Vec<&str> = databases.iter().map(|listed| listed.database.name.as_str()).collect();
             Box::pin(connection.wait_serving(&names, false)).await?;
-            Ok((connection, databases))
+            let BackupCluster { admin, router } = &connection.cluster;
+            let encrypt = match arguments.no_encrypt {
+                true => Some(false),
+                false => (has_key || admin.has_backup_key(&router.map()).await?).then_some(true),
+            };
+            Ok((connection, databases, encrypt))
         }),
     )
     .await?;
     let router = &connection.cluster.router;
     let throttle = throttle(arguments.rate);
-    let encrypt = (arguments.encrypt || arguments.no_encrypt).then_some(arguments.encrypt);
     let backup = match meridian_backup::create(&store, router, &databases, encrypt, throttle, stop).await {
-        Err(error @ BackupError::LacksKey(_)) if encrypt.is_none() => {
+        Err(error @ BackupError::LacksKey(_)) if !arguments.encrypt => {
             output::note(&format!("{error}, so a node makes the backup"));
             let advice = "give --backup-key-file, or --no-encrypt for a backup in plain text";
             let name = Box::pin(by_job(arguments, &connection, stop))
@@ -87,10 +92,6 @@ pub(super) async fn run(
         }
         created => created?,
     };
-    let is_plain = backup.manifest.databases.iter().all(|saved| saved.encryption.is_none());
-    if is_plain && encrypt.is_none() && arguments.key.backup_key_file.is_some() {
-        output::note("warning: without --encrypt, the backup is not encrypted");
-    }
     progress.clear();
     let name = &backup.name;
     let manifest = &backup.manifest;

@@ -154,5 +154,12 @@ fn text(status: &BackupStatus) -> String {
         Some(format!("\n{}: {}\n", database.name, printable(database.error.as_ref()?.as_bytes())))
     });
     let schedule = printable(describe(schedule).as_bytes());
-    format!("{schedule}\n{job}\n\n{}{}", output::columns(table), errors.collect::<String>())
+    let former = status.former_destinations.iter().map(|name| {
+        format!(
+            "{} also gets the archive, until it has all changes up to the first backup\n",
+            printable(name.as_bytes())
+        )
+    });
+    let former: String = former.collect();
+    format!("{schedule}\n{former}{job}\n\n{}{}", output::columns(table), errors.collect::<String>())
 }

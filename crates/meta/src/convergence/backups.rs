@@ -20,6 +20,8 @@ const EVERY_MS: u64 = 3_600_000;
 pub(super) enum BackupEvent {
     /// Sets the schedule with this destination, of which some are invalid, or removes it.
     Schedule(Option<&'static str>),
+    /// Ends the archive in this former destination.
+    Release(&'static str),
     /// Sets the meta leader's clock, and lets it take its step.
     Tick(u64),
     /// The node of the job that is this much older than the newest reports, with results drawn from a number.
@@ -38,6 +40,7 @@ pub(super) fn event() -> impl Strategy<Value = BackupEvent> {
     let destinations = vec![Some("/a"), Some("/a"), Some("s3://b"), Some("relative"), None];
     prop_oneof![
         1 => prop::sample::select(destinations).prop_map(BackupEvent::Schedule),
+        1 => prop::sample::select(vec!["/a", "s3://b"]).prop_map(BackupEvent::Release),
         1 => Just(BackupEvent::Gap),
         1 => Just(BackupEvent::Repair),
         1 => (prop::sample::select(vec!["/a", "s3://b"]), prop::option::of(0_u64..2), any::<bool>())
@@ -103,11 +106,19 @@ impl ClusterModel {
                     at_ms: self.time_ms.is_multiple_of(2).then_some(5),
                     keep: Retention([0, 7, 4, 0]),
                     key: self.time_ms.is_multiple_of(3).then(|| "key".to_owned()),
+                    declines_key: self.time_ms % 3 == 1,
                     archive_ms: (!self.time_ms.is_multiple_of(5)).then_some(EVERY_MS),
                     marker: (!self.time_ms.is_multiple_of(7)).then_some(self.time_ms % 2),
                 });
                 let is_valid = destination != Some("relative");
-                assert_eq!(self.change_backups(BackupChange::Schedule(schedule)), is_valid);
+                let change = match schedule {
+                    Some(schedule) if !self.time_ms.is_multiple_of(11) => BackupChange::HandOver(schedule),
+                    schedule => BackupChange::Schedule(schedule),
+                };
+                assert_eq!(self.change_backups(change), is_valid);
+            }
+            BackupEvent::Release(name) => {
+                assert!(self.change_backups(BackupChange::Release(name.to_owned())))
             }
             BackupEvent::Gap => {
                 let was_due = self.map().backups.needs_base;
@@ -145,7 +156,6 @@ impl ClusterModel {
                     }
                 });
                 let error = (results == 0).then(|| "job".to_owned());
-                // As in the logs of release 0.6.
                 let is_extra = self.time_ms.is_multiple_of(4);
                 let outcome = BackupOutcome { job, databases: databases.collect(), ranges, error, is_extra };
                 assert!(self.change_backups(BackupChange::End(outcome)));
@@ -169,6 +179,11 @@ impl ClusterModel {
         );
         let has_archive = map.backups.schedule.as_ref().is_some_and(|schedule| schedule.archive_ms.is_some());
         assert_eq!((1..=map.epoch.0).contains(&map.backups.archive_generation), has_archive);
+        let current = map.backups.schedule.as_ref().map(|schedule| &schedule.destination);
+        for former in &map.backups.former {
+            assert!((1..=map.backups.archive_generation).contains(&former.generation), "{:?}", map.backups);
+            assert_ne!(Some(&former.schedule.destination), current);
+        }
         assert_eq!(MetaState::decode(&self.state.encode()).unwrap(), self.state);
         if map.backups.schedule.is_none() || self.present().nodes.is_empty() {
             return;

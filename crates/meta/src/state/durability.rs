@@ -16,7 +16,7 @@ pub(super) fn record(known: &mut ShardDurability, group: &meta::GroupRecord) {
 impl MetaState {
     /// Dates the changes of durability and the losses since the map `before`.
     pub(super) fn follow_durability(&mut self, before: &ClusterMap, time_ms: u64) {
-        let ClusterMap { shards, databases, epoch, backups, .. } = &mut self.map;
+        let ClusterMap { shards, databases, epoch, backups, format, .. } = &mut self.map;
         for (shard, info) in shards {
             let earlier =
                 before.shards.get(shard).map(|info| (info.placement.durability, info.durability.loss));
@@ -26,7 +26,7 @@ impl MetaState {
             }
             if info.durability.loss != loss {
                 info.durability.reported_ms = time_ms;
-                backups.note_loss(before.databases.using(*shard).map(|(id, _)| id), time_ms);
+                backups.note_loss(before.databases.using(*shard).map(|(id, _)| id), time_ms, *format);
                 // The position of a feed may name lost entries.
                 for (id, _) in before.databases.using(*shard).filter(|(_, one)| one.recording.is_some()) {
                     databases.update(id, |database| database.recording = None);

@@ -73,7 +73,10 @@ impl Shard {
             return !self.group.leadership().borrow().ready;
         }
         // The shard ignores the order if a dropped database has prepared a write meanwhile.
-        let order = ArchiveOrder::Configure { epoch: map.epoch.0, scope: scope.clone() };
+        let order = match map.backups.continues(state.scope.generation) {
+            true => ArchiveOrder::HandOver { epoch: map.epoch.0, scope: scope.clone() },
+            false => ArchiveOrder::Configure { epoch: map.epoch.0, scope: scope.clone() },
+        };
         self.order_archive(&order).await.is_ok() && self.spool_progress().state.scope == scope
     }
 

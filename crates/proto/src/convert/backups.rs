@@ -2,7 +2,7 @@
 
 use meridian_topology::{
     BackupChange, BackupJob, BackupOutcome, BackupRecord, BackupResult, BackupSchedule, Backups, Creation,
-    DatabaseId, DestinationCheck, DestinationSurvey, RestorableRange, TestedBackup,
+    DatabaseId, DestinationCheck, DestinationSurvey, FormerDestination, RestorableRange, TestedBackup,
 };
 
 use super::{InvalidField, field::Field};
@@ -23,10 +23,18 @@ twins! {
     encodes |_| { database: 0 }
     decodes |_| {}
 }
+entries! { DatabaseCreation { database: DatabaseId, creation: Creation } }
+twins! {
+    checked FormerDestination = meta::FormerDestination { generation, creations, until_ms }
+    encodes |former| { schedule: Some(former.schedule.clone().into()) }
+    decodes |message| {
+        schedule: message.schedule.ok_or(InvalidField::at("FormerDestination.schedule"))?.try_into()?
+    }
+}
 twins! {
     checked Backups = meta::Backups {
         last_job, running, next_ms, failures, error, archive_generation, needs_base, rested_ms, gap_ms, whole_job,
-        destination_error
+        destination_error, former
     }
     encodes |backups| {
         schedule: backups.schedule.clone().map(Into::into),
@@ -40,9 +48,18 @@ twins! {
 
 impl From<BackupSchedule> for meta::BackupSchedule {
     fn from(
-        BackupSchedule { destination, every_ms, at_ms, keep, key, archive_ms, marker }: BackupSchedule,
+        BackupSchedule { destination, every_ms, at_ms, keep, key, declines_key, archive_ms, marker }: BackupSchedule,
     ) -> Self {
-        meta::BackupSchedule { destination, every_ms, at_ms, keep: keep.to_string(), key, archive_ms, marker }
+        meta::BackupSchedule {
+            destination,
+            every_ms,
+            at_ms,
+            keep: keep.to_string(),
+            key,
+            declines_key,
+            archive_ms,
+            marker,
+        }
     }
 }
 
@@ -50,9 +67,19 @@ impl TryFrom<meta::BackupSchedule> for BackupSchedule {
     type Error = InvalidField;
 
     fn try_from(schedule: meta::BackupSchedule) -> Result<Self, InvalidField> {
-        let meta::BackupSchedule { destination, every_ms, at_ms, keep, key, archive_ms, marker } = schedule;
+        let meta::BackupSchedule {
+            destination,
+            every_ms,
+            at_ms,
+            keep,
+            key,
+            declines_key,
+            archive_ms,
+            marker,
+        } = schedule;
         let keep = keep.parse().map_err(|_| InvalidField::at("BackupSchedule.keep"))?;
-        let schedule = BackupSchedule { destination, every_ms, at_ms, keep, key, archive_ms, marker };
+        let schedule =
+            BackupSchedule { destination, every_ms, at_ms, keep, key, declines_key, archive_ms, marker };
         schedule.check().map(|()| schedule).map_err(|_| InvalidField::at("Backups.schedule"))
     }
 }
@@ -74,6 +101,8 @@ impl From<BackupChange> for meta::ChangeBackups {
         let change = match change {
             BackupChange::Schedule(Some(schedule)) => Change::Schedule(schedule.into()),
             BackupChange::Schedule(None) => Change::Unschedule(true),
+            BackupChange::HandOver(schedule) => Change::HandOver(schedule.into()),
+            BackupChange::Release(destination) => Change::Release(destination),
             BackupChange::Gap => Change::Gap(true),
             BackupChange::Repair => Change::Repair(true),
             BackupChange::Check(check) => Change::Check(check.into()),
@@ -108,6 +137,8 @@ impl TryFrom<meta::ChangeBackups> for BackupChange {
         Ok(match command.change.ok_or(InvalidField::at("ChangeBackups.change"))? {
             Change::Schedule(schedule) => BackupChange::Schedule(Some(schedule.try_into()?)),
             Change::Unschedule(_) => BackupChange::Schedule(None),
+            Change::HandOver(schedule) => BackupChange::HandOver(schedule.try_into()?),
+            Change::Release(destination) => BackupChange::Release(destination),
             Change::Gap(_) => BackupChange::Gap,
             Change::Repair(_) => BackupChange::Repair,
             Change::Check(check) => BackupChange::Check(check.into()),

@@ -91,7 +91,7 @@ fn fill(cluster: &Cluster, keys: u64) -> Result<()> {
 /// Sets a schedule, which begins a backup, and waits for the manifest. Asking the cluster would take CPU from it.
 fn back_up(cluster: &Cluster, destination: &Path) -> Result<()> {
     let path = destination.to_str().context("the path is not UTF-8")?;
-    administer(cluster, &["backup", "schedule", path, "--every", "24h", "--keep", "1d"])?;
+    administer(cluster, &["backup", "schedule", path, "--keep", "1d", "--archive", "off"])?;
     until(BACKUP_TIMEOUT, "the manifest", || {
         let mut backups = fs::read_dir(destination).into_iter().flatten().flatten();
         backups.any(|backup| backup.path().join("manifest.json").exists())

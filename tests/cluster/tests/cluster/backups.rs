@@ -3,6 +3,7 @@
 mod archive;
 mod disaster;
 mod faults;
+mod handover;
 pub(crate) mod indexes;
 mod jobs;
 mod memory;

@@ -205,7 +205,7 @@ fn a_survivor_that_has_crashed_too_serves_after_recover() {
 }
 
 #[test]
-fn a_loss_leaves_no_gap_in_the_archive_of_a_database_on_disk() -> Result<()> {
+fn a_loss_causes_neither_a_gap_nor_a_backup_of_a_database_on_disk() -> Result<()> {
     let folder = tempfile::tempdir()?;
     Setup::new(1).shards(1).run(|cluster| {
         lower(cluster)?;
@@ -226,7 +226,7 @@ fn a_loss_leaves_no_gap_in_the_archive_of_a_database_on_disk() -> Result<()> {
             status(cluster, "default")
                 .is_some_and(|cache| cache["backup"] != first && cache["archive_gap"] != true)
         })?;
-        ensure!(!had_gap);
+        ensure!(!had_gap && status(cluster, "ledger").is_some_and(|ledger| ledger["backup"] == first));
         Ok(())
     });
     Ok(())

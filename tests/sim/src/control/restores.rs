@@ -65,6 +65,8 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(90);
 /// How long a cluster without faults may take to form, to make a backup, or to archive an idle shard.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(120);
 const DESTINATION: &str = "s3://bucket";
+/// The first destination of a run that hands its archive over. It has no faults.
+const EARLIER_DESTINATION: &str = "s3://earlier";
 const HOUR_MS: u64 = 3_600_000;
 
 /// The last part of a run.
@@ -89,6 +91,8 @@ pub(super) struct Plan {
     drops: bool,
     /// The databases are created after the first backup, so their archives start from their creations.
     creates_late: bool,
+    /// The destination changes amid the faults.
+    hands_over: bool,
     ending: Ending,
     backup_every_ms: u64,
     archive_interval: Duration,
@@ -111,6 +115,7 @@ impl Plan {
             skew_ms: if seed % 7 == 3 { 1500 } else { 0 },
             drops: seed % 3 == 2,
             creates_late: seed % 4 >= 2,
+            hands_over: seed % 5 == 1 && seed < combined::FIRST_SEED.min(power::FIRST_SEED),
             ending: [Ending::Rollback, Ending::Jobs, Ending::Destination][(seed % 3) as usize],
             backup_every_ms: *draw.pick(&[7000, 15_000, HOUR_MS]),
             archive_interval: *draw.pick(&[ARCHIVE_INTERVAL, Duration::from_secs(2)]),
@@ -139,6 +144,7 @@ pub(super) fn scenario(seed: u64) -> Scenario {
 pub(super) struct Shared {
     plan: Plan,
     bucket: Bucket,
+    earlier_bucket: Bucket,
     /// Orders for the meta leader: slots of [`MOVED`] go to a shard, or else its move is cancelled.
     moves: broadcast::Sender<Option<(ShardId, Vec<SlotRange>)>>,
     combined: Option<combined::Clients>,
@@ -149,13 +155,26 @@ impl Shared {
         let combined = (combined::FIRST_SEED..power::FIRST_SEED)
             .contains(&seed)
             .then(|| combined::Clients::new(seed, Arc::clone(&trace)));
-        Shared { plan, bucket: Bucket::new(seed, trace), moves: broadcast::Sender::new(1), combined }
+        let earlier_bucket = Bucket::new(seed, Arc::clone(&trace));
+        earlier_bucket.set_health(Health::Sound);
+        Shared {
+            plan,
+            bucket: Bucket::new(seed, trace),
+            earlier_bucket,
+            moves: broadcast::Sender::new(1),
+            combined,
+        }
     }
 
     fn store(&self) -> BackupStore {
-        let objects = Arc::new(self.bucket.clone());
+        self.store_at(DESTINATION)
+    }
+
+    fn store_at(&self, destination: &str) -> BackupStore {
+        let objects =
+            Arc::new(if destination == DESTINATION { &self.bucket } else { &self.earlier_bucket }.clone());
         let reporter = BackupReporter::new(|_| ());
-        let store = BackupStore::in_bucket(DESTINATION, objects, Default::default(), reporter);
+        let store = BackupStore::in_bucket(destination, objects, Default::default(), reporter);
         store.with_keys(self.plan.encrypts.then(master_keys))
     }
 
@@ -275,12 +294,25 @@ impl Run {
                 self.begin_backups().await?;
             }
             self.until_bases(&databases).await?;
-            faults::storm(self).await;
+            tokio::join!(faults::storm(self), self.hand_over());
             self.is_ending.store(true, Ordering::Relaxed);
             Ok(())
         };
         tokio::try_join!(clients, migration, storm)?;
+        self.until("the end of the handover", |map| map.backups.former.is_empty()).await?;
         verify::every_second(self, &databases).await
+    }
+
+    /// Changes the destination at some time of the storm, if the plan says so.
+    async fn hand_over(&self) {
+        if self.shared.plan.hands_over {
+            faults::pause(&mut Draw::new(self.world.scenario.seed, 71), 1000, 15_000).await;
+            let change =
+                BackupChange::HandOver(self.schedule_of(DESTINATION, self.shared.plan.backup_every_ms));
+            while self.change(DatabaseChange::Backups(change.clone())).await.is_err() {
+                sleep(POLL_INTERVAL).await;
+            }
+        }
     }
 
     async fn end(&self) -> Result<(), Violation> {
@@ -315,7 +347,10 @@ impl Run {
     async fn begin_backups(&self) -> Result<(), Violation> {
         // Failures begin with the storm: the backoff of failed jobs could exceed the wait for the first backups.
         self.shared.bucket.set_health(Health::Flaky(0));
-        self.schedule(self.shared.plan.backup_every_ms).await
+        let plan = &self.shared.plan;
+        let destination = if plan.hands_over { EARLIER_DESTINATION } else { DESTINATION };
+        let schedule = self.schedule_of(destination, plan.backup_every_ms);
+        self.change(DatabaseChange::Backups(BackupChange::Schedule(Some(schedule)))).await
     }
 
     async fn until_bases(&self, databases: &BTreeMap<&str, DatabaseId>) -> Result<(), Violation> {
@@ -324,17 +359,22 @@ impl Run {
     }
 
     async fn schedule(&self, every_ms: u64) -> Result<(), Violation> {
+        let schedule = self.schedule_of(DESTINATION, every_ms);
+        self.change(DatabaseChange::Backups(BackupChange::Schedule(Some(schedule)))).await
+    }
+
+    fn schedule_of(&self, destination: &str, every_ms: u64) -> BackupSchedule {
         let plan = &self.shared.plan;
-        let schedule = BackupSchedule {
-            destination: DESTINATION.to_owned(),
+        BackupSchedule {
+            destination: destination.to_owned(),
             every_ms,
             at_ms: None,
             keep: Retention([1, 0, 0, 0]),
             key: plan.encrypts.then(|| master_keys().current().to_string()),
+            declines_key: false,
             archive_ms: Some(HOUR_MS),
             marker: None,
-        };
-        self.change(DatabaseChange::Backups(BackupChange::Schedule(Some(schedule)))).await
+        }
     }
 
     async fn change(&self, change: DatabaseChange) -> Result<(), Violation> {

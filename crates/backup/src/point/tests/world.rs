@@ -146,6 +146,7 @@ impl World {
             at_ms: None,
             keep,
             key,
+            declines_key: false,
             archive_ms: Some(window_ms),
             marker: None,
         };

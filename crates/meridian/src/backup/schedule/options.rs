@@ -22,13 +22,13 @@ pub(super) struct ScheduleOptions {
     #[arg(long, value_name = "COUNTS")]
     keep: Option<Retention>,
     /// Also archive every change, so that a database can be restored to any time this far back, or `off`. Here `m` means
-    /// minutes, and `mo` months [first schedule: 7d, unless --every and --keep are both given]
+    /// minutes, and `mo` months [first schedule: 7d]
     #[arg(long, value_name = "DURATION", value_parser = window)]
     archive: Option<MillisOrOff>,
-    /// Encrypt the backups and the archive with the key that the setting backup_key_file names on every node
+    /// Encrypt the backups and the archive with the first key in the nodes' backup_key_file [first schedule: once they have one]
     #[arg(long)]
     encrypt: bool,
-    /// End the encryption of new backups and of the archive
+    /// Do not encrypt new backups and the archive
     #[arg(long, conflicts_with = "encrypt")]
     no_encrypt: bool,
 }
@@ -63,7 +63,6 @@ impl ScheduleOptions {
             keep: self.keep,
             archive_ms: self.archive.map(|window| window.0),
             encrypt: (self.encrypt || self.no_encrypt).then_some(self.encrypt),
-            archives_on_request: has_periods,
         }
     }
 }
@@ -91,9 +90,10 @@ mod tests {
     }
 
     #[test]
-    fn a_destination_alone_is_daily_with_an_archive() {
+    fn a_first_schedule_is_daily_and_has_an_archive_unless_that_is_off() {
         assert_eq!(after(None, "/b"), after(None, "/b --every 24h --keep 7d,4w,12m --archive 7d"));
-        assert_eq!(after(None, "/b --every 24h --keep 7d").0.archive_ms, None);
+        assert_eq!(after(None, "/b --every 24h --keep 7d").0.archive_ms, Some(7 * 86_400_000));
+        assert_eq!(after(None, "/b --archive off").0.archive_ms, None);
     }
 
     #[test]
@@ -113,7 +113,6 @@ mod tests {
             ("--archive off", "no longer archived"),
             ("--keep 7d", "7 daily backups instead of 7 daily, 4 weekly and 12 monthly"),
             ("--keep 24h,7d,4w,12m", "after 1 day instead of 7 days"),
-            ("/c", "the archive in /b ends"),
             ("--no-encrypt", "no longer encrypted"),
         ] {
             assert!(change(line).1.contains(loss), "{line}: {}", change(line).1);

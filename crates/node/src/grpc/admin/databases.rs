@@ -54,7 +54,10 @@ fn describe_job(caller: &GrpcCaller, change: &meta::ChangeJob) -> Event {
 
 fn describe_backups(caller: &GrpcCaller, change: &BackupChange) -> Event {
     let (command, names) = match change {
-        BackupChange::Schedule(schedule) => ("backup schedule", vec![schedule.destination.clone()]),
+        BackupChange::Schedule(schedule) | BackupChange::HandOver(schedule) => {
+            ("backup schedule", vec![schedule.destination.clone()])
+        }
+        BackupChange::Release(destination) => ("backup release", vec![destination.clone()]),
         BackupChange::Unschedule(_) => ("backup unschedule", Vec::new()),
         BackupChange::Gap(_) | BackupChange::Repair(_) => ("backup gap", Vec::new()),
         BackupChange::Check(_) | BackupChange::Survey(_) => ("backup check", Vec::new()),

@@ -123,7 +123,7 @@ fn an_unmounted_destination_is_reported_gets_no_write_and_loses_no_change() -> R
     ensure!(backup(&dev, &[&["restore", place], &to_file[..]].concat())?.contains("1 keys"));
 
     fs::remove_dir_all(&vault)?;
-    ensure!(refused(&command(&dev, &["schedule", place])?.output()?, 0)?.contains("begin anew"));
+    ensure!(refused(&command(&dev, &["schedule", place, "--yes"])?.output()?, 0)?.contains("begin anew"));
     status_when(dev.node_address()?, "a new backup", is_all_good)?;
     backup(&dev, &["verify", place])?;
     Ok(())

@@ -90,9 +90,9 @@ fn jobs_back_up_and_restore_and_a_cancelled_one_says_how_to_finish() {
         write(&mut shop, "key", KEYS)?;
         api.call("POST", "/v1/backups", &json!({}), 400)?;
         api.call("POST", "/v1/backups", &json!({ "destination": "relative" }), 400)?;
-        let missing =
-            api.run("/v1/backups", &json!({ "destination": vault.path().join("unmounted") }), "failed")?;
-        ensure!(missing["error"].to_string().contains("No such file") && fs::read_dir(&vault)?.count() == 0);
+        let parent = tempfile::tempdir()?;
+        api.run("/v1/backups", &json!({ "destination": parent.path().join("new/folder") }), "done")?;
+        ensure!(fs::read_dir(parent.path().join("new/folder"))?.count() == 1);
         let made = api.run("/v1/backups", &json!({ "destination": vault.path() }), "done")?;
         ensure!(made["result"]["keys"] == KEYS, "{made}");
 

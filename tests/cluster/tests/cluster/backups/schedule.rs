@@ -2,6 +2,7 @@
 
 use std::{
     fs,
+    path::Path,
     process::{Command, Output},
 };
 
@@ -10,7 +11,9 @@ use meridian_testkit::{Cluster, Dev, HttpClient, Setup, until, within};
 use serde_json::{Value as Json, json};
 
 use super::{
-    backup, command, command_at, done, held, refused,
+    backup, command, command_at, done, held,
+    jobs::Api,
+    refused,
     s3::{BUCKET, S3},
 };
 use crate::{WITHIN, databases::login, metrics::values};
@@ -62,7 +65,7 @@ fn a_schedule_backs_up_every_type_into_a_folder_and_watches_the_objectives() -> 
     client.call(&["XREADGROUP", "GROUP", "group", "reader", "COUNT", "3", "STREAMS", "stream", ">"])?;
 
     fs::write(folder.path().join("file"), "")?;
-    let hourly = ["--every", "1h", "--keep", "7d"];
+    let hourly = ["--every", "1h", "--keep", "7d", "--archive", "off"];
     for (destination, more, code, complaint) in [
         ("vault", &hourly[..], 2, "absolute path"),
         (place, &["--every", "7h", "--at", "02:30", "--keep", "7d"], 2, "divides 24h"),
@@ -171,7 +174,8 @@ fn survive_faults(cluster: &mut Cluster, s3: &S3, place: &str) -> Result<String>
     // The first job hangs in its upload until its node dies. Later ones cannot read the copy of one database back.
     s3.state().stuck = Some("-1/default.rdb.enc");
     s3.state().denied.push(("GET HEAD", "shop.rdb.enc", "AccessDenied"));
-    let said = ask(cluster, 0, &["backup", "schedule", place, "--every", "2s", "--keep", "1h", "--encrypt"])?;
+    let said =
+        ask(cluster, 0, &["backup", "schedule", place, "--every", "2s", "--keep", "1h", "--archive", "off"])?;
     ensure!(said.contains("all 3 nodes") && said.contains("nothing can be restored"), "{said}");
     let has_first = || s3.state().objects.keys().any(|name| name.ends_with("-1/begun"));
     until(WITHIN, "the first job", has_first)?;
@@ -249,41 +253,76 @@ fn a_destination_alone_is_a_schedule_whose_options_change_one_by_one() -> Result
         said.contains("at 02:30 UTC") && said.contains("7 days of") && !said.contains("warning"),
         "{said}"
     );
-    // Without a terminal, nobody is asked.
-    ensure!(schedule(&["--archive", "3m"], 0)?.contains("shrinks from 7 days to 3 minutes"));
-    let said = schedule(&[place, "--every", "24h", "--keep", "7d"], 0)?;
+    ensure!(schedule(&["--archive", "3m"], 2)?.contains("--yes"));
+    ensure!(schedule(&["--archive", "3m", "--yes"], 0)?.contains("shrinks from 7 days to 3 minutes"));
+    let said = schedule(&[place, "--every", "24h", "--keep", "7d", "--yes"], 0)?;
     ensure!(said.contains("3 minutes of changes"), "{said}");
-    ensure!(schedule(&["--archive", "off"], 0)?.contains("no longer archived"));
+    ensure!(schedule(&["--archive", "off", "--yes"], 0)?.contains("no longer archived"));
+    Ok(())
+}
+
+fn has_plain_text(place: &str) -> Result<bool> {
+    let code = Command::new("grep").args(["-rqF", PLANTED[1], place]).status()?.code();
+    ensure!(matches!(code, Some(0 | 1)), "{place} cannot be searched");
+    Ok(code == Some(0))
+}
+
+#[test]
+fn only_an_option_writes_plain_text_once_the_nodes_have_a_key() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let [key, place, other, by_job] =
+        ["backup.key", "vault", "other", "job"].map(|name| folder.path().join(name).display().to_string());
+    fs::write(&key, "a".repeat(64))?;
+    Setup::new(1).http().setting(&format!("backup_key_file = {key:?}")).run(|cluster| {
+        let address = cluster.nodes()[0].listen().to_string();
+        let run = |arguments: &[&str]| done(command_at(&address, arguments)?.output()?);
+        cluster.client(0)?.call(&["SET", PLANTED[0], PLANTED[1]])?;
+        let said = refused(&command_at(&address, &["create", &other])?.output()?, 2)?;
+        ensure!(said.contains("the nodes have a backup key") && said.contains("--no-encrypt"), "{said}");
+        run(&["create", &other, "--backup-key-file", &key])?;
+        let api = Api::new(cluster)?;
+        api.reach(&api.start("/v1/backups", &json!({ "destination": by_job }))?, "done", |job| {
+            job["state"] == "done"
+        })?;
+        ensure!(!has_plain_text(&other)? && !has_plain_text(&by_job)?);
+
+        run(&["schedule", &place, "--every", "12h", "--keep", "7d"])?;
+        let (status, _) = status_when(&address, "a good backup", is_all_good)?;
+        ensure!(
+            status["schedule"]["key"].is_string() && status["schedule"]["archive_ms"].is_u64(),
+            "{status}"
+        );
+        let choices = [(&[][..], false), (&["--backup-key-file", &key], false), (&["--no-encrypt"], true)];
+        for (options, is_plain) in choices {
+            // One backup is begun in a second.
+            let said = within(WITHIN, "a backup", || run(&[&["create", &place], options].concat()).ok())?;
+            ensure!(said.contains("1 database, 1 keys"), "{options:?}: {said}");
+            ensure!(has_plain_text(&place)? == is_plain, "{options:?}");
+        }
+        run(&["schedule", "--no-encrypt", "--yes"])?;
+        run(&["schedule", "--at", "02:30"])?;
+        let (status, _) =
+            status_when(&address, "a good backup", |status| status["next_in_ms"].as_u64() > Some(0))?;
+        ensure!(status["schedule"]["key"].is_null(), "{status}");
+        Ok(())
+    });
     Ok(())
 }
 
 #[test]
-fn only_an_option_puts_plain_text_into_the_destination_of_an_encrypting_schedule() -> Result<()> {
+fn a_schedule_encrypts_from_the_time_at_which_the_nodes_get_a_key() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let [key, place] = ["backup.key", "vault"].map(|name| folder.path().join(name).display().to_string());
     fs::write(&key, "a".repeat(64))?;
-    Setup::new(1).setting(&format!("backup_key_file = {key:?}")).run(|cluster| {
-        let address = cluster.nodes()[0].listen().to_string();
-        let run = |arguments: &[&str]| done(command_at(&address, arguments)?.output()?);
-        let has_plain_text = || Command::new("grep").args(["-rqF", PLANTED[1], &place]).status();
-        cluster.client(0)?.call(&["SET", PLANTED[0], PLANTED[1]])?;
-        run(&["schedule", &place, "--encrypt"])?;
-        run(&["schedule", &place, "--every", "12h", "--keep", "7d"])?;
-        status_when(&address, "a good backup", is_all_good)?;
-        run(&["unschedule"])?;
-        let said = refused(&command_at(&address, &["schedule", &place])?.output()?, 1)?;
-        ensure!(said.contains("has encrypted backups"), "{said}");
-        run(&["schedule", &place, "--encrypt"])?;
-        let choices = [(&[][..], 1), (&["--backup-key-file", &key], 1), (&["--no-encrypt"], 0)];
-        for (options, grep_code) in choices {
-            // One backup is begun in a second.
-            let said = within(WITHIN, "a backup", || run(&[&["create", &place], options].concat()).ok())?;
-            ensure!(said.contains("1 database, 1 keys"), "{options:?}: {said}");
-            ensure!(has_plain_text()?.code() == Some(grep_code), "{options:?}");
-        }
-        Ok(())
-    });
-    Ok(())
+    let dev = Dev::start(&["--nodes", "1"])?;
+    backup(&dev, &["schedule", &place])?;
+    dev.ask(&["config", "set", "backup_key_file", &key])?;
+    dev.client()?.call(&["SET", "key", "value"])?;
+    status_when(dev.node_address()?, "an encrypted backup", |status| {
+        let name = status["databases"][0]["backup"].as_str().unwrap_or_default();
+        status["schedule"]["key"].is_string() && Path::new(&place).join(name).join("default.rdb.enc").exists()
+    })
+    .map(drop)
 }
 
 #[test]

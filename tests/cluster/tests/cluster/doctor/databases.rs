@@ -136,7 +136,7 @@ fn an_old_backup_is_found() {
         meridian(
             cluster,
             0,
-            &["backup", "schedule", &folder.path().display().to_string(), "--every", "1h", "--keep", "2d"],
+            &["backup", "schedule", &folder.path().display().to_string(), "--archive", "off"],
         )?;
         let mut old = Json::Null;
         meridian_testkit::until(crate::WITHIN, "a backup that is older than the objective", || {

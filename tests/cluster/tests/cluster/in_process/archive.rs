@@ -121,6 +121,7 @@ async fn followers_upload_for_a_leader_that_lacks_changes_and_an_overflow_of_all
         at_ms: None,
         keep: Retention([1, 0, 0, 0]),
         key: None,
+        declines_key: false,
         archive_ms: Some(3_600_000),
         marker: None,
     };

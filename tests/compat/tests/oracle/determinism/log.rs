@@ -316,12 +316,16 @@ impl Log {
             0 => ArchiveOrder::Recover { epoch },
             1 => ArchiveOrder::Missing { timeline, index },
             2 => ArchiveOrder::Archived { timeline, index, time_ms: self.time_ms },
-            _ => {
+            kind => {
                 let unrecorded: BTreeSet<DatabaseId> =
                     (self.random.random_range(0..3)..2).map(DatabaseId).collect();
                 let dropped = unrecorded.iter().copied().skip(1).collect();
                 let scope = ArchiveScope { generation: self.random.random_range(0..3), unrecorded, dropped };
-                ArchiveOrder::Configure { epoch: epoch.saturating_sub(1), scope }
+                let epoch = epoch.saturating_sub(1);
+                match kind {
+                    3 => ArchiveOrder::HandOver { epoch, scope },
+                    _ => ArchiveOrder::Configure { epoch, scope },
+                }
             }
         }
     }

@@ -9,7 +9,7 @@ use meridian_rt::{Backoff, Retry, clock::wall_ms, retry::Expired};
 use meridian_topology::{DatabaseChange, DatabaseId};
 use tokio::time::sleep;
 
-use super::{MOVED, Run, SETTLE_TIMEOUT, clients::PLANTED, history::Contents};
+use super::{EARLIER_DESTINATION, MOVED, Run, SETTLE_TIMEOUT, clients::PLANTED, history::Contents};
 use crate::invariants::Violation;
 
 const EQUAL: &str = "a restore equals the history";
@@ -86,7 +86,11 @@ async fn compare_with_history(
     let store = run.shared.store();
     let mut count = 0;
     for time_ms in seconds.map(|second| second * 1000) {
-        match keys_at(&store, name, time_ms).await {
+        let mut restored = keys_at(&store, name, time_ms).await;
+        if run.shared.plan.hands_over && restored.is_err() {
+            restored = keys_at(&run.shared.store_at(EARLIER_DESTINATION), name, time_ms).await;
+        }
+        match restored {
             Ok(items) => {
                 let checked =
                     Contents::of(items).and_then(|found| run.histories.lock()[&id].check(time_ms, &found));

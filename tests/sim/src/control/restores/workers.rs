@@ -64,14 +64,16 @@ pub(super) fn attach(shared: &Arc<Shared>, member: &Arc<Member>) {
     let worker = Worker { shared: Arc::clone(shared), maps: member.map(), tasks };
 
     let archived = Arc::clone(shared);
-    let writer = ArchiveWriter::new(move |schedule| Ok(archived.store().expecting(schedule.marker)));
+    let writer = ArchiveWriter::new(move |schedule| {
+        Ok(archived.store_at(&schedule.destination).expecting(schedule.marker))
+    });
     member.attach_archive(Arc::new(writer), shared.plan.archive_interval);
 
     let scheduled = worker.clone();
     let back_up = move |map: Arc<ClusterMap>, job, stop: CancellationToken| {
         scheduled.run(move |worker| {
-            let marker = map.backups.schedule.as_ref().and_then(|schedule| schedule.marker);
-            let store = worker.shared.store().expecting(marker);
+            let schedule = map.backups.schedule.as_ref().expect("a job has a schedule");
+            let store = worker.shared.store_at(&schedule.destination).expecting(schedule.marker);
             Box::pin(async move { run_job(&store, &worker.cluster(), &map, job, &stop).await })
         })
     };
@@ -89,7 +91,8 @@ pub(super) fn attach(shared: &Arc<Shared>, member: &Arc<Member>) {
     member.attach_destination_watch(move |schedule: BackupSchedule, stop: CancellationToken| {
         worker.run(move |worker| {
             let admin = worker.cluster().admin;
-            let open = move || std::future::ready(Ok(worker.shared.store())).boxed();
+            let destination = schedule.destination.clone();
+            let open = move || std::future::ready(Ok(worker.shared.store_at(&destination))).boxed();
             Box::pin(async move {
                 stop.run_until_cancelled(watch_destination(
                     node,
