@@ -7,7 +7,7 @@ use std::{collections::BTreeSet, time::Duration};
 
 use futures_util::future::join_all;
 use meridian_proto::{
-    admin::{InspectRequest, InspectResponse, ProbeBackupsRequest, ProbeBackupsResponse, ProbeStep},
+    admin::{InspectRequest, ProbeBackupsRequest, ProbeBackupsResponse, ProbeStep},
     convert::bytes_of_u128,
 };
 use meridian_rt::{net::Pool, random};
@@ -20,8 +20,6 @@ pub use change::{ScheduleChange, SchedulePatch, losses, parse_time_of_day};
 
 /// How long a node may take for one step of a probe.
 pub const PROBE_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a node that is down may delay the question for a backup key.
-const INSPECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A schedule that is not recorded yet.
 #[derive(Debug)]
@@ -42,7 +40,7 @@ pub struct SchedulePlan {
 }
 
 impl ClusterClient {
-    /// Whether the schedule encrypts, or a node that answers has the setting `backup_key_file`.
+    /// Whether the schedule encrypts, or the nodes have the setting `backup_key_file`. All need the same, so one is asked.
     ///
     /// # Errors
     /// If no node answers.
@@ -56,18 +54,8 @@ impl ClusterClient {
             with_details: true,
             ..InspectRequest::default()
         };
-        let nodes = map.nodes.values().filter(|node| !map.is_decommissioned(node.id));
-        let calls: Vec<_> =
-            nodes.map(|node| self.call_node(node, INSPECT_TIMEOUT, request.clone())).collect();
-        let has_key = |answer: InspectResponse| {
-            !map.settings.over(&ClusterSettings(answer.own_settings)).backup_key_file().as_os_str().is_empty()
-        };
-        let answers = join_all(calls).await.into_iter().map(|answer| answer.map(has_key));
-        let any = answers.reduce(|one, other| match (one, other) {
-            (Ok(one), Ok(other)) => Ok(one || other),
-            (one, other) => one.or(other),
-        });
-        any.unwrap_or(Ok(false))
+        let own = ClusterSettings(self.call_any_node(None, &request).await?.own_settings);
+        Ok(!map.settings.over(&own).backup_key_file().as_os_str().is_empty())
     }
 
     /// Has the schedule in `map` encrypt with the nodes' backup key.
