@@ -1730,7 +1730,7 @@ export interface components {
             databases?: string[];
             /** @description A folder that all nodes share, or `s3://BUCKET/PREFIX`. The default is the schedule's. */
             destination?: string | null;
-            /** @description Encrypts the backup with the nodes' `backup_key_file`. The default is the schedule's choice. */
+            /** @description Encrypts the backup with the nodes' `backup_key_file`. The default is true if they have one. */
             encrypt?: boolean | null;
             /**
              * Format: uint64
@@ -1951,7 +1951,7 @@ export interface components {
             commands: number;
             /**
              * Format: double
-             * @description The cost by the current price list; null without one.
+             * @description The cost by the month's price list; null without one.
              */
             cost?: number | null;
             /** @description Bytes from clients. */
@@ -2499,7 +2499,7 @@ export interface components {
             name: string;
             /** @description The schedule has made it. */
             scheduled: boolean;
-            /** @description `complete`; `partial` if it lacks a database; `extra` if it has only new ones; `damaged`, `unreadable` or `incomplete`. */
+            /** @description `complete`; `partial` if it lacks a database; `extra` if only some were due; `damaged`, `unreadable` or `incomplete`. */
             state: string;
         };
         /** @description Backups, newest first. */
