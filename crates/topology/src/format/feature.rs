@@ -268,6 +268,14 @@ features! {
     ProtectedListen = 8,
     /// A user records its creator and ends with it, and a token records that its rights were asked for.
     UserOrigins = 8,
+    /// The archive goes on in an earlier destination until the new one has a backup.
+    ArchiveHandovers = 8,
+    /// A schedule records that an option has turned its encryption off; older formats drop that.
+    DeclinedEncryption = 8,
+    /// Lost writes make a backup of their own databases due, if those are archived; in older formats, one of all.
+    ExtraBackups = 8,
+    /// Past months keep their price lists; in older formats the current one applies to all.
+    PastPrices = 8,
 }
 
 #[cfg(test)]
@@ -385,6 +393,10 @@ mod tests {
                 WritePauses,
                 ProtectedListen,
                 UserOrigins,
+                ArchiveHandovers,
+                DeclinedEncryption,
+                ExtraBackups,
+                PastPrices,
             ],
         ),
     ];
