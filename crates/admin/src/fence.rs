@@ -67,6 +67,24 @@ impl ClusterClient {
         self.change_database(DatabaseChange::SetFence { database, seen, fence, restore }).await.map(|_| fence)
     }
 
+    /// As [`ClusterClient::set_in_map`], for a restore into a database that stays open. It continues this [`Fence::run`], or
+    /// begins one. Writes with the new token pass like those of clients, until the next change of the fence.
+    ///
+    /// # Errors
+    /// As [`ClusterClient::set_in_map`].
+    #[meridian_rt::boxed]
+    pub async fn set_run_in_map(
+        &self,
+        database: DatabaseId,
+        seen: u64,
+        run: Option<u64>,
+        restore: Option<RestoreMark>,
+    ) -> Result<Fence, AdminError> {
+        let token = self.next_token(seen).await?;
+        let fence = Fence { run: run.unwrap_or(token), ..Fence::new(DatabaseMode::Open, token) };
+        self.change_database(DatabaseChange::SetFence { database, seen, fence, restore }).await.map(|_| fence)
+    }
+
     /// Opens a database after its restore, and returns once all of its shards serve clients.
     ///
     /// # Errors
@@ -92,17 +110,6 @@ impl ClusterClient {
     #[meridian_rt::boxed]
     pub async fn force_open_database(&self, name: &str) -> Result<(), AdminError> {
         self.set_mode(name, DatabaseMode::Open).await.map(drop)
-    }
-
-    /// Gives an open database a new fencing token, and returns it once all shards enforce it. Writes with this token pass
-    /// like those of clients, until the next change of the fence. Only for the [worker](ClusterClient::for_attempt) of a
-    /// job, which cannot open a database that another request has closed.
-    ///
-    /// # Errors
-    /// As [`ClusterClient::close_database`].
-    #[meridian_rt::boxed]
-    pub async fn claim_database(&self, name: &str) -> Result<u64, AdminError> {
-        self.set_mode(name, DatabaseMode::Open).await.map(|claimed| claimed.token)
     }
 
     async fn set_mode(&self, name: &str, mode: DatabaseMode) -> Result<ClosedDatabase, AdminError> {

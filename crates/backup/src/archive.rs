@@ -50,7 +50,8 @@
 //!
 //! A segment has a [`DescribedDatabase`] for each of the shard's databases that has changed in the cluster map since the
 //! last segment, and for all after a change of leader. It holds from the segment's resolved time on. Before the first
-//! description after a base, the base's manifest holds. A dropped database is not described.
+//! description after a base, the base's manifest holds. A dropped database is last described with its drop, since
+//! format 8.
 //!
 //! # Encryption
 //!

@@ -3,12 +3,9 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    BackupError, BackupIndex, PointFinder, SavedCluster, SavedUser, StoredBackup,
+    BackupError, BackupIndex, PointFinder, SavedCluster, StoredBackup,
     choose::ClusterCopies,
-    point::{
-        catalog::Catalog,
-        roster::{Roster, SCAN_SLACK_MS, Sighting},
-    },
+    point::roster::{Roster, SCAN_SLACK_MS, Sighting},
 };
 
 /// The last known state of a cluster.
@@ -18,8 +15,6 @@ pub struct ClusterContents {
     pub cluster: String,
     /// Its endpoints and prices, unless all its backups are from before format 6.
     pub saved: Option<SavedCluster>,
-    /// The time of its newest data, in Unix milliseconds.
-    pub newest_ms: u64,
     /// Whether any backup was meant to have all databases. Otherwise those without a copy were left out on purpose.
     pub is_whole: bool,
     /// Its databases, `default` first. Of two with one name, the earlier was dropped.
@@ -37,25 +32,6 @@ pub struct KnownDatabase {
     pub dropped_ms: Option<u64>,
     cluster: String,
     sighting: Option<(u32, Sighting)>,
-}
-
-impl KnownDatabase {
-    /// Whether the archive shows that a restore has created it.
-    pub fn is_from_restore(&self) -> bool {
-        self.sighting
-            .as_ref()
-            .and_then(|(_, one)| one.creation.as_ref())
-            .is_some_and(|creation| creation.is_closed)
-    }
-}
-
-/// The archive has writes of a database that its copy lacks.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct LaterWrites {
-    /// The name of the database.
-    pub database: String,
-    /// The time of the last one, in Unix milliseconds.
-    pub until_ms: u64,
 }
 
 impl PointFinder<'_> {
@@ -110,11 +86,7 @@ impl PointFinder<'_> {
                 database.dropped_ms.get_or_insert(complete_ms);
             }
         }
-        let copies = databases.iter().flat_map(|database| database.copies.iter().flatten());
-        let copied_ms = copies.map(|copy| copy.manifest.databases[0].log_time_ms());
-        let archived_ms = catalog.objects.iter().map(|object| object.name.end_ms());
-        let newest_ms = copied_ms.chain(archived_ms).max().unwrap_or(0);
-        Ok(ClusterContents { cluster, saved, newest_ms, is_whole, databases })
+        Ok(ClusterContents { cluster, saved, is_whole, databases })
     }
 
     /// The creation of a database as an empty copy, if the archive has it.
@@ -126,61 +98,5 @@ impl PointFinder<'_> {
         let Some((id, sighting)) = &database.sighting else { return Ok(None) };
         let catalog = self.catalog(&database.cluster).await?;
         Ok(sighting.creation_base(self.store, &catalog, *id).await?.map(|base| base.backup))
-    }
-
-    /// The users of a database, if the archive has later ones than this copy. It has them also for a database whose changes it
-    /// leaves out.
-    ///
-    /// # Errors
-    /// As [`PointFinder::creation_of`].
-    #[meridian_rt::boxed(?Send)]
-    pub async fn users_after(
-        &self,
-        database: &KnownDatabase,
-        copy: &StoredBackup,
-    ) -> Result<Option<Vec<SavedUser>>, BackupError> {
-        let copied_ms = copy.manifest.databases[0].log_time_ms();
-        let is_later =
-            |(_, one): &&(u32, Sighting)| one.description.is_some_and(|at| at.name.end_ms() > copied_ms);
-        let Some((id, sighting)) = database.sighting.as_ref().filter(is_later) else { return Ok(None) };
-        let catalog = self.catalog(&database.cluster).await?;
-        Ok(sighting.described(self.store, &catalog, *id).await?.map(|described| described.users))
-    }
-
-    /// The databases of these backups that the archive has later writes of. A store that fails is only a note, because the
-    /// backups may be readable all the same.
-    #[meridian_rt::boxed(?Send)]
-    pub async fn later_writes(&self, backups: &[StoredBackup]) -> Vec<LaterWrites> {
-        let mut later = Vec::new();
-        for backup in backups {
-            let found =
-                async { self.later_than(&*self.catalog(&backup.manifest.cluster).await?, backup).await };
-            match found.await {
-                Ok(found) => later.extend(found),
-                Err(error) => {
-                    self.store.reporter.note(&format!("warning: the archive may have later writes: {error}"))
-                }
-            }
-        }
-        later
-    }
-
-    async fn later_than(
-        &self,
-        catalog: &Catalog,
-        backup: &StoredBackup,
-    ) -> Result<Vec<LaterWrites>, BackupError> {
-        let copies = || backup.manifest.databases.iter().filter_map(|saved| Some((saved.id?, saved)));
-        let since_ms = copies().map(|(_, saved)| saved.log_time_ms()).min().unwrap_or(u64::MAX);
-        let written_ms = |roster: &Roster, id: u32| roster.databases.get(&id).map_or(0, |one| one.written_ms);
-        let is_enough =
-            |roster: &Roster, next_ms: u64| copies().all(|(id, _)| written_ms(roster, id) > next_ms);
-        let roster = Roster::scan(self.store, catalog, since_ms..=u64::MAX, is_enough).await?;
-        let later = copies().filter_map(|(id, saved)| {
-            let successors = roster.named(&saved.name).map(|(_, one)| one.written_ms);
-            let until_ms = successors.fold(written_ms(&roster, id), u64::max);
-            (until_ms > saved.log_time_ms()).then(|| LaterWrites { database: saved.name.clone(), until_ms })
-        });
-        Ok(later.collect())
     }
 }

@@ -73,6 +73,9 @@ pub enum BackupError {
     /// The saved settings of a database are invalid, or need a later version.
     #[error("the settings of the database \"{database}\" cannot be restored: {reason}")]
     Settings { database: String, reason: String },
+    /// A user or a setting of a database cannot be restored.
+    #[error("the database \"{database}\" cannot be restored whole: {reason}")]
+    Incomplete { database: String, reason: String },
     /// The database to restore into has keys, and replacing them was not allowed.
     #[error(
         "the database \"{database}\" has {keys} keys: restore it under another name with --as, add only absent keys with \

@@ -39,7 +39,7 @@ pub use archive::{
 };
 pub use choose::{BackupIndex, by_backup, choose_backups, is_backup_name};
 pub use cluster::{BackupCluster, SavedCluster, select_databases};
-pub use contents::{ClusterContents, KnownDatabase, LaterWrites};
+pub use contents::{ClusterContents, KnownDatabase};
 pub use create::create;
 pub use error::BackupError;
 pub use job::run_job;
@@ -51,8 +51,8 @@ pub use meridian_admin::time::{format_time, parse_time};
 pub use meridian_topology::ExistingKeys;
 pub use name::creation_name;
 pub use point::{
-    DatabaseEvent, EventId, EventKind, PointFinder, PointInTime, REPLAY_MEMORY_BYTES, RestorePoint, keys_at,
-    list_events,
+    DatabaseEvent, EventId, EventKind, PointFinder, PointInTime, REPLAY_MEMORY_BYTES, RestorePoint, Wanted,
+    keys_at, list_events,
 };
 pub use probe::probe;
 pub use progress::{BackupEvent, BackupReporter};

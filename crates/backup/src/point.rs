@@ -16,6 +16,7 @@ pub(crate) mod replay;
 pub(crate) mod roster;
 mod search;
 mod settled;
+pub(crate) mod users;
 
 use std::sync::Arc;
 
@@ -26,12 +27,12 @@ use crate::{
     BackupError, BackupStore, ByteThrottle, DescribedDatabase, ListedObject, SavedDatabase, StoredBackup,
     read::{BATCH_BYTES, BATCH_ITEMS},
 };
-use base::Base;
 use catalog::{Catalog, pruned_times};
-use chain::{Chain, Cut};
+use chain::Chain;
 pub use events::{DatabaseEvent, EventId, EventKind, list_events};
 pub use finder::PointFinder;
 use replay::Passes;
+pub use settled::Wanted;
 
 /// The default limit for the keys of one pass.
 pub const REPLAY_MEMORY_BYTES: u64 = 1 << 30;
@@ -53,8 +54,6 @@ pub enum PointInTime {
 pub struct RestorePoint {
     catalog: Arc<Catalog>,
     chain: Chain,
-    /// The database's newest copy, whose chain has its last users.
-    newest: Base,
     memory_bytes_max: u64,
     /// The result of an earlier replay that took only one pass.
     whole: Option<Replay>,
@@ -112,6 +111,26 @@ impl RestorePoint {
         Some(self.time_ms()).filter(|time_ms| *time_ms > base.start_ms() || base.saved().creation.is_some())
     }
 
+    /// `None` if the base alone has the data of this latest point.
+    pub fn beyond_base(self) -> Option<RestorePoint> {
+        self.replayed_until_ms().map(|_| self)
+    }
+
+    /// Equal for the points of one database that give the same keys in the same order.
+    pub(crate) fn identity(&self) -> Vec<u8> {
+        // A time in the future does not decide which keys have expired.
+        let time_ms = self.time_ms().min(meridian_rt::clock::wall_ms());
+        let ends = self.chain.cut.ends.iter().flat_map(|(shard, end)| {
+            [
+                shard.0.into(),
+                end.timeline,
+                end.index,
+                end.before_event.map_or(u64::MAX, |events| events as u64),
+            ]
+        });
+        ends.chain([time_ms]).flat_map(u64::to_le_bytes).collect()
+    }
+
     /// Whether the database was dropped at the point.
     pub fn ends_with_drop(&self) -> bool {
         self.chain.dropped_ms.is_some()
@@ -163,8 +182,7 @@ impl RestorePoint {
         Box::pin(self.read(store, false, &mut throttle, collect)).await.map(|()| all)
     }
 
-    /// The database's entry in the base, with its settings as of the point. Its users are the last that were archived, so
-    /// that a restore revives none that were revoked after the point.
+    /// The database's entry in the base, with its settings as of the point.
     pub(crate) async fn described(&self, store: &BackupStore) -> Result<SavedDatabase, BackupError> {
         let mut saved = self.chain.base.saved().clone();
         // A creation has no settings of its own, so those of the database's first segment hold.
@@ -173,11 +191,6 @@ impl RestorePoint {
         if let Some(described) = self.description(store, segment).await? {
             saved.settings = described.settings;
         }
-        let last = Chain::trace(store, &self.catalog, &self.newest, Cut::at(u64::MAX)).await?.description;
-        saved.users = match self.description(store, last).await? {
-            Some(described) => described.users,
-            None => store.users(&self.newest.backup.name, self.newest.saved()).await?,
-        };
         Ok(saved)
     }
 

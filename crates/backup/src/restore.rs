@@ -7,6 +7,7 @@ mod claim;
 mod clock;
 mod footprint;
 mod memory;
+mod numbering;
 mod plan;
 mod resume;
 mod settings;
@@ -18,12 +19,12 @@ use std::time::Duration;
 
 use meridian_admin::{AdminError, ClosedDatabase, NodeClient};
 use meridian_proto::admin::RecordRestoreRequest;
-use meridian_topology::{DatabaseId, ExistingKeys, RestoreStage};
+use meridian_topology::{DatabaseId, DatabaseMode, ExistingKeys, Fence, RestoreStage};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    BackupCluster, BackupError, BackupEvent, BackupStore, ByteThrottle, RestorePoint, SavedUser,
+    BackupCluster, BackupError, BackupEvent, BackupStore, ByteThrottle, PointFinder, RestorePoint,
     StoredBackup, error::interruptible, format_time, requested::record::JobRecord,
 };
 use clock::ClusterClock;
@@ -51,8 +52,8 @@ pub struct Restore<'r> {
     pub backup: &'r StoredBackup,
     /// The point in time to restore to. `backup` must be [its base](RestorePoint::base).
     pub point: Option<RestorePoint>,
-    /// Users that are newer than those of the backup's only database.
-    pub users: Option<Vec<SavedUser>>,
+    /// Finds the last users of the databases, in `store`.
+    pub finder: &'r PointFinder<'r>,
     /// The cluster to restore into.
     pub cluster: &'r BackupCluster,
     /// The node whose audit log records the restore, and which tells the cluster time.
@@ -85,10 +86,8 @@ struct Claim {
     closed: Option<ClosedDatabase>,
     /// Whether it will have no keys but those of the restore.
     is_exclusive: bool,
-    /// The token of the fence that has the mark of a database that stays open.
-    marked: u64,
-    /// The token that the writes carry.
-    token: Option<u64>,
+    /// The writes carry its token.
+    fence: Fence,
     clock: ClusterClock,
     _reservation: Reservation,
 }
@@ -98,7 +97,8 @@ impl<'r> Restore<'r> {
     ///
     /// # Errors
     /// [`BackupError::Admin`] if the first record is not written, [`BackupError::NotEmpty`] or [`BackupError::Overtaken`] if
-    /// the database has changed since the checks, or [`BackupError::NothingRestored`] if the keys no longer fit. Otherwise
+    /// the database has changed since the checks, or [`BackupError::NothingRestored`] if the keys no longer fit, or a
+    /// user or a setting is refused. Otherwise
     /// [`BackupError::PartlyRestored`].
     #[meridian_rt::boxed(?Send)]
     pub async fn run(
@@ -109,8 +109,7 @@ impl<'r> Restore<'r> {
         self.run_for(task, stop, None).await
     }
 
-    /// As [`Restore::run`]. For a `job`, all writes carry a fencing token, and the result is recorded before the database
-    /// is opened.
+    /// As [`Restore::run`]. For a `job`, the result is recorded before the database is opened.
     pub(crate) async fn run_for(
         &mut self,
         task: &RestoreTask,
@@ -157,7 +156,7 @@ impl<'r> Restore<'r> {
     ) -> Result<RestoredDatabase, BackupError> {
         let mut restored = RestoredDatabase { name: task.name.clone(), ..RestoredDatabase::default() };
         let claim = interruptible(stop, Box::pin(self.claim(task, &mut restored, job))).await?;
-        let mut writer = KeyWriter::new(&self.cluster.router, claim.id, task, claim.token, claim.clock);
+        let mut writer = KeyWriter::new(&self.cluster.router, claim.id, task, claim.fence, claim.clock);
         let mut has_begun = false;
         let filled = interruptible(stop, async {
             if task.flushes() {
@@ -195,7 +194,7 @@ impl<'r> Restore<'r> {
         restored: &mut RestoredDatabase,
         job: Option<&JobRecord>,
     ) -> Result<Claim, BackupError> {
-        let BackupCluster { admin, router } = self.cluster;
+        let router = &self.cluster.router;
         let map = router.map();
         let clock = ClusterClock::read(&self.audit_node, map.cluster).await?;
         let refused = |error| BackupError::NothingRestored(Box::new(error));
@@ -223,24 +222,25 @@ impl<'r> Restore<'r> {
             }
         };
         restored.created = router.map().databases.get(&id).is_some_and(|database| database.never_opened);
-        let mut marked = task.token;
-        let (closed, is_exclusive, token) = match closed {
-            Some(closed) => {
-                let (closed, is_exclusive) = Box::pin(self.prepare(task, closed, restored, job)).await?;
-                let token = closed.token;
-                (Some(closed), is_exclusive, Some(token))
-            }
-            None => {
-                marked = self.mark_open(task, id, marked, RestoreStage::Overwriting).await?;
-                self.apply_settings(task, id, &mut restored.settings).await?;
-                (
-                    None,
-                    false,
-                    if job.is_some() { Some(admin.claim_database(&task.name).await?) } else { None },
-                )
-            }
+        let prepared = match &closed {
+            Some(closed) => Box::pin(self.prepare(task, closed.clone(), restored, job)).await.map(Some),
+            None => self.apply_settings(task, id, &mut restored.settings).await.map(|()| None),
         };
-        Ok(Claim { id, closed, is_exclusive, marked, token, clock, _reservation: reservation })
+        let (closed, is_exclusive, fence) = match prepared {
+            Ok(Some((closed, is_exclusive))) => {
+                let fence = Fence::new(DatabaseMode::Loading, closed.token);
+                (Some(closed), is_exclusive, fence)
+            }
+            Ok(None) => (None, false, Box::pin(self.claim_open(task, id)).await?),
+            Err(error @ BackupError::Incomplete { .. }) => {
+                if let Some(closed) = &closed {
+                    self.give_back(task, closed).await?;
+                }
+                return Err(refused(error));
+            }
+            Err(error) => return Err(error),
+        };
+        Ok(Claim { id, closed, is_exclusive, fence, clock, _reservation: reservation })
     }
 
     /// Writes all keys, libraries and indexes.
@@ -269,7 +269,8 @@ impl<'r> Restore<'r> {
                 }
                 writer.write(item).await?;
             }
-            let keys = writer.counts.keys + writer.counts.expired + writer.counts.kept;
+            let RestoreCounts { keys, expired, kept, earlier, .. } = writer.counts;
+            let keys = keys + expired + kept + earlier;
             reporter.report(BackupEvent::Restored { database, keys, total });
             Ok(())
         });
@@ -304,7 +305,7 @@ impl<'r> Restore<'r> {
             Some(closed) => {
                 Ok(self.cluster.admin.open_database(closed, task.mark(&map, RestoreStage::Done)).await?)
             }
-            None => self.mark_open(task, claim.id, claim.marked, RestoreStage::Done).await.map(drop),
+            None => self.release_open(task, claim.id, claim.fence.token).await,
         }
     }
 }

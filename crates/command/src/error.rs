@@ -655,6 +655,11 @@ impl ReplyError {
     /// The command's fencing token is not that of the database. The command was not applied, and never will be.
     pub const FENCED: ReplyError =
         ReplyError::new("ERR another restore or migration has taken over the database, or it was reopened");
+    /// This restore has written the key before, or has found it there. The command was not applied.
+    pub const RESTORED_BEFORE: ReplyError = ReplyError::new("ERR the key was restored before");
+    /// An earlier key of the slot is not restored yet. The command was not applied, and may be sent again.
+    pub const RESTORE_OVERTAKES: ReplyError =
+        ReplyError::new("ERR an earlier key of its slot is not restored");
 }
 
 /// Errors of sharding and replication. The error code tells clients whether to retry.

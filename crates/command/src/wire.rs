@@ -21,7 +21,7 @@ use std::fmt;
 pub use attempt::{Attempt, AttemptStep};
 use bytes::Bytes;
 pub use call::Call;
-pub use fenced::{HELD_WHILE_CLOSED, fenced, needs_token, unfenced};
+pub use fenced::{FencePass, HELD_WHILE_CLOSED, KeyNumber, fenced, needs_token, unfenced};
 pub use follow::{FollowGroup, FollowHead, FollowPosition, FollowState, REPLICATION_ID_BYTES_MAX};
 use meridian_topology::Format;
 pub use once::{Once, fingerprint};

@@ -4,13 +4,14 @@
 //! only such commands change it. A fence replaces only one with a lower token, so it does not matter in which order the
 //! leader's commands and slot moves bring them.
 
+mod progress;
 mod restriction;
 
 use std::collections::BTreeMap;
 
 use meridian_command::{
     Access, Args, EngineCommand, ReplyError, ReplyWriter,
-    wire::{self, FollowState, Record as Call},
+    wire::{self, FollowState, KeyNumber, Record as Call},
 };
 use meridian_topology::{DatabaseMode, Feature, Fence, ServerVersion};
 
@@ -19,25 +20,33 @@ use crate::{
     keyspace::{Database, Store, StoreContext, Writer},
     snapshot::{CorruptSnapshot, Input, put_varint},
 };
+pub(crate) use progress::RestoreProgress;
 
 /// Set in the byte of the mode if a restriction follows the token.
 const RESTRICTED: u8 = 0x80;
+/// Set in that byte if the fence ends with a run.
+const HAS_RUN: u8 = 0x40;
 
 /// Encodes a fence as the argument of `SET-FENCE`: `mode u8 | token (LEB128)`, and for a restriction `is_valkey u8 |
-/// major u8 | minor u8 | modules u8`. Bit 0 of the modules is JSON, and bit 1 Bloom filters.
+/// major u8 | minor u8 | modules u8`. Bit 0 of the modules is JSON, and bit 1 Bloom filters. A run follows in LEB128.
 pub fn encode_fence(fence: Fence) -> Vec<u8> {
-    let mut out = vec![fence.mode as u8 | fence.restriction.map_or(0, |_| RESTRICTED)];
+    let has_run = if fence.run == 0 { 0 } else { HAS_RUN };
+    let mut out = vec![fence.mode as u8 | fence.restriction.map_or(0, |_| RESTRICTED) | has_run];
     put_varint(&mut out, fence.token);
     if let Some(ServerVersion { is_valkey, version: [major, minor], has_json, has_bloom }) = fence.restriction
     {
         out.extend([is_valkey.into(), major, minor, u8::from(has_json) | u8::from(has_bloom) << 1]);
+    }
+    if fence.run != 0 {
+        put_varint(&mut out, fence.run);
     }
     out
 }
 
 pub(crate) fn decode(input: &mut Input<'_>) -> Result<Fence, CorruptSnapshot> {
     let first = input.byte()?;
-    let mode = DatabaseMode::from_number(first & !RESTRICTED).ok_or(CorruptSnapshot::Malformed)?;
+    let mode =
+        DatabaseMode::from_number(first & !(RESTRICTED | HAS_RUN)).ok_or(CorruptSnapshot::Malformed)?;
     let mut fence = Fence::new(mode, input.varint()?);
     if first & RESTRICTED != 0 {
         let is_valkey = input.byte()? != 0;
@@ -49,6 +58,9 @@ pub(crate) fn decode(input: &mut Input<'_>) -> Result<Fence, CorruptSnapshot> {
             has_json: modules & 1 != 0,
             has_bloom: modules & 2 != 0,
         });
+    }
+    if first & HAS_RUN != 0 {
+        fence.run = input.varint()?;
     }
     Ok(fence)
 }
@@ -69,6 +81,15 @@ pub(crate) fn not_unwrapped(_: &mut Writer<'_>, _: Args<'_>, _: &mut ReplyWriter
 pub(crate) fn writes_beside_clients(writer: &Writer<'_>, token: u64) -> bool {
     let fence = writer.fence();
     fence.is_open() && token == fence.token && token > 0 && writer.format().has(Feature::Jobs)
+}
+
+/// The error for a numbered key that has passed the fence, unless it is the next one of its slot.
+#[cold]
+pub(crate) fn key_refusal(writer: &mut Writer<'_>, key: KeyNumber) -> Option<ReplyError> {
+    if writer.fence().run == 0 {
+        return Some(ReplyError::INTERNAL_MALFORMED);
+    }
+    writer.restore_progress().refusal(key)
 }
 
 /// The error for a command that may not pass `fence`. `token` is the one that it was wrapped with.
@@ -131,7 +152,9 @@ impl Database {
 
     /// Replaces the fence. Expiry is suspended, and the positions of sources are kept, only while the database follows.
     pub(crate) fn set_fence(&mut self, shared: &mut StoreContext, fence: Fence) {
-        self.fence = fence;
+        if std::mem::replace(&mut self.fence, fence).run != fence.run {
+            self.restore_progress = RestoreProgress::default();
+        }
         shared.follow_expiry_of(self);
         if fence.mode != DatabaseMode::Following {
             self.sources.clear();
@@ -140,8 +163,8 @@ impl Database {
 }
 
 impl Store {
-    /// Appends a count, then the id and fence of each database that has had one, with the states of its sources if it
-    /// follows. Appends nothing if there are none.
+    /// Appends a count, then the id and fence of each database that has had one, with the progress of its run, and the
+    /// states of its sources if it follows. Appends nothing if there are none.
     pub(crate) fn encode_fences(databases: &BTreeMap<u32, Database>, out: &mut Vec<u8>) {
         let fenced: Vec<_> = databases.values().filter(|database| database.fence.token > 0).collect();
         if fenced.is_empty() {
@@ -151,6 +174,9 @@ impl Store {
         for database in fenced {
             put_varint(out, database.id().into());
             out.extend(encode_fence(database.fence));
+            if database.fence.run != 0 {
+                database.restore_progress.encode(out);
+            }
             if database.fence.mode == DatabaseMode::Following {
                 put_varint(out, database.sources.len() as u64);
                 for (source, state) in &database.sources {
@@ -169,6 +195,9 @@ impl Store {
             let id = u32::try_from(input.varint()?).map_err(|_| CorruptSnapshot::Malformed)?;
             let database = self.databases.entry(id).or_insert_with(|| Database::new(id));
             database.set_fence(&mut self.shared, decode(input)?);
+            if database.fence.run != 0 {
+                database.restore_progress = RestoreProgress::decode(input)?;
+            }
             if database.fence.mode == DatabaseMode::Following {
                 for _ in 0..input.varint()? {
                     let source = u16::try_from(input.varint()?).map_err(|_| CorruptSnapshot::Malformed)?;

@@ -330,6 +330,8 @@ pub(crate) struct Database {
     pub(crate) home: Home,
     /// Changed only by [`Database::set_fence`].
     pub(crate) fence: Fence,
+    /// Empty unless the fence has a run.
+    pub(crate) restore_progress: crate::fence::RestoreProgress,
     /// The state of each server that the database follows.
     pub(crate) sources: BTreeMap<u16, FollowState>,
     /// The highest stamp of its commits, in Unix milliseconds. No later change record has an earlier time.
@@ -358,6 +360,7 @@ impl Database {
             counts: Counts::default(),
             home: Home::default(),
             fence: Fence::default(),
+            restore_progress: crate::fence::RestoreProgress::default(),
             sources: BTreeMap::new(),
             stamp_floor_ms: 0,
             storage: Storage::default(),

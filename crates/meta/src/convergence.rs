@@ -395,6 +395,7 @@ impl ClusterModel {
         let restore = self.time_ms.is_multiple_of(2).then_some(meta::RestoreMark {
             request: current,
             source_ms: self.time_ms,
+            keys_hash: current,
             stage: (current % 4) as i32,
             has_users: closes,
         });

@@ -307,6 +307,7 @@ impl MetaState {
         self.map.end_recordings(ended_ms);
         let changed = self.map != before;
         if changed {
+            self.map.note_revocations(&before, command.time_ms);
             self.reconcile(&before);
             self.follow_scaling(&before, command.time_ms);
             self.map.epoch = self.next_epoch(&before);

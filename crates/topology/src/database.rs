@@ -26,6 +26,8 @@ pub struct Database {
     pub reads: ReadLevel,
     /// The database is inaccessible, and its shards are freeing its data. Then it is removed from the map.
     pub dropped: bool,
+    /// The users that it had when it was dropped, for the archive. Since format 8.
+    pub last_users: Option<UserTable>,
     /// The slot version. Starts at 1 and grows by one whenever a move ends.
     pub version: u64,
     /// For each shard, the slot version at which it last gained or lost slots. A missing entry means the current
@@ -91,6 +93,7 @@ impl Database {
             limits: Limits::default(),
             reads: ReadLevel::default(),
             dropped: false,
+            last_users: None,
             version: 1,
             changed: BTreeMap::new(),
             recording: None,
@@ -274,8 +277,15 @@ impl ClusterMap {
         if id == DatabaseId::DEFAULT {
             return Err(ChangeDatabaseError::Default);
         }
+        // Those that end with their creators would be free of them after a restore.
+        let is_lasting =
+            |name: &[u8]| !self.dependents.contains_key(&crate::Dependent::User(id, name.to_vec()));
+        let mut users = self.databases[&id].users.clone();
+        users.retain(|name, _| is_lasting(name));
+        let last_users = self.format.has(crate::Feature::Revocations).then_some(users);
         self.databases.update(id, |database| {
             database.dropped = true;
+            database.last_users = last_users;
             database.users = UserTable::default();
             database.next = None;
             database.live = None;

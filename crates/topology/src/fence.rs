@@ -58,12 +58,15 @@ pub struct Fence {
     pub token: u64,
     /// In an open database: writes that this server lacks are refused, because it must be able to take over.
     pub restriction: Option<ServerVersion>,
+    /// While a restore into an open database is unfinished: the token with which it began. Otherwise 0. The shards remember
+    /// the keys that it has written until this changes. Since format 8.
+    pub run: u64,
 }
 
 impl Fence {
-    /// A fence without a restriction.
+    /// A fence without a restriction or a run.
     pub fn new(mode: DatabaseMode, token: u64) -> Fence {
-        Fence { mode, token, restriction: None }
+        Fence { mode, token, restriction: None, run: 0 }
     }
 
     /// Whether clients may not even read.

@@ -33,6 +33,7 @@ mod placement;
 mod reads;
 mod recording;
 mod restore_mark;
+mod revocations;
 mod runs;
 mod scaling;
 mod settings;
@@ -82,6 +83,7 @@ pub use placement::{Placement, PlacementError, SHARED_DATABASES_MAX, Survive};
 pub use reads::{ParseReadLevelError, ReadLevel};
 pub use recording::Recording;
 pub use restore_mark::{RestoreIntent, RestoreMark, RestoreStage};
+pub use revocations::Revocations;
 pub use runs::{SlotRuns, are_all_slots, are_valid_ranges, have_slot, other_slots, slot_count};
 pub use scaling::{
     BUSY_PERMILLE_MAX, NODE_MEMORY_PERMILLE_MAX, NodeCapacity, ParseScalingModeError, Relocation,

@@ -197,7 +197,7 @@ impl LiveMigration {
         let is_taken_over =
             mode == DatabaseMode::Following && before.is_none_or(|before| before.runner != self.runner);
         match is_taken_over || (mode, restriction) != (fence.mode, fence.restriction) {
-            true => Fence { mode, token: self.revision, restriction },
+            true => Fence { restriction, ..Fence::new(mode, self.revision) },
             false => fence,
         }
     }

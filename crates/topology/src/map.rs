@@ -58,6 +58,8 @@ pub struct ClusterMap {
     pub scaling: CopyOnWrite<crate::Scaling>,
     /// The settings that override those of the processes. Since format 7.
     pub settings: CopyOnWrite<crate::ClusterSettings>,
+    /// The users that no restore may bring back. Since format 8.
+    pub revocations: CopyOnWrite<crate::Revocations>,
 }
 
 impl ClusterMap {

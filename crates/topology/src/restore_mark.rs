@@ -22,8 +22,10 @@ pub enum RestoreStage {
 pub struct RestoreMark {
     /// A hash of the source and the selection. Repetitions of one command share it.
     pub request: u64,
-    /// The time of the newest data that the source had for that command, in Unix milliseconds.
+    /// The time of the data that the command restores, in Unix milliseconds.
     pub source_ms: u64,
+    /// A hash that is equal for restores that write the same keys in the same order and manner. 0 before format 8.
+    pub keys_hash: u64,
     /// The progress.
     pub stage: RestoreStage,
     /// The database was new, and has got its users from the restore.

@@ -284,6 +284,7 @@ fn static_map(scenario: &Scenario) -> ClusterMap {
     ClusterMap {
         scaling: Default::default(),
         settings: Default::default(),
+        revocations: Default::default(),
         cluster: CLUSTER,
         epoch: Epoch(1),
         hash_seed: HASH_SEED,

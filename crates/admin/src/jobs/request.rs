@@ -48,7 +48,7 @@ enum RestoreMode {
 pub struct NewRestore {
     /// A folder that all nodes share, or `s3://BUCKET/PREFIX`. The default is the schedule's.
     destination: Option<String>,
-    /// The name of a backup. The default is the database's newest good copy, or the last one before `at` or `before`.
+    /// The name of a backup. Without it, `at` and `before`, the newest data is restored.
     backup: Option<String>,
     /// The start of a cluster's id, if several share the destination.
     cluster: Option<String>,
@@ -65,7 +65,7 @@ pub struct NewRestore {
     /// Restores only the keys that match this pattern of `SCAN`.
     #[serde(rename = "match")]
     pattern: Option<String>,
-    /// Also adds the saved users to an existing database, including those that were revoked since.
+    /// Also adds the saved users to an existing database, except revoked ones.
     #[serde(deserialize_with = "json_body::or_default")]
     users: bool,
     /// The limit in bytes per second.

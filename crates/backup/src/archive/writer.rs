@@ -119,7 +119,7 @@ impl ArchiveWriter {
         let owned = cluster.clone();
         let owned_map = Arc::clone(map);
         let drafted = offload(move || {
-            let here = descriptions(&owned_map, shard);
+            let here = descriptions(&owned_map, shard, &run.dropped);
             SegmentDraft::new(owned, (shard, timeline), run, clock_ahead_ms).map(|mut draft| {
                 for (id, database) in here.iter().filter(|(id, database)| before.get(*id) != Some(*database))
                 {
@@ -149,8 +149,8 @@ impl ArchiveWriter {
 }
 
 /// The databases of a shard, archived or not. Those without dependent tokens are shared with the map, so that comparing an unchanged one
-/// costs nothing.
-fn descriptions(map: &ClusterMap, shard: ShardId) -> Descriptions {
+/// costs nothing. A dropped one is described only in the segment that `drops` it, with its last users.
+fn descriptions(map: &ClusterMap, shard: ShardId, drops: &BTreeSet<DatabaseId>) -> Descriptions {
     let owner = |dependent: &Dependent| if let Dependent::User(id, _) = dependent { Some(*id) } else { None };
     let with_dependents: BTreeSet<DatabaseId> = map.dependents.keys().filter_map(owner).collect();
     let here = map.databases.on(shard).filter(|(_, database)| !database.dropped);
@@ -158,7 +158,11 @@ fn descriptions(map: &ClusterMap, shard: ShardId) -> Descriptions {
         true => (id, without_dependents(map, id, database).into()),
         false => (id, map.databases[&id].clone()),
     };
-    here.map(describe).collect()
+    let dropped = drops.iter().filter_map(|id| {
+        let database = map.databases.get(id)?;
+        Some((*id, Database { users: database.last_users.clone()?, ..Database::clone(database) }.into()))
+    });
+    here.map(describe).chain(dropped).collect()
 }
 
 impl Session {

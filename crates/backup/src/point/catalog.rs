@@ -32,8 +32,8 @@ pub(super) struct Summary {
     pub(super) fences: Vec<ArchivedFence>,
     pub(super) unrecorded: BTreeSet<u32>,
     pub(super) newest_database: Option<u32>,
-    /// The databases that have batches, each with the time of its last record.
-    pub(super) changed: BTreeMap<u32, u64>,
+    /// The databases that have batches.
+    pub(super) changed: BTreeSet<u32>,
     pub(super) creations: BTreeMap<u32, Creation>,
     /// The names and uids of the databases that have a description.
     pub(super) described: BTreeMap<u32, (Option<String>, u64)>,
@@ -62,9 +62,7 @@ impl From<SegmentIndex> for Summary {
         let is_unproven = summary.branch_at(index.first.saturating_sub(1)) == 0;
         for blocks in index.databases {
             let id = blocks.id;
-            summary
-                .changed
-                .extend(blocks.changes.map(|_| (id, blocks.times_ms.map_or(0, |[_, latest]| latest))));
+            summary.changed.extend(blocks.changes.map(|_| id));
             summary.creations.extend(blocks.creation.map(|creation| (id, creation)));
             summary.described.extend(blocks.description.map(|_| (id, (blocks.name.clone(), blocks.uid))));
             summary

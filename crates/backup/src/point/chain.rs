@@ -454,7 +454,7 @@ impl Tracer<'_> {
             );
             return leg.slots.clear();
         }
-        if summary.changed.contains_key(&id) {
+        if summary.changed.contains(&id) {
             self.chain.shards.entry(shard).or_default().segments.insert(segment);
         }
         // These marks wait for the database's transactions, so no later record has an earlier time. After a commit with a faster

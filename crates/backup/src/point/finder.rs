@@ -41,6 +41,16 @@ impl<'s> PointFinder<'s> {
         &self.listed
     }
 
+    /// Whether a schedule has archived changes here, for any cluster or the one whose id begins with `cluster`. Otherwise the
+    /// newest copies are the newest data.
+    pub fn has_archive(&self, cluster: Option<&str>) -> bool {
+        self.listed.iter().filter_map(|backup| backup.state.manifest()).any(|manifest| {
+            manifest.scheduled_ms.is_some()
+                && manifest.cluster.starts_with(cluster.unwrap_or_default())
+                && manifest.databases.iter().any(SavedDatabase::is_archived)
+        })
+    }
+
     /// As [`RestorePoint::find`].
     ///
     /// # Errors
@@ -74,8 +84,7 @@ impl<'s> PointFinder<'s> {
         }
         let (catalog, chain) = found?;
         let same = copies.iter().filter(|copy| copy.has_database_of(&chain.base));
-        let mut later = same.skip_while(|base| base.backup.name != chain.base.backup.name).skip(1).peekable();
-        if let Some(next) = later.peek()
+        if let Some(next) = same.skip_while(|base| base.backup.name != chain.base.backup.name).nth(1)
             && let Some(error) = &next.saved().archive_error
         {
             reporter.note(&format!(
@@ -86,8 +95,7 @@ impl<'s> PointFinder<'s> {
         for warning in warnings(&self.listed, &chain, point) {
             reporter.note(&format!("warning: {warning}"));
         }
-        let newest = later.last().unwrap_or(&chain.base).clone();
-        Ok(RestorePoint { catalog, chain, newest, memory_bytes_max: REPLAY_MEMORY_BYTES, whole: None })
+        Ok(RestorePoint { catalog, chain, memory_bytes_max: REPLAY_MEMORY_BYTES, whole: None })
     }
 
     /// Searches among the good `copies` of a name, which it sorts, the oldest first.

@@ -1,4 +1,4 @@
-//! Finds out from the indexes of its segments which databases an archive knows, and when each was last written.
+//! Finds out from the indexes of its segments which databases an archive knows.
 
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
@@ -25,8 +25,6 @@ pub(crate) struct Sighting {
     pub(crate) description: Option<ListedObject>,
     /// The last segment that has changes of it.
     written: Option<ListedObject>,
-    /// The time of its last change; 0 without one.
-    pub(crate) written_ms: u64,
     dropped_ms: Option<u64>,
 }
 
@@ -82,10 +80,8 @@ impl Roster {
                 known.creation = summary.creations.get(id).cloned();
             }
         }
-        for (id, time_ms) in &summary.changed {
-            let known = self.databases.entry(*id).or_default();
-            known.written_ms = known.written_ms.max(*time_ms);
-            known.written.get_or_insert(segment);
+        for id in &summary.changed {
+            self.databases.entry(*id).or_default().written.get_or_insert(segment);
         }
         if let Some(id) = summary.newest_database {
             self.databases.entry(id).or_default();

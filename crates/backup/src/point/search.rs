@@ -260,7 +260,8 @@ impl Search<'_> {
 /// The error that lists one base of each database that qualifies.
 fn ambiguous(bases: &[&Base]) -> BackupError {
     BackupError::Invalid(format!(
-        "several clusters or databases have had the name \"{}\" here. Choose one by adding the name of its backup: {}",
+        "several clusters or databases have had the name \"{}\" here. Choose a cluster with --cluster, or add the name of a \
+         backup to start from, with --at or --before: {}",
         bases[0].saved().name,
         bases.iter().copied().map(describe).collect::<Vec<_>>().join("; ")
     ))

@@ -314,6 +314,7 @@ async fn a_dropped_database_comes_back_beside_its_successor_without_revoked_user
     count(&mut world, 1).await;
     world.spread();
     world.write("SET a 1");
+    edit(&mut world, "last", 3);
     world.drop_database().await;
     assert_eq!(names(&world, PointInTime::Latest).await, "a b");
     world.time_ms += 2000;
@@ -333,7 +334,15 @@ async fn a_dropped_database_comes_back_beside_its_successor_without_revoked_user
     let saved =
         find(&world, PointInTime::At(START_MS + 1000)).await.unwrap().described(&world.store).await.unwrap();
     assert_eq!(saved.settings.check().unwrap().spec.limits.connections, 2);
-    assert_eq!(saved.users.iter().map(|user| user.change().name).collect::<Vec<_>>(), [b"kept"]);
+    assert_eq!(last_users(&world, PointInTime::At(START_MS + 1000)).await, ["last"]);
+}
+
+/// The names of the users that a restore to a point takes.
+async fn last_users(world: &World, point: PointInTime) -> Vec<String> {
+    let point = find(world, point).await.unwrap();
+    let finder = PointFinder::new(&world.store, world.store.list().await.unwrap());
+    let last = finder.last_users(point.base(), &point.base().manifest.databases[0]).await.unwrap();
+    last.users.iter().map(|user| String::from_utf8(user.change().name).unwrap()).collect()
 }
 
 #[tokio::test]

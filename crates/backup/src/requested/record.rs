@@ -128,13 +128,16 @@ impl JobRecord {
             ("settings", &settings.applied),
             ("settings not restored", &settings.left_out),
             ("users", &users.added),
-            (
-                "users not restored, because they may have been revoked or would outlive your token",
-                &users.withheld,
-            ),
+            ("users not restored, because the database keeps its own", &users.withheld),
+            ("users not restored, because they were revoked or changed", &users.revoked),
             ("users whose names are taken", &taken),
         ];
-        let result = JobResult { keys: counts.keys, expired: counts.expired, kept: counts.kept, bytes };
+        let result = JobResult {
+            keys: counts.keys + counts.earlier,
+            expired: counts.expired,
+            kept: counts.kept,
+            bytes,
+        };
         let change = |report: &mut JobReport| {
             report.result = Some(result);
             for (subject, list) in lists.into_iter().filter(|(_, list)| !list.is_empty()) {

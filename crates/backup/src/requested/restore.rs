@@ -3,17 +3,16 @@
 //! | the map shows | the attempt |
 //! |---|---|
 //! | no claim of the database | chooses the backup, and checks everything anew |
-//! | a claim | runs the recorded request, which has a fixed backup and time, under a new fencing token |
+//! | a claim | runs the recorded request, which has a fixed backup and time, under a new fencing token, and continues its run |
 //! | a result | only opens the database: its clients may have written already |
 
 use meridian_admin::ClosedDatabase;
-use meridian_topology::{JobTarget, RequestedPoint, RestoreRequest};
+use meridian_topology::{DatabaseMode, ExistingKeys, JobTarget, RequestedPoint, RestoreRequest};
 
 use super::Attempt;
 use crate::{
     BackupError, NodeBytes, PointFinder, PointInTime, Reservations, Restore, RestoreOptions, RestorePoint,
-    StoredBackup, choose_backups, error::interruptible, format_time, request_hash, restore::has_lost_shard,
-    while_protected,
+    StoredBackup, Wanted, error::interruptible, request_hash, restore::has_lost_shard, while_protected,
 };
 
 /// The limit for the keys of one pass of a replay. The node's memory is needed for its replicas.
@@ -44,7 +43,12 @@ impl Attempt<'_> {
             let closed = ClosedDatabase { name: name.to_owned(), id, token: fence.token };
             return Ok(admin.open_database(&closed, None).await?);
         }
-        match admin.await_fence(name, id, fence).await {
+        // A later restore of the same keys must not take the run for an unfinished one.
+        let enforced = match fence.run {
+            0 => admin.await_fence(name, id, fence).await,
+            _ => admin.set_in_map(id, fence.token, DatabaseMode::Open, None).await.map(drop),
+        };
+        match enforced {
             // The database was dropped or closed after the job had opened it.
             Err(error) if error.is_refusal() => Ok(()),
             enforced => Ok(enforced?),
@@ -64,29 +68,22 @@ impl Attempt<'_> {
         &self,
         request: &RestoreRequest,
     ) -> Result<(StoredBackup, Option<RestorePoint>), BackupError> {
-        let backup = request.backup.as_deref();
-        let cluster = request.cluster.as_deref();
-        let wanted = match &request.point {
-            None => {
-                let names = std::slice::from_ref(&request.database);
-                let mut chosen = choose_backups(self.store, backup, cluster, names).await?;
-                for later in PointFinder::new(self.store, Vec::new()).later_writes(&chosen).await {
-                    let until = format_time(later.until_ms);
-                    self.store.reporter.note(&format!(
-                        "warning: the archive has later writes, up to {until}, which this restore lacks: set `at` to get them"
-                    ));
-                }
-                return Ok((chosen.remove(0), None));
-            }
-            Some(RequestedPoint::At(time_ms)) => PointInTime::At(*time_ms),
-            Some(RequestedPoint::Latest) => PointInTime::Latest,
-            Some(RequestedPoint::Before(event)) => PointInTime::Before(event.parse()?),
+        let point = match &request.point {
+            None => None,
+            Some(RequestedPoint::At(time_ms)) => Some(PointInTime::At(*time_ms)),
+            Some(RequestedPoint::Latest) => Some(PointInTime::Latest),
+            Some(RequestedPoint::Before(event)) => Some(PointInTime::Before(event.parse()?)),
         };
-        let admin = Some(&self.cluster.admin);
-        let mut point =
-            RestorePoint::find_settled(self.store, &request.database, wanted, backup, cluster, admin).await?;
-        point.limit_memory(REPLAY_BYTES_MAX);
-        Ok((point.base().clone(), Some(point)))
+        let wanted = Wanted {
+            database: &request.database,
+            point,
+            backup: request.backup.as_deref(),
+            cluster: request.cluster.as_deref(),
+            rewinds: request.existing == ExistingKeys::Rewind,
+        };
+        let (backup, mut point) = wanted.find(self.store, Some(&self.cluster.admin)).await?;
+        point.iter_mut().for_each(|point| point.limit_memory(REPLAY_BYTES_MAX));
+        Ok((backup, point))
     }
 
     async fn write(
@@ -100,12 +97,8 @@ impl Attempt<'_> {
             interruptible(stop, point.check_not_pruned(store)).await?;
         }
         let time_ms = point.as_ref().map(RestorePoint::time_ms);
-        let fixed = match &request.point {
-            Some(RequestedPoint::Latest) => {
-                point.as_ref().and_then(RestorePoint::replayed_until_ms).map(RequestedPoint::At)
-            }
-            fixed => fixed.clone(),
-        };
+        let is_latest = matches!(request.point, None | Some(RequestedPoint::Latest));
+        let fixed = if is_latest { time_ms.map(RequestedPoint::At) } else { request.point.clone() };
         let options = RestoreOptions {
             rename_to: request.rename_to.clone(),
             existing: request.existing,
@@ -113,13 +106,16 @@ impl Attempt<'_> {
             users: request.users,
             // The job that finishes this one has the same.
             request: request_hash([&b"job"[..], request.database.as_bytes(), &[request.existing as u8]]),
+            source_ms: time_ms.unwrap_or_else(|| backup.manifest.databases[0].log_time_ms()),
+            is_latest: is_latest && request.backup.is_none(),
             ..RestoreOptions::default()
         };
+        let finder = &PointFinder::new(store, interruptible(stop, store.list()).await?);
         let mut restore = Restore {
             store,
             backup,
             point,
-            users: None,
+            finder,
             cluster,
             audit_node: cluster.admin.node_client(job.worker.map(|worker| worker.node))?,
             throttle: self.throttle(),

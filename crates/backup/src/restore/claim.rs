@@ -5,7 +5,8 @@
 
 use meridian_admin::{AdminError, ClosedDatabase};
 use meridian_topology::{
-    DatabaseChange, DatabaseId, DatabaseMode, ExistingKeys, Fence, RestoreIntent, RestoreMark, RestoreStage,
+    DatabaseChange, DatabaseId, DatabaseMode, ExistingKeys, Feature, Fence, RestoreIntent, RestoreMark,
+    RestoreStage,
 };
 
 use super::{Restore, RestoreTask, RestoredDatabase, has_lost_shard, users, write};
@@ -33,7 +34,7 @@ impl Restore<'_> {
         if database.restore != task.mark(&map, RestoreStage::Counting) || !database.never_opened {
             return Err(BackupError::Overtaken { database: task.name.clone() });
         }
-        self.await_closed(task, id, database.fence).await
+        self.await_enforced(task, id, database.fence).await
     }
 
     /// Drops a database that was just created and has no room where it is, so that the next run places it anew. One that
@@ -71,7 +72,7 @@ impl Restore<'_> {
             self.cluster.router.follows(admin.map().await?.epoch).await;
         }
         match fence {
-            Some(fence) => self.await_closed(task, id, fence).await.map(Some),
+            Some(fence) => self.await_enforced(task, id, fence).await.map(Some),
             None => Ok(None),
         }
     }
@@ -83,15 +84,11 @@ impl Restore<'_> {
         seen: u64,
         mark: Option<RestoreMark>,
     ) -> Result<Fence, BackupError> {
-        self.cluster.admin.set_in_map(id, seen, DatabaseMode::Loading, mark).await.map_err(
-            |error| match error {
-                AdminError::Conflict => BackupError::Overtaken { database: task.name.clone() },
-                error => error.into(),
-            },
-        )
+        let set = self.cluster.admin.set_in_map(id, seen, DatabaseMode::Loading, mark).await;
+        set.map_err(|error| overtaken(task, error))
     }
 
-    async fn await_closed(
+    async fn await_enforced(
         &self,
         task: &RestoreTask,
         id: DatabaseId,
@@ -136,27 +133,61 @@ impl Restore<'_> {
             let stage = if keys == 0 { RestoreStage::Filling } else { RestoreStage::Overwriting };
             let mark = task.mark(&self.cluster.router.map(), stage);
             let fence = self.close_in_map(task, closed.id, closed.token, mark).await?;
-            closed = self.await_closed(task, closed.id, fence).await?;
+            closed = self.await_enforced(task, closed.id, fence).await?;
         }
         Ok((closed, task.flushes() || is_counting && keys == 0))
     }
 
-    /// Records the stage of a database that stays open, and returns its token. Any change of its fence since `seen` wins.
-    pub(super) async fn mark_open(
+    /// Undoes the closing of a database that cannot get its users or settings, unless that would show a part of its keys.
+    pub(super) async fn give_back(
+        &self,
+        task: &RestoreTask,
+        closed: &ClosedDatabase,
+    ) -> Result<(), BackupError> {
+        let is_new =
+            self.cluster.router.map().databases.get(&closed.id).is_some_and(|found| found.never_opened);
+        match task.stage {
+            Some(RestoreStage::Counting) if is_new => self.drop_unused(closed).await,
+            Some(RestoreStage::Counting) => Ok(self.cluster.admin.open_database(closed, None).await?),
+            _ => Ok(()),
+        }
+    }
+
+    /// Takes over a database that stays open, and returns its fence. That continues the run of an unfinished restore of the
+    /// same keys.
+    pub(super) async fn claim_open(&self, task: &RestoreTask, id: DatabaseId) -> Result<Fence, BackupError> {
+        let admin = &self.cluster.admin;
+        let map = admin.map().await?;
+        let database = map.databases.get(&id).ok_or(BackupError::DatabaseDropped)?;
+        let is_same = database.restore.is_some_and(|mark| mark.keys_hash == task.keys_hash);
+        let run = Some(database.fence.run).filter(|run| is_same && *run != 0);
+        let mark = task.mark(&map, RestoreStage::Overwriting);
+        let set = match map.format.has(Feature::RestoreProgress) {
+            true => admin.set_run_in_map(id, task.token, run, mark).await,
+            false => admin.set_in_map(id, task.token, DatabaseMode::Open, mark).await,
+        };
+        let fence = set.map_err(|error| overtaken(task, error))?;
+        self.await_enforced(task, id, fence).await.map(|_| fence)
+    }
+
+    /// Ends the run in a database that has stayed open. Any change of its fence since has ended it already.
+    pub(super) async fn release_open(
         &self,
         task: &RestoreTask,
         id: DatabaseId,
-        seen: u64,
-        stage: RestoreStage,
-    ) -> Result<u64, BackupError> {
-        let mark = task.mark(&self.cluster.router.map(), stage);
-        if mark.is_none() || !task.options.marks_open {
-            return Ok(seen);
-        }
-        match self.cluster.admin.set_in_map(id, seen, DatabaseMode::Open, mark).await {
-            Ok(fence) => Ok(fence.token),
-            Err(AdminError::Conflict) => Ok(seen),
+        token: u64,
+    ) -> Result<(), BackupError> {
+        let mark = task.mark(&self.cluster.router.map(), RestoreStage::Done);
+        match self.cluster.admin.set_in_map(id, token, DatabaseMode::Open, mark).await {
+            Ok(_) | Err(AdminError::Conflict) => Ok(()),
             Err(error) => Err(error.into()),
         }
+    }
+}
+
+fn overtaken(task: &RestoreTask, error: AdminError) -> BackupError {
+    match error {
+        AdminError::Conflict => BackupError::Overtaken { database: task.name.clone() },
+        error => error.into(),
     }
 }

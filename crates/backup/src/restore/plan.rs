@@ -11,9 +11,11 @@ use super::{
     KeySource, Restore,
     footprint::{Existing, Footprint},
     memory::{self, Demand, NodeBytes},
+    request_hash,
     settings::SettingsScope,
+    users,
 };
-use crate::{BackupError, SavedDatabase};
+use crate::{BackupError, RestorePoint, SavedDatabase, SavedUser, format_time, point::users::LastUsers};
 
 /// The options of a restore.
 #[derive(Clone, Debug, Default)]
@@ -24,7 +26,7 @@ pub struct RestoreOptions {
     pub existing: ExistingKeys,
     /// Restores only the keys that match this pattern of `SCAN`. Not for [`ExistingKeys::Rewind`].
     pub pattern: Option<Vec<u8>>,
-    /// Adds the saved users to databases that exist, although they may have been revoked since.
+    /// Adds the saved users to databases that exist, too.
     pub users: bool,
     /// Skips the verification of the files, and the measurement of their keys.
     pub unchecked: bool,
@@ -32,8 +34,10 @@ pub struct RestoreOptions {
     pub request: u64,
     /// Its [`RestoreMark::source_ms`].
     pub source_ms: u64,
-    /// Also marks a database that stays open. A job has a record of its own for that.
-    pub marks_open: bool,
+    /// Neither a backup nor a time was named, so a repetition may find newer data.
+    pub is_latest: bool,
+    /// No database was named.
+    pub is_whole_cluster: bool,
 }
 
 impl RestoreOptions {
@@ -60,6 +64,12 @@ pub struct RestoreTask {
     /// stays open.
     pub(super) stage: Option<RestoreStage>,
     pub(super) with_users: bool,
+    /// If its users may have been revoked in this cluster: the Unix time in milliseconds up to which they reflect that.
+    pub(super) users_known_ms: Option<u64>,
+    /// It belongs to the restore of another cluster, so it must get that one's users and settings even if it exists.
+    pub(super) must_match: bool,
+    /// Its [`RestoreMark::keys_hash`].
+    pub(super) keys_hash: u64,
     /// Its [`RestoreMark::has_users`].
     has_users: bool,
     /// Its users are those of another source, which an unfinished restore has given it.
@@ -104,12 +114,37 @@ impl RestoreTask {
         }
     }
 
+    pub(super) fn incomplete(&self, reason: String) -> BackupError {
+        BackupError::Incomplete { database: self.name.clone(), reason }
+    }
+
+    /// Checks that a repetition does not write newer data over the keys that an unfinished run has given to clients. The map
+    /// cannot tell it from a restore after a new loss.
+    fn check_same_data(&self, map: &ClusterMap) -> Result<(), BackupError> {
+        let RestoreOptions { request, source_ms, is_latest, .. } = self.options;
+        let unfinished = map.database_named(&self.name).filter(|(_, database)| database.fence.run != 0);
+        let is_other = |mark: &RestoreMark| {
+            mark.request == request && mark.source_ms != source_ms && mark.keys_hash != self.keys_hash
+        };
+        match unfinished.and_then(|(_, database)| database.restore).filter(is_other) {
+            Some(mark) if is_latest && self.stage.is_none() => Err(BackupError::Invalid(format!(
+                "an unfinished restore has written a part of \"{}\" as of {}, and its newest data is of {}. Name the first \
+                 time or its backup to finish that restore, or the second to write all keys again",
+                self.name,
+                format_time(mark.source_ms),
+                format_time(source_ms)
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// The mark for a stage; `None` while the cluster's format has no marks.
     pub(super) fn mark(&self, map: &ClusterMap, stage: RestoreStage) -> Option<RestoreMark> {
         let RestoreOptions { request, source_ms, .. } = self.options;
         map.format.has(Feature::RestoreMarks).then_some(RestoreMark {
             request,
             source_ms,
+            keys_hash: if map.format.has(Feature::RestoreProgress) { self.keys_hash } else { 0 },
             stage,
             has_users: self.has_users,
         })
@@ -120,11 +155,22 @@ pub(crate) fn has_lost_shard(map: &ClusterMap, database: &Database) -> bool {
     database.slots.shards().into_iter().any(|shard| map.is_abandoned(shard))
 }
 
-/// Checks that the saved settings are valid, and that the cluster can create the database `name` with them if it is missing.
-fn check_settings(map: &ClusterMap, saved: &SavedDatabase, name: &str) -> Result<(), BackupError> {
-    let creation = saved.settings.check()?.creation(name, None);
-    if map.database_named(name).is_none() {
-        let checked = map.format.require(creation.needs());
+/// Checks that the saved settings are valid, and that the cluster can give them to the task's database if that is to get them.
+fn check_settings(map: &ClusterMap, task: &RestoreTask) -> Result<(), BackupError> {
+    let name = &task.name;
+    let settings = task.saved.settings.check()?;
+    let placement = &settings.spec.placement;
+    if matches!(task.scope, SettingsScope::Database | SettingsScope::Cluster)
+        && let Err(reason) = placement.check_consistent().and_then(|()| map.check_placement(placement))
+    {
+        let verb = if task.target.is_some() { "alter" } else { "create" };
+        return Err(task.incomplete(format!(
+            "its placement: {reason}. Add nodes, or choose another placement with `meridian db {verb} {name}`, and restore \
+             into that database with --db {name} --users"
+        )));
+    }
+    if task.target.is_none() {
+        let checked = map.format.require(settings.creation(name, None).needs());
         checked.map_err(|error| BackupError::Invalid(format!("the settings of \"{name}\": {error}")))?;
     }
     Ok(())
@@ -148,8 +194,8 @@ impl Restore<'_> {
     /// the command will take, and gets that of these.
     ///
     /// # Errors
-    /// If settings or a name are invalid, a database has keys that may not be replaced, a file or the archive is damaged, or
-    /// the keys do not fit.
+    /// If settings or a name are invalid, a database has keys that may not be replaced, a file or the archive is damaged, the
+    /// keys do not fit, or a user or the placement cannot be restored.
     #[meridian_rt::boxed(?Send)]
     pub async fn plan(
         &mut self,
@@ -161,7 +207,11 @@ impl Restore<'_> {
         self.check_room(options)?;
         let mut tasks = Vec::new();
         for saved in &self.backup.manifest.databases {
-            tasks.push(Box::pin(self.task_for(saved, options)).await?);
+            let task = Box::pin(self.task_for(saved, options)).await?;
+            let map = self.cluster.router.map();
+            task.check_same_data(&map)?;
+            check_settings(&map, &task).and_then(|()| users::check(&map, &task))?;
+            tasks.push(task);
         }
         for task in &mut tasks {
             let growth = Box::pin(self.check_keys(task, planned)).await.map_err(|error| match error {
@@ -179,27 +229,21 @@ impl Restore<'_> {
         options: &RestoreOptions,
     ) -> Result<RestoreTask, BackupError> {
         let name = options.name_of(saved);
-        if options.users && self.point.is_some() && self.has_database(saved) {
+        let map = self.cluster.router.map();
+        if options.users && self.original(&map, saved).is_some_and(|database| !database.dropped) {
             return Err(BackupError::Invalid(format!(
-                "the cluster has the database \"{name}\", whose users are newer than the archive's: leave out --users"
+                "the cluster has the database \"{name}\", whose users are newer than the saved ones: leave out --users"
             )));
         }
-        let map = self.cluster.router.map();
         let (stage, is_new) = self.check_target(&map, name, options).await?;
-        let mut saved = match &self.point {
-            Some(point) => {
-                let mut described = point.described(self.store).await?;
-                described.settings.config.clone_from(&saved.settings.config);
-                described
-            }
-            None => {
-                SavedDatabase { users: self.store.users(&self.backup.name, saved).await?, ..saved.clone() }
-            }
-        };
-        saved.users = self.users.clone().unwrap_or(saved.users);
-        check_settings(&map, &saved, name)?;
         let target = map.database_named(name);
         let with_users = options.rename_to.is_none() && (options.users || is_new);
+        let is_own = self.backup.manifest.cluster == map.cluster.to_string();
+        // The users and the settings precede the filling.
+        let must_match = options.is_whole_cluster
+            && options.pattern.is_none()
+            && !is_own
+            && stage != Some(RestoreStage::Filling);
         let earlier = target.and_then(|(_, database)| database.restore);
         // A run adds the users while it is counting, and may have been interrupted before it has marked the next stage.
         let is_unopened = matches!(stage, Some(RestoreStage::Counting | RestoreStage::Filling));
@@ -207,6 +251,16 @@ impl Restore<'_> {
         let is_other =
             |mark: RestoreMark| (mark.request, mark.source_ms) != (options.request, options.source_ms);
         let replaces_users = options.rename_to.is_none() && earlier.is_some_and(is_other);
+        let LastUsers { users, known_ms } = match with_users || replaces_users || must_match {
+            _ if options.rename_to.is_some() => LastUsers { users: Vec::new(), known_ms: u64::MAX },
+            true => Box::pin(self.last_users(&map, saved)).await?,
+            false => LastUsers { users: self.store.users(&self.backup.name, saved).await?, known_ms: 0 },
+        };
+        let mut described = match &self.point {
+            Some(point) => point.described(self.store).await?,
+            None => saved.clone(),
+        };
+        described.settings.config.clone_from(&saved.settings.config);
         Ok(RestoreTask {
             // Keys take no less memory than their file, unless only some of them are written.
             footprint: Footprint::even(if stage.is_some() && options.pattern.is_none() {
@@ -214,7 +268,8 @@ impl Restore<'_> {
             } else {
                 0
             }),
-            saved,
+            keys_hash: self.keys_hash(saved, options),
+            saved: SavedDatabase { users, ..described },
             name: name.to_owned(),
             target: target.map(|(id, _)| id),
             revision: target.map_or(0, |(_, database)| database.revision),
@@ -222,10 +277,33 @@ impl Restore<'_> {
             scope: scope_of(&map, name, is_new),
             stage,
             with_users: with_users || replaces_users,
+            users_known_ms: is_own.then_some(known_ms),
+            must_match,
             has_users: with_users && is_new || earlier.is_some(),
             replaces_users,
             options: options.clone(),
         })
+    }
+
+    /// The last users of a saved database. `map` must be older than the finder's listing of the archive: it has those of a
+    /// dropped database until they are uploaded.
+    async fn last_users(&self, map: &ClusterMap, saved: &SavedDatabase) -> Result<LastUsers, BackupError> {
+        match self.original(map, saved).and_then(|database| database.last_users.clone().zip(Some(database))) {
+            Some((users, database)) => Ok(LastUsers {
+                users: SavedUser::of(&Database { users, ..database.clone() }),
+                known_ms: u64::MAX,
+            }),
+            None => self.finder.last_users(self.backup, saved).await,
+        }
+    }
+
+    fn keys_hash(&self, saved: &SavedDatabase, options: &RestoreOptions) -> u64 {
+        let source =
+            self.point.as_ref().map_or_else(|| saved.sha256.clone().into_bytes(), RestorePoint::identity);
+        let numbers =
+            [saved.id.unwrap_or(0).into(), saved.uid, options.existing as u64].map(u64::to_le_bytes);
+        let cluster = self.backup.manifest.cluster.as_bytes();
+        request_hash([cluster, numbers.as_flattened(), &source, options.pattern.as_deref().unwrap_or(b"*")])
     }
 
     /// Verifies and measures the keys of a task, and checks that they fit. Returns the growth of each node.
@@ -297,17 +375,17 @@ impl Restore<'_> {
         })
     }
 
-    /// Whether the cluster has the very database that was saved, and not only one of its name.
-    fn has_database(&self, saved: &SavedDatabase) -> bool {
-        let map = self.cluster.router.map();
-        self.backup.manifest.cluster == map.cluster.to_string()
-            && map.database_named(&saved.name).is_some_and(|(id, found)| {
-                Some(id.0) == saved.id && (saved.uid == 0 || saved.uid == found.uid)
-            })
+    /// The very database that was saved, and not only one of its name, if the cluster still has it. It may be dropped.
+    fn original<'m>(&self, map: &'m ClusterMap, saved: &SavedDatabase) -> Option<&'m Database> {
+        let found = map.databases.get(&DatabaseId(saved.id?))?;
+        let is_same = self.backup.manifest.cluster == map.cluster.to_string()
+            && found.name == saved.name
+            && (saved.uid == 0 || saved.uid == found.uid);
+        is_same.then_some(found)
     }
 
     /// Checks that the database `name` may be written. Returns the [stage](RestoreTask::stage) that it begins with, and whether
-    /// it is new to the cluster, so that none of its saved users can have been revoked here.
+    /// it is new, so that it gets the saved users.
     async fn check_target(
         &self,
         map: &ClusterMap,

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use meridian_topology::{ClusterMap, DatabaseChange, ExistingKeys, Feature, RestoreMark, RestoreStage};
+use meridian_topology::{ClusterMap, DatabaseChange, Feature, RestoreMark, RestoreStage};
 use sha2::{Digest, Sha256};
 
 use super::RestoreOptions;
@@ -20,22 +20,14 @@ pub fn request_hash<'p>(parts: impl IntoIterator<Item = &'p [u8]>) -> u64 {
 }
 
 /// Those of a command's databases that an earlier run has restored, and that this one must not touch.
-///
-/// The restore of a whole cluster does not stop at a database with keys, so a second one would refill those that applications
-/// have emptied. It therefore also skips its databases after it has ended, if the source is unchanged.
 pub fn restored_earlier<'n>(
     map: &ClusterMap,
     options: &RestoreOptions,
     names: &[&'n str],
-    is_whole_cluster: bool,
 ) -> BTreeSet<&'n str> {
-    let mark_of = |name: &str| mark_of(map, options, name);
-    let has_ended =
-        |mark: RestoreMark| mark.stage == RestoreStage::Ended && mark.source_ms == options.source_ms;
-    let adds_nothing = is_whole_cluster && options.existing == ExistingKeys::Refuse && !options.users;
-    let is_finished = adds_nothing && names.iter().all(|name| mark_of(name).is_some_and(has_ended));
-    let is_done = |name: &str| mark_of(name).is_some_and(|mark| mark.stage == RestoreStage::Done);
-    names.iter().copied().filter(|name| is_finished || is_done(name)).collect()
+    let is_done =
+        |name: &&str| mark_of(map, options, name).is_some_and(|mark| mark.stage == RestoreStage::Done);
+    names.iter().copied().filter(is_done).collect()
 }
 
 /// The [`RestoreMark::source_ms`] of an unfinished run of this command whose older data a repetition would have to keep.
@@ -80,7 +72,6 @@ pub async fn end_restore(cluster: &BackupCluster, request: u64) -> Result<(), Ba
 
 #[cfg(test)]
 mod tests {
-    use ExistingKeys::{Refuse, Replace};
     use RestoreStage::{Done, Ended, Filling, Overwriting};
     use meridian_topology::{Database, DatabaseId, ShardId, SlotMap};
 
@@ -92,37 +83,31 @@ mod tests {
     fn map_with(marks: [(u64, u64, RestoreStage); 2]) -> ClusterMap {
         let mut map = ClusterMap::default();
         for (id, (name, (request, source_ms, stage))) in (1..).zip(NAMES.into_iter().zip(marks)) {
-            let restore = Some(RestoreMark { request, source_ms, stage, has_users: false });
+            let restore = Some(RestoreMark { request, source_ms, keys_hash: 0, stage, has_users: false });
             let database = Database { restore, ..Database::new(name, SlotMap::spread(&[ShardId(1)])) };
             map.databases.insert(DatabaseId(id), database.into());
         }
         map
     }
 
-    fn options(existing: ExistingKeys) -> RestoreOptions {
-        RestoreOptions { existing, request: 1, source_ms: 5, ..RestoreOptions::default() }
+    fn options() -> RestoreOptions {
+        RestoreOptions { request: 1, source_ms: 5, ..RestoreOptions::default() }
     }
 
     #[test]
     fn an_unfinished_command_skips_its_restored_databases_and_a_finished_one_is_new() {
-        for (existing, is_whole) in [(Refuse, true), (Refuse, false), (Replace, true), (Replace, false)] {
-            let skips = |marks| {
-                Vec::from_iter(restored_earlier(&map_with(marks), &options(existing), &NAMES, is_whole))
-                    .concat()
-            };
-            assert_eq!(skips([(1, 5, Done), (1, 5, Filling)]), "a");
-            assert_eq!(skips([(2, 5, Done), (1, 5, Done)]), "b");
-            assert_eq!(skips([(1, 4, Done), (1, 3, Ended)]), "a", "the source goes on");
-            assert_eq!(skips([(1, 5, Done); 2]), "ab", "only the end is missing");
-            assert_eq!(skips([(1, 4, Ended); 2]), "");
-            assert_eq!(skips([(1, 5, Ended); 2]), if existing == Refuse && is_whole { "ab" } else { "" });
-        }
+        let skips = |marks| Vec::from_iter(restored_earlier(&map_with(marks), &options(), &NAMES)).concat();
+        assert_eq!(skips([(1, 5, Done), (1, 5, Filling)]), "a");
+        assert_eq!(skips([(2, 5, Done), (1, 5, Done)]), "b");
+        assert_eq!(skips([(1, 4, Done), (1, 3, Ended)]), "a", "the source goes on");
+        assert_eq!(skips([(1, 5, Done); 2]), "ab", "only the end is missing");
+        assert_eq!(skips([(1, 5, Ended); 2]), "");
     }
 
     #[test]
     fn only_an_unfinished_run_of_the_same_command_with_older_data_is_outdated() {
         for is_own in [false, true] {
-            let outdated = |marks| outdated_run_ms(&map_with(marks), &options(Replace), &NAMES, is_own);
+            let outdated = |marks| outdated_run_ms(&map_with(marks), &options(), &NAMES, is_own);
             assert_eq!(outdated([(1, 4, Done), (2, 3, Done)]), Some(4));
             assert_eq!(outdated([(1, 4, Overwriting), (1, 3, Ended)]), is_own.then_some(4));
             assert_eq!(outdated([(1, 5, Done), (1, 4, Filling)]), None);

@@ -1,6 +1,6 @@
 //! Gives a new database its saved settings. A database that exists keeps all of its own.
 
-use meridian_topology::{ClusterMap, Database, DatabaseId, Placement, RestoreIntent, ShardId, SlotMap};
+use meridian_topology::{Database, DatabaseId, RestoreIntent, ShardId, SlotMap};
 
 use super::{Restore, RestoreTask};
 use crate::{BackupError, SavedSettings, config, manifest::CheckedSettings};
@@ -14,14 +14,23 @@ pub struct RestoredSettings {
     pub applied: Vec<String>,
     /// The settings that were not, each with the reason.
     pub left_out: Vec<String>,
+    /// Those of `left_out` without which the restore is not whole. The others describe machines, or were not saved.
+    pub missing: Vec<String>,
 }
 
 impl RestoredSettings {
     pub(crate) fn add(&mut self, setting: String, refusal: Option<String>) {
         match refusal {
-            Some(reason) => self.left_out.push(format!("{setting}: {reason}")),
+            Some(reason) => {
+                self.missing.push(format!("{setting}: {reason}"));
+                self.pass_over(&setting, &reason);
+            }
             None => self.applied.push(setting),
         }
+    }
+
+    fn pass_over(&mut self, setting: &str, reason: &str) {
+        self.left_out.push(format!("{setting}: {reason}"));
     }
 }
 
@@ -38,32 +47,19 @@ pub(super) enum SettingsScope {
     Cluster,
 }
 
-/// The saved settings, without a placement that the cluster lacks the regions for. `present` is the database's number of shards.
-fn feasible(
-    map: &ClusterMap,
+/// The saved settings. Notes if `meridian init` had given the database more shards than the `present` ones.
+fn checked(
     task: &RestoreTask,
     present: usize,
     outcome: &mut RestoredSettings,
 ) -> Result<CheckedSettings, BackupError> {
     let name = &task.name;
-    let mut settings = task.saved.settings.check()?;
-    let placement = &settings.spec.placement;
-    if let Err(reason) = placement.check_consistent().and_then(|()| map.check_placement(placement)) {
-        let reason = format!(
-            "{reason}. It is spread over all regions now; `meridian db alter {name} --home` changes that"
-        );
-        outcome.add("its placement".to_owned(), Some(reason));
-        let Placement { voters, durability, .. } = *placement;
-        let anywhere = Placement { voters, durability, ..Placement::default() };
-        let is_valid = anywhere.check_consistent().and_then(|()| map.check_placement(&anywhere)).is_ok();
-        settings.spec.placement = if is_valid { anywhere } else { Placement::default() };
-    }
     if let Some(saved) = task.saved.settings.initial_shards().filter(|saved| *saved > present as u64) {
         let reason =
             format!("it has {present} here; `meridian db alter {name} --spread {saved}` changes that");
-        outcome.add(format!("its {saved} shards"), Some(reason));
+        outcome.pass_over(&format!("its {saved} shards"), &reason);
     }
-    Ok(settings)
+    task.saved.settings.check()
 }
 
 impl Restore<'_> {
@@ -74,7 +70,7 @@ impl Restore<'_> {
         intent: Option<RestoreIntent>,
         outcome: &mut RestoredSettings,
     ) -> Result<(), BackupError> {
-        let settings = feasible(&self.cluster.router.map(), task, 1, outcome)?;
+        let settings = checked(task, 1, outcome)?;
         self.cluster.admin.change_database(settings.creation(&task.name, intent)).await?;
         let blank = Database::new(&task.name, SlotMap::spread(&[ShardId::META]));
         self.note_applied(task, &blank, outcome).await
@@ -95,6 +91,9 @@ impl Restore<'_> {
     }
 
     /// Applies the settings in the task's scope to a database that exists by now.
+    ///
+    /// # Errors
+    /// [`BackupError::Incomplete`] if one is missing that the database must get.
     pub(super) async fn apply_settings(
         &self,
         task: &RestoreTask,
@@ -115,9 +114,14 @@ impl Restore<'_> {
         }
         // These come first: once it is altered, a repeated restore takes `default` for an administrator's.
         self.apply_config(task, scope, id, outcome).await?;
+        if (task.must_match || database.never_opened) && !outcome.missing.is_empty() {
+            let advice =
+                if database.never_opened { "" } else { ". Name it with --db to restore it without them" };
+            return Err(task.incomplete(format!("its settings: {}{advice}", outcome.missing.join("; "))));
+        }
         if matches!(scope, SettingsScope::Database | SettingsScope::Cluster)
             && let Some(change) =
-                feasible(&map, task, database.slots.shards().len(), outcome)?.alteration(id, database)
+                checked(task, database.slots.shards().len(), outcome)?.alteration(id, database)
         {
             self.cluster.admin.change_database(change).await?;
             self.note_applied(task, database, outcome).await?;
@@ -138,7 +142,7 @@ impl Restore<'_> {
         let saved: Vec<_> =
             saved.filter(|(name, _)| id == DatabaseId::DEFAULT || *name == config::OWN_SETTING).collect();
         if scope == SettingsScope::Cluster && task.saved.settings.config.is_none() {
-            outcome.add("those of CONFIG SET".to_owned(), Some("the backup does not have them".to_owned()));
+            outcome.pass_over("those of CONFIG SET", "the backup does not have them");
         }
         if saved.is_empty() {
             return Ok(());
@@ -147,8 +151,10 @@ impl Restore<'_> {
         for (name, value) in saved {
             let refusal = match present.get(name) {
                 Some(there) if there == value => continue,
-                None if name == "maxmemory" => {
-                    Some("it describes the machines of the backup; CONFIG SET sets it".to_owned())
+                _ if name == "maxmemory" => {
+                    let reason = "it describes the machines of the backup; CONFIG SET sets it";
+                    outcome.pass_over(&format!("{name}={value}"), reason);
+                    continue;
                 }
                 Some(there) => Some(format!("the cluster has set it to {there}")),
                 None if scope == SettingsScope::Nothing => Some(EXISTS.to_owned()),

@@ -1,6 +1,8 @@
-//! Restores the users of a database. A user that the cluster has is never changed, unless an unfinished restore has added it.
+//! Restores the users of a database. A user that the cluster has is never changed, unless an unfinished restore has added it,
+//! and one that the cluster has revoked is never added.
 
-use meridian_topology::{DEFAULT_USER, DatabaseChange, DatabaseId, UserChange};
+use meridian_admin::AdminError;
+use meridian_topology::{ClusterMap, DEFAULT_USER, DatabaseChange, DatabaseId, UserChange};
 
 use super::RestoreTask;
 use crate::{BackupCluster, BackupError, SavedUser};
@@ -14,9 +16,10 @@ pub struct RestoredUsers {
     pub left_out: Vec<String>,
     /// Those of `left_out` that the cluster has with the same rules and token.
     pub unchanged: Vec<String>,
-    /// Users that the cluster lacks, but that were not created: they may have been revoked, or would outlive the
-    /// credential that has asked for the restore.
+    /// Users that were not created, because the database exists and keeps its own.
     pub withheld: Vec<String>,
+    /// Users that the cluster has removed, or has changed before it dropped their database.
+    pub revoked: Vec<String>,
 }
 
 impl RestoredUsers {
@@ -26,54 +29,123 @@ impl RestoredUsers {
     }
 }
 
-/// Creates the saved users whose names are free, if the task allows that.
+/// The saved users of a task, compared with a cluster.
+#[derive(Default)]
+struct SortedUsers {
+    /// Without `added` and `withheld`.
+    outcome: RestoredUsers,
+    /// Those that can be created.
+    free: Vec<UserChange>,
+    /// Those whose names other users have.
+    taken: Vec<String>,
+}
+
+impl SortedUsers {
+    fn of(map: &ClusterMap, task: &RestoreTask) -> SortedUsers {
+        let target = map.database_named(&task.name);
+        let present = target.map(|(_, found)| SavedUser::of(found)).unwrap_or_default();
+        let mut sorted = SortedUsers::default();
+        for user in &task.saved.users {
+            let change = user.change();
+            let name = name_of(&change);
+            let is_revoked =
+                map.has_revoked(&change.name, change.rules.as_deref().unwrap_or_default(), &change.token);
+            let owner = map.database_of_user(&change.name);
+            let is_replaced =
+                task.replaces_users && owner == target.map(|(id, _)| id) && change.name != DEFAULT_USER;
+            if present.contains(user) {
+                sorted.outcome.unchanged.push(name.clone());
+                sorted.outcome.left_out.push(name);
+            } else if owner.is_some() && !is_replaced {
+                // The password of `default` belongs to the cluster, like the tokens of its administrators.
+                sorted.taken.extend((!is_revoked && change.name != DEFAULT_USER).then(|| name.clone()));
+                sorted.outcome.left_out.push(name);
+            } else if is_revoked {
+                sorted.outcome.revoked.push(name);
+            } else {
+                sorted.free.push(change);
+            }
+        }
+        sorted
+    }
+
+    /// Checks that no user is left out that the task has to restore.
+    fn check(&self, map: &ClusterMap, task: &RestoreTask) -> Result<(), BackupError> {
+        let free = || self.free.iter().map(name_of).collect::<Vec<_>>().join(" ");
+        let is_known = task.users_known_ms.is_none_or(|time_ms| map.knows_revocations_after(time_ms));
+        let reason = match task.with_users {
+            _ if (task.with_users || task.must_match) && !self.taken.is_empty() => {
+                format!("other users have the names {}. Remove those first", self.taken.join(" "))
+            }
+            _ if self.free.is_empty() => return Ok(()),
+            true if !is_known => format!(
+                "the cluster cannot tell whether it has revoked {} since that backup. Restore the keys alone, under another \
+                 name or into a database that you create",
+                free()
+            ),
+            false if task.must_match => {
+                format!(
+                    "it exists, and lacks the users {}. Add --users, or name it with --db to do without",
+                    free()
+                )
+            }
+            _ => return Ok(()),
+        };
+        Err(task.incomplete(reason))
+    }
+}
+
+/// Checks, without writing, that the task can restore its users.
+pub(super) fn check(map: &ClusterMap, task: &RestoreTask) -> Result<(), BackupError> {
+    SortedUsers::of(map, task).check(map, task)
+}
+
+/// Creates the saved users, if the task asks for that.
+///
+/// # Errors
+/// [`BackupError::Incomplete`] if one cannot be created.
 pub(super) async fn restore(
     cluster: &BackupCluster,
     task: &RestoreTask,
     database: DatabaseId,
 ) -> Result<RestoredUsers, BackupError> {
     if task.replaces_users {
-        remove_all(cluster, database).await?;
+        remove_others(cluster, task, database).await?;
     }
-    let map = cluster.router.map();
-    let saved = &task.saved;
-    let present = map.database_named(&saved.name).map(|(_, found)| SavedUser::of(found)).unwrap_or_default();
-    let unchanged: Vec<_> =
-        saved.users.iter().filter(|user| present.contains(user)).map(SavedUser::change).collect();
-    let (free, taken): (Vec<_>, Vec<_>) = saved.users.iter().map(SavedUser::change).partition(|change| {
-        map.database_of_user(&change.name).is_none()
-            && (database == DatabaseId::DEFAULT || change.name != DEFAULT_USER)
-    });
-    let mut users =
-        RestoredUsers { left_out: names(&taken), unchanged: names(&unchanged), ..RestoredUsers::default() };
+    let map = cluster.admin.map().await?;
+    let sorted = SortedUsers::of(&map, task);
+    sorted.check(&map, task)?;
+    let SortedUsers { mut outcome, free, .. } = sorted;
+    let names: Vec<String> = free.iter().map(name_of).collect();
     if !task.with_users {
-        users.withheld = names(&free);
+        outcome.withheld = names;
     } else if !free.is_empty() {
-        let names = names(&free);
         match cluster.admin.change_database(DatabaseChange::Users { database, changes: free }).await {
-            Ok(_) => users.added = names,
-            // The report names them, and the keys are restored all the same.
-            Err(meridian_admin::AdminError::Denied(reason)) => {
-                tracing::warn!(database = saved.name, reason, "the users are not restored");
-                users.withheld = names;
-            }
+            Ok(_) => outcome.added = names,
+            Err(AdminError::Denied(reason)) => return Err(task.incomplete(format!("its users: {reason}"))),
             Err(error) => return Err(error.into()),
         }
     }
-    Ok(users)
+    Ok(outcome)
 }
 
-async fn remove_all(cluster: &BackupCluster, database: DatabaseId) -> Result<(), BackupError> {
+/// Removes the users that differ from the task's. The others must stay, because a removal counts as a revocation.
+async fn remove_others(
+    cluster: &BackupCluster,
+    task: &RestoreTask,
+    database: DatabaseId,
+) -> Result<(), BackupError> {
     let map = cluster.admin.map().await?;
-    let users = &map.databases.get(&database).ok_or(BackupError::DatabaseDropped)?.users;
-    let changes: Vec<UserChange> = users.iter().map(|(name, user)| UserChange::removal(name, user)).collect();
+    let found = map.databases.get(&database).ok_or(BackupError::DatabaseDropped)?;
+    let others = found.users.iter().zip(SavedUser::of(found));
+    let others = others.filter(|((name, _), user)| *name != DEFAULT_USER && !task.saved.users.contains(user));
+    let changes: Vec<UserChange> = others.map(|((name, user), _)| UserChange::removal(name, user)).collect();
     if !changes.is_empty() {
         cluster.admin.change_database(DatabaseChange::Users { database, changes }).await?;
     }
-    cluster.router.follows(cluster.admin.map().await?.epoch).await;
     Ok(())
 }
 
-fn names(changes: &[UserChange]) -> Vec<String> {
-    changes.iter().map(|change| String::from_utf8_lossy(&change.name).into_owned()).collect()
+fn name_of(change: &UserChange) -> String {
+    String::from_utf8_lossy(&change.name).into_owned()
 }

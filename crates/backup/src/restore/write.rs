@@ -1,8 +1,8 @@
 //! Writes keys into a database, through the logs of its shards.
 //!
-//! Every key replaces the one of its name, or yields to it, so a batch with an unknown outcome can be retried. A large key is built piece by
-//! piece under a staging name in its slot, and renamed when it is complete. Pieces are not idempotent, and are retried only if
-//! they were not applied.
+//! Every key replaces the one of its name, or yields to it, so a batch with an unknown outcome can be retried. In an open database
+//! the keys also have numbers, by which a shard writes each of them once. A large key is built piece by piece under a staging name
+//! in its slot, and renamed when it is complete. Pieces are not idempotent, and are retried only if they were not applied.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -11,15 +11,15 @@ use meridian_admin::ClosedDatabase;
 use meridian_command::{
     EngineCommand, Protocol, ReplyError,
     staging::RESTORE_PREFIX,
-    wire::{Head, encode},
+    wire::{FencePass, Head, KeyNumber, encode},
 };
 use meridian_engine::RdbItem;
 use meridian_router::{Link, Router, ShardCall};
 use meridian_rt::{Backoff, Retry, random, retry::Expired};
-use meridian_topology::{DatabaseId, ExistingKeys, ShardId, slot_of};
+use meridian_topology::{DatabaseId, ExistingKeys, Fence, ShardId, slot_of};
 use meridian_transfer::{DB_INDEX_COUNT, DatabaseError, DatabaseHandle, DatabaseReply, name_in_slot};
 
-use super::{RestoreTask, clock::ClusterClock};
+use super::{RestoreTask, clock::ClusterClock, numbering::Numbering};
 use crate::BackupError;
 
 /// A batch ends with the key that reaches this many bytes or keys.
@@ -41,6 +41,8 @@ pub struct RestoreCounts {
     pub expired: u64,
     /// Keys that were skipped because the database has keys of their names.
     pub kept: u64,
+    /// Keys that were skipped because an earlier run or attempt has written or kept them.
+    pub earlier: u64,
     /// Function libraries that were loaded.
     pub libraries: u64,
 }
@@ -51,13 +53,14 @@ pub(super) struct KeyWriter<'r> {
     database: DatabaseId,
     /// Whether existing keys, libraries and indexes are replaced, or kept.
     replaces: bool,
-    /// The fencing token, if the database is closed to clients or a job writes it.
-    token: Option<u64>,
+    /// The fencing token.
+    token: u64,
+    /// Set if the fence has a run.
+    numbering: Option<Numbering>,
     clock: ClusterClock,
     db_index: u8,
     batches: BTreeMap<KeyRoute, KeyBatch>,
-    /// Each batch returns its counts of written and kept keys.
-    in_flight: FuturesUnordered<BoxFuture<'r, Result<(u64, u64), BackupError>>>,
+    in_flight: FuturesUnordered<BoxFuture<'r, Result<RestoreCounts, BackupError>>>,
     /// The large key that is being built.
     staged: Option<StagedKey>,
     /// The encoded catalog of search indexes, until the keys are written.
@@ -76,10 +79,10 @@ struct KeyRoute {
 /// RESTORE commands for one shard.
 struct KeyBatch {
     link: Arc<Link>,
-    call: ShardCall,
+    /// Each has its pass.
+    records: Vec<u8>,
     /// The key of each command, for error messages.
     keys: Vec<Vec<u8>>,
-    bytes: usize,
 }
 
 #[derive(Clone)]
@@ -101,14 +104,15 @@ impl<'r> KeyWriter<'r> {
         router: &'r Arc<Router>,
         database: DatabaseId,
         task: &RestoreTask,
-        token: Option<u64>,
+        fence: Fence,
         clock: ClusterClock,
     ) -> KeyWriter<'r> {
         KeyWriter {
             router,
             database,
             replaces: task.options.existing != ExistingKeys::Keep,
-            token,
+            token: fence.token,
+            numbering: (fence.run != 0).then(Numbering::new),
             clock,
             db_index: 0,
             batches: BTreeMap::new(),
@@ -140,7 +144,7 @@ impl<'r> KeyWriter<'r> {
                 let mut staged = self.staged.get_or_insert_with(|| StagedKey::for_key(&key)).clone();
                 let length = staged.length.to_string();
                 let args: [&[u8]; 3] = [&staged.name, &payload, length.as_bytes()];
-                let reply = self.execute_once(&key, EngineCommand::RestorePiece, &args).await?;
+                let reply = self.execute_once(&key, None, EngineCommand::RestorePiece, &args).await?;
                 staged.length = reply.as_integer().ok_or_else(|| malformed(&key))?;
                 if is_last {
                     self.rename_staged(&staged, &key, expires_at).await?;
@@ -148,27 +152,51 @@ impl<'r> KeyWriter<'r> {
                 self.staged = (!is_last).then_some(staged);
                 Ok(())
             }
-            RdbItem::Key { expires_at, .. } if self.clock.has_passed(expires_at) => {
-                self.counts.expired += 1;
+            RdbItem::Key { key, expires_at, .. } if self.clock.has_passed(expires_at) => {
+                self.skip_expired(&key);
                 Ok(())
             }
-            RdbItem::Key { key, payload, expires_at } => {
-                let (link, route) = self.route(&key)?;
-                let call = self.call_on(route);
-                let batch =
-                    self.batches.entry(route).or_insert(KeyBatch { link, call, keys: Vec::new(), bytes: 0 });
-                let time = expires_at.unwrap_or(0).to_string();
-                let args: [&[u8]; 5] = [&key, time.as_bytes(), &payload, b"ABSTTL", b"REPLACE"];
-                let args = &args[..args.len() - usize::from(!self.replaces)];
-                batch.call.push(head(EngineCommand::Restore, self.db_index), args.iter().copied());
-                batch.bytes += key.len() + payload.len();
-                batch.keys.push(key);
-                if batch.bytes >= BATCH_BYTES || batch.keys.len() >= BATCH_KEYS {
-                    self.send(route).await?;
-                }
-                Ok(())
+            RdbItem::Key { key, payload, expires_at } => self.write_key(key, &payload, expires_at).await,
+        }
+    }
+
+    async fn write_key(
+        &mut self,
+        key: Vec<u8>,
+        payload: &[u8],
+        expires_at: Option<u64>,
+    ) -> Result<(), BackupError> {
+        let (link, route) = self.route(&key)?;
+        if self.numbering.is_some() && !self.batches.contains_key(&route) {
+            // After a slot move, an earlier key of the slot may be buffered under another route.
+            let table = self.router.table();
+            let is_stale = |old: &KeyRoute| old.slot_version != table.version_on(self.database, old.shard);
+            for old in self.batches.keys().copied().filter(is_stale).collect::<Vec<_>>() {
+                self.send(old).await?;
             }
         }
+        let time = expires_at.unwrap_or(0).to_string();
+        let args: [&[u8]; 5] = [&key, time.as_bytes(), payload, b"ABSTTL", b"REPLACE"];
+        let restore =
+            record(EngineCommand::Restore, self.db_index, &args[..args.len() - usize::from(!self.replaces)]);
+        let pass = FencePass { token: self.token, key: self.number(&key) };
+        let batch =
+            self.batches.entry(route).or_insert(KeyBatch { link, records: Vec::new(), keys: Vec::new() });
+        batch.records.extend(pass.wrap(&restore));
+        batch.keys.push(key);
+        if batch.records.len() >= BATCH_BYTES || batch.keys.len() >= BATCH_KEYS {
+            self.send(route).await?;
+        }
+        Ok(())
+    }
+
+    fn number(&mut self, key: &[u8]) -> Option<KeyNumber> {
+        self.numbering.as_mut().map(|numbering| numbering.number(key))
+    }
+
+    fn skip_expired(&mut self, key: &[u8]) {
+        self.counts.expired += 1;
+        self.numbering.iter_mut().for_each(|numbering| numbering.skip(key));
     }
 
     /// Sends the remaining batches, and waits until all are acknowledged.
@@ -197,10 +225,11 @@ impl<'r> KeyWriter<'r> {
 
     async fn wait_for_fewer_than(&mut self, batches: usize) -> Result<(), BackupError> {
         while self.in_flight.len() >= batches
-            && let Some((written, kept)) = self.in_flight.next().await.transpose()?
+            && let Some(counts) = self.in_flight.next().await.transpose()?
         {
-            self.counts.keys += written;
-            self.counts.kept += kept;
+            self.counts.keys += counts.keys;
+            self.counts.kept += counts.kept;
+            self.counts.earlier += counts.earlier;
         }
         Ok(())
     }
@@ -217,7 +246,7 @@ impl<'r> KeyWriter<'r> {
     /// As [`KeyWriter::write`].
     pub(super) async fn discard_staged(&self) -> Result<(), BackupError> {
         let Some(StagedKey { name, .. }) = &self.staged else { return Ok(()) };
-        self.execute_once(name, EngineCommand::Unlink, &[name]).await.map(drop)
+        self.execute_once(name, None, EngineCommand::Unlink, &[name]).await.map(drop)
     }
 
     /// Deletes all keys and search indexes, and with `libraries` the function libraries.
@@ -244,8 +273,8 @@ impl<'r> KeyWriter<'r> {
     ) -> Result<(), BackupError> {
         // The length is 0 if all fields of a hash have expired.
         if staged.length == 0 || self.clock.has_passed(expires_at) {
-            self.counts.expired += 1;
-            return self.execute_once(key, EngineCommand::Unlink, &[&staged.name]).await.map(drop);
+            self.skip_expired(key);
+            return self.execute_once(key, None, EngineCommand::Unlink, &[&staged.name]).await.map(drop);
         }
         let expiry = match expires_at {
             Some(at) => {
@@ -256,7 +285,17 @@ impl<'r> KeyWriter<'r> {
         let rename = if self.replaces { EngineCommand::Rename } else { EngineCommand::Renamenx };
         let rename = record(rename, self.db_index, &[&staged.name, key]);
         let all = [expiry, rename, record(EngineCommand::Unlink, self.db_index, &[&staged.name])].concat();
-        let reply = self.execute_once(key, EngineCommand::ExecuteAll, &[b"", &all]).await?;
+        let number = self.number(key);
+        if number.is_some_and(|number| number.previous > 0) {
+            self.finish().await?;
+        }
+        let reply = match self.execute_once(key, number, EngineCommand::ExecuteAll, &[b"", &all]).await {
+            Err(BackupError::Key { reason, .. }) if reason == ReplyError::RESTORED_BEFORE.text() => {
+                self.counts.earlier += 1;
+                return self.execute_once(key, None, EngineCommand::Unlink, &[&staged.name]).await.map(drop);
+            }
+            replied => replied?,
+        };
         match reply.as_array().unwrap_or_default() {
             [.., DatabaseReply::Simple(_) | DatabaseReply::Integer(1), DatabaseReply::Integer(0)] => {
                 self.counts.keys += 1
@@ -274,28 +313,30 @@ impl<'r> KeyWriter<'r> {
         Ok((Arc::clone(link), KeyRoute { shard: link.shard(), slot_version }))
     }
 
-    fn call_on(&self, route: KeyRoute) -> ShardCall {
-        ShardCall::new(self.database).planned_at(route.slot_version)
+    /// A call of this many records, which have their passes.
+    fn call_on(&self, route: KeyRoute, count: usize, records: Vec<u8>) -> ShardCall {
+        let count = u32::try_from(count).expect("a batch is small");
+        ShardCall::encoded(self.database, true, count, records).planned_at(route.slot_version)
     }
 
     fn handle(&self) -> DatabaseHandle<'r> {
-        let handle = DatabaseHandle::new(self.router, self.database).for_client(CLIENT_ID);
-        self.token.map_or(handle, |token| handle.fenced(token))
+        DatabaseHandle::new(self.router, self.database).for_client(CLIENT_ID)
     }
 
     /// Executes one command at most once, on the shard of `key`, and returns its reply.
     async fn execute_once(
         &self,
         key: &[u8],
+        number: Option<KeyNumber>,
         command: EngineCommand,
         args: &[&[u8]],
     ) -> Result<DatabaseReply, BackupError> {
         let mut retry = Retry::within(WRITE_BACKOFF, RETRY_TIMEOUT);
         loop {
             let (link, route) = self.route(key)?;
-            let mut call = self.call_on(route);
-            call.push(head(command, self.db_index), args.iter().copied());
-            match self.handle().on_shard(&link, call.logged(true)).await {
+            let records =
+                FencePass { token: self.token, key: number }.wrap(&record(command, self.db_index, args));
+            match self.handle().on_shard(&link, self.call_on(route, 1, records)).await {
                 Ok(replies) => {
                     return match replies.into_iter().next().ok_or_else(|| malformed(key))? {
                         DatabaseReply::Error(error) => Err(key_failed(key, &error)),
@@ -311,9 +352,10 @@ impl<'r> KeyWriter<'r> {
     }
 
     async fn send(&mut self, route: KeyRoute) -> Result<(), BackupError> {
-        let Some(batch) = self.batches.remove(&route) else { return Ok(()) };
+        let Some(KeyBatch { link, records, keys }) = self.batches.remove(&route) else { return Ok(()) };
         self.wait_for_fewer_than(BATCHES_IN_FLIGHT).await?;
-        self.in_flight.push(Box::pin(write_batch(self.handle(), batch)));
+        let call = self.call_on(route, keys.len(), records);
+        self.in_flight.push(Box::pin(write_batch(self.handle(), link, call, keys)));
         Ok(())
     }
 
@@ -333,7 +375,8 @@ impl<'r> KeyWriter<'r> {
     async fn call_all(&self, command: EngineCommand, args: &[&[u8]]) -> Result<Vec<String>, BackupError> {
         let mut retry = Retry::within(WRITE_BACKOFF, RETRY_TIMEOUT);
         let replies = loop {
-            match self.handle().on_all_shards(Arc::clone(self.router), command, args).await {
+            match self.handle().fenced(self.token).on_all_shards(Arc::clone(self.router), command, args).await
+            {
                 Ok(replies) => break replies,
                 Err(error) => retry.wait().await.map_err(|Expired| unavailable(&error))?,
             }
@@ -342,34 +385,48 @@ impl<'r> KeyWriter<'r> {
     }
 }
 
-/// Retries a batch until its shard replies. Returns the numbers of keys that were written, and that existed.
-async fn write_batch(handle: DatabaseHandle<'_>, batch: KeyBatch) -> Result<(u64, u64), BackupError> {
+/// Retries a batch until its shard has taken all of its `keys`.
+async fn write_batch(
+    handle: DatabaseHandle<'_>,
+    link: Arc<Link>,
+    call: ShardCall,
+    keys: Vec<Vec<u8>>,
+) -> Result<RestoreCounts, BackupError> {
     let mut retry = Retry::within(WRITE_BACKOFF, RETRY_TIMEOUT);
-    let replies = loop {
-        match handle.on_shard(&batch.link, batch.call.clone()).await {
-            Ok(replies) => break replies,
-            Err(error) => retry.wait().await.map_err(|Expired| unavailable(&error))?,
+    let mut counts = RestoreCounts::default();
+    let mut is_counted = vec![false; keys.len()];
+    loop {
+        let replies = match handle.on_shard(&link, call.clone()).await {
+            Ok(replies) => replies,
+            Err(error) => {
+                retry.wait().await.map_err(|Expired| unavailable(&error))?;
+                continue;
+            }
+        };
+        for ((key, reply), is_counted) in keys.iter().zip(replies).zip(&mut is_counted) {
+            let count = match error_text(reply) {
+                None => &mut counts.keys,
+                Some(error) if error == ReplyError::BUSY_KEY.text() => &mut counts.kept,
+                Some(error) if error == ReplyError::RESTORED_BEFORE.text() => &mut counts.earlier,
+                // An earlier batch is being retried.
+                Some(error) if error == ReplyError::RESTORE_OVERTAKES.text() => continue,
+                Some(error) => return Err(key_failed(key, &error)),
+            };
+            *count += u64::from(!std::mem::replace(is_counted, true));
         }
-    };
-    let mut written = 0;
-    let mut kept = 0;
-    for (key, reply) in batch.keys.iter().zip(replies) {
-        match error_text(reply) {
-            None => written += 1,
-            Some(error) if error == ReplyError::BUSY_KEY.text() => kept += 1,
-            Some(error) => return Err(key_failed(key, &error)),
+        if !is_counted.contains(&false) {
+            return Ok(counts);
         }
+        retry
+            .wait()
+            .await
+            .map_err(|Expired| BackupError::Shard(ReplyError::RESTORE_OVERTAKES.text().into_owned()))?;
     }
-    Ok((written, kept))
-}
-
-fn head(command: EngineCommand, db_index: u8) -> Head {
-    Head { command, protocol: Protocol::Resp2, db_index }
 }
 
 fn record(command: EngineCommand, db_index: u8, args: &[&[u8]]) -> Vec<u8> {
     let mut record = Vec::new();
-    encode(&mut record, head(command, db_index), args.iter().copied());
+    encode(&mut record, Head { command, protocol: Protocol::Resp2, db_index }, args.iter().copied());
     record
 }
 

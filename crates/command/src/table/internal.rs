@@ -72,8 +72,8 @@ pub(super) const WORK_LIMIT: Row = Row::internal("WORK-LIMIT", Exactly(2)).since
 /// cheap writes pass. Proposed by the leader.
 pub(super) const REST: Row = Row::internal("REST", Exactly(1)).since(Feature::AtomicStops);
 
-/// Executes a record in a database that is closed to clients, if its fence has this token: `token record`. The token
-/// is a u64 (little endian).
+/// Executes a record in a database that is closed to clients, if its fence has this token: `pass record`. `pass`
+/// is a `FencePass`.
 pub(super) const EXECUTE_FENCED: Row = Row::internal("EXECUTE-FENCED", Exactly(3)).since(Feature::Modes);
 
 /// Adds a piece of a large value to a staging key, which expires unless it is renamed: `key payload length`. `length`

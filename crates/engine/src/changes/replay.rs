@@ -276,7 +276,12 @@ impl Replay {
     /// `time_ms`. Values are encoded one at a time, each as a whole.
     pub fn items(&self, time_ms: u64) -> impl Iterator<Item = RdbItem> {
         let keys = self.store.keyspaces().flat_map(move |(_, db_index, keyspace)| {
-            let records = keyspace.tables().flat_map(|(_, table)| table.iter()).map(|(_, record)| record);
+            // A repeated restore relies on this order. That of a table depends on its seed.
+            let records = keyspace.tables().flat_map(|(_, table)| {
+                let mut records: Vec<&Record> = table.iter().map(|(_, record)| record).collect();
+                records.sort_unstable_by(|one, other| one.key().cmp(other.key()));
+                records
+            });
             let is_live = move |record: &&Record| {
                 record.expiry().is_none_or(|at_ms| at_ms > time_ms) && record.has_parts(time_ms)
             };

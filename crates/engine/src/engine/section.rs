@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use meridian_command::{
     EngineCommand, ReplyError,
-    wire::{self, Record as Call, Records, Unreadable, deferred},
+    wire::{self, FencePass, Record as Call, Records, Unreadable, deferred},
 };
 use meridian_topology::{DatabaseId, Feature, Format};
 use smallvec::SmallVec;
@@ -202,7 +202,7 @@ impl Engine {
             }
             expect_key_of(&mut writer, &call, located);
             let unfenced = wire::unfenced(&call);
-            let (token, call) = unfenced.as_ref().map_or((None, &call), |(token, call)| (Some(*token), call));
+            let (pass, call) = unfenced.as_ref().map_or((None, &call), |(pass, call)| (Some(pass), call));
             let origin =
                 Origin { session: head.session, sequence: head.first_sequence + u64::from(count - 1) };
             writer.done_by(origin);
@@ -218,12 +218,12 @@ impl Engine {
             } else if call.head.command == EngineCommand::Receivers {
                 give_receivers(&mut writer, call, replies);
                 continue;
-            } else if let Some(error) = refusal(&mut writer, token, call) {
+            } else if let Some(error) = refusal(&mut writer, pass, call) {
                 framed(&run.meter, call, replies, |_| Err(error));
             } else if !(has_locks && writer.meets_lock(call)) {
                 begin_random(format, &run.random, run.seed, &mut run.position);
-                let parks_as = (head.session != 0 && token.is_none()).then_some(origin);
-                execute_and_enforce(&mut writer, call, parks_as, replies, late);
+                let parks_as = (head.session != 0 && pass.is_none()).then_some(origin);
+                execute_and_enforce(&mut writer, pass, call, parks_as, replies, late);
                 trace::executed(&mut observed, &run.meter, call, replies, start);
             }
             defers |=
@@ -325,10 +325,13 @@ fn defers_for_lock(writer: &mut Writer<'_>, head: &SectionHead, replies: &mut Ve
 
 /// The error for a command that the database's fence or its full memory keeps from running.
 #[inline]
-fn refusal(writer: &mut Writer<'_>, token: Option<u64>, call: &Call<'_>) -> Option<ReplyError> {
-    let token = token.filter(|token| !fence::writes_beside_clients(writer, *token));
+fn refusal(writer: &mut Writer<'_>, pass: Option<&FencePass>, call: &Call<'_>) -> Option<ReplyError> {
+    let token = pass.map(|pass| pass.token).filter(|token| !fence::writes_beside_clients(writer, *token));
     if let Some(error) = fence::refusal(writer.fence(), token, call) {
         exec::end_watches_of(writer, call);
+        return Some(error);
+    }
+    if let Some(error) = pass.and_then(|pass| fence::key_refusal(writer, pass.key?)) {
         return Some(error);
     }
     if refuses(writer, call) { Some(writer.naming_limit(ReplyError::OUT_OF_MEMORY)) } else { None }
@@ -338,13 +341,18 @@ fn refusal(writer: &mut Writer<'_>, token: Option<u64>, call: &Call<'_>) -> Opti
 #[inline]
 fn execute_and_enforce(
     writer: &mut Writer<'_>,
+    pass: Option<&FencePass>,
     call: &Call<'_>,
     origin: Option<Origin>,
     replies: &mut Vec<u8>,
     late: &mut Vec<LateReply>,
 ) {
     let mode = writer.fence().mode;
+    let reply_from = replies.len() + size_of::<u32>();
     execute(writer, call, origin, replies);
+    if let Some(key) = pass.and_then(|pass| pass.key).filter(|_| !writer.waits_for_lock()) {
+        writer.restore_progress().note(key, &replies[reply_from..]);
+    }
     if writer.fence().mode != mode
         && let Some(error) = fence::unblocking(writer.fence().mode)
     {

@@ -6,7 +6,7 @@ use meridian_topology::{Fence, Slot, SlotRange, have_slot};
 
 use super::{Change, ChangeLog, HostingState, ImportPosition, items};
 use crate::{
-    fence::{self, encode_fence},
+    fence::{self, RestoreProgress, encode_fence},
     idempotency::IdempotencyRecords,
     keyspace::{Database, KeyLocation, Keyspace, Record, Store, Table},
     local::{Footprint, Local},
@@ -46,6 +46,8 @@ pub(crate) struct SlotMoveTail<'a> {
     pub(crate) catalog: &'a [u8],
     /// The database's own limit of work. Omitted if it is 0, as before format 7.
     pub(crate) max_work: u64,
+    /// Omitted unless the fence has a run.
+    pub(crate) restore_progress: RestoreProgress,
 }
 
 impl<'a> SlotMoveTail<'a> {
@@ -60,6 +62,10 @@ impl<'a> SlotMoveTail<'a> {
             fence: if input.is_empty() { Fence::default() } else { fence::decode(&mut input)? },
             catalog: if input.is_empty() { &[] } else { input.bytes()? },
             max_work: if input.is_empty() { 0 } else { input.varint()? },
+            restore_progress: match input.is_empty() {
+                true => RestoreProgress::default(),
+                false => RestoreProgress::decode(&mut input)?,
+            },
         };
         if input.is_empty() { Ok(rest) } else { Err(CorruptSnapshot::Malformed) }
     }
@@ -71,15 +77,19 @@ impl<'a> SlotMoveTail<'a> {
         put_bytes(&mut out, self.settings);
         put_bytes(&mut out, self.scripts);
         put_bytes(&mut out, self.items);
-        let needs_catalog = !self.catalog.is_empty() || self.max_work > 0;
+        let needs_work = self.max_work > 0 || self.fence.run != 0;
+        let needs_catalog = !self.catalog.is_empty() || needs_work;
         if self.fence.token > 0 || needs_catalog {
             out.extend(encode_fence(self.fence));
         }
         if needs_catalog {
             put_bytes(&mut out, self.catalog);
         }
-        if self.max_work > 0 {
+        if needs_work {
             put_varint(&mut out, self.max_work);
+        }
+        if self.fence.run != 0 {
+            self.restore_progress.encode(&mut out);
         }
         out
     }

@@ -7,7 +7,7 @@ use meridian_engine::{
     Engine, SectionResult, Waiting, encode_fence,
     entry::{Builder, Header, SectionHead},
 };
-use meridian_topology::{DatabaseId, DatabaseMode, Fence};
+use meridian_topology::{DatabaseId, DatabaseMode, Fence, slot_of};
 
 use crate::support::{apply, call, entry, read, restored, run, unframed, words};
 
@@ -21,7 +21,19 @@ fn fenced(token: u64, line: &str) -> Vec<u8> {
     wire::fenced(token, &call(&words(line)))
 }
 
-fn execute(engine: &mut Engine, database: u32, records: &[Vec<u8>]) -> Vec<String> {
+/// The fence of an open database that a restore writes.
+pub(crate) fn set_run(token: u64, run: u64) -> Vec<u8> {
+    let fence = Fence { run, ..Fence::new(DatabaseMode::Open, token) };
+    wire::record(EngineCommand::SetFence, &[&encode_fence(fence)]).into()
+}
+
+/// A write of a restore, as the key with this number in the slot of `k`.
+pub(crate) fn numbered(token: u64, [previous, number]: [u64; 2], line: &str) -> Vec<u8> {
+    let key = Some(wire::KeyNumber { slot: slot_of(b"k"), previous, number });
+    wire::FencePass { token, key }.wrap(&call(&words(line)))
+}
+
+pub(crate) fn execute(engine: &mut Engine, database: u32, records: &[Vec<u8>]) -> Vec<String> {
     let applied = apply(engine, &entry(1, 1, database, records));
     let [SectionResult::Done(replies)] = &applied.sections[..] else { panic!("{applied:?}") };
     unframed(replies).into_iter().map(|reply| String::from_utf8(reply).unwrap()).collect()
@@ -99,4 +111,31 @@ fn closing_answers_the_blocked_clients_of_that_database() {
         [Waiting::Answered(late.reply.clone()), Waiting::Still]
     );
     assert_eq!(execute(&mut engine, 3, &[fenced(4, "LLEN list")]), [":1\r\n"]);
+}
+
+#[test]
+fn a_run_writes_each_key_once_and_in_order() {
+    let [before, overtakes] = [ReplyError::RESTORED_BEFORE, ReplyError::RESTORE_OVERTAKES]
+        .map(|error| format!("-{}\r\n", error.text()));
+    let mut engine = Engine::new(7);
+    let mut step = |record: Vec<u8>, wanted: &str| {
+        let reply = execute(&mut engine, 3, &[record]).remove(0);
+        assert!(reply.starts_with(wanted), "{reply} instead of {wanted}");
+        engine = restored(&mut engine);
+    };
+    step(set_run(4, 4), "+OK");
+    step(numbered(4, [0, 1], "SET k 1"), "+OK");
+    step(call(&words("DEL k")), ":1");
+    step(set_run(5, 4), "+OK");
+    step(numbered(5, [0, 1], "SET k 1"), &before);
+    step(call(&words("EXISTS k")), ":0");
+    // A key that has failed is still due, and holds up the later ones.
+    step(numbered(5, [1, 2], "RESTORE {k}2 0 broken"), "-ERR DUMP");
+    step(numbered(5, [2, 4], "SET {k}4 1"), &overtakes);
+    step(call(&words("SET {k}2 newer")), "+OK");
+    step(numbered(5, [1, 2], "RESTORE {k}2 0 broken"), "-BUSYKEY");
+    step(numbered(5, [1, 2], "SET {k}2 1"), &before);
+    step(numbered(5, [2, 4], "SET {k}4 1"), "+OK");
+    step(set_run(6, 6), "+OK");
+    step(numbered(6, [0, 1], "SET k 1"), "+OK");
 }

@@ -16,7 +16,7 @@ use meridian_topology::{
 use proptest::prelude::*;
 
 use crate::{
-    fences::set_fence,
+    fences::{execute, numbered, set_fence, set_run},
     support::{apply, call, call_in, entry, restored, unframed, words},
 };
 
@@ -275,6 +275,20 @@ fn slots_take_their_fence_along_unless_the_target_has_a_later_one() {
         shards.finish(1, 100);
         assert_eq!((token(&shards.from), token(&shards.to)), (None, Some(target_token.max(4))));
         assert!(say(&mut shards.to, 1, "GET k").starts_with(wanted));
+    }
+}
+
+#[test]
+fn slots_take_the_progress_of_a_restore_along_unless_the_target_has_another_run() {
+    for (target_fence, is_written) in [([0, 0], false), ([5, 4], false), ([5, 5], true)] {
+        let [token, run] = target_fence;
+        let mut shards = Shards { joins: token > 0, ..Shards::new(Engine::new(SEED)) };
+        execute(&mut shards.to, SHOP, &[set_run(token, run)]);
+        shards.begin(1);
+        execute(&mut shards.from, SHOP, &[set_run(4, 4), numbered(4, [0, 1], "SET k 1")]);
+        shards.finish(1, 100);
+        execute(&mut shards.to, SHOP, &[numbered(token.max(4), [0, 1], "SET k 2")]);
+        assert_eq!(say(&mut shards.to, 1, "GET k") == "$1\r\n2\r\n", is_written, "{target_fence:?}");
     }
 }
 

@@ -7,11 +7,11 @@ mod report;
 mod steps;
 mod whole_cluster;
 
-use std::{ffi::OsString, os::unix::ffi::OsStrExt, path::PathBuf};
+use std::{collections::BTreeSet, ffi::OsString, os::unix::ffi::OsStrExt, path::PathBuf};
 
 use meridian_backup::{
-    BackupReporter, EventId, ExistingKeys, PointInTime, Reservations, RestoreOptions, parse_time,
-    request_hash,
+    BackupReporter, EventId, ExistingKeys, PointFinder, PointInTime, Reservations, RestoreOptions,
+    parse_time, request_hash,
 };
 use meridian_rt::clock::wall_ms;
 use tokio::sync::OnceCell;
@@ -39,18 +39,16 @@ use steps::RestoreRun;
 pub(super) struct RestoreArguments {
     #[command(flatten)]
     source: SourceArguments,
-    /// Name of the backup, as shown by `meridian backup list` [default: the one with each database's newest good copy;
-    /// with --at or --before, the latest one before that point]
+    /// Restore this backup of `meridian backup list`, without the later writes. With --at or --before, start from it
     backup: Option<String>,
     /// Use only the backups of the cluster whose id begins like this, if several share the destination
     #[arg(long, value_name = "ID", conflicts_with_all = ["backup", "before"])]
     cluster: Option<String>,
-    /// Restore only this database. Can be repeated
+    /// Restore only this database. Can be repeated [default: all, with the endpoints and prices]
     #[arg(long = "db", value_name = "NAME")]
     databases: Vec<String>,
     /// Restore the database as it was at this time, such as 2026-12-25T09:00:00Z, "2026-12-25 10:00 +01" or
-    /// "10 minutes ago", or at its `latest` time. `latest` without --db restores a lost cluster: all its databases,
-    /// endpoints and prices. Repeat the command to finish an interrupted restore
+    /// "10 minutes ago" [default: `latest`, unless a backup is named]
     #[arg(long, value_name = "TIME", value_parser = point_in_time)]
     at: Option<PointInTime>,
     /// Restore the database as it was just before this event of `meridian backup events`
@@ -79,7 +77,7 @@ pub(super) struct RestoreArguments {
     rewind: bool,
     #[command(flatten)]
     consent: Consent,
-    /// Also restore the backup's users into an existing database. Tokens revoked since the backup become valid again
+    /// Also add the saved users to a database that exists, except revoked ones
     #[arg(long, conflicts_with = "renamed")]
     users: bool,
     /// Start writing without verifying the backup first, which halves the time. Damage or a lack of memory then stops
@@ -90,7 +88,7 @@ pub(super) struct RestoreArguments {
     #[arg(long, value_name = "SIZE")]
     rate: Option<ByteSize>,
     /// Memory for the keys of a point in time. A larger database is replayed in several passes [default: 1GB]
-    #[arg(long, value_name = "SIZE", requires = "point", value_parser = memory)]
+    #[arg(long, value_name = "SIZE", value_parser = memory)]
     memory: Option<ByteSize>,
     #[command(flatten)]
     key: KeyArguments,
@@ -102,6 +100,11 @@ pub(super) struct RestoreArguments {
 impl RestoreArguments {
     fn point(&self) -> Option<PointInTime> {
         self.at.or(self.before.map(PointInTime::Before))
+    }
+
+    /// Whether the command restores the newest data, whichever that is.
+    fn is_latest(&self, source: &Source) -> bool {
+        source.backup.is_none() && self.point().is_none_or(|point| point == PointInTime::Latest)
     }
 
     /// Whether the command restores all databases that the destination knows.
@@ -120,9 +123,9 @@ impl RestoreArguments {
         let pattern = self.pattern();
         let point = match self.point() {
             Some(PointInTime::At(time_ms)) => time_ms.to_string(),
-            Some(PointInTime::Latest) => "latest".to_owned(),
             Some(PointInTime::Before(event)) => event.to_string(),
-            None => String::new(),
+            None if source.backup.is_some() => String::new(),
+            None | Some(PointInTime::Latest) => "latest".to_owned(),
         };
         // The treatment of existing keys is left out: an option that is added for one database must not overwrite the others.
         let texts = [Some(cluster), source.backup.as_deref(), Some(&point), self.renamed.as_deref()];
@@ -139,7 +142,8 @@ impl RestoreArguments {
             unchecked: self.unchecked,
             request,
             source_ms,
-            marks_open: true,
+            is_latest: self.is_latest(source),
+            is_whole_cluster: self.databases.is_empty(),
         }
     }
 
@@ -151,7 +155,7 @@ impl RestoreArguments {
         let is_time = matches!(self.at, Some(PointInTime::At(_)));
         let for_one = [
             ("--as", self.renamed.is_some()),
-            ("--at", is_time || self.at.is_some() && !self.databases.is_empty()),
+            ("--at", is_time),
             ("--before", self.before.is_some()),
             ("--to-file", self.to_file.is_some()),
             ("--rewind", self.rewind),
@@ -159,7 +163,6 @@ impl RestoreArguments {
         if let Some((flag, _)) = for_one.iter().find(|(_, is_set)| *is_set && self.databases.len() != 1) {
             return Err(Failure::usage(format!("{flag} takes one database: name it with --db")));
         }
-        // Repeating an interrupted rewind would restore the database as that rewind has left it.
         if self.rewind && self.at == Some(PointInTime::Latest) {
             return Err(Failure::usage("--rewind needs a fixed point: give --at a time, or use --before"));
         }
@@ -216,10 +219,23 @@ pub(super) async fn run(
         is_damaged: false,
         request: None,
     };
-    match (arguments.point(), arguments.databases.first()) {
-        (None, _) => Box::pin(run.restore_copies()).await?,
-        (Some(wanted), Some(name)) => Box::pin(run.restore_point(name, wanted)).await?,
-        (Some(_), None) => Box::pin(run.restore_cluster()).await?,
+    let listed = interruptible(stop, async { Ok(source.store.list().await?) }).await?;
+    let finder = PointFinder::new(&source.store, listed);
+    let needs_archive = match arguments.is_latest(&source) {
+        true => finder.has_archive(arguments.cluster.as_deref()),
+        false => arguments.point().is_some(),
+    };
+    match &arguments.databases[..] {
+        _ if !needs_archive => Box::pin(run.restore_copies()).await?,
+        [] => Box::pin(run.restore_cluster(&finder)).await?,
+        [name] => Box::pin(run.restore_point(name)).await?,
+        names => {
+            for name in names.iter().collect::<BTreeSet<_>>() {
+                if let Err(failure) = Box::pin(run.restore_point(name)).await {
+                    run.report.failed(name, failure);
+                }
+            }
+        }
     }
     Box::pin(run.end()).await
 }

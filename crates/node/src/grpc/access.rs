@@ -318,6 +318,7 @@ impl GrpcCaller {
             }
             if !self.may_read_data() {
                 database.users.iter_mut().for_each(|user| user.rules.retain(|rule| !rule.starts_with(b"#")));
+                database.last_users = None;
             }
         }
     }
@@ -325,6 +326,7 @@ impl GrpcCaller {
     /// Like [`GrpcCaller::redact`], for a whole map.
     pub(crate) fn redact_map(&self, map: &mut meta::ClusterMap) {
         self.redact(&mut map.databases);
+        map.revocations.take_if(|_| !self.may_change());
         if !self.may_change() {
             meridian_topology::ClusterSettings::hide_secrets(&mut map.settings);
         }

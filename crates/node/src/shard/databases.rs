@@ -223,7 +223,7 @@ fn missing_commands(
     let enforced = engine.fence(id);
     let desired = match database.dropped {
         // The flush must pass, and no restore may write after it.
-        true => (!enforced.is_open() || enforced.restriction.is_some())
+        true => (!enforced.is_open() || enforced.restriction.is_some() || enforced.run != 0)
             .then_some(Fence::new(DatabaseMode::Open, u64::MAX)),
         false => Some(database.fence).filter(|desired| desired.token > enforced.token),
     };

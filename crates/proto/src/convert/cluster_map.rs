@@ -32,6 +32,7 @@ twins! {
         shards: map.shards.iter().map(|(id, shard)| meta::Shard::of(*id, shard)).collect(),
         databases: map.databases.iter().map(|(id, database)| meta::Database::of(*id, database)).collect(),
         settings: map.settings.0.clone(),
+        revocations: (*map.revocations != Default::default()).then(|| (&*map.revocations).into()),
         dependents: map.dependents.iter().map(|(one, authors)| meta::Dependent::of(one, authors)).collect(),
         endpoints: map.endpoints.iter().map(|(region, one)| meta::RegionEndpoints::of(region, one)).collect(),
         administrators: map.administrators.tokens.iter().map(|(name, one)| meta::Administrator::of(name, one)).collect(),
@@ -44,6 +45,7 @@ twins! {
         shards: all(map.shards, |shard| Ok((ShardId(shard.id), shard.try_into()?)))?,
         databases: table_of(map.databases)?,
         settings: ClusterSettings(map.settings).into(),
+        revocations: meridian_topology::Revocations::from(map.revocations.unwrap_or_default()).into(),
         dependents: all(map.dependents, meta::Dependent::parsed)?,
         endpoints: all(map.endpoints, meta::RegionEndpoints::parsed)?,
         administrators: Administrators {
@@ -174,6 +176,7 @@ pub(super) mod tests {
             restore: Some(meridian_topology::RestoreMark {
                 request: 5,
                 source_ms: 6,
+                keys_hash: 7,
                 stage: meridian_topology::RestoreStage::Filling,
                 has_users: true,
             }),
@@ -187,6 +190,7 @@ pub(super) mod tests {
             hash_seed: 77,
             settings: meridian_topology::ClusterSettings::defaults().into(),
             name: "staging".to_owned(),
+            revocations: meridian_topology::Revocations { fingerprints: vec![8, 7], since_ms: 6 }.into(),
             scaling: Scaling {
                 mode: meridian_topology::ScalingMode::Paused,
                 capacities: [(NodeId(3), meridian_topology::NodeCapacity { cores: 2, memory_bytes: 9 })]
@@ -217,6 +221,7 @@ pub(super) mod tests {
                         limits,
                         reads,
                         dropped: true,
+                        last_users: Some([(b"app".to_vec(), User::default())].into()),
                         placement: placement(),
                         spread: 2,
                         ..Database::new("shop", slots)

@@ -3,7 +3,8 @@
 use bytes::Bytes;
 use meridian_topology::{
     AllowList, CrossShard, Database, DatabaseId, DatabaseMode, Fence, Limits, ReadLevel, Recording,
-    RestoreMark, RestoreStage, ShardId, Slot, SlotMap, SlotMove, SlotRange, User, UserChange,
+    RestoreMark, RestoreStage, Revocations, ShardId, Slot, SlotMap, SlotMove, SlotRange, User, UserChange,
+    UserTable,
 };
 
 use super::{InvalidField, cluster_map::all, field::Field};
@@ -20,7 +21,8 @@ twins! {
     encodes |database| {
         id: 0,
         slots: database.slots.ranges().iter().map(|(run, shard)| run_of(run, *shard)).collect(),
-        users: database.users.iter().map(|(name, user)| meta::User::of(name, user)).collect(),
+        users: stored_users(&database.users),
+        last_users: database.last_users.as_ref().map(|users| meta::LastUsers { users: stored_users(users) }),
         limits: stored_limits(&database.limits),
         r#move: database.moving.as_ref().map(meta::Move::from),
         version: if database.version == FIRST_VERSION { 0 } else { database.version },
@@ -28,7 +30,8 @@ twins! {
     }
     decodes |message| {
         slots: slot_map(message.slots)?,
-        users: message.users.into_iter().map(|user| (user.name.to_vec(), user.into())).collect(),
+        users: user_table(message.users),
+        last_users: message.last_users.map(|last| user_table(last.users)),
         limits: message.limits.map(Limits::try_from).transpose()?.unwrap_or_default(),
         moving: message.r#move.map(SlotMove::try_from).transpose()?,
         version: message.version.max(FIRST_VERSION),
@@ -41,6 +44,14 @@ impl meta::Database {
     pub fn of(id: DatabaseId, database: &Database) -> meta::Database {
         meta::Database { id: id.0, ..database.into() }
     }
+}
+
+fn stored_users(users: &UserTable) -> Vec<meta::User> {
+    users.iter().map(|(name, user)| meta::User::of(name, user)).collect()
+}
+
+fn user_table(users: Vec<meta::User>) -> UserTable {
+    users.into_iter().map(|user| (user.name.to_vec(), user.into())).collect()
 }
 
 /// Leaves out the limits that are not set, so that the map has the same bytes as on replicas of earlier versions.
@@ -61,9 +72,14 @@ fn slot_map(runs: Vec<meta::SlotRun>) -> Result<SlotMap, InvalidField> {
 
 entries! { ShardVersion { shard: ShardId, version: u64 } }
 twins! { Recording = meta::Recording { id, until_ms } }
-twins! { checked Fence = meta::Fence { mode, token, restriction } }
+twins! { checked Fence = meta::Fence { mode, token, restriction, run } }
 enum_twins! { checked DatabaseMode = meta::DatabaseMode { Open = Unspecified, Loading, Following, ReadOnly } }
-twins! { RestoreMark = meta::RestoreMark { request, source_ms, stage, has_users } }
+twins! { RestoreMark = meta::RestoreMark { request, source_ms, keys_hash, stage, has_users } }
+twins! {
+    Revocations = meta::Revocations { since_ms }
+    encodes |revocations| { fingerprints: revocations.fingerprints.clone() }
+    decodes |message| { fingerprints: message.fingerprints }
+}
 enum_twins! { RestoreStage = meta::RestoreStage { Overwriting = Unspecified, Counting, Filling, Done, Ended } }
 
 impl From<ReadLevel> for meta::ReadLevel {

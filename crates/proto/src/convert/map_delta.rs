@@ -43,6 +43,7 @@ impl MapDelta {
             has_same_administrators: omit_same(&before.administrators, &mut rest.administrators),
             has_same_scaling: omit_same(&before.scaling, &mut rest.scaling),
             has_same_mutes: omit_same(&before.mutes, &mut rest.mutes),
+            has_same_revocations: omit_same(&before.revocations, &mut rest.revocations),
             ..MapDelta::default()
         };
         let records = after.backups.databases.changed_since(&before.backups.databases);
@@ -109,6 +110,7 @@ impl MapDelta {
         restore_same(self.has_same_administrators, &before.administrators, &mut after.administrators);
         restore_same(self.has_same_scaling, &before.scaling, &mut after.scaling);
         restore_same(self.has_same_mutes, &before.mutes, &mut after.mutes);
+        restore_same(self.has_same_revocations, &before.revocations, &mut after.revocations);
         Ok(after)
     }
 }
@@ -165,7 +167,7 @@ mod tests {
             map.nodes.clear();
         }
         if number.is_multiple_of(5) {
-            (map.administrators, map.scaling, map.mutes) = Default::default();
+            (map.administrators, map.scaling, map.mutes, map.revocations) = Default::default();
         }
         map
     }

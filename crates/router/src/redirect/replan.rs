@@ -361,9 +361,9 @@ fn encode(out: &mut Vec<u8>, record: &Record<'_>, once: Option<wire::Once<'_>>, 
     if let Some(once) = once {
         once.put(out, start);
     }
-    if let Some((token, _)) = wire::unfenced(record) {
+    if let Some((pass, _)) = wire::unfenced(record) {
         let bare = out.split_off(start);
-        out.extend(wire::fenced(token, &bare));
+        out.extend(pass.wrap(&bare));
     }
 }
 

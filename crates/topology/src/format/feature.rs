@@ -264,6 +264,10 @@ features! {
     IdempotentBatches = 8,
     /// A prepare may hold up only the writes of a whole database.
     WritePauses = 8,
+    /// The map remembers revoked users, and the last users of a dropped database until they are archived.
+    Revocations = 8,
+    /// A shard remembers which keys a restore has written into an open database.
+    RestoreProgress = 8,
 }
 
 #[cfg(test)]
@@ -379,6 +383,8 @@ mod tests {
                 QuorumReads,
                 IdempotentBatches,
                 WritePauses,
+                Revocations,
+                RestoreProgress,
             ],
         ),
     ];

@@ -93,7 +93,7 @@ fn tokens_of_the_first_database_warn_of_their_rights_and_leave_its_password_alon
 }
 
 #[test]
-fn a_restore_revives_tokens_only_on_request() -> Result<()> {
+fn a_restore_revives_no_revoked_token() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let place = folder.path().to_str().context("a path")?;
     Setup::new(1).run(|cluster| {
@@ -112,12 +112,15 @@ fn a_restore_revives_tokens_only_on_request() -> Result<()> {
             backup(&[&["restore", place, "--db", "team"], how].concat())?;
             ensure!(leaked.client(cluster, 0).is_err(), "{how:?}");
         }
-        let said = backup(&["restore", place, "--db", "team", "--replace", "--users"])?;
-        ensure!(said.contains(&leaked.name) && leaked.client(cluster, 0).is_ok(), "{said}");
-        db(cluster, &["drop", "team", "--yes"])?;
-        let said = backup(&["restore", place, "--db", "team"])?;
-        ensure!(said.contains(&leaked.name), "{said}");
-        ensure!(leaked.client(cluster, 0)?.call(&["EXISTS", "key"])? == Value::Integer(1));
+        let refusal =
+            backup(&["restore", place, "--db", "team", "--replace", "--users"]).err().context("--users")?;
+        ensure!(refusal.to_string().contains("leave out --users"), "{refusal}");
+        // The second time, the revocation is that of an earlier database.
+        for how in [&[][..], &["--users"]] {
+            db(cluster, &["drop", "team", "--yes"])?;
+            let said = backup(&[&["restore", place, "--db", "team"], how].concat())?;
+            ensure!(said.contains("created, 1 keys") && leaked.client(cluster, 0).is_err(), "{said}");
+        }
         Ok(())
     });
     Ok(())

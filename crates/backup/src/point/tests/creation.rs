@@ -62,9 +62,6 @@ async fn the_contents_of_a_destination_have_the_databases_that_only_its_archive_
     assert!(present.copies.is_err() && present.dropped_ms.is_none(), "{present:?}");
     let base = finder.creation_of(present).await.unwrap().unwrap();
     assert_eq!(base.manifest.databases[0].id, Some(world.id.0));
-
-    let later = finder.later_writes(earlier.copies.as_ref().unwrap()).await;
-    assert_eq!(later.iter().map(|one| one.until_ms - START_MS).collect::<Vec<_>>(), [4000]);
 }
 
 #[tokio::test]

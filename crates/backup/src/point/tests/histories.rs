@@ -136,8 +136,7 @@ async fn a_database_with_the_id_and_the_name_of_a_lost_one_is_another() {
     let listing = complaint(&world, PointInTime::Latest).await;
     assert!(backups.iter().all(|name| listing.contains(name)), "{listing}");
     for (point, user) in [(second(1), "lost"), (second(3), "current")] {
-        let saved = find(&world, point).await.unwrap().described(&world.store).await.unwrap();
-        assert_eq!(saved.users[0].change().name, user.as_bytes());
+        assert_eq!(last_users(&world, point).await, [user]);
     }
     assert!(RestorePoint::find(&world.store, "shop", second(3), Some(&backups[0])).await.is_err());
 }

@@ -9,6 +9,7 @@ use crate::{
     budget::Meter,
     changes,
     dispatch::{Handler, handler},
+    fence::RestoreProgress,
     idempotency::{IdempotencyKey, IdempotencyRecord, attempts::AttemptPages},
     keyspace::{DB_COUNT, Keyspace, OwnSettings},
     random::Random,
@@ -31,6 +32,11 @@ impl Writer<'_> {
     /// The fence that the shard enforces on the database.
     pub(crate) fn fence(&self) -> Fence {
         self.database.fence
+    }
+
+    /// The keys that the run of the fence has restored.
+    pub(crate) fn restore_progress(&mut self) -> &mut RestoreProgress {
+        &mut self.database.restore_progress
     }
 
     /// Replaces the database's fence, unless that has a higher token or the same.
@@ -394,6 +400,7 @@ impl Writer<'_> {
             scripts: &scripts,
             items: &items,
             fence,
+            restore_progress: self.database.restore_progress.clone(),
             max_work: self.database.max_work,
         }
         .encode()
@@ -416,6 +423,9 @@ impl Writer<'_> {
     ) -> Result<(), CorruptSnapshot> {
         let id = self.database.id;
         self.raise_fence(rest.fence);
+        if rest.fence.run == self.fence().run {
+            self.database.restore_progress.merge(&rest.restore_progress);
+        }
         self.catch_up(rest.time_ms, &items);
         if !joins {
             self.set_max_work(rest.max_work);

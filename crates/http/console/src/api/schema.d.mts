@@ -1813,7 +1813,7 @@ export interface components {
             as?: string | null;
             /** @description A time with its zone, such as `2026-12-25T09:00:00Z`, or `latest`. */
             at?: string | null;
-            /** @description The name of a backup. The default is the database's newest good copy, or the last one before `at` or `before`. */
+            /** @description The name of a backup. Without it, `at` and `before`, the newest data is restored. */
             backup?: string | null;
             /** @description The id of a flush, swap or drop. */
             before?: string | null;
@@ -1830,7 +1830,7 @@ export interface components {
              * @description The limit in bytes per second.
              */
             rate?: number | null;
-            /** @description Also adds the saved users to an existing database, including those that were revoked since. */
+            /** @description Also adds the saved users to an existing database, except revoked ones. */
             users?: boolean;
         };
         /** @description The new value of a setting. */

@@ -1,17 +1,12 @@
-//! Restores databases as their backups have them, and reports what only the archive has.
-
-use std::collections::BTreeSet;
+//! Restores databases as their backups have them: those of a named backup, or the newest where there is no archive.
 
 use meridian_backup::{
-    BackupIndex, LaterWrites, PointFinder, RestoreOptions, SavedDatabase, StoredBackup, by_backup,
-    choose_backups, format_time, outdated_run_ms, restored_earlier,
+    BackupIndex, PointFinder, RestoreOptions, SavedCluster, SavedDatabase, StoredBackup, by_backup,
+    choose_backups, outdated_run_ms, restored_earlier,
 };
 use meridian_rt::Retry;
 
-use super::{
-    RestoreArguments,
-    steps::{Choice, PRUNED_BACKOFF, PRUNED_RETRIES, RestoreRun, unless_pruned},
-};
+use super::steps::{Choice, PRUNED_BACKOFF, PRUNED_RETRIES, RestoreRun, unless_pruned};
 use crate::{
     backup::{interruptible, source::Source},
     failure::Failure,
@@ -19,39 +14,43 @@ use crate::{
 };
 
 /// The copies that a command takes.
-struct Copies<'r> {
+#[derive(Default)]
+struct Copies {
     backups: Vec<StoredBackup>,
     /// The databases without a copy, each with its failure.
     missing: Vec<(String, Failure)>,
     options: RestoreOptions,
-    finder: PointFinder<'r>,
+    /// The endpoints and prices, if no database is named.
+    cluster: Option<SavedCluster>,
 }
 
-impl<'r> RestoreRun<'r> {
+impl RestoreRun<'_> {
     /// Checks all databases, and then writes them.
     pub(super) async fn restore_copies(&mut self) -> Result<(), Failure> {
         let stop = self.stop;
         let mut retry = Retry::times(PRUNED_BACKOFF, PRUNED_RETRIES);
         loop {
-            let Copies { mut backups, missing, options, finder } =
+            let Copies { mut backups, missing, options, cluster } =
                 interruptible(stop, Box::pin(self.choose())).await?;
             let saved = backups.iter().flat_map(|backup| &backup.manifest.databases);
             let names = saved
                 .map(|saved| options.name_of(saved))
                 .chain(missing.iter().map(|(name, _)| name.as_str()));
-            let skipped = self.skip_restored(&options, &names.collect::<Vec<_>>(), false).await?;
+            let skipped = self.skip_restored(&options, &names.collect::<Vec<_>>()).await?;
+            let id = backups.first().map(|backup| backup.manifest.cluster.clone());
             for backup in &mut backups {
                 backup.manifest.databases.retain(|saved| !skipped.contains(options.name_of(saved)));
             }
             backups.retain(|backup| !backup.manifest.databases.is_empty());
-            let later = interruptible(stop, async { Ok(finder.later_writes(&backups).await) }).await?;
-            self.note_later_writes(&later);
-            let is_outdated = !later.is_empty();
-            let choice =
-                Choice { backups: &backups, point: None, users: None, options: &options, is_outdated };
+            let finder = &self.finder().await?;
+            let choice = Choice { backups: &backups, point: None, finder, options: &options };
             if let Some(result) = unless_pruned(self.attempt(choice).await, &mut retry).await {
                 missing.into_iter().for_each(|(name, failure)| self.report.failed(&name, failure));
-                return result;
+                result?;
+                return match id.filter(|_| options.is_whole_cluster) {
+                    Some(id) => self.restore_settings(&id, cluster.as_ref()).await,
+                    None => Ok(()),
+                };
             }
         }
     }
@@ -60,7 +59,7 @@ impl<'r> RestoreRun<'r> {
     ///
     /// # Errors
     /// A usage error if they are newer than those of an unfinished run of this command. See [`outdated_run_ms`].
-    async fn choose(&self) -> Result<Copies<'r>, Failure> {
+    async fn choose(&self) -> Result<Copies, Failure> {
         let newest = Box::pin(self.choose_until(u64::MAX)).await?;
         if self.arguments.to_file.is_some() {
             return Ok(newest);
@@ -77,7 +76,7 @@ impl<'r> RestoreRun<'r> {
             "an unfinished run of this command has used an earlier backup. To restore the newest, name it: {}",
             backup_names(backups)
         );
-        let done = restored_earlier(&map, options, &names, false);
+        let done = restored_earlier(&map, options, &names);
         let unfinished = saved().filter(|saved| !done.contains(options.name_of(saved)));
         let selection: String = unfinished.flat_map(|saved| [" --db ", &saved.name]).collect();
         // The earlier backup may have been pruned, which leaves only the newest.
@@ -92,7 +91,7 @@ impl<'r> RestoreRun<'r> {
     }
 
     /// Without the name of a backup, it leaves out those with data after this Unix time in milliseconds.
-    async fn choose_until(&self, until_ms: u64) -> Result<Copies<'r>, Failure> {
+    async fn choose_until(&self, until_ms: u64) -> Result<Copies, Failure> {
         let RestoreRun { arguments, source, .. } = *self;
         let Source { store, backup, .. } = source;
         let mut listed = if backup.is_none() { store.list().await? } else { Vec::new() };
@@ -104,79 +103,42 @@ impl<'r> RestoreRun<'r> {
                 .flat_map(|one| &one.databases)
                 .all(|saved| saved.log_time_ms() <= until_ms)
         });
-        let finder = PointFinder::new(store, listed);
         let cluster = arguments.cluster.as_deref();
-        let (backups, missing) = if arguments.is_for_everything(source) {
-            Box::pin(self.choose_everything(&finder)).await?
+        let copies = if arguments.is_for_everything(source) {
+            Box::pin(self.choose_everything(&PointFinder::new(store, listed))).await?
         } else if backup.is_none() {
-            (
-                BackupIndex::of(store, finder.listed().to_vec(), cluster)?.choose(&arguments.databases)?,
-                Vec::new(),
-            )
+            Copies {
+                backups: BackupIndex::of(store, listed, cluster)?.choose(&arguments.databases)?,
+                ..Copies::default()
+            }
         } else {
-            (choose_backups(store, backup.as_deref(), cluster, &arguments.databases).await?, Vec::new())
+            let backups = choose_backups(store, backup.as_deref(), cluster, &arguments.databases).await?;
+            Copies { cluster: backups[0].manifest.saved_cluster.clone(), backups, ..Copies::default() }
         };
+        let backups = &copies.backups;
         let saved = backups.iter().flat_map(|backup| &backup.manifest.databases);
         let source_ms = saved.map(SavedDatabase::log_time_ms).max().unwrap_or(0);
         let cluster = backups.first().map_or("", |backup| &backup.manifest.cluster);
         let options = arguments.options(source, cluster, source_ms);
-        Ok(Copies { backups, missing, options, finder })
+        Ok(Copies { options, ..copies })
     }
 
     /// The newest copy of every database that the destination knows, and those without one.
-    async fn choose_everything(
-        &self,
-        finder: &PointFinder<'_>,
-    ) -> Result<(Vec<StoredBackup>, Vec<(String, Failure)>), Failure> {
+    async fn choose_everything(&self, finder: &PointFinder<'_>) -> Result<Copies, Failure> {
         let contents = finder.contents(self.arguments.cluster.as_deref()).await?;
-        // A successor that a restore has created may be the work of this very command.
-        let existing =
-            contents.databases.iter().filter(|one| one.dropped_ms.is_none() && !one.is_from_restore());
-        let taken: BTreeSet<String> = existing.map(|database| database.name.clone()).collect();
-        let mut copies: Vec<StoredBackup> = Vec::new();
+        let mut copies = Vec::new();
         let mut missing = Vec::new();
-        for database in contents.databases {
+        for database in contents.databases.into_iter().filter(|database| database.dropped_ms.is_none()) {
             let name = database.name;
-            match (database.copies, database.dropped_ms.map(format_time)) {
-                (Ok(mut good), None) => copies.push(good.swap_remove(0)),
-                (Ok(_), Some(_)) if taken.contains(&name) => {
-                    output::note(&format!(
-                        "{name}: the backup has an earlier database of this name, which only --db restores"
-                    ));
-                }
-                (Ok(mut good), Some(time)) => {
-                    output::note(&format!(
-                        "warning: {name} was dropped at {time}, after its backup, and comes back with its users"
-                    ));
-                    copies.push(good.swap_remove(0));
-                }
-                (Err(_), Some(_)) => {}
-                (Err(_), None) if copies.iter().any(|copy| copy.manifest.databases[0].name == name) => {}
-                (Err(_), None) if !contents.is_whole => {
+            match database.copies {
+                Ok(mut good) => copies.push(good.swap_remove(0)),
+                Err(_) if !contents.is_whole => {
                     output::note(&format!("{name}: not restored: no backup here has selected it"));
                 }
-                (Err(error), None) => {
-                    let failure = Failure::running(format!("{name}: {error}"));
-                    missing
-                        .push((name, failure.with_advice("--at latest restores it if the archive has it")));
-                }
+                Err(error) => missing.push((name.clone(), Failure::running(format!("{name}: {error}")))),
             }
         }
-        Ok((by_backup(copies), missing))
-    }
-
-    fn note_later_writes(&mut self, later: &[LaterWrites]) {
-        let Some(until_ms) = later.iter().map(|one| one.until_ms).max() else { return };
-        let option = match self.arguments {
-            RestoreArguments { rewind: true, .. } => format!("--at {}", format_time(until_ms)),
-            RestoreArguments { databases, .. }
-                if databases.len() == 1 || self.arguments.is_for_everything(self.source) =>
-            {
-                "--at latest".to_owned()
-            }
-            _ => "--db NAME --at latest".to_owned(),
-        };
-        self.report.later_writes(later, &option);
+        Ok(Copies { backups: by_backup(copies), missing, cluster: contents.saved, ..Copies::default() })
     }
 }
 

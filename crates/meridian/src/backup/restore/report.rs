@@ -2,9 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use meridian_backup::{
-    LaterWrites, RestoreCounts, RestoredDatabase, RestoredSettings, RestoredUsers, format_time,
-};
+use meridian_backup::{RestoreCounts, RestoredDatabase, RestoredSettings, RestoredUsers, format_time};
 use meridian_command::quotes::printable;
 use serde_json::{Value, json};
 
@@ -25,6 +23,8 @@ pub(super) struct RestoreReport {
     failures: Vec<(String, Failure)>,
     /// Whether a repetition may restore some of the failed databases.
     is_unfinished: bool,
+    /// Whether an endpoint, the prices or a setting of the cluster is not back.
+    lacks_settings: bool,
     /// The point in time, in Unix milliseconds, if the command has named one.
     time_ms: Option<u64>,
 }
@@ -43,11 +43,12 @@ impl RestoreReport {
             is_json,
             held: None,
             unprinted: None,
-            summary: json!({ "later_writes": [] }),
+            summary: json!({}),
             databases: Vec::new(),
             skipped: BTreeSet::new(),
             failures: Vec::new(),
             is_unfinished: false,
+            lacks_settings: false,
             time_ms: None,
         }
     }
@@ -118,25 +119,14 @@ impl RestoreReport {
         Ok(())
     }
 
-    /// Warns that the archive has writes which the restore leaves out, and which this `option` would restore.
-    pub(super) fn later_writes(&mut self, later: &[LaterWrites], option: &str) {
-        let names: Vec<String> = later.iter().map(|one| one.database.clone()).collect();
-        let until = format_time(later.iter().map(|one| one.until_ms).max().unwrap_or(0));
-        output::note(&format!(
-            "warning: the archive has later writes of {}, up to {until}, which this restore leaves out: {option} restores them",
-            output::abbreviate_list(&names)
-        ));
-        let described = |one: &LaterWrites| json!({ "name": one.database, "until": format_time(one.until_ms), "option": option });
-        self.summary["later_writes"] = later.iter().map(described).collect();
-    }
-
     /// Notes the time that a repetition must restore to.
     pub(super) fn fix_time(&mut self, time_ms: u64) {
         self.time_ms = Some(time_ms);
     }
 
-    /// Adds the endpoints and the prices.
-    pub(super) fn cluster(&mut self, settings: &RestoredSettings) -> Result<(), Failure> {
+    /// Adds the endpoints and the prices. Those of the cluster's own backups are older than the ones that it has.
+    pub(super) fn cluster(&mut self, settings: &RestoredSettings, is_own: bool) -> Result<(), Failure> {
+        self.lacks_settings = !is_own && !settings.missing.is_empty();
         self.summary["settings"] = json!(settings.applied);
         self.summary["settings_left_out"] = json!(settings.left_out);
         self.settings("cluster", settings, ", ")
@@ -163,13 +153,13 @@ impl RestoreReport {
     }
 
     pub(super) fn has_failures(&self) -> bool {
-        !self.failures.is_empty()
+        !self.failures.is_empty() || self.lacks_settings
     }
 
     /// Prints the JSON and the failures.
     ///
     /// # Errors
-    /// If a database was not restored.
+    /// If a database or a setting of the cluster was not restored.
     pub(super) fn finish(mut self) -> Result<(), Failure> {
         let time =
             self.time_ms.map(|time_ms| format!(", with --at {}", format_time(time_ms))).unwrap_or_default();
@@ -191,6 +181,9 @@ impl RestoreReport {
         self.failures.iter().for_each(|(_, failure)| output::complain(failure));
         let names: Vec<&str> = self.failures.iter().map(|(name, _)| name.as_str()).collect();
         match names[..] {
+            [] if self.lacks_settings => Err(Failure::running(
+                "all databases are restored, but not the cluster's settings that are named above",
+            )),
             [] => self.unprinted.map_or(Ok(()), Err),
             _ => Err(advised(Failure::running(format!(
                 "these databases were not restored: {}",
@@ -201,14 +194,15 @@ impl RestoreReport {
 }
 
 fn text(restored: &RestoredDatabase) -> String {
-    let RestoreCounts { keys, expired, kept, libraries } = restored.counts;
-    let RestoredUsers { added, withheld, .. } = &restored.users;
+    let RestoreCounts { keys, expired, kept, earlier, libraries } = restored.counts;
+    let RestoredUsers { added, withheld, revoked, .. } = &restored.users;
     let created = if restored.created { "created, " } else { "" };
     let mut text = format!("{}: {created}{keys} keys", restored.name);
     let counts = [
         (libraries, "function libraries"),
         (added.len() as u64, "users"),
         (kept, "existing keys were kept"),
+        (earlier, "keys were restored by an earlier run"),
         (expired, "keys had expired"),
     ];
     for (count, label) in counts.into_iter().filter(|(count, _)| *count > 0) {
@@ -223,10 +217,10 @@ fn text(restored: &RestoredDatabase) -> String {
         text += &format!("; users added: {}", added.join(" "));
     }
     if !withheld.is_empty() {
-        text += &format!(
-            "; users not added, as they may have been revoked or would outlive your token (--users adds them, except with --as): {}",
-            withheld.join(" ")
-        );
+        text += &format!("; users not added, as the database keeps its own: {}", withheld.join(" "));
+    }
+    if !revoked.is_empty() {
+        text += &format!("; users not added, as they were revoked or changed: {}", revoked.join(" "));
     }
     text
 }
@@ -239,6 +233,7 @@ fn restored_json(restored: &RestoredDatabase) -> Value {
         "keys": counts.keys,
         "expired": counts.expired,
         "kept": counts.kept,
+        "earlier": counts.earlier,
         // A restore evicts nothing. Programs for 0.6 read the field.
         "evicted": 0,
         "libraries": counts.libraries,
@@ -246,6 +241,7 @@ fn restored_json(restored: &RestoredDatabase) -> Value {
         "users_left_out": users.left_out,
         "users_unchanged": users.unchanged,
         "users_withheld": users.withheld,
+        "users_revoked": users.revoked,
         "settings": settings.applied,
         "settings_left_out": settings.left_out,
     })

@@ -5,9 +5,9 @@ use std::{collections::BTreeSet, path::Path, time::Duration};
 use futures_util::future::LocalBoxFuture;
 use meridian_admin::ClusterClient;
 use meridian_backup::{
-    BackupError, BackupStore, ByteThrottle, KeySource, NodeBytes, PointInTime, Reservations, Restore,
-    RestoreOptions, RestorePoint, RestoreTask, SavedUser, StoredBackup, end_restore, format_time,
-    restored_earlier, while_protected,
+    BackupError, BackupStore, ByteThrottle, KeySource, NodeBytes, PointFinder, PointInTime, Reservations,
+    Restore, RestoreOptions, RestorePoint, RestoreTask, SavedCluster, StoredBackup, Wanted, end_restore,
+    format_time, restored_earlier, while_protected,
 };
 use meridian_rt::{Backoff, Retry};
 use meridian_topology::AdminRole;
@@ -53,11 +53,8 @@ pub(super) struct Choice<'c> {
     /// With a `point`, only its base.
     pub(super) backups: &'c [StoredBackup],
     pub(super) point: Option<RestorePoint>,
-    /// Users that are newer than those of the only database.
-    pub(super) users: Option<Vec<SavedUser>>,
+    pub(super) finder: &'c PointFinder<'c>,
     pub(super) options: &'c RestoreOptions,
-    /// The archive has writes that these backups lack, so the restore needs a confirmation.
-    pub(super) is_outdated: bool,
 }
 
 /// The outcome of work on protected backups. The outer error says that they were pruned, and nothing has begun.
@@ -92,7 +89,6 @@ impl<'r> RestoreRun<'r> {
         &mut self,
         options: &RestoreOptions,
         names: &[&str],
-        is_whole_cluster: bool,
     ) -> Result<BTreeSet<String>, Failure> {
         if self.arguments.to_file.is_some() {
             return Ok(BTreeSet::new());
@@ -100,7 +96,7 @@ impl<'r> RestoreRun<'r> {
         let cluster = &self.connect().await?.cluster;
         self.request = Some(options.request);
         let map = interruptible(self.stop, async { Ok(cluster.admin.map().await?) }).await?;
-        let skipped = restored_earlier(&map, options, names, is_whole_cluster);
+        let skipped = restored_earlier(&map, options, names);
         let skipped = skipped.into_iter().map(str::to_owned).collect();
         self.report.skipped(&skipped).map(|()| skipped)
     }
@@ -117,39 +113,52 @@ impl<'r> RestoreRun<'r> {
         self.report.finish()
     }
 
-    /// Restores one database to a point in time.
-    pub(super) async fn restore_point(&mut self, name: &str, wanted: PointInTime) -> Result<(), Failure> {
+    /// Lists the backups anew.
+    pub(super) async fn finder(&self) -> Result<PointFinder<'r>, Failure> {
+        let store = &self.source.store;
+        interruptible(self.stop, async { Ok(PointFinder::new(store, store.list().await?)) }).await
+    }
+
+    /// Restores the endpoints, prices and settings of the cluster with this id.
+    pub(super) async fn restore_settings(
+        &mut self,
+        id: &str,
+        saved: Option<&SavedCluster>,
+    ) -> Result<(), Failure> {
+        let Some(saved) = saved else {
+            output::note("cluster: not restored: endpoints and prices: the backup does not have them");
+            return Ok(());
+        };
+        let cluster = &self.connect().await?.cluster;
+        let restored = interruptible(self.stop, async { Ok(saved.restore(cluster).await?) }).await?;
+        self.report.cluster(&restored, cluster.router.map().cluster.to_string() == id)
+    }
+
+    /// Restores one database to a point in time, by default the latest.
+    pub(super) async fn restore_point(&mut self, name: &str) -> Result<(), Failure> {
         let mut retry = Retry::times(PRUNED_BACKOFF, PRUNED_RETRIES);
         loop {
-            let point = interruptible(self.stop, Box::pin(self.find_point(name, wanted))).await?;
-            let base = point.base().clone();
-            let options = self.arguments.options(self.source, &base.manifest.cluster, point.time_ms());
-            if !self
-                .skip_restored(&options, &[options.name_of(&base.manifest.databases[0])], false)
-                .await?
-                .is_empty()
-            {
+            let (base, point) = interruptible(self.stop, Box::pin(self.find_point(name))).await?;
+            let saved = &base.manifest.databases[0];
+            let source_ms = point.as_ref().map_or_else(|| saved.log_time_ms(), RestorePoint::time_ms);
+            let options = self.arguments.options(self.source, &base.manifest.cluster, source_ms);
+            if !self.skip_restored(&options, &[options.name_of(saved)]).await?.is_empty() {
                 return Ok(());
             }
-            let choice = Choice {
-                backups: &[base],
-                point: Some(point),
-                users: None,
-                options: &options,
-                is_outdated: false,
-            };
-            let outcome = self.attempt(choice).await;
+            let finder = &self.finder().await?;
+            let outcome = self.attempt(Choice { backups: &[base], point, finder, options: &options }).await;
             if let Some(result) = unless_pruned(outcome, &mut retry).await {
                 return result;
             }
         }
     }
 
-    /// Finds the backup and the segments that lead to a point in time.
-    async fn find_point(&self, name: &str, wanted: PointInTime) -> Result<RestorePoint, Failure> {
+    /// Finds the backup and the segments that lead to the command's point in time.
+    async fn find_point(&self, database: &str) -> Result<(StoredBackup, Option<RestorePoint>), Failure> {
         let RestoreRun { arguments, source: Source { store, backup, .. }, .. } = *self;
+        let point = arguments.point();
         let mut admin = None;
-        if wanted == PointInTime::Latest && arguments.to_file.is_none() {
+        if point.is_none_or(|point| point == PointInTime::Latest) && arguments.to_file.is_none() {
             let reach = arguments.source.target.run(async |seed| {
                 let admin = ClusterClient::from(seed.clone());
                 admin.map().await?;
@@ -158,8 +167,9 @@ impl<'r> RestoreRun<'r> {
             admin = Some(Box::pin(reach).await?);
         }
         let cluster = arguments.cluster.as_deref();
-        Ok(RestorePoint::find_settled(store, name, wanted, backup.as_deref(), cluster, admin.as_ref())
-            .await?)
+        let wanted =
+            Wanted { database, point, backup: backup.as_deref(), cluster, rewinds: arguments.rewind };
+        Ok(wanted.find(store, admin.as_ref()).await?)
     }
 
     /// Prints the choice, protects it, and restores it.
@@ -241,7 +251,7 @@ impl<'r> RestoreRun<'r> {
     /// Checks all databases, and then restores them. A failure after the checks goes into the report.
     async fn write_cluster(&mut self, choice: Choice<'_>) -> Result<(), Failure> {
         let RestoreRun { arguments, source: Source { store, .. }, progress, stop, reservations, .. } = *self;
-        let Choice { backups, mut point, mut users, options, is_outdated } = choice;
+        let Choice { backups, mut point, finder, options } = choice;
         let connection = self.connect().await?;
         let saved = backups.iter().flat_map(|backup| &backup.manifest.databases);
         let names: Vec<&str> = saved.map(|saved| options.name_of(saved)).collect();
@@ -254,7 +264,7 @@ impl<'r> RestoreRun<'r> {
                 store,
                 backup,
                 point: point.take(),
-                users: users.take(),
+                finder,
                 cluster: &connection.cluster,
                 audit_node: connection.node.clone(),
                 throttle: self.throttle.clone(),
@@ -267,9 +277,15 @@ impl<'r> RestoreRun<'r> {
         }
         progress.clear();
         let emptied = planned.iter().flat_map(|(_, tasks)| tasks).find_map(RestoreTask::empties);
-        interruptible(stop, confirm(emptied, is_outdated, arguments)).await?;
-        // A relative time is another one in the next run.
-        if let Some(PointInTime::At(time_ms)) = arguments.at {
+        if let Some(name) = emptied {
+            interruptible(stop, confirm_rewind(name, arguments)).await?;
+        }
+        // A relative time is another one in the next run. So is the latest, which only a database that stays open must keep.
+        let keeps_latest =
+            options.is_latest && (arguments.missing || arguments.replace) && arguments.databases.len() == 1;
+        if let Some(time_ms) =
+            time_ms.filter(|_| keeps_latest || matches!(arguments.at, Some(PointInTime::At(_))))
+        {
             self.report.fix_time(time_ms);
         }
         for (restore, tasks) in &mut planned {
@@ -307,19 +323,10 @@ impl<'r> RestoreRun<'r> {
     }
 }
 
-/// Asks before a database is `emptied`, or an outdated backup is restored.
-async fn confirm(
-    emptied: Option<&str>,
-    is_outdated: bool,
-    arguments: &RestoreArguments,
-) -> Result<(), Failure> {
-    let effect = match emptied {
-        Some(name) => format!(
-            "the rewind deletes all keys of {name} in the cluster at {}, and its clients get LOADING until it is restored",
-            arguments.source.target.resolve()?.addresses.join(", ")
-        ),
-        None if is_outdated => "the restore leaves out the later writes".to_owned(),
-        None => return Ok(()),
-    };
+async fn confirm_rewind(name: &str, arguments: &RestoreArguments) -> Result<(), Failure> {
+    let effect = format!(
+        "the rewind deletes all keys of {name} in the cluster at {}, and its clients get LOADING until it is restored",
+        arguments.source.target.resolve()?.addresses.join(", ")
+    );
     arguments.consent.confirm_async(effect).await
 }

@@ -6,7 +6,7 @@
 use futures_util::{StreamExt, stream};
 use meridian_backup::{
     BackupError, ClusterContents, KnownDatabase, PointFinder, PointInTime, REPLAY_MEMORY_BYTES,
-    RestoreOptions, RestorePoint, SavedUser, StoredBackup, format_time,
+    RestoreOptions, RestorePoint, StoredBackup, format_time,
 };
 use tokio::sync::RwLock;
 
@@ -34,31 +34,23 @@ struct DatabaseRun<'r> {
 
 impl RestoreRun<'_> {
     /// Restores the endpoints and prices, and each database. A database that fails does not stop the others.
-    pub(super) async fn restore_cluster(&mut self) -> Result<(), Failure> {
+    pub(super) async fn restore_cluster(&mut self, finder: &PointFinder<'_>) -> Result<(), Failure> {
         let RestoreRun { arguments, source, progress, stop, throttle, connection, reservations, .. } = *self;
-        let Source { store, backup, .. } = source;
-        if backup.is_some() {
+        if source.backup.is_some() {
             return Err(Failure::usage(
                 "--at latest takes the name of a backup only for one database: name it with --db",
             ));
         }
-        let finder = PointFinder::new(store, interruptible(stop, async { Ok(store.list().await?) }).await?);
         let contents = async { Ok(finder.contents(arguments.cluster.as_deref()).await?) };
-        let ClusterContents { cluster: id, saved, newest_ms, mut databases, .. } =
+        let ClusterContents { cluster: id, saved, mut databases, .. } =
             interruptible(stop, Box::pin(contents)).await?;
-        let options = &arguments.options(source, &id, newest_ms);
-        let cluster = &self.connect().await?.cluster;
-        if let Some(saved) = saved {
-            let restored = interruptible(stop, async { Ok(saved.restore(cluster).await?) }).await?;
-            self.report.cluster(&restored)?;
-        } else {
-            output::note("cluster: not restored: endpoints and prices: the backup does not have them");
-        }
+        let options = &arguments.options(source, &id, 0);
+        self.restore_settings(&id, saved.as_ref()).await?;
         databases.retain(|database| {
             database.dropped_ms.inspect(|time_ms| note_drop(&database.name, *time_ms)).is_none()
         });
         let names: Vec<&str> = databases.iter().map(|database| database.name.as_str()).collect();
-        let skipped = self.skip_restored(options, &names, true).await?;
+        let skipped = self.skip_restored(options, &names).await?;
         databases.retain(|database| !skipped.contains(&database.name));
         let turn = &RwLock::new(());
         // `default` may be large, and the others are placed around it.
@@ -78,7 +70,7 @@ impl RestoreRun<'_> {
                     is_damaged: false,
                     request: None,
                 };
-                Box::pin(DatabaseRun { run, finder: &finder, options, turn }.restore(database))
+                Box::pin(DatabaseRun { run, finder, options, turn }.restore(database))
             });
             let mut reports = restores.buffered(DATABASES_IN_FLIGHT);
             while let Some(report) = reports.next().await {
@@ -130,7 +122,7 @@ impl DatabaseRun<'_> {
                     note_drop(&name, point.time_ms());
                     return Ok(());
                 }
-                Ok(point) => match Box::pin(self.attempt(point.base().clone(), Some(point), None)).await {
+                Ok(point) => match Box::pin(self.attempt(point.base().clone(), point.beyond_base())).await {
                     Err(failure) if self.run.is_damaged => refusal = refusal.or(Some(failure)),
                     restored => return restored,
                 },
@@ -154,18 +146,11 @@ impl DatabaseRun<'_> {
                 "warning: {name} has neither a backup nor an archive of its keys, and is restored empty"
             ));
         }
-        let users =
-            interruptible(stop, async { Ok(finder.users_after(&database, &copies[0]).await?) }).await?;
-        Box::pin(self.attempt(copies[0].clone(), None, users)).await
+        Box::pin(self.attempt(copies[0].clone(), None)).await
     }
 
     /// Restores the only database of a copy, once it has its turn.
-    async fn attempt(
-        &mut self,
-        copy: StoredBackup,
-        mut point: Option<RestorePoint>,
-        users: Option<Vec<SavedUser>>,
-    ) -> Result<(), Failure> {
+    async fn attempt(&mut self, copy: StoredBackup, mut point: Option<RestorePoint>) -> Result<(), Failure> {
         let RestoreRun { arguments, source: Source { store, .. }, stop, .. } = self.run;
         let share_bytes =
             arguments.memory.map_or(REPLAY_MEMORY_BYTES, |memory| memory.0) / DATABASES_IN_FLIGHT as u64;
@@ -181,7 +166,10 @@ impl DatabaseRun<'_> {
         let shared = is_small.await?.then_some(shared);
         let _alone = if shared.is_none() { Some(self.turn.write().await) } else { None };
         self.run.is_damaged = false;
-        let choice = Choice { backups: &[copy], point, users, options: self.options, is_outdated: false };
+        let source_ms =
+            point.as_ref().map_or_else(|| copy.manifest.databases[0].log_time_ms(), RestorePoint::time_ms);
+        let options = &RestoreOptions { source_ms, ..self.options.clone() };
+        let choice = Choice { backups: &[copy], point, finder: self.finder, options };
         Box::pin(self.run.attempt(choice)).await?
     }
 }

@@ -268,6 +268,13 @@ fn restore(cluster: &mut Cluster, place: &str, interruption: Option<(&str, usize
     Ok(output)
 }
 
+/// Whether the command was a new restore, which has found keys in `default` and in the database of every application.
+fn refuses_all(output: &Output) -> bool {
+    let said = String::from_utf8_lossy(&output.stderr);
+    output.status.code() == Some(1)
+        && said.matches("keys: restore it under another name").count() == DATABASES + 1
+}
+
 fn restore_until_done(
     cluster: &mut Cluster,
     tenants: &Tenants,
@@ -278,15 +285,15 @@ fn restore_until_done(
         let fault = *["-INT", "-KILL", "-KILL", "node"].choose(random).context("no fault")?;
         let interruption = (fault, random.random_range(0..4), random.random_range(0..NODES));
         let output = restore(cluster, place, (attempt < INTERRUPTIONS).then_some(interruption))?;
-        if output.status.success() {
+        // A signal may also strike after the command has ended in the cluster map.
+        if output.status.success() || refuses_all(&output) {
             break;
         }
         ensure!(attempt < INTERRUPTIONS, "{}", String::from_utf8_lossy(&output.stderr));
     }
     await_writes(tenants, |tenant| &tenant.after, 1)?;
-    // Now it has nothing to do.
     let output = restore(cluster, place, None)?;
-    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    ensure!(refuses_all(&output), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(())
 }
 

@@ -179,3 +179,27 @@ fn a_job_goes_on_without_its_node_which_then_changes_nothing() {
         Ok(())
     });
 }
+
+#[test]
+fn a_job_restores_the_newest_data_and_the_last_users_of_a_dropped_database() {
+    Setup::new(1).http().run(|cluster| {
+        let vault = tempfile::tempdir()?;
+        let api = Api::new(cluster)?;
+        let restore = "/v1/databases/shop/restore";
+        db(cluster, &["create", "shop"])?;
+        let revoked = login(&db(cluster, &["env", "shop"])?)?;
+        meridian(cluster, 0, &["backup", "schedule", vault.path().to_str().context("a path")?])?;
+        super::restore::await_backups(&cluster.nodes()[0].listen().to_string(), 2)?;
+        let made = api.run("/v1/backups", &json!({}), "done")?;
+        let current = login(&db(cluster, &["rotate", "shop"])?)?;
+        write(&mut connect(cluster, 0, &current)?, "key", KEYS)?;
+        for (body, keys) in [(json!({}), KEYS), (json!({ "backup": made["backup"], "users": true }), 0)] {
+            db(cluster, &["drop", "shop", "--yes"])?;
+            let job = api.run(restore, &body, "done")?;
+            ensure!(job["result"]["keys"] == keys, "{job}");
+            ensure!(cluster.client(0)?.call(&["AUTH", &revoked.0, &revoked.1]).is_err(), "{body}");
+            read_back(&mut connect(cluster, 0, &current)?, "key", keys)?;
+        }
+        Ok(())
+    });
+}

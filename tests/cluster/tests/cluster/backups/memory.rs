@@ -141,7 +141,7 @@ fn a_rewind_above_maxmemory_is_refused_under_any_policy() -> Result<()> {
         database.call(&["FLUSHALL"])?;
         database.call(&["SET", "newer", "value"])?;
         dev.client()?.call(&["CONFIG", "SET", "maxmemory", "2mb", "maxmemory-policy", policy])?;
-        let output = run(&dev, &format!("restore {place} --db {name} --rewind"))?;
+        let output = run(&dev, &format!("restore {place} --db {name} --rewind --yes"))?;
         ensure!(
             !output.status.success() && String::from_utf8_lossy(&output.stderr).contains("maxmemory"),
             "{output:?}"

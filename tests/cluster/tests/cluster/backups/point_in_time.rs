@@ -141,6 +141,7 @@ fn restore_beside_and_into(dev: &Dev, place: &str, flush: &Json, shop: &mut Clie
         (&["--before", id, "--missing", "--users"], 2, "leave out --users"),
         (&["--before", id, "--rewind", "--match", "a*"], 2, "cannot be used with"),
         (&["--at", "latest", "--rewind"], 2, "fixed point"),
+        (&["--rewind", "--yes"], 2, "fixed point"),
         (&["--at", "2030-01-01T00:00:00"], 2, "time zone"),
         (&["--at", "2000-01-01T00:00:00Z", "--rewind"], 1, "the nearest time that works is 2"),
         (&["--at", "9000-01-01T00:00:00+01:00", "--rewind"], 1, "has not uploaded"),
@@ -190,9 +191,10 @@ fn rewind_and_undo(dev: &Dev, place: &str, flush: &str, shop: &mut Client) -> Re
     dev.ask(&["db", "alter", "shop", "--memory", "64mb"])?;
     let begun_ms = wall_ms();
     // The rate holds the command up between its check and its first key.
-    let mut slow = command(dev, &[&restore[..], &["--rewind", "--rate", "1B"]].concat())?
-        .stdout(Stdio::null())
-        .spawn()?;
+    let mut slow =
+        command(dev, &[&restore[..], &[text(&first)?, "--rewind", "--yes", "--rate", "1B"]].concat())?
+            .stdout(Stdio::null())
+            .spawn()?;
     let is_loading = |shop: &mut Client| {
         shop.call(&["GET", "late"]).is_err_and(|error| error.to_string().contains("LOADING"))
     };
@@ -214,11 +216,11 @@ fn rewind_and_undo(dev: &Dev, place: &str, flush: &str, shop: &mut Client) -> Re
     let said = refused(&command(dev, &[&restore[..], &[text(&first)?, "--missing"]].concat())?.output()?, 1)?;
     ensure!(said.contains("--rewind"), "{said}");
 
-    backup(dev, &[&restore[..], &["--before", flush, "--rewind"]].concat())?;
+    backup(dev, &[&restore[..], &["--before", flush, "--rewind", "--yes"]].concat())?;
     read_back(shop, "order", 200)?;
     ensure!(number(shop, &["DBSIZE"])? == KEYS && number(shop, &["FCALL", "one", "0"])? == 1);
     ensure!(dev.client()?.call(&["AUTH", "revoked", "secret"]).is_err());
-    backup(dev, &[&restore[..], &["--before", text(&rewind["event"])?, "--rewind"]].concat())?;
+    backup(dev, &[&restore[..], &["--before", text(&rewind["event"])?, "--rewind", "--yes"]].concat())?;
     ensure!(number(shop, &["DBSIZE"])? == KEYS + 1 && shop.call(&["GET", "long"])?.as_str() == Some("since"));
     Ok(())
 }

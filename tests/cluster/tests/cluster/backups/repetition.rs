@@ -163,20 +163,68 @@ fn a_later_source_replaces_the_users_of_an_interrupted_restore() -> Result<()> {
     ask(&lost, "db create shop")?;
     let revoked = credentials(&lost, "shop")?;
     write(&mut connect(&lost, &revoked)?, "key", 100)?;
+    let earlier = folder.path().join("earlier").display().to_string();
+    ask(&lost, &format!("backup create {earlier}"))?;
     ask(&lost, &format!("backup schedule {place}"))?;
     await_backups(lost.node_address()?, 2)?;
+    let first = json_of(&lost, "backup list")?[0]["backup"].take();
     let current = login(&ask(&lost, "db rotate shop")?)?;
     write(&mut connect(&lost, &current)?, "key", 101)?;
     await_archive(&place, "shop", 101)?;
     drop(lost);
 
     let dev = Dev::start(&["--nodes", "1"])?;
-    interrupt(&dev, &format!("restore {place} --db shop --unchecked --rate 1B"), || {
+    interrupt(&dev, &format!("restore {earlier} --db shop --unchecked --rate 1B"), || {
         connect(&dev, &revoked).is_ok()
     })?;
     done(run(&dev, &format!("restore {place} --db shop --at latest"))?)?;
     ensure!(connect(&dev, &revoked).is_err());
-    read_back(&mut connect(&dev, &current)?, "key", 101)
+    read_back(&mut connect(&dev, &current)?, "key", 101)?;
+
+    // An older backup gets the last users too.
+    let dev = Dev::start(&["--nodes", "1"])?;
+    done(run(&dev, &format!("restore {place} {} --db shop", first.as_str().context("no name")?))?)?;
+    ensure!(connect(&dev, &revoked).is_err());
+    read_back(&mut connect(&dev, &current)?, "key", 100)
+}
+
+#[test]
+fn a_repetition_writes_no_key_again_and_the_next_restore_writes_all() -> Result<()> {
+    const QUEUES: usize = 50;
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().display();
+    let dev = Dev::start(&["--nodes", "1"])?;
+    let mut client = dev.client()?;
+    // Only a file above 4 MB is restored while it is read. Compression cannot shrink these values.
+    for number in 0..600 {
+        let value: Vec<u8> = (0..20_000).map(|_| rand::random()).collect();
+        client.call(&[b"SET", format!("filler:{number}").as_bytes(), &value])?;
+    }
+    let queues: Vec<String> = (0..QUEUES).map(|number| format!("queue:{number}")).collect();
+    for (number, queue) in queues.iter().enumerate() {
+        // Every fifth one is restored in pieces.
+        let jobs = vec!["job"; if number.is_multiple_of(5) { 9000 } else { 1 }];
+        client.call(&[&["RPUSH", queue][..], &jobs].concat())?;
+    }
+    done(run(&dev, &format!("create {place}"))?)?;
+    let delete = [&["DEL"][..], &queues.iter().map(String::as_str).collect::<Vec<_>>()].concat();
+    for how in ["--missing", "--replace"] {
+        client.call(&["FLUSHALL"])?;
+        client.call(&["SET", "new", "1"])?;
+        let restore = format!("restore {place} --db default {how} --unchecked");
+        let mut taken = 0;
+        interrupt(&dev, &format!("{restore} --rate 1MB"), || {
+            taken += client.call(&delete).ok().and_then(|count| count.as_integer()).unwrap_or(0);
+            taken > 10
+        })?;
+        let said = done(run(&dev, &restore)?)?;
+        ensure!(said.contains("keys were restored by an earlier run"), "{how}: {said}");
+        ensure!(client.call(&delete)? == Value::Integer(QUEUES as i64 - taken), "{how}: {said}");
+        ensure!(client.call(&["DBSIZE"])? == Value::Integer(601), "{how}");
+        done(run(&dev, &restore)?)?;
+        ensure!(client.call(&delete)? == Value::Integer(QUEUES as i64), "{how}");
+    }
+    Ok(())
 }
 
 #[test]
@@ -198,9 +246,8 @@ fn a_backup_does_not_stand_in_for_the_successor_of_its_database() -> Result<()> 
     drop(lost);
 
     let dev = Dev::start(&["--nodes", "1"])?;
-    let said = refused(&run(&dev, &format!("restore {place}"))?, 1)?;
-    ensure!(said.contains("gone was dropped") && said.ends_with("were not restored: shop\n"), "{said}");
-    done(run(&dev, &format!("restore {place} --at latest"))?)?;
+    let said = refused(&run(&dev, &format!("restore {place}"))?, 0)?;
+    ensure!(said.contains("gone was dropped") && ask(&dev, "db show gone").is_err(), "{said}");
     ensure!(connect(&dev, &shop)?.call(&["DBSIZE"])? == Value::Integer(5));
     Ok(())
 }

@@ -107,7 +107,7 @@ fn an_existing_database_keeps_its_settings_and_a_new_one_gets_all() -> Result<()
     ask(&dev, "db alter shop --memory 0 --eviction noeviction --reads linearizable --allow-ip any")?;
     shop.call(&["CONFIG", "SET", "notify-keyspace-events", ""])?;
     let lifted = settings(&dev, "shop")?;
-    for how in ["", " --missing --match config", " --replace", " --rewind"] {
+    for how in ["", " --missing --match config", " --replace", " --rewind --yes"] {
         shop.call(&["DEL", "config"])?;
         let notes = refused(&run(&dev, &format!("restore {place} --db shop{how}"))?, 0)?;
         ensure!(notes.contains("memory_bytes=1048576") && notes.contains("keeps its own"), "{how}: {notes}");
@@ -302,7 +302,7 @@ fn an_interrupted_restore_is_no_backup_and_its_repetition_finishes_it() -> Resul
 }
 
 #[test]
-fn a_restore_names_the_databases_and_the_writes_that_only_the_archive_has() -> Result<()> {
+fn a_restore_takes_the_newest_data_unless_a_backup_is_named() -> Result<()> {
     let folder = tempfile::tempdir()?;
     let place = folder.path().join("vault").display().to_string();
     let lost = Dev::start(&["--nodes", "1"])?;
@@ -321,24 +321,53 @@ fn a_restore_names_the_databases_and_the_writes_that_only_the_archive_has() -> R
     await_archive(&place, "new", 5)?;
     drop(lost);
 
+    for selection in ["", " --db shop --db new"] {
+        let dev = Dev::start(&["--nodes", "1"])?;
+        done(run(&dev, &format!("restore {place}{selection}"))?)?;
+        read_back(&mut connect(&dev, &shop)?, "key", 20)?;
+        read_back(&mut connect(&dev, &new)?, "key", 5)?;
+    }
     let dev = Dev::start(&["--nodes", "1"])?;
-    let (code, shown) = on_terminal(&dev, &format!("restore {place}"), "\n")?;
-    ensure!(code == Some(1) && shown.contains("later writes of shop") && shown.contains("[y/N]"), "{shown}");
-    ensure!(ask(&dev, "db show shop").is_err());
-    let output = run(&dev, &format!("restore {place} --json"))?;
-    ensure!(refused(&output, 1)?.ends_with("were not restored: new\n"), "{output:?}");
-    let report: Json = serde_json::from_slice(&output.stdout)?;
-    let later = &report["later_writes"][0];
-    ensure!(
-        later["name"] == "shop" && later["until"].is_string() && later["option"] == "--at latest",
-        "{report}"
-    );
-    ensure!(connect(&dev, &shop)?.call(&["DBSIZE"])? == Value::Integer(10));
+    let first = json_of(&dev, &format!("backup list {place}"))?[0]["backup"].take();
+    let said =
+        done(run(&dev, &format!("restore {place} {} --db shop", first.as_str().context("no name")?))?)?;
+    ensure!(said.contains("shop: created, 10 keys"), "{said}");
+    Ok(())
+}
 
-    let dev = Dev::start(&["--nodes", "1"])?;
-    done(run(&dev, &format!("restore {place} --at latest"))?)?;
-    read_back(&mut connect(&dev, &shop)?, "key", 20)?;
-    read_back(&mut connect(&dev, &new)?, "key", 5)
+#[test]
+fn a_database_that_would_lack_its_region_a_user_or_a_setting_is_refused() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().display();
+    let lost = Dev::start(&["--nodes", "1", "--regions", "fra"])?;
+    ask(&lost, "db create shop --home fra")?;
+    let shop = credentials(&lost, "shop")?;
+    write(&mut connect(&lost, &shop)?, "key", 10)?;
+    ask(&lost, "prices set --currency EUR --million-commands 0.25")?;
+    ask(&lost, &format!("backup create {place} --db shop"))?;
+    let dev = Dev::start(&["--nodes", "1", "--regions", "iad"])?;
+    let refusal = |options: &str| refused(&run(&dev, &format!("restore {place}{options}"))?, 1);
+    let said = refusal("")?;
+    ensure!(said.contains("its placement") && ask(&dev, "db show shop").is_err(), "{said}");
+
+    ask(&dev, "db create shop")?;
+    for (options, complaint) in [("", "lacks the users"), (" --users", "its settings: home=fra")] {
+        let said = refusal(options)?;
+        ensure!(said.contains(complaint), "{options}: {said}");
+        ensure!(connect(&dev, &credentials(&dev, "shop")?)?.call(&["DBSIZE"])? == Value::Integer(0));
+    }
+    dev.client()?.call(&["ACL", "SETUSER", &shop.0])?;
+    let said = refusal(" --db shop --users")?;
+    ensure!(said.contains("other users have the names"), "{said}");
+    dev.client()?.call(&["ACL", "DELUSER", &shop.0])?;
+    done(run(&dev, &format!("restore {place} --db shop --users"))?)?;
+    read_back(&mut connect(&dev, &shop)?, "key", 10)?;
+
+    let dev = Dev::start(&["--nodes", "1", "--regions", "fra"])?;
+    ask(&dev, "prices set --currency USD --million-commands 1")?;
+    let said = refused(&run(&dev, &format!("restore {place}"))?, 1)?;
+    ensure!(said.contains("not restored: the prices"), "{said}");
+    read_back(&mut connect(&dev, &shop)?, "key", 10)
 }
 
 #[test]
@@ -373,7 +402,7 @@ fn a_rewind_compares_the_memory_limit_with_the_fullest_shard() -> Result<()> {
     }
     client.call(&["FLUSHALL"])?;
     ask(&dev, "db alter shop --memory 2mb")?;
-    done(run(&dev, &format!("restore {even} --db shop --rewind"))?)?;
+    done(run(&dev, &format!("restore {even} --db shop --rewind --yes"))?)?;
     for policy in ["noeviction", "volatile-lru"] {
         ask(&dev, &format!("db alter shop --eviction {policy}"))?;
         let said = refused(&run(&dev, &format!("restore {skewed} --db shop --rewind"))?, 1)?;

@@ -428,7 +428,7 @@ impl Log {
     /// been superseded, or the next fence, which may be outdated.
     fn restore(&mut self) -> Option<(EngineCommand, Vec<u8>)> {
         let fence = self.engine.fence(DatabaseId::DEFAULT);
-        let is_plain = fence.is_open() && fence.restriction.is_none();
+        let is_plain = fence.is_open() && fence.restriction.is_none() && fence.run == 0;
         let chance = match fence.mode {
             _ if is_plain => 0.012,
             DatabaseMode::Open | DatabaseMode::ReadOnly => 0.3,
@@ -448,7 +448,11 @@ impl Log {
         if fence.token > 0 && self.random.random_bool(if fence.is_open() { 0.25 } else { 0.6 }) {
             let (_, record) =
                 if self.random.random_bool(0.2) { self.transaction() } else { self.any_record() };
-            return Some((EngineCommand::ExecuteFenced, wire::fenced(fence.token - missed, &record)));
+            let previous = self.random.random_range(0..3);
+            let key =
+                wire::KeyNumber { slot: meridian_topology::Slot::default(), previous, number: previous + 1 };
+            let pass = wire::FencePass { token: fence.token - missed, key: (fence.run != 0).then_some(key) };
+            return Some((EngineCommand::ExecuteFenced, pass.wrap(&record)));
         }
         let mut next = Fence::new(DatabaseMode::Open, fence.token + 1 - missed);
         match self.random.random_range(0..if is_plain { 4 } else { 16 }) {
@@ -465,6 +469,7 @@ impl Log {
             // A migration begins with an empty database, so it never revives data that the last backup omitted.
             2 if !self.engine.may_be_due(self.engine.time_ms()) => next.mode = DatabaseMode::Following,
             2 | 3 => next.mode = DatabaseMode::Loading,
+            4..10 if self.format.has(Feature::RestoreProgress) => next.run = next.token / 2,
             _ => {}
         }
         Some(make(EngineCommand::SetFence, &[&encode_fence(next)]))
