@@ -276,6 +276,10 @@ features! {
     ExtraBackups = 8,
     /// Past months keep their price lists; in older formats the current one applies to all.
     PastPrices = 8,
+    /// The map remembers revoked users, and the last users of a dropped database until they are archived.
+    Revocations = 8,
+    /// A shard remembers which keys a restore has written into an open database.
+    RestoreProgress = 8,
 }
 
 #[cfg(test)]
@@ -397,6 +401,8 @@ mod tests {
                 DeclinedEncryption,
                 ExtraBackups,
                 PastPrices,
+                Revocations,
+                RestoreProgress,
             ],
         ),
     ];
