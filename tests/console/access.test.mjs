@@ -1,8 +1,21 @@
 /* global location */
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { button, consoleUrl, field, open, openUrl, pagesOf, row, sees } from "./browser.mjs";
-import { api, createDatabase, devUrl, meridian, roleToken, send } from "./cluster.mjs";
+import {
+  button,
+  consoleUrl,
+  field,
+  follow,
+  open,
+  openUrl,
+  pagesOf,
+  row,
+  sees,
+  status,
+  submit,
+  tile,
+} from "./browser.mjs";
+import { api, createDatabase, devUrl, eventually, meridian, roleToken, send } from "./cluster.mjs";
 
 const tenant = await createDatabase("tenant");
 await createDatabase("neighbour");
@@ -55,13 +68,43 @@ test("a tenant signs in by keyboard, and sees only its own database", async (t) 
   await button(page, "ioredis").waitFor();
   assert.equal(await changes(page).count(), 0);
 
-  // A link with another token must not replace the login.
+  // A link with another token must not replace the login by itself.
   await page.goto("about:blank");
   await page.goto(devUrl.href);
+  await sees(page.getByRole("dialog"), "with the role admin");
+  await button(page, "Cancel").click();
   await page.getByRole("heading", { name: "tenant" }).waitFor();
   await button(page, "Sign out").click();
   await field(page, "Token").waitFor();
   assert.equal(await page.evaluate(() => sessionStorage.length), 0);
+});
+
+test("a link with a token switches the user after a question, or says why it cannot", async (t) => {
+  const page = await open(t, tenant.token);
+  await page.goto(consoleUrl("#token=wrong"));
+  await sees(page.getByRole("dialog"), "invalid or missing auth token");
+  await button(page, "Close").click();
+  await page.goto(devUrl.href);
+  await submit(page, "Switch");
+  await sees(page, "Role admin");
+});
+
+test("a tenant whose daily quota is used up still sees why, and can sign out", async (t) => {
+  const { token, run } = await createDatabase("exhausted", { limits: { commands_per_day: 20 } });
+  t.after(() => api("DELETE", "databases/exhausted"));
+  await eventually(() => assert.rejects(run("GET", "a"), /max daily request limit/));
+  const page = await open(t, token);
+  await page.reload();
+  await sees(page.getByRole("main"), "max daily request limit exceeded");
+  await follow(page, "Data browser");
+  await sees(page.getByRole("region", { name: "Search" }), "max daily request limit exceeded");
+  await follow(page, "Usage");
+  await tile(page, "Commands").waitFor();
+  await sees(status(page), "20 commands per day");
+  await page.getByRole("navigation").getByRole("link", { name: "Findings" }).click();
+  await sees(page.getByRole("article"), "20 commands per day");
+  await button(page, "Sign out").click();
+  await field(page, "Token").waitFor();
 });
 
 test("a read-only token opens keys by name, and is signed out when it is revoked", async (t) => {

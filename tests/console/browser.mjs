@@ -2,10 +2,22 @@
 // Content-Security-Policy, a script dialog or a request to another origin.
 /* global addEventListener */
 import assert from "node:assert/strict";
+import { createHash, X509Certificate } from "node:crypto";
+import { readFileSync } from "node:fs";
 import { chromium } from "playwright-core";
 import { devUrl } from "./cluster.mjs";
 
-export const browser = await chromium.launch({ executablePath: process.env.CHROMIUM });
+/** The option with which Chromium trusts the key of this certificate, and no other unknown one. */
+function trusting(file) {
+  const key = new X509Certificate(readFileSync(file)).publicKey.export({ type: "spki", format: "der" });
+  return `--ignore-certificate-errors-spki-list=${createHash("sha256").update(key).digest("base64")}`;
+}
+
+const { CHROMIUM, CERTIFICATE } = process.env;
+export const browser = await chromium.launch({
+  executablePath: CHROMIUM,
+  args: CERTIFICATE ? [trusting(CERTIFICATE)] : [],
+});
 const context = await browser.newContext({
   viewport: { width: 1360, height: 900 },
   permissions: ["clipboard-read", "clipboard-write"],

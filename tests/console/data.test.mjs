@@ -1,43 +1,8 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { button, confirm, field, open, row, sees, submit } from "./browser.mjs";
-import { createDatabase, eventually } from "./cluster.mjs";
-
-async function browse(t, name) {
-  const database = await createDatabase(name);
-  return { ...database, page: await open(t, database.token, "data") };
-}
-
-async function search(page, text) {
-  await field(page, "Name or pattern").fill(text);
-  await page.keyboard.press("Enter");
-}
-
-const listed = (page) => field(page, "Keys").locator(".code").allTextContents();
-
-async function openKey(page, name) {
-  await search(page, name);
-  await eventually(async () => assert.deepEqual(await listed(page), [name]));
-  await field(page, "Keys").getByRole("link").press("Enter");
-  await page.getByRole("heading", { name }).waitFor();
-}
-
-async function createKey(page, type, values) {
-  await button(page, "Create key").press("Enter");
-  await field(page, "Type").selectOption(type);
-  await submit(page, "Create", { Name: "k", ...values });
-}
-
-async function saveValue(page, text) {
-  await field(page, "Value").fill(text);
-  await button(page, "Save").press("Enter");
-  await sees(page, /^Saved$/);
-}
-
-async function type(page, line) {
-  await field(page, "Command").fill(line);
-  await page.keyboard.press("Enter");
-}
+import { browse, createKey, listed, openKey, saveValue, search, type } from "./browse.mjs";
+import { button, confirm, field, row, sees, submit } from "./browser.mjs";
+import { eventually } from "./cluster.mjs";
 
 // Each case creates a key with one element, adds a second, edits that, and deletes the first.
 const COLLECTIONS = {
@@ -106,6 +71,7 @@ test("a string is edited, expired, renamed and deleted, and another client's wri
   await sees(page, "the value has changed");
   assert.equal(await run("GET", "k"), "theirs");
 
+  await button(page, "Revert").click();
   await button(page, "Rename").click();
   await submit(page, "Rename", { "New name": "renamed" });
   assert.deepEqual(await run("KEYS", "*"), ["renamed"]);
@@ -266,6 +232,32 @@ test("deleting by pattern removes the keys of the preview, and no others", async
   await run("SET", "old:later", "x");
   await confirm(page, "Delete 451 keys", "pattern");
   assert.deepEqual((await run("KEYS", "*")).sort(), ["kept", "old:later"]);
+  await sees(page, "Deleted 451 of 451 keys that match old:*.");
+});
+
+test("a deletion by pattern that is stopped says how far it has come", async (t) => {
+  const { page, run } = await browse(t, "stopped");
+  await run("EVAL", "for i = 1, 450 do redis.call('SET', 'old:' .. i, i) end", 0);
+  await page.route("**/pipeline", async (route) => {
+    if (route.request().postData().includes("UNLINK")) {
+      await page.keyboard.press("Escape");
+      await page.getByRole("dialog").waitFor({ state: "detached" });
+    }
+    await route.continue();
+  });
+  await button(page, "Delete by pattern").click();
+  await field(page, "Pattern").fill("old:*");
+  await confirm(page, "Delete 450 keys", "stopped");
+  await sees(page, "Stopped after deleting 200 of 450 keys");
+  assert.equal(await run("DBSIZE"), 250);
+});
+
+test("keys in other numbered databases are not taken for none", async (t) => {
+  const { page, run } = await browse(t, "numbered");
+  await run("EVAL", "redis.call('SELECT', 1) redis.call('MSET', 'a', 1, 'b', 2, 'c', 3)", 0);
+  await page.reload();
+  await sees(page, "Number 1 has 3 keys");
+  await sees(page, "The numbered database 0 is empty");
 });
 
 test("indexes are listed and queried, and their names and contents stay text", async (t) => {

@@ -3,7 +3,7 @@ import { execFile } from "node:child_process";
 import { test } from "node:test";
 import { promisify } from "node:util";
 import { button, confirm, field, open, row, sees, submit, tile } from "./browser.mjs";
-import { api, client, createDatabase, devToken, python, send } from "./cluster.mjs";
+import { api, client, createDatabase, devToken, eventually, python, send } from "./cluster.mjs";
 
 test("a database is created, altered and dropped", async (t) => {
   const project = "<b>web</b>";
@@ -31,6 +31,9 @@ test("a database is created, altered and dropped", async (t) => {
   await field(dialog, "Memory").fill("much");
   await button(page, "Save").click();
   await sees(dialog, "Memory must be a size");
+  await field(dialog, "Memory").fill("512000000");
+  await button(page, "Save").click();
+  await sees(dialog, "Memory must be a size with a unit");
   await submit(page, "Save", { Memory: "64 MB", "Monthly budget": "12.5" });
   const { limits } = await api("GET", "databases/shop");
   assert.deepEqual(
@@ -86,6 +89,11 @@ test("a new database comes with code that runs as it is", async (t) => {
     assert.equal(await client(token).run("DEL", "greeting"), 1, title);
   }
   assert.equal((await api("GET", "databases/first/tokens")).length, 2);
+
+  await button(page, "ioredis").click();
+  const [url] = /redis:\/\/[^"]+/.exec(await field(page, "Code").inputValue());
+  await button(page, "Done").click();
+  await sees(page.getByRole("region", { name: "Connect" }), url);
 });
 
 test("the memory of a spread database is compared with the limit of all its shards", async (t) => {
@@ -109,4 +117,19 @@ test("lowering the durability names the risk and needs the database's name", asy
   await confirm(page, "Save", "cache");
   await sees(page, "Memory. The writes of the last 100 ms");
   assert.equal((await api("GET", "databases/cache")).placement.durability, "memory");
+});
+
+test("a memory limit below the size of the database names its effect and needs the database's name", async (t) => {
+  const { run } = await createDatabase("grown");
+  await run("SETRANGE", "large", 100_000, "x");
+  await eventually(async () => assert.ok((await api("GET", "databases/grown")).usage.memory_bytes > 100_000));
+  const page = await open(t, devToken, "databases/grown");
+  await button(page, "Alter").click();
+  await field(page.getByRole("dialog"), "Memory").fill("512 B");
+  await sees(page, "Writes will fail with OOM");
+  assert.ok(await button(page, "Save").isDisabled());
+  await confirm(page, "Save", "grown");
+  await eventually(() => assert.rejects(run("SET", "a", "1"), /OOM/));
+  await sees(page.getByRole("main").locator(".notice"), "512 B");
+  await api("DELETE", "databases/grown");
 });

@@ -4,14 +4,13 @@ import { randomBytes } from "node:crypto";
 import { mkdtemp } from "node:fs/promises";
 import { resolve } from "node:path";
 import { test } from "node:test";
-import { button, confirm, field, follow, open, row, sees, submit } from "./browser.mjs";
-import { api, client, createDatabase, devToken, eventually } from "./cluster.mjs";
+import { button, confirm, consoleUrl, field, follow, open, row, sees, submit } from "./browser.mjs";
+import { api, client, createDatabase, devToken, eventually, roleToken, send } from "./cluster.mjs";
 
 const orders = await createDatabase("orders");
 await orders.run("MSET", "first", "1", "second", "1");
 
 const schedule = async () => (await api("GET", "backups")).schedule;
-const restorableUntil = async () => (await api("GET", "databases/orders/backups")).restorable_ms[1];
 
 async function contentsOf(name) {
   const { run } = client((await api("POST", `databases/${name}/tokens`, {})).token);
@@ -32,7 +31,9 @@ test("backups are scheduled, made and restored", { concurrency: 1 }, async (t) =
     await field(page, "Archive of changes").fill("3m");
     await button(page, "Save").click();
     await sees(page, "with the unit d, h, min or s");
+    const sent = page.waitForRequest("**/v1/backups/schedule");
     await submit(page, "Save", { "Archive of changes": "7 d" });
+    assert.ok(!("encrypt" in (await sent).postDataJSON()), "the server's default must apply");
     await sees(page, folder);
     await sees(row(field(page, "Databases"), "orders"), /UTC to .* UTC/);
 
@@ -68,6 +69,11 @@ test("backups are scheduled, made and restored", { concurrency: 1 }, async (t) =
     await button(page, "Restore…").click();
     await field(page, "Name of the new database").fill("default");
     await sees(page, "This database exists");
+    await submit(page, "Restore", { "Name of the new database": "orders" });
+    await sees(row(field(page, "Jobs"), "Failed"), /has 2 keys/);
+    assert.deepEqual(await row(field(page, "Jobs"), "Failed").locator("code").allInnerTexts(), []);
+    assert.doesNotMatch(await row(field(page, "Jobs"), "Failed").innerText(), /`/);
+    await button(page, "Restore…").click();
     await submit(page, "Restore", { "Name of the new database": "from-backup" });
     await isDone("from-backup");
     assert.deepEqual(await contentsOf("from-backup"), ["1", "1"]);
@@ -77,9 +83,7 @@ test("backups are scheduled, made and restored", { concurrency: 1 }, async (t) =
     await eventually(() => assert.ok(Date.now() > afterChange * 1000));
     await orders.run("SET", "second", "3");
     await orders.run("FLUSHALL");
-    const flushed = Date.now();
-    await eventually(async () => assert.ok((await restorableUntil()) > flushed));
-    await button(page, "Refresh").click();
+    await orders.run("SET", "after", "the flush");
     await sees(row(field(page, "Flushes"), "FLUSHALL"), /^2$/);
     await timeline.getByRole("button", { name: /Just before the FLUSHALL/ }).press("Enter");
     await button(page, "Restore…").click();
@@ -88,6 +92,8 @@ test("backups are scheduled, made and restored", { concurrency: 1 }, async (t) =
     await confirm(page, "Restore", "orders");
     await isDone("Restore into orders");
     assert.deepEqual(await orders.run("MGET", "first", "second"), ["1", "3"]);
+    await sees(row(field(page, "Flushes"), "Undo the rewind"), /^Rewind$/);
+    assert.equal(await row(field(page, "Flushes"), "FLUSHALL").count(), 1);
   });
 
   await t.test("a time is chosen with the slider, and the job shows its progress", async () => {
@@ -147,11 +153,33 @@ test("backups are scheduled, made and restored", { concurrency: 1 }, async (t) =
     await eventually(async () => assert.deepEqual(await contentsOf("orders"), ["1", "3"]));
   });
 
-  await t.test("the schedule is removed", async () => {
+  await t.test("the backups of a schedule that is removed stay listed, and are restored", async () => {
     await button(page, "Remove").click();
     await submit(page, "Remove");
     await sees(page, "No backups are scheduled");
     assert.equal(await schedule(), null);
+    await follow(row(field(page, "Backups"), "Manual"), "Restore this");
+    await button(page, "Restore…").click();
+    await submit(page, "Restore", { "Name of the new database": "from-former" });
+    await isDone("from-former");
+    assert.deepEqual(await contentsOf("from-former"), ["1", "1"]);
+  });
+
+  await t.test("a backup without a schedule is listed, says where it is, and is restored", async () => {
+    const other = resolve(await mkdtemp("backups-"));
+    await button(page, "Back up now").click();
+    await submit(page, "Back up", { Destination: other });
+    await isDone(`In ${other}`);
+    await page.goto(consoleUrl("#/backups"));
+    await eventually(async () => assert.equal(await field(page, "Folder or bucket").inputValue(), other));
+    await field(page, "Restore a database").selectOption("orders");
+    await button(page, "Restore…").click();
+    await submit(page, "Restore", { "Name of the new database": "from-manual" });
+    await isDone("from-manual");
+    assert.deepEqual(await contentsOf("from-manual"), ["1", "3"]);
+
+    const viewer = await roleToken("lister", "view");
+    assert.equal((await send(viewer, "GET", `/v1/backups/list?destination=${other}`)).status, 403);
   });
 
   await t.test("a schedule without an archive has no flushes, which is no error", async () => {

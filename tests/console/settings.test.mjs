@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { button, field, follow, open, row, sees, status, submit } from "./browser.mjs";
-import { api, createDatabase, devToken, send } from "./cluster.mjs";
+import { api, createDatabase, devToken, eventually, meridian, send } from "./cluster.mjs";
 
 test("the cluster gets a name, which a tenant sees too", async (t) => {
   const name = "<i>production</i>";
@@ -70,4 +70,27 @@ test("a setting of the cluster is changed and reset", async (t) => {
   await button(row(page, "rebalance_after"), "Reset").click();
   await submit(page, "Reset");
   assert.deepEqual(await setting(), before);
+});
+
+test("no administrator locks themselves out, and one who is locked out learns why", async (t) => {
+  const page = await open(t, devToken, "databases/default");
+  await button(page, "Alter").click();
+  await field(page, "Allowed networks").fill("10.0.0.0/8");
+  await button(page, "Save").click();
+  await sees(page.getByRole("dialog"), "would lock you out");
+  assert.equal((await api("GET", "databases/default")).limits.allowed_ips, undefined);
+  await submit(page, "Save", { "Allowed networks": "10.0.0.0/8, 127.0.0.1" });
+
+  await meridian("db", "alter", "default", "--allow-ip", "10.0.0.0/8");
+  try {
+    const { error } = await (await send(devToken, "GET", "/v1/session")).json();
+    await page.reload();
+    await sees(page, "The cluster refuses the request");
+    await sees(page, error.replace(/^ERR /, ""));
+  } finally {
+    await meridian("db", "alter", "default", "--allow-ip", "any");
+  }
+  await eventually(() => api("GET", "session"));
+  await button(page, "Retry").click();
+  await button(page, "Alter").waitFor();
 });

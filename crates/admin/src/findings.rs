@@ -296,7 +296,8 @@ impl Display for FindingReport {
 /// A size for a sentence.
 pub fn size(bytes: u64) -> String {
     match bytes {
-        ..1_048_576 => format!("{} KB", bytes >> 10),
+        ..1024 => format!("{bytes} B"),
+        1024..1_048_576 => format!("{} KB", bytes >> 10),
         1_048_576..1_073_741_824 => format!("{:.1} MB", bytes as f64 / f64::from(1 << 20)),
         _ => format!("{:.1} GB", bytes as f64 / f64::from(1 << 30)),
     }

@@ -1,4 +1,4 @@
-//! Has a node list the backups and the archived flushes at the destination of the schedule.
+//! Has a node list the backups and the archived flushes at a destination.
 //!
 //! The doc comments of the JSON types become descriptions in the OpenAPI document.
 
@@ -9,10 +9,19 @@ use meridian_topology::NodeId;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::{AdminError, ClusterClient, client::ADMIN_CALL_TIMEOUT};
+use crate::{AdminError, ClusterClient, client::ADMIN_CALL_TIMEOUT, jobs::without_credentials};
 
 /// How long a node reads the destination before it gives up.
 pub const BROWSE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What a listing covers.
+#[derive(Debug)]
+pub struct ListingScope {
+    /// The default is the schedule's.
+    pub destination: Option<String>,
+    /// Only what concerns the database of this name.
+    pub database: Option<String>,
+}
 
 /// A backup at the destination.
 #[derive(Debug, Serialize, JsonSchema)]
@@ -50,7 +59,7 @@ pub struct StoredFlush {
     /// Milliseconds since 1970.
     time_ms: u64,
     database: String,
-    /// `flushall`, `flushdb`, `swapdb` or `drop`.
+    /// `flushall`, `flushdb`, `swapdb`, `drop`, or `rewind` if a restore has emptied the database.
     kind: String,
     numbered_databases: Vec<u32>,
     /// The keys that it has deleted or exchanged, if they are known.
@@ -58,15 +67,15 @@ pub struct StoredFlush {
 }
 
 impl ClusterClient {
-    /// The backups, newest first; with `database`, those that have a copy of it. The node `asked` is preferred for reading.
+    /// The backups, newest first. The node `asked` is preferred for reading.
     ///
     /// # Errors
-    /// [`AdminError::NotFound`] without a schedule, or the node cannot read the destination.
+    /// [`AdminError::NotFound`] without a destination, or the node cannot read the destination.
     #[meridian_rt::boxed]
     pub async fn stored_backups(
         &self,
         asked: Option<NodeId>,
-        database: Option<String>,
+        scope: ListingScope,
     ) -> Result<Vec<StoredBackup>, AdminError> {
         let copy = |admin::StoredCopy { name, taken, keys, bytes, encrypted, tested }| StoredCopy {
             name,
@@ -84,7 +93,7 @@ impl ClusterClient {
             begun,
             databases: databases.into_iter().map(copy).collect(),
         };
-        Ok(self.browse(asked, database, None).await?.backups.into_iter().map(backup).collect())
+        Ok(self.browse(asked, scope, None).await?.backups.into_iter().map(backup).collect())
     }
 
     /// The flushes, swaps and drops since a Unix time in milliseconds, newest first.
@@ -95,22 +104,35 @@ impl ClusterClient {
     pub async fn stored_flushes(
         &self,
         asked: Option<NodeId>,
-        database: Option<String>,
+        scope: ListingScope,
         since_ms: u64,
     ) -> Result<Vec<StoredFlush>, AdminError> {
         let flush = |admin::StoredFlush { id, time_ms, database, kind, numbered_databases, keys }| {
             StoredFlush { id, time_ms, database, kind, numbered_databases, keys }
         };
-        Ok(self.browse(asked, database, Some(since_ms)).await?.flushes.into_iter().map(flush).collect())
+        Ok(self.browse(asked, scope, Some(since_ms)).await?.flushes.into_iter().map(flush).collect())
     }
 
     async fn browse(
         &self,
         asked: Option<NodeId>,
-        database: Option<String>,
+        scope: ListingScope,
         flushes_since_ms: Option<u64>,
     ) -> Result<BrowseBackupsResponse, AdminError> {
-        let request = BrowseBackupsRequest { cluster: self.cluster_id(), database, flushes_since_ms };
-        self.node_client(asked)?.call(BROWSE_TIMEOUT + ADMIN_CALL_TIMEOUT, request).await
+        let named = scope.destination.map(without_credentials).transpose()?;
+        let request = BrowseBackupsRequest {
+            cluster: self.cluster_id(),
+            database: scope.database,
+            flushes_since_ms,
+            destination: named.clone(),
+        };
+        let listed: BrowseBackupsResponse =
+            self.node_client(asked)?.call(BROWSE_TIMEOUT + ADMIN_CALL_TIMEOUT, request).await?;
+        if named.is_some_and(|named| named != listed.destination) {
+            return Err(AdminError::invalid(
+                "until it is upgraded, the node lists only the schedule's destination",
+            ));
+        }
+        Ok(listed)
     }
 }

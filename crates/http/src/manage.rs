@@ -50,14 +50,14 @@ pub(crate) fn is_for(path: &str) -> bool {
 pub(crate) async fn answer(peer: &Arc<HttpConnection>, request: Request<Incoming>) -> Response<Body> {
     let (head, body) = request.into_parts();
     let query = head.uri.query().unwrap_or_default();
-    let (principal, event) = match Principal::of(peer, &head.headers, query).await {
+    let routes = routes::matching(head.uri.path());
+    let is_known_path = !routes.is_empty();
+    let matched = routes.into_iter().find(|matched| matched.route.method == head.method);
+    let (principal, event) = match Principal::of(peer, &head.headers, query, matched.as_ref()).await {
         Ok(authenticated) => authenticated,
         Err(refused) => return *refused,
     };
     let process = peer.db.process();
-    let routes = routes::matching(head.uri.path());
-    let is_known_path = !routes.is_empty();
-    let matched = routes.into_iter().find(|matched| matched.route.method == head.method);
     if !principal.may_use(matched.as_ref()) {
         let command =
             format!("{} {}", head.method, matched.as_ref().map_or(PREFIX, |matched| matched.route.path));

@@ -86,18 +86,6 @@ pub enum EventKind {
     Drop,
 }
 
-impl EventKind {
-    /// The name of this kind, and its numbered databases.
-    pub fn words(self) -> (&'static str, Vec<u8>) {
-        match self {
-            EventKind::FlushAll => ("flushall", Vec::new()),
-            EventKind::FlushDb(db_index) => ("flushdb", vec![db_index]),
-            EventKind::SwapDb(db_indexes) => ("swapdb", db_indexes.to_vec()),
-            EventKind::Drop => ("drop", Vec::new()),
-        }
-    }
-}
-
 /// A command that has taken many keys from a database at once.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DatabaseEvent {
@@ -111,6 +99,8 @@ pub struct DatabaseEvent {
     pub time_ms: u64,
     /// The number of keys that it has deleted or exchanged. A drop does not record that.
     pub keys: Option<u64>,
+    /// A restore has emptied the database, which was closed to its clients.
+    is_rewind: bool,
     pub(super) database_id: u32,
     /// The time of its latest part.
     last_ms: u64,
@@ -121,6 +111,17 @@ impl DatabaseEvent {
     /// Its id, for [`PointInTime::Before`].
     pub fn id(&self) -> EventId {
         *self.parts.first().expect("an event has a part")
+    }
+
+    /// The name of its kind, and its numbered databases.
+    pub fn words(&self) -> (&'static str, Vec<u8>) {
+        match self.kind {
+            EventKind::FlushAll if self.is_rewind => ("rewind", Vec::new()),
+            EventKind::FlushAll => ("flushall", Vec::new()),
+            EventKind::FlushDb(db_index) => ("flushdb", vec![db_index]),
+            EventKind::SwapDb(db_indexes) => ("swapdb", db_indexes.to_vec()),
+            EventKind::Drop => ("drop", Vec::new()),
+        }
     }
 
     /// Ends each shard just before its part, so that no write is lost that the event has deleted.
@@ -215,6 +216,7 @@ async fn scan(
     segments.retain(|segment| segment.name.resolved_ms <= *times.end());
     // Overlapping segments have the same parts.
     let mut parts = BTreeMap::new();
+    let mut fences = Fences::new();
     for (at, segment) in segments.iter().enumerate() {
         let summary = match catalog.examine(store, segment, &segments[at..]).await? {
             Ok(summary) => summary,
@@ -224,6 +226,12 @@ async fn scan(
             }
         };
         names.extend(summary.names.clone());
+        for fence in &summary.fences {
+            fences.insert(
+                (fence.database, segment.name.shard, segment.name.timeline, fence.index),
+                fence.is_closed,
+            );
+        }
         for (database, events) in &summary.events {
             for entry in events.chunk_by(|one, next| one.index == next.index) {
                 let shard = segment.name.shard;
@@ -247,7 +255,19 @@ async fn scan(
             store.reporter.note(&format!("{count} further events of {name} up to {time} are not listed"));
         }
     }
-    Ok(join(&catalog.cluster, parts))
+    let mut events = join(&catalog.cluster, parts);
+    for event in &mut events {
+        event.is_rewind = event.parts.iter().any(|part| is_closed_at(&fences, event.database_id, *part));
+    }
+    Ok(events)
+}
+
+/// Whether a restore has closed or opened a database, by database id, shard, timeline and log index.
+type Fences = BTreeMap<(u32, ShardId, u64, u64), bool>;
+
+fn is_closed_at(fences: &Fences, database: u32, EventId { shard, timeline, index, .. }: EventId) -> bool {
+    let mut earlier = fences.range((database, shard, timeline, 0)..=(database, shard, timeline, index));
+    earlier.next_back().is_some_and(|(_, is_closed)| *is_closed)
 }
 
 /// The parts of events and the marks, by database id, time, place and whether they are marks, with the database's name.
@@ -292,6 +312,7 @@ fn join(cluster: &str, parts: Parts) -> Vec<DatabaseEvent> {
                 kind,
                 time_ms,
                 keys,
+                is_rewind: false,
                 database_id,
                 last_ms: time_ms,
                 parts: BTreeSet::from([id]),

@@ -9,7 +9,8 @@ export function App() {
   const current = useStore(login);
   if (current.state === "checking") return <Loading />;
   if (current.state === "out") return <LoginPage reason={current.reason} />;
-  if (current.state === "unreachable") return <UnreachablePage reason={current.reason} />;
+  if (current.state !== "in")
+    return <UnreachablePage isRefused={current.state === "refused"} reason={current.reason} />;
   return (
     <AccountContext.Provider value={current}>
       <Shell key={current.token} />

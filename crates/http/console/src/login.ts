@@ -9,7 +9,7 @@ import { Store } from "./store";
 export type Login =
   | { state: "checking" }
   | { state: "out"; reason?: string }
-  | { state: "unreachable"; reason: string }
+  | { state: "unreachable" | "refused"; reason: string }
   | { state: "in"; token: string; session: Session };
 
 const STORAGE_KEY = "meridian.token";
@@ -19,6 +19,11 @@ export const login = new Store<Login>({ state: "checking" });
 /** The token of the link that opened the page, until the server has judged it. */
 let offered: string | null = null;
 
+export type Offer = { token: string; session: Session } | { error: string };
+
+/** The token of a link that was opened during another login, which it replaces only if the user agrees. */
+export const offer = new Store<Offer | null>(null);
+
 export async function signIn(token: string) {
   const session = await request(token, "GET /v1/session", {});
   sessionStorage.setItem(STORAGE_KEY, token);
@@ -26,14 +31,32 @@ export async function signIn(token: string) {
 }
 
 export async function signOut() {
-  if (login.value.state === "in") await revokeGrants(login.value.token);
+  const token = sessionStorage.getItem(STORAGE_KEY);
+  if (token !== null) await revokeGrants(token);
   forget();
 }
 
+/** Ends the login, and continues as the link would have in a new tab. */
+export async function switchUser(token: string) {
+  await signOut();
+  offered = token;
+  login.set({ state: "checking" });
+  await resumeLogin();
+}
+
 function forget(reason?: string) {
+  offer.set(null);
   chosenDatabase.set(null);
   sessionStorage.clear();
   login.set({ state: "out", reason });
+}
+
+async function makeOffer(token: string) {
+  try {
+    offer.set({ token, session: await request(token, "GET /v1/session", {}) });
+  } catch (error) {
+    offer.set({ error: messageOf(error) });
+  }
 }
 
 /** The stored token goes first: a link must not replace a login that works. */
@@ -42,11 +65,14 @@ export async function resumeLogin() {
   for (const token of tokens) {
     try {
       await signIn(token);
+      if (offered !== null && offered !== token) void makeOffer(offered);
       offered = null;
       return;
     } catch (error) {
-      const isRejected = error instanceof ApiError && (error.status === 401 || error.status === 403);
-      if (!isRejected) return login.set({ state: "unreachable", reason: messageOf(error) });
+      const status = error instanceof ApiError ? error.status : 0;
+      // Only 401 says that the token is invalid. A quota or an allow-list refuses a valid one.
+      const state = status >= 400 && status < 500 ? "refused" : "unreachable";
+      if (status !== 401) return login.set({ state, reason: messageOf(error) });
     }
   }
   offered = null;

@@ -1,5 +1,7 @@
 //! Identifies the caller of the management API, and decides which routes it may use.
 
+use std::net::IpAddr;
+
 use http::{HeaderMap, Response, StatusCode, header::AUTHORIZATION};
 use meridian_audit::Event;
 use meridian_proxy::Rejection;
@@ -7,7 +9,7 @@ use meridian_topology::{AdminRole, Author, ClusterMap, DatabaseId};
 use schemars::JsonSchema;
 use serde::{Serialize, Serializer};
 
-use super::routes::RouteMatch;
+use super::routes::{ManageOperation, RouteMatch};
 use crate::{
     answer::{self, Body},
     peer::HttpConnection,
@@ -56,6 +58,15 @@ pub(super) struct Principal {
     pub(super) sees_keys: bool,
     #[serde(skip)]
     pub(super) author: Author,
+    /// The address of the client, as allow-lists see it.
+    #[serde(skip)]
+    pub(super) address: IpAddr,
+}
+
+/// Whether a tenant needs a route to learn that its daily quota is used up.
+fn explains_quota(matched: &RouteMatch) -> bool {
+    use ManageOperation as Op;
+    matches!(matched.route.operation, Op::Session | Op::DatabaseFindings | Op::DatabaseUsage)
 }
 
 fn role_name<S: Serializer>(role: &Option<AdminRole>, serializer: S) -> Result<S::Ok, S::Error> {
@@ -73,6 +84,7 @@ impl Principal {
         peer: &HttpConnection,
         headers: &HeaderMap,
         query: &str,
+        matched: Option<&RouteMatch>,
     ) -> Result<(Principal, Event), Box<Response<Body>>> {
         let token =
             headers.get(AUTHORIZATION).and_then(|value| str::from_utf8(bearer(value.as_bytes())?).ok());
@@ -94,9 +106,18 @@ impl Principal {
             database_id: Some(id),
             sees_keys: role.is_some() || caller.may_call(&[b"SLOWLOG", b"GET"]),
             author: caller.author(),
+            address: caller.address().ip(),
         };
-        // An administrator must be able to raise an exhausted limit.
-        let charged = if role.is_some() { Ok(()) } else { caller.charge() };
+        let charged = match role {
+            // An administrator must be able to raise an exhausted limit.
+            Some(_) => Ok(()),
+            None if matched
+                .is_some_and(|matched| explains_quota(matched) && principal.may_use(Some(matched))) =>
+            {
+                caller.charge_rate()
+            }
+            None => caller.charge(),
+        };
         peer.idle.lock().push(caller);
         charged.map_err(|error| Box::new(answer::error(error.line())))?;
         Ok((principal, event))
@@ -133,6 +154,7 @@ impl Principal {
             database_id: None,
             sees_keys: role >= AdminRole::Backup,
             author,
+            address: address.ip(),
         };
         let event = Event {
             user: name.to_owned(),

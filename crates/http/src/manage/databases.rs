@@ -1,12 +1,16 @@
-//! Describes databases for the management API, with their state. Without a meta leader, it uses the process's own map.
+//! Describes and alters databases for the management API. Without a meta leader, it uses the process's own map.
 //!
 //! The doc comments of the response types become descriptions in the OpenAPI document.
 
 use std::time::Duration;
 
-use meridian_admin::{AdminError, regions::EndpointsDescription, spec::DatabaseDescription};
+use meridian_admin::{
+    AdminError,
+    regions::EndpointsDescription,
+    spec::{DatabaseDescription, DatabasePatch},
+};
 use meridian_doctor::{DatabaseHealth, Diagnosis};
-use meridian_topology::{ClusterMap, Database, DatabasePage};
+use meridian_topology::{AllowList, ClusterMap, Database, DatabaseId, DatabasePage};
 use schemars::JsonSchema;
 use serde::Serialize;
 use tokio::time::timeout;
@@ -49,6 +53,24 @@ pub(super) async fn show(process: &ActingProcess, name: &str) -> Result<Reachabl
     let found =
         describe(process, Some(name), &DatabasePage::default()).await?.pop().filter(|_| !name.is_empty());
     found.ok_or_else(|| AdminError::no_database(name))
+}
+
+pub(super) async fn alter(request: &ManageRequest, name: &str) -> Result<ReachableDatabase, AdminError> {
+    let ManageRequest { process, principal, body, .. } = request;
+    let patch = DatabasePatch::parse(body)?;
+    // The allow-list of the default database guards this API, so the caller could not undo the change.
+    if let Some(networks) = &patch.limits.allowed_ips
+        && process.map().database_named(name).is_some_and(|(id, _)| id == DatabaseId::DEFAULT)
+        && AllowList::parse(networks).is_ok_and(|allowed| !allowed.allows(principal.address))
+    {
+        return Err(AdminError::Exists(format!(
+            "these networks would lock you out of the console and the management API: add your address {}, or use \
+             `meridian db alter`",
+            principal.address.to_canonical()
+        )));
+    }
+    process.admin().alter_database(name, &patch).await?;
+    show(process, name).await
 }
 
 /// The database of this name, or else a page.

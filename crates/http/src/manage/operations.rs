@@ -11,9 +11,9 @@ use meridian_admin::{
     },
     json_body,
     mutes::{NewMute, unmute},
-    regions::RegionDescription,
+    regions::{EndpointsDescription, RegionDescription},
     settings::NewSetting,
-    spec::{DatabasePatch, NewDatabase},
+    spec::NewDatabase,
     usage::PriceList,
 };
 use meridian_topology::{Database, DatabaseChange, NodeState, RegionEndpoints, UserChange};
@@ -136,10 +136,8 @@ pub(super) async fn execute(
         ManageOperation::List => json!(databases::list(request).await?),
         ManageOperation::Create => json!(create_database(request, expires_ms).await?),
         ManageOperation::Show => json!(databases::show(&request.process, name).await?),
-        ManageOperation::Alter => {
-            admin.alter_database(name, &DatabasePatch::parse(body)?).await?;
-            json!(databases::show(&request.process, name).await?)
-        }
+        ManageOperation::Alter => json!(databases::alter(request, name).await?),
+        ManageOperation::ShowEndpoints => json!(show_endpoints(request, name).await?),
         ManageOperation::Drop => change(admin, DatabaseChange::Drop { name: name.to_owned() }).await?,
         ManageOperation::ListTokens => json!(TokenList(TokenDescription::all(&admin.database(name).await?))),
         ManageOperation::CreateToken => json!(create_token(admin, name, body, expires_ms).await?),
@@ -233,6 +231,17 @@ async fn create_environment(
     let changes = vec![new_user(&full)?, new_user(&read_only)?];
     admin.change_database(DatabaseChange::Users { database: listed.id, changes }).await?;
     Ok(Environment { dotenv: dotenv(endpoints, &[full, read_only]) })
+}
+
+async fn show_endpoints(request: &ManageRequest, name: &str) -> Result<EndpointsDescription, AdminError> {
+    let map = request.process.map();
+    let (_, database) = map.database_named(name).ok_or_else(|| AdminError::no_database(name))?;
+    let RegionEndpoints { redis, http } = client_endpoints(request, database).await?;
+    Ok(EndpointsDescription {
+        region: map.client_region(database).map(ToString::to_string),
+        redis: redis.as_ref().map(Into::into),
+        http: http.as_ref().map(Into::into),
+    })
 }
 
 /// The addresses at which an application reaches a database.

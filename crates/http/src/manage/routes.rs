@@ -9,7 +9,7 @@ use meridian_admin::{
     explain::Explanation,
     jobs::{JobDescription, NewBackup, NewRestore},
     mutes::NewMute,
-    regions::NewEndpoints,
+    regions::{EndpointsDescription, NewEndpoints},
     scaling::{ScalingPatch, ScalingReport},
     schedule::SchedulePatch,
     settings::NewSetting,
@@ -38,6 +38,7 @@ pub(super) enum ManageOperation {
     Create,
     Show,
     Alter,
+    ShowEndpoints,
     Drop,
     ListTokens,
     CreateToken,
@@ -198,6 +199,7 @@ const PAGE_QUERY: &[(&str, &str)] = &[
     ("after", "Only those whose name follows this one: the last of the previous page"),
 ];
 const DATABASE: (&str, &str) = ("database", "Only those of this database");
+const DESTINATION: (&str, &str) = ("destination", "Instead of the schedule's; needs the role admin");
 const NODE: (&str, &str) = ("node", "Only those of this node");
 
 pub(super) const ROUTES: &[ManageRoute] = {
@@ -262,6 +264,12 @@ pub(super) const ROUTES: &[ManageRoute] = {
             "Create two credentials, and return them as an application's environment variables",
         )
         .returns::<Environment>(StatusCode::CREATED),
+        Route::read::<EndpointsDescription>(
+            "/v1/databases/{name}/endpoints",
+            Op::ShowEndpoints,
+            Tenant,
+            "Show its clients' URLs",
+        ),
         Route::read::<Explanation>(
             "/v1/databases/{name}/explain",
             Op::Explain,
@@ -485,16 +493,16 @@ pub(super) const ROUTES: &[ManageRoute] = {
             "/v1/backups/list",
             Op::ListBackups,
             View,
-            "List the backups at the schedule's destination",
+            "List the backups at a destination",
         )
-        .with_query(&[DATABASE]),
+        .with_query(&[DESTINATION, DATABASE]),
         Route::read::<FlushList>(
             "/v1/backups/flushes",
             Op::ListFlushes,
             View,
             "List the flushes, swaps and drops in the archive",
         )
-        .with_query(&[DATABASE, ("since_seconds", "The period, 7 days by default")]),
+        .with_query(&[DESTINATION, DATABASE, ("since_seconds", "The period, 7 days by default")]),
         Route::read::<OpenApiDocument>("/v1/openapi.json", Op::Document, View, "This document"),
     ]
 };

@@ -6,10 +6,10 @@ use meridian_admin::{
     AdminError, ClusterClient, json_body,
     schedule::SchedulePatch,
     status::ScheduleSummary,
-    stored::{StoredBackup, StoredFlush},
+    stored::{ListingScope, StoredBackup, StoredFlush},
 };
 use meridian_rt::clock::wall_ms;
-use meridian_topology::{BackupChange, DatabaseChange};
+use meridian_topology::{AdminRole, BackupChange, DatabaseChange};
 use schemars::JsonSchema;
 use serde::Serialize;
 
@@ -63,13 +63,17 @@ pub(super) fn removal() -> DatabaseChange {
     DatabaseChange::Backups(BackupChange::Schedule(None))
 }
 
+fn scope(request: &ManageRequest) -> Result<ListingScope, AdminError> {
+    let destination = request.option("destination")?;
+    // The node sees this process as its caller, and reads with its own rights.
+    if destination.is_some() && request.principal.role != Some(AdminRole::Admin) {
+        return Err(AdminError::Denied("naming a destination needs the role admin".to_owned()));
+    }
+    Ok(ListingScope { destination, database: request.option("database")? })
+}
+
 pub(super) async fn backups(request: &ManageRequest) -> Result<BackupList, AdminError> {
-    request
-        .process
-        .admin()
-        .stored_backups(request.process.node(), request.option("database")?)
-        .await
-        .map(BackupList)
+    request.process.admin().stored_backups(request.process.node(), scope(request)?).await.map(BackupList)
 }
 
 pub(super) async fn flushes(request: &ManageRequest) -> Result<FlushList, AdminError> {
@@ -78,7 +82,7 @@ pub(super) async fn flushes(request: &ManageRequest) -> Result<FlushList, AdminE
     request
         .process
         .admin()
-        .stored_flushes(request.process.node(), request.option("database")?, since_ms)
+        .stored_flushes(request.process.node(), scope(request)?, since_ms)
         .await
         .map(FlushList)
 }

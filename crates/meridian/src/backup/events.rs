@@ -35,7 +35,7 @@ pub(super) async fn run(arguments: &EventsArguments, reporter: BackupReporter) -
     }
     let mut table = output::table(["EVENT", "TIME", "DATABASE", "WHAT", "KEYS BEFORE"]);
     for event in events {
-        let (name, db_indexes) = event.kind.words();
+        let (name, db_indexes) = event.words();
         let what = db_indexes.iter().fold(name.to_uppercase(), |what, db_index| format!("{what} {db_index}"));
         let keys = event.keys.map_or_else(|| "-".to_owned(), |keys| keys.to_string());
         table.push_record([event.id().to_string(), format_time(event.time_ms), event.database, what, keys]);
@@ -44,7 +44,7 @@ pub(super) async fn run(arguments: &EventsArguments, reporter: BackupReporter) -
 }
 
 fn event_json(event: &DatabaseEvent) -> Value {
-    let (what, db_indexes) = event.kind.words();
+    let (what, db_indexes) = event.words();
     json!({
         "event": event.id().to_string(),
         "time": format_time(event.time_ms),

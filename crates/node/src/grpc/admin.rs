@@ -516,7 +516,8 @@ impl AdminService for AdminHandler {
         &self,
         request: Request<BrowseBackupsRequest>,
     ) -> Result<Response<BrowseBackupsResponse>, Status> {
-        reports::backups(&*self.member()?, request.into_inner()).await.map(Response::new)
+        let may_change = GrpcCaller::of(&request).may_change();
+        reports::backups(&*self.member()?, request.into_inner(), may_change).await.map(Response::new)
     }
 
     async fn shard_fence(

@@ -32,9 +32,9 @@ pub type BackupProbe = Box<
     dyn Fn(ProbeBackupsRequest) -> BoxFuture<'static, Result<ProbeBackupsResponse, String>> + Send + Sync,
 >;
 
-/// Serves the call `BrowseBackups` from the destination of a schedule. The error is the message for the administrator.
+/// Serves the call `BrowseBackups` from the given destination. The error is the message for the administrator.
 pub type BackupBrowser = Box<
-    dyn Fn(BackupSchedule, BrowseBackupsRequest) -> BoxFuture<'static, Result<BrowseBackupsResponse, String>>
+    dyn Fn(String, BrowseBackupsRequest) -> BoxFuture<'static, Result<BrowseBackupsResponse, String>>
         + Send
         + Sync,
 >;

@@ -252,6 +252,14 @@ impl QuotaLimiter {
         Ok(())
     }
 
+    /// Charges a request to the rate limit alone.
+    ///
+    /// # Errors
+    /// Fails if the rate limit is exceeded.
+    pub(crate) fn charge_rate(&self) -> Result<(), ReplyError> {
+        self.take_tokens(self.began.elapsed(), QuotaRole::Alone)
+    }
+
     /// Charges work that is done already to the rate limit, as so many commands. Later commands have to wait for it.
     pub(crate) fn charge_work(&self, commands: u64) {
         let mut bucket = self.bucket.lock();

@@ -222,6 +222,14 @@ impl Caller {
         self.connection.db.limiter.charge(QuotaRole::Alone)
     }
 
+    /// Like [`Caller::charge`], for a request that the daily limit neither counts nor refuses.
+    ///
+    /// # Errors
+    /// Fails if the rate limit is exceeded.
+    pub fn charge_rate(&self) -> Result<(), ReplyError> {
+        self.connection.db.limiter.charge_rate()
+    }
+
     /// Describes an attempt of the request with this hash, which has just arrived. `None` if the cluster's format has none.
     pub fn attempt(&self, request: u64, step: AttemptStep) -> Option<Attempt> {
         let router = &self.connection.db.process.router;

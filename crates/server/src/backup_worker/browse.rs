@@ -1,4 +1,4 @@
-//! Lists the backups and the archived flushes at the destination of the schedule, for the management API.
+//! Lists the backups and the archived flushes at a destination, for the management API.
 
 use std::sync::Arc;
 
@@ -9,7 +9,6 @@ use meridian_node::BackupBrowser;
 use meridian_proto::admin::{
     BrowseBackupsRequest, BrowseBackupsResponse, StoredBackup, StoredCopy, StoredFlush,
 };
-use meridian_topology::BackupSchedule;
 use tokio::{sync::Semaphore, time::timeout};
 
 use super::{JobError, PROBE_RETRY_TIMEOUT, Priority, on_own_thread, reporter};
@@ -21,14 +20,14 @@ const LISTED_MAX: usize = 1000;
 
 pub(super) fn browser() -> BackupBrowser {
     let permits = Arc::new(Semaphore::new(LISTINGS_MAX));
-    Box::new(move |schedule, request| {
+    Box::new(move |destination, request| {
         let permits = Arc::clone(&permits);
-        let late = format!("{} does not answer in time", schedule.destination);
+        let late = format!("{destination} does not answer in time");
         let listed = async move {
             let permit = permits.acquire_owned().await;
             let work = async move || {
                 let _permit = permit;
-                list(&schedule, &request).await
+                list(&destination, &request).await
             };
             on_own_thread(Priority::Usual, work).await
         };
@@ -36,15 +35,11 @@ pub(super) fn browser() -> BackupBrowser {
     })
 }
 
-async fn list(
-    schedule: &BackupSchedule,
-    request: &BrowseBackupsRequest,
-) -> Result<BrowseBackupsResponse, JobError> {
-    let store = BackupStore::open(&schedule.destination, PROBE_RETRY_TIMEOUT, reporter())?;
+async fn list(destination: &str, request: &BrowseBackupsRequest) -> Result<BrowseBackupsResponse, JobError> {
+    let store = BackupStore::open(destination, PROBE_RETRY_TIMEOUT, reporter())?;
     let database = request.database.as_deref();
-    let mut response = BrowseBackupsResponse::default();
+    let mut response = BrowseBackupsResponse { destination: destination.to_owned(), ..Default::default() };
     match request.flushes_since_ms {
-        Some(_) if schedule.archive_ms.is_none() => {}
         Some(since_ms) => {
             response.flushes =
                 list_events(&store, database, since_ms).await?.into_iter().map(flush).collect();
@@ -90,7 +85,7 @@ fn copy(saved: &SavedDatabase) -> StoredCopy {
 }
 
 fn flush(event: DatabaseEvent) -> StoredFlush {
-    let (kind, db_indexes) = event.kind.words();
+    let (kind, db_indexes) = event.words();
     StoredFlush {
         id: event.id().to_string(),
         time_ms: event.time_ms,

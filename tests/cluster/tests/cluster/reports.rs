@@ -9,7 +9,7 @@ use crate::{
     databases::{Application, db, http, meridian},
 };
 
-const OF_TENANTS: [&str; 5] = ["", "/findings", "/activity", "/backups", "/usage"];
+const OF_TENANTS: [&str; 6] = ["", "/endpoints", "/findings", "/activity", "/backups", "/usage"];
 
 fn administrator(cluster: &Cluster, role: &str) -> Result<String> {
     Ok(meridian(cluster, 0, &["admin", "token", "create", role, "--role", role])?.trim().to_owned())

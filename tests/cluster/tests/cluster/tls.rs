@@ -26,7 +26,7 @@ const client = new (require('ioredis'))(process.argv[1]);
 client.ping().then(console.log).finally(() => client.quit());";
 
 /// An authority, and what it has signed.
-struct Certificates {
+pub(crate) struct Certificates {
     folder: PathBuf,
 }
 
@@ -45,7 +45,7 @@ impl Certificates {
         succeeds(&cluster.command(&[&["cert"], arguments, &["--dir", &folder]].concat())?).map(drop)
     }
 
-    fn file(&self, name: &str) -> String {
+    pub(crate) fn file(&self, name: &str) -> String {
         self.folder.join(name).display().to_string()
     }
 
@@ -191,7 +191,7 @@ fn who_does_not_fit_is_told(cluster: &Cluster, ours: &Certificates) -> Result<()
 }
 
 /// Lets clients of the only node use TLS. They may have to show a certificate of the same authority.
-fn with_listeners(cluster: &mut Cluster, asks: bool) -> Result<Certificates> {
+pub(crate) fn with_listeners(cluster: &mut Cluster, asks: bool) -> Result<Certificates> {
     let ours = Certificates::new(cluster, "ours")?;
     let [plain, tls, https] = addresses(cluster);
     ours.make(cluster, &["node", &plain.ip().to_string()])?;
@@ -211,7 +211,7 @@ fn with_listeners(cluster: &mut Cluster, asks: bool) -> Result<Certificates> {
 }
 
 /// Where clients reach the first node: without TLS, with it, and by HTTP with it.
-fn addresses(cluster: &Cluster) -> [SocketAddr; 3] {
+pub(crate) fn addresses(cluster: &Cluster) -> [SocketAddr; 3] {
     let plain = cluster.client_addresses()[0];
     [0, TLS, HTTPS].map(|more| SocketAddr::new(plain.ip(), plain.port() + more))
 }

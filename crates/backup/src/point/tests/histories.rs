@@ -220,6 +220,7 @@ async fn no_time_is_restored_at_which_a_restore_was_filling_the_database() {
     assert_eq!(refused(&world, 3, "had not finished filling it").await, [Some(1999), Some(4000)]);
     assert_eq!(names(&world, PointInTime::Latest).await, "half whole");
     let flushes = list_events(&world.store, None, 0).await.unwrap();
+    assert_eq!(flushes[0].words().0, "rewind");
     assert_eq!(names(&world, PointInTime::Before(flushes[0].id())).await, "b");
     assert!(
         complaint(&world, PointInTime::Before(flushes[1].id())).await.contains("had not finished filling it")

@@ -111,7 +111,7 @@ export interface paths {
             path?: never;
             cookie?: never;
         };
-        /** List the backups at the schedule's destination */
+        /** List the backups at a destination */
         get: operations["ListBackups"];
         put?: never;
         post?: never;
@@ -220,6 +220,23 @@ export interface paths {
         };
         /** Show the state of a database's backups */
         get: operations["DatabaseBackups"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/v1/databases/{name}/endpoints": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Show its clients' URLs */
+        get: operations["ShowEndpoints"];
         put?: never;
         post?: never;
         delete?: never;
@@ -2525,7 +2542,7 @@ export interface components {
              * @description The keys that it has deleted or exchanged, if they are known.
              */
             keys?: number | null;
-            /** @description `flushall`, `flushdb`, `swapdb` or `drop`. */
+            /** @description `flushall`, `flushdb`, `swapdb`, `drop`, or `rewind` if a restore has emptied the database. */
             kind: string;
             numbered_databases: number[];
             /** @description Milliseconds since 1970. */
@@ -2874,6 +2891,8 @@ export interface operations {
     ListFlushes: {
         parameters: {
             query?: {
+                /** @description Instead of the schedule's; needs the role admin */
+                destination?: string;
                 /** @description Only those of this database */
                 database?: string;
                 /** @description The period, 7 days by default */
@@ -2908,6 +2927,8 @@ export interface operations {
     ListBackups: {
         parameters: {
             query?: {
+                /** @description Instead of the schedule's; needs the role admin */
+                destination?: string;
                 /** @description Only those of this database */
                 database?: string;
             };
@@ -2917,7 +2938,7 @@ export interface operations {
         };
         requestBody?: never;
         responses: {
-            /** @description List the backups at the schedule's destination */
+            /** @description List the backups at a destination */
             200: {
                 headers: {
                     [name: string]: unknown;
@@ -3278,6 +3299,37 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["DatabaseBackups"];
+                };
+            };
+            /** @description The request failed */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Error"];
+                };
+            };
+        };
+    };
+    ShowEndpoints: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description Show its clients' URLs */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Endpoints"];
                 };
             };
             /** @description The request failed */

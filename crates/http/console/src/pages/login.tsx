@@ -1,6 +1,6 @@
 import { useState } from "preact/hooks";
 import { ApiError } from "../api/http";
-import { resumeLogin, signIn } from "../login";
+import { resumeLogin, signIn, signOut } from "../login";
 import { Form, TextField } from "../ui/fields";
 import { useAction } from "../ui/hooks";
 import { Failure } from "../ui/states";
@@ -42,16 +42,19 @@ export function LoginPage({ reason }: { reason?: string }) {
   );
 }
 
-export function UnreachablePage({ reason }: { reason: string }) {
+export function UnreachablePage({ isRefused, reason }: { isRefused: boolean; reason: string }) {
   const { run, isBusy } = useAction();
   return (
     <main class="login">
       <Brand />
       <Form class="card" onSubmit={() => run(resumeLogin)}>
-        <h1>Cannot reach the cluster</h1>
+        <h1>{isRefused ? "The cluster refuses the request" : "Cannot reach the cluster"}</h1>
         <Failure error={reason} />
         <button class="primary" aria-busy={isBusy}>
           Retry
+        </button>
+        <button type="button" onClick={() => void signOut()}>
+          Sign out
         </button>
       </Form>
     </main>

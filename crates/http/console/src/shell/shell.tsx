@@ -9,6 +9,7 @@ import { visible } from "../text/bytes";
 import { isNumber } from "../text/route";
 import { Failure } from "../ui/states";
 import { type Entry, type PageProps, PAGES } from "./pages";
+import { DiscardQuestion, SwitchQuestion } from "./questions";
 import { Sidebar } from "./sidebar";
 import { StatusBar } from "./status-bar";
 
@@ -68,5 +69,7 @@ function Frame() {
 export const Shell = () => (
   <HealthContext.Provider value={useHealthPoll()}>
     <Frame />
+    <DiscardQuestion />
+    <SwitchQuestion />
   </HealthContext.Provider>
 );

@@ -11,6 +11,7 @@ import { useAction } from "../ui/hooks";
 import { Icon } from "../ui/icon";
 import { Badge } from "../ui/layout";
 import { SEVERITY_TONES } from "../ui/status";
+import { askToDiscard } from "../unsaved";
 import type { Entry } from "./pages";
 
 function ProblemCount() {
@@ -34,7 +35,7 @@ function Account() {
       <button type="button" onClick={toggleTheme}>
         <Icon name={other} /> {other === "dark" ? "Dark theme" : "Light theme"}
       </button>
-      <button type="button" aria-busy={leaving.isBusy} onClick={() => leaving.run(signOut)}>
+      <button type="button" aria-busy={leaving.isBusy} onClick={() => askToDiscard(() => leaving.run(signOut))}>
         <Icon name="leave" /> Sign out
       </button>
     </div>

@@ -19,6 +19,15 @@ export function compactJson(text: string): string | null {
   return text.replace(/("[^"\\]*(?:\\.[^"\\]*)*")|\s+/g, "$1");
 }
 
+/** Throws unless the text is one JSON value. */
+export function checkJson(text: string) {
+  try {
+    JSON.parse(text);
+  } catch (error) {
+    throw new Error(`This is not JSON: ${(error as SyntaxError).message}`, { cause: error });
+  }
+}
+
 /** Indents compact JSON, and escapes its hidden characters. */
 export function indentJson(compact: string): string {
   let depth = 0;

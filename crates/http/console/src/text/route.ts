@@ -14,7 +14,8 @@ export function parseRoute(hash: string): Route {
 }
 
 export function link(page: string, subject?: string | number | null, query?: Record<string, string>): string {
-  return `#/${page}${subject == null || subject === "" ? "" : `/${subject}`}${query ? `?${new URLSearchParams(query)}` : ""}`;
+  const search = new URLSearchParams(query).toString();
+  return `#/${page}${subject == null || subject === "" ? "" : `/${subject}`}${search && `?${search}`}`;
 }
 
 /** Whether a subject can be the number of a node or a shard. */

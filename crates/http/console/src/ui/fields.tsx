@@ -1,6 +1,6 @@
 // Form controls, each with its label.
 import type { ComponentChildren } from "preact";
-import { useId } from "preact/hooks";
+import { useId, useLayoutEffect } from "preact/hooks";
 
 interface Control {
   label: string;
@@ -41,6 +41,8 @@ interface TextProps extends Control {
 
 export function TextField({ label, hint, onChange, secret, code, rows, ...rest }: TextProps) {
   const id = useId();
+  // The attribute has no effect on a field that appears after its dialog has opened.
+  useLayoutEffect(() => void (rest.autofocus && document.getElementById(id)?.focus()), []);
   const shared = {
     ...rest,
     id,

@@ -13,16 +13,18 @@ interface Props {
   database: string | null;
   /** The page cannot show all databases at once. */
   single?: boolean;
+  /** The part of the route that the choice keeps. */
+  kept?: Record<string, string>;
 }
 
-function Picker({ page, database, single }: Props) {
+function Picker({ page, database, single, kept }: Props) {
   const [search, setSearch] = useState("");
   const query = { limit: CHOICES_MAX, search: useSettled(search, 250) || null };
   const names = useResource("GET /v1/databases", query).data?.map(({ name }) => name) ?? [];
   const options: Option[] = database === null || names.includes(database) ? names : [database, ...names];
   function choose(name: string) {
     chosenDatabase.set(name || null);
-    navigate(page, name);
+    navigate(page, name, kept);
   }
   return (
     <>

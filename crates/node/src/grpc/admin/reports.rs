@@ -87,13 +87,24 @@ pub(super) async fn audit(
 pub(super) async fn backups(
     member: &Member,
     request: BrowseBackupsRequest,
+    may_change: bool,
 ) -> Result<BrowseBackupsResponse, Status> {
     check_cluster(member, &request.cluster)?;
     let schedule = member.current_map.map().backups.schedule.clone();
-    let schedule = schedule
-        .ok_or_else(|| ErrorKind::NotFound.attach(Status::failed_precondition("no backups are scheduled")))?;
+    let destination = match (&request.destination, schedule) {
+        (Some(named), _) if may_change => named.clone(),
+        // The node reads with its own rights, so the caller could probe its folders and buckets.
+        (Some(_), _) => return Err(Status::permission_denied("naming a destination needs the role admin")),
+        (None, Some(schedule)) if request.flushes_since_ms.is_some() && schedule.archive_ms.is_none() => {
+            return Ok(BrowseBackupsResponse { destination: schedule.destination, ..Default::default() });
+        }
+        (None, Some(schedule)) => schedule.destination,
+        (None, None) => {
+            return Err(ErrorKind::NotFound.attach(Status::failed_precondition("no backups are scheduled")));
+        }
+    };
     let browse = member.backup_browser.get().ok_or_else(|| Status::unavailable("this node is starting"))?;
-    browse(schedule, request)
+    browse(destination, request)
         .await
         .map_err(|error| ErrorKind::NotApplied.attach(Status::failed_precondition(error)))
 }

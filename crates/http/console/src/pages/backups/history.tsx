@@ -18,7 +18,11 @@ const TONES: Record<string, Tone | undefined> = {
   unreadable: "bad",
 };
 
-export const flushTitle = ({ kind }: Flush) => (kind === "drop" ? "Drop" : kind.toUpperCase());
+export const flushTitle = ({ kind }: Flush) =>
+  kind === "drop" || kind === "rewind" ? sentenceCase(kind) : kind.toUpperCase();
+
+/** The part of the route that names a destination other than the schedule's. */
+export type Place = { destination?: string };
 
 /** Only a backup's manifest has its kind and its time, and one that still runs has no manifest. */
 const kindOf = ({ begun, scheduled }: Backup) => (!begun ? DASH : scheduled ? "Scheduled" : "Manual");
@@ -45,12 +49,38 @@ function BackupState({ backup: { state, error, databases } }: { backup: Backup }
   );
 }
 
-export function BackupList({ poll, database }: { poll: Poll<Backup[]>; database: string | null }) {
+export function BackupList({ poll, database, place }: { poll: Poll<Backup[]>; database: string | null; place: Place }) {
   const { isAdmin } = useAccount();
   const { limit, more } = useFirstRows(poll.data?.length);
   const copies = (backup: Backup) => backup.databases.filter(({ name }) => database === null || name === database);
   const total = (backup: Backup, field: "keys" | "bytes") =>
     copies(backup).length > 0 ? sum(copies(backup).map((copy) => copy[field])) : null;
+
+  function restoreLinks(backup: Backup) {
+    const target = (name: string) => link("backups", name, { ...place, backup: backup.name });
+    if (database !== null)
+      return (
+        copies(backup).length > 0 && (
+          <a class="button small" href={target(database)}>
+            Restore this
+          </a>
+        )
+      );
+    // The picker lacks the databases that were dropped.
+    const options = backup.databases.map(({ name }) => <option value={name}>{visible(name)}</option>);
+    return (
+      options.length > 0 && (
+        <select
+          aria-label="Restore a database"
+          onChange={(event) => (location.hash = target(event.currentTarget.value))}
+        >
+          <option value="">Restore…</option>
+          {options}
+        </select>
+      )
+    );
+  }
+
   return (
     <Card title="Backups at the destination" actions={more}>
       <Loaded poll={poll}>
@@ -81,17 +111,7 @@ export function BackupList({ poll, database }: { poll: Poll<Backup[]>; database:
                 },
                 { title: "Keys", kind: "number", cell: (backup) => count(total(backup, "keys")) },
                 { title: "Size", kind: "number", cell: (backup) => bytes(total(backup, "bytes")) },
-                isAdmin &&
-                  database !== null && {
-                    title: "Actions",
-                    kind: "buttons",
-                    cell: (backup) =>
-                      copies(backup).length > 0 && (
-                        <a class="button small" href={link("backups", database, { backup: backup.name })}>
-                          Restore this
-                        </a>
-                      ),
-                  },
+                isAdmin && { title: "Actions", kind: "buttons", cell: restoreLinks },
               ]}
             />
           )
@@ -101,7 +121,7 @@ export function BackupList({ poll, database }: { poll: Poll<Backup[]>; database:
   );
 }
 
-export function FlushList({ poll }: { poll: Poll<Flush[]> }) {
+export function FlushList({ poll, place }: { poll: Poll<Flush[]>; place: Place }) {
   const { isAdmin } = useAccount();
   const { limit, more } = useFirstRows(poll.data?.length);
   return (
@@ -109,7 +129,7 @@ export function FlushList({ poll }: { poll: Poll<Flush[]> }) {
       <Loaded poll={poll}>
         {(flushes) =>
           flushes.length === 0 ? (
-            <Empty title="None in the archive" />
+            <Empty title="None in the archive">One of the last seconds appears once it is uploaded.</Empty>
           ) : (
             <Table
               label="Flushes"
@@ -122,9 +142,9 @@ export function FlushList({ poll }: { poll: Poll<Flush[]> }) {
                 isAdmin && {
                   title: "Actions",
                   kind: "buttons",
-                  cell: ({ id, database }) => (
-                    <a class="button small" href={link("backups", database, { before: id })}>
-                      Restore to before
+                  cell: ({ id, database, kind }) => (
+                    <a class="button small" href={link("backups", database, { ...place, before: id })}>
+                      {kind === "rewind" ? "Undo the rewind" : "Restore to before"}
                     </a>
                   ),
                 },

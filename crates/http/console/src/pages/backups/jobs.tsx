@@ -2,6 +2,8 @@
 import { useState } from "preact/hooks";
 import { useAccount } from "../../api/account";
 import type { Job } from "../../api/types";
+import { link } from "../../route";
+import { visible } from "../../text/bytes";
 import { count, DASH, dateTime, plural, sentenceCase } from "../../text/format";
 import { ConfirmDialog, FormDialog } from "../../ui/dialog";
 import { Badge, Card, Meter, type Tone } from "../../ui/layout";
@@ -9,6 +11,7 @@ import { DatabaseLink, Links } from "../../ui/links";
 import { Prose } from "../../ui/prose";
 import { Failure } from "../../ui/states";
 import { Table } from "../../ui/table";
+import { withLabels } from "./labels";
 
 const ROWS_FIRST = 3;
 const TONES: Record<string, Tone | undefined> = { running: "info", done: "good", failed: "bad" };
@@ -25,7 +28,10 @@ function isAbout(job: Job, database: string): boolean {
   return copiedBy(job).length === 0 || copiedBy(job).includes(database);
 }
 
-function Subject({ job }: { job: Job }) {
+/** `shown` is the database that the page is about. */
+function Subject({ job, shown }: { job: Job; shown: string | null }) {
+  const { isAdmin } = useAccount();
+  const { destination } = job.request;
   const { kind, database, restored_to, backup } = job;
   const [target, databases] = [targetOf(job), copiedBy(job)];
   return (
@@ -38,6 +44,16 @@ function Subject({ job }: { job: Job }) {
         </>
       )}
       <small class="muted">{restored_to ? `To ${dateTime(restored_to)}` : backup}</small>
+      {destination && (
+        <small class="muted">
+          {kind === "backup" ? "In " : "From "}
+          {isAdmin ? (
+            <a href={link("backups", shown, { destination })}>{visible(destination)}</a>
+          ) : (
+            visible(destination)
+          )}
+        </small>
+      )}
     </>
   );
 }
@@ -60,10 +76,10 @@ function Progress({ job }: { job: Job }) {
       ) : (
         (figures?.filter(Boolean).join(", ") ?? (!error && DASH))
       )}
-      {error && <Failure error={error} />}
+      {error && <Failure error={withLabels(error)} />}
       {notes.map((note) => (
         <small class="muted">
-          <Prose text={note} />
+          <Prose text={withLabels(note)} />
         </small>
       ))}
     </>
@@ -106,7 +122,7 @@ export function Jobs({ jobs, database, onChange }: Props) {
         rows={shown}
         rowKey={({ id }) => id}
         columns={[
-          { title: "Job", kind: "text", cell: (job) => <Subject job={job} /> },
+          { title: "Job", kind: "text", cell: (job) => <Subject job={job} shown={database} /> },
           { title: "Requested", cell: ({ requested }) => dateTime(requested) },
           { title: "State", cell: ({ state }) => <Badge tone={TONES[state]}>{sentenceCase(state)}</Badge> },
           { title: "Progress", kind: "text", cell: (job) => <Progress job={job} /> },

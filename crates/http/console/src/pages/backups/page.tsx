@@ -1,18 +1,20 @@
 import { useState } from "preact/hooks";
 import { useAccount, useResource } from "../../api/account";
 import { LISTED_MAX, useExists, useHealth } from "../../api/health";
-import { absent, messageOf } from "../../api/http";
+import { absent } from "../../api/http";
 import type { Backups, Database, Job, Schedule } from "../../api/types";
-import type { Route } from "../../route";
+import { navigate, type Route } from "../../route";
 import { FormDialog } from "../../ui/dialog";
-import { TextField } from "../../ui/fields";
+import { Form, TextField } from "../../ui/fields";
 import { usePoll } from "../../ui/hooks";
-import { Page } from "../../ui/layout";
+import { Card, Page } from "../../ui/layout";
 import { DatabasePicker } from "../../ui/scope";
 import { Empty, Failure, Loaded, Notice } from "../../ui/states";
 import { Databases, restorableRange } from "./databases";
-import { BackupList, FlushList } from "./history";
+import { useFlushes } from "./flushes";
+import { BackupList, FlushList, type Place } from "./history";
 import { isActive, Jobs } from "./jobs";
+import { LABELS, throwWithLabels } from "./labels";
 import { RestoreCard } from "./restore";
 import { DESTINATION_HINT, ScheduleCard } from "./schedule";
 
@@ -26,20 +28,26 @@ interface Scope {
   database: string | null;
 }
 
-function BackUpDialog(props: Scope & { schedule?: Schedule | null; onStart: () => void; onClose: () => void }) {
-  const { database, schedule } = props;
+interface BackUpProps extends Scope {
+  /** The destination that the page shows. */
+  shown: string | undefined;
+  onStart: (destination: string) => void;
+  onClose: () => void;
+}
+
+function BackUpDialog({ database, shown, onStart, onClose }: BackUpProps) {
   const { call } = useAccount();
-  const [destination, setDestination] = useState(schedule?.destination ?? "");
+  const [destination, setDestination] = useState(shown ?? "");
   const body = { destination: destination.trim(), ...(database !== null && { databases: [database] }) };
   return (
     <FormDialog
       title={`Back up ${database ?? "all databases"}`}
       action="Back up"
-      onSubmit={() => call("POST /v1/backups", { body }).then(props.onStart)}
-      onClose={props.onClose}
+      onSubmit={() => call("POST /v1/backups", { body }).then(() => onStart(body.destination), throwWithLabels)}
+      onClose={onClose}
     >
       <TextField
-        label="Destination"
+        label={LABELS.destination}
         hint={DESTINATION_HINT}
         code
         required
@@ -64,7 +72,7 @@ function Problems({ backups }: { backups: Backups }) {
 
 interface Contents extends Scope {
   backups: Backups;
-  schedule: Schedule;
+  place: Place;
   databases: Database[];
   jobs: Job[];
   query: URLSearchParams;
@@ -73,35 +81,31 @@ interface Contents extends Scope {
 }
 
 /** Listing a destination is slow, and in S3 costs money. It is repeated only after a backup, or on request. */
-function Destination({ database, backups, schedule, databases, jobs, query, refreshes, onStart }: Contents) {
+function Destination({ database, backups, place, databases, jobs, query, refreshes, onStart }: Contents) {
   const { call, isAdmin } = useAccount();
-  const states = backups.databases.filter(({ name }) => database === null || name === database);
+  const destination = place.destination ?? null;
+  // The cluster reports only on the destination of its schedule.
+  const schedule = destination === null ? backups.schedule : null;
+  const states = schedule ? backups.databases.filter(({ name }) => database === null || name === database) : [];
   const ended = jobs.filter((job) => !isActive(job)).map(({ id }) => id);
   const version = [refreshes, ...states.map(({ backup }) => backup), ...ended].join();
-  const inputs = [database, schedule.destination];
-  const since_seconds = Math.ceil((schedule.archive_ms ?? FORMER_WINDOW_MS) / 1000);
+  const inputs = [database, destination, schedule?.destination];
+  const windowMs = schedule?.archive_ms ?? FORMER_WINDOW_MS;
   // A dropped database has no state.
-  const expectsArchive = schedule.archive_ms != null && (states.length === 0 || states.some(({ backup }) => backup));
-  function withoutArchive(error: unknown) {
-    if (!expectsArchive && messageOf(error).includes("there is no archive")) return [];
-    throw error;
-  }
-  const list = usePoll(() => call("GET /v1/backups/list", { database }), inputs, undefined, version);
-  const flushes = usePoll(
-    () => call("GET /v1/backups/flushes", { database, since_seconds }).catch(withoutArchive),
-    inputs,
-    undefined,
-    version,
-  );
+  const expectsArchive = schedule?.archive_ms != null && (states.length === 0 || states.some(({ backup }) => backup));
+  const list = usePoll(() => call("GET /v1/backups/list", { database, destination }), inputs, undefined, version);
+  const flushes = useFlushes({ database, destination, windowMs, expectsArchive, states }, inputs, version);
   const leftOut = new Set(databases.filter(({ limits }) => limits.archive === false).map(({ name }) => name));
-  const mayHaveArchive = (name: string) => schedule.archive_ms != null && !leftOut.has(name);
+  const mayHaveArchive = (name: string) => schedule?.archive_ms != null && !leftOut.has(name);
   const exists = useExists(database) ?? true;
   return (
     <>
       {isAdmin && database !== null && (
         <RestoreCard
+          key={destination}
           database={database}
           exists={exists}
+          place={place}
           range={states[0] ? restorableRange(states[0]) : null}
           backups={list.data ?? []}
           flushes={flushes.data ?? []}
@@ -117,9 +121,21 @@ function Destination({ database, backups, schedule, databases, jobs, query, refr
           At most {LISTED_MAX} databases are listed, those with a problem first. Choose one to see its own.
         </p>
       )}
-      <FlushList poll={flushes} />
-      <BackupList poll={list} database={database} />
+      <FlushList poll={flushes} place={place} />
+      <BackupList poll={list} database={database} place={place} />
     </>
+  );
+}
+
+function DestinationChoice({ shown, onChoose }: { shown: string; onChoose: (destination: string) => void }) {
+  const [typed, setTyped] = useState(shown);
+  return (
+    <Card title="Stored backups" note="Those of another destination, or of a former schedule, can be restored too.">
+      <Form class="toolbar" onSubmit={() => onChoose(typed.trim())}>
+        <TextField label="Folder or bucket" placeholder={DESTINATION_HINT} code value={typed} onChange={setTyped} />
+        <button>Show</button>
+      </Form>
+    </Card>
   );
 }
 
@@ -131,6 +147,12 @@ function OfCluster({ database, query }: Scope & Route) {
   const databases = useResource("GET /v1/databases", listed, INTERVAL_MS.state).data ?? [];
   const [refreshes, setRefreshes] = useState(0);
   const [isStarting, setStarting] = useState(false);
+  const scheduled = poll.data?.schedule?.destination;
+  const named = (isAdmin && query.get("destination")) || undefined;
+  const lastUsed = isAdmin ? (jobs.data?.[0]?.request.destination ?? undefined) : undefined;
+  const shown = named ?? scheduled ?? lastUsed;
+  const place: Place = shown === scheduled ? {} : { destination: shown };
+  const show = (destination: string) => navigate("backups", database, destination ? { destination } : {});
 
   function refresh() {
     poll.reload();
@@ -142,9 +164,24 @@ function OfCluster({ database, query }: Scope & Route) {
     scrollTo(0, 0);
   }
 
+  function showBackup(destination: string) {
+    if (destination !== shown) show(destination);
+    showJob();
+  }
+
+  function showScheduled() {
+    if (named) show("");
+    poll.reload();
+  }
+
+  function showFormer({ destination }: Schedule) {
+    show(destination);
+    poll.reload();
+  }
+
   const actions = (
     <>
-      <DatabasePicker page="backups" database={database} />
+      <DatabasePicker page="backups" database={database} kept={named ? { destination: named } : {}} />
       <button type="button" onClick={refresh}>
         Refresh
       </button>
@@ -162,11 +199,11 @@ function OfCluster({ database, query }: Scope & Route) {
           <>
             <Problems backups={backups} />
             <Loaded poll={jobs}>{(all) => <Jobs jobs={all} database={database} onChange={jobs.reload} />}</Loaded>
-            <ScheduleCard backups={backups} onChange={poll.reload} />
-            {backups.schedule && (
+            <ScheduleCard backups={backups} onChange={showScheduled} onRemove={showFormer} />
+            {isAdmin && <DestinationChoice key={shown} shown={shown ?? ""} onChoose={show} />}
+            {shown !== undefined && (
               <Destination
-                {...{ database, databases, backups, query, refreshes }}
-                schedule={backups.schedule}
+                {...{ database, databases, backups, place, query, refreshes }}
                 jobs={jobs.data ?? []}
                 onStart={showJob}
               />
@@ -175,12 +212,7 @@ function OfCluster({ database, query }: Scope & Route) {
         )}
       </Loaded>
       {isStarting && (
-        <BackUpDialog
-          database={database}
-          schedule={poll.data?.schedule}
-          onStart={showJob}
-          onClose={() => setStarting(false)}
-        />
+        <BackUpDialog database={database} shown={shown} onStart={showBackup} onClose={() => setStarting(false)} />
       )}
     </Page>
   );

@@ -10,7 +10,8 @@ import { Form, SelectField, TextField } from "../../ui/fields";
 import { useSettled } from "../../ui/hooks";
 import { Card } from "../../ui/layout";
 import { Empty, Notice } from "../../ui/states";
-import { flushTitle } from "./history";
+import { flushTitle, type Place } from "./history";
+import { LABELS, throwWithLabels } from "./labels";
 import { isSame, type Mark, type Point, Timeline } from "./timeline";
 
 type Mode = NonNullable<Restore["mode"]>;
@@ -19,7 +20,7 @@ const MODES: Record<Mode, { title: string; effect: string; isDestructive?: boole
   empty: { title: "A new database", effect: "No existing key is changed." },
   missing: { title: "This database: add the missing keys", effect: "Keys that exist now keep their values." },
   replace: {
-    title: "This database: overwrite its keys",
+    title: "This database: replace its keys",
     effect: "The restored keys overwrite those of the same name. Other keys stay.",
     isDestructive: true,
   },
@@ -34,6 +35,7 @@ interface Source {
   database: string;
   /** A dropped database can only be created again, and its name is free for that. */
   exists: boolean;
+  place: Place;
   onStart: () => void;
 }
 
@@ -48,6 +50,7 @@ function RestoreDialog(props: Source & { point: Point; summary: string; onClose:
   const { effect, isDestructive } = MODES[mode];
   const isTaken = useExists(useSettled(name.trim(), 250));
   const body: Restore = {
+    ...props.place,
     ...props.point,
     mode,
     ...(mode === "empty" && name.trim() !== database && { as: name.trim() }),
@@ -59,15 +62,22 @@ function RestoreDialog(props: Source & { point: Point; summary: string; onClose:
       action="Restore"
       danger={isDestructive}
       disabled={isDestructive && typed !== database}
-      onSubmit={() => call("POST /v1/databases/{name}/restore", { name: database, body }).then(props.onStart)}
+      onSubmit={() =>
+        call("POST /v1/databases/{name}/restore", { name: database, body }).then(props.onStart, throwWithLabels)
+      }
       onClose={props.onClose}
     >
       <p>
         <strong>{props.summary}</strong>
+        {props.place.destination && (
+          <>
+            , from <code>{visible(props.place.destination)}</code>
+          </>
+        )}
       </p>
       {exists && (
         <SelectField
-          label="Restore into"
+          label={LABELS.mode}
           value={mode}
           options={Object.entries(MODES).map(([mode, { title }]) => [mode, title])}
           onChange={(chosen) => setMode(chosen as Mode)}
@@ -76,7 +86,7 @@ function RestoreDialog(props: Source & { point: Point; summary: string; onClose:
       <Notice tone={isDestructive ? "warning" : "info"}>{effect}</Notice>
       {mode === "empty" && (
         <TextField
-          label="Name of the new database"
+          label={LABELS.as}
           hint={isTaken && "This database exists. It gets the keys if it is empty, and keeps its settings and tokens."}
           required
           value={name}
@@ -84,7 +94,7 @@ function RestoreDialog(props: Source & { point: Point; summary: string; onClose:
         />
       )}
       {mode !== "rewind" && (
-        <TextField label="Only keys that match" placeholder="All keys" code value={pattern} onChange={setPattern} />
+        <TextField label={LABELS.match} placeholder="All keys" code value={pattern} onChange={setPattern} />
       )}
       {isDestructive && <NameField database={database} value={typed} onChange={setTyped} />}
     </FormDialog>
@@ -113,7 +123,7 @@ interface Props extends Source {
 }
 
 export function RestoreCard({ range, backups, flushes, query, ...source }: Props) {
-  const [point, setPoint] = useState<Point>({});
+  const [chosen, setPoint] = useState<Point>({});
   const [isConfirming, setConfirming] = useState(false);
   const start = useRef<HTMLButtonElement>(null);
   useLayoutEffect(() => {
@@ -124,21 +134,25 @@ export function RestoreCard({ range, backups, flushes, query, ...source }: Props
   }, [query]);
 
   const marks = marksOf(source.database, backups, flushes);
-  const summary = point.at?.trim()
-    ? `As it was at ${visible(point.at)}`
-    : marks.find((mark) => isSame(mark.point, point))?.title;
+  const isLatest = range !== null && !chosen.at?.trim() && !chosen.before && !chosen.backup;
+  const point = isLatest ? { at: "latest" } : chosen;
+  const summary = isLatest
+    ? "The latest moment"
+    : point.at?.trim()
+      ? `As it was at ${visible(point.at)}`
+      : marks.find((mark) => isSame(mark.point, point))?.title;
   return (
     <Card title="Restore" note={`Choose the state of ${source.database} that you want back.`}>
       {!range && marks.length === 0 ? (
         <Empty title="No backup of this database is listed yet" />
       ) : (
         <>
-          <Timeline range={range} marks={marks} point={point} onChoose={setPoint} />
+          <Timeline range={range} marks={marks} point={chosen} onChoose={setPoint} />
           <Form class="toolbar restore" onSubmit={() => summary && setConfirming(true)}>
             <TextField
-              label="Time"
+              label={LABELS.at}
               placeholder={range ? dateTime(range[1]) : "No archived times are known"}
-              value={point.at ?? ""}
+              value={chosen.at ?? ""}
               onChange={(at) => setPoint({ at })}
             />
             <p role="status">{summary ?? <span class="muted">Nothing is chosen</span>}</p>

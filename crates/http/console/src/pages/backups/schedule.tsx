@@ -5,12 +5,20 @@ import type { Backups, Schedule, ScheduleChange } from "../../api/types";
 import { visible } from "../../text/bytes";
 import { DASH, duration, exactSeconds, parseSeconds } from "../../text/format";
 import { FormDialog } from "../../ui/dialog";
-import { changed, Checkbox, TextField } from "../../ui/fields";
+import { changed, SelectField, TextField } from "../../ui/fields";
 import { Card, Facts } from "../../ui/layout";
 import { NodeLink } from "../../ui/links";
 import { Empty, Warnings } from "../../ui/states";
+import { LABELS } from "./labels";
 
-const FIRST = { destination: "", every: "1 d", at: "", keep: "7d,4w,12mo", archive: "7 d", encrypt: false };
+const FIRST = { destination: "", every: "1 d", at: "", keep: "7d,4w,12mo", archive: "7 d", encrypt: "" };
+
+/** Until it is chosen, a new schedule leaves the encryption to the server. */
+const ENCRYPTION_DEFAULT = ["", "If the nodes have a backup key"] as const;
+const ENCRYPTION = [
+  ["on", "With the nodes' backup key"],
+  ["off", "Off"],
+] as const;
 
 type Draft = typeof FIRST;
 
@@ -20,7 +28,7 @@ const toDraft = ({ destination, every_ms, at, keep, archive_ms, key }: Schedule)
   at: at ?? "",
   keep,
   archive: archive_ms ? exactSeconds(archive_ms / 1000) : "",
-  encrypt: key != null,
+  encrypt: key == null ? "off" : "on",
 });
 
 function readSeconds(label: string, text: string): number {
@@ -35,7 +43,7 @@ const toChange = ({ destination, every, at, keep, archive, encrypt }: Draft): Sc
   at: at.trim() || null,
   keep: keep.trim(),
   archive_seconds: archive.trim() === "" ? 0 : readSeconds("The archive's window", archive),
-  encrypt,
+  ...(encrypt !== "" && { encrypt: encrypt === "on" }),
 });
 
 function ScheduleDialog(props: { schedule?: Schedule | null; onChange: () => void; onClose: () => void }) {
@@ -44,7 +52,7 @@ function ScheduleDialog(props: { schedule?: Schedule | null; onChange: () => voi
   const [draft, setDraft] = useState(before ?? FIRST);
   const [review, setReview] = useState<{ of: Draft; texts: string[] }>();
   const isReviewed = review?.of === draft;
-  const bind = (field: Exclude<keyof Draft, "encrypt">) => ({
+  const bind = (field: keyof Draft) => ({
     value: draft[field],
     onChange: (value: string) => setDraft({ ...draft, [field]: value }),
   });
@@ -71,7 +79,7 @@ function ScheduleDialog(props: { schedule?: Schedule | null; onChange: () => voi
       onSubmit={save}
       onClose={props.onClose}
     >
-      <TextField label="Destination" hint={DESTINATION_HINT} code required autofocus {...bind("destination")} />
+      <TextField label={LABELS.destination} hint={DESTINATION_HINT} code required autofocus {...bind("destination")} />
       <div class="field-grid">
         <TextField label="Interval" hint="Such as 6 h or 1 d" required {...bind("every")} />
         <TextField label="Time of day" hint="In UTC, such as 02:30" placeholder="Any" {...bind("at")} />
@@ -83,10 +91,10 @@ function ScheduleDialog(props: { schedule?: Schedule | null; onChange: () => voi
           {...bind("archive")}
         />
       </div>
-      <Checkbox
-        label="Encrypt with the nodes' backup key"
-        checked={draft.encrypt}
-        onChange={(encrypt) => setDraft({ ...draft, encrypt })}
+      <SelectField
+        label={LABELS.encrypt}
+        options={before ? ENCRYPTION : [ENCRYPTION_DEFAULT, ...ENCRYPTION]}
+        {...bind("encrypt")}
       />
       {isReviewed ? <Warnings texts={review.texts} /> : <p class="muted">A backup begins when you save.</p>}
     </FormDialog>
@@ -116,7 +124,13 @@ function Summary({ schedule, backups: { running, next_in_ms } }: { schedule: Sch
   );
 }
 
-export function ScheduleCard({ backups, onChange }: { backups: Backups; onChange: () => void }) {
+interface Props {
+  backups: Backups;
+  onChange: () => void;
+  onRemove: (schedule: Schedule) => void;
+}
+
+export function ScheduleCard({ backups, onChange, onRemove }: Props) {
   const { call, isAdmin } = useAccount();
   const { schedule } = backups;
   const [dialog, setDialog] = useState<"edit" | "remove">();
@@ -143,12 +157,12 @@ export function ScheduleCard({ backups, onChange }: { backups: Backups; onChange
         </Empty>
       )}
       {dialog === "edit" && <ScheduleDialog schedule={schedule} onChange={onChange} onClose={close} />}
-      {dialog === "remove" && (
+      {dialog === "remove" && schedule && (
         <FormDialog
           title="Remove the schedule"
           action="Remove"
           danger
-          onSubmit={() => call("DELETE /v1/backups/schedule", {}).then(onChange)}
+          onSubmit={() => call("DELETE /v1/backups/schedule", {}).then(() => onRemove(schedule))}
           onClose={close}
         >
           <p>The cluster makes no more backups, and archives no more changes. The existing backups are kept.</p>

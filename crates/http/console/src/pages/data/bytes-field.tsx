@@ -9,19 +9,28 @@ export interface Text {
   isEscaped: boolean;
 }
 
-export const escaped = (bytes: Bytes): Text => ({ text: escape(bytes), isEscaped: true });
+export const plain = (text: string): Text => ({ text, isEscaped: false });
+const escaped = (bytes: Bytes): Text => ({ text: escape(bytes), isEscaped: true });
 export const toBytes = ({ text, isEscaped }: Text) => (isEscaped ? unescape(text) : encode(text));
 
 export function toText(bytes: Bytes): Text {
   const text = toPlainText(bytes);
-  return text === null ? escaped(bytes) : { text, isEscaped: false };
+  return text === null ? escaped(bytes) : plain(text);
+}
+
+/** For a field of one line, which would drop a line break and hide a tab. */
+export function toLine(bytes: Bytes): Text {
+  const text = toText(bytes);
+  return /[\n\t]/.test(text.text) ? escaped(bytes) : text;
 }
 
 interface Props {
   label: string;
   value: Text;
   onChange: (value: Text) => void;
-  rows: number;
+  /** Without it, the field has one line. */
+  rows?: number;
+  required?: boolean;
   readOnly?: boolean;
   autofocus?: boolean;
 }
@@ -30,7 +39,7 @@ export function BytesField({ value, onChange, ...field }: Props) {
   const { run, error } = useAction();
 
   function convert(wantsEscapes: boolean) {
-    const converted = (wantsEscapes ? escaped : toText)(toBytes(value));
+    const converted = (wantsEscapes ? escaped : field.rows ? toText : toLine)(toBytes(value));
     if (converted.isEscaped !== wantsEscapes) throw new Error("This value has bytes that plain text cannot show.");
     onChange(converted);
   }

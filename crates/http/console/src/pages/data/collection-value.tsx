@@ -1,6 +1,6 @@
 // A page of a hash, list, set, sorted set, stream or array, and the dialogs that change its elements.
 import { useState } from "preact/hooks";
-import { equal, preview } from "../../text/bytes";
+import { type Bytes, equal, preview } from "../../text/bytes";
 import { bytes } from "../../text/format";
 import { Dialog, FormDialog } from "../../ui/dialog";
 import { Form, TextField } from "../../ui/fields";
@@ -13,7 +13,7 @@ import { ElementFields, toRow, toTexts } from "./element-fields";
 import { Pager, usePages } from "../../ui/pager";
 import { fitting } from "./paging";
 import { EDITABLE_BYTES_MAX } from "./string-value";
-import { type Write, write } from "./writes";
+import { useWrite } from "./writes";
 
 const PAIRS_SHOWN = 8;
 
@@ -25,21 +25,35 @@ interface Element {
 
 const sizeOf = (row: Row) => row.reduce((sum, value) => sum + value.length, 0);
 
-function ElementForm({
-  collection,
-  row,
-  onSave,
-  onClose,
-}: Omit<Element, "row"> & { row?: Row; onSave: (row: Row) => Promise<void> }) {
-  const [texts, setTexts] = useState(() => toTexts(collection, row));
+function ElementForm({ collection, name: key, row: old, onClose }: Omit<Element, "row"> & { name: Bytes; row?: Row }) {
+  const write = useWrite();
+  const [texts, setTexts] = useState(() => toTexts(collection, old));
+
+  async function save() {
+    const row = toRow(texts);
+    if (!old) return write(key, collection.add(key, row));
+    if (old.every((value, at) => equal(value, row[at]!))) return;
+    await write(key, { ...collection.update!(key, old, row), shrinks: sizeOf(row) <= sizeOf(old) });
+  }
+
   return (
-    <FormDialog
-      title={`${row ? "Edit" : "Add"} ${collection.noun}`}
-      action="Save"
-      onSubmit={async () => onSave(toRow(texts))}
-      onClose={onClose}
-    >
-      <ElementFields collection={collection} mode={row ? "edit" : "add"} texts={texts} onChange={setTexts} />
+    <FormDialog title={`${old ? "Edit" : "Add"} ${collection.noun}`} action="Save" onSubmit={save} onClose={onClose}>
+      <ElementFields collection={collection} mode={old ? "edit" : "add"} texts={texts} onChange={setTexts} />
+    </FormDialog>
+  );
+}
+
+function DeleteElement({ collection, name: key, row, onClose }: Element & { name: Bytes }) {
+  const { commands } = useConnection();
+  const write = useWrite();
+  const { noun } = collection;
+  const removal = collection.remove(key, row);
+  const remove = () => (Array.isArray(removal) ? commands.run(...removal) : write(key, { ...removal, shrinks: true }));
+  return (
+    <FormDialog title={`Delete ${noun}`} action="Delete" danger onSubmit={remove} onClose={onClose}>
+      <p>
+        This deletes the {noun} <code>{preview(row[0])}</code> of <code>{preview(key)}</code>.
+      </p>
     </FormDialog>
   );
 }
@@ -100,11 +114,13 @@ export function CollectionValue({ collection, name: key, version, onChange }: Va
     filter,
     version,
   );
-  const apply = (change: Write) => write(commands, key, change).then(onChange);
 
-  async function save(old: Row, row: Row) {
-    if (!old.every((value, at) => equal(value, row[at]!))) await apply(update!(key, old, row));
+  /** A dialog that is cancelled may have met a conflict, or made a write whose reply was lost. */
+  function closeAndReload() {
+    close();
+    onChange();
   }
+  const editing = { collection, name: key, onClose: closeAndReload };
 
   function buttons(row: Row) {
     const kind = mayWrite && update && sizeOf(row) <= EDITABLE_BYTES_MAX ? "edit" : "view";
@@ -148,26 +164,10 @@ export function CollectionValue({ collection, name: key, version, onChange }: Va
         }
       </Loaded>
       <Pager pages={pages} />
-      {dialog?.kind === "add" && (
-        <ElementForm collection={collection} onSave={(row) => apply(collection.add(key, row))} onClose={close} />
-      )}
-      {dialog?.kind === "edit" && (
-        <ElementForm collection={collection} row={dialog.row} onSave={(row) => save(dialog.row, row)} onClose={close} />
-      )}
+      {dialog?.kind === "add" && <ElementForm {...editing} />}
+      {dialog?.kind === "edit" && <ElementForm {...editing} row={dialog.row} />}
       {dialog?.kind === "view" && <ElementView collection={collection} row={dialog.row} onClose={close} />}
-      {dialog?.kind === "delete" && (
-        <FormDialog
-          title={`Delete ${noun}`}
-          action="Delete"
-          danger
-          onSubmit={() => apply(collection.remove(key, dialog.row))}
-          onClose={close}
-        >
-          <p>
-            This deletes the {noun} <code>{preview(dialog.row[0])}</code> of <code>{preview(key)}</code>.
-          </p>
-        </FormDialog>
-      )}
+      {dialog?.kind === "delete" && <DeleteElement {...editing} row={dialog.row} />}
     </>
   );
 }

@@ -38,7 +38,8 @@ export interface Collection {
   read: (query: Query) => Promise<Slice<Row>>;
   add: (key: Bytes, row: Row) => Write;
   update?: (key: Bytes, old: Row, row: Row) => Write;
-  remove: (key: Bytes, row: Row) => Write;
+  /** A plain command, if that deletes nothing else whatever has happened since the row was read. */
+  remove: (key: Bytes, row: Row) => Write | Command;
 }
 
 const LAST_ARRAY_INDEX = "18446744073709551614";
@@ -46,7 +47,7 @@ const MATCH = { label: "Match", placeholder: "Pattern, such as a*" };
 const FROM_INDEX = { label: "From index", placeholder: "0" };
 
 const only = (...command: Command): Write => ({ commands: [command] });
-const absent = (check: Command, expected: string, what: string) => ({
+const absent = (check: Command, expected: number | null, what: string) => ({
   check,
   expected,
   otherwise: `This ${what} exists already.`,
@@ -70,13 +71,24 @@ const hash: Collection = {
   ],
   filter: MATCH,
   read: (query) => scanKey("HSCAN", query, asPairs),
-  add: (key, row) => ({ ...only("HSET", key, ...row), guard: absent(["HEXISTS", key, row[0]], "0", "field") }),
+  add: (key, row) => ({ ...only("HSET", key, ...row), guard: absent(["HEXISTS", key, row[0]], 0, "field") }),
   update: (key, [field, old], row) => ({
     ...only("HSETEX", key, "KEEPTTL", "FIELDS", 1, ...row),
     guard: { check: ["HGET", key, field], expected: old! },
   }),
-  remove: (key, [field]) => only("HDEL", key, field),
+  remove: (key, [field]) => ["HDEL", key, field],
 };
+
+const MARKER = `deleted:${crypto.getRandomValues(new Uint32Array(4)).join("-")}`;
+/** The first and the last element with a value need no LSET, which a database far over its quota refuses. */
+const WITHOUT_MARKER = `
+local index = tonumber(commands[1][3])
+for _, rank in ipairs({1, -1}) do
+  if redis.pcall('LPOS', key, found, 'RANK', rank) == index then
+    commands = {{'LREM', key, rank, found}}
+    break
+  end
+end`;
 
 const list: Collection = {
   noun: "element",
@@ -101,17 +113,15 @@ const list: Collection = {
     ...only("LSET", key, ...row),
     guard: { check: ["LINDEX", key, index], expected: old! },
   }),
-  remove(key, [index, old]) {
-    // Lists delete by value only, so the element first gets a value that no other has.
-    const marker = `deleted:${crypto.getRandomValues(new Uint32Array(4)).join("-")}`;
-    return {
-      commands: [
-        ["LSET", key, index, marker],
-        ["LREM", key, 1, marker],
-      ],
-      guard: { check: ["LINDEX", key, index], expected: old! },
-    };
-  },
+  // Lists delete by value only, so the element first gets a value that no other has.
+  remove: (key, [index, old]) => ({
+    commands: [
+      ["LSET", key, index, MARKER],
+      ["LREM", key, 1, MARKER],
+    ],
+    guard: { check: ["LINDEX", key, index], expected: old! },
+    adapt: WITHOUT_MARKER,
+  }),
 };
 
 const set: Collection = {
@@ -119,7 +129,7 @@ const set: Collection = {
   parts: [{ title: "Member", kind: "value" }],
   filter: MATCH,
   read: (query) => scanKey("SSCAN", query, (reply) => asList(reply).map((member) => [asBytes(member)])),
-  add: (key, [member]) => only("SADD", key, member),
+  add: (key, [member]) => ({ ...only("SADD", key, member), guard: absent(["SISMEMBER", key, member], 0, "member") }),
   // Adding comes first: a set that is empty for a moment would lose its expiry.
   update: (key, [old], [member]) => ({
     commands: [
@@ -128,7 +138,7 @@ const set: Collection = {
     ],
     guard: { check: ["SISMEMBER", key, old], expected: 1 },
   }),
-  remove: (key, [member]) => only("SREM", key, member),
+  remove: (key, [member]) => ["SREM", key, member],
 };
 
 const zset: Collection = {
@@ -147,13 +157,13 @@ const zset: Collection = {
   },
   add: (key, [member, score]) => ({
     ...only("ZADD", key, score!, member),
-    guard: absent(["ZSCORE", key, member], "false", "member"),
+    guard: absent(["ZSCORE", key, member], null, "member"),
   }),
   update: (key, [member, old], [, score]) => ({
     ...only("ZADD", key, score!, member),
     guard: { check: ["ZSCORE", key, member], expected: old! },
   }),
-  remove: (key, [member]) => only("ZREM", key, member),
+  remove: (key, [member]) => ["ZREM", key, member],
 };
 
 const stream: Collection = {
@@ -173,7 +183,7 @@ const stream: Collection = {
     );
   },
   add: (key, row) => only("XADD", key, ...row),
-  remove: (key, [id]) => only("XDEL", key, id),
+  remove: (key, [id]) => ["XDEL", key, id],
 };
 
 const array: Collection = {
@@ -187,12 +197,15 @@ const array: Collection = {
     const found = await commands.run("ARSCAN", key, from ?? (filter || 0), LAST_ARRAY_INDEX, "LIMIT", rows + 1);
     return cut(asList(found).flatMap(asPairs), rows);
   },
-  add: (key, row) => ({ ...only("ARSET", key, ...row), guard: absent(["ARGET", key, row[0]], "false", "index") }),
+  add: (key, row) => ({ ...only("ARSET", key, ...row), guard: absent(["ARGET", key, row[0]], null, "index") }),
   update: (key, [index, old], row) => ({
     ...only("ARSET", key, ...row),
     guard: { check: ["ARGET", key, index], expected: old! },
   }),
-  remove: (key, [index]) => only("ARDEL", key, index),
+  remove: (key, [index, old]) => ({
+    ...only("ARDEL", key, index),
+    guard: { check: ["ARGET", key, index], expected: old! },
+  }),
 };
 
 export const COLLECTIONS: Record<string, Collection | undefined> = { hash, list, set, zset, stream, array };

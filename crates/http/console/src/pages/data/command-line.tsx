@@ -1,5 +1,5 @@
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
-import { messageOf } from "../../api/http";
+import { isOutcomeUnknown, messageOf } from "../../api/http";
 import { ReplyError } from "../../api/resp";
 import { type Bytes, decode, visible } from "../../text/bytes";
 import { printReply, printReport } from "../../text/reply";
@@ -39,7 +39,11 @@ export function CommandLine({ onRun }: { onRun: () => void }) {
     setLine((current) => (current === line ? "" : current));
     setStepsBack(0);
   }
-  const fail = (error: unknown) => record(`(error) ${visible(messageOf(error))}`, true);
+
+  function fail(error: unknown) {
+    const doubt = isOutcomeUnknown(error) ? " The command may have been executed." : "";
+    record(`(error) ${visible(messageOf(error))}${doubt}`, true);
+  }
 
   async function execute(words: Bytes[]) {
     const [reply = null] = await commands.pipeline([words]);

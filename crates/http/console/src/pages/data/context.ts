@@ -9,6 +9,8 @@ export interface Connection {
   commands: Commands;
   mayWrite: boolean;
   mayScan: boolean;
+  /** The token may call INFO. */
+  mayInspect: boolean;
 }
 
 export const ConnectionContext = createContext<Connection | null>(null);

@@ -2,7 +2,7 @@
 import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import { messageOf } from "../../api/http";
 import { asNumber } from "../../api/resp";
-import { preview } from "../../text/bytes";
+import { preview, visible } from "../../text/bytes";
 import { count, plural } from "../../text/format";
 import { FormDialog, NameField } from "../../ui/dialog";
 import { TextField } from "../../ui/fields";
@@ -46,7 +46,13 @@ function Preview({ matches: { names, state, error, resume } }: { matches: Matche
   );
 }
 
-export function DeleteMatches({ onChange, onClose }: { onChange: () => void; onClose: () => void }) {
+/** How a deletion has ended. */
+export interface Deletion {
+  text: string;
+  isComplete: boolean;
+}
+
+export function DeleteMatches({ onEnd, onClose }: { onEnd: (deletion: Deletion) => void; onClose: () => void }) {
   const { commands, database } = useConnection();
   const [pattern, setPattern] = useState("");
   const [typed, setTyped] = useState("");
@@ -61,18 +67,30 @@ export function DeleteMatches({ onChange, onClose }: { onChange: () => void; onC
   async function remove() {
     const names = [...matches.names.values()];
     let at = 0;
+    let deleted = 0;
+    const tally = () => `${count(deleted)} of ${plural(names.length, "key")} that match ${visible(settled)}`;
     try {
       for (; at < names.length && isOpen.current; at += BATCH) {
         setDone(at);
         // One command for each key, because the keys of a command must be on one shard. `asNumber` throws its error.
-        (await commands.pipeline(names.slice(at, at + BATCH).map((name) => ["UNLINK", name]))).forEach(asNumber);
+        const replies = await commands.pipeline(names.slice(at, at + BATCH).map((name) => ["UNLINK", name]));
+        for (const reply of replies) deleted += asNumber(reply);
       }
     } catch (error) {
-      throw new Error(`Stopped after at least ${plural(at, "key")}: ${messageOf(error)}`, { cause: error });
+      const text = `Stopped after deleting at least ${tally()}: ${messageOf(error)}`;
+      onEnd({ text, isComplete: false });
+      throw new Error(text, { cause: error });
     } finally {
       setDone(undefined);
-      onChange();
     }
+    if (at < names.length) {
+      onEnd({ text: `Stopped after deleting ${tally()}.`, isComplete: false });
+      // Another deletion may have been opened since.
+      return "stay";
+    }
+    const isComplete = matches.state === "complete";
+    const rest = `${deleted < names.length ? " The others had gone." : ""}${isComplete ? "" : " More keys may match."}`;
+    onEnd({ text: `Deleted ${tally()}.${rest}`, isComplete });
   }
 
   return (

@@ -1,7 +1,7 @@
 // The fields of one element of a collection.
 import { encode } from "../../text/bytes";
 import { TextField } from "../../ui/fields";
-import { BytesField, escaped, type Text, toBytes, toText } from "./bytes-field";
+import { BytesField, type Text, toBytes, toLine, toText } from "./bytes-field";
 import type { Collection, Part, Row } from "./collections";
 
 function partAt({ parts }: Collection, at: number): Part {
@@ -11,7 +11,7 @@ function partAt({ parts }: Collection, at: number): Part {
 /** The texts of `row`, or of a new element. */
 export function toTexts(collection: Collection, row?: Row): Text[] {
   const values = row ?? collection.parts.map(({ initial }) => encode(initial ?? ""));
-  return values.map((bytes, at) => (partAt(collection, at).kind === "value" ? toText(bytes) : escaped(bytes)));
+  return values.map((bytes, at) => (partAt(collection, at).kind === "value" ? toText(bytes) : toLine(bytes)));
 }
 
 export const toRow = (texts: Text[]) => texts.map(toBytes) as Row;
@@ -36,6 +36,7 @@ export function ElementFields({ collection, mode, texts, onChange }: Props) {
     };
     const change = (changed: Text) => onChange(texts.with(at, changed));
     if (kind === "value") return <BytesField {...shared} rows={repeats ? 2 : 8} value={text} onChange={change} />;
+    if (kind === "name") return <BytesField {...shared} value={text} onChange={change} />;
     return <TextField {...shared} code value={text.text} onChange={(typed) => change({ ...text, text: typed })} />;
   });
   return (

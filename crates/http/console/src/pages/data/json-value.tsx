@@ -1,19 +1,21 @@
 // A JSON document, or the part of it at a path. A part that is too large to edit is shown as a list of its children.
-import { useMemo, useState } from "preact/hooks";
+import { useState } from "preact/hooks";
 import type { Commands } from "../../api/commands";
 import { asList, asNumber, asText } from "../../api/resp";
 import { type Bytes, visible } from "../../text/bytes";
 import { bytes, count } from "../../text/format";
-import { indentJson } from "../../text/json";
+import { checkJson, indentJson } from "../../text/json";
 import { Form, TextField } from "../../ui/fields";
 import { usePoll } from "../../ui/hooks";
 import { Empty, Loaded, Notice } from "../../ui/states";
 import { Table } from "../../ui/table";
+import { askToDiscard } from "../../unsaved";
+import { plain, type Text } from "./bytes-field";
 import { useConnection, type ValueProps } from "./context";
 import { Pager, type Slice, usePages } from "../../ui/pager";
 import { PAGE_ROWS } from "./paging";
 import { SaveForm } from "./save-form";
-import { write } from "./writes";
+import { useWrite } from "./writes";
 
 const ROOT = "$";
 /** In memory, which is several times the size of the text. */
@@ -104,41 +106,44 @@ function Children({
   );
 }
 
-function Editor({
-  name: key,
-  path,
-  selection,
-  onChange,
-}: ValueProps & { path: string; selection: Selection & { matches: string } }) {
-  const { commands, mayWrite } = useConnection();
-  const { matches } = selection;
-  const isMany = selection.count > 1;
-  const original = useMemo(() => indentJson(isMany ? matches : matches.slice(1, -1)), [matches]);
-  // A draft outlasts a reload, unless that brings another value or follows a save.
-  const [draft, setDraft] = useState<{ of: Selection; text: string; isSaved?: boolean }>();
-  const isCurrent = draft?.isSaved ? draft.of === selection : draft?.of.matches === matches;
-  const text = draft && isCurrent ? draft.text : original;
+type Editable = Selection & { matches: string };
 
-  async function save() {
-    // Only for its error, which is clearer than that of a script. The text itself is what gets stored.
-    JSON.parse(text);
-    const guard = { check: ["JSON.GET", key, path], expected: matches };
-    await write(commands, key, { commands: [["JSON.SET", key, path, text]], guard });
-    setDraft({ of: selection, text, isSaved: true });
-    onChange();
+/** The server may spell numbers and escapes differently. Only for comparisons, because it rounds large numbers. */
+const normalized = (json: string) => JSON.stringify(JSON.parse(json));
+
+function Editor({ name: key, path, selection, onChange }: ValueProps & { path: string; selection: Editable }) {
+  const { mayWrite } = useConnection();
+  const write = useWrite();
+  const isMany = selection.count > 1;
+  const textOf = ({ matches }: Editable) => plain(indentJson(isMany ? matches : matches.slice(1, -1)));
+
+  async function save({ text }: Text, base: Editable) {
+    checkJson(text);
+    const expected = normalized(`[${text}]`);
+    await write(key, {
+      commands: [["JSON.SET", key, path, text]],
+      guard: { check: ["JSON.GET", key, path], expected: base.matches },
+      shrinks: expected.length <= base.matches.length,
+      ifNil: "Nothing was saved, because the parent of this path is not an object that exists. Create that first.",
+    });
+    return (read: Editable) => normalized(read.matches) === expected;
   }
 
   return (
-    <SaveForm isChanged={text !== original} onSave={save} onRevert={() => setDraft(undefined)}>
-      {selection.count === 0 && <Notice tone="info">Nothing is at this path.</Notice>}
-      <TextField
-        label={isMany ? `${count(selection.count)} matches, read-only` : "Value"}
-        code
-        rows={16}
-        readOnly={isMany || !mayWrite}
-        value={text}
-        onChange={(typed) => setDraft({ of: selection, text: typed })}
-      />
+    <SaveForm read={selection} textOf={textOf} onSave={save} onChange={onChange}>
+      {({ text }, edit) => (
+        <>
+          {selection.count === 0 && <Notice tone="info">Nothing is at this path.</Notice>}
+          <TextField
+            label={isMany ? `${count(selection.count)} matches, read-only` : "Value"}
+            code
+            rows={16}
+            readOnly={isMany || !mayWrite}
+            value={text}
+            onChange={(typed) => edit(plain(typed))}
+          />
+        </>
+      )}
     </SaveForm>
   );
 }
@@ -150,8 +155,10 @@ export function JsonValue(props: ValueProps) {
   const poll = usePoll(() => select(commands, props.name, path), [path], undefined, props.version);
 
   function open(chosen: string) {
-    setTyped(chosen);
-    setPath(chosen);
+    askToDiscard(() => {
+      setTyped(chosen);
+      setPath(chosen);
+    });
   }
 
   function show(selection: Selection) {

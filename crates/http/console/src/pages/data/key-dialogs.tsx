@@ -1,18 +1,18 @@
 // The dialogs that act on a key as a whole.
 import { useState } from "preact/hooks";
 import type { Command } from "../../api/commands";
-import { type Bytes, escape, unescape } from "../../text/bytes";
+import { asNumber, asText } from "../../api/resp";
+import type { Bytes } from "../../text/bytes";
 import { FormDialog } from "../../ui/dialog";
 import { readNumber, SelectField, TextField } from "../../ui/fields";
-import { BytesField, type Text, toBytes } from "./bytes-field";
+import { usePoll } from "../../ui/hooks";
+import { Loaded } from "../../ui/states";
+import { BytesField, plain, type Text, toBytes, toLine } from "./bytes-field";
 import { COLLECTIONS } from "./collections";
 import { useConnection } from "./context";
 import { ElementFields, toRow, toTexts } from "./element-fields";
 import { JSON_TYPE, TYPE_OPTIONS } from "./types";
-import { write } from "./writes";
-
-const NAME_HINT = "Write \\xNN for a byte, and \\\\ for a backslash.";
-const EXISTS = "A key with this name exists already.";
+import { EXISTS, GONE, useRunOnce, useWrite } from "./writes";
 
 function ExpiryField(props: { value: string; onChange: (value: string) => void; autofocus?: boolean }) {
   return <TextField label="Expires in seconds" placeholder="Never" {...props} />;
@@ -27,12 +27,12 @@ function expiryCommand(key: Bytes, text: string): Command {
 
 function initialTexts(type: string): Text[] {
   const collection = COLLECTIONS[type];
-  return collection ? toTexts(collection) : [{ text: type === JSON_TYPE ? "{}" : "", isEscaped: false }];
+  return collection ? toTexts(collection) : [plain(type === JSON_TYPE ? "{}" : "")];
 }
 
 export function CreateKey({ onCreated, onClose }: { onCreated: (key: Bytes) => void; onClose: () => void }) {
-  const { commands } = useConnection();
-  const [name, setName] = useState("");
+  const write = useWrite();
+  const [name, setName] = useState(plain(""));
   const [type, setType] = useState("string");
   const [expiry, setExpiry] = useState("");
   const [texts, setTexts] = useState(() => initialTexts(type));
@@ -40,12 +40,11 @@ export function CreateKey({ onCreated, onClose }: { onCreated: (key: Bytes) => v
   const value = texts[0]!;
 
   async function create() {
-    const key = unescape(name);
+    const key = toBytes(name);
     const single: Command = type === JSON_TYPE ? ["JSON.SET", key, "$", value.text] : ["SET", key, toBytes(value)];
-    await write(commands, key, {
-      commands: [...(collection?.add(key, toRow(texts)).commands ?? [single]), expiryCommand(key, expiry)],
-      guard: { check: ["EXISTS", key], expected: 0, otherwise: EXISTS },
-    });
+    const commands = collection?.add(key, toRow(texts)).commands ?? [single];
+    if (expiry.trim() !== "") commands.push(expiryCommand(key, expiry));
+    await write(key, { commands, creates: true });
     onCreated(key);
   }
 
@@ -56,7 +55,7 @@ export function CreateKey({ onCreated, onClose }: { onCreated: (key: Bytes) => v
 
   return (
     <FormDialog title="Create a key" action="Create" onSubmit={create} onClose={onClose}>
-      <TextField label="Name" hint={NAME_HINT} code required autofocus value={name} onChange={setName} />
+      <BytesField label="Name" required autofocus value={name} onChange={setName} />
       <div class="field-grid">
         <SelectField label="Type" value={type} options={TYPE_OPTIONS} onChange={chooseType} />
         <ExpiryField value={expiry} onChange={setExpiry} />
@@ -79,37 +78,50 @@ export function RenameKey({
   onRenamed: (key: Bytes) => void;
   onClose: () => void;
 }) {
-  const { commands } = useConnection();
-  const [text, setText] = useState(() => escape(name));
+  const runOnce = useRunOnce();
+  const [text, setText] = useState(() => toLine(name));
   async function rename() {
-    const renamed = unescape(text);
-    if ((await commands.run("RENAMENX", name, renamed)) === 0n) throw new Error(EXISTS);
+    const renamed = toBytes(text);
+    if ((await runOnce("RENAMENX", name, renamed)) === 0n) throw new Error(EXISTS);
     onRenamed(renamed);
   }
   return (
     <FormDialog title="Rename the key" action="Rename" onSubmit={rename} onClose={onClose}>
-      <TextField label="New name" hint={NAME_HINT} code required autofocus value={text} onChange={setText} />
+      <BytesField label="New name" required autofocus value={text} onChange={setText} />
     </FormDialog>
   );
 }
 
-export function SetExpiry({
-  name,
-  ttlMs,
-  onChange,
-  onClose,
-}: {
-  name: Bytes;
-  ttlMs: number;
-  onChange: () => void;
-  onClose: () => void;
-}) {
+const EXPIRY_CHANGED = "Nothing was saved, because the expiry has changed since it was read. Open this dialog again.";
+
+export function SetExpiry({ name: key, onClose }: { name: Bytes; onClose: () => void }) {
   const { commands } = useConnection();
-  const [text, setText] = useState(ttlMs < 0 ? "" : String(Math.ceil(ttlMs / 1000)));
-  const save = async () => commands.run(...expiryCommand(name, text)).then(onChange);
+  const write = useWrite();
+  const [typed, setTyped] = useState<string>();
+  const poll = usePoll(read, []);
+
+  async function read() {
+    const [time, ttl] = await commands.pipeline([
+      ["PEXPIRETIME", key],
+      ["PTTL", key],
+    ]);
+    const ttlMs = asNumber(ttl);
+    if (ttlMs === -2) throw new Error(GONE);
+    return { time: asText(time), text: ttlMs < 0 ? "" : String(Math.ceil(ttlMs / 1000)) };
+  }
+
+  async function save() {
+    // The seconds in the field are as old as the dialog, so setting them again would extend the expiry.
+    if (!poll.data || typed === undefined || typed.trim() === poll.data.text) return;
+    await write(key, {
+      commands: [expiryCommand(key, typed)],
+      guard: { check: ["PEXPIRETIME", key], expected: poll.data.time, otherwise: EXPIRY_CHANGED },
+    });
+  }
+
   return (
-    <FormDialog title="Set the expiry" action="Save" onSubmit={save} onClose={onClose}>
-      <ExpiryField value={text} onChange={setText} autofocus />
+    <FormDialog title="Set the expiry" action="Save" disabled={!poll.data} onSubmit={save} onClose={onClose}>
+      <Loaded poll={poll}>{({ text }) => <ExpiryField value={typed ?? text} onChange={setTyped} autofocus />}</Loaded>
     </FormDialog>
   );
 }

@@ -13,6 +13,7 @@ import { useConnection } from "./context";
 import { describeKeys, type Key, KeyItem } from "./key-item";
 import { KeyTree } from "./key-tree";
 import type { Search } from "./matches";
+import { OtherDatabases, readOtherDatabases } from "./other-databases";
 import { fitting, scan } from "./paging";
 import { TYPE_OPTIONS } from "./types";
 
@@ -54,10 +55,16 @@ const VIEWS = [
 ] as const;
 
 export function KeyList({ version, selected }: { version: number; selected: Bytes | null }) {
-  const { commands, mayScan } = useConnection();
+  const { commands, mayScan, mayInspect } = useConnection();
   const [text, setText] = useState("");
   const [search, setSearch] = useState<Search>({ text, type: "" });
   const size = usePoll(() => commands.run("DBSIZE"), [], undefined, version).data;
+  const others = usePoll(
+    async () => (mayInspect ? readOtherDatabases(commands) : undefined),
+    [],
+    undefined,
+    version,
+  ).data;
   const [view, setView] = useState<"list" | "tree">("list");
   async function read(from: string | null): Promise<Slice<Key>> {
     if (view === "tree") return { rows: [], next: null };
@@ -83,8 +90,10 @@ export function KeyList({ version, selected }: { version: number; selected: Byte
       return (
         <Empty title={search.text ? "No such key" : "Enter the name of a key"}>This token cannot list keys.</Empty>
       );
-    if (!search.text || hasWildcard(search.text))
-      return <Empty title={size === 0n ? "This database is empty" : "No key found"} />;
+    if (!search.text || hasWildcard(search.text)) {
+      const empty = others?.length === 0 ? "This database is empty" : "The numbered database 0 is empty";
+      return <Empty title={size === 0n ? empty : "No key found"} />;
+    }
     return (
       <Empty title="No such key">
         <button type="button" class="link" onClick={() => list(`*${search.text}*`)}>
@@ -114,10 +123,13 @@ export function KeyList({ version, selected }: { version: number; selected: Byte
         )}
         <div class="actions">
           {mayScan && <Segments label="View" value={view} options={VIEWS} onChange={setView} />}
-          <small class="muted">{typeof size === "bigint" && `${plural(Number(size), "key")} in all`}</small>
+          <small class="muted">
+            {typeof size === "bigint" && `${plural(Number(size), "key")} ${others?.length ? "in number 0" : "in all"}`}
+          </small>
         </div>
         <button>Search</button>
       </Form>
+      <OtherDatabases others={others ?? []} />
       {view === "tree" ? (
         <KeyTree search={search} version={version} selected={selected} onList={list} />
       ) : (

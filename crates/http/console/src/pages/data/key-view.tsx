@@ -8,6 +8,7 @@ import { ConfirmDialog } from "../../ui/dialog";
 import { usePoll } from "../../ui/hooks";
 import { Badge } from "../../ui/layout";
 import { Empty, Loaded } from "../../ui/states";
+import { askToDiscard, discardEdit } from "../../unsaved";
 import { CollectionValue } from "./collection-value";
 import { COLLECTIONS } from "./collections";
 import { ConsumerGroups } from "./consumer-groups";
@@ -30,9 +31,20 @@ async function describe(commands: Commands, key: Bytes) {
     unit && plural(asNumber(await commands.run(unit.command, key)), unit.one, unit.many),
     // A user may be allowed to read a key but not to run MEMORY.
     typeof memory === "bigint" && `${bytes(Number(memory))} in memory`,
-    ttlMs < 0 ? "no expiry" : `expires in ${duration(ttlMs)}`,
   ];
-  return { type, ttlMs, summary: facts.filter(Boolean).join(" · ") };
+  return { type, expiresAtMs: ttlMs < 0 ? null : Date.now() + ttlMs, facts: facts.filter(Boolean) };
+}
+
+/** Counts down to a time of this machine's clock. */
+function Countdown({ toMs }: { toMs: number }) {
+  const [, setTick] = useState(0);
+  const leftMs = toMs - Date.now();
+  useEffect(() => {
+    if (leftMs <= 0) return;
+    const timer = setTimeout(() => setTick((old) => old + 1), 1000);
+    return () => clearTimeout(timer);
+  });
+  return <>{leftMs > 0 ? `expires in ${duration(Math.max(1000, leftMs))}` : "its expiry has passed"}</>;
 }
 
 function Value({ type, ...props }: ValueProps & { type: string }) {
@@ -63,6 +75,18 @@ export function KeyView({ onMoved, ...value }: Props) {
   // On a narrow screen, the key is below the list.
   useEffect(() => section.current?.scrollIntoView({ block: "nearest" }), []);
   const key = poll.data?.type === "none" ? undefined : poll.data;
+
+  function closeAndReload() {
+    close();
+    onChange();
+  }
+
+  async function remove() {
+    await commands.run("UNLINK", name);
+    discardEdit();
+    onMoved(null);
+  }
+
   return (
     <section ref={section} class="card key-view" aria-label="Key">
       <header>
@@ -70,20 +94,21 @@ export function KeyView({ onMoved, ...value }: Props) {
           <h2 class="code">{preview(name, 1000) || <span class="muted">(empty name)</span>}</h2>
           {key && (
             <p class="muted">
-              <Badge tone="info">{typeTitle(key.type)}</Badge> {key.summary}
+              <Badge tone="info">{typeTitle(key.type)}</Badge> {key.facts.map((fact) => `${fact} · `)}
+              {key.expiresAtMs === null ? "no expiry" : <Countdown toMs={key.expiresAtMs} />}
             </p>
           )}
         </div>
         <div class="actions">
-          <button type="button" onClick={onChange}>
+          <button type="button" onClick={() => askToDiscard(onChange)}>
             Refresh
           </button>
           {key && mayWrite && (
             <>
-              <button type="button" onClick={() => setDialog("expiry")}>
+              <button type="button" onClick={() => askToDiscard(() => setDialog("expiry"))}>
                 Expiry
               </button>
-              <button type="button" onClick={() => setDialog("rename")}>
+              <button type="button" onClick={() => askToDiscard(() => setDialog("rename"))}>
                 Rename
               </button>
               <button type="button" class="destructive" onClick={() => setDialog("delete")}>
@@ -102,16 +127,10 @@ export function KeyView({ onMoved, ...value }: Props) {
           )
         }
       </Loaded>
-      {dialog === "expiry" && key && <SetExpiry name={name} ttlMs={key.ttlMs} onChange={onChange} onClose={close} />}
+      {dialog === "expiry" && <SetExpiry name={name} onClose={closeAndReload} />}
       {dialog === "rename" && <RenameKey name={name} onRenamed={onMoved} onClose={close} />}
       {dialog === "delete" && (
-        <ConfirmDialog
-          title="Delete the key"
-          action="Delete"
-          database={database}
-          onSubmit={() => commands.run("UNLINK", name).then(() => onMoved(null))}
-          onClose={close}
-        >
+        <ConfirmDialog title="Delete the key" action="Delete" database={database} onSubmit={remove} onClose={close}>
           This deletes <code>{preview(name)}</code> with its whole value.
         </ConfirmDialog>
       )}

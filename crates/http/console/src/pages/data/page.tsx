@@ -11,10 +11,11 @@ import { Icon } from "../../ui/icon";
 import { Badge, Page } from "../../ui/layout";
 import { keyLink } from "../../ui/links";
 import { DatabasePicker } from "../../ui/scope";
-import { Empty, Failure } from "../../ui/states";
+import { Empty, Failure, Notice } from "../../ui/states";
+import { unsaved } from "../../unsaved";
 import { CommandLine } from "./command-line";
 import { type Connection, ConnectionContext } from "./context";
-import { DeleteMatches } from "./delete-matches";
+import { DeleteMatches, type Deletion } from "./delete-matches";
 import { Indexes } from "./indexes";
 import { CreateKey } from "./key-dialogs";
 import { KeyList } from "./key-list";
@@ -24,6 +25,7 @@ const TITLE = "Data browser";
 
 function Browser({ connection, selected }: { connection: Connection; selected: Bytes | null }) {
   const [isDeleting, setDeleting] = useState(false);
+  const [deletion, setDeletion] = useState<Deletion>();
   const [isCreating, setCreating] = useState(false);
   const [showsIndexes, setShowsIndexes] = useState(false);
   // Editing a value does not repeat the search, which can take seconds.
@@ -33,7 +35,13 @@ function Browser({ connection, selected }: { connection: Connection; selected: B
 
   function reloadAll() {
     setKeysVersion((old) => old + 1);
-    reloadValue();
+    // If the key had gone, its editor would go too.
+    if (!unsaved.value) reloadValue();
+  }
+
+  function report(result: Deletion) {
+    setDeletion(result);
+    reloadAll();
   }
 
   function moveTo(name: Bytes | null) {
@@ -66,6 +74,14 @@ function Browser({ connection, selected }: { connection: Connection; selected: B
   return (
     <ConnectionContext.Provider value={connection}>
       <Page title={TITLE} note={`The keys of ${connection.database}.`} actions={actions}>
+        {deletion && (
+          <Notice tone={deletion.isComplete ? "good" : "warning"}>
+            <span>{deletion.text}</span>
+            <button type="button" class="small" onClick={() => setDeletion(undefined)}>
+              Dismiss
+            </button>
+          </Notice>
+        )}
         <div class="browser">
           <KeyList selected={selected} version={keysVersion} />
           {selected ? (
@@ -84,7 +100,7 @@ function Browser({ connection, selected }: { connection: Connection; selected: B
         </div>
         <CommandLine onRun={reloadAll} />
         {showsIndexes && <Indexes onClose={() => setShowsIndexes(false)} />}
-        {isDeleting && <DeleteMatches onChange={reloadAll} onClose={() => setDeleting(false)} />}
+        {isDeleting && <DeleteMatches onEnd={report} onClose={() => setDeleting(false)} />}
         {isCreating && <CreateKey onCreated={moveTo} onClose={() => setCreating(false)} />}
       </Page>
     </ConnectionContext.Provider>
@@ -135,6 +151,7 @@ export function DataPage(props: Route & { database: string | null }) {
         commands: new Commands(token),
         mayWrite: !isOwn || session.may_write,
         mayScan: !isOwn || session.may_scan,
+        mayInspect: !isOwn || session.may_inspect,
       },
     [token],
   );

@@ -6,11 +6,12 @@ import { count } from "../../text/format";
 import { compactJson, indentJson } from "../../text/json";
 import { Segments, TextField } from "../../ui/fields";
 import { Loaded } from "../../ui/states";
-import { BytesField, type Text, toBytes, toText } from "./bytes-field";
+import { askToDiscard } from "../../unsaved";
+import { BytesField, plain, type Text, toBytes, toText } from "./bytes-field";
 import { useConnection, type ValueProps } from "./context";
 import { Pager, usePages } from "../../ui/pager";
 import { SaveForm } from "./save-form";
-import { write } from "./writes";
+import { useWrite } from "./writes";
 
 /** Text areas become sluggish with more. */
 export const EDITABLE_BYTES_MAX = 256 * 1024;
@@ -21,70 +22,62 @@ interface Range {
   total: number;
 }
 
-function Editor({ name: key, range: { start, value, total }, onChange }: ValueProps & { range: Range }) {
-  const { commands, mayWrite } = useConnection();
-  const original = useMemo(() => toText(value), [value]);
-  // A draft outlasts a reload, unless that brings another value.
-  const [draft, setDraft] = useState<{ of: Bytes; text: Text }>();
-  const text = draft && equal(draft.of, value) ? draft.text : original;
-  const isWhole = value.length === total;
-  const end = start + value.length - 1;
-
-  async function save() {
-    const edited = toBytes(text);
+/** Replaces a range, and returns whether a read has the new bytes. */
+function useReplace(key: Bytes) {
+  const write = useWrite();
+  return async ({ start, value, total }: Range, edited: Bytes) => {
+    const isWhole = value.length === total;
     if (!isWhole && edited.length !== value.length) {
       throw new Error(`A range must keep its ${count(value.length)} bytes, but now has ${count(edited.length)}.`);
     }
-    await write(commands, key, {
+    await write(key, {
       commands: [isWhole ? ["SET", key, edited, "KEEPTTL"] : ["SETRANGE", key, start, edited]],
-      guard: { check: isWhole ? ["GET", key] : ["GETRANGE", key, start, end], expected: value },
+      guard: { check: isWhole ? ["GET", key] : ["GETRANGE", key, start, start + value.length - 1], expected: value },
+      shrinks: edited.length <= value.length,
     });
-    onChange();
-  }
+    // A value that has outgrown one range is read back in part.
+    return (read: Range) =>
+      equal(read.value, edited.subarray(0, EDITABLE_BYTES_MAX)) && (!isWhole || read.total === edited.length);
+  };
+}
 
+function Editor({ name, range, onChange }: ValueProps & { range: Range }) {
+  const { mayWrite } = useConnection();
+  const replace = useReplace(name);
+  const { start, value, total } = range;
+  const label = value.length === total ? "Value" : `Bytes ${count(start)} to ${count(start + value.length - 1)}`;
+  const save = async (text: Text, base: Range) => replace(base, toBytes(text));
   return (
-    <SaveForm isChanged={text.text !== original.text} onSave={save} onRevert={() => setDraft(undefined)}>
-      <BytesField
-        label={isWhole ? "Value" : `Bytes ${count(start)} to ${count(end)}`}
-        rows={14}
-        readOnly={!mayWrite}
-        value={text}
-        onChange={(changed) => setDraft({ of: value, text: changed })}
-      />
+    <SaveForm read={range} textOf={(read) => toText(read.value)} onSave={save} onChange={onChange}>
+      {(text, edit) => <BytesField label={label} rows={14} readOnly={!mayWrite} value={text} onChange={edit} />}
     </SaveForm>
   );
 }
 
 /** Edits JSON with indentation, and stores it without. */
-function JsonEditor({ name: key, value, json, onChange }: ValueProps & { value: Bytes; json: string }) {
-  const { commands, mayWrite } = useConnection();
-  const original = useMemo(() => indentJson(json), [json]);
-  const [draft, setDraft] = useState<{ of: Bytes; text: string; isSaved?: boolean }>();
-  const isCurrent = draft && (draft.isSaved ? draft.of === value : equal(draft.of, value));
-  const text = isCurrent ? draft.text : original;
+function JsonEditor({ name, range, json, onChange }: ValueProps & { range: Range; json: string }) {
+  const { mayWrite } = useConnection();
+  const replace = useReplace(name);
 
-  async function save() {
+  async function save({ text }: Text, base: Range) {
     const edited = compactJson(text);
     if (edited === null) throw new Error("This is not a JSON object or array. To store other text, choose Raw.");
-    await write(commands, key, {
-      commands: [["SET", key, encode(edited), "KEEPTTL"]],
-      guard: { check: ["GET", key], expected: value },
-    });
-    setDraft({ of: value, text, isSaved: true });
-    onChange();
+    return replace(base, encode(edited));
   }
 
   return (
-    <SaveForm isChanged={text !== original} onSave={save} onRevert={() => setDraft(undefined)}>
-      <TextField
-        label="Value"
-        hint={mayWrite && "It is saved without the indentation."}
-        code
-        rows={14}
-        readOnly={!mayWrite}
-        value={text}
-        onChange={(typed) => setDraft({ of: value, text: typed })}
-      />
+    <SaveForm read={range} textOf={() => plain(indentJson(json))} onSave={save} onChange={onChange}>
+      {({ text }, edit) => (
+        <TextField
+          label="Value"
+          hint={mayWrite && "It is saved without the indentation."}
+          code
+          rows={14}
+          readOnly={!mayWrite}
+          value={text}
+          onChange={(typed) => edit(plain(typed))}
+        />
+      )}
     </SaveForm>
   );
 }
@@ -98,10 +91,11 @@ function Formats(props: ValueProps & { range: Range }) {
   const { value, total } = props.range;
   const json = useMemo(() => (value.length === total ? compactJson(toUtf8(value) ?? "") : null), [value]);
   const [format, setFormat] = useState<"json" | "raw">(json === null ? "raw" : "json");
+  const choose = (chosen: typeof format) => chosen !== format && askToDiscard(() => setFormat(chosen));
   return (
     <>
-      {json !== null && <Segments label="Format" value={format} options={FORMATS} onChange={setFormat} />}
-      {json !== null && format === "json" ? <JsonEditor {...props} value={value} json={json} /> : <Editor {...props} />}
+      {json !== null && <Segments label="Format" value={format} options={FORMATS} onChange={choose} />}
+      {json !== null && format === "json" ? <JsonEditor {...props} json={json} /> : <Editor {...props} />}
     </>
   );
 }
@@ -119,10 +113,11 @@ export function StringValue(props: ValueProps) {
     return { rows: [{ start, value: asBytes(value), total }], next: end < total ? String(end) : null };
   }
   const pages = usePages<Range>(read, null, props.version);
+  const asking = (turn?: () => void) => turn && (() => askToDiscard(turn));
   return (
     <>
       <Loaded poll={pages.poll}>{({ rows }) => <Formats {...props} range={rows[0]!} />}</Loaded>
-      <Pager pages={pages} />
+      <Pager pages={{ ...pages, back: asking(pages.back), forward: asking(pages.forward) }} />
     </>
   );
 }

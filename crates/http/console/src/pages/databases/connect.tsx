@@ -147,8 +147,11 @@ function RegionAdvice({ name, latency }: { name: string; latency: Explanation["l
   );
 }
 
-export function ConnectCard({ database: { name, endpoints, placement } }: { database: Database }) {
+export function ConnectCard({ database: { name, placement, ...database } }: { database: Database }) {
   const { isAdmin } = useAccount();
+  // Without a public endpoint, Redis clients connect to a node.
+  const reachable = useResource("GET /v1/databases/{name}/endpoints", { name }).data;
+  const endpoints = { ...database.endpoints, redis: database.endpoints.redis ?? reachable?.redis ?? null };
   return (
     <Card title="Connect" note="Replace TOKEN with a token of this database.">
       {isAdmin ? (

@@ -2,6 +2,7 @@
 import { useState } from "preact/hooks";
 import { useAccount, useResource } from "../../api/account";
 import type { Database, DatabaseChange } from "../../api/types";
+import { bytes } from "../../text/format";
 import { FormDialog, NameField } from "../../ui/dialog";
 import { Checkbox, SelectField, TextField } from "../../ui/fields";
 import { usePoll, useSettled } from "../../ui/hooks";
@@ -10,9 +11,9 @@ import { Explained } from "./explanation";
 import {
   CLUSTER_DEFAULT,
   type Draft,
-  evicts,
   MEMORY_RISK,
   NUMERIC_LIMITS,
+  overflow,
   placementChanges,
   toDraft,
   toRequest,
@@ -33,6 +34,10 @@ const DURABILITY = [
   ["disk", "Disk"],
   ["memory", "Memory: faster, for caches"],
 ] as const;
+const OVERFLOWS = {
+  evicts: "Keys that do not fit into this memory limit will be evicted at once.",
+  refuses: "Writes will fail with OOM until its data fit into this memory limit.",
+};
 /** The name of an existing database would have a change to that one explained, whatever is typed so far. */
 const UNUSED_NAME = `new-${Date.now().toString(36)}`;
 
@@ -162,8 +167,8 @@ export function DatabaseForm(props: {
   const [typed, setTyped] = useState("");
   const fields: Fields = { draft, change: (part) => setDraft((old) => ({ ...old, ...part })) };
   const lowersDurability = before.durability === "disk" && draft.durability === "memory";
-  const evictsKeys = database !== undefined && evicts(database, before, draft);
-  const isDestructive = database !== undefined && (evictsKeys || lowersDurability);
+  const effect = database && overflow(database, before, draft);
+  const isDestructive = database !== undefined && (!!effect || lowersDurability);
   return (
     <FormDialog
       title={database ? `Alter ${database.name}` : "Create a database"}
@@ -194,8 +199,11 @@ export function DatabaseForm(props: {
             <LimitFields before={before} {...fields} />
           </details>
           {lowersDurability && <Notice tone="warning">{MEMORY_RISK}</Notice>}
-          {evictsKeys && (
-            <Notice tone="warning">Keys that do not fit into this memory limit will be evicted at once.</Notice>
+          {effect && (
+            <Notice tone="warning">
+              {database.usage.memory_bytes != null && `The database has ${bytes(database.usage.memory_bytes)}. `}
+              {OVERFLOWS[effect]}
+            </Notice>
           )}
           {isDestructive && <NameField database={database.name} value={typed} onChange={setTyped} />}
         </div>

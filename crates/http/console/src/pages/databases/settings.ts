@@ -67,7 +67,9 @@ export function toDraft(database?: Database): Draft {
 function readLimit({ title, kind }: NumericLimit, text: string): number {
   if (kind !== "size") return readNumber(title, text, kind);
   const size = parseBytes(text.trim() || "0");
-  if (size === null) throw new Error(`${title} must be a size such as 512 MB.`);
+  // A bare number would be bytes, which is hardly ever meant.
+  if (size === null || (size > 0 && !/[a-z]/i.test(text)))
+    throw new Error(`${title} must be a size with a unit, such as 512 MB.`);
   return size;
 }
 
@@ -108,16 +110,13 @@ export function toRequest(before: Draft, after: Draft): DatabaseChange {
   };
 }
 
-/** Whether saving the draft may evict keys at once. It may if the size of the database is unknown. */
-export function evicts({ usage, slots }: Database, before: Draft, after: Draft): boolean {
-  const limitOf = ({ total_memory_bytes, memory_bytes, eviction }: Draft) =>
-    eviction === "noeviction"
-      ? Infinity
-      : Math.min(
-          parseBytes(total_memory_bytes) || Infinity,
-          (parseBytes(memory_bytes) ?? 0) * slots.shards || Infinity,
-        );
-  return limitOf(after) < Math.min(limitOf(before), usage.memory_bytes ?? Infinity);
+/** What saving the draft does at once to a database that exceeds its new memory limit, as one of unknown size may. */
+export function overflow({ usage, slots }: Database, before: Draft, after: Draft): "evicts" | "refuses" | null {
+  const limitOf = ({ total_memory_bytes, memory_bytes }: Draft) =>
+    Math.min(parseBytes(total_memory_bytes) || Infinity, (parseBytes(memory_bytes) ?? 0) * slots.shards || Infinity);
+  const effectOf = ({ eviction }: Draft) => (eviction === "noeviction" ? "refuses" : "evicts");
+  const formerLimit = effectOf(before) === effectOf(after) ? limitOf(before) : Infinity;
+  return limitOf(after) < Math.min(formerLimit, usage.memory_bytes ?? Infinity) ? effectOf(after) : null;
 }
 
 export function describePlacement({ home, survive, voters, read_regions = [] }: Placement): string {
