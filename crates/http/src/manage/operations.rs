@@ -11,9 +11,9 @@ use meridian_admin::{
     },
     json_body,
     mutes::{NewMute, unmute},
-    regions::RegionDescription,
+    regions::{EndpointsDescription, RegionDescription},
     settings::NewSetting,
-    spec::{DatabasePatch, NewDatabase},
+    spec::NewDatabase,
     usage::PriceList,
 };
 use meridian_topology::{Database, DatabaseChange, NodeState, RegionEndpoints, UserChange};
@@ -136,10 +136,8 @@ pub(super) async fn execute(
         ManageOperation::List => json!(databases::list(request).await?),
         ManageOperation::Create => json!(create_database(request, expires_ms).await?),
         ManageOperation::Show => json!(databases::show(&request.process, name).await?),
-        ManageOperation::Alter => {
-            admin.alter_database(name, &DatabasePatch::parse(body)?).await?;
-            json!(databases::show(&request.process, name).await?)
-        }
+        ManageOperation::Alter => json!(databases::alter(request, name).await?),
+        ManageOperation::ShowEndpoints => json!(show_endpoints(request, name).await?),
         ManageOperation::Drop => change(admin, DatabaseChange::Drop { name: name.to_owned() }).await?,
         ManageOperation::ListTokens => json!(TokenList(TokenDescription::all(&admin.database(name).await?))),
         ManageOperation::CreateToken => json!(create_token(admin, name, body, expires_ms).await?),
@@ -238,6 +236,17 @@ async fn create_environment(
 fn default_credentials(database: &str, expires_ms: Option<u64>) -> [Credential; 2] {
     let accesses = [false, true].map(|is_read_only| TokenRights::default().access(database, is_read_only));
     accesses.map(|access| Credential::generate(database, access).expiring_by(expires_ms))
+}
+
+async fn show_endpoints(request: &ManageRequest, name: &str) -> Result<EndpointsDescription, AdminError> {
+    let map = request.process.map();
+    let (_, database) = map.database_named(name).ok_or_else(|| AdminError::no_database(name))?;
+    let RegionEndpoints { redis, http } = client_endpoints(request, database).await?;
+    Ok(EndpointsDescription {
+        region: map.client_region(database).map(ToString::to_string),
+        redis: redis.as_ref().map(Into::into),
+        http: http.as_ref().map(Into::into),
+    })
 }
 
 /// The addresses at which an application reaches a database.

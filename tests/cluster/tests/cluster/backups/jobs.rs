@@ -191,7 +191,7 @@ fn a_job_restores_the_newest_data_and_the_last_users_of_a_dropped_database() {
         meridian(cluster, 0, &["backup", "schedule", vault.path().to_str().context("a path")?])?;
         super::restore::await_backups(&cluster.nodes()[0].listen().to_string(), 2)?;
         let made = api.run("/v1/backups", &json!({}), "done")?;
-        let current = login(&db(cluster, &["rotate", "shop"])?)?;
+        let current = login(&db(cluster, &["rotate", "shop", "--yes"])?)?;
         write(&mut connect(cluster, 0, &current)?, "key", KEYS)?;
         for (body, keys) in [(json!({}), KEYS), (json!({ "backup": made["backup"], "users": true }), 0)] {
             db(cluster, &["drop", "shop", "--yes"])?;
