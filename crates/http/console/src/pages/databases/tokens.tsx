@@ -18,11 +18,13 @@ function TokenForm(props: { database: string; onSave: (body: NewToken) => Promis
   const [lifetime, setLifetime] = useState("");
   const [isReadOnly, setReadOnly] = useState(false);
   const [isAdmin, setAdmin] = useState(false);
+  const [maySearch, setMaySearch] = useState(false);
   const save = () =>
     props.onSave({
       label,
       read_only: isReadOnly,
-      no_admin: !isAdmin,
+      search: isReadOnly && maySearch,
+      ...(isAdmin && !isReadOnly ? { admin: true } : { no_admin: true }),
       ...(lifetime && { expires_in_seconds: Number(lifetime) }),
     });
   return (
@@ -30,6 +32,7 @@ function TokenForm(props: { database: string; onSave: (body: NewToken) => Promis
       <TextField label="Label" hint="What the token is for" value={label} onChange={setLabel} autofocus />
       <SelectField label="Expires" value={lifetime} options={LIFETIMES} onChange={setLifetime} />
       <Checkbox label="Read-only" checked={isReadOnly} onChange={setReadOnly} />
+      {isReadOnly && <Checkbox label="May query search indexes" checked={maySearch} onChange={setMaySearch} />}
       {props.database === "default" && !isReadOnly && (
         <Checkbox label="May administer the whole cluster" checked={isAdmin} onChange={setAdmin} />
       )}
