@@ -307,14 +307,7 @@ impl MetaState {
         self.map.end_recordings(ended_ms);
         let changed = self.map != before;
         if changed {
-            self.map.note_revocations(&before, command.time_ms);
-            self.reconcile(&before);
-            self.follow_scaling(&before, command.time_ms);
-            self.map.epoch = self.next_epoch(&before);
-            self.follow_durability(&before, command.time_ms);
-            self.map.update_backup_records(&before, command.time_ms);
-            self.note_new_replicas(&before);
-            self.journal.note_changes(&before, &self.map, command.time_ms);
+            self.follow_change(&before, command.time_ms);
         }
         if let Some(request) =
             u128_of_bytes(&command.request).filter(|_| self.map.format.has(Feature::RequestIds))
@@ -322,6 +315,18 @@ impl MetaState {
             self.requests.add(request, self.map.epoch);
         }
         Ok(AppliedMetaCommand { epoch: self.map.epoch, changed, node })
+    }
+
+    /// Gives a changed map its epoch, and updates all that follows from the change.
+    fn follow_change(&mut self, before: &ClusterMap, proposed_ms: u64) {
+        self.map.note_revocations(before, proposed_ms);
+        self.reconcile(before);
+        self.follow_scaling(before, proposed_ms);
+        self.map.epoch = self.next_epoch(before);
+        self.follow_durability(before, proposed_ms);
+        self.map.update_backup_records(before, proposed_ms);
+        self.note_new_replicas(before);
+        self.journal.note_changes(before, &self.map, proposed_ms);
     }
 
     /// Applies a command that returns no node id. `time_ms` never decreases, while `proposed_ms` is the command's own time.

@@ -125,7 +125,6 @@ export function ConnectDialog({
   };
   return (
     <ShownOnceDialog title={`Connect to ${database}`} wide onClose={onClose}>
-      {database === "default" && <Notice tone="warning">The full token can administer the whole cluster.</Notice>}
       <Panel target={target} dotenv={dotenv} />
     </ShownOnceDialog>
   );
