@@ -67,7 +67,7 @@ mod tests {
         let mut map = ClusterMap::default();
         let mut expected = [Vec::new(), Vec::new()];
         for (id, name) in [(DatabaseId::DEFAULT, "default"), (DatabaseId(1), "shop")] {
-            map.databases.insert(id, Database::new(name, SlotMap::spread(&[ShardId(1)])));
+            map.databases.insert(id, Database::new(name, SlotMap::spread(&[ShardId(1)])).into());
             for access in
                 [TokenAccess::Full, TokenAccess::NoAdmin, TokenAccess::ReadOnly, TokenAccess::ReadAndSearch]
             {

@@ -932,6 +932,8 @@ export interface components {
             destination_error?: string | null;
             /** @description Why the last scheduled backup has failed as a whole, or why its pruning has. */
             error?: string | null;
+            /** @description The earlier destinations that still get the archive, until the new one has a backup. */
+            former_destinations: string[];
             /**
              * Format: uint64
              * @description The time until the next scheduled backup, if none is running.
@@ -1857,12 +1859,17 @@ export interface components {
         };
         /** @description The options of a new credential. */
         NewToken: {
+            /** @description A credential of `default` administers the whole cluster. */
+            admin?: boolean;
             /** @description The credential is revoked together with the one that creates it, and expires no later. */
             ends_with_creator?: boolean;
             expires_in_seconds?: number;
             label?: string;
+            /** @description Denies the administrative commands of its own database too, such as `ACL SETUSER`. */
             no_admin?: boolean;
             read_only?: boolean;
+            /** @description A read-only credential may query indexes, which show it their documents. */
+            search?: boolean;
         };
         /** @description The load of a node. */
         NodeLoad: {
@@ -2330,7 +2337,7 @@ export interface components {
             destination?: string | null;
             /** @description Changes nothing, and only returns the result. */
             dry_run?: boolean | null;
-            /** @description Encrypts with the nodes' `backup_key_file`. */
+            /** @description Encrypts with the nodes' `backup_key_file`. Until it is set, backups are encrypted if they have one. */
             encrypt?: boolean | null;
             /**
              * Format: uint64
@@ -2578,6 +2585,8 @@ export interface components {
              * @description When the credential was last used.
              */
             last_used?: string | null;
+            /** @description Whether the credential may query indexes. */
+            search: boolean;
         };
         /** @description All credentials of a database. */
         Tokens: components["schemas"]["Token"][];
@@ -2606,7 +2615,7 @@ export interface components {
             commands: number;
             /**
              * Format: double
-             * @description The cost by the current price list; null without one.
+             * @description The cost by the month's price list; null without one.
              */
             cost?: number | null;
             /** @description Bytes from clients. */

@@ -8,7 +8,6 @@ import { CopyField } from "../../ui/copy";
 import { Segments } from "../../ui/fields";
 import { Card, Facts } from "../../ui/layout";
 import { ShownOnceDialog } from "../../ui/secret";
-import { Notice } from "../../ui/states";
 import { estimate } from "./explanation";
 
 /** A token is also the password for Redis clients, so the URLs have no credentials. */
