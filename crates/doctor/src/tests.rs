@@ -174,9 +174,11 @@ fn refusals_are_blamed_on_the_limit_that_has_made_them() {
     reports.shop.out_of_memory = 3;
     assert_eq!(reports.findings(), [""; 0], "a script can return any error");
     reports.shop.maxmemory_refusals = 3;
-    let node = reports.node(2);
+    let mut evidence = reports.evidence(reports.poll.status());
+    let node = evidence.recent.answers.get_mut(&NodeId(2)).unwrap();
     (node.has_maxmemory, node.memory_limit_bytes, node.data_bytes) = (true, 70 << 20, 70 << 20);
-    assert_eq!(reports.findings(), ["critical: memory is short in node 2"]);
+    let titles: Vec<_> = evidence.problems(None).into_iter().map(|one| (one.severity, one.subject)).collect();
+    assert_eq!(titles, [(Severity::Critical, "node 2".to_owned())]);
 }
 
 #[test]
