@@ -1,8 +1,9 @@
 //! A change of the archive's destination.
 
-use std::{fs, path::Path, thread, time::Duration};
+use std::{fs, path::Path, thread};
 
 use anyhow::{Context, Result, ensure};
+use meridian_rt::clock::{rfc3339, wall_ms};
 use meridian_testkit::{Dev, Value, until};
 use serde_json::{Value as Json, json};
 
@@ -13,7 +14,7 @@ use super::{
 use crate::WITHIN;
 
 /// Separates a moment from the writes around it.
-const MARGIN: Duration = Duration::from_millis(20);
+const MARGIN_MS: u64 = 20;
 
 fn text(path: &Path) -> Result<&str> {
     path.to_str().context("a path")
@@ -27,10 +28,9 @@ fn status(dev: &Dev) -> Option<Json> {
 fn mark(dev: &Dev, number: usize) -> Result<String> {
     let mut client = dev.client()?;
     ensure!(client.call(&["SET", "key", &format!("<{number}>")])? == Value::Simple("OK".into()));
-    thread::sleep(MARGIN);
-    let moment = meridian_rt::clock::rfc3339(meridian_rt::clock::wall_ms() * 1000);
-    thread::sleep(MARGIN);
-    Ok(moment)
+    let moment_ms = wall_ms() + MARGIN_MS;
+    until(WITHIN, "the end of the margin", || wall_ms() > moment_ms + MARGIN_MS)?;
+    Ok(rfc3339(moment_ms * 1000))
 }
 
 #[test]
