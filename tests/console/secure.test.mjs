@@ -61,6 +61,6 @@ test("over TLS, a key is edited, backed up to S3 with encryption, and restored",
     await isDone(`In ${bucket}/manual`);
     await sees(row(field(page, "Backups"), "Manual"), /^Encrypted$/);
     await follow(row(field(page, "Backups"), "Manual"), "Restore this");
-    assert.equal(await restoreAs("manual"), "third");
+    assert.equal(await restoreAs("by-hand"), "third");
   });
 });

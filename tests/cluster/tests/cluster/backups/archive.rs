@@ -217,7 +217,7 @@ fn a_cluster_whose_disk_is_rolled_back_begins_a_timeline_and_restores_its_own_hi
         ensure!(said.contains("several clusters or databases"), "{said}");
         // The new timeline may have caused another backup, which has replaced the one that was awaited.
         // The list is in the order of the logs' times, which the rollback has set back; the names have those of the clock.
-        let listed = said.rsplit_once("its backup: ").context("a list")?.1.split("; ");
+        let listed = said.rsplit_once("--at or --before: ").context("a list")?.1.split("; ");
         let newest = listed.filter_map(|listed| listed.split(' ').next()).max().context("a backup")?;
         done(restore(cluster, "shop", &[newest, "--at", "latest"])?).map(drop)
     });

@@ -212,8 +212,8 @@ fn rewind_and_undo(dev: &Dev, place: &str, flush: &str, shop: &mut Client) -> Re
     })?;
     ensure!(end.as_str() < closed, "{end} is after {closed}");
     backup(dev, &[&restore[..], &["--at", &end, "--to-file", &format!("{place}.rdb")]].concat())?;
-    // A job that runs now cannot copy the database, so the newest backup may lack it.
-    let said = refused(&command(dev, &[&restore[..], &[text(&first)?, "--missing"]].concat())?.output()?, 1)?;
+    let said =
+        refused(&command(dev, &[&restore[..], &["--before", flush, "--missing"]].concat())?.output()?, 1)?;
     ensure!(said.contains("--rewind"), "{said}");
 
     backup(dev, &[&restore[..], &["--before", flush, "--rewind", "--yes"]].concat())?;
