@@ -100,7 +100,7 @@ test("a tenant whose daily quota is used up still sees why, and can sign out", a
   await sees(page.getByRole("region", { name: "Search" }), "max daily request limit exceeded");
   await follow(page, "Usage");
   await tile(page, "Commands").waitFor();
-  await sees(status(page), "20 commands per day");
+  await sees(status(page), "is at a quota");
   await page.getByRole("navigation").getByRole("link", { name: "Findings" }).click();
   await sees(page.getByRole("article"), "20 commands per day");
   await button(page, "Sign out").click();

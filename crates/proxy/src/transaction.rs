@@ -7,7 +7,7 @@
 
 mod watch;
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 use bytes::Bytes;
 use meridian_command::{
@@ -287,6 +287,7 @@ impl Transaction {
             let shard = table.link(link).shard();
             // Like Redis, reject any command when out of memory, because the queue itself takes memory.
             if table.link(link).is_memory_full() {
+                db.stats.maxmemory_refusals.fetch_add(1, Ordering::Relaxed);
                 return Err(ReplyError::OUT_OF_MEMORY);
             }
             if !crosses

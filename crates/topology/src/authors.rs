@@ -123,7 +123,7 @@ impl ClusterMap {
                     let epoch = self.epoch.0 + 1;
                     self.databases.update(database, |database| {
                         database.users.remove(&name);
-                        database.end_created_users(name, None, epoch);
+                        database.end_created_users(&name, None, epoch);
                     });
                 }
             }

@@ -4,6 +4,8 @@
 //! must reach the same state. A change names the revision that it is based on, so that one of two concurrent changes
 //! is rejected and retried.
 
+use std::collections::BTreeSet;
+
 use crate::{ClusterMap, Database, DatabaseId, Feature};
 
 /// The user of a new connection. It exists only in the default database.
@@ -213,30 +215,35 @@ impl Database {
             }
         }
         for (creator, expires_ms) in ended {
-            self.end_created_users(creator, expires_ms, epoch);
+            self.end_created_users(&creator, expires_ms, epoch);
         }
         Ok(())
     }
 
-    /// Removes the users that `creator` has created, directly or through others. With `expires_ms`, they expire by then instead.
-    pub(crate) fn end_created_users(&mut self, creator: Vec<u8>, expires_ms: Option<u64>, epoch: u64) {
+    /// The names of the users that `creator` has created, directly or through others.
+    pub fn users_created_by(&self, creator: &[u8]) -> BTreeSet<Vec<u8>> {
+        let mut created = BTreeSet::new();
         let mut creators = vec![creator];
         while let Some(creator) = creators.pop() {
-            let is_affected = |user: &User| {
-                !user.token.creator.is_empty()
-                    && user.token.creator == creator
-                    && !expires_ms.is_some_and(|at_ms| user.token.has_expired(at_ms))
-            };
-            let created = self.users.iter().filter(|(_, user)| is_affected(user));
-            let created: Vec<Vec<u8>> = created.map(|(name, _)| name.clone()).collect();
-            for name in &created {
-                if expires_ms.is_none() {
-                    self.users.remove(name);
-                } else if let Some(user) = self.users.get_mut(name) {
-                    (user.revision, user.token.expires_ms) = (epoch, expires_ms);
+            for (name, user) in self.users.iter() {
+                if !creator.is_empty() && user.token.creator == creator && created.insert(name.clone()) {
+                    creators.push(name);
                 }
             }
-            creators.extend(created);
+        }
+        created
+    }
+
+    /// Removes the users that `creator` has created. With `expires_ms`, they expire by then instead.
+    pub(crate) fn end_created_users(&mut self, creator: &[u8], expires_ms: Option<u64>, epoch: u64) {
+        for name in self.users_created_by(creator) {
+            let Some(at_ms) = expires_ms else {
+                self.users.remove(&name);
+                continue;
+            };
+            if let Some(user) = self.users.get_mut(&name).filter(|user| !user.token.has_expired(at_ms)) {
+                (user.revision, user.token.expires_ms) = (epoch, expires_ms);
+            }
         }
     }
 }

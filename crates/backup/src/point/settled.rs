@@ -25,8 +25,6 @@ pub struct Wanted<'w> {
     pub backup: Option<&'w str>,
     /// Without `backup`, it chooses among several clusters by the start of an id.
     pub cluster: Option<&'w str>,
-    /// The restore empties the database first.
-    pub rewinds: bool,
 }
 
 impl Wanted<'_> {
@@ -42,7 +40,7 @@ impl Wanted<'_> {
         store: &BackupStore,
         admin: Option<&ClusterClient>,
     ) -> Result<(StoredBackup, Option<RestorePoint>), BackupError> {
-        let Wanted { database, point, backup, cluster, rewinds } = *self;
+        let Wanted { database, point, backup, cluster } = *self;
         let asked = point.unwrap_or(PointInTime::Latest);
         let is_newest = asked == PointInTime::Latest && backup.is_none();
         let needs_archive = match is_newest {
@@ -53,13 +51,6 @@ impl Wanted<'_> {
             match Box::pin(RestorePoint::find_settled(store, database, asked, backup, cluster, admin)).await {
                 // The archive has ended, so a newer backup must not be passed over because it is unreadable.
                 Ok(found) if is_newest && !found.base().manifest.databases[0].is_archived() => {}
-                // Repeating an interrupted rewind would restore the database as that rewind has left it.
-                Ok(found) if rewinds && is_newest => {
-                    return Err(BackupError::Invalid(format!(
-                        "a rewind needs a fixed point: name a time, an event or a backup. The latest time is {}",
-                        format_time(found.time_ms())
-                    )));
-                }
                 Ok(found) if asked == PointInTime::Latest => {
                     return Ok((found.base().clone(), found.beyond_base()));
                 }

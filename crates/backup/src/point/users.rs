@@ -82,16 +82,16 @@ impl PointFinder<'_> {
         for (at, segment) in segments.iter().enumerate() {
             let examined = catalog.examine(store, segment, &segments[at..]).await?;
             let Ok(summary) = examined.inspect_err(|reason| warn(reason)) else { continue };
-            if summary.events_of(id).iter().any(|event| event.change == ArchiveChange::Dropped) {
-                *known_ms = u64::MAX;
-            }
             let is_own = |(name, uid): &(Option<String>, u64)| {
                 name.as_ref().is_none_or(|name| *name == copy.name) && may_be_same(*uid, copy.uid)
             };
             if summary.described.get(&id).is_some_and(is_own) {
                 match store.description_in(cluster, segment, id).await {
                     Ok(described) => {
-                        *known_ms = segment.name.resolved_ms.max(*known_ms);
+                        // Before format 8, a drop has no description, and the last changes of users may be missing.
+                        let is_last =
+                            summary.events_of(id).iter().any(|event| event.change == ArchiveChange::Dropped);
+                        *known_ms = if is_last { u64::MAX } else { segment.name.resolved_ms.max(*known_ms) };
                         return Ok(described.map(|described| described.users));
                     }
                     Err(error @ BackupError::Segment { .. }) => warn(&error.to_string()),

@@ -7,7 +7,7 @@
 //! | a result | only opens the database: its clients may have written already |
 
 use meridian_admin::ClosedDatabase;
-use meridian_topology::{DatabaseMode, ExistingKeys, JobTarget, RequestedPoint, RestoreRequest};
+use meridian_topology::{DatabaseMode, JobTarget, RequestedPoint, RestoreRequest};
 
 use super::Attempt;
 use crate::{
@@ -79,7 +79,6 @@ impl Attempt<'_> {
             point,
             backup: request.backup.as_deref(),
             cluster: request.cluster.as_deref(),
-            rewinds: request.existing == ExistingKeys::Rewind,
         };
         let (backup, mut point) = wanted.find(self.store, Some(&self.cluster.admin)).await?;
         point.iter_mut().for_each(|point| point.limit_memory(REPLAY_BYTES_MAX));

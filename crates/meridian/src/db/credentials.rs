@@ -155,7 +155,9 @@ pub(super) async fn run(seed: &NodeClient, arguments: &TokenArguments) -> Result
                     user.ok_or_else(|| Failure::running(format!("there is no credential \"{id}\"")))?;
                 Ok(UserChange::removal(name, user))
             });
-            let changes = revoked.collect::<Result<_, Failure>>()?;
+            let changes: Vec<UserChange> = revoked.collect::<Result<_, Failure>>()?;
+            let names: Vec<&[u8]> = changes.iter().map(|change| &change.name[..]).collect();
+            super::rotation::note_created_users(&found.database, &names);
             report_revocation(
                 &apply_change(seed, DatabaseChange::Users { database: found.id, changes }).await?,
             )

@@ -1,7 +1,7 @@
 //! `meridian db rotate`: chooses the credentials that new ones replace, and when they end.
 
 use meridian_admin::credentials::{format_time, token_details};
-use meridian_topology::{DEFAULT_USER, DatabaseId, ListedDatabase, User, UserChange};
+use meridian_topology::{DEFAULT_USER, Database, DatabaseId, ListedDatabase, User, UserChange};
 
 use crate::{config::DurationSetting, consent::Consent, failure::Failure, output};
 
@@ -42,8 +42,10 @@ impl Rotation {
             let label = label.map(|label| format!(" ({label:?})")).unwrap_or_default();
             output::note(&format!("{}{label} ends {when}", name.escape_ascii()));
         }
+        let names: Vec<&[u8]> = ended.iter().map(|(name, _)| &name[..]).collect();
+        let has_created_users = note_created_users(&found.database, &names);
         // Without a label, nothing tells whose a credential is.
-        if ended.iter().any(|(_, user)| label.is_empty() || user.token.label != label) {
+        if has_created_users || ended.iter().any(|(_, user)| label.is_empty() || user.token.label != label) {
             self.consent.confirm("the rotation ends these credentials, which other applications may use")?;
         }
         let change = |(name, user): (&Vec<u8>, &User)| match ends_ms {
@@ -54,4 +56,20 @@ impl Rotation {
         };
         Ok(ended.into_iter().map(change).collect())
     }
+}
+
+/// Names the further users that end with the users `ended`, and returns whether there are any.
+pub(super) fn note_created_users(database: &Database, ended: &[&[u8]]) -> bool {
+    let mut has_any = false;
+    for creator in ended {
+        for name in database.users_created_by(creator).iter().filter(|name| !ended.contains(&&name[..])) {
+            output::note(&format!(
+                "{} ends with its creator {}",
+                name.escape_ascii(),
+                creator.escape_ascii()
+            ));
+            has_any = true;
+        }
+    }
+    has_any
 }

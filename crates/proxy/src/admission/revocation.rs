@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use meridian_command::{Access, Command, ProxyCommand, ReplyError};
 use meridian_rt::clock::Instant;
-use meridian_topology::{DEFAULT_USER, ReadLevel};
+use meridian_topology::{DEFAULT_USER, DatabaseId, ReadLevel};
 
 use crate::{
     auth::users::LoginProof, clients::ConnectedClient, session::Session, state::database::DatabaseState,
@@ -18,15 +18,20 @@ pub(crate) fn is_confirmed(db: &DatabaseState) -> bool {
     db.process.router.confirmed_epoch().is_some_and(|epoch| db.users.has_reached(epoch.0))
 }
 
-/// Whether a command at the level `reads` must wait for the user list to be confirmed. Reads do not if the level of their user
-/// or database lets them be stale anyway. A level that only the client has chosen does not count.
+/// Whether a command at the level `reads` must wait for the user list to be confirmed. Reads do not if the operator's level
+/// lets them be stale anyway. That is the level of the database, or of a user of `default`: a tenant can change its own users.
 pub(crate) fn must_wait(
     session: &mut Session,
     db: &DatabaseState,
     command: Command,
     reads: ReadLevel,
 ) -> bool {
-    let may_be_old = match session.configured_read_level(db.read_level()) {
+    let operators_level = if db.id == DatabaseId::DEFAULT {
+        session.configured_read_level(db.read_level())
+    } else {
+        db.read_level()
+    };
+    let may_be_old = match operators_level {
         ReadLevel::Linearizable => false,
         bounded @ ReadLevel::Bounded { .. } => {
             reads.max_age().is_some_and(|age| Some(age) <= bounded.max_age())

@@ -85,6 +85,7 @@ impl ActivitySampler {
                 lock_waits,
                 stops: db.diagnostics.take_stops(),
                 refusals: std::mem::take(&mut db.stats.refusals.lock()),
+                maxmemory_refusals: db.stats.maxmemory_refusals.swap(0, Ordering::Relaxed),
                 ..increase(&totals, &before)
             };
             if active != DatabaseSample::default() {

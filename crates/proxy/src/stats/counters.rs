@@ -210,6 +210,8 @@ pub(crate) struct DatabaseCounters {
     errors: Mutex<BTreeMap<String, (u64, BufferLease)>>,
     /// The refusals since the last sample of activity.
     pub(super) refusals: Mutex<Vec<NamedCount>>,
+    /// The commands that `maxmemory` has kept out of a transaction since that sample. No shard sees them.
+    pub(crate) maxmemory_refusals: AtomicU64,
     sampled: Mutex<(RateSample, Rates)>,
     /// The value of the setting `latency-tracking`.
     pub(crate) tracks_latency: AtomicBool,
@@ -235,6 +237,7 @@ impl DatabaseCounters {
             proxy: CommandCounterTable::new(ProxyCommand::ALL.iter().map(|command| command.id())),
             errors: Mutex::default(),
             refusals: Mutex::default(),
+            maxmemory_refusals: AtomicU64::new(0),
             sampled: Mutex::new((sample, Rates::default())),
             tracks_latency: AtomicBool::new(true),
             counted: Mutex::default(),

@@ -142,6 +142,15 @@ fn the_users_of_a_token_end_with_it(cluster: &mut Cluster) -> Result<()> {
     let mut child = create(&mut leaked.client(cluster, 0)?, "child")?;
     let mut grandchild = create(&mut child, "grandchild")?;
     let mut kept = create(&mut other.client(cluster, 0)?, "kept")?;
+    let labelled = db(cluster, &["token", "create", "shop", "--label", "web"])?;
+    let mut web = cluster.client(0)?;
+    web.call(&["AUTH", labelled.trim()])?;
+    create(&mut web, "reports")?;
+    let seed = cluster.nodes()[0].listen().to_string();
+    let rotation = ["db", "rotate", "shop", "--label", "web", "--only", "--address", &seed];
+    let asked = Command::new(meridian_testkit::binary()?).args(rotation).output()?;
+    let said = String::from_utf8_lossy(&asked.stderr);
+    ensure!(asked.status.code() == Some(2) && said.contains("reports ends with its creator"), "{said}");
     db(cluster, &["token", "revoke", "shop", &leaked.name])?;
     child.wait_closed()?;
     grandchild.wait_closed()?;
@@ -201,6 +210,7 @@ fn a_node_that_is_cut_off_serves_only_the_read_levels_of_the_operator() {
             Ok(application.http(cluster, 2)?.post(path, &level, body)?.body)
         };
         let [single, several] = [r#"["GET","card"]"#, r#"[["GET","card"]]"#];
+        strict.client(cluster, 2)?.call(&["ACL", "SETUSER", &strict.name, "reads=eventual"])?;
         for application in [&strict, &relaxed] {
             until(WITHIN, "the value at the node", || {
                 application

@@ -167,8 +167,7 @@ impl<'r> RestoreRun<'r> {
             admin = Some(Box::pin(reach).await?);
         }
         let cluster = arguments.cluster.as_deref();
-        let wanted =
-            Wanted { database, point, backup: backup.as_deref(), cluster, rewinds: arguments.rewind };
+        let wanted = Wanted { database, point, backup: backup.as_deref(), cluster };
         Ok(wanted.find(store, admin.as_ref()).await?)
     }
 

@@ -141,7 +141,7 @@ fn restore_beside_and_into(dev: &Dev, place: &str, flush: &Json, shop: &mut Clie
         (&["--before", id, "--missing", "--users"], 2, "leave out --users"),
         (&["--before", id, "--rewind", "--match", "a*"], 2, "cannot be used with"),
         (&["--at", "latest", "--rewind"], 2, "fixed point"),
-        (&["--rewind", "--yes"], 2, "fixed point"),
+        (&["--rewind"], 2, "--yes"),
         (&["--at", "2030-01-01T00:00:00"], 2, "time zone"),
         (&["--at", "2000-01-01T00:00:00Z", "--rewind"], 1, "the nearest time that works is 2"),
         (&["--at", "9000-01-01T00:00:00+01:00", "--rewind"], 1, "has not uploaded"),
@@ -215,6 +215,9 @@ fn rewind_and_undo(dev: &Dev, place: &str, flush: &str, shop: &mut Client) -> Re
     let said =
         refused(&command(dev, &[&restore[..], &["--before", flush, "--missing"]].concat())?.output()?, 1)?;
     ensure!(said.contains("--rewind"), "{said}");
+    // The latest state is the work of the interrupted rewind.
+    let said = refused(&command(dev, &[&restore[..], &["--rewind", "--yes"]].concat())?.output()?, 1)?;
+    ensure!(said.contains("had not finished filling it"), "{said}");
 
     backup(dev, &[&restore[..], &["--before", flush, "--rewind", "--yes"]].concat())?;
     read_back(shop, "order", 200)?;
