@@ -315,6 +315,8 @@ async fn a_dropped_database_comes_back_beside_its_successor_without_revoked_user
     world.spread();
     world.write("SET a 1");
     edit(&mut world, "last", 3);
+    // From this format on, a drop leaves the last users in the archive.
+    world.map.format = meridian_topology::Format::NEWEST;
     world.drop_database().await;
     assert_eq!(names(&world, PointInTime::Latest).await, "a b");
     world.time_ms += 2000;

@@ -137,12 +137,7 @@ impl World {
             )
             .with_keys(keys.clone())
         };
-        let mut map = ClusterMap {
-            cluster: ClusterId(7 << 120),
-            epoch: Epoch(1),
-            format: meridian_topology::Format::NEWEST,
-            ..ClusterMap::default()
-        };
+        let mut map = ClusterMap { cluster: ClusterId(7 << 120), epoch: Epoch(1), ..ClusterMap::default() };
         let destination = "s3://b".to_owned();
         let keep = Retention([1, 0, 0, 0]);
         let schedule = BackupSchedule {

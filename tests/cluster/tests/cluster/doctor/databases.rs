@@ -1,11 +1,12 @@
 //! The checks of databases, each provoked in a database of its own.
 
 use anyhow::{Result, ensure};
-use meridian_testkit::{Client, Cluster, Setup};
+use meridian_testkit::{Client, Cluster, Setup, until};
 use serde_json::Value as Json;
 
 use super::{evidence, findings, finds, report};
 use crate::{
+    WITHIN,
     databases::{Application, db, meridian},
     metrics::{ask, values},
 };
@@ -79,6 +80,12 @@ fn memory_quotas_and_churn_are_found() {
         );
         cluster.client(0)?.call(&["CONFIG", "SET", "maxmemory", "1mb"])?;
         finds(cluster, "memory_pressure", "node 1", || Ok(()))?;
+        // No shard refuses a read, so only the queue of the transaction can have counted it.
+        let mut queuing = cluster.client(0)?;
+        until(WITHIN, "a refusal in a transaction", || {
+            queuing.pipeline(&[vec!["MULTI"], vec!["GET", "key"], vec!["EXEC"]]).is_ok()
+                && report(cluster, &[]).is_ok_and(|all| all.to_string().contains("because of maxmemory"))
+        })?;
 
         let all = report(cluster, &[])?;
         ensure!(findings(&all)[0]["severity"] == "critical", "the worst comes first: {all}");
