@@ -156,7 +156,6 @@ impl Shared {
             .contains(&seed)
             .then(|| combined::Clients::new(seed, Arc::clone(&trace)));
         let earlier_bucket = Bucket::new(seed, Arc::clone(&trace));
-        earlier_bucket.set_health(Health::Sound);
         Shared {
             plan,
             bucket: Bucket::new(seed, trace),
