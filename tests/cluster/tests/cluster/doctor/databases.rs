@@ -121,7 +121,7 @@ fn hot_keys_big_keys_and_slow_commands_are_found() {
             // A script that exhausts its budget has occupied the shard as well.
             Ok(client.pipeline(&[vec!["EVAL", script, "1", "key"], vec!["SET", "victim", "1"]]).map(drop)?)
         })?;
-        meridian_testkit::until(crate::WITHIN, "the script at the top of the slow log", || {
+        until(WITHIN, "the script at the top of the slow log", || {
             let log = meridian(cluster, 0, &["slowlog", "--db", "shop"]);
             log.is_ok_and(|log| {
                 log.lines()
@@ -129,7 +129,7 @@ fn hot_keys_big_keys_and_slow_commands_are_found() {
                     .is_some_and(|first| first.contains("node 1") && first.contains("EVAL redis.call"))
             })
         })?;
-        meridian_testkit::until(crate::WITHIN, "the end of the deleted key's finding", || {
+        until(WITHIN, "the end of the deleted key's finding", || {
             report(cluster, &[]).is_ok_and(|all| findings(&all).iter().all(|one| one["check"] != "big_key"))
         })
     });
@@ -146,7 +146,7 @@ fn an_old_backup_is_found() {
             &["backup", "schedule", &folder.path().display().to_string(), "--archive", "off"],
         )?;
         let mut old = Json::Null;
-        meridian_testkit::until(crate::WITHIN, "a backup that is older than the objective", || {
+        until(WITHIN, "a backup that is older than the objective", || {
             old = finds(cluster, "old_backup", "database shop", || Ok(())).unwrap_or_default();
             evidence(&old).contains("its last good backup is")
         })
