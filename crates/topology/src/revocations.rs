@@ -10,7 +10,7 @@ const FINGERPRINTS_MAX: usize = 10_000;
 /// The former states of users.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Revocations {
-    /// One for each state, the oldest first. They derive from password hashes, and are as secret as those.
+    /// One for each state, and one for each changed user that was not removed, the oldest first. They derive from password hashes, and are as secret as those.
     pub fingerprints: Vec<u64>,
     /// Revocations up to this Unix time in milliseconds may be missing, because they have preceded format 8 or were displaced.
     pub since_ms: u64,
@@ -25,6 +25,11 @@ fn fingerprint(name: &[u8], rules: &[Vec<u8>], token: &Token) -> u64 {
     bytes.fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3))
 }
 
+/// Stands for the user in all its states. No state has it, because a rule is never empty.
+fn identity(name: &[u8], token: &Token) -> u64 {
+    fingerprint(name, &[Vec::new()], &Token { created_ms: token.created_ms, ..Token::default() })
+}
+
 /// The fingerprints of those `users` that `others` lacks, or has in another state.
 fn only_in(users: &UserTable, others: &UserTable) -> impl Iterator<Item = u64> {
     let differing = users.iter().filter(|(name, user)| others.get(name) != Some(*user));
@@ -35,6 +40,11 @@ impl ClusterMap {
     /// Whether a user has had this state in this cluster, and was removed or changed since.
     pub fn has_revoked(&self, name: &[u8], rules: &[Vec<u8>], token: &Token) -> bool {
         self.revocations.fingerprints.contains(&fingerprint(name, rules, token))
+    }
+
+    /// Whether a user has got other rules or passwords in this cluster, and was not removed since, unless by a drop.
+    pub fn has_changed_user(&self, name: &[u8], token: &Token) -> bool {
+        self.revocations.fingerprints.contains(&identity(name, token))
     }
 
     /// Whether [`ClusterMap::has_revoked`] knows all revocations after this Unix time in milliseconds.
@@ -53,12 +63,21 @@ impl ClusterMap {
         }
         let mut ended = Vec::new();
         let mut begun = Vec::new();
+        let mut changed = Vec::new();
+        let mut removed = Vec::new();
         for id in self.databases.changed_since(&before.databases) {
             let Some(now) = self.databases.get(&id).filter(|database| !database.dropped) else { continue };
             let none = UserTable::default();
             let old = before.databases.get(&id).map_or(&none, |database| &database.users);
             ended.extend(only_in(old, &now.users));
             begun.extend(only_in(&now.users, old));
+            for (name, user) in old.iter() {
+                match now.users.get(name).filter(|new| new.made == user.made) {
+                    Some(new) if new.rules == user.rules => {}
+                    Some(_) => changed.push(identity(name, &user.token)),
+                    None => removed.push(identity(name, &user.token)),
+                }
+            }
         }
         if ended.is_empty() && !begun.iter().any(|one| self.revocations.fingerprints.contains(one)) {
             return;
@@ -67,6 +86,8 @@ impl ClusterMap {
         fingerprints.extend(ended);
         // An administrator has given the user that state again.
         fingerprints.retain(|one| !begun.contains(one));
+        fingerprints.retain(|one| !removed.contains(one) && !changed.contains(one));
+        fingerprints.extend(changed);
         if fingerprints.len() > FINGERPRINTS_MAX {
             // Half of them at once, so that the newer backups stay usable until that many more have followed.
             fingerprints.drain(..fingerprints.len() - FINGERPRINTS_MAX / 2);
@@ -122,6 +143,16 @@ mod tests {
         assert_eq!(revoked(&map), [false, true]);
         assert_eq!(map.databases[&SHOP].last_users.as_ref().map(UserTable::len), Some(1));
         assert!(map.knows_revocations_after(0));
+    }
+
+    #[test]
+    fn a_change_is_told_from_a_removal() {
+        let mut map = map();
+        for (password, wanted) in [(Some("#1"), false), (Some("#2"), true), (Some("#3"), true), (None, false)]
+        {
+            set_password(&mut map, 1, password);
+            assert_eq!(map.has_changed_user(b"app", &Token::default()), wanted, "{password:?}");
+        }
     }
 
     #[test]

@@ -38,6 +38,8 @@ struct SortedUsers {
     free: Vec<UserChange>,
     /// Those whose names other users have.
     taken: Vec<String>,
+    /// Those that were changed and never removed. Their saved state is revoked, and their last one is lost.
+    outdated: Vec<String>,
 }
 
 impl SortedUsers {
@@ -61,6 +63,9 @@ impl SortedUsers {
                 sorted.taken.extend((!is_revoked && change.name != DEFAULT_USER).then(|| name.clone()));
                 sorted.outcome.left_out.push(name);
             } else if is_revoked {
+                if map.has_changed_user(&change.name, &change.token) {
+                    sorted.outdated.push(name.clone());
+                }
                 sorted.outcome.revoked.push(name);
             } else {
                 sorted.free.push(change);
@@ -77,6 +82,11 @@ impl SortedUsers {
             _ if (task.with_users || task.must_match) && !self.taken.is_empty() => {
                 format!("other users have the names {}. Remove those first", self.taken.join(" "))
             }
+            true if !self.outdated.is_empty() => format!(
+                "the users {} were changed after that backup, which has only their revoked state. Restore the keys alone, \
+                 under another name or into a database that you create",
+                self.outdated.join(" ")
+            ),
             _ if self.free.is_empty() => return Ok(()),
             true if !is_known => format!(
                 "the cluster cannot tell whether it has revoked {} since that backup. Restore the keys alone, under another \

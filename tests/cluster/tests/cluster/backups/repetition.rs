@@ -251,3 +251,25 @@ fn a_backup_does_not_stand_in_for_the_successor_of_its_database() -> Result<()> 
     ensure!(connect(&dev, &shop)?.call(&["DBSIZE"])? == Value::Integer(5));
     Ok(())
 }
+
+#[test]
+fn a_user_that_was_changed_after_the_last_backup_is_not_left_out_silently() -> Result<()> {
+    let folder = tempfile::tempdir()?;
+    let place = folder.path().display();
+    let dev = Dev::start(&["--nodes", "1"])?;
+    ask(&dev, "db create shop")?;
+    let mut shop = connect(&dev, &credentials(&dev, "shop")?)?;
+    write(&mut shop, "key", 10)?;
+    shop.call(&["ACL", "SETUSER", "reports", "on", ">first"])?;
+    done(run(&dev, &format!("create {place}"))?)?;
+    shop.call(&["ACL", "SETUSER", "reports", "resetpass", ">second"])?;
+    ask(&dev, "db drop shop --yes")?;
+    ask(&dev, "db create shop")?;
+
+    let restore = format!("restore {place} --db shop");
+    let said = refused(&run(&dev, &format!("{restore} --users"))?, 1)?;
+    ensure!(said.contains("reports were changed"), "{said}");
+    done(run(&dev, &restore)?)?;
+    ensure!(dev.client()?.call(&["AUTH", "reports", "first"]).is_err());
+    read_back(&mut connect(&dev, &credentials(&dev, "shop")?)?, "key", 10)
+}
