@@ -1,5 +1,5 @@
 //! Three distant regions with one node each: the round trips of commands, the time that the loss of the home region takes, and
-//! the safety of the election that follows it. Later seeds [spread](spread) the database over shards.
+//! the safety of the election that follows it. Later seeds [spread] the database over shards.
 
 mod failover;
 mod messages;

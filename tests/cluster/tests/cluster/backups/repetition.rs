@@ -6,7 +6,10 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use meridian_admin::ClusterClient;
+use meridian_rt::net::{Dialer, Pool};
 use meridian_testkit::{Dev, Value, until, within};
+use tokio::runtime::Runtime;
 
 use super::{
     command, done, refused,
@@ -264,11 +267,18 @@ fn a_user_that_was_changed_after_the_last_backup_is_not_left_out_silently() -> R
     done(run(&dev, &format!("create {place}"))?)?;
     shop.call(&["ACL", "SETUSER", "reports", "resetpass", ">second"])?;
     ask(&dev, "db drop shop --yes")?;
-    ask(&dev, "db create shop")?;
-
+    // Until the drop has ended, the cluster map has the last users.
+    let runtime = Runtime::new()?;
+    let _entered = runtime.enter();
+    let admin = ClusterClient::from_seeds(&[dev.node_address()?.to_owned()], Pool::new(Dialer::direct()))?;
+    until(WITHIN, "the end of the drop", || {
+        runtime.block_on(admin.map()).is_ok_and(|map| map.databases.len() == 1)
+    })?;
     let restore = format!("restore {place} --db shop");
-    let said = refused(&run(&dev, &format!("{restore} --users"))?, 1)?;
+    let said = refused(&run(&dev, &restore)?, 1)?;
     ensure!(said.contains("reports were changed"), "{said}");
+
+    ask(&dev, "db create shop")?;
     done(run(&dev, &restore)?)?;
     ensure!(dev.client()?.call(&["AUTH", "reports", "first"]).is_err());
     read_back(&mut connect(&dev, &credentials(&dev, "shop")?)?, "key", 10)

@@ -328,9 +328,10 @@ fn a_restore_takes_the_newest_data_unless_a_backup_is_named() -> Result<()> {
         read_back(&mut connect(&dev, &new)?, "key", 5)?;
     }
     let dev = Dev::start(&["--nodes", "1"])?;
-    let first = json_of(&dev, &format!("backup list {place}"))?[0]["backup"].take();
-    let said =
-        done(run(&dev, &format!("restore {place} {} --db shop", first.as_str().context("no name")?))?)?;
+    let listed = json_of(&dev, &format!("backup list {place}"))?;
+    let first = listed.as_array().into_iter().flatten().find(|backup| backup["scheduled"] == true);
+    let first = first.and_then(|backup| backup["backup"].as_str()).context("no scheduled backup")?;
+    let said = done(run(&dev, &format!("restore {place} {first} --db shop"))?)?;
     ensure!(said.contains("shop: created, 10 keys"), "{said}");
     Ok(())
 }
