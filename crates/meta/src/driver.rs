@@ -327,6 +327,12 @@ impl PlanDriver<'_> {
         if !self.shared.liveness.lock().is_past_grace_period(view.map, now) {
             return Ok(Some(now + REPORT_INTERVAL));
         }
+        // The map is about to get the node's new start. The job would fail with that, and its retry would copy all databases.
+        if let BackupChange::Begin(job) = &change
+            && self.shared.liveness.lock().has_restarted(job.node, job.generation)
+        {
+            return Ok(Some(now + REPORT_INTERVAL));
+        }
         tracing::info!(?change, "changing the scheduled backup");
         // No timer is needed: the map changes.
         self.shared.propose(Kind::ChangeBackups(change.into())).await.map(|_| None)

@@ -246,6 +246,11 @@ impl Liveness {
         self.nodes.get(&node).is_some_and(|contact| contact.is_reporting(now))
     }
 
+    /// Whether a node has reported from a later start than the one of this generation.
+    pub(crate) fn has_restarted(&self, node: NodeId, generation: u64) -> bool {
+        self.nodes.get(&node).is_some_and(|contact| contact.heartbeat.generation > generation)
+    }
+
     /// The newest format that all nodes in the map can read, except those declared lost.
     pub(crate) fn common_format(&self, map: &ClusterMap) -> Format {
         let nodes = map.nodes.values().filter(|node| !map.is_decommissioned(node.id));

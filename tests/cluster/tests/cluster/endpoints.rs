@@ -78,7 +78,7 @@ fn commands_print_the_home_region(cluster: &Cluster) -> Result<()> {
 fn endpoints_are_printed_and_outlive_a_restart() {
     Setup::new(3).regions(&["fra", "iad", "sin"]).http().run(|cluster| {
         commands_print_the_home_region(cluster)?;
-        let token = ask(cluster, &["db", "token", "create", "default"])?;
+        let token = ask(cluster, &["db", "token", "create", "default", "--admin"])?;
         (0..3).for_each(|node| cluster.node(node).kill());
         (0..3).try_for_each(|node| cluster.start_node(node))?;
         let address = cluster.nodes()[1].http_listen();

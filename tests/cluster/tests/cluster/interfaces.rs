@@ -31,6 +31,8 @@ const REQUESTS: [(&str, &str, &str); 8] = [
     ("POST", "/v1/explain", r#"{"name": "api"}"#),
     ("DELETE", "/v1/databases/api", ""),
 ];
+/// The fields whose removal the changelog announces.
+const REMOVED: [&str; 1] = [".later_writes"];
 
 #[derive(Default)]
 struct Observations(BTreeSet<String>);
@@ -193,7 +195,8 @@ fn observe(binary: PathBuf, wanted: &BTreeSet<String>) -> Result<BTreeSet<String
 fn the_interfaces_of_the_last_release_remain() -> Result<()> {
     let Some(release) = Release::find(Release::NEWEST)? else { return Ok(()) };
     let of_running_job = BTreeSet::from(["backup status.running.job".to_owned()]);
-    let released = observe(release.binary().to_owned(), &of_running_job)?;
+    let mut released = observe(release.binary().to_owned(), &of_running_job)?;
+    released.retain(|line| !REMOVED.iter().any(|field| line.ends_with(field)));
     ensure!(released.len() > 3000, "only {} lines were observed", released.len());
     observe(binary()?, &released).map(drop)
 }
