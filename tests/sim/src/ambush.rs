@@ -17,7 +17,9 @@ use crate::{
 pub const AMBUSH_SEEDS: Range<u64> = 300_000..350_000;
 
 /// A distance grows by this much at a time, which no follower takes for silence.
-const DISTANCE_STEP_MS: u64 = 125;
+const DISTANCE_STEP_MS: u64 = 100;
+/// A link's round trip is the shortest of this many samples.
+const ROUND_TRIPS_TO_MEASURE: u64 = 16;
 
 struct Script {
     draw: Draw,
@@ -103,12 +105,14 @@ impl Script {
     fn restart_voters(&mut self, leader: NodeId, cut_off: &[NodeId], voters: &[NodeId]) {
         let one_way_ms = self.draw.between(150, 500);
         for step in 1..=one_way_ms.div_ceil(DISTANCE_STEP_MS) {
-            self.wait(300, 300);
+            self.wait(500, 500);
             let one_way = Duration::from_millis(one_way_ms.min(step * DISTANCE_STEP_MS));
             self.each(&[cut_off, voters].concat(), |node| Fault::Distance(leader, node, one_way));
         }
         let cut = |node| Fault::Cut(node_name(leader), node_name(node));
-        self.wait(2500, 3000);
+        // The lease grows only once the leader has measured that many round trips. Until then, reads go through the log.
+        let measured_ms = 2 * one_way_ms * ROUND_TRIPS_TO_MEASURE;
+        self.wait(measured_ms + 1500, measured_ms + 2000);
         self.each(cut_off, cut);
         self.wait(1500, 2000);
         self.each(voters, cut);

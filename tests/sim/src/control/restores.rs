@@ -106,6 +106,11 @@ impl Plan {
         50 + self.skew_ms
     }
 
+    /// How much later than asked a key may expire: a shard whose time is ahead counts a time to live 1 % slower.
+    fn expiry_delay_ms(&self) -> u64 {
+        if self.skew_ms > 0 { verify::LEASE_MAX.as_millis() as u64 / 99 + 1 } else { 0 }
+    }
+
     fn draw(seed: u64, draw: &mut Draw) -> Plan {
         let overflows = seed % 5 == 4;
         Plan {

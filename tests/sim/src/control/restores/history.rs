@@ -115,8 +115,8 @@ impl History {
         self.0.values().map(Vec::len).sum()
     }
 
-    /// Checks that the database may have had `contents` at `time_ms`.
-    pub(super) fn check(&self, time_ms: u64, contents: &Contents) -> Result<(), String> {
+    /// Checks that the database may have had `contents` at `time_ms`. An expiry may be up to `delay_ms` later than recorded.
+    pub(super) fn check(&self, time_ms: u64, contents: &Contents, delay_ms: u64) -> Result<(), String> {
         if let Some(group) = contents.0.keys().find(|group| !self.0.contains_key(*group)) {
             return Err(format!("no client wrote the group {group}"));
         }
@@ -129,6 +129,14 @@ impl History {
             let found = contents.0.get(group).cloned().unwrap_or_default();
             let after = |count: usize| {
                 let mut keys = count.checked_sub(1).map(|last| states[last].1.clone()).unwrap_or_default();
+                for (key, entry) in &mut keys {
+                    let found_ms = found.get(key).and_then(|entry| entry.expiry_ms);
+                    if let Some((recorded_ms, at_ms)) = entry.expiry_ms.zip(found_ms)
+                        && (recorded_ms..=recorded_ms + delay_ms).contains(&at_ms)
+                    {
+                        entry.expiry_ms = found_ms;
+                    }
+                }
                 keys.retain(|_, entry| entry.expiry_ms.is_none_or(|at_ms| at_ms > time_ms));
                 keys
             };

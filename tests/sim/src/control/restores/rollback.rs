@@ -47,9 +47,9 @@ pub(super) async fn live_twice(run: &Run) -> Result<(), Violation> {
         {
             let life = if time_ms < current.begun_ms { &lost } else { &current };
             let checked = match keys_at(&store, name, time_ms).await {
-                Ok(items) => {
-                    Contents::of(items).and_then(|found| life.histories[number].check(time_ms, &found))
-                }
+                Ok(items) => Contents::of(items).and_then(|found| {
+                    life.histories[number].check(time_ms, &found, run.shared.plan.expiry_delay_ms())
+                }),
                 Err(BackupError::Unrestorable { .. }) if time_ms != life.ended_ms => Ok(()),
                 Err(error) => Err(error.to_string()),
             };
@@ -151,7 +151,9 @@ impl Life {
             RestorePoint::find(&store, name, PointInTime::Latest, backup).await?.items(&store).await
         };
         let found = items.await.map_err(|error| error.to_string()).and_then(Contents::of);
-        let checked = found.and_then(|found| self.histories[number].check(self.ended_ms, &found));
+        let checked = found.and_then(|found| {
+            self.histories[number].check(self.ended_ms, &found, self.run.shared.plan.expiry_delay_ms())
+        });
         checked
             .map_err(|why| Violation::new(ONE_HISTORY, format!("the latest {name} from {backup:?}: {why}")))
     }

@@ -18,7 +18,7 @@ pub(super) const RESTORABLE: &str = "every second is restorable";
 const SECONDS_MIN: usize = 20;
 const SECONDS_MIN_AFTER_OVERFLOW: usize = 1;
 /// No key is written with a longer time to live.
-const LEASE_MAX: Duration = Duration::from_secs(6);
+pub(super) const LEASE_MAX: Duration = Duration::from_secs(6);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Call it once the clients have ended and all faults are over.
@@ -84,6 +84,7 @@ async fn compare_with_history(
     seconds: impl Iterator<Item = u64>,
 ) -> Result<usize, Violation> {
     let store = run.shared.store();
+    let delay_ms = run.shared.plan.expiry_delay_ms();
     let mut count = 0;
     for time_ms in seconds.map(|second| second * 1000) {
         let mut restored = keys_at(&store, name, time_ms).await;
@@ -92,8 +93,8 @@ async fn compare_with_history(
         }
         match restored {
             Ok(items) => {
-                let checked =
-                    Contents::of(items).and_then(|found| run.histories.lock()[&id].check(time_ms, &found));
+                let checked = Contents::of(items)
+                    .and_then(|found| run.histories.lock()[&id].check(time_ms, &found, delay_ms));
                 checked.map_err(|why| Violation::new(EQUAL, format!("{name} at {time_ms}: {why}")))?;
                 count += 1;
             }
