@@ -67,10 +67,15 @@ pub(crate) async fn run(member: Weak<Member>) {
     let mut retry = Retry::forever(CLEANUP_BACKOFF);
     loop {
         let map = Arc::clone(&maps.borrow_and_update());
-        leading.mark_unchanged();
+        let led = leading.borrow_and_update().clone();
         let Some(held) = member.upgrade() else { return };
         let mut is_done = true;
-        for shard in held.shards.all().into_iter().filter(|shard| shard.leads().is_ok()) {
+        for shard in held.shards.all() {
+            if shard.leads().is_err() {
+                // Nothing announces that a leader's lapsed lease is back.
+                is_done &= !led.contains_key(&shard.id());
+                continue;
+            }
             is_done &= shard.drop_moved(&map).await;
             is_done &= reopen(&shard, &map, &mut reopened).await;
             is_done &= cancel_without_target(&held, &shard, &map).await;
