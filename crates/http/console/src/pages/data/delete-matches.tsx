@@ -1,5 +1,5 @@
 // Deletes keys by pattern. Only the keys of the preview are deleted, so a key that is created meanwhile stays.
-import { useEffect, useMemo, useRef, useState } from "preact/hooks";
+import { useLayoutEffect, useMemo, useRef, useState } from "preact/hooks";
 import { messageOf } from "../../api/http";
 import { asNumber } from "../../api/resp";
 import { preview, visible } from "../../text/bytes";
@@ -62,7 +62,8 @@ export function DeleteMatches({ onEnd, onClose }: { onEnd: (deletion: Deletion) 
   const matches = useMatches(search);
   const isReady = search !== null && settled === pattern && matches.state !== "searching" && matches.names.size > 0;
   const isOpen = useRef(true);
-  useEffect(() => () => void (isOpen.current = false), []);
+  // The cleanup of `useEffect` runs only after the next frame, by which time further batches may have left.
+  useLayoutEffect(() => () => void (isOpen.current = false), []);
 
   async function remove() {
     const names = [...matches.names.values()];
