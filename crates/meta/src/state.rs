@@ -261,6 +261,11 @@ impl MetaState {
         attempt.into_iter().try_for_each(|attempt| self.map.check_attempt(attempt))?;
         let before = self.map.clone();
         let time_ms = self.time_ms.max(command.time_ms);
+        if let Kind::ChangeUsers(command) = &mut kind
+            && attempt.is_none()
+        {
+            authors::record_creator(command, authors);
+        }
         self.fit_to_format(&mut kind, time_ms);
         let dependents = if authors.is_empty() { Vec::new() } else { authors::dependents(&kind) };
         let node = match kind {

@@ -2,6 +2,8 @@
 //!
 //! A backup is older than the revocations that follow it, and a dropped database takes its own users along.
 
+use std::collections::BTreeSet;
+
 use crate::{ClusterMap, Feature, Token, UserTable};
 
 /// Every process holds the fingerprints, and gets all of them with each revocation.
@@ -10,7 +12,8 @@ const FINGERPRINTS_MAX: usize = 10_000;
 /// The former states of users.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Revocations {
-    /// One for each state, and one for each changed user that was not removed, the oldest first. They derive from password hashes, and are as secret as those.
+    /// One for each state, and one for each changed user that was not removed, the oldest first. They derive from password
+    /// hashes, and are as secret as those.
     pub fingerprints: Vec<u64>,
     /// Revocations up to this Unix time in milliseconds may be missing, because they have preceded format 8 or were displaced.
     pub since_ms: u64,
@@ -84,9 +87,10 @@ impl ClusterMap {
         }
         let Revocations { fingerprints, since_ms } = &mut *self.revocations;
         fingerprints.extend(ended);
-        // An administrator has given the user that state again.
-        fingerprints.retain(|one| !begun.contains(one));
-        fingerprints.retain(|one| !removed.contains(one) && !changed.contains(one));
+        // A state that has begun again is no longer revoked.
+        let outdated: BTreeSet<u64> =
+            begun.into_iter().chain(removed).chain(changed.iter().copied()).collect();
+        fingerprints.retain(|one| !outdated.contains(one));
         fingerprints.extend(changed);
         if fingerprints.len() > FINGERPRINTS_MAX {
             // Half of them at once, so that the newer backups stay usable until that many more have followed.

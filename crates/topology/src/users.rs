@@ -25,7 +25,7 @@ pub struct Token {
     pub created_ms: Option<u64>,
     /// The time from which the credential is rejected, in Unix milliseconds.
     pub expires_ms: Option<u64>,
-    /// The user of the same database that has created this one with `ACL SETUSER`; empty for none, and for `default`. This
+    /// The user of the same database that has created this one; empty for none, and for `default`. This
     /// one is removed with it, and expires no later. Since format 8.
     pub creator: Vec<u8>,
     /// Its right to administer or to query indexes was asked for, and is no earlier default. Since format 8.

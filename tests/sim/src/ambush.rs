@@ -16,7 +16,7 @@ use crate::{
 /// Even ones damage a disk of a cluster with a control plane, and odd ones restart the voters of a distant leader.
 pub const AMBUSH_SEEDS: Range<u64> = 300_000..350_000;
 
-/// A distance grows by this much at a time, which no follower takes for silence.
+/// A distance grows by this much at a time, so that in most seeds no follower takes it for silence.
 const DISTANCE_STEP_MS: u64 = 100;
 /// A link's round trip is the shortest of this many samples.
 const ROUND_TRIPS_TO_MEASURE: u64 = 16;

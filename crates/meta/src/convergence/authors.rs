@@ -4,7 +4,7 @@
 use meridian_proto::meta::{self, command::Kind};
 use meridian_topology::{
     AdminRole, Administrator, AdministratorChange, Author, AuthorError, DatabaseId, Dependent, Feature,
-    Format, JobChange, JobId, JobOutcome, JobRequest, JobWork, RestoreRequest, Token, UserChange,
+    Format, JobChange, JobId, JobOutcome, JobRequest, JobWork, RestoreRequest, Token, User, UserChange,
 };
 use proptest::prelude::*;
 
@@ -18,6 +18,11 @@ const HOLDERS: [&str; 2] = ["ann", "bob"];
 pub(super) enum AuthorEvent {
     Issue(Option<u64>),
     Revoke,
+    /// The holder's user of `default` is created, or gets this password.
+    SetUser(u8),
+    /// That user creates another.
+    CreateUser,
+    RemoveUser,
     /// The holder asks for a change, which arrives after a revocation if `is_late`.
     Ask {
         change: AuthoredChange,
@@ -43,6 +48,9 @@ pub(super) fn event() -> impl Strategy<Value = (usize, AuthorEvent)> {
     let event = prop_oneof![
         3 => lifetime().prop_map(AuthorEvent::Issue),
         1 => Just(AuthorEvent::Revoke),
+        2 => (0..3_u8).prop_map(AuthorEvent::SetUser),
+        1 => Just(AuthorEvent::CreateUser),
+        1 => Just(AuthorEvent::RemoveUser),
         5 => (change, prop::bool::weighted(0.2)).prop_map(|(change, is_late)| AuthorEvent::Ask { change, is_late }),
     ];
     (0..HOLDERS.len(), event)
@@ -52,7 +60,58 @@ fn of_administrators(change: AdministratorChange) -> Kind {
     Kind::ChangeAdministrators(meta::ChangeAdministrators { change: Some(change.into()) })
 }
 
+fn of_users(changes: Vec<UserChange>) -> Kind {
+    let changes = changes.into_iter().map(Into::into).collect();
+    Kind::ChangeUsers(meta::ChangeUsers { database: 0, changes, dependent: false })
+}
+
+fn new_user(name: &str) -> UserChange {
+    UserChange { name: name.into(), revision: 0, rules: Some(Vec::new()), token: Token::default() }
+}
+
 impl ClusterModel {
+    fn user(&self, name: &str) -> Option<User> {
+        self.map().databases[&DatabaseId::DEFAULT].users.get(name.as_bytes()).cloned()
+    }
+
+    fn user_as_author(&self, name: &str) -> Option<Author> {
+        let revision = self.user(name)?.revision;
+        Some(Author::User { database: DatabaseId::DEFAULT, name: name.into(), revision })
+    }
+
+    fn set_user(&mut self, name: &str, password: u8) {
+        let before = self.user(name);
+        let rules = vec![vec![b'#', password]];
+        let revision = before.as_ref().map_or(0, |user| user.revision);
+        self.apply(of_users(vec![UserChange { revision, rules: Some(rules.clone()), ..new_user(name) }]));
+        let token = self.user(name).unwrap().token;
+        assert!(!self.map().has_revoked(name.as_bytes(), &rules, &token));
+        match before {
+            None => assert!(!self.map().has_changed_user(name.as_bytes(), &token)),
+            Some(before) if before.rules == rules => {}
+            Some(before) => {
+                assert!(self.map().has_changed_user(name.as_bytes(), &token));
+                assert!(self.map().has_revoked(name.as_bytes(), &before.rules, &token));
+            }
+        }
+    }
+
+    fn create_user(&mut self, creator: &str) {
+        let Some(author) = self.user_as_author(creator) else { return };
+        let name = format!("{creator}-{}", self.map().epoch.0);
+        assert_eq!(self.apply_for(&author, of_users(vec![new_user(&name)])), Ok(()));
+    }
+
+    fn remove_user(&mut self, name: &str) {
+        let Some(user) = self.user(name) else { return };
+        assert!(self.apply(of_users(vec![UserChange::removal(name.as_bytes(), &user)])));
+        let map = self.map();
+        assert!(map.has_revoked(name.as_bytes(), &user.rules, &user.token));
+        assert!(!map.has_changed_user(name.as_bytes(), &user.token));
+        let users = &map.databases[&DatabaseId::DEFAULT].users;
+        assert!(users.iter().all(|(other, _)| !other.starts_with(name.as_bytes())), "its users end with it");
+    }
+
     fn token(&self, lifetime: Option<u64>) -> Token {
         Token { expires_ms: lifetime.map(|lifetime| self.time_ms + lifetime), ..Token::default() }
     }
@@ -152,6 +211,9 @@ impl ClusterModel {
         match event {
             AuthorEvent::Issue(lifetime) => drop(self.apply(self.issue(name, lifetime))),
             AuthorEvent::Revoke => self.revoke(name),
+            AuthorEvent::SetUser(password) => self.set_user(name, password),
+            AuthorEvent::CreateUser => self.create_user(name),
+            AuthorEvent::RemoveUser => self.remove_user(name),
             AuthorEvent::Ask { change, is_late } => self.ask(name, change, is_late),
         }
         let fence = self.map().database_named(NAMES[1]).map(|(_, database)| database.fence);
@@ -250,6 +312,20 @@ fn a_changed_user_must_be_checked_again() {
     world.apply_for(&initial, Kind::ChangeUsers(change)).unwrap();
     assert_eq!(world.map().databases[&DatabaseId::DEFAULT].users.len(), 1, "the dependent user is removed");
     assert_eq!(world.apply_for(&initial, world.authored(browse)), Err(AuthorError::UserChanged.into()));
+}
+
+#[test]
+fn the_successor_of_a_token_and_a_restored_user_do_not_end_with_their_author() {
+    let mut world = ClusterModel::new(&[0]);
+    world.set_user("old", 1);
+    let author = world.user_as_author("old").unwrap();
+    let restored =
+        UserChange { token: Token { created_ms: Some(1), ..Token::default() }, ..new_user("restored") };
+    world.apply_for(&author, of_users(vec![restored, new_user("child")])).unwrap();
+    let removal = UserChange::removal(b"old", &world.user("old").unwrap());
+    world.apply_for(&author, of_users(vec![new_user("successor"), removal])).unwrap();
+    let remain = ["old", "child", "restored", "successor"].map(|name| world.user(name).is_some());
+    assert_eq!(remain, [false, false, true, true]);
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Checks the authors of a command, and records the tokens and jobs that end with them. Since format 6.
 
 use meridian_proto::meta::{self, change_job::Change as JobChange, command::Kind};
-use meridian_topology::{Author, AuthorError, DatabaseId, Dependent, JobId};
+use meridian_topology::{Author, AuthorError, DEFAULT_USER, DatabaseId, Dependent, JobId};
 
 use super::{CommandRejection, MetaState, UsageLedger, requests::RecentRequests};
 
@@ -59,6 +59,26 @@ impl MetaState {
             ..*self
         };
         trial.apply_authorized(command.clone(), &[]).is_ok() && trial.map.grants_beyond(&self.map, limit_ms)
+    }
+}
+
+/// Records the author as the creator of the new users of its own database, which then end with it. `default` never ends.
+pub(super) fn record_creator(command: &mut meta::ChangeUsers, authors: &[Author]) {
+    let own = authors.iter().find_map(|author| match author {
+        Author::User { database, name, .. } if database.0 == command.database => Some(name),
+        _ => None,
+    });
+    let Some(creator) = own.filter(|name| *name != DEFAULT_USER) else { return };
+    // A rotation ends its own author, whose successors must stay.
+    if command.changes.iter().any(|change| change.name == creator[..]) {
+        return;
+    }
+    for change in command.changes.iter_mut().filter(|change| change.revision == 0 && !change.remove) {
+        let token = change.token.get_or_insert_default();
+        // A restored user has its time of creation, and its own creator.
+        if token.created_ms.is_none() {
+            token.creator = creator.clone().into();
+        }
     }
 }
 

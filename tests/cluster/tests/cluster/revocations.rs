@@ -159,6 +159,21 @@ fn the_users_of_a_token_end_with_it(cluster: &mut Cluster) -> Result<()> {
     Ok(())
 }
 
+fn the_tokens_that_a_token_makes_for_its_own_database_end_with_it(cluster: &mut Cluster) -> Result<()> {
+    let create = |creator: &str| -> Result<(String, String)> {
+        let (status, created) = post(cluster, creator, TOKENS, &json!({ "admin": true }))?;
+        let text = |field: &str| created[field].as_str().map(str::to_owned).context(format!("{status}"));
+        Ok((text("id")?, text("token")?))
+    };
+    let (leaked_id, leaked) = create(&admin_token(cluster, "provisioner", &[])?)?;
+    let (_, child) = create(&leaked)?;
+    let status = |token: &str| post(cluster, token, "/", &json!(["GET", "key"])).map(|(status, _)| status);
+    ensure!(status(&child)? == 200);
+    db(cluster, &["token", "revoke", "default", &leaked_id])?;
+    ensure!(status(&child)? == 401);
+    Ok(())
+}
+
 #[test]
 fn rights_end_with_their_credential() {
     Setup::new(1).http().run_each(&[
@@ -166,6 +181,7 @@ fn rights_end_with_their_credential() {
         &a_token_that_expires_obtains_nothing_that_outlives_it,
         &a_dependent_token_ends_with_its_creator,
         &the_users_of_a_token_end_with_it,
+        &the_tokens_that_a_token_makes_for_its_own_database_end_with_it,
     ]);
 }
 

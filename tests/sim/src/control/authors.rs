@@ -43,7 +43,7 @@ pub(super) async fn come_and_go(world: Arc<World>, router: Arc<Router>, number: 
         name: format!("child{number}").into(),
         revision: 0,
         rules: Some(Vec::new()),
-        token: Token { creator: name.clone().into(), ..Token::default() },
+        token: Token::default(),
     };
     let mut has_child = false;
     if let Some(user) = router.map().databases[&DatabaseId::DEFAULT].users.get(name.as_bytes())
@@ -54,6 +54,7 @@ pub(super) async fn come_and_go(world: Arc<World>, router: Arc<Router>, number: 
         let change = DatabaseChange::Users { database, changes: vec![child.clone()] };
         has_child = router.admin().for_author(author).change_database(change).await.is_ok();
     }
+    switch_off(&world, &router, &child).await;
     let revoke = DatabaseChange::Administrators(AdministratorChange::Revoke(name.clone()));
     let revoked = operator.change_database(revoke).await.is_ok();
     let is_late = leaver.change_database(user(format!("late{number}"))).await.is_ok();
@@ -66,5 +67,24 @@ pub(super) async fn come_and_go(world: Arc<World>, router: Arc<Router>, number: 
     let has_users = [name.as_bytes(), &child.name].iter().any(|user| map.database_of_user(user).is_some());
     if is_gone && (revoked && is_late || has_users) {
         world.fail(Violation::new("a revoked token has no effect", name));
+    }
+}
+
+/// Changes a user, if it exists. A map must mark it as changed exactly if it has the change.
+async fn switch_off(world: &World, router: &Router, user: &UserChange) {
+    let database = DatabaseId::DEFAULT;
+    let Some(before) = router.map().databases[&database].users.get(&user.name).cloned() else { return };
+    let rules = Some(vec![b"off".to_vec()]);
+    let changes = vec![UserChange { revision: before.revision, rules, ..user.clone() }];
+    let outcome = router.admin().change_database(DatabaseChange::Users { database, changes }).await;
+    let name = user.name.escape_ascii().to_string();
+    world.note(format!("the user {name} is to change: {outcome:?}"));
+    let map = router.map();
+    let Some(now) = map.databases[&database].users.get(&user.name) else { return };
+    let is_changed = now.rules != before.rules;
+    if map.has_changed_user(&user.name, &now.token) != is_changed
+        || map.has_revoked(&user.name, &before.rules, &before.token) != is_changed
+    {
+        world.fail(Violation::new("the map remembers a changed user", name));
     }
 }

@@ -5,7 +5,7 @@ use std::{net::IpAddr, sync::Arc};
 
 use meridian_admin::UsersChanged;
 use meridian_command::{Command, ProxyCommand, ReplyError, acl::User};
-use meridian_topology::{DEFAULT_USER, ReadLevel, Token, UserChange};
+use meridian_topology::{ReadLevel, Token, UserChange};
 
 use super::{Accounts, Login, UserAccount};
 use crate::{DatabaseState, session::Session};
@@ -65,15 +65,13 @@ pub(crate) async fn change<T>(
             return Err(OUTLIVES);
         }
         edits.iter().try_for_each(|(_, user)| check_reads(user.as_ref()))?;
-        // `default` cannot be removed.
-        let creator = if account.name == DEFAULT_USER { Vec::new() } else { account.name.clone() };
         let changes: Vec<UserChange> = edits
             .into_iter()
             .map(|(name, user)| UserChange {
                 revision: accounts.get(&name).map_or(0, |account| account.revision),
                 rules: user.map(|user| user.rules()),
                 name,
-                token: Token { creator: creator.clone(), ..Token::default() },
+                token: Token::default(),
             })
             .collect();
         // Validate here, so that invalid changes stay out of the meta group's log even while it runs an older format.
